@@ -80,6 +80,7 @@ pub(crate) use commands::redelivery::{GetRedeliverKeys, ReturnOverdue, SetRedeli
 pub(crate) use commands::spec::{CommandSpec, Flag, Keys, Parsed, Subcommand, spec};
 pub(crate) use commands::streams::entries::SetNodeEntries;
 pub(crate) use commands::strings::slice;
+pub(crate) use commands::users::{DeleteUsers, SetUser};
 pub(crate) use commands::{KeyListing, RangeRead, ScanStep, specs};
 pub(crate) use keyspace::notify::{EventFilter, Message};
 pub(crate) use keyspace::number::{DATABASES_DEFAULT, DATABASES_MAX, DbIndex};
@@ -103,6 +104,7 @@ pub(crate) use state::libraries::{LoadPolicy, check_library_capacity};
 pub(crate) use state::library::{FunctionInfo, Library};
 pub(crate) use state::script_cache::ScriptCounts;
 pub(crate) use state::sha::Sha;
+pub(crate) use state::stored_users::{StoredUser, StoredUsers, USER_RULES_MAX, UserRule};
 pub(crate) use state::unconfirmed::{REDELIVER_AFTER_MS, RedeliveryCounts};
 pub(crate) use state::user::User;
 pub(crate) use types::stream::{NODE_MAX_BYTES, NODE_MAX_ENTRIES, StreamId, StreamItem};

@@ -1,21 +1,24 @@
-//! Authentication of the users in `[auth]`.
+//! Authentication of the users in `[auth]`, and of those stored in the cluster. The former hide the latter.
 //!
-//! The configuration can be reloaded at any time. [`Users`] then gets a new version, and each connection's [`Access`]
-//! looks its user up again before the next request. Users whose entry is unchanged are not affected.
+//! Both can change at any time. [`Users`] then gets a new version, and each connection's [`Access`] looks its user up
+//! again before the next request. Users whose entry is unchanged are not affected.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::kv::{self, Argv, Code, DbIndex, Error};
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use crate::kv::{self, Argv, Code, DbIndex, Error, StoredUser, StoredUsers};
 use crate::node::Delivery;
 
 use super::password::PasswordHash;
-use super::permissions::{Permissions, Rule};
+use super::permissions::{Permissions, Rights, Rule};
 use super::verifier::{self, Verifier};
 use crate::base::lock;
-use crate::client::commands::login::{DEFAULT_USER, Login};
+use crate::client::commands::login::{DEFAULT_USER, Login, Password};
 use crate::client::commands::{self, Action, CommandId, Flag, err};
 
 /// A configured user.
@@ -46,23 +49,38 @@ pub(crate) struct UserLimits {
 pub(crate) type LimitsByUser = BTreeMap<String, UserLimits>;
 
 /// The users of a node, shared by all connections.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Users {
-    /// `None` without `[auth]`, which allows everything.
-    accounts: Mutex<Option<Vec<Arc<Account>>>>,
-    /// Incremented by each reload.
+    directory: Mutex<Directory>,
+    /// Incremented by each change.
     version: AtomicU64,
     /// Held while a slow password hash is computed.
     hashing: Arc<tokio::sync::Mutex<()>>,
+    is_followed: AtomicBool,
+}
+
+#[derive(Debug, Default)]
+struct Directory {
+    /// `None` without `[auth]`, which allows everything.
+    configured: Option<Vec<Arc<Account>>>,
+    stored: Arc<StoredUsers>,
+    /// The index of the state that `stored` is from.
+    applied: u64,
+    /// Until when `stored` may be used. `None` suspends the connections of stored users.
+    confirmed_until: Option<Instant>,
+    /// The stored users that have been needed, each perhaps in an earlier version.
+    compiled: BTreeMap<String, Arc<Account>>,
 }
 
 #[derive(Debug)]
-struct Account {
-    user: User,
-    verifiers: Vec<Arc<Verifier>>,
-    limits: UserLimits,
+pub(super) struct Account {
+    pub(super) name: String,
+    pub(super) rights: Rights,
     /// Connections compare pointers to detect a change.
-    permissions: Arc<Permissions>,
+    pub(super) permissions: Arc<Permissions>,
+    verifiers: Vec<Arc<Verifier>>,
+    /// `None` for a user from the configuration.
+    stored: Option<Arc<StoredUser>>,
 }
 
 /// The identity and permissions of one connection.
@@ -80,144 +98,246 @@ enum Identity {
     Open,
     /// May only log in.
     Anonymous,
-    /// With the password that it logged in with.
-    Known(Arc<Account>, Arc<Verifier>),
+    /// A user from the configuration stays logged in only while it has the password that it used.
+    Known(Arc<Account>, Option<Arc<Verifier>>),
+    /// A stored user that may have changed without this node's knowledge.
+    Suspended(Arc<Account>),
 }
 
 impl Users {
     pub(crate) fn new(users: Option<Vec<User>>) -> Users {
-        let made = Users {
-            accounts: Mutex::new(None),
-            version: AtomicU64::new(0),
-            hashing: Arc::default(),
-        };
+        let made = Users::default();
         made.replace(users);
         made
     }
 
-    /// Replaces all users.
+    /// Replaces all users of the configuration.
     pub(crate) fn replace(&self, users: Option<Vec<User>>) {
         self.replace_with(users, &LimitsByUser::new());
     }
 
     pub(crate) fn replace_with(&self, users: Option<Vec<User>>, limits: &LimitsByUser) {
-        let limits_of = |user: &User| limits.get(&user.name).cloned().unwrap_or_default();
-        let mut accounts = lock(&self.accounts);
-        let before = accounts.take().unwrap_or_default();
-        let verifier = |hash: &PasswordHash| {
-            let mut known = before.iter().flat_map(|account| &account.verifiers);
-            let same = known.find(|verifier| verifier.hash() == hash).cloned();
-            same.unwrap_or_else(|| Arc::new(Verifier::new(*hash, Arc::clone(&self.hashing))))
-        };
+        let mut directory = lock(&self.directory);
+        let before = directory.configured.take().unwrap_or_default();
         let account = |user: User| {
-            let limits = limits_of(&user);
-            let permissions = match before.iter().find(|account| account.has_rules(&user, &limits)) {
-                Some(same) => Arc::clone(&same.permissions),
-                None => Arc::new(Permissions::new(&user, &limits)),
+            let limits = limits.get(&user.name).cloned().unwrap_or_default();
+            let rights = Rights {
+                keys: user.keys,
+                channels: limits.channels,
+                databases: limits.databases,
+                commands: user.commands,
             };
-            let hashes = [&user.password].into_iter().chain(&limits.more_passwords);
-            Arc::new(Account {
-                verifiers: hashes.map(verifier).collect(),
-                permissions,
-                limits,
-                user,
-            })
+            let hashes = [user.password].into_iter().chain(limits.more_passwords);
+            let before = before.iter().find(|account| account.name == user.name);
+            Arc::new(self.compile(user.name, rights, hashes, before))
         };
-        *accounts = users.map(|users| users.into_iter().map(account).collect());
+        directory.configured = users.map(|users| users.into_iter().map(account).collect());
         self.version.fetch_add(1, Ordering::Release);
     }
 
-    pub(crate) fn names(&self) -> Vec<String> {
-        match &*lock(&self.accounts) {
-            None => vec![DEFAULT_USER.into()],
-            Some(accounts) => accounts.iter().map(|account| account.user.name.clone()).collect(),
+    /// Shares what has not changed with the user's previous version.
+    fn compile(
+        &self,
+        name: String,
+        rights: Rights,
+        hashes: impl Iterator<Item = PasswordHash>,
+        before: Option<&Arc<Account>>,
+    ) -> Account {
+        let verifier = |hash: PasswordHash| {
+            let mut known = before.into_iter().flat_map(|account| &account.verifiers);
+            let same = known.find(|verifier| *verifier.hash() == hash).cloned();
+            same.unwrap_or_else(|| Arc::new(Verifier::new(hash, Arc::clone(&self.hashing))))
+        };
+        Account {
+            permissions: match before.filter(|account| account.rights == rights) {
+                Some(same) => Arc::clone(&same.permissions),
+                None => Arc::new(Permissions::new(&name, &rights)),
+            },
+            verifiers: hashes.map(verifier).collect(),
+            name,
+            rights,
+            stored: None,
         }
     }
 
-    /// The lines of ACL LIST, in Redis's format but without password hashes.
-    pub(crate) fn lines(&self) -> Vec<String> {
-        match &*lock(&self.accounts) {
-            None => vec![format!("user {DEFAULT_USER} on nopass ~* &* +@all")],
-            Some(accounts) => accounts.iter().map(|account| account.line()).collect(),
+    /// Replaces the stored users with those at index `applied`, unless newer ones are known. Returns whether they
+    /// have changed.
+    pub(crate) fn adopt(&self, applied: u64, stored: &Arc<StoredUsers>) -> bool {
+        let mut directory = lock(&self.directory);
+        let is_newer = applied > directory.applied && !Arc::ptr_eq(stored, &directory.stored);
+        directory.applied = directory.applied.max(applied);
+        if is_newer {
+            directory.stored = Arc::clone(stored);
+            directory
+                .compiled
+                .retain(|name, _| stored.get(name.as_bytes()).is_some());
+            self.version.fetch_add(1, Ordering::Release);
         }
+        is_newer
+    }
+
+    pub(crate) fn confirm_until(&self, until: Instant) {
+        let mut directory = lock(&self.directory);
+        let before = directory.confirmed_until;
+        directory.confirmed_until = before.max(Some(until));
+        if before.is_none() {
+            self.version.fetch_add(1, Ordering::Release);
+        }
+    }
+
+    /// Suspends the connections of stored users if the last confirmation has expired. Otherwise returns when it will.
+    pub(crate) fn suspend_if_expired(&self, now: Instant) -> Option<Instant> {
+        let mut directory = lock(&self.directory);
+        if directory.confirmed_until.take_if(|until| *until <= now).is_some() && !directory.stored.is_empty()
+        {
+            self.version.fetch_add(1, Ordering::Release);
+            tracing::warn!(
+                "this node cannot confirm that its stored users are current, and rejects their requests"
+            );
+        }
+        directory.confirmed_until
+    }
+
+    /// Returns true on the first call.
+    pub(crate) fn begin_following(&self) -> bool {
+        !self.is_followed.swap(true, Ordering::Relaxed)
+    }
+
+    pub(crate) fn has_stored(&self) -> bool {
+        !lock(&self.directory).stored.is_empty()
     }
 
     pub(crate) fn are_configured(&self) -> bool {
-        lock(&self.accounts).is_some()
+        lock(&self.directory).configured.is_some()
+    }
+
+    /// Whether the configuration defines this user. Without `[auth]`, it defines `default`.
+    pub(crate) fn is_configured(&self, name: &[u8]) -> bool {
+        lock(&self.directory).is_configured(name)
+    }
+
+    pub(super) fn stored(&self, name: &[u8]) -> Option<Arc<StoredUser>> {
+        lock(&self.directory).stored.get(name).cloned()
+    }
+
+    pub(super) fn all(&self) -> (Option<Vec<Arc<Account>>>, Arc<StoredUsers>) {
+        let directory = lock(&self.directory);
+        (directory.configured.clone(), Arc::clone(&directory.stored))
     }
 
     /// The name in the login, if there is such a user.
     pub(crate) fn known_name(&self, login: &Login) -> Option<String> {
-        self.account(login).map(|account| account.user.name.clone())
+        self.account(&login.user).map(|account| account.name.clone())
     }
 
-    /// Whether the login must wait for [`Users::hash`] before it can be executed.
-    pub(crate) fn needs_hash(&self, login: &Login) -> bool {
-        !login.is_hashed
-            && self
-                .account(login)
-                .is_some_and(|account| verifier::needs_hash(&account.verifiers, &login.password))
+    /// Whether the login must wait for a confirmation of the stored users, or for [`Users::hash`].
+    pub(crate) fn needs_preparation(&self, login: &Login) -> bool {
+        !login.is_hashed && (!self.is_configured(&login.user) || self.to_hash(login).is_some())
     }
 
     /// See [`verifier::hash`].
     pub(crate) async fn hash(&self, login: &Login, wait_max: Duration) -> Result<(), Error> {
-        match self.account(login) {
+        match self.to_hash(login) {
             Some(account) => verifier::hash(&account.verifiers, &login.password, wait_max).await,
             None => Ok(()),
         }
     }
 
-    fn account(&self, login: &Login) -> Option<Arc<Account>> {
-        let accounts = lock(&self.accounts);
-        accounts
-            .iter()
-            .flatten()
-            .find(|account| account.user.name == login.user)
-            .cloned()
+    fn to_hash(&self, login: &Login) -> Option<Arc<Account>> {
+        self.account(&login.user)
+            .filter(|account| verifier::needs_hash(&account.verifiers, &login.password))
     }
 
-    /// The identity of the first account and password that match.
-    fn identity(&self, matches: impl Fn(&Account, &Verifier) -> bool) -> Identity {
-        let accounts = lock(&self.accounts);
-        let Some(accounts) = &*accounts else {
-            return Identity::Open;
-        };
-        let known = accounts.iter().find_map(|account| {
-            let verifier = account.verifiers.iter().find(|one| matches(account, one))?;
-            Some(Identity::Known(Arc::clone(account), Arc::clone(verifier)))
-        });
-        known.unwrap_or(Identity::Anonymous)
+    /// Compiles a stored user when it is first needed, so that many users do not slow down a start or a change.
+    pub(super) fn account(&self, name: &[u8]) -> Option<Arc<Account>> {
+        let mut directory = lock(&self.directory);
+        if directory.is_configured(name) {
+            let mut accounts = directory.configured.iter().flatten();
+            return accounts.find(|account| account.name.as_bytes() == name).cloned();
+        }
+        let user = Arc::clone(directory.stored.get(name)?);
+        let name = text(&user.name);
+        let before = directory.compiled.get(&name);
+        let is_current =
+            |account: &&Arc<Account>| account.stored.as_ref().is_some_and(|own| Arc::ptr_eq(own, &user));
+        if let Some(current) = before.filter(is_current) {
+            return Some(Arc::clone(current));
+        }
+        let hashes = user
+            .hashes
+            .iter()
+            .filter_map(|hash| PasswordHash::parse(&text(hash)));
+        let mut account = self.compile(name.clone(), rights_of(&user), hashes, before);
+        account.stored = Some(user);
+        let account = Arc::new(account);
+        directory.compiled.insert(name, Arc::clone(&account));
+        Some(account)
+    }
+
+    /// The identity of a connection that has not logged in.
+    fn initial_identity(&self) -> Identity {
+        match self.are_configured() {
+            true => Identity::Anonymous,
+            false => Identity::Open,
+        }
+    }
+
+    /// `proves` tells whether the connection has shown a password.
+    fn identity(&self, account: Arc<Account>, proves: impl Fn(&Verifier) -> bool) -> Option<Identity> {
+        if account.stored.is_none() {
+            let used = account
+                .verifiers
+                .iter()
+                .find(|verifier| proves(verifier))
+                .cloned()?;
+            return Some(Identity::Known(account, Some(used)));
+        }
+        Some(match lock(&self.directory).confirmed_until {
+            Some(_) => Identity::Known(account, None),
+            None => Identity::Suspended(account),
+        })
+    }
+}
+
+impl Directory {
+    fn is_configured(&self, name: &[u8]) -> bool {
+        match &self.configured {
+            Some(accounts) => accounts.iter().any(|account| account.name.as_bytes() == name),
+            None => name == DEFAULT_USER.as_bytes(),
+        }
+    }
+}
+
+fn text(bytes: &Bytes) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
+/// A rule that does not parse names a command of a later release, which this node cannot run anyway.
+fn rights_of(user: &StoredUser) -> Rights {
+    Rights {
+        keys: user.keys.iter().map(text).collect(),
+        channels: Some(user.channels.iter().map(text).collect()),
+        databases: (!user.databases.is_empty()).then(|| user.databases.iter().copied().collect()),
+        commands: user
+            .commands
+            .iter()
+            .filter_map(|rule| Rule::parse(&text(rule)))
+            .collect(),
     }
 }
 
 impl Account {
-    /// Whether it differs from this user only in passwords.
-    fn has_rules(&self, user: &User, limits: &UserLimits) -> bool {
-        let own = &self.user;
-        (&own.name, &own.keys, &own.commands) == (&user.name, &user.keys, &user.commands)
-            && (&self.limits.channels, &self.limits.databases) == (&limits.channels, &limits.databases)
+    fn accepts(&self, password: &Password) -> bool {
+        let matches = self.verifiers.iter().any(|verifier| verifier.accepts(password));
+        match &self.stored {
+            Some(user) => user.is_enabled && (matches || user.accepts_any_password),
+            None => matches,
+        }
     }
 
-    fn line(&self) -> String {
-        let keys = self.user.keys.iter().map(|key| format!(" ~{key}"));
-        let channels = self
-            .limits
-            .channels
-            .iter()
-            .flatten()
-            .map(|channel| format!(" &{channel}"));
-        let databases = self.limits.databases.iter().map(|databases| {
-            let numbers: Vec<String> = databases.iter().map(DbIndex::to_string).collect();
-            format!(" db={}", numbers.join(","))
-        });
-        let commands = self.user.commands.iter().map(|rule| format!(" {rule}"));
-        let rules: String = keys
-            .chain(channels)
-            .chain(databases)
-            .chain([" -@all".into()])
-            .chain(commands)
-            .collect();
-        format!("user {} on{rules}", self.user.name)
+    /// The index at which a stored user was created.
+    fn created(&self) -> Option<u64> {
+        self.stored.as_ref().map(|user| user.created)
     }
 }
 
@@ -225,26 +345,38 @@ impl Access {
     pub(crate) fn new(users: Arc<Users>) -> Access {
         Access {
             version: users.version.load(Ordering::Acquire),
-            identity: users.identity(|_, _| false),
+            identity: users.initial_identity(),
             users,
         }
     }
 
-    /// Applies a reload of the users, and returns whether it affects this connection.
+    /// Applies a change of the users, and returns whether it affects this connection.
+    #[inline]
     pub(crate) fn refresh(&mut self) -> bool {
         let version = self.users.version.load(Ordering::Acquire);
-        if version == self.version {
-            return false;
-        }
+        version != self.version && self.look_up(version)
+    }
+
+    #[cold]
+    fn look_up(&mut self, version: u64) -> bool {
         self.version = version;
-        let now = self.users.identity(|account, verifier| match &self.identity {
-            Identity::Known(own, used) => {
-                own.user.name == account.user.name && used.hash() == verifier.hash()
-            }
-            Identity::Open | Identity::Anonymous => false,
+        let used = match &self.identity {
+            Identity::Known(_, used) => used.as_ref().map(|verifier| *verifier.hash()),
+            _ => None,
+        };
+        let same = self.account().and_then(|own| {
+            let account = self.users.account(own.name.as_bytes());
+            account.filter(|account| account.created() == own.created())
+        });
+        let now = same.and_then(|account| self.users.identity(account, |one| Some(*one.hash()) == used));
+        let now = now.unwrap_or_else(|| match self.stored_user() {
+            // The requests of a deleted user must not run as `default`.
+            Some(_) => Identity::Anonymous,
+            None => self.users.initial_identity(),
         });
         let is_same = match (&self.identity, &now) {
-            (Identity::Known(before, _), Identity::Known(now, _)) => {
+            (Identity::Known(before, _) | Identity::Suspended(before), Identity::Known(now, _))
+            | (Identity::Suspended(before), Identity::Suspended(now)) => {
                 Arc::ptr_eq(&before.permissions, &now.permissions)
             }
             (Identity::Open, Identity::Open) | (Identity::Anonymous, Identity::Anonymous) => true,
@@ -254,16 +386,34 @@ impl Access {
         !is_same
     }
 
+    #[inline]
+    fn account(&self) -> Option<&Account> {
+        match &self.identity {
+            Identity::Open | Identity::Anonymous => None,
+            Identity::Known(account, _) | Identity::Suspended(account) => Some(account),
+        }
+    }
+
+    /// The name of a stored user, and the index at which it was created.
+    pub(crate) fn stored_user(&self) -> Option<(String, u64)> {
+        let account = self.account()?;
+        account.created().map(|created| (account.name.clone(), created))
+    }
+
     /// Parses a request and checks that the user may send it.
     pub(crate) fn parse(&self, id: Option<CommandId>, argv: &Argv) -> Result<Action, Error> {
         match &self.identity {
             Identity::Open => commands::parse_at(id, argv),
-            Identity::Anonymous => {
+            Identity::Anonymous | Identity::Suspended(_) => {
                 let spec = id.and_then(commands::at);
                 if spec.is_some_and(|spec| spec.flags.contains(&Flag::NoAuth)) {
                     return commands::parse_at(id, argv);
                 }
-                Err(no_auth("Authentication required."))
+                Err(if self.needs_auth() {
+                    no_auth("Authentication required.")
+                } else {
+                    suspended()
+                })
             }
             Identity::Known(account, _) => {
                 let action = commands::parse_at(id, argv)?;
@@ -275,30 +425,32 @@ impl Access {
 
     /// Executes AUTH. A wrong password, or the absence of users, is an error and changes nothing.
     pub(crate) fn log_in(&mut self, login: &Login) -> Result<(), Error> {
-        let matches = |account: &Account, verifier: &Verifier| {
-            account.user.name == login.user && verifier.accepts(&login.password)
-        };
-        match self.users.identity(matches) {
+        let account = self.users.account(&login.user);
+        let known = account
+            .filter(|account| account.accepts(&login.password))
+            .and_then(|account| self.users.identity(account, |one| one.accepts(&login.password)));
+        let is_open = !self.users.are_configured();
+        self.identity = match known {
+            Some(known) => known,
             // As in Redis, a client that sends an unnecessary password still works.
-            Identity::Open if login.is_named && login.user == DEFAULT_USER => Ok(()),
-            Identity::Open if !login.is_named => Err(err(
-                "AUTH <password> called without any password configured for the default user. Are you sure your \
-                 configuration is correct?",
-            )),
-            Identity::Open | Identity::Anonymous => Err(Error::new(
-                Code::WrongPass,
-                "invalid username-password pair or user is disabled.",
-            )),
-            known => {
-                self.identity = known;
-                Ok(())
+            None if is_open && login.is_named && login.user == DEFAULT_USER => Identity::Open,
+            None if is_open && !login.is_named => {
+                return Err(err(
+                    "AUTH <password> called without any password configured for the default user. Are you sure your \
+                     configuration is correct?",
+                ));
             }
-        }
+            None => {
+                let text = "invalid username-password pair or user is disabled.";
+                return Err(Error::new(Code::WrongPass, text));
+            }
+        };
+        Ok(())
     }
 
     /// Returns to the state before AUTH.
     pub(crate) fn log_out(&mut self) {
-        self.identity = self.users.identity(|_, _| false);
+        self.identity = self.users.initial_identity();
     }
 
     pub(crate) fn needs_auth(&self) -> bool {
@@ -317,10 +469,7 @@ impl Access {
 
     /// `None` without `[auth]`, and before AUTH.
     pub(crate) fn permissions(&self) -> Option<&Permissions> {
-        match &self.identity {
-            Identity::Open | Identity::Anonymous => None,
-            Identity::Known(account, _) => Some(&*account.permissions),
-        }
+        self.account().map(|account| &*account.permissions)
     }
 
     /// Whether the user may see a message. Fails if the user may no longer hold the subscription.
@@ -328,6 +477,7 @@ impl Access {
         match &self.identity {
             Identity::Open => Ok(true),
             Identity::Anonymous => Err(no_auth("the login is no longer valid")),
+            Identity::Suspended(_) => Err(suspended()),
             Identity::Known(account, _) => account.permissions.may_receive(delivery),
         }
     }
@@ -347,9 +497,14 @@ impl Access {
         match &self.identity {
             Identity::Open => DEFAULT_USER,
             Identity::Anonymous => "",
-            Identity::Known(account, _) => &account.user.name,
+            Identity::Known(account, _) | Identity::Suspended(account) => &account.name,
         }
     }
+}
+
+fn suspended() -> Error {
+    let text = "this node cannot confirm that the user is still valid; nothing was done, try another node";
+    Error::new(Code::ClusterDown, text)
 }
 
 pub(crate) fn no_auth(text: &'static str) -> Error {
@@ -359,7 +514,6 @@ pub(crate) fn no_auth(text: &'static str) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::commands::login::Password;
 
     fn user(name: &str, password: &str) -> User {
         User {
@@ -396,6 +550,22 @@ mod tests {
             assert_eq!(PasswordHash::parse(wrong), None, "{wrong}");
         }
         assert_eq!(format!("{secret:?}"), "PasswordHash(…)");
+    }
+
+    #[test]
+    fn a_configured_user_stays_logged_in_while_its_password_is_listed() {
+        let users = Arc::new(Users::new(Some(vec![user("a", "old")])));
+        let (mut old, mut new) = (Access::new(Arc::clone(&users)), Access::new(Arc::clone(&users)));
+        old.log_in(&login("a", "old")).unwrap();
+        let limits = UserLimits {
+            more_passwords: vec![PasswordHash::of(b"new")],
+            ..UserLimits::default()
+        };
+        users.replace_with(Some(vec![user("a", "old")]), &[("a".into(), limits)].into());
+        new.log_in(&login("a", "new")).unwrap();
+        assert!(!old.refresh() && !new.refresh());
+        users.replace(Some(vec![user("a", "new")]));
+        assert!(old.refresh() && old.needs_auth() && !new.refresh());
     }
 
     #[test]

@@ -1,7 +1,9 @@
 //! Access control: `auth` identifies the user of a connection, and `permissions` checks each request.
 
 pub(super) mod auth;
+mod changes;
 pub(super) mod channels;
+mod inspect;
 pub(super) mod password;
 pub(super) mod permissions;
 mod verifier;

@@ -5,6 +5,7 @@
 //! pattern covers all that it could reach. Who may use a lease or a session depends on the replicated state, so the
 //! store checks that.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
@@ -16,7 +17,6 @@ use crate::kv::{
 };
 use crate::node::{Delivery, SWITCH_MASTER, TopicKind};
 
-use super::auth::{User, UserLimits};
 use crate::client::commands::administration::Administration;
 use crate::client::commands::categories::{self, categories};
 use crate::client::commands::{
@@ -36,6 +36,23 @@ enum RuleTarget {
     All,
     Category(&'static str),
     Command(CommandId),
+}
+
+/// The rules of one user.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Rights {
+    pub(super) keys: Vec<String>,
+    /// `None` stands for the key patterns.
+    pub(super) channels: Option<Vec<String>>,
+    /// `None` allows all.
+    pub(super) databases: Option<BTreeSet<DbIndex>>,
+    pub(super) commands: Vec<Rule>,
+}
+
+impl Rights {
+    pub(super) fn channel_patterns(&self) -> &[String] {
+        self.channels.as_ref().unwrap_or(&self.keys)
+    }
 }
 
 /// The compiled rules of one user.
@@ -126,8 +143,7 @@ fn lists_function_names(argv: &Argv) -> bool {
 }
 
 impl Permissions {
-    /// Compiles a user's configuration.
-    pub(crate) fn new(user: &User, limits: &UserLimits) -> Permissions {
+    pub(super) fn new(name: &str, user: &Rights) -> Permissions {
         let is_allowed = |applies_to: &dyn Fn(&Rule) -> bool| {
             let last = user.commands.iter().rev().find(|rule| applies_to(rule));
             last.is_some_and(|rule| rule.allows)
@@ -140,21 +156,19 @@ impl Permissions {
             is_unrestricted(spec) || is_default || is_allowed(&|rule| rule.applies_to(spec))
         };
         let names: Vec<&str> = commands::specs().filter(may_use).map(|spec| spec.name).collect();
-        let channels = limits
-            .channels
-            .as_ref()
-            .unwrap_or(&user.keys)
+        let channels = user
+            .channel_patterns()
             .iter()
             .map(|channel| channel.clone().into())
             .collect();
         let patterns = user.keys.iter().map(|key| key.clone().into()).collect();
         Permissions {
             grants: Arc::new(Grants::new(
-                &user.name,
+                name,
                 names.join(" ").into(),
                 patterns,
                 channels,
-                limits.databases.clone(),
+                user.databases.clone(),
             )),
             commands: commands::sorted().iter().map(may_use).collect(),
             reads_keys: commands::specs()
@@ -201,6 +215,17 @@ impl Permissions {
         let sub = sub.map_or(String::new(), |sub| format!("|{}", escape::excerpt(sub, 32)));
         let command = format!("{name}{sub}").to_ascii_lowercase();
         Err(self.user().denied(&format!("run the '{command}' command")))
+    }
+
+    /// Fails unless the user is an administrator: one that changing users could give no further right.
+    #[cold]
+    fn check_all_rights(&self) -> Result<(), Error> {
+        let has_all = self.is_admin
+            && !self.commands.contains(&false)
+            && self.grants.check_scope(Scope::Everything).is_ok()
+            && self.grants.check_channel_pattern(b"*").is_ok();
+        let action = "manage users: that needs all commands, keys, channels and databases (+@all ~* &*)";
+        has_all.then_some(()).ok_or_else(|| self.user().denied(action))
     }
 
     /// Whether the user is limited to some databases.
@@ -309,6 +334,7 @@ impl Permissions {
                 .names
                 .iter()
                 .try_for_each(|name| check_topic(&self.grants, change.kind, name)),
+            Action::Administer(command) if command.needs_all_rights() => self.check_all_rights(),
             // These show other users' arguments.
             Action::Administer(Administration::SlowlogGet(_))
             | Action::Connection(ConnectionAction::Monitor) => self.grants.check_scope(Scope::Everything),
@@ -331,18 +357,14 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::client::PasswordHash;
 
     fn permissions(commands: &[&str], keys: &[&str]) -> Permissions {
-        Permissions::new(
-            &User {
-                name: "app".into(),
-                password: PasswordHash::of(b"secret"),
-                keys: keys.iter().map(ToString::to_string).collect(),
-                commands: commands.iter().map(|rule| Rule::parse(rule).unwrap()).collect(),
-            },
-            &UserLimits::default(),
-        )
+        let rights = Rights {
+            keys: keys.iter().map(ToString::to_string).collect(),
+            commands: commands.iter().map(|rule| Rule::parse(rule).unwrap()).collect(),
+            ..Rights::default()
+        };
+        Permissions::new("app", &rights)
     }
 
     /// What is said against a request, empty if nothing is.

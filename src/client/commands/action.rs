@@ -204,6 +204,7 @@ impl Action {
             | Action::Backup
             | Action::Subscription(_)
             | Action::Feed { .. }
+            | Action::Administer(Administration::Users(_))
             | Action::Page(_) => Kind::Read,
             Action::Transaction(TransactionAction::Watch(_)) => Kind::Read,
             Action::Transaction(TransactionAction::Multi) => Kind::Local,

@@ -2,6 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
+
+use super::login::Password;
+use crate::kv::Argv;
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Administration {
     ListClients(Box<Filter>),
@@ -13,10 +18,12 @@ pub(crate) enum Administration {
     },
     /// CLIENT KILL with an address, which fails if there is no such client.
     KillClient(String),
-    /// ACL LIST.
-    ListUsers,
-    /// ACL USERS.
-    UserNames,
+    Users(Box<UserQuery>),
+    /// The connection turns it into a write once it has checked the caller's permissions.
+    ChangeUsers(Box<UserChange>),
+    /// ACL LOG, with the maximum number of entries.
+    Denials(usize),
+    ResetDenials,
     /// With lowercase patterns.
     ConfigGet(Vec<Vec<u8>>),
     /// With lowercase names.
@@ -32,6 +39,39 @@ pub(crate) enum Administration {
     SaveInBackground,
     /// BGREWRITEAOF.
     RewriteLog,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum UserQuery {
+    /// ACL LIST.
+    List,
+    /// ACL USERS.
+    Names,
+    /// ACL GETUSER.
+    Get(Bytes),
+    /// ACL DRYRUN, with the user and the request.
+    DryRun(Bytes, Argv),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum UserChange {
+    /// ACL SETUSER, with the name and the rules. Any rule may contain a password.
+    Set(Bytes, Vec<Password>),
+    /// ACL DELUSER.
+    Delete(Vec<Bytes>),
+}
+
+impl Administration {
+    /// Whether it could extend the caller's rights, or reveals hashes or the keys of other users.
+    pub(crate) fn needs_all_rights(&self) -> bool {
+        match self {
+            Administration::Users(query) => matches!(**query, UserQuery::Get(_) | UserQuery::DryRun(..)),
+            Administration::ChangeUsers(_) | Administration::Denials(_) | Administration::ResetDenials => {
+                true
+            }
+            _ => false,
+        }
+    }
 }
 
 /// Selects the clients that meet all of the given conditions.

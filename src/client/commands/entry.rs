@@ -20,7 +20,8 @@ const DENY_OOM: &str = "append bitfield bitop blmove brpoplpush copy decr decrby
     setrange sinterstore sort sunionstore xadd xgroup|create xgroup|createconsumer xsetid zadd zdiffstore zincrby \
     zinterstore zrangestore zunionstore";
 
-const ADMIN: &str = "acl|list acl|users client|kill client|list client|unblock";
+const ADMIN: &str = "acl|deluser acl|dryrun acl|getuser acl|list acl|log acl|setuser acl|users \
+    client|kill client|list client|unblock";
 
 const NO_SCRIPT: &str = "acl auth bgrewriteaof bgsave client config debug discard eval eval_ro evalsha evalsha_ro \
     exec fcall fcall_ro function hello latency module monitor multi psubscribe punsubscribe quit reset role save \

@@ -15,7 +15,7 @@ pub(crate) struct Login {
     /// Whether the request named the user explicitly.
     pub(crate) is_named: bool,
     pub(crate) password: Password,
-    /// Whether the password has been through the user's slow hash.
+    /// Whether the user has been confirmed, and the password has been through its slow hashes.
     pub(crate) is_hashed: bool,
 }
 

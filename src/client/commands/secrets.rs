@@ -14,7 +14,7 @@ pub(crate) fn has_secret(mut argv: &[Bytes]) -> bool {
             "once" => 1,
             "seq" => 2,
             "hello" => return arguments.len() > 1,
-            "acl" => return mentions(&["setuser"]),
+            "acl" => return mentions(&["setuser", "dryrun"]),
             "config" | "sentinel" | "migrate" => return mentions(&["pass", "auth"]),
             name => return name.starts_with("auth"),
         };
@@ -44,6 +44,7 @@ mod tests {
             "\"AUTH ops pw",
             "HELLO 3 AUTH ops pw",
             "ACL SETUSER a >pw",
+            "ACL DRYRUN a AUTH pw",
             "CONFIG SET timeout 1 requirepass pw",
             "config set masterauth pw",
             "SENTINEL SET m auth-pass pw",

@@ -98,8 +98,8 @@ pub(super) const SPECS: &[CommandSpec] = &[
         )
         .parser(|_| Ok(Action::Page(Page::LastSave))),
     spec("ACL", -2, &[], Keys::NONE)
-        .syntax("WHOAMI|LIST|USERS|CAT|HELP")
-        .summary("inspects users and permissions")
+        .syntax("SETUSER|DELUSER|GETUSER|LIST|WHOAMI|…")
+        .summary("manages users and permissions")
         .subcommands(acl::SUBCOMMANDS)
         .parser(acl::acl),
     spec("DEBUG", -2, &[Flag::Admin], Keys::NONE)

@@ -20,7 +20,7 @@ use super::session::Session;
 use super::tracking::{self, Tracking};
 use super::transaction::{NodeRequest, Transaction, count_receivers, not_allowed, with_locals};
 use crate::client::census::Rounds;
-use crate::client::commands::administration::Administration;
+use crate::client::commands::administration::{Administration, UserChange};
 use crate::client::commands::tracking::TrackingAction;
 use crate::client::commands::{
     self, Action, ConnectionAction, Kind, RetryId, TopicQuery, TransactionAction, err,
@@ -30,7 +30,7 @@ use crate::client::protocol::codec::{Frame, Protocol};
 use crate::client::protocol::reply::{Encoding, Response};
 use crate::client::scan::Cursor;
 use crate::client::service::{
-    Service, audit, large::LARGE_BYTES, mode::RedisMode, quantum::Quantum, registry::Client,
+    Service, audit, denials::Denial, large::LARGE_BYTES, mode::RedisMode, quantum::Quantum, registry::Client,
 };
 use crate::kv::{
     Argv, Code, DbIndex, Dedup, Error, Mutation, Query, Read, Reply, TRANSACTION_MAX_BYTES, User, Write,
@@ -275,6 +275,34 @@ impl<'a> Dispatcher<'a> {
         self.session.ping_failure(&argv.text, service)
     }
 
+    /// Logs a permitted administrative command. A change to users is validated first, and becomes a write.
+    #[cold]
+    fn audit(&self, mut action: Action, argv: &Argv, input: &mut Input) -> Result<Action, Error> {
+        let (users, client) = (&self.service.users, self.session.client());
+        if let Action::Administer(Administration::ChangeUsers(change)) = &action {
+            self.service.adopt_applied_users();
+            let write = users.write_for(change)?;
+            match &**change {
+                UserChange::Set(..) if !users.are_configured() => tracing::warn!(
+                    "a user is being stored, but clients that do not log in still have full access: set \
+                     auth.password_file"
+                ),
+                UserChange::Delete(names) if !self.transaction.is_open() => {
+                    // A client that deletes its own user gets the reply before its connection closes.
+                    let is_named =
+                        |(own, _): &mut (String, u64)| names.iter().any(|name| name == own.as_str());
+                    if client.details().stored_user.take_if(is_named).is_some() {
+                        input.stop();
+                    }
+                }
+                _ => {}
+            }
+            action = Action::Write(write);
+        }
+        audit::log_command(client, argv);
+        Ok(action)
+    }
+
     /// Returns the deferred request, or parses the next one.
     #[inline]
     pub(super) fn next_request(&mut self, input: &mut Input, output: &mut Output) -> Option<Request> {
@@ -297,7 +325,7 @@ impl<'a> Dispatcher<'a> {
                         Err(_) => {}
                     }
                     if action.as_ref().is_ok_and(audit::applies_to) {
-                        audit::log_command(self.session.client(), &argv);
+                        action = action.and_then(|action| self.audit(action, &argv, input));
                     }
                     (protocol, action, input.codec().recycle(argv))
                 }
@@ -347,14 +375,13 @@ impl<'a> Dispatcher<'a> {
             || (pipeline.conflicts_with(action, push.is_active()) && !self.transaction.queues(action))
     }
 
-    /// Whether it is a login whose password must be hashed first, a SELECT that the leader must confirm, or turns
-    /// tracking on.
+    /// Whether it is a login that must be prepared, a SELECT that the leader must confirm, or turns tracking on.
     fn needs_preparation(&self, action: &ConnectionAction) -> bool {
         select::needs_check(action, &self.service.node)
             || matches!(action, ConnectionAction::Tracking(TrackingAction::Switch(switch)) if switch.needs_sync())
             || action
                 .login()
-                .is_some_and(|login| self.service.users.needs_hash(login))
+                .is_some_and(|login| self.service.users.needs_preparation(login))
     }
 
     /// Appends a request to the pipeline, either complete or with a task for the node. Returns whether the
@@ -438,6 +465,10 @@ impl<'a> Dispatcher<'a> {
     /// Tells the transaction about a rejected request, and returns the error for the client.
     fn reject(&mut self, error: Error, trace: &Trace, arguments: usize) -> Error {
         self.transaction.fail();
+        if error.code == Code::NoPerm {
+            let user = self.session.access().user();
+            self.record_denial(Denial::of_request(user, &error, self.transaction.is_open()));
+        }
         match trace.command_name() {
             Some("EXEC") => return self.transaction.on_exec_rejected(error),
             Some("WATCH") if arguments > 1 => self.transaction.on_watch_rejected(),
@@ -446,6 +477,12 @@ impl<'a> Dispatcher<'a> {
             _ => {}
         }
         error
+    }
+
+    #[cold]
+    fn record_denial(&self, denial: Denial) {
+        let now = self.service.node.unix_time();
+        self.service.denials.record(denial, self.session.client(), now);
     }
 
     /// Adds the action's task to the batch. `Err` is an immediate reply, which need not be an error.
@@ -577,6 +614,10 @@ impl<'a> Dispatcher<'a> {
                 EventConfig::get(self.service, &patterns, self.session.mode())
             }
             (true, Administration::ConfigSet(pairs)) => EventConfig::set(self.service, &pairs)?,
+            (_, Administration::Users(query)) => {
+                let view = Operation::View(self.session.mode());
+                return Ok((Continuation::Users(query), view.into()));
+            }
             (_, command) => return Err(self.administer(command, input)),
         };
         Ok((Continuation::Config(Box::new(config)), task))
@@ -623,6 +664,7 @@ impl<'a> Dispatcher<'a> {
             self.service
                 .failed_logins()
                 .on_rejected(self.session.client(), user.as_deref());
+            self.record_denial(Denial::of_login(user.as_deref().unwrap_or("(unknown user)")));
         }
         self.on_access_changed(input);
         response
@@ -750,7 +792,7 @@ impl<'a> Dispatcher<'a> {
     }
 }
 
-fn linearizable(mode: ReadMode) -> ReadMode {
+pub(super) fn linearizable(mode: ReadMode) -> ReadMode {
     match mode {
         ReadMode::Quorum | ReadMode::Stale => ReadMode::Quorum,
         ReadMode::Lease => ReadMode::Lease,

@@ -1,4 +1,4 @@
-//! The parts of logging in that wait: the deadline for the first login, and slow password hashes.
+//! The parts of logging in that wait: the deadline for the first login, confirming stored users, and slow hashes.
 
 use std::io;
 use std::pin::pin;
@@ -9,6 +9,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use super::dispatch::linearizable;
 use super::{Connection, timed_out};
 use crate::client::commands::Action;
 
@@ -40,7 +41,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         Err(timed_out("no login in time"))
     }
 
-    /// If the deferred request is a login whose password has not been hashed, hashes it and returns true.
+    /// If the deferred request is a login that has not been prepared, prepares it and returns true.
     pub(super) async fn hash_deferred_login(&mut self) -> bool {
         let Some(request) = self.input.deferred_mut() else {
             return false;
@@ -51,8 +52,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         let Some(login) = action.login_mut().filter(|login| !login.is_hashed) else {
             return false;
         };
-        let wait_max = self.service.options.request_timeout;
-        match Box::pin(self.service.users.hash(login, wait_max)).await {
+        let (service, mode) = (self.service, linearizable(self.dispatcher.session().mode()));
+        let is_stored = !service.users.is_configured(&login.user);
+        if is_stored && !self.pipeline.is_empty() {
+            // An earlier request may change the user.
+            return false;
+        }
+        let prepare = async {
+            if is_stored {
+                service.confirm_users(mode).await?;
+            }
+            service.users.hash(login, service.options.request_timeout).await
+        };
+        let prepared = Box::pin(prepare).await;
+        match prepared {
             Ok(()) => login.is_hashed = true,
             Err(error) => request.action = Err(error),
         }

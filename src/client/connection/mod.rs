@@ -119,7 +119,7 @@ pub(super) async fn serve_stream<S: AsyncRead + AsyncWrite + Unpin>(
             service.counters.on_killed();
             Err(io::Error::new(
                 io::ErrorKind::ConnectionAborted,
-                "killed by CLIENT KILL",
+                "killed by CLIENT KILL or ACL DELUSER",
             ))
         }
     };
@@ -409,6 +409,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             Ok(Action::Administer(Administration::ListClients(_))) => {
                 self.service.redis_mode() == RedisMode::Standalone
             }
+            Ok(Action::Administer(Administration::Users(_))) => true,
             Ok(Action::Administer(command)) => EventConfig::is_in(command),
             _ => request.bytes > LARGE_BYTES,
         }

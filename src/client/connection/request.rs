@@ -11,6 +11,7 @@ use super::receivers::Receivers;
 use super::transaction::{Local, Transaction, with_locals};
 use crate::client::acl::auth::Access;
 use crate::client::census::Rounds;
+use crate::client::commands::administration::UserQuery;
 use crate::client::commands::{self, Action, Page, RangeRead, ScanStep, TopicChange, err};
 use crate::client::introspection::{event_config::EventConfig, info::info_while_loading};
 use crate::client::protocol::codec::{Protocol, decode_arguments};
@@ -165,6 +166,7 @@ pub(super) enum Continuation {
     Deferred(Box<Deferred>),
     Block,
     Config(Box<EventConfig>),
+    Users(Box<UserQuery>),
     Range(Box<RangeRead>),
     Scan(Box<(Option<Cursor>, ScanStep)>),
     RandomKey,
@@ -265,6 +267,7 @@ impl Continuation {
                 State::Deferred(Box::new(Deferred::Publish(*receivers)))
             }
             (Self::Config(config), Outcome::Reply(reply)) => State::Ready(config.finish(service, reply)),
+            (Self::Users(query), outcome) => inspect_users(service, &query, outcome),
             (Self::Page(page), Outcome::Status(status)) => {
                 State::Deferred(Box::new(Deferred::Page(page, status)))
             }
@@ -295,6 +298,18 @@ impl Continuation {
 
 fn wrong_outcome() -> State {
     State::Ready(err("internal error: the node returned the wrong kind of reply").into())
+}
+
+/// Without a quorum, the lists show what this node knows.
+#[cold]
+fn inspect_users(service: &Service, query: &UserQuery, outcome: Outcome) -> State {
+    match (outcome, query) {
+        (Outcome::View(view), _) => service.adopt_users(view.applied(), view.users()),
+        (_, UserQuery::List | UserQuery::Names) => service.adopt_applied_users(),
+        (Outcome::Reply(error), _) => return State::Ready(error.into()),
+        _ => return wrong_outcome(),
+    }
+    State::Ready(service.users.inspect(query).unwrap_or_else(Response::from))
 }
 
 /// The node returned a view because the read is large.

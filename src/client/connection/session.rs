@@ -242,6 +242,7 @@ impl Session {
         self.access.log_in(login)?;
         let mut details = self.client.details();
         details.user = self.access.user().into();
+        details.stored_user = self.access.stored_user();
         details.has_logged_in = true;
         Ok(())
     }
@@ -255,6 +256,7 @@ impl Session {
         let mut details = self.client.details();
         (details.resp3, details.is_monitor) = (false, false);
         details.name.clear();
+        details.stored_user = None;
         details.user = self.access.user().into();
     }
 

@@ -9,6 +9,7 @@ mod pubsub;
 mod receipts;
 mod scripts;
 mod tracking;
+mod users;
 
 use std::future::poll_fn;
 use std::pin::pin;

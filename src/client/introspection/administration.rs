@@ -35,8 +35,18 @@ pub(crate) fn execute(
             }
             Reply::Ok.into()
         }
-        Administration::ListUsers => Response::strings(service.users.lines()),
-        Administration::UserNames => Response::strings(service.users.names()),
+        Administration::Users(query) => {
+            service.adopt_applied_users();
+            service.users.inspect(&query)?
+        }
+        Administration::ChangeUsers(_) => {
+            return Err(err("internal error: a change to users must be a write"));
+        }
+        Administration::Denials(count) => service.denials.newest(count, service.node.unix_time()),
+        Administration::ResetDenials => {
+            service.denials.clear();
+            Reply::Ok.into()
+        }
         Administration::ConfigGet(patterns) => Response::Map(config::matching(service, &patterns)),
         Administration::ConfigSet(pairs) => config::set(service, &pairs)?.into(),
         Administration::ResetStat => {

@@ -5,9 +5,9 @@ use bytes::Bytes;
 use super::registry::Client;
 use crate::base::counter::Counter;
 use crate::base::escape::excerpt;
-use crate::client::commands::Action;
 use crate::client::commands::administration::Administration;
 use crate::client::commands::secrets::has_secret;
+use crate::client::commands::{Action, subcommand_of};
 use crate::kv::{Argv, Mutation};
 use crate::net::LogLimit;
 
@@ -60,6 +60,8 @@ pub(in crate::client) fn applies_to(action: &Action) -> bool {
             command,
             Administration::KillClients { .. }
                 | Administration::KillClient(_)
+                | Administration::ChangeUsers(_)
+                | Administration::ResetDenials
                 | Administration::ConfigSet(_)
                 | Administration::ResetStat
                 | Administration::SlowlogReset
@@ -72,8 +74,16 @@ pub(in crate::client) fn applies_to(action: &Action) -> bool {
 /// Logs a permitted command before it runs.
 #[cold]
 pub(in crate::client) fn log_command(client: &Client, argv: &Argv) {
+    let sets_user = subcommand_of(argv) == Some(("ACL", "SETUSER"));
     let mut argv: Vec<Bytes> = argv.iter().take(ARGUMENTS_MAX).collect();
-    if has_secret(&argv) {
+    if sets_user {
+        // The rules are valid, so no other one holds a password.
+        for rule in &mut argv {
+            if let Some(&sign @ (b'>' | b'<' | b'#' | b'!')) = rule.first() {
+                *rule = format!("{}(redacted)", char::from(sign)).into();
+            }
+        }
+    } else if has_secret(&argv) {
         argv.truncate(2);
         argv.push("(redacted)".into());
     }

@@ -3,6 +3,7 @@
 pub(super) mod audit;
 pub(super) mod budget;
 pub(super) mod counters;
+pub(super) mod denials;
 pub(super) mod large;
 pub(super) mod mode;
 mod monitors;
@@ -16,6 +17,7 @@ mod saves;
 pub(super) mod settings;
 pub(super) mod slowlog;
 pub(super) mod stats;
+mod stored_users;
 
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
@@ -49,6 +51,7 @@ pub struct Service {
     pub(super) contenders: quantum::Contenders,
     pub(super) users: Arc<Users>,
     failed_logins: audit::FailedLogins,
+    pub(super) denials: denials::Denials,
     login_timeout: Mutex<Duration>,
     redis_mode: OnceLock<RedisMode>,
     pub(super) cursors: Mutex<scan::Cursors>,
@@ -81,6 +84,7 @@ impl Service {
             snapshots: saves::BackgroundSaves::default(),
             cursors: Mutex::default(),
             failed_logins: audit::FailedLogins::default(),
+            denials: denials::Denials::default(),
             login_timeout: Mutex::default(),
             redis_mode: OnceLock::new(),
             started: Instant::now(),

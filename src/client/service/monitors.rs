@@ -58,6 +58,7 @@ fn line(argv: &Argv, db: DbIndex, address: &str, now: Duration) -> Option<Bytes>
     let public = match spec.name {
         "AUTH" => 1,
         "HELLO" => 2,
+        "ACL" if commands::secrets::has_secret(&Vec::from_iter(argv.iter().take(2))) => 2,
         _ => argv.len(),
     };
     let mut line = format!("+{}.{:06} [{db} {address}]", now.as_secs(), now.subsec_micros());

@@ -51,6 +51,8 @@ pub(crate) struct Details {
     pub(crate) name: String,
     /// Empty before AUTH.
     pub(crate) user: String,
+    /// The stored user whose deletion closes the connection, and the index at which it was created.
+    pub(crate) stored_user: Option<(String, u64)>,
     /// Stays set after RESET.
     pub(crate) has_logged_in: bool,
     pub(crate) library_name: String,
@@ -233,6 +235,10 @@ impl Client {
 
     pub(crate) fn is_evicted(&self) -> bool {
         self.evicted.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn disconnect(&self) {
+        self.killer.abort();
     }
 
     /// Ends the connection, on behalf of the client `by`.

@@ -140,6 +140,7 @@ async fn drive(
         });
         let answers: Vec<Answer> = answers.collect();
         databases.store(store.databases(), Relaxed);
+        queue.shared.users.publish(&store);
         feeds.tell();
         for mut answer in answers.into_iter().rev() {
             if let Outcome::Status(status) = &mut answer.outcome {

@@ -42,6 +42,7 @@ impl Summary {
                 store.redelivery_counts().unconfirmed_pops as usize,
             ),
             ("cached script", store.script_counts().scripts),
+            ("user", store.users().iter().count()),
         ];
         let tables = counts.into_iter().filter(|(_, count)| *count > 0);
         let tables =

@@ -33,6 +33,7 @@ mod sorted_sets;
 pub(super) mod spec;
 pub(super) mod streams;
 pub(super) mod strings;
+pub(super) mod users;
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -105,6 +106,7 @@ decoders! {
     scripts,
     functions,
     sessions,
+    users,
     strings,
     generic::metadata,
 }

@@ -25,7 +25,10 @@
 //! **Libraries.** From level 3, function libraries follow the scripts, in chunks of kind 40. Each is one string, as
 //! defined in `state::library`.
 //!
-//! **Redelivery.** From level 3, `redeliver-keys` follows the libraries as one string in chunks of kind 50, unless it
+//! **Users.** From level 3, stored users follow the libraries, in chunks of kind 41. Each is one string, as defined in
+//! `state::stored_users`.
+//!
+//! **Redelivery.** From level 3, `redeliver-keys` follows the users as one string in chunks of kind 50, unless it
 //! is empty. The unconfirmed pops follow in chunks of kind 51: `index │ position │ database │ deadline │ number of
 //! elements │ pop`, where the last is a string as defined in `commands::redelivery`.
 //!
@@ -72,6 +75,7 @@ const TOKENS: u8 = 7;
 const TYPED_RECORDS: u8 = 8;
 const SCRIPTS: u8 = 20;
 const LIBRARIES: u8 = 40;
+const USERS: u8 = 41;
 const REDELIVER_KEYS: u8 = 50;
 const POPS: u8 = 51;
 

@@ -9,7 +9,7 @@ use super::collections::PartialCollection;
 use super::listing::{Content, Listing};
 use super::{
     CACHED_REPLIES, DATABASE, DATABASE_COUNT, HEAD, LEASES, LIBRARIES, POPS, RECORDS, REDELIVER_KEYS, ROPE,
-    SCRIPTS, SESSIONS, STREAM_NODE_ENTRIES, TOKENS, TYPED_RECORDS, VERSION, VERSION_WITH_LEVEL,
+    SCRIPTS, SESSIONS, STREAM_NODE_ENTRIES, TOKENS, TYPED_RECORDS, USERS, VERSION, VERSION_WITH_LEVEL,
 };
 use crate::kv::apply::encoding::entry::level;
 use crate::kv::apply::encoding::write::read_user;
@@ -22,6 +22,7 @@ use crate::kv::state::dedup::session::{SESSIONS_MAX, Session};
 use crate::kv::state::lease::{LEASES_MAX, Lease};
 use crate::kv::state::library::LIBRARY_MAX_BYTES;
 use crate::kv::state::script_cache::SOURCE_MAX_BYTES;
+use crate::kv::state::stored_users::USER_MAX_BYTES;
 use crate::kv::state::timed::Ledger;
 use crate::kv::state::unconfirmed::{Pop, PopId, pop_id};
 use crate::kv::state::user::NAME_MAX_BYTES;
@@ -112,6 +113,7 @@ enum Start {
         rank: u64,
     },
     Library,
+    User,
     RedeliverKeys,
     /// Without its content.
     Pop(PopId, Pop),
@@ -132,6 +134,7 @@ impl Start {
             Start::Token { .. } => TOKENS,
             Start::Script { .. } => SCRIPTS,
             Start::Library => LIBRARIES,
+            Start::User => USERS,
             Start::RedeliverKeys => REDELIVER_KEYS,
             Start::Pop(..) => POPS,
             Start::Record { kind, .. } => *kind,
@@ -247,12 +250,18 @@ impl Restore {
             (LIBRARIES, _) if self.store.level() < FeatureLevel::V3 => {
                 Err(reader.malformed("libraries below feature level 3"))
             }
+            (USERS, _) if self.store.level() < FeatureLevel::V3 => {
+                Err(reader.malformed("users below feature level 3"))
+            }
             (REDELIVER_KEYS | POPS, _) if self.store.level() < FeatureLevel::V3 => {
                 Err(reader.malformed("redelivery below feature level 3"))
             }
             (DATABASE_COUNT, _) => self.read_database_count(&mut reader),
             (DATABASE, _) => self.read_databases(&mut reader),
-            (kind @ (RECORDS..=TYPED_RECORDS | SCRIPTS | LIBRARIES | REDELIVER_KEYS | POPS), Some(head)) => {
+            (
+                kind @ (RECORDS..=TYPED_RECORDS | SCRIPTS | LIBRARIES | USERS | REDELIVER_KEYS | POPS),
+                Some(head),
+            ) => {
                 let keys_max = head.count;
                 self.read_items(&mut reader, kind, keys_max)
             }
@@ -349,6 +358,7 @@ impl Restore {
                     rank: reader.number()?,
                 },
                 LIBRARIES => Start::Library,
+                USERS => Start::User,
                 REDELIVER_KEYS => Start::RedeliverKeys,
                 POPS => self.start_of_pop(reader)?,
                 _ if self.len() >= keys_max => {
@@ -365,6 +375,9 @@ impl Restore {
             }
             if rest > SOURCE_MAX_BYTES && kind == SCRIPTS || rest > LIBRARY_MAX_BYTES && kind == LIBRARIES {
                 return Err(reader.malformed("script too long"));
+            }
+            if rest > USER_MAX_BYTES && kind == USERS {
+                return Err(reader.malformed("user too long"));
             }
             if rest > Collection::ENCODED_MAX_BYTES && matches!(start, Start::Element) {
                 return Err(reader.malformed("element too long"));
@@ -583,6 +596,10 @@ impl Restore {
                 let encoded = owned(value);
                 self.store.unconfirmed.insert(id, Pop { encoded, ..pop });
             }
+            Start::User => self
+                .store
+                .put_user(&value)
+                .map_err(|problem| reader.malformed(problem))?,
             Start::Library => self
                 .add_library(&value)
                 .map_err(|problem| reader.malformed(problem))?,

@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::{
     CACHED_REPLIES, CHUNK_BYTES, DATABASE, DATABASE_COUNT, HEAD, LEASES, LIBRARIES, POPS,
     RECORD_HEAD_MAX_BYTES, RECORDS, RECORDS_AND_LEASES, REDELIVER_KEYS, ROPE, SCRIPTS, SESSIONS,
-    STREAM_NODE_ENTRIES, TOKENS, TYPED_RECORDS, VERSION, VERSION_WITH_LEVEL,
+    STREAM_NODE_ENTRIES, TOKENS, TYPED_RECORDS, USERS, VERSION, VERSION_WITH_LEVEL,
 };
 use crate::kv::apply::encoding::write::put_user;
 use crate::kv::codec::Field;
@@ -65,6 +65,7 @@ impl View {
             head: Some(head(self)),
             level: self.level(),
             items: tables
+                .chain(self.users().encoded().map(Item::User))
                 .chain(patterns.chain(pops))
                 .chain(self.stream_node_entries().map(Item::StreamNodeEntries))
                 .chain(count)
@@ -125,6 +126,7 @@ enum Item<'a> {
     Token(&'a TokenId, &'a Token),
     Script(&'a CachedScript),
     Library(&'a Library),
+    User(&'a [u8]),
     RedeliverKeys(&'a [u8]),
     Pop(&'a PopId, &'a Pop),
     StreamNodeEntries(u8),
@@ -149,6 +151,7 @@ impl<'a> Item<'a> {
             Item::Token(..) => TOKENS,
             Item::Script(_) => SCRIPTS,
             Item::Library(_) => LIBRARIES,
+            Item::User(_) => USERS,
             Item::RedeliverKeys(_) => REDELIVER_KEYS,
             Item::Pop(..) => POPS,
             Item::StreamNodeEntries(_) => STREAM_NODE_ENTRIES,
@@ -217,7 +220,7 @@ impl<'a> Item<'a> {
                 &[]
             }
             Item::Block(block) => block,
-            Item::Element(bytes) | Item::RedeliverKeys(bytes) => {
+            Item::Element(bytes) | Item::User(bytes) | Item::RedeliverKeys(bytes) => {
                 put_number(out, bytes.len() as u64);
                 bytes
             }

@@ -1,4 +1,4 @@
-//! The replicated state: the keys, and the tables of leases, sessions, tokens, scripts, libraries and pops.
+//! The replicated state: the keys, and the tables of leases, sessions, tokens, scripts, libraries, users and pops.
 
 mod browse;
 pub(super) mod databases;
@@ -16,6 +16,7 @@ pub(super) mod script_cache;
 pub(super) mod settings;
 pub(super) mod sha;
 pub(super) mod store;
+pub(super) mod stored_users;
 pub(super) mod timed;
 pub(super) mod unconfirmed;
 pub(super) mod user;

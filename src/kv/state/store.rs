@@ -15,6 +15,7 @@ use crate::kv::state::dedup::session::Sessions;
 use crate::kv::state::lease::Leases;
 use crate::kv::state::libraries::Libraries;
 use crate::kv::state::script_cache::Scripts;
+use crate::kv::state::stored_users::StoredUsers;
 use crate::kv::state::unconfirmed::Unconfirmed;
 use crate::kv::{DatabaseSize, DbIndex, Garbage, LOOKUP_BATCH_SIZE, Message, Reply, SizeLimits, View};
 
@@ -28,6 +29,7 @@ pub struct Store {
     pub(in crate::kv) tokens: Tokens,
     pub(in crate::kv) scripts: Scripts,
     pub(in crate::kv) libraries: Arc<Libraries>,
+    pub(super) users: Arc<StoredUsers>,
     pub(in crate::kv) unconfirmed: Unconfirmed,
     pub(in crate::kv) settings: Settings,
     /// Log time in milliseconds, as stamped by leaders. It never decreases, and is 0 before the first entry.
@@ -271,6 +273,7 @@ impl Store {
             self.tokens.sum(),
             self.scripts.sum(),
             self.libraries.sum(),
+            self.users.sum(),
             self.unconfirmed.sum(),
             self.settings.weight(),
         ];

@@ -19,6 +19,7 @@ use super::memory::MemoryGauge;
 use super::persist::{Done, Job};
 use super::pressure::ThreadShare;
 use super::{NodeError, Pulse};
+use crate::kv::StoredUsers;
 use crate::node::api::Tasks;
 use crate::node::cluster::wall_clock_error_ms;
 use crate::node::context::{CENSUS, SnapshotEvent};
@@ -45,6 +46,8 @@ pub struct Driver {
     joins: Option<JoinIo>,
     memory: Option<MemoryGauge>,
     commit_mark: CommitSchedule,
+    /// The users that were last published.
+    users: Arc<StoredUsers>,
     /// Fires at the next deadline, or earlier.
     timer: Pin<Box<Sleep>>,
 }
@@ -69,6 +72,7 @@ impl Driver {
                 .and_then(MemoryGauge::open),
             joins: None,
             commit_mark: CommitSchedule::default(),
+            users: Arc::default(),
             replica,
             io,
             share: ThreadShare::new(Arc::clone(&queue.shared.pressure)),
@@ -267,7 +271,7 @@ impl Driver {
     }
 
     /// Stores what connections read without a request.
-    fn update_handles(&self) {
+    fn update_handles(&mut self) {
         let (shared, replica) = (&self.queue.shared, &self.replica);
         let (error_ms, orders_pipelines) =
             (wall_clock_error_ms(replica.context()), replica.orders_pipelines());
@@ -276,6 +280,11 @@ impl Driver {
             .store(replica.context().store.databases(), Ordering::Relaxed);
         let node_entries = replica.context().store.stream_node_entries();
         shared.stream_node_entries.store(node_entries, Ordering::Relaxed);
+        let store = &replica.context().store;
+        if !Arc::ptr_eq(&self.users, store.users()) {
+            self.users = Arc::clone(store.users());
+            shared.users.publish(store);
+        }
         shared.availability.publish(replica.outlook());
         shared.clock_error_ms.store(error_ms, Ordering::Relaxed);
         shared.orders_pipelines.store(orders_pipelines, Ordering::Relaxed);

@@ -10,6 +10,7 @@ use super::availability::Availability;
 use super::census::{CensusCall, CensusQueue};
 use super::memory::MemoryLimit;
 use super::pressure::Pressure;
+use super::users::AppliedUsers;
 use crate::base::lock;
 use crate::kv::{
     Code, DatabaseSize, Error, History, NODE_MAX_ENTRIES, RedeliveryCounts, Reply, ScriptCounts, Store,
@@ -50,6 +51,7 @@ pub(crate) struct Shared {
     pub(super) pressure: Arc<Pressure>,
     pub(super) stages: Arc<Stages>,
     pub(super) availability: Arc<Availability>,
+    pub(crate) users: Arc<AppliedUsers>,
     /// Cluster time minus the wall clock, if they disagree.
     pub(super) clock_error_ms: Arc<AtomicI64>,
     pub(super) orders_pipelines: Arc<AtomicBool>,
@@ -279,6 +281,10 @@ impl Node {
 
     pub(crate) fn availability(&self) -> &Availability {
         &self.shared.availability
+    }
+
+    pub(crate) fn applied_users(&self) -> &AppliedUsers {
+        &self.shared.users
     }
 
     /// This node's pub/sub subscribers.

@@ -15,6 +15,7 @@ mod pressure;
 mod replay;
 mod snapshot_workers;
 mod startup;
+mod users;
 mod worker;
 
 use std::fmt;

@@ -21,6 +21,7 @@ use crate::kv::state::libraries::Libraries;
 use crate::kv::state::script_cache::CachedScript;
 use crate::kv::state::settings::Settings;
 use crate::kv::state::store::state_hash;
+use crate::kv::state::stored_users::StoredUsers;
 use crate::kv::state::timed::{Timed, weigh};
 use crate::kv::state::unconfirmed::{Patterns, Pop, PopId};
 use crate::kv::{DbIndex, FeatureLevel, Store, Text, ValueType};
@@ -39,6 +40,7 @@ pub struct View {
     pub(in crate::kv) tokens: Tree<TokenId, Token>,
     scripts: Tree<Key, CachedScript>,
     pub(in crate::kv) libraries: Arc<Libraries>,
+    users: Arc<StoredUsers>,
     pub(in crate::kv) redeliver_keys: Option<Arc<Patterns>>,
     pub(in crate::kv) pops: Tree<PopId, Pop>,
     settings: Settings,
@@ -111,6 +113,7 @@ impl View {
             tokens: store.tokens.map().clone(),
             scripts: store.scripts.map().clone(),
             libraries: store.libraries.clone(),
+            users: Arc::clone(&store.users),
             redeliver_keys: store.unconfirmed.patterns().cloned(),
             pops: store.unconfirmed.pops().map().clone(),
             settings: store.settings,
@@ -222,6 +225,10 @@ impl View {
         self.settings.clock_offset_ms
     }
 
+    pub(crate) fn users(&self) -> &Arc<StoredUsers> {
+        &self.users
+    }
+
     pub(in crate::kv) fn event_filter(&self) -> EventFilter {
         self.settings.events
     }
@@ -242,6 +249,7 @@ impl View {
             .wrapping_add(weigh(&self.tokens))
             .wrapping_add(weigh(&self.scripts))
             .wrapping_add(weigh(&self.pops))
+            .wrapping_add(self.users.recompute_sum())
             .wrapping_add(self.redeliver_keys.as_deref().map_or(0, Patterns::weight));
         for library in self.libraries.iter() {
             sum = sum.wrapping_add(library.weight());

@@ -1,0 +1,170 @@
+//! The replies of `ACL LIST`, `USERS`, `GETUSER` and `DRYRUN`.
+
+use bytes::Bytes;
+
+use super::auth::Users;
+use super::permissions::Rights;
+use crate::base::escape::excerpt;
+use crate::client::commands::administration::UserQuery;
+use crate::client::commands::login::DEFAULT_USER;
+use crate::client::commands::{self, err};
+use crate::client::protocol::reply::{Response, value};
+use crate::kv::{Argv, DbIndex, Error, Reply, StoredUser};
+
+/// A user, with each group of rules in the syntax of `ACL SETUSER`.
+#[derive(Debug)]
+pub(super) struct Description {
+    name: String,
+    flags: Vec<&'static str>,
+    /// Empty for a user from the configuration.
+    hashes: Vec<Bytes>,
+    keys: String,
+    channels: String,
+    databases: String,
+    commands: String,
+}
+
+fn prefixed<T: AsRef<[u8]>>(prefix: &str, items: &[T]) -> Vec<String> {
+    let show = |item: &T| format!("{prefix}{}", String::from_utf8_lossy(item.as_ref()));
+    items.iter().map(show).collect()
+}
+
+fn databases<'a>(databases: impl Iterator<Item = &'a DbIndex>) -> String {
+    match databases.map(DbIndex::to_string).collect::<Vec<_>>().join(",") {
+        numbers if numbers.is_empty() => numbers,
+        numbers => format!("db={numbers}"),
+    }
+}
+
+impl Description {
+    /// The user of a node that has none in its configuration.
+    fn open() -> Description {
+        Description {
+            name: DEFAULT_USER.into(),
+            flags: vec!["on", "nopass"],
+            hashes: Vec::new(),
+            keys: "~*".into(),
+            channels: "&*".into(),
+            databases: String::new(),
+            commands: "+@all".into(),
+        }
+    }
+
+    /// `channels` are those to show.
+    fn configured(name: &str, rights: &Rights, channels: &[String]) -> Description {
+        let commands: String = rights.commands.iter().map(|rule| format!(" {rule}")).collect();
+        Description {
+            name: name.into(),
+            flags: vec!["on"],
+            hashes: Vec::new(),
+            keys: prefixed("~", &rights.keys).join(" "),
+            channels: prefixed("&", channels).join(" "),
+            databases: databases(rights.databases.iter().flatten()),
+            commands: format!("-@all{commands}"),
+        }
+    }
+
+    fn stored(user: &StoredUser) -> Description {
+        let mut flags = vec![if user.is_enabled { "on" } else { "off" }];
+        flags.extend(user.accepts_any_password.then_some("nopass"));
+        let mut commands = prefixed("", &user.commands);
+        if commands.first().is_none_or(|first| first != "+@all") {
+            commands.insert(0, "-@all".into());
+        }
+        Description {
+            name: String::from_utf8_lossy(&user.name).into_owned(),
+            flags,
+            hashes: user.hashes.clone(),
+            keys: prefixed("~", &user.keys).join(" "),
+            channels: prefixed("&", &user.channels).join(" "),
+            databases: databases(user.databases.iter()),
+            commands: commands.join(" "),
+        }
+    }
+
+    /// In Redis's format, but without hashes: `ACL LIST` needs fewer rights than changing a user.
+    fn line(&self) -> String {
+        let flags = self.flags.join(" ");
+        let parts = [
+            &self.name,
+            &flags,
+            &self.keys,
+            &self.channels,
+            &self.databases,
+            &self.commands,
+        ];
+        let parts: Vec<&str> = parts
+            .into_iter()
+            .map(String::as_str)
+            .filter(|part| !part.is_empty())
+            .collect();
+        format!("user {}", parts.join(" "))
+    }
+
+    fn fields(self) -> Response {
+        let hashes = self.hashes.into_iter().map(Reply::Value).collect();
+        let databases = (!self.databases.is_empty()).then(|| ("databases", value(self.databases)));
+        let fields = [
+            ("flags", Reply::set(self.flags.into_iter().map(value))),
+            ("passwords", Reply::List(hashes)),
+            ("commands", value(self.commands)),
+            ("keys", value(self.keys)),
+            ("channels", value(self.channels)),
+            ("selectors", Reply::List(Vec::new())),
+        ];
+        Response::map(fields.into_iter().chain(databases))
+    }
+}
+
+impl Users {
+    pub(crate) fn inspect(&self, query: &UserQuery) -> Result<Response, Error> {
+        Ok(match query {
+            UserQuery::List => Response::strings(self.descriptions().iter().map(Description::line)),
+            UserQuery::Names => Response::strings(self.descriptions().into_iter().map(|user| user.name)),
+            UserQuery::Get(name) => self.describe(name).map_or(Reply::Nil.into(), Description::fields),
+            UserQuery::DryRun(name, argv) => self.dry_run(name, argv)?.into(),
+        })
+    }
+
+    /// The users of the configuration, followed by the stored ones that they do not hide.
+    fn descriptions(&self) -> Vec<Description> {
+        let (configured, stored) = self.all();
+        let mut all = match configured {
+            None => vec![Description::open()],
+            Some(accounts) => Vec::from_iter(accounts.iter().map(|account| {
+                let channels = account.rights.channels.as_deref().unwrap_or_default();
+                Description::configured(&account.name, &account.rights, channels)
+            })),
+        };
+        let visible = stored.iter().filter(|user| !self.is_configured(&user.name));
+        all.extend(visible.map(|user| Description::stored(user)));
+        all
+    }
+
+    fn describe(&self, name: &[u8]) -> Option<Description> {
+        if !self.is_configured(name) {
+            return self.stored(name).map(|user| Description::stored(&user));
+        }
+        Some(self.account(name).map_or_else(Description::open, |account| {
+            Description::configured(&account.name, &account.rights, account.rights.channel_patterns())
+        }))
+    }
+
+    /// Checks a request as for a new connection of this user.
+    fn dry_run(&self, name: &[u8], argv: &Argv) -> Result<Reply, Error> {
+        let account = self.account(name);
+        if account.is_none() && !self.is_configured(name) {
+            return Err(err(format!("User '{}' not found", excerpt(name, 128))));
+        }
+        let Some(id) = commands::lookup_request(argv) else {
+            let command = excerpt(argv.get(0).unwrap_or_default(), 128);
+            return Err(err(format!("Command '{command}' not found")));
+        };
+        let action = commands::parse_at(Some(id), argv)?;
+        let checked = account.map_or(Ok(()), |account| {
+            account.permissions.check(Some(id), argv, &action)?;
+            account.permissions.check_in(DbIndex::ZERO, &action)
+        });
+        Ok(checked.map_or_else(|denied| value(denied.text), |()| Reply::Ok))
+    }
+}
