@@ -57,6 +57,7 @@ mod stalls;
 mod telnet;
 mod tls;
 mod tracking;
+mod users;
 
 /// A test for three nodes and one for five of a function that takes the number of nodes.
 macro_rules! with_three_and_five_nodes {
