@@ -154,7 +154,7 @@ impl Admin {
         }
     }
 
-    async fn metrics(&self, request: &Request<Incoming>) -> Reply {
+    async fn metrics(self: &Arc<Self>, request: &Request<Incoming>) -> Reply {
         let status = match self.status().await {
             Ok(status) => status,
             Err(why) => return plain(StatusCode::SERVICE_UNAVAILABLE, why),
@@ -169,7 +169,10 @@ impl Admin {
             true => "application/openmetrics-text; version=1.0.0; charset=utf-8",
             false => "text/plain; version=0.0.4; charset=utf-8",
         };
-        match self.metrics.page(&status) {
+        // Off the event loop, because counting the open files takes longer with each client.
+        let admin = Arc::clone(self);
+        let page = tokio::task::spawn_blocking(move || admin.metrics.page(&status)).await;
+        match page.unwrap_or(Err(std::fmt::Error)) {
             Ok(page) if is_open => reply(StatusCode::OK, content_type, page),
             Ok(page) => reply(StatusCode::OK, content_type, in_plain_text(&page)),
             Err(error) => plain(StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")),

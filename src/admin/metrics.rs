@@ -17,6 +17,7 @@ use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::{Registry, Unit};
 
+use super::process::ProcessCollector;
 use crate::base::histogram::Distribution;
 use crate::node::{MemberProgress, Role, Stages, Status};
 
@@ -27,6 +28,8 @@ const PREFIX: &str = "raftline";
 #[derive(Debug)]
 pub struct Metrics {
     registry: Registry,
+    /// Metrics with standard names, which have no prefix.
+    standard: Registry,
 }
 
 /// The name and help of a metric, and the function that builds it on each scrape.
@@ -37,6 +40,7 @@ impl Metrics {
     pub fn new() -> Metrics {
         Metrics {
             registry: Registry::with_prefix(PREFIX),
+            standard: Registry::default(),
         }
     }
 
@@ -67,6 +71,16 @@ impl Metrics {
         self.registry.register_collector(Box::new(StageCollector(stages)));
     }
 
+    /// Adds the histogram `raftline_read_seconds`. `read` returns microseconds, in buckets that end at powers of two.
+    pub(crate) fn reads(&mut self, read: impl Fn() -> Distribution + Send + Sync + 'static) {
+        self.registry.register_collector(Box::new(ReadCollector(read)));
+    }
+
+    /// Adds the `process_*` metrics that Prometheus's client libraries define.
+    pub(crate) fn process(&mut self) {
+        self.standard.register_collector(Box::new(ProcessCollector::default()));
+    }
+
     /// Renders the page in the OpenMetrics text format, which Prometheus also accepts as its own format.
     ///
     /// # Errors
@@ -75,6 +89,7 @@ impl Metrics {
         let mut page = String::new();
         text::encode_registry(&mut page, &status_metrics(status))?;
         text::encode_registry(&mut page, &self.registry)?;
+        text::encode_registry(&mut page, &self.standard)?;
         text::encode_eof(&mut page)?;
         Ok(page)
     }
@@ -143,14 +158,41 @@ impl Collector for StageCollector {
     }
 }
 
-/// Returns each bucket's upper bound in seconds, and its non-cumulative count.
+struct ReadCollector<F>(F);
+
+/// The bucket bounds, as powers of two in microseconds: from 1 µs to 17 s.
+const READ_POWERS: RangeInclusive<u32> = 0..=24;
+
+impl<F> fmt::Debug for ReadCollector<F> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ReadCollector")
+    }
+}
+
+impl<F: Fn() -> Distribution + Send + Sync + 'static> Collector for ReadCollector<F> {
+    fn encode(&self, mut encoder: DescriptorEncoder) -> Result<(), fmt::Error> {
+        let help = "Duration of a read command, from parsing until its reply is ready";
+        let micros = (self.0)();
+        let bounds = READ_POWERS.map(|power| ((1u64 << power) as f64 / 1e6, 1 << power));
+        let (sum, buckets) = (micros.sum() as f64 / 1e6, buckets(&micros, bounds));
+        encoder
+            .encode_descriptor("read", help, Some(&Unit::Seconds), MetricType::Histogram)?
+            .encode_histogram::<NoLabelSet>(sum, micros.count(), &buckets, None)
+    }
+}
+
+/// The buckets of a stage, from its nanoseconds.
 fn seconds(distribution: &Distribution) -> Vec<(f64, u64)> {
+    let bounds = STAGE_POWERS.map(|power| ((1u64 << power) as f64 / 1e9, (1 << power) - 1));
+    buckets(distribution, bounds)
+}
+
+/// Returns each bucket's upper bound in seconds, and its non-cumulative count. `bounds` pairs the former with the
+/// greatest value in the bucket.
+fn buckets(distribution: &Distribution, bounds: impl Iterator<Item = (f64, u64)>) -> Vec<(f64, u64)> {
     let mut below = 0;
     let mut between = |upto: u64| upto - std::mem::replace(&mut below, upto);
-    let bounded = STAGE_POWERS.map(|power| {
-        let bound = 1u64 << power;
-        (bound as f64 / 1e9, between(distribution.at_most(bound - 1)))
-    });
+    let bounded = bounds.map(|(seconds, greatest)| (seconds, between(distribution.at_most(greatest))));
     let mut buckets: Vec<(f64, u64)> = bounded.collect();
     buckets.push((f64::INFINITY, between(distribution.count())));
     buckets
@@ -321,6 +363,21 @@ mod tests {
             "raftline_write_stage_seconds_bucket{le=\"+Inf\",stage=\"fsync\"} 3",
             "raftline_write_stage_seconds_count{stage=\"fsync\"} 3",
             "raftline_write_stage_seconds_count{stage=\"reply\"} 0",
+        ] {
+            assert!(page.lines().any(|l| l == line), "no line {line:?} in:\n{page}");
+        }
+    }
+
+    #[test]
+    fn reads_are_a_histogram_in_seconds() {
+        let mut metrics = Metrics::new();
+        metrics.reads(|| "sum=250000,le_64=2,le_2147483648=1".parse().unwrap());
+        let page = metrics.page(&Status::default()).unwrap();
+        for line in [
+            "raftline_read_seconds_bucket{le=\"0.000032\"} 0",
+            "raftline_read_seconds_bucket{le=\"0.000064\"} 2",
+            "raftline_read_seconds_bucket{le=\"+Inf\"} 3",
+            "raftline_read_seconds_sum 0.25",
         ] {
             assert!(page.lines().any(|l| l == line), "no line {line:?} in:\n{page}");
         }

@@ -7,6 +7,7 @@ pub(crate) mod console;
 mod http;
 mod listener;
 mod metrics;
+mod process;
 mod ready;
 pub(crate) mod reply;
 

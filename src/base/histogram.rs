@@ -82,6 +82,12 @@ pub struct Distribution {
 }
 
 impl Distribution {
+    /// Builds one from each bucket's upper bound and count, and the sum of the values.
+    pub(crate) fn from_buckets(buckets: impl Iterator<Item = (u64, u64)>, sum: u64) -> Distribution {
+        let counts = buckets.filter(|(_, count)| *count > 0).collect();
+        Distribution { counts, sum }
+    }
+
     /// The number of values.
     pub fn count(&self) -> u64 {
         self.counts.values().sum()

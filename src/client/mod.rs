@@ -40,6 +40,7 @@ pub(crate) use listener::serve_bounded;
 pub(crate) use protocol::{line, resp};
 pub(crate) use service::mode::RedisMode;
 pub(crate) use service::options::{KEEPALIVE, KEEPALIVE_MAX};
+pub(crate) use service::traffic::Traffic;
 pub use service::{Service, counters::Counters, options::Options};
 #[cfg(any(test, feature = "fuzzing"))]
 pub use testing::fuzzing;

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::metrics::metrics;
-use super::{Health, Parts, Running, ServerError, files};
+use super::{Health, Parts, Running, ServerError, files, resources};
 use crate::base::address::is_unspecified;
 use crate::base::sizes;
 use crate::client::{self, Service};
@@ -83,6 +83,7 @@ pub(super) fn assemble(parts: Parts) -> Running {
     service.set_keepalive(extensions.tcp_keepalive());
     service.set_redis_mode(extensions.redis_mode);
     let transport = Arc::new(OnceLock::new());
+    resources::install(&node, &service, tls.clone());
     let metrics = metrics(&node, &service, &transport, &tls);
     let health = Health::install(&node, &config, tls.clone(), &service, &transport);
 

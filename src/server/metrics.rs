@@ -1,9 +1,10 @@
-//! Registers the counters of the client and peer ports as metrics.
+//! Registers the counters of the client and peer ports, and the node's resources, as metrics.
 
 use std::sync::{Arc, OnceLock};
 
 use super::ports::Ports;
 use crate::admin::Metrics;
+use crate::base::platform::ProcessStats;
 use crate::client::Service;
 use crate::kv::Code;
 use crate::net::Tls;
@@ -54,7 +55,36 @@ pub(super) fn metrics(
         gauge tls_peer_expiry_timestamp_seconds = expiry(tls.peer.as_ref());
     }
     metrics.stages(Arc::clone(node.stages()));
+    register_resources(&mut metrics, node, service);
     metrics
+}
+
+fn register_resources(metrics: &mut Metrics, node: &Node, service: &Arc<Service>) {
+    register! { metrics, node;
+        /// Memory that counts against limits.max_resident_memory
+        gauge memory_bytes = node.resources().memory_bytes.or_else(resident_bytes).unwrap_or(0);
+        /// limits.max_resident_memory; 0 without a limit
+        gauge memory_limit_bytes = node.resources().memory_limit_bytes.unwrap_or(0);
+        /// limits.max_memory, the limit on raftline_bytes; 0 without a limit
+        gauge data_limit_bytes = node.resources().data_limit_bytes.unwrap_or(0);
+        /// Free space on the disk of the data directory
+        gauge disk_free_bytes = node.resources().disk_free_bytes.unwrap_or(0);
+        /// The size of that disk
+        gauge disk_total_bytes = node.resources().disk_total_bytes.unwrap_or(0);
+        /// storage.min_free_space: with less free space, the node is low on space
+        gauge disk_reserve_bytes = node.resources().disk_reserve_bytes;
+    }
+    register! { metrics, service;
+        /// The limit on client connections that is in effect
+        gauge client_connections_limit = service.max_connections() as u64;
+    }
+    let service = Arc::clone(service);
+    metrics.reads(move || service.traffic().reads().clone());
+    metrics.process();
+}
+
+fn resident_bytes() -> Option<u64> {
+    ProcessStats::read().resident_bytes
 }
 
 fn expiry(port: Option<&Tls>) -> u64 {

@@ -10,6 +10,7 @@ mod memory;
 mod metrics;
 mod ports;
 mod reload;
+mod resources;
 mod signals;
 mod users_digest;
 mod watch;

@@ -34,6 +34,11 @@ impl<F: Fs> Storage<F> {
         self.wal.active_id()
     }
 
+    /// The size of the data directory's file system, if it is known.
+    pub(crate) fn disk_size_bytes(&self) -> Option<u64> {
+        self.fs.disk_size_bytes(&self.options.dir)
+    }
+
     /// Whether free space has fallen below the reserve.
     pub(crate) fn is_in_reserve(&self) -> bool {
         self.free_space_bytes()

@@ -18,6 +18,7 @@ pub(super) mod settings;
 pub(super) mod slowlog;
 pub(super) mod stats;
 mod stored_users;
+pub(super) mod traffic;
 
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
@@ -121,6 +122,10 @@ impl Service {
     /// The number of connections that were closed to release pinned memory.
     pub(crate) fn evicted_readers(&self) -> u64 {
         self.pins.evictions()
+    }
+
+    pub(crate) fn traffic(&self) -> traffic::Traffic {
+        traffic::Traffic::of(&self.commands)
     }
 
     /// As of the node's latest status.

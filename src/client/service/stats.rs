@@ -6,7 +6,7 @@ use crate::base::counter::Counter;
 use crate::client::commands;
 
 /// Buckets for up to 1, 2, 4, … µs. The last one has no upper bound.
-const BUCKETS: usize = 32;
+pub(super) const BUCKETS: usize = 32;
 
 #[derive(Debug)]
 pub(crate) struct CommandStats {
@@ -55,10 +55,13 @@ impl CommandStats {
         }
     }
 
+    pub(super) fn all(&self) -> impl Iterator<Item = (&'static commands::CommandSpec, &Stat)> {
+        commands::sorted().iter().copied().zip(&self.stats)
+    }
+
     /// The commands that were ever sent, sorted by lowercase name.
     pub(crate) fn seen(&self) -> impl Iterator<Item = (String, &Stat)> {
-        let named = commands::sorted().iter().zip(&self.stats);
-        named
+        self.all()
             .filter(|(_, stat)| stat.calls() + stat.rejected.load() > 0)
             .map(|(spec, stat)| (spec.name.to_ascii_lowercase(), stat))
     }
@@ -76,7 +79,15 @@ impl CommandStats {
 impl Stat {
     /// The number of executions.
     pub(crate) fn calls(&self) -> u64 {
-        self.buckets.iter().map(Counter::load).sum()
+        self.buckets().sum()
+    }
+
+    pub(super) fn buckets(&self) -> impl Iterator<Item = u64> {
+        self.buckets.iter().map(Counter::load)
+    }
+
+    pub(super) fn micros(&self) -> u64 {
+        self.micros.load()
     }
 
     /// Its line of INFO commandstats, without its name.

@@ -1,19 +1,23 @@
-//! Lets the process that runs a node add its own problems to the node's status, and its users to its reports.
+//! Lets the process that runs a node add its own problems to the node's status, its users to its reports, and its
+//! resources to its view.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use crate::base::lock;
+use crate::node::api::Resources;
 use crate::raft::Membership;
 
 type Check = Box<dyn Fn(&Membership) -> Vec<String> + Send>;
+type Meter = Box<dyn Fn(&mut Resources) + Send>;
 
-/// A callback that the handle sets and the replica runs for each status. The simulator sets none.
+/// Callbacks that the handle sets and the replica runs. The simulator sets none.
 #[derive(Clone, Default)]
 pub struct HostCheck {
     check: Arc<Mutex<Option<Check>>>,
     users_digest: Arc<AtomicU64>,
+    meter: Arc<Mutex<Option<Meter>>>,
 }
 
 impl HostCheck {
@@ -33,6 +37,17 @@ impl HostCheck {
     pub fn run(&self, membership: &Membership) -> Vec<String> {
         let check = lock(&self.check);
         check.as_ref().map(|check| check(membership)).unwrap_or_default()
+    }
+
+    pub fn set_meter(&self, meter: Meter) {
+        *lock(&self.meter) = Some(meter);
+    }
+
+    /// Adds what only the process knows.
+    pub fn measure(&self, resources: &mut Resources) {
+        if let Some(meter) = lock(&self.meter).as_ref() {
+            meter(resources);
+        }
     }
 }
 

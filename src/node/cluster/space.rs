@@ -25,6 +25,7 @@ const GONE: &str = "the data directory of this node was removed, so it no longer
 pub struct Space {
     /// The latest measurement.
     free_bytes: u64,
+    size_bytes: Option<u64>,
     /// The data directory was removed.
     is_gone: bool,
     measured: Ticks,
@@ -39,6 +40,7 @@ impl Space {
     pub fn new(now: Ticks) -> Space {
         Space {
             free_bytes: u64::MAX,
+            size_bytes: None,
             is_gone: false,
             measured: now,
             reserve_bytes: 0,
@@ -52,6 +54,14 @@ impl Space {
 
     pub fn free_bytes(&self) -> u64 {
         self.free_bytes
+    }
+
+    pub fn size_bytes(&self) -> Option<u64> {
+        self.size_bytes
+    }
+
+    pub fn set_size_bytes(&mut self, bytes: u64) {
+        self.size_bytes = Some(bytes);
     }
 
     /// Whether this node is low on space.

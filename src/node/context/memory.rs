@@ -64,6 +64,11 @@ impl ResidentMemory {
         self.limit_bytes
     }
 
+    /// What counts against the limit; `None` without one.
+    pub fn used_bytes(&self) -> Option<u64> {
+        self.limit_bytes.map(|_| self.resident_bytes)
+    }
+
     /// The memory that remains below the limit.
     pub fn free_bytes(&self) -> u64 {
         self.limit_bytes

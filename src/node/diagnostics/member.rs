@@ -6,7 +6,7 @@ use super::event::Event;
 use super::links::{LinkView, Links};
 use super::samples::Sample;
 use super::trace::Traced;
-use crate::node::api::{Cursor, Member, Status};
+use crate::node::api::{Cursor, Member, Resources, Status};
 use crate::node::cluster::versions;
 use crate::node::context::Context;
 use crate::raft::{Index, NodeId};
@@ -37,6 +37,9 @@ pub struct MemberView {
     pub keys: u64,
     pub bytes: u64,
     pub problems: Vec<String>,
+    /// `None` for a member that runs an older release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resources: Option<Resources>,
     /// The latest membership, including this member.
     pub peers: Vec<PeerView>,
     pub history: History,
@@ -81,7 +84,7 @@ struct RequestView {
 }
 
 impl MemberView {
-    pub(super) fn new(cx: &Context, status: Status, links: &Links, history: History) -> MemberView {
+    pub(super) fn new(cx: &Context, status: Status, resources: Resources, links: &Links, history: History) -> MemberView {
         let (raft, releases) = (&cx.raft, versions(cx).members);
         let peer = |member: Member| PeerView {
             id: member.id.0,
@@ -115,6 +118,7 @@ impl MemberView {
             keys: status.keys,
             bytes: status.bytes,
             problems: status.problems,
+            resources: Some(resources),
             peers: status.members.into_iter().map(peer).collect(),
             history,
         }

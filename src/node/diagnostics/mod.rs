@@ -17,7 +17,8 @@ mod trace;
 use bytes::Bytes;
 
 use crate::kv::Reply;
-use crate::node::api::{Cursor, Inspection, Stages, Status};
+use crate::node::api::{Cursor, Inspection, Resources, Stages, Status};
+use crate::node::cluster::HostCheck;
 use crate::node::context::{Context, Host, Local};
 use crate::raft::NodeId;
 pub use census::CENSUS_TIMEOUT_MS;
@@ -37,6 +38,9 @@ use trace::Trace;
 /// The number of events in a view that was requested without a cursor.
 const SUMMARY_EVENTS: u64 = 16;
 
+/// What the replica contributes to its view.
+type Facts = (Status, Resources);
+
 #[derive(Debug)]
 pub(super) struct Diagnostics {
     started_ms: u64,
@@ -46,6 +50,7 @@ pub(super) struct Diagnostics {
     links: Links,
     surveys: Surveys,
     censuses: Censuses,
+    host_check: HostCheck,
 }
 
 impl Diagnostics {
@@ -58,7 +63,12 @@ impl Diagnostics {
             links: Links::default(),
             surveys: Surveys::default(),
             censuses: Censuses::default(),
+            host_check: HostCheck::default(),
         }
+    }
+
+    pub fn set_host_check(&mut self, check: HostCheck) {
+        self.host_check = check;
     }
 
     /// Call it at the end of each iteration.
@@ -95,20 +105,20 @@ impl Diagnostics {
     pub fn on_probe(
         &mut self,
         cx: &mut Context,
-        status: Status,
+        facts: Facts,
         probe: Probe,
         host: &mut impl Host,
     ) -> Bytes {
         match probe {
             Probe::Ping => Bytes::new(),
-            Probe::Describe(cursor) => to_json(&self.describe(cx, status, cursor, host)),
+            Probe::Describe(cursor) => to_json(&self.describe(cx, facts, cursor, host)),
         }
     }
 
     pub fn inspect(
         &mut self,
         cx: &mut Context,
-        status: Status,
+        facts: Facts,
         inspection: Inspection,
         caller: Local,
         host: &mut impl Host,
@@ -124,11 +134,11 @@ impl Diagnostics {
             }
             Inspection::Browse(request) => caller.reply(browse::browse(cx, &request)),
             Inspection::Member(cursor) => {
-                caller.reply(Reply::Value(to_json(&self.describe(cx, status, cursor, host))))
+                caller.reply(Reply::Value(to_json(&self.describe(cx, facts, cursor, host))))
             }
             Inspection::Cluster(cursors) => {
                 let cursor = cursor_of(cursors.as_ref(), cx.raft.id());
-                let own = self.describe(cx, status, cursor, host);
+                let own = self.describe(cx, facts, cursor, host);
                 self.surveys
                     .start(cx, &self.links, own, cursors.as_ref(), caller, host);
             }
@@ -154,12 +164,13 @@ impl Diagnostics {
     fn describe(
         &mut self,
         cx: &mut Context,
-        status: Status,
+        (status, mut resources): Facts,
         cursor: Option<Cursor>,
         host: &mut impl Host,
     ) -> MemberView {
         self.links.review_if_due(cx, &mut self.recorder);
-        let view = MemberView::new(cx, status, &self.links, self.history(cursor));
+        self.host_check.measure(&mut resources);
+        let view = MemberView::new(cx, status, resources, &self.links, self.history(cursor));
         if cursor.is_some() {
             self.trace.keep_on(cx.now.ticks);
             self.links.ping_if_due(cx, host);

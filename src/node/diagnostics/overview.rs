@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::links::LinkState;
-use super::member::MemberView;
+use super::member::{MemberView, PeerView};
 use crate::node::api::Cursors;
 
 /// The JSON of `RAFT CLUSTER` and `/cluster`.
@@ -44,8 +44,42 @@ pub struct ClusterMember {
     pub version: Option<String>,
     /// Whether it responds to the observer or to any other member.
     pub reachable: bool,
+    /// Older releases do not send it.
+    #[serde(default)]
+    pub state: MemberState,
     /// `None` if it did not respond to the observer, or runs 0.1.0.
     pub view: Option<MemberView>,
+}
+
+/// The one word that displays use for a member.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MemberState {
+    /// It is in contact with a quorum.
+    Up,
+    /// It is running, but in contact with no other member.
+    Isolated,
+    /// It is in contact with some members, but not with a quorum.
+    NoQuorum,
+    /// No member is in contact with it, and it sent no view.
+    Down,
+    /// A member is in contact with it, but it sent no view.
+    #[default]
+    #[serde(other)]
+    Unknown,
+}
+
+impl MemberState {
+    fn of(member: &ClusterMember) -> MemberState {
+        let is_up = |peer: &PeerView| peer.link.is_some_and(|link| link.state == LinkState::Up);
+        match &member.view {
+            Some(view) if view.has_quorum => MemberState::Up,
+            Some(view) if view.peers.iter().any(is_up) => MemberState::NoQuorum,
+            Some(_) => MemberState::Isolated,
+            None if member.reachable => MemberState::Unknown,
+            None => MemberState::Down,
+        }
+    }
 }
 
 impl ClusterView {
@@ -69,6 +103,9 @@ impl ClusterView {
             let member = members.entry(view.id).or_default();
             (member.id, member.reachable) = (view.id, true);
             member.view = Some(view);
+        }
+        for member in members.values_mut() {
+            member.state = MemberState::of(member);
         }
         ClusterView {
             cluster,

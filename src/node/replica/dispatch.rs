@@ -95,9 +95,9 @@ impl<C> Replica<C> {
                     self.diagnostics.census(&mut self.cx, &request, only, local, host)
                 }
                 Task::Inspect(inspection) => {
-                    let status = self.status();
+                    let facts = (self.status(), self.resources());
                     self.diagnostics
-                        .inspect(&mut self.cx, status, inspection, local, host);
+                        .inspect(&mut self.cx, facts, inspection, local, host);
                 }
                 Task::Block { client, db, command } => {
                     self.blocked
@@ -231,8 +231,8 @@ impl<C> Replica<C> {
     /// Handles a request from a peer that believes this node to lead in `term`, or a query from the leader.
     pub fn on_call(&mut self, call: C, term: Term, request: &Bytes, host: &mut impl Host<CallId = C>) {
         if let Some(probe) = Probe::decode(request) {
-            let status = self.status();
-            let response = self.diagnostics.on_probe(&mut self.cx, status, probe, host);
+            let facts = (self.status(), self.resources());
+            let response = self.diagnostics.on_probe(&mut self.cx, facts, probe, host);
             return host.answer(call, response);
         }
         if let Some(request) = StreamRequest::decode(request.clone()) {

@@ -101,6 +101,10 @@ impl<C> Replica<C> {
         self.timings.persisted(began, ended, &self.stages);
     }
 
+    pub(in crate::node) fn on_disk_size(&mut self, bytes: u64) {
+        self.space.set_size_bytes(bytes);
+    }
+
     /// Records a measurement of free space.
     pub fn on_free_space(&mut self, bytes: u64, host: &mut impl Host<CallId = C>) {
         let was_low = self.space.is_low(&self.cx);

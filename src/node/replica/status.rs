@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicBool;
 
 use super::Replica;
 use crate::kv::ANSWERS_MAX_BYTES;
-use crate::node::api::{Member, MemberProgress, Role, Status, Versions};
+use crate::node::api::{Member, MemberProgress, Resources, Role, Status, Versions};
 use crate::node::cluster::{HostCheck, health_problems, level_problem, versions};
 use crate::node::membership::removal_notice;
 use crate::node::requests::unavailable;
@@ -47,6 +47,7 @@ impl<C> Replica<C> {
 
     /// Includes the problems that the host finds in every status.
     pub(in crate::node) fn with_host_check(mut self, check: HostCheck) -> Replica<C> {
+        self.diagnostics.set_host_check(check.clone());
         self.health.set_host_check(check);
         self
     }
@@ -55,6 +56,22 @@ impl<C> Replica<C> {
     pub(in crate::node) fn with_stop_flag(mut self, is_stopping: Arc<AtomicBool>) -> Replica<C> {
         self.priorities.set_stop_flag(is_stopping);
         self
+    }
+
+    /// The resources that the replica knows.
+    pub(in crate::node) fn resources(&self) -> Resources {
+        let (memory, options) = (&self.cx.memory, &self.cx.options);
+        Resources {
+            memory_bytes: memory.used_bytes(),
+            memory_limit_bytes: memory.limit_bytes(),
+            data_bytes: self.cx.store.bytes(),
+            data_limit_bytes: Some(options.max_memory_bytes).filter(|bytes| *bytes > 0),
+            disk_free_bytes: Some(self.space.free_bytes()).filter(|bytes| *bytes < u64::MAX),
+            disk_total_bytes: self.space.size_bytes(),
+            disk_reserve_bytes: options.min_free_space_bytes,
+            leases: self.cx.store.leases_len() as u64,
+            ..Resources::default()
+        }
     }
 
     /// This node's current status.

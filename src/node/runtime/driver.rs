@@ -208,6 +208,7 @@ impl Driver {
                 }
                 Done::Adopted(last) => inputs.snapshots.push(SnapshotEvent::Adopted(last)),
                 Done::FreeSpace(bytes) => self.replica.on_free_space(bytes, &mut self.io),
+                Done::DiskSize(bytes) => self.replica.on_disk_size(bytes),
                 Done::History(extent) => self.queue.publish_history(extent),
                 Done::DirectoryGone => self.replica.on_folder_gone(),
                 Done::MarkedRebuild => {
@@ -242,6 +243,7 @@ impl Driver {
             if submission.asks_for_status() {
                 self.queue.publish(self.replica.versions());
                 self.queue.publish_sizes(&self.replica.context().store);
+                self.queue.publish_resources(self.replica.resources());
                 self.queue.publish_blocking_keys(self.replica.blocking_keys());
             }
             self.replica.submit_tasks(submission, &mut self.io);

@@ -16,7 +16,7 @@ use crate::kv::{
     Code, DatabaseSize, Error, History, NODE_MAX_ENTRIES, RedeliveryCounts, Reply, ScriptCounts, Store,
 };
 use crate::node::api::{
-    Answer, AnyBatch, Inspection, Operation, Outcome, Stages, Stamp, Submission, Task, Tasks, Versions,
+    Answer, AnyBatch, Inspection, Operation, Outcome, Resources, Stages, Stamp, Submission, Task, Tasks, Versions,
 };
 use crate::node::cluster::HostCheck;
 use crate::node::feeds::{Broker, Feeds, Tracker};
@@ -62,6 +62,7 @@ pub(crate) struct Shared {
     database_sizes: Arc<Mutex<Option<Vec<DatabaseSize>>>>,
     script_counts: Arc<Mutex<Option<ScriptCounts>>>,
     redelivery_counts: Arc<Mutex<RedeliveryCounts>>,
+    resources: Arc<Mutex<Resources>>,
     /// `stream-node-max-entries` in the applied state; 0 until it is loaded.
     pub(super) stream_node_entries: Arc<AtomicU8>,
     /// See [`Node::blocking_keys`].
@@ -115,6 +116,10 @@ impl Queue {
 
     pub(super) fn publish_blocking_keys(&self, counts: (usize, usize)) {
         *lock(&self.shared.blocking_keys) = counts;
+    }
+
+    pub(super) fn publish_resources(&self, resources: Resources) {
+        *lock(&self.shared.resources) = resources;
     }
 
     pub(crate) fn publish_sizes(&self, store: &Store) {
@@ -182,6 +187,11 @@ impl Node {
     /// As recent as [`Node::database_sizes`].
     pub(crate) fn redelivery_counts(&self) -> RedeliveryCounts {
         *lock(&self.shared.redelivery_counts)
+    }
+
+    /// The resources that the replica knows, as of the latest reply to [`Operation::Status`].
+    pub(crate) fn resources(&self) -> Resources {
+        lock(&self.shared.resources).clone()
     }
 
     /// The number of keys that clients wait for, and of those for which consumers of a group wait, as of the latest
@@ -315,6 +325,11 @@ impl Node {
     /// Sets the digest of the configured users, which members compare; 0 is none.
     pub(crate) fn set_users_digest(&self, digest: u64) {
         self.shared.health_check.set_users_digest(digest);
+    }
+
+    /// Lets `meter` complete the resources in every view. It runs on the driver, so it must not block.
+    pub(crate) fn set_resource_meter(&self, meter: impl Fn(&mut Resources) + Send + 'static) {
+        self.shared.health_check.set_meter(Box::new(meter));
     }
 
     /// Whether the driver has ended.

@@ -31,6 +31,8 @@ pub enum Done {
     Adopted(EntryId),
     /// The free bytes on the disk; 0 while a write is waiting for space.
     FreeSpace(u64),
+    /// The size of the disk, which can be changed while the node runs.
+    DiskSize(u64),
     /// How far back the history reaches.
     History(HistoryExtent),
     /// The data directory was removed. No further batch is persisted.

@@ -72,6 +72,12 @@ pub trait Fs: Clone + Send + 'static {
     /// Any I/O error.
     fn free_space_bytes(&self, path: &Path) -> io::Result<u64>;
 
+    /// Returns the size of the disk that holds `path`, if it is known. It is only displayed.
+    #[doc(hidden)]
+    fn disk_size_bytes(&self, _path: &Path) -> Option<u64> {
+        None
+    }
+
     /// Locks a file, creating it if necessary. Returns `None` if another process holds the lock.
     ///
     /// # Errors

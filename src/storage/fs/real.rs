@@ -106,6 +106,11 @@ impl Fs for RealFs {
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
     }
 
+    fn disk_size_bytes(&self, path: &Path) -> Option<u64> {
+        let stat = rustix::fs::statvfs(path).ok()?;
+        Some(stat.f_blocks.saturating_mul(stat.f_frsize)).filter(|bytes| *bytes > 0)
+    }
+
     fn lock(&self, path: &Path) -> io::Result<Option<RealLock>> {
         lock_if_free(options().create(true).truncate(false).open(path)?)
     }

@@ -135,6 +135,9 @@ impl<F: Fs, R: Fn(ObsoleteFiles<F>)> Worker<F, R> {
             Job::MeasureFreeSpace => {
                 self.trim_history();
                 self.restore_ballast();
+                if let Some(bytes) = self.storage.disk_size_bytes() {
+                    self.report(Done::DiskSize(bytes));
+                }
                 self.report_free_space();
             }
         }

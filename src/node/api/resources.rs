@@ -1,0 +1,44 @@
+//! How full a node is: what it uses, against its limits.
+
+use serde::{Deserialize, Serialize};
+
+/// `None` stands for no limit, or for a value that is not known. Other releases may send fewer fields.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Resources {
+    /// What counts against `limits.max_resident_memory`.
+    pub memory_bytes: Option<u64>,
+    pub memory_limit_bytes: Option<u64>,
+    /// What counts against `limits.max_memory`.
+    pub data_bytes: u64,
+    pub data_limit_bytes: Option<u64>,
+    /// The latest measurement, by which the node decides whether it is low on space.
+    pub disk_free_bytes: Option<u64>,
+    pub disk_total_bytes: Option<u64>,
+    /// `storage.min_free_space`.
+    pub disk_reserve_bytes: u64,
+    pub leases: u64,
+
+    // The replica knows the fields above. The process that runs it adds the rest.
+    pub clients: Option<u64>,
+    pub clients_limit: Option<u64>,
+    pub open_files: Option<u64>,
+    pub open_files_limit: Option<u64>,
+    /// Since the process started.
+    pub cpu_seconds: Option<f64>,
+    /// The Unix time at which the first certificate of either port expires.
+    pub certificate_expires_ms: Option<u64>,
+    /// The recent past that the next two fields cover.
+    pub window_ms: u64,
+    /// Rounded up to a power of two; `None` without reads.
+    pub read_p99_us: Option<u64>,
+    /// The most frequent first.
+    pub busiest: Vec<CommandCalls>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CommandCalls {
+    /// A name from the command table, and never a client's text.
+    pub command: String,
+    pub calls: u64,
+}

@@ -1,0 +1,93 @@
+//! The resources that the replica cannot see: clients, files, CPU time, certificates and recent traffic.
+//!
+//! They are measured on the event loop, and only when someone asks for the node's view.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::{Duration, Instant};
+
+use rustix::process::{Resource, getrlimit};
+
+use super::ports::Ports;
+use crate::base::{lock, platform};
+use crate::client::{Service, Traffic};
+use crate::node::{Node, Resources};
+
+/// Recent traffic is what has been added since the oldest baseline, so it covers 45 to 60 seconds.
+const BASELINE_INTERVAL: Duration = Duration::from_secs(15);
+const BASELINES_MAX: usize = 4;
+const BUSIEST_MAX: usize = 5;
+
+/// Listing the open files takes about a microsecond for each, so it is not done with more clients than this.
+const LISTED_CLIENTS_MAX: u64 = 500;
+
+struct Meter {
+    tls: Ports,
+    /// Weak, because the service owns the node handle that owns this meter.
+    service: Weak<Service>,
+    baselines: VecDeque<(Instant, Traffic)>,
+    /// The open files other than client connections, as of the last listing.
+    other_files: Option<u64>,
+}
+
+/// Adds these resources to the node's view.
+pub(super) fn install(node: &Node, service: &Arc<Service>, tls: Ports) {
+    let meter = Arc::new(Mutex::new(Meter {
+        tls,
+        service: Arc::downgrade(service),
+        baselines: VecDeque::from([(Instant::now(), Traffic::default())]),
+        other_files: other_files(0),
+    }));
+    tokio::spawn(keep_baselines(Arc::downgrade(&meter)));
+    node.set_resource_meter(move |resources| lock(&meter).measure(resources));
+}
+
+async fn keep_baselines(meter: Weak<Mutex<Meter>>) {
+    loop {
+        tokio::time::sleep(BASELINE_INTERVAL).await;
+        let Some(meter) = meter.upgrade() else { return };
+        lock(&meter).add_baseline();
+    }
+}
+
+fn other_files(clients: u64) -> Option<u64> {
+    platform::open_files().map(|files| (files as u64).saturating_sub(clients))
+}
+
+impl Meter {
+    fn add_baseline(&mut self) {
+        let Some(service) = self.service.upgrade() else { return };
+        if self.baselines.len() == BASELINES_MAX {
+            self.baselines.pop_front();
+        }
+        self.baselines.push_back((Instant::now(), service.traffic()));
+    }
+
+    fn measure(&mut self, resources: &mut Resources) {
+        let Some(service) = self.service.upgrade() else { return };
+        let clients = service.counters().connections();
+        resources.clients = Some(clients);
+        resources.clients_limit = Some(service.max_connections() as u64);
+        if clients <= LISTED_CLIENTS_MAX {
+            self.other_files = other_files(clients);
+        }
+        resources.open_files = self.other_files.map(|others| others + clients);
+        resources.open_files_limit = getrlimit(Resource::Nofile).current;
+
+        let process = platform::ProcessStats::read();
+        resources.memory_bytes = resources.memory_bytes.or(process.resident_bytes);
+        let cpu = process.user_cpu.zip(process.system_cpu);
+        resources.cpu_seconds = cpu.map(|(user, system)| (user + system).as_secs_f64());
+
+        let ports = self.tls.client.iter().chain(&self.tls.peer);
+        let expiries = ports.filter_map(|tls| Some(tls.certificates().expiry()?.unix_time().unsigned_abs()));
+        resources.certificate_expires_ms = expiries.min().map(|seconds| seconds.saturating_mul(1000));
+
+        if let Some((at, baseline)) = self.baselines.front() {
+            let recent = service.traffic().since(baseline);
+            resources.window_ms = at.elapsed().as_millis() as u64;
+            resources.read_p99_us = (recent.reads().count() > 0).then(|| recent.reads().percentile(99.0));
+            resources.busiest = recent.busiest(BUSIEST_MAX);
+        }
+    }
+}
