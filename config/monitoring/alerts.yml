@@ -39,6 +39,45 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} takes over 100 ms to sync its log. Check its disk."
+      - alert: RaftlineDiskLow
+        expr: raftline_disk_free_bytes - raftline_disk_reserve_bytes < 0.1 * raftline_disk_total_bytes
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is running out of disk space. Add space or delete keys."
+      - alert: RaftlineDiskFilling
+        expr: >-
+          predict_linear(raftline_disk_free_bytes[1h], 4 * 3600) < raftline_disk_reserve_bytes
+          and raftline_disk_free_bytes < 0.4 * raftline_disk_total_bytes
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} will run out of disk space within 4 hours at this rate."
+      - alert: RaftlineDataNearLimit
+        expr: raftline_bytes / (raftline_data_limit_bytes > 0) > 0.8
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has used 80% of limits.max_memory. Delete keys or raise it."
+      - alert: RaftlineMemoryNearLimit
+        expr: raftline_memory_bytes / (raftline_memory_limit_bytes > 0) > 0.8
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has used 80% of its memory. Delete keys or add memory."
+      - alert: RaftlineConnectionsNearLimit
+        expr: raftline_client_connections / raftline_client_connections_limit > 0.8
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has used 80% of its connections. Check CLIENT LIST."
+      - alert: RaftlineSlowReads
+        expr: >-
+          histogram_quantile(0.99, sum by (job, instance, le) (rate(raftline_read_seconds_bucket[5m]))) > 0.25
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} takes over 250 ms for 1% of its reads. Check SLOWLOG."
       - alert: RaftlineOverloaded
         expr: increase(raftline_client_errors_busy_total[2m]) > 0
         for: 5m

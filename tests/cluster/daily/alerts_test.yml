@@ -149,3 +149,107 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: raftline, instance: a}
             exp_annotations: {summary: "a needs a new peer certificate within 30 days."}
+  - interval: 1m
+    input_series:
+      - series: 'raftline_disk_free_bytes{job="raftline",instance="a"}'
+        values: 500x9 140x20
+      - series: 'raftline_disk_reserve_bytes{job="raftline",instance="a"}'
+        values: 50x30
+      - series: 'raftline_disk_total_bytes{job="raftline",instance="a"}'
+        values: 1000x30
+      - series: 'raftline_disk_free_bytes{job="raftline",instance="b"}'
+        values: 160x30
+      - series: 'raftline_disk_reserve_bytes{job="raftline",instance="b"}'
+        values: 50x30
+      - series: 'raftline_disk_total_bytes{job="raftline",instance="b"}'
+        values: 1000x30
+    alert_rule_test:
+      - {eval_time: 9m, alertname: RaftlineDiskLow, exp_alerts: []}
+      - eval_time: 20m
+        alertname: RaftlineDiskLow
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftline, instance: a}
+            exp_annotations: {summary: "a is running out of disk space. Add space or delete keys."}
+  - interval: 1m
+    input_series:
+      - series: 'raftline_disk_free_bytes{job="raftline",instance="a"}'
+        values: 390x9 385-5x40
+      - series: 'raftline_disk_reserve_bytes{job="raftline",instance="a"}'
+        values: 50x50
+      - series: 'raftline_disk_total_bytes{job="raftline",instance="a"}'
+        values: 1000x50
+      - series: 'raftline_disk_free_bytes{job="raftline",instance="b"}'
+        values: 390x50
+      - series: 'raftline_disk_reserve_bytes{job="raftline",instance="b"}'
+        values: 50x50
+      - series: 'raftline_disk_total_bytes{job="raftline",instance="b"}'
+        values: 1000x50
+    alert_rule_test:
+      - {eval_time: 9m, alertname: RaftlineDiskFilling, exp_alerts: []}
+      - eval_time: 40m
+        alertname: RaftlineDiskFilling
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftline, instance: a}
+            exp_annotations: {summary: "a will run out of disk space within 4 hours at this rate."}
+  - interval: 1m
+    input_series:
+      - series: 'raftline_bytes{job="raftline",instance="a"}'
+        values: 79x9 81x20
+      - series: 'raftline_data_limit_bytes{job="raftline",instance="a"}'
+        values: 100x30
+      - series: 'raftline_bytes{job="raftline",instance="b"}'
+        values: 81x30
+      - series: 'raftline_data_limit_bytes{job="raftline",instance="b"}'
+        values: 0x30
+    alert_rule_test:
+      - {eval_time: 9m, alertname: RaftlineDataNearLimit, exp_alerts: []}
+      - eval_time: 20m
+        alertname: RaftlineDataNearLimit
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftline, instance: a}
+            exp_annotations: {summary: "a has used 80% of limits.max_memory. Delete keys or raise it."}
+  - interval: 1m
+    input_series:
+      - series: 'raftline_memory_bytes{job="raftline",instance="a"}'
+        values: 79x9 81x20
+      - series: 'raftline_memory_limit_bytes{job="raftline",instance="a"}'
+        values: 100x30
+      - series: 'raftline_memory_bytes{job="raftline",instance="b"}'
+        values: 81x30
+      - series: 'raftline_memory_limit_bytes{job="raftline",instance="b"}'
+        values: 0x30
+    alert_rule_test:
+      - {eval_time: 9m, alertname: RaftlineMemoryNearLimit, exp_alerts: []}
+      - eval_time: 20m
+        alertname: RaftlineMemoryNearLimit
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftline, instance: a}
+            exp_annotations: {summary: "a has used 80% of its memory. Delete keys or add memory."}
+  - interval: 1m
+    input_series:
+      - series: 'raftline_client_connections{job="raftline",instance="a"}'
+        values: 79x9 81x20
+      - series: 'raftline_client_connections_limit{job="raftline",instance="a"}'
+        values: 100x30
+    alert_rule_test:
+      - {eval_time: 9m, alertname: RaftlineConnectionsNearLimit, exp_alerts: []}
+      - eval_time: 20m
+        alertname: RaftlineConnectionsNearLimit
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftline, instance: a}
+            exp_annotations: {summary: "a has used 80% of its connections. Check CLIENT LIST."}
+  - interval: 1m
+    input_series:
+      - series: 'raftline_read_seconds_bucket{job="raftline",instance="a",le="0.01"}'
+        values: 0+100x9 900x20
+      - series: 'raftline_read_seconds_bucket{job="raftline",instance="a",le="1"}'
+        values: 0+100x30
+      - series: 'raftline_read_seconds_bucket{job="raftline",instance="a",le="+Inf"}'
+        values: 0+100x30
+    alert_rule_test:
+      - {eval_time: 9m, alertname: RaftlineSlowReads, exp_alerts: []}
+      - eval_time: 20m
+        alertname: RaftlineSlowReads
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftline, instance: a}
+            exp_annotations: {summary: "a takes over 250 ms for 1% of its reads. Check SLOWLOG."}

@@ -38,7 +38,8 @@ fn prometheus_has_data_for_every_panel_and_alert() {
     if !require_tool("prometheus") || !require_tool("promtool") {
         return;
     }
-    let (cluster, address) = (Cluster::start(3).flushed(), Host::reserve().address(0));
+    let limited = Cluster::builder(3).set("limits", "max_memory = '64MiB'");
+    let (cluster, address) = (limited.start().flushed(), Host::reserve().address(0));
     let targets = [1, 2, 3].map(|id| cluster.admin_address(id));
     let job =
         json!({"job_name": "raftline", "scrape_interval": "1s", "static_configs": [{"targets": targets}]});
@@ -68,6 +69,7 @@ fn prometheus_has_data_for_every_panel_and_alert() {
             .replace("$__rate_interval", "1m");
         wait_until(&query, SOON, || {
             cluster.call(1, "INCR load");
+            cluster.call(1, "GET load");
             let (_, text) = run(
                 &cluster,
                 1,

@@ -1,5 +1,9 @@
 //! `raftline status`: the health of a cluster and all its members, from `RAFT CLUSTER`.
 
+mod addresses;
+mod resources;
+mod table;
+
 use std::fmt;
 use std::time::Duration;
 
@@ -8,10 +12,11 @@ use clap::Args;
 use indicatif::HumanBytes;
 use serde::Serialize;
 
+use self::table::{cell, printable, write_table};
 use super::remote::{Affinity, Link, Request, request};
 use super::{Failure, NodeArguments, positive_duration, runtime, tell};
 use crate::net::TlsClient;
-use crate::node::{ClusterHealth, ClusterMember, ClusterView, LinkState};
+use crate::node::{ClusterHealth, ClusterMember, ClusterView, LinkState, Resources};
 
 const COLUMNS: [&str; 9] = [
     "ID", "ADDRESS", "ROLE", "VERSION", "TERM", "COMMIT", "APPLIED", "KEYS", "DATA",
@@ -35,7 +40,16 @@ pub(super) struct Arguments {
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let report = Report::new(&best_view(arguments)?);
+    let (login, tls) = arguments.nodes.credentials("status")?;
+    let runtime = runtime()?;
+    let view = runtime.block_on(best_view(arguments, tls.as_ref(), login.as_ref()));
+    let report = view.map(|view| {
+        let checking = addresses::check(&view, tls.as_ref(), login.is_some(), arguments.timeout);
+        Report::new(&view, runtime.block_on(checking))
+    });
+    // A name lookup that hangs must not delay the exit.
+    runtime.shutdown_background();
+    let report = report?;
     if arguments.json {
         tell(serde_json::to_string(&report)?)?;
     } else {
@@ -45,18 +59,16 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
 }
 
 /// Prefers the majority's side of a partition.
-fn best_view(arguments: &Arguments) -> Result<ClusterView, Failure> {
-    let (login, tls) = arguments.nodes.credentials("status")?;
-    let (runtime, limit) = (runtime()?, arguments.timeout);
-    let affinity = Affinity::default();
+async fn best_view(
+    arguments: &Arguments,
+    tls: Option<&TlsClient>,
+    login: Option<&Request>,
+) -> Result<ClusterView, Failure> {
+    let (affinity, limit) = (Affinity::default(), arguments.timeout);
     let (mut minority, mut errors) = (None, String::new());
     for address in &arguments.nodes.addr {
-        let fetched = runtime.block_on(async {
-            let fetching = fetch(address, tls.as_ref(), login.as_ref(), &affinity, limit);
-            let fetching = tokio::time::timeout(limit, fetching);
-            fetching.await.map_err(|_| anyhow!("no reply within {limit:?}"))?
-        });
-        match fetched {
+        let fetched = tokio::time::timeout(limit, fetch(address, tls, login, &affinity, limit)).await;
+        match fetched.unwrap_or_else(|_| Err(anyhow!("no reply within {limit:?}"))) {
             Ok(view) if view.health == ClusterHealth::NoQuorum => match outsider(&view) {
                 Some(reason) => errors += &format!("\n  {address}: {reason}"),
                 None => minority = minority.or(Some(view)),
@@ -101,6 +113,8 @@ struct Report {
     term: u64,
     members: Vec<Row>,
     problems: Vec<String>,
+    /// They do not affect the exit code.
+    warnings: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -115,10 +129,11 @@ struct Row {
     applied: Option<u64>,
     keys: Option<u64>,
     bytes: Option<u64>,
+    resources: Option<Resources>,
 }
 
 impl Report {
-    fn new(view: &ClusterView) -> Report {
+    fn new(view: &ClusterView, warnings: Vec<String>) -> Report {
         Report {
             cluster: view.cluster.clone(),
             health: view.health,
@@ -126,6 +141,7 @@ impl Report {
             term: view.term,
             members: view.members.iter().map(Row::new).collect(),
             problems: problems(view),
+            warnings,
         }
     }
 }
@@ -176,13 +192,11 @@ impl Row {
             applied: view.map(|view| view.applied),
             keys: view.map(|view| view.keys),
             bytes: view.map(|view| view.bytes),
+            resources: view.and_then(|view| view.resources.clone()),
         }
     }
 
     fn cells(&self) -> [String; COLUMNS.len()] {
-        fn cell(value: Option<impl ToString>) -> String {
-            value.map_or("-".into(), |value| printable(&value.to_string()))
-        }
         [
             self.id.to_string(),
             printable(&self.address),
@@ -197,34 +211,21 @@ impl Row {
     }
 }
 
-fn printable(text: &str) -> String {
-    text.replace(char::is_control, " ")
-}
-
 impl fmt::Display for Report {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut rows = vec![COLUMNS.map(String::from)];
-        rows.extend(self.members.iter().map(Row::cells));
-        let mut widths = [0; COLUMNS.len()];
-        for row in &rows {
-            for (width, cell) in widths.iter_mut().zip(row) {
-                *width = cell.chars().count().max(*width);
-            }
-        }
-        for row in &rows {
-            let cells: Vec<_> = row
-                .iter()
-                .zip(widths)
-                .map(|(cell, width)| format!("{cell:width$}"))
-                .collect();
-            writeln!(out, "{}", cells.join("  ").trim_end())?;
+        write_table(out, COLUMNS, self.members.iter().map(Row::cells))?;
+        let members = self.members.iter();
+        let resources = members.filter_map(|row| Some((row.id, row.resources.as_ref()?)));
+        resources::write_tables(out, &resources.collect::<Vec<_>>())?;
+        for text in &self.warnings {
+            writeln!(out, "WARNING: {}", printable(text))?;
         }
         let health = match self.health {
             ClusterHealth::Healthy => "healthy",
             ClusterHealth::Degraded => "degraded",
             ClusterHealth::Leaderless | ClusterHealth::NoQuorum => "unavailable",
         };
-        write!(out, "\ncluster {} is {health}", printable(&self.cluster))?;
+        write!(out, "cluster {} is {health}", printable(&self.cluster))?;
         self.problems
             .iter()
             .try_for_each(|text| write!(out, "\nPROBLEM: {}", printable(text)))
