@@ -19,6 +19,7 @@ use tracing_subscriber::registry::Registry;
 use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
 use tracing_subscriber::{fmt, reload};
 
+use crate::base::words::plain_error;
 use crate::config::{Log, LogFormat};
 
 /// Why logging could not be set up or changed.
@@ -55,7 +56,7 @@ impl Logging {
         let (stderr, writer) = NonBlockingBuilder::default()
             .buffered_lines_limit(WAITING_MAX)
             .thread_name("log")
-            .finish(io::stderr());
+            .finish(PlainStderr);
         let (lines, warning) = lines(log.format, stderr);
         tracing_subscriber::registry()
             .with(filter)
@@ -76,6 +77,20 @@ impl Logging {
     /// The level is not a valid filter, or the subscriber is gone.
     pub fn set_level(&self, level: &str) -> Result<(), LoggingError> {
         Ok(self.filter.reload(EnvFilter::try_new(level)?)?)
+    }
+}
+
+/// Standard error, without the numbers of system errors. The logging thread writes each event in one call.
+struct PlainStderr;
+
+impl Write for PlainStderr {
+    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
+        io::stderr().write_all(plain_error(&String::from_utf8_lossy(event)).as_bytes())?;
+        Ok(event.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        io::stderr().flush()
     }
 }
 
@@ -111,9 +126,10 @@ fn text(stderr: BoxMakeWriter) -> Lines<Filtered> {
 
 /// Prints an error directly to standard error. In the journal, it gets the priority of an error.
 pub(crate) fn print_error(text: &str) {
+    let text = plain_error(text);
     let text = match is_journal() {
-        true => journal::with_priority(Level::ERROR, text),
-        false => text.into(),
+        true => journal::with_priority(Level::ERROR, &text),
+        false => text,
     };
     // There is nowhere else to report a failure.
     let _ = writeln!(io::stderr(), "{text}");

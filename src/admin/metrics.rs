@@ -78,7 +78,8 @@ impl Metrics {
 
     /// Adds the `process_*` metrics that Prometheus's client libraries define.
     pub(crate) fn process(&mut self) {
-        self.standard.register_collector(Box::new(ProcessCollector::default()));
+        self.standard
+            .register_collector(Box::new(ProcessCollector::default()));
     }
 
     /// Renders the page in the OpenMetrics text format, which Prometheus also accepts as its own format.

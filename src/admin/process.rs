@@ -25,15 +25,28 @@ impl Collector for ProcessCollector {
         let stats = ProcessStats::read();
         if let Some((user, system)) = stats.user_cpu.zip(stats.system_cpu) {
             let seconds = ConstCounter::new((user + system).as_secs_f64());
-            add(&mut encoder, "process_cpu_seconds", "User and system CPU time", &seconds)?;
+            add(
+                &mut encoder,
+                "process_cpu_seconds",
+                "User and system CPU time",
+                &seconds,
+            )?;
         }
         let started = stats.started.and_then(|at| at.duration_since(UNIX_EPOCH).ok());
         let started = started.map(|since| since.as_secs());
         let files = platform::open_files().map(|files| files as u64);
         let files_max = getrlimit(Resource::Nofile).current;
         for (name, help, value) in [
-            ("process_resident_memory_bytes", "Resident memory", stats.resident_bytes),
-            ("process_virtual_memory_bytes", "Virtual memory", stats.virtual_bytes),
+            (
+                "process_resident_memory_bytes",
+                "Resident memory",
+                stats.resident_bytes,
+            ),
+            (
+                "process_virtual_memory_bytes",
+                "Virtual memory",
+                stats.virtual_bytes,
+            ),
             ("process_open_fds", "Open file descriptors", files),
             ("process_max_fds", "The limit on open file descriptors", files_max),
             ("process_threads", "Threads of the process", stats.threads),

@@ -19,6 +19,7 @@ pub(crate) mod sizes;
 pub(crate) mod slot;
 pub mod tree;
 pub mod units;
+pub(crate) mod words;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

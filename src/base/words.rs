@@ -12,13 +12,21 @@ pub(crate) fn counted(count: impl Display, noun: &str) -> String {
     }
 }
 
+/// For a field of a log line that is left out while it is 0.
+pub(crate) fn nonzero(count: u64) -> Option<u64> {
+    (count > 0).then_some(count)
+}
+
 /// Removes the ` (os error 111)` that the standard library adds to the description of a system error.
 pub(crate) fn plain_error(text: &str) -> String {
     const START: &str = " (os error ";
     let mut parts = text.split(START);
     let mut plain = parts.next().unwrap_or_default().to_owned();
     for part in parts {
-        match part.split_once(')').filter(|(code, _)| code.parse::<i32>().is_ok()) {
+        match part
+            .split_once(')')
+            .filter(|(code, _)| code.parse::<i32>().is_ok())
+        {
             Some((_, rest)) => plain += rest,
             None => plain.extend([START, part]),
         }
@@ -32,7 +40,8 @@ mod tests {
 
     #[test]
     fn only_one_is_singular() {
-        let texts = [(0, "key"), (1, "key"), (1, "entry"), (11, "entry")].map(|(count, noun)| counted(count, noun));
+        let texts =
+            [(0, "key"), (1, "key"), (1, "entry"), (11, "entry")].map(|(count, noun)| counted(count, noun));
         assert_eq!(texts, ["0 keys", "1 key", "1 entry", "11 entries"]);
     }
 

@@ -15,6 +15,7 @@ use indicatif::{HumanBytes, HumanCount};
 use super::remote::{Affinity, Head, Link, Reply, Request, request};
 use super::rewind::{Until, state_until};
 use super::{Failure, NodeArguments, progress, retention, runtime, say, warn};
+use crate::base::words::counted;
 use crate::net::TlsClient;
 use crate::raft::Index;
 use crate::storage::{BackupStream, BackupWriter, DiskError};
@@ -134,8 +135,8 @@ impl Output {
 }
 
 fn report(file: &Path, keys: u64, applied: u64, size_bytes: u64) {
-    let (keys, size) = (HumanCount(keys), HumanBytes(size_bytes));
-    let summary = format!("{keys} keys as of entry {applied}, {size}");
+    let (keys, size) = (counted(HumanCount(keys), "key"), HumanBytes(size_bytes));
+    let summary = format!("{keys} as of entry {applied}, {size}");
     match is_stdout(file) {
         true => warn(summary),
         false => say(format_args!("{}: {summary}", file.display())),

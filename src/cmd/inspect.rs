@@ -15,6 +15,7 @@ use time::OffsetDateTime;
 
 use super::offline::{backup_at, state_after};
 use super::{Failure, backup_error, tell};
+use crate::base::words::counted;
 use crate::kv::Store;
 use crate::node::read_snapshot;
 use crate::raft::{Addresses, EntryId, Membership, NodeId, Payload};
@@ -264,8 +265,8 @@ impl fmt::Display for Summary {
         }
         write!(
             f,
-            "\n  state     {} keys, hash {}",
-            HumanCount(self.keys),
+            "\n  state     {}, hash {}",
+            counted(HumanCount(self.keys), "key"),
             self.state_hash
         )?;
         for (name, count) in &self.keys_by_type {

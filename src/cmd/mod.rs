@@ -39,6 +39,7 @@ use tokio::runtime::Runtime;
 
 use crate::base::address::is_address;
 use crate::base::units::{DURATION_SYNTAX, parse_duration};
+use crate::base::words::plain_error;
 use crate::config::read_password;
 use crate::net::TlsClient;
 use crate::node::SnapshotError;
@@ -312,7 +313,7 @@ fn say(line: impl fmt::Display) {
 
 /// Prints a line to standard error.
 fn warn(line: impl fmt::Display) {
-    writeln!(io::stderr(), "raftline: {line}").ok();
+    writeln!(io::stderr(), "raftline: {}", plain_error(&line.to_string())).ok();
 }
 
 /// Describes an error in a backup. The default text for corruption is meant for a node's own files, where it has

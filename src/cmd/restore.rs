@@ -10,6 +10,7 @@ use indicatif::HumanCount;
 
 use super::offline::load_state;
 use super::{Failure, backup_error, progress, tell};
+use crate::base::words::counted;
 use crate::kv::Store;
 use crate::node::write_snapshot;
 use crate::raft::Index;
@@ -45,9 +46,9 @@ pub(super) struct Arguments {
 pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let keys = restore(arguments)?;
     tell(format_args!(
-        "{}: {} keys; start the node once every node of the new cluster has been restored",
+        "{}: {}; start the node once every node of the new cluster has been restored",
         arguments.data_dir.display(),
-        HumanCount(keys),
+        counted(HumanCount(keys), "key"),
     ))
 }
 

@@ -12,6 +12,8 @@ use tracing_appender::non_blocking::NonBlocking;
 use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::layer::{Context, Layer};
 
+use crate::base::words::plain_error;
+
 const SOCKET: &str = "/run/systemd/journal/socket";
 
 /// Longer values are truncated, so that an entry fits into one datagram.
@@ -78,7 +80,10 @@ impl<S: Subscriber> Layer<S> for Native {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let (mut entry, metadata) = (Entry::default(), event.metadata());
         event.record(&mut entry);
-        entry.put("MESSAGE", &format!("{}{}", entry.message, entry.details));
+        entry.put(
+            "MESSAGE",
+            &plain_error(&format!("{}{}", entry.message, entry.details)),
+        );
         // In this format, info has always been "notice" and debug "info".
         let level = *metadata.level();
         let priority = priority(level) - u8::from(matches!(level, Level::INFO | Level::DEBUG));

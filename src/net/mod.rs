@@ -20,6 +20,7 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::base::words::nonzero;
 use crate::base::{lock, platform};
 
 pub(crate) use send_queue::SendQueue;
@@ -178,8 +179,9 @@ impl Acceptor {
                 // The client disconnected before it was accepted. The listener is unaffected.
                 Err(error) if is_closed_by_peer(&error) => {}
                 Err(error) => {
-                    if let Some(unsaid) = self.limit.allow() {
-                        tracing::warn!(%error, unsaid, "cannot accept connections; trying again");
+                    if let Some(suppressed) = self.limit.allow() {
+                        let suppressed = nonzero(suppressed);
+                        tracing::warn!(%error, suppressed, "cannot accept connections; trying again");
                     }
                     tokio::time::sleep(ACCEPT_BACKOFF).await;
                 }
@@ -199,7 +201,7 @@ pub struct LogLimit {
 struct LogCounts {
     began: Option<Instant>,
     lines: u32,
-    unsaid: u64,
+    suppressed: u64,
 }
 
 impl LogLimit {
@@ -217,11 +219,11 @@ impl LogLimit {
             (state.began, state.lines) = (Some(now), 0);
         }
         if state.lines == LogLimit::LINES {
-            state.unsaid += 1;
+            state.suppressed += 1;
             return None;
         }
         state.lines += 1;
-        Some(std::mem::take(&mut state.unsaid))
+        Some(std::mem::take(&mut state.suppressed))
     }
 }
 

@@ -78,10 +78,7 @@ pub(super) fn assemble(parts: Parts) -> Running {
     } = parts;
     let (node, queue) = Node::channel(SUBMISSIONS_MAX);
     let service = service(&node, &config, &client, budget.clients, tls.client.clone());
-    service.set_users_and_limits(config.users.clone(), &extensions.user_limits);
-    service.set_login_timeout(extensions.login_timeout());
-    service.set_keepalive(extensions.tcp_keepalive());
-    service.set_redis_mode(extensions.redis_mode);
+    configure(&service, &config, &extensions);
     let transport = Arc::new(OnceLock::new());
     resources::install(&node, &service, tls.clone());
     let metrics = metrics(&node, &service, &transport, &tls);
@@ -127,6 +124,14 @@ pub(super) fn assemble(parts: Parts) -> Running {
         health,
         ended: Box::pin(ended),
     }
+}
+
+/// Applies the settings that [`client::Options`] does not hold.
+fn configure(service: &Service, config: &Config, extensions: &Extensions) {
+    service.set_users_and_limits(config.users.clone(), &extensions.user_limits);
+    service.set_login_timeout(extensions.login_timeout());
+    service.set_keepalive(extensions.tcp_keepalive());
+    service.set_redis_mode(extensions.redis_mode);
 }
 
 async fn end_clients<T>(listener: JoinHandle<T>, stop: CancellationToken) {

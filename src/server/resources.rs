@@ -56,7 +56,9 @@ fn other_files(clients: u64) -> Option<u64> {
 
 impl Meter {
     fn add_baseline(&mut self) {
-        let Some(service) = self.service.upgrade() else { return };
+        let Some(service) = self.service.upgrade() else {
+            return;
+        };
         if self.baselines.len() == BASELINES_MAX {
             self.baselines.pop_front();
         }
@@ -64,7 +66,9 @@ impl Meter {
     }
 
     fn measure(&mut self, resources: &mut Resources) {
-        let Some(service) = self.service.upgrade() else { return };
+        let Some(service) = self.service.upgrade() else {
+            return;
+        };
         let clients = service.counters().connections();
         resources.clients = Some(clients);
         resources.clients_limit = Some(service.max_connections() as u64);

@@ -32,6 +32,7 @@ use super::parts::{Fragments, is_long};
 use super::shortcut::BUFFER_KEPT_BYTES;
 use super::{Counters, Shared};
 use crate::base::lock;
+use crate::base::words::nonzero;
 use crate::net::{Stream, is_closed_by_peer};
 use crate::raft::{Envelope, Message, Term};
 use crate::wire::checksum::Mismatch;
@@ -389,9 +390,10 @@ impl Connection {
 
     fn on_too_large(&self, Outgoing { request_id, packet }: Outgoing, error: &CodecError) {
         self.shared.counters.sends_dropped.add(1);
-        if let Some(unsaid) = self.shared.log_too_large.allow() {
+        if let Some(suppressed) = self.shared.log_too_large.allow() {
             let (peer, frame) = (self.link.peer.claim.node_id, packet.name());
-            tracing::error!(%peer, frame, %error, unsaid, "frame not sent; configure the same limits on all nodes");
+            let suppressed = nonzero(suppressed);
+            tracing::error!(%peer, frame, %error, suppressed, "frame not sent; configure the same limits on all nodes");
         }
         let call = packet
             .is_call()

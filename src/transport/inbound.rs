@@ -21,6 +21,7 @@ use super::handshake::{self, Established, HandshakeError};
 use super::join;
 use super::members::Refusal;
 use crate::base::platform;
+use crate::base::words::nonzero;
 use crate::net::{Accepted, Acceptor, Stream};
 use crate::wire::packet::Packet;
 
@@ -122,8 +123,8 @@ async fn keep(shared: &Arc<Shared>, from: SocketAddr, established: Established, 
              directory of node {peer}, or with copies of it. Stop one of them immediately, or acknowledged \
              writes may be lost"
         );
-        if let Some(unsaid) = shared.log_duplicate.allow() {
-            tracing::error!(%from, unsaid, "{text}");
+        if let Some(suppressed) = shared.log_duplicate.allow() {
+            tracing::error!(%from, suppressed = nonzero(suppressed), "{text}");
         }
         shared.state().incidents.on_duplicate(peer, text);
     }
@@ -148,8 +149,8 @@ impl Shared {
     /// Counts and logs a rejected connection.
     fn on_rejected(&self, from: SocketAddr, reason: &str) {
         self.counters.handshakes_refused.add(1);
-        if let Some(unsaid) = self.log_rejected.allow() {
-            tracing::warn!(%from, reason, unsaid, "connection refused");
+        if let Some(suppressed) = self.log_rejected.allow() {
+            tracing::warn!(%from, reason, suppressed = nonzero(suppressed), "connection refused");
         }
     }
 }

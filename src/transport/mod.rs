@@ -65,6 +65,7 @@ use self::limits::InboundLimits;
 pub use self::members::{Claim, Members, Refusal};
 use self::peer::{Dialer, Member};
 pub(crate) use self::restored::Restored;
+use crate::base::words::nonzero;
 use crate::base::{counter::Counter, lock};
 use crate::net::{LogLimit, SocketOptions, Tls};
 use crate::raft::{Envelope, Index, NodeId, Term};
@@ -556,8 +557,13 @@ impl Shared {
     /// Counts and logs a protocol violation.
     fn on_malformed(&self, from: &str, reason: &str) {
         self.counters.malformed_frames.add(1);
-        if let Some(unsaid) = self.log_malformed.allow() {
-            tracing::warn!(from, reason, unsaid, "bad frame; connection closed");
+        if let Some(suppressed) = self.log_malformed.allow() {
+            tracing::warn!(
+                from,
+                reason,
+                suppressed = nonzero(suppressed),
+                "bad frame; connection closed"
+            );
         }
     }
 }

@@ -21,6 +21,7 @@ use super::connection::{Connection, Link, Side};
 use super::event::{Event, Notice, Permit};
 use super::handshake::{self, Established, HandshakeError};
 use super::members::Refusal;
+use crate::base::words::nonzero;
 use crate::base::{lock, rng::Rng};
 use crate::net::{LogLimit, Stream};
 use crate::raft::NodeId;
@@ -157,13 +158,13 @@ impl Dialer {
     }
 
     fn log_change(&self, news: &str) {
-        let unsaid = if self.flaps {
+        let suppressed = if self.flaps {
             self.log_limit.allow()
         } else {
             Some(0)
         };
-        if let Some(unsaid) = unsaid {
-            tracing::info!(peer = %self.peer, address = self.member.address, unsaid, "{news}");
+        if let Some(suppressed) = suppressed.map(nonzero) {
+            tracing::info!(peer = %self.peer, address = self.member.address, suppressed, "{news}");
         }
     }
 

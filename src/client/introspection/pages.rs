@@ -3,6 +3,7 @@
 use std::fmt::Write;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use crate::base::words::counted;
 use crate::kv::{Error, Reply};
 use crate::node::{Member, MemberProgress, Role, Status, Versions};
 use crate::raft::Index;
@@ -240,13 +241,15 @@ fn overview(status: &Status, service: &Service) -> Vec<String> {
         state_line(status),
         history_line(service.node.history()),
         format!(
-            "remembered: {} leases, {} sessions, {} tokens",
-            status.leases, status.sessions, status.tokens
+            "remembered: {}, {}, {}",
+            counted(status.leases, "lease"),
+            counted(status.sessions, "session"),
+            counted(status.tokens, "token")
         ),
         format!(
-            "clients: {} connected, {} commands, {} waiting for a reply",
+            "clients: {} connected, {}, {} waiting for a reply",
             counters.connections(),
-            counters.commands(),
+            counted(counters.commands(), "command"),
             status.pending
         ),
     ];
@@ -299,8 +302,11 @@ fn state_line(status: &Status) -> String {
         return "state: in the log; it is applied once a majority confirms what is committed".into();
     }
     format!(
-        "state: {} keys ({} with expiry), {} bytes, hash {:016x}",
-        status.keys, status.expiring_keys, status.bytes, status.state_hash
+        "state: {} ({} with expiry), {}, hash {:016x}",
+        counted(status.keys, "key"),
+        status.expiring_keys,
+        counted(status.bytes, "byte"),
+        status.state_hash
     )
 }
 

@@ -40,7 +40,11 @@ impl Traffic {
 
     /// What was added after `earlier`, or after a later `CONFIG RESETSTAT`.
     pub(crate) fn since(mut self, earlier: &Traffic) -> Traffic {
-        let was_reset = self.calls.iter().zip(&earlier.calls).any(|(now, then)| now < then);
+        let was_reset = self
+            .calls
+            .iter()
+            .zip(&earlier.calls)
+            .any(|(now, then)| now < then);
         if !was_reset {
             for (now, then) in self.calls.iter_mut().zip(&earlier.calls) {
                 *now -= then;
@@ -70,14 +74,20 @@ mod tests {
 
     fn call(stats: &CommandStats, name: &str, times: usize, micros: u64) -> Traffic {
         for _ in 0..times {
-            stats.on_ended(commands::lookup(name.as_bytes()).unwrap(), Completion::Done, micros);
+            stats.on_ended(
+                commands::lookup(name.as_bytes()).unwrap(),
+                Completion::Done,
+                micros,
+            );
         }
         Traffic::of(stats)
     }
 
     fn busiest(traffic: &Traffic) -> Vec<String> {
         let busiest = traffic.busiest(2).into_iter();
-        busiest.map(|busy| format!("{} {}", busy.command, busy.calls)).collect()
+        busiest
+            .map(|busy| format!("{} {}", busy.command, busy.calls))
+            .collect()
     }
 
     #[test]

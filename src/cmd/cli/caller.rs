@@ -20,6 +20,7 @@ use super::commands::{Commands, Plan};
 use super::feed::is_feed;
 use super::session::{Session, database_of, name};
 use crate::base::escape::lookalike;
+use crate::base::words::plain_error;
 use crate::cmd::remote::{Affinity, Link, Reply, Request, request};
 use crate::net::TlsClient;
 
@@ -206,7 +207,7 @@ impl Caller {
             return Some(Reply::error("ERR not sent: SELECT takes one database number"));
         };
         let error = self.open_in(database, self.at, false, self.limit).await.err()?;
-        Some(Reply::error(format!("ERR not sent: {error}")))
+        Some(Reply::error(plain_error(&format!("ERR not sent: {error}"))))
     }
 
     /// Sends a command and returns its reply, retrying as far as is safe and the time limit allows.
@@ -523,7 +524,7 @@ impl Caller {
             format!("CLUSTERDOWN lost the connection to {address} ({error}); nothing was written")
         };
         self.abandon();
-        Reply::error(reply)
+        Reply::error(plain_error(&reply))
     }
 }
 
@@ -634,7 +635,7 @@ fn is_auth_error(failure: &str) -> bool {
 /// Prints a note to standard error.
 fn note(text: fmt::Arguments<'_>) {
     use io::Write;
-    writeln!(io::stderr(), "({text})").ok();
+    writeln!(io::stderr(), "({})", plain_error(&text.to_string())).ok();
 }
 
 impl Tokens {

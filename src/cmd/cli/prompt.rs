@@ -17,6 +17,7 @@ use rustyline::{CompletionType, Config, Context, Editor, Helper};
 use super::session::name;
 use super::syntax::Syntax;
 use super::{Shell, Stop, execute, feed, history, input};
+use crate::base::words::plain_error;
 use crate::cmd::remote::Reply;
 use crate::cmd::{Failure, say};
 
@@ -104,7 +105,7 @@ impl Shell {
         });
         match ended {
             Some(Ok(_) | Err(Stop::OutputClosed)) => {}
-            Some(Err(Stop::Unreachable(error))) => say(format_args!("(error) {error}")),
+            Some(Err(Stop::Unreachable(error))) => say(plain_error(&format!("(error) {error}"))),
             Some(Err(Stop::Failed(error))) => return Err(Failure::Work(error)),
             None => {
                 say(if feed::is_stream(args) {

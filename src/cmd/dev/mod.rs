@@ -20,6 +20,7 @@ use rustix::process::Signal;
 use tokio::sync::mpsc;
 
 use super::{Failure, runtime, say};
+use crate::base::words::counted;
 use crate::server::Signals;
 use console::Call;
 use directory::Directory;
@@ -126,9 +127,9 @@ async fn cluster(plans: &[Plan], directory: &Directory) -> Result<(), Failure> {
     greet(&nodes, directory, address);
     let ran = run_until_signal(&mut nodes, plans, &mut signals, calls).await;
     say(format_args!(
-        "{}stopping {} nodes",
+        "{}stopping {}",
         if ran.is_ok() { "\n" } else { "" },
-        nodes.alive()
+        counted(nodes.alive(), "node")
     ));
     let stopped = stop(&mut nodes, &mut signals).await;
     ran.and(stopped)

@@ -41,7 +41,7 @@ pub(super) async fn check(
         Some(format!(
             "node {id} cannot be reached from here at its advertised client address {client}: {}; if applications \
              cannot reach it either, run RAFT ADD {id} {peer} HOST:PORT with the right address",
-            plain_error(format!("{error:#}"))
+            plain_error(&format!("{error:#}"))
         ))
     });
     join_all(checks).await.into_iter().flatten().collect()
@@ -65,7 +65,9 @@ async fn reach(
     if matches!(&reply, Reply::Error(text) if !text.starts_with(b"ERR unknown command")) {
         return Ok(());
     }
-    let identity = reply.as_string().and_then(|json| serde_json::from_slice(json).ok());
+    let identity = reply
+        .as_string()
+        .and_then(|json| serde_json::from_slice(json).ok());
     let found: Identity = identity.ok_or_else(|| anyhow!("the server there is not a raftline node"))?;
     ensure!(
         found.node == member.id && found.cluster == cluster,

@@ -18,7 +18,11 @@ pub(super) fn write_tables(out: &mut fmt::Formatter<'_>, members: &[(u64, &Resou
     if members.is_empty() {
         return Ok(());
     }
-    write_table(out, CAPACITY, members.iter().map(|(id, used)| capacity(*id, used)))?;
+    write_table(
+        out,
+        CAPACITY,
+        members.iter().map(|(id, used)| capacity(*id, used)),
+    )?;
     write_table(out, LOAD, members.iter().map(|(id, used)| load(*id, used)))
 }
 
@@ -49,7 +53,10 @@ fn load(id: u64, used: &Resources) -> [String; LOAD.len()] {
         format!("node {id}"),
         share(used.clients, used.clients_limit, |clients| clients.to_string()),
         cell(used.cpu_seconds.map(|seconds| format!("{seconds:.1} s"))),
-        cell(used.read_p99_us.map(|micros| format!("{:.3} ms", micros as f64 / 1000.0))),
+        cell(
+            used.read_p99_us
+                .map(|micros| format!("{:.3} ms", micros as f64 / 1000.0)),
+        ),
         cell(Some(busiest).filter(|text| !text.is_empty())),
     ]
 }
@@ -57,7 +64,12 @@ fn load(id: u64, used: &Resources) -> [String; LOAD.len()] {
 /// `3 of 10 (30%)`, or `3` without a limit.
 fn share(used: Option<u64>, limit: Option<u64>, show: impl Fn(u64) -> String) -> String {
     cell(used.map(|used| match limit.filter(|limit| *limit > 0) {
-        Some(limit) => format!("{} of {} ({}%)", show(used), show(limit), used.saturating_mul(100) / limit),
+        Some(limit) => format!(
+            "{} of {} ({}%)",
+            show(used),
+            show(limit),
+            used.saturating_mul(100) / limit
+        ),
         None => show(used),
     }))
 }

@@ -17,6 +17,7 @@ use super::library::Library;
 use super::record::{CHUNK_BYTES, Record, weight};
 use super::server::Cluster;
 use super::stream::{Consumer, Counters, Entry, Group, Part, Pending};
+use crate::base::words::counted;
 use crate::cmd::file_kind::FileKind;
 use crate::cmd::{backup_error, warn};
 use crate::kv::{Content, Restore, Store, StreamItem};
@@ -45,8 +46,7 @@ impl Summary {
             ("user", store.users().iter().count()),
         ];
         let tables = counts.into_iter().filter(|(_, count)| *count > 0);
-        let tables =
-            tables.map(|(name, count)| format!("{count} {name}{}", if count == 1 { "" } else { "s" }));
+        let tables = tables.map(|(name, count)| counted(count, name));
         let settings = store.changed_settings().map(|name| format!("the setting {name}"));
         let libraries = store.libraries().map(|library| Library {
             name: library.name.clone(),

@@ -6,6 +6,7 @@ use anyhow::Result;
 use indicatif::HumanCount;
 
 use super::record::quoted;
+use crate::base::words::counted;
 use crate::cmd::warn;
 
 /// The number of keys that are named for each reason.
@@ -97,5 +98,5 @@ impl Tally {
 }
 
 pub(super) fn keys(count: u64) -> String {
-    format!("{} key{}", HumanCount(count), if count == 1 { "" } else { "s" })
+    counted(HumanCount(count), "key")
 }

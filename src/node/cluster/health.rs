@@ -129,7 +129,10 @@ impl HealthMonitor {
 /// Why the sender of this report should not lead.
 pub(super) fn defect(report: &Report) -> Option<&'static str> {
     let defects = [
-        (report.low_on_space, "is low on disk space"),
+        (
+            report.low_on_space,
+            "is low on disk space or has lost its data directory",
+        ),
         (report.disk_stalled, "has a stalled disk"),
         (report.apply_stalled, "is stalled applying an entry"),
         (report.diverged, "has diverged from the other members"),

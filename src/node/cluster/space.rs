@@ -18,7 +18,8 @@ const IDLE_INTERVAL_MS: u64 = 30_000;
 /// The problem to report if the data directory was removed.
 const GONE: &str = "the data directory of this node was removed, so it no longer acknowledges writes; if the \
      other nodes form a majority, restart it and readmit it with RAFT ADD; otherwise it may hold the last copy \
-     of the keys, which you can still read after READ stale";
+     of the keys: keep it running and save them with raftline backup, or, if that finds no quorum, read them \
+     after READ stale";
 
 /// What is known about free space.
 #[derive(Debug)]
@@ -72,6 +73,10 @@ impl Space {
     /// Whether this node leads and rejects writes for lack of space.
     pub fn is_read_only(&self, cx: &Context) -> bool {
         !self.blocking.is_empty() && cx.raft.is_leader()
+    }
+
+    pub fn is_gone(&self) -> bool {
+        self.is_gone
     }
 
     pub fn mark_gone(&mut self) {
@@ -176,8 +181,10 @@ impl Space {
 
     pub fn problems(&self, cx: &Context, problems: &mut Vec<String>) {
         if self.is_gone {
-            problems.push(GONE.into());
-        } else if self.is_low(cx) {
+            // It counts as low on space, but the remedies for that would not help.
+            return problems.push(GONE.into());
+        }
+        if self.is_low(cx) {
             let remedy = match cx.raft.append_policy() == AppendPolicy::Paused {
                 true => "this node has stopped appending and is falling behind; add disk space",
                 false => "add disk space, or delete keys until a snapshot of the rest fits in the free space",

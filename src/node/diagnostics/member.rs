@@ -84,7 +84,13 @@ struct RequestView {
 }
 
 impl MemberView {
-    pub(super) fn new(cx: &Context, status: Status, resources: Resources, links: &Links, history: History) -> MemberView {
+    pub(super) fn new(
+        cx: &Context,
+        status: Status,
+        resources: Resources,
+        links: &Links,
+        history: History,
+    ) -> MemberView {
         let (raft, releases) = (&cx.raft, versions(cx).members);
         let peer = |member: Member| PeerView {
             id: member.id.0,

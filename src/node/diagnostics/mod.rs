@@ -102,13 +102,7 @@ impl Diagnostics {
     }
 
     /// Returns the response to a peer's probe.
-    pub fn on_probe(
-        &mut self,
-        cx: &mut Context,
-        facts: Facts,
-        probe: Probe,
-        host: &mut impl Host,
-    ) -> Bytes {
+    pub fn on_probe(&mut self, cx: &mut Context, facts: Facts, probe: Probe, host: &mut impl Host) -> Bytes {
         match probe {
             Probe::Ping => Bytes::new(),
             Probe::Describe(cursor) => to_json(&self.describe(cx, facts, cursor, host)),

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::base::words::counted;
 use crate::kv::Code;
 use crate::node::context::{Context, Host, list};
 use crate::node::feeds::Feeds;
@@ -276,10 +277,10 @@ impl Roster {
         let is_slow = catch_up.is_overdue || learning_ms >= LEARNING_MS;
         (is_slow && !catch_up.is_caught_up).then(|| {
             format!(
-                "node {id} has been a learner for {} s and is {} entries behind: it is promoted once it catches \
+                "node {id} has been a learner for {} s and is {} behind: it is promoted once it catches \
                  up; check its disk and network throughput, or run RAFT REMOVE {id}",
                 learning_ms / 1000,
-                catch_up.lacks
+                counted(catch_up.lacks, "entry")
             )
         })
     }

@@ -204,7 +204,11 @@ impl<C> Replica<C> {
             self.clocks.review(&mut self.cx);
         }
         if self.needs_space() {
-            self.health.yield_leadership(&mut self.cx, "is low on disk space");
+            let defect = match self.space.is_gone() {
+                true => "has lost its data directory",
+                false => "is low on disk space",
+            };
+            self.health.yield_leadership(&mut self.cx, defect);
         } else if self.slow_entry.is_overdue(&self.cx) {
             self.health
                 .yield_leadership(&mut self.cx, "is stalled applying an entry");

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use super::Replica;
+use crate::base::words::plain_error;
 use crate::kv::ANSWERS_MAX_BYTES;
 use crate::node::api::{Member, MemberProgress, Resources, Role, Status, Versions};
 use crate::node::cluster::{HostCheck, health_problems, level_problem, versions};
@@ -219,7 +220,7 @@ impl<C> Replica<C> {
                 ANSWERS_MAX_BYTES >> 20
             ));
         }
-        if let Some(reason) = self.compaction.failure() {
+        if let Some(reason) = self.compaction.failure().filter(|_| !self.space.is_gone()) {
             problems.push(format!(
                 "cannot write a snapshot, so the log keeps growing: {reason}; fix the cause, then run RAFT \
                  SNAPSHOT to retry immediately"
@@ -230,6 +231,6 @@ impl<C> Replica<C> {
         self.clocks.problems(&mut problems);
         problems.extend(level_problem(&self.cx));
         problems.extend(self.health.host_problems(&self.cx));
-        problems
+        problems.iter().map(|text| plain_error(text)).collect()
     }
 }

@@ -16,7 +16,8 @@ use crate::kv::{
     Code, DatabaseSize, Error, History, NODE_MAX_ENTRIES, RedeliveryCounts, Reply, ScriptCounts, Store,
 };
 use crate::node::api::{
-    Answer, AnyBatch, Inspection, Operation, Outcome, Resources, Stages, Stamp, Submission, Task, Tasks, Versions,
+    Answer, AnyBatch, Inspection, Operation, Outcome, Resources, Stages, Stamp, Submission, Task, Tasks,
+    Versions,
 };
 use crate::node::cluster::HostCheck;
 use crate::node::feeds::{Broker, Feeds, Tracker};

@@ -5,6 +5,7 @@
 //! memory grows large relative to the state, it is truncated earlier.
 
 use super::log_budget::{LogBudget, crowds_disk, snapshot_interval};
+use crate::base::words::plain_error;
 use crate::kv::{Code, Reply, Store};
 use crate::node::context::{Context, Host, Local};
 use crate::node::feeds::Feeds;
@@ -417,7 +418,7 @@ impl Compaction {
                 self.failed_free_bytes = in_flight.map_or(0, |in_flight| in_flight.scarce_bytes);
                 self.not_before = cx.now.ticks.after(RETRY_MS);
                 let text = format!("failed to write a snapshot ({reason}); the log was not compacted");
-                self.reply_all(&Reply::error(Code::Err, text));
+                self.reply_all(&Reply::error(Code::Err, plain_error(&text)));
             }
         }
     }

@@ -67,9 +67,16 @@ fn status_and_metrics_show_each_member_against_its_limits() {
     for _ in 0..20 {
         client.call("GET secret-key").unwrap();
     }
-    wait_for_status(&cluster, 0, &["node 2  ", " of 64.00 MiB (0%)", " of 50 (", "get "]);
+    wait_for_status(
+        &cluster,
+        0,
+        &["node 2  ", " of 64.00 MiB (0%)", " of 50 (", "get "],
+    );
     let (_, text) = run(&cluster, 1, "raftline status");
-    assert!(text.ends_with("is healthy") && !text.contains("WARNING"), "{text}");
+    assert!(
+        text.ends_with("is healthy") && !text.contains("WARNING"),
+        "{text}"
+    );
 
     let json: Value = serde_json::from_str(&run(&cluster, 1, "raftline status --json").1).unwrap();
     let used = &json["members"][1]["resources"];
@@ -83,7 +90,10 @@ fn status_and_metrics_show_each_member_against_its_limits() {
         let (value, limit) = (used[value].as_u64().unwrap(), used[limit].as_u64().unwrap());
         assert!(0 < value && value <= limit, "{used}");
     }
-    assert!(used["read_p99_us"].is_u64() && used["cpu_seconds"].is_f64(), "{used}");
+    assert!(
+        used["read_p99_us"].is_u64() && used["cpu_seconds"].is_f64(),
+        "{used}"
+    );
 
     let page = cluster.http(2, "/metrics");
     for line in [
@@ -104,11 +114,12 @@ fn a_wrong_advertised_address_is_a_warning() {
     let (cluster, other, unused) = (Cluster::start(2).flushed(), Cluster::start(1), Host::reserve());
     other.answering(1);
     for (address, reason) in [
-        (unused.address(0), "connection refused;"),
+        (unused.address(0), "Connection refused;"),
         (other.client_address(1), "the server there is node 1 of cluster"),
     ] {
         cluster.call(1, &format!("RAFT ADD 2 {} {address}", cluster.peer_address(2)));
-        let warning = format!("WARNING: node 2 cannot be reached from here at its advertised client address {address}");
+        let warning =
+            format!("WARNING: node 2 cannot be reached from here at its advertised client address {address}");
         wait_for_status(&cluster, 0, &[&warning, reason, "is healthy"]);
     }
 }

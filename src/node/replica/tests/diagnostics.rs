@@ -112,6 +112,12 @@ fn a_partition_is_seen_from_both_sides_and_does_not_flood_the_recorder() {
     let view = cluster(&mut world, 2, None);
     assert_eq!(view["health"], "degraded");
     assert_eq!(view["members"][0]["reachable"], false);
+    let states = |view: &Value| json!([0, 1, 2].map(|at: usize| view["members"][at]["state"].clone()));
+    assert_eq!(states(&view), json!(["down", "up", "up"]));
+    assert_eq!(
+        states(&cluster(&mut world, 1, None)),
+        json!(["isolated", "down", "down"])
+    );
     assert_recorded(
         &mut world,
         view["leader"].as_u64().unwrap(),
@@ -144,6 +150,24 @@ fn snapshots_and_membership_changes_are_recorded() {
 }
 
 #[test]
+fn each_member_reports_its_own_resources_and_a_view_without_them_is_accepted() {
+    let mut world = led_by_node_1(&[]);
+    world.free_space(3, 123_456);
+    let mut view = cluster(&mut world, 2, None);
+    let member = view["members"][2].as_object_mut().unwrap();
+    member.remove("state").unwrap();
+    let resources = member["view"]
+        .as_object_mut()
+        .unwrap()
+        .remove("resources")
+        .unwrap();
+    assert_eq!(resources["disk_free_bytes"], 123_456);
+    assert_eq!(resources["data_limit_bytes"], Value::Null);
+    let older: ClusterView = serde_json::from_value(view).unwrap();
+    assert!(older.members[2].view.as_ref().unwrap().resources.is_none());
+}
+
+#[test]
 fn a_member_of_the_first_release_is_never_probed() {
     let mut world = led_by_node_1(&[3]);
     world.pass(5000);
@@ -154,8 +178,8 @@ fn a_member_of_the_first_release_is_never_probed() {
     assert_eq!(view["health"], "healthy");
     let old = &view["members"][2];
     assert_eq!(
-        json!([old["version"], old["reachable"], old["view"]]),
-        json!(["0.1.0", true, null])
+        json!([old["version"], old["reachable"], old["state"], old["view"]]),
+        json!(["0.1.0", true, "unknown", null])
     );
 }
 

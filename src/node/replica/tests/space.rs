@@ -21,6 +21,19 @@ fn with_low(n: u64, low: &[u64]) -> World {
 }
 
 #[test]
+fn a_removed_data_directory_is_not_blamed_on_disk_space() {
+    let (mut world, _) = World::with_leader(1, |_| {});
+    world.machine(1).on_folder_gone();
+    world.pass(2000);
+    let problems = world.machine(1).status().problems;
+    assert!(
+        problems.len() == 1 && problems[0].contains("was removed") && problems[0].contains("raftline backup"),
+        "{problems:?}"
+    );
+    assert_rejected(&put(&mut world, 1), "raftline backup");
+}
+
+#[test]
 fn a_member_without_space_is_not_chosen_as_successor() {
     let (mut world, _) = World::with_leader(5, |_| {});
     world.free_space(4, 10);
