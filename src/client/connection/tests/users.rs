@@ -97,7 +97,7 @@ async fn changes_reach_open_connections() {
     administer(&fake, "ACL SETUSER u on >old ~* &* +@all").await;
     let mut client = Peer::log_in(&fake, "u old").await;
     let mut subscriber = Peer::log_in(&fake, "u old").await;
-    assert_eq!(subscriber.call("SUBSCRIBE c").await, "*3");
+    assert_eq!(subscriber.call("SUBSCRIBE c").await, ">3");
 
     assert_eq!(client.call("MULTI").await, "+OK");
     administer(&fake, &format!("ACL SETUSER u <old #{CHEAP_HASH}")).await;
