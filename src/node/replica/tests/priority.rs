@@ -24,11 +24,11 @@ fn term(world: &mut World) -> u64 {
     world.machine(1).raft().term().0
 }
 
-/// Like `World::pass`, in steps of a heartbeat.
+/// Like `World::pass`, in larger steps.
 fn pass_seconds(world: &mut World, seconds: u64) {
-    for _ in 0..seconds * 20 {
-        world.now.ticks = world.now.ticks.after(40);
-        world.now.wall_ms += 40;
+    for _ in 0..seconds * 5 {
+        world.now.ticks = world.now.ticks.after(190);
+        world.now.wall_ms += 190;
         world.pass(10);
     }
 }
