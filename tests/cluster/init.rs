@@ -347,10 +347,12 @@ fn logins_and_administrative_commands_are_logged_without_secrets() {
         0,
         &format!("{CLI} CONFIG SET slowlog-log-slower-than 0; {CLI} FLUSHALL"),
     );
+    it.sh(0, &format!("{CLI} ACL SETUSER a on '>hunter2'"));
+    it.wait_for("cat log", "ACL SETUSER a on >(redacted)");
     for command in [
         "AUTH admin hunter2",
         "AUTH hunter2 app",
-        "ACL SETUSER a '>hunter2'",
+        "ACL SETUSER a '>' hunter2",
         "CONFIG SET requirepass hunter2",
     ] {
         it.sh(1, &format!("{CLI} {command}"));
