@@ -94,7 +94,9 @@ impl Commands {
     /// Plans how to send a command in this session. Calls `token` if a token is needed.
     pub(super) fn plan(&self, args: &[Bytes], session: &Session, token: impl FnOnce() -> Bytes) -> Plan {
         let name = name(args);
+        // A change to users has no `write` flag and takes no token. Like an unknown command, it is sent only once.
         let effect = self.effects.get(&name).copied();
+        let effect = effect.filter(|_| !changes_users(&name, args));
         let plan = |safety, writes, is_slow| Plan {
             request: args.to_vec(),
             safety,
@@ -135,6 +137,11 @@ impl Commands {
             _ => plan(Safety::Once, true, false),
         }
     }
+}
+
+fn changes_users(name: &[u8], args: &[Bytes]) -> bool {
+    let subcommand = args.get(1).map(|arg| arg.to_ascii_uppercase());
+    name == b"ACL" && matches!(subcommand.as_deref(), Some(b"SETUSER" | b"DELUSER"))
 }
 
 /// Whether the reply may take minutes, so that no timeout applies: learners catch up, snapshots are written.
@@ -223,6 +230,15 @@ mod tests {
         );
         let own = ("once x SET a 1".into(), Safety::Retryable, true);
         assert_eq!(plan(&all, "once x SET a 1", false), own);
+    }
+
+    #[test]
+    fn a_change_to_users_is_not_repeated() {
+        let all = commands(&[("acl", "stale"), ("once", "fast")]);
+        for line in ["acl setuser a <old", "ACL DELUSER a"] {
+            assert_eq!(plan(&all, line, false), (line.into(), Safety::Once, true));
+        }
+        assert_eq!(plan(&all, "ACL LIST", false).1, Safety::Retryable);
     }
 
     #[test]
