@@ -54,12 +54,26 @@ async function commandsAndRepliesStayText() {
   assert.equal(await page.locator("#reply img").count(), 0);
 }
 
+async function entriesShowTheirCommandsButNoPassword() {
+  const node = await leader();
+  const line = 'SET "<img src=x>" "\\xff"';
+  await command(node, line);
+  await see("#entry-commands", line);
+  assert.equal(await page.locator("main img").count(), 0);
+  const index = await page.locator(".cell[aria-current]").getAttribute("data-index");
+  await command(node, "ACL SETUSER ann on >hunter2 ~* +@all");
+  await see("#entry-commands", /^ACL SETUSER ann \(rules hidden\)$/);
+  await page.locator(`.log[data-node="${node}"] [data-index="${index}"]`).click();
+  await see("#entry-commands", line);
+  await press("Next entry");
+  await see("#entry-commands", "ACL SETUSER");
+}
+
 async function keysAreBrowsedWithTheirTtlsAndLeases() {
   const node = await leader();
   const lease = (await command(node, "LEASE GRANT 36000000")).slice(1);
   await command(node, `MSET ${Array.from({ length: 25 }, (_, n) => `page/${10 + n} v`).join(" ")}`);
   await command(node, `SET "\\xff<img src=x>" "<img src=y>" LEASE ${lease}`);
-  await see("#entry-commands", `SET "\\xff<img src=x>" "<img src=y>" LEASE ${lease}`);
   await command(node, "SET cache v EX 7000");
   await see("#keys tr", /^cache.*\d+ min/);
   const prefix = page.getByLabel("Key prefix");
@@ -72,8 +86,9 @@ async function keysAreBrowsedWithTheirTtlsAndLeases() {
   await see("#keys tbody tr:first-child", "page/30");
   await press("Previous page");
   await see("#keys tbody tr:first-child", "page/10");
-  await page.locator(`.log[data-node="${node}"] [data-index="${lease}"]`).click();
-  await see("#entry-commands", "LEASE GRANT 36000000");
+  // While anything can expire, the leader appends entries of its own, which later steps do not expect.
+  await command(node, `LEASE REVOKE ${lease}`);
+  await command(node, "DEL cache");
 }
 
 async function everyMemberShowsItsResources() {
@@ -124,7 +139,7 @@ async function anIsolatedLeadersEntryIsReplaced() {
   await isolateAndSend(old);
   const entry = page.locator(`${log} .uncommitted`).first();
   const [index, term] = [await entry.getAttribute("data-index"), await entry.textContent()];
-  await entry.click();
+  await entry.dispatchEvent("click");
   await see("#entry-commands", "INCR secret");
   await see("#election", `after the last message from leader ${old}`);
   await anIsolatedNodeHasOneStateAndTheTopologyStaysVisible(old);
@@ -178,6 +193,7 @@ async function lostUpdatesAreMarkedStale() {
 try {
   for (const step of [
     commandsAndRepliesStayText,
+    entriesShowTheirCommandsButNoPassword,
     keysAreBrowsedWithTheirTtlsAndLeases,
     everyMemberShowsItsResources,
     killingTheLeaderShowsTheElection,

@@ -122,7 +122,7 @@ fn command<'a>(line: &'a mut Line, command: &Command) -> &'a mut Line {
         Command::OpenSession { life_ms } => line.word("SESSION OPEN").word(life_ms),
         Command::CloseSession { id } => line.word("SESSION CLOSE").word(id),
         Command::RenewLeases => line.word("# restarts the TTLs of all leases"),
-        Command::ExpireDue { .. } => line.word("# removes what has expired"),
+        Command::ExpireDue { .. } => line.word("# advances time, and removes what has expired"),
         Command::Bootstrap { .. } => line.word("# sets the cluster's ID"),
         Command::Transaction { .. } => line.word("EXEC"),
         Command::Once { .. } => line.word("ONCE"),

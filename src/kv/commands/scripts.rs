@@ -137,6 +137,11 @@ impl WriteOp for AddScript {
     fn only_removes(&self) -> bool {
         true
     }
+
+    fn describe(&self, line: &mut Line) {
+        let name = if self.is_loaded { "SCRIPT LOAD" } else { "# caches" };
+        line.word(name).string(&self.source);
+    }
 }
 
 impl WriteOp for FlushScripts {

@@ -39,6 +39,10 @@ impl WriteOp for SetUser {
     fn adds_no_data(&self) -> bool {
         true
     }
+
+    fn describe(&self, line: &mut Line) {
+        line.word("ACL SETUSER").string(&self.name).word("(rules hidden)");
+    }
 }
 
 impl WriteOp for DeleteUsers {
@@ -53,6 +57,10 @@ impl WriteOp for DeleteUsers {
 
     fn only_removes(&self) -> bool {
         true
+    }
+
+    fn describe(&self, line: &mut Line) {
+        line.word("ACL DELUSER").strings(&self.names);
     }
 }
 

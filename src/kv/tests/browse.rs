@@ -108,6 +108,7 @@ fn an_entry_is_shown_as_its_commands() {
         "SADD s a b",
         "ZADD z XX GT CH 1.5 a",
         "ZPOPMAX z",
+        "XADD s NOMKSTREAM * f v",
         "PUBLISH channel text",
     ] {
         assert_eq!(describe(Mutation::parse(line)), line);

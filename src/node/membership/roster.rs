@@ -257,7 +257,8 @@ impl Roster {
         }
         (silent_ms >= SILENT_MS).then(|| {
             format!(
-                "node {id} is connected but has not responded for {} s: check whether its process is hung",
+                "node {id} has been silent for {} s: check whether its process is hung or the network drops its \
+                 packets",
                 silent_ms / 1000
             )
         })

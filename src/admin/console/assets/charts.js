@@ -3,6 +3,8 @@
 import { find, html, patch, svg } from "./dom.js";
 import { compact, latency } from "./format.js";
 
+/** @type {Record<string, string>} */
+const SINGULARS = { entries: "entry", reads: "read", writes: "write" };
 const MINUTES_MAX = 3;
 /** A member takes up to this long to complete a sample. */
 const DELAY_MS = 2000;
@@ -67,7 +69,8 @@ function drawChart({ title, floor, format, series }, seconds, elections) {
   const top = axisTop(Math.max(floor, ...lines.flatMap(({ values }) => values.map((value) => value ?? 0))));
   const legend = lines.map(({ name, values }, index) => {
     const now = values.at(-1) ?? null;
-    return html("span", `dot series-${index}`, html("b", {}, now === null ? "–" : format(now)), name);
+    const label = (now === 1 && SINGULARS[name]) || name;
+    return html("span", `dot series-${index}`, html("b", {}, now === null ? "–" : format(now)), label);
   });
   const plot = svg(
     "svg",

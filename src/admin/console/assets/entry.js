@@ -27,7 +27,7 @@ export class Entry {
   /** @type {Member[]} */
   #members = [];
   #maxAgeMs = RETRY_MS;
-  #browser = new Browser((response) => this.#show(response));
+  #browser = new Browser();
 
   /** @param {() => void} onChange */
   constructor(onChange) {
@@ -60,15 +60,17 @@ export class Entry {
     find("newest-entry", HTMLElement).ariaDisabled = String(!this.#chosen);
     if (!this.#shown) return undefined;
     const { node, index, term } = this.#shown;
-    this.#browser.read({ node, request: { entry: { index, term } } }, this.#maxAgeMs);
+    const body = { node, request: { entry: { index, term } } };
+    this.#browser.read(body, this.#maxAgeMs, (response) => this.#show({ node, index, term }, response));
     return this.#shown;
   }
 
-  /** @param {{ ok: boolean, text: string }} response */
-  #show({ ok, text }) {
-    if (!this.#shown) return;
+  /**
+   * @param {EntryId} entry
+   * @param {{ ok: boolean, text: string }} response
+   */
+  #show({ node, index, term }, { ok, text }) {
     this.#maxAgeMs = ok ? Infinity : RETRY_MS;
-    const { node, index, term } = this.#shown;
     const chip = html("span", `chip ${termClass(term)}`, `term ${term}`);
     patch(find("entry-id", HTMLElement), html("b", {}, `Entry ${integer(index)}`), ` on node ${node} `, chip);
     /** @type {string[]} */

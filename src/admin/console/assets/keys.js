@@ -48,7 +48,7 @@ export class Keys {
   #node = 0;
   #prefix = find("prefix", HTMLInputElement);
   #database = find("database", HTMLSelectElement);
-  #browser = new Browser(({ ok, text }) => this.#show(ok ? JSON.parse(text) : undefined, text));
+  #browser = new Browser();
 
   constructor() {
     this.#prefix.oninput = this.#database.onchange = () => this.#turnTo([]);
@@ -61,7 +61,7 @@ export class Keys {
    * @param {number | null} selected
    */
   render({ dev, members, leader }, selected) {
-    find("browser", HTMLElement).hidden = !dev;
+    find("browser", HTMLElement).hidden = find("to-keys", HTMLElement).hidden = !dev;
     if (!dev) return;
     const ids = members.filter(({ view }) => view).map(({ id }) => id);
     this.#node = [selected, leader, ...ids].find((id) => id && ids.includes(id)) ?? 0;
@@ -78,8 +78,12 @@ export class Keys {
   /** @param {number} maxAgeMs */
   #read(maxAgeMs) {
     const [db, prefix] = [Number(this.#database.value), bytesOf(this.#prefix.value)];
-    const keys = { db, prefix, from: this.#starts.at(-1) ?? [] };
-    this.#browser.read({ node: this.#node, request: { keys } }, maxAgeMs);
+    const [node, starts] = [this.#node, this.#starts];
+    const keys = { db, prefix, from: starts.at(-1) ?? [] };
+    this.#browser.read({ node, request: { keys } }, maxAgeMs, ({ ok, text }) => {
+      // Each change of the page or the filter replaces the array.
+      if (node === this.#node && starts === this.#starts) this.#show(ok ? JSON.parse(text) : undefined, text);
+    });
   }
 
   /**

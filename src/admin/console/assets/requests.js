@@ -14,33 +14,28 @@ export async function post(path, body) {
   }
 }
 
-/** Reads keys or a log entry, with one request in flight. It drops the response to a request that is outdated. */
+/** Reads keys or a log entry, with one request in flight. A request that is made meanwhile waits, or is replaced. */
 export class Browser {
-  #wanted = "";
+  /** @type {Parameters<Browser["read"]> | undefined} */
+  #waiting;
   #answered = "";
   #answeredAt = 0;
   #isPending = false;
-  #onResponse;
-
-  /** @param {(response: { ok: boolean, text: string }) => void} onResponse */
-  constructor(onResponse) {
-    this.#onResponse = onResponse;
-  }
 
   /**
    * Sends the request unless its last response is recent enough.
    * @param {{ node: number, request: object }} body
    * @param {number} maxAgeMs
+   * @param {(response: { ok: boolean, text: string }) => void} onResponse
    */
-  async read(body, maxAgeMs) {
-    this.#wanted = JSON.stringify(body);
-    if (this.#isPending || (this.#wanted === this.#answered && Date.now() - this.#answeredAt < maxAgeMs)) return;
-    const sent = this.#wanted;
+  async read(body, maxAgeMs, onResponse) {
+    this.#waiting = this.#isPending ? [body, maxAgeMs, onResponse] : undefined;
+    const json = JSON.stringify(body);
+    if (this.#isPending || (json === this.#answered && Date.now() - this.#answeredAt < maxAgeMs)) return;
     this.#isPending = true;
     const response = await post("browse", body);
-    this.#isPending = false;
-    if (sent !== this.#wanted) return void this.read(JSON.parse(this.#wanted), maxAgeMs);
-    [this.#answered, this.#answeredAt] = [sent, Date.now()];
-    this.#onResponse(response);
+    [this.#isPending, this.#answered, this.#answeredAt] = [false, json, Date.now()];
+    onResponse(response);
+    if (this.#waiting) this.read(...this.#waiting);
   }
 }

@@ -196,6 +196,18 @@ impl CollectionWrite for StreamAdd {
         }
         Ok(Reply::Value(id.to_string().into()))
     }
+
+    fn describe(&self, line: &mut Line) {
+        line.word("XADD").string(&self.key);
+        self.trim
+            .describe("trim", (!self.creates_stream).describe("NOMKSTREAM", line));
+        match self.id {
+            NewId::Automatic => line.word("*"),
+            NewId::NextIn(ms) => line.word(format_args!("{ms}-*")),
+            NewId::Given(id) => line.word(id),
+        };
+        self.fields.describe("", line);
+    }
 }
 
 impl CollectionWrite for StreamTrim {
