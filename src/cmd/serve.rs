@@ -90,12 +90,8 @@ fn without_file(arguments: &Arguments, directory: &str) -> Result<Settings, Conf
         arguments.port,
         arguments.port + 1
     );
-    // Variables that list the members and identify this node among them need no further defaults.
-    if arguments.join.is_none()
-        && let Ok(settings) = Settings::with_environment("--data-dir", &base)
-        && !settings.config.cluster.members.is_empty()
-    {
-        return Ok(settings);
+    if arguments.join.is_none() && is_shared_configuration() {
+        return Settings::with_environment("--data-dir", &base);
     }
     let base = format!("node.id = {id}\n{base}");
     let parse =
@@ -118,6 +114,16 @@ fn without_file(arguments: &Arguments, directory: &str) -> Result<Settings, Conf
     parse(&format!(
         "members = [{{ id = {id}, peer = '{peer}', client = '{client}' }}]"
     ))
+}
+
+/// Whether the variables are of the kind that all nodes share, so that the node ID must not default to 1.
+fn is_shared_configuration() -> bool {
+    let variable = |name: &str| std::env::var(name).unwrap_or_default();
+    let members = variable("RAFTLINE_CLUSTER__MEMBERS");
+    let lists_hosts = members.contains(char::is_alphanumeric) && !members.contains('{');
+    lists_hosts
+        || variable("RAFTLINE_CLUSTER__AUTO_JOIN") == "true"
+        || !variable("RAFTLINE_NODE__NAME").is_empty()
 }
 
 /// The exit code and the message for a fatal error. The systemd unit does not restart a node that exits with 2.

@@ -4,10 +4,11 @@ mod engine;
 
 use std::fs::{self, File};
 use std::process::Command;
+use std::time::Duration;
 
 use serde_json::Value;
 use support::client::{Client, Reply, http_get};
-use support::wait::{SOON, wait_until};
+use support::wait::{SOON, let_pass, wait_until};
 
 use engine::{Container, Engine, PYTHON, Spec, packaged, quote, sh, with_engine};
 
@@ -48,6 +49,13 @@ fn create_secrets(engine: &Engine) {
     ));
 }
 
+/// Repeats a check until it passes, with pauses, because most checks start a process.
+fn poll<T>(what: &str, mut check: impl FnMut() -> Result<T, String>) {
+    wait_until(what, SOON, || {
+        check().inspect_err(|_| let_pass(Duration::from_millis(200)))
+    });
+}
+
 /// Runs a tool in a container, against that container's node.
 fn tool(node: &Container, name: &str, arguments: &[&str]) -> Result<Vec<u8>, String> {
     let address = node.address(CLIENT_PORT).to_string();
@@ -61,7 +69,7 @@ fn cli(node: &Container, command: &[&str]) -> String {
 
 /// Waits until the cluster has this many voters and no problem.
 fn wait_for_voters(node: &Container, count: usize) {
-    wait_until("all voters", SOON, || {
+    poll("all voters", || {
         let status = String::from_utf8(tool(node, "status", &[])?).unwrap();
         let members = cli(node, &["RAFT", "MEMBERS"]);
         let voters = members.lines().filter(|line| ["leader", "voter"].contains(line));
@@ -159,7 +167,7 @@ impl StatefulSet {
     }
 
     fn wait_until_ready(&self, pod: &Container) {
-        wait_until("readiness", SOON, || self.probe(pod, "readinessProbe"));
+        poll("readiness", || self.probe(pod, "readinessProbe"));
     }
 }
 
@@ -170,7 +178,7 @@ fn the_stateful_set_grows_replaces_a_volume_and_restarts() {
         let set = StatefulSet::read();
         assert_eq!(set.spec["replicas"], 3);
         let mut pods = vec![set.start(engine, 0)];
-        wait_until("liveness", SOON, || set.probe(&pods[0], "livenessProbe"));
+        poll("liveness", || set.probe(&pods[0], "livenessProbe"));
         assert!(set.probe(&pods[0], "readinessProbe").is_err());
         assert!(pods[0].check_health().unwrap_err().contains("not ready"));
         pods.extend([1, 2].map(|ordinal| set.start(engine, ordinal)));
@@ -245,7 +253,7 @@ fn services(engine: &Engine) -> Vec<Spec> {
 fn up(engine: &mut Engine, services: Vec<Spec>) -> Vec<Container> {
     let nodes: Vec<_> = services.into_iter().map(|spec| engine.start(spec)).collect();
     for node in &nodes {
-        wait_until("the health check", SOON, || node.check_health());
+        poll("the health check", || node.check_health());
     }
     nodes
 }
@@ -259,7 +267,7 @@ fn the_compose_file_forms_a_cluster_and_restores_a_backup() {
         assert_eq!(cli(&nodes[0], &["SET", "precious", "data"]), "OK");
         fs::write(engine.path("backup"), tool(&nodes[1], "backup", &["-"]).unwrap()).unwrap();
         nodes.remove(2).stop();
-        wait_until("health without one member", SOON, || nodes[0].check_health());
+        poll("health without one member", || nodes[0].check_health());
         drop(nodes);
 
         let specs = services(engine);

@@ -416,7 +416,13 @@ fn variables_and_pipes_suffice_to_run_back_up_and_restore_a_node() {
     const NODE: &str = "RAFTLINE_LISTEN__CLIENT=$N1 RAFTLINE_LISTEN__PEER=$P1 RAFTLINE_LISTEN__ADMIN=$N2 \
                         RAFTLINE_CLUSTER__MEMBERS=$P1 RAFTLINE_NODE__NAME=${P1%:*} RAFTLINE_NODE__DATA_DIR";
     let mut it = Deployment::new();
-    assert!(it.sh(2, "raftline serve").contains("no configuration"));
+    let error = it.sh(2, "unset RAFTLINE_STORAGE__SEGMENT_SIZE; raftline serve");
+    assert!(error.contains("no configuration"), "{error}");
+    let error = it.sh(
+        2,
+        &format!("{NODE}=data RAFTLINE_NODE__NAME=other raftline serve --data-dir data"),
+    );
+    assert!(error.contains("\"other\" matches no host"), "{error}");
     it.sh(2, &format!("{NODE}=data raftline serve --port 1"));
     let checked = it.sh(0, &format!("{NODE}=data raftline check-config"));
     assert!(checked.starts_with("environment: OK: node 1 "), "{checked}");
