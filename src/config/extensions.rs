@@ -45,7 +45,7 @@ pub struct Extensions {
     pub(crate) redis_mode: RedisMode,
     /// `limits.tcp_keepalive`; `None` is the default.
     pub(super) tcp_keepalive: Option<Duration>,
-    /// The `channels` and `databases` of `auth.users`.
+    /// The `channels`, the `databases` and the further hashes of `auth.users`.
     pub(crate) user_limits: LimitsByUser,
     /// The keys of `[auth]` that define users.
     pub(crate) user_sources: UserSources,

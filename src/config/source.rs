@@ -406,6 +406,14 @@ impl Item {
         (!is_list).then(|| text.split(',').zip(1..).map(element).collect())
     }
 
+    /// The length of a list.
+    pub(super) fn list_len(&self) -> Option<usize> {
+        match &self.value {
+            Some(Value::List(elements)) => Some(elements.len()),
+            _ => None,
+        }
+    }
+
     /// A non-negative integer.
     pub(super) fn integer(&self) -> Option<u64> {
         match &self.value {

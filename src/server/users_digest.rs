@@ -32,9 +32,10 @@ fn user_hash(user: &User, settings: &Settings) -> [u8; 32] {
     let limits = settings.extensions.user_limits.get(&user.name);
     let channels = limits.and_then(|limits| limits.channels.as_ref());
     let databases = limits.and_then(|limits| limits.databases.as_ref());
+    let more_hashes = limits.into_iter().flat_map(|limits| &limits.more_passwords);
     list([
         list([&user.name]),
-        set([user.password.to_bytes()]),
+        set(more_hashes.chain([&user.password]).map(|hash| hash.to_bytes())),
         set(&user.keys),
         list(user.commands.iter().map(ToString::to_string)),
         list(channels.map(set)),
@@ -57,7 +58,8 @@ mod tests {
 
     const APP: &str = "{ name = 'app', keys = ['a', 'b'], commands = ['+read', '-get'], password_hash = \
                        '$argon2id$v=19$m=64,t=1,p=2$cmFmdGxpbmU$iD2qg1yXce00MXkz4CN0J00lX4sxQfn4FUw75rUFazk' }";
-    const OPS: &str = "{ name = 'ops', password_hash = '4813494d137e1631bba301d5acab6e7bb7aa74ce1185d456565ef51d737677b2' }";
+    const OPS: &str = "{ name = 'ops', password_hash = \
+                       '4813494d137e1631bba301d5acab6e7bb7aa74ce1185d456565ef51d737677b2' }";
 
     fn settings(auth: &str) -> Settings {
         Settings::parse("c.toml", &format!("node.id = 1\ncluster.join = true\n{auth}"), []).unwrap()
@@ -85,6 +87,13 @@ mod tests {
             assert_eq!(hash(&APP.replace(from, to)) == hash(APP), is_same, "{to}");
         }
         assert_ne!(hash(&OPS.replace("4813", "4814")), hash(OPS));
+        let with = |[one, other]: [u8; 2]| {
+            hash(&format!(
+                "{{ name = 'a', password_hash = ['{one:064}', '{other:064}'] }}"
+            ))
+        };
+        assert_eq!(with([1, 2]), with([2, 1]));
+        assert_ne!(with([1, 2]), with([1, 3]));
     }
 
     #[test]

@@ -86,6 +86,24 @@ fn a_reloaded_file_applies_to_existing_connections() {
 }
 
 #[test]
+fn an_old_and_a_new_password_overlap() {
+    let cluster = Cluster::start(1);
+    let both = format!("[\"{SECRET}\", \"{NEW}\"]");
+    let section = section(Some(SECRET)).replace(&format!("\"{SECRET}\""), &both);
+    cluster.reconfigure(1, "[cluster]", &section);
+    cluster.reload(1);
+    let [mut old, mut new] = ["secret", "new"].map(|password| {
+        let mut client = cluster.client(1);
+        assert_eq!(client.call(&format!("AUTH app {password}")).unwrap(), Reply::ok());
+        client
+    });
+    cluster.reconfigure(1, &both, &format!("\"{NEW}\""));
+    cluster.reload(1);
+    assert_eq!(code(old.call("SET app/a 1")), "NOAUTH");
+    assert_eq!(new.call("SET app/a 1").unwrap(), Reply::ok());
+}
+
+#[test]
 fn bench_logs_in_on_each_connection() {
     let cluster = Cluster::start(1);
     cluster.reconfigure(1, "[cluster]", &section(Some(SECRET)));

@@ -13,7 +13,7 @@ use crate::client::{DEFAULT_USER, PasswordHash, Rule, User};
 use crate::config::Extensions;
 use crate::config::extensions::LOGIN_TIMEOUT;
 use crate::config::secret::{read_bounded, read_password};
-use crate::config::source::{Item, Source};
+use crate::config::source::{Item, Source, Table};
 use crate::kv::{DATABASES_MAX, DbIndex};
 
 const KEYS: [&str; 4] = ["users", "users_file", "password_file", "login_timeout"];
@@ -21,6 +21,8 @@ const USERS: &str = "a list of { name, password_hash, keys, commands }";
 
 /// Enough for over 10,000 users.
 const USERS_FILE_MAX_BYTES: u64 = 4 * MIB;
+/// A wrong password is tried against each hash of its user.
+const HASHES_MAX: usize = 8;
 
 /// Where the users come from, so that their files can be read again without the configuration.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -209,8 +211,6 @@ impl Found {
 
 fn user(source: &mut Source, item: &Item, extensions: &mut Extensions) -> Option<User> {
     const NAME: &str = "a name of 1 to 64 printable ASCII characters without spaces";
-    const HASH: &str = "the SHA-256 of a non-empty password as 64 hex digits, or preferably an Argon2id \
-                        hash from `raftline hash-password` (at most m=262144, t=10, p=16)";
     const KEY: &str = "a key pattern such as \"app/*\"";
     const COMMAND: &str = "+ or - followed by read, write, admin, connection, all or a command name; commands \
                            that every user may run cannot be denied";
@@ -226,9 +226,7 @@ fn user(source: &mut Source, item: &Item, extensions: &mut Extensions) -> Option
         ],
     )?;
     let name = source.require(&mut table, "name", NAME, string_if(is_user_name));
-    let password = source.require(&mut table, "password_hash", HASH, |item| {
-        PasswordHash::parse(item.string()?).filter(|hash| *hash != PasswordHash::of(b""))
-    });
+    let hashes = hashes(source, &mut table);
     let keys = each(source, &mut table, "keys", KEY, string_if(|key| !key.is_empty()));
     let commands = each(source, &mut table, "commands", COMMAND, |item| {
         Rule::parse(item.string()?)
@@ -249,12 +247,43 @@ fn user(source: &mut Source, item: &Item, extensions: &mut Extensions) -> Option
         extensions.user_limits.entry(name.clone()?).or_default().databases =
             Some(databases.into_iter().collect());
     }
+    let (password, more) = hashes.split_first()?;
+    if !more.is_empty() {
+        extensions
+            .user_limits
+            .entry(name.clone()?)
+            .or_default()
+            .more_passwords = more.to_vec();
+    }
     Some(User {
         name: name?,
-        password: password?,
+        password: *password,
         keys,
         commands,
     })
+}
+
+/// The valid hashes in `password_hash`, which is one hash or a list.
+fn hashes(source: &mut Source, table: &mut Table) -> Vec<PasswordHash> {
+    const EXPECTED: &str = "the SHA-256 of a non-empty password as 64 hex digits, or preferably an Argon2id \
+                            hash from `raftline hash-password` (at most m=262144, t=10, p=16)";
+    let hash =
+        |item: &Item| PasswordHash::parse(item.string()?).filter(|hash| *hash != PasswordHash::of(b""));
+    let Some(item) = source.take(table, "password_hash") else {
+        source.report_missing(table, "password_hash", EXPECTED);
+        return Vec::new();
+    };
+    match (item.list_len(), hash(&item)) {
+        (Some(1..=HASHES_MAX), _) => return elements(source, &item, EXPECTED, hash),
+        (Some(count), _) => source.reject_key(
+            &item.key,
+            &format!("{count} hashes"),
+            &format!("1 to {HASHES_MAX}"),
+        ),
+        (None, Some(only)) => return vec![only],
+        (None, None) => source.reject(&item, EXPECTED),
+    }
+    Vec::new()
 }
 
 /// Whether CLIENT LIST can display this user name.
@@ -334,6 +363,31 @@ mod tests {
             write("u", &limited(name));
             let error = format!("{:#}", before.with_current_users().unwrap_err());
             assert!(error.contains("a unique name"), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_user_can_have_several_hashes() {
+        let parse = |hashes: &str| parse(&table("a", &format!("[{hashes}]")), "");
+        let settings = parse(&format!("'{SECRET}', '{ROOT}'")).unwrap();
+        assert_eq!(
+            settings.config.users.unwrap()[0].password,
+            PasswordHash::of(b"secret")
+        );
+        assert_eq!(
+            settings.extensions.user_limits["a"].more_passwords,
+            [PasswordHash::of(b"root")]
+        );
+        for (hashes, expected) in [
+            ("", "found 0 hashes, expected 1 to 8"),
+            (&format!("'{ROOT}',").repeat(9), "found 9 hashes"),
+            (
+                &format!("'{ROOT}', 'hunter2'"),
+                "password_hash[2]: found an invalid value (not shown)",
+            ),
+        ] {
+            let error = parse(hashes).unwrap_err();
+            assert!(error.contains(expected), "{error}");
         }
     }
 
