@@ -136,6 +136,11 @@ fn clients_use_tls_where_it_is_configured() {
     let said = cli(&second, &["GET", "a"]);
     assert!(said.contains("certificate"), "{said}");
 
+    for subcommand in ["status", "bench"] {
+        let said = tool(&[subcommand, "--addr", &address.to_string()]).1;
+        assert!(said.contains("this port requires TLS"), "{said}");
+    }
+
     // Somebody with netcat.
     let mut plain = TcpStream::connect(address).unwrap();
     plain.write_all(b"GET a\n").unwrap();

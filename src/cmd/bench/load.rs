@@ -65,7 +65,7 @@ pub(super) fn run(plan: &Plan, runtime: Runtime) -> anyhow::Result<Outcome> {
         load.run_until(next, &bar)?;
         load.outcome.end_second();
         if plan.affinity.is_pending() {
-            plan.servers.iter().for_each(Server::identify);
+            plan.servers.iter().try_for_each(Server::identify)?;
         }
         let last = load.outcome.seconds.last();
         let (done, p50) = last.map_or((0, 0), |second| (second.done, second.p50_us));

@@ -250,7 +250,7 @@ fn resolve(
 
 /// Keeps the servers that are in the same cluster as the first one that was identified.
 fn of_one_cluster(mut servers: Vec<Server>) -> anyhow::Result<Vec<Server>> {
-    servers.iter().for_each(Server::identify);
+    servers.iter().try_for_each(Server::identify)?;
     servers.retain(|server| !server.is_skipped());
     ensure!(!servers.is_empty(), "no server is left to send requests to");
     Ok(servers)

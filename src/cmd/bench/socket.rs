@@ -10,7 +10,9 @@ use anyhow::{Context, ensure};
 use bytes::{Bytes, BytesMut};
 use tokio_rustls::rustls::ClientConnection;
 
-use crate::cmd::remote::{Affinity, Decoder, Reply, Request, Skipped, encode_requests, request};
+use crate::cmd::remote::{
+    Affinity, Decoder, REQUIRES_TLS, Reply, Request, Skipped, encode_requests, request,
+};
 use crate::cmd::warn;
 use crate::net::TlsClient;
 
@@ -93,14 +95,22 @@ impl Server {
     }
 
     /// Binds the run to this server's cluster, unless it is bound already. A server that fails the request, as a proxy
-    /// may, counts as one without a cluster.
-    pub(super) fn identify(&self) {
+    /// may, counts as one without a cluster. Fails if the server says that it requires TLS.
+    pub(super) fn identify(&self) -> anyhow::Result<()> {
         if !self.affinity.is_bound() {
             let info = self
                 .connect()
                 .and_then(|mut socket| self.exchange(&mut socket, &Affinity::request()));
+            if let Err(error) = &info {
+                ensure!(
+                    !error.to_string().contains(REQUIRES_TLS),
+                    "{}: {error}",
+                    self.name
+                );
+            }
             self.affinity.admit(&self.name, &info.unwrap_or(Reply::Nil)).ok();
         }
+        Ok(())
     }
 
     /// Whether the load must stay away from this server. A member of a new cluster gets time to learn the cluster's ID.

@@ -21,7 +21,7 @@ use super::feed::is_feed;
 use super::session::{Session, database_of, name};
 use crate::base::escape::lookalike;
 use crate::base::words::plain_error;
-use crate::cmd::remote::{Affinity, Link, Reply, Request, request};
+use crate::cmd::remote::{Affinity, Link, REQUIRES_TLS, Reply, Request, request};
 use crate::net::TlsClient;
 
 /// How long one node may take to accept a connection, and to complete the handshake before the next is tried too.
@@ -677,7 +677,7 @@ impl fmt::Display for Unreachable {
         if says("other side has no TLS") {
             return f.write_str("\nTo connect without TLS, omit --ca and unset RAFTLINE_CA.");
         }
-        if says("port requires TLS") {
+        if says(REQUIRES_TLS) {
             return f.write_str("\nTo connect with TLS, pass --ca FILE or set RAFTLINE_CA.");
         }
         f.write_str(

@@ -35,6 +35,8 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// The size of one read.
 const READ_BYTES: usize = 64 << 10;
 
+/// Part of the error that a port with TLS gives to a client without it.
+pub(in crate::cmd) const REQUIRES_TLS: &str = "this port requires TLS";
 /// The start of the TLS alert with which some servers respond to plain text.
 const TLS_ALERT: [u8; 2] = [0x15, 0x03];
 
@@ -189,10 +191,7 @@ impl Link {
             None => reading.await?,
         };
         if std::mem::take(&mut self.may_need_tls) && self.input.starts_with(&TLS_ALERT) {
-            return Err(io::Error::new(
-                io::ErrorKind::InvalidData,
-                "this port requires TLS",
-            ));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, REQUIRES_TLS));
         }
         match count {
             0 => Err(io::Error::new(

@@ -11,6 +11,6 @@ mod resp;
 mod skip;
 
 pub(super) use affinity::{Affinity, Skipped};
-pub(super) use link::{Link, Request, request};
+pub(super) use link::{Link, REQUIRES_TLS, Request, request};
 pub(super) use resp::{Decoder, Head, REPLY_MAX_BYTES, Reply, encode_request, encode_requests};
 pub(super) use skip::{ReplyKind, skip_reply};

@@ -12,7 +12,7 @@ use tokio::runtime::Runtime;
 use super::server::{REQUEST_LIMIT, Server, databases_with_keys, info_field};
 use crate::base::address::is_address;
 use crate::base::escape::hex_digit;
-use crate::cmd::remote::{Link, Reply, Request, request};
+use crate::cmd::remote::{Link, REQUIRES_TLS, Reply, Request, request};
 use crate::cmd::warn;
 use crate::net::TlsClient;
 
@@ -139,6 +139,10 @@ impl Redis {
         ensure!(
             info.code() != Some(b"NOAUTH"),
             "it requires a password; set REDISCLI_AUTH"
+        );
+        ensure!(
+            !matches!(&info, Reply::Error(text) if String::from_utf8_lossy(text).contains(REQUIRES_TLS)),
+            "{REQUIRES_TLS}; use a rediss:// URL"
         );
         if let Some(info) = info.as_string() {
             redis.databases = Some(databases_with_keys(info));
