@@ -121,7 +121,7 @@ impl Raft {
             self.durability.hard_state_changed();
         }
         if leadership_transfer {
-            self.succession.invited_term = Some(self.hard_state.term);
+            self.succession.invited = Some((self.hard_state.term, self.options.id));
         }
         let deadline = self.now.after(wait_ms);
         self.role = Role::Candidate(Candidate {
@@ -241,6 +241,9 @@ impl Raft {
             self.become_follower(term, None);
         }
         let HardState { term: current, vote } = self.hard_state;
+        if request.leadership_transfer && term == current {
+            self.succession.invited = Some((term, from));
+        }
         let conditions = [
             (!is_sticky, Denial::LiveLeader),
             (term == current, Denial::StaleTerm),

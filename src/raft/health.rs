@@ -23,8 +23,8 @@ pub(crate) enum Health {
 pub(super) struct Succession {
     health: BTreeMap<NodeId, Health>,
     priorities: BTreeMap<NodeId, u32>,
-    /// The last term in which this server campaigned because a leader asked it to.
-    pub(super) invited_term: Option<Term>,
+    /// The last server known to have campaigned because a leader asked it to, and the term of its campaign.
+    pub(super) invited: Option<(Term, NodeId)>,
 }
 
 /// A request with more bytes of committed entries than this is part of a backlog.
@@ -140,7 +140,12 @@ impl Raft {
 
     /// On the leader, whether its predecessor asked it to take over.
     pub(crate) fn was_elected_by_transfer(&self) -> bool {
-        self.succession.invited_term == Some(self.hard_state.term)
+        self.invited() == Some((self.hard_state.term, self.options.id))
+    }
+
+    /// The target of the last transfer that led to a campaign, won or lost, with the term of that campaign.
+    pub(crate) fn invited(&self) -> Option<(Term, NodeId)> {
+        self.succession.invited
     }
 
     /// When a follower last heard its leader, or a leader its quorum.

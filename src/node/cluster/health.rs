@@ -97,9 +97,9 @@ impl HealthMonitor {
         cx.raft.set_peer_health(health.collect());
         let priorities = cx
             .member_reports()
+            .filter(|(_, received)| received.report.priority > 0 && !received.report.memory_full)
             .map(|(id, received)| (id, received.report.priority));
-        cx.raft
-            .set_peer_priorities(priorities.filter(|(_, priority)| *priority > 0).collect());
+        cx.raft.set_peer_priorities(priorities.collect());
     }
 
     /// A leader with a defect transfers leadership to a member that has none.

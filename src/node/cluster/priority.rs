@@ -25,6 +25,8 @@ pub(crate) struct Priorities {
     /// Set by the host when the node begins to stop.
     is_stopping: Arc<AtomicBool>,
     tenure: Option<Tenure>,
+    /// The term of the last campaign after a transfer that was counted as a tenure.
+    invited_term: Term,
     /// For each member, its consecutive short tenures.
     short_tenures: BTreeMap<NodeId, u32>,
     /// Only on the leader.
@@ -75,6 +77,10 @@ impl Priorities {
     pub(in crate::node) fn review(&mut self, cx: &mut Context, is_busy: bool) {
         if cx.raft.is_transferring() {
             return;
+        }
+        if let Some((term, target)) = cx.raft.invited().filter(|(term, _)| *term > self.invited_term) {
+            self.invited_term = term;
+            self.observe(cx, target);
         }
         if let Some(leader) = cx.raft.leader() {
             self.observe(cx, leader);

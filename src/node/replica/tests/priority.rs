@@ -134,6 +134,22 @@ fn a_failed_transfer_extends_the_wait() {
 }
 
 #[test]
+fn the_next_leader_knows_of_a_lost_campaign_after_a_transfer() {
+    let mut world = with_priorities(&[0, 0, 5]);
+    world.loses = |envelope| {
+        let is_vote = matches!(
+            envelope.message,
+            Message::PreVoteResponse(_) | Message::RequestVoteResponse(_)
+        );
+        is_vote && envelope.to.0 != 2
+    };
+    pass_seconds(&mut world, 14);
+    assert!(world.machine(2).is_leader());
+    world.loses = |_| false;
+    assert_takes_over_after(&mut world, 3, 38);
+}
+
+#[test]
 fn a_requested_transfer_is_respected_for_ten_minutes() {
     let mut world = with_priorities(&[0, 1, 5]);
     assert_takes_over_after(&mut world, 3, 10);
