@@ -40,7 +40,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} takes over 100 ms to sync its log. Check its disk."
       - alert: RaftlineDiskLow
-        expr: raftline_disk_free_bytes - raftline_disk_reserve_bytes < 0.1 * raftline_disk_total_bytes
+        expr: raftline_disk_free_bytes - raftline_disk_reserve_bytes < 0.1 * (raftline_disk_total_bytes > 0)
         for: 5m
         labels: {severity: warning}
         annotations:

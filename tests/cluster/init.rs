@@ -433,7 +433,7 @@ fn variables_and_pipes_suffice_to_run_back_up_and_restore_a_node() {
     it.sh(0, "raftline cli --addr $N1 --timeout 1m SET precious data");
     assert!(
         it.sh(0, "raftline backup --addr $N1 - >backup")
-            .contains("1 keys")
+            .contains("1 key as of")
     );
     assert!(
         it.sh(1, "raftline backup --addr $N1 - >/dev/full")

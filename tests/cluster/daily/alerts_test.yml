@@ -159,6 +159,12 @@ tests:
         values: 1000x30
       - series: 'raftline_disk_free_bytes{job="raftline",instance="b"}'
         values: 160x30
+      - series: 'raftline_disk_free_bytes{job="raftline",instance="unmeasured"}'
+        values: 0x30
+      - series: 'raftline_disk_reserve_bytes{job="raftline",instance="unmeasured"}'
+        values: 50x30
+      - series: 'raftline_disk_total_bytes{job="raftline",instance="unmeasured"}'
+        values: 0x30
       - series: 'raftline_disk_reserve_bytes{job="raftline",instance="b"}'
         values: 50x30
       - series: 'raftline_disk_total_bytes{job="raftline",instance="b"}'

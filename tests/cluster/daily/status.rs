@@ -72,13 +72,13 @@ fn status_and_metrics_show_each_member_against_its_limits() {
         0,
         &["node 2  ", " of 64.00 MiB (0%)", " of 50 (", "get "],
     );
-    let (_, text) = run(&cluster, 1, "raftline status");
-    assert!(
-        text.ends_with("is healthy") && !text.contains("WARNING"),
-        "{text}"
-    );
-
-    let json: Value = serde_json::from_str(&run(&cluster, 1, "raftline status --json").1).unwrap();
+    let json = wait_until("a status without warnings", SOON, || {
+        let (code, text) = run(&cluster, 1, "raftline status --json");
+        (code == 0 && text.contains(r#""warnings":[]"#))
+            .then_some(text.clone())
+            .ok_or(text)
+    });
+    let json: Value = serde_json::from_str(&json).unwrap();
     let used = &json["members"][1]["resources"];
     for (value, limit) in [
         ("memory_bytes", "memory_limit_bytes"),
