@@ -6,7 +6,7 @@
 //! founders, may start Raft afresh. A later incarnation is no founder, and has no vote until a leader adds it.
 //!
 //! Members that joined later may hold the cluster when all initial members are empty. Every member therefore calls the
-//! initial members to which it has no connection, and an empty node listens for a while before it founds a cluster.
+//! initial members that it does not hear from, and an empty node listens for a while before it founds a cluster.
 //!
 //! A node also exchanges profiles with its own address. It neither founds nor joins while that leads to another
 //! process. `docs/internals/peer-protocol.md` states the guarantees.
@@ -25,7 +25,9 @@ use crate::transport::Profile;
 /// The pause between two rounds.
 const ROUND_PAUSE_MS: u64 = 200;
 /// The interval of a member's calls to absent nodes.
-const CALL_INTERVAL_MS: u64 = 1000;
+const CALL_INTERVAL_MS: u64 = 500;
+/// A member reports once a second. A connection to a host that has vanished stays open for much longer.
+const SILENT_MS: u64 = 1500;
 /// How long a node listens before it founds a cluster. It covers a call that times out, and the next one.
 const LISTEN_MS: u64 = 3000;
 
@@ -129,7 +131,7 @@ impl Joining {
     }
 
     pub(in crate::node) fn deadline(&self) -> Option<Ticks> {
-        (!self.record.is_member && self.is_idle()).then_some(self.round_due)
+        (self.record.is_member || self.is_idle()).then_some(self.round_due)
     }
 
     fn is_idle(&self) -> bool {
@@ -143,7 +145,7 @@ impl Joining {
             self.was_bound |=
                 cx.raft.membership().incarnations.get(&cx.raft.id()) == Some(&cx.options.incarnation);
         }
-        if cx.now.ticks < self.round_due || !(is_member || self.is_idle()) {
+        if self.deadline().is_none_or(|due| cx.now.ticks < due) {
             return Vec::new();
         }
         let addresses = if is_member {
@@ -170,15 +172,19 @@ impl Joining {
             .collect()
     }
 
-    /// The nodes that a member calls: initial members without a connection, even if they were removed, and wiped
+    /// The nodes that a member calls: initial members that it does not hear from, even if they were removed, and wiped
     /// members, which may know no other member's address.
     fn absent(&self, cx: &Context, roster: &Roster) -> Vec<String> {
         if cx.raft.is_removed() {
             return Vec::new();
         }
+        let is_absent = |id: NodeId| {
+            let last = cx.peers.received(id);
+            !roster.is_connected(id) || last.is_some_and(|last| cx.now.ticks.since(last.at) >= SILENT_MS)
+        };
         let initial = self
             .initial_peers()
-            .filter(|(id, _)| *id != cx.raft.id() && !roster.is_connected(*id));
+            .filter(|(id, _)| *id != cx.raft.id() && is_absent(*id));
         let members = cx.raft.membership().addresses.iter();
         let wiped = members.filter(|(id, _)| roster.is_wiped(**id));
         let wiped = wiped.map(|(_, addresses)| &addresses.peer);
@@ -333,24 +339,33 @@ impl Joining {
             Some(format!("; node {id} at {address}: {reason}"))
         });
         let missing: String = missing.collect();
-        if let Some((_, leader)) = &self.leader {
-            let reason = match self.last.get(leader) {
-                Some(Ok(profile)) => profile.obstacle.as_deref(),
-                Some(Err(reason)) => Some(reason.as_str()),
-                None => None,
-            };
-            let reason = reason.map(|reason| format!(": {reason}")).unwrap_or_default();
-            format!("waiting for the leader at {leader} to add this node{reason}")
-        } else if self.knows_of_cluster(roster) || self.profiles().any(|profile| !profile.is_empty) {
-            format!(
-                "waiting to join the existing cluster, whose leader is not known: start a majority of its members, \
-                 or restore a backup; to start over, stop all nodes and move all their data directories aside{missing}"
-            )
-        } else {
-            format!(
+        let is_known = self.knows_of_cluster(roster) || self.profiles().any(|profile| !profile.is_empty);
+        match self.last_word_of_leader() {
+            Some((leader, reason)) => format!("waiting for the leader at {leader} to add this node{reason}"),
+            None if is_known => format!(
+                "this node does not found a cluster, because one exists, and no leader is known: start a majority of \
+                 its members, or restore a backup; to start over, stop all nodes and move all their data directories \
+                 aside{missing}"
+            ),
+            None => format!(
                 "waiting until all initial members report that they are empty, or one names a leader{missing}"
-            )
+            ),
         }
+    }
+
+    /// The leader's address and why it has not added this node, unless the last round shows that it no longer leads.
+    fn last_word_of_leader(&self) -> Option<(&str, String)> {
+        let (_, leader) = self.leader.as_ref()?;
+        let reason = match self.last.get(leader) {
+            Some(Ok(profile)) if profile.leader.is_none() => return None,
+            Some(Ok(profile)) => profile.obstacle.as_deref(),
+            Some(Err(reason)) => Some(reason.as_str()),
+            None => None,
+        };
+        Some((
+            leader.as_str(),
+            reason.map(|reason| format!(": {reason}")).unwrap_or_default(),
+        ))
     }
 }
 
