@@ -15,6 +15,7 @@ mod threads;
 mod tmpfs;
 
 mod auth;
+mod auto_join;
 mod backup;
 mod bench;
 mod blocking;

@@ -51,7 +51,7 @@ pub fn change(cluster: &Cluster, id: u64, line: &str) {
     assert_eq!(reply, Reply::ok(), "node {id}, {line}");
 }
 
-fn wait_for_voters(cluster: &Cluster, asked: u64, voters: &[u64]) {
+pub fn wait_for_voters(cluster: &Cluster, asked: u64, voters: &[u64]) {
     wait_until("the voters", SOON, || {
         let seen = cluster.voters(asked);
         if seen == voters { Ok(()) } else { Err(seen) }

@@ -86,7 +86,10 @@ fn main() -> ExitCode {
 
 fn check(arguments: &Arguments) -> bool {
     std::panic::set_hook(Box::new(|info| LAST_PANIC.set(text_of(info.payload()))));
-    (0..arguments.baseline).for_each(require_pass_without_bug);
+    for seed in 0..arguments.baseline {
+        require_pass_without_bug(seed, false);
+        require_pass_without_bug(seed, true);
+    }
     let rows = read_rows();
     let is_wanted = |mutant: &Bug| {
         let only = arguments.only.as_deref().unwrap_or("");
@@ -106,9 +109,9 @@ fn check(arguments: &Arguments) -> bool {
 }
 
 /// A seed that fails on its own proves nothing about a mutant.
-fn require_pass_without_bug(seed: u64) {
+fn require_pass_without_bug(seed: u64, joining: bool) {
     mutant::choose(None);
-    if let Some(property) = run(seed) {
+    if let Some(property) = run(seed, joining) {
         eprintln!("seed {seed} fails without a bug: {property}");
         std::process::exit(1);
     }
@@ -169,11 +172,11 @@ fn find(mutant: Bug, recorded: Option<u64>, arguments: &Arguments) -> Result<(St
     let others = (0..arguments.seeds)
         .filter(|seed| Some(*seed) != recorded)
         .take_while(|_| start.elapsed().as_secs() < arguments.seconds);
-    let mut runs = 0;
+    let (mut runs, joining) = (0, mutant.area == "node/membership/joining");
     for seed in recorded.into_iter().chain(others) {
-        if let Some(property) = run(seed) {
+        if let Some(property) = run(seed, joining) {
             if seed >= arguments.baseline {
-                require_pass_without_bug(seed);
+                require_pass_without_bug(seed, joining);
             }
             return Ok((property, seed));
         }
@@ -183,9 +186,12 @@ fn find(mutant: Bug, recorded: Option<u64>, arguments: &Arguments) -> Result<(St
 }
 
 /// Runs one simulation and returns the check that failed, if any.
-fn run(seed: u64) -> Option<String> {
+fn run(seed: u64, joining: bool) -> Option<String> {
     let nodes = [3, 5, 7][(seed % 3) as usize];
-    let result = world::run_named(seed, nodes, false);
+    let result = match joining {
+        true => world::run_joining(seed, false),
+        false => world::run_named(seed, nodes, false),
+    };
     result.is_err().then(|| property(&LAST_PANIC.take()))
 }
 

@@ -3,6 +3,7 @@
 //! ```sh
 //! cargo run --profile fast --example simulate -- --seeds 100000                # of 3, 5 and 7 nodes in turn
 //! cargo run --profile fast --example simulate -- --seeds 1000 --nodes 5 --first 4711
+//! cargo run --profile fast --example simulate -- --seeds 10000 --joining       # short runs with cluster.auto_join
 //! ```
 //!
 //! Stops at the first failing seed, and prints the command that replays it and the path of its trace. With
@@ -46,6 +47,9 @@ struct Arguments {
     /// Number of nodes. By default, 3, 5 and 7 alternate.
     #[arg(long, value_parser = nodes)]
     nodes: Option<u64>,
+    /// Run the short scenario in which nodes found and join a cluster automatically.
+    #[arg(long, conflicts_with = "nodes")]
+    joining: bool,
     /// Print every event.
     #[arg(long)]
     trace: bool,
@@ -91,11 +95,16 @@ fn main() -> ExitCode {
         for _ in 0..arguments.jobs {
             let results = results.clone();
             let (next, nodes, trace) = (&next, arguments.nodes, arguments.trace);
+            let joining = arguments.joining;
             scope.spawn(move || {
                 loop {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
                     let nodes = nodes.unwrap_or([3, 5, 7][(seed % 3) as usize]);
-                    if seed >= end || results.send(run(seed, nodes, trace)).is_err() {
+                    let run = || match joining {
+                        true => world::run_joining(seed, trace),
+                        false => run(seed, nodes, trace),
+                    };
+                    if seed >= end || results.send(run()).is_err() {
                         return;
                     }
                 }

@@ -301,7 +301,8 @@ fn may_decide(raft: &Raft, index: Index) -> impl Iterator<Item = &Membership> {
         .chain(committed)
 }
 
-/// A node accepts no connection from a member that has returned with an empty data directory.
+/// A node whose log has a membership accepts no connection from a member that has returned with an empty data
+/// directory.
 pub fn check_admitted(node: &Node, claim: &Claim) {
     let raft = node
         .process
@@ -311,7 +312,9 @@ pub fn check_admitted(node: &Node, claim: &Claim) {
         .raft();
     let bound = raft.membership().incarnations.get(&claim.node_id);
     assert!(
-        claim.last_log_term.0 > 0 || bound.is_none_or(|bound| *bound == claim.incarnation),
+        claim.last_log_term.0 > 0
+            || raft.membership_index() == Index(0)
+            || bound.is_none_or(|bound| *bound == claim.incarnation),
         "wiped members are rejected: node {} admits {claim:?}",
         node.id
     );

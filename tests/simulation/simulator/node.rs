@@ -9,15 +9,15 @@ use bytes::Bytes;
 use raftline::base::rng::Rng;
 use raftline::kv::{Garbage, View};
 use raftline::node::{
-    APPLY_WRITTEN_BYTES, Answers, AnyBatch, AnyOperation, Host, Loaded, Machine, MachineOptions, Now,
-    Settings, Stamp, Submission,
+    APPLY_WRITTEN_BYTES, Answers, AnyBatch, AnyOperation, Host, JoinAction, Joining, Loaded, Machine,
+    MachineOptions, Now, Settings, Stamp, Submission,
 };
 use raftline::raft::{
     self, Addresses, Batch, EntryId, Envelope, Index, Membership, NodeId, Raft, SnapshotHeader, Term, Ticks,
     Window,
 };
-use raftline::storage::Committed;
-use raftline::transport::{CallError, Claim, Members, Refusal, Release, Report};
+use raftline::storage::{Committed, JoinRecord};
+use raftline::transport::{CallError, Claim, Members, Profile, Refusal, Release, Report};
 
 use crate::simulator::disk::{Disk, Done, Job, Taking};
 use crate::simulator::world::Theme;
@@ -159,6 +159,9 @@ pub enum Effect {
     AdoptMembers(Members),
     Report(u64, Report),
     RequireLevel(u32),
+    Join(JoinAction),
+    /// The response in the exchange with this number.
+    JoinResponse(u64, Box<Profile>),
 }
 
 /// An event for a process.
@@ -182,6 +185,14 @@ pub enum Input {
         index: Index,
         hash: u64,
     },
+    JoinRequest {
+        number: u64,
+        /// When the transport abandons the exchange.
+        expires_us: u64,
+        profile: Box<Profile>,
+    },
+    JoinResponse(String, Result<Box<Profile>, String>),
+    JoinStored(JoinRecord),
 }
 
 /// A [`Submission`] that can hold any command.
@@ -351,6 +362,9 @@ pub struct Node {
     pub boot: u64,
     /// The configured membership; empty for a node that waits to be added.
     pub bootstrap: Membership,
+    /// `cluster.auto_join`, and the file that it keeps in the data directory.
+    pub joins_automatically: bool,
+    pub join_record: Option<JoinRecord>,
     /// A counter that increases when the data directory is replaced; and the previous directory's incarnation and disk.
     pub life: u64,
     pub lost: Option<(u64, Disk)>,
@@ -401,6 +415,8 @@ impl Node {
             process: None,
             boot: 0,
             bootstrap,
+            joins_automatically: false,
+            join_record: None,
             life: 0,
             lost: None,
             incarnation: 0,
@@ -439,7 +455,7 @@ impl Node {
         let Loaded {
             storage,
             identity,
-            recovered,
+            mut recovered,
             store,
         } = self.disk.open(self.bootstrap.clone(), may_crash, rng)?;
         self.disk.run(storage);
@@ -449,6 +465,7 @@ impl Node {
             self.life += 1;
         }
         self.incarnation = identity.incarnation;
+        let joining = self.resume_joining(identity.cluster_id.is_some(), &mut recovered);
         let now = self.now(now_us);
         let raft_options = raft::Options {
             election_timeout_ms: self.election_timeout_ms,
@@ -484,7 +501,9 @@ impl Node {
         settings.fixed_snapshot_interval = !raft.id().0.is_multiple_of(3);
         self.required_level = 1;
         self.process = Some(Process {
-            machine: Machine::new(options, raft, store, now).with_settings(settings),
+            machine: Machine::new(options, raft, store, now)
+                .with_settings(settings)
+                .with_joining(joining),
             effects,
             done: vec![Done::FreeSpace(self.free_bytes_max)],
             inputs: Vec::new(),
@@ -493,6 +512,19 @@ impl Node {
             turn_at: u64::MAX,
         });
         Ok(())
+    }
+
+    fn resume_joining(&mut self, knows_cluster: bool, recovered: &mut raft::Recovered) -> Option<Joining> {
+        self.joins_automatically.then(|| {
+            let joining = Joining::resume(
+                self.bootstrap.clone(),
+                self.join_record.take(),
+                knows_cluster,
+                recovered,
+            );
+            self.join_record = Some(joining.record().clone());
+            joining
+        })
     }
 
     /// Adopts the latest membership for connections. Returns the peers that were removed or changed their address.
@@ -527,6 +559,7 @@ impl Node {
         assert!(self.process.is_none(), "a data folder vanishes under its process");
         self.lost = Some((self.incarnation, std::mem::replace(&mut self.disk, disk)));
         (self.incarnation, self.bootstrap, self.knew) = (0, bootstrap, Membership::default());
+        self.join_record = None;
         self.life += 1;
     }
 
@@ -592,8 +625,25 @@ impl Node {
                 Input::Call(call, term, order) => machine.on_call(call, term, &order, effects),
                 Input::Answer(sequence, result) => machine.on_answer(sequence, result),
                 Input::StateHash { from, index, hash } => machine.on_state_hash(NodeId(from), index, hash),
+                Input::JoinRequest { expires_us, .. } if expires_us <= now_us => {}
+                Input::JoinRequest { number, profile, .. } => {
+                    let response = machine
+                        .on_join_request(&profile)
+                        .expect("it has cluster.auto_join");
+                    effects
+                        .list
+                        .push(Effect::JoinResponse(number, Box::new(response)));
+                }
+                Input::JoinResponse(address, result) => {
+                    let action = machine.on_join_response(address, result.map(|profile| *profile));
+                    effects.list.extend(action.map(Effect::Join));
+                }
+                Input::JoinStored(record) => machine.on_join_stored(record),
             }
         }
+        effects
+            .list
+            .extend(machine.advance_joining().into_iter().map(Effect::Join));
         for submission in process.submissions.drain(..) {
             machine.submit_any(submission.requests, submission.answers, effects);
         }

@@ -5,6 +5,7 @@
 //! every reply that it has sent.
 //!
 //! `faults` injects the faults, `operator` changes the membership meanwhile, and `twists` adds rare scenarios.
+//! `joining` is a shorter kind of run, for `cluster.auto_join`.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::OccupiedEntry;
@@ -27,6 +28,7 @@ mod feeds;
 mod forwarding;
 mod groups;
 mod jobs;
+mod joining;
 mod operator;
 mod redelivery;
 mod time;
@@ -39,6 +41,7 @@ use feeds::Readers;
 use forwarding::Forwarding;
 use groups::Groups;
 use jobs::Jobs;
+use joining::Joins;
 use operator::Operator;
 use time::Timekeeping;
 use twists::Twists;
@@ -119,6 +122,7 @@ enum Event {
     Cut(u64, u64),
     /// A temporary partition ends.
     Heal,
+    Join(joining::Step),
     Start(u64),
     Sweep,
 }
@@ -170,6 +174,7 @@ pub struct Report {
 }
 
 struct World {
+    theme: Theme,
     setup: Setup,
     now: u64,
     rng: Rng,
@@ -189,6 +194,7 @@ struct World {
     jobs: Jobs,
     groups: Groups,
     forwarding: Forwarding,
+    joins: Joins,
     /// The faults enabled in this run.
     faults: Vec<Fault>,
     fault_pause_us: u64,
@@ -213,9 +219,16 @@ pub fn run_named(seed: u64, nodes: u64, trace: bool) -> Result<Report, String> {
         .map_err(|_| format!("SEED={seed} NODES={nodes} TRACE=1 {REPLAY}"))
 }
 
+/// Like [`run_named`], for the scenario of `cluster.auto_join`.
+pub fn run_joining(seed: u64, trace: bool) -> Result<Report, String> {
+    const REPLAY: &str = "cargo run --profile fast --example simulate -- --joining --trace --seeds 1";
+    std::panic::catch_unwind(|| joining::run(seed, trace)).map_err(|_| format!("{REPLAY} --first {seed}"))
+}
+
 /// Runs one simulation. Panics if a check fails.
 fn run(seed: u64, nodes: u64, trace: bool) -> Report {
     let mut world = World::new(seed, nodes, trace);
+    world.begin();
     let chaos_us = (4000 + world.rng.below(12_000)) * MS;
     world.run_until(chaos_us + world.twists.longer_us());
     world.calm_down();
@@ -246,7 +259,8 @@ impl World {
             .map(|id| (id, Node::new(id, &setup, node::first_membership(nodes), &mut rng)))
             .collect();
         let elections = Elections::new(setup.drift_max_ppm);
-        let mut world = World {
+        World {
+            theme,
             setup,
             now: 0,
             queue: BTreeMap::new(),
@@ -264,6 +278,7 @@ impl World {
             jobs,
             groups,
             forwarding: Forwarding::new(theme, &mut rng),
+            joins: Joins::default(),
             faults,
             lull_until: 0,
             is_calm: false,
@@ -273,21 +288,21 @@ impl World {
             trace,
             roles: BTreeMap::new(),
             rng,
-        };
-        world.say(Mark::World, |world| {
+        }
+    }
+
+    fn begin(&mut self) {
+        self.say(Mark::World, |world| {
             format!(
-                "{nodes} nodes, {theme:?}: {:?}, {:?}, faults every {} ms or so: {:?}",
+                "{} nodes, {:?}: {:?}, {:?}, faults every {} ms or so: {:?}",
+                world.nodes.len(),
+                world.theme,
                 world.setup,
                 world.network.style,
                 world.fault_pause_us / MS,
                 world.faults
             )
         });
-        world.begin();
-        world
-    }
-
-    fn begin(&mut self) {
         for id in self.ids() {
             self.set_disk_pace(id, (100, 2 * MS));
             self.at(0, Event::Start(id));
@@ -450,6 +465,7 @@ impl World {
             Event::Pause(..) => {}
             Event::Cut(a, b) => self.strike(Fault::CutBothWays, a, b),
             Event::Heal => self.on_heal(),
+            Event::Join(step) => self.on_join_step(step),
             Event::Start(id) => self.on_start(id),
             Event::Sweep => self.on_sweep(),
         }
@@ -508,6 +524,9 @@ impl World {
                 let deadline = node.process.as_ref().expect("it had a turn").machine.deadline();
                 let due = node.time_of(deadline);
                 self.check_log_time(id, committed);
+                if self.joins.is_enabled() {
+                    self.observe_joining(id);
+                }
                 self.say_role(id);
                 self.carry(id);
                 self.tell_clients(id);
@@ -610,6 +629,10 @@ impl World {
                     for ((from, to), _) in self.network.partners(id) {
                         self.upgrade_rejected(from, to);
                     }
+                }
+                Effect::Join(action) => self.perform_join(id, action),
+                Effect::JoinResponse(number, profile) => {
+                    self.send_join(joining::Step::Response(number, profile))
                 }
                 Effect::AdoptMembers(members) => self.adopt_members(id, members),
             }
@@ -1208,7 +1231,9 @@ impl World {
     /// Periodically checks for problems that cause no event, such as dead connections and overdue replies.
     fn on_sweep(&mut self) {
         self.at(self.now + SWEEP_US, Event::Sweep);
-        self.readers.read(&mut self.nodes);
+        if !self.joins.is_enabled() {
+            self.readers.read(&mut self.nodes);
+        }
         self.check_time_and_level();
         let stale = self.network.stale(|id| self.boot(id));
         for (from, to) in stale {

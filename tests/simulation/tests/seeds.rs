@@ -82,6 +82,21 @@ fn worlds_of_seven_nodes() {
     run_seeds(7, 0..30);
 }
 
+#[test]
+fn automatic_joining_never_forms_two_clusters() {
+    if number("SEED").is_some() {
+        return;
+    }
+    let count = number("SEEDS").unwrap_or(60);
+    let run = |seed| world::run_joining(seed, false).unwrap_or_else(|again| panic!("{again}"));
+    let changes: usize = (0..count).map(|seed| run(seed).changes).sum();
+    assert!(
+        count < 30 || changes as u64 > 2 * count,
+        "only {changes} membership changes"
+    );
+    assert_eq!(run(0), run(0));
+}
+
 /// Runs, as (seed, nodes), that once found a bug. The simulator has changed since, so they may no longer reach it.
 const KEPT: [(u64, u64); 37] = [
     (351, 3),

@@ -321,7 +321,7 @@ impl World {
         }
     }
 
-    fn replace_disk(&mut self, id: u64, bootstrap: Membership) {
+    pub(super) fn replace_disk(&mut self, id: u64, bootstrap: Membership) {
         self.switch_off(id);
         let disk = Disk::new(id, &self.setup, &mut self.rng);
         self.node(id).wipe(disk, bootstrap);

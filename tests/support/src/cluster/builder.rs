@@ -21,6 +21,9 @@ pub struct Builder {
     proxied: bool,
     alone: bool,
     documented: bool,
+    auto_join: bool,
+    /// The `cluster.members` of nodes that are started later; empty for `cluster.join`.
+    pub(super) later_members: String,
     users: String,
     pub(super) login: Option<String>,
     pub(super) files: Option<FileLimit>,
@@ -35,6 +38,8 @@ impl Builder {
             proxied: false,
             alone: false,
             documented: false,
+            auto_join: false,
+            later_members: String::new(),
             users: String::new(),
             login: None,
             files: None,
@@ -60,6 +65,12 @@ impl Builder {
         self.users = tables.into();
         self.login = Some(login.into());
         self
+    }
+
+    /// Gives all nodes, including later ones, `cluster.auto_join`, a secret and the same initial members.
+    pub fn auto_join(mut self) -> Builder {
+        self.auto_join = true;
+        self.set("cluster", "auto_join = true\nsecret_file = \"secret\"")
     }
 
     /// Puts a [`Proxy`] between the nodes.
@@ -92,7 +103,7 @@ impl Builder {
     }
 
     /// Starts all nodes and waits for a leader that a majority follows.
-    pub fn start(self) -> Cluster {
+    pub fn start(mut self) -> Cluster {
         let slot = Slot::shared();
         if self.proxied {
             // Several proxies together can exceed the usual soft limit of 1024.
@@ -121,6 +132,10 @@ impl Builder {
                 node.id, node.client
             )
             .unwrap();
+        }
+        if self.auto_join {
+            fs::write(folder.path().join("secret"), "the secret of a test cluster").unwrap();
+            self.later_members.clone_from(&members);
         }
         for node in &mut nodes {
             fs::write(&node.config, self.config(node, &members)).unwrap();

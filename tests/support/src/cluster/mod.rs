@@ -329,11 +329,15 @@ impl Cluster {
         http_get(self.node(id).admin, path, "HTTP/1.1").unwrap()
     }
 
-    /// Starts another node, which waits to be added, and returns its ID.
+    /// Starts another node, which waits to be added or joins automatically, and returns its ID.
     pub fn join(&mut self) -> u64 {
         let id = self.nodes.len() as u64 + 1;
         let mut node = Node::new(id, &self.host, self.folder.path());
-        fs::write(&node.config, self.builder.config(&node, "")).unwrap();
+        fs::write(
+            &node.config,
+            self.builder.config(&node, &self.builder.later_members),
+        )
+        .unwrap();
         node.spawn(self.builder.files);
         self.nodes.push(node);
         self.answering(id);
