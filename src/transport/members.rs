@@ -131,6 +131,11 @@ impl Members {
         self.membership.is_voter(id)
     }
 
+    /// Whether the member's incarnation is recorded.
+    pub(super) fn is_bound(&self, id: NodeId) -> bool {
+        self.membership.incarnations.contains_key(&id)
+    }
+
     /// Iterates over the members' ids.
     pub fn ids(&self) -> impl Iterator<Item = NodeId> {
         self.membership.addresses.keys().copied()

@@ -328,11 +328,14 @@ impl Transport {
         let others = members.peers().filter(|(id, _)| *id != own);
         let peers: BTreeMap<NodeId, String> = others.map(|(id, peer)| (id, peer.to_owned())).collect();
         let mut state = self.shared.state();
-        state.membership = Arc::clone(&members);
+        let before = std::mem::replace(&mut state.membership, Arc::clone(&members));
         state.members.retain(|id, member| {
             let stays = peers.get(id) == Some(&member.address);
             if !stays {
                 member.removed.cancel();
+            } else if before.is_bound(*id) && !members.is_bound(*id) {
+                // A readmitted member without a membership does not dial this node.
+                member.is_up.notify_one();
             }
             stays
         });

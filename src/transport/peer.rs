@@ -40,7 +40,7 @@ pub(super) struct Member {
     pub(super) refusal: Mutex<Option<Refusal>>,
     /// The connection that this node dialed, while it is established.
     pub(super) link: Mutex<Option<Arc<Link>>>,
-    /// Ends the backoff early when the member dials this node, which shows that it is up.
+    /// Ends the backoff early when the member dials this node, which shows that it is up, or is readmitted.
     pub(super) is_up: Notify,
     /// Cancelled when the member is removed or changes its address. Stops the dialer and closes its connection.
     pub(super) removed: CancellationToken,
