@@ -11,7 +11,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
 use super::connection::Link;
-use super::handshake::{self, HandshakeError};
+use super::handshake::{self, HandshakeError, PeerInfo};
 use super::{Notice, Options, Shared, Transport};
 use crate::net::{Acceptor, Stream};
 use crate::raft::{NodeId, Term};
@@ -36,6 +36,18 @@ impl Shared {
     pub(super) fn notice_data(&self, link: &Link) {
         if link.peer_cluster_id().is_some() || link.peer.origin.is_some() {
             self.on_peer_with_data(link.peer.claim.node_id);
+        }
+    }
+
+    /// With `cluster.auto_join`, any node of an existing cluster counts, because it need not be an initial member. It
+    /// hangs up as soon as it sees that this node is wiped.
+    pub(super) fn notice_survivor(&self, peer: &PeerInfo) {
+        let is_empty = {
+            let state = self.state();
+            state.joins.is_some() && state.cluster_id.is_none() && state.membership.last_log_term() == Term(0)
+        };
+        if is_empty && peer.cluster_id.is_some() {
+            self.set_cluster_exists();
         }
     }
 

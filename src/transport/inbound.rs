@@ -101,6 +101,7 @@ async fn greet(shared: &Shared, stream: TcpStream) -> Result<Option<(Established
     let Some(established) = handshake.map_err(|_| HandshakeError::TimedOut)?? else {
         return Ok(None);
     };
+    shared.notice_survivor(&established.info);
     // Peers keep redialing while this process is paused. An attempt that they abandoned must neither replace their
     // current connection nor look like a duplicate process.
     if platform::has_hung_up(established.stream.socket()) {

@@ -1,12 +1,12 @@
 //! The leader's decision on a request to join.
 //!
-//! The node repeats its request until it is a member, so the leader keeps no state and any later leader continues.
-//! The change is that of RAFT ADD. Unlike an operator, a request replaces a member only if the member's own address
-//! leads to another data directory, so a second process cannot take the id of one that is merely down or cut off.
+//! The node repeats its request until it is a member, so any later leader continues. The change is that of RAFT ADD.
+//! Unlike an operator, a request takes effect only once the leader has reached the node at the address that it names. A
+//! second process therefore cannot take the id of a member that is merely down or cut off.
 
-use super::roster::Roster;
+use super::joining::Joining;
 use crate::node::context::Context;
-use crate::raft::{Change, ChangeError, Index, NodeId, Raft};
+use crate::raft::{Change, ChangeError, Index};
 use crate::transport::Profile;
 
 /// Joins do not grow a cluster beyond the size that can be configured.
@@ -14,17 +14,9 @@ const MEMBERS_MAX: usize = 64;
 
 const BUSY: &str = "another membership change or a leader change is in progress";
 
-/// Whether the latest membership is committed and has this incarnation.
-pub fn is_admitted(raft: &Raft, id: NodeId, incarnation: u64) -> bool {
-    let index = raft.membership_index();
-    index > Index(0)
-        && index <= raft.commit_index()
-        && raft.membership().incarnations.get(&id) == Some(&incarnation)
-}
-
 /// Starts to add the node, unless that is done already. The error says why it has to wait. `is_busy` gives precedence
 /// to what an operator has requested.
-pub fn admit(cx: &mut Context, roster: &Roster, is_busy: bool, node: &Profile) -> Result<(), String> {
+pub fn admit(cx: &mut Context, joining: &mut Joining, is_busy: bool, node: &Profile) -> Result<(), String> {
     let (id, membership) = (node.node_id, cx.raft.membership());
     if node
         .cluster_id
@@ -44,9 +36,10 @@ pub fn admit(cx: &mut Context, roster: &Roster, is_busy: bool, node: &Profile) -
         }
         // It is bound as soon as it responds to the leader.
         (Some(_), None) => return Ok(()),
-        (Some(_), Some(_)) if !roster.is_wiped(id) => {
+        (None, _) if !joining.allows(id) => {
             return Err(format!(
-                "node {id} is already a member, and the leader has not seen it lose its data"
+                "the leader's cluster.members lacks node {id} and has fewer than three entries, so one or two lost \
+                 volumes could found a second cluster: list at least three initial members on all nodes"
             ));
         }
         // It was removed before it could record that it had become a member.
@@ -64,6 +57,7 @@ pub fn admit(cx: &mut Context, roster: &Roster, is_busy: bool, node: &Profile) -
     if is_busy || cx.raft.membership_index() == Index(0) {
         return Err(BUSY.into());
     }
+    joining.confirm(node)?;
     let (addresses, is_wiped) = (node.addresses.clone(), recorded.is_some());
     match cx.raft.change_membership(Change::Add {
         id,

@@ -1,12 +1,12 @@
 //! How a node with `cluster.auto_join` founds a cluster or gets into one.
 //!
-//! Until it is a member, it exchanges profiles with the initial members in rounds. If two consecutive rounds find all
-//! of them empty with the same incarnations, then they were all empty at one instant between the rounds, because an
-//! incarnation never becomes empty again. No earlier vote or entry survived that instant, so these incarnations, the
-//! founders, may start Raft afresh. A later incarnation is no founder, and has no vote until a leader adds it.
+//! Until it is a member, it exchanges profiles with the initial members in rounds. If two rounds find all of them empty
+//! with the same incarnations, then they were all empty at one instant between the rounds, because an incarnation never
+//! becomes empty again. No earlier vote or entry survived that instant, so these incarnations, the founders, may start
+//! Raft afresh. A later incarnation is no founder, and has no vote until a leader adds it.
 //!
 //! Members that joined later may hold the cluster when all initial members are empty. Every member therefore calls the
-//! initial members that it does not hear from, and an empty node listens for a while before it founds a cluster.
+//! initial members that it does not hear from, and those must be reachable and empty for a while before founding.
 //!
 //! A node also exchanges profiles with its own address. It neither founds nor joins while that leads to another
 //! process. `docs/internals/peer-protocol.md` states the guarantees.
@@ -15,10 +15,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::admission::is_admitted;
 use super::roster::Roster;
 use crate::node::context::Context;
-use crate::raft::{Index, Membership, NodeId, Payload, Recovered, Term, Ticks};
+use crate::raft::{Index, Membership, NodeId, Payload, Raft, Recovered, Term, Ticks};
 use crate::storage::JoinRecord;
 use crate::transport::Profile;
 
@@ -28,8 +27,12 @@ const ROUND_PAUSE_MS: u64 = 200;
 const CALL_INTERVAL_MS: u64 = 500;
 /// A member reports once a second. A connection to a host that has vanished stays open for much longer.
 const SILENT_MS: u64 = 1500;
-/// How long a node listens before it founds a cluster. It covers a call that times out, and the next one.
+/// How long all initial members must be found empty before founding. It covers a call that times out, and the next one.
 const LISTEN_MS: u64 = 3000;
+/// A cluster grows beyond its initial members only if it takes this many lost volumes to leave them all empty.
+const INITIAL_MIN: usize = 3;
+/// A bound on the addresses that a leader remembers for nodes that ask to join.
+const APPLICANTS_MAX: usize = 256;
 
 /// Work for the driver. Public for the simulator only.
 #[doc(hidden)]
@@ -58,8 +61,8 @@ pub struct Joining {
     has_seen_cluster: bool,
     /// The log has named this incarnation as a member, although perhaps in an entry that was never committed.
     was_bound: bool,
-    /// Set by the first round.
-    founding_due: Option<Ticks>,
+    /// The incarnations that every round since this time has found empty.
+    all_empty: Option<(Vec<u64>, Ticks)>,
     round_due: Ticks,
     /// The addresses with an exchange in flight.
     awaited: BTreeSet<String>,
@@ -68,6 +71,10 @@ pub struct Joining {
     last: Round,
     /// The latest leader that a profile has named.
     leader: Option<(Term, String)>,
+    /// The addresses of the nodes that have asked this leader to join since its last calls.
+    applicants: BTreeSet<String>,
+    /// The incarnation that a member's latest call to each address has reached.
+    reached: BTreeMap<String, Result<u64, String>>,
 }
 
 impl Joining {
@@ -103,12 +110,14 @@ impl Joining {
             was_bound,
             record,
             is_storing: false,
-            founding_due: None,
+            all_empty: None,
             round_due: Ticks(0),
             awaited: BTreeSet::new(),
             current: Round::new(),
             last: Round::new(),
             leader: None,
+            applicants: BTreeSet::new(),
+            reached: BTreeMap::new(),
         };
         // A snapshot has its own membership, except for a restored one, which needs the configured members.
         if !has_snapshot {
@@ -150,9 +159,10 @@ impl Joining {
         }
         let addresses = if is_member {
             self.round_due = cx.now.ticks.after(CALL_INTERVAL_MS);
-            self.absent(cx, roster)
+            let mut addresses = self.absent(cx, roster);
+            addresses.extend(std::mem::take(&mut self.applicants));
+            addresses
         } else {
-            self.founding_due.get_or_insert(cx.now.ticks.after(LISTEN_MS));
             let initial = self.initial_peers().map(|(_, address)| address);
             let leader = self.leader.iter().map(|(_, address)| address);
             initial
@@ -231,14 +241,48 @@ impl Joining {
         }
     }
 
+    /// Whether the initial members include this node, or are enough for the cluster to grow beyond them.
+    pub(super) fn allows(&self, id: NodeId) -> bool {
+        self.initial.voters.len() >= INITIAL_MIN || self.initial.voters.contains(&id)
+    }
+
+    /// Succeeds if this node's own call to the applicant's address has reached that very incarnation.
+    pub(super) fn confirm(&mut self, node: &Profile) -> Result<(), String> {
+        let address = &node.addresses.peer;
+        let reason = match self.reached.get(address) {
+            Some(Ok(incarnation)) if *incarnation == node.incarnation => {
+                self.reached.remove(address);
+                return Ok(());
+            }
+            Some(Ok(_)) => "another process responded".into(),
+            Some(Err(reason)) => reason.clone(),
+            None => "no response yet".into(),
+        };
+        if self.applicants.len() < APPLICANTS_MAX {
+            self.applicants.insert(address.clone());
+        }
+        Err(format!(
+            "the leader has not reached this node at {address}: {reason}"
+        ))
+    }
+
     /// Records the result of an exchange. At the end of a round, returns what must be stored.
     pub(in crate::node) fn on_result(
         &mut self,
         cx: &Context,
+        roster: &Roster,
         address: String,
         result: Result<Profile, String>,
     ) -> Option<JoinAction> {
-        if !self.awaited.remove(&address) || self.record.is_member {
+        if !self.awaited.remove(&address) {
+            return None;
+        }
+        if self.record.is_member {
+            if self.reached.len() >= APPLICANTS_MAX {
+                self.reached.clear();
+            }
+            self.reached
+                .insert(address, result.map(|profile| profile.incarnation));
             return None;
         }
         if let Ok(profile) = &result {
@@ -249,13 +293,19 @@ impl Joining {
             return None;
         }
         self.round_due = cx.now.ticks.after(ROUND_PAUSE_MS);
-        let before = std::mem::replace(&mut self.last, std::mem::take(&mut self.current));
+        self.last = std::mem::take(&mut self.current);
+        let empty = self
+            .empty_incarnations(&self.last)
+            .filter(|_| !self.knows_of_cluster(roster));
+        if empty.as_ref() != self.all_empty.as_ref().map(|(before, _)| before) {
+            self.all_empty = empty.map(|incarnations| (incarnations, cx.now.ticks));
+        }
         let mut next = self.record.clone();
         next.has_seen_cluster = self.has_seen_cluster;
         next.is_member = self.profiles().any(|profile| profile.is_admitted)
             || is_admitted(&cx.raft, cx.raft.id(), cx.options.incarnation);
         if next.founders.is_empty() {
-            next.founders = self.founders(cx, &before).unwrap_or_default();
+            next.founders = self.founders(cx).unwrap_or_default();
         }
         self.is_storing = next != self.record;
         self.is_storing.then_some(JoinAction::Store(next))
@@ -278,13 +328,14 @@ impl Joining {
         self.last.values().flatten()
     }
 
-    /// Founders that include this node: found by the last two rounds, or by another founder.
-    fn founders(&self, cx: &Context, before: &Round) -> Option<Vec<u64>> {
+    /// Founders that include this node: found by its own rounds, or by another founder.
+    fn founders(&self, cx: &Context) -> Option<Vec<u64>> {
         let position = self.initial.voters.iter().position(|id| *id == cx.raft.id())?;
-        let may_found = !self.has_seen_cluster && self.founding_due.is_some_and(|due| due <= cx.now.ticks);
-        let latest = self.empty_incarnations(&self.last);
-        let found =
-            latest.filter(|latest| may_found && self.empty_incarnations(before).as_ref() == Some(latest));
+        let lasting = self
+            .all_empty
+            .as_ref()
+            .filter(|(_, since)| cx.now.ticks.since(*since) >= LISTEN_MS);
+        let found = lasting.map(|(incarnations, _)| incarnations.clone());
         let others = self
             .profiles()
             .filter(|profile| profile.initial_members == self.initial_hash);
@@ -344,8 +395,8 @@ impl Joining {
             Some((leader, reason)) => format!("waiting for the leader at {leader} to add this node{reason}"),
             None if is_known => format!(
                 "this node does not found a cluster, because one exists, and no leader is known: start a majority of \
-                 its members, or restore a backup; to start over, stop all nodes and move all their data directories \
-                 aside{missing}"
+                 its members, or restore a backup on all initial members; to start over, stop all nodes and move all \
+                 their data directories aside{missing}"
             ),
             None => format!(
                 "waiting until all initial members report that they are empty, or one names a leader{missing}"
@@ -367,6 +418,14 @@ impl Joining {
             reason.map(|reason| format!(": {reason}")).unwrap_or_default(),
         ))
     }
+}
+
+/// Whether the latest membership is committed and has this incarnation.
+pub fn is_admitted(raft: &Raft, id: NodeId, incarnation: u64) -> bool {
+    let index = raft.membership_index();
+    index > Index(0)
+        && index <= raft.commit_index()
+        && raft.membership().incarnations.get(&id) == Some(&incarnation)
 }
 
 fn reaches_itself(cx: &Context, round: &Round) -> bool {

@@ -6,8 +6,8 @@ mod joining;
 mod leader_tasks;
 mod roster;
 
-pub use admission::{admit, is_admitted};
+pub use admission::admit;
 pub use changes::{Changes, deadline_for};
-pub use joining::{JoinAction, Joining};
+pub use joining::{JoinAction, Joining, is_admitted};
 pub use leader_tasks::LeaderTasks;
 pub use roster::{Roster, removal_notice};

@@ -22,7 +22,7 @@ const REMOVED: &str = "this node was removed from its cluster and no longer serv
      it; to rejoin, start it with an empty data directory, cluster.join = true and a node.id that the cluster \
      has never had, then run the command shown in its STATUS";
 
-/// With `cluster.auto_join` the id can be reused, because a node joins only once its address leads to itself.
+/// With `cluster.auto_join` the id can be reused, because the leader adds only the process at the address.
 const REMOVED_WITH_AUTO_JOIN: &str = "this node was removed from its cluster and no longer serves requests: stop \
      it; to rejoin under the same node.id, start it with an empty data directory";
 

@@ -36,7 +36,7 @@ impl<C> Replica<C> {
         response.is_admitted = is_admitted(&self.cx.raft, node.node_id, node.incarnation);
         if node.asks_to_join && self.cx.raft.is_leader() {
             let is_busy = self.changes.is_waiting() || self.rebuilds.spared(&self.cx).is_some();
-            response.obstacle = admit(&mut self.cx, &self.roster, is_busy, node).err();
+            response.obstacle = admit(&mut self.cx, joining, is_busy, node).err();
         }
         Some(response)
     }
@@ -48,7 +48,9 @@ impl<C> Replica<C> {
         address: String,
         result: Result<Profile, String>,
     ) -> Option<JoinAction> {
-        self.joining.as_mut()?.on_result(&self.cx, address, result)
+        self.joining
+            .as_mut()?
+            .on_result(&self.cx, &self.roster, address, result)
     }
 
     /// Handles the end of [`JoinAction::Store`].

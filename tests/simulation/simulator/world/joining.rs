@@ -20,7 +20,7 @@ use crate::simulator::node::{self, Input, Node, Requests, Setup};
 /// The transport's handshake timeout.
 const EXCHANGE_US: u64 = 2000 * MS;
 /// Long enough for empty nodes to found a cluster and elect a leader, even if each round waits for a timeout.
-const FOUNDING_US: u64 = 7500 * MS;
+const FOUNDING_US: u64 = 8000 * MS;
 const RECOVERY_US: u64 = 60_000 * MS;
 
 const FAULTS: [Fault; 16] = [
@@ -99,9 +99,10 @@ impl Joins {
 /// Runs the scenario. Panics if a check fails.
 pub(super) fn run(seed: u64, trace: bool) -> Report {
     let mut rng = Rng::new(Rng::new(seed.rotate_left(32) ^ 3).next_u64());
-    let initial = [1, 2, 3, 3, 3, 3, 3, 5][rng.below(8) as usize];
-    let nodes = initial + rng.below(3).max(u64::from(initial < 3));
-    let mut world = World::new(seed, nodes, trace);
+    let initial = [1, 2, 3, 3, 3, 3, 3, 3, 3, 5][rng.below(10) as usize];
+    let nodes = initial + if initial < 3 { 0 } else { rng.below(3) };
+    let mut world = World::new(seed, nodes.max(3), trace);
+    world.nodes.retain(|id, _| *id <= nodes);
     let end_us = world.begin_joining(initial, rng.one_in(2));
     world.run_until(end_us);
     world.calm_down();
@@ -438,9 +439,7 @@ impl World {
         let bound_us = self.joins.bound_us.get(&self.nodes[&id].incarnation);
         let is_settled =
             bound_us.is_some_and(|since| since + EXCHANGE_US < self.now) && self.is_intact_voter(id);
-        // A joining node finds the cluster through an initial member.
-        let is_spare = id > self.joins.initial || self.joins.initial >= 3;
-        if self.joins.is_careful && is_settled && is_spare && self.has_steady_voters(4) {
+        if self.joins.is_careful && is_settled && self.has_steady_voters(4) {
             self.request_removal(id);
         } else {
             self.after(100 * MS, 500 * MS, Event::Join(Step::Remove));
@@ -479,7 +478,13 @@ impl World {
         }
         // A removal that is still pending would hit the new data directory.
         self.run_until(self.now + u64::from(removes) * 2 * self.setup.request_timeout_ms * MS);
-        initial.for_each(|id| self.wipe_volume(id));
+        initial.clone().for_each(|id| self.wipe_volume(id));
+        if self.rng.one_in(3) {
+            // Their names resolve only after a while, and then for all nodes at once.
+            initial.for_each(|id| self.send_away(id));
+            self.run_until(self.now + 4000 * MS);
+            self.come_back();
+        }
         if removes {
             self.await_voters();
         } else {
