@@ -48,7 +48,7 @@ async function isolateAndSend(node) {
 async function commandsAndRepliesStayText() {
   await page.goto(dev.url);
   await see("#banner h2", "Healthy");
-  await page.getByLabel("Command").fill('ECHO "<img src=x>"');
+  await page.getByLabel("Command", { exact: true }).fill('ECHO "<img src=x>"');
   await press("Send");
   await see("#reply", "+<img src=x>");
   assert.equal(await page.locator("#reply img").count(), 0);
@@ -135,7 +135,7 @@ async function anIsolatedNodeHasOneStateAndTheTopologyStaysVisible(node) {
 async function anIsolatedLeadersEntryIsReplaced() {
   const old = await leader();
   const log = `.log[data-node="${old}"]`;
-  await page.getByLabel("Command").fill("INCR secret");
+  await page.getByLabel("Command", { exact: true }).fill("INCR secret");
   await isolateAndSend(old);
   const entry = page.locator(`${log} .uncommitted`).first();
   const [index, term] = [await entry.getAttribute("data-index"), await entry.textContent()];

@@ -4,8 +4,9 @@ import { find, html, patch, table } from "./dom.js";
 import { age, compact, integer, latency, size } from "./format.js";
 import { stateOf } from "./model.js";
 
-/** The share of a limit at which the alerts fire. */
+/** The shares of a limit at which the alerts fire. */
 const WARNING = 0.8;
+const DISK_WARNING = 0.9;
 const CRITICAL = 0.95;
 const CERTIFICATE_WARNING_MS = 30 * 86_400_000;
 const CPU_SPAN_MS = 5000;
@@ -16,11 +17,12 @@ const CPU_SPAN_MS = 5000;
  * @param {number} share
  * @param {string} text
  * @param {string} note
+ * @param {number} warning
  */
-function gauge(share, text, note) {
-  const tone = share >= CRITICAL ? "bad" : share >= WARNING ? "warn" : "flying";
+function gauge(share, text, note, warning) {
+  const tone = share >= CRITICAL ? "bad" : share >= warning ? "warn" : "flying";
   const bar = html("progress", { max: 100, value: Math.min(100, Math.ceil(share * 100)), "aria-hidden": "true" });
-  return html("div", `gauge ${tone}`, html(share >= WARNING ? "b" : "span", {}, text), html("small", {}, note), bar);
+  return html("div", `gauge ${tone}`, html(share >= warning ? "b" : "span", {}, text), html("small", {}, note), bar);
 }
 
 /**
@@ -31,7 +33,7 @@ function gauge(share, text, note) {
 function usage(used, limit, format) {
   if (used === null) return null;
   if (!limit) return html("div", "gauge", format(used), html("small", {}, " no limit"));
-  return gauge(used / limit, format(used), ` of ${format(limit)}`);
+  return gauge(used / limit, format(used), ` of ${format(limit)}`, WARNING);
 }
 
 /**
@@ -40,7 +42,7 @@ function usage(used, limit, format) {
  */
 function disk({ disk_free_bytes: free, disk_total_bytes: total, disk_reserve_bytes: reserve }) {
   if (free === null || !total) return null;
-  const element = gauge((total - free) / Math.max(1, total - reserve), `${size(free)} free`, ` of ${size(total)}`);
+  const element = gauge(1 - (free - reserve) / total, `${size(free)} free`, ` of ${size(total)}`, DISK_WARNING);
   element.setAttribute("title", `Writes fail below ${size(reserve)}`);
   return element;
 }
