@@ -101,7 +101,22 @@ fn one_command_changes_a_password_on_every_node() {
     cluster.caught_up(away);
     assert_only_accepts(&cluster, away, "app third", "app second");
 
+    // A revoked right ends a blocked command, and applies to the request behind it.
     let mut idle = log_in(&cluster, away, "app third");
+    idle.send("DEL count/0\nBLPOP count/0 0\nDEL count/1").unwrap();
+    assert_eq!(idle.receive().unwrap(), Reply::Integer(1));
+    let mut observer = log_in(&cluster, away, "root");
+    wait_for("a blocked client", SOON, || {
+        let clients = observer.call("CLIENT LIST").unwrap().into_texts();
+        clients
+            .iter()
+            .any(|line| line.contains(" flags=b "))
+            .then_some(())
+    });
+    assert_eq!(admin.call("ACL SETUSER app resetkeys").unwrap(), Reply::ok());
+    for _ in 0..2 {
+        assert_eq!(idle.receive().unwrap().code(), Some("NOPERM"));
+    }
     assert_eq!(admin.call("ACL DELUSER app").unwrap(), Reply::Integer(1));
     assert_eq!(
         idle.receive().unwrap_err().kind(),

@@ -232,7 +232,7 @@ impl Users {
 
     /// Whether the login must wait for a confirmation of the stored users, or for [`Users::hash`].
     pub(crate) fn needs_preparation(&self, login: &Login) -> bool {
-        !login.is_hashed && (!self.is_configured(&login.user) || self.to_hash(login).is_some())
+        !login.is_prepared && (!self.is_configured(&login.user) || self.to_hash(login).is_some())
     }
 
     /// See [`verifier::hash`].
@@ -312,17 +312,17 @@ fn text(bytes: &Bytes) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// A rule that does not parse names a command of a later release, which this node cannot run anyway.
 fn rights_of(user: &StoredUser) -> Rights {
+    // A later release may know more. Its commands do not exist here, but a category that it denies may cover any.
+    let rule = |rule: &Bytes| match Rule::parse(&text(rule)) {
+        None if rule.starts_with(b"-@") => Rule::parse("-@all"),
+        parsed => parsed,
+    };
     Rights {
         keys: user.keys.iter().map(text).collect(),
         channels: Some(user.channels.iter().map(text).collect()),
         databases: (!user.databases.is_empty()).then(|| user.databases.iter().copied().collect()),
-        commands: user
-            .commands
-            .iter()
-            .filter_map(|rule| Rule::parse(&text(rule)))
-            .collect(),
+        commands: user.commands.iter().filter_map(rule).collect(),
     }
 }
 
@@ -404,18 +404,10 @@ impl Access {
     pub(crate) fn parse(&self, id: Option<CommandId>, argv: &Argv) -> Result<Action, Error> {
         match &self.identity {
             Identity::Open => commands::parse_at(id, argv),
-            Identity::Anonymous | Identity::Suspended(_) => {
-                let spec = id.and_then(commands::at);
-                if spec.is_some_and(|spec| spec.flags.contains(&Flag::NoAuth)) {
-                    return commands::parse_at(id, argv);
-                }
-                Err(if self.needs_auth() {
-                    no_auth("Authentication required.")
-                } else {
-                    suspended()
-                })
-            }
-            Identity::Known(account, _) => {
+            Identity::Anonymous | Identity::Suspended(_) if allows_anyone(id) => commands::parse_at(id, argv),
+            Identity::Anonymous => Err(no_auth("Authentication required.")),
+            Identity::Suspended(_) if !changes_later_requests(id) => Err(suspended()),
+            Identity::Known(account, _) | Identity::Suspended(account) => {
                 let action = commands::parse_at(id, argv)?;
                 account.permissions.check(id, argv, &action)?;
                 Ok(action)
@@ -446,6 +438,14 @@ impl Access {
             }
         };
         Ok(())
+    }
+
+    /// The error that ends a feed or a monitor after [`Access::refresh`]. `text` describes a change of permissions.
+    pub(crate) fn interruption(&self, text: &'static str) -> Error {
+        match self.identity {
+            Identity::Suspended(_) => suspended(),
+            _ => Error::new(Code::NoPerm, text),
+        }
     }
 
     /// Returns to the state before AUTH.
@@ -502,6 +502,17 @@ impl Access {
     }
 }
 
+fn allows_anyone(id: Option<CommandId>) -> bool {
+    id.and_then(commands::at)
+        .is_some_and(|spec| spec.flags.contains(&Flag::NoAuth))
+}
+
+/// A suspension can end at any time. If it rejected these, the rest of a pipeline would run in the wrong context.
+fn changes_later_requests(id: Option<CommandId>) -> bool {
+    id.and_then(commands::at)
+        .is_some_and(|spec| matches!(spec.name, "MULTI" | "DISCARD" | "UNWATCH" | "SELECT"))
+}
+
 fn suspended() -> Error {
     let text = "this node cannot confirm that the user is still valid; nothing was done, try another node";
     Error::new(Code::ClusterDown, text)
@@ -529,7 +540,7 @@ mod tests {
             user: user.into(),
             is_named: true,
             password: Password::new(password.as_bytes()),
-            is_hashed: false,
+            is_prepared: false,
         }
     }
 

@@ -79,7 +79,9 @@ fn as_word(bytes: &[u8]) -> Option<&str> {
 /// Repeats the rule only if it cannot be meant as a password.
 fn invalid_rule(at: usize, text: &[u8], problem: &str) -> Error {
     let rule = match text.first() {
-        Some(b'+' | b'-' | b'~' | b'&' | b'%') => format!("'{}'", excerpt(text, 128)),
+        Some(b'+' | b'-' | b'~' | b'&' | b'%') if as_word(text).is_some() && !text.contains(&b'>') => {
+            format!("'{}'", excerpt(text, 128))
+        }
         _ => format!("number {}", at + 1),
     };
     err(format!("Error in ACL SETUSER modifier {rule}: {problem}"))

@@ -120,10 +120,25 @@ impl Users {
     pub(crate) fn inspect(&self, query: &UserQuery) -> Result<Response, Error> {
         Ok(match query {
             UserQuery::List => Response::strings(self.descriptions().iter().map(Description::line)),
-            UserQuery::Names => Response::strings(self.descriptions().into_iter().map(|user| user.name)),
+            UserQuery::Names => Response::strings(self.names()),
             UserQuery::Get(name) => self.describe(name).map_or(Reply::Nil.into(), Description::fields),
-            UserQuery::DryRun(name, argv) => self.dry_run(name, argv)?.into(),
+            UserQuery::DryRun(name, argv) => {
+                let denial = self.denial(name, argv, DbIndex::ZERO)?;
+                denial.map_or(Reply::Ok, |error| value(error.text)).into()
+            }
         })
+    }
+
+    /// In the order of [`Users::descriptions`].
+    fn names(&self) -> Vec<String> {
+        let (configured, stored) = self.all();
+        let mut names = configured.map_or_else(
+            || vec![DEFAULT_USER.to_owned()],
+            |accounts| accounts.iter().map(|account| account.name.clone()).collect(),
+        );
+        let visible = stored.iter().filter(|user| !self.is_configured(&user.name));
+        names.extend(visible.map(|user| String::from_utf8_lossy(&user.name).into_owned()));
+        names
     }
 
     /// The users of the configuration, followed by the stored ones that they do not hide.
@@ -150,8 +165,8 @@ impl Users {
         }))
     }
 
-    /// Checks a request as for a new connection of this user.
-    fn dry_run(&self, name: &[u8], argv: &Argv) -> Result<Reply, Error> {
+    /// Why a user may not send a request. Fails if the user does not exist or the request is invalid.
+    pub(crate) fn denial(&self, name: &[u8], argv: &Argv, db: DbIndex) -> Result<Option<Error>, Error> {
         let account = self.account(name);
         if account.is_none() && !self.is_configured(name) {
             return Err(err(format!("User '{}' not found", excerpt(name, 128))));
@@ -163,8 +178,8 @@ impl Users {
         let action = commands::parse_at(Some(id), argv)?;
         let checked = account.map_or(Ok(()), |account| {
             account.permissions.check(Some(id), argv, &action)?;
-            account.permissions.check_in(DbIndex::ZERO, &action)
+            account.permissions.check_in(db, &action)
         });
-        Ok(checked.map_or_else(|denied| value(denied.text), |()| Reply::Ok))
+        Ok(checked.err())
     }
 }

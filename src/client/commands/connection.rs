@@ -89,7 +89,7 @@ fn login(user: Option<Bytes>, password: &[u8]) -> Login {
         is_named: user.is_some(),
         user: user.unwrap_or_else(|| DEFAULT_USER.into()),
         password: Password::new(password),
-        is_hashed: false,
+        is_prepared: false,
     }
 }
 

@@ -16,7 +16,7 @@ pub(crate) struct Login {
     pub(crate) is_named: bool,
     pub(crate) password: Password,
     /// Whether the user has been confirmed, and the password has been through its slow hashes.
-    pub(crate) is_hashed: bool,
+    pub(crate) is_prepared: bool,
 }
 
 /// A password in clear text. Its `Debug` output is redacted.

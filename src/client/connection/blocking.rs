@@ -4,6 +4,7 @@
 
 use std::io;
 
+use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::request::{Request, State};
@@ -20,13 +21,15 @@ const BUFFERED_MAX_BYTES: usize = 1 << 20;
 /// A blocking command in progress.
 pub(super) struct Wait {
     protocol: Protocol,
+    text: Bytes,
     is_cancelled: bool,
 }
 
 impl Wait {
     pub(super) fn of(request: &Request) -> Option<Wait> {
-        matches!(request.action, Ok(Action::Block(_))).then_some(Wait {
+        matches!(request.action, Ok(Action::Block(_))).then(|| Wait {
             protocol: request.protocol,
+            text: request.trace.text().clone(),
             is_cancelled: false,
         })
     }
@@ -34,7 +37,7 @@ impl Wait {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     pub(super) fn set_wait(&mut self, wait: Option<Wait>) {
-        self.dispatcher.session().client().details().is_blocked = wait.is_some();
+        self.dispatcher.session().client().details().blocked_on = wait.as_ref().map(|wait| wait.text.clone());
         if wait.is_some() {
             self.wait_end = self.pipeline.next_ticket() + 1;
         }

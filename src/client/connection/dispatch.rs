@@ -26,7 +26,7 @@ use crate::client::commands::{
     self, Action, ConnectionAction, Kind, RetryId, TopicQuery, TransactionAction, err,
 };
 use crate::client::introspection::{administration, event_config::EventConfig};
-use crate::client::protocol::codec::{Frame, Protocol};
+use crate::client::protocol::codec::{Frame, Protocol, decode_arguments};
 use crate::client::protocol::reply::{Encoding, Response};
 use crate::client::scan::Cursor;
 use crate::client::service::{
@@ -216,6 +216,22 @@ impl<'a> Dispatcher<'a> {
     pub(super) fn refresh_access(&mut self, input: &mut Input) {
         if self.session.refresh_access() {
             self.on_access_changed(input);
+            self.check_deferred(input);
+        }
+    }
+
+    /// Checks the deferred request against new permissions. Behind a blocking command, it may be of any age.
+    #[cold]
+    fn check_deferred(&self, input: &mut Input) {
+        if let Some(request) = input.deferred_mut().filter(|request| request.action.is_ok()) {
+            let argv: Argv = decode_arguments(request.trace.text()).into_iter().collect();
+            if let Err(error) = self
+                .session
+                .access()
+                .parse(commands::lookup_request(&argv), &argv)
+            {
+                request.action = Err(error);
+            }
         }
     }
 

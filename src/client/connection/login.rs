@@ -42,14 +42,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     }
 
     /// If the deferred request is a login that has not been prepared, prepares it and returns true.
-    pub(super) async fn hash_deferred_login(&mut self) -> bool {
+    pub(super) async fn prepare_deferred_login(&mut self) -> bool {
         let Some(request) = self.input.deferred_mut() else {
             return false;
         };
         let Ok(Action::Connection(action)) = &mut request.action else {
             return false;
         };
-        let Some(login) = action.login_mut().filter(|login| !login.is_hashed) else {
+        let Some(login) = action.login_mut().filter(|login| !login.is_prepared) else {
             return false;
         };
         let (service, mode) = (self.service, linearizable(self.dispatcher.session().mode()));
@@ -66,7 +66,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         };
         let prepared = Box::pin(prepare).await;
         match prepared {
-            Ok(()) => login.is_hashed = true,
+            Ok(()) => login.is_prepared = true,
             Err(error) => request.action = Err(error),
         }
         // The requests behind the login must not time out because of it.

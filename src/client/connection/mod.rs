@@ -204,7 +204,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 continue;
             }
             if self.input.has_deferred()
-                && (self.hash_deferred_login().await
+                && (self.prepare_deferred_login().await
                     || self.check_deferred_select().await
                     || self.check_deferred_exec().await
                     || self.measure_deferred().await

@@ -34,10 +34,7 @@ impl Monitor {
         };
         let mut next = Some(lines.recv().await);
         if access.refresh() {
-            return Err(Error::new(
-                Code::NoPerm,
-                "the user's permissions have changed: MONITOR ends",
-            ));
+            return Err(access.interruption("the user's permissions have changed: MONITOR ends"));
         }
         let too_slow = |_| {
             Error::new(

@@ -80,7 +80,7 @@ impl Push {
         if active.access.refresh() {
             // Only a new request can check that the user may still read all of the keys.
             let text = "the user's permissions have changed: the feed ends; start it again";
-            return Err(Error::new(Code::NoPerm, text));
+            return Err(active.access.interruption(text));
         }
         let mut events = Vec::new();
         active.has_more = active.feed.read(&mut events)?;

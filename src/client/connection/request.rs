@@ -75,6 +75,10 @@ impl Trace {
         self.command().map(|spec| spec.name)
     }
 
+    pub(super) fn text(&self) -> &Bytes {
+        &self.text
+    }
+
     /// The keys at the command's fixed positions.
     pub(super) fn keys(&self) -> Vec<Bytes> {
         let arguments = decode_arguments(&self.text);

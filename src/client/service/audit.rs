@@ -74,9 +74,11 @@ pub(in crate::client) fn applies_to(action: &Action) -> bool {
 /// Logs a permitted command before it runs.
 #[cold]
 pub(in crate::client) fn log_command(client: &Client, argv: &Argv) {
-    let sets_user = subcommand_of(argv) == Some(("ACL", "SETUSER"));
-    let mut argv: Vec<Bytes> = argv.iter().take(ARGUMENTS_MAX).collect();
-    if sets_user {
+    // Every rule and name matters, and the parser bounds their number.
+    let changes_users = matches!(subcommand_of(argv), Some(("ACL", "SETUSER" | "DELUSER")));
+    let count = if changes_users { argv.len() } else { ARGUMENTS_MAX };
+    let mut argv: Vec<Bytes> = argv.iter().take(count).collect();
+    if changes_users {
         // The rules are valid, so no other one holds a password.
         for rule in &mut argv {
             if let Some(&sign @ (b'>' | b'<' | b'#' | b'!')) = rule.first() {

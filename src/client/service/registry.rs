@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
+use bytes::Bytes;
 use futures::future::AbortHandle;
 
 use super::persona::Persona;
@@ -73,7 +74,8 @@ pub(crate) struct Details {
     pub(crate) watched: usize,
     pub(crate) transaction_bytes: usize,
     pub(crate) is_monitor: bool,
-    pub(crate) is_blocked: bool,
+    /// The text of the blocking command in progress.
+    pub(crate) blocked_on: Option<Bytes>,
     /// The time of the last input, if there was any.
     last_input: Option<Instant>,
     pub(crate) commands: u64,
@@ -180,7 +182,7 @@ impl Registry {
         lock(&self.clients)
             .by_id
             .values()
-            .filter(|client| client.details().is_blocked)
+            .filter(|client| client.details().blocked_on.is_some())
             .count()
     }
 
@@ -316,7 +318,7 @@ impl Details {
             (self.is_monitor, 'O'),
             (!self.topics.is_empty(), 'P'),
             (self.queued.is_some(), 'x'),
-            (self.is_blocked, 'b'),
+            (self.blocked_on.is_some(), 'b'),
             (self.tracking.is_some(), 't'),
             (self.is_redirect_broken, 'R'),
             (self.tracking.is_some_and(|options| options.bcast), 'B'),

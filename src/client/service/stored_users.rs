@@ -10,12 +10,17 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Service;
+use super::registry::Client;
 use crate::client::commands::administration::Filter;
-use crate::kv::{Code, Error, Reply, StoredUsers};
-use crate::node::{Operation, Outcome, ReadMode, is_stopping};
+use crate::client::protocol::codec::decode_arguments;
+use crate::kv::{Argv, Code, Error, Reply, StoredUsers};
+use crate::node::{Operation, Outcome, ReadMode, Task, is_stopping};
 
-/// How long a read vouches for the users, from its start. It outlasts several elections.
+/// How long a read vouches for the users, from its start.
 const CONFIRMED_FOR: Duration = Duration::from_secs(10);
+
+/// If this many election timeouts take longer, they apply instead, so that a failover suspends no connection.
+const CONFIRMED_FOR_TIMEOUTS: u32 = 4;
 
 const CONFIRM_EVERY: Duration = Duration::from_secs(1);
 
@@ -29,7 +34,8 @@ impl Service {
     }
 
     async fn read_users(&self, mode: ReadMode) -> Result<(), Error> {
-        let valid_until = Instant::now() + CONFIRMED_FOR;
+        let failover = self.node.availability().election_timeout() * CONFIRMED_FOR_TIMEOUTS;
+        let valid_until = Instant::now() + CONFIRMED_FOR.max(failover);
         let code = match self.node.ask(Operation::View(mode)).await {
             Some(Outcome::View(view)) => {
                 self.adopt_users(view.applied(), view.users());
@@ -53,7 +59,7 @@ impl Service {
         self.adopt_users(applied, &users);
     }
 
-    /// Takes the users of a state unless newer ones are known, and closes the connections of deleted users.
+    /// Takes the users of a state unless newer ones are known, and applies them to connections that are waiting.
     pub(in crate::client) fn adopt_users(&self, applied: u64, users: &Arc<StoredUsers>) {
         if !self.users.adopt(applied, users) {
             return;
@@ -61,13 +67,32 @@ impl Service {
         for client in self.clients.matching(&Filter::default()) {
             let login = client.details().stored_user.clone();
             // A login may be newer than `users`.
-            if let Some((name, created)) = login.filter(|(_, created)| *created <= applied)
-                && users
-                    .get(name.as_bytes())
-                    .is_none_or(|user| user.created != created)
-            {
-                client.disconnect();
+            let Some((name, created)) = login.filter(|(_, created)| *created <= applied) else {
+                continue;
+            };
+            match users.get(name.as_bytes()) {
+                Some(user) if user.created == created => self.check_blocked(&client, &name),
+                _ => client.disconnect(),
             }
+        }
+    }
+
+    /// Ends a blocking command that the user may no longer run.
+    fn check_blocked(&self, client: &Client, user: &str) {
+        let (text, db) = {
+            let details = client.details();
+            (details.blocked_on.clone(), details.db)
+        };
+        let Some(argv) = text.map(|text| Argv::from_iter(decode_arguments(&text))) else {
+            return;
+        };
+        if let Ok(error @ Some(_)) = self.users.denial(user.as_bytes(), &argv, db)
+            && !self.node.tell(Task::Unblock {
+                client: client.id,
+                error,
+            })
+        {
+            client.disconnect();
         }
     }
 

@@ -31,6 +31,11 @@ impl Availability {
         self.rejects_all.load(Relaxed)
     }
 
+    /// `raft.election_timeout`, of which an ordinary election takes up to 2.5.
+    pub(crate) fn election_timeout(&self) -> Duration {
+        Duration::from_millis(self.election_ms.load(Relaxed) / 5 * 2)
+    }
+
     #[cfg(test)]
     pub(crate) fn set_out_of_service(&self) {
         self.is_out_of_service.store(true, Relaxed);

@@ -134,8 +134,11 @@ async fn stored_users_are_suspended_until_the_node_confirms_them() {
         .users
         .suspend_if_expired(Instant::now() + Duration::from_secs(10));
     assert!(stored.call("GET k").await.starts_with("-CLUSTERDOWN"));
+    assert_eq!(stored.call("MULTI").await, "+OK");
+    assert!(stored.call("SET k v").await.starts_with("-CLUSTERDOWN"));
     assert_eq!(configured.call("GET k").await, "_");
     Peer::log_in(&fake, "u pw").await;
+    assert!(stored.call("EXEC").await.starts_with("-EXECABORT"));
     assert_eq!(stored.call("GET k").await, "_");
 }
 
@@ -146,6 +149,7 @@ async fn no_password_reaches_a_monitor_a_log_or_an_error() {
     assert_eq!(monitor.call("MONITOR").await, "+OK");
     let requests = "AUTH root\nCONFIG SET slowlog-log-slower-than 0\nACL SETUSER u on >hunter2\n\
         ACL SETUSER u <hunter2x\nACL SETUSER u hunter2\nACL SETUSER u #hunter2\nACL SETUSER >hunter2\n\
+        ACL SETUSER u \"~a >hunter2\"\n\
         ACL DRYRUN u AUTH hunter2\nAUTH hunter2 u\nACL GETUSER u\nACL LIST\nACL LOG\nSLOWLOG GET 99\nECHO end\n";
     let mut seen = fake.talk(requests).await;
     while !seen.ends_with("\"end\"") {
