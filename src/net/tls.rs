@@ -107,7 +107,7 @@ impl Tls {
             .acceptor
             .accept(stream)
             .await
-            .map_err(handshake_error)?;
+            .map_err(|error| handshake_error(&error))?;
         Ok(Stream::Tls(Box::new(stream.into())))
     }
 
@@ -124,24 +124,27 @@ impl Tls {
 }
 
 /// Explains a failed handshake.
-fn handshake_error(error: io::Error) -> io::Error {
-    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
-    let text = match (cause, error.kind()) {
-        (Some(rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType)), _) => {
+fn handshake_error(error: &io::Error) -> io::Error {
+    let text = match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+        Some(rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType)) => {
             "the other side has no TLS on this port".into()
         }
-        (Some(cause), _) => explain(cause),
-        // A server without TLS closes the connection, or waits for the rest of what it takes for a request.
-        (None, ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset) => {
-            "the other side closed the connection during the handshake; it may have no TLS on this port"
-                .into()
-        }
-        (None, ErrorKind::WouldBlock) => {
-            "the handshake timed out; the other side may have no TLS on this port".into()
-        }
-        (None, _) => error.to_string(),
+        Some(cause) => explain(cause),
+        None => error.to_string(),
     };
     io::Error::new(error.kind(), format!("TLS: {text}"))
+}
+
+/// Like [`handshake_error`], for the side that connects. A server without TLS may also close the connection, or wait
+/// for the rest of what it takes for a request.
+fn connect_error(error: &io::Error) -> io::Error {
+    let what = match error.kind() {
+        ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset => "closed the connection",
+        ErrorKind::WouldBlock => "did not respond",
+        _ => return handshake_error(error),
+    };
+    let text = format!("TLS: the other side {what} during the handshake; it may have no TLS on this port");
+    io::Error::new(error.kind(), text)
 }
 
 /// Attributes the failure to use a certificate with its key to one of the two files.
@@ -203,7 +206,7 @@ impl TlsClient {
             .0
             .connect(server_name(address)?, stream)
             .await
-            .map_err(handshake_error)?;
+            .map_err(|error| connect_error(&error))?;
         Ok(Stream::Tls(Box::new(stream.into())))
     }
 
@@ -216,7 +219,9 @@ impl TlsClient {
         let session = ClientConnection::new(Arc::clone(self.0.config()), server_name(address)?);
         let mut session = session.map_err(io::Error::other)?;
         while session.is_handshaking() {
-            session.complete_io(socket).map_err(handshake_error)?;
+            session
+                .complete_io(socket)
+                .map_err(|error| connect_error(&error))?;
         }
         Ok(session)
     }

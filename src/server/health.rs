@@ -61,6 +61,10 @@ impl Health {
         self.transport.get()?.own_address()
     }
 
+    pub(super) fn cluster_id(&self) -> Option<[u8; 16]> {
+        self.transport.get()?.cluster_id()
+    }
+
     /// `needs_restart` lists the changed keys that the reload could not apply.
     pub(super) fn on_reloaded(&self, config: &Config, needs_restart: &str) {
         let mut file = lock(&self.file);

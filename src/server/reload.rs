@@ -35,6 +35,8 @@ pub(super) struct Reloader<'a> {
     /// Separate from `user_files`, so that a bad certificate cannot delay the revocation of a password.
     tls_files: Watch,
     user_files: Watch,
+    /// Whether the node has the digest of the current users.
+    has_reported_users: bool,
     node: Node,
     service: Arc<Service>,
     health: Arc<Health>,
@@ -56,6 +58,7 @@ impl<'a> Reloader<'a> {
             tls,
             tls_files: Watch::new(tls_paths(started_with)),
             user_files: Watch::new(started_with.extensions.user_sources.files()),
+            has_reported_users: false,
             node: running.node.clone(),
             service: Arc::clone(&running.service),
             health: Arc::clone(&running.health),
@@ -69,12 +72,15 @@ impl<'a> Reloader<'a> {
         logging: &Logging,
         systemd: &Systemd,
     ) -> Infallible {
-        self.report_users().await;
         loop {
+            self.report_users().await;
             if timeout(POLL_INTERVAL, requested.notified()).await.is_ok() {
                 systemd.reloading();
                 if let Err(error) = self.reload(logging).await {
-                    self.health.on_reload_failed();
+                    // Without a configuration file, the polls report the same error for as long as it lasts.
+                    if self.file.is_some() {
+                        self.health.on_reload_failed();
+                    }
                     tracing::error!(
                         file = self.file.map(debug),
                         "configuration not reloaded; keeping the previous one: {error:#}"
@@ -130,7 +136,7 @@ impl<'a> Reloader<'a> {
         for warning in self.exposure.warnings(&settings) {
             tracing::warn!("{warning}");
         }
-        self.adopt(Arc::clone(&settings)).await;
+        self.adopt(Arc::clone(&settings));
         let users = config.users.as_ref().map_or(0, Vec::len);
         tracing::info!(
             level = config.log.level,
@@ -171,7 +177,7 @@ impl<'a> Reloader<'a> {
         let result = match self.user_files.poll(move || current.with_current_users()).await {
             None => return,
             Some(Ok(settings)) => {
-                if self.adopt(Arc::new(settings)).await {
+                if self.adopt(Arc::new(settings)) {
                     tracing::info!("loaded the changed user files");
                 }
                 Ok(())
@@ -184,21 +190,25 @@ impl<'a> Reloader<'a> {
     }
 
     /// Makes `settings` current and applies their users. Returns whether those have changed.
-    async fn adopt(&mut self, settings: Arc<Settings>) -> bool {
+    fn adopt(&mut self, settings: Arc<Settings>) -> bool {
         let before = std::mem::replace(&mut self.current, settings);
         let (users, limits) = (&self.current.config.users, &self.current.extensions.user_limits);
         let has_changed = *users != before.config.users || *limits != before.extensions.user_limits;
         if has_changed {
             self.service.set_users_and_limits(users.clone(), limits);
-            self.report_users().await;
+            self.has_reported_users = false;
         }
         has_changed
     }
 
-    /// Lets the other members compare their users with the current ones.
-    async fn report_users(&self) {
+    /// Lets the other members compare their users with the current ones, once the cluster has an ID.
+    async fn report_users(&mut self) {
+        let Some(cluster_id) = self.health.cluster_id().filter(|_| !self.has_reported_users) else {
+            return;
+        };
+        self.has_reported_users = true;
         let current = Arc::clone(&self.current);
-        let digest = spawn_blocking(move || users_digest(&current)).await;
+        let digest = spawn_blocking(move || users_digest(&current, &cluster_id)).await;
         let digest = digest.ok().and_then(Result::ok);
         if digest.is_none() {
             tracing::warn!("cannot compute the digest of the users, so other members do not compare them");

@@ -1,8 +1,9 @@
 //! The digest by which members compare the users in their configurations.
 //!
-//! It travels on the peer port, which may lack TLS, so it must be of no use for guessing a password. If any user has an
+//! It travels on the peer port, which may lack TLS, so it must not be a shortcut to a password. If any user has an
 //! Argon2id hash, that hash's random salt is an unknown input, and no guess can be tested. Otherwise a guess must be
-//! right for all users at once, and costs an Argon2id hash: far more than trying it with AUTH.
+//! right for all users at once, and costs an Argon2id hash: far more than trying it with AUTH. The cluster's random ID
+//! is the salt, so no work carries over from another cluster.
 
 use std::collections::BTreeSet;
 
@@ -16,14 +17,14 @@ use crate::config::Settings;
 const NO_USERS: u64 = 1;
 
 /// Takes tens of milliseconds. All releases must compute the same value for the same users.
-pub(super) fn users_digest(settings: &Settings) -> Result<u64, argon2::Error> {
+pub(super) fn users_digest(settings: &Settings, cluster_id: &[u8; 16]) -> Result<u64, argon2::Error> {
     let Some(users) = &settings.config.users else {
         return Ok(NO_USERS);
     };
     let users = set(users.iter().map(|user| user_hash(user, settings)));
     let mut digest = [0; 8];
     let argon2 = Argon2::from(Params::new(19 << 10, 2, 1, Some(digest.len()))?);
-    argon2.hash_password_into(&users, b"raftline users", &mut digest)?;
+    argon2.hash_password_into(&users, cluster_id, &mut digest)?;
     Ok(u64::from_le_bytes(digest).max(NO_USERS + 1))
 }
 
@@ -98,10 +99,10 @@ mod tests {
 
     #[test]
     fn the_digest_is_stable_and_ignores_the_order_of_users() {
-        assert_eq!(users_digest(&settings("")), Ok(NO_USERS));
+        assert_eq!(users_digest(&settings(""), &[7; 16]), Ok(NO_USERS));
         for users in [[APP, OPS], [OPS, APP]] {
             let settings = settings(&format!("auth.users = [{}]", users.join(", ")));
-            assert_eq!(users_digest(&settings), Ok(0x80f6_9983_2205_9e6b));
+            assert_eq!(users_digest(&settings, &[7; 16]), Ok(0x1e33_44b2_d616_d01d));
         }
     }
 }

@@ -25,6 +25,8 @@ struct Stamp {
     inode: (u64, u64),
     size: u64,
     changed: (i64, i64),
+    /// Reading a pipe or a device could block for ever.
+    is_special: bool,
 }
 
 /// One stamp for each path; `None` for a missing file.
@@ -35,6 +37,7 @@ fn stamps(paths: &[PathBuf]) -> Vec<Option<Stamp>> {
             inode: (file.dev(), file.ino()),
             size: file.size(),
             changed: (file.ctime(), file.ctime_nsec()),
+            is_special: !file.is_file() && !file.is_dir(),
         })
     };
     paths.iter().map(stamp).collect()
@@ -59,7 +62,8 @@ impl Watch {
         if self.paths.is_empty() {
             return None;
         }
-        let (paths, seen, is_pending) = (self.paths.clone(), self.seen.clone(), self.seen != self.loaded);
+        let (paths, seen) = (self.paths.clone(), self.seen.clone());
+        let is_pending = seen != self.loaded && !seen.iter().flatten().any(|stamp| stamp.is_special);
         let polled = spawn_blocking(move || {
             let value = (is_pending && stamps(&paths) == seen).then(load);
             let now = stamps(&paths);
@@ -135,6 +139,14 @@ mod tests {
         }
         swap("b");
         expect(&mut watch, "b").await;
+    }
+
+    #[tokio::test]
+    async fn a_special_file_is_never_read() {
+        let mut watch = Watch::new(vec!["/dev/null".into()]);
+        for _ in 0..3 {
+            assert_eq!(read(&mut watch).await, None);
+        }
     }
 
     #[tokio::test]

@@ -365,6 +365,11 @@ impl Transport {
         links.iter().for_each(|link| link.announce(id));
     }
 
+    /// The cluster's id, once this node knows it.
+    pub(crate) fn cluster_id(&self) -> Option<ClusterId> {
+        self.shared.cluster_id()
+    }
+
     /// From now on, rejects peers that do not support this feature level, and closes existing connections to them.
     pub fn require_level(&self, level: u32) {
         self.shared.state().required_level = level;

@@ -168,10 +168,12 @@ impl Found {
         let text = String::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
         let text =
             text.with_context(|| format!("{file} is not UTF-8; save it as UTF-8, which TOML requires"))?;
-        let no_users =
-            format!("{file} has no users; expected [[auth.users]] tables with a name and a password_hash");
+        let no_users = format!(
+            "{file} has no users; expected [[auth.users]] tables with a name and a password_hash, or \
+             `auth.users = []` if the configuration defines other users"
+        );
         // The parser's errors name keys, which in a file of another kind could be passwords.
-        ensure!(text.contains("password_hash"), no_users);
+        ensure!(text.contains("auth") && text.contains("users"), no_users);
         for key in self.keys.values_mut() {
             *key += " of the configuration";
         }
@@ -181,7 +183,7 @@ impl Found {
         let count = list.and_then(|item| self.add_list(&mut source, &item, extensions));
         source.reject_unknown(&["auth"]);
         let mut problems = source.into_problems();
-        if count.is_none_or(|count| count == 0) {
+        if count.is_none_or(|count| count == 0 && self.users.is_empty()) {
             problems.push(no_users);
         }
         ensure!(problems.is_empty(), problems.join("\n"));
@@ -367,6 +369,23 @@ mod tests {
     }
 
     #[test]
+    fn only_an_explicit_empty_list_removes_the_last_user_of_the_file() {
+        let auth = format!("users_file = 'f'\n{}", table("a", &format!("'{ROOT}'")));
+        assert_eq!(
+            parse(&auth, "auth.users = []")
+                .unwrap()
+                .config
+                .users
+                .unwrap()
+                .len(),
+            1
+        );
+        for content in ["", "# [[auth.users]]"] {
+            assert!(parse(&auth, content).unwrap_err().contains("f has no users"));
+        }
+    }
+
+    #[test]
     fn a_user_can_have_several_hashes() {
         let parse = |hashes: &str| parse(&table("a", &format!("[{hashes}]")), "");
         let settings = parse(&format!("'{SECRET}', '{ROOT}'")).unwrap();
@@ -418,7 +437,7 @@ mod tests {
             ),
             (users, "", "f has no users"),
             (users, "hunter2==", "f has no users"),
-            (users, "# password_hash\nauth.users = []", "f has no users"),
+            (users, "auth.users = []", "f has no users"),
             (users, "[\0[\0", "f is not UTF-8"),
             (
                 users,
