@@ -67,6 +67,34 @@ fn redis_mode_has_three_values_and_needs_a_restart() {
 }
 
 #[test]
+fn auto_join_needs_authentication_and_a_reachable_address() {
+    let directory = tempfile::tempdir().unwrap();
+    let secret = |text: &str| {
+        let path = directory.path().join(text.len().to_string());
+        std::fs::write(&path, text).unwrap();
+        format!("auto_join = true\nsecret_file = '{}'\n", path.display())
+    };
+    let valid = secret("0123456789abcdef\n");
+    for (text, expected) in [
+        ("auto_join = true".into(), "tls.peer or cluster.secret_file"),
+        (secret("short"), "a secret of 16 to 4096 bytes"),
+        (format!("{valid}join = true"), "cluster.auto_join decides"),
+    ] {
+        assert!(refused(&text).contains(expected), "{}", refused(&text));
+    }
+    let error = refused("secret_file = 'the secret by mistake'");
+    assert!(
+        error.contains("no readable file") && !error.contains("by mistake"),
+        "{error}"
+    );
+
+    let (text, unlisted) = (format!("{GOOD}{valid}"), ("RAFTLINE_NODE__ID", "4"));
+    parse(&text, &[]).unwrap();
+    assert!(parse(&text, &[unlisted]).unwrap_err().contains("node.advertise"));
+    parse(&text, &[unlisted, ("RAFTLINE_NODE__ADVERTISE", "d")]).unwrap();
+}
+
+#[test]
 fn standalone_mode_limits_the_node_id() {
     let config = |id: &str, mode: &str| {
         let text = GOOD.replace("id = 1", &format!("id = {id}"));

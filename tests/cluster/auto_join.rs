@@ -72,3 +72,11 @@ fn one_configuration_founds_grows_and_heals_a_single_cluster() {
         assert_eq!(cluster.call(id, "GET k").code(), Some("CLUSTERDOWN"));
     }
 }
+
+#[test]
+fn a_single_initial_member_admits_no_unlisted_node() {
+    let mut cluster = Cluster::builder(1).auto_join().start();
+    let id = cluster.join();
+    wait_for_page(&cluster, id, "list at least three initial members");
+    assert_eq!(cluster.voters(1), [1]);
+}

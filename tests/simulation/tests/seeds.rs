@@ -84,11 +84,13 @@ fn worlds_of_seven_nodes() {
 
 #[test]
 fn automatic_joining_never_forms_two_clusters() {
-    if number("SEED").is_some() {
+    let trace = number("TRACE").is_some_and(|trace| trace > 0);
+    let run = |seed| world::run_joining(seed, trace).unwrap_or_else(|again| panic!("{again}"));
+    if let Some(seed) = number("SEED") {
+        run(seed);
         return;
     }
     let count = number("SEEDS").unwrap_or(60);
-    let run = |seed| world::run_joining(seed, false).unwrap_or_else(|again| panic!("{again}"));
     let changes: usize = (0..count).map(|seed| run(seed).changes).sum();
     assert!(
         count < 30 || changes as u64 > 2 * count,
