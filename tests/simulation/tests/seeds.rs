@@ -96,7 +96,10 @@ fn automatic_joining_never_forms_two_clusters() {
         count < 30 || changes as u64 > 2 * count,
         "only {changes} membership changes"
     );
-    assert_eq!(run(0), run(0));
+    // In the first two, a new data directory has to resync. In the others, a learner is wiped during its promotion.
+    for seed in [2286, 6407, 4399, 9243] {
+        assert_eq!(run(seed), run(seed), "seed {seed}");
+    }
 }
 
 /// Runs, as (seed, nodes), that once found a bug. The simulator has changed since, so they may no longer reach it.

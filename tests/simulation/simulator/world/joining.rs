@@ -294,6 +294,10 @@ impl World {
             self.joins.bound_us.entry(node.incarnation).or_insert(self.now);
         }
         let has_data = raft.term() > Term(0);
+        // A leader may remind a new data directory of what an unbound predecessor has acknowledged. It then resyncs.
+        if node.life > 0 && raft.is_recovering() {
+            self.node(id).disk.was_asked_to_rebuild = true;
+        }
         self.set_has_data(id, has_data);
         for (id, removal) in &mut self.joins.removals {
             let bound = self.checker.membership().incarnations.get(&NodeId(*id));
@@ -327,11 +331,16 @@ impl World {
         removal.is_some_and(|removal| removal.incarnation == self.nodes[&id].incarnation)
     }
 
-    /// Whether there are at least `count` voters, and none is lost or leaving.
+    /// Whether there are at least `count` voters, none is leaving, and no member is lost. A lost learner counts,
+    /// because its promotion may be in flight.
     fn has_steady_voters(&self, count: usize) -> bool {
         let membership = self.checker.membership();
         let is_steady = |id: &NodeId| self.is_intact_voter(id.0) && !self.was_told_to_leave(id.0);
-        !membership.is_joint() && membership.voters.len() >= count && membership.voters.iter().all(is_steady)
+        let is_present = |(id, bound): (&NodeId, &u64)| self.nodes[&id.0].incarnation == *bound;
+        !membership.is_joint()
+            && membership.voters.len() >= count
+            && membership.incarnations.iter().all(is_present)
+            && membership.voters.iter().all(is_steady)
     }
 
     /// Checks that every node becomes a voter and follows a leader, unless it was removed.
