@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use prost::Message;
 
+use super::limits::PROFILE_MAX_BYTES;
 use super::peer::{BadFrame, ClusterId, bad, cluster_id_from_proto, node_id_from_proto, printable};
 use super::proto::peer as proto;
 use crate::base::address::is_address;
@@ -80,6 +81,9 @@ impl Profile {
     }
 
     pub(crate) fn decode(bytes: Bytes) -> Result<Profile, BadFrame> {
+        if bytes.len() > PROFILE_MAX_BYTES {
+            return Err(bad(format!("a profile of more than {PROFILE_MAX_BYTES} bytes")));
+        }
         let profile =
             proto::Profile::decode(bytes).map_err(|error| bad(format!("invalid profile: {error}")))?;
         let (peer, client) = (profile.peer_address, profile.client_address);
@@ -141,5 +145,10 @@ mod tests {
         assert!(Profile::decode(profile.encode()).is_err());
         assert!(Profile::decode(Profile::example(0).encode()).is_err());
         assert!(Profile::decode(Bytes::from_static(&[0xff])).is_err());
+        let long = Profile {
+            founders: vec![1; PROFILE_MAX_BYTES],
+            ..Profile::example(2)
+        };
+        assert!(Profile::decode(long.encode()).is_err());
     }
 }

@@ -16,6 +16,9 @@ const MEMBERS_MAX: usize = 32_768;
 /// A frame up to this size cannot exceed a limit: an entry takes at least two bytes, and an id one.
 const UNCHECKED_BYTES: usize = 32_768;
 
+/// The maximum size of an encoded profile, which bounds its list of founders. A real one takes under 4 KiB.
+pub(super) const PROFILE_MAX_BYTES: usize = 65_536;
+
 /// Why a frame is not decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Violation {
@@ -160,6 +163,6 @@ mod tests {
             .lines()
             .filter_map(|line| line.trim().strip_prefix("repeated "));
         let names: Vec<_> = fields.filter_map(|field| field.split(' ').nth(1)).collect();
-        assert_eq!(names, ["entries", "voters", "outgoing", "learners", "servers"]);
+        assert_eq!(names, ["entries", "founders", "voters", "outgoing", "learners", "servers"]);
     }
 }
