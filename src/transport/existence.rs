@@ -4,6 +4,7 @@
 //! of its cluster. A member with much data takes longer to load it than the others take to elect a leader, so it
 //! rejects empty nodes in that way until it can serve them.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures::{StreamExt, stream};
@@ -40,13 +41,15 @@ impl Shared {
     }
 
     /// With `cluster.auto_join`, any node of an existing cluster counts, because it need not be an initial member. It
-    /// hangs up as soon as it sees that this node is wiped.
-    pub(super) fn notice_survivor(&self, peer: &PeerInfo) {
+    /// hangs up as soon as it sees that this node is wiped. Without TLS this is unauthenticated, but an error only
+    /// prevents a founding.
+    pub(super) fn notice_survivor(&self, peer: &PeerInfo, from: SocketAddr) {
         let is_empty = {
             let state = self.state();
             state.joins.is_some() && state.cluster_id.is_none() && state.membership.last_log_term() == Term(0)
         };
-        if is_empty && peer.cluster_id.is_some() {
+        if is_empty && peer.cluster_id.is_some() && !self.cluster_exists.is_cancelled() {
+            tracing::info!(peer = %peer.claim.node_id, %from, "a peer has data, so this node will not found a cluster");
             self.set_cluster_exists();
         }
     }

@@ -56,7 +56,7 @@ async fn serve(shared: Arc<Shared>, accepted: Accepted, abort: CancellationToken
         biased;
         () = shared.drain.cancelled() => return,
         () = abort.cancelled() => Err(HandshakeError::TimedOut),
-        greeted = greet(&shared, stream) => greeted,
+        greeted = greet(&shared, stream, from) => greeted,
     };
     abort.cancel();
     match greeted {
@@ -80,7 +80,11 @@ async fn serve(shared: Arc<Shared>, accepted: Accepted, abort: CancellationToken
 
 /// Performs the handshake, and reserves capacity for the disconnect event. Returns `None` after a join exchange, or if
 /// the event receiver was dropped.
-async fn greet(shared: &Shared, stream: TcpStream) -> Result<Option<(Established, Permit)>, HandshakeError> {
+async fn greet(
+    shared: &Shared,
+    stream: TcpStream,
+    from: SocketAddr,
+) -> Result<Option<(Established, Permit)>, HandshakeError> {
     shared.options.socket().apply(&stream)?;
     let Some(permit) = shared.events.reserve_event().await else {
         return Ok(None);
@@ -101,7 +105,7 @@ async fn greet(shared: &Shared, stream: TcpStream) -> Result<Option<(Established
     let Some(established) = handshake.map_err(|_| HandshakeError::TimedOut)?? else {
         return Ok(None);
     };
-    shared.notice_survivor(&established.info);
+    shared.notice_survivor(&established.info, from);
     // Peers keep redialing while this process is paused. An attempt that they abandoned must neither replace their
     // current connection nor look like a duplicate process.
     if platform::has_hung_up(established.stream.socket()) {

@@ -74,9 +74,19 @@ fn one_configuration_founds_grows_and_heals_a_single_cluster() {
 }
 
 #[test]
-fn a_single_initial_member_admits_no_unlisted_node() {
+fn a_single_initial_member_admits_only_the_nodes_that_it_lists() {
     let mut cluster = Cluster::builder(1).auto_join().start();
     let id = cluster.join();
     wait_for_page(&cluster, id, "list at least three initial members");
     assert_eq!(cluster.voters(1), [1]);
+
+    let (peer, client) = (cluster.peer_address(id), cluster.client_address(id));
+    let short = "members = [\n";
+    let long = format!("{short}{{ id = {id}, peer = '{peer}', client = '{client}' }},\n");
+    cluster.kill_9(1);
+    cluster.reconfigure(1, short, &long);
+    cluster.restart(1);
+    cluster.answering(1);
+    wait_for_voters(&cluster, 1, &[1, id]);
+    wait_for_page(&cluster, id, "has outgrown cluster.members");
 }

@@ -102,6 +102,33 @@ fn nodes_accept_only_peers_signed_by_their_ca() {
 }
 
 #[test]
+fn a_node_joins_only_with_a_certificate_for_its_host() {
+    let ours = Authority::new();
+    ours.files_for("other.example".into());
+    for name in ["cert.pem", "key.pem"] {
+        fs::rename(ours.path(name), ours.path(&format!("misnamed-{name}"))).unwrap();
+    }
+    let mut cluster = Cluster::builder(3)
+        .set("cluster", "auto_join = true")
+        .set("tls", &format!("peer = {{ {} }}", ours.mutual()))
+        .start();
+    cluster.whole();
+    let (wiped, other) = (3, 1);
+    cluster.kill_9(wiped);
+    cluster.wipe(wiped);
+    for name in ["cert.pem", "key.pem"] {
+        cluster.reconfigure(wiped, name, &format!("misnamed-{name}"));
+    }
+    cluster.restart(wiped);
+    cluster.told(other, &["join rejected", "does not identify node 3"]);
+
+    cluster.kill_9(wiped);
+    cluster.reconfigure(wiped, "misnamed-", "");
+    cluster.restart(wiped);
+    cluster.whole();
+}
+
+#[test]
 fn clients_use_tls_where_it_is_configured() {
     let (first, second) = (Authority::new(), Authority::new());
     let mut cluster = Cluster::start(1);

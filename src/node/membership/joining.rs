@@ -246,6 +246,20 @@ impl Joining {
         self.initial.voters.len() >= INITIAL_MIN || self.initial.voters.contains(&id)
     }
 
+    /// An operator can add members that a request to join could not.
+    pub(in crate::node) fn outgrown_problem(&self, cx: &Context) -> Option<String> {
+        let id = cx
+            .raft
+            .membership()
+            .addresses
+            .keys()
+            .find(|id| !self.allows(**id))?;
+        Some(format!(
+            "the cluster has outgrown cluster.members, which lacks node {id}: with cluster.auto_join, one or two lost \
+             volumes could found a second cluster; list at least three initial members on all nodes, and restart them"
+        ))
+    }
+
     /// Succeeds if this node's own call to the applicant's address has reached that very incarnation.
     pub(super) fn confirm(&mut self, node: &Profile) -> Result<(), String> {
         let address = &node.addresses.peer;

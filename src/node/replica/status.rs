@@ -186,6 +186,11 @@ impl<C> Replica<C> {
     fn problems(&self, raft: &crate::raft::Status<'_>) -> Vec<String> {
         let mut problems = Vec::new();
         problems.extend(self.standing_problem(raft));
+        problems.extend(
+            self.joining
+                .iter()
+                .filter_map(|joining| joining.outgrown_problem(&self.cx)),
+        );
         if let Some(index) = self.divergence.found_at() {
             problems.push(format!(
                 "this node's state has diverged from the other nodes at index {index}, so it does not serve \
