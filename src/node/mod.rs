@@ -27,7 +27,7 @@ pub use api::{
 };
 #[doc(hidden)]
 pub use api::{AnyBatch, AnyOperation};
-pub(crate) use api::{Browse, CommandCalls, Cursor, Cursors, Inspection, Resources};
+pub(crate) use api::{Browse, CommandCalls, Cursor, Cursors, Inspection, Permit, Resources};
 pub(crate) use api::{InFlight, Task, Tasks, TrackedReads, pending_discards, scan_cursor};
 pub(crate) use cluster::{Replication, SWITCH_MASTER};
 pub use context::{

@@ -8,6 +8,8 @@ use support::cluster::Cluster;
 use support::tools::raftline;
 use support::wait::{SOON, wait_for};
 
+use crate::users::await_blocked;
+
 /// The passwords are `secret`, `root` and `new`, by `printf %s secret | sha256sum`.
 const SECRET: &str = "2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b";
 const ROOT: &str = "4813494d137e1631bba301d5acab6e7bb7aa74ce1185d456565ef51d737677b2";
@@ -88,6 +90,10 @@ fn a_reloaded_file_applies_to_existing_connections() {
 #[test]
 fn an_old_and_a_new_password_overlap() {
     let cluster = Cluster::start(1);
+    let mut admin = cluster.client(1);
+    wait_for("the feature level for lists", SOON, || {
+        (admin.call("LPOP app/q").unwrap() == Reply::Nothing).then_some(())
+    });
     let both = format!("[\"{SECRET}\", \"{NEW}\"]");
     let section = section(Some(SECRET)).replace(&format!("\"{SECRET}\""), &both);
     cluster.reconfigure(1, "[cluster]", &section);
@@ -97,8 +103,15 @@ fn an_old_and_a_new_password_overlap() {
         assert_eq!(client.call(&format!("AUTH app {password}")).unwrap(), Reply::ok());
         client
     });
+    old.send("BLPOP app/q 0").unwrap();
+    new.send("BLPOP app/q 0").unwrap();
+    assert_eq!(admin.call("AUTH root").unwrap(), Reply::ok());
+    await_blocked(&mut admin, 2);
     cluster.reconfigure(1, &both, &format!("\"{NEW}\""));
     cluster.reload(1);
+    assert_eq!(code(old.receive()), "NOAUTH");
+    assert_eq!(admin.call("LPUSH app/q x").unwrap(), Reply::Integer(1));
+    assert_eq!(new.receive().unwrap().into_texts(), ["app/q", "x"]);
     assert_eq!(code(old.call("SET app/a 1")), "NOAUTH");
     assert_eq!(new.call("SET app/a 1").unwrap(), Reply::ok());
 }

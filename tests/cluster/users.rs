@@ -31,6 +31,44 @@ fn assert_only_accepts(cluster: &Cluster, id: u64, new: &str, old: &str) {
     assert_eq!(reply.code(), Some("WRONGPASS"), "node {id}: {reply:?}");
 }
 
+pub fn await_blocked(observer: &mut Client, count: usize) {
+    wait_for("blocked clients", SOON, || {
+        let clients = observer.call("CLIENT LIST").unwrap().into_texts();
+        (clients.concat().matches(" flags=b ").count() == count).then_some(())
+    });
+}
+
+#[test]
+fn a_blocked_client_gets_no_element_after_its_right_is_revoked() {
+    let cluster = Cluster::builder(1).users(ADMINISTRATOR, "AUTH root").start();
+    let mut admin = log_in(&cluster, cluster.leader(), "root");
+    for (change, denial) in [
+        ("ACL SETUSER app ~more", None),
+        ("ACL SETUSER app resetkeys", Some("NOPERM")),
+        ("ACL SETUSER app db=1", Some("NOPERM")),
+        ("ACL DELUSER app", Some("NOAUTH")),
+    ] {
+        wait_for("the feature level for users", SOON, || {
+            (admin.call("ACL SETUSER app reset on >pw ~q +@all").unwrap() == Reply::ok()).then_some(())
+        });
+        let mut app = log_in(&cluster, 1, "app pw");
+        app.send("BLPOP q 0").unwrap();
+        await_blocked(&mut admin, 1);
+        for request in ["MULTI", change, "LPUSH q x", "EXEC"] {
+            assert_eq!(admin.call(request).unwrap().code(), None, "{request}");
+        }
+        let code = app.receive().unwrap().code().map(str::to_owned);
+        // A connection that is already closing gives that as the reason.
+        let is_closing = change.contains("DELUSER") && code.as_deref() == Some("ERR");
+        assert!(code.as_deref() == denial || is_closing, "{change}: {code:?}");
+        assert_eq!(
+            admin.call("DEL q").unwrap(),
+            Reply::Integer(denial.is_some().into()),
+            "{change}"
+        );
+    }
+}
+
 #[test]
 fn one_command_changes_a_password_on_every_node() {
     let builder = Cluster::builder(3).users(ADMINISTRATOR, "AUTH root");
@@ -105,14 +143,7 @@ fn one_command_changes_a_password_on_every_node() {
     let mut idle = log_in(&cluster, away, "app third");
     idle.send("DEL count/0\nBLPOP count/0 0\nDEL count/1").unwrap();
     assert_eq!(idle.receive().unwrap(), Reply::Integer(1));
-    let mut observer = log_in(&cluster, away, "root");
-    wait_for("a blocked client", SOON, || {
-        let clients = observer.call("CLIENT LIST").unwrap().into_texts();
-        clients
-            .iter()
-            .any(|line| line.contains(" flags=b "))
-            .then_some(())
-    });
+    await_blocked(&mut log_in(&cluster, away, "root"), 1);
     assert_eq!(admin.call("ACL SETUSER app resetkeys").unwrap(), Reply::ok());
     for _ in 0..2 {
         assert_eq!(idle.receive().unwrap().code(), Some("NOPERM"));

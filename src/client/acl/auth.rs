@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use crate::kv::{self, Argv, Code, DbIndex, Error, StoredUser, StoredUsers};
+use crate::kv::{self, Argv, Code, DbIndex, Error, Store, StoredUser, StoredUsers};
 use crate::node::Delivery;
 
 use super::password::PasswordHash;
@@ -66,6 +66,8 @@ struct Directory {
     stored: Arc<StoredUsers>,
     /// The index of the state that `stored` is from.
     applied: u64,
+    /// Whether `stored` has changed since [`Users::take_change`].
+    has_changed: bool,
     /// Until when `stored` may be used. `None` suspends the connections of stored users.
     confirmed_until: Option<Instant>,
     /// The stored users that have been needed, each perhaps in an earlier version.
@@ -160,20 +162,24 @@ impl Users {
         }
     }
 
-    /// Replaces the stored users with those at index `applied`, unless newer ones are known. Returns whether they
-    /// have changed.
-    pub(crate) fn adopt(&self, applied: u64, stored: &Arc<StoredUsers>) -> bool {
+    /// Replaces the stored users with those at index `applied`, unless newer ones are known.
+    pub(crate) fn adopt(&self, applied: u64, stored: &Arc<StoredUsers>) {
         let mut directory = lock(&self.directory);
         let is_newer = applied > directory.applied && !Arc::ptr_eq(stored, &directory.stored);
         directory.applied = directory.applied.max(applied);
         if is_newer {
-            directory.stored = Arc::clone(stored);
+            (directory.stored, directory.has_changed) = (Arc::clone(stored), true);
             directory
                 .compiled
                 .retain(|name, _| stored.get(name.as_bytes()).is_some());
             self.version.fetch_add(1, Ordering::Release);
         }
-        is_newer
+    }
+
+    /// The stored users and the index of their state, if they have changed since the last call.
+    pub(crate) fn take_change(&self) -> Option<(u64, Arc<StoredUsers>)> {
+        let mut directory = lock(&self.directory);
+        std::mem::take(&mut directory.has_changed).then(|| (directory.applied, Arc::clone(&directory.stored)))
     }
 
     pub(crate) fn confirm_until(&self, until: Instant) {
@@ -347,6 +353,13 @@ impl Access {
             version: users.version.load(Ordering::Acquire),
             identity: users.initial_identity(),
             users,
+        }
+    }
+
+    /// Makes the next [`Access::refresh`] of a stored user see this state, or a later one.
+    pub(super) fn catch_up(&self, store: &Store) {
+        if self.account().is_some_and(|account| account.stored.is_some()) {
+            self.users.adopt(store.applied(), store.users());
         }
     }
 

@@ -122,10 +122,7 @@ impl Users {
             UserQuery::List => Response::strings(self.descriptions().iter().map(Description::line)),
             UserQuery::Names => Response::strings(self.names()),
             UserQuery::Get(name) => self.describe(name).map_or(Reply::Nil.into(), Description::fields),
-            UserQuery::DryRun(name, argv) => {
-                let denial = self.denial(name, argv, DbIndex::ZERO)?;
-                denial.map_or(Reply::Ok, |error| value(error.text)).into()
-            }
+            UserQuery::DryRun(name, argv) => self.dry_run(name, argv)?.into(),
         })
     }
 
@@ -165,8 +162,8 @@ impl Users {
         }))
     }
 
-    /// Why a user may not send a request. Fails if the user does not exist or the request is invalid.
-    pub(crate) fn denial(&self, name: &[u8], argv: &Argv, db: DbIndex) -> Result<Option<Error>, Error> {
+    /// Checks a request as for a new connection of this user.
+    fn dry_run(&self, name: &[u8], argv: &Argv) -> Result<Reply, Error> {
         let account = self.account(name);
         if account.is_none() && !self.is_configured(name) {
             return Err(err(format!("User '{}' not found", excerpt(name, 128))));
@@ -178,8 +175,8 @@ impl Users {
         let action = commands::parse_at(Some(id), argv)?;
         let checked = account.map_or(Ok(()), |account| {
             account.permissions.check(Some(id), argv, &action)?;
-            account.permissions.check_in(db, &action)
+            account.permissions.check_in(DbIndex::ZERO, &action)
         });
-        Ok(checked.err())
+        Ok(checked.map_or_else(|denied| value(denied.text), |()| Reply::Ok))
     }
 }

@@ -6,4 +6,5 @@ pub(super) mod channels;
 mod inspect;
 pub(super) mod password;
 pub(super) mod permissions;
+pub(crate) mod recheck;
 mod verifier;

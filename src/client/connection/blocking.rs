@@ -3,17 +3,19 @@
 //! A blocking command is alone in the pipeline. The connection keeps reading meanwhile, to notice a disconnection.
 
 use std::io;
+use std::sync::Arc;
 
-use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
 
+use super::dispatch::Dispatcher;
 use super::request::{Request, State};
 use super::{Connection, Phase};
+use crate::client::acl::recheck::Recheck;
 use crate::client::commands::{Action, err};
 use crate::client::protocol::codec::Protocol;
 use crate::client::protocol::reply::Response;
 use crate::kv::Shape;
-use crate::node::{Task, stopping};
+use crate::node::{Permit, Task, stopping};
 
 /// How much input is buffered behind a blocking command.
 const BUFFERED_MAX_BYTES: usize = 1 << 20;
@@ -21,15 +23,19 @@ const BUFFERED_MAX_BYTES: usize = 1 << 20;
 /// A blocking command in progress.
 pub(super) struct Wait {
     protocol: Protocol,
-    text: Bytes,
+    recheck: Arc<Recheck>,
     is_cancelled: bool,
 }
 
 impl Wait {
-    pub(super) fn of(request: &Request) -> Option<Wait> {
+    pub(super) fn of(request: &Request, dispatcher: &Dispatcher<'_>) -> Option<Wait> {
         matches!(request.action, Ok(Action::Block(_))).then(|| Wait {
             protocol: request.protocol,
-            text: request.trace.text().clone(),
+            recheck: Arc::new(Recheck::new(
+                dispatcher.session().access().clone(),
+                request.trace.text().clone(),
+                dispatcher.database(),
+            )),
             is_cancelled: false,
         })
     }
@@ -37,7 +43,11 @@ impl Wait {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     pub(super) fn set_wait(&mut self, wait: Option<Wait>) {
-        self.dispatcher.session().client().details().blocked_on = wait.as_ref().map(|wait| wait.text.clone());
+        self.dispatcher.session().client().details().is_blocked = wait.is_some();
+        self.dispatcher.set_permit(
+            wait.as_ref()
+                .map(|wait| Arc::clone(&wait.recheck) as Arc<dyn Permit>),
+        );
         if wait.is_some() {
             self.wait_end = self.pipeline.next_ticket() + 1;
         }
@@ -48,8 +58,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         self.blocked.is_some() && self.input.buffered_bytes() < BUFFERED_MAX_BYTES
     }
 
-    /// Notices the end of the wait, and cancels it if the connection is about to close.
+    /// Notices the end of the wait, and cancels it if the connection is about to close or has lost the right to it.
+    #[inline]
     pub(super) fn supervise_wait(&mut self) -> io::Result<()> {
+        match self.blocked {
+            Some(_) => self.supervise_active_wait(),
+            None => Ok(()),
+        }
+    }
+
+    fn supervise_active_wait(&mut self) -> io::Result<()> {
         let (Some(wait), phase) = (&mut self.blocked, self.input.phase()) else {
             return Ok(());
         };
@@ -66,19 +84,26 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             self.set_wait(None);
             return Ok(());
         }
-        if phase == Phase::Open || std::mem::replace(&mut wait.is_cancelled, true) {
+        if wait.is_cancelled {
             return Ok(());
         }
         let error = match (phase, wait.protocol) {
+            (Phase::Open, _) => match wait.recheck.check() {
+                Ok(()) => return Ok(()),
+                Err(denial) => Some(denial),
+            },
             (Phase::Draining, _) => Some(stopping()),
             // `nc -N` still reads, so it gets an element that is already there.
             (Phase::HalfClosed, Protocol::Line) => None,
             _ => Some(err("the connection is closing; nothing was popped")),
         };
-        let client = self.dispatcher.session().client().id;
+        let client = self.dispatcher.session().client();
+        // Without its rights the command makes no further attempt, and closing could lose the element of the last one.
+        let (is_revoked, client) = (phase == Phase::Open || client.is_leaving(), client.id);
         // Closing the connection cancels the wait too.
         let is_sent = self.service.node.tell(Task::Unblock { client, error });
-        if is_sent || phase == Phase::Draining {
+        wait.is_cancelled = is_sent || !is_revoked;
+        if is_sent || is_revoked || phase == Phase::Draining {
             Ok(())
         } else {
             Err(io::ErrorKind::ConnectionAborted.into())

@@ -33,10 +33,11 @@ use crate::client::service::{
     Service, audit, denials::Denial, large::LARGE_BYTES, mode::RedisMode, quantum::Quantum, registry::Client,
 };
 use crate::kv::{
-    Argv, Code, DbIndex, Dedup, Error, Mutation, Query, Read, Reply, TRANSACTION_MAX_BYTES, User, Write,
+    Argv, Blocking, Code, DbIndex, Dedup, Error, Mutation, Query, Read, Reply, TRANSACTION_MAX_BYTES, User,
+    Write,
 };
 use crate::node::{
-    Answer, Invalidations, Operation, Outcome, ReadMode, Report, Stage, Stamp, Task, stopping,
+    Answer, Invalidations, Operation, Outcome, Permit, ReadMode, Report, Stage, Stamp, Task, stopping,
 };
 
 pub(super) struct Dispatcher<'a> {
@@ -46,6 +47,8 @@ pub(super) struct Dispatcher<'a> {
     database: Database,
     tracking: Option<Box<Tracking>>,
     receipts: Option<Box<HeldReceipts>>,
+    /// For the blocking command that is about to start.
+    permit: Option<Arc<dyn Permit>>,
     quantum: Quantum<'a>,
     /// Counts the receivers of the current batch's messages on other members.
     rounds: Rounds,
@@ -70,6 +73,7 @@ impl<'a> Dispatcher<'a> {
             database: Database::default(),
             tracking: None,
             receipts: None,
+            permit: None,
             quantum: service.contenders.quantum(),
             rounds: Rounds::default(),
             now: Instant::now(),
@@ -116,6 +120,10 @@ impl<'a> Dispatcher<'a> {
     #[inline]
     pub(super) fn receipts(&mut self) -> &mut Option<Box<HeldReceipts>> {
         &mut self.receipts
+    }
+
+    pub(super) fn set_permit(&mut self, permit: Option<Arc<dyn Permit>>) {
+        self.permit = permit;
     }
 
     pub(super) fn tracking_mut(&mut self) -> Option<&mut Tracking> {
@@ -530,10 +538,7 @@ impl<'a> Dispatcher<'a> {
             Action::Transaction(action) => self.route_transaction(action)?,
             Action::Write(write) => self.route_write(RetryId::None, write),
             Action::Retryable(id, write) => self.route_write(id, *write),
-            Action::Block(command) => {
-                let client = self.session.client().id;
-                (Continuation::Block, Task::Block { client, db, command })
-            }
+            Action::Block(command) => (Continuation::Block, self.block(command)),
             Action::Operate(task) => (Continuation::Write, task),
             Action::Read(Read::Base(Query::Slice { key, start, end })) => (
                 Continuation::Slice(start, end),
@@ -562,6 +567,15 @@ impl<'a> Dispatcher<'a> {
         }
         pipeline.add_task(task, &continuation);
         Ok(continuation)
+    }
+
+    fn block(&mut self, command: Arc<dyn Blocking>) -> Task {
+        Task::Block {
+            client: self.session.client().id,
+            db: self.database.current(),
+            command,
+            permit: self.permit.take(),
+        }
     }
 
     #[cold]

@@ -97,6 +97,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         let subscribed = self.subscriber.as_ref().map(|own| own.encoding(session.resp3()));
         let encoding = subscribed.or(session.resp3().then_some(Encoding::Resp3));
         let redirected = session.client().redirected.take(u64::MAX).unwrap_or_default();
+        if session.client().is_leaving() {
+            self.input.discard();
+        }
         if let Some(encoding) = encoding {
             redirected
                 .iter()

@@ -357,7 +357,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             }
             self.is_exclusive = is_exclusive;
             if is_exclusive || self.blocked.is_some() {
-                self.set_wait(Wait::of(&request));
+                self.set_wait(Wait::of(&request, &self.dispatcher));
             }
             let must_yield = match is_listening {
                 true => self.start_while_listening(request),

@@ -34,6 +34,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         let is_tracking = self.dispatcher.tracking().is_some();
         if is_tracking || self.dispatcher.session().client().redirected.is_signalled() {
             self.put_invalidations();
+            // The signal that this has cleared may have announced a change of users.
+            self.supervise_wait()?;
         }
         if !self.output.unsent().is_empty() {
             // Messages or telnet negotiation. The caller must not wait for replies that become ready during a flush.

@@ -136,11 +136,13 @@ impl Service {
     /// Replaces the users after a reload of `[auth]`. Also applies to existing connections.
     pub fn set_users(&self, users: Option<Vec<User>>) {
         self.users.replace(users);
+        self.clients.wake_blocked();
     }
 
     /// Like [`Service::set_users`], with their channels and databases.
     pub(crate) fn set_users_and_limits(&self, users: Option<Vec<User>>, limits: &LimitsByUser) {
         self.users.replace_with(users, limits);
+        self.clients.wake_blocked();
     }
 
     /// Sets how long new connections have to log in. Zero, the initial value, means no limit.

@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
-use bytes::Bytes;
 use futures::future::AbortHandle;
 
 use super::persona::Persona;
@@ -36,7 +35,7 @@ pub(crate) struct Client {
     pub(crate) address: String,
     /// The address that it connected to; empty where that is not known.
     pub(crate) local_address: String,
-    /// What tracking clients redirect to it.
+    /// What tracking clients redirect to it. Its signal also announces a change of users.
     pub(crate) redirected: Invalidations,
     since: Instant,
     /// For another client's CLIENT KILL.
@@ -74,8 +73,7 @@ pub(crate) struct Details {
     pub(crate) watched: usize,
     pub(crate) transaction_bytes: usize,
     pub(crate) is_monitor: bool,
-    /// The text of the blocking command in progress.
-    pub(crate) blocked_on: Option<Bytes>,
+    pub(crate) is_blocked: bool,
     /// The time of the last input, if there was any.
     last_input: Option<Instant>,
     pub(crate) commands: u64,
@@ -182,8 +180,18 @@ impl Registry {
         lock(&self.clients)
             .by_id
             .values()
-            .filter(|client| client.details().blocked_on.is_some())
+            .filter(|client| client.details().is_blocked)
             .count()
+    }
+
+    /// Makes the blocked clients check their permissions.
+    pub(crate) fn wake_blocked(&self) {
+        let clients = lock(&self.clients);
+        let blocked = clients
+            .by_id
+            .values()
+            .filter(|client| client.details().is_blocked);
+        blocked.for_each(|client| client.redirected.signal());
     }
 
     /// The matching clients, in order of ID.
@@ -224,9 +232,15 @@ impl Client {
         self.details().bytes_out += bytes as u64;
     }
 
-    /// Whether the client has killed itself. It still receives its pending replies.
+    /// Whether the client has killed itself or was dismissed. It still receives its pending replies.
     pub(crate) fn is_leaving(&self) -> bool {
-        self.leaving.load(Ordering::Relaxed)
+        self.leaving.load(Ordering::SeqCst)
+    }
+
+    /// Ends the connection after the replies to the requests that have started.
+    pub(crate) fn dismiss(&self) {
+        self.leaving.store(true, Ordering::SeqCst);
+        self.redirected.signal();
     }
 
     /// Ends the connection because its unread replies pin too much memory.
@@ -318,7 +332,7 @@ impl Details {
             (self.is_monitor, 'O'),
             (!self.topics.is_empty(), 'P'),
             (self.queued.is_some(), 'x'),
-            (self.blocked_on.is_some(), 'b'),
+            (self.is_blocked, 'b'),
             (self.tracking.is_some(), 't'),
             (self.is_redirect_broken, 'R'),
             (self.tracking.is_some_and(|options| options.bcast), 'B'),

@@ -10,11 +10,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Service;
-use super::registry::Client;
 use crate::client::commands::administration::Filter;
-use crate::client::protocol::codec::decode_arguments;
-use crate::kv::{Argv, Code, Error, Reply, StoredUsers};
-use crate::node::{Operation, Outcome, ReadMode, Task, is_stopping};
+use crate::kv::{Code, Error, Reply, StoredUsers};
+use crate::node::{Operation, Outcome, ReadMode, is_stopping};
 
 /// How long a read vouches for the users, from its start.
 const CONFIRMED_FOR: Duration = Duration::from_secs(10);
@@ -23,6 +21,9 @@ const CONFIRMED_FOR: Duration = Duration::from_secs(10);
 const CONFIRMED_FOR_TIMEOUTS: u32 = 4;
 
 const CONFIRM_EVERY: Duration = Duration::from_secs(1);
+
+/// For how many request timeouts a deleted user may read its last replies.
+const DISMISSED_FOR_TIMEOUTS: u32 = 2;
 
 impl Service {
     /// Catches up with all changes to users that were acknowledged before this call.
@@ -61,39 +62,36 @@ impl Service {
 
     /// Takes the users of a state unless newer ones are known, and applies them to connections that are waiting.
     pub(in crate::client) fn adopt_users(&self, applied: u64, users: &Arc<StoredUsers>) {
-        if !self.users.adopt(applied, users) {
-            return;
-        }
-        for client in self.clients.matching(&Filter::default()) {
-            let login = client.details().stored_user.clone();
-            // A login may be newer than `users`.
-            let Some((name, created)) = login.filter(|(_, created)| *created <= applied) else {
-                continue;
-            };
-            match users.get(name.as_bytes()) {
-                Some(user) if user.created == created => self.check_blocked(&client, &name),
-                _ => client.disconnect(),
-            }
+        self.users.adopt(applied, users);
+        if let Some((applied, users)) = self.users.take_change() {
+            self.dismiss_deleted(applied, &users);
+            self.clients.wake_blocked();
         }
     }
 
-    /// Ends a blocking command that the user may no longer run.
-    fn check_blocked(&self, client: &Client, user: &str) {
-        let (text, db) = {
-            let details = client.details();
-            (details.blocked_on.clone(), details.db)
+    /// Closes the connections of deleted users. Requests in flight get their replies, which may hold popped elements.
+    fn dismiss_deleted(&self, applied: u64, users: &StoredUsers) {
+        // A login may be newer than `users`.
+        let is_deleted = |(name, created): &mut (String, u64)| {
+            *created <= applied
+                && users
+                    .get(name.as_bytes())
+                    .is_none_or(|user| user.created != *created)
         };
-        let Some(argv) = text.map(|text| Argv::from_iter(decode_arguments(&text))) else {
+        let mut clients = self.clients.matching(&Filter::default());
+        clients.retain(|client| client.details().stored_user.take_if(is_deleted).is_some());
+        if clients.is_empty() {
             return;
-        };
-        if let Ok(error @ Some(_)) = self.users.denial(user.as_bytes(), &argv, db)
-            && !self.node.tell(Task::Unblock {
-                client: client.id,
-                error,
-            })
-        {
-            client.disconnect();
         }
+        clients.iter().for_each(|client| client.dismiss());
+        let grace = self
+            .options
+            .request_timeout
+            .saturating_mul(DISMISSED_FOR_TIMEOUTS);
+        tokio::spawn(async move {
+            sleep(grace).await;
+            clients.iter().for_each(|client| client.disconnect());
+        });
     }
 
     /// Runs until the node stops.

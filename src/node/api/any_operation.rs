@@ -57,7 +57,14 @@ impl AnyOperation {
             Task::Read(read, db, ..) => (*db, read.blocking()),
             _ => return self,
         };
-        command.map_or(self, |command| AnyOperation(Task::Block { client, db, command }))
+        command.map_or(self, |command| {
+            AnyOperation(Task::Block {
+                client,
+                db,
+                command,
+                permit: None,
+            })
+        })
     }
 
     /// Runs a parsed command, or a transaction, in this database.
@@ -67,7 +74,17 @@ impl AnyOperation {
             Task::Write(write) => Write::clone(&write).in_database(db).into(),
             Task::Script(write, mode) => Task::for_write(Write::clone(&write).in_database(db), mode),
             Task::Read(read, _, user, mode) => Task::Read(read, db, user, mode),
-            Task::Block { client, command, .. } => Task::Block { client, db, command },
+            Task::Block {
+                client,
+                command,
+                permit,
+                ..
+            } => Task::Block {
+                client,
+                db,
+                command,
+                permit,
+            },
             _ => return Err(err("only a parsed command has a database")),
         }))
     }

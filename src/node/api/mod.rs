@@ -3,6 +3,7 @@
 mod any_operation;
 mod compat;
 mod inspection;
+mod permit;
 mod request;
 mod resources;
 pub(crate) mod scan_cursor;
@@ -13,6 +14,7 @@ mod views;
 
 pub use any_operation::{AnyBatch, AnyOperation};
 pub(crate) use inspection::{Browse, Cursor, Cursors, Inspection};
+pub(crate) use permit::Permit;
 pub use request::{Answer, Answers, MembershipChange, Operation, Outcome, ReadMode, Request, Submission};
 pub(crate) use resources::{CommandCalls, Resources};
 pub use stages::{Stage, Stages, Stamp, WriteTimings};

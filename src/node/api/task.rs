@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::inspection::Inspection;
+use super::permit::Permit;
 use super::request::{Answers, Operation, ReadMode, Request, Submission};
 use super::stages::Stamp;
 use crate::kv::{Blocking, DbIndex, Error, Read, User, Write};
@@ -24,6 +25,7 @@ pub(crate) enum Task {
         client: u64,
         db: DbIndex,
         command: Arc<dyn Blocking>,
+        permit: Option<Arc<dyn Permit>>,
     },
     /// Ends the wait of a client with an error, or like a timeout. Replies 1 if it was waiting.
     Unblock {

@@ -15,7 +15,7 @@ use crate::node::context::{Host, Local, Origin, PeerRequest, is_for_any_member, 
 use crate::node::diagnostics::Probe;
 use crate::node::membership::deadline_for;
 use crate::node::requests::{
-    Proposal, Proposer, Read, ReadKind, StreamRequest, not_leader, unavailable, undecodable,
+    BlockedCommand, Proposal, Proposer, Read, ReadKind, StreamRequest, not_leader, unavailable, undecodable,
 };
 use crate::raft::{Term, Ticks};
 use crate::transport::CallError;
@@ -99,9 +99,15 @@ impl<C> Replica<C> {
                     self.diagnostics
                         .inspect(&mut self.cx, facts, inspection, local, host);
                 }
-                Task::Block { client, db, command } => {
+                Task::Block {
+                    client,
+                    db,
+                    command: op,
+                    permit,
+                } => {
+                    let command = BlockedCommand { db, op, permit };
                     self.blocked
-                        .admit(&self.cx.store, self.cx.now.ticks, client, db, command, local);
+                        .admit(&self.cx.store, self.cx.now.ticks, client, command, local);
                     // At once, so that a write that arrives later does not precede what `$` refers to.
                     self.submit_for_blocked(host);
                 }

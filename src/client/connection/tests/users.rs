@@ -1,11 +1,13 @@
 //! Stored users: who may change them, and how a change reaches connections.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, DuplexStream};
 use tokio::time::{Instant, timeout};
 
 use super::{fake, fake_with_users};
+use crate::client::Options;
 use crate::client::acl::password::CHEAP_HASH;
 use crate::client::testing::fake::Fake;
 
@@ -119,6 +121,24 @@ async fn changes_reach_open_connections() {
         fake.talk("AUTH u old\nACL DELUSER u\nPING\n").await,
         "+OK\r\n:1\r\n"
     );
+}
+
+#[tokio::test]
+async fn a_deleted_user_gets_the_element_that_it_was_popping() {
+    for pop in ["LPOP q", "BLMOVE q other LEFT LEFT 0"] {
+        let mut fake = Fake::start(Options::default(), Duration::from_millis(10));
+        fake.talk("ACL SETUSER u on >pw ~* +@all\nRPUSH q element\n")
+            .await;
+        // Without the periodic reads, the next batch is the pop.
+        assert!(fake.service.users.begin_following());
+        let mut client = Peer::log_in(&fake, "u pw").await;
+        while fake.batches.try_recv().is_ok() {}
+        client.0.write_all(format!("{pop}\n").as_bytes()).await.unwrap();
+        fake.batches.recv().await.unwrap();
+        fake.service.adopt_users(u64::MAX, &Arc::default());
+        assert_eq!(client.line().await, "+element", "{pop}");
+        assert_eq!(client.line().await, "");
+    }
 }
 
 #[tokio::test]

@@ -146,7 +146,8 @@ impl Invalidations {
         self.signal();
     }
 
-    fn signal(&self) {
+    /// Wakes the connection.
+    pub(crate) fn signal(&self) {
         if !self.is_signalled.swap(true, Ordering::SeqCst) {
             self.waker.wake();
         }

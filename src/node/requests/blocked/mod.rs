@@ -14,17 +14,17 @@ mod queues;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use crate::kv::{Blocking, Code, DbIndex, Error, Query, Read, Reply, Shape, Statement, Store, User, Write};
+use crate::kv::{Code, DbIndex, Error, Query, Read, Reply, Shape, Statement, Store, User, Write};
 use crate::node::api::{Answer, Answers, Outcome, ReadMode, Task};
 use crate::node::context::Local;
 use crate::node::feeds::Feeds;
 use crate::raft::Ticks;
-use queues::{Command, Queues};
+pub use queues::Command;
+use queues::Queues;
 
 /// The pause after a temporary error.
 const RETRY_MS: u64 = 100;
@@ -55,7 +55,7 @@ struct Waiter {
     local: Local,
     command: Command,
     phase: Phase,
-    /// Whether the next sync has to resolve the command's arguments. See [`Blocking::anchor`].
+    /// Whether the next sync has to resolve the command's arguments. See [`crate::kv::Blocking::anchor`].
     needs_anchor: bool,
     /// Whether the local state is known to include all that was committed when the request arrived.
     has_synced: bool,
@@ -111,16 +111,7 @@ impl Blocked {
         self.sender.clone()
     }
 
-    pub fn admit(
-        &mut self,
-        store: &Store,
-        now: Ticks,
-        client: u64,
-        db: DbIndex,
-        op: Arc<dyn Blocking>,
-        local: Local,
-    ) {
-        let command = Command { db, op };
+    pub fn admit(&mut self, store: &Store, now: Ticks, client: u64, command: Command, local: Local) {
         self.last_id += 1;
         let id = self.last_id;
         // The current millisecond has partly passed.
@@ -314,6 +305,15 @@ impl Blocked {
         };
         if waiter.local.answers.is_closed() {
             return self.finish(id, Reply::Nil);
+        }
+        // The entry that brought the element may also have revoked the right to it.
+        if let Some(error) = waiter
+            .command
+            .permit
+            .as_ref()
+            .and_then(|permit| permit.denial(store))
+        {
+            return self.finish(id, Reply::Error(error));
         }
         waiter.phase = Phase::Popping;
         // As in Redis, a new request tries its keys in order, and a blocked one is served by the key that woke it.

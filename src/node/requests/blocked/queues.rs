@@ -6,12 +6,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::kv::{Blocking, DbIndex, History, Pool, Store};
+use crate::node::api::Permit;
 
 /// A blocking command, and the database that it waits in.
 #[derive(Debug)]
-pub(super) struct Command {
-    pub(super) db: DbIndex,
-    pub(super) op: Arc<dyn Blocking>,
+pub struct Command {
+    pub db: DbIndex,
+    pub op: Arc<dyn Blocking>,
+    pub permit: Option<Arc<dyn Permit>>,
 }
 
 /// Identifies a queue.

@@ -81,8 +81,11 @@ impl Node {
             &self.store,
             self.now,
             self.clients,
-            self.db,
-            command,
+            Command {
+                db: self.db,
+                op: command,
+                permit: None,
+            },
             Local { answers, ticket: 0 },
         );
         Client(inbox)
