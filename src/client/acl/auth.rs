@@ -19,7 +19,8 @@ use super::permissions::{Permissions, Rights, Rule};
 use super::verifier::{self, Verifier};
 use crate::base::lock;
 use crate::client::commands::login::{DEFAULT_USER, Login, Password};
-use crate::client::commands::{self, Action, CommandId, Flag, err};
+use crate::client::commands::tracking::TrackingAction;
+use crate::client::commands::{self, Action, CommandId, ConnectionAction, Flag, TransactionAction, err};
 
 /// A configured user.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -419,7 +420,7 @@ impl Access {
             Identity::Open => commands::parse_at(id, argv),
             Identity::Anonymous | Identity::Suspended(_) if allows_anyone(id) => commands::parse_at(id, argv),
             Identity::Anonymous => Err(no_auth("Authentication required.")),
-            Identity::Suspended(_) if !changes_later_requests(id) => Err(suspended()),
+            Identity::Suspended(_) if !only_sets_state(id, argv) => Err(suspended()),
             Identity::Known(account, _) | Identity::Suspended(account) => {
                 let action = commands::parse_at(id, argv)?;
                 account.permissions.check(id, argv, &action)?;
@@ -521,9 +522,28 @@ fn allows_anyone(id: Option<CommandId>) -> bool {
 }
 
 /// A suspension can end at any time. If it rejected these, the rest of a pipeline would run in the wrong context.
-fn changes_later_requests(id: Option<CommandId>) -> bool {
-    id.and_then(commands::at)
-        .is_some_and(|spec| matches!(spec.name, "MULTI" | "DISCARD" | "UNWATCH" | "SELECT"))
+#[cold]
+fn only_sets_state(id: Option<CommandId>, argv: &Argv) -> bool {
+    use ConnectionAction::{
+        DefaultReadMode, ReadMode, ReadOnly, Replies, Select, SetLibrary, SetName, SkipReply, Tracking,
+    };
+    use TransactionAction::{Discard, Multi, Unwatch};
+    matches!(
+        commands::parse_at(id, argv),
+        Ok(Action::Transaction(Multi | Discard | Unwatch)
+            | Action::Connection(
+                Select(_)
+                    | ReadMode(_)
+                    | ReadOnly
+                    | DefaultReadMode
+                    | Replies(_)
+                    | SkipReply
+                    | SetName(_)
+                    | SetLibrary(..)
+                    | Tracking(TrackingAction::Switch(_) | TrackingAction::Caching(_))
+            )
+            | Action::Unfeed)
+    )
 }
 
 fn suspended() -> Error {

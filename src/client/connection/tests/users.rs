@@ -154,6 +154,16 @@ async fn stored_users_are_suspended_until_the_node_confirms_them() {
         .users
         .suspend_if_expired(Instant::now() + Duration::from_secs(10));
     assert!(stored.call("GET k").await.starts_with("-CLUSTERDOWN"));
+    for setting in [
+        "READONLY",
+        "READWRITE",
+        "READ QUORUM",
+        "CLIENT SETNAME n",
+        "CLIENT TRACKING OFF",
+    ] {
+        assert_eq!(stored.call(setting).await, "+OK", "{setting}");
+    }
+    assert_eq!(stored.call("CLIENT REPLY SKIP\nGET k\nSELECT 0").await, "+OK");
     assert_eq!(stored.call("MULTI").await, "+OK");
     assert!(stored.call("SET k v").await.starts_with("-CLUSTERDOWN"));
     assert_eq!(configured.call("GET k").await, "_");
