@@ -17,6 +17,11 @@ pub(crate) fn nonzero(count: u64) -> Option<u64> {
     (count > 0).then_some(count)
 }
 
+/// Replaces control characters with spaces, which makes a text one line that is safe to print.
+pub(crate) fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}
+
 /// Removes the ` (os error 111)` that the standard library adds to the description of a system error.
 pub(crate) fn plain_error(text: &str) -> String {
     const START: &str = " (os error ";

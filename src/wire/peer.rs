@@ -24,6 +24,7 @@ use super::proto::peer as proto;
 use super::proto::peer::frame::Kind;
 use super::proto::peer::raft::Message as Raft;
 use super::{checksum, limits};
+use crate::base::words;
 use crate::raft::{
     AppendEntries, AppendEntriesResponse, Conflict, Heartbeat, HeartbeatResponse, InstallSnapshot,
     InstallSnapshotResponse, Message, ReadIndex, ReadIndexResponse, RequestVote, TimeoutNow, VoteResponse,
@@ -591,7 +592,7 @@ fn frame_max_from_proto(bytes: u32) -> Result<u32, BadFrame> {
 /// Makes a peer's text safe to log: one line of bounded length.
 pub(super) fn printable(text: &str) -> String {
     let mut out = String::new();
-    for c in text.chars().map(|c| if c.is_control() { ' ' } else { c }) {
+    for c in words::printable(text).chars() {
         if out.len() + c.len_utf8() > REASON_MAX_BYTES {
             break;
         }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::auth::Users;
+use super::auth::{Account, Users};
 use super::permissions::Rights;
 use crate::base::escape::excerpt;
 use crate::client::commands::administration::UserQuery;
@@ -119,37 +119,47 @@ impl Description {
 impl Users {
     pub(crate) fn inspect(&self, query: &UserQuery) -> Result<Response, Error> {
         Ok(match query {
-            UserQuery::List => Response::strings(self.descriptions().iter().map(Description::line)),
+            UserQuery::List => Response::strings(self.lines()),
             UserQuery::Names => Response::strings(self.names()),
             UserQuery::Get(name) => self.describe(name).map_or(Reply::Nil.into(), Description::fields),
             UserQuery::DryRun(name, argv) => self.dry_run(name, argv)?.into(),
         })
     }
 
-    /// In the order of [`Users::descriptions`].
     fn names(&self) -> Vec<String> {
-        let (configured, stored) = self.all();
-        let mut names = configured.map_or_else(
-            || vec![DEFAULT_USER.to_owned()],
-            |accounts| accounts.iter().map(|account| account.name.clone()).collect(),
-        );
-        let visible = stored.iter().filter(|user| !self.is_configured(&user.name));
-        names.extend(visible.map(|user| String::from_utf8_lossy(&user.name).into_owned()));
-        names
+        self.list(
+            |account| account.map_or(DEFAULT_USER, |account| &account.name).to_owned(),
+            |user| String::from_utf8_lossy(&user.name).into_owned(),
+        )
     }
 
-    /// The users of the configuration, followed by the stored ones that they do not hide.
-    fn descriptions(&self) -> Vec<Description> {
+    fn lines(&self) -> Vec<String> {
+        let describe = |account: &Account| {
+            let channels = account.rights.channels.as_deref().unwrap_or_default();
+            Description::configured(&account.name, &account.rights, channels)
+        };
+        self.list(
+            |account| account.map_or_else(Description::open, describe).line(),
+            |user| Description::stored(user).line(),
+        )
+    }
+
+    /// The users of the configuration, followed by the stored ones that they do not hide. `None` is the user of a node
+    /// that has none in its configuration.
+    fn list(
+        &self,
+        show_configured: impl Fn(Option<&Account>) -> String,
+        show_stored: impl Fn(&StoredUser) -> String,
+    ) -> Vec<String> {
         let (configured, stored) = self.all();
         let mut all = match configured {
-            None => vec![Description::open()],
-            Some(accounts) => Vec::from_iter(accounts.iter().map(|account| {
-                let channels = account.rights.channels.as_deref().unwrap_or_default();
-                Description::configured(&account.name, &account.rights, channels)
-            })),
+            None => vec![show_configured(None)],
+            Some(accounts) => {
+                Vec::from_iter(accounts.iter().map(|account| show_configured(Some(&**account))))
+            }
         };
         let visible = stored.iter().filter(|user| !self.is_configured(&user.name));
-        all.extend(visible.map(|user| Description::stored(user)));
+        all.extend(visible.map(|user| show_stored(user)));
         all
     }
 

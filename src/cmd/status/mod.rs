@@ -12,9 +12,10 @@ use clap::Args;
 use indicatif::HumanBytes;
 use serde::Serialize;
 
-use self::table::{cell, printable, write_table};
+use self::table::{cell, write_table};
 use super::remote::{Affinity, Link, Request, request};
 use super::{Failure, NodeArguments, positive_duration, runtime, tell};
+use crate::base::words::printable;
 use crate::net::TlsClient;
 use crate::node::{ClusterHealth, ClusterMember, ClusterView, LinkState, Resources};
 

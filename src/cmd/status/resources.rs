@@ -6,7 +6,8 @@ use std::fmt;
 
 use indicatif::HumanBytes;
 
-use super::table::{cell, printable, write_table};
+use super::table::{cell, write_table};
+use crate::base::words::printable;
 use crate::node::Resources;
 
 const CAPACITY: [&str; 5] = ["MEMBER", "MEMORY", "DATA", "DISK", "FILES"];

@@ -2,9 +2,7 @@
 
 use std::fmt;
 
-pub(super) fn printable(text: &str) -> String {
-    text.replace(char::is_control, " ")
-}
+use crate::base::words::printable;
 
 pub(super) fn cell(value: Option<impl ToString>) -> String {
     value.map_or("-".into(), |value| printable(&value.to_string()))
