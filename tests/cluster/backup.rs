@@ -6,6 +6,7 @@ use std::process::{Command, Output};
 use support::client::Reply;
 use support::cluster::Cluster;
 use support::tools::raftline;
+use support::wait::{SOON, wait_for};
 use support::workload::{Writers, meanwhile, put};
 
 use crate::corruption::corrupt_log;
@@ -36,6 +37,9 @@ fn a_backup_seeds_a_new_cluster() {
     }
     put(&mut client, "SET brief x EX 3600");
     let revision = client.call("REV key:7").unwrap();
+    wait_for("the feature level for users", SOON, || {
+        (client.call("ACL SETUSER app on >pw ~key:* +get").unwrap() == Reply::ok()).then_some(())
+    });
 
     let file = cluster.folder().join("monday.raftline");
     let address = cluster.client_address(cluster.follower()).to_string();
@@ -77,6 +81,10 @@ fn a_backup_seeds_a_new_cluster() {
     assert!(later > 1_000_000_000, "the old cluster may have come to {later}");
     cluster.whole();
     assert_eq!(client.call("RAFT VERIFY").unwrap(), Reply::ok());
+    assert_eq!(client.call("AUTH app wrong").unwrap().code(), Some("WRONGPASS"));
+    assert_eq!(client.call("AUTH app pw").unwrap(), Reply::ok());
+    assert_eq!(client.call("GET key:1").unwrap(), Reply::text("value \0 1"));
+    assert_eq!(client.call("GET late").unwrap().code(), Some("NOPERM"));
 }
 
 #[test]
