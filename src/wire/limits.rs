@@ -163,6 +163,9 @@ mod tests {
             .lines()
             .filter_map(|line| line.trim().strip_prefix("repeated "));
         let names: Vec<_> = fields.filter_map(|field| field.split(' ').nth(1)).collect();
-        assert_eq!(names, ["entries", "founders", "voters", "outgoing", "learners", "servers"]);
+        assert_eq!(
+            names,
+            ["entries", "founders", "voters", "outgoing", "learners", "servers"]
+        );
     }
 }

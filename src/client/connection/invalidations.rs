@@ -1,6 +1,7 @@
 //! Writes invalidations between replies: the connection's own, and those that others redirect to it.
 
 use std::future::poll_fn;
+use std::io;
 use std::sync::Arc;
 
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -79,6 +80,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         // The requests behind it must not time out because of it.
         self.dispatcher.on_written();
         true
+    }
+
+    /// Handles invalidations, and then a change of users, which the signal that they clear may have announced.
+    #[cold]
+    pub(super) fn on_signal(&mut self) -> io::Result<()> {
+        self.put_invalidations();
+        self.supervise_wait()
     }
 
     /// Buffers or redirects the invalidations that may follow the replies written so far.

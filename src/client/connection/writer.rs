@@ -33,9 +33,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         // Only a request that is alone in the pipeline turns tracking on, so this holds for all of the replies.
         let is_tracking = self.dispatcher.tracking().is_some();
         if is_tracking || self.dispatcher.session().client().redirected.is_signalled() {
-            self.put_invalidations();
-            // The signal that this has cleared may have announced a change of users.
-            self.supervise_wait()?;
+            self.on_signal()?;
         }
         if !self.output.unsent().is_empty() {
             // Messages or telnet negotiation. The caller must not wait for replies that become ready during a flush.
