@@ -88,8 +88,12 @@ fn finish(who: &str, mut script: Child) -> String {
 #[test]
 fn libraries_behave_as_with_redis() {
     let Some(installed) = installed() else { return };
-    // One of them sends a transaction of 100,000 commands, which takes a debug build half a second to apply.
-    let cluster = Cluster::builder(3).steady().start();
+    // One of them sends a transaction of 100,000 commands, which takes a debug build half a second to apply, and
+    // a busy machine several.
+    let cluster = Cluster::builder(3)
+        .steady()
+        .set("limits", "request_timeout = \"30s\"")
+        .start();
     let nodes = [cluster.leader(), cluster.follower()];
     for library in LIBRARIES {
         for (protocol, node) in PROTOCOLS.into_iter().zip(nodes) {
