@@ -16,11 +16,14 @@ impl FeatureLevel {
     /// owners of leases, sessions and tokens.
     pub const V2: FeatureLevel = FeatureLevel(2);
 
-    /// Release 0.1.2. The lower levels are frozen, so every new or changed effect of an entry requires this one.
+    /// Release 0.1.2. Adds databases, streams, functions, field TTLs, stored users, redelivery and larger values.
     pub const V3: FeatureLevel = FeatureLevel(3);
 
+    /// Release 0.1.3. The lower levels are frozen, so every new or changed effect of an entry requires this one.
+    pub const V4: FeatureLevel = FeatureLevel(4);
+
     /// The highest level that this release supports.
-    pub const LATEST: FeatureLevel = FeatureLevel::V3;
+    pub const LATEST: FeatureLevel = FeatureLevel::V4;
 }
 
 impl Default for FeatureLevel {
