@@ -1,4 +1,4 @@
-// Lint rules for the console, which runs in a browser, and for the tests, which run in Node.js.
+// Lint rules for the console, which runs in a browser, and for the tests and benchmarks, which run in Node.js.
 import js from "@eslint/js";
 import globals from "globals";
 
@@ -6,7 +6,7 @@ export default [
   { ignores: ["**/target/"] },
   js.configs.recommended,
   { rules: { eqeqeq: "error", "no-var": "error", "prefer-const": "error", "max-len": ["error", 120] } },
-  { files: ["tests/**/*.{js,cjs,mjs}"], languageOptions: { globals: globals.node } },
+  { files: ["{tests,benches}/**/*.{js,cjs,mjs}"], languageOptions: { globals: globals.node } },
   {
     files: ["src/**/*.js"],
     languageOptions: { globals: globals.browser },
