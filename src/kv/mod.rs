@@ -100,6 +100,7 @@ pub(crate) use state::databases::DatabaseSize;
 pub(crate) use state::db::{Db, DbMut};
 pub(crate) use state::defragment::Defragmentation;
 pub(crate) use state::garbage::BulkDeletion;
+pub(crate) use state::import::Import;
 pub(crate) use state::libraries::{LoadPolicy, check_library_capacity};
 pub(crate) use state::library::{FunctionInfo, Library};
 pub(crate) use state::script_cache::ScriptCounts;

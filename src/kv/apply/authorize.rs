@@ -1,10 +1,10 @@
-//! Checks the leases and sessions that a request uses against its user.
+//! Checks the leases and sessions that a request uses against its user, and a write against a running import.
 //!
 //! A write is checked as a whole before any part of it runs, so a rejected transaction has no effect and a rejection
 //! is never cached for `ONCE` or `SEQ`. Tokens need no check: each user has its own, see `state::dedup::once`.
 
 use crate::kv::state::ownership::Access;
-use crate::kv::{Dedup, Error, Mutation, Read, Store, User, Write};
+use crate::kv::{Dedup, Error, Import, Mutation, Read, Store, User, Write};
 
 impl Mutation {
     /// The accesses of this mutation and of its steps.
@@ -29,6 +29,15 @@ impl Read {
         self.scope()
             .access()
             .map_or(Ok(()), |access| access.check_ownerless(user))
+    }
+}
+
+impl Import {
+    /// Whether it forbids `mutation`, which is that of `write` or a command of its script.
+    #[cold]
+    pub(super) fn forbids(self, write: &Write, mutation: &Mutation) -> bool {
+        let is_owner = matches!(write.dedup(), Some(Dedup::Seq { session, .. }) if *session == self.session);
+        !is_owner && mutation.conflicts_with_import()
     }
 }
 

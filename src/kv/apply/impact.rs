@@ -52,7 +52,7 @@ impl Mutation {
     }
 
     /// The write commands of a transaction or a script's effects; otherwise the mutation itself.
-    fn parts(&self) -> Vec<&Mutation> {
+    pub(super) fn parts(&self) -> Vec<&Mutation> {
         match (self, self.effects()) {
             (Mutation::Transaction { steps, .. }, _) => {
                 steps.iter().filter_map(Statement::mutation).collect()

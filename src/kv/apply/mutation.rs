@@ -61,6 +61,12 @@ impl Mutation {
         with_op!(self, op => op.adds_no_data())
     }
 
+    pub(super) fn conflicts_with_import(&self) -> bool {
+        self.parts()
+            .into_iter()
+            .any(|part| with_op!(part, op => op.conflicts_with_import()))
+    }
+
     pub(crate) fn finds_keys(&self, db: Db<'_>) -> bool {
         with_op!(self, op => op.finds_keys(db))
     }

@@ -228,6 +228,12 @@ impl Store {
         if let Err(error) = self.check_database(write.db).and_then(|()| self.authorize(write)) {
             return Reply::Error(error);
         }
+        if let Some(import) = self.import()
+            && import.forbids(write, &write.mutation)
+            && !self.is_retry(write, self.time_ms)
+        {
+            return import.rejection().into();
+        }
         match write.dedup() {
             None => self.execute_write(write, context),
             Some(Dedup::Once { token, window_ms }) => self.once(token, *window_ms, write, context),

@@ -118,6 +118,10 @@ impl WriteOp for FlushDatabases {
     fn base_substitute(&self) -> Option<Command> {
         Some(Command::FlushAll)
     }
+
+    fn conflicts_with_import(&self) -> bool {
+        true
+    }
 }
 
 /// A step of a transaction or of a script's effects. On its own it only reports whether the database exists.
@@ -176,6 +180,10 @@ impl WriteOp for SwapDatabases {
 
     fn describe(&self, line: &mut Line) {
         line.word("SWAPDB").word(self.first).word(self.second);
+    }
+
+    fn conflicts_with_import(&self) -> bool {
+        true
     }
 }
 

@@ -329,6 +329,10 @@ impl WriteOp for AddLibraries {
         let added = db.store_mut().add_libraries(&self.libraries, self.policy);
         added.map_or_else(Reply::Error, |()| Reply::Ok)
     }
+
+    fn conflicts_with_import(&self) -> bool {
+        true
+    }
 }
 
 impl WriteOp for DeleteLibrary {
@@ -344,6 +348,10 @@ impl WriteOp for DeleteLibrary {
     }
 
     fn only_removes(&self) -> bool {
+        true
+    }
+
+    fn conflicts_with_import(&self) -> bool {
         true
     }
 }
@@ -365,5 +373,9 @@ impl WriteOp for FlushLibraries {
     /// A lower level has no libraries, so a write of no keys has the same effect and reply.
     fn base_substitute(&self) -> Option<Command> {
         Some(Command::MultiSet { pairs: Vec::new() })
+    }
+
+    fn conflicts_with_import(&self) -> bool {
+        true
     }
 }

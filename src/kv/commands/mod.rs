@@ -20,6 +20,7 @@ pub(super) mod generic;
 mod hash_expiry;
 mod hashes;
 mod hyperloglogs;
+mod import;
 pub(super) mod leases;
 mod lists;
 mod permissions;
@@ -106,6 +107,7 @@ decoders! {
     scripts,
     functions,
     sessions,
+    import,
     users,
     strings,
     generic::metadata,
@@ -128,6 +130,7 @@ pub(crate) fn specs<A: Parsed>() -> impl Iterator<Item = CommandSpec<A>> {
         ("generic", CommandSpec::SESSIONS),
         ("generic", CommandSpec::KEY_LISTINGS),
         ("generic", CommandSpec::DATABASE),
+        ("generic", CommandSpec::IMPORT),
         ("hash", CommandSpec::HASHES),
         ("hash", CommandSpec::HASH_EXPIRY),
         ("sorted-set", CommandSpec::SORTED_SETS),

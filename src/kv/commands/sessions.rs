@@ -7,7 +7,7 @@ use crate::kv::state::dedup::session::{Session, no_session};
 use crate::kv::state::ownership::Access;
 use crate::kv::state::quota::Resource;
 
-const DEFAULT_TTL_MS: u64 = 3600 * 1000;
+pub(super) const DEFAULT_TTL_MS: u64 = 3600 * 1000;
 
 impl<A: Parsed> CommandSpec<A> {
     pub(super) const SESSIONS: &'static [Self] = &[spec("SESSION", -2, WRITE, Keys::NONE)

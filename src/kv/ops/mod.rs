@@ -119,6 +119,11 @@ pub(crate) trait WriteOp: Operation {
         false
     }
 
+    /// Whether only the owner may run it during an import: it may change keys, function libraries or the import.
+    fn conflicts_with_import(&self) -> bool {
+        self.scope().uses_database()
+    }
+
     /// Whether it may call `Store::note_bulk_deletion`. Its entry then names the user, for the audit log.
     fn deletes_in_bulk(&self) -> bool {
         false

@@ -43,6 +43,9 @@
 //! default: `number added`. A chunk of kind 22 precedes the records of each database: `number │ index of its last swap,
 //! or 0`. It is omitted for a database 0 that has not been swapped.
 //!
+//! **Import.** From level 4, a chunk of kind 60 precedes the records while an import owns the cluster: `session │
+//! whether its copy is complete`.
+//!
 //! **Ropes.** A string that is held as a rope also makes all records of kind 8, and has the type byte 128.
 //!
 //! **Validation.** [`Restore`] checks each chunk on arrival and the whole state at the end. It allocates for the bytes
@@ -78,6 +81,7 @@ const LIBRARIES: u8 = 40;
 const USERS: u8 = 41;
 const REDELIVER_KEYS: u8 = 50;
 const POPS: u8 = 51;
+const IMPORT: u8 = 60;
 
 /// The type byte of a string that is held as a rope. The other type bytes are those of `ValueType`.
 const ROPE: u8 = 128;

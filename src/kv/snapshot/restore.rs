@@ -8,8 +8,8 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::collections::PartialCollection;
 use super::listing::{Content, Listing};
 use super::{
-    CACHED_REPLIES, DATABASE, DATABASE_COUNT, HEAD, LEASES, LIBRARIES, POPS, RECORDS, REDELIVER_KEYS, ROPE,
-    SCRIPTS, SESSIONS, STREAM_NODE_ENTRIES, TOKENS, TYPED_RECORDS, USERS, VERSION, VERSION_WITH_LEVEL,
+    CACHED_REPLIES, DATABASE, DATABASE_COUNT, HEAD, IMPORT, LEASES, LIBRARIES, POPS, RECORDS, REDELIVER_KEYS,
+    ROPE, SCRIPTS, SESSIONS, STREAM_NODE_ENTRIES, TOKENS, TYPED_RECORDS, USERS, VERSION, VERSION_WITH_LEVEL,
 };
 use crate::kv::apply::encoding::entry::level;
 use crate::kv::apply::encoding::write::read_user;
@@ -28,8 +28,8 @@ use crate::kv::state::unconfirmed::{Pop, PopId, pop_id};
 use crate::kv::state::user::NAME_MAX_BYTES;
 use crate::kv::types::{Collection, ValueType};
 use crate::kv::{
-    DATABASES_DEFAULT, DATABASES_MAX, DbIndex, FeatureLevel, KEY_MAX_BYTES, Library, LoadPolicy, Store, User,
-    decode_reply,
+    DATABASES_DEFAULT, DATABASES_MAX, DbIndex, FeatureLevel, Import, KEY_MAX_BYTES, Library, LoadPolicy,
+    Store, User, decode_reply,
 };
 
 /// Why a restore failed. The [`Restore`] must then be discarded.
@@ -143,6 +143,14 @@ impl Start {
     }
 }
 
+impl Import {
+    /// The import that this chunk of a snapshot records.
+    pub(crate) fn in_chunk(chunk: &[u8]) -> Option<Import> {
+        let fields = chunk.strip_prefix(&[VERSION, IMPORT])?;
+        Reader::new(Bytes::copy_from_slice(fields)).field().ok()
+    }
+}
+
 impl Restore {
     /// Starts a restore.
     pub fn new() -> Restore {
@@ -246,6 +254,10 @@ impl Restore {
                     true => reader.end(),
                     false => Err(reader.malformed("invalid number of entries per node")),
                 }
+            }
+            (IMPORT, _) if self.store.level() >= FeatureLevel::V4 => {
+                self.store.settings.import = Some(reader.field()?);
+                reader.end()
             }
             (LIBRARIES, _) if self.store.level() < FeatureLevel::V3 => {
                 Err(reader.malformed("libraries below feature level 3"))

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
-    CACHED_REPLIES, CHUNK_BYTES, DATABASE, DATABASE_COUNT, HEAD, LEASES, LIBRARIES, POPS,
+    CACHED_REPLIES, CHUNK_BYTES, DATABASE, DATABASE_COUNT, HEAD, IMPORT, LEASES, LIBRARIES, POPS,
     RECORD_HEAD_MAX_BYTES, RECORDS, RECORDS_AND_LEASES, REDELIVER_KEYS, ROPE, SCRIPTS, SESSIONS,
     STREAM_NODE_ENTRIES, TOKENS, TYPED_RECORDS, USERS, VERSION, VERSION_WITH_LEVEL,
 };
@@ -25,7 +25,7 @@ use crate::kv::state::unconfirmed::{Pop, PopId, split_pop_id};
 use crate::kv::state::view::Database;
 use crate::kv::types::Collection;
 use crate::kv::types::stream::Part;
-use crate::kv::{DbIndex, FeatureLevel, Library, Text, User, View};
+use crate::kv::{DbIndex, FeatureLevel, Import, Library, Text, User, View};
 
 impl View {
     /// Lazily encodes the state in one or more chunks of about 128 KiB. Equal states yield equal chunks.
@@ -68,6 +68,7 @@ impl View {
                 .chain(self.users().encoded().map(Item::User))
                 .chain(patterns.chain(pops))
                 .chain(self.stream_node_entries().map(Item::StreamNodeEntries))
+                .chain(self.import().map(Item::Import))
                 .chain(count)
                 .chain(records)
                 .peekable(),
@@ -130,6 +131,7 @@ enum Item<'a> {
     RedeliverKeys(&'a [u8]),
     Pop(&'a PopId, &'a Pop),
     StreamNodeEntries(u8),
+    Import(Import),
     DatabaseCount(u16),
     Database(&'a Database),
     /// With the kind of its chunk.
@@ -155,6 +157,7 @@ impl<'a> Item<'a> {
             Item::RedeliverKeys(_) => REDELIVER_KEYS,
             Item::Pop(..) => POPS,
             Item::StreamNodeEntries(_) => STREAM_NODE_ENTRIES,
+            Item::Import(_) => IMPORT,
             Item::DatabaseCount(_) => DATABASE_COUNT,
             Item::Database(_) => DATABASE,
             Item::Record(kind, ..) => *kind,
@@ -209,6 +212,10 @@ impl<'a> Item<'a> {
             Item::Record(kind, key, record) => put_record(out, *kind, key, record),
             Item::StreamNodeEntries(count) => {
                 put_number(out, (*count).into());
+                &[]
+            }
+            Item::Import(import) => {
+                import.encode(out);
                 &[]
             }
             Item::DatabaseCount(added) => {

@@ -7,6 +7,7 @@ pub(super) mod dedup;
 pub(super) mod defragment;
 pub(super) mod feed;
 pub(super) mod garbage;
+pub(super) mod import;
 pub(super) mod lease;
 pub(super) mod libraries;
 pub(super) mod library;

@@ -1,7 +1,9 @@
 //! The replicated settings of the cluster.
 
 use crate::kv::keyspace::hash_words;
-use crate::kv::{DATABASES_DEFAULT, DbIndex, Error, EventFilter, FeatureLevel, NODE_MAX_ENTRIES, Store};
+use crate::kv::{
+    DATABASES_DEFAULT, DbIndex, Error, EventFilter, FeatureLevel, Import, NODE_MAX_ENTRIES, Store,
+};
 
 /// The replicated settings of the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -15,6 +17,7 @@ pub(in crate::kv) struct Settings {
     pub(in crate::kv) added_databases: u16,
     /// `stream-node-max-entries`, unless it has its default.
     pub(in crate::kv) stream_node_entries: Option<u8>,
+    pub(in crate::kv) import: Option<Import>,
 }
 
 impl Settings {
@@ -30,6 +33,7 @@ impl Settings {
             self.clock_offset_ms.cast_unsigned(),
             self.events.bits(),
         ]);
+        let weight = self.import.map_or(weight, |import| import.mix_into(weight));
         match (self.added_databases, self.stream_node_entries) {
             (0, None) => weight,
             (added, None) => hash_words([weight, added.into()]),

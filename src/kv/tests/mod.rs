@@ -5,6 +5,7 @@ mod collections;
 mod databases;
 mod edits;
 mod hash_expiry;
+mod import;
 mod redelivery;
 pub(super) mod reference_model;
 mod ropes;

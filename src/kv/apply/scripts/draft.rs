@@ -111,7 +111,7 @@ impl<'a> Draft<'a> {
         Ok(())
     }
 
-    /// Runs a command. Its own failure is an error reply; `Err` means that the entry exceeds a limit.
+    /// Runs a command. Its own failure is an error reply; `Err` means that the entry exceeds a limit or is forbidden.
     pub(crate) fn execute(&mut self, statement: Statement) -> Result<Reply, Error> {
         let mut write = match statement {
             Statement::Read(read) => {
@@ -139,6 +139,12 @@ impl<'a> Draft<'a> {
             && let Err(error) = self.store.check_access(access, &self.request.user)
         {
             return Ok(Reply::Error(error));
+        }
+        // The entry would be rejected when it is applied, so later scripts must not see its effects.
+        if let Some(import) = self.store.import()
+            && import.forbids(self.request, &write)
+        {
+            return Err(import.rejection());
         }
         if self.logged_db != self.db {
             let select = Select { db: self.db }.into();

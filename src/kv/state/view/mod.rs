@@ -24,7 +24,7 @@ use crate::kv::state::store::state_hash;
 use crate::kv::state::stored_users::StoredUsers;
 use crate::kv::state::timed::{Timed, weigh};
 use crate::kv::state::unconfirmed::{Patterns, Pop, PopId};
-use crate::kv::{DbIndex, FeatureLevel, Store, Text, ValueType};
+use crate::kv::{DbIndex, FeatureLevel, Import, Store, Text, ValueType};
 
 /// An O(1) copy of the state after one entry. It keeps overwritten data alive, so drop it promptly, and drop a large
 /// one in the background. Its scans read database 0.
@@ -301,6 +301,10 @@ impl View {
 
     pub(in crate::kv) fn stream_node_entries(&self) -> Option<u8> {
         self.settings.stream_node_entries
+    }
+
+    pub(in crate::kv) fn import(&self) -> Option<Import> {
+        self.settings.import
     }
 
     pub(in crate::kv) fn added_databases(&self) -> u16 {

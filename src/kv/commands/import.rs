@@ -1,0 +1,207 @@
+//! `IMPORT`, with which `raftline import` takes and releases ownership of the cluster. See `state::import`.
+
+use super::prelude::*;
+use super::sessions::{DEFAULT_TTL_MS, OpenSession};
+use crate::base::words::counted;
+use crate::kv::state::ownership::Access;
+use crate::kv::{Import, LIFE_MAX_MS, Store};
+
+impl<A: Parsed> CommandSpec<A> {
+    pub(super) const IMPORT: &'static [Self] = &[spec("IMPORT", -2, WRITE, Keys::NONE)
+        .syntax("BEGIN|RESUME|RESET|COPYING|COPIED|END|HELP")
+        .summary("reserves writing for one session, as raftline import --follow does; see HELP IMPORT")
+        .subcommands(SUBCOMMANDS)
+        .parser(parse)];
+}
+
+const SUBCOMMANDS: &[Subcommand] = &[
+    Subcommand(
+        "BEGIN",
+        "",
+        "if the cluster is empty, opens a session that alone may write; returns its id",
+    ),
+    Subcommand(
+        "RESUME",
+        "",
+        "replaces that session if the copy is complete; returns the new id, or nil without an import",
+    ),
+    Subcommand(
+        "RESET",
+        "",
+        "like RESUME for any copy, which then counts as incomplete",
+    ),
+    Subcommand(
+        "COPYING",
+        "",
+        "under that session's SEQ, marks the copy as incomplete",
+    ),
+    Subcommand(
+        "COPIED",
+        "",
+        "under that session's SEQ, marks the copy as complete",
+    ),
+    Subcommand(
+        "END",
+        "",
+        "under that session's SEQ, lets all clients write again",
+    ),
+    Subcommand("HELP", "", "lists the subcommands"),
+];
+
+operations! {
+    writes {
+        205 => V4("IMPORT") BeginImport {} in Scope::Owned(Access::Create);
+        206 => V4("IMPORT") TakeOverImport { keeps_copy: bool } in Scope::Owned(Access::Create);
+        207 => V4("IMPORT") MarkCopy { is_complete: bool } in Scope::Everything;
+        208 => V4("IMPORT") EndImport {} in Scope::Everything;
+    }
+    reads {}
+}
+
+fn parse<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
+    let op: Mutation = match args.bytes(1).to_ascii_uppercase().as_slice() {
+        b"BEGIN" => BeginImport {}.into(),
+        b"RESUME" => TakeOverImport { keeps_copy: true }.into(),
+        b"RESET" => TakeOverImport { keeps_copy: false }.into(),
+        b"COPYING" => MarkCopy { is_complete: false }.into(),
+        b"COPIED" => MarkCopy { is_complete: true }.into(),
+        b"END" => EndImport {}.into(),
+        _ => return Err(args.unknown_subcommand()),
+    };
+    args.expect_len(2).and_then(|()| write(op))
+}
+
+/// Opens the session that owns the cluster, and closes that of the previous owner, which can then never write again.
+fn open_owner(db: &mut DbMut<'_>, context: &mut Context<'_>, has_copy: bool) -> Reply {
+    // The source may be idle for any time.
+    let reply = OpenSession {
+        life_ms: &LIFE_MAX_MS,
+    }
+    .execute(db, context);
+    let store = db.store_mut();
+    if let Reply::Integer(id) = reply
+        && let Some(previous) = store.settings.import.replace(Import {
+            session: id.cast_unsigned(),
+            has_copy,
+        })
+    {
+        store.sessions.remove(&previous.session);
+    }
+    reply
+}
+
+/// The source's deletions, and each new copy, would destroy any other data.
+fn check_empty(store: &Store) -> Result<(), Error> {
+    let content = match (
+        store.len(),
+        store.libraries().count(),
+        store.unconfirmed.pops().len(),
+    ) {
+        (0, 0, 0) => return Ok(()),
+        (0, 0, pops) => counted(pops, "unconfirmed pop"),
+        (0, _, _) => "function libraries".into(),
+        (keys, _, _) => counted(keys, "key"),
+    };
+    Err(err(format!(
+        "import --follow needs an empty cluster, but this one has {content}; to delete them, run FLUSHALL and \
+         FUNCTION FLUSH"
+    )))
+}
+
+fn no_import() -> Reply {
+    err("no import owns the cluster; nothing was done").into()
+}
+
+impl WriteOp for BeginImport {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
+        Cost::NONE
+    }
+
+    fn execute(&self, db: &mut DbMut<'_>, context: &mut Context<'_>) -> Reply {
+        let store = db.read().store();
+        let checked = match store.import() {
+            _ if !context.user.has_all_keys() => Err(context.user.denied_range()),
+            Some(import) => Err(import.rejection()),
+            None => check_empty(store),
+        };
+        checked.map_or_else(Reply::Error, |()| open_owner(db, context, false))
+    }
+}
+
+impl WriteOp for TakeOverImport {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
+        Cost::NONE
+    }
+
+    fn execute(&self, db: &mut DbMut<'_>, context: &mut Context<'_>) -> Reply {
+        match db.read().store().import() {
+            _ if !context.user.has_all_keys() => context.user.denied_range().into(),
+            None => Reply::Nil,
+            Some(import) if self.keeps_copy && !import.has_copy => {
+                err("the copy is incomplete; nothing was done: delete it with raftline import --abort").into()
+            }
+            Some(_) => open_owner(db, context, self.keeps_copy),
+        }
+    }
+
+    /// If an import has filled the disks, no key can be deleted without this.
+    fn only_removes(&self) -> bool {
+        true
+    }
+
+    fn finds_keys(&self, db: Db<'_>) -> bool {
+        db.store().import().is_some()
+    }
+}
+
+impl WriteOp for MarkCopy {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
+        Cost::NONE
+    }
+
+    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+        let Some(import) = &mut db.store_mut().settings.import else {
+            return no_import();
+        };
+        import.has_copy = self.is_complete;
+        Reply::Ok
+    }
+
+    fn conflicts_with_import(&self) -> bool {
+        true
+    }
+
+    fn only_removes(&self) -> bool {
+        !self.is_complete
+    }
+}
+
+impl WriteOp for EndImport {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
+        Cost::NONE
+    }
+
+    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+        let store = db.store_mut();
+        let Some(import) = store.settings.import.take() else {
+            return no_import();
+        };
+        // The session remains for a retry of this command, and then expires like any other.
+        store
+            .sessions
+            .update(&import.session, |session| session.ttl_ms = DEFAULT_TTL_MS);
+        Reply::Ok
+    }
+
+    fn conflicts_with_import(&self) -> bool {
+        true
+    }
+
+    fn only_removes(&self) -> bool {
+        true
+    }
+
+    fn finds_keys(&self, db: Db<'_>) -> bool {
+        db.store().import().is_some()
+    }
+}
