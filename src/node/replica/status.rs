@@ -218,6 +218,7 @@ impl<C> Replica<C> {
         }
         problems.extend(self.cx.memory.problem());
         problems.extend(self.cx.store.table_problems());
+        problems.extend(self.cx.store.import().map(|import| import.problem()));
         if let Some(what) = self.cx.store.unremembered() {
             problems.push(format!(
                 "the replies remembered for {what} have reached the limit of {} MiB: new requests of that kind \
