@@ -39,12 +39,17 @@ pub(super) enum Outcome<'a> {
     Lost,
     /// An error reply with this code.
     Error(&'a [u8]),
+    /// An import owns the cluster, so every node rejects the write.
+    Importing,
 }
 
 impl Outcome<'_> {
     /// The outcome of an error reply.
     pub(super) fn of(reply: &Reply) -> Outcome<'_> {
-        Outcome::Error(reply.code().unwrap_or_default())
+        match reply.is_import_rejection() {
+            true => Outcome::Importing,
+            false => Outcome::Error(reply.code().unwrap_or_default()),
+        }
     }
 
     /// Whether the command may have been executed.
@@ -117,7 +122,7 @@ impl Attempts {
             Outcome::Error(b"READONLY" | b"COMPACTED") => {
                 self.safety != Safety::Bound && self.failures < self.addresses
             }
-            Outcome::Lost | Outcome::Error(_) => false,
+            Outcome::Lost | Outcome::Error(_) | Outcome::Importing => false,
         };
         self.reached |= outcome != Outcome::NotConnected;
         // If a node was slow to report that nothing was executed, another attempt would time out before it got the same

@@ -4,6 +4,7 @@ use anyhow::{Result, anyhow, bail};
 use bytes::Bytes;
 
 use super::resp::Reply;
+use crate::kv::Import;
 
 impl Reply {
     /// Whether this is an error that a later attempt may not get.
@@ -11,7 +12,14 @@ impl Reply {
         matches!(
             self.code(),
             Some(b"CLUSTERDOWN" | b"TRYAGAIN" | b"LOADING" | b"BUSY" | b"READONLY" | b"UNKNOWNRESULT")
-        )
+        ) && !self.is_import_rejection()
+    }
+
+    /// Whether this is the `READONLY` that all nodes send for as long as an import owns the cluster.
+    pub(in crate::cmd) fn is_import_rejection(&self) -> bool {
+        let Reply::Error(text) = self else { return false };
+        text.strip_prefix(b"READONLY ")
+            .is_some_and(|text| text.starts_with(Import::NOTICE.as_bytes()))
     }
 
     /// The content of a simple or bulk string.

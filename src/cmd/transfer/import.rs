@@ -72,12 +72,16 @@ pub(in crate::cmd) struct Arguments {
     /// CA certificates for a rediss:// source (PEM) [default: the system's]
     #[arg(long, value_name = "FILE")]
     source_ca: Option<PathBuf>,
-    /// Attach to Redis as a replica, and apply its changes until stopped; the cluster must be empty
+    /// Attach to Redis as a replica, and apply its changes until stopped; the cluster must be empty, and rejects other
+    /// writers meanwhile
     #[arg(long, conflicts_with_all = ["format", "prefix", "overwrite", "dry_run", "leased_ttl"])]
     follow: bool,
-    /// Give keys their TTLs after an import with --follow was killed
+    /// End an unfinished --follow and keep its data: give keys their TTLs, and let clients write
     #[arg(long, conflicts_with_all = ["source", "follow", "prefix", "dry_run"])]
     finish: bool,
+    /// End an unfinished --follow and delete its data
+    #[arg(long, conflicts_with_all = ["source", "follow", "finish", "prefix", "dry_run"])]
+    abort: bool,
 }
 
 impl Arguments {
@@ -121,6 +125,22 @@ fn routes(databases: BTreeSet<u32>, only: Option<u32>) -> Routes {
 }
 
 impl Source {
+    /// The end of the summary, if the source may not be all that the user expects.
+    fn caveat(&mut self, arguments: &Arguments) -> anyhow::Result<Option<String>> {
+        Ok(match self {
+            // A command that fails at the start of a pipeline leaves the same input as an empty export.
+            Source::File {
+                records: 0,
+                has_libraries: false,
+                ..
+            } if arguments.prefix.is_none() => Some("; the input has none".into()),
+            Source::File { .. } => None,
+            Source::Redis { redis, .. } => redis
+                .shortfall()?
+                .map(|reason| format!("; this server {reason}: import from each master in turn")),
+        })
+    }
+
     /// Checks that a file's requests fit into the cluster's limit, or compares the clocks of Redis and the cluster.
     fn prepare(
         &mut self,
@@ -187,17 +207,21 @@ impl Source {
 }
 
 pub(in crate::cmd) fn run(arguments: &Arguments) -> Result<(), Failure> {
-    if !arguments.follow && !arguments.finish {
+    if !arguments.follow && !arguments.finish && !arguments.abort {
         return import_once(arguments);
     }
     let usage = |text: &str| Failure::Usage(anyhow!("import: {text}"));
-    let one_database =
-        || usage("--follow and --finish cover all databases; name none in the URL, --db or RAFTLINE_DB");
+    let one_database = || {
+        usage("--follow, --finish and --abort cover all databases; name none in the URL, --db or RAFTLINE_DB")
+    };
     if arguments.database.db.is_some() {
         return Err(one_database());
     }
     if arguments.finish {
         return follow::finish(&arguments.nodes);
+    }
+    if arguments.abort {
+        return follow::abort(&arguments.nodes);
     }
     let url = arguments
         .source
@@ -214,15 +238,7 @@ pub(in crate::cmd) fn run(arguments: &Arguments) -> Result<(), Failure> {
 
 fn import_once(arguments: &Arguments) -> Result<(), Failure> {
     let (mut source, wanted) = open(arguments)?;
-    // A command that fails at the start of a pipeline leaves the same input as an empty export.
-    let note = match source {
-        Source::File {
-            records: 0,
-            has_libraries: false,
-            ..
-        } if arguments.prefix.is_none() => "; the input has none",
-        _ => "",
-    };
+    let mut note = source.caveat(arguments)?;
     let mut cluster = Cluster::connect(&arguments.nodes, "import")?;
     let routes = source
         .check_routes(&wanted, &mut cluster, arguments.dry_run)
@@ -232,7 +248,9 @@ fn import_once(arguments: &Arguments) -> Result<(), Failure> {
         .prepare(cluster, &routes, arguments)
         .context("nothing was imported")?;
     let mut tally = Tally::new(arguments.dry_run);
-    let result = copy(source, &routes, arguments, &mut loader, &mut tally).and_then(|mut libraries| {
+    let result = copy(&mut source, &routes, arguments, &mut loader, &mut tally).and_then(|mut libraries| {
+        // Slots may have moved meanwhile.
+        note = source.caveat(arguments)?.or(note.take());
         if arguments.database.db.is_some() || arguments.prefix.is_some() {
             for skipped in libraries.drain(..) {
                 library::report_skipped(&skipped, "only an import without --db and --prefix has it");
@@ -257,8 +275,9 @@ fn import_once(arguments: &Arguments) -> Result<(), Failure> {
         "imported"
     };
     tell(format_args!(
-        "{verb} {imported}{}{note}",
-        and_libraries(libraries)
+        "{verb} {imported}{}{}",
+        and_libraries(libraries),
+        note.unwrap_or_default()
     ))
 }
 
@@ -285,7 +304,6 @@ fn open(arguments: &Arguments) -> Result<(Source, Routes), Failure> {
 
 fn connect(url: &Url, arguments: &Arguments) -> anyhow::Result<(Source, Routes)> {
     let mut redis = Box::new(Redis::connect(url, arguments.source_ca.as_deref(), runtime()?)?);
-    redis.warn_if_clustered();
     let named = url.database().or(arguments.database.db);
     let routes = match named {
         Some(from) => {
@@ -373,16 +391,16 @@ fn check_sizes(
 
 /// Copies the keys, and returns the function libraries.
 fn copy(
-    source: Source,
+    source: &mut Source,
     routes: &Routes,
     arguments: &Arguments,
     loader: &mut Loader,
     tally: &mut Tally,
 ) -> anyhow::Result<Vec<Library>> {
     let libraries = match source {
-        Source::File { input, records, .. } => copy_file(input, records, routes, arguments, loader, tally)?,
+        Source::File { input, records, .. } => copy_file(input, *records, routes, arguments, loader, tally)?,
         Source::Redis {
-            mut redis,
+            redis,
             clock_offset_ms,
             ..
         } => {
@@ -395,7 +413,7 @@ fn copy(
                     tally,
                     &mut |mut record: Record| {
                         counter.inc(u64::from(!record.more));
-                        record.shift_expiries(clock_offset_ms);
+                        record.shift_expiries(*clock_offset_ms);
                         loader.load(Record { database, ..record })
                     },
                 )?;
@@ -410,7 +428,7 @@ fn copy(
 }
 
 fn copy_file(
-    input: Input,
+    input: &mut Input,
     records: u64,
     routes: &Routes,
     arguments: &Arguments,
@@ -432,8 +450,8 @@ fn copy_file(
     };
     match input {
         Input::Other(file) => file::read(file, arguments.format, tally, load),
-        Input::Backup(mut reader) => {
-            let summary = backup::read_file(&mut reader, &mut load)?;
+        Input::Backup(reader) => {
+            let summary = backup::read_file(reader, &mut load)?;
             bar.finish_and_clear();
             summary.report_left_behind();
             Ok(summary.libraries)

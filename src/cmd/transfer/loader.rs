@@ -19,6 +19,7 @@ use super::library::{self, Library};
 use super::record::{Record, quoted, unix_ms, weight};
 use super::senders::{Outcome, Senders, Transaction};
 use super::server::{Cluster, Server, info_field};
+use super::session::Session;
 use super::stream::Part;
 use super::tally::Tally;
 use crate::cmd::remote::{Reply, Request, request};
@@ -71,8 +72,7 @@ pub(super) struct Loader {
     policy: Policy,
     /// The database of the batch; `None` until one is selected.
     database: Option<u32>,
-    session: i64,
-    sequence: u64,
+    session: Session,
     /// The end of the staging keys' names.
     suffix: String,
     /// How far the cluster's clock is ahead of this machine's.
@@ -100,18 +100,21 @@ pub(super) struct Loader {
 impl Loader {
     pub(super) fn new(mut cluster: Cluster, policy: Policy) -> Result<Loader> {
         let session = match policy.dry_run {
-            true => 0,
-            false => open_session(&mut cluster)?,
+            true => Session::default(),
+            false => Session::open(&mut cluster)?,
         };
+        Loader::in_session(cluster, session, policy)
+    }
+
+    pub(super) fn in_session(mut cluster: Cluster, session: Session, policy: Policy) -> Result<Loader> {
         Ok(Loader {
             level: cluster.read_level().unwrap_or(FeatureLevel::LATEST),
             clock_offset_ms: cluster.clock_offset_ms()?.unwrap_or(0),
             cluster,
             policy,
             database: None,
+            suffix: format!(".raftline-import-{}", session.id),
             session,
-            sequence: 0,
-            suffix: format!(".raftline-import-{session}"),
             commands: Vec::new(),
             steps: Vec::new(),
             batch_bytes: 0,
@@ -430,11 +433,10 @@ impl Loader {
                 .push([request!["DEL"], take(&mut self.leftovers)].concat());
         }
         self.batch_bytes = 0;
-        self.sequence += 1;
         let transaction = Transaction {
             database: self.database.unwrap_or(0),
             commands: take(&mut self.commands),
-            exec: request!["SEQ", self.session.to_string(), self.sequence.to_string(), "EXEC"],
+            exec: self.session.wrap(request!["EXEC"]),
         };
         (transaction, take(&mut self.steps))
     }
@@ -518,9 +520,12 @@ impl Loader {
             let reply = match existing.contains(&library.name) {
                 true => Reply::error(EXISTS),
                 false if self.policy.dry_run => Reply::Nil,
-                false => self.cluster.read(load)?,
+                false => self.cluster.read(self.session.wrap(load))?,
             };
-            match (reply.is_temporary(), reply.into_result()) {
+            match (
+                reply.is_temporary() || reply.is_import_rejection(),
+                reply.into_result(),
+            ) {
                 (_, Ok(_)) => loaded += 1,
                 (false, Err(error)) => library::report_skipped(library, &error.to_string()),
                 (true, Err(error)) => {
@@ -531,28 +536,24 @@ impl Loader {
         Ok(loaded)
     }
 
-    /// Reports the skipped keys and returns the number imported. What cannot be cleaned up expires.
-    pub(super) fn close(mut self) -> u64 {
+    /// Waits for the batches in flight, reports the skipped keys, and returns the number imported.
+    pub(super) fn finish(&mut self) -> u64 {
         while !self.in_flight.is_empty() {
             self.collect(self.in_flight.len() - 1).ok();
-        }
-        if !self.policy.dry_run {
-            let closed = self
-                .cluster
-                .call(&request!["SESSION", "CLOSE", self.session.to_string()]);
-            if let (Ok(_), Some(staging)) = (closed, self.staged) {
-                self.cluster.call(&request!["DEL", staging]).ok();
-            }
         }
         self.tally.report();
         self.imported
     }
-}
 
-fn open_session(cluster: &mut Cluster) -> Result<i64> {
-    match cluster.call(&request!["SESSION", "OPEN"]) {
-        Err(error) if error.to_string().starts_with("ERR unknown command") => Err(error
-            .context("--addr is not a raftline node; `raftline export redis://HOST` copies keys to Redis")),
-        reply => reply?.into_integer(),
+    /// Like [`Loader::finish`], and closes the session. What cannot be cleaned up expires.
+    pub(super) fn close(mut self) -> u64 {
+        let imported = self.finish();
+        if !self.policy.dry_run
+            && self.session.close(&mut self.cluster).is_ok()
+            && let Some(staging) = self.staged
+        {
+            self.cluster.call(&request!["DEL", staging]).ok();
+        }
+        imported
     }
 }

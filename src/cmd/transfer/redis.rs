@@ -10,6 +10,7 @@ use bytes::Bytes;
 use tokio::runtime::Runtime;
 
 use super::server::{REQUEST_LIMIT, Server, databases_with_keys, info_field};
+use super::slots;
 use crate::base::address::is_address;
 use crate::base::escape::hex_digit;
 use crate::cmd::remote::{Link, REQUIRES_TLS, Reply, Request, request};
@@ -144,16 +145,16 @@ impl Redis {
             !matches!(&info, Reply::Error(text) if String::from_utf8_lossy(text).contains(REQUIRES_TLS)),
             "{REQUIRES_TLS}; use a rediss:// URL"
         );
-        if let Some(info) = info.as_string() {
-            redis.databases = Some(databases_with_keys(info));
-            redis.is_clustered = String::from_utf8_lossy(info).contains("cluster_enabled:1");
-        }
+        redis.databases = info.as_string().map(|info| databases_with_keys(info));
+        redis.is_clustered = slots::is_clustered(&info);
         Ok(redis)
     }
 
-    pub(super) fn warn_if_clustered(&self) {
-        if self.is_clustered {
-            warn("this server is part of a Redis Cluster; import from each master in turn");
+    /// See [`slots::shortfall`].
+    pub(super) fn shortfall(&mut self) -> Result<Option<String>> {
+        match self.is_clustered {
+            true => self.read(request!["CLUSTER", "NODES"]).map(slots::shortfall),
+            false => Ok(None),
         }
     }
 

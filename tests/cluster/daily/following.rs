@@ -307,6 +307,7 @@ fn while_the_ttls_are_set_a_deletion_is_applied_and_a_write_fails_the_switch() {
         cluster.cont(1);
         assert_eq!(exit_code(&mut import), Some(code), "{late}");
         assert_eq!(ask(copy, "EXISTS kept deleted late"), "1");
+        expect(&cluster, "raftline cli DEL absent", code, &[]);
     }
     wait_for_output(&cluster, "not safe to switch: Redis was written to", 1);
 }
@@ -362,4 +363,175 @@ fn an_import_that_cannot_be_whole_stops_and_names_the_cause() {
         wait_for_output(&cluster, cause, 1);
         wait_for_output(&cluster, "not safe to switch", count);
     }
+}
+
+const REJECTED: &str = "READONLY an unfinished import owns the cluster";
+const PROBLEM: &str = "an unfinished import owns the cluster, so other writers get READONLY";
+
+#[test]
+fn other_writers_are_rejected_until_the_switch() {
+    let Some(source) = start_source(Product::Redis7, &[]) else {
+        return;
+    };
+    let cluster = start_cluster(3);
+    ask(source.address(), "SET session old EX 9000; RPUSH jobs one");
+    let mut import = follow(&cluster, &source, 1);
+    let follower = cluster.client_address(cluster.ids_without(cluster.leader())[0]);
+    let cli = |command: &str| format!("raftline cli --addr {follower} {command}");
+    for write in [
+        "SET session new EX 3600",
+        "FLUSHALL",
+        "BLPOP jobs 1",
+        "EVAL \"redis.pcall('DEL', 'session')\" 0",
+        "FUNCTION LOAD \"#!lua name=l\nredis.register_function('f', function() end)\"",
+    ] {
+        expect(&cluster, &cli(write), 1, &[REJECTED]);
+    }
+    expect(&cluster, &procedure(&source), 1, &[REJECTED]);
+    expect(
+        &cluster,
+        &procedure(&source).replace("--follow", ""),
+        1,
+        &[REJECTED],
+    );
+    assert_eq!(ask(follower, "EVAL return(redis.call('GET','session')) 0"), "old");
+    assert_eq!(
+        ask(
+            follower,
+            "PUBLISH c m; CONFIG SET databases 20; MULTI; LLEN jobs; EXEC"
+        ),
+        "[1]"
+    );
+    expect(&cluster, "raftline status", 1, &[PROBLEM]);
+
+    signal(&cluster, &import, "INT");
+    assert_eq!(exit_code(&mut import), Some(0));
+    expect(&cluster, "raftline import --abort", 0, &["nothing was deleted"]);
+    assert_same(source.address(), follower);
+    assert_eq!(ask(follower, "SET session new GET"), "old");
+    assert!(!ask(follower, "STATUS").contains(PROBLEM));
+}
+
+#[test]
+fn a_hangup_leaves_a_problem_until_the_import_is_finished() {
+    let Some(source) = start_source(Product::Redis7, &[]) else {
+        return;
+    };
+    let cluster = start_cluster(1);
+    ask(source.address(), "SET lock a EX 9000");
+    // The tests themselves may run under nohup.
+    let mut import = spawn(
+        &cluster,
+        1,
+        &format!("env --default-signal=HUP {}", procedure(&source)),
+    );
+    wait_for_output(&cluster, "caught up", 1);
+    signal(&cluster, &import, "HUP");
+    assert_eq!(exit_code(&mut import), Some(1));
+    wait_for_output(&cluster, "received SIGHUP", 1);
+    wait_for_output(&cluster, "until you run raftline import --finish", 1);
+    expect(&cluster, "raftline status", 1, &[PROBLEM, "--finish"]);
+    expect(&cluster, "raftline import --finish", 0, &["accepts writes"]);
+    assert!(!cluster.page(1).contains(PROBLEM));
+    assert_same(source.address(), cluster.client_address(1));
+}
+
+#[test]
+fn a_superseded_import_changes_nothing_and_is_not_safe_to_switch() {
+    let Some(source) = start_source(Product::Redis7, &[]) else {
+        return;
+    };
+    let cluster = start_cluster(1);
+    ask(source.address(), "SET order open");
+    let mut idle = follow(&cluster, &source, 1);
+    expect(&cluster, "raftline import --abort", 0, &["deleted 1 key"]);
+    let mut busy = follow(&cluster, &source, 2);
+    signal(&cluster, &idle, "INT");
+    assert_eq!(exit_code(&mut idle), Some(1));
+    expect(&cluster, "raftline cli SET order paid", 1, &[REJECTED]);
+    expect(
+        &cluster,
+        "raftline import --finish; raftline cli SET order paid",
+        0,
+        &[],
+    );
+    ask(source.address(), "DEL order");
+    assert_eq!(exit_code(&mut busy), Some(1));
+    wait_for_output(&cluster, "not safe to switch: this import no longer owns", 2);
+    assert_eq!(ask(cluster.client_address(1), "GET order"), "paid");
+}
+
+#[test]
+fn an_incomplete_copy_can_only_be_aborted() {
+    let Some(source) = start_source(Product::Redis7, &[]) else {
+        return;
+    };
+    let cluster = start_cluster(1);
+    ask(source.address(), &format!("MSET short v {} v", "k".repeat(5000)));
+    for command in [&procedure(&source), "raftline import --finish", "raftline status"] {
+        expect(&cluster, command, 1, &["incomplete", "raftline import --abort"]);
+    }
+    expect(&cluster, "raftline import --abort", 0, &["deleted 1 key"]);
+    assert_eq!(ask(cluster.client_address(1), "SET mine v; DBSIZE"), "1");
+}
+
+#[test]
+fn below_level_4_an_import_can_be_finished_but_not_started() {
+    let Some(source) = start_source(Product::Redis7, &[]) else {
+        return;
+    };
+    let cluster = Cluster::builder(1)
+        .set("cluster", "max_feature_level = 3")
+        .start()
+        .flushed();
+    expect(
+        &cluster,
+        &procedure(&source),
+        1,
+        &["feature level 4", "omit --follow"],
+    );
+    let (copy, time) = (cluster.client_address(1), 4_000_000_000_000_u64);
+    ask(copy, &format!("SET held v PXAT {}", time + (1 << 45)));
+    expect(&cluster, "raftline import --finish", 0, &["have their TTLs"]);
+    assert_eq!(ask(copy, "PEXPIRETIME held"), time.to_string());
+}
+
+#[test]
+fn a_source_that_lacks_slots_is_never_safe_to_switch() {
+    let arguments = [
+        "--cluster-enabled",
+        "yes",
+        "--cluster-require-full-coverage",
+        "no",
+    ];
+    let Some(source) = start_source(Product::Redis7, &arguments) else {
+        return;
+    };
+    let (cluster, address, command) = (start_cluster(1), source.address(), procedure(&source));
+    ask(address, "CLUSTER ADDSLOTSRANGE 0 5460");
+    wait_for("Redis to serve its slots", SOON, || {
+        ask(address, "CLUSTER INFO")
+            .contains("cluster_state:ok")
+            .then_some(())
+    });
+    ask(address, "SET b v");
+    let third = "has only 5461 of the 16384 slots";
+    expect(
+        &cluster,
+        &command.replace("--follow", ""),
+        0,
+        &["imported 1 key;", third],
+    );
+    expect(&cluster, &command, 1, &["nothing was imported", third]);
+
+    ask(address, "CLUSTER ADDSLOTSRANGE 5461 16383");
+    for (count, (change, code)) in (1..).zip([("PING", 0), ("CLUSTER DELSLOTS 7", 1)]) {
+        ask(cluster.client_address(1), "FLUSHALL");
+        let mut import = follow(&cluster, &source, count);
+        ask(address, change);
+        signal(&cluster, &import, "INT");
+        assert_eq!(exit_code(&mut import), Some(code));
+    }
+    wait_for_output(&cluster, "not safe to switch", 1);
+    wait_for_output(&cluster, "has only 16383 of", 1);
 }

@@ -6,11 +6,10 @@ use anyhow::{Result, bail, ensure};
 use bytes::{Buf, Bytes};
 use indicatif::HumanBytes;
 
-use super::expiry::hold;
 use super::queue::Message;
 use super::shared::Shared;
 use super::{Follower, POLL};
-use crate::cmd::remote::request;
+use crate::cmd::transfer::held::hold;
 use crate::cmd::transfer::library::and_libraries;
 use crate::cmd::transfer::loader::{Loader, Policy};
 use crate::cmd::transfer::rdb_reader::{self, Contents};
@@ -83,16 +82,15 @@ impl Follower {
             read: 0,
             end: None,
         };
-        let (mut loader, mut tally) = (
-            Loader::new(self.writer.cluster().connect_again()?, POLICY)?,
-            Tally::default(),
-        );
+        let cluster = self.writer.cluster().connect_again()?;
+        let mut loader = Loader::in_session(cluster, self.writer.session(), POLICY)?;
+        let mut tally = Tally::default();
         let loaded = self.load_file(&mut download, &mut loader, &mut tally);
         // No batch may still be in flight when the next copy clears the cluster.
         let flushed = loader.flush();
         let imported = shared.without_status(|| {
             tally.report();
-            loader.close()
+            loader.finish()
         });
         if matches!(download.end, Some(Message::Copy { .. })) {
             return flushed.map(|()| download.end);
@@ -111,6 +109,7 @@ impl Follower {
             .get(b"repl-stream-db".as_slice())
             .and_then(|number| parse_integer(number));
         self.database = database.and_then(|number| number.try_into().ok()).unwrap_or(0);
+        self.writer.complete_copy()?;
         (self.offset, self.verified) = (offset, None);
         (self.is_whole, self.has_new_writes) = (true, true);
         self.has_omissions = !tally.is_empty();
@@ -170,9 +169,8 @@ impl Follower {
     fn clear(&mut self) -> Result<()> {
         self.is_whole = false;
         if self.copies > 1 {
-            self.writer
-                .add(0, vec![request!["FLUSHALL"], request!["FUNCTION", "FLUSH"]])?;
+            self.writer.delete_copy()?;
         }
-        self.writer.flush()
+        Ok(())
     }
 }

@@ -1,10 +1,12 @@
 //! `raftline import --follow`: replicates a Redis server into a cluster until it is stopped.
 //!
 //! One thread is the `replica`, which fills the `queue`. The main thread empties it: it loads each `copy`, and passes
-//! the changes through `rewrite` to the `writer`. `expiry` keeps keys from expiring meanwhile.
+//! the changes through `rewrite` to the `writer`. Meanwhile, `ownership` keeps other writers out, and no key expires
+//! until `expiry` releases them.
 
 mod copy;
 mod expiry;
+mod ownership;
 mod queue;
 mod replica;
 mod rewrite;
@@ -18,22 +20,23 @@ use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use bytes::{Bytes, BytesMut};
 use indicatif::{HumanBytes, HumanCount};
 
 use self::queue::Message;
 use self::replica::Replica;
 use self::rewrite::rewrite;
-use self::shared::{Shared, UNFINISHED};
-use self::writer::{Writer, describe};
+use self::shared::Shared;
+use self::writer::{Superseded, Writer, describe};
 use super::library;
 use super::redis::Url;
 use super::server::{Cluster, Server, significant_skew_ms};
 use super::tally::keys;
 use crate::cmd::remote::{Decoder, Request};
 use crate::cmd::{Failure, NodeArguments, runtime, tell};
-use crate::kv::FeatureLevel;
+
+pub(super) use self::ownership::{abort, finish};
 
 /// How long the main thread waits for a message before it checks for signals.
 const POLL: Duration = Duration::from_millis(100);
@@ -47,17 +50,24 @@ const QUIET: Duration = Duration::from_secs(1);
 const CONFIRM_LIMIT: Duration = Duration::from_secs(30);
 
 pub(super) fn run(nodes: &NodeArguments, url: Url, ca: Option<&Path>) -> Result<(), Failure> {
-    let (tls, cluster) = (url.tls_client(ca)?, Cluster::connect(nodes, "import")?);
+    let (tls, mut cluster) = (url.tls_client(ca)?, Cluster::connect(nodes, "import")?);
     let shared = Arc::new(Shared::new()?);
-    let mut follower = Follower::new(cluster, shared.clone());
-    follower.check_destination().context("nothing was imported")?;
+    let (mut replica, runtime) = (Replica::new(url, tls, shared.clone()), runtime()?);
+    runtime
+        .block_on(replica.check_source())
+        .context("nothing was imported")?;
     shared.clone().handle_signals()?;
-    let (replica, runtime) = (Replica::new(url, tls, shared.clone()), runtime()?);
-    thread::Builder::new()
+    let session = ownership::begin(&mut cluster).context("nothing was imported")?;
+    let mut follower = Follower::new(Writer::new(cluster, session, shared.clone()), shared.clone());
+    let started = thread::Builder::new()
         .name("replica".into())
-        .spawn(move || runtime.block_on(replica.run()))?;
-    let followed = follower.follow();
-    let result = follower.conclude(followed);
+        .spawn(move || runtime.block_on(replica.run()));
+    let followed = started
+        .context("cannot start a thread")
+        .and_then(|_| follower.follow());
+    let result = follower
+        .conclude(followed)
+        .map_err(|error| follower.abandon(error));
     follower.writer.close();
     shared.clear_status();
     let except = if follower.has_omissions {
@@ -69,17 +79,6 @@ pub(super) fn run(nodes: &NodeArguments, url: Url, ca: Option<&Path>) -> Result<
         "safe to switch: the cluster has all data of Redis{except}: {}",
         keys(result?)
     ))
-}
-
-/// `raftline import --finish`: releases the expiries that a killed import has left held.
-pub(super) fn finish(nodes: &NodeArguments) -> Result<(), Failure> {
-    let (cluster, shared) = (Cluster::connect(nodes, "import")?, Arc::new(Shared::new()?));
-    let mut writer = Writer::new(cluster, shared.clone());
-    let result = expiry::release(&mut writer, 0, true, &shared);
-    writer.close();
-    shared.clear_status();
-    result.context("cannot set the TTLs")?;
-    tell("all keys have their TTLs")
 }
 
 /// Times are measured from the start of the import.
@@ -107,9 +106,9 @@ struct Follower {
 }
 
 impl Follower {
-    fn new(cluster: Cluster, shared: Arc<Shared>) -> Follower {
+    fn new(writer: Writer, shared: Arc<Shared>) -> Follower {
         Follower {
-            writer: Writer::new(cluster, shared.clone()),
+            writer,
             shared,
             copies: 0,
             is_whole: false,
@@ -124,26 +123,6 @@ impl Follower {
             is_caught_up: false,
             is_stopping: false,
         }
-    }
-
-    /// The source's deletions, and each new copy, would destroy any other data.
-    fn check_destination(&mut self) -> Result<()> {
-        let level = self.writer.cluster().read_level().unwrap_or(FeatureLevel::LATEST);
-        ensure!(
-            level >= FeatureLevel::V3,
-            "--follow needs an upgrade of the cluster"
-        );
-        let (count, libraries) = (
-            self.writer.count_keys()?,
-            library::names(self.writer.cluster())?.len(),
-        );
-        ensure!(
-            count == 0 && libraries == 0,
-            "--follow needs an empty cluster, but this one has {}{}; to delete them, run FLUSHALL and FUNCTION FLUSH",
-            keys(count),
-            library::and_libraries(libraries)
-        );
-        Ok(())
     }
 
     /// Returns once a stop has been requested, the source is quiet, and the cluster has all its changes.
@@ -272,15 +251,16 @@ impl Follower {
         Ok(())
     }
 
-    /// Releases the expiries of a complete copy. Returns the number of keys if the copy has every change.
+    /// Releases the expiries of a complete copy. If it has every change, ends the import and returns its size in keys.
     fn conclude(&mut self, followed: Result<()>) -> Result<u64> {
         if self.copies == 0 {
             return followed.map(|()| 0).context("nothing was imported");
         }
         if !self.is_whole {
-            return followed
-                .map(|()| 0)
-                .context("the copy is incomplete; delete it before you start again");
+            return followed.map(|()| 0).context("the copy is incomplete");
+        }
+        if followed.as_ref().is_err_and(anyhow::Error::is::<Superseded>) {
+            return followed.map(|()| 0).context("not safe to switch");
         }
         let released = self.writer.flush().and(self.release());
         if let (Err(error), Err(_)) = (&released, &followed) {
@@ -293,9 +273,28 @@ impl Follower {
             }
             None => "not safe to switch: the cluster lacks changes since the copy".into(),
         })?;
-        released?;
-        self.confirm().context("not safe to switch")?;
-        self.writer.count_keys()
+        released
+            .and_then(|()| self.confirm())
+            .context("not safe to switch")?;
+        let count = self.writer.count_keys()?;
+        self.writer.end_import().context("not safe to switch")?;
+        Ok(count)
+    }
+
+    /// After a failure, ends an import that has left no data. Otherwise the operator decides, and the error says how.
+    fn abandon(&mut self, error: anyhow::Error) -> anyhow::Error {
+        if error.is::<Superseded>() {
+            return error;
+        }
+        let is_empty = self.writer.count_keys().is_ok_and(|count| count == 0)
+            && library::names(self.writer.cluster()).is_ok_and(|names| names.is_empty());
+        let remedy = match is_empty.then(|| self.writer.end_import()) {
+            Some(Ok(())) => return error,
+            Some(Err(cause)) if cause.is::<Superseded>() => return error,
+            _ if self.is_whole => "--finish to keep its data, or --abort to delete it",
+            _ => "--abort",
+        };
+        anyhow!("{error:#}; the cluster rejects writes until you run raftline import {remedy}")
     }
 
     fn release(&mut self) -> Result<()> {
@@ -308,7 +307,7 @@ impl Follower {
             let skew_ms = significant_skew_ms(skew_ms, |line| self.shared.say(line));
             expiry::release(&mut self.writer, skew_ms, self.has_field_expiries, &self.shared)
         };
-        release().context(UNFINISHED)
+        release().context("cannot set the TTLs")
     }
 
     /// Confirms that the source had no writes while the expiries were released, and applies its deletions since.

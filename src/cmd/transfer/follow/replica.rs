@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use bytes::{Bytes, BytesMut};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
@@ -16,6 +16,7 @@ use crate::cmd::remote::{Decoder, Link, REPLY_MAX_BYTES, Reply, encode_request, 
 use crate::cmd::transfer::record::{quoted, unix_ms};
 use crate::cmd::transfer::redis::Url;
 use crate::cmd::transfer::server::{CLOCK_TOLERANCE_MS, REQUEST_LIMIT, info_field, time_ms};
+use crate::cmd::transfer::slots;
 use crate::net::TlsClient;
 
 /// The default of Redis's `repl-timeout`.
@@ -32,9 +33,12 @@ const VALKEY_VERSION: &str = "9.0.0";
 const NO_REPLICATION: &str =
     "it does not allow replication; to copy it with the writers stopped, omit --follow";
 
+const NEEDS_ALL_SLOTS: &str =
+    "--follow needs one server with all keys: stop the writers, and import each master without --follow";
+
 /// Marks an error that a new link would meet again.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot continue to replicate")]
+#[error("cannot replicate")]
 struct Fatal;
 
 pub(super) struct Replica {
@@ -47,6 +51,8 @@ pub(super) struct Replica {
     offset: Option<u64>,
     /// The number of copies that have started.
     copies: u64,
+    /// Whether the source is part of a Redis Cluster.
+    is_clustered: bool,
     /// The last problem that was reported, so that retries do not repeat it.
     problem: String,
 }
@@ -60,6 +66,7 @@ impl Replica {
             history: String::new(),
             offset: None,
             copies: 0,
+            is_clustered: false,
             problem: String::new(),
         }
     }
@@ -100,21 +107,45 @@ impl Replica {
         .await
     }
 
-    async fn replicate(&mut self) -> Result<Infallible> {
+    /// Fails if the source is unreachable or has only a part of the keys.
+    pub(super) async fn check_source(&mut self) -> Result<()> {
+        let connected = self.connect().await.map(drop);
+        connected.with_context(|| format!("Redis at {}", self.url.address()))
+    }
+
+    /// Returns a link, and the reply to `INFO`.
+    async fn connect(&mut self) -> Result<(Link, Reply)> {
         let mut link = self.open(REQUEST_LIMIT).await?;
         let info = self.read_info(&mut link, "default", REQUEST_LIMIT).await?;
         ensure!(
             info.code() != Some(b"NOAUTH"),
             "it requires a password; set REDISCLI_AUTH"
         );
+        self.is_clustered = slots::is_clustered(&info);
+        self.check_slots(&mut link, REQUEST_LIMIT).await?;
+        Ok((link, info))
+    }
+
+    /// A key that moves to another master arrives as a deletion, so only the slots show that the source is partial.
+    async fn check_slots(&self, link: &mut Link, limit: Duration) -> Result<()> {
+        if !self.is_clustered {
+            return Ok(());
+        }
+        let nodes = link.call(&request!["CLUSTER", "NODES"], Some(limit)).await?;
+        if nodes.is_temporary() {
+            return nodes.into_result().map(drop);
+        }
+        slots::shortfall(nodes).map_or(Ok(()), |reason| {
+            Err(anyhow!("it {reason}; {NEEDS_ALL_SLOTS}").context(Fatal))
+        })
+    }
+
+    async fn replicate(&mut self) -> Result<Infallible> {
+        let (mut link, info) = self.connect().await?;
         let reply = self.request_sync(&mut link).await?;
         let info = info
             .into_result()
             .context("--follow needs INFO to measure the lag")?;
-        if self.copies == 0 && info_field(&info, "cluster_enabled") == Some("1") {
-            self.shared
-                .say("this server is part of a Redis Cluster; only its own keys are copied");
-        }
         match (reply.split(' ').collect::<Vec<_>>().as_slice(), self.offset) {
             (["+CONTINUE", history @ ..], Some(_)) => {
                 if let Some(history) = history.first() {
@@ -260,6 +291,7 @@ impl Replica {
                 self.problem.clear();
                 Ok(Some(offset))
             }
+            Err(error) if error.is::<Fatal>() => Err(error),
             Err(error) => {
                 self.report(format!("cannot measure the lag: {error:#}"));
                 Ok(None)
@@ -276,6 +308,8 @@ impl Replica {
             .read_info(&mut link, "replication", PROBE_LIMIT)
             .await?
             .into_result()?;
+        // After the offset, so that the check covers all changes up to it.
+        self.check_slots(&mut link, PROBE_LIMIT).await?;
         *probe = Some(link);
         let is_stale = info_field(&info, "master_link_status") == Some("down");
         ensure!(

@@ -1,14 +1,14 @@
 //! Turns a command of the replication stream into commands with the same effect on the cluster.
 //!
-//! Expiries become absolute and [held](super::expiry). Options that only a replica accepts are removed, and so are
+//! Expiries become absolute and held. Options that only a replica accepts are removed, and so are
 //! conditions that must have held for the command to be replicated. Pops become trims, because a session caches only
 //! small replies. Any other command passes unchanged, and the cluster rejects it if it lacks it.
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 
-use super::expiry::{FAR_MS, hold};
 use crate::cmd::remote::{Request, request};
+use crate::cmd::transfer::held::{FAR_MS, hold};
 use crate::cmd::transfer::rdb_reader;
 use crate::cmd::transfer::record::quoted;
 use crate::cmd::transfer::tally::Tally;

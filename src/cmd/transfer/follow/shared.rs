@@ -13,13 +13,12 @@ use tokio::sync::watch;
 
 use super::queue::Queue;
 use crate::base::lock;
+use crate::base::platform::is_ignored;
 use crate::cmd::{progress, runtime, warn};
 use crate::server::Signals;
 
 /// How often the status is printed if standard error is not a terminal.
 const STATUS_INTERVAL: Duration = Duration::from_secs(10);
-
-pub(super) const UNFINISHED: &str = "keys do not expire until you run raftline import --finish";
 
 pub(super) struct Shared {
     pub queue: Queue,
@@ -52,20 +51,32 @@ impl Shared {
         self.started.elapsed()
     }
 
-    /// The first signal requests a stop, the second aborts the import, and the third ends the process.
+    /// The first signal requests a stop, the second aborts the import, and the third ends the process. SIGHUP always
+    /// aborts, because it does not mean that the operator has stopped the writers.
     pub(super) fn handle_signals(self: Arc<Self>) -> Result<()> {
+        let mut handled = vec![Signal::INT, Signal::TERM];
+        // A handler would undo `nohup`.
+        handled.extend((!is_ignored(Signal::HUP)).then_some(Signal::HUP));
         let runtime = runtime()?;
-        let mut signals = runtime.block_on(async { Signals::listen(&[Signal::INT, Signal::TERM]) })?;
+        let mut signals = runtime.block_on(async { Signals::listen(&handled) })?;
         thread::Builder::new().name("signals".into()).spawn(move || {
-            runtime.block_on(signals.next());
-            self.stop_requested.get_or_init(|| self.elapsed());
-            runtime.block_on(signals.next());
-            self.is_aborted.store(true, Ordering::Relaxed);
-            runtime.block_on(signals.next());
-            self.say(UNFINISHED);
-            std::process::exit(130)
+            loop {
+                self.on_signal(runtime.block_on(signals.next()));
+            }
         })?;
         Ok(())
+    }
+
+    fn on_signal(&self, signal: Signal) {
+        if signal == Signal::HUP {
+            self.say("received SIGHUP; stopping without a switch");
+            self.is_aborted.store(true, Ordering::Relaxed);
+        } else if self.is_aborted() {
+            self.say("the import is unfinished; see raftline status");
+            std::process::exit(130)
+        } else if self.stop_requested.set(self.elapsed()).is_err() {
+            self.is_aborted.store(true, Ordering::Relaxed);
+        }
     }
 
     /// When the first signal arrived.

@@ -3,7 +3,7 @@
 use std::mem::take;
 use std::sync::Arc;
 use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
@@ -12,6 +12,7 @@ use super::shared::Shared;
 use crate::cmd::remote::{Reply, Request, request};
 use crate::cmd::transfer::record::{quoted, weight};
 use crate::cmd::transfer::server::{Cluster, Server, Unavailable};
+use crate::cmd::transfer::session::Session;
 use crate::kv::REMEMBERED_MAX_BYTES;
 
 /// Small enough not to delay other clients' writes noticeably.
@@ -22,8 +23,6 @@ const REPLY_BYTES: usize = REMEMBERED_MAX_BYTES / 2;
 const REPLY_BYTES_PER_ARGUMENT: usize = 32;
 /// Runs a command whose reply a session could not cache.
 const WITHOUT_REPLY: &str = "redis.call(unpack(ARGV))";
-/// A session that has been idle for this long is replaced, well before it expires.
-const SESSION_IDLE_MAX: Duration = Duration::from_secs(600);
 /// A leader that stalls can make any script exceed its time limit.
 const SCRIPT_ATTEMPTS: usize = 20;
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -93,6 +92,12 @@ fn limit_replies(commands: &mut [(u32, Request)]) -> Cost {
     cost
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "this import no longer owns the cluster: another client has finished it, aborted it or closed its session"
+)]
+pub(super) struct Superseded;
+
 pub(super) struct Writer {
     cluster: Cluster,
     shared: Arc<Shared>,
@@ -100,9 +105,7 @@ pub(super) struct Writer {
     home: u32,
     /// The cluster has at least this many databases.
     databases: u32,
-    /// The ID of the session, and when it was last used.
-    session: Option<(i64, Instant)>,
-    sequence: u64,
+    session: Session,
     batch: Vec<Request>,
     /// The database at the end of the batch.
     selected: Option<u32>,
@@ -110,14 +113,13 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub(super) fn new(cluster: Cluster, shared: Arc<Shared>) -> Writer {
+    pub(super) fn new(cluster: Cluster, session: Session, shared: Arc<Shared>) -> Writer {
         Writer {
             cluster,
             shared,
             home: 0,
             databases: 0,
-            session: None,
-            sequence: 0,
+            session,
             batch: Vec::new(),
             selected: None,
             cost: Cost::default(),
@@ -127,6 +129,10 @@ impl Writer {
     /// For reads, which do not see the batch.
     pub(super) fn cluster(&mut self) -> &mut Cluster {
         &mut self.cluster
+    }
+
+    pub(super) fn session(&self) -> Session {
+        self.session.clone()
     }
 
     /// Selects the database for reads.
@@ -204,14 +210,7 @@ impl Writer {
             return Ok(());
         }
         batch.push(request!["SELECT", self.home.to_string()]);
-        let session = match self.session {
-            Some((session, used)) if used.elapsed() < SESSION_IDLE_MAX => session,
-            _ => self
-                .retry(|cluster| cluster.try_call(&request!["SESSION", "OPEN"]))?
-                .into_integer()?,
-        };
-        self.sequence += 1;
-        let exec = request!["SEQ", session.to_string(), self.sequence.to_string(), "EXEC"];
+        let exec = self.session.wrap(request!["EXEC"]);
         let mut replies = Reply::Nil;
         for _ in 0..SCRIPT_ATTEMPTS {
             replies = self.retry(|cluster| cluster.try_transact(batch.clone(), &exec))?;
@@ -219,7 +218,10 @@ impl Writer {
                 break;
             }
         }
-        self.session = Some((session, Instant::now()));
+        ensure!(
+            !replies.is_import_rejection() && replies.code() != Some(b"NOSESSION"),
+            Superseded
+        );
         for (command, reply) in batch
             .iter()
             .zip(replies.into_list().context("the cluster rejected a change")?)
@@ -248,13 +250,35 @@ impl Writer {
         }
     }
 
-    /// A session that cannot be closed expires.
+    /// Deletes all keys and libraries.
+    pub(super) fn delete_copy(&mut self) -> Result<()> {
+        self.run(vec![
+            request!["IMPORT", "COPYING"],
+            request!["FLUSHALL"],
+            request!["FUNCTION", "FLUSH"],
+        ])
+    }
+
+    /// Records that the copy is complete, which `--finish` requires.
+    pub(super) fn complete_copy(&mut self) -> Result<()> {
+        self.run(vec![request!["IMPORT", "COPIED"]])
+    }
+
+    /// Lets other clients write.
+    pub(super) fn end_import(&mut self) -> Result<()> {
+        self.run(vec![request!["IMPORT", "END"]])
+    }
+
+    /// Commits a transaction of its own, once all earlier commands have succeeded.
+    fn run(&mut self, commands: Vec<Request>) -> Result<()> {
+        self.flush()?;
+        self.batch = commands;
+        self.flush()
+    }
+
+    /// A session that cannot be closed expires, or is closed by the next owner of the cluster.
     pub(super) fn close(&mut self) {
-        if let Some((session, _)) = self.session.take() {
-            self.cluster
-                .call(&request!["SESSION", "CLOSE", session.to_string()])
-                .ok();
-        }
+        self.session.close(&mut self.cluster).ok();
     }
 }
 
