@@ -4,6 +4,7 @@
 //! alias compare='cargo bench --features benchmarks --bench compare --'
 //! compare                                    # all suites
 //! compare strings --only 16KiB --rounds 7    # some of the loads
+//! compare apps --only BullMQ                 # needs RAFTLINE_COMPAT: see tests/compat/install.sh
 //! compare --rtt 0,2,20 --plot network.svg    # a delay between the nodes
 //! compare --baseline old/raftline            # another build of raftline
 //! ```
@@ -20,6 +21,7 @@
     clippy::indexing_slicing
 )]
 
+mod apps;
 mod commands;
 mod etcd;
 mod floor;
@@ -45,7 +47,7 @@ use support::tools::which;
 #[derive(Parser)]
 struct Arguments {
     /// The suites to run
-    #[arg(value_enum, default_values = ["strings", "commands", "keys", "collections"])]
+    #[arg(value_enum, default_values = ["apps", "strings", "commands", "keys", "collections"])]
     suites: Vec<Suite>,
     /// Run only the loads whose name contains this text
     #[arg(long, default_value = "")]
@@ -56,7 +58,10 @@ struct Arguments {
     /// Compare the strings and commands suites with this raftline binary instead of the other servers
     #[arg(long, value_name = "FILE", conflicts_with_all = ["rtt", "plot"])]
     baseline: Option<PathBuf>,
-    /// How often each string load is run on each server; the other suites run three times as many short rounds
+    /// The raftline binary that the apps suite measures
+    #[arg(long, value_name = "FILE", default_value = env!("CARGO_BIN_EXE_raftline"))]
+    program: PathBuf,
+    /// How often each app and string load runs on each server; the other suites run three times as many short rounds
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
     /// How long each run of a string load is
@@ -78,6 +83,7 @@ impl Arguments {
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Suite {
+    Apps,
     Strings,
     Commands,
     Keys,
@@ -185,10 +191,11 @@ fn main() {
                 strings(&arguments, &subjects, directory);
             }
             _ if which(&server).is_none() => println!("{suite:?} skipped: {server} is not on the PATH"),
+            (Suite::Apps, None) => apps::run(&arguments),
             (Suite::Commands, _) => commands::run(&arguments),
             (Suite::Keys, None) => sizes::keys(&arguments),
             (Suite::Collections, None) => sizes::collections(&arguments),
-            (Suite::Keys | Suite::Collections, Some(_)) => {}
+            (Suite::Apps | Suite::Keys | Suite::Collections, Some(_)) => {}
         }
     }
 }

@@ -89,8 +89,8 @@ impl<const N: usize> Rounds<N> {
 
 #[derive(Clone, Copy)]
 pub struct Server {
-    address: SocketAddr,
-    pid: u32,
+    pub address: SocketAddr,
+    pub pid: u32,
     follower_pid: Option<u32>,
 }
 
@@ -171,7 +171,7 @@ impl Server {
     }
 }
 
-fn encode(args: &[&str]) -> String {
+pub fn encode(args: &[&str]) -> String {
     let bulks = args.iter().map(|arg| format!("${}\r\n{arg}\r\n", arg.len()));
     format!("*{}\r\n{}", args.len(), bulks.collect::<String>())
 }

@@ -1,9 +1,8 @@
 //! Client-side caching in stock libraries.
 
-use support::cluster::Cluster;
-
-use crate::script::Installation;
 use crate::upgraded;
+use support::cluster::Cluster;
+use support::scripts::Installation;
 
 #[test]
 fn caches_on_a_follower_follow_the_writes_through_every_node() {

@@ -4,15 +4,14 @@
 mod caching;
 mod matrix;
 mod peers;
-mod script;
 mod tooling;
 
 use std::time::Duration;
 
 use raftline::kv::FeatureLevel;
-use script::{Installation, Script};
 use support::client::Reply;
 use support::cluster::Cluster;
+use support::scripts::{Installation, Script};
 use support::tools::require_tool;
 use support::wait::{SOON, let_pass, wait_for};
 

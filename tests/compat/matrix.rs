@@ -24,15 +24,14 @@ use std::sync::mpsc::{self, Receiver};
 use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
+use crate::upgraded;
 use support::client::Client;
 use support::cluster::{Cluster, Host};
 use support::process::KillOnDrop;
+use support::scripts::Installation;
 use support::tools::{require_tool, skip};
 use support::wait::{SOON, let_pass, wait_for, wait_until};
 use tempfile::TempDir;
-
-use crate::script::Installation;
-use crate::upgraded;
 
 const ACTIVITIES: [&str; 3] = ["request", "message", "pop"];
 const PAUSE: Duration = Duration::from_millis(100);

@@ -1,9 +1,8 @@
 //! Libraries that count their peers, in standalone mode.
 
-use support::cluster::Cluster;
-
-use crate::script::Installation;
 use crate::upgraded;
+use support::cluster::Cluster;
+use support::scripts::Installation;
 
 #[test]
 fn socket_io_and_bullmq_find_their_peers_on_other_nodes() {

@@ -7,6 +7,7 @@
 //! | Run real nodes and inject faults | [`cluster`], [`proxy`], [`process`] |
 //! | Talk to a node | [`client`] (line protocol), [`resp`], [`transcript`] |
 //! | Run Redis or Valkey, fill it, and compare two servers | [`datasets`] |
+//! | Run stock client libraries | [`scripts`] |
 //! | Generate load | [`workload`], [`mod@bench`] |
 //! | Check what clients saw | [`history`], [`linearizable`] |
 //! | Wait for a state | [`wait`] |
@@ -28,6 +29,7 @@ pub mod linearizable;
 pub mod process;
 pub mod proxy;
 pub mod resp;
+pub mod scripts;
 pub mod tools;
 pub mod transcript;
 pub mod wait;

@@ -1,13 +1,13 @@
-//! Runs the Python, JavaScript, PHP and Ruby files of this directory.
+//! Runs the Python, JavaScript, PHP and Ruby files of `tests/compat/` and of the benchmarks.
 
 use std::env;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use support::cluster::Cluster;
-use support::process::KillOnDrop;
-use support::tools::skip;
-use support::wait::{SOON, wait_for};
+use crate::cluster::Cluster;
+use crate::process::KillOnDrop;
+use crate::tools::skip;
+use crate::wait::{SOON, wait_for};
 
 /// The directory that `install.sh` has filled.
 pub struct Installation(PathBuf);
@@ -31,11 +31,9 @@ impl Installation {
         self.0.join(name)
     }
 
-    /// The command that runs a script with the installed libraries.
+    /// The command that runs a script with the installed libraries. A relative name is in `tests/compat/`.
     pub fn command(&self, name: &str) -> Command {
-        let script = Path::new(env!("CARGO_MANIFEST_DIR"))
-            .join("tests/compat")
-            .join(name);
+        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../compat").join(name);
         let mut command = Command::new(match name.rsplit('.').next() {
             Some("py") => self.path("venv/bin/python"),
             Some("php") => "php".into(),
