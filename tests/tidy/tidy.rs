@@ -536,3 +536,25 @@ fn paths_are_found_in_code() {
     assert_eq!(used, expected.map(|(line, name)| (line, name.to_string())));
     assert!(begins_function("    pub(crate) async fn f() {") && !begins_function("let fn_name = 1;"));
 }
+
+/// Rewording such an error would make two releases apply a transaction differently.
+#[test]
+fn the_errors_of_limits_keep_their_texts() {
+    let kv = sources()
+        .into_iter()
+        .filter(|source| source.module == "kv" && !source.is_tests);
+    let (table, others): (Vec<_>, Vec<_>) = kv.partition(|source| source.path.ends_with("reply/limit.rs"));
+    let code = others
+        .iter()
+        .filter_map(|source| source.text.split("\nmod tests {").next());
+    let code: String = code.collect();
+    // Some texts are put together from a context, a reason and a number.
+    let prefixes = table[0].text.split('"').skip(1).step_by(2);
+    let parts = prefixes.flat_map(|prefix| prefix.split(" (").next().unwrap().split(": "));
+    report(
+        parts
+            .filter(|part| !code.contains(part))
+            .map(|part| format!("no error says `{part}`"))
+            .collect(),
+    );
+}

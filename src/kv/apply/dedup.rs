@@ -122,7 +122,8 @@ impl Store {
         });
     }
 
-    /// Executes a write and prepares its reply for the cache. Fails without effect if the reply would be too long.
+    /// Executes a write and prepares its reply for the cache. Fails without effect if the reply would be too long,
+    /// or if a transaction is discarded.
     fn execute_and_cache(
         &mut self,
         write: &Write,
@@ -133,6 +134,9 @@ impl Store {
             return Err(answer_too_long(bytes));
         }
         let reply = self.execute_write(write, context);
+        if matches!(&reply, Reply::Error(error) if error.code == Code::ExecAbort) {
+            return Err(reply);
+        }
         let cached = CachedReply::new(write.fingerprint(), &reply);
         Ok((reply, cached))
     }

@@ -11,6 +11,7 @@ pub(super) mod impact;
 pub(super) mod mutation;
 pub(super) mod pace;
 pub(super) mod read;
+mod rollback;
 pub(super) mod scripts;
 pub(super) mod transaction;
 pub(super) mod write;

@@ -1,7 +1,8 @@
 //! Transactions: several steps in one entry, with no other client's command between them.
 //!
 //! The watched revisions are compared when the entry is applied. If one has changed, no step runs. As in Redis, a
-//! failed step does not undo the others. All written keys get the entry's revision.
+//! failed step does not undo the others, unless it exceeds one of our own limits: see `rollback`. All written keys get
+//! the entry's revision.
 //!
 //! Later entries wait for this one, and its reply must fit in one peer frame. A short step can be expensive (`APPEND`
 //! or `GET` on a large value), so every node counts the same costs and rejects a step that would exceed the bounds.
@@ -11,11 +12,12 @@ use std::num::NonZeroU64;
 use bytes::Bytes;
 
 use crate::base::sizes::STEP_REPLIES_BYTES;
+use crate::kv::ops::budget::WorkLimit;
 use crate::kv::ops::scope::invalid_key;
 use crate::kv::ops::{Context, Cost, Source, WriteOp};
 use crate::kv::{
-    Budget, Code, Command, Db, DbMut, LEASE_KEYS_MAX, Mutation, Query, REMEMBERED_MAX_BYTES, Read, Reply,
-    Shape, SizeLimits, Statement, Store, Watch, Write, answer_too_long,
+    Budget, Code, Command, Db, DbMut, FeatureLevel, LEASE_KEYS_MAX, Mutation, Query, REMEMBERED_MAX_BYTES,
+    Read, Reply, Shape, SizeLimits, Statement, Store, Watch, Write, answer_too_long,
 };
 
 /// The maximum number of steps in a transaction. Clients send pipelines as transactions, and this many short steps
@@ -60,6 +62,30 @@ impl Exec<'_> {
         };
         let of_watch = self.watched.iter().find_map(|watch| invalid_key(&watch.key));
         of_watch.or_else(|| self.steps.iter().find_map(of_step))
+    }
+
+    fn run_steps(&self, db: &mut DbMut<'_>, allowance: &mut Allowance, context: &mut Context<'_>) -> Reply {
+        let store = db.read().store();
+        let may_roll_back = store.level() >= FeatureLevel::V4
+            && (context.is_cached || !db.read().is_within_limits(self.steps));
+        let mut checkpoint = may_roll_back.then(|| store.clone());
+        let mut replies = Vec::with_capacity(self.steps.len());
+        for step in self.steps {
+            let reply = db.step(step, allowance, context);
+            if let Err(error) = db.read().store().check_step(&reply) {
+                if let Some(checkpoint) = checkpoint.take() {
+                    db.store_mut().roll_back(checkpoint);
+                    return Reply::error(
+                        Code::ExecAbort,
+                        format!("Transaction discarded because of: {error}"),
+                    );
+                }
+                // Only an attempt has lower limits, and its caller discards the state.
+                debug_assert!(matches!(context.budget.limit(), WorkLimit::Slice(..)), "{error}");
+            }
+            replies.push(reply);
+        }
+        Reply::List(replies)
     }
 
     fn writes(&self) -> impl Iterator<Item = &Mutation> {
@@ -121,11 +147,10 @@ impl WriteOp for Exec<'_> {
             read,
             collection_reads: Budget::for_reads(context.budget.limit()),
         };
-        let execute = |step| db.step(step, &mut allowance, context);
-        let replies = self.steps.iter().map(execute).collect();
+        let reply = self.run_steps(db, &mut allowance, context);
         db.count_work(allowance.collection_reads.work_done());
         context.budget.include(&allowance.collection_reads);
-        Reply::List(replies)
+        reply
     }
 
     fn validation_error(&self, limits: &SizeLimits) -> Option<Reply> {
@@ -206,10 +231,11 @@ impl DbMut<'_> {
                 }
             }
         }
-        Reply::error(
-            Code::Err,
-            "too many bytes for one transaction; this step was not done",
-        )
+        let text = match self.read().store().level() >= FeatureLevel::V4 {
+            true => "too many bytes for one transaction; nothing was done",
+            false => "too many bytes for one transaction; this step was not done",
+        };
+        Reply::error(Code::Err, text)
     }
 }
 
@@ -246,7 +272,7 @@ impl Store {
     }
 
     /// The error if the reply to a write under `ONCE` or `SEQ` would be too long to cache. A leader checks this first,
-    /// because a transaction would still make its changes. Adds the work of its reads to `work`.
+    /// because below level 4 a transaction would still make its changes. Adds the work of its reads to `work`.
     #[inline]
     pub(crate) fn caching_error(&self, write: &Write, work: &mut u64) -> Option<Reply> {
         write.dedup.as_ref()?;

@@ -1,6 +1,7 @@
 //! Replies and errors.
 
 pub(super) mod double;
+mod limit;
 pub(super) mod shape;
 
 use std::borrow::Cow;

@@ -43,8 +43,10 @@ async fn a_compressed_payload_is_measured_before_it_starts() {
     assert_eq!(fake.talk(input).await, "+OK\r\n+OK\r\n:2000000\r\n");
     let input = [b"MULTI\n", &restore.repeat(70)[..], b"EXEC\n"].concat();
     let output = fake.talk(input).await;
-    let counts = ["-BUSYKEY", "-ERR too many bytes"].map(|error| output.matches(error).count());
-    assert_eq!(counts, [68, 2]);
+    assert!(
+        output.contains("-EXECABORT Transaction discarded because of: ERR too many bytes"),
+        "{output}"
+    );
 }
 
 #[tokio::test]

@@ -11,7 +11,7 @@ use crate::kv::Budget;
 use crate::kv::commands::generic::expiry::{ExpiryOption, expiry_unit, new_expiry, positive_moment};
 use crate::kv::commands::leases::lease_id;
 use crate::kv::keyspace::copy_or_nil;
-use crate::kv::{Condition, SetAnswer, SetExpiry};
+use crate::kv::{Condition, FeatureLevel, SetAnswer, SetExpiry};
 
 impl<A: Parsed> CommandSpec<A> {
     pub(super) const STRINGS: &'static [Self] = &[
@@ -520,6 +520,12 @@ impl WriteOp for SetRange<'_> {
         }
         let start = usize::try_from(offset).unwrap_or(usize::MAX);
         let end = start.saturating_add(value.len());
+        if end > REDIS_MAX_BYTES && db.read().store().level() >= FeatureLevel::V4 {
+            return Reply::error(
+                Code::Err,
+                "string exceeds maximum allowed size (proto-max-bulk-len)",
+            );
+        }
         if end > max_bytes {
             return value_too_long(max_bytes);
         }
@@ -528,6 +534,9 @@ impl WriteOp for SetRange<'_> {
         integer(length)
     }
 }
+
+/// Redis rejects a longer string too, so that error does not discard a transaction.
+const REDIS_MAX_BYTES: usize = 512 << 20;
 
 fn value_too_long(max_bytes: usize) -> Reply {
     let text = format!("string exceeds maximum allowed size ({max_bytes} bytes)");
