@@ -1,18 +1,23 @@
 //! A node that cannot serve closes the connections of Redis libraries, so that they find another one.
 
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Write};
+use std::net::{Shutdown, TcpStream};
 
 use support::client::{Client, Reply};
 use support::cluster::Cluster;
 use support::wait::{SOON, wait_for};
 
-/// Sends a request in RESP. The reply must be a single line.
-fn call(client: &mut Client, request: &str) -> io::Result<Reply> {
+fn encode(request: &str) -> String {
     let bulks = request
         .split(' ')
         .map(|text| format!("${}\r\n{text}\r\n", text.len()));
     let bulks: Vec<String> = bulks.collect();
-    client.call(format!("*{}\r\n{}", bulks.len(), bulks.concat()).trim_end_matches('\n'))
+    format!("*{}\r\n{}", bulks.len(), bulks.concat())
+}
+
+/// Sends a request in RESP. The reply must be a single line.
+fn call(client: &mut Client, request: &str) -> io::Result<Reply> {
+    client.call(encode(request).trim_end_matches('\n'))
 }
 
 fn library(cluster: &Cluster, node: u64) -> Client {
@@ -48,4 +53,28 @@ fn a_removed_node_closes_the_connections_that_it_rejects() {
     assert_eq!(cluster.call(old, &format!("RAFT REMOVE {old}")).code(), None);
     await_close(&mut writer, "SET k 2");
     assert_eq!(call(&mut idle, "PING").unwrap(), Reply::text("PONG"));
+}
+
+#[test]
+fn a_blocked_client_that_closes_its_sending_half_gets_no_reply() {
+    let cluster = Cluster::start(1);
+    wait_for("streams", SOON, || {
+        (cluster.call(1, "XGROUP CREATE s g $ MKSTREAM") == Reply::ok()).then_some(())
+    });
+    for request in [
+        "BRPOP q 0",
+        "BZPOPMIN q 0",
+        "BLMOVE q p LEFT LEFT 0",
+        "XREAD BLOCK 0 STREAMS s $",
+        "XREADGROUP GROUP g c BLOCK 0 STREAMS s >",
+    ] {
+        let mut stream = TcpStream::connect(cluster.client_address(1)).unwrap();
+        stream.set_read_timeout(Some(SOON)).unwrap();
+        stream
+            .write_all(["PING", request, "SET later 1"].map(encode).concat().as_bytes())
+            .unwrap();
+        stream.shutdown(Shutdown::Write).unwrap();
+        assert_eq!(io::read_to_string(stream).unwrap(), "+PONG\r\n", "{request}");
+    }
+    assert_eq!(cluster.call(1, "GET later"), Reply::Nothing);
 }

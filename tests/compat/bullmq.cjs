@@ -47,6 +47,7 @@ async function main() {
   const end = Date.now() + DEADLINE_MS;
   while ((await queue.getJobCountByTypes("waiting", "active")) > 0 && Date.now() < end) await sleep(20);
   assert.deepEqual(ran.toSorted((a, b) => a - b), added);
+  await worker.close();
   process.exit();
 }
 

@@ -20,6 +20,9 @@ use crate::node::{Permit, Task, stopping};
 /// How much input is buffered behind a blocking command.
 const BUFFERED_MAX_BYTES: usize = 1 << 20;
 
+/// Ends the wait of a connection that closes. As in Redis, a RESP client gets no reply.
+pub(super) const ABANDONED: &str = "the connection is closing; nothing was popped";
+
 /// A blocking command in progress.
 pub(super) struct Wait {
     protocol: Protocol,
@@ -95,7 +98,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             (Phase::Draining, _) => Some(stopping()),
             // `nc -N` still reads, so it gets an element that is already there.
             (Phase::HalfClosed, Protocol::Line) => None,
-            _ => Some(err("the connection is closing; nothing was popped")),
+            _ => Some(err(ABANDONED)),
         };
         let client = self.dispatcher.session().client();
         // Without its rights the command makes no further attempt, and closing could lose the element of the last one.

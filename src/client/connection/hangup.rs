@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite};
 
+use super::blocking::ABANDONED;
 use super::pipeline::Slot;
 use super::request::{State, Trace};
 use super::{Connection, Phase};
@@ -52,7 +53,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             Code::Loading => subscribes,
             // Any other write that may have committed would be executed twice.
             Code::UnknownResult => self.wait_end == self.pipeline.first_ticket(),
-            _ => is_stopping(error),
+            _ => is_stopping(error) || error.text == ABANDONED,
         };
         if is_native || self.gets_reasons(encoding) || !may_resend {
             return false;
