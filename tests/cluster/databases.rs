@@ -92,3 +92,35 @@ fn below_level_3_select_is_rejected_and_flushdb_with_it() {
         assert_eq!(client.call("DBSIZE").unwrap(), Reply::Integer(0));
     }
 }
+
+#[test]
+fn a_temporary_error_leaves_no_connection_in_another_database() {
+    let mut cluster = Cluster::builder(2)
+        .set("limits", "request_timeout = \"1s\"")
+        .start();
+    wait_for("64 databases", SOON, || {
+        (cluster.call(1, "CONFIG SET databases 64") == Reply::ok()).then_some(())
+    });
+    cluster.kill_9(2);
+    cluster.kill_9(1);
+    cluster.restart(1);
+    cluster.answering(1);
+    let [mut existing, mut absent, mut queued] = [20, 64, 0].map(|db| select(&cluster, 1, db));
+    for request in ["MULTI", "SELECT 20"] {
+        assert_eq!(queued.call(request).unwrap().code(), None);
+    }
+    assert!(queued.call("EXEC").unwrap().code().is_some());
+
+    cluster.restart(2);
+    cluster.whole();
+    wait_for("a write", SOON, || {
+        (existing.call("SET who app").unwrap() == Reply::ok()).then_some(())
+    });
+    assert_eq!(absent.call("SET who app").unwrap().code(), Some("ERR"));
+    assert!(queued.call("SET who app").is_err());
+    assert_eq!(cluster.call(1, "GET who"), Reply::Nothing);
+    assert_eq!(
+        select(&cluster, 1, 20).call("GET who").unwrap(),
+        Reply::text("app")
+    );
+}

@@ -249,6 +249,10 @@ impl<'a> Dispatcher<'a> {
         input.set_limits(&self.service.options, self.session.access());
     }
 
+    pub(super) fn is_database_ambiguous(&self) -> bool {
+        self.database.is_ambiguous()
+    }
+
     /// Makes the requests so far visible to INFO and CLIENT LIST.
     pub(super) fn publish_stats(&mut self, input: &Input) {
         let count = std::mem::take(&mut self.unpublished);
@@ -426,7 +430,7 @@ impl<'a> Dispatcher<'a> {
             && !(ends_feed || pipeline.will_end_feed());
         let transaction_bytes = self.transaction.memory_bytes();
         let started = match request.action {
-            Err(error) => Err(self.reject(error, &trace, arguments).into()),
+            Err(error) => Err(self.reject(error, &trace, arguments, input).into()),
             Ok(action) if has_resp2_feed && conflicts_with_resp2_feed(&action) => {
                 self.transaction.on_rejected_for_feed(&action);
                 Err(feed_is_active().into())
@@ -487,7 +491,7 @@ impl<'a> Dispatcher<'a> {
     }
 
     /// Tells the transaction about a rejected request, and returns the error for the client.
-    fn reject(&mut self, error: Error, trace: &Trace, arguments: usize) -> Error {
+    fn reject(&mut self, error: Error, trace: &Trace, arguments: usize, input: &mut Input) -> Error {
         self.transaction.fail();
         if error.code == Code::NoPerm {
             let user = self.session.access().user();
@@ -497,6 +501,7 @@ impl<'a> Dispatcher<'a> {
             Some("EXEC") => return self.transaction.on_exec_rejected(error),
             Some("WATCH") if arguments > 1 => self.transaction.on_watch_rejected(),
             Some("SHUTDOWN") if self.transaction.is_open() => return not_allowed(),
+            Some("SELECT") if select::is_temporary(&error) => input.discard(),
             Some("SELECT") => self.database.on_rejected(),
             _ => {}
         }

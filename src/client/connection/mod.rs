@@ -335,6 +335,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
 
     /// Starts buffered requests while the pipeline and the quantum allow, and submits them to the node as one batch.
     fn start_requests(&mut self) {
+        if self.dispatcher.is_database_ambiguous() {
+            self.input.discard();
+        }
         if self.input.is_empty() {
             return;
         }

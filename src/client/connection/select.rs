@@ -1,7 +1,8 @@
 //! The database of a connection: SELECT, also inside MULTI, and the requests that depend on it.
 //!
 //! Some clients ignore a rejected SELECT and continue in their previous database. Their FLUSHDB would delete another
-//! program's keys, so it is rejected until a SELECT succeeds.
+//! program's keys, so it is rejected until a SELECT succeeds. If the error is temporary, the connection closes after
+//! it, and the client selects its database on a new one.
 
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -9,7 +10,7 @@ use super::Connection;
 use crate::client::acl::auth::Access;
 use crate::client::commands::{Action, ConnectionAction, Selection};
 use crate::client::protocol::reply::Response;
-use crate::kv::{Code, DATABASES_DEFAULT, DbIndex, Error, Reply, Select, Write, flush_after_rejected_select};
+use crate::kv::{Code, DbIndex, Error, Reply, Select, Write, flush_after_rejected_select};
 use crate::node::{Node, Outcome};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -26,6 +27,8 @@ pub(super) struct Database {
     queued: Selected,
     /// Whether such an EXEC is in flight. No other request is then.
     awaits_exec: bool,
+    /// Whether such an EXEC got a temporary error, after which the client may assume either database.
+    is_ambiguous: bool,
 }
 
 impl Database {
@@ -37,6 +40,10 @@ impl Database {
     /// Whether the last SELECT was rejected.
     pub(super) fn is_doubtful(&self) -> bool {
         self.current.is_doubtful
+    }
+
+    pub(super) fn is_ambiguous(&self) -> bool {
+        self.is_ambiguous
     }
 
     /// Executes SELECT outside a transaction.
@@ -107,6 +114,7 @@ impl Database {
             _ if !std::mem::take(&mut self.awaits_exec) => {}
             // A watched key has changed.
             Outcome::Reply(Reply::Nil) => {}
+            Outcome::Reply(Reply::Error(error)) if is_temporary(error) => self.is_ambiguous = true,
             Outcome::Reply(Reply::Error(_)) => self.on_rejected(),
             _ => self.on_executed(),
         }
@@ -165,24 +173,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
 }
 
 async fn check(node: &Node, db: DbIndex) -> Selection {
-    let error = match node.perform(Write::new(Select { db }.into(), None).into()).await {
-        Some(Outcome::Reply(Reply::Error(error))) => error,
-        Some(_) => return Selection::Checked(db),
-        None => Error::new(
-            Code::Busy,
-            "the node is overloaded or shutting down; nothing was done",
-        ),
-    };
-    // A client that ignored a temporary error would use the wrong database. If the right one turns out not to exist,
-    // each write fails instead.
-    if error.code != Code::Err && db.get() < DATABASES_DEFAULT {
-        return Selection::Checked(db);
+    match node.perform(Write::new(Select { db }.into(), None).into()).await {
+        Some(Outcome::Reply(Reply::Error(error))) if error.code == Code::Err => Selection::Rejected(error),
+        // A client that ignored a temporary error would use the wrong database. If the right one turns out not to
+        // exist, each write fails instead.
+        _ => Selection::Checked(db),
     }
-    match error.code {
-        Code::UnknownResult => Selection::Rejected(Error::new(
-            Code::TryAgain,
-            "the leader did not reply; nothing was done",
-        )),
-        _ => Selection::Rejected(error),
-    }
+}
+
+/// Whether the same request may succeed later, so that its client has no reason to expect the error.
+pub(super) fn is_temporary(error: &Error) -> bool {
+    matches!(
+        error.code,
+        Code::ClusterDown | Code::TryAgain | Code::Loading | Code::Busy | Code::UnknownResult
+    )
 }
