@@ -3,6 +3,7 @@
 //! `.ci/release-checks` builds the binaries, as `raftline-VERSION`, in the directory that `RAFTLINE_RELEASES` names.
 //! Without them, only the tests of [`stored`] data run.
 
+mod hidden_api;
 mod state;
 mod stored;
 
@@ -71,6 +72,7 @@ macro_rules! releases {
 releases! {
     v0_1_0: "0.1.0", BASE, "newer version";
     v0_1_1: "0.1.1", V2, "upgrade raftline";
+    v0_1_2: "0.1.2", V3, "upgrade raftline";
 }
 
 impl Release {
@@ -139,11 +141,17 @@ fn assert_level_held_back(cluster: &Cluster, id: u64, release: &Release, remedy:
     }
     wait_for_page(cluster, id, &format!("feature level: {}", release.level));
     let reply = cluster.call(id, "SET \"\" v");
-    assert!(
+    assert_eq!(
         reply.code().is_some(),
+        release.level < FeatureLevel::V3,
         "the empty key at level {}: {reply:?}",
         release.level
     );
+    // Until level 4, a step over a limit does not discard its transaction.
+    let mut client = cluster.client(id);
+    for request in ["MULTI", "SETRANGE long 100000000 x", "INCR committed", "EXEC"] {
+        assert_eq!(client.call(request).unwrap().code(), None, "{request}");
+    }
 }
 
 fn assert_level_rises(cluster: &Cluster) {
@@ -279,7 +287,7 @@ fn each_release_catches_up_from_a_snapshot_of_the_other(release: &Release, old: 
     state.check(&cluster);
 }
 
-fn an_old_leader_serves_the_commands_on_database_0(_: &Release, old: PathBuf) {
+fn an_old_leader_serves_the_commands_on_database_0(release: &Release, old: PathBuf) {
     let mut cluster = Cluster::builder(3).steady().program(&old).start();
     cluster.whole();
     replace(&mut cluster, 1, &raftline());
@@ -288,11 +296,13 @@ fn an_old_leader_serves_the_commands_on_database_0(_: &Release, old: PathBuf) {
     let mut client = cluster.client(1);
     put(&mut client, "SET a 1");
     assert_eq!(client.call("COPY a b DB 0").unwrap(), Reply::Integer(1));
-    for request in ["SELECT 1", "MOVE a 1"] {
-        let reply = format!("{:?}", client.call(request).unwrap());
-        assert!(reply.contains("upgrade node 2"), "{reply}");
+    if release.level < FeatureLevel::V3 {
+        for request in ["SELECT 1", "MOVE a 1"] {
+            let reply = format!("{:?}", client.call(request).unwrap());
+            assert!(reply.contains("upgrade node 2"), "{reply}");
+        }
+        assert_eq!(client.call("FLUSHDB").unwrap().code(), Some("ERR"));
     }
-    assert_eq!(client.call("FLUSHDB").unwrap().code(), Some("ERR"));
     assert_eq!(client.call("FLUSHALL").unwrap(), Reply::ok());
     assert_eq!(client.call("DBSIZE").unwrap(), Reply::Integer(0));
 }
@@ -326,14 +336,16 @@ fn a_pinned_cluster_can_be_rolled_back(release: &Release, old: PathBuf) {
         }
     });
     state.check(&cluster);
-    // The release has dropped segments that this history lacks.
+    // A release without history has dropped segments that this history lacks.
     churn(&cluster, 1, 300, 1000);
     put(&mut cluster.client(1), "RAFT SNAPSHOT");
     cluster.reconfigure(1, unpinned, &pinned);
     replace(&mut cluster, 1, &raftline());
-    wait_until("the removal of the old history", SOON, || {
-        match back_up_until(&cluster, 1, "1") {
-            (Some(1), said) if said.contains("the earliest point") => Ok(()),
+    let keeps_history = release.level >= FeatureLevel::V3;
+    wait_until("a history without a gap", SOON, || {
+        match back_up_until(&cluster, 1, "10") {
+            (Some(0), _) if keeps_history => Ok(()),
+            (Some(1), said) if !keeps_history && said.contains("the earliest point") => Ok(()),
             other => Err(other),
         }
     });

@@ -1,8 +1,9 @@
-//! Converts tasks for a program that reads a node's queue itself, as release 0.1.0 allows.
+//! Converts tasks for a program that drives a replica or reads a node's queue itself, as the releases allow.
 
 use std::sync::Arc;
 
-use super::request::{Answer, Operation, Outcome, Request, Submission};
+use super::any_operation::AnyOperation;
+use super::request::{Answer, Answers, Operation, Outcome, Request, Submission};
 use super::stages::Stamp;
 use super::task::{Task, Tasks};
 use crate::kv::{Code, DbIndex, Reply};
@@ -42,6 +43,11 @@ impl Task {
 }
 
 impl Tasks {
+    pub(in crate::node) fn of_any(requests: Vec<(u64, AnyOperation)>, answers: Answers) -> Tasks {
+        let requests = requests.into_iter().map(|(ticket, any)| (ticket, any.0));
+        Tasks::new(requests.collect(), answers, Stamp::default())
+    }
+
     /// Converts for a program that reads the queue itself. Replies with an error to what no [`Operation`] expresses.
     pub(crate) fn into_submission(self) -> Submission {
         // Such a program sends no invalidations.

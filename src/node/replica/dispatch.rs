@@ -7,8 +7,7 @@ use bytes::Bytes;
 use super::Replica;
 use crate::kv::{self, Code, DbIndex, Reply};
 use crate::node::api::{
-    Answers, AnyBatch, AnyOperation, InFlight, Operation, Outcome, ReadMode, Stage, Stamp, Submission, Task,
-    Tasks,
+    Answers, AnyBatch, AnyOperation, InFlight, Operation, Outcome, ReadMode, Stage, Submission, Task, Tasks,
 };
 use crate::node::cluster::Replication;
 use crate::node::context::{Host, Local, Origin, PeerRequest, is_for_any_member, is_write};
@@ -47,8 +46,20 @@ impl<C> Replica<C> {
         answers: Answers,
         host: &mut impl Host<CallId = C>,
     ) {
-        let requests = requests.into_iter().map(|(ticket, any)| (ticket, any.0));
-        self.submit_tasks(Tasks::new(requests.collect(), answers, Stamp::default()), host);
+        self.submit_tasks(Tasks::of_any(requests, answers), host);
+    }
+
+    /// Like [`Replica::submit_any`], for a connection that has reads and writes in flight. For tests only.
+    #[doc(hidden)]
+    pub fn submit_pipelined(
+        &mut self,
+        requests: Vec<(u64, AnyOperation)>,
+        answers: Answers,
+        host: &mut impl Host<CallId = C>,
+    ) {
+        let mut tasks = Tasks::of_any(requests, answers);
+        (tasks.in_flight.reads, tasks.in_flight.writes) = (true, true);
+        self.submit_tasks(tasks, host);
     }
 
     pub(in crate::node) fn submit_tasks(&mut self, mut submission: Tasks, host: &mut impl Host<CallId = C>) {

@@ -53,6 +53,44 @@ EVAL "redis.call('RPUSH', KEYS[1], 'x') redis.call('INCR', KEYS[2])" 2 @list @by
 CONFIG SET notify-keyspace-events Ex
 PUBLISH @channel message"#;
 
+/// `{name}` stands for the prefix without its colon.
+const WRITES_OF_LEVEL_3: &str = r##"SET "" empty
+XADD @stream 1-1 a 1 "\x00" "\xff"
+XADD @stream 2-1 b 2
+XADD @stream 3-1 {many}
+XADD @stream 4-1 d 4
+XGROUP CREATE @stream workers 0
+XGROUP CREATECONSUMER @stream workers idle
+XREADGROUP GROUP workers first COUNT 3 STREAMS @stream >
+XACK @stream workers 1-1
+XCLAIM @stream workers second 0 2-1
+XDEL @stream 4-1
+XGROUP CREATE @empty:stream workers $ MKSTREAM
+HSET @fields a 1 b 2
+HEXPIRE @fields 3000000000 FIELDS 1 a
+HEXPIRE @large:hash 3000000000 FIELDS 2 0 598
+SETBIT @bits 100000 1
+BITFIELD @bits SET u8 8 200
+PFADD @sparse a b c
+PFADD @dense {many}
+PFDEBUG TODENSE @dense
+GEOADD @places 13.4 52.5 berlin 2.35 48.85 paris
+FUNCTION LOAD "#!lua name={name}\nredis.register_function('{name}', function() return '@' end)"
+ACL SETUSER {name} on >secret ~@* &@* +get
+CONFIG SET redeliver-keys *:jobs
+RPUSH @jobs a b
+BLPOP @jobs 0
+CONFIG SET databases 32
+SET @elsewhere 20
+MOVE @elsewhere 20
+SWAPDB 20 21
+COPY @hash @hash DB 31
+SWAPDB 20 21
+MULTI
+SETRANGE @over-limit 100000000 x
+INCR @beside-limit
+EXEC"##;
+
 /// Cached by `SCRIPT LOAD`; `{script}` stands for its SHA-1.
 const SCRIPT: &str = r#""return {'@', redis.call('HGET', KEYS[1], 'a')}""#;
 
@@ -80,6 +118,27 @@ ZRANGE @large:zset 295 -1 WITHSCORES
 MGET @doomed:1 @by-script
 EVALSHA {script} 1 @hash
 CONFIG GET notify-keyspace-events"#;
+
+const PROBES_OF_LEVEL_3: &str = r#"MGET "" @over-limit @beside-limit
+XRANGE @stream - 2-1
+XLEN @stream
+XPENDING @stream workers
+XINFO GROUPS @stream
+XINFO GROUPS @empty:stream
+HPEXPIRETIME @fields FIELDS 2 a b
+HPEXPIRETIME @large:hash FIELDS 2 2 598
+BITCOUNT @bits
+PFCOUNT @sparse @dense
+GEOHASH @places berlin paris
+FCALL {name} 0
+ACL DRYRUN {name} GET @a
+ACL DRYRUN {name} GET other
+CONFIG GET redeliver-keys
+CONFIG GET databases
+LINDEX @jobs -1
+EVAL "redis.call('SELECT', 20) return redis.call('GET', KEYS[1])" 1 @elsewhere
+EVAL "redis.call('SELECT', 31) return redis.call('HGETALL', KEYS[1])" 1 @hash
+AUTH {name} secret"#;
 
 /// Requests whose replies hold until the lease, the session and the token expire. A retried ONCE or SEQ returns the
 /// stored reply.
@@ -111,6 +170,13 @@ impl State {
             writes.push(WRITES_OF_LEVEL_2);
             probes.push(PROBES_OF_LEVEL_2);
         }
+        if level >= FeatureLevel::V3 {
+            wait_for("feature level 3", SOON, || {
+                (cluster.call(1, "SWAPDB 0 0") == Reply::ok()).then_some(())
+            });
+            writes.push(WRITES_OF_LEVEL_3);
+            probes.push(PROBES_OF_LEVEL_3);
+        }
         let mut client = cluster.client(1);
         let mut call = |line: &str| {
             let reply = client.call(line).unwrap();
@@ -127,6 +193,7 @@ impl State {
             let play_line = |line: &str| {
                 let line = line
                     .replace('@', &prefix)
+                    .replace("{name}", name)
                     .replace("{lease}", &lease.to_string())
                     .replace("{session}", &session.to_string())
                     .replace("{script}", &script)

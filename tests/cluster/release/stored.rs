@@ -2,7 +2,7 @@
 //!
 //! | File | Contents |
 //! | --- | --- |
-//! | `data/` | The directory of a killed node, with every kind of state in its snapshot and again in its log |
+//! | `data/` | The directory of a killed node, with every kind of state in its snapshot, log and any history |
 //! | `backup` | A backup of that node |
 //! | `expected.json` | What the release's `inspect` said of both, and the release's replies to some reads |
 //!
@@ -10,7 +10,7 @@
 //! If a release has no directory yet, the test records one with that release's binary. Never record it again.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value, json};
 use support::cluster::Cluster;
@@ -18,6 +18,8 @@ use support::tools::raftline;
 use support::workload::put;
 
 use super::{Release, State, assert_level_rises, assert_reads_as, back_up, inspect, restore, run};
+use crate::history::wait_for_history;
+use crate::snapshots::{churn, small_log};
 
 pub fn check(release: &Release) {
     let stored = Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -38,6 +40,10 @@ pub fn check(release: &Release) {
     copy(&stored.join("data"), &data);
     assert_reads_as(&data, &expected["data"]);
     assert_reads_as(&backup, &expected["backup"]);
+    if let Some(history) = expected.get("history") {
+        let earlier = rebuild(&raftline(), &cluster, &history["revision"].to_string());
+        assert_reads_as(&earlier, &history["backup"]);
+    }
 
     assert_serves(&mut cluster, &expected["replies"]);
     restore(&raftline(), &mut cluster, &backup);
@@ -59,8 +65,8 @@ fn record(release: &Release, into: &Path) {
     let old = release
         .binary()
         .expect("recording needs the released binary; run .ci/release-checks upgrade");
-    let builder = Cluster::builder(1).set("storage", "segment_size = \"64KiB\"");
-    let mut cluster = builder.program(&old).start();
+    let mut cluster = small_log(1).program(&old).start();
+    let history = record_history(&cluster, &old, release);
     let in_snapshot = State::write(&cluster, "snapshot", release.level);
     put(&mut cluster.client(1), "RAFT SNAPSHOT");
     let in_log = State::write(&cluster, "log", release.level);
@@ -73,9 +79,39 @@ fn record(release: &Release, into: &Path) {
     let replies: Map<String, Value> = (in_snapshot.lasting.into_iter().chain(in_log.lasting))
         .map(|(line, reply)| (line, format!("{reply:?}").into()))
         .collect();
-    let expected =
-        json!({ "data": inspect(&old, &data), "backup": inspect(&old, &backup), "replies": replies });
+    let expected = json!({ "data": inspect(&old, &data), "backup": inspect(&old, &backup), "history": history, "replies": replies });
     fs::write(into.join("expected.json"), format!("{expected:#}\n")).unwrap();
+}
+
+/// Writes a state that only the history still has. Returns its revision, and what the release rebuilds for it.
+fn record_history(cluster: &Cluster, old: &Path, release: &Release) -> Value {
+    State::write(cluster, "history", release.level);
+    let revision = cluster.whole().last_index;
+    put(&mut cluster.client(1), "FLUSHALL");
+    for _ in 0..2 {
+        churn(cluster, 1, 70, 1000);
+        put(&mut cluster.client(1), "RAFT SNAPSHOT");
+    }
+    put(&mut cluster.client(1), "FLUSHALL");
+    wait_for_history(cluster, 1);
+    json!({ "revision": revision, "backup": inspect(old, &rebuild(old, cluster, &revision.to_string())) })
+}
+
+/// Returns a backup of node 1's state at an earlier revision.
+fn rebuild(program: &Path, cluster: &Cluster, revision: &str) -> PathBuf {
+    let (data, file) = (cluster.data_folder(1), cluster.folder().join("earlier"));
+    run(
+        program,
+        &[
+            "backup",
+            "--data-dir",
+            data.to_str().unwrap(),
+            "--until",
+            revision,
+        ],
+        &file,
+    );
+    file
 }
 
 fn copy(from: &Path, to: &Path) {
