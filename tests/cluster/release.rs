@@ -140,7 +140,7 @@ fn assert_level_held_back(cluster: &Cluster, id: u64, release: &Release, remedy:
         });
     }
     wait_for_page(cluster, id, &format!("feature level: {}", release.level));
-    let reply = cluster.call(id, "SET \"\" v");
+    let reply = cluster.call(id, "SET \"\" empty");
     assert_eq!(
         reply.code().is_some(),
         release.level < FeatureLevel::V3,

@@ -79,7 +79,8 @@ fn record(release: &Release, into: &Path) {
     let replies: Map<String, Value> = (in_snapshot.lasting.into_iter().chain(in_log.lasting))
         .map(|(line, reply)| (line, format!("{reply:?}").into()))
         .collect();
-    let expected = json!({ "data": inspect(&old, &data), "backup": inspect(&old, &backup), "history": history, "replies": replies });
+    let (data, backup) = (inspect(&old, &data), inspect(&old, &backup));
+    let expected = json!({ "data": data, "backup": backup, "history": history, "replies": replies });
     fs::write(into.join("expected.json"), format!("{expected:#}\n")).unwrap();
 }
 
