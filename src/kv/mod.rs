@@ -81,6 +81,7 @@ pub(crate) use commands::spec::{CommandSpec, Flag, Keys, Parsed, Subcommand, spe
 pub(crate) use commands::streams::entries::SetNodeEntries;
 pub(crate) use commands::strings::slice;
 pub(crate) use commands::users::{DeleteUsers, SetUser};
+pub(crate) use commands::waiters::{AcceptOffer, Arrival, UpdateWaiters, WaiterChanges};
 pub(crate) use commands::{KeyListing, RangeRead, ScanStep, specs};
 pub(crate) use keyspace::notify::{EventFilter, Message};
 pub(crate) use keyspace::number::{DATABASES_DEFAULT, DATABASES_MAX, DbIndex};
@@ -108,6 +109,7 @@ pub(crate) use state::sha::Sha;
 pub(crate) use state::stored_users::{StoredUser, StoredUsers, USER_RULES_MAX, UserRule};
 pub(crate) use state::unconfirmed::{REDELIVER_AFTER_MS, RedeliveryCounts};
 pub(crate) use state::user::User;
+pub(crate) use state::waiters::{WAITER_BYTES, Waiter, WaiterId};
 pub(crate) use types::stream::{NODE_MAX_BYTES, NODE_MAX_ENTRIES, StreamId, StreamItem};
 pub(crate) use types::value::Text;
 pub(crate) use types::{Score, ValueType};
@@ -128,6 +130,6 @@ pub const COPIED_MAX_BYTES: usize = 512;
 #[cfg(test)]
 pub(crate) use commands::generic::keys::DeletePrefix;
 #[cfg(test)]
-pub(crate) use tests::serialization::compressed_string;
+pub(crate) use tests::{serialization::compressed_string, waiters::text as reply_text};
 #[cfg(test)]
 mod tests;

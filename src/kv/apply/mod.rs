@@ -13,5 +13,6 @@ pub(super) mod pace;
 pub(super) mod read;
 mod rollback;
 pub(super) mod scripts;
+mod serve;
 pub(super) mod transaction;
 pub(super) mod write;

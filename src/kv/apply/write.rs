@@ -170,7 +170,7 @@ impl Write {
         }
         let mut lowered = self.clone();
         lowered.mutation.substitute(level);
-        if self.db != DbIndex::ZERO {
+        if self.db != DbIndex::ZERO && level < FeatureLevel::V3 {
             return Err(Unsupported::Needs(Feature::DATABASES));
         }
         if let Some(feature) = lowered.mutation.feature().filter(|feature| feature.level > level) {
@@ -245,6 +245,7 @@ impl Store {
     #[inline(always)]
     pub(super) fn execute_write(&mut self, write: &Write, context: &mut Context<'_>) -> Reply {
         let reply = write.mutation.execute(&mut self.db_mut(write.db), context);
+        self.serve_waiters(&write.mutation);
         match self.unconfirmed.has_pops_of_latest(self.applied) {
             true => reply.with_receipt(self.applied),
             false => reply,

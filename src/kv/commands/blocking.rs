@@ -7,7 +7,7 @@ use super::lists::{ListMove, ListMultiPop};
 use super::sorted_sets::SortedMultiPop;
 use crate::kv::commands::prelude::*;
 use crate::kv::types::Score;
-use crate::kv::{Blocking, Consumption, FeatureLevel, Pool, Shape, Statement, ValueType};
+use crate::kv::{Blocking, Budget, Consumption, FeatureLevel, Pool, Shape, Statement, ValueType};
 
 const FLAGS: &[Flag] = &[Flag::Write, Flag::Blocking];
 const BEFORE_TIMEOUT: Keys = Keys::new(1, -2, 1);
@@ -146,16 +146,36 @@ impl BlockingPop {
         match self.form {
             Form::List | Form::ListBatch(_) => Box::new(ListMultiPop { keys, end, count }),
             Form::Sorted | Form::SortedBatch(_) => Box::new(SortedMultiPop { keys, end, count }),
-            Form::Move(to_end) => {
-                let [from, to] = keys.try_into().unwrap_or_default();
-                Box::new(ListMove {
-                    from,
-                    to,
-                    from_end: end,
-                    to_end,
-                })
-            }
+            Form::Move(to_end) => Box::new(self.list_move(to_end)),
         }
+    }
+
+    fn list_move(&self, to_end: End) -> ListMove {
+        let [from, to] = self.keys.clone().try_into().unwrap_or_default();
+        ListMove {
+            from,
+            to,
+            from_end: self.end,
+            to_end,
+        }
+    }
+
+    /// The end of the list that it pops from, or `None` for a sorted set.
+    fn list_end(&self) -> Option<End> {
+        (self.kind() == ValueType::List).then_some(self.end)
+    }
+
+    /// The elements and scores in the part of a flattened reply that follows the key.
+    fn elements<'a>(&self, items: &'a [Reply]) -> impl Iterator<Item = (&'a [u8], Option<Score>)> {
+        let score = |reply: &Reply| match reply.shape() {
+            Shape::Double(text) => text.parse().ok().and_then(Score::new),
+            _ => None,
+        };
+        let elements = items.chunks(if self.list_end().is_some() { 1 } else { 2 });
+        elements.filter_map(move |item| match item {
+            [Reply::Value(element), rest @ ..] => Some((&**element, rest.first().and_then(score))),
+            _ => None,
+        })
     }
 }
 
@@ -183,7 +203,9 @@ impl Blocking for BlockingPop {
 
     fn runs_at_once(&self, db: Db<'_>) -> bool {
         let mut records = self.sources().iter().filter_map(|key| db.get(key));
-        db.store().level() < FeatureLevel::V2 || records.any(|record| record.kind() != self.kind())
+        db.store().level() < FeatureLevel::V2
+            || db.store().import().is_some()
+            || records.any(|record| record.kind() != self.kind())
     }
 
     fn attempt(&self, source: Option<&Bytes>) -> Statement {
@@ -192,6 +214,31 @@ impl Blocking for BlockingPop {
             _ => self.keys.clone(),
         };
         Statement::Write(BlockingPop { keys, ..*self }.into())
+    }
+
+    fn on_accepted(&self, db: &mut DbMut<'_>, reply: &Reply, budget: &mut Budget) -> Result<(), Error> {
+        if matches!(reply, Reply::List(_))
+            && let [Reply::Value(key), items @ ..] = &flatten(reply.clone())[..]
+        {
+            let record = db
+                .read()
+                .pop_record(key, self.list_end(), || self.elements(items), budget)?;
+            db.keep_pop(record);
+        }
+        Ok(())
+    }
+
+    fn undo(&self, db: &mut DbMut<'_>, reply: Reply, budget: &mut Budget) -> Result<(), Error> {
+        match (self.form, &flatten(reply)[..]) {
+            (Form::Move(to_end), [Reply::Value(element)]) => {
+                self.list_move(to_end).undo(db, element, budget)?
+            }
+            (_, [Reply::Value(key), items @ ..]) => {
+                db.return_elements(key, self.list_end(), self.elements(items))
+            }
+            _ => {}
+        }
+        Ok(())
     }
 }
 
@@ -241,7 +288,7 @@ impl WriteOp for BlockingPop {
     }
 }
 
-/// Turns the reply to a batch of one into the key followed by the element.
+/// Turns the reply to a batch into the key followed by the elements.
 fn flatten(reply: Reply) -> Vec<Reply> {
     match reply {
         Reply::List(items) => items.into_iter().flat_map(flatten).collect(),

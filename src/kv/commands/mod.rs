@@ -35,6 +35,7 @@ pub(super) mod spec;
 pub(super) mod streams;
 pub(super) mod strings;
 pub(super) mod users;
+pub(super) mod waiters;
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -109,6 +110,7 @@ decoders! {
     sessions,
     import,
     users,
+    waiters,
     strings,
     generic::metadata,
 }

@@ -71,28 +71,51 @@ impl Db<'_> {
         if !patterns.matches(key) {
             return Ok(None);
         }
+        let pop = self.encode_pop(key, end, elements());
+        if pop.is_some() && unconfirmed.is_full() {
+            let text = "too many unconfirmed pops on redeliver-keys; nothing was popped";
+            return Err(Error::new(Code::Busy, text));
+        }
+        Ok(pop)
+    }
+
+    /// Returns `None` if there are no elements.
+    fn encode_pop<'e>(
+        self,
+        key: &[u8],
+        end: Option<End>,
+        elements: impl Iterator<Item = (&'e [u8], Option<Score>)>,
+    ) -> Option<Pop> {
         let (mut encoded, mut count) = (Vec::new(), 0);
         put_bytes(&mut encoded, key);
         end.encode(&mut encoded);
-        for (element, score) in elements() {
+        for (element, score) in elements {
             put_bytes(&mut encoded, element);
             score.iter().for_each(|score| score.encode(&mut encoded));
             count += 1;
         }
-        if count > 0 && unconfirmed.is_full() {
-            let text = "too many unconfirmed pops on redeliver-keys; nothing was popped";
-            return Err(Error::new(Code::Busy, text));
-        }
-        Ok((count > 0).then(|| Pop {
+        (count > 0).then(|| Pop {
             db: self.index(),
             deadline_ms: next_deadline(self),
             count,
             encoded: encoded.into_boxed_slice().into(),
-        }))
+        })
     }
 }
 
 impl DbMut<'_> {
+    /// Undoes a pop that was not recorded. If the key holds another type by now, it is recorded until the key is free.
+    pub(super) fn return_elements<'e>(
+        &mut self,
+        key: &[u8],
+        end: Option<End>,
+        elements: impl Iterator<Item = (&'e [u8], Option<Score>)>,
+    ) {
+        let pop = self.read().encode_pop(key, end, elements);
+        let left = pop.filter(|pop| undo(self, pop).is_none());
+        self.keep_pop(left);
+    }
+
     /// Keeps the result of [`Db::pop_record`], once the elements are removed.
     #[inline]
     pub(super) fn keep_pop(&mut self, record: Option<Pop>) {

@@ -48,10 +48,11 @@ impl KeyspaceMut<'_> {
 
     /// Runs `edit` on the key's collection, if it has one. `edit` returns its number of changes, and 0 leaves the key's
     /// revision alone. Returns that number, and whether the collection became empty and was removed.
+    /// Without a `revision`, the key keeps its own, and no change is recorded.
     pub(in crate::kv) fn edit_collection(
         &mut self,
         name: &[u8],
-        revision: u64,
+        revision: Option<u64>,
         edit: impl FnOnce(&mut Collection) -> usize,
     ) -> Option<(usize, bool)> {
         let key = Key::new(name);
@@ -65,7 +66,7 @@ impl KeyspaceMut<'_> {
         if changes == 0 {
             return Some((0, false));
         }
-        record.revision = revision;
+        record.revision = revision.unwrap_or(record.revision);
         self.keys.sum = self
             .keys
             .sum
@@ -77,7 +78,7 @@ impl KeyspaceMut<'_> {
         self.keys.reschedule(&key, old_deadline, deadline);
         if is_empty {
             self.remove(name);
-        } else {
+        } else if revision.is_some() {
             self.journal.changes.collection(key);
         }
         Some((changes, is_empty))

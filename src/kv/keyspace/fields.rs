@@ -26,7 +26,7 @@ impl KeyspaceMut<'_> {
                 .count(),
             _ => 0,
         };
-        if let Some((1.., _)) = self.edit_collection(key, revision, edit) {
+        if let Some((1.., _)) = self.edit_collection(key, Some(revision), edit) {
             self.journal
                 .outbox
                 .notify(self.db, EventClass::Hash, "hexpired", key);

@@ -1,16 +1,16 @@
 //! Commands that wait until a key has something for them.
 //!
-//! The operation itself never waits, which is how it runs in a transaction or a script. For a plain request, the node
-//! holds it back, watches its keys, and submits an attempt when one is ready. A null reply means that it waits on.
+//! The operation itself never waits, which is how it runs in a transaction or a script. A plain request is held back,
+//! by its node or in `state::waiters`, and makes an attempt when a key is ready. A null reply means that it waits on.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::Operation;
-use crate::kv::{Db, Read, Reply, Statement, ValueType};
+use crate::kv::{Budget, Db, DbMut, Error, Read, Reply, Statement, ValueType};
 
-/// What a node needs to know about a command that waits.
+/// A command that waits.
 pub(crate) trait Blocking: Operation {
     /// The keys that it waits for, in the order in which it tries them.
     fn sources(&self) -> &[Bytes];
@@ -22,6 +22,11 @@ pub(crate) trait Blocking: Operation {
     /// `up_to`.
     fn available(&self, db: Db<'_>, key: &[u8], up_to: u64) -> u64;
 
+    /// The first of its keys that is ready.
+    fn first_ready(&self, db: Db<'_>) -> Option<&Bytes> {
+        self.sources().iter().find(|key| self.available(db, key, 1) > 0)
+    }
+
     /// What it takes from the other waiters. `None` for a read, so that an element wakes all such waiters.
     fn consumes(&self) -> Option<Consumption>;
 
@@ -30,6 +35,19 @@ pub(crate) trait Blocking: Operation {
 
     /// The operation to run: on the key that woke it, or on all its keys.
     fn attempt(&self, source: Option<&Bytes>) -> Statement;
+
+    /// Has the effects of an attempt that finds nothing, when the command enters the table of waiters.
+    fn on_arrival(&self, _: &mut DbMut<'_>) {}
+
+    /// Completes an attempt whose reply now goes to the client. It must not fail after its first change.
+    fn on_accepted(&self, _: &mut DbMut<'_>, _: &Reply, _: &mut Budget) -> Result<(), Error> {
+        Ok(())
+    }
+
+    /// Returns what an attempt with this reply has taken. It may fail only in [`Budget::check_slice`].
+    fn undo(&self, _: &mut DbMut<'_>, _: Reply, _: &mut Budget) -> Result<(), Error> {
+        Ok(())
+    }
 
     /// The read that it needs before it can wait, if its arguments refer to the state at its arrival.
     fn anchor(&self) -> Option<Read> {
@@ -57,4 +75,14 @@ pub(crate) enum Pool {
     Elements(ValueType),
     /// The entries that a stream's consumer group of this name has not delivered.
     Group(Bytes),
+}
+
+impl Pool {
+    /// Its form in the replicated state.
+    pub(crate) fn name(&self) -> Bytes {
+        match self {
+            Pool::Elements(kind) => vec![*kind as u8].into(),
+            Pool::Group(group) => [&[ValueType::Stream as u8], &**group].concat().into(),
+        }
+    }
 }

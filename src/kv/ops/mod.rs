@@ -25,7 +25,7 @@ use crate::kv::ops::budget::WorkLimit;
 use crate::kv::ops::script::Effects;
 use crate::kv::{
     Blocking, Budget, Command, Db, DbIndex, DbMut, FeatureLevel, Malformed, Mutation, Query, Reply, Scope,
-    SizeLimits, User,
+    SizeLimits, User, Waiter,
 };
 
 /// What reads and writes have in common. Implemented by `operations!`.
@@ -157,6 +157,11 @@ pub(crate) trait WriteOp: Operation {
     /// The database in which the later steps of its transaction run, if it is `SELECT`.
     fn selects(&self) -> Option<DbIndex> {
         None
+    }
+
+    /// The waiters that it adds, whose keys may be ready without a change.
+    fn added_waiters(&self) -> &[Waiter] {
+        &[]
     }
 
     fn as_effects(&self) -> Option<&Effects> {

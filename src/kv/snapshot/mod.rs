@@ -32,6 +32,9 @@
 //! is empty. The unconfirmed pops follow in chunks of kind 51: `index │ position │ database │ deadline │ number of
 //! elements │ pop`, where the last is a string as defined in `commands::redelivery`.
 //!
+//! **Waiters.** From level 4, blocked commands follow the pops, in chunks of kind 70. Each is one string, as defined in
+//! `state::waiters`.
+//!
 //! **Collections.** If there is any, all records are of kind 8, which is kind 3 with a type byte before the value. In
 //! place of its value, a collection has the number of its elements. Each element then follows as an item of its own.
 //! From level 3, a field of a hash that expires is directly followed by one more element, which repeats its name.
@@ -82,6 +85,7 @@ const USERS: u8 = 41;
 const REDELIVER_KEYS: u8 = 50;
 const POPS: u8 = 51;
 const IMPORT: u8 = 60;
+const WAITERS: u8 = 70;
 
 /// The type byte of a string that is held as a rope. The other type bytes are those of `ValueType`.
 const ROPE: u8 = 128;

@@ -10,6 +10,7 @@ use super::listing::{Content, Listing};
 use super::{
     CACHED_REPLIES, DATABASE, DATABASE_COUNT, HEAD, IMPORT, LEASES, LIBRARIES, POPS, RECORDS, REDELIVER_KEYS,
     ROPE, SCRIPTS, SESSIONS, STREAM_NODE_ENTRIES, TOKENS, TYPED_RECORDS, USERS, VERSION, VERSION_WITH_LEVEL,
+    WAITERS,
 };
 use crate::kv::apply::encoding::entry::level;
 use crate::kv::apply::encoding::write::read_user;
@@ -117,6 +118,7 @@ enum Start {
     RedeliverKeys,
     /// Without its content.
     Pop(PopId, Pop),
+    Waiter,
     Record {
         kind: u8,
         is_rope: bool,
@@ -137,6 +139,7 @@ impl Start {
             Start::User => USERS,
             Start::RedeliverKeys => REDELIVER_KEYS,
             Start::Pop(..) => POPS,
+            Start::Waiter => WAITERS,
             Start::Record { kind, .. } => *kind,
             Start::Element => TYPED_RECORDS,
         }
@@ -268,6 +271,9 @@ impl Restore {
             (REDELIVER_KEYS | POPS, _) if self.store.level() < FeatureLevel::V3 => {
                 Err(reader.malformed("redelivery below feature level 3"))
             }
+            (WAITERS, _) if self.store.level() >= FeatureLevel::V4 => {
+                self.read_items(&mut reader, WAITERS, 0)
+            }
             (DATABASE_COUNT, _) => self.read_database_count(&mut reader),
             (DATABASE, _) => self.read_databases(&mut reader),
             (
@@ -373,6 +379,7 @@ impl Restore {
                 USERS => Start::User,
                 REDELIVER_KEYS => Start::RedeliverKeys,
                 POPS => self.start_of_pop(reader)?,
+                WAITERS => Start::Waiter,
                 _ if self.len() >= keys_max => {
                     return Err(reader.malformed("more keys than the header declares"));
                 }
@@ -608,6 +615,7 @@ impl Restore {
                 let encoded = owned(value);
                 self.store.unconfirmed.insert(id, Pop { encoded, ..pop });
             }
+            Start::Waiter => self.store.waiters.put_encoded(owned(value))?,
             Start::User => self
                 .store
                 .put_user(&value)

@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::{
     CACHED_REPLIES, CHUNK_BYTES, DATABASE, DATABASE_COUNT, HEAD, IMPORT, LEASES, LIBRARIES, POPS,
     RECORD_HEAD_MAX_BYTES, RECORDS, RECORDS_AND_LEASES, REDELIVER_KEYS, ROPE, SCRIPTS, SESSIONS,
-    STREAM_NODE_ENTRIES, TOKENS, TYPED_RECORDS, USERS, VERSION, VERSION_WITH_LEVEL,
+    STREAM_NODE_ENTRIES, TOKENS, TYPED_RECORDS, USERS, VERSION, VERSION_WITH_LEVEL, WAITERS,
 };
 use crate::kv::apply::encoding::write::put_user;
 use crate::kv::codec::Field;
@@ -67,6 +67,7 @@ impl View {
             items: tables
                 .chain(self.users().encoded().map(Item::User))
                 .chain(patterns.chain(pops))
+                .chain(self.waiters.encoded().map(Item::Waiter))
                 .chain(self.stream_node_entries().map(Item::StreamNodeEntries))
                 .chain(self.import().map(Item::Import))
                 .chain(count)
@@ -130,6 +131,7 @@ enum Item<'a> {
     User(&'a [u8]),
     RedeliverKeys(&'a [u8]),
     Pop(&'a PopId, &'a Pop),
+    Waiter(&'a [u8]),
     StreamNodeEntries(u8),
     Import(Import),
     DatabaseCount(u16),
@@ -156,6 +158,7 @@ impl<'a> Item<'a> {
             Item::User(_) => USERS,
             Item::RedeliverKeys(_) => REDELIVER_KEYS,
             Item::Pop(..) => POPS,
+            Item::Waiter(_) => WAITERS,
             Item::StreamNodeEntries(_) => STREAM_NODE_ENTRIES,
             Item::Import(_) => IMPORT,
             Item::DatabaseCount(_) => DATABASE_COUNT,
@@ -227,7 +230,7 @@ impl<'a> Item<'a> {
                 &[]
             }
             Item::Block(block) => block,
-            Item::Element(bytes) | Item::User(bytes) | Item::RedeliverKeys(bytes) => {
+            Item::Element(bytes) | Item::User(bytes) | Item::RedeliverKeys(bytes) | Item::Waiter(bytes) => {
                 put_number(out, bytes.len() as u64);
                 bytes
             }

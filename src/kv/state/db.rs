@@ -268,7 +268,16 @@ impl DbMut<'_> {
         edit: impl FnOnce(&mut Collection) -> usize,
     ) -> Option<(usize, bool)> {
         let revision = self.store.applied;
-        self.keys().edit_collection(key, revision, edit)
+        self.keys().edit_collection(key, Some(revision), edit)
+    }
+
+    /// The same for an edit that does not count as a write of the key.
+    pub(in crate::kv) fn touch_collection(
+        &mut self,
+        key: &[u8],
+        edit: impl FnOnce(&mut Collection) -> usize,
+    ) {
+        self.keys().edit_collection(key, None, edit);
     }
 
     /// Sets the expiry of an existing key, keeping its lease.

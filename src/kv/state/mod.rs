@@ -1,4 +1,5 @@
-//! The replicated state: the keys, and the tables of leases, sessions, tokens, scripts, libraries, users and pops.
+//! The replicated state: the keys, and the tables of leases, sessions, tokens, scripts, libraries, users, pops and
+//! waiters.
 
 mod browse;
 pub(super) mod databases;
@@ -22,3 +23,4 @@ pub(super) mod timed;
 pub(super) mod unconfirmed;
 pub(super) mod user;
 pub(super) mod view;
+pub(super) mod waiters;

@@ -120,8 +120,12 @@ impl Store {
 impl Store {
     /// An empty store whose level was raised without using a log index.
     pub(crate) fn at_latest_level() -> Store {
+        Store::at_level(FeatureLevel::LATEST)
+    }
+
+    pub(crate) fn at_level(level: FeatureLevel) -> Store {
         let mut store = Store::new();
-        store.settings.level = FeatureLevel::LATEST;
+        store.settings.level = level;
         store
     }
 }

@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::databases::Databases;
 use super::settings::Settings;
+use crate::kv::keyspace::changes::Change;
 use crate::kv::keyspace::journal::Journal;
 use crate::kv::keyspace::{COLD_FROM, Record, copy_or_nil, hash_words};
 use crate::kv::state::dedup::once::Tokens;
@@ -17,6 +18,7 @@ use crate::kv::state::libraries::Libraries;
 use crate::kv::state::script_cache::Scripts;
 use crate::kv::state::stored_users::StoredUsers;
 use crate::kv::state::unconfirmed::Unconfirmed;
+use crate::kv::state::waiters::Waiters;
 use crate::kv::{DatabaseSize, DbIndex, Garbage, LOOKUP_BATCH_SIZE, Message, Reply, SizeLimits, View};
 
 /// The replicated state. A clone shares its memory, so cloning does not take longer for more keys.
@@ -31,6 +33,7 @@ pub struct Store {
     pub(in crate::kv) libraries: Arc<Libraries>,
     pub(super) users: Arc<StoredUsers>,
     pub(in crate::kv) unconfirmed: Unconfirmed,
+    pub(in crate::kv) waiters: Waiters,
     pub(in crate::kv) settings: Settings,
     /// Log time in milliseconds, as stamped by leaders. It never decreases, and is 0 before the first entry.
     pub(in crate::kv) time_ms: u64,
@@ -224,6 +227,11 @@ impl Store {
         self.journal.outbox.messages()
     }
 
+    /// The key changes of the current entry so far.
+    pub(in crate::kv) fn changes(&self) -> &[Change] {
+        &self.journal.changes.list
+    }
+
     /// Whether feeds or subscribers would learn anything from the last entry.
     pub(in crate::kv) fn has_events(&self) -> bool {
         !self.journal.changes.is_empty() || !self.messages().is_empty()
@@ -275,6 +283,7 @@ impl Store {
             self.libraries.sum(),
             self.users.sum(),
             self.unconfirmed.sum(),
+            self.waiters.sum(),
             self.settings.weight(),
         ];
         sums.into_iter()

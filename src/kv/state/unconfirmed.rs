@@ -22,7 +22,7 @@ pub(in crate::kv) const PATTERNS_MAX_BYTES: usize = 1024;
 
 /// The capacity of the table. The last pop may exceed the size.
 const POPS_MAX: usize = 128 << 10;
-const POPS_MAX_BYTES: u64 = 256 << 20;
+pub(super) const POPS_MAX_BYTES: u64 = 256 << 20;
 
 /// The memory overhead of a pop.
 const POP_BYTES: u64 = 200;

@@ -13,3 +13,4 @@ pub(super) mod scripts;
 pub(super) mod serialization;
 mod sizes;
 mod streams;
+pub(super) mod waiters;

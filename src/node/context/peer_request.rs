@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, Bytes};
 
-use crate::kv::Write;
+use crate::kv::{WaiterChanges, Write};
 use crate::node::api::MembershipChange;
 use crate::raft::{Addresses, Index, NodeId};
 
@@ -23,6 +23,8 @@ pub enum PeerRequest {
     SyncTime,
     /// Count the followers that have this index. Needs feature level 2.
     Replication(Index),
+    /// Add and remove a node's blocked clients. Needs feature level 4.
+    Waiters(WaiterChanges),
 }
 
 const WRITE: u8 = 1;
@@ -35,6 +37,7 @@ const HASH_AT: u8 = 7;
 const SPARE: u8 = 8;
 const SYNC_TIME: u8 = 9;
 const REPLICATION: u8 = 20;
+const WAITERS: u8 = 21;
 /// A diagnostic call, which `diagnostics` decodes and serves even under overload.
 pub const PROBE: u8 = 32;
 /// A request about clients and subscriptions, which the driver passes to the client layer.
@@ -60,6 +63,10 @@ impl PeerRequest {
             }
             PeerRequest::Change(MembershipChange::Promote(id)) => put_head(&mut bytes, PROMOTE, id.0),
             PeerRequest::Change(MembershipChange::Remove(id)) => put_head(&mut bytes, REMOVE, id.0),
+            PeerRequest::Waiters(changes) => {
+                bytes.put_u8(WAITERS);
+                changes.write_to(&mut bytes);
+            }
             PeerRequest::Verify => bytes.put_u8(VERIFY),
             PeerRequest::SyncTime => bytes.put_u8(SYNC_TIME),
             PeerRequest::Replication(index) => put_head(&mut bytes, REPLICATION, index.0),
@@ -80,6 +87,9 @@ impl PeerRequest {
             Some(&ADD) => add(bytes.get(1..).unwrap_or_default()),
             Some(&PROMOTE) => Ok(PeerRequest::Change(MembershipChange::Promote(id()?))),
             Some(&REMOVE) => Ok(PeerRequest::Change(MembershipChange::Remove(id()?))),
+            Some(&WAITERS) => WaiterChanges::from_bytes(&bytes.slice(1..))
+                .map(PeerRequest::Waiters)
+                .map_err(|error| error.to_string()),
             Some(&VERIFY) => Ok(PeerRequest::Verify),
             Some(&SYNC_TIME) => Ok(PeerRequest::SyncTime),
             Some(&REPLICATION) => Ok(PeerRequest::Replication(Index(number(bytes)?))),
@@ -172,6 +182,7 @@ mod tests {
             PeerRequest::HashAt(Index(9)),
             PeerRequest::Replication(Index(9)),
             PeerRequest::Spare(NodeId(3)),
+            PeerRequest::Waiters(WaiterChanges::default()),
         ];
         for request in requests {
             assert_eq!(PeerRequest::decode(&request.encode()), Ok(request));
@@ -186,6 +197,7 @@ mod tests {
             &[TRANSFER, 1],
             &[WRITE, 255, 255],
             &[REMOVE],
+            &[WAITERS, 1],
             &[ADD, 1],
             &[ADD, 0, 0, 0, 0, 0, 0, 0, 4, 0, b'h', b' '],
         ] {

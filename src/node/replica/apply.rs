@@ -218,6 +218,7 @@ impl<C> Replica<C> {
             (Some(origin), Some(reply)) => origin.reply(reply, host),
             _ => {}
         }
+        self.wake_readers(host);
         Ok(())
     }
 
@@ -281,6 +282,7 @@ impl<C> Replica<C> {
         self.router.on_replaced(last, host);
         self.own_writes.on_snapshot_installed(last);
         self.reads.on_snapshot_installed();
+        self.blocked.reconcile_soon();
         self.compaction.on_replaced(&self.cx, last);
         self.cx.founding.on_snapshot_installed(&self.cx.store);
         if let Some(cluster_id) = self.cx.store.cluster_id() {

@@ -1,9 +1,10 @@
-//! Submits the syncs and pops of blocked clients like the requests of any other client.
+//! Submits the syncs and pops of blocked clients like the requests of any other client, and
+//! passes their registrations to the leader.
 
 use super::Replica;
 use crate::kv::{Code, Reply};
-use crate::node::api::Tasks;
-use crate::node::context::Host;
+use crate::node::api::{Task, Tasks};
+use crate::node::context::{Host, PeerRequest};
 use crate::node::requests::unavailable;
 
 impl<C> Replica<C> {
@@ -12,10 +13,10 @@ impl<C> Replica<C> {
         self.blocked.key_counts()
     }
 
-    /// Whether the applied state records a pop on `redeliver-keys`. For tests only.
+    /// Whether the applied state records a pop on `redeliver-keys`, or an offer to a waiter. For tests only.
     #[doc(hidden)]
     pub fn has_unconfirmed_pops(&self) -> bool {
-        self.cx.store.next_redelivery().is_some()
+        self.cx.store.next_redelivery().is_some() || self.cx.store.waiters().offers_len() > 0
     }
 
     /// Ends the feeds, subscriptions and blocking commands of a node that is out of date.
@@ -28,26 +29,60 @@ impl<C> Replica<C> {
 
     /// Returns whether it submitted anything, which needs another iteration.
     pub(super) fn advance_blocked(&mut self, host: &mut impl Host<CallId = C>) -> bool {
-        if self.blocked.is_idle() {
+        if self.blocked.is_idle() && self.registrar.is_idle(&self.cx) {
             return false;
         }
         if let Some(error) = unavailable(&self.cx, self.is_diverged()) {
             self.blocked.fail_all(&error);
         }
+        self.blocked.follow(self.cx.leader_in_term());
         self.blocked
             .advance(&self.cx.store, self.reads.feeds(), self.cx.now.ticks);
-        self.submit_for_blocked(host)
+        let mut has_submitted = self.submit_for_blocked(host);
+        if let Some((changes, local)) = self.blocked.take_changes(self.cx.now.ticks) {
+            match self.capacity_error() {
+                Some(error) => local.reply(error),
+                None => self.submit_to_leader(&PeerRequest::Waiters(changes), local, host),
+            }
+            has_submitted = true;
+        }
+        if !self.scripts.is_running() {
+            let is_connected = |node| self.roster.is_connected(node);
+            self.registrar.advance(&mut self.cx, &self.space, is_connected);
+        }
+        has_submitted
+    }
+
+    /// Logs the waiters that arrived before the next write, unless that would restart a running script.
+    #[inline]
+    pub(super) fn log_waiters(&mut self) {
+        if self.registrar.has_deferred() && !self.scripts.is_running() {
+            self.registrar.flush(&mut self.cx, &self.space);
+        }
+    }
+
+    /// Serves the blocked reads that the last entry has made ready.
+    #[inline]
+    pub(super) fn wake_readers(&mut self, host: &mut impl Host<CallId = C>) {
+        if self.blocked.has_readers() {
+            let reads = self.blocked.wake_readers(&self.cx.store, self.reads.feeds());
+            self.submit_each(reads, host);
+        }
     }
 
     /// Returns whether there was anything to submit.
     pub(super) fn submit_for_blocked(&mut self, host: &mut impl Host<CallId = C>) -> bool {
         let requests = self.blocked.take_tasks();
         let has_requests = !requests.is_empty();
-        // One submission each, because they belong to different clients and need no order among them.
+        self.submit_each(requests, host);
+        has_requests
+    }
+
+    /// One submission each, because they belong to different clients and need no order among them.
+    fn submit_each(&mut self, requests: Vec<(u64, Task)>, host: &mut impl Host<CallId = C>) {
         for request in requests {
             let tasks = Tasks::new(vec![request], self.blocked.answers(), self.cx.now.at);
             self.submit_tasks(tasks, host);
         }
-        has_requests
     }
 }

@@ -213,7 +213,12 @@ impl<C> Replica<C> {
         self.reads.submit(&self.cx, self.is_diverged(), read, mode);
     }
 
-    fn submit_to_leader(&mut self, request: &PeerRequest, local: Local, host: &mut impl Host<CallId = C>) {
+    pub(super) fn submit_to_leader(
+        &mut self,
+        request: &PeerRequest,
+        local: Local,
+        host: &mut impl Host<CallId = C>,
+    ) {
         let deadline = deadline_for(&self.cx, request);
         if *request == PeerRequest::Transfer(None) && self.cx.raft.is_transferring() {
             // Forwarding this to the next leader would start a second transfer.
@@ -345,6 +350,7 @@ impl<C> Replica<C> {
                 Err(error) => origin.reply(error, host),
             },
             PeerRequest::Replication(index) => origin.reply(Replication::report(&self.cx, index), host),
+            PeerRequest::Waiters(changes) => origin.reply(self.registrar.on_changes(&self.cx, changes), host),
             PeerRequest::Verify => self.verifications.start(&mut self.cx, deadline, origin, host),
             PeerRequest::Spare(id) => origin.reply(self.rebuilds.grant(&mut self.cx, id), host),
             PeerRequest::HashAt(index) => {

@@ -30,8 +30,8 @@ use crate::node::feeds::Feeds;
 use crate::node::integrity::{Divergence, Rebuilds, Verifications};
 use crate::node::membership::{Changes, Joining, LeaderTasks, Roster};
 use crate::node::requests::{
-    Blocked, CopiesInFlight, InboundStreams, OwnWrites, ParkedWrites, Proposal, Reads, ReservedMemory,
-    Router, TrackedRequests, Transfers, read_stopped,
+    Blocked, CopiesInFlight, InboundStreams, OwnWrites, ParkedWrites, Proposal, Reads, Registrar,
+    ReservedMemory, Router, TrackedRequests, Transfers, read_stopped,
 };
 use crate::node::scripts::{LocalScripts, Scripts, Services, Unlogged};
 use crate::node::snapshot::{Compaction, Conditions};
@@ -69,6 +69,7 @@ pub struct Replica<C> {
     slow_entry: SlowEntry,
     reads: Reads,
     blocked: Blocked,
+    registrar: Registrar,
     tracked: TrackedRequests,
     transfers: Transfers<C>,
     roster: Roster,
@@ -107,9 +108,12 @@ impl<C> Replica<C> {
         }
         let cx = Context::new(options, raft, store, now);
         let feeds = Feeds::new(cx.store.applied());
+        let own_writes = OwnWrites::new(&cx);
         Replica {
             router: Router::new(),
-            own_writes: OwnWrites::new(&cx),
+            blocked: Blocked::new(cx.raft.id(), own_writes.sender()),
+            registrar: Registrar::default(),
+            own_writes,
             inbound: InboundStreams::default(),
             paused: ParkedWrites::new(),
             scripts: Scripts::new(),
@@ -122,7 +126,6 @@ impl<C> Replica<C> {
             tracked: TrackedRequests::new(feeds.tracker().clone()),
             reads: Reads::new(&cx, feeds),
             transfers: Transfers::new(),
-            blocked: Blocked::new(),
             roster: Roster::new(cx.raft.id(), cx.raft.membership(), now.ticks),
             changes: Changes::new(),
             leader_tasks: LeaderTasks::default(),
@@ -189,6 +192,7 @@ impl<C> Replica<C> {
             self.paused.front().map(|_| cx.writes_paused_until),
             self.reads.deadline(),
             self.blocked.deadline(),
+            self.registrar.deadline().filter(|_| !self.scripts.is_running()),
             self.changes.deadline(),
             self.joining.as_ref().and_then(Joining::deadline),
             self.verifications.deadline(),

@@ -155,6 +155,7 @@ impl<C> Replica<C> {
 
     /// Every client write passes through here on the leader, in the order in which it must take effect.
     pub(super) fn propose(&mut self, proposal: Proposal<C>, host: &mut impl Host<CallId = C>) {
+        self.log_waiters();
         if proposal.write.mutation().has_script() || self.scripts.has_backlog() {
             return self.schedule(proposal, host);
         }

@@ -14,7 +14,7 @@ mod waiters;
 mod writes;
 
 pub use admission::{ReservedMemory, needs_full_followers, unavailable};
-pub use blocked::{Blocked, Command as BlockedCommand};
+pub use blocked::{Blocked, Command as BlockedCommand, Registrar};
 pub use copies::CopiesInFlight;
 pub use errors::{not_leader, read_stopped, too_many_parked, undecodable};
 pub use read_queue::{Read, ReadKind};

@@ -249,6 +249,8 @@ impl<'a> Draft<'a> {
             decode_reply(effects.reply.clone())
                 .map_err(|_| exceeded(REPLY_MAX_ITEMS, "items in its reply"))?;
         }
+        // Applying the entry does this too, and the next script must see the result.
+        self.store.serve_waiters(&self.request.mutation);
         Ok(match is_read {
             true => Evaluation::Read(reply),
             false => Evaluation::Entry(self.request.with_effects(effects)),

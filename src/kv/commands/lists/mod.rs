@@ -198,6 +198,31 @@ impl ListMove {
             to_end,
         }
     }
+
+    /// Moves an element back, unless a client has removed it from the destination or the source has another type.
+    pub(super) fn undo(&self, db: &mut DbMut<'_>, element: &Bytes, budget: &mut Budget) -> Result<(), Error> {
+        let (Ok(list), Ok(_)) = (
+            db.collection::<Lists>(&self.to),
+            db.collection::<Lists>(&self.from),
+        ) else {
+            return Ok(());
+        };
+        budget.check_slice(list.len())?;
+        let len = list.len();
+        let offset = self
+            .to_end
+            .iterate(list.range(0..len))
+            .position(|other| other == &**element);
+        // A rotation has left the element in its list.
+        if let Some(offset) = offset.filter(|_| self.from != self.to) {
+            db.edit::<Lists>(&self.to, "lrem", |list| {
+                list.remove(self.to_end.window(0..len, offset, 1));
+                1
+            });
+            push_all(db, &self.from, self.from_end, std::slice::from_ref(element));
+        }
+        Ok(())
+    }
 }
 
 impl CollectionWrite for ListMove {

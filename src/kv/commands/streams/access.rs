@@ -37,13 +37,28 @@ impl DbMut<'_> {
 
     /// Stores the changed copy of a group, and reports a consumer that was added to it.
     pub(super) fn store_group(&mut self, key: &[u8], name: &[u8], group: Group) {
-        let mut has_new_consumer = false;
-        self.edit_stream(key, |stream| {
-            let consumers = stream.group(name).map(|old| old.consumers().len());
-            has_new_consumer = consumers < Some(group.consumers().len());
-            stream.put_group(name, group);
-            1
-        });
+        self.put_group(key, name, group, true);
+    }
+
+    /// The same after a read that found nothing. The key keeps its revision, so `WATCH` and feeds see no change.
+    pub(super) fn touch_group(&mut self, key: &[u8], name: &[u8], group: Group) {
+        self.put_group(key, name, group, false);
+    }
+
+    fn put_group(&mut self, key: &[u8], name: &[u8], group: Group, is_write: bool) {
+        let consumers =
+            |group: &Group| group.consumers().len() - usize::from(self.read().returned(group).is_some());
+        let old = self.read().group(key, name).ok().flatten();
+        let has_new_consumer = old.map(|(_, old)| consumers(old)) < Some(consumers(&group));
+        let put = |collection: &mut Collection| {
+            Streams::get_mut(collection)
+                .map(|stream| stream.put_group(name, group))
+                .map_or(0, |_| 1)
+        };
+        match is_write {
+            true => _ = self.edit_collection(key, put),
+            false => self.touch_collection(key, put),
+        }
         if has_new_consumer {
             self.notify(EventClass::Stream, "xgroup-createconsumer", key);
         }

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use super::arguments::ReadOptions;
 use super::prelude::*;
 use super::replies::{by_key, has_capacity};
+use super::returned::RETURNED;
 use crate::kv::types::stream::{DELIVERY_BYTES, NAME_MAX_BYTES, StreamEntry};
-use crate::kv::{Blocking, Consumption, Pool, Statement};
+use crate::kv::{Blocking, Consumption, FeatureLevel, Pool, Statement};
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const STREAM_DELIVERY: &'static [Self] = &[spec(
@@ -64,6 +65,7 @@ fn parse<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
 /// One execution of [`GroupRead`].
 struct Delivering<'a> {
     op: &'a GroupRead,
+    db: Db<'a>,
     now_ms: u64,
     budget: &'a mut Budget,
     /// Whether the reply has an entry, so that it may end before the next.
@@ -79,13 +81,44 @@ impl Delivering<'_> {
         !self.is_full
     }
 
+    /// Delivers the entries that a waiter did not accept, and drops those that were deleted since.
+    fn returned_entries(
+        &mut self,
+        key: &[u8],
+        stream: &Stream,
+        group: &mut Group,
+    ) -> Result<Vec<Reply>, Error> {
+        let (op, old, mut replies) = (self.op, group.clone(), Vec::new());
+        let Some(holder) = self.db.returned(&old) else {
+            return Ok(replies);
+        };
+        for (id, _) in old.pending_of(holder, StreamId::new(0, 0)..=StreamId::MAX) {
+            let entry = stream.get(id);
+            if replies.len() == to_usize(op.count) || entry.is_some() && !self.admits(entry, key) {
+                return Ok(replies);
+            }
+            self.budget.lookups(3)?;
+            group.acknowledge(id);
+            replies.extend(entry.map(|entry| entry_reply(entry, self.budget)).transpose()?);
+            if entry.is_some() && !op.skips_pending {
+                group.assign(id, &op.consumer, self.now_ms, 1);
+            }
+        }
+        group.remove_consumer(RETURNED);
+        Ok(replies)
+    }
+
     fn new_entries(&mut self, key: &[u8], stream: &Stream, group: &mut Group) -> Result<Vec<Reply>, Error> {
-        let (op, mut replies) = (self.op, Vec::new());
+        let (op, mut replies) = (self.op, self.returned_entries(key, stream, group)?);
         let entries = group
             .last_id
             .next()
             .map(|first| stream.range(first..=StreamId::MAX));
-        for entry in entries.into_iter().flatten().take(to_usize(op.count)) {
+        for entry in entries
+            .into_iter()
+            .flatten()
+            .take(to_usize(op.count) - replies.len())
+        {
             if !self.admits(Some(entry), key) {
                 break;
             }
@@ -143,7 +176,7 @@ impl GroupRead {
             let stream = db.stream(key).ok()??;
             let bound = match (stream.group(&self.group), start) {
                 (group, _) if may_rewind => stream.len() + group.map_or(0, Group::pending_len),
-                (group, None) => stream.bound_from(group?.last_id.next()?),
+                (group, None) => db.returned_len(group?) + stream.bound_from(group?.last_id.next()?),
                 (group, Some(_)) => group?.pending_len(),
             };
             Some(self.count.min(bound as u64))
@@ -192,10 +225,18 @@ impl CollectionWrite for GroupRead {
 
     fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
         check_name(&self.consumer)?;
+        let is_level_4 = db.read().store().level() >= FeatureLevel::V4;
+        if is_level_4 && self.consumer == RETURNED {
+            return Err(err(
+                "this consumer name is reserved for entries that return to their group",
+            ));
+        }
         let (read, mut found) = (db.read(), Vec::new());
-        let mut groups: BTreeMap<&Bytes, Group> = BTreeMap::new();
+        // With whether clients must notice the change.
+        let mut groups: BTreeMap<&Bytes, (Group, bool)> = BTreeMap::new();
         let mut run = Delivering {
             op: self,
+            db: read,
             now_ms: read.time_ms(),
             budget,
             has_entry: false,
@@ -204,19 +245,22 @@ impl CollectionWrite for GroupRead {
         for (key, start) in self.keys.iter().zip(&self.starts) {
             let (stream, group) = self.find(read, key)?;
             run.budget.lookups(4)?;
-            let group = groups.entry(key).or_insert_with(|| group.clone());
+            let (group, is_write) = groups.entry(key).or_insert_with(|| (group.clone(), !is_level_4));
             group.put_consumer(&self.consumer, run.now_ms, None);
             let entries = match start {
                 Some(after) => run.history(key, stream, group, *after)?,
                 None => run.new_entries(key, stream, group)?,
             };
+            *is_write |= !entries.is_empty();
             if start.is_some() || !entries.is_empty() {
                 found.push((run.budget.value(key)?, Reply::List(entries)));
             }
         }
         for key in &self.keys {
-            if let Some(group) = groups.remove(key) {
-                db.store_group(key, &self.group, group);
+            match groups.remove(key) {
+                Some((group, true)) => db.store_group(key, &self.group, group),
+                Some((group, false)) => db.touch_group(key, &self.group, group),
+                None => {}
             }
         }
         Ok(by_key(found))
@@ -237,7 +281,7 @@ impl Blocking for GroupRead {
         match db.group(key, &self.group) {
             Ok(Some((stream, group))) => {
                 let count = |first| stream.count(first..=StreamId::MAX, to_usize(up_to));
-                group.last_id.next().map_or(0, count) as u64
+                (db.returned_len(group) + group.last_id.next().map_or(0, count)) as u64
             }
             _ => up_to,
         }
@@ -252,13 +296,32 @@ impl Blocking for GroupRead {
 
     /// A new consumer is created before it waits.
     fn runs_at_once(&self, db: Db<'_>) -> bool {
-        self.keys.iter().any(|key| match db.group(key, &self.group) {
+        let is_new = |key: &Bytes| match db.group(key, &self.group) {
             Ok(Some((_, group))) => group.consumer(&self.consumer).is_none(),
             _ => true,
-        })
+        };
+        db.store().import().is_some() || self.keys.iter().any(is_new)
     }
 
     fn attempt(&self, _: Option<&Bytes>) -> Statement {
         Statement::Write(self.clone().into())
+    }
+
+    /// Resets the idle time. It creates no consumer, because the leader has not checked the memory for one.
+    fn on_arrival(&self, db: &mut DbMut<'_>) {
+        for key in &self.keys {
+            if let Ok(Some((_, group))) = db.read().group(key, &self.group)
+                && group.consumer(&self.consumer).is_some()
+            {
+                let mut group = group.clone();
+                group.put_consumer(&self.consumer, db.read().time_ms(), None);
+                db.touch_group(key, &self.group, group);
+            }
+        }
+    }
+
+    fn undo(&self, db: &mut DbMut<'_>, reply: Reply, _: &mut Budget) -> Result<(), Error> {
+        self.return_entries(db, &reply);
+        Ok(())
     }
 }

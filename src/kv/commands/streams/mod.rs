@@ -16,6 +16,7 @@ pub(super) mod pending;
 pub(super) mod reading;
 mod replies;
 pub(super) mod restoring;
+mod returned;
 
 /// The items that the commands on streams need.
 mod prelude {

@@ -24,6 +24,7 @@ use crate::kv::state::store::state_hash;
 use crate::kv::state::stored_users::StoredUsers;
 use crate::kv::state::timed::{Timed, weigh};
 use crate::kv::state::unconfirmed::{Patterns, Pop, PopId};
+use crate::kv::state::waiters::Waiters;
 use crate::kv::{DbIndex, FeatureLevel, Import, Store, Text, ValueType};
 
 /// An O(1) copy of the state after one entry. It keeps overwritten data alive, so drop it promptly, and drop a large
@@ -43,6 +44,7 @@ pub struct View {
     users: Arc<StoredUsers>,
     pub(in crate::kv) redeliver_keys: Option<Arc<Patterns>>,
     pub(in crate::kv) pops: Tree<PopId, Pop>,
+    pub(in crate::kv) waiters: Waiters,
     settings: Settings,
     time_ms: u64,
     /// See [`View::read_at`].
@@ -116,6 +118,7 @@ impl View {
             users: Arc::clone(&store.users),
             redeliver_keys: store.unconfirmed.patterns().cloned(),
             pops: store.unconfirmed.pops().map().clone(),
+            waiters: store.waiters.clone(),
             settings: store.settings,
             time_ms: store.time_ms,
             now_ms: 0,
@@ -249,6 +252,7 @@ impl View {
             .wrapping_add(weigh(&self.tokens))
             .wrapping_add(weigh(&self.scripts))
             .wrapping_add(weigh(&self.pops))
+            .wrapping_add(self.waiters.recompute_sum())
             .wrapping_add(self.users.recompute_sum())
             .wrapping_add(self.redeliver_keys.as_deref().map_or(0, Patterns::weight));
         for library in self.libraries.iter() {

@@ -20,6 +20,7 @@ mod snapshots;
 mod space;
 mod streams;
 mod tracking;
+mod waiters;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

@@ -1,15 +1,20 @@
 //! The clients of this node that wait in a blocking command.
 //!
-//! Waiting is local and writes nothing. When the applied state shows an element, the longest-waiting client *claims* it
-//! and the node submits an ordinary pop for that client. The log decides: if another node's pop came first, this one
-//! finds nothing, and the client waits on in its old position. Claims keep one element from waking several clients.
-//! A command that only reads claims nothing, and its attempt is an ordinary read.
+//! From feature level 4, a command that takes elements waits in the replicated state, which has one order for all nodes
+//! (`ordered`, and `registrar` on the leader).
 //!
-//! The local state may lag, so a client starts or resumes waiting only after a *sync*: a linearizable read. A timeout
+//! The node also watches the keys in its applied state (`queues`). If one shows an element, the longest-waiting client
+//! *claims* it and the node submits an ordinary pop; claims keep one element from waking several clients. This serves
+//! a command that need not wait, a waiter for which the state machine had no capacity, and all waiters below level 4.
+//! A command that only reads claims nothing, and reads the state right after the entry that makes it ready.
+//!
+//! The local state may lag, so a client can time out only after a *sync*: a linearizable read. A timeout
 //! or an interruption takes effect only while no pop is in flight, so it never drops an element.
 //! If a command's arguments refer to the state at its arrival, its first sync is the read that resolves them.
 
+mod ordered;
 mod queues;
+mod registrar;
 #[cfg(test)]
 mod tests;
 
@@ -22,9 +27,11 @@ use crate::kv::{Code, DbIndex, Error, Query, Read, Reply, Shape, Statement, Stor
 use crate::node::api::{Answer, Answers, Outcome, ReadMode, Task};
 use crate::node::context::Local;
 use crate::node::feeds::Feeds;
-use crate::raft::Ticks;
+use crate::raft::{NodeId, Ticks};
+use ordered::Registrations;
 pub use queues::Command;
 use queues::Queues;
+pub use registrar::Registrar;
 
 /// The pause after a temporary error.
 const RETRY_MS: u64 = 100;
@@ -40,12 +47,15 @@ pub struct Blocked {
     last_id: u64,
     by_client: BTreeMap<u64, u64>,
     queues: Queues,
+    registrations: Registrations,
+    /// The number of waiters that only read.
+    readers: usize,
     timeouts: BTreeSet<(Ticks, u64)>,
     retries: BTreeSet<(Ticks, u64)>,
     sweep_at: Ticks,
     outgoing: Vec<(u64, Task)>,
     sender: Answers,
-    /// Holds at most one reply per waiter.
+    /// Holds at most one reply per pending request.
     inbox: mpsc::UnboundedReceiver<Answer>,
 }
 
@@ -55,6 +65,9 @@ struct Waiter {
     local: Local,
     command: Command,
     phase: Phase,
+    arrived_at: Ticks,
+    /// Whether the cluster's table may hold it.
+    is_registered: bool,
     /// Whether the next sync has to resolve the command's arguments. See [`crate::kv::Blocking::anchor`].
     needs_anchor: bool,
     /// Whether the local state is known to include all that was committed when the request arrived.
@@ -69,19 +82,28 @@ struct Waiter {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     Syncing,
+    /// Only in this node's queues.
     Waiting,
     Popping,
+    /// In the cluster's queues, or on its way there.
+    Registered,
+    Withdrawing,
+    /// The write that accepts its offer is in flight.
+    Accepting,
 }
 
 impl Blocked {
-    pub fn new() -> Blocked {
-        // Bounded by the number of waiters: each has at most one sync or pop in flight.
+    /// `process` must differ between the starts of the node.
+    pub fn new(node: NodeId, process: u64) -> Blocked {
+        // Bounded by the requests in flight: at most one for each waiter, and the calls that `max_pending` admits.
         let (sender, inbox) = mpsc::unbounded_channel();
         Blocked {
             waiters: BTreeMap::new(),
             last_id: 0,
             by_client: BTreeMap::new(),
             queues: Queues::default(),
+            registrations: Registrations::new(node, process),
+            readers: 0,
             timeouts: BTreeSet::new(),
             retries: BTreeSet::new(),
             sweep_at: Ticks(0),
@@ -91,9 +113,19 @@ impl Blocked {
         }
     }
 
-    /// Whether [`Self::advance`] has nothing to do.
+    /// Whether no client waits, and nothing is left to do for one that did.
+    #[inline]
     pub fn is_idle(&self) -> bool {
-        self.queues.is_empty() && self.outgoing.is_empty()
+        self.waiters.is_empty()
+            && self.queues.is_empty()
+            && self.outgoing.is_empty()
+            && self.registrations.is_idle()
+    }
+
+    /// Whether [`Self::wake_readers`] must follow each entry.
+    #[inline]
+    pub fn has_readers(&self) -> bool {
+        self.readers > 0
     }
 
     /// The number of keys that have waiters, and of those for which consumers of a group wait.
@@ -102,8 +134,14 @@ impl Blocked {
     }
 
     pub fn deadline(&self) -> Option<Ticks> {
+        if self.is_idle() {
+            return None;
+        }
         let timers = self.timeouts.first().into_iter().chain(self.retries.first());
-        timers.map(|(at, _)| *at).min().filter(|_| !self.is_idle())
+        timers
+            .map(|(at, _)| *at)
+            .chain(self.registrations.deadline())
+            .min()
     }
 
     /// Where the replies to the tasks from [`Self::take_tasks`] must go.
@@ -114,8 +152,10 @@ impl Blocked {
     pub fn admit(&mut self, store: &Store, now: Ticks, client: u64, command: Command, local: Local) {
         self.last_id += 1;
         let id = self.last_id;
-        // The current millisecond has partly passed.
-        let deadline = (command.op.timeout_ms() > 0).then(|| now.after(command.op.timeout_ms() + 1));
+        let (is_polling, deadline) = self
+            .registrations
+            .start_wait(client, now, command.op.timeout_ms());
+        self.readers += usize::from(command.op.consumes().is_none());
         self.timeouts.extend(deadline.map(|at| (at, id)));
         self.by_client.insert(client, id);
         self.queues.join(id, &command);
@@ -124,11 +164,15 @@ impl Blocked {
             .queues
             .ready_key(store, id, &command)
             .filter(|_| !needs_anchor);
+        let is_ordered = command.is_ordered(store);
+        let runs_at_once = is_ordered && ready.is_none() && command.op.runs_at_once(store.db(command.db));
         let waiter = Waiter {
             client,
             local,
             command,
             phase: Phase::Syncing,
+            arrived_at: now,
+            is_registered: false,
             needs_anchor,
             has_synced: false,
             has_blocked: false,
@@ -138,6 +182,8 @@ impl Blocked {
         self.waiters.insert(id, waiter);
         match ready {
             Some(key) => self.start_pop(store, id, key),
+            None if runs_at_once => self.pop_now(store, id),
+            None if is_ordered => self.register(now, id, is_polling),
             None => self.start_sync(id),
         }
     }
@@ -185,9 +231,21 @@ impl Blocked {
             for id in gone.map(|(id, _)| *id).collect::<Vec<_>>() {
                 self.interrupt(id, Reply::Nil);
             }
+            self.sweep_registrations(store, now);
         }
+        self.advance_registrations(store, now);
         // A client that left may have held up those behind it.
         self.serve(store);
+    }
+
+    /// Returns the reads that the last entry has made ready. They must run before the next entry is applied.
+    pub fn wake_readers(&mut self, store: &Store, feeds: &Feeds) -> Vec<(u64, Task)> {
+        let earlier = self.outgoing.len();
+        feeds.with_history(|history| self.queues.notice_changes(history));
+        self.serve(store);
+        self.outgoing
+            .extract_if(earlier.., |(_, task)| !task.is_write())
+            .collect()
     }
 
     /// The tasks to submit, with their tickets.
@@ -198,7 +256,9 @@ impl Blocked {
     fn receive(&mut self, store: &Store, now: Ticks) {
         while let Ok(Answer { ticket, outcome, .. }) = self.inbox.try_recv() {
             if let Outcome::Reply(reply) = outcome {
-                self.on_reply(store, now, ticket, reply);
+                if !self.on_shared_reply(store, now, ticket, &reply) {
+                    self.on_reply(store, now, ticket, reply);
+                }
             } else {
                 // The attempt has found too much to read on the event loop, so the connection runs it on this view.
                 self.remove(ticket, outcome);
@@ -211,7 +271,8 @@ impl Blocked {
         let Some(waiter) = self.waiters.get_mut(&id) else {
             return self.queues.release(id);
         };
-        let was_popping = std::mem::replace(&mut waiter.phase, Phase::Syncing) == Phase::Popping;
+        let phase = std::mem::replace(&mut waiter.phase, Phase::Syncing);
+        waiter.is_registered &= phase != Phase::Accepting || matches!(reply, Reply::Error(_));
         let is_temporary =
             |error: &Error| matches!(error.code, Code::TryAgain | Code::ClusterDown | Code::Busy);
         match reply.shape() {
@@ -219,11 +280,18 @@ impl Blocked {
                 self.retries.insert((now.after(RETRY_MS), id));
             }
             Shape::Error(_) => self.finish(id, reply),
-            _ if !was_popping => self.on_synced(store, id, &reply),
+            _ if phase == Phase::Syncing => self.start_waiting(store, now, id, &reply),
+            Shape::Null | Shape::NullArray if phase == Phase::Accepting => {
+                match waiter.interruption.clone() {
+                    Some(error @ Reply::Error(_)) => self.finish(id, error),
+                    _ => self.pop_now(store, id),
+                }
+            }
             Shape::Null | Shape::NullArray => {
                 waiter.has_blocked = true;
                 match waiter.interruption.take() {
                     Some(reply) => self.finish(id, reply),
+                    None if waiter.command.is_ordered(store) => self.start_waiting(store, now, id, &reply),
                     None => self.start_sync(id),
                 }
             }
@@ -238,7 +306,8 @@ impl Blocked {
         }
     }
 
-    fn on_synced(&mut self, store: &Store, id: u64, reply: &Reply) {
+    /// `reply` is that of a sync, or of a pop that found nothing.
+    fn start_waiting(&mut self, store: &Store, now: Ticks, id: u64, reply: &Reply) {
         let Some(waiter) = self.waiters.get_mut(&id) else {
             return;
         };
@@ -250,24 +319,13 @@ impl Blocked {
         }
         self.queues.release(id);
         self.queues.join(id, &waiter.command);
-        if !waiter.has_blocked {
-            // The pop itself reports a wrong type or a feature level that is too low.
-            let runs_at_once = waiter.command.op.runs_at_once(store.db(waiter.command.db));
-            let first_key = || {
-                waiter
-                    .command
-                    .op
-                    .sources()
-                    .first()
-                    .filter(|_| runs_at_once)
-                    .cloned()
-            };
-            if let Some(key) = self
-                .queues
-                .ready_key(store, id, &waiter.command)
-                .or_else(first_key)
-            {
+        if !waiter.has_blocked && !waiter.is_registered {
+            if let Some(key) = self.queues.ready_key(store, id, &waiter.command) {
                 return self.start_pop(store, id, key);
+            }
+            // The pop itself reports a wrong type or a feature level that is too low.
+            if waiter.command.op.runs_at_once(store.db(waiter.command.db)) {
+                return self.pop_now(store, id);
             }
         }
         (waiter.phase, waiter.has_blocked) = (Phase::Waiting, true);
@@ -275,18 +333,27 @@ impl Blocked {
         if waiter.interruption.take().is_some() {
             self.timeouts.insert((Ticks(0), id));
         }
+        if waiter.command.is_ordered(store) {
+            self.register(now, id, false);
+        }
     }
 
-    /// Starts a pop for each unclaimed element of the keys that may have changed.
+    /// Accepts the new offers, and starts a pop for each unclaimed element of the keys that may have changed.
     fn serve(&mut self, store: &Store) {
+        self.accept_offers(store);
         while let Some(source) = self.queues.take_changed() {
             while let Some(id) = self.queues.next_in_line(store, &source)
-                && self
-                    .waiters
-                    .get(&id)
-                    .is_some_and(|waiter| waiter.phase == Phase::Waiting)
+                && let Some(waiter) = self.waiters.get(&id)
+                && (waiter.phase == Phase::Waiting || waiter.phase == Phase::Registered && waiter.has_synced)
+                && let Some(key) = self.queues.ready_key(store, id, &waiter.command)
             {
-                self.start_pop(store, id, source.key.clone());
+                if waiter.phase == Phase::Waiting {
+                    self.start_pop(store, id, key);
+                } else {
+                    // The state machine has not served it, for lack of capacity or because it is not logged yet.
+                    self.queues.claim(store, id, &waiter.command, key);
+                    self.withdraw(id);
+                }
             }
         }
     }
@@ -294,29 +361,49 @@ impl Blocked {
     fn start_sync(&mut self, id: u64) {
         let waiter = self.waiters.get(&id).filter(|waiter| waiter.needs_anchor);
         let anchor = waiter.and_then(|waiter| Some((waiter.command.op.anchor()?, waiter.command.db)));
-        let (read, db) = anchor.unwrap_or((Read::Base(Query::Size), DbIndex::ZERO));
-        let task = Task::Read(read, db, User::ANONYMOUS, ReadMode::Quorum);
+        let task = anchor.map_or_else(barrier, |(read, db)| {
+            Task::Read(read, db, User::ANONYMOUS, ReadMode::Quorum)
+        });
         self.outgoing.push((id, task));
     }
 
-    fn start_pop(&mut self, store: &Store, id: u64, key: Bytes) {
-        let Some(waiter) = self.waiters.get_mut(&id) else {
+    /// Ends the wait, and returns `false`, if the client is gone or has lost the right to its command.
+    fn may_take(&mut self, store: &Store, id: u64) -> bool {
+        let Some(waiter) = self.waiters.get(&id) else {
+            return false;
+        };
+        // The entry that brought the element may also have revoked the right to it.
+        let denial = || waiter.command.permit.as_ref()?.denial(store).map(Reply::Error);
+        let Some(reply) = waiter
+            .local
+            .answers
+            .is_closed()
+            .then_some(Reply::Nil)
+            .or_else(denial)
+        else {
+            return true;
+        };
+        self.finish(id, reply);
+        false
+    }
+
+    /// Starts a pop whether or not the local state shows an element for it.
+    fn pop_now(&mut self, store: &Store, id: u64) {
+        let Some(Command { db, op, .. }) = self.waiters.get(&id).map(|waiter| &waiter.command) else {
             return;
         };
-        if waiter.local.answers.is_closed() {
-            return self.finish(id, Reply::Nil);
-        }
-        // The entry that brought the element may also have revoked the right to it.
-        if let Some(error) = waiter
-            .command
-            .permit
-            .as_ref()
-            .and_then(|permit| permit.denial(store))
-        {
-            return self.finish(id, Reply::Error(error));
-        }
+        let key = op.first_ready(store.db(*db)).or(op.sources().first()).cloned();
+        self.queues.release(id);
+        self.start_pop(store, id, key.unwrap_or_default());
+    }
+
+    fn start_pop(&mut self, store: &Store, id: u64, key: Bytes) {
+        let may_take = self.may_take(store, id);
+        let Some(waiter) = self.waiters.get_mut(&id).filter(|_| may_take) else {
+            return;
+        };
         waiter.phase = Phase::Popping;
-        // As in Redis, a new request tries its keys in order, and a blocked one is served by the key that woke it.
+        // A new request tries all its keys. A blocked one ignores those that have changed their type.
         let attempt = waiter.command.op.attempt(waiter.has_blocked.then_some(&key));
         self.queues.claim(store, id, &waiter.command, key);
         let db = waiter.command.db;
@@ -336,10 +423,19 @@ impl Blocked {
         let Some(waiter) = self.waiters.get_mut(&id) else {
             return false;
         };
-        let (is_popping, is_gone) = (waiter.phase == Phase::Popping, waiter.local.answers.is_closed());
-        // A null reply says that the keys were empty, which is known only after the first sync.
-        if is_popping || !(waiter.has_blocked || is_gone || matches!(reply, Reply::Error(_))) {
+        let is_popping = matches!(waiter.phase, Phase::Popping | Phase::Accepting);
+        let is_gone = waiter.local.answers.is_closed();
+        let is_timeout = !is_gone && !matches!(reply, Reply::Error(_));
+        // A null reply says that the keys were empty, which is known only after the first sync. It also waits for the
+        // withdrawal, so that the client's next push is not offered to it.
+        let is_queued = matches!(waiter.phase, Phase::Registered | Phase::Withdrawing);
+        if is_popping || is_timeout && (!waiter.has_blocked || is_queued) {
             waiter.interruption.get_or_insert(reply);
+            match waiter.phase {
+                Phase::Registered if waiter.has_blocked => self.withdraw(id),
+                Phase::Registered => self.registrations.sync_by(Ticks(0)),
+                _ => {}
+            }
         } else {
             self.finish(id, reply);
         }
@@ -357,12 +453,24 @@ impl Blocked {
             return;
         };
         self.by_client.remove(&waiter.client);
+        self.readers -= usize::from(waiter.command.op.consumes().is_none());
+        self.registrations.remove(id, waiter.is_registered);
         self.queues.leave(id, &waiter.command);
         if let Some(at) = waiter.deadline {
             self.timeouts.remove(&(at, id));
         }
         waiter.local.reply_with(outcome);
     }
+}
+
+/// A read whose reply shows that the local state is current.
+fn barrier() -> Task {
+    Task::Read(
+        Read::Base(Query::Size),
+        DbIndex::ZERO,
+        User::ANONYMOUS,
+        ReadMode::Quorum,
+    )
 }
 
 fn take_due(timers: &mut BTreeSet<(Ticks, u64)>, now: Ticks) -> Option<u64> {

@@ -1,7 +1,7 @@
-//! Drives [`Blocked`] against a store, with control over when its tasks complete.
+//! Drives [`Blocked`] against a store at feature level 3, with control over when its tasks complete.
 
 use super::*;
-use crate::kv::{Budget, Mutation, Statement};
+use crate::kv::{Budget, FeatureLevel, Mutation, Statement};
 
 struct Node {
     store: Store,
@@ -61,9 +61,9 @@ impl Client {
 impl Node {
     fn new() -> Node {
         Node {
-            store: Store::at_latest_level(),
+            store: Store::at_level(FeatureLevel::V3),
             feeds: Feeds::new(0),
-            blocked: Blocked::new(),
+            blocked: Blocked::new(NodeId(1), 1),
             now: Ticks(0),
             clients: 0,
             db: DbIndex::ZERO,

@@ -69,6 +69,10 @@ impl OwnWrites {
         }
     }
 
+    pub fn sender(&self) -> u64 {
+        self.sender
+    }
+
     pub fn len(&self) -> usize {
         self.parked.len() + self.stream.as_ref().map_or(0, Outbound::len)
     }

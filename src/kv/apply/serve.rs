@@ -1,0 +1,162 @@
+//! Serves the waiters at the end of an entry, before any later command can reach their elements.
+//!
+//! The waiter with the lowest rank among all ready queues goes first, and takes from the first of its own keys that is
+//! ready. A move can make further queues ready.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use crate::kv::keyspace::changes::Change;
+use crate::kv::keyspace::key::Key;
+use crate::kv::ops::Context;
+use crate::kv::ops::budget::WorkLimit;
+use crate::kv::state::waiters::{Offer, Position, Queue};
+use crate::kv::{Blocking, DbIndex, Error, Mutation, Reply, Statement, Store, User, Waiter, encode_reply};
+
+/// The work that one entry does for waiters: as much as a quick entry may do for itself, or about 10,000 pops. It is
+/// part of feature level 4. The nodes serve the remaining waiters with ordinary writes.
+const WORK_MAX_BYTES: u64 = 32 << 20;
+
+impl Store {
+    /// Must end every entry that may have changed a key. `mutation` is that of the entry.
+    #[inline]
+    pub(in crate::kv) fn serve_waiters(&mut self, mutation: &Mutation) {
+        if !self.waiters.is_empty() {
+            self.serve_ready_waiters(mutation);
+        }
+    }
+
+    #[inline(never)]
+    fn serve_ready_waiters(&mut self, mutation: &Mutation) {
+        let limit = WorkLimit::Slice(WORK_MAX_BYTES, self.level());
+        let mut round = Round {
+            context: Context::new(&User::ANONYMOUS, false, limit),
+            heads: BTreeSet::new(),
+            noticed: 0,
+            db: DbIndex::ZERO,
+        };
+        let added = match mutation {
+            Mutation::Extension(op) => op.added_waiters(),
+            _ => &[],
+        };
+        // An error only means that the budget is used up.
+        let _ = round.run(self, added);
+    }
+}
+
+/// The serving that ends one entry.
+struct Round {
+    context: Context<'static>,
+    /// The queues that may be ready, each with its first waiter.
+    heads: BTreeSet<(Position, Queue)>,
+    /// How many of the entry's changes were examined, and the database of the last one.
+    noticed: usize,
+    db: DbIndex,
+}
+
+impl Round {
+    fn run(&mut self, store: &mut Store, added: &[Waiter]) -> Result<(), Error> {
+        let keys = added.iter().filter(|waiter| waiter.is_ready(store));
+        let keys = keys.flat_map(|waiter| waiter.sources.iter().map(|key| (waiter.db, Key::new(key))));
+        for (db, key) in keys.collect::<BTreeSet<_>>() {
+            self.notice(store, db, Some(&key))?;
+        }
+        self.notice_changes(store, &[])?;
+        while let Some(((_, id), queue)) = self.heads.pop_first() {
+            // A waiter with several keys may have been served from another queue.
+            if let Some(row) = store.waiters.get(id).filter(|row| row.offer.is_none()).cloned() {
+                self.context.budget.lookups(row.waiter.lookups())?;
+                let is_ready =
+                    |op: &dyn Blocking| op.available(store.db(queue.db), queue.key.as_slice(), 1) > 0;
+                let Some(op) = row.waiter.op().filter(|op| is_ready(&**op)) else {
+                    continue;
+                };
+                let offer = self.execute(store, queue.db, &*op);
+                let is_served = offer.is_some();
+                store
+                    .waiters
+                    .put(&row.waiter, Some(offer.unwrap_or_else(|| empty_offer(store))));
+                if !is_served {
+                    // The next waiter must not overtake this one.
+                    continue;
+                }
+                self.notice_changes(store, op.sources())?;
+            }
+            self.heads
+                .extend(store.waiters.head(&queue).map(|head| (head, queue)));
+        }
+        Ok(())
+    }
+
+    /// Runs a waiter's command. Returns `None`, without a change, if it needs an entry of its own.
+    fn execute(&mut self, store: &mut Store, db: DbIndex, op: &dyn Blocking) -> Option<Offer> {
+        let source = op.first_ready(store.db(db))?;
+        let Statement::Write(write) = op.attempt(Some(source)) else {
+            return None;
+        };
+        let is_blocked =
+            store.waiters.is_full() || store.import().is_some() || self.context.budget.is_exceeded();
+        if is_blocked || write.validation_error(store.size_limits()).is_some() {
+            return None;
+        }
+        let expiry = store
+            .db(db)
+            .get(source)
+            .and_then(|record| record.lifetime().expiry);
+        // The receipt for `redeliver-keys` belongs to the entry that accepts the offer.
+        let unconfirmed = std::mem::take(&mut store.unconfirmed);
+        let reply = write.execute(&mut store.db_mut(db), &mut self.context);
+        store.unconfirmed = unconfirmed;
+        (!self.context.budget.is_exceeded()).then(|| Offer {
+            index: store.applied,
+            reply: encode_reply(&reply),
+            expiry: expiry.map(|at| (source.clone(), at.get())),
+        })
+    }
+
+    /// A key that is deleted or overwritten counts too, because that ends the waits of its consumer groups. The
+    /// `sources` of a waiter that was just served have gained nothing.
+    fn notice_changes(&mut self, store: &Store, sources: &[Bytes]) -> Result<(), Error> {
+        let changes = store.changes().get(self.noticed..).unwrap_or_default();
+        self.noticed += changes.len();
+        let sources: BTreeSet<&[u8]> = sources.iter().map(|key| &**key).collect();
+        let mut awaited = BTreeSet::new();
+        for change in changes {
+            let key = match change {
+                Change::Set(key, _) | Change::SetLarge(key, _) | Change::SetRope(key, ..) => Some(key),
+                Change::Collection(key) | Change::Delete(key) | Change::Expire(key) => Some(key),
+                Change::Clear(_) | Change::Fill(_) => None,
+                Change::Database(db) => {
+                    self.db = *db;
+                    continue;
+                }
+            };
+            let is_source = key.is_some_and(|key| sources.contains(key.as_slice()));
+            if !is_source && store.waiters.queues(self.db, key).next().is_some() {
+                awaited.insert((self.db, key));
+            }
+        }
+        awaited
+            .into_iter()
+            .try_for_each(|(db, key)| self.notice(store, db, key))
+    }
+
+    /// Adds the queues of a key, or of a whole database.
+    fn notice(&mut self, store: &Store, db: DbIndex, key: Option<&Key>) -> Result<(), Error> {
+        for queue in store.waiters.queues(db, key) {
+            self.context.budget.lookups(1)?;
+            self.heads
+                .extend(store.waiters.head(queue).map(|head| (head, queue.clone())));
+        }
+        Ok(())
+    }
+}
+
+fn empty_offer(store: &Store) -> Offer {
+    Offer {
+        index: store.applied,
+        reply: encode_reply(&Reply::null_array()),
+        expiry: None,
+    }
+}

@@ -1,0 +1,232 @@
+//! The entries that add and remove waiters, and that accept or undo their offers. See `state::waiters`.
+
+use std::num::NonZeroU64;
+use std::sync::Arc;
+
+use super::collections::prelude::*;
+use crate::kv::ops::budget::LOOKUP_BYTES;
+use crate::kv::state::waiters::{Offer, Row};
+use crate::kv::{Blocking, REDELIVER_AFTER_MS, Store, WAITER_BYTES, Waiter, WaiterId, decode_reply};
+
+operations! {
+    writes {
+        // Only a leader proposes it. `evicted` are nodes, all of whose waiters count as cancelled.
+        220 => V4("an update of the blocked clients") UpdateWaiters {
+            evicted: Vec<u64>, cancelled: Vec<WaiterId>, withdrawn: Vec<WaiterId>, added: Vec<Waiter>
+        } in Scope::Internal;
+        221 => V4("the result of a blocked command") AcceptOffer { id: WaiterId } in Scope::Internal;
+    }
+    reads {}
+}
+
+/// The minimum TTL of a key that an undone offer creates again. A lock library signals a release through a list that
+/// expires soon, and a waiter whose node was paused must still find it.
+const RETURNED_MIN_TTL_MS: u64 = 2 * REDELIVER_AFTER_MS;
+
+/// What a node tells the leader about its blocked clients.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct WaiterChanges {
+    /// They no longer want an element, so their offers are undone.
+    pub(crate) cancelled: Vec<WaiterId>,
+    /// They leave their queues, but keep an offer that was already made.
+    pub(crate) withdrawn: Vec<WaiterId>,
+    pub(crate) arrived: Vec<Arrival>,
+}
+
+/// A waiter that has no rank yet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Arrival {
+    pub(crate) waiter: Waiter,
+    pub(crate) waited_ms: u64,
+    /// How long the leader may keep it out of an idle log. `None` means until the next write.
+    pub(crate) max_delay_ms: Option<u64>,
+}
+
+struct_field!(WaiterChanges: cancelled, withdrawn, arrived);
+struct_field!(Arrival: waiter, waited_ms, max_delay_ms);
+
+impl WaiterChanges {
+    pub(crate) fn write_to(&self, out: &mut Vec<u8>) {
+        self.encode(out);
+    }
+
+    pub(crate) fn from_bytes(bytes: &[u8]) -> Result<WaiterChanges, Malformed> {
+        // A slice would keep the connection's buffer alive for the whole wait.
+        let mut reader = Reader::bounded(Bytes::copy_from_slice(bytes));
+        let changes = reader.field()?;
+        reader.end().map(|()| changes)
+    }
+
+    /// The approximate size in memory.
+    pub(crate) fn bytes(&self) -> usize {
+        let arrived: usize = self.arrived.iter().map(|arrival| arrival.waiter.bytes()).sum();
+        arrived + WAITER_BYTES * (self.cancelled.len() + self.withdrawn.len())
+    }
+}
+
+impl Waiter {
+    pub(crate) fn new(id: WaiterId, db: DbIndex, op: &dyn Blocking) -> Waiter {
+        let mut command = Vec::new();
+        op.encode(&mut command);
+        Waiter {
+            id,
+            rank: 0,
+            db,
+            pool: op.consumes().map(|taken| taken.pool.name()).unwrap_or_default(),
+            sources: op.sources().to_vec(),
+            command: command.into(),
+        }
+    }
+
+    /// Whether its command would find something in this state.
+    pub(crate) fn is_ready(&self, store: &Store) -> bool {
+        self.op()
+            .is_some_and(|op| op.first_ready(store.db(self.db)).is_some())
+    }
+
+    /// Returns `None` unless the command is a write that blocks.
+    pub(in crate::kv) fn op(&self) -> Option<Arc<dyn Blocking>> {
+        let reader = &mut Reader::new(self.command.clone());
+        let decode = (*super::WRITES.get(usize::from(reader.byte().ok()?))?)?;
+        decode(reader).ok()?.blocking()
+    }
+
+    /// The work of adding or removing it, in lookups.
+    pub(in crate::kv) fn lookups(&self) -> usize {
+        1 + self.sources.len() + self.bytes() / LOOKUP_BYTES as usize
+    }
+}
+
+impl Offer {
+    fn decoded_reply(&self) -> Reply {
+        decode_reply(self.reply.clone()).unwrap_or_else(|_| Reply::null_array())
+    }
+}
+
+impl Row {
+    /// The most work of removing it and of undoing its offer, in lookups. An element takes at least two bytes.
+    fn lookups(&self) -> usize {
+        self.waiter.lookups() + self.offer.as_ref().map_or(0, |offer| offer.reply.len())
+    }
+
+    fn undo(&self, store: &mut Store, budget: &mut Budget) -> Result<(), Error> {
+        let (Some(offer), Some(op)) = (&self.offer, self.waiter.op()) else {
+            return Ok(());
+        };
+        let min_expiry = store.time_ms.saturating_add(RETURNED_MIN_TTL_MS);
+        let db = &mut store.db_mut(self.waiter.db);
+        let lost_expiry = offer.expiry.as_ref().filter(|(key, _)| db.get(key).is_none());
+        op.undo(db, offer.decoded_reply(), budget)?;
+        if let Some((key, expiry)) = lost_expiry.filter(|(key, _)| db.get(key).is_some()) {
+            db.set_expiry(key, NonZeroU64::new(min_expiry.max(*expiry)));
+        }
+        Ok(())
+    }
+}
+
+impl UpdateWaiters {
+    fn remove(&self, store: &mut Store, budget: &mut Budget) -> Result<(), Error> {
+        let waiters = &mut store.waiters;
+        waiters.counts.evictions += self.evicted.len() as u64;
+        let withdrawn = self.withdrawn.iter().filter(|id| !waiters.has_offer(**id));
+        let evicted = self.evicted.iter().flat_map(|node| waiters.of_node(*node));
+        let ids: Vec<WaiterId> = withdrawn.chain(&self.cancelled).copied().chain(evicted).collect();
+        let mut offered = Vec::new();
+        for row in ids.into_iter().filter_map(|id| waiters.remove(id)) {
+            budget.check_slice(row.lookups())?;
+            offered.extend(
+                row.offer
+                    .as_ref()
+                    .map(|offer| offer.index)
+                    .map(|index| (index, row)),
+            );
+        }
+        // Undoing the latest offer first restores the order of a list.
+        offered.sort_unstable_by_key(|(index, row)| (*index, row.waiter.rank, row.waiter.id));
+        offered
+            .iter()
+            .rev()
+            .try_for_each(|(_, row)| row.undo(store, budget))
+    }
+}
+
+/// Only an attempt, whose state is discarded, can run out of budget.
+impl WriteOp for UpdateWaiters {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
+        Cost::NONE
+    }
+
+    fn execute(&self, db: &mut DbMut<'_>, context: &mut Context<'_>) -> Reply {
+        let store = db.store_mut();
+        let work = self.added.iter().map(Waiter::lookups).sum();
+        let budget = &mut context.budget;
+        if let Err(error) = budget.check_slice(work).and_then(|()| self.remove(store, budget)) {
+            return error.into();
+        }
+        for waiter in &self.added {
+            let has_capacity = !store.waiters.is_full() && store.check_database(waiter.db).is_ok();
+            if let Some(op) = waiter
+                .op()
+                .filter(|_| has_capacity && !store.waiters.contains(waiter.id))
+            {
+                op.on_arrival(&mut store.db_mut(waiter.db));
+                store.waiters.put(waiter, None);
+            }
+        }
+        Reply::Ok
+    }
+
+    fn added_waiters(&self) -> &[Waiter] {
+        &self.added
+    }
+
+    fn reach(&self) -> u64 {
+        u64::MAX
+    }
+
+    /// Undoing a move searches its destination, so the work of an offer is unknown.
+    fn reach_in(&self, db: Db<'_>, _: bool) -> Option<u64> {
+        let ids = self.cancelled.iter().chain(&self.withdrawn);
+        let rows = ids.filter_map(|id| db.store().waiters.get(*id));
+        (self.evicted.is_empty() && !self.finds_keys(db))
+            .then(|| rows.map(|row| row.waiter.lookups() as u64).sum())
+    }
+
+    /// The elements that it returns were in the state all along.
+    fn only_removes(&self) -> bool {
+        true
+    }
+
+    /// Whether it undoes an offer.
+    fn finds_keys(&self, db: Db<'_>) -> bool {
+        let waiters = &db.store().waiters;
+        self.cancelled.iter().any(|id| waiters.has_offer(*id))
+            || self
+                .evicted
+                .iter()
+                .any(|node| waiters.offers_to(*node).next().is_some())
+    }
+}
+
+/// Replies with a null if the offer was undone in the meantime.
+impl CollectionWrite for AcceptOffer {
+    const RETURNS_ELEMENTS: bool = true;
+    const ONLY_REMOVES: bool = true;
+
+    fn finds_keys(&self, db: Db<'_>) -> bool {
+        db.store().waiters.has_offer(self.id)
+    }
+
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        let (store, mut reply) = (db.store_mut(), Reply::null_array());
+        if let Some(row) = store.waiters.get(self.id).cloned()
+            && let Some((offer, op)) = row.offer.as_ref().zip(row.waiter.op())
+        {
+            budget.spend(offer.reply.len())?;
+            reply = offer.decoded_reply();
+            op.on_accepted(&mut store.db_mut(row.waiter.db), &reply, budget)?;
+        }
+        store.waiters.remove(self.id);
+        Ok(reply)
+    }
+}

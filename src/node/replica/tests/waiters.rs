@@ -1,0 +1,228 @@
+//! The cluster's order of blocked clients, and what happens to it during faults. Node 1 leads.
+
+use super::scripts::{call, cluster, command, eval, submit};
+use super::*;
+use crate::kv::reply_text as text;
+use crate::node::AnyOperation;
+
+struct Client(mpsc::UnboundedReceiver<Answer>);
+
+impl Client {
+    fn text(&mut self) -> String {
+        answer(&mut self.0).map_or("waits".into(), |reply| text(&reply))
+    }
+}
+
+fn parse(line: &str) -> AnyOperation {
+    command(&line.split(' ').collect::<Vec<_>>())
+}
+
+fn start() -> World {
+    cluster(|options| (options.max_pending, options.request_timeout_ms) = (1000, 8000))
+}
+
+impl World {
+    fn block(&mut self, node: u64, line: &str) -> Client {
+        self.block_as(self.now.ticks.0, node, line)
+    }
+
+    fn block_as(&mut self, client: u64, node: u64, line: &str) -> Client {
+        let inbox = submit(self, node, parse(line).blocking(client));
+        self.settle();
+        self.pass(10);
+        Client(inbox)
+    }
+
+    /// A client that has just timed out and waits again, so that the leader defers it.
+    fn poll(&mut self, node: u64, line: &str) -> Client {
+        let client = self.now.ticks.0;
+        let mut first = self.block_as(client, node, "BLPOP absent 0.001");
+        self.pass(100);
+        assert_eq!(first.text(), "");
+        self.block_as(client, node, line)
+    }
+
+    fn text(&mut self, node: u64, line: &str) -> String {
+        text(&call(self, node, parse(line)))
+    }
+
+    /// Sends the commands together, and delivers all messages without any time passing.
+    fn burst(&mut self, node: u64, lines: &str) {
+        lines
+            .split("; ")
+            .for_each(|line| drop(submit(self, node, parse(line))));
+        self.settle();
+    }
+}
+
+#[test]
+fn the_longest_waiter_is_served_first_on_any_node_without_waiting_for_a_heartbeat() {
+    for (wait, push, prefix) in [
+        ("BLPOP q 0", "RPUSH q #", "q "),
+        ("BLMOVE q done LEFT LEFT 0", "RPUSH q #", ""),
+        ("BZMPOP 0 1 q MIN COUNT 5", "ZADD q 1 #", "q "),
+        ("XREADGROUP GROUP g c# BLOCK 0 STREAMS s >", "XADD s # f v", "s "),
+    ] {
+        let mut world = start();
+        world.text(1, "XGROUP CREATE s g $ MKSTREAM");
+        let clients = [3, 1, 2, 2, 1, 3].map(|node| world.block(node, &wait.replace('#', &node.to_string())));
+        for (n, mut client) in (1..).zip(clients) {
+            world.burst(1 + n % 3, &push.replace('#', &n.to_string()));
+            let reply = client.text();
+            assert!(
+                reply.starts_with(&format!("{prefix}{n}")),
+                "{wait}: {n} got {reply}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_push_serves_a_waiter_before_any_later_command() {
+    for (wait, writes, expected) in [
+        ("BLPOP q 5", "RPUSH q x; DEL q", "q x"),
+        ("BLPOP q 5", "RPUSH q x; LPOP q", "q x"),
+        ("BZPOPMIN q 5", "ZADD q 1 x; FLUSHALL", "q x 1"),
+        (
+            "XREAD BLOCK 5000 STREAMS s $",
+            "XADD s 1 f a; XADD s 2 f b; DEL s",
+            "s 1-0 f a",
+        ),
+        (
+            "XREADGROUP GROUP g c BLOCK 5000 STREAMS s >",
+            "XADD s 1 f a; DEL s",
+            "s 1-0 f a",
+        ),
+    ] {
+        for node in [1, 2] {
+            let mut world = start();
+            world.text(1, "XGROUP CREATE s g $ MKSTREAM");
+            let mut client = world.poll(node, wait);
+            world.burst(1, writes);
+            world.pass(100);
+            assert_eq!(client.text(), expected, "{writes} on node {node}");
+        }
+    }
+}
+
+#[test]
+fn a_script_sees_that_the_previous_one_has_served_a_waiter() {
+    let mut world = start();
+    let mut client = world.poll(2, "BLPOP q 5");
+    submit(&mut world, 1, eval("return redis.call('RPUSH', 'q', 'a', 'b')"));
+    assert_eq!(
+        call(&mut world, 1, eval("return redis.call('LPOP', 'q')")),
+        value("b")
+    );
+    assert_eq!(client.text(), "q a");
+}
+
+#[test]
+fn polling_an_idle_cluster_takes_no_entries_and_leaves_no_waiter_behind() {
+    let (mut world, mut ends) = (start(), Vec::new());
+    for _ in 0..4 {
+        let mut clients = [1, 2, 3].map(|node| world.block_as(0, node, "BRPOP q 1"));
+        world.pass(1200);
+        assert_eq!(clients.each_mut().map(Client::text), [""; 3]);
+        ends.push(world.machine(1).raft().log().last());
+    }
+    assert_eq!(ends[1..], [ends[0]; 3]);
+    world.text(3, "RPUSH q a");
+    assert_eq!(world.machine(1).cx.store.waiters().counts().offers, 0);
+}
+
+#[test]
+fn logged_and_deferred_waiters_keep_their_order_under_a_new_leader() {
+    let mut world = start();
+    let logged = [3, 1].map(|node| world.block(node, "BLPOP q 60"));
+    let _first_waits = [1, 2, 3].map(|node| world.block_as(0, node, "BLPOP q 0.001"));
+    world.pass(100);
+    let deferred = [3, 2, 1].map(|node| world.block_as(0, node, "BLPOP q 60"));
+    assert_eq!(world.machine(1).cx.store.waiters().of_node(2).count(), 0);
+    world.transfer_to(2);
+    world.text(2, "RPUSH q a b c d e");
+    let replies = logged.into_iter().chain(deferred).map(|mut client| client.text());
+    assert_eq!(replies.collect::<Vec<_>>(), ["q a", "q b", "q c", "q d", "q e"]);
+}
+
+#[test]
+fn the_waiters_of_an_isolated_node_swallow_nothing_and_wait_on_when_it_returns() {
+    let mut world = start();
+    let [mut isolated, mut other] = [3, 2].map(|node| world.block(node, "BLPOP q 0"));
+    world.cut = vec![3];
+    world.text(1, "RPUSH q a");
+    world.pass(2100);
+    assert_eq!(other.text(), "q a");
+    world.cut.clear();
+    world.pass(1500);
+    assert_eq!(isolated.text(), "waits");
+    world.burst(1, "RPUSH q b; DEL q");
+    assert_eq!(isolated.text(), "q b");
+}
+
+#[test]
+fn the_waiters_of_a_restarted_node_and_clients_that_have_left_swallow_nothing() {
+    let mut world = start();
+    let _dead = world.block(3, "BLPOP q 0");
+    drop(world.block(2, "BLPOP q 0"));
+    world.pass(100);
+    world.restart(3);
+    world.pass(100);
+    world.text(1, "RPUSH q a b");
+    assert_eq!(world.text(2, "LRANGE q 0 -1"), "a b");
+    assert!(world.machine(1).cx.store.waiters().is_empty());
+}
+
+#[test]
+fn a_paused_node_gets_an_element_whose_key_expires_meanwhile() {
+    for pause_ms in [1300, 3500] {
+        let mut world = start();
+        let mut client = world.block(3, "BLPOP signal 0");
+        world.cut = vec![3];
+        call(
+            &mut world,
+            1,
+            eval("redis.call('LPUSH', 'signal', 1) redis.call('PEXPIRE', 'signal', 1000)"),
+        );
+        world.pass(pause_ms);
+        world.cut.clear();
+        world.pass(1500);
+        assert_eq!(client.text(), "signal 1", "{pause_ms}");
+    }
+}
+
+#[test]
+fn a_timeout_needs_no_leader_and_loses_no_element() {
+    let mut world = start();
+    let mut client = world.block(3, "BLPOP q 0.2");
+    world.pass(100);
+    world.cut = vec![3];
+    world.text(1, "RPUSH q a");
+    world.pass(400);
+    assert_eq!(client.text(), "");
+    world.cut.clear();
+    world.pass(1500);
+    assert_eq!(world.text(2, "LRANGE q 0 -1"), "a");
+}
+
+#[test]
+fn a_follower_that_lags_reports_a_wrong_type_and_finds_an_element() {
+    for (write, expected) in [("SET q text", "WRONGTYPE"), ("RPUSH q a", "q a")] {
+        let mut world = start();
+        world.burst(1, write);
+        let mut client = world.block(2, "BLPOP q 0.001");
+        world.pass(200);
+        assert!(client.text().starts_with(expected), "{write}");
+    }
+}
+
+#[test]
+fn a_blocking_group_read_resets_the_idle_time() {
+    let mut world = start();
+    world.burst(1, "XGROUP CREATE s g $ MKSTREAM; XGROUP CREATECONSUMER s g c");
+    world.pass(3000);
+    let _client = world.poll(2, "XREADGROUP GROUP g c BLOCK 300 STREAMS s >");
+    let info = world.text(1, "XINFO CONSUMERS s g");
+    let idle = info.split(' ').skip_while(|word| *word != "idle").nth(1);
+    assert!(idle.unwrap().parse::<u64>().unwrap() < 100, "{info}");
+}

@@ -1,0 +1,377 @@
+//! Keeps this node's waiters in the cluster's table (`kv::state::waiters`), and accepts the offers that they get.
+//!
+//! Calls to the leader may be lost, late or repeated. That can disturb the order, but nothing else: only the reply to
+//! `AcceptOffer` delivers an element, and the node reconciles the applied table with its own waiters.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Blocked, Command, Phase, RETRY_MS, SWEEP_MS, barrier};
+use crate::kv::{
+    self, AcceptOffer, Arrival, FeatureLevel, Pool, Reply, Store, WAITER_BYTES, WaiterChanges, WaiterId,
+    Write,
+};
+use crate::node::context::{APPLY_WRITTEN_BYTES, Local};
+use crate::raft::{NodeId, Term, Ticks};
+
+/// The size at which a call to the leader is full: that of the longest quick entry. A longer command waits locally.
+const CALL_BYTES: usize = APPLY_WRITTEN_BYTES as usize / 8;
+
+/// How long a new waiter may stay out of the log and without a sync. On a busy queue, an element comes first.
+const SETTLE_MS: u64 = 20;
+
+/// How long a timeout waits for the leader to confirm that no offer is in flight.
+const WITHDRAW_MS: u64 = 250;
+
+/// The long timeouts of polling clients are rounded up to this, the resolution of an idle Redis, so that they share
+/// their calls.
+const POLL_RESOLUTION_MS: u64 = 100;
+
+/// The communication with the leader. Waiters are named by their local numbers.
+#[derive(Debug, Default)]
+pub(super) struct Registrations {
+    /// The node and the process of all IDs.
+    own: WaiterId,
+    /// The changes to send. Each arrival has its [`Arrival::max_delay_ms`].
+    arrived: BTreeMap<u64, Option<u64>>,
+    withdrawn: Vec<u64>,
+    cancelled: BTreeSet<WaiterId>,
+    /// The calls without a response, and the shared syncs with their waiters, by ticket.
+    calls: BTreeSet<u64>,
+    syncs: BTreeMap<u64, Vec<u64>>,
+    /// By the ticket of their call.
+    withdrawals: BTreeMap<u64, Withdrawal>,
+    unsynced: BTreeSet<u64>,
+    sync_at: Option<Ticks>,
+    reconcile_at: Option<Ticks>,
+    leader: Option<(Term, NodeId)>,
+    /// The feature level and the number of evictions at the last reconciliation.
+    reconciled: (FeatureLevel, u64),
+    offers_seen: Option<u64>,
+    /// The clients whose last wait has just timed out. If they wait again, they are *polling*.
+    timed_out: BTreeMap<u64, Ticks>,
+}
+
+/// Waiters that are leaving their queues.
+#[derive(Debug)]
+struct Withdrawal {
+    waiters: Vec<u64>,
+    /// The last entry that can make an offer to them, once the leader has responded.
+    index: Option<u64>,
+    deadline: Ticks,
+}
+
+impl Registrations {
+    pub(super) fn new(node: NodeId, process: u64) -> Registrations {
+        let own = WaiterId {
+            process,
+            ..WaiterId::first_of(node.0)
+        };
+        Registrations {
+            own,
+            ..Registrations::default()
+        }
+    }
+
+    #[inline]
+    pub(super) fn is_idle(&self) -> bool {
+        self.cancelled.is_empty() && self.calls.is_empty() && self.syncs.is_empty()
+    }
+
+    pub(super) fn deadline(&self) -> Option<Ticks> {
+        let withdrawal = self.withdrawals.values().next().map(|first| first.deadline);
+        [self.sync_at, self.reconcile_at, withdrawal]
+            .into_iter()
+            .flatten()
+            .min()
+    }
+
+    /// Returns whether the client is polling, and the end of a wait that starts now.
+    pub(super) fn start_wait(&mut self, client: u64, now: Ticks, timeout_ms: u64) -> (bool, Option<Ticks>) {
+        let is_polling = self.timed_out.remove(&client).is_some() && timeout_ms > 0;
+        let is_coarse = is_polling && timeout_ms >= 10 * POLL_RESOLUTION_MS;
+        // The current millisecond has partly passed.
+        let end = now.after(timeout_ms + 1);
+        let rounded = end
+            .0
+            .checked_next_multiple_of(POLL_RESOLUTION_MS)
+            .filter(|_| is_coarse);
+        (is_polling, (timeout_ms > 0).then_some(rounded.map_or(end, Ticks)))
+    }
+
+    pub(super) fn sync_by(&mut self, at: Ticks) {
+        self.sync_at = Some(self.sync_at.map_or(at, |due| due.min(at)));
+    }
+
+    /// Forgets a waiter that has its reply. If the table may still hold it, any offer to it is undone.
+    pub(super) fn remove(&mut self, number: u64, is_registered: bool) {
+        self.arrived.remove(&number);
+        self.unsynced.remove(&number);
+        self.cancelled.extend(is_registered.then_some(self.id(number)));
+    }
+
+    fn id(&self, number: u64) -> WaiterId {
+        WaiterId { number, ..self.own }
+    }
+}
+
+impl Command {
+    /// Whether it waits in the cluster's table.
+    pub(super) fn is_ordered(&self, store: &Store) -> bool {
+        let fits =
+            |pool: Pool| self.op.size_hint() + pool.name().len() * self.op.sources().len() <= CALL_BYTES;
+        store.level() >= FeatureLevel::V4 && self.op.consumes().is_some_and(|taken| fits(taken.pool))
+    }
+}
+
+impl Blocked {
+    /// A new leader does not know the waiters that its predecessor had deferred.
+    pub fn follow(&mut self, leader: Option<(Term, NodeId)>) {
+        if std::mem::replace(&mut self.registrations.leader, leader) != leader {
+            self.reconcile_soon();
+        }
+    }
+
+    /// Call it when a snapshot has replaced the state.
+    pub fn reconcile_soon(&mut self) {
+        self.registrations.reconcile_at = Some(Ticks(0));
+    }
+
+    /// The next call to the leader, and where its response must go.
+    pub fn take_changes(&mut self, now: Ticks) -> Option<(WaiterChanges, Local)> {
+        let own = &mut self.registrations;
+        if own.arrived.is_empty() && own.withdrawn.is_empty() && own.cancelled.is_empty() {
+            return None;
+        }
+        self.last_id += 1;
+        let (ticket, waiters) = (self.last_id, std::mem::take(&mut own.withdrawn));
+        let withdrawn = waiters.iter().map(|number| own.id(*number)).collect();
+        if !waiters.is_empty() {
+            let deadline = own.leader.map_or(now, |_| now.after(WITHDRAW_MS));
+            own.withdrawals.insert(
+                ticket,
+                Withdrawal {
+                    waiters,
+                    index: None,
+                    deadline,
+                },
+            );
+        }
+        if own.leader.is_none() {
+            // The reconciliation for the next leader finds them again.
+            (own.arrived, own.cancelled) = Default::default();
+            return None;
+        }
+        let cancelled = std::iter::from_fn(|| own.cancelled.pop_first());
+        let cancelled = cancelled.take(CALL_BYTES / WAITER_BYTES).collect();
+        let (mut arrived, mut bytes) = (Vec::new(), 0);
+        while bytes < CALL_BYTES
+            && let Some((number, max_delay_ms)) = own.arrived.pop_first()
+            && let Some(local) = self.waiters.get(&number)
+        {
+            let waiter = kv::Waiter::new(own.id(number), local.command.db, &*local.command.op);
+            bytes += waiter.bytes();
+            arrived.push(Arrival {
+                waiter,
+                waited_ms: now.since(local.arrived_at),
+                max_delay_ms,
+            });
+        }
+        own.calls.insert(ticket);
+        let changes = WaiterChanges {
+            cancelled,
+            withdrawn,
+            arrived,
+        };
+        Some((
+            changes,
+            Local {
+                answers: self.answers(),
+                ticket,
+            },
+        ))
+    }
+
+    /// Puts a waiter into the cluster's queues, in the position that its time of arrival gives it.
+    pub(super) fn register(&mut self, now: Ticks, number: u64, is_polling: bool) {
+        let (Some(waiter), own) = (self.waiters.get_mut(&number), &mut self.registrations) else {
+            return;
+        };
+        if std::mem::replace(&mut waiter.is_registered, true) {
+            own.offers_seen = None;
+        }
+        (waiter.phase, waiter.has_synced) = (Phase::Registered, false);
+        // A logged waiter keeps its exact position under a new leader. A consumer's entry also resets its idle time.
+        let max_delay_ms = match waiter.command.op.consumes().map(|taken| taken.pool) {
+            Some(Pool::Group(_)) => Some(0),
+            _ => (!is_polling).then_some(SETTLE_MS),
+        };
+        own.arrived.insert(number, max_delay_ms);
+        own.unsynced.insert(number);
+        own.sync_by(now.after(if is_polling { SWEEP_MS / 2 } else { SETTLE_MS }));
+    }
+
+    /// Takes a waiter out of the cluster's queues. It then times out, or runs its command as an ordinary write.
+    pub(super) fn withdraw(&mut self, number: u64) {
+        if let Some(waiter) = self.waiters.get_mut(&number) {
+            waiter.phase = Phase::Withdrawing;
+            self.registrations.arrived.remove(&number);
+            self.registrations.withdrawn.push(number);
+        }
+    }
+
+    /// Handles the reply to a call or to a shared sync. Returns `false` if the ticket is a waiter's.
+    pub(super) fn on_shared_reply(&mut self, store: &Store, now: Ticks, ticket: u64, reply: &Reply) -> bool {
+        let own = &mut self.registrations;
+        if let Some(waiters) = own.syncs.remove(&ticket) {
+            waiters
+                .into_iter()
+                .for_each(|number| self.on_shared_sync(store, now, number, reply));
+            return true;
+        }
+        if !own.calls.remove(&ticket) {
+            return false;
+        }
+        match (reply, own.withdrawals.get_mut(&ticket)) {
+            (Reply::Integer(index), Some(withdrawal)) => withdrawal.index = Some(index.cast_unsigned()),
+            (Reply::Integer(_), None) => {}
+            _ => _ = own.reconcile_at.get_or_insert(now.after(RETRY_MS)),
+        }
+        true
+    }
+
+    fn on_shared_sync(&mut self, store: &Store, now: Ticks, number: u64, reply: &Reply) {
+        let Some(waiter) = self
+            .waiters
+            .get_mut(&number)
+            .filter(|waiter| waiter.phase == Phase::Registered)
+        else {
+            return;
+        };
+        let (op, db) = (&waiter.command.op, store.db(waiter.command.db));
+        match reply {
+            Reply::Error(_) if waiter.interruption.is_some() => self.finish(number, reply.clone()),
+            Reply::Error(_) => {
+                self.registrations.unsynced.insert(number);
+                self.registrations.sync_by(now.after(RETRY_MS));
+            }
+            _ if !waiter.has_blocked && op.runs_at_once(db) => self.withdraw(number),
+            _ => {
+                (waiter.has_synced, waiter.has_blocked) = (true, true);
+                if waiter.interruption.is_some() {
+                    self.withdraw(number);
+                } else if op.first_ready(db).is_some() {
+                    self.queues.join(number, &waiter.command);
+                }
+            }
+        }
+    }
+
+    /// Starts to accept the new offers.
+    pub(super) fn accept_offers(&mut self, store: &Store) {
+        let (own, count) = (self.registrations.own, store.waiters().counts().offers);
+        if self.registrations.offers_seen.replace(count) == Some(count) {
+            return;
+        }
+        for (_, id) in store
+            .waiters()
+            .offers_to(own.node)
+            .filter(|(_, id)| id.process == own.process)
+        {
+            let phase = self.waiters.get(&id.number).map(|waiter| waiter.phase);
+            if matches!(phase, Some(Phase::Registered | Phase::Withdrawing))
+                && self.may_take(store, id.number)
+                && let Some(waiter) = self.waiters.get_mut(&id.number)
+            {
+                waiter.phase = Phase::Accepting;
+                self.queues.leave(id.number, &waiter.command);
+                self.queues.release(id.number);
+                self.registrations.remove(id.number, false);
+                self.outgoing
+                    .push((id.number, Write::new(AcceptOffer { id }.into(), None).into()));
+            }
+        }
+    }
+
+    /// Completes the withdrawals, and runs the timers. The offers in this state must have been handled.
+    pub(super) fn advance_registrations(&mut self, store: &Store, now: Ticks) {
+        while let Some(first) = self.registrations.withdrawals.first_entry() {
+            let is_confirmed = first.get().index.is_some_and(|index| index <= store.applied());
+            if !is_confirmed && now < first.get().deadline {
+                break;
+            }
+            for number in first.remove().waiters {
+                self.on_withdrawn(store, now, number, is_confirmed);
+            }
+        }
+        let (own, state) = (
+            &mut self.registrations,
+            (store.level(), store.waiters().counts().evictions),
+        );
+        if own.sync_at.take_if(|at| *at <= now).is_some() && !own.unsynced.is_empty() {
+            self.last_id += 1;
+            own.syncs.insert(
+                self.last_id,
+                std::mem::take(&mut own.unsynced).into_iter().collect(),
+            );
+            self.outgoing.push((self.last_id, barrier()));
+        }
+        if own.reconcile_at.is_some_and(|at| at <= now) || own.reconciled != state {
+            (own.reconcile_at, own.reconciled) = (None, state);
+            self.reconcile(store, now);
+        }
+    }
+
+    fn on_withdrawn(&mut self, store: &Store, now: Ticks, number: u64, is_confirmed: bool) {
+        let Some(waiter) = self
+            .waiters
+            .get_mut(&number)
+            .filter(|waiter| waiter.phase == Phase::Withdrawing)
+        else {
+            return;
+        };
+        waiter.is_registered = !is_confirmed;
+        let is_empty = waiter.has_blocked
+            && waiter
+                .command
+                .op
+                .first_ready(store.db(waiter.command.db))
+                .is_none();
+        match waiter.interruption.take_if(|_| is_empty) {
+            Some(reply) => {
+                self.registrations.timed_out.insert(waiter.client, now);
+                self.finish(number, reply);
+            }
+            None => self.pop_now(store, number),
+        }
+    }
+
+    /// Registers the waiters that the table lacks, and cancels those that only the table has.
+    fn reconcile(&mut self, store: &Store, now: Ticks) {
+        let (own, mut local) = (&mut self.registrations, Vec::new());
+        for (number, waiter) in &self.waiters {
+            match waiter.phase {
+                Phase::Registered if !store.waiters().contains(own.id(*number)) => {
+                    own.arrived.entry(*number).or_insert(Some(0));
+                }
+                Phase::Waiting if waiter.command.is_ordered(store) => local.push(*number),
+                _ => {}
+            }
+        }
+        own.offers_seen = None;
+        local
+            .into_iter()
+            .for_each(|number| self.register(now, number, false));
+        self.accept_offers(store);
+        self.sweep_registrations(store, now);
+    }
+
+    /// Cancels the rows of this node that have no client: those of an earlier process, or of a call that was late.
+    pub(super) fn sweep_registrations(&mut self, store: &Store, now: Ticks) {
+        let own = &mut self.registrations;
+        let WaiterId { node, process, .. } = own.own;
+        let has_client = |id: &WaiterId| id.process == process && self.waiters.contains_key(&id.number);
+        own.cancelled
+            .extend(store.waiters().of_node(node).filter(|id| !has_client(id)));
+        own.timed_out.retain(|_, at| now.since(*at) < SWEEP_MS);
+    }
+}

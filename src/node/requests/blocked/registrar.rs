@@ -1,0 +1,277 @@
+//! The leader's part in blocking commands: it ranks the waiters of all nodes, logs them, and evicts those of a node
+//! that is unreachable or does not accept its offers.
+//!
+//! A waiter has to be in the log only before the next write. Until then it is *deferred*, and if it leaves first, it
+//! never takes an entry. Workers that poll an idle cluster therefore cause no disk writes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::kv::{Code, Reply, UpdateWaiters, WAITER_BYTES, Waiter, WaiterChanges, WaiterId, Write};
+use crate::node::cluster::Space;
+use crate::node::context::{APPLY_WRITTEN_BYTES, Context};
+use crate::raft::{Index, NodeId, Ticks};
+
+/// Deferred changes of this size are logged at once. At twice the size, the leader rejects further ones.
+const DEFERRED_BYTES: usize = APPLY_WRITTEN_BYTES as usize;
+
+/// How long a node has to accept an offer. The leader notices an overdue one within twice this time.
+const OFFER_MS: u64 = 2000;
+
+/// The pause after the log has rejected an update.
+const RETRY_MS: u64 = 20;
+
+/// The ranks within a millisecond of log time.
+const RANKS_PER_MS: u64 = 1 << 16;
+
+#[derive(Debug, Default)]
+pub struct Registrar {
+    deferred: Option<Deferred>,
+    last_rank: u64,
+    not_before: Ticks,
+    /// The latest entry that evicts a node.
+    evicted_at: Index,
+    /// By node.
+    offers: BTreeMap<u64, Offers>,
+}
+
+/// What the leader expects of a node that has offers.
+#[derive(Debug, Default)]
+struct Offers {
+    /// The node was told that the log is committed up to here.
+    announced: u64,
+    /// It must accept all offers up to this index by `due`.
+    awaited: u64,
+    due: Ticks,
+}
+
+/// The changes that are not in the log yet.
+#[derive(Debug, Default)]
+struct Deferred {
+    evicted: BTreeSet<u64>,
+    cancelled: BTreeSet<WaiterId>,
+    withdrawn: BTreeSet<WaiterId>,
+    added: BTreeMap<WaiterId, Waiter>,
+    added_bytes: usize,
+    /// The added waiters whose keys are not yet known to be empty at the end of the log.
+    unchecked: BTreeSet<WaiterId>,
+    /// The end of the log. Any further entry may bring an element.
+    after: Index,
+    /// When the added waiters must be logged.
+    due: Option<Ticks>,
+}
+
+impl Deferred {
+    fn bytes(&self) -> usize {
+        self.added_bytes + WAITER_BYTES * (self.cancelled.len() + self.withdrawn.len())
+    }
+
+    fn log_by(&mut self, at: Ticks) {
+        self.due = Some(self.due.map_or(at, |due| due.min(at)));
+    }
+
+    /// Returns whether the waiter was among the added ones.
+    fn forget(&mut self, id: WaiterId) -> bool {
+        self.unchecked.remove(&id);
+        self.added
+            .remove(&id)
+            .inspect(|old| self.added_bytes -= old.bytes())
+            .is_some()
+    }
+
+    /// Whether an added waiter may find an element, or would miss one that the removals return.
+    fn is_urgent(&mut self, cx: &Context) -> bool {
+        let last = cx.raft.log().last().index;
+        let unchecked = (cx.store.applied() == last.0).then(|| std::mem::take(&mut self.unchecked));
+        let mut waiters = unchecked.iter().flatten().filter_map(|id| self.added.get(id));
+        last != self.after
+            || !(self.evicted.is_empty() && self.cancelled.is_empty())
+            || self.bytes() >= DEFERRED_BYTES
+            || waiters.any(|waiter| waiter.is_ready(&cx.store))
+    }
+}
+
+impl Registrar {
+    /// Whether [`Self::advance`] has nothing to do.
+    #[inline]
+    pub fn is_idle(&self, cx: &Context) -> bool {
+        self.deferred.is_none() && cx.store.waiters().is_empty()
+    }
+
+    #[inline]
+    pub fn has_deferred(&self) -> bool {
+        self.deferred.is_some()
+    }
+
+    /// Heartbeats wake the leader often enough for the other timers.
+    pub fn deadline(&self) -> Option<Ticks> {
+        Some(self.deferred.as_ref()?.due?.max(self.not_before))
+    }
+
+    /// Replies with the end of the log. A waiter that has left gets no offer after that index.
+    pub fn on_changes(&mut self, cx: &Context, changes: WaiterChanges) -> Reply {
+        let deferred = deferred(&mut self.deferred, cx);
+        if deferred.bytes() + changes.bytes() > 2 * DEFERRED_BYTES {
+            return Reply::error(
+                Code::Busy,
+                "the leader cannot log its blocked clients; nothing was done",
+            );
+        }
+        let is_logged = |deferred: &mut Deferred, id| !deferred.forget(id) || cx.store.waiters().contains(id);
+        for id in changes.cancelled {
+            if is_logged(deferred, id) {
+                deferred.cancelled.insert(id);
+            }
+        }
+        for id in changes.withdrawn {
+            if is_logged(deferred, id) {
+                deferred.withdrawn.insert(id);
+            }
+        }
+        for arrival in changes.arrived {
+            let mut waiter = arrival.waiter;
+            if let Some(delay_ms) = arrival.max_delay_ms {
+                deferred.log_by(cx.now.ticks.after(delay_ms));
+            }
+            if deferred.added.contains_key(&waiter.id) {
+                continue;
+            }
+            self.last_rank = cx
+                .time_ms()
+                .saturating_mul(RANKS_PER_MS)
+                .max(self.last_rank.saturating_add(1));
+            waiter.rank = self
+                .last_rank
+                .saturating_sub(arrival.waited_ms.saturating_mul(RANKS_PER_MS));
+            deferred.added_bytes += waiter.bytes();
+            deferred.unchecked.insert(waiter.id);
+            deferred.added.insert(waiter.id, waiter);
+        }
+        Reply::Integer(cx.raft.log().last().index.0.cast_signed())
+    }
+
+    /// Evicts the nodes that have failed, and logs the changes that cannot wait for a write.
+    pub fn advance(&mut self, cx: &mut Context, space: &Space, is_connected: impl Fn(NodeId) -> bool) {
+        if !cx.raft.is_leader() {
+            // The nodes register their waiters with the next leader.
+            *self = Registrar::default();
+            return;
+        }
+        self.watch_nodes(cx, is_connected);
+        let Some(deferred) = &mut self.deferred else {
+            return;
+        };
+        if deferred.is_urgent(cx) {
+            deferred.log_by(cx.now.ticks);
+        }
+        let is_due = deferred.due.is_some_and(|due| due <= cx.now.ticks);
+        if is_due || deferred.added.is_empty() {
+            self.flush(cx, space);
+        } else if !deferred.withdrawn.is_empty() {
+            // If this logged the added waiters too, their own withdrawals would keep the log growing.
+            self.log(cx, space, false);
+        }
+    }
+
+    /// Logs all deferred changes. It must precede each write.
+    pub fn flush(&mut self, cx: &mut Context, space: &Space) {
+        self.deferred
+            .take_if(|deferred| deferred.bytes() == 0 && deferred.evicted.is_empty());
+        self.log(cx, space, true);
+    }
+
+    fn log(&mut self, cx: &mut Context, space: &Space, with_added: bool) {
+        let Some(deferred) = self.deferred.as_mut().filter(|_| self.not_before <= cx.now.ticks) else {
+            return;
+        };
+        let update = UpdateWaiters {
+            evicted: deferred.evicted.iter().copied().collect(),
+            cancelled: deferred.cancelled.iter().copied().collect(),
+            withdrawn: deferred.withdrawn.iter().copied().collect(),
+            added: deferred
+                .added
+                .values()
+                .take_while(|_| with_added)
+                .cloned()
+                .collect(),
+        };
+        let write = Write::new(update.into(), None);
+        let has_space = space.write_error(cx, &write).is_none();
+        let entry = has_space.then(|| cx.encode_write(&write, cx.time_ms(), None));
+        let Some(id) = entry.and_then(|entry| cx.raft.propose(entry).ok()) else {
+            self.not_before = cx.now.ticks.after(RETRY_MS);
+            return;
+        };
+        if !deferred.evicted.is_empty() {
+            self.evicted_at = id.index;
+        }
+        deferred.withdrawn.clear();
+        deferred.after = id.index;
+        self.deferred.take_if(|_| with_added);
+    }
+
+    /// An evicted node that is still alive sees the entry, and registers its waiters again.
+    fn watch_nodes(&mut self, cx: &mut Context, is_connected: impl Fn(NodeId) -> bool) {
+        let mut next = self.first_node_from(cx, 0);
+        while let Some(node) = next {
+            let is_reachable = node == cx.raft.id().0 || is_connected(NodeId(node));
+            if (self.watch_offers(cx, node) || !is_reachable) && cx.store.applied() >= self.evicted_at.0 {
+                let deferred = deferred(&mut self.deferred, cx);
+                let added: Vec<WaiterId> = deferred
+                    .added
+                    .keys()
+                    .filter(|id| id.node == node)
+                    .copied()
+                    .collect();
+                added.into_iter().for_each(|id| _ = deferred.forget(id));
+                deferred.evicted.insert(node);
+                self.offers.remove(&node);
+            }
+            next = node
+                .checked_add(1)
+                .and_then(|from| self.first_node_from(cx, from));
+        }
+    }
+
+    /// The next node that has a waiter, logged or not.
+    fn first_node_from(&self, cx: &Context, node: u64) -> Option<u64> {
+        let from = WaiterId::first_of(node);
+        let added = self
+            .deferred
+            .as_ref()
+            .and_then(|deferred| deferred.added.range(from..).next());
+        let ids = cx
+            .store
+            .waiters()
+            .first_from(from)
+            .into_iter()
+            .chain(added.map(|(id, _)| *id));
+        ids.map(|id| id.node).min()
+    }
+
+    /// Tells a node of its new offers, and returns whether one is overdue. The time counts from when this leader has
+    /// applied the offer, so that slow entries before it do not count.
+    fn watch_offers(&mut self, cx: &mut Context, node: u64) -> bool {
+        let mut indexes = cx.store.waiters().offers_to(node).map(|(index, _)| index);
+        let Some(oldest) = indexes.next() else {
+            return false;
+        };
+        let (newest, offers) = (
+            indexes.next_back().unwrap_or(oldest),
+            self.offers.entry(node).or_default(),
+        );
+        if offers.announced < newest && cx.raft.announce_commit(NodeId(node), Index(newest)) {
+            offers.announced = newest;
+        }
+        if offers.awaited < oldest {
+            (offers.awaited, offers.due) = (newest, cx.now.ticks.after(OFFER_MS));
+        }
+        offers.due <= cx.now.ticks
+    }
+}
+
+fn deferred<'a>(slot: &'a mut Option<Deferred>, cx: &Context) -> &'a mut Deferred {
+    slot.get_or_insert_with(|| Deferred {
+        after: cx.raft.log().last().index,
+        ..Deferred::default()
+    })
+}
