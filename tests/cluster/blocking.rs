@@ -10,6 +10,8 @@ fn start(nodes: u64) -> Cluster {
     wait_for("streams", SOON, || {
         (cluster.call(1, "XDEL jobs 1") == Reply::Integer(0)).then_some(())
     });
+    // A read lets each node apply the entry that raised the level.
+    (1..=nodes).for_each(|node| drop(cluster.call(node, "DBSIZE")));
     cluster
 }
 
@@ -30,32 +32,80 @@ fn block(cluster: &Cluster, node: u64, commands: &str) -> Client {
     let (mut client, before) = (cluster.client(node), blocked_clients(cluster, node));
     client.send(commands).unwrap();
     await_blocked(cluster, node, before + 1);
+    // The leader has heard of the waiter once it has responded to a later request from that node.
+    cluster.call(node, "DBSIZE");
     client
 }
 
 #[test]
-fn waiters_survive_a_failover_and_each_element_goes_to_one_of_them() {
+fn waiters_survive_a_failover_and_keep_their_order() {
     let mut cluster = start(3);
     let leader = cluster.leader();
     let [a, b] = cluster.ids_without(leader)[..] else {
         panic!("two followers")
     };
-    let mut waiters = [a, a, b, b].map(|node| block(&cluster, node, "BLPOP jobs 0"));
+    let mut waiters = [b, a, a, b].map(|node| block(&cluster, node, "BLPOP jobs 0"));
     let [mut stopped, mut isolated] = [a, b].map(|node| block(&cluster, node, "BZPOPMIN other 0"));
+    assert_eq!(cluster.call(leader, "SET unrelated 1"), Reply::ok());
     cluster.kill_9(leader);
     cluster.leader();
     for job in 0..4 {
         assert_eq!(cluster.call(a, &format!("RPUSH jobs {job}")).code(), None);
     }
-    let mut jobs = waiters
+    let jobs = waiters
         .each_mut()
         .map(|client| client.receive().unwrap().into_texts().remove(1));
-    jobs.sort();
     assert_eq!(jobs, ["0", "1", "2", "3"]);
 
     cluster.terminate(a);
     assert_eq!(stopped.receive().unwrap().code(), Some("READONLY"));
     assert_eq!(isolated.receive().unwrap().code(), Some("CLUSTERDOWN"));
+}
+
+#[test]
+fn a_token_goes_round_the_waiters_of_all_nodes() {
+    let cluster = start(3);
+    let mut waiters = [1, 2, 3, 3, 2, 1].map(|node| (node, block(&cluster, node, "BLPOP token 0")));
+    for _ in 0..3 {
+        for (node, client) in &mut waiters {
+            let mut releaser = cluster.client(1);
+            releaser.send("RPUSH token 1\nDEL token").unwrap();
+            assert_eq!(
+                [(); 2].map(|()| releaser.receive().unwrap()),
+                [1, 0].map(Reply::Integer)
+            );
+            assert_eq!(client.receive().unwrap().into_texts(), ["token", "1"]);
+            await_blocked(&cluster, *node, 1);
+            *client = block(&cluster, *node, "BLPOP token 0");
+        }
+    }
+}
+
+#[test]
+fn a_waiter_on_a_paused_node_gets_an_expiring_element_and_one_on_a_killed_node_takes_none() {
+    let mut cluster = start(3);
+    let (leader, follower) = (cluster.leader(), cluster.follower());
+    let mut paused = block(&cluster, follower, "BLPOP signal 0");
+    cluster.stop(follower);
+    let release =
+        "redis.call('LPUSH', 'signal', 1) redis.call('PEXPIRE', 'signal', 1) redis.call('PSETEX', 't', 2, 1)";
+    assert_eq!(
+        cluster.call(leader, &format!("EVAL \"{release}\" 0")),
+        Reply::Nothing
+    );
+    wait_for("the expiry", SOON, || {
+        (cluster.call(leader, "EXISTS t") == Reply::Integer(0)).then_some(())
+    });
+    cluster.cont(follower);
+    assert_eq!(paused.receive().unwrap().into_texts(), ["signal", "1"]);
+
+    await_blocked(&cluster, follower, 0);
+    let [_dead, mut alive] = [follower, leader].map(|node| block(&cluster, node, "BRPOPLPUSH jobs taken 0"));
+    cluster.stop(follower);
+    assert_eq!(cluster.call(leader, "RPUSH jobs a"), Reply::Integer(1));
+    cluster.kill_9(follower);
+    assert_eq!(alive.receive().unwrap(), Reply::text("a"));
+    assert_eq!(cluster.call(leader, "LRANGE taken 0 -1").into_texts(), ["a"]);
 }
 
 #[test]

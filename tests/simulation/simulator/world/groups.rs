@@ -71,6 +71,10 @@ struct Stored {
     last_delivered: Id,
     /// The consumer and the number of deliveries.
     pending: BTreeMap<Id, (usize, usize)>,
+    /// The entries that wait for the next reader, because their offers were undone.
+    returned: BTreeSet<Id>,
+    /// Whether an entry can be pending for a waiter that never gets it, and can be claimed or trimmed meanwhile.
+    has_offers: bool,
 }
 
 impl Groups {
@@ -262,9 +266,23 @@ impl Groups {
             );
         }
         let delivered = known.range(..=stored.last_delivered).map(|(id, _)| id);
-        let unseen: Vec<&Id> = delivered.filter(|id| !taken.contains_key(*id)).collect();
+        let claimed = self.deliveries(Action::Claim);
+        let was_undone = |id: &Id| {
+            stored.has_offers
+                && (stored.returned.contains(id)
+                    || claimed.contains_key(id)
+                    || !stored.entries.contains_key(id))
+        };
+        let unseen: Vec<&Id> = delivered
+            .filter(|id| !taken.contains_key(*id) && !was_undone(id))
+            .collect();
+        let unknown_claims = if stored.has_offers {
+            self.unknown(Action::Claim)
+        } else {
+            0
+        };
         assert!(
-            unseen.len() <= COUNT * self.unknown(Action::Take),
+            unseen.len() <= COUNT * (self.unknown(Action::Take) + unknown_claims),
             "consumer groups: no consumer received {unseen:?}"
         );
         taken.len()
@@ -277,21 +295,23 @@ impl Groups {
                 request.action == Action::Acknowledge(*id) && !matches!(request.state, State::Rejected)
             });
             assert!(
-                may_be_acknowledged || stored.pending.contains_key(id),
+                may_be_acknowledged || stored.pending.contains_key(id) || stored.returned.contains(id),
                 "consumer groups: {id} is neither pending nor acknowledged"
             );
         }
-        let claimed = self.deliveries(Action::Claim);
+        let (taken, claimed) = (self.deliveries(Action::Take), self.deliveries(Action::Claim));
         for (id, (consumer, deliveries)) in &stored.pending {
             let (request, least) = (
                 &self.requests[*consumer],
                 1 + claimed.get(id).copied().unwrap_or(0),
             );
+            // A claim can be the first delivery of a returned entry.
+            let first = least - usize::from(stored.has_offers && !taken.contains_key(id));
             let is_owner = matches!(request.state, State::Unknown) || request.ids().any(|own| own == *id);
             assert!(
                 is_owner
                     && !self.acknowledged.contains(id)
-                    && (least..=least + self.unknown(Action::Claim)).contains(deliveries),
+                    && (first.max(1)..=least + self.unknown(Action::Claim)).contains(deliveries),
                 "consumer groups: {id} is pending for {request:?} after {deliveries} deliveries"
             );
         }
@@ -302,7 +322,7 @@ impl Groups {
         let last = stored.entries.keys().last().copied().unwrap_or_default();
         for request in &self.requests {
             let may_wait = match request.action {
-                Action::Take => last <= stored.last_delivered,
+                Action::Take => last <= stored.last_delivered && stored.returned.is_empty(),
                 Action::Follow(after) => last <= after,
                 _ => false,
             };
@@ -346,17 +366,20 @@ impl World {
         if !self.groups.exists {
             return 0;
         }
+        let has_offers = self.setup.max_feature_level.is_none();
         let mut read = |command| words(&self.read_settled(command, 0, 0));
         let group = read("XINFO GROUPS q/stream");
         let field = group.iter().position(|word| word == "last-delivered-id");
         let pending = |row: &[String]| (Id::parse(&row[0]), (number(&row[1]), number(&row[3])));
+        let rows = read("XPENDING q/stream g - + 1000");
+        let (returned, held): (Vec<_>, Vec<_>) =
+            rows.chunks(4).partition(|row| row[1] == "__raftline__:returned");
         let stored = Stored {
             last_delivered: Id::parse(&group[1 + field.expect("consumer groups: the group is lost")]),
             entries: entries(&read("XRANGE q/stream - +")).into_iter().collect(),
-            pending: read("XPENDING q/stream g - + 1000")
-                .chunks(4)
-                .map(pending)
-                .collect(),
+            pending: held.into_iter().map(pending).collect(),
+            returned: returned.iter().map(|row| Id::parse(&row[0])).collect(),
+            has_offers,
         };
         let known = self.groups.check_ids(&stored);
         self.groups.check_entries(&known, &stored);

@@ -6,6 +6,8 @@
 //! Some runs have a queue with the same keys in each of several databases. No job may leave its database.
 //! Some use `redeliver-keys`, and may repeat a job but lose none.
 
+mod order;
+
 use std::collections::BTreeSet;
 
 use bytes::Bytes;

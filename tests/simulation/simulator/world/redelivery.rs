@@ -75,10 +75,18 @@ impl World {
         has_replies
     }
 
-    /// Runs until every pop is confirmed or returned, and the members agree again.
+    /// Runs until every pop is confirmed or returned, every offer is accepted or undone, and the members agree again.
     pub(super) fn settle_jobs(&mut self) {
+        self.settle_pops();
+        if self.setup.max_feature_level.is_none() && self.jobs.rng.one_in(2) {
+            self.check_waiter_order();
+            self.settle_pops();
+        }
+    }
+
+    fn settle_pops(&mut self) {
         let (end, mut quiet_since) = (self.now + SETTLE_MAX_US, self.now);
-        while matches!(self.jobs.redelivery, Redelivery::On) && self.now < quiet_since + QUIET_US {
+        while self.now < quiet_since + QUIET_US {
             assert!(
                 self.now < end,
                 "redelivery: some pops are neither confirmed nor returned"
