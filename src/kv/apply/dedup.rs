@@ -134,7 +134,7 @@ impl Store {
             return Err(answer_too_long(bytes));
         }
         let reply = self.execute_write(write, context);
-        if matches!(&reply, Reply::Error(error) if error.code == Code::ExecAbort) {
+        if let (Mutation::Transaction { .. }, Reply::Error(_)) = (&write.mutation, &reply) {
             return Err(reply);
         }
         let cached = CachedReply::new(write.fingerprint(), &reply);

@@ -151,7 +151,7 @@ mod tests {
             panic!("committed despite: {reason}")
         };
         assert!(
-            error.code == Code::ExecAbort && error.text.contains(reason),
+            error.code != Code::Err && error.to_string().contains(reason),
             "{error}"
         );
         assert_eq!((store.hash(), store.has_events()), (before, false), "{reason}");

@@ -16,8 +16,8 @@ use crate::kv::ops::budget::WorkLimit;
 use crate::kv::ops::scope::invalid_key;
 use crate::kv::ops::{Context, Cost, Source, WriteOp};
 use crate::kv::{
-    Budget, Code, Command, Db, DbMut, FeatureLevel, LEASE_KEYS_MAX, Mutation, Query, REMEMBERED_MAX_BYTES,
-    Read, Reply, Shape, SizeLimits, Statement, Store, Watch, Write, answer_too_long,
+    Budget, Code, Command, Db, DbMut, Error, FeatureLevel, LEASE_KEYS_MAX, Mutation, Query,
+    REMEMBERED_MAX_BYTES, Read, Reply, Shape, SizeLimits, Statement, Store, Watch, Write, answer_too_long,
 };
 
 /// The maximum number of steps in a transaction. Clients send pipelines as transactions, and this many short steps
@@ -75,10 +75,7 @@ impl Exec<'_> {
             if let Err(error) = db.read().store().check_step(&reply) {
                 if let Some(checkpoint) = checkpoint.take() {
                     db.store_mut().roll_back(checkpoint);
-                    return Reply::error(
-                        Code::ExecAbort,
-                        format!("Transaction discarded because of: {error}"),
-                    );
+                    return discarded(error);
                 }
                 // Only an attempt has lower limits, and its caller discards the state.
                 debug_assert!(matches!(context.budget.limit(), WorkLimit::Slice(..)), "{error}");
@@ -171,6 +168,17 @@ impl WriteOp for Exec<'_> {
 
     fn finds_keys(&self, db: Db<'_>) -> bool {
         db.locate(self.writes()).any(|(db, step)| step.finds_keys(db))
+    }
+}
+
+/// `OOM` and `BUSY` stay as they are: a client also gets them when the leader rejects `EXEC`, and may retry.
+fn discarded(error: Error) -> Reply {
+    match error.code {
+        Code::Err => Reply::error(
+            Code::ExecAbort,
+            format!("Transaction discarded because of: {error}"),
+        ),
+        _ => error.into(),
     }
 }
 

@@ -37,6 +37,8 @@ fn a_string_may_have_64_mib_and_no_more() {
     assert_eq!(error(apply(&mut store, &set_long("k", &longer))), too_long);
     assert_eq!(error(run(&mut store, "APPEND k x")), too_long);
     assert_eq!(error(run(&mut store, "SETRANGE k 67108864 x")), too_long);
+    // At level 3, the other steps commit beside one that exceeds the limit.
+    store.settings.level = FeatureLevel::V3;
     let steps = ["GET k", "GET k", "COPY k copy", "INCR a"].map(statement);
     let reply = encode_reply(&apply(&mut store, &transaction(steps.into())));
     assert!(reply.len() <= REPLY_MAX_BYTES);
