@@ -7,6 +7,8 @@ use support::client::{Client, Reply};
 use support::cluster::Cluster;
 use support::wait::{SOON, wait_for};
 
+use crate::users::await_blocked;
+
 fn encode(request: &str) -> String {
     let bulks = request
         .split(' ')
@@ -77,4 +79,20 @@ fn a_blocked_client_that_closes_its_sending_half_gets_no_reply() {
         assert_eq!(io::read_to_string(stream).unwrap(), "+PONG\r\n", "{request}");
     }
     assert_eq!(cluster.call(1, "GET later"), Reply::Nothing);
+}
+
+#[test]
+fn a_blocked_client_whose_user_is_deleted_gets_no_reply() {
+    let cluster = Cluster::start(1);
+    wait_for("stored users", SOON, || {
+        (cluster.call(1, "ACL SETUSER app on >pw ~* +@all") == Reply::ok()).then_some(())
+    });
+    let mut stream = TcpStream::connect(cluster.client_address(1)).unwrap();
+    stream.set_read_timeout(Some(SOON)).unwrap();
+    stream
+        .write_all(["AUTH app pw", "BRPOP q 0"].map(encode).concat().as_bytes())
+        .unwrap();
+    await_blocked(&mut cluster.client(1), 1);
+    assert_eq!(cluster.call(1, "ACL DELUSER app"), Reply::Integer(1));
+    assert_eq!(io::read_to_string(stream).unwrap(), "+OK\r\n");
 }

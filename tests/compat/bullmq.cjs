@@ -47,7 +47,11 @@ async function main() {
   const end = Date.now() + DEADLINE_MS;
   while ((await queue.getJobCountByTypes("waiting", "active")) > 0 && Date.now() < end) await sleep(20);
   assert.deepEqual(ran.toSorted((a, b) => a - b), added);
+  // BullMQ catches what a listener throws.
+  const errors = [];
+  worker.prependListener("error", (error) => errors.push(error));
   await worker.close();
+  assert.deepEqual(errors, []);
   process.exit();
 }
 

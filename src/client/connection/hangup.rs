@@ -53,6 +53,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             Code::Loading => subscribes,
             // Any other write that may have committed would be executed twice.
             Code::UnknownResult => self.wait_end == self.pipeline.first_ticket(),
+            // The user of a blocked client was deleted.
+            Code::NoAuth => self.wait_end == self.pipeline.first_ticket(),
             _ => is_stopping(error) || error.text == ABANDONED,
         };
         if is_native || self.gets_reasons(encoding) || !may_resend {
