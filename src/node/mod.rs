@@ -48,5 +48,5 @@ pub use runtime::{
     Loaded, Node, NodeError, Options, Pulse, Queue, open, persist_batch, run, run_with, stopping,
     yield_to_requests,
 };
-pub(crate) use scripts::Report;
+pub(crate) use scripts::{Report, script_reruns};
 pub use snapshot::{Filled, Incoming, Outgoing, SnapshotError, Stored, read_snapshot, write_snapshot};

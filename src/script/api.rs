@@ -76,6 +76,10 @@ pub(crate) trait Host {
 
     /// Polled frequently while the script runs. An error aborts the script.
     fn interrupt(&mut self) -> Option<Error>;
+
+    /// Called before and after work that later invocations reuse, such as compiling. If the host interrupts that work,
+    /// the next invocation repeats it.
+    fn set_preparing(&mut self, _is_preparing: bool) {}
 }
 
 /// How a script ended.

@@ -1,52 +1,48 @@
-//! The bounded cache of compiled scripts.
+//! A bounded cache of compiled code.
 
 use std::collections::{BTreeMap, VecDeque};
 
-use mlua::{Function, Lua, RegistryKey};
+/// As many as the replicated cache of sources holds.
+const ITEMS_MAX: usize = 10_000;
 
-use crate::kv::Sha;
-
-const SCRIPTS_MAX: usize = 1024;
-const CACHE_BYTES_MAX: usize = 8 << 20;
-
-/// Evicts the oldest script first.
-#[derive(Default)]
-pub(super) struct Cache {
-    /// Registry keys, because mlua has only about 8000 handles, which library calls need for their arguments.
-    functions: BTreeMap<Sha, RegistryKey>,
-    sizes: VecDeque<(Sha, usize)>,
+/// Evicts the oldest item first, and never the newest.
+pub(super) struct Cache<K, V> {
+    items: BTreeMap<K, V>,
+    sizes: VecDeque<(K, usize)>,
     bytes: usize,
+    max_bytes: usize,
 }
 
-impl Cache {
+impl<K: Ord + Copy, V> Cache<K, V> {
+    pub(super) const fn new(max_bytes: usize) -> Self {
+        Cache {
+            items: BTreeMap::new(),
+            sizes: VecDeque::new(),
+            bytes: 0,
+            max_bytes,
+        }
+    }
+
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    pub(super) fn get(&self, lua: &Lua, sha: Sha) -> mlua::Result<Option<Function>> {
-        self.functions
-            .get(&sha)
-            .map(|key| lua.registry_value(key))
-            .transpose()
+    pub(super) fn get(&self, key: K) -> Option<&V> {
+        self.items.get(&key)
     }
 
-    pub(super) fn insert(
-        &mut self,
-        lua: &Lua,
-        sha: Sha,
-        function: &Function,
-        bytes: usize,
-    ) -> mlua::Result<()> {
-        self.functions.insert(sha, lua.create_registry_value(function)?);
-        self.sizes.push_back((sha, bytes));
+    /// An item that replaces another takes over its age and size.
+    pub(super) fn insert(&mut self, key: K, item: V, bytes: usize) {
+        if self.items.insert(key, item).is_some() {
+            return;
+        }
         self.bytes += bytes;
-        while (self.sizes.len() > SCRIPTS_MAX || self.bytes > CACHE_BYTES_MAX)
+        while (self.items.len() > ITEMS_MAX || self.bytes > self.max_bytes)
             && let Some((oldest, bytes)) = self.sizes.pop_front()
         {
-            self.functions.remove(&oldest);
+            self.items.remove(&oldest);
             self.bytes -= bytes;
         }
-        lua.expire_registry_values();
-        Ok(())
+        self.sizes.push_back((key, bytes));
     }
 }

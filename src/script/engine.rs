@@ -1,5 +1,6 @@
 //! One Lua interpreter, and the steps of an invocation.
 
+mod chunks;
 mod functions;
 
 use std::cell::Cell;
@@ -7,20 +8,24 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use mlua::state::{GcIncParams, GcMode};
-use mlua::{Function, Lua, LuaOptions, LuaString, StdLib, Table, Value};
+use mlua::{Function, Lua, LuaOptions, LuaString, RegistryKey, StdLib, Table, Value};
 
 use super::api::{Budget, Host, Invocation, Outcome};
 use super::cache::Cache;
-use super::flags::Flags;
 use super::library::Libraries;
 use super::runtime::{Compiler, Context, Fallible, Limit, c_text, to_reply};
 use crate::kv::{Error, Reply, Sha};
-use functions::LIBRARY_CHUNK_NAME;
+use chunks::Kind;
+pub(crate) use chunks::compilations;
 
 const CHUNK_NAME: &str = "@user_script";
+const LIBRARY_CHUNK_NAME: &str = "@user_function";
+/// The compiled code that one interpreter keeps. Each collection traverses it.
+const CHUNKS_MAX_BYTES: usize = 16 << 20;
 /// How many stack frames are searched for the line that failed.
 const FRAMES_MAX: usize = 16;
-/// The heap that an idle engine may keep besides its cache.
+/// The heap that an idle engine may keep besides its cache. It may keep as much as a larger cache takes, so that the
+/// cost of collections per script does not grow with the cache.
 const IDLE_BYTES_MAX: usize = 4 << 20;
 const ARGUMENTS_PER_POLL: usize = 64;
 /// The size of the heap, in percent of its live data, at which a collection starts. Each marks all libraries and cached
@@ -32,8 +37,8 @@ pub(super) struct Engine {
     context: Rc<Context>,
     compiler: Compiler,
     libraries: Libraries,
-    cache: Cache,
-    library_cache: Cache,
+    /// Registry keys, because mlua has only about 8000 handles, which library calls need for their arguments.
+    chunks: Cache<(Sha, Kind), RegistryKey>,
     /// The real globals. Scripts see a read-only view.
     globals: Table,
     /// `KEYS` and `ARGV`.
@@ -66,8 +71,7 @@ impl Engine {
             context,
             compiler,
             libraries,
-            cache: Cache::default(),
-            library_cache: Cache::default(),
+            chunks: Cache::new(CHUNKS_MAX_BYTES),
             globals,
             input_names: [lua.create_string("KEYS")?, lua.create_string("ARGV")?],
             xpcall,
@@ -81,11 +85,12 @@ impl Engine {
         &mut self,
         sha: Sha,
         source: &[u8],
-        budget: Budget,
         host: &mut dyn Host,
     ) -> Result<Result<(), Error>, Error> {
         let context = self.context.clone();
-        let result = context.bridge().lend(host, || self.compiled(sha, source, budget));
+        let result = context
+            .bridge()
+            .lend(host, || self.chunk(sha, Kind::Script, source));
         Ok(context.finish(result)?.map(drop))
     }
 
@@ -94,7 +99,7 @@ impl Engine {
         let result = context.bridge().lend(host, || {
             let function = match invocation.callee {
                 Some(callee) => self.bound_function(invocation, callee)?,
-                None => self.compiled(invocation.sha, invocation.source, invocation.budget)?,
+                None => self.chunk(invocation.sha, Kind::Script, invocation.source)?,
             };
             match function {
                 Ok(function) => self.execute(&function, invocation),
@@ -102,30 +107,6 @@ impl Engine {
             }
         });
         context.finish(result)
-    }
-
-    /// Compilation has a budget of its own, so that the result of a script does not depend on the cache.
-    fn compiled(&mut self, sha: Sha, source: &[u8], budget: Budget) -> Fallible<Result<Function, Error>> {
-        if let Some(function) = self.cache.get(&self.lua, sha)? {
-            return Ok(Ok(function));
-        }
-        let code = match Flags::split(source) {
-            Ok((_, code)) => code,
-            Err(error) => return Ok(Err(error)),
-        };
-        let compiled = self.context.metered(&self.lua, budget, || {
-            self.compiler
-                .compile(&self.lua, &self.context, code, CHUNK_NAME.as_bytes())
-        })?;
-        Ok(match compiled {
-            Ok(chunk) => {
-                self.cache.insert(&self.lua, sha, &chunk.function, chunk.bytes)?;
-                Ok(chunk.function)
-            }
-            Err(problem) => Err(Error::custom(format!(
-                "ERR Error compiling script (new function): {problem}"
-            ))),
-        })
     }
 
     fn execute(&self, function: &Function, invocation: &Invocation<'_>) -> Fallible<Outcome> {
@@ -190,8 +171,8 @@ impl Engine {
 
     /// Frees what a large script left behind. Returns `false` if only dropping the engine can do that.
     pub(super) fn release_memory(&self) -> bool {
-        let is_small =
-            || self.lua.used_memory() <= self.cache.bytes() + self.library_cache.bytes() + IDLE_BYTES_MAX;
+        let cached = self.chunks.bytes();
+        let is_small = || self.lua.used_memory() <= cached + cached.max(IDLE_BYTES_MAX);
         is_small() || (self.lua.gc_collect().is_ok() && is_small())
     }
 }

@@ -14,6 +14,7 @@ mod runtime;
 use std::cell::Cell;
 
 pub(crate) use api::{Budget, Callee, Host, Invocation, Outcome};
+pub(crate) use engine::compilations;
 pub(crate) use flags::Flags;
 pub(crate) use header::library_name;
 pub(crate) use library::REDIS_VERSION;
@@ -31,9 +32,9 @@ pub(crate) fn run(invocation: Invocation<'_>, host: &mut dyn Host) -> Outcome {
     with_engine(|engine| engine.run(&invocation, host)).unwrap_or_else(Outcome::Aborted)
 }
 
-/// Checks that a script compiles within the budget. Uses `host` only for interrupts.
-pub(crate) fn check(sha: Sha, source: &[u8], budget: Budget, host: &mut dyn Host) -> Result<(), Error> {
-    with_engine(|engine| engine.check(sha, source, budget, host))?
+/// Checks that a script compiles. Uses `host` only for interrupts.
+pub(crate) fn check(sha: Sha, source: &[u8], host: &mut dyn Host) -> Result<(), Error> {
+    with_engine(|engine| engine.check(sha, source, host))?
 }
 
 /// Whether a script was aborted with this error because it exceeded [`Budget::memory_bytes`].

@@ -8,7 +8,8 @@ use crate::base::platform::ProcessStats;
 use crate::client::Service;
 use crate::kv::Code;
 use crate::net::Tls;
-use crate::node::Node;
+use crate::node::{Node, script_reruns};
+use crate::script;
 use crate::transport::{Counters, Transport};
 
 /// Registers metrics that each read a clone of `$source`. The doc comment is the help text.
@@ -48,6 +49,10 @@ pub(super) fn metrics(
         /// The cluster feature level that this node has applied
         gauge feature_level = node.versions().level.0.into();
     }
+    let help = "Scripts and function libraries compiled from source";
+    metrics.counter("script_compilations", help, script::compilations);
+    let help = "Runs of scripts that were discarded and started again";
+    metrics.counter("script_reruns", help, script_reruns);
     register! { metrics, tls;
         /// Unix time at which the first certificate in the client port's chain expires; 0 without TLS
         gauge tls_client_expiry_timestamp_seconds = expiry(tls.client.as_ref());

@@ -180,6 +180,10 @@ impl script::Host for Calls<'_, '_> {
     fn interrupt(&mut self) -> Option<Error> {
         self.timer.poll().err()
     }
+
+    fn set_preparing(&mut self, is_preparing: bool) {
+        self.timer.set_preparing(is_preparing);
+    }
 }
 
 /// Runs `advance` until it is ready, within the script's time limits.

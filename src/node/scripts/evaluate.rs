@@ -175,13 +175,13 @@ impl<'a> Run<'a> {
         calls.is_read_only |= flags.no_writes;
         let (sha, source, budget) = (program.sha, &program.source[..], calls.timer.budget());
         if request.action == ScriptAction::Load {
-            // In a slice, compiling may fail only because the budget is small.
+            // In a slice, compiling may fail only because the time is short.
             let failure = if calls.timer.is_slice() {
                 Failure::Aborted
             } else {
                 Failure::Rejected
             };
-            script::check(sha, source, budget, &mut calls).map_err(failure)?;
+            script::check(sha, source, &mut calls).map_err(failure)?;
             return Ok(Reply::Value(sha.to_string().into()));
         }
         let invocation = Invocation {

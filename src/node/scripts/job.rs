@@ -1,5 +1,6 @@
 //! A run of a slow script on a worker thread.
 
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
 use super::evaluate::{Services, evaluate};
@@ -8,6 +9,17 @@ use crate::kv::{Code, Error, Evaluation, ScriptAction, Store, Write, err};
 use crate::node::context::Context;
 use crate::raft::Ticks;
 use crate::script;
+
+static RERUNS: AtomicU64 = AtomicU64::new(0);
+
+/// How often this process has discarded a script's run in order to start it again.
+pub(crate) fn script_reruns() -> u64 {
+    RERUNS.load(Relaxed)
+}
+
+pub fn count_rerun() {
+    RERUNS.fetch_add(1, Relaxed);
+}
 
 /// Dropping it interrupts the script.
 #[derive(Debug)]
@@ -48,6 +60,7 @@ impl Job {
         let work = Box::new(move || {
             let mut result = evaluate(&mut store.clone(), &write, &services, &mut timer);
             if result.as_ref().is_err_and(script::is_memory_limit) {
+                count_rerun();
                 timer.grant_all_memory();
                 result = evaluate(&mut store, &write, &services, &mut timer);
             }

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::evaluate::{Services, evaluate};
-use super::job::{Job, busy, killed};
+use super::job::{Job, busy, count_rerun, killed};
 use super::timer::{Timer, Usage};
 use crate::kv::{Error, Evaluation, Reply, Store, Write};
 use crate::node::context::{Context, Host};
@@ -67,7 +67,10 @@ impl LocalScripts {
             let timer = services.read_timer(cx, &script.store, script.time_ms, host);
             match self.run_slice(&script.store, &script.write, services, timer) {
                 Some(evaluation) => finish(script, Ok(evaluation), cx, host),
-                None => self.slow.push_back(script),
+                None => {
+                    count_rerun();
+                    self.slow.push_back(script);
+                }
             }
         }
     }

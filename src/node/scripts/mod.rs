@@ -23,6 +23,7 @@ mod timer;
 mod unlogged;
 
 pub use evaluate::Services;
+pub(crate) use job::script_reruns;
 pub use local::LocalScripts;
 pub(crate) use report::Report;
 pub use scheduler::{Scripts, Verdict};

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use super::evaluate::{Services, evaluate, not_busy};
-use super::job::{Job, busy, killed, time_limit_ms};
+use super::job::{Job, busy, count_rerun, killed, time_limit_ms};
 use super::speculation::Speculation;
 use super::timer::Usage;
 use crate::kv::{Error, Evaluation, Reply, ScriptRequest};
@@ -169,6 +169,7 @@ impl<C> Scripts<C> {
             // The job starts in the next iteration, so that expiry gets its turn between two slow scripts.
             self.phase = Phase::Slow;
             self.usage.add_slice();
+            count_rerun();
             return None;
         };
         self.usage.add(&timer);
@@ -181,6 +182,7 @@ impl<C> Scripts<C> {
         };
         if *after != cx.raft.log().last() {
             // The leader has appended an entry of its own, such as a membership.
+            count_rerun();
             self.phase = Phase::Slow;
             return None;
         }

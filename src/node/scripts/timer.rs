@@ -10,6 +10,9 @@ use crate::script::Budget;
 /// How long a script may run on the event loop. No further script starts in an iteration that has used this much.
 const SLICE_MICROS: u64 = 4000;
 
+/// How much longer a slice may take to compile or load code. It suffices to load the bytecode of the longest script.
+const PREPARATION_MICROS: u64 = 25_000;
+
 /// A few milliseconds of Lua. If the host has no clock, as in the simulator, this is what ends a slice.
 const SLICE_STEPS: u64 = 500_000;
 
@@ -76,6 +79,9 @@ pub struct Timer {
     started: Stamp,
     /// The time until the first poll, in which an interpreter may have been created. It is not part of the slice.
     setup_micros: Option<u64>,
+    /// The time spent on compiling and loading code, and the start of such work while it lasts.
+    preparation_micros: u64,
+    preparing_since: Option<u64>,
     /// The work that the commands of a slice may do.
     slice_work: u64,
     /// Without this, the run is a slice and ends after [`SLICE_MICROS`].
@@ -92,6 +98,8 @@ impl Timer {
             latest,
             started,
             setup_micros: None,
+            preparation_micros: 0,
+            preparing_since: None,
             slice_work,
             progress: None,
             has_all_memory: false,
@@ -177,14 +185,25 @@ impl Timer {
         }
     }
 
+    /// See [`Host::set_preparing`](crate::script::Host::set_preparing).
+    pub fn set_preparing(&mut self, is_preparing: bool) {
+        let now = self.elapsed_micros();
+        self.setup_micros.get_or_insert(now);
+        let since = std::mem::replace(&mut self.preparing_since, is_preparing.then_some(now));
+        self.preparation_micros += since.map_or(0, |since| now - since);
+    }
+
+    fn has_used_slice(&mut self) -> bool {
+        let now = self.elapsed_micros();
+        let preparation = self.preparation_micros + self.preparing_since.map_or(0, |since| now - since);
+        now >= *self.setup_micros.get_or_insert(now) + preparation.min(PREPARATION_MICROS) + SLICE_MICROS
+    }
+
     /// Fails if the run must end. No client sees the error: the scheduler runs the script again, or has replied.
     pub fn poll(&mut self) -> Result<(), Error> {
         let must_end = match &self.progress {
             Some(progress) => progress.is_cancelled.load(Relaxed),
-            None => {
-                let elapsed = self.elapsed_micros();
-                elapsed >= *self.setup_micros.get_or_insert(elapsed) + SLICE_MICROS
-            }
+            None => self.has_used_slice(),
         };
         if must_end {
             Err(err("the script was interrupted"))

@@ -2,17 +2,10 @@
 
 use mlua::{Function, Value};
 
-use super::Engine;
+use super::{Engine, Kind};
 use crate::kv::{Error, FunctionInfo, Sha, err};
 use crate::script::api::{Budget, Callee, Host, Invocation};
-use crate::script::header;
 use crate::script::runtime::Fallible;
-
-pub(super) const LIBRARY_CHUNK_NAME: &str = "@user_function";
-
-/// Libraries are longer than scripts, and one that is never compiled within a small budget is never cached either. The
-/// host's time limit still applies.
-const COMPILE_FACTOR: u64 = 16;
 
 impl Engine {
     /// Runs the top level of a library. The inner error says why the library is invalid.
@@ -24,7 +17,7 @@ impl Engine {
     ) -> Result<Result<Vec<FunctionInfo>, Error>, Error> {
         let context = self.context.clone();
         let result = context.bridge().lend(host, || {
-            let chunk = match self.compiled_library(Sha::of(code), code, budget)? {
+            let chunk = match self.chunk(Sha::of(code), Kind::Library, code)? {
                 Ok(chunk) => chunk,
                 Err(error) => return Ok(Err(error)),
             };
@@ -49,7 +42,7 @@ impl Engine {
         invocation: &Invocation<'_>,
         callee: &Callee,
     ) -> Fallible<Result<Function, Error>> {
-        let chunk = match self.compiled_library(invocation.sha, invocation.source, invocation.budget)? {
+        let chunk = match self.chunk(invocation.sha, Kind::Library, invocation.source)? {
             Ok(chunk) => chunk,
             Err(error) => return Ok(Err(error)),
         };
@@ -59,36 +52,5 @@ impl Engine {
         self.context.metered(&self.lua, invocation.budget, || {
             Ok(Ok(bind.call((chunk, callee.position, keys, args))?))
         })
-    }
-
-    /// Libraries have a cache of their own, because their code has other globals than a script with the same text.
-    fn compiled_library(
-        &mut self,
-        sha: Sha,
-        code: &[u8],
-        budget: Budget,
-    ) -> Fallible<Result<Function, Error>> {
-        if let Some(function) = self.library_cache.get(&self.lua, sha)? {
-            return Ok(Ok(function));
-        }
-        let budget = Budget {
-            steps: budget.steps.saturating_mul(COMPILE_FACTOR),
-            ..budget
-        };
-        let compiled = self.context.metered(&self.lua, budget, || {
-            let name = LIBRARY_CHUNK_NAME.as_bytes();
-            self.compiler
-                .compile(&self.lua, &self.context, header::body(code), name)
-        })?;
-        let chunk = match compiled {
-            Ok(chunk) => chunk,
-            Err(problem) => return Ok(Err(err(format!("Error compiling function: {problem}")))),
-        };
-        chunk
-            .function
-            .set_environment(self.libraries.functions.environment.clone())?;
-        self.library_cache
-            .insert(&self.lua, sha, &chunk.function, chunk.bytes)?;
-        Ok(Ok(chunk.function))
     }
 }

@@ -42,6 +42,19 @@ impl Bridge {
             .map(drop)
     }
 
+    /// Runs `work`, whose result later invocations reuse.
+    pub fn preparing<T>(&self, work: impl FnOnce() -> Fallible<T>) -> Fallible<T> {
+        let announce = |is_preparing| {
+            self.with_host(|host| {
+                host.set_preparing(is_preparing);
+                Ok(())
+            })
+        };
+        announce(true)?;
+        let result = work();
+        announce(false).and(result)
+    }
+
     pub fn call(&self, args: Argv) -> Fallible<Reply> {
         let reply = self.with_host(|host| {
             let reply = host.call(args)?;

@@ -54,8 +54,24 @@ impl Compiler {
         if source.first() == Some(&BYTECODE_MARK) {
             return Ok(Err("bytecode is not allowed".into()));
         }
+        self.read(lua, context, source, name, STEPS_PER_BYTE)
+    }
+
+    /// Loads the dump of a function that this process has compiled. Other bytecode could corrupt the interpreter.
+    pub fn restore(&self, lua: &Lua, context: &Context, bytecode: &[u8]) -> Fallible<Result<Chunk, String>> {
+        self.read(lua, context, bytecode, b"", 1)
+    }
+
+    fn read(
+        &self,
+        lua: &Lua,
+        context: &Context,
+        code: &[u8],
+        name: &[u8],
+        steps_per_byte: usize,
+    ) -> Fallible<Result<Chunk, String>> {
         let name = lua.create_string(c_string(name.get(..NAME_BYTES_MAX).unwrap_or(name)))?;
-        let mut fragments = source.chunks(FRAGMENT_BYTES);
+        let mut fragments = code.chunks(FRAGMENT_BYTES);
         // Lua 5.1 does not anchor all of the parser's strings (CVE-2025-49844), so nothing may be collected now.
         lua.gc_stop();
         let heap = lua.used_memory();
@@ -63,7 +79,7 @@ impl Compiler {
             let reader = scope.create_function_mut(|lua, ()| {
                 let fragment = fragments.next().unwrap_or_default();
                 context
-                    .charge(fragment.len() * STEPS_PER_BYTE)
+                    .charge(fragment.len() * steps_per_byte)
                     .map_err(|fault| context.raise(lua, fault))?;
                 lua.create_string(fragment)
             })?;

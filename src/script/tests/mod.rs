@@ -112,7 +112,6 @@ fn invalid_source_is_rejected() {
         let error = check(
             Sha::of(source.as_bytes()),
             source.as_bytes(),
-            SMALL,
             &mut Echo::default(),
         )
         .unwrap_err();
@@ -138,9 +137,9 @@ fn the_seed_determines_random_numbers() {
 #[test]
 fn the_cache_is_bounded() {
     let padding = "x".repeat(40_000);
-    for number in 0..400 {
+    for number in 0..1200 {
         assert_true(&format!(
-            "local _ = '{padding}{number}' return gcinfo() < 13 * 1024"
+            "local _ = '{padding}{number}' return gcinfo() < 33 * 1024"
         ));
     }
 }
