@@ -110,6 +110,9 @@ fn inspect_backup(path: &Path) -> anyhow::Result<Summary> {
     summary.set_members(&reader.header().membership);
     summary.snapshot_index = reader.header().last.index.0;
     let store = read_snapshot(reader).map_err(backup_error)?;
+    if let Some(import) = store.import() {
+        super::warn(import.backup_warning());
+    }
     summary.set_state(&store);
     summary.cluster_id = store
         .cluster_id()

@@ -12,6 +12,7 @@ use std::path::Path;
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 
+use super::held;
 use super::jsonl::Binary;
 use super::library::Library;
 use super::record::{CHUNK_BYTES, Record, weight};
@@ -20,7 +21,7 @@ use super::stream::{Consumer, Counters, Entry, Group, Part, Pending};
 use crate::base::words::counted;
 use crate::cmd::file_kind::FileKind;
 use crate::cmd::{backup_error, warn};
-use crate::kv::{Content, Restore, Store, StreamItem};
+use crate::kv::{Content, Import, Restore, Store, StreamItem};
 use crate::storage::fs::FrozenFs;
 use crate::storage::{SnapshotReader, open_backup};
 
@@ -30,6 +31,7 @@ pub(super) struct Summary {
     pub libraries: Vec<Library>,
     /// Descriptions of what neither a record nor a library can carry.
     pub left_behind: Vec<String>,
+    is_importing: bool,
 }
 
 impl Summary {
@@ -55,10 +57,14 @@ impl Summary {
         Summary {
             libraries: libraries.collect(),
             left_behind: tables.chain(settings).collect(),
+            is_importing: store.import().is_some(),
         }
     }
 
     pub(super) fn report_left_behind(&self) {
+        if self.is_importing {
+            warn(held::UNFINISHED);
+        }
         if !self.left_behind.is_empty() {
             warn(format_args!("not copied: {}", self.left_behind.join(", ")));
         }
@@ -108,6 +114,8 @@ pub(super) struct Decoder<'a> {
     record: Option<Record>,
     bytes: usize,
     stream: StreamOrder,
+    /// Whether the expiries are [`held`].
+    is_importing: bool,
 }
 
 /// A snapshot has a stream's counters first and its pending entries by consumer. Records have another order.
@@ -127,10 +135,12 @@ impl<'a> Decoder<'a> {
             record: None,
             bytes: 0,
             stream: StreamOrder::default(),
+            is_importing: false,
         }
     }
 
     pub(super) fn push(&mut self, chunk: Bytes) -> Result<()> {
+        self.is_importing |= Import::in_chunk(&chunk).is_some();
         self.restore.push(chunk)?;
         let contents = self.restore.take_contents();
         contents.into_iter().try_for_each(|content| self.add(content))
@@ -141,6 +151,11 @@ impl<'a> Decoder<'a> {
     }
 
     fn add(&mut self, content: Content) -> Result<()> {
+        let release = if self.is_importing {
+            held::original
+        } else {
+            std::convert::identity
+        };
         match content {
             Content::Start {
                 database,
@@ -152,7 +167,7 @@ impl<'a> Decoder<'a> {
                 self.bytes = 0;
                 self.record = Some(Record {
                     database: database.into(),
-                    expires_at_ms,
+                    expires_at_ms: expires_at_ms.map(release),
                     leased: is_leased,
                     ..Record::new(key, kind, Vec::new())
                 });
@@ -165,7 +180,9 @@ impl<'a> Decoder<'a> {
                 let pair = [name.clone(), value];
                 let record = self.reserve(weight(&pair))?;
                 record.items.extend(pair);
-                record.field_expiries.extend(expiry.map(|time| (name, time)));
+                record
+                    .field_expiries
+                    .extend(expiry.map(|time| (name, release(time))));
             }
             Content::Stream(item) => self.add_stream_item(item)?,
             Content::End => {

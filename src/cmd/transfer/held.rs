@@ -3,6 +3,16 @@
 //! A command that renews a key can arrive after the key's old expiry. So every expiry is *held*: moved over a thousand
 //! years ahead. Redis sends a deletion for whatever expires, and the end of the import *releases* the expiries.
 
+use anyhow::Result;
+
+use super::server::Server;
+use crate::cmd::remote::request;
+use crate::kv::Import;
+
+/// The warning about keys that are copied out of a cluster or a backup that an import owns.
+pub(super) const UNFINISHED: &str =
+    "these keys are from an unfinished import, so keys and recent changes may be missing";
+
 /// As a Unix time, this is in the year 3084.
 const HOLD_MS: u64 = 1 << 45;
 /// The latest expiry of a field, in the year 4199. Held times are below it.
@@ -22,6 +32,18 @@ pub(super) fn released(time_ms: i64, skew_ms: i64) -> Option<u64> {
         .ok()
         .filter(|time| (HOLD_MS..FAR_MS).contains(time))?;
     Some((held - HOLD_MS).saturating_add_signed(skew_ms).min(HOLD_MS - 1))
+}
+
+/// The expiry in Redis of a key that an unfinished import has copied.
+pub(super) fn original(time_ms: u64) -> u64 {
+    released(time_ms.cast_signed(), 0).unwrap_or(time_ms)
+}
+
+/// Whether an import owns the cluster, as of the last quorum read. Every user may run `STATUS`.
+pub(super) fn is_importing(cluster: &mut dyn Server) -> Result<bool> {
+    let problem = format!("PROBLEM: {}", Import::NOTICE);
+    let lines = cluster.read(request!["STATUS"])?.into_strings()?;
+    Ok(lines.iter().any(|line| line.starts_with(problem.as_bytes())))
 }
 
 #[cfg(test)]

@@ -77,12 +77,17 @@ impl Record {
 
     /// Moves the expiries of the key and its fields to a clock that is ahead by this much.
     pub(super) fn shift_expiries(&mut self, offset_ms: i64) {
+        self.map_expiries(|time| time.saturating_add_signed(offset_ms));
+    }
+
+    /// Changes the expiries of the key and of its fields.
+    pub(super) fn map_expiries(&mut self, change: impl Fn(u64) -> u64) {
         for time in self
             .expires_at_ms
             .iter_mut()
             .chain(self.field_expiries.values_mut())
         {
-            *time = time.saturating_add_signed(offset_ms);
+            *time = change(*time);
         }
     }
 

@@ -403,6 +403,9 @@ fn other_writers_are_rejected_until_the_switch() {
         "[1]"
     );
     expect(&cluster, "raftline status", 1, &[PROBLEM]);
+    wait_for("readiness", SOON, || {
+        cluster.readyz(1).contains("200").then_some(())
+    });
 
     signal(&cluster, &import, "INT");
     assert_eq!(exit_code(&mut import), Some(0));
@@ -534,4 +537,55 @@ fn a_source_that_lacks_slots_is_never_safe_to_switch() {
     }
     wait_for_output(&cluster, "not safe to switch", 1);
     wait_for_output(&cluster, "has only 16383 of", 1);
+}
+
+#[test]
+fn exports_backups_and_restores_report_an_unfinished_import() {
+    let Some(source) = start_source(Product::Redis7, &[]) else {
+        return;
+    };
+    let mut cluster = start_cluster(1);
+    let (address, copy) = (source.address(), cluster.client_address(1));
+    ask(
+        address,
+        "SET lock a EX 9000; HSET hash a 1; HEXPIRE hash 9000 FIELDS 1 a",
+    );
+    drop(follow(&cluster, &source, 1));
+    for command in [
+        "export lines",
+        "export --stale stale",
+        "export --format rdb rdb",
+        "backup saved",
+        "inspect saved",
+    ] {
+        expect(
+            &cluster,
+            &format!("raftline {command}"),
+            0,
+            &["from an unfinished import"],
+        );
+    }
+    cluster.kill_9(1);
+    let data = cluster.data_folder(1);
+    std::fs::remove_dir_all(&data).unwrap();
+    expect(
+        &cluster,
+        &format!("raftline restore saved --data-dir {}", data.display()),
+        0,
+        &["from an unfinished import"],
+    );
+    cluster.restart(1);
+    cluster.leader();
+    expect(&cluster, "raftline cli DEL lock", 1, &[REJECTED]);
+    expect(&cluster, "raftline import --finish", 0, &["accepts writes"]);
+    assert_same(address, copy);
+    for file in ["lines", "stale", "rdb", "saved"] {
+        expect(
+            &cluster,
+            &format!("raftline cli FLUSHALL; raftline import {file}"),
+            0,
+            &[],
+        );
+        assert_same(address, copy);
+    }
 }

@@ -140,13 +140,7 @@ impl Follower {
             self.writer.require_database(record.database)?;
             count += u64::from(!record.more);
             self.has_field_expiries |= !record.field_expiries.is_empty();
-            for time in record
-                .expires_at_ms
-                .iter_mut()
-                .chain(record.field_expiries.values_mut())
-            {
-                *time = hold(*time);
-            }
+            record.map_expiries(hold);
             loader.load(record)
         })?;
         ensure!(
