@@ -61,8 +61,8 @@ impl Systemd {
         }
     }
 
-    /// Sends READY when the node has served its first linearizable read. If it cannot, READY follows after a grace
-    /// period, with a STATUS that gives the reason. Returns when the read has been served.
+    /// Sends READY when the node first passes the check of `/readyz`. If it cannot, READY follows after a grace
+    /// period, with a STATUS that gives the reason. Returns when the node is ready.
     pub async fn announce(&self, node: &Node) {
         const PAUSE_MIN: Duration = Duration::from_millis(20);
         if !self.is_present {
@@ -73,6 +73,10 @@ impl Systemd {
         loop {
             let probed = admin::probe(node, PROBE_TIMEOUT).await;
             let (text, is_overdue) = match (probed, fetch_status(node).await) {
+                (Ok(()), Some(status)) if status.why_not_ready().is_some() => {
+                    led = Instant::now();
+                    (summary(&status), loaded.elapsed() >= CATCH_UP_GRACE)
+                }
                 (Ok(()), status) => return self.ready(&status.as_deref().map_or("serving".into(), summary)),
                 (Err(why), None) => {
                     (loaded, led) = (Instant::now(), Instant::now());

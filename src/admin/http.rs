@@ -129,18 +129,20 @@ impl Admin {
     }
 
     async fn readyz(&self) -> Reply {
-        match probe(&self.node, self.patience).await {
-            Ok(()) => plain(StatusCode::OK, "ready\n".into()),
-            Err(why) => {
-                let problems = self.status().await.map(|status| status.problems);
-                let problems = problems.unwrap_or_default().into_iter();
-                let lines: String = problems.map(|problem| format!("{problem}\n")).collect();
-                plain(
-                    StatusCode::SERVICE_UNAVAILABLE,
-                    format!("not ready: {why}\n{lines}"),
-                )
+        // The read waits out a short election, and notices a lost quorum before the node's next own probe does.
+        let probed = probe(&self.node, self.patience).await;
+        let mut lines = match self.status().await {
+            Ok(status) if probed.is_ok() && status.why_not_ready().is_none() => {
+                return plain(StatusCode::OK, "ready\n".into());
             }
+            Ok(status) => status.problems,
+            Err(why) if probed.is_ok() => vec![format!("{}{}", Status::NOT_READY, why.trim_end())],
+            Err(_) => Vec::new(),
+        };
+        if let Err(why) = probed {
+            lines.insert(0, format!("{}{why}", Status::NOT_READY));
         }
+        plain(StatusCode::SERVICE_UNAVAILABLE, lines.join("\n") + "\n")
     }
 
     async fn status_json(&self) -> Reply {

@@ -216,7 +216,7 @@ fn status_metrics(status: &Status) -> Registry {
 }
 
 /// Name, help and value of each number of the status.
-fn numbers(status: &Status) -> [(&'static str, &'static str, u64); 18] {
+fn numbers(status: &Status) -> [(&'static str, &'static str, u64); 19] {
     [
         ("term", "The current term", status.term.0),
         (
@@ -263,6 +263,11 @@ fn numbers(status: &Status) -> [(&'static str, &'static str, u64); 18] {
         ("once_tokens", "ONCE tokens with a cached reply", status.tokens),
         ("pending", "Requests waiting for a reply", status.pending),
         ("feeds", "Change feeds open on this node", status.feeds),
+        (
+            "ready",
+            "1 if this node is ready, otherwise 0",
+            u64::from(status.why_not_ready().is_none()),
+        ),
         (
             "problems",
             "Number of current problems on this node or its cluster; see STATUS",

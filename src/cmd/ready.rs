@@ -19,7 +19,7 @@ const RESPONSE_MAX_BYTES: u64 = 1 << 20;
 /// Arguments of `raftline ready`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Exits with 0 if this node can serve a linearizable read, which takes a quorum. Otherwise it prints the reason and exits
+Exits with 0 if this node votes, has caught up and reaches a quorum. Otherwise it prints the reason and exits
 with 1. It needs no credentials, but the node must have listen.admin.")]
 pub(super) struct Arguments {
     /// The node's admin address

@@ -38,6 +38,19 @@ impl Raft {
                 .is_some_and(|own| self.matches_incarnation(own))
     }
 
+    /// Whether this server counts toward every majority that the cluster may need. A promotion gives it that only once
+    /// the entry that ends the joint configuration is committed.
+    pub(crate) fn is_established_voter(&self) -> bool {
+        let id = self.options.id;
+        [self.committed_membership(), self.memberships.latest()]
+            .into_iter()
+            .all(|membership| {
+                membership.voters.contains(&id)
+                    && (!membership.is_joint() || membership.outgoing.contains(&id))
+                    && self.matches_incarnation(membership)
+            })
+    }
+
     /// The newest membership that includes this server and may still be in effect. A leader may be the only server with
     /// the entry that removes it. Until that entry is committed, an election may need its vote or its log, so the
     /// previous membership applies (Diss. 4.2.2).

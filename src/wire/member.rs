@@ -61,7 +61,7 @@ pub struct Report {
     pub read_only: bool,
     /// The sender is low on space and has used half of what remained.
     pub reserve_depleted: bool,
-    /// The member has been applying one entry for long.
+    /// The member is behind in applying the log.
     pub(crate) apply_stalled: bool,
     /// The member has reached its limit on resident memory.
     pub(crate) memory_full: bool,

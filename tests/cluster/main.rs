@@ -44,6 +44,7 @@ mod overload;
 mod ownership;
 mod partitions;
 mod pubsub;
+mod readiness;
 mod reads;
 mod regressions;
 mod release;

@@ -1,8 +1,9 @@
 //! Log entries that only a leader proposes.
 
+use crate::kv::ops::budget::LOOKUP_BYTES;
 use crate::kv::reply::integer;
 use crate::kv::state::lease;
-use crate::kv::{Code, FeatureLevel, Reply, Store};
+use crate::kv::{Code, DbIndex, FeatureLevel, Reply, Store};
 
 /// A log entry that a leader proposes itself. It has no encoding as a request, so it cannot be forwarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,6 +44,8 @@ impl Store {
             }
             Control::ExtendLeases { outage_ms, grace_ms } => {
                 lease::extend_all(&mut self.leases, self.time_ms, outage_ms, grace_ms);
+                let work = self.leases.len() as u64 * LOOKUP_BYTES;
+                self.db_mut(DbIndex::ZERO).count_work(work);
                 integer(self.leases.len())
             }
         }

@@ -62,7 +62,8 @@ pub struct Status {
     pub pending: u64,
     /// Change feeds that are read from this node.
     pub feeds: u64,
-    /// What is wrong with this node or its cluster, each with what to do about it; empty when all is well.
+    /// What is wrong with this node or its cluster, each with what to do about it; empty when all is well. The node
+    /// is ready unless the first one starts with `not ready: `.
     pub problems: Vec<String>,
 }
 
@@ -133,6 +134,14 @@ impl Role {
 }
 
 impl Status {
+    /// Marks the problems that keep a node from being ready. This released type cannot gain a field for them.
+    pub(crate) const NOT_READY: &str = "not ready: ";
+
+    /// The first reason why the node is not ready; `None` if it is ready.
+    pub(crate) fn why_not_ready(&self) -> Option<&str> {
+        self.problems.first()?.strip_prefix(Status::NOT_READY)
+    }
+
     /// A member's role as shown by RAFT MEMBERS and in JSON.
     pub fn member_role(&self, member: &Member) -> &'static str {
         match (self.leader == Some(member.id), member.voter) {

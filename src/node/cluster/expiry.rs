@@ -1,6 +1,7 @@
 //! The leader's part in expiry: it proposes the removal of what is due, and first extends leases by the time in which
 //! their holders could not renew them.
 
+use super::outage::Outages;
 use crate::kv::{Command, Control, FeatureLevel};
 use crate::node::context::Context;
 use crate::raft::{EntryId, Term, Ticks};
@@ -15,9 +16,6 @@ const EXPIRE_MORE_PER_MS: u64 = 5;
 /// About 10 ms of work.
 const EXPIRE_LIMIT_MAX: u64 = 16_000;
 const EXPIRE_RETRY_MS: u64 = 20;
-
-/// The time that a holder gets to find the new leader, at most once between two renewals.
-const LEASE_GRACE_MS: u64 = 2000;
 
 /// After a restart of the whole cluster, all time since the last entry counts as an outage. So an idle leader records
 /// the time while there are leases: at growing intervals between these bounds after it has extended them.
@@ -50,21 +48,19 @@ impl Expiry {
         self.served_ms = self.served_ms.max(time_ms);
     }
 
-    /// `is_busy` is true while slow entries keep renewals from being applied.
-    pub fn advance(&mut self, cx: &mut Context, is_busy: bool) {
+    pub fn advance(&mut self, cx: &mut Context, outages: &Outages) {
         if !cx.raft.has_committed_in_term() {
             self.in_flight = None;
-        } else if is_busy || cx.raft.is_log_blocked() {
-            // This leader cannot complete renewals, so the holders see an outage.
-            self.extended_in = None;
-        } else {
-            self.extend_leases(cx);
+        } else if let Some(grace_ms) = outages.grace_ms() {
+            self.extend_leases(cx, grace_ms);
             self.expire_due(cx);
+        } else {
+            self.extended_in = None;
         }
-        let is_serving = cx.has_applied_in_term() && (!cx.raft.is_leader() || self.has_extended_leases(cx));
+        let is_serving =
+            outages.grace_ms().is_some() && (!cx.raft.is_leader() || self.has_extended_leases(cx));
         if cx.store.leases_len() > 0
             && is_serving
-            && !is_busy
             && let (Some(time_ms), Some(contact)) = (cx.established_time_ms(), cx.raft.last_contact())
         {
             self.served_at(time_ms.saturating_sub(cx.now.ticks.since(contact)));
@@ -76,8 +72,8 @@ impl Expiry {
     }
 
     /// Runs after each outage, when the state holds every lease that earlier leaders granted.
-    fn extend_leases(&mut self, cx: &mut Context) {
-        if self.has_extended_leases(cx) || !cx.has_applied_in_term() {
+    fn extend_leases(&mut self, cx: &mut Context, grace_ms: u64) {
+        if self.has_extended_leases(cx) {
             return;
         }
         let is_done = if cx.store.leases_len() == 0 {
@@ -88,7 +84,7 @@ impl Expiry {
             self.extended_ms = cx.time_ms();
             let extend = Control::ExtendLeases {
                 outage_ms: cx.time_ms().saturating_sub(self.served_ms),
-                grace_ms: LEASE_GRACE_MS,
+                grace_ms,
             };
             cx.propose_control(&extend).is_ok()
         };

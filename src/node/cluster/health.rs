@@ -53,6 +53,11 @@ impl HealthMonitor {
         self.report_at = Ticks(0);
     }
 
+    /// Whether the other members were last told that this node is behind.
+    pub fn has_reported_lag(&self) -> bool {
+        self.sent.apply_stalled
+    }
+
     pub fn review_now(&mut self) {
         self.review_at = Ticks(0);
     }
@@ -134,7 +139,7 @@ pub(super) fn defect(report: &Report) -> Option<&'static str> {
             "is low on disk space or has lost its data directory",
         ),
         (report.disk_stalled, "has a stalled disk"),
-        (report.apply_stalled, "is stalled applying an entry"),
+        (report.apply_stalled, "is behind in applying the log"),
         (report.diverged, "has diverged from the other members"),
     ];
     defects

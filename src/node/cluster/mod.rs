@@ -1,12 +1,15 @@
-//! Cluster-wide policy: health, priorities, disk space, clocks, the feature level and expiry.
+//! Cluster-wide policy: health, lag, priorities, disk space, clocks, the feature level and expiry.
 
+mod backlog;
 mod clocks;
 mod expiry;
 mod failover;
 mod gating;
 mod health;
 mod host_check;
+mod lag;
 mod level;
+mod outage;
 mod priority;
 mod redelivery;
 mod replication;
@@ -20,9 +23,11 @@ pub(crate) use failover::SWITCH_MASTER;
 pub use gating::{check_size, lower, lower_for, readable_by};
 pub use health::{HealthMonitor, health_problems, unfit_successor};
 pub use host_check::HostCheck;
+pub use lag::Lag;
 #[cfg(test)]
 pub use level::level_error;
 pub use level::{allowed_level, is_held_below, level_problem, raise_level, versions};
+pub use outage::Outages;
 pub(crate) use priority::Priorities;
 pub use redelivery::Redelivery;
 pub(crate) use replication::Replication;

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use super::health::defect;
 use crate::node::context::Context;
 use crate::raft::{Index, NodeId, Term, Ticks};
+use crate::transport::Report;
 
 /// How long a voter must be fit before it takes over. It exceeds the time that a node needs to stop.
 const STEADY_MS: u64 = 10_000;
@@ -153,7 +154,9 @@ impl Candidates {
         Candidates {
             term: cx.raft.term(),
             fit_since: BTreeMap::new(),
-            passed_over: voters.filter(|_| cx.raft.was_elected_by_transfer()).collect(),
+            passed_over: voters
+                .filter(|id| cx.raft.was_elected_by_transfer() && is_preferable(cx, *id))
+                .collect(),
             passed_over_until: cx.now.ticks.after(SETTLED_MS),
             older_commit: Index(0),
             newer_commit: Index(0),
@@ -167,7 +170,16 @@ impl Candidates {
             self.older_commit = std::mem::replace(&mut self.newer_commit, cx.raft.commit_index());
             self.sample_at = now.after(cx.raft.election_timeout_ms());
         }
-        self.passed_over.retain(|id| is_preferable(cx, *id));
+        // Load can leave all members behind, and must not undo an operator's choice.
+        let without_lag = |report: &Report| Report {
+            apply_stalled: false,
+            ..*report
+        };
+        self.passed_over.retain(|id| {
+            cx.peers
+                .report(*id)
+                .is_some_and(|report| outranks(cx, &without_lag(report)))
+        });
         let voters = cx.raft.membership().voters.iter().copied();
         // Under load a follower always lags a little, so it is compared with an earlier commit index.
         let fit = voters.filter(|id| {
@@ -179,9 +191,11 @@ impl Candidates {
     }
 }
 
-/// Whether the member reports a higher priority than this node has, and no reason why it should not lead.
 fn is_preferable(cx: &Context, id: NodeId) -> bool {
-    cx.peers.report(id).is_some_and(|report| {
-        report.priority > cx.settings.priority && defect(report).is_none() && !report.memory_full
-    })
+    cx.peers.report(id).is_some_and(|report| outranks(cx, report))
+}
+
+/// Whether a member reports a higher priority than this node has, and no reason why it should not lead.
+fn outranks(cx: &Context, report: &Report) -> bool {
+    report.priority > cx.settings.priority && defect(report).is_none() && !report.memory_full
 }

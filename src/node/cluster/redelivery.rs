@@ -1,11 +1,9 @@
 //! The leader's part in redelivery: it returns the elements of pops whose receipts no node has settled in time.
 
+use super::outage::Outages;
 use crate::kv::{ReturnOverdue, Write};
 use crate::node::context::Context;
 use crate::raft::{Term, Ticks};
-
-/// The time that other nodes get to reach a new leader with their confirmations.
-const GRACE_MS: u64 = 2000;
 
 /// How long the first overdue pop waits for others, and the minimum time between two entries. The pops that one crash
 /// interrupts then return together, which keeps their order.
@@ -13,27 +11,55 @@ const BATCH_MS: u64 = 250;
 
 #[derive(Debug, Default)]
 pub struct Redelivery {
-    /// The term in which the grace period has started.
+    /// The term in which this node last served as the leader.
     term: Option<Term>,
     /// When the next entry may be proposed.
     not_before: Ticks,
+    /// Set during an outage, which does not count towards a grace period.
+    paused_at: Option<Ticks>,
+    /// The pops that are due up to this log time have had their grace period.
+    graced_ms: u64,
 }
 
 impl Redelivery {
-    /// `is_busy` is true while slow entries keep confirmations from being applied.
     #[inline]
-    pub fn advance(&mut self, cx: &mut Context, is_busy: bool) {
-        // The pops behind a slow entry are not recorded yet, and may be overdue as soon as they are.
-        if (cx.store.next_redelivery().is_none() && !is_busy) || !cx.raft.has_committed_in_term() {
+    pub fn advance(&mut self, cx: &mut Context, outages: &Outages) {
+        if !cx.raft.has_committed_in_term() {
             return;
         }
-        if self.term != Some(cx.raft.term()) || is_busy || cx.raft.is_log_blocked() {
-            (self.term, self.not_before) = (Some(cx.raft.term()), cx.now.ticks.after(GRACE_MS));
-        } else if self.deadline(cx).is_some_and(|at| at <= cx.now.ticks) {
+        let Some(grace_ms) = outages.grace_ms() else {
+            self.paused_at.get_or_insert(cx.now.ticks);
+            return;
+        };
+        if !self.is_serving(cx) {
+            self.resume(cx, grace_ms);
+        }
+        if self.deadline(cx).is_some_and(|at| at <= cx.now.ticks) {
             self.not_before = cx.now.ticks.after(BATCH_MS);
             let entry = cx.encode_write(&Write::new(ReturnOverdue {}.into(), None), cx.time_ms(), None);
             // After a failure, the pops are still overdue at the next attempt.
             let _ = cx.raft.propose(entry);
+        }
+    }
+
+    fn is_serving(&self, cx: &Context) -> bool {
+        self.term == Some(cx.raft.term()) && self.paused_at.is_none()
+    }
+
+    /// Starts a grace period after an outage, unless the oldest pop has had one from this leader.
+    fn resume(&mut self, cx: &Context, grace_ms: u64) {
+        let (term, now) = (cx.raft.term(), cx.now.ticks);
+        let left_ms = self.not_before.since(self.paused_at.take().unwrap_or(now));
+        let is_graced = self.term.replace(term) == Some(term)
+            && cx
+                .store
+                .next_redelivery()
+                .is_some_and(|due_ms| due_ms <= self.graced_ms);
+        if is_graced {
+            self.not_before = now.after(left_ms);
+        } else {
+            self.not_before = now.after(grace_ms);
+            self.graced_ms = cx.time_ms().saturating_add(grace_ms);
         }
     }
 
@@ -42,7 +68,7 @@ impl Redelivery {
     pub fn deadline(&self, cx: &Context) -> Option<Ticks> {
         let due_ms = cx.store.next_redelivery()?.saturating_add(BATCH_MS);
         let at = cx.now.ticks.after(due_ms.saturating_sub(cx.time_ms()));
-        let is_ready = cx.raft.has_committed_in_term() && self.term == Some(cx.raft.term());
+        let is_ready = cx.raft.has_committed_in_term() && self.is_serving(cx);
         is_ready.then_some(at.max(self.not_before))
     }
 }

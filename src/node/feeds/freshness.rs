@@ -1,16 +1,16 @@
-//! Detects that a node with open feeds is out of date.
+//! Detects that a node is out of date, which ends its feeds and its readiness.
 //!
 //! Heartbeats do not prove that a node is current: it may be unable to store entries or a snapshot, or its responses
-//! may not reach the leader. So while feeds are open, the node periodically probes itself with a linearizable read of
-//! nothing: it requests a read index (Diss. 6.4) and waits until it has applied that index. Feeds therefore fail under
-//! the same conditions as GET. Raft retries the request across elections.
+//! may not reach the leader. So the node periodically probes itself with a linearizable read of nothing: it requests a
+//! read index (Diss. 6.4) and waits until it has applied that index. The probe therefore fails under the same
+//! conditions as GET. Raft retries the request across elections.
 
 use crate::raft::{Index, Raft, ReadReady, Ticks};
 
 /// The probe's read ticket. Tickets of client reads count up from 1, and Raft reserves `u64::MAX`.
 const TICKET: u64 = u64::MAX - 1;
 
-/// The pause between probes is the timeout divided by this.
+/// The interval between probes is the timeout divided by this.
 const PROBES_PER_TIMEOUT: u64 = 8;
 
 /// Schedules the probes, at most one at a time.
@@ -18,15 +18,20 @@ const PROBES_PER_TIMEOUT: u64 = 8;
 pub struct Freshness {
     timeout_ms: u64,
     probe: Probe,
-    /// When the next probe starts or the pending one times out. `None` while no feed is open.
-    deadline: Option<Ticks>,
+    /// When the pending probe started, or the next one starts.
+    start: Ticks,
+    /// How long the last completed probe took.
+    last_ms: Option<u64>,
+    /// When the open feeds end unless the pending probe completes.
+    feeds_deadline: Option<Ticks>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Probe {
     Idle,
     AwaitingQuorum,
-    AwaitingApply(Index),
+    /// With the arrival of the read index.
+    AwaitingApply(Index, Ticks),
 }
 
 impl Freshness {
@@ -37,56 +42,76 @@ impl Freshness {
         Freshness {
             timeout_ms: request_timeout_ms.max(election_ms),
             probe: Probe::Idle,
-            deadline: None,
+            start: Ticks(0),
+            last_ms: None,
+            feeds_deadline: None,
         }
     }
 
     /// When [`Freshness::check`] must be called next.
     pub fn deadline(&self) -> Option<Ticks> {
-        self.deadline
+        match self.probe {
+            Probe::Idle => Some(self.start),
+            Probe::AwaitingQuorum | Probe::AwaitingApply(..) => self.feeds_deadline,
+        }
     }
 
     /// Records a read index, if it is the probe's.
-    pub fn confirmed(&mut self, ready: ReadReady) {
+    pub fn confirmed(&mut self, ready: ReadReady, now: Ticks) {
         if ready.ticket == TICKET {
-            self.probe = Probe::AwaitingApply(ready.read_index);
+            self.probe = Probe::AwaitingApply(ready.read_index, now);
         }
     }
 
-    /// Advances the probe. Returns the reason if the open feeds must end.
-    pub fn check(
-        &mut self,
-        raft: &mut Raft,
-        now: Ticks,
-        applied: Index,
-        has_feeds: bool,
-    ) -> Option<&'static str> {
-        if !has_feeds {
-            self.deadline = None;
-            return None;
+    /// Completes the probe if its read index is applied.
+    #[inline]
+    pub fn on_applied(&mut self, applied: Index, now: Ticks) {
+        if matches!(self.probe, Probe::AwaitingApply(index, _) if index <= applied) {
+            self.last_ms = Some(now.since(self.start));
+            self.start = now.max(self.start.after(self.timeout_ms.div_ceil(PROBES_PER_TIMEOUT)));
+            (self.probe, self.feeds_deadline) = (Probe::Idle, None);
         }
-        let timeout = now.after(self.timeout_ms);
+    }
+
+    /// Whether no probe has completed since the node started.
+    pub fn is_first(&self) -> bool {
+        self.last_ms.is_none()
+    }
+
+    /// Whether both the last probe and the pending one have taken less than `limit_ms`.
+    pub fn is_timely(&self, now: Ticks, limit_ms: u64) -> bool {
+        self.last_ms
+            .is_some_and(|ms| ms.max(now.since(self.start)) < limit_ms)
+    }
+
+    /// For how long the probe has waited for its read index to be applied.
+    pub fn unapplied_ms(&self, now: Ticks) -> u64 {
+        match self.probe {
+            Probe::AwaitingApply(_, since) => now.since(since),
+            Probe::Idle | Probe::AwaitingQuorum => 0,
+        }
+    }
+
+    /// Starts a probe if one is due. Returns the reason if the open feeds must end.
+    pub fn check(&mut self, raft: &mut Raft, now: Ticks, has_feeds: bool) -> Option<&'static str> {
+        if self.probe == Probe::Idle && self.start <= now {
+            raft.read(TICKET);
+            (self.probe, self.start) = (Probe::AwaitingQuorum, now);
+        }
         let reason = match self.probe {
-            Probe::Idle => {
-                if self.deadline.is_none_or(|start| start <= now) {
-                    raft.read(TICKET);
-                    (self.probe, self.deadline) = (Probe::AwaitingQuorum, Some(timeout));
-                }
+            Probe::AwaitingApply(..) if has_feeds => "this node has fallen behind the cluster",
+            Probe::AwaitingQuorum if has_feeds => "this node cannot reach a leader with a quorum",
+            _ => {
+                self.feeds_deadline = None;
                 return None;
             }
-            Probe::AwaitingApply(index) if index <= applied => {
-                let start = now.after(self.timeout_ms.div_ceil(PROBES_PER_TIMEOUT));
-                (self.probe, self.deadline) = (Probe::Idle, Some(start));
-                return None;
-            }
-            Probe::AwaitingApply(_) => "this node has fallen behind the cluster",
-            Probe::AwaitingQuorum => "this node cannot reach a leader with a quorum",
         };
-        if *self.deadline.get_or_insert(timeout) > now {
+        let timeout = now.after(self.timeout_ms);
+        if *self.feeds_deadline.get_or_insert(timeout) > now {
             return None;
         }
         // The probe stays pending. Feeds opened later can read the local history until it times out again.
-        self.deadline = Some(timeout);
+        self.feeds_deadline = Some(timeout);
         Some(reason)
     }
 }

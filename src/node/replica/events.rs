@@ -185,6 +185,15 @@ impl<C> Replica<C> {
         }
     }
 
+    /// A node that has caught up reports it at once, so that it can be made the leader as soon as it is ready.
+    #[inline]
+    pub(super) fn watch_lag(&mut self) {
+        self.lag.backlog.observe(&self.cx);
+        if self.health.has_reported_lag() && !self.is_behind() {
+            self.health.report_now();
+        }
+    }
+
     /// Brings everything that depends on reports up to date.
     fn review(&mut self) {
         let keep = |id| self.cx.raft.membership().contains(id) || self.roster.is_connected(id);
@@ -209,9 +218,9 @@ impl<C> Replica<C> {
                 false => "is low on disk space",
             };
             self.health.yield_leadership(&mut self.cx, defect);
-        } else if self.slow_entry.is_overdue(&self.cx) {
+        } else if self.lag.is_overdue(&self.cx, self.reads.freshness()) {
             self.health
-                .yield_leadership(&mut self.cx, "is stalled applying an entry");
+                .yield_leadership(&mut self.cx, "is behind in applying the log");
         }
         self.priorities.review(&mut self.cx, self.changes.is_waiting());
     }
@@ -221,7 +230,7 @@ impl<C> Replica<C> {
             allowed_level: allowed_level(&self.cx).0,
             low_on_space: self.needs_space(),
             disk_stalled: self.cx.raft.is_disk_stalled(),
-            apply_stalled: self.slow_entry.is_stalled(&self.cx),
+            apply_stalled: self.is_behind(),
             diverged: self.is_diverged(),
             read_only: self.space.is_read_only(&self.cx),
             reserve_depleted: self.space.has_used_half_of_reserve(),

@@ -8,6 +8,7 @@ mod blocking;
 mod dispatch;
 mod events;
 mod founding;
+mod readiness;
 mod scripts;
 mod slow_entry;
 mod status;
@@ -22,7 +23,7 @@ use crate::base::copies::ByteArena;
 use crate::kv::{Reply, Store};
 use crate::node::api::{Stages, WriteTimings};
 use crate::node::cluster::{
-    ClockSync, Expiry, FailoverAnnouncer, HealthMonitor, Priorities, Redelivery, Space,
+    ClockSync, Expiry, FailoverAnnouncer, HealthMonitor, Lag, Outages, Priorities, Redelivery, Space,
 };
 use crate::node::context::{Context, Host, Local, Now, Options, Settings};
 use crate::node::diagnostics::Diagnostics;
@@ -80,6 +81,8 @@ pub struct Replica<C> {
     verifications: Verifications<C>,
     rebuilds: Rebuilds,
     health: HealthMonitor,
+    lag: Lag,
+    outages: Outages,
     priorities: Priorities,
     space: Space,
     clocks: ClockSync,
@@ -134,6 +137,8 @@ impl<C> Replica<C> {
             verifications: Verifications::new(),
             rebuilds: Rebuilds::default(),
             health: HealthMonitor::default(),
+            lag: Lag::new(&cx),
+            outages: Outages::default(),
             priorities: Priorities::default(),
             space: Space::new(now.ticks),
             clocks: ClockSync::new(now),
@@ -223,6 +228,7 @@ impl<C> Replica<C> {
         self.slow_entry.poll(&mut self.cx);
         self.reads.feeds().tell();
         let more_reads = self.advance_requests(confirmed, host);
+        self.watch_lag();
         if self.transfers.len() > 0 {
             let health = self.own_report();
             self.transfers.advance(&mut self.cx, &health, host);
@@ -240,9 +246,9 @@ impl<C> Replica<C> {
             self.divergence.start_if_due(cx, feeds);
         }
         if !self.scripts.is_running() {
-            let is_busy = self.slow_entry.is_outage(cx);
-            self.expiry.advance(cx, is_busy);
-            self.redelivery.advance(cx, is_busy);
+            self.outages.advance(cx, &self.lag.backlog);
+            self.expiry.advance(cx, &self.outages);
+            self.redelivery.advance(cx, &self.outages);
         }
         let more_scripts = self.scripts.end_iteration(cx, host);
         self.failovers.advance(cx, feeds.broker());
@@ -261,7 +267,7 @@ impl<C> Replica<C> {
 
     /// Advances the writes and reads that waited for entries or for a quorum. Returns whether there is more to do.
     fn advance_requests(&mut self, confirmed: Vec<ReadReady>, host: &mut impl Host<CallId = C>) -> bool {
-        self.reads.on_confirmed(confirmed);
+        self.reads.on_confirmed(confirmed, self.cx.now.ticks);
         self.advance_unlogged(host);
         self.advance_writes(host);
         let (cx, is_diverged) = (&self.cx, self.is_diverged());

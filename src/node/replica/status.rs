@@ -8,17 +8,8 @@ use crate::base::words::plain_error;
 use crate::kv::ANSWERS_MAX_BYTES;
 use crate::node::api::{Member, MemberProgress, Resources, Role, Status, Versions};
 use crate::node::cluster::{HostCheck, health_problems, level_problem, versions};
-use crate::node::membership::removal_notice;
 use crate::node::requests::unavailable;
 use crate::raft::{Index, RoleName};
-
-/// How long this node may lack a leader before that is reported.
-const LEADERLESS_MS: u64 = 2000;
-
-/// Whether this node was removed, as far as it can tell.
-fn has_left(raft: &crate::raft::Status<'_>) -> bool {
-    raft.is_removed || raft.is_struck_out && raft.leader.is_none()
-}
 
 /// Whether this node can serve requests.
 #[derive(Clone, Copy, Debug)]
@@ -144,36 +135,7 @@ impl<C> Replica<C> {
         raft.membership_index == Index(0) && !raft.is_recovering && !self.roster.is_rejected()
     }
 
-    /// Why this node is not a full member.
-    fn standing_problem(&self, raft: &crate::raft::Status<'_>) -> Option<String> {
-        if self.cx.waits_to_be_added() {
-            if let Some(joining) = &self.joining {
-                return Some(joining.problem(&self.cx, &self.roster));
-            }
-            return Some(format!(
-                "waiting to be added: run {} on a member of the cluster",
-                self.cx.add_command(self.cx.raft.id())
-            ));
-        }
-        if raft.is_recovering {
-            return Some(
-                "this node has lost data and is resyncing from the other nodes; it does not vote until that \
-                 completes, so do not stop any other node; if a majority has lost data, run raftline restore on the \
-                 data directory of an intact node"
-                    .into(),
-            );
-        }
-        has_left(raft).then(|| removal_notice(&self.cx).into())
-    }
-
     fn disk_problems(&self, problems: &mut Vec<String>) {
-        if self.cx.raft.is_disk_stalled() {
-            problems.push(
-                "a disk write has been pending for longer than raft.disk_stall_timeout: this node will not lead \
-                 or campaign until it completes; check the disk and its connection"
-                    .into(),
-            );
-        }
         if !self.cx.options.fsync {
             problems.push(
                 "storage.fsync is false: acknowledged writes are lost when the power fails; set it to true and restart"
@@ -184,31 +146,16 @@ impl<C> Replica<C> {
     }
 
     fn problems(&self, raft: &crate::raft::Status<'_>) -> Vec<String> {
-        let mut problems = Vec::new();
-        problems.extend(self.standing_problem(raft));
+        let mut problems: Vec<String> = self
+            .readiness_problems(raft)
+            .map(|text| format!("{}{text}", Status::NOT_READY))
+            .collect();
         problems.extend(
             self.joining
                 .iter()
                 .filter_map(|joining| joining.outgrown_problem(&self.cx)),
         );
-        if let Some(index) = self.divergence.found_at() {
-            problems.push(format!(
-                "this node's state has diverged from the other nodes at index {index}, so it does not serve \
-                 requests: keep a copy of its data directory and log for analysis, then run RAFT REBUILD on it; \
-                 if only two nodes could be compared, the leader may be the faulty one: run RAFT VERIFY when \
-                 the others are back"
-            ));
-        }
-        let leaderless_ms = self.roster.leaderless_ms(self.cx.now.ticks);
-        if leaderless_ms >= LEADERLESS_MS && !has_left(raft) && !self.cx.waits_to_be_added() {
-            problems.push(format!(
-                "no leader for {} s: check that a majority of the members is running and that their peer \
-                 addresses are reachable from this node",
-                leaderless_ms / 1000
-            ));
-        }
         self.disk_problems(&mut problems);
-        problems.extend(self.slow_entry.problem(&self.cx));
         let (bytes, limit) = (self.cx.store.bytes(), self.cx.options.max_memory_bytes);
         if limit > 0 && bytes >= limit - limit / 20 {
             problems.push(format!(

@@ -11,6 +11,7 @@
 //! for writes, because the later reads of those connections wait for the writes too.
 
 use std::collections::VecDeque;
+use std::iter::repeat;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -227,15 +228,21 @@ impl ReadQueue {
         self.batches.front().map(|batch| batch.conditions.deadline)
     }
 
-    /// Removes the reads that have timed out. Also returns the lowest ticket that is still needed.
-    pub fn take_overdue(&mut self, now: Ticks) -> (Vec<Read>, u64) {
+    /// Removes the reads that have timed out, each with whether it had its read index. Also returns the lowest ticket
+    /// that is still needed.
+    pub fn take_overdue(&mut self, now: Ticks) -> (Vec<(Read, bool)>, u64) {
         let count = self
             .batches
             .partition_point(|batch| batch.conditions.deadline <= now);
-        let overdue: Vec<Read> = self
+        let overdue: Vec<_> = self
             .batches
             .drain(..count)
-            .flat_map(|batch| batch.reads)
+            .flat_map(|batch| {
+                batch
+                    .reads
+                    .into_iter()
+                    .zip(repeat(batch.conditions.ticket.is_none()))
+            })
             .collect();
         self.len -= overdue.len();
         let needed = self.batches.iter().find_map(|batch| batch.conditions.ticket);
@@ -243,7 +250,8 @@ impl ReadQueue {
     }
 
     pub fn take_all(&mut self) -> Vec<Read> {
-        self.take_overdue(Ticks(u64::MAX)).0
+        let (all, _) = self.take_overdue(Ticks(u64::MAX));
+        all.into_iter().map(|(read, _)| read).collect()
     }
 }
 
@@ -283,6 +291,7 @@ mod tests {
         assert!(queue.take_ready(Index(9), writes).is_empty());
         queue.confirmed(ready(second));
         let (overdue, needed) = queue.take_overdue(Ticks(10));
+        let overdue = overdue.into_iter().map(|(read, _)| read);
         assert_eq!(
             (positions(overdue), needed, queue.len()),
             (vec![1, 2], second + 1, 1)

@@ -64,6 +64,10 @@ impl Reads {
         &self.feeds
     }
 
+    pub fn freshness(&self) -> &Freshness {
+        &self.freshness
+    }
+
     pub fn views(&self) -> &Views {
         &self.views
     }
@@ -108,9 +112,9 @@ impl Reads {
         self.queue.confirmed_ticket()
     }
 
-    pub fn on_confirmed(&mut self, confirmed: Vec<ReadReady>) {
+    pub fn on_confirmed(&mut self, confirmed: Vec<ReadReady>, now: Ticks) {
         for ready in confirmed {
-            self.freshness.confirmed(ready);
+            self.freshness.confirmed(ready, now);
             self.queue.confirmed(ready);
         }
     }
@@ -123,6 +127,7 @@ impl Reads {
     /// Serves the confirmed reads whose read index is applied.
     pub fn serve_ready(&mut self, cx: &Context, is_diverged: bool, writes: WriteProgress) {
         self.inline.begin_iteration();
+        self.freshness.on_applied(Index(cx.store.applied()), cx.now.ticks);
         let mut reads = self.queue.take_ready(Index(cx.store.applied()), writes);
         while !reads.is_empty() {
             let batch = ..reads.len().min(LOOKUP_BATCH_SIZE);
@@ -243,11 +248,10 @@ impl Reads {
     /// Runs before Raft's output is collected, so that a new probe is sent in the same iteration. Returns the
     /// reason if this node is out of date.
     pub fn end_stale_feeds(&mut self, cx: &mut Context, has_blocked: bool) -> Option<&'static str> {
-        let applied = Index(cx.store.applied());
         let has_clients = has_blocked || self.feeds.tracker().is_active();
         let has_feeds = has_clients || self.feeds.len() + self.feeds.broker().subscribers() > 0;
         let now = cx.now.ticks;
-        let reason = self.freshness.check(&mut cx.raft, now, applied, has_feeds)?;
+        let reason = self.freshness.check(&mut cx.raft, now, has_feeds)?;
         self.feeds.redirect(Code::ClusterDown, reason);
         Some(reason)
     }
@@ -264,14 +268,16 @@ impl Reads {
                 // A later ticket confirms the forgotten ones.
                 self.queue.request_ticket();
             }
-            let text = if is_removed {
-                "this node was removed from its cluster; use another node; nothing was read"
-            } else if cx.raft.leader().is_some() {
-                "no quorum confirmed the leader in time; nothing was read"
-            } else {
-                "no leader is known; nothing was read"
-            };
-            for read in overdue {
+            for (read, is_confirmed) in overdue {
+                let text = if is_removed {
+                    "this node was removed from its cluster; use another node; nothing was read"
+                } else if cx.raft.leader().is_none() {
+                    "no leader is known; nothing was read"
+                } else if is_confirmed {
+                    "this node is behind, and did not apply the earlier writes in time; see STATUS; nothing was read"
+                } else {
+                    "no quorum confirmed the leader in time; nothing was read"
+                };
                 read.local.reply(Reply::error(Code::ClusterDown, text));
             }
         }

@@ -1,7 +1,8 @@
 //! How far the log may grow between snapshots, and how fast while one is being written.
 //!
 //! A snapshot is due once the log is larger than the state (Diss. 5.1.2). Snapshots then write no more bytes than the
-//! log does, however large the state is, and a restart replays a log of about the state's size.
+//! log does, however large the state is, and a restart replays a log of about the state's size. Short entries can
+//! take long to apply, so their work has a limit too.
 
 use crate::node::context::Context;
 use crate::raft::Ticks;
@@ -11,6 +12,19 @@ const PAUSE_CREDIT_MS: u64 = 20;
 
 /// What an entry may take on the disk beyond its size: each batch fills whole sectors.
 const PADDING_MAX_BYTES: u64 = 512;
+
+/// The least work between two snapshots, in slices of the event loop: a few seconds.
+const WORK_MIN_SLICES: u64 = 1024;
+
+/// The work between two snapshots for each byte of the state: several times that of writing the byte to a snapshot.
+const WORK_PER_STATE_BYTE: u64 = 128;
+
+/// The work of entries that triggers a snapshot, in the unit of [`written_bytes`](crate::kv::Store::written_bytes).
+#[inline]
+pub fn work_interval(cx: &Context) -> u64 {
+    let least = cx.options.apply_written_bytes.saturating_mul(WORK_MIN_SLICES);
+    least.max(cx.store.bytes().saturating_mul(WORK_PER_STATE_BYTE))
+}
 
 /// The log growth that triggers a snapshot.
 pub fn snapshot_interval(cx: &Context, free_bytes: u64) -> u64 {

@@ -4,7 +4,7 @@
 //! Raft then truncates the log in memory, in steps. A failure changes nothing and is retried later. If the log in
 //! memory grows large relative to the state, it is truncated earlier.
 
-use super::log_budget::{LogBudget, crowds_disk, snapshot_interval};
+use super::log_budget::{LogBudget, crowds_disk, snapshot_interval, work_interval};
 use crate::base::words::plain_error;
 use crate::kv::{Code, Reply, Store};
 use crate::node::context::{Context, Host, Local};
@@ -43,6 +43,7 @@ pub struct Conditions {
 #[derive(Clone, Copy, Debug)]
 pub struct Summary {
     time_ms: u64,
+    work: u64,
     state_bytes: u64,
 }
 
@@ -50,6 +51,7 @@ impl Summary {
     pub fn of(store: &Store) -> Summary {
         Summary {
             time_ms: store.unix_ms(store.time_ms()),
+            work: store.written_bytes(),
             state_bytes: store.bytes(),
         }
     }
@@ -74,6 +76,8 @@ pub struct Compaction {
     failed_state_bytes: u64,
     /// The size of the state in the newest snapshot.
     state_bytes: u64,
+    /// The store's count of work at that snapshot.
+    work: u64,
     /// The log is to be dropped past this index, so that the follower whose log ends there gets the next snapshot.
     skip_past: Option<Index>,
     skip_not_before: Ticks,
@@ -91,6 +95,7 @@ struct InFlight {
     /// The free space at the start, if it was low; otherwise 0.
     scarce_bytes: u64,
     state_bytes: u64,
+    work: u64,
 }
 
 /// A pending truncation of the front of the log in memory.
@@ -121,6 +126,7 @@ impl Compaction {
             budget: LogBudget::new(cx),
             written_ms: snapshot.time_ms,
             state_bytes: snapshot.state_bytes,
+            work: snapshot.work,
             ..Compaction::default()
         }
     }
@@ -209,10 +215,16 @@ impl Compaction {
             false => {
                 cx.raft.wants_snapshot()
                     || log_bytes > interval
+                    || self.is_replay_slow(cx)
                     || self.skip_past.is_some()
                     || (crowds_disk(cx, log_bytes, node.free_bytes) && self.has_obsolete_data(cx, log_bytes))
             }
         }
+    }
+
+    /// Whether the entries since the newest snapshot take much longer to apply than the state takes to load.
+    fn is_replay_slow(&self, cx: &Context) -> bool {
+        cx.store.written_bytes().saturating_sub(self.work) > work_interval(cx)
     }
 
     /// Forgets the last failure. If a snapshot is still due, the next attempt shows whether it fits.
@@ -309,9 +321,12 @@ impl Compaction {
         } else {
             usize::try_from(cx.options.snapshot_log_bytes / 4).unwrap_or(usize::MAX)
         };
+        // Those bytes may hold hours of work, which a follower should not have to repeat either.
+        let previous = self.is_replay_slow(cx).then(|| cx.raft.snapshot().last.index);
         let index = cx
             .raft
             .index_before_last_bytes(kept_bytes)
+            .max(previous.unwrap_or_default())
             .max(self.skip_past.take().map_or(Index(0), Index::next))
             .min(header.last.index);
         let term = cx.raft.log().term_at(index).unwrap_or_default();
@@ -319,6 +334,7 @@ impl Compaction {
             header: header.clone(),
             keep_after: EntryId { term, index },
             is_written: false,
+            work: cx.store.written_bytes(),
             state_bytes: cx.store.bytes(),
             scarce_bytes: if node.is_low_on_space { node.free_bytes } else { 0 },
         });
@@ -449,6 +465,7 @@ impl Compaction {
             cx.raft.snapshot_taken(in_flight.header);
             self.prefer_smaller_snapshot(cx, in_flight.state_bytes);
             self.state_bytes = in_flight.state_bytes;
+            self.work = in_flight.work;
             self.truncation = Some(Truncation {
                 upto: in_flight.keep_after.index,
                 not_before: cx.now.ticks,
@@ -466,6 +483,11 @@ impl Compaction {
     pub fn on_replaced(&mut self, cx: &Context, last: EntryId) {
         self.truncation = None;
         self.state_bytes = cx.store.bytes();
+        // The new store has a count of its own.
+        self.work = cx.store.written_bytes();
+        if let Some(in_flight) = &mut self.in_flight {
+            in_flight.work = self.work;
+        }
         self.written_ms = cx.now.wall_ms;
         self.on_available(last.index);
     }

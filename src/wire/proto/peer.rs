@@ -370,7 +370,7 @@ pub struct Report {
     /// The sender is low on space and has used half of what remained.
     #[prost(bool, tag = "8")]
     pub reserve_depleted: bool,
-    /// The sender has been applying one entry for long.
+    /// The sender is behind in applying the log.
     #[prost(bool, tag = "9")]
     pub apply_stalled: bool,
     /// The sender has reached its limit on resident memory.

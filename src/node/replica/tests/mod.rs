@@ -11,6 +11,7 @@ mod levels;
 mod log_budget;
 mod once;
 mod priority;
+mod readiness;
 mod reads;
 mod round_trips;
 mod script_reads;

@@ -6,7 +6,7 @@ use super::*;
 const TRIM: [&str; 4] = ["ZREMRANGEBYSCORE", "z", "-inf", "249"];
 
 /// Node 1 leads, `z` has 300 members, and a few hundred lookups make an entry slow.
-fn with_sorted_set() -> World {
+pub(super) fn with_sorted_set() -> World {
     let mut world = cluster(|options| options.apply_written_bytes = 100 << 10);
     for n in (0..300).map(|n: u32| n.to_string()) {
         let mut inbox = submit(&mut world, 1, command(&["ZADD", "z", &n, &n]));
@@ -106,7 +106,7 @@ fn a_leader_that_is_stuck_alone_transfers_leadership_and_stops_its_watchdog_puls
     finish(&mut world, &[2, 3]);
     world.pass(8500);
     assert!(!world.machine(1).is_leader() && !world.machine(1).hangs());
-    assert!(world.has_problem(2, "node 1 is stalled applying an entry"));
+    assert!(world.has_problem(2, "node 1 is behind in applying the log"));
     assert_eq!(call(&mut world, 2, command(&["INCR", "n"])), Reply::Integer(1));
     world.pass(60_000);
     assert!(world.machine(1).hangs());

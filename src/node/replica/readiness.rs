@@ -1,0 +1,94 @@
+//! The one definition of "ready": this node serves requests in time, and its vote can replace another member's.
+//!
+//! The reasons against it lead the problems of the status, from which every display and check takes them.
+
+use super::Replica;
+use crate::node::membership::removal_notice;
+use crate::raft::Status;
+
+/// Whether this node was removed, as far as it can tell.
+fn has_left(raft: &Status<'_>) -> bool {
+    raft.is_removed || raft.is_struck_out && raft.leader.is_none()
+}
+
+impl<C> Replica<C> {
+    /// Why this node is not ready; nothing if it is.
+    pub(super) fn readiness_problems(&self, raft: &Status<'_>) -> impl Iterator<Item = String> {
+        let diverged = self.divergence.found_at().map(|index| {
+            format!(
+                "this node's state has diverged from the other nodes at index {index}, so it does not serve \
+                 requests: keep a copy of its data directory and log for analysis, then run RAFT REBUILD on it; \
+                 if only two nodes could be compared, the leader may be the faulty one: run RAFT VERIFY when \
+                 the others are back"
+            )
+        });
+        let stalled = self.cx.raft.is_disk_stalled().then(|| {
+            "a disk write has been pending for longer than raft.disk_stall_timeout: this node will not lead \
+             or campaign until it completes; check the disk and its connection"
+                .into()
+        });
+        [
+            self.standing_problem(raft),
+            diverged,
+            stalled,
+            self.service_problem(raft),
+        ]
+        .into_iter()
+        .flatten()
+    }
+
+    /// The part of readiness that the other members cannot observe. They choose no leader that reports it.
+    pub(super) fn is_behind(&self) -> bool {
+        self.lag.is_behind(&self.cx, self.reads.freshness())
+    }
+
+    /// Why this node is not a full member.
+    fn standing_problem(&self, raft: &Status<'_>) -> Option<String> {
+        if self.cx.waits_to_be_added() {
+            if let Some(joining) = &self.joining {
+                return Some(joining.problem(&self.cx, &self.roster));
+            }
+            return Some(format!(
+                "waiting to be added: run {} on a member of the cluster",
+                self.cx.add_command(self.cx.raft.id())
+            ));
+        }
+        if raft.is_recovering {
+            return Some(
+                "this node has lost data and is resyncing from the other nodes; it does not vote until that \
+                 completes, so do not stop any other node; if a majority has lost data, run raftline restore on the \
+                 data directory of an intact node"
+                    .into(),
+            );
+        }
+        if has_left(raft) {
+            return Some(removal_notice(&self.cx).into());
+        }
+        // Without a leader, a node that has restarted does not know which membership is committed.
+        (raft.leader.is_some() && !self.cx.raft.is_established_voter()).then(|| {
+            "this node is not a full voter: do not stop any other node until its promotion or removal \
+             is complete"
+                .into()
+        })
+    }
+
+    /// Why a member's requests would not complete in time.
+    fn service_problem(&self, raft: &Status<'_>) -> Option<String> {
+        if has_left(raft) || self.cx.waits_to_be_added() {
+            return None;
+        }
+        if raft.leader.is_none() {
+            return Some(format!(
+                "no leader for {} s: check that a majority of the members is running and that their peer \
+                 addresses are reachable from this node",
+                self.roster.leaderless_ms(self.cx.now.ticks) / 1000
+            ));
+        }
+        if !self.cx.founding.is_done() {
+            return Some(
+                "the new cluster accepts no writes yet: after a restore, it first writes a snapshot".into(),
+            );
+        }
+        self.lag.problem(&self.cx, self.reads.freshness())
+    }
+}
