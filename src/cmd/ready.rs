@@ -6,12 +6,12 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use clap::Args;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
 use super::{Failure, positive_duration, runtime, tell};
 use crate::base::address::{is_address, is_unspecified, split_address};
 use crate::base::units;
+use crate::net::{Endpoint, Resolver};
 
 /// Far above the problems of a node.
 const RESPONSE_MAX_BYTES: u64 = 1 << 20;
@@ -44,7 +44,13 @@ fn admin_address(text: &str) -> Result<String, String> {
 pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let (address, limit) = (&arguments.admin, arguments.timeout);
     let runtime = runtime()?;
-    let response = runtime.block_on(async { timeout(limit, get(address)).await });
+    let response = runtime.block_on(async {
+        let deadline = Instant::now() + limit;
+        match Resolver::default().resolve_within(address, limit).await {
+            Ok(endpoint) => timeout_at(deadline, get(&endpoint, limit)).await,
+            Err(error) => Ok(Err(error)),
+        }
+    });
     // A name lookup that hangs must not delay the exit.
     runtime.shutdown_background();
     let response = response
@@ -66,8 +72,8 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     }
 }
 
-async fn get(address: &str) -> io::Result<Vec<u8>> {
-    let mut socket = TcpStream::connect(address).await?;
+async fn get(endpoint: &Endpoint<'_>, limit: Duration) -> io::Result<Vec<u8>> {
+    let (mut socket, address) = (endpoint.connect(limit).await?, endpoint.name);
     // HTTP/1.0 rules out a chunked body, and the node closes the connection.
     let request = format!("GET /readyz HTTP/1.0\r\nHost: {address}\r\n\r\n");
     socket.write_all(request.as_bytes()).await?;

@@ -8,6 +8,7 @@
 //!
 //! Memory: an [`Acceptor`] holds only a semaphore. The kernel holds the backlog.
 
+mod dns;
 mod send_queue;
 mod tls;
 
@@ -17,12 +18,13 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use socket2::{SockRef, TcpKeepalive};
-use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::base::words::nonzero;
 use crate::base::{lock, platform};
 
+pub(crate) use dns::{Endpoint, Resolver, slow_lookup};
 pub(crate) use send_queue::SendQueue;
 pub use tls::{Stream, Tls, TlsClient, TlsError, TlsFiles};
 
@@ -49,10 +51,9 @@ pub async fn listen(address: &str) -> Result<TcpListener, ListenError> {
         address: address.to_owned(),
         error,
     };
-    let found = lookup_host(address).await.map_err(failed)?;
-    let nowhere = || io::Error::new(io::ErrorKind::NotFound, "the host name resolves to no address");
-    preferred(found)
-        .ok_or_else(nowhere)
+    let found = Resolver::default().resolve(address).await.map_err(failed)?;
+    preferred(found.addresses.into_iter())
+        .ok_or_else(dns::no_address)
         .and_then(listen_on)
         .map_err(failed)
 }

@@ -9,14 +9,11 @@ use super::message::{
     AppendEntries, AppendEntriesResponse, Heartbeat, HeartbeatResponse, Message, TimeoutNow,
 };
 use super::node::{ProposeError, Raft, Role, TransferError};
-use super::progress::{Progress, Sent, State};
+use super::progress::{Progress, Sent};
 use super::quorum;
 use super::read::Rounds;
 use super::reconfigure::Reconfiguration;
 use super::types::{EntryId, Index, NodeId, Payload, Ticks};
-
-/// The assumed minimum bandwidth between nodes. On a slower link, large entries may be sent twice.
-const SLOW_BYTES_PER_MS: u64 = 4 << 10;
 
 /// Volatile state on leaders.
 #[derive(Debug)]
@@ -169,34 +166,9 @@ impl Raft {
         self.step_down(StepDown::DiskStalled);
     }
 
-    /// Resends requests that got no response (Raft 5.3, "retries indefinitely").
-    fn retry_timed_out_requests(&mut self) {
-        let Role::Leader(leader) = &mut self.role else {
-            return;
-        };
-        for progress in leader.progress.values_mut() {
-            let wait_ms = match progress.state {
-                State::Probe { retries, .. } => {
-                    // Exponential backoff.
-                    let wait_ms = self.options.heartbeat_interval_ms << retries.min(10);
-                    wait_ms.min(self.options.election_timeout_ms)
-                }
-                State::Replicate { .. } | State::Snapshot(_) => self.options.election_timeout_ms,
-            };
-            // Allow for transmission time: on a slow link, a second copy would only double the delay.
-            let wait_ms = wait_ms + progress.bytes_in_flight() as u64 / SLOW_BYTES_PER_MS;
-            if progress
-                .waits_since()
-                .is_some_and(|since| self.now.since(since) >= wait_ms)
-            {
-                progress.retry();
-            }
-        }
-    }
-
     pub(super) fn broadcast_heartbeat(&mut self) {
-        // Retry here, because a steady stream of read rounds can postpone the heartbeat timer indefinitely.
-        self.retry_timed_out_requests();
+        // Check here, because a steady stream of read rounds can postpone the heartbeat timer indefinitely.
+        self.check_deliveries();
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
@@ -237,7 +209,7 @@ impl Raft {
         }
     }
 
-    fn follower_after(&self, peer: NodeId) -> Option<NodeId> {
+    pub(super) fn follower_after(&self, peer: NodeId) -> Option<NodeId> {
         let Role::Leader(leader) = &self.role else {
             return None;
         };
@@ -363,6 +335,8 @@ impl Raft {
             Some(agreement) => {
                 if progress.is_rejected_by(response.prev_log_index) {
                     progress.probe_from(agreement.next().min(response.prev_log_index));
+                } else {
+                    progress.on_check_rejected(response.sequence);
                 }
             }
         }

@@ -9,8 +9,8 @@
 //!
 //! - **Leader election** (Raft 5.2, 5.4.1; `election`). After a randomized timeout, a follower requests pre-votes and
 //!   then votes. Voters with a live leader reject both. A new leader appends a no-op.
-//! - **Log replication** (Raft 5.3; `leader`, `follower`, `progress`, `throttle`). Requests are pipelined, and
-//!   responses may arrive in any order. A follower with a conflicting log tells the leader where to retry.
+//! - **Log replication** (Raft 5.3; `leader`, `follower`, `progress`, `resend`, `throttle`). Requests are pipelined,
+//!   and responses may arrive in any order. A follower with a conflicting log tells the leader where to retry.
 //! - **Commitment** (Raft 5.4; `leader`, `quorum`). An entry of the current term that is durable on a majority is
 //!   committed, along with all earlier entries.
 //! - **Reads** (Diss. 6.4; `read`, `lease`). The leader confirms its leadership and returns its commit index. The
@@ -44,6 +44,7 @@ mod read;
 mod ready;
 mod reconfigure;
 mod recovering;
+mod resend;
 mod snapshot;
 mod throttle;
 mod types;

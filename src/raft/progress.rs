@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use super::options::Options;
 use super::throttle::CatchUpThrottle;
 use super::types::{EntryId, Index, SnapshotHeader, Ticks};
 
@@ -40,9 +41,9 @@ pub struct Progress {
 pub enum State {
     /// The match point is unknown, so one request is sent at a time.
     Probe {
-        /// The request in flight.
+        /// The request in flight, or all pipelined requests as one if they have timed out.
         outstanding: Option<Sent>,
-        /// The number of earlier probes on this connection that timed out.
+        /// The number of timeouts at this position.
         retries: u32,
     },
     /// The logs agree up to `next_index - 1` unless something was lost: requests are pipelined.
@@ -81,10 +82,24 @@ pub struct SnapshotTransfer {
     /// The follower's position is unknown after a timeout or reconnect. One chunk is sent, and the response says where
     /// to resume, possibly further back.
     is_probing: bool,
-    /// The chunks in flight were resent because the expected one was lost. This happens once per expected chunk.
-    is_rewound: bool,
-    /// When the follower last made progress or was probed.
+    /// Duplicate acknowledgements below this number may be due to resent chunks, and so do not indicate a loss.
+    rewinds_from: u64,
+    delivery: Delivery,
+    /// When the current timeout began.
     at: Ticks,
+}
+
+/// Whether the chunks in flight have left the network.
+#[derive(Clone, Copy, Debug)]
+enum Delivery {
+    Unknown,
+    /// The delivery checks from this sequence number on were sent after them.
+    Checking {
+        sequence: u64,
+        retries: u32,
+    },
+    /// The follower has responded to such a check, so it is storing the chunks or they are lost.
+    Over,
 }
 
 /// The window while the size of the chunks is unknown or the follower is throttled. It keeps a local link busy.
@@ -148,25 +163,58 @@ impl Progress {
         self.state = State::PROBE;
     }
 
-    /// Records a response. If it ends a silence, the backoff is reset and the follower is probed at once.
+    /// Records a response. If it ends a silence, the backoff is reset.
     pub fn record_response(&mut self, now: Ticks, silence_ms: u64) {
-        let has_retried = matches!(self.state, State::Probe { retries: 1.., .. });
-        if has_retried && now.since(self.last_response) >= silence_ms {
-            self.state = State::PROBE;
+        if let State::Probe { retries, .. } = &mut self.state
+            && now.since(self.last_response) >= silence_ms
+        {
+            *retries = 0;
         }
         self.last_response = now;
         self.has_responded = true;
     }
 
-    /// Handles a timeout. Repeated probes back off.
-    pub fn retry(&mut self) {
-        let attempts = match self.state {
-            State::Probe { retries, .. } => retries.saturating_add(1),
-            State::Replicate { .. } | State::Snapshot(_) => 0,
+    /// How long the requests in flight may make no progress. Repeated delivery checks back off.
+    pub fn timeout_ms(&self, options: &Options) -> u64 {
+        let retries = match &self.state {
+            State::Probe { retries, .. } => *retries,
+            State::Replicate { .. } => return options.election_timeout_ms,
+            State::Snapshot(transfer) => match transfer.delivery {
+                Delivery::Unknown => 0,
+                Delivery::Checking { retries, .. } => retries,
+                Delivery::Over => return options.election_timeout_ms,
+            },
         };
-        self.restart();
-        if let State::Probe { retries, .. } = &mut self.state {
-            *retries = attempts;
+        (options.heartbeat_interval_ms << retries.min(10)).min(options.election_timeout_ms)
+    }
+
+    /// Stops sending entries until the follower responds. Returns the last index in flight, for a delivery check.
+    pub fn time_out(&mut self, now: Ticks) -> Option<Index> {
+        let (sent, retries) = match &self.state {
+            State::Probe { outstanding, retries } => ((*outstanding)?, retries.saturating_add(1)),
+            State::Replicate { inflight } => {
+                let (last, bytes) = (*inflight.back()?, inflight.iter().map(|sent| sent.bytes).sum());
+                self.next_index = self.match_index.next();
+                (Sent { bytes, ..last }, 0)
+            }
+            State::Snapshot(_) => return None,
+        };
+        let outstanding = Some(Sent { at: now, ..sent });
+        self.state = State::Probe { outstanding, retries };
+        Some(sent.last_index)
+    }
+
+    /// Handles a rejection if it is that of a delivery check for the requests in flight. The backoff continues, because
+    /// a follower without capacity drops every copy.
+    pub fn on_check_rejected(&mut self, rejected: u64) {
+        match &mut self.state {
+            State::Probe { outstanding, .. } => _ = outstanding.take_if(|sent| sent.sequence < rejected),
+            State::Replicate { .. } => {}
+            State::Snapshot(transfer) => {
+                if matches!(transfer.delivery, Delivery::Checking { sequence, .. } if sequence <= rejected) {
+                    (transfer.delivery, transfer.at) = (Delivery::Over, self.last_response);
+                }
+            }
         }
     }
 
@@ -295,9 +343,13 @@ impl Progress {
     pub fn accepted(&mut self, sequence: u64, last_index: Index) {
         self.advance_match_index(last_index);
         match &mut self.state {
-            State::Probe { .. } => {
+            State::Probe { outstanding, .. } => {
+                let rest = outstanding.filter(|sent| sent.last_index > self.match_index);
                 self.state = State::Replicate {
                     inflight: VecDeque::new(),
+                };
+                if let Some(rest) = rest {
+                    self.sent(rest);
                 }
             }
             State::Replicate { inflight } => {
@@ -318,22 +370,12 @@ impl Progress {
             }
     }
 
-    /// When the requests in flight last made progress. A slow follower that is working through its queue must not time
-    /// out, since resending would put it further behind.
+    /// When the requests in flight last made progress or were checked.
     pub fn waits_since(&self) -> Option<Ticks> {
         match &self.state {
             State::Probe { outstanding, .. } => outstanding.map(|sent| sent.at),
             State::Replicate { inflight } => inflight.front().map(|sent| sent.at.max(self.grew_at)),
             State::Snapshot(transfer) => Some(transfer.at),
-        }
-    }
-
-    /// The size of the entries in flight.
-    pub fn bytes_in_flight(&self) -> usize {
-        match &self.state {
-            State::Probe { outstanding, .. } => outstanding.map_or(0, |sent| sent.bytes),
-            State::Replicate { inflight } => inflight.iter().map(|sent| sent.bytes).sum(),
-            State::Snapshot(_) => 0,
         }
     }
 
@@ -356,7 +398,8 @@ impl SnapshotTransfer {
             window: MIN_CHUNKS_IN_FLIGHT,
             is_complete: false,
             is_probing: true,
-            is_rewound: false,
+            rewinds_from: 0,
+            delivery: Delivery::Unknown,
             at: now,
         }
     }
@@ -385,12 +428,33 @@ impl SnapshotTransfer {
         if self.is_complete || self.next_chunk >= self.acked.saturating_add(limit) {
             return None;
         }
-        if self.next_chunk == self.acked {
-            self.at = now;
-        }
+        self.restart_timer(now);
         let chunk = self.next_chunk;
         self.next_chunk = chunk.saturating_add(1);
         Some(chunk)
+    }
+
+    /// Records that a chunk was sent or stored.
+    pub fn restart_timer(&mut self, now: Ticks) {
+        (self.delivery, self.at) = (Delivery::Unknown, now);
+    }
+
+    /// Returns the entry for a delivery check with this sequence number, or `None` if the chunks count as lost.
+    pub fn time_out(&mut self, sequence: u64, now: Ticks) -> Option<EntryId> {
+        match &mut self.delivery {
+            Delivery::Unknown => self.delivery = Delivery::Checking { sequence, retries: 1 },
+            Delivery::Checking { retries, .. } => *retries = retries.saturating_add(1),
+            Delivery::Over => return None,
+        }
+        self.at = now;
+        Some(self.last())
+    }
+
+    /// Sends the chunks in flight again.
+    fn rewind(&mut self) {
+        self.rewinds_from = self.rewinds_from.max(self.next_chunk.saturating_add(1));
+        self.next_chunk = self.acked;
+        self.window = MIN_CHUNKS_IN_FLIGHT;
     }
 
     /// Probes the follower's position by resending the expected chunk, or the last one if it has them all. If that
@@ -402,10 +466,8 @@ impl SnapshotTransfer {
             self.acked = self.acked.saturating_sub(1);
         }
         self.is_complete = false;
-        self.next_chunk = self.acked;
-        self.window = MIN_CHUNKS_IN_FLIGHT;
         self.is_probing = true;
-        self.is_rewound = false;
+        self.rewind();
     }
 
     /// Records that the follower expects `next_chunk` or, if `complete`, has all chunks.
@@ -423,12 +485,9 @@ impl SnapshotTransfer {
             self.acked = next_chunk;
             self.is_complete = complete;
             self.is_probing = false;
-            self.is_rewound = false;
-            self.at = now;
-        } else if next_chunk == self.acked && !self.is_complete && !self.is_rewound {
-            self.next_chunk = next_chunk;
-            self.window = MIN_CHUNKS_IN_FLIGHT;
-            self.is_rewound = true;
+            self.restart_timer(now);
+        } else if next_chunk == self.acked && !self.is_complete && next_chunk >= self.rewinds_from {
+            self.rewind();
         }
     }
 }
@@ -551,7 +610,15 @@ mod tests {
             [7, 8, 9, 10],
             "it was lost, and is sent again once"
         );
-        transfer.on_chunk_response(11, true, Ticks(0));
+        transfer.on_chunk_response(11, false, Ticks(0));
+        assert_eq!(chunks(&mut transfer), [11, 12, 13, 14]);
+        transfer.on_chunk_response(11, false, Ticks(0));
+        assert_eq!(
+            chunks(&mut transfer),
+            [0; 0],
+            "a needless copy causes no further ones"
+        );
+        transfer.on_chunk_response(15, true, Ticks(0));
         assert_eq!(chunks(&mut transfer), [0; 0]);
     }
 

@@ -253,6 +253,7 @@ impl Raft {
                 .and_then(Progress::snapshot_transfer_mut)
         {
             transfer.resize_window(request.data.len(), self.options.window.max_bytes);
+            transfer.restart_timer(self.now);
         }
     }
 

@@ -41,7 +41,9 @@ impl<F: Fs> Storage<F> {
     }
 
     /// Records that this entry is committed, unless it is not in the log yet. [`Storage::mark_end`] syncs the record.
-    pub(crate) fn mark_applied(&mut self, id: EntryId) -> Result<(), DiskError> {
+    /// Public for the simulator only.
+    #[doc(hidden)]
+    pub fn mark_applied(&mut self, id: EntryId) -> Result<(), DiskError> {
         if self.poisoned.is_some() || !self.wal.holds(id) {
             return Ok(());
         }

@@ -30,6 +30,7 @@ use super::handshake::PeerInfo;
 use super::outbox::{BATCH_BYTES, Outbox};
 use super::parts::{Fragments, is_long};
 use super::shortcut::BUFFER_KEPT_BYTES;
+use super::slow_frames::SlowFrames;
 use super::{Counters, Shared};
 use crate::base::lock;
 use crate::base::words::nonzero;
@@ -226,6 +227,7 @@ pub(super) struct Connection {
     is_backpressured: AtomicBool,
     /// Bytes decoded since the last event. The next event may keep their buffer alive, so it counts for them.
     uncounted_bytes: AtomicUsize,
+    slow_frames: SlowFrames,
 }
 
 impl Connection {
@@ -237,6 +239,7 @@ impl Connection {
             heard_ms: AtomicU64::new(0),
             is_backpressured: AtomicBool::new(false),
             uncounted_bytes: AtomicUsize::new(0),
+            slow_frames: SlowFrames::default(),
         }
     }
 
@@ -407,7 +410,7 @@ impl Connection {
 
     async fn read(&self, stream: impl AsyncRead + Unpin) -> End {
         // Any bytes count as a sign of life, because a long frame may take longer than the ping timeout.
-        let stream = InspectReader::new(stream, |bytes| self.heard(bytes.len()));
+        let stream = InspectReader::new(stream, |bytes| self.on_bytes(bytes.len()));
         let mut decoder = FrameDecoder::new(
             self.link.peer.version,
             self.shared.options.frame_max_bytes as usize,
@@ -422,6 +425,7 @@ impl Connection {
         }
         let mut frames = FramedRead::new(stream, decoder);
         while let Some(frame) = frames.next().await {
+            self.slow_frames.on_frame();
             let consumed = frames.decoder_mut().take_consumed_bytes();
             self.uncounted_bytes.fetch_add(consumed, Ordering::Relaxed);
             let handled = match frame {
@@ -433,6 +437,18 @@ impl Connection {
             }
         }
         End::ByPeer
+    }
+
+    fn on_bytes(&self, count: usize) {
+        self.heard(count);
+        let now_ms = self.heard_ms.load(Ordering::Relaxed);
+        if count > 0 && self.link.side == Side::Accepted && self.slow_frames.on_bytes(now_ms) {
+            // The peer's pings wait behind the frame too.
+            self.link.push(0, Frame::Pong);
+            if let Some(heartbeat) = self.slow_frames.heartbeat() {
+                self.shared.events.offer(Event::Raft(heartbeat));
+            }
+        }
     }
 
     fn heard(&self, count: usize) {
@@ -535,13 +551,15 @@ impl Connection {
 
     fn raft(&self, request_id: u64, term: Term, message: Message) -> Event {
         let (from, to) = (self.link.peer.claim.node_id, self.shared.options.node_id);
-        Event::Raft(Envelope {
+        let envelope = Envelope {
             from,
             to,
             term,
             request_id,
             message,
-        })
+        };
+        self.slow_frames.on_message(&envelope);
+        Event::Raft(envelope)
     }
 
     fn unexpected_frame(&self, frame: &Frame) -> End {

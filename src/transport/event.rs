@@ -242,6 +242,13 @@ impl EventSender {
         self.reserve(EVENT_BYTES).await
     }
 
+    /// Appends an event without a payload, unless the queue is full.
+    pub(super) fn offer(&self, event: Event) {
+        if let Ok(permit) = Arc::clone(&self.capacity).try_acquire_many_owned(EVENT_BYTES as u32) {
+            self.push(event, Some(permit));
+        }
+    }
+
     /// The unreserved capacity.
     #[cfg(test)]
     pub(super) fn free_bytes(&self) -> usize {

@@ -19,7 +19,7 @@ use tokio::time::timeout;
 
 use super::handshake::{HandshakeError, read_packet, unexpected, write_frame};
 use super::{Shared, Transport};
-use crate::net::Stream;
+use crate::net::{Endpoint, Stream};
 use crate::wire::join::{Join, Profile};
 use crate::wire::packet::Packet;
 use crate::wire::peer::Frame;
@@ -74,11 +74,14 @@ impl Transport {
         receiver
     }
 
-    /// Exchanges profiles with the node at `address`, within the handshake timeout. The error is for the operator.
+    /// Exchanges profiles with the node at `address`, within the handshake timeout once the name is resolved. The
+    /// error is for the operator.
     pub(crate) async fn exchange_profiles(&self, address: &str, own: &Profile) -> Result<Profile, String> {
+        let resolved = self.shared.resolver().resolve(address).await;
+        let endpoint = resolved.map_err(|error| error.to_string())?;
         let exchange = timeout(
             self.shared.options.handshake_timeout,
-            request(&self.shared, address, own),
+            request(&self.shared, &endpoint, own),
         );
         match exchange.await {
             Ok(Ok(profile)) => Ok(profile),
@@ -146,13 +149,13 @@ impl Session {
     }
 }
 
-async fn request(shared: &Shared, address: &str, own: &Profile) -> Result<Profile, HandshakeError> {
+async fn request(shared: &Shared, endpoint: &Endpoint<'_>, own: &Profile) -> Result<Profile, HandshakeError> {
     let secret = shared
         .state()
         .joins
         .as_ref()
         .and_then(|joins| joins.secret.clone());
-    let mut stream = shared.connect(address).await?;
+    let mut stream = shared.connect(endpoint).await?;
     let opening = challenge()?;
     send(&mut stream, opening.clone()).await?;
     let session = Session::new(secret, &opening, &receive(&mut stream).await?)?;

@@ -16,8 +16,8 @@
 //! those of other peers (`event`), lengths are checked before memory is allocated (`codec`), and a malformed or corrupt
 //! frame closes the connection.
 //!
-//! Reading order: `event`, `connection`, `outbox`, `shortcut`, `parts`, `calls`, `members`, `handshake`, `peer`,
-//! `inbound`, `existence`, `join`.
+//! Reading order: `event`, `connection`, `outbox`, `shortcut`, `parts`, `slow_frames`, `calls`, `members`, `handshake`,
+//! `peer`, `inbound`, `existence`, `join`.
 //!
 //! Memory: `events_max_bytes` for queued events. Each connection has two lanes of `queue_max_bytes` (four times that
 //! for replies), `calls_max` calls, and buffers for about four frames of the maximum size plus 320 KiB. `inbound` and
@@ -42,6 +42,7 @@ mod parts;
 mod peer;
 mod restored;
 mod shortcut;
+mod slow_frames;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -67,7 +68,7 @@ use self::peer::{Dialer, Member};
 pub(crate) use self::restored::Restored;
 use crate::base::words::nonzero;
 use crate::base::{counter::Counter, lock};
-use crate::net::{LogLimit, SocketOptions, Tls};
+use crate::net::{LogLimit, Resolver, SocketOptions, Tls};
 use crate::raft::{Envelope, Index, NodeId, Term};
 use crate::wire::checksum::Mismatch;
 #[doc(hidden)]
@@ -111,7 +112,7 @@ pub struct Options {
     pub calls_max: usize,
     /// How many bytes of events may wait for the driver.
     pub events_max_bytes: usize,
-    /// How long connecting and the handshake may take together.
+    /// How long connecting and the handshake may take together. The DNS lookup does not count.
     pub handshake_timeout: Duration,
     /// How long a dialed connection may be silent before this node pings the peer. Must not be 0.
     pub ping_interval: Duration,
@@ -263,6 +264,7 @@ struct State {
     /// The file descriptor budget, if there is one.
     descriptors_max: Option<usize>,
     incidents: incidents::Incidents,
+    resolver: Resolver,
     /// Set with `cluster.auto_join`.
     joins: Option<join::Joins>,
 }

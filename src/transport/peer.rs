@@ -7,11 +7,10 @@
 //! Memory: one connection at a time, and the last reason that was logged.
 
 use std::io;
-use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -23,7 +22,7 @@ use super::handshake::{self, Established, HandshakeError};
 use super::members::Refusal;
 use crate::base::words::nonzero;
 use crate::base::{lock, rng::Rng};
-use crate::net::{LogLimit, Stream};
+use crate::net::{Endpoint, LogLimit, Resolver, Stream, slow_lookup};
 use crate::raft::NodeId;
 
 /// How long to wait before logging the same failure of a member again.
@@ -105,20 +104,36 @@ impl Dialer {
 
     /// Dials the member, and reserves capacity for the connect and disconnect events. Returns `None` if the event
     /// receiver was dropped.
-    async fn connect(&self) -> Result<Option<(Established, [Permit; 2])>, HandshakeError> {
+    async fn connect(&mut self) -> Result<Option<(Established, [Permit; 2])>, HandshakeError> {
+        let member = Arc::clone(&self.member);
+        let endpoint = self.resolve(&member.address).await?;
         let (Some(connect_permit), Some(disconnect_permit)) = (
             self.shared.events.reserve_event().await,
             self.shared.events.reserve_event().await,
         ) else {
             return Ok(None);
         };
-        let attempt = timeout(self.shared.options.handshake_timeout, self.dial());
+        let attempt = timeout(self.shared.options.handshake_timeout, self.dial(&endpoint));
         let established = attempt.await.map_err(|_| HandshakeError::TimedOut)??;
         Ok(Some((established, [connect_permit, disconnect_permit])))
     }
 
-    async fn dial(&self) -> Result<Established, HandshakeError> {
-        let stream = self.shared.connect(&self.member.address).await?;
+    /// Reports a slow lookup as the reason why there is no connection, and keeps waiting for it.
+    async fn resolve<'a>(&mut self, address: &'a str) -> io::Result<Endpoint<'a>> {
+        let limit = self.shared.options.handshake_timeout;
+        let mut lookup = pin!(self.shared.resolver().resolve(address));
+        if let Ok(result) = timeout(limit, &mut lookup).await {
+            return result;
+        }
+        // The result of an earlier attempt says more, and the two reasons would alternate in the log.
+        if self.last_logged.is_none() {
+            self.on_error(&slow_lookup(limit).into()).await;
+        }
+        lookup.await
+    }
+
+    async fn dial(&self, endpoint: &Endpoint<'_>) -> Result<Established, HandshakeError> {
+        let stream = self.shared.connect(endpoint).await?;
         handshake::dial(&self.shared.identity(), self.peer, stream).await
     }
 
@@ -223,35 +238,18 @@ impl Dialer {
 }
 
 impl Shared {
-    /// Opens a connection to a peer port, with TLS if it is configured.
-    pub(super) async fn connect(&self, address: &str) -> Result<Stream, HandshakeError> {
-        let stream = self.reach(address).await?;
-        self.options.socket().apply(&stream)?;
-        Ok(match &self.options.tls {
-            Some(tls) => tls.connect(stream, address).await?,
-            None => Stream::Plain(stream),
-        })
+    pub(super) fn resolver(&self) -> Resolver {
+        self.state().resolver.clone()
     }
 
-    /// Connects to the first of the host's addresses that accepts. Each gets a share of the timeout, because one may
-    /// silently drop packets.
-    async fn reach(&self, address: &str) -> io::Result<TcpStream> {
-        let addresses: Vec<SocketAddr> = lookup_host(address).await?.collect();
-        let part =
-            self.options.handshake_timeout * 3 / 4 / u32::try_from(addresses.len().max(1)).unwrap_or(1);
-        let mut reached = Err(io::Error::new(
-            io::ErrorKind::NotFound,
-            "the host name resolves to no address",
-        ));
-        for address in addresses {
-            reached = timeout(part, TcpStream::connect(address))
-                .await
-                .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-            if reached.is_ok() {
-                break;
-            }
-        }
-        reached
+    /// Opens a connection to a peer port, with TLS if it is configured.
+    pub(super) async fn connect(&self, endpoint: &Endpoint<'_>) -> Result<Stream, HandshakeError> {
+        let stream = endpoint.connect(self.options.handshake_timeout * 3 / 4).await?;
+        self.options.socket().apply(&stream)?;
+        Ok(match &self.options.tls {
+            Some(tls) => tls.connect(stream, endpoint.name).await?,
+            None => Stream::Plain(stream),
+        })
     }
 }
 

@@ -1,6 +1,7 @@
 //! Transports over real sockets, with each other and with misbehaving peers. Every wait is for a
 //! state and has a deadline.
 
+mod dns;
 mod versions;
 
 use std::time::{Duration, Instant};

@@ -1,5 +1,7 @@
 //! Networks that are cut, one-way, slow, or confused.
 
+mod slow_links;
+
 use std::time::{Duration, Instant};
 
 use raftline::base::rng::Rng;

@@ -80,6 +80,10 @@ struct Sum {
     undecided: usize,
     installed: u64,
     recoveries: u64,
+    replays: usize,
+    expired_fields: usize,
+    probes: usize,
+    takeovers: usize,
 }
 
 fn main() -> ExitCode {
@@ -173,6 +177,10 @@ impl Sum {
         self.undecided += report.undecided;
         self.installed += report.installed;
         self.recoveries += report.recoveries;
+        self.replays += report.replays;
+        self.expired_fields += report.expired_fields;
+        self.probes += report.probes;
+        self.takeovers += report.takeovers;
     }
 
     fn tell(&self, begin: Instant, violations: usize) {
@@ -180,7 +188,8 @@ impl Sum {
         println!(
             "{} seeds in {real:.0} s, {violations} violations; {:.0} simulated seconds per second; {} requests done, \
              {} failed, {} of unknown outcome; {} entries, {} terms, {} changes of the membership, {} snapshots \
-             installed, {} recoveries; {} histories not judged",
+             installed, {} recoveries, {} replays, {} expired fields, {} probes of ready nodes, {} takeovers by \
+             priority; {} histories not judged",
             self.seeds + violations as u64,
             simulated / real,
             self.done,
@@ -191,6 +200,10 @@ impl Sum {
             self.changes,
             self.installed,
             self.recoveries,
+            self.replays,
+            self.expired_fields,
+            self.probes,
+            self.takeovers,
             self.undecided
         );
     }

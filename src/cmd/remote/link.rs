@@ -8,13 +8,12 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use rustix::net::{RecvFlags, recv};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::resp::{BadReply, Decoder, Head, Reply, encode_requests};
 
-use crate::net::{SocketOptions, Stream, TlsClient};
+use crate::net::{Endpoint, Resolver, SocketOptions, Stream, TlsClient};
 
 /// A command name and its arguments.
 pub(in crate::cmd) type Request = Vec<Bytes>;
@@ -56,15 +55,22 @@ impl Link {
     /// Connects to `host:port`, with TLS if `tls` is given.
     ///
     /// # Errors
-    /// An I/O error, or `TimedOut` after `limit`.
+    /// An I/O error, or `TimedOut` after `limit`. The DNS lookup does not count toward it.
     pub(in crate::cmd) async fn connect(
         address: &str,
         tls: Option<&TlsClient>,
         limit: Duration,
     ) -> io::Result<Link> {
-        let stream = timeout(limit, TcpStream::connect(address))
-            .await
-            .map_err(|_| timed_out(format_args!("connection timed out after {limit:?}")))??;
+        Link::connect_to(&Resolver::default().resolve(address).await?, tls, limit).await
+    }
+
+    /// Like [`Link::connect`], for a name that is resolved.
+    pub(in crate::cmd) async fn connect_to(
+        endpoint: &Endpoint<'_>,
+        tls: Option<&TlsClient>,
+        limit: Duration,
+    ) -> io::Result<Link> {
+        let (stream, address) = (endpoint.connect(limit).await?, endpoint.name);
         let options = SocketOptions {
             keepalive: KEEPALIVE / 2,
             user_timeout: Some(KEEPALIVE),
@@ -95,11 +101,15 @@ impl Link {
         login: Option<&Request>,
         limit: Duration,
     ) -> anyhow::Result<Link> {
-        let mut link = Link::connect(address, tls, limit).await?;
+        Link::connect(address, tls, limit).await?.log_in(login).await
+    }
+
+    /// Sends the AUTH request if there is one. Fails if the server rejects it.
+    pub(in crate::cmd) async fn log_in(mut self, login: Option<&Request>) -> anyhow::Result<Link> {
         if let Some(login) = login {
-            link.call(login, Some(LOGIN_TIMEOUT)).await?.into_result()?;
+            self.call(login, Some(LOGIN_TIMEOUT)).await?.into_result()?;
         }
-        Ok(link)
+        Ok(self)
     }
 
     /// Cancels `alarm` once no bytes have arrived for `limit` while a reply is awaited. The wait itself goes on.

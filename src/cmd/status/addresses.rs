@@ -10,7 +10,7 @@ use serde::Deserialize;
 
 use crate::base::words::plain_error;
 use crate::cmd::remote::{Link, Reply, request};
-use crate::net::TlsClient;
+use crate::net::{Endpoint, Resolver, TlsClient};
 use crate::node::{ClusterMember, ClusterView};
 
 /// A firewall that drops packets delays the status by this much.
@@ -30,13 +30,17 @@ pub(super) async fn check(
     needs_login: bool,
     limit: Duration,
 ) -> Vec<String> {
-    let limit = limit.min(TIMEOUT_MAX);
     let members = cluster.members.iter();
     let running = members.filter(|member| member.reachable && !member.client.is_empty());
     let checks = running.map(|member| async move {
-        let reaching = reach(&cluster.cluster, member, tls, needs_login, limit);
-        let reached = tokio::time::timeout(limit, reaching).await;
-        let error = reached.unwrap_or_else(|_| Err(anyhow!("no reply within {limit:?}"))).err()?;
+        let checking = async {
+            let endpoint = Resolver::default().resolve_within(&member.client, limit).await?;
+            let limit = limit.min(TIMEOUT_MAX);
+            let reaching = reach(&cluster.cluster, member, &endpoint, tls, needs_login, limit);
+            let reached = tokio::time::timeout(limit, reaching).await;
+            reached.unwrap_or_else(|_| Err(anyhow!("no reply within {limit:?}")))
+        };
+        let error = checking.await.err()?;
         let (id, peer, client) = (member.id, &member.peer, &member.client);
         Some(format!(
             "node {id} cannot be reached from here at its advertised client address {client}: {}; if applications \
@@ -52,11 +56,12 @@ pub(super) async fn check(
 async fn reach(
     cluster: &str,
     member: &ClusterMember,
+    endpoint: &Endpoint<'_>,
     tls: Option<&TlsClient>,
     needs_login: bool,
     limit: Duration,
 ) -> anyhow::Result<()> {
-    let mut link = Link::connect(&member.client, tls, limit).await?;
+    let mut link = Link::connect_to(endpoint, tls, limit).await?;
     if needs_login {
         link.call(&request!["QUIT"], None).await?;
         return Ok(());

@@ -16,7 +16,7 @@ use self::table::{cell, write_table};
 use super::remote::{Affinity, Link, Request, request};
 use super::{Failure, NodeArguments, positive_duration, runtime, tell};
 use crate::base::words::printable;
-use crate::net::TlsClient;
+use crate::net::{Resolver, TlsClient};
 use crate::node::{ClusterHealth, ClusterMember, ClusterView, LinkState, Resources};
 
 const COLUMNS: [&str; 9] = [
@@ -35,7 +35,7 @@ pub(super) struct Arguments {
     /// Print one line of JSON
     #[arg(long)]
     json: bool,
-    /// Time limit for each address
+    /// Time limit for each address, and for its DNS lookup
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = positive_duration)]
     timeout: Duration,
 }
@@ -68,8 +68,7 @@ async fn best_view(
     let (affinity, limit) = (Affinity::default(), arguments.timeout);
     let (mut minority, mut errors) = (None, String::new());
     for address in &arguments.nodes.addr {
-        let fetched = tokio::time::timeout(limit, fetch(address, tls, login, &affinity, limit)).await;
-        match fetched.unwrap_or_else(|_| Err(anyhow!("no reply within {limit:?}"))) {
+        match fetch(address, tls, login, &affinity, limit).await {
             Ok(view) if view.health == ClusterHealth::NoQuorum => match outsider(&view) {
                 Some(reason) => errors += &format!("\n  {address}: {reason}"),
                 None => minority = minority.or(Some(view)),
@@ -97,11 +96,18 @@ async fn fetch(
     affinity: &Affinity,
     limit: Duration,
 ) -> anyhow::Result<ClusterView> {
-    let mut link = Link::open(address, tls, login, limit).await?;
-    affinity.verify(&mut link, address, limit).await?;
-    let json = link
-        .call(&request!["RAFT", "CLUSTER"], None)
-        .await?
+    let endpoint = Resolver::default().resolve_within(address, limit).await?;
+    let exchange = tokio::time::timeout(limit, async {
+        let mut link = Link::connect_to(&endpoint, tls, limit)
+            .await?
+            .log_in(login)
+            .await?;
+        affinity.verify(&mut link, address, limit).await?;
+        anyhow::Ok(link.call(&request!["RAFT", "CLUSTER"], None).await?)
+    });
+    let json = exchange
+        .await
+        .map_err(|_| anyhow!("no reply within {limit:?}"))??
         .into_bytes()?;
     serde_json::from_slice(&json).context("unexpected reply to RAFT CLUSTER")
 }

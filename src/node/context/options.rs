@@ -49,8 +49,9 @@ pub struct Settings {
     pub(crate) auto_join: bool,
     /// The contents of `cluster.secret_file`.
     pub(crate) join_secret: Option<JoinSecret>,
-    /// `node.priority`.
-    pub(crate) priority: u32,
+    /// `node.priority`. Public for the simulator only.
+    #[doc(hidden)]
+    pub priority: u32,
 }
 
 /// The default amount to apply per iteration: a few milliseconds of work.

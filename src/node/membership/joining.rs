@@ -306,6 +306,7 @@ impl Joining {
         if !self.awaited.is_empty() {
             return None;
         }
+        let round_ms = cx.now.ticks.since(self.round_due);
         self.round_due = cx.now.ticks.after(ROUND_PAUSE_MS);
         self.last = std::mem::take(&mut self.current);
         let empty = self
@@ -319,7 +320,7 @@ impl Joining {
         next.is_member = self.profiles().any(|profile| profile.is_admitted)
             || is_admitted(&cx.raft, cx.raft.id(), cx.options.incarnation);
         if next.founders.is_empty() {
-            next.founders = self.founders(cx).unwrap_or_default();
+            next.founders = self.founders(cx, round_ms).unwrap_or_default();
         }
         self.is_storing = next != self.record;
         self.is_storing.then_some(JoinAction::Store(next))
@@ -343,12 +344,14 @@ impl Joining {
     }
 
     /// Founders that include this node: found by its own rounds, or by another founder.
-    fn founders(&self, cx: &Context) -> Option<Vec<u64>> {
+    ///
+    /// What has made the last round take `round_ms`, such as slow DNS, may also delay each of a survivor's two calls.
+    fn founders(&self, cx: &Context, round_ms: u64) -> Option<Vec<u64>> {
         let position = self.initial.voters.iter().position(|id| *id == cx.raft.id())?;
         let lasting = self
             .all_empty
             .as_ref()
-            .filter(|(_, since)| cx.now.ticks.since(*since) >= LISTEN_MS);
+            .filter(|(_, since)| cx.now.ticks.since(*since) >= LISTEN_MS + 2 * round_ms);
         let found = lasting.map(|(incarnations, _)| incarnations.clone());
         let others = self
             .profiles()

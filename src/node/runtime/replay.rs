@@ -3,12 +3,13 @@
 //! Raft then starts as that process ran: with a gap between its snapshot and its log in memory.
 
 use super::NodeError;
+use super::startup::{Loaded, open_with};
 use crate::kv::{History, Store};
 use crate::node::replica::UnreadableEntry;
 use crate::node::snapshot::Summary;
-use crate::raft::{self, Entry, EntryId, Payload, Raft, Ticks};
-use crate::storage::Storage;
+use crate::raft::{self, Entry, EntryId, Membership, Payload, Raft, Ticks};
 use crate::storage::fs::Fs;
+use crate::storage::{self, Storage};
 
 /// What remains of the entries that were applied at startup.
 #[derive(Debug)]
@@ -67,17 +68,36 @@ impl Replayed {
     }
 }
 
+impl<F: Fs> Loaded<F> {
+    /// Loads a data directory and applies its log up to the applied mark, as a server does. Also returns the function
+    /// that starts the Raft core after those entries. Public for the simulator only.
+    #[doc(hidden)]
+    pub fn replay(
+        fs: F,
+        options: &storage::Options,
+        incarnation: u64,
+        membership: Membership,
+    ) -> Result<(Loaded<F>, Resume), NodeError> {
+        let mut loaded = open_with(fs, options, incarnation, membership, true)?;
+        let mut history = History::new(loaded.store.applied());
+        let replayed = Replayed::apply(&loaded.storage, &mut loaded.store, &mut history)?;
+        let resume = move |options, recovered, now| replayed.resume(options, recovered, now);
+        Ok((loaded, Box::new(resume)))
+    }
+}
+
+type Resume = Box<dyn FnOnce(raft::Options, raft::Recovered, Ticks) -> Raft>;
+
 #[cfg(test)]
 mod tests {
     use std::ops::RangeInclusive;
 
-    use super::super::startup::open_with;
     use super::*;
     use crate::kv::{Command, encode_entry};
     use crate::node::{persist_batch, write_snapshot};
-    use crate::raft::{Batch, HardState, Index, Membership, NodeId, SnapshotHeader, Term};
+    use crate::raft::{Batch, HardState, Index, NodeId, SnapshotHeader, Term};
+    use crate::storage::Committed;
     use crate::storage::fs::{File, SimFs};
-    use crate::storage::{self, Committed};
 
     const MARK: &str = "data/log/applied-mark.tmp";
 

@@ -748,22 +748,3 @@ fn trap_3_30_a_vote_that_is_not_durable_elects_no_leader() {
     world.pass(6 * ELECTION_TIMEOUT_MS);
     assert!(world.leader().is_some());
 }
-
-/// Heartbeats overtake the large entry and get responses, so the follower is not silent. A resend would queue behind
-/// it.
-#[test]
-fn trap_3_27_a_large_entry_in_flight_is_not_resent() {
-    let mut world = World::with_leader(3);
-    let length = 8 << 20; // two seconds
-    world.propose(1, &"x".repeat(length)).unwrap();
-    let on_its_way = wait_for(&mut world, "AppendEntries", 3);
-    let held = |world: &World| world.raft(3).status().last_log;
-    let before = held(&world);
-    for _ in 0..20 {
-        world.pass(HEARTBEAT_INTERVAL_MS);
-        assert_eq!(held(&world), before);
-    }
-    world.arrive(on_its_way);
-    world.settle();
-    assert_eq!(held(&world), world.raft(1).status().last_log);
-}

@@ -12,6 +12,7 @@ mod operator;
 mod paper;
 mod random;
 mod regressions;
+mod resending;
 mod scripts;
 mod show;
 mod snapshots;

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use raftline::base::rng::Rng;
 use raftline::kv::View;
-use raftline::node::{Filled, Incoming, Loaded, Outgoing, SnapshotEvent, Stored, open, persist_batch};
+use raftline::node::{Filled, Incoming, Loaded, Outgoing, SnapshotEvent, Stored, persist_batch};
 use raftline::raft::{
     self, Batch, EntryId, Envelope, HardState, Index, Membership, Message, NodeId, SnapshotHeader,
 };
@@ -29,6 +29,7 @@ pub enum Job {
     Adopt(Committed, EntryId),
     SetClusterId([u8; 16]),
     MeasureFreeSpace,
+    MarkApplied(EntryId),
     MarkRebuild,
     ClearRecovering,
     /// Reads the data of an outgoing chunk.
@@ -37,6 +38,9 @@ pub enum Job {
     Take(Box<Taking>),
     Remove(Superfluous<SimFs>),
 }
+
+/// Starts the Raft core after the entries that were applied while loading.
+type Resume = Box<dyn FnOnce(raft::Options, raft::Recovered, raft::Ticks) -> raft::Raft>;
 
 /// A snapshot being written.
 pub struct Taking {
@@ -252,6 +256,8 @@ pub struct Disk {
     is_put_back: bool,
     pub recoveries: u64,
     pub installed: u64,
+    /// The starts that applied a part of the log while reading it.
+    pub replays: u64,
     /// The minimum and maximum duration of a job, and the factor by which snapshot jobs are slower.
     pub latency_us: (u64, u64),
     snapshots_slower: u64,
@@ -306,6 +312,7 @@ impl Disk {
             is_put_back: false,
             recoveries: 0,
             installed: 0,
+            replays: 0,
             latency_us: (0, 0),
             snapshots_slower: [1, 10, 100][rng.below(3) as usize],
             log_latency_us: None,
@@ -323,18 +330,20 @@ impl Disk {
         membership: Membership,
         may_crash: bool,
         rng: &mut Rng,
-    ) -> Result<Loaded<SimFs>, String> {
+    ) -> Result<(Loaded<SimFs>, Resume), String> {
         if may_crash && rng.one_in(8) {
             self.fs.power_fails_at(1 + rng.below(20));
         }
-        let opened = open(self.fs.clone(), &self.options, rng.next_u64(), membership);
+        let opened = Loaded::replay(self.fs.clone(), &self.options, rng.next_u64(), membership);
         self.fs.power_fails_at(NEVER);
-        let loaded = opened.map_err(|error| {
+        let (loaded, resume) = opened.map_err(|error| {
             self.fs.crash(rng.next_u64());
             error.to_string()
         })?;
         self.fails = false;
-        self.check_start(&loaded.recovered);
+        let mut found = Durable::of(&loaded.recovered);
+        found.log.splice(..0, self.replayed_entries(&loaded));
+        self.check_start(found, &loaded.recovered);
         if !self.interrupted.is_empty() && !self.is_damaged {
             self.check_repaired();
         }
@@ -342,7 +351,24 @@ impl Disk {
         self.perhaps.clear();
         (self.is_damaged, self.was_asked_to_rebuild) = (self.is_log_damaged, false);
         (self.rejected, self.cleared) = (Written::No, Written::No);
-        Ok(loaded)
+        Ok((loaded, resume))
+    }
+
+    /// Reads the entries that a start has applied, and not kept in memory, from a copy of the disk.
+    fn replayed_entries(&mut self, loaded: &Loaded<SimFs>) -> Vec<EntryId> {
+        let count = loaded.store.applied() - loaded.recovered.snapshot.index.0;
+        if count == 0 {
+            return Vec::new();
+        }
+        self.replays += 1;
+        let (_, found) =
+            Storage::open(self.fs.copy(), &self.options, 0).expect("recovery: a second start fails");
+        found
+            .entries
+            .iter()
+            .take(count as usize)
+            .map(|entry| entry.id)
+            .collect()
     }
 
     /// Starts using the opened storage.
@@ -356,8 +382,7 @@ impl Disk {
     }
 
     /// Checks that the recovered state is the durable one, or is empty for a valid reason and marked as recovering.
-    fn check_start(&mut self, recovered: &raft::Recovered) {
-        let found = Durable::of(recovered);
+    fn check_start(&mut self, found: Durable, recovered: &raft::Recovered) {
         // Whether the log holds the snapshot's last entry only becomes visible if that snapshot is corrupt.
         let same = self
             .states()
@@ -600,6 +625,16 @@ impl Disk {
                 done.push(Done::FreeSpace(
                     storage.free_space_bytes().expect("it always says"),
                 ));
+                Ok(None)
+            }
+            Job::MarkApplied(last) => {
+                // As in production, the node carries on if this fails.
+                let _ = self
+                    .running
+                    .as_mut()
+                    .expect("a process")
+                    .storage
+                    .mark_applied(last);
                 Ok(None)
             }
             Job::MarkRebuild => self.mark_rebuild(done),

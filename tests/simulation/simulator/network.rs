@@ -6,12 +6,14 @@
 //! are lost only with their connection or in a partition. In the others they may be lost, duplicated or reordered at
 //! any time, and may arrive after the connection has closed and both nodes have restarted. The core must tolerate all
 //! of that. Calls rely on stronger guarantees, so they always behave as on TCP.
+//!
+//! With limited bandwidth, entries, chunks and calls queue on their link, and all other packets overtake them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use raftline::base::rng::Rng;
-use raftline::raft::{Envelope, Index, Term};
+use raftline::raft::{Envelope, Index, Message, Term};
 use raftline::transport::{Claim, Report};
 
 /// A packet in flight.
@@ -43,7 +45,25 @@ pub enum Body {
     StateHash(Index, u64),
     Report(Report),
     /// A placeholder for the body that [`Network::next_in_order`] returns on arrival.
-    Next,
+    /// It names the lane: `true` if the body had to queue.
+    Next(bool),
+}
+
+impl Body {
+    /// The size of the payload, if the transport sends this in its bulk lane.
+    fn bulk_bytes(&self) -> Option<usize> {
+        match self {
+            Body::Message(envelope) => match &envelope.message {
+                Message::AppendEntries(append) => {
+                    Some(append.entries.iter().map(|entry| entry.size_bytes()).sum())
+                }
+                Message::InstallSnapshot(install) => Some(install.data.len()),
+                _ => None,
+            },
+            Body::Call { order, .. } => Some(order.len()),
+            _ => None,
+        }
+    }
 }
 
 /// The network behaviour of one run.
@@ -85,19 +105,23 @@ struct Call {
 
 pub struct Network {
     pub style: Style,
+    /// The bandwidth of each link, if it is limited.
+    pub bytes_per_second: Option<u64>,
+    /// When the bulk lane of each link is empty.
+    busy_until: BTreeMap<(u64, u64), u64>,
     /// Links, as (from, to), that deliver nothing.
     cut: BTreeSet<(u64, u64)>,
     /// Keyed by dialer and dialed node.
     connections: BTreeMap<(u64, u64), Connection>,
     connections_made: u64,
-    /// When the last message of an ordered link arrives.
-    last_arrival: BTreeMap<(u64, u64), u64>,
+    /// When the last message of an ordered link arrives, and the last that had to queue.
+    last_arrival: BTreeMap<(u64, u64, bool), u64>,
     /// By caller and sequence.
     calls: BTreeMap<(u64, u64), Call>,
     /// Connections that no longer send calls.
     stalled: BTreeSet<u64>,
-    /// Ordered bodies in flight, by connection and sender. Each arriving packet delivers the oldest.
-    in_order: BTreeMap<(u64, u64), VecDeque<Body>>,
+    /// Ordered bodies in flight, by connection, sender and lane. Each arriving packet delivers the oldest.
+    in_order: BTreeMap<(u64, u64, bool), VecDeque<Body>>,
     /// A sample of past messages for replay, in runs that allow duplicates.
     said: VecDeque<Packet>,
 }
@@ -121,6 +145,8 @@ impl Network {
         };
         Network {
             style,
+            bytes_per_second: None,
+            busy_until: BTreeMap::new(),
             cut: BTreeSet::new(),
             connections: BTreeMap::new(),
             connections_made: 0,
@@ -133,22 +159,16 @@ impl Network {
     }
 
     /// Queues a body for ordered delivery on a connection.
-    pub fn send_in_order(&mut self, connection: u64, from: u64, body: Body) {
-        self.in_order
-            .entry((connection, from))
-            .or_default()
-            .push_back(body);
+    pub fn send_in_order(&mut self, lane: (u64, u64, bool), body: Body) {
+        self.in_order.entry(lane).or_default().push_back(body);
     }
 
     /// Removes the oldest body in flight on a connection. There is one per packet.
-    pub fn next_in_order(&mut self, connection: u64, from: u64) -> Body {
-        let queue = self
-            .in_order
-            .get_mut(&(connection, from))
-            .expect("something under way");
+    pub fn next_in_order(&mut self, lane: (u64, u64, bool)) -> Body {
+        let queue = self.in_order.get_mut(&lane).expect("something under way");
         let body = queue.pop_front().expect("something under way");
         if queue.is_empty() {
-            self.in_order.remove(&(connection, from));
+            self.in_order.remove(&lane);
         }
         body
     }
@@ -183,11 +203,24 @@ impl Network {
         }
     }
 
+    /// Queues a body for the link's bandwidth and returns when it is transmitted, unless it need not queue.
+    pub fn transmit(&mut self, now: u64, link: (u64, u64), body: &Body) -> Option<u64> {
+        let (rate, bytes) = (self.bytes_per_second?, body.bulk_bytes()? as u64);
+        let busy_until = self.busy_until.entry(link).or_default();
+        *busy_until = now.max(*busy_until) + bytes * 1_000_000 / rate;
+        Some(*busy_until)
+    }
+
     /// The arrival times of a message sent now: none if it is lost, two if it is duplicated.
-    pub fn arrivals(&mut self, now: u64, from: u64, to: u64, rng: &mut Rng) -> Vec<u64> {
+    pub fn arrivals(&mut self, now: u64, (from, to): (u64, u64), body: &Body, rng: &mut Rng) -> Vec<u64> {
+        let transmitted = self.transmit(now, (from, to), body);
+        let now = transmitted.unwrap_or(now);
         let at = now + self.delay_us(rng);
         if self.style.is_tcp {
-            let last = self.last_arrival.entry((from, to)).or_default();
+            let last = self
+                .last_arrival
+                .entry((from, to, transmitted.is_some()))
+                .or_default();
             *last = at.max(*last + 1);
             return vec![*last];
         }
@@ -204,6 +237,11 @@ impl Network {
 
     pub fn cut(&mut self, from: u64, to: u64) {
         self.cut.insert((from, to));
+    }
+
+    /// Makes the bandwidth unlimited, without letting new packets overtake those that are queued.
+    pub fn lift_bandwidth_limit(&mut self) {
+        self.bytes_per_second = self.bytes_per_second.and(Some(u64::MAX));
     }
 
     pub fn heal(&mut self) {

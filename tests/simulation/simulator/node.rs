@@ -13,8 +13,7 @@ use raftline::node::{
     MachineOptions, Now, Settings, Stamp, Submission,
 };
 use raftline::raft::{
-    self, Addresses, Batch, EntryId, Envelope, Index, Membership, NodeId, Raft, SnapshotHeader, Term, Ticks,
-    Window,
+    self, Addresses, Batch, EntryId, Envelope, Index, Membership, NodeId, SnapshotHeader, Term, Ticks, Window,
 };
 use raftline::storage::{Committed, JoinRecord};
 use raftline::transport::{CallError, Claim, Members, Profile, Refusal, Release, Report};
@@ -222,17 +221,19 @@ impl From<Submission> for Requests {
 pub struct Effects {
     list: Vec<Effect>,
     cluster_id: [u8; 16],
-    /// Slow entries, each with the number of event loop iterations until it is done. The replica polls every
-    /// millisecond meanwhile.
+    /// Slow entries, each with the time at which it is done. The replica polls every millisecond meanwhile.
     entries: Vec<(u64, Box<dyn FnOnce() + Send>)>,
     entries_started: u64,
+    now_us: u64,
+    /// How long the next slow entry takes, unless that is random.
+    entry_us: Option<u64>,
 }
 
 impl Effects {
-    fn advance_entries(&mut self) {
-        self.entries.iter_mut().for_each(|(left, _)| *left -= 1);
+    fn advance_entries(&mut self, now_us: u64) {
+        self.now_us = now_us;
         self.entries
-            .extract_if(.., |(left, _)| *left == 0)
+            .extract_if(.., |(done_at, _)| *done_at <= now_us)
             .for_each(|(_, job)| job());
     }
 }
@@ -259,16 +260,23 @@ impl Host for Effects {
     fn adopt_snapshot(&mut self, committed: Committed, drop_upto: EntryId) {
         self.list.push(Effect::Disk(Job::Adopt(committed, drop_upto)));
     }
+    fn mark_applied(&mut self, last: EntryId) {
+        self.list.push(Effect::Disk(Job::MarkApplied(last)));
+    }
     fn measure_free_space(&mut self) {
         self.list.push(Effect::Disk(Job::MeasureFreeSpace));
     }
     fn run_entry(&mut self, job: Box<dyn FnOnce() + Send>) {
         self.entries_started += 1;
         let mut rng = Rng::new(u128::from_be_bytes(self.cluster_id) as u64 ^ self.entries_started);
-        match rng.below(256) {
-            0 => self.entries.push((1 + rng.below(1000), job)),
-            1..32 => self.entries.push((1 + rng.below(30), job)),
-            _ => job(),
+        let random_us = match rng.below(256) {
+            0 => rng.below(1_000_000),
+            1..32 => rng.below(30_000),
+            _ => 0,
+        };
+        match self.entry_us.unwrap_or(random_us) {
+            0 => job(),
+            us => self.entries.push((self.now_us + us, job)),
         }
     }
     fn discard(&mut self, _: Garbage) {}
@@ -391,6 +399,10 @@ pub struct Node {
     pub required_level: u32,
     /// An upper limit on the reported free space.
     pub free_bytes_max: u64,
+    /// The `node.priority` of its next process.
+    pub priority: u32,
+    /// If set, each slow entry after this index takes this many microseconds, and earlier ones take no time.
+    pub entry_cost: Option<(Index, u64)>,
 }
 
 /// The true duration of `us` measured on the slowest clock.
@@ -440,6 +452,8 @@ impl Node {
             version: Version::Current,
             required_level: 1,
             free_bytes_max: u64::MAX,
+            priority: 0,
+            entry_cost: None,
         }
     }
 
@@ -452,12 +466,13 @@ impl Node {
         may_crash: bool,
         rng: &mut Rng,
     ) -> Result<(), String> {
+        let (loaded, resume) = self.disk.open(self.bootstrap.clone(), may_crash, rng)?;
         let Loaded {
             storage,
             identity,
             mut recovered,
             store,
-        } = self.disk.open(self.bootstrap.clone(), may_crash, rng)?;
+        } = loaded;
         self.disk.run(storage);
         self.boot += 1;
         if self.life > 0 && self.incarnation == 0 {
@@ -473,7 +488,7 @@ impl Node {
             promises_lease: self.promises_lease,
             ..raft_options(setup, self.id, rng.next_u64())
         };
-        let raft = Raft::new(raft_options, recovered, now.ticks);
+        let raft = resume(raft_options, recovered, now.ticks);
         self.adopt_members(Members::of(&raft, raft.membership().clone()));
         let options = MachineOptions {
             cluster_name: "simulation".into(),
@@ -493,16 +508,10 @@ impl Node {
             cluster_id: u128::from(rng.next_u64()).to_be_bytes(),
             ..Effects::default()
         };
-        let mut settings = Settings::default();
-        settings.max_feature_level = (self.version != Version::Current)
-            .then_some(1)
-            .or(setup.max_feature_level);
-        // Most nodes take snapshots often, whatever the size of the state.
-        settings.fixed_snapshot_interval = !raft.id().0.is_multiple_of(3);
         self.required_level = 1;
         self.process = Some(Process {
             machine: Machine::new(options, raft, store, now)
-                .with_settings(settings)
+                .with_settings(self.settings(setup))
                 .with_joining(joining),
             effects,
             done: vec![Done::FreeSpace(self.free_bytes_max)],
@@ -512,6 +521,17 @@ impl Node {
             turn_at: u64::MAX,
         });
         Ok(())
+    }
+
+    fn settings(&self, setup: &Setup) -> Settings {
+        let mut settings = Settings::default();
+        settings.max_feature_level = (self.version != Version::Current)
+            .then_some(1)
+            .or(setup.max_feature_level);
+        // Most nodes take snapshots often, whatever the size of the state.
+        settings.fixed_snapshot_interval = !self.id.is_multiple_of(3);
+        settings.priority = self.priority;
+        settings
     }
 
     fn resume_joining(&mut self, knows_cluster: bool, recovered: &mut raft::Recovered) -> Option<Joining> {
@@ -600,7 +620,9 @@ impl Node {
         let process = self.process.as_mut().expect("a process");
         let Process { machine, effects, .. } = process;
         machine.tick(now);
-        effects.advance_entries();
+        effects.advance_entries(now_us);
+        let cost = |(after, us)| if machine.applied().0 >= after { us } else { 0 };
+        effects.entry_us = self.entry_cost.map(cost);
         for done in process.done.drain(..) {
             match done {
                 Done::Persisted => machine.on_persisted(),

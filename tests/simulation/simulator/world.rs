@@ -5,15 +5,16 @@
 //! every reply that it has sent.
 //!
 //! `faults` injects the faults, `operator` changes the membership meanwhile, and `twists` adds rare scenarios.
-//! `joining` is a shorter kind of run, for `cluster.auto_join`.
+//! `readiness` adds a last phase on a stable network. `joining` is a shorter kind of run, for `cluster.auto_join`.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::OccupiedEntry;
 
 use raftline::base::rng::Rng;
-use raftline::node::SnapshotEvent;
+use raftline::node::{Answer, AnyOperation, SnapshotEvent};
 use raftline::raft::{Envelope, Message, NodeId, RoleName, Term};
 use raftline::transport::{CallError, Members, Refusal, Release};
+use tokio::sync::mpsc;
 
 use crate::simulator::checker::{self, Checker};
 use crate::simulator::clients::Clients;
@@ -25,11 +26,13 @@ use support::linearizable::Outcome;
 
 mod faults;
 mod feeds;
+mod fields;
 mod forwarding;
 mod groups;
 mod jobs;
 mod joining;
 mod operator;
+mod readiness;
 mod redelivery;
 mod time;
 mod twists;
@@ -38,11 +41,13 @@ mod uneven;
 use faults::Fault;
 pub(super) use faults::Theme;
 use feeds::Readers;
+use fields::Fields;
 use forwarding::Forwarding;
 use groups::Groups;
 use jobs::Jobs;
 use joining::Joins;
 use operator::Operator;
+use readiness::Readiness;
 use time::Timekeeping;
 use twists::Twists;
 use uneven::Uneven;
@@ -103,6 +108,8 @@ enum Event {
     Job,
     /// A client of the consumer group sends a request.
     GroupRequest,
+    /// A client sets hash fields with TTLs.
+    SetFields,
     Fault,
     /// A follow-up to an earlier fault, on this node.
     Strike(Fault, u64),
@@ -167,6 +174,14 @@ pub struct Report {
     pub jobs: usize,
     /// Stream entries that the consumers of a group received.
     pub deliveries: usize,
+    /// Hash fields that expired.
+    pub expired_fields: usize,
+    /// Starts that applied a part of the log while reading it.
+    pub replays: usize,
+    /// Requests that nodes served after they had reported ready.
+    pub probes: usize,
+    /// Restarted voters that became the leader by their priority.
+    pub takeovers: usize,
     /// Keys for which the linearizability search reached its step limit.
     pub undecided: usize,
     /// A hash of all events and their times.
@@ -193,6 +208,8 @@ struct World {
     readers: Readers,
     jobs: Jobs,
     groups: Groups,
+    fields: Fields,
+    readiness: Readiness,
     forwarding: Forwarding,
     joins: Joins,
     /// The faults enabled in this run.
@@ -244,15 +261,21 @@ impl World {
         let mut rng = Rng::new(Rng::new(seed).next_u64() ^ nodes);
         let theme = Theme::any(&mut rng);
         let twists = Twists::new(seed, nodes);
+        let readiness = Readiness::new(seed);
         let setup = Setup {
             disks_tell_space: twists.has_lasting(),
-            apply_written_bytes: twists.apply_written_bytes(),
+            apply_written_bytes: readiness
+                .apply_written_bytes()
+                .unwrap_or(twists.apply_written_bytes()),
             // As during an upgrade that keeps a rollback possible.
-            max_feature_level: seed.is_multiple_of(4).then_some(2),
+            max_feature_level: seed
+                .is_multiple_of(4)
+                .then_some(2)
+                .or(seed.is_multiple_of(5).then_some(3)),
             ..Setup::any(theme, &mut rng)
         };
-        let groups = Groups::new(seed, setup.max_feature_level.is_none());
-        let jobs = Jobs::new(seed, setup.max_feature_level.is_none());
+        let groups = Groups::new(seed, setup.max_feature_level != Some(2));
+        let jobs = Jobs::new(seed, setup.max_feature_level != Some(2));
         let faults = theme.some_faults(&mut rng);
         let fault_pause_us = theme.pause_us(setup.election_timeout_ms, &mut rng);
         let list: BTreeMap<u64, Node> = (1..=nodes)
@@ -277,6 +300,8 @@ impl World {
             readers: Readers::new(seed),
             jobs,
             groups,
+            fields: Fields::new(seed),
+            readiness,
             forwarding: Forwarding::new(theme, &mut rng),
             joins: Joins::default(),
             faults,
@@ -315,6 +340,8 @@ impl World {
         self.at(SWEEP_US, Event::Sweep);
         self.begin_twists();
         self.begin_jobs();
+        self.begin_fields();
+        self.begin_readiness();
         self.begin_uneven();
         self.begin_timekeeping();
     }
@@ -455,6 +482,7 @@ impl World {
             Event::Fault => self.on_fault(),
             Event::Job => self.on_job(),
             Event::GroupRequest => self.on_group_request(),
+            Event::SetFields => self.on_set_fields(),
             Event::Strike(fault, id) => self.strike(fault, id, id),
             Event::Operate => self.on_operate(),
             Event::Folders => self.on_folders(),
@@ -717,15 +745,17 @@ impl World {
         };
         self.say_sent(&envelope);
         self.check_readable(&envelope);
+        self.readiness.on_send(&envelope);
+        let body = Body::Message(envelope);
         let (boot, lives) = (self.nodes[&to].boot, self.lives(from, to));
-        for time in self.network.arrivals(self.now, from, to, &mut self.rng) {
+        for time in self.network.arrivals(self.now, (from, to), &body, &mut self.rng) {
             let packet = Packet {
                 from,
                 to,
                 boot,
                 lives,
                 connection,
-                body: Body::Message(envelope.clone()),
+                body: body.clone(),
             };
             self.network.remember(&packet, &mut self.rng);
             self.at(time, Event::Arrive(Box::new(packet)));
@@ -744,10 +774,12 @@ impl World {
     /// Sends a body in order. It is lost only with its connection.
     fn dispatch(&mut self, from: u64, to: u64, connection: u64, body: Body) {
         let (boot, lives) = (self.nodes[&to].boot, self.lives(from, to));
-        let time = self.now
+        let transmitted = self.network.transmit(self.now, (from, to), &body);
+        let time = transmitted.unwrap_or(self.now)
             + self.network.delay_us(&mut self.rng)
             + self.forwarding.extra_delay_us(self.now, &mut self.rng);
-        self.network.send_in_order(connection, from, body);
+        self.network
+            .send_in_order((connection, from, transmitted.is_some()), body);
         self.at(
             time,
             Event::Arrive(Box::new(Packet {
@@ -756,7 +788,7 @@ impl World {
                 boot,
                 lives,
                 connection,
-                body: Body::Next,
+                body: Body::Next(transmitted.is_some()),
             })),
         );
     }
@@ -773,7 +805,7 @@ impl World {
         };
         self.disturb_call(from, to);
         // Occasionally the socket stalls until the connection closes.
-        if self.rng.one_in(200) && self.network.stall(connection) {
+        if !self.readiness.is_stable && self.rng.one_in(200) && self.network.stall(connection) {
             let (number, by) = (connection, None);
             self.after(MS, 1000 * MS, Event::Break { from, to, number, by });
         }
@@ -823,7 +855,7 @@ impl World {
             return;
         }
         let body = match packet.body {
-            Body::Next => self.network.next_in_order(connection, from),
+            Body::Next(is_bulk) => self.network.next_in_order((connection, from, is_bulk)),
             body => body,
         };
         if !is_same {
@@ -862,7 +894,7 @@ impl World {
                 self.say_report(from, to, &report);
                 Input::Report(from, report)
             }
-            Body::Next => unreachable!("it was taken out"),
+            Body::Next(_) => unreachable!("it was taken out"),
         };
         self.input(to, input);
     }
@@ -1054,6 +1086,17 @@ impl World {
     }
 
     // --- clients
+
+    /// Submits one request to a node's current process. The channel closes if there is none.
+    fn submit(&mut self, node: u64, operation: AnyOperation) -> mpsc::UnboundedReceiver<Answer> {
+        let (answers, inbox) = mpsc::unbounded_channel();
+        if let Some(process) = &mut self.node(node).process {
+            let requests = vec![(0, operation)];
+            process.submissions.push(Requests { requests, answers });
+            self.wake_soon(node);
+        }
+        inbox
+    }
 
     fn on_client(&mut self, n: usize) {
         if self.is_over {
@@ -1271,6 +1314,7 @@ impl World {
         self.say(Mark::World, |_| "the faults stop".into());
         self.is_calm = true;
         self.network.heal();
+        self.network.lift_bandwidth_limit();
         let style = &mut self.network.style;
         style.delay_us = (50, 500);
         (style.late_one_in, style.lost_one_in, style.twice_one_in) = (0, 0, 0);
@@ -1417,6 +1461,7 @@ impl World {
         let waits_us = 2 * self.setup.request_timeout_ms * MS + operator::PROMOTION_US;
         let end = self.now + 5 * timeout_us + waits_us;
         let (members, term) = (self.members(), self.newest_term());
+        let priority = self.leader_priority();
         loop {
             self.run_until(self.now + 50 * MS);
             let late = members.iter().filter(|id| !self.has_settled(**id));
@@ -1436,11 +1481,22 @@ impl World {
             );
         }
         self.run_until(self.now + 3 * timeout_us);
+        if self.newest_term() != term {
+            // A preferred voter may be taking over.
+            self.run_until(self.now + timeout_us);
+            if self.leader_priority() > priority {
+                return self.agree();
+            }
+        }
         assert!(
             self.newest_term() == term,
             "removed nodes disturb nobody: from {term} to {}, while nothing goes wrong",
             self.newest_term()
         );
+    }
+
+    fn leader_priority(&self) -> u32 {
+        self.newest_leader().map_or(0, |id| self.nodes[&id].priority)
     }
 
     fn newest_term(&self) -> Term {
@@ -1465,9 +1521,11 @@ impl World {
         self.await_jobs_of_non_members();
         self.agree();
         self.settle_jobs();
+        let expired_fields = self.check_fields();
         let members = self.members();
         self.readers.check(&mut self.nodes, &members);
         let (jobs, deliveries) = (self.check_jobs(), self.check_groups());
+        self.check_readiness();
         self.clients.give_up(self.now);
         let mut history = std::mem::take(&mut self.clients.history);
         let node = &self.nodes[&self.members()[0]];
@@ -1486,6 +1544,10 @@ impl World {
             undecided: 0,
             jobs,
             deliveries,
+            expired_fields,
+            replays: self.nodes.values().map(|node| node.disk.replays as usize).sum(),
+            probes: self.readiness.served,
+            takeovers: self.readiness.takeovers,
             digest: self.digest ^ machine.applied().1,
         };
         self.operator.check_changes(&self.checker.memberships);

@@ -32,8 +32,13 @@ fn run_seeds(nodes: u64, seeds: Range<u64>) {
     };
     let count = seeds.end - seeds.start;
     let (mut done, mut all, mut undecided, mut jobs, mut deliveries) = (0, 0, 0, 0, 0);
-    for seed in seeds {
-        let report = run(seed, nodes);
+    let reports: Vec<Report> = seeds.map(|seed| run(seed, nodes)).collect();
+    let has = |wanted: fn(&Report) -> usize| count < 150 || reports.iter().any(|report| wanted(report) > 0);
+    assert!(has(|report| report.expired_fields), "no hash field expired");
+    assert!(has(|report| report.replays), "no start replayed its log");
+    assert!(has(|report| report.probes), "no ready node was probed");
+    assert!(has(|report| report.takeovers), "no preferred voter took over");
+    for report in &reports {
         done += report.done;
         jobs += report.jobs;
         deliveries += report.deliveries;

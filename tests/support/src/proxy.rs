@@ -50,6 +50,8 @@ struct State {
     connections: Vec<Arc<Connection>>,
     /// The total number of connections made, by dialer and dialed node.
     dialed: HashMap<Direction, u64>,
+    /// The total number of bytes read from the source of each link.
+    sent_bytes: HashMap<Direction, u64>,
     rng: Rng,
     /// A bit is flipped in the next occurrence of these bytes.
     to_corrupt: Option<Vec<u8>>,
@@ -93,6 +95,7 @@ impl Proxy {
             links: HashMap::new(),
             connections: vec![],
             dialed: HashMap::new(),
+            sent_bytes: HashMap::new(),
             rng: Rng::with_seed(7),
             to_corrupt: None,
         };
@@ -173,6 +176,16 @@ impl Proxy {
             connection.dangling.store(true, Ordering::SeqCst);
             let _ = connection.dialer.shutdown(Shutdown::Both);
         }
+    }
+
+    /// The total number of bytes that `from` has sent to `to`, including those that have not arrived yet.
+    pub fn sent_bytes(&self, from: u64, to: u64) -> u64 {
+        self.shared
+            .lock()
+            .sent_bytes
+            .get(&(from, to))
+            .copied()
+            .unwrap_or(0)
     }
 
     /// The total number of connections from `from` to `to` that sent a handshake.
@@ -301,6 +314,7 @@ impl Shared {
     fn take(&self, connection: &Connection, way: Way, spread: Duration, chunks: &SyncSender<Chunk>) {
         let mut buffer = vec![0; CHUNK_BYTES];
         while let Ok(count @ 1..) = connection.source(way).read(&mut buffer) {
+            *self.lock().sent_bytes.entry(connection.link(way)).or_default() += count as u64;
             let due = Instant::now() + self.link(connection.link(way)).delay + spread;
             if chunks.send((due, buffer[..count].to_vec())).is_err() {
                 break;

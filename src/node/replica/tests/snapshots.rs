@@ -220,7 +220,10 @@ fn the_log_kept_for_a_follower_is_released_when_that_follower_is_gone() {
     world.cut = vec![gone];
     world.fill(leader, 100);
     let timeout_ms = 500;
+    world.cut.clear();
+    world.loses = |envelope| matches!(envelope.message, raft::Message::InstallSnapshot(_));
     world.pass(timeout_ms + 100);
+    world.cut = vec![gone];
     world.fill(leader, 100);
     let status = world.machine(leader).status();
     let kept = status.last_index.0 - status.first_index.0;
