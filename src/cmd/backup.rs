@@ -1,37 +1,37 @@
 //! `raftline backup`: writes the state of a running cluster to a file or to standard output.
 //!
 //! One node streams a point-in-time view of its state, and each chunk is written as it arrives. Neither side holds a
-//! second copy in memory, and writes continue. With `--until`, the state is rebuilt from a data directory instead.
+//! second copy in memory, and writes continue. With `--data-dir`, the state is rebuilt from a data directory instead.
 
 use std::io::{self, IsTerminal, Stdout};
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, anyhow};
 use clap::Args;
 use indicatif::{HumanBytes, HumanCount};
 
-use super::remote::{Affinity, Head, Link, Reply, Request, request};
+use super::offline::load_state;
+use super::remote::{Affinity, Download, Link, Request, request};
 use super::rewind::{Until, state_until};
-use super::{Failure, NodeArguments, progress, retention, runtime, say, warn};
+use super::{Failure, NodeArguments, progress, retention, runtime, say, survivor, warn};
 use crate::base::words::counted;
+use crate::kv::Import;
 use crate::net::TlsClient;
 use crate::raft::Index;
 use crate::storage::{BackupStream, BackupWriter, DiskError};
 
-/// How long a node may be silent. It scans the whole state before it sends the first chunk.
-const TIMEOUT: Duration = Duration::from_secs(300);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-
-const NO_STATE: &str =
-    "unexpected reply to RAFT BACKUP; check that this is a raftline node of a compatible version";
 
 /// Arguments of `raftline backup`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 The backup is a consistent, checksummed copy of all keys. It is written under a temporary name, and replaces FILE
 only once it is complete and synced to disk. If FILE is -, it goes to standard output; check the exit code.
+
+With --stale, it needs no quorum. It holds the state after the whole log of the most up-to-date node in --addr, or of
+the stopped node in --data-dir. Writes that reached only other nodes are missing.
 
 With --data-dir and --until, it holds an earlier state instead, rebuilt from the history of a running or stopped
 node. This needs no connection, but as much memory as the data. STATUS shows how far back the history reaches.
@@ -40,6 +40,7 @@ Examples:
   raftline backup --addr 10.0.0.1,10.0.0.2 monday.raftline
   raftline backup - | gzip > monday.raftline.gz
   raftline backup --dir backups --keep 7
+  raftline backup --stale --addr 10.0.0.3 rescued.raftline
   raftline backup --data-dir /var/lib/raftline --until 10m before.raftline
   raftline inspect monday.raftline
   raftline restore monday.raftline --data-dir /var/lib/raftline")]
@@ -55,11 +56,15 @@ pub(super) struct Arguments {
     /// After a successful backup, delete all but the newest N that --dir has written; one from before a loss is kept
     #[arg(long, value_name = "N", requires = "dir")]
     keep: Option<NonZeroUsize>,
-    /// Read the history in this data directory, without connecting to the cluster
-    #[arg(long, value_name = "DIR", requires = "until", conflicts_with = "dir")]
+    /// Save a node's own state, without a quorum
+    #[arg(long, group = "point", conflicts_with = "dir")]
+    stale: bool,
+    /// For --until or --stale, read this data directory without connecting to the cluster
+    #[arg(long, value_name = "DIR", requires = "point", conflicts_with = "dir")]
     data_dir: Option<PathBuf>,
     /// Write the state as of a revision, a time (RFC 3339) or an age such as 10m
     #[arg(long, value_name = "WHEN", requires = "data_dir", conflicts_with = "dir", value_parser = Until::parse)]
+    #[arg(group = "point")]
     until: Option<Until>,
 }
 
@@ -71,10 +76,18 @@ pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
                         the terminal off (docker compose exec -T, or kubectl exec without -t)";
             return Err(Failure::Usage(anyhow!(text)));
         }
-        return match arguments.data_dir.zip(arguments.until) {
-            Some((data_dir, until)) => back_up_history(&data_dir, until, &file),
-            None => back_up(&arguments.nodes, &file),
-        };
+        match arguments.data_dir {
+            Some(data_dir) => back_up_directory(&data_dir, arguments.until, &file)?,
+            None if arguments.stale => back_up_survivor(&arguments.nodes, &file)?,
+            None => back_up(&arguments.nodes, &file)?,
+        }
+        if arguments.stale {
+            warn(
+                "before you restore this backup, make sure that the lost nodes cannot start: a majority of them \
+                 would serve beside the new cluster, and grant the same locks",
+            );
+        }
+        return Ok(());
     };
     let failed =
         |action| move |error| Failure::Work(anyhow!("cannot {action} {}: {error}", directory.display()));
@@ -85,9 +98,18 @@ pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
     retention::prune(directory, &file, keep).map_err(failed("delete old backups in"))
 }
 
-fn back_up_history(data_dir: &Path, until: Until, file: &Path) -> Result<(), Failure> {
-    let spinner = progress::spinner("reading the history");
-    let store = state_until(data_dir, until).context("no backup was made")?;
+fn back_up_survivor(nodes: &NodeArguments, file: &Path) -> Result<(), Failure> {
+    runtime()?.block_on(async {
+        let download = survivor::download(nodes, "backup").await?;
+        Ok(save(download, file).await.context("no backup was made")?)
+    })
+}
+
+/// Without `until`, writes the state after the last entry.
+fn back_up_directory(data_dir: &Path, until: Option<Until>, file: &Path) -> Result<(), Failure> {
+    let spinner = progress::spinner("reading the data directory");
+    let store = until.map_or_else(|| load_state(data_dir), |until| state_until(data_dir, until));
+    let store = store.context("no backup was made")?;
     let mut writer = Output::begin(file, store.applied())?;
     for chunk in store.view().chunks() {
         writer.write_chunk(&chunk)?;
@@ -119,6 +141,9 @@ impl Output {
     }
 
     fn write_chunk(&mut self, chunk: &[u8]) -> anyhow::Result<()> {
+        if let Some(import) = Import::in_chunk(chunk) {
+            warn(import.backup_warning());
+        }
         match self {
             Output::File(writer) => Ok(writer.write_chunk(chunk)?),
             Output::Stdout(stream) => stream.write_chunk(chunk).context(Output::FAILED),
@@ -183,34 +208,22 @@ async fn fetch(
 ) -> anyhow::Result<()> {
     let waiting = progress::spinner("preparing the backup");
     let mut link = Link::open(address, tls, login, CONNECT_TIMEOUT).await?;
-    affinity.verify(&mut link, address, TIMEOUT).await?;
-    link.send(&[request!["RAFT", "BACKUP"]]).await?;
-    let chunks = match link.receive_head(Some(TIMEOUT)).await? {
-        Head::List(len) if len > 2 => len - 2,
-        Head::Reply(Reply::Error(text)) => bail!("{}", String::from_utf8_lossy(&text)),
-        _ => bail!(NO_STATE),
-    };
-    let (applied, keys) = (number(&mut link).await?, number(&mut link).await?);
-    let mut writer = Output::begin(file, applied)?;
+    affinity.verify(&mut link, address, Download::TIMEOUT).await?;
+    let download = Download::start(link, request!["RAFT", "BACKUP"]).await?;
     *has_begun = true;
     drop(waiting);
-    let bar = progress::bar("backing up", chunks as u64);
-    for _ in bar.wrap_iter(0..chunks) {
-        let reply = link.receive(Some(TIMEOUT)).await;
-        match reply.context("the transfer was interrupted")? {
-            Reply::Value(chunk) => writer.write_chunk(&chunk)?,
-            _ => bail!("the node sent an invalid backup chunk"),
-        }
+    save(download, file).await
+}
+
+async fn save(mut download: Download, file: &Path) -> anyhow::Result<()> {
+    let mut writer = Output::begin(file, download.applied)?;
+    let bar = progress::bar("backing up", download.chunks);
+    while let Some(chunk) = download.next_chunk().await? {
+        writer.write_chunk(&chunk)?;
+        bar.inc(1);
     }
     let size_bytes = writer.commit()?;
     drop(bar);
-    report(file, keys, applied, size_bytes);
+    report(file, download.keys, download.applied, size_bytes);
     Ok(())
-}
-
-async fn number(link: &mut Link) -> anyhow::Result<u64> {
-    match link.receive(Some(TIMEOUT)).await? {
-        Reply::Integer(number) => Ok(number.unsigned_abs()),
-        _ => bail!(NO_STATE),
-    }
 }

@@ -23,6 +23,7 @@ mod retention;
 mod rewind;
 mod serve;
 mod status;
+mod survivor;
 mod transfer;
 
 use std::fmt;

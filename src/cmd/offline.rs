@@ -40,6 +40,9 @@ pub(super) fn load_state(path: &Path) -> anyhow::Result<Store> {
     if recovered.recovering {
         bail!("this node lost data and had not finished resyncing; use another node's data directory");
     }
+    if recovered.snapshot.is_none() && recovered.entries.is_empty() {
+        bail!("this node has no data; use another node's data directory");
+    }
     state_after(recovered.snapshot, recovered.entries)
 }
 

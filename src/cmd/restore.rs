@@ -3,18 +3,21 @@
 use std::fs::{self, File};
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, ensure};
 use clap::Args;
 use indicatif::HumanCount;
 
 use super::offline::load_state;
-use super::{Failure, backup_error, progress, tell};
+use super::{Failure, backup_error, progress, tell, warn};
 use crate::base::words::counted;
 use crate::kv::Store;
-use crate::node::write_snapshot;
+use crate::node::{seed_state, write_snapshot};
 use crate::raft::Index;
-use crate::storage::{seed, seed_header};
+use crate::storage::{lock_unused, seed, seed_header};
+
+const CLOCK_TOLERANCE: Duration = Duration::from_secs(2);
 
 /// Arguments of `raftline restore`.
 #[derive(Debug, Args)]
@@ -22,11 +25,11 @@ use crate::storage::{seed, seed_header};
 Creates the data directory for one node of a new cluster. Restore the same file on every node before starting any of
 them, and use one release throughout. As for any new cluster, `cluster.members` defines the members.
 
-Each restore creates a new cluster, which rejects the nodes of earlier restores. If clients have used a cluster restored
-from this file before, pass `--generation 2` (then 3, and so on), so that they do not see the same revisions twice.
+Each restore creates a new cluster, which rejects the nodes of earlier ones. Its revisions, fencing tokens and lease IDs
+start at the current time in microseconds, above those of any earlier cluster.
 
-If a majority of the nodes is permanently lost, stop a surviving node and use its data directory instead of a backup.
-Choose the node whose last entry has the highest term, then the highest index, as shown by `raftline inspect`.
+First make sure that the old cluster's nodes cannot start: a majority of them would serve beside the new cluster. If a
+majority is permanently lost, `raftline backup --stale` saves the state of a survivor.
 
 Example, on each machine:
   raftline restore monday.raftline --data-dir /var/lib/raftline
@@ -38,7 +41,7 @@ pub(super) struct Arguments {
     /// The new data directory; created if missing; must not contain a node's data
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// Numbers the clusters restored from this file; use the same value on every node
+    /// Keeps this restore apart from others of the same file; if given, use the same value on every node
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     generation: u32,
 }
@@ -59,9 +62,19 @@ fn restore(arguments: &Arguments) -> anyhow::Result<u64> {
         true => load_stdin(&arguments.data_dir).context("cannot restore from standard input")?,
         false => load_state(&arguments.file)?,
     };
-    let store = store.for_new_cluster(arguments.generation);
-    // The first leader generates the id, so that two restores of one backup are different clusters.
-    let store = store.without_cluster_id();
+    if let Some(import) = store.import() {
+        warn(import.backup_warning());
+    }
+    let saved_at = UNIX_EPOCH + Duration::from_millis(store.unix_ms(store.time_ms()));
+    let lead = saved_at.duration_since(SystemTime::now()).unwrap_or_default();
+    if lead > CLOCK_TOLERANCE {
+        warn(format_args!(
+            "the backup's last write is {} s ahead of this machine's clock; fencing tokens can repeat if the \
+             nodes start before their clocks have passed the old cluster's",
+            lead.as_secs()
+        ));
+    }
+    let store = seed_state(store, arguments.generation);
     let header = seed_header(Index(store.applied()));
     spinner.set_message(format!("writing {} keys", HumanCount(store.len() as u64)));
     let written = write_snapshot(&seed(&arguments.data_dir)?, &header, &store.view(), || true);
@@ -72,8 +85,7 @@ fn restore(arguments: &Arguments) -> anyhow::Result<u64> {
 /// Reads a backup through a temporary file in the data directory, which may be a container's only writable place.
 fn load_stdin(data_dir: &Path) -> anyhow::Result<Store> {
     ensure!(!io::stdin().is_terminal(), "it is a terminal");
-    // Locks the directory, and fails if it holds a node's data.
-    let _locked = seed(data_dir)?;
+    let _locked = lock_unused(data_dir)?;
     let path = data_dir.join("standard-input.tmp");
     let copied = File::create(&path).and_then(|mut file| io::copy(&mut io::stdin().lock(), &mut file));
     let store = copied

@@ -25,6 +25,8 @@ pub struct Extensions {
     pub max_feature_level: Option<u32>,
     /// `cluster.auto_join`.
     pub(crate) auto_join: bool,
+    /// Whether the file has the heading that every release of `raftline init` has written.
+    pub(crate) is_from_init: bool,
     /// The contents of `cluster.secret_file`.
     pub(crate) join_secret: Option<JoinSecret>,
     /// `storage.fixed_snapshot_interval`: the interval between snapshots does not grow with the state.
@@ -81,6 +83,7 @@ impl Extensions {
             priority,
             allow_unauthenticated_clients: _,
             allow_plaintext_peers: _,
+            is_from_init: _,
             own_member: _,
             user_limits: _,
             user_sources: _,

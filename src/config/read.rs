@@ -177,7 +177,8 @@ fn cluster(source: &mut Source, extensions: &mut Extensions, has_state: bool, po
     );
     let name = source.read(&mut table, "name", NAME, string_if(is_name));
     let join = flag(source, &mut table, "join", false);
-    extensions.auto_join = flag(source, &mut table, "auto_join", false);
+    // Procedures for the bundles of earlier releases add `join` to a file that now has `auto_join`.
+    extensions.auto_join = flag(source, &mut table, "auto_join", false) && !(join && extensions.is_from_init);
     extensions.join_secret = join_secret(source, &mut table);
     let ignores_members = !extensions.auto_join && (join || has_state);
     let members = members(source, &mut table, ignores_members, ports);

@@ -27,7 +27,7 @@ pub use api::{
 };
 #[doc(hidden)]
 pub use api::{AnyBatch, AnyOperation};
-pub(crate) use api::{Browse, CommandCalls, Cursor, Cursors, Inspection, Permit, Resources};
+pub(crate) use api::{Browse, CommandCalls, Cursor, Cursors, Inspection, Permit, Rescue, Resources};
 pub(crate) use api::{InFlight, Task, Tasks, TrackedReads, pending_discards, scan_cursor};
 pub(crate) use cluster::{Replication, SWITCH_MASTER};
 pub use context::{
@@ -49,4 +49,5 @@ pub use runtime::{
     yield_to_requests,
 };
 pub(crate) use scripts::{Report, script_reruns};
+pub(crate) use snapshot::seed_state;
 pub use snapshot::{Filled, Incoming, Outgoing, SnapshotError, Stored, read_snapshot, write_snapshot};

@@ -56,6 +56,7 @@ pub(crate) enum StepDown {
     NoQuorum,
     DiskStalled,
     Removed,
+    Skipped,
 }
 
 impl Raft {

@@ -45,6 +45,7 @@ mod ready;
 mod reconfigure;
 mod recovering;
 mod resend;
+mod skip;
 mod snapshot;
 mod throttle;
 mod types;

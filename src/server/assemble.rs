@@ -274,6 +274,7 @@ fn node_settings(extensions: &Extensions) -> node::Settings {
         fixed_snapshot_interval: extensions.fixed_snapshot_interval,
         history: extensions.history,
         auto_join: extensions.auto_join,
+        founds_unanimously: extensions.is_from_init && !extensions.auto_join,
         join_secret: extensions.join_secret.clone(),
         priority: extensions.priority,
     }

@@ -5,9 +5,10 @@
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use super::datadir::identity::has_node_data;
-use super::datadir::{self, LOG_DIR_NAME, SNAPSHOTS_DIR_NAME, create_dir, list};
+use super::datadir::identity::{self, LogState, has_node_data};
+use super::datadir::{self, SNAPSHOTS_DIR_NAME, create_dir, list, sync_dir};
 use super::error::{DiskError, OpenError};
 use super::fs::{FrozenFs, Fs, RealFs, parent_of};
 use super::recovery::must_be_new;
@@ -123,16 +124,34 @@ pub fn open_backup(path: &Path) -> Result<SnapshotReader<FrozenFs>, OpenError> {
 /// # Errors
 /// [`OpenError::NotEmpty`], [`OpenError::Locked`], or the operating system's.
 pub fn seed(dir: &Path) -> Result<Snapshots, OpenError> {
-    let fs = RealFs;
-    create_dir(&fs, dir)?;
-    let snapshots = dir.join(SNAPSHOTS_DIR_NAME);
-    let has_log = !list(&fs, &dir.join(LOG_DIR_NAME))?.is_empty();
-    if has_node_data(dir) || has_log || any_snapshot(&snapshots)?.is_some() {
-        return Err(OpenError::NotEmpty { dir: dir.into() });
+    let (fs, lock) = (RealFs, lock_unused(dir)?);
+    if has_node_data(dir) {
+        // What remains is like an interrupted first start.
+        let path = identity::path(dir);
+        fs.remove(&path).map_err(DiskError::with("remove", &path))?;
+        sync_dir(&fs, dir, true)?;
     }
-    let lock = datadir::lock(&fs, dir)?;
+    let snapshots = dir.join(SNAPSHOTS_DIR_NAME);
     create_dir(&fs, &snapshots)?;
     Ok(Snapshots::new(fs, snapshots, true, Some(lock)))
+}
+
+/// Creates and locks a data directory. It may exist if its node has only waited, and never stored a vote or an entry.
+pub(crate) fn lock_unused(dir: &Path) -> Result<Arc<<RealFs as Fs>::Lock>, OpenError> {
+    create_dir(&RealFs, dir)?;
+    let lock = datadir::lock(&RealFs, dir);
+    match is_unused(dir) {
+        Ok(true) => lock,
+        Err(error @ OpenError::Disk(_)) => Err(error),
+        Ok(false) | Err(_) => Err(OpenError::NotEmpty { dir: dir.into() }),
+    }
+}
+
+fn is_unused(dir: &Path) -> Result<bool, OpenError> {
+    must_be_new(&FrozenFs, dir)?;
+    let identity = identity::read(&FrozenFs, dir)?;
+    let had_data = identity.is_some_and(|(it, _)| it.cluster_id.is_some() || it.log != LogState::Whole);
+    Ok(!had_data && any_snapshot(&dir.join(SNAPSHOTS_DIR_NAME))?.is_none())
 }
 
 /// Returns the snapshot that [`seed`] put into a data directory, unless a node has already started from it. A directory
@@ -153,7 +172,8 @@ fn any_snapshot(dir: &Path) -> Result<Option<PathBuf>, DiskError> {
 mod tests {
     use super::super::{Options, Storage};
     use super::*;
-    use crate::raft::NodeId;
+    use crate::raft::{Batch, HardState, NodeId};
+    use crate::storage::datadir::LOG_DIR_NAME;
 
     fn options(dir: &Path) -> Options {
         Options {
@@ -191,6 +211,35 @@ mod tests {
                 Err(error) => panic!("{error}"),
             }
         }
+    }
+
+    #[test]
+    fn only_a_stopped_node_that_stored_nothing_can_be_seeded() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = |incarnation| {
+            Storage::open(RealFs, &options(dir.path()), incarnation)
+                .unwrap()
+                .0
+        };
+        let mut waiting = open(7);
+        waiting.mark_end(true).unwrap();
+        assert!(matches!(seed(dir.path()), Err(OpenError::Locked { .. })));
+        drop(waiting);
+        seed(dir.path()).unwrap();
+        let mut voter = open(8);
+        assert_eq!(voter.identity().incarnation, 8);
+        let hard_state = Some(HardState {
+            term: Term(1),
+            vote: Some(NodeId(2)),
+        });
+        voter
+            .persist(&Batch {
+                hard_state,
+                ..Batch::default()
+            })
+            .unwrap();
+        drop(voter);
+        assert!(matches!(seed(dir.path()), Err(OpenError::NotEmpty { .. })));
     }
 
     #[test]

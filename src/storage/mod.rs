@@ -43,7 +43,7 @@ use self::recovery::DataDir;
 use self::wal::Wal;
 use crate::raft::{Batch, Entry, EntryId, HardState, Membership, NodeId};
 
-pub(crate) use self::backup::BackupStream;
+pub(crate) use self::backup::{BackupStream, lock_unused};
 pub use self::backup::{BackupWriter, open_backup, seed, seed_header, seed_in};
 pub use self::datadir::identity::{Identity, LogState, has_node_data, is_in_use, owner};
 pub(crate) use self::datadir::identity::{has_cluster_marker, has_data_to_offer, write_cluster_marker};

@@ -40,13 +40,15 @@ impl Shared {
         }
     }
 
-    /// With `cluster.auto_join`, any node of an existing cluster counts, because it need not be an initial member. It
-    /// hangs up as soon as it sees that this node is wiped. Without TLS this is unauthenticated, but an error only
-    /// prevents a founding.
+    /// With `cluster.auto_join` or TLS, any node of an existing cluster counts, because it need not be an initial
+    /// member. It hangs up as soon as it sees that this node is wiped. Without TLS this is unauthenticated, but an
+    /// error only prevents a founding.
     pub(super) fn notice_survivor(&self, peer: &PeerInfo, from: SocketAddr) {
         let is_empty = {
             let state = self.state();
-            state.joins.is_some() && state.cluster_id.is_none() && state.membership.last_log_term() == Term(0)
+            (state.joins.is_some() || self.options.tls.is_some())
+                && state.cluster_id.is_none()
+                && state.membership.last_log_term() == Term(0)
         };
         if is_empty && peer.cluster_id.is_some() && !self.cluster_exists.is_cancelled() {
             tracing::info!(peer = %peer.claim.node_id, %from, "a peer has data, so this node will not found a cluster");

@@ -10,6 +10,9 @@
 //!
 //! The origin identifies the restored state, so a node that starts late can check that it has the same backup. The
 //! term lets a node that has log entries but no id check that they cannot be mistaken for the cluster's own.
+//!
+//! Releases before 0.1.3 do not skip to a higher index after that entry, so they must not share a founding with later
+//! ones. The later ones therefore invert the origin, which also shows in an id whether its cluster skips.
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -32,7 +35,7 @@ impl Restored {
     pub(crate) fn new(index: Index, state_hash: u64) -> Restored {
         let hash = xxh3_64([index.0, state_hash].map(u64::to_be_bytes).as_flattened());
         Restored {
-            origin: hash >> (u64::BITS - ORIGIN_BITS),
+            origin: !hash >> (u64::BITS - ORIGIN_BITS),
             proposed: None,
         }
     }
@@ -44,6 +47,11 @@ impl Restored {
 
     pub(super) fn origin(self) -> u64 {
         self.origin
+    }
+
+    /// Whether the log continues at a higher index after the entry with this id.
+    pub(crate) fn skips_after(self, id: ClusterId) -> bool {
+        origin_of(id) == self.origin
     }
 
     /// The id that this node proposes as the leader of `term`.
@@ -70,7 +78,8 @@ impl Restored {
             return None;
         }
         let prefix = u128::from_be_bytes(id) >> RANDOM_BITS;
-        if prefix >> u32::BITS != u128::from(self.origin) {
+        let older_origin = !self.origin % (1 << ORIGIN_BITS);
+        if ![self.origin, older_origin].contains(&origin_of(id)) {
             return Some(Conflict::Origin);
         }
         // Entries of earlier terms are left by a leader that failed before it committed an id. They cannot win an
@@ -79,6 +88,10 @@ impl Restored {
         let is_behind = last_term < founded_in || (last_term == founded_in && self.proposed.is_none());
         (!is_behind).then_some(Conflict::History)
     }
+}
+
+fn origin_of(id: ClusterId) -> u64 {
+    (u128::from_be_bytes(id) >> (u128::BITS - ORIGIN_BITS)) as u64
 }
 
 /// Why two nodes belong to different clusters.
@@ -108,6 +121,17 @@ mod tests {
             assert_eq!(node.conflict(Term(1), Some(id), None), expected);
         }
         assert_eq!(node.conflict(Term(1), None, None), None);
+    }
+
+    #[test]
+    fn a_node_joins_what_an_older_release_founded_but_founds_nothing_with_it() {
+        let node = Restored::new(Index(9), 7);
+        let origin = xxh3_64([9u64, 7].map(u64::to_be_bytes).as_flattened()) >> 16;
+        let id = Restored { origin, ..node }.cluster_id(Term(2), [1; 16]);
+        assert_eq!(node.conflict(Term(1), None, Some(origin)), Some(Conflict::Origin));
+        assert_eq!(node.conflict(Term(1), Some(id), None), None);
+        assert!(!node.skips_after(id));
+        assert!(node.skips_after(node.cluster_id(Term(2), [1; 16])));
     }
 
     #[test]

@@ -153,3 +153,113 @@ fn the_survivor_of_a_lost_majority_seeds_a_new_cluster() {
     cluster.whole();
     assert_eq!(cluster.call(1, "GET key:99"), Reply::text("99"));
 }
+
+/// Runs a subcommand that must succeed against these nodes.
+fn run_on(cluster: &Cluster, ids: &[u64], arguments: &[&str]) -> String {
+    let addresses: Vec<_> = ids
+        .iter()
+        .map(|id| cluster.client_address(*id).to_string())
+        .collect();
+    let (code, output) = tool(&[arguments, &["--addr", &addresses.join(",")]].concat());
+    assert_eq!(code, Some(0), "{output}");
+    output
+}
+
+fn exported(cluster: &Cluster, id: u64, flags: &[&str]) -> Vec<String> {
+    let output = run_on(cluster, &[id], &[&["export"], flags].concat());
+    output
+        .lines()
+        .filter(|line| line.starts_with('{'))
+        .map(String::from)
+        .collect()
+}
+
+fn state_hash(backup: &Path) -> String {
+    let (_, output) = tool(&["inspect", "--json", text(backup)]);
+    let found: serde_json::Value = serde_json::from_str(&output).unwrap();
+    found["state_hash"].as_str().unwrap().into()
+}
+
+#[test]
+fn a_restarted_survivor_saves_everything_in_its_log() {
+    let mut cluster = Cluster::start(3).flushed();
+    let mut client = cluster.client(cluster.leader());
+    for command in [
+        "ACL SETUSER app on >pw ~* +get",
+        "SET plain 1 PXAT 4102444800001",
+        r##"FUNCTION LOAD "#!lua name=lib\nredis.register_function('f', function() return 1 end)""##,
+        "SELECT 3",
+        "HSET hash field 1",
+        "HPEXPIREAT hash 4102444800002 FIELDS 1 field",
+        "XADD stream 1-1 a b",
+        "XGROUP CREATE stream group 0",
+    ] {
+        wait_for(command, SOON, || {
+            client.call(command).unwrap().code().is_none().then_some(())
+        });
+    }
+    let [whole, stale, stopped] = ["whole", "stale", "stopped"].map(|name| cluster.folder().join(name));
+    let selections = [&[][..], &["--db", "3", "--prefix", "h"]];
+    let exports = selections.map(|flags| exported(&cluster, 3, flags));
+    assert_eq!(exports.each_ref().map(Vec::len), [4, 1]);
+    run_on(&cluster, &[3], &["backup", text(&whole)]);
+    cluster.ids().into_iter().for_each(|id| cluster.kill_9(id));
+    run_on(
+        &cluster,
+        &[3],
+        &[
+            "backup",
+            "--stale",
+            "--data-dir",
+            text(&cluster.data_folder(3)),
+            text(&stopped),
+        ],
+    );
+    assert_eq!(state_hash(&stopped), state_hash(&whole));
+
+    cluster.restart(3);
+    let before = cluster.answering(3);
+    let output = run_on(&cluster, &[1, 2, 3], &["backup", "--stale", text(&stale)]);
+    assert!(output.contains("does not know to be committed"), "{output}");
+    assert_eq!(state_hash(&stale), state_hash(&whole));
+    assert_eq!(
+        selections.map(|flags| exported(&cluster, 3, &[flags, &["--stale"]].concat())),
+        exports
+    );
+    assert_eq!(cluster.answering(3).state_hash, before.state_hash);
+}
+
+#[test]
+fn a_stale_backup_takes_the_longest_log_of_one_cluster() {
+    let (mut cluster, other) = (Cluster::start(5), Cluster::start(1).flushed());
+    cluster.whole();
+    cluster.kill_9(1);
+    cluster.leader_among(&[2, 3, 4, 5]);
+    put(&mut cluster.client(2), "SET late 1");
+    assert_eq!(cluster.call(2, "GET late"), Reply::text("1"));
+    (2..=5).for_each(|id| cluster.kill_9(id));
+    cluster.wipe(3);
+    for id in [1, 2] {
+        cluster.restart(id);
+        cluster.answering(id);
+    }
+    let file = cluster.folder().join("rescued");
+    for (ids, keys) in [(&[1][..], "0 keys"), (&[1, 2], "1 key"), (&[2, 1], "1 key")] {
+        let output = run_on(&cluster, ids, &["backup", "--stale", text(&file)]);
+        assert!(output.contains(keys), "{output}");
+    }
+
+    cluster.kill_9(1);
+    cluster.restart(3);
+    cluster.answering(3);
+    let saved = state_hash(&file);
+    let mixed = format!("{},{}", other.client_address(1), cluster.client_address(2));
+    for (addresses, error) in [
+        (mixed, "another cluster"),
+        (cluster.client_address(3).to_string(), "no data"),
+    ] {
+        let (code, output) = tool(&["backup", "--stale", "--addr", &addresses, text(&file)]);
+        assert!(code == Some(1) && output.contains(error), "{output}");
+    }
+    assert_eq!(state_hash(&file), saved);
+}

@@ -247,3 +247,66 @@ fn a_backup_keeps_redeliver_keys_and_the_unconfirmed_pops() {
         ["jobs", "lost"]
     );
 }
+
+/// A new fencing token and a new lease ID.
+fn issue_tokens(cluster: &Cluster, ids: &[u64]) -> [i64; 2] {
+    let mut client = cluster.client(cluster.leader_among(ids));
+    put(&mut client, "SET lock me");
+    ["REV lock", "LEASE GRANT 60"].map(|command| match client.call(command).unwrap() {
+        Reply::Integer(number) => number,
+        other => panic!("{command}: {other:?}"),
+    })
+}
+
+#[test]
+fn tokens_rise_across_restores_in_any_order() {
+    let mut cluster = Cluster::start(3);
+    let mut files = vec![backup(&cluster, "sunday"), backup(&cluster, "monday")];
+    let mut tokens = Vec::from(issue_tokens(&cluster, &[1, 2, 3]));
+    // The third file is of a restored cluster.
+    for (round, file) in [1, 0, 2, 0].into_iter().enumerate() {
+        stop_all(&mut cluster);
+        restore_and_start(&mut cluster, &[1, 2], &files[file]);
+        tokens.extend(issue_tokens(&cluster, &[1, 2]));
+        // This node is restored only after the others have issued tokens.
+        restore_and_start(&mut cluster, &[3], &files[file]);
+        cluster.whole();
+        assert_eq!(cluster.call(3, "RAFT VERIFY"), Reply::ok());
+        files.push(backup(&cluster, &format!("round-{round}")));
+    }
+    assert!(tokens.is_sorted_by(|a, b| a < b && *b < 1 << 53), "{tokens:?}");
+}
+
+#[test]
+fn a_founding_survives_failed_snapshots_and_a_crash() {
+    let mut cluster = Cluster::start(3);
+    let file = backup(&cluster, "saved");
+    stop_all(&mut cluster);
+    let move_snapshots = |cluster: &Cluster, id, from, to| {
+        let directory = cluster.data_folder(id);
+        fs::rename(directory.join(from), directory.join(to)).unwrap();
+    };
+    for id in [1, 2] {
+        restore_and_start(&mut cluster, &[id], &file);
+        cluster.answering(id);
+        move_snapshots(&cluster, id, "snapshots", "away");
+        cluster.stop(id);
+    }
+    [1, 2].into_iter().for_each(|id| cluster.cont(id));
+    for id in [1, 2] {
+        wait_for_page(&cluster, id, "cannot write a snapshot");
+    }
+    // The next leader commits an entry of a later term after the cluster's id.
+    let leader = cluster.leader_among(&[1, 2]);
+    cluster.kill_9(leader);
+    [1, 2]
+        .into_iter()
+        .for_each(|id| move_snapshots(&cluster, id, "away", "snapshots"));
+    cluster.restart(leader);
+    let [token, _] = issue_tokens(&cluster, &[1, 2]);
+    assert!(token > 1_000_000_000_000_000, "{token}");
+    restore_and_start(&mut cluster, &[3], &file);
+    cluster.whole();
+    assert_eq!(cluster.call(3, "RAFT VERIFY"), Reply::ok());
+    assert_eq!(cluster.call(3, "GET k"), Reply::text("saved"));
+}

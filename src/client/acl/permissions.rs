@@ -257,7 +257,7 @@ impl Permissions {
             | Action::Scan(_)
             | Action::Feed { .. }
             | Action::Transaction(TransactionAction::Watch(_)) => Scope::AllKeys,
-            Action::Backup
+            Action::Backup { .. }
             | Action::Transaction(_)
             | Action::Unfeed
             | Action::Subscription(_)
@@ -315,7 +315,7 @@ impl Permissions {
             Action::Read(read) => self.grants.check_scope(read.scope()),
             Action::Describe(describe) => self.grants.check_scope(Scope::Key(&describe.key)),
             Action::RandomKey => self.grants.check_scope(Scope::AllKeys),
-            Action::Backup => self.grants.check_scope(Scope::Everything),
+            Action::Backup { .. } => self.grants.check_scope(Scope::Everything),
             Action::Connection(ConnectionAction::Select(Selection::Unchecked(db))) => {
                 self.grants.check_database(*db)
             }

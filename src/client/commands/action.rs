@@ -29,7 +29,9 @@ pub(crate) enum Action {
     Scan(ScanStep),
     RandomKey,
     /// RAFT BACKUP.
-    Backup,
+    Backup {
+        is_stale: bool,
+    },
     Feed {
         /// Only keys with this prefix.
         prefix: Bytes,
@@ -201,7 +203,7 @@ impl Action {
             | Action::Range(_)
             | Action::Scan(_)
             | Action::RandomKey
-            | Action::Backup
+            | Action::Backup { .. }
             | Action::Subscription(_)
             | Action::Feed { .. }
             | Action::Administer(Administration::Users(_))

@@ -5,7 +5,7 @@ use std::iter::once;
 use crate::base::address::{is_address, is_unspecified};
 use crate::client::protocol::reply::value;
 use crate::kv::{Error, Reply};
-use crate::node::{Inspection, MembershipChange, Operation, Task};
+use crate::node::{Inspection, MembershipChange, Operation, Rescue, Task};
 use crate::raft::{Addresses, NodeId};
 
 use super::{
@@ -97,8 +97,9 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
     ),
     Subcommand(
         "BACKUP",
-        "",
-        "returns the whole state for raftline backup: its index, its key count, and the data in chunks",
+        "[STALE|POSITION]",
+        "returns the whole state for raftline backup: its index, its key count, and the data in chunks; STALE \
+         needs no quorum, and POSITION shows where this node's log ends",
     ),
     Subcommand(
         "SYNCTIME",
@@ -123,8 +124,19 @@ fn raft(args: &Args<'_>) -> Result<Action, Error> {
         b"REBUILD" => args.expect_len(2).map(|()| Action::operate(Operation::Rebuild)),
         b"SNAPSHOT" => args.expect_len(2).map(|()| Action::operate(Operation::Snapshot)),
         b"SYNCTIME" => args.expect_len(2).map(|()| Action::Operate(Task::SyncTime)),
-        b"BACKUP" => args.expect_len(2).map(|()| Action::Backup),
+        b"BACKUP" => backup(args),
         _ => Err(args.unknown_subcommand()),
+    }
+}
+
+fn backup(args: &Args<'_>) -> Result<Action, Error> {
+    let has = |option: &[u8]| args.len() == 3 && args.bytes(2).eq_ignore_ascii_case(option);
+    if has(b"POSITION") {
+        Ok(Action::Operate(Task::Rescue(Rescue::Position)))
+    } else if has(b"STALE") {
+        Ok(Action::Backup { is_stale: true })
+    } else {
+        args.expect_len(2).map(|()| Action::Backup { is_stale: false })
     }
 }
 

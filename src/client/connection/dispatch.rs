@@ -37,7 +37,7 @@ use crate::kv::{
     Write,
 };
 use crate::node::{
-    Answer, Invalidations, Operation, Outcome, Permit, ReadMode, Report, Stage, Stamp, Task, stopping,
+    Answer, Invalidations, Operation, Outcome, Permit, ReadMode, Report, Rescue, Stage, Stamp, Task, stopping,
 };
 
 pub(super) struct Dispatcher<'a> {
@@ -560,7 +560,8 @@ impl<'a> Dispatcher<'a> {
                 (Continuation::Scan(Box::new((cursor, step))), view(mode))
             }
             Action::RandomKey => (Continuation::RandomKey, view(mode)),
-            Action::Backup => (Continuation::Backup, view(linearizable(mode))),
+            Action::Backup { is_stale: true } => (Continuation::Backup, Task::Rescue(Rescue::State)),
+            Action::Backup { is_stale: false } => (Continuation::Backup, view(linearizable(mode))),
             Action::Feed { prefix, from } => (
                 Continuation::Feed(Box::new(self.session.access().clone())),
                 Task::in_database(db, Operation::Feed { prefix, from, mode }),

@@ -449,7 +449,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             Ok(Action::Transaction(_)) | Err(_) => false,
             Ok(Action::Subscription(ref change)) if !change.subscribes => false,
             // A view pins data that is being overwritten, which may include large values.
-            Ok(Action::Range(_) | Action::Scan(_) | Action::Backup) => self.service.budget.is_over(),
+            Ok(Action::Range(_) | Action::Scan(_) | Action::Backup { .. }) => self.service.budget.is_over(),
             // A large request was received within its own budget.
             Ok(_) => !self.share.is_within_budget() && self.large.is_none(),
         };

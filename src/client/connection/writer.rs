@@ -7,7 +7,7 @@ use std::task::Poll;
 use bytes::{Bytes, BytesMut};
 use futures::poll;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
-use tokio::task::yield_now;
+use tokio::task::{spawn_blocking, yield_now};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::codec::Encoder;
 
@@ -218,6 +218,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
 
     /// Encodes the state as a list of chunks. They are generated twice, because the length comes first.
     async fn put_backup(&mut self, encoding: Encoding, view: HeldView) -> io::Result<()> {
+        let view = match view.has_tail() {
+            true => spawn_blocking(|| view.after_tail()).await?,
+            false => Ok(view),
+        };
+        let view = match view {
+            Ok(view) => view,
+            Err(error) => {
+                encoding.put(&Reply::Error(error), self.output.buffer());
+                return Ok(());
+            }
+        };
         let _pin = self.pin_view(&view);
         let mut count = 2;
         for _ in view.chunks() {

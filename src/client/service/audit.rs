@@ -55,7 +55,7 @@ pub(in crate::client) fn applies_to(action: &Action) -> bool {
     match action {
         Action::Write(mutation) => is_logged(mutation),
         Action::Retryable(_, mutation) => is_logged(mutation),
-        Action::Operate(_) | Action::Backup => true,
+        Action::Operate(_) | Action::Backup { .. } => true,
         Action::Administer(command) => matches!(
             command,
             Administration::KillClients { .. }

@@ -6,7 +6,7 @@ use super::files::Files;
 
 pub(super) fn created(files: &Files, nodes: &[Node]) -> String {
     let mut text = format!(
-        "{}\nThen, on this machine:\n  . {}\n  raftline status\n\n\
+        "{}\nThe cluster forms once all nodes are running. Then, on this machine:\n  . {}\n  raftline status\n\n\
          The password of the user admin is in {ADMIN_FILE}. Clients need {CERTIFICATE_FILE} to verify the nodes.\n\
          Keep the directory, and keep it private: --add and --renew need the CA key in it.",
         start(files, nodes),
@@ -37,7 +37,8 @@ pub(super) fn added(files: &Files, only_node: Option<&Node>, nodes: &[Node], has
     }
     if let Some(Node { id, .. }) = only_node {
         text += &format!(
-            "\nwarning: node {id} started alone, so it would create a second cluster if it lost its data.\n\
+            "\nwarning: node {id} started alone, so without its data it creates a second cluster if no other \
+             node reaches it.\n\
              Add `join = true` under [cluster] in its raftline.toml. This needs no restart."
         );
     }

@@ -12,6 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
 use indicatif::ProgressBar;
+use tokio::runtime::Runtime;
 
 use super::library::{self, Library, and_libraries};
 use super::rdb_writer::FileWriter;
@@ -21,10 +22,10 @@ use super::redis_writer::RedisWriter;
 use super::scan::scan;
 use super::server::{Cluster, Server, Unavailable, databases_with_keys, significant_skew_ms};
 use super::tally::{Tally, keys};
-use super::{backup, jsonl};
-use crate::cmd::remote::{Reply, request};
+use super::{backup, held, jsonl};
+use crate::cmd::remote::{Download, Reply, request};
 use crate::cmd::{
-    DatabaseArgument, Failure, NodeArguments, positive_duration, progress, runtime, tell, warn,
+    DatabaseArgument, Failure, NodeArguments, positive_duration, progress, runtime, survivor, tell, warn,
 };
 use crate::kv::DATABASES_DEFAULT;
 
@@ -39,6 +40,9 @@ type Sink<'a> = &'a mut dyn FnMut(Record) -> Result<()>;
 The export has every key's database, type, value and expiry, and the function libraries. Writes continue while it
 runs. An RDB file and a copy in Redis are point-in-time copies if the user may run RAFT BACKUP; JSON Lines are not.
 A file is replaced only once the export is complete.
+
+With --stale, the export needs no quorum. It reads the same state as `raftline backup --stale`, so the user must be
+allowed to run RAFT BACKUP.
 
 Examples:
   raftline export keys.jsonl
@@ -61,6 +65,9 @@ pub(in crate::cmd) struct Arguments {
     /// Export only the keys that start with this text
     #[arg(long)]
     prefix: Option<OsString>,
+    /// Export the state of the most up-to-date node in --addr, without a quorum
+    #[arg(long)]
+    stale: bool,
     /// Replace existing keys in Redis instead of skipping them
     #[arg(long)]
     overwrite: bool,
@@ -115,9 +122,38 @@ impl Arguments {
     }
 }
 
+/// Where the keys come from.
+enum Origin {
+    Cluster(Box<Cluster>),
+    /// One node's state, for `--stale`.
+    Survivor(Box<Download>, Runtime),
+}
+
+impl Origin {
+    fn open(arguments: &Arguments) -> Result<Origin, Failure> {
+        if arguments.stale {
+            let runtime = runtime()?;
+            let download = runtime.block_on(survivor::download(&arguments.nodes, "export"))?;
+            return Ok(Origin::Survivor(Box::new(download), runtime));
+        }
+        let mut cluster = Cluster::connect_within(&arguments.nodes, "export", arguments.timeout)?;
+        cluster.call(&request!["READ", "quorum"])?;
+        is_empty(&mut cluster).context("nothing was exported")?;
+        Ok(Origin::Cluster(Box::new(cluster)))
+    }
+
+    /// Without a quorum there is no cluster time, so this machine's clock applies.
+    fn clock_offset_ms(&mut self) -> Result<Option<i64>> {
+        match self {
+            Origin::Cluster(cluster) => cluster.clock_offset_ms(),
+            Origin::Survivor(..) => Ok(Some(0)),
+        }
+    }
+}
+
 /// The keys to export.
 struct Source<'a> {
-    cluster: Cluster,
+    origin: Origin,
     prefix: &'a [u8],
     /// `None` for all.
     database: Option<u32>,
@@ -127,15 +163,13 @@ struct Source<'a> {
 
 pub(in crate::cmd) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let url = arguments.url().context("export").map_err(Failure::Usage)?;
-    let mut source = Source {
-        cluster: Cluster::connect_within(&arguments.nodes, "export", arguments.timeout)?,
+    let source = Source {
+        origin: Origin::open(arguments)?,
         prefix: arguments.prefix.as_deref().unwrap_or_default().as_bytes(),
         database: arguments.database.db,
         leased_ttl: arguments.leased_ttl,
         tally: Tally::default(),
     };
-    source.cluster.call(&request!["READ", "quorum"])?;
-    is_empty(&mut source.cluster).context("nothing was exported")?;
     if let Some(url) = url {
         return to_server(source, &url, arguments);
     }
@@ -246,7 +280,7 @@ fn to_server(mut source: Source<'_>, url: &Url, arguments: &Arguments) -> Result
     let mut writer = open_server(&mut source, url, arguments)
         .with_context(|| format!("Redis at {}", url.address()))
         .context("nothing was exported")?;
-    let clocks = writer.clock_offset_ms.zip(source.cluster.clock_offset_ms()?);
+    let clocks = writer.clock_offset_ms.zip(source.origin.clock_offset_ms()?);
     let skew_ms = significant_skew_ms(
         clocks.map_or(0, |(theirs, ours)| theirs.saturating_sub(ours)),
         warn,
@@ -271,14 +305,14 @@ fn to_server(mut source: Source<'_>, url: &Url, arguments: &Arguments) -> Result
 fn open_server(source: &mut Source<'_>, url: &Url, arguments: &Arguments) -> Result<RedisWriter> {
     let redis = Redis::connect(url, arguments.target_ca.as_deref(), runtime()?)?;
     let mut writer = RedisWriter::new(redis, arguments.overwrite)?;
-    let last = match url.database().or(source.database) {
+    let last = match (url.database().or(source.database), &mut source.origin) {
         // A prefix may have no keys in the last database.
-        None if source.prefix.is_empty() => {
-            let info = source.cluster.read(request!["INFO", "keyspace"])?;
+        (None, Origin::Cluster(cluster)) if source.prefix.is_empty() => {
+            let info = cluster.read(request!["INFO", "keyspace"])?;
             info.as_string()
                 .and_then(|info| databases_with_keys(info).into_iter().max())
         }
-        named => named,
+        (named, _) => named,
     };
     writer.select(last.unwrap_or(0)).map(|()| writer)
 }
@@ -286,16 +320,12 @@ fn open_server(source: &mut Source<'_>, url: &Url, arguments: &Arguments) -> Res
 impl Source<'_> {
     /// Passes on what Redis can hold, from one revision if the user may take a backup. Returns the libraries.
     fn read_for_redis(&mut self, sink: Sink<'_>) -> Result<Vec<Library>> {
-        let (prefix, only) = (self.prefix, self.database);
-        let now_ms = unix_ms().saturating_add_signed(self.cluster.clock_offset_ms()?.unwrap_or(0));
+        let now_ms = unix_ms().saturating_add_signed(self.origin.clock_offset_ms()?.unwrap_or(0));
         let lease_end = self
             .leased_ttl
             .map(|ttl| now_ms.saturating_add(ttl.as_millis() as u64));
         let mut leased = Tally::default();
         let mut convert = |mut record: Record| {
-            if !record.key.starts_with(prefix) || only.is_some_and(|only| only != record.database) {
-                return Ok(());
-            }
             if record.leased {
                 record.expires_at_ms = lease_end;
             }
@@ -306,14 +336,8 @@ impl Source<'_> {
             }
             Ok(())
         };
-        if let Some(database) = only {
-            self.cluster.select(database)?;
-        }
-        let libraries = match backup::read_cluster(&mut self.cluster, &mut convert)? {
-            Some(summary) => {
-                summary.report_left_behind();
-                self.keep_if_whole(summary.libraries)
-            }
+        let libraries = match self.read_revision(&mut convert)? {
+            Some(libraries) => libraries,
             None => {
                 let note = "this is not a point-in-time copy, because the user may not run RAFT BACKUP";
                 self.tally.note(note.into());
@@ -324,10 +348,43 @@ impl Source<'_> {
         Ok(libraries)
     }
 
+    /// Passes on the keys of one revision. Returns the libraries, or `None` if the user may not take a backup.
+    fn read_revision(&mut self, sink: Sink<'_>) -> Result<Option<Vec<Library>>> {
+        let (prefix, only) = (self.prefix, self.database);
+        let mut select = |record: Record| {
+            let is_wanted = record.key.starts_with(prefix) && only.is_none_or(|only| only == record.database);
+            if is_wanted { sink(record) } else { Ok(()) }
+        };
+        let summary = match &mut self.origin {
+            Origin::Cluster(cluster) => {
+                only.map_or(Ok(()), |database| cluster.select(database))?;
+                backup::read_cluster(cluster, &mut select)?
+            }
+            Origin::Survivor(download, runtime) => {
+                let mut decoder = backup::Decoder::new(&mut select);
+                while let Some(chunk) = runtime.block_on(download.next_chunk())? {
+                    decoder.push(chunk)?;
+                }
+                Some(decoder.finish()?)
+            }
+        };
+        Ok(summary.map(|summary| {
+            summary.report_left_behind();
+            self.keep_if_whole(summary.libraries)
+        }))
+    }
+
     /// Passes on the keys that the user may read, each as it is when its turn comes. Returns the libraries.
     fn scan(&mut self, sink: Sink<'_>) -> Result<Vec<Library>> {
+        let Origin::Cluster(cluster) = &mut self.origin else {
+            return self.read_revision(sink).map(Option::unwrap_or_default);
+        };
         let (prefix, tally) = (self.prefix, &mut self.tally);
-        for_each_database(&mut self.cluster, self.database, &mut |cluster, database| {
+        let is_importing = held::is_importing(&mut **cluster)?;
+        if is_importing {
+            warn(held::UNFINISHED);
+        }
+        for_each_database(cluster, self.database, &mut |cluster, database| {
             // Listing the leases takes a request for each.
             if is_empty(cluster)? {
                 return Ok(());
@@ -340,10 +397,13 @@ impl Source<'_> {
             });
             scan(cluster, prefix, tally, &mut |mut record: Record| {
                 (record.database, record.leased) = (database, leased.contains(&record.key));
+                if is_importing {
+                    record.map_expiries(held::original);
+                }
                 sink(record)
             })
         })?;
-        let libraries = library::read_all(&mut self.cluster)?;
+        let libraries = library::read_all(&mut **cluster)?;
         Ok(self.keep_if_whole(libraries))
     }
 

@@ -9,7 +9,7 @@ use tokio::runtime::Runtime;
 
 use super::record::{quoted, unix_ms};
 use crate::cmd::cli::Caller;
-use crate::cmd::remote::{Head, Link, Reply, Request, request};
+use crate::cmd::remote::{BackupDenied, Download, Reply, Request, request};
 use crate::cmd::{Failure, NodeArguments, runtime};
 use crate::kv::FeatureLevel;
 
@@ -18,9 +18,6 @@ pub(super) const REQUEST_LIMIT: Duration = Duration::from_secs(30);
 
 /// Clocks that differ by less count as equal, so that expiries stay exact.
 pub(super) const CLOCK_TOLERANCE_MS: u64 = 2000;
-
-/// How long a node may be silent during a backup. It scans the whole state before it sends the first chunk.
-const BACKUP_LIMIT: Duration = Duration::from_secs(300);
 
 pub(super) trait Server {
     /// Returns one reply for each request.
@@ -232,38 +229,25 @@ impl Cluster {
     pub(super) fn back_up(&mut self, sink: &mut dyn FnMut(Bytes) -> Result<()>) -> Result<bool> {
         let mut problems = Vec::new();
         for at in 0..self.caller.address_count() {
-            let (mut link, chunks) = match self.runtime.block_on(self.start_backup(at)) {
-                Ok(Some(started)) => started,
-                Ok(None) => return Ok(false),
+            let mut download = match self.runtime.block_on(self.start_backup(at)) {
+                Ok(download) => download,
+                Err(error) if error.is::<BackupDenied>() => return Ok(false),
                 Err(error) => {
                     problems.push(format!("{error:#}"));
                     continue;
                 }
             };
-            for _ in 0..chunks {
-                let reply = self.runtime.block_on(link.receive(Some(BACKUP_LIMIT)));
-                sink(reply.context("the transfer was interrupted")?.into_bytes()?)?;
+            while let Some(chunk) = self.runtime.block_on(download.next_chunk())? {
+                sink(chunk)?;
             }
             return Ok(true);
         }
         bail!("no node sent its state: {}", problems.join("; "))
     }
 
-    /// Returns the connection and the number of chunks that follow on it.
-    async fn start_backup(&self, at: usize) -> Result<Option<(Link, usize)>> {
-        let mut link = self.caller.open_link(at, REQUEST_LIMIT).await?;
-        link.send(&[request!["RAFT", "BACKUP"]]).await?;
-        match link.receive_head(Some(BACKUP_LIMIT)).await? {
-            Head::List(len) if len > 2 => {
-                // The revision and the number of keys, which the first chunk repeats.
-                link.receive(Some(BACKUP_LIMIT)).await?;
-                link.receive(Some(BACKUP_LIMIT)).await?;
-                Ok(Some((link, len - 2)))
-            }
-            Head::Reply(reply) if reply.code() == Some(b"NOPERM") => Ok(None),
-            Head::Reply(Reply::Error(text)) => bail!("{}", String::from_utf8_lossy(&text)),
-            _ => bail!("unexpected reply to RAFT BACKUP"),
-        }
+    async fn start_backup(&self, at: usize) -> Result<Download> {
+        let link = self.caller.open_link(at, REQUEST_LIMIT).await?;
+        Download::start(link, request!["RAFT", "BACKUP"]).await
     }
 
     /// The keys in the current database of all leases that this user may see.

@@ -265,10 +265,12 @@ impl Store {
         }
     }
 
-    /// The same state, ready to take its id from the next [`Command::Bootstrap`](crate::kv::Command::Bootstrap).
-    pub(crate) fn without_cluster_id(self) -> Store {
+    /// The same state at another index, with this cluster id. Without one, it takes that of the next
+    /// [`Command::Bootstrap`](crate::kv::Command::Bootstrap).
+    pub(crate) fn rebased(self, applied: u64, cluster_id: Option<[u8; 16]>) -> Store {
         Store {
-            cluster_id: None,
+            applied,
+            cluster_id,
             ..self
         }
     }

@@ -29,6 +29,7 @@ impl Task {
             | Task::Script(..)
             | Task::InDatabase(..)
             | Task::SyncTime
+            | Task::Rescue(_)
             | Task::Replication(_)
             | Task::Census(..)
             | Task::Inspect(_) => None,

@@ -3,6 +3,7 @@
 mod any_operation;
 mod compat;
 mod inspection;
+mod log_tail;
 mod permit;
 mod request;
 mod resources;
@@ -14,6 +15,7 @@ mod views;
 
 pub use any_operation::{AnyBatch, AnyOperation};
 pub(crate) use inspection::{Browse, Cursor, Cursors, Inspection};
+pub(crate) use log_tail::{LogTail, Rescue};
 pub(crate) use permit::Permit;
 pub use request::{Answer, Answers, MembershipChange, Operation, Outcome, ReadMode, Request, Submission};
 pub(crate) use resources::{CommandCalls, Resources};

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::inspection::Inspection;
+use super::log_tail::Rescue;
 use super::permit::Permit;
 use super::request::{Answers, Operation, ReadMode, Request, Submission};
 use super::stages::Stamp;
@@ -37,6 +38,7 @@ pub(crate) enum Task {
     /// For `WAIT`: how many followers have this index. Forwarded to the leader.
     Replication(Index),
     Inspect(Inspection),
+    Rescue(Rescue),
     /// Sends a request to the client layer of one other member, or of all. Replies with a list of an ID and a response
     /// for each member that responds in time.
     Census(Bytes, Option<NodeId>),
@@ -100,7 +102,7 @@ impl Task {
             Task::Write(_) | Task::Read(..) | Task::Script(..) | Task::SyncTime | Task::Replication(_) => {
                 true
             }
-            Task::Inspect(_) | Task::Census(..) => false,
+            Task::Inspect(_) | Task::Rescue(_) | Task::Census(..) => false,
             Task::Base(operation) | Task::InDatabase(_, operation) => operation.waits(),
             Task::Block { .. } => true,
             Task::Unblock { .. } => false,

@@ -7,10 +7,12 @@
 use std::ops::Deref;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Sender, channel};
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::{fmt, thread};
 
-use crate::kv::{DbIndex, History, Read, Store, View};
+use super::log_tail::LogTail;
+use crate::base::lock;
+use crate::kv::{DbIndex, Error, History, Read, Store, View};
 use crate::node::feeds::Feeds;
 
 /// A view this many changes old is freed in the background. Each change may have replaced dozens of adjacent records.
@@ -41,6 +43,7 @@ impl Views {
             view: Box::new(store.view().select(db).read_at(now_ms)),
             source: Arc::new(Source {
                 read,
+                tail: Mutex::default(),
                 feeds: feeds.clone(),
                 age: Arc::clone(&self.age),
                 taken_at: self.age.load(Ordering::Relaxed),
@@ -68,6 +71,7 @@ pub struct HeldView {
 
 struct Source {
     read: Option<Read>,
+    tail: Mutex<Option<Box<LogTail>>>,
     feeds: Feeds,
     /// See [`Views`].
     age: Arc<AtomicUsize>,
@@ -81,6 +85,27 @@ impl HeldView {
             view: self.view.clone(),
             source: Arc::clone(&self.source),
         }
+    }
+
+    /// Attaches the entries that follow this state.
+    pub(in crate::node) fn with_tail(self, tail: LogTail) -> HeldView {
+        *lock(&self.source.tail) = Some(Box::new(tail));
+        self
+    }
+
+    pub(crate) fn has_tail(&self) -> bool {
+        lock(&self.source.tail).is_some()
+    }
+
+    /// The state after the attached entries, if there are any. Too slow for the event loop.
+    pub(crate) fn after_tail(mut self) -> Result<HeldView, Error> {
+        let Some(tail) = lock(&self.source.tail).take() else {
+            return Ok(self);
+        };
+        *self.view = tail.apply()?.view();
+        // This view is the only reference to what the entries wrote, so it must be freed in the background.
+        self.source.age.fetch_add(OLD_CHANGES, Ordering::Relaxed);
+        Ok(self)
     }
 
     /// The read that got this view in place of a reply.

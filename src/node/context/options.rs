@@ -47,6 +47,8 @@ pub struct Settings {
     pub(crate) history: Option<std::time::Duration>,
     /// `cluster.auto_join`.
     pub(crate) auto_join: bool,
+    /// Without `auto_join`, a majority of empty nodes is not enough to found a cluster.
+    pub(crate) founds_unanimously: bool,
     /// The contents of `cluster.secret_file`.
     pub(crate) join_secret: Option<JoinSecret>,
     /// `node.priority`. Public for the simulator only.

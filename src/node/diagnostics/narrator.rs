@@ -143,6 +143,7 @@ fn step_down_reason(reason: StepDown) -> &'static str {
         StepDown::HigherTerm => "a peer has a higher term",
         StepDown::NoQuorum => "no quorum responded within the election timeout",
         StepDown::DiskStalled => "the disk is stalled",
+        StepDown::Skipped => "the restored cluster has skipped to its first revision",
         StepDown::Removed => "this node was removed from the cluster",
     }
 }

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::roster::Roster;
+use super::roster::{LISTEN_MS, Roster};
 use crate::node::context::Context;
 use crate::raft::{Index, Membership, NodeId, Payload, Raft, Recovered, Term, Ticks};
 use crate::storage::JoinRecord;
@@ -27,8 +27,6 @@ const ROUND_PAUSE_MS: u64 = 200;
 const CALL_INTERVAL_MS: u64 = 500;
 /// A member reports once a second. A connection to a host that has vanished stays open for much longer.
 const SILENT_MS: u64 = 1500;
-/// How long all initial members must be found empty before founding. It covers a call that times out, and the next one.
-const LISTEN_MS: u64 = 3000;
 /// A cluster grows beyond its initial members only if it takes this many lost volumes to leave them all empty.
 const INITIAL_MIN: usize = 3;
 /// A bound on the addresses that a leader remembers for nodes that ask to join.

@@ -1,7 +1,7 @@
 //! The entries that a leader proposes to record the cluster's id, its members and their incarnations.
 
 use crate::kv::Command;
-use crate::node::context::{Context, Host};
+use crate::node::context::{Context, Founding, Host};
 use crate::raft::{Change, Term, Ticks};
 
 /// The pause after a failure to bind a member to its incarnation.
@@ -12,6 +12,8 @@ const BINDING_MS: u64 = 100;
 pub struct LeaderTasks {
     /// The term in which this node made sure that the log records the cluster id and the membership.
     founded_in: Option<Term>,
+    /// The term in which this node proposed a cluster id.
+    named_in: Option<Term>,
     /// No member is bound to its incarnation before this time.
     binding_due: Ticks,
 }
@@ -31,11 +33,20 @@ impl LeaderTasks {
         if self.founded_in == Some(term) {
             return;
         }
-        let named = cx.store.cluster_id().is_some() || {
+        let is_restored = matches!(cx.founding, Founding::Restored(_));
+        if cx.store.cluster_id().is_none() && self.named_in != Some(term) {
+            // The time of this entry becomes a restored cluster's first revision.
+            if is_restored && !knows_clocks(cx) {
+                return;
+            }
             let cluster_id = cx.founding.new_id(term, host.mint_cluster_id());
-            cx.propose(&Command::Bootstrap { cluster_id }).is_ok()
-        };
-        if named && cx.raft.record_membership().is_ok() {
+            if cx.propose(&Command::Bootstrap { cluster_id }).is_err() {
+                return;
+            }
+            self.named_in = Some(term);
+        }
+        // The skip to that revision would discard the entry.
+        if !is_restored && cx.raft.record_membership().is_ok() {
             self.founded_in = Some(term);
         }
     }
@@ -54,4 +65,10 @@ impl LeaderTasks {
             }
         }
     }
+}
+
+/// Whether a majority has reported its wall clocks, from which the leader takes cluster time.
+fn knows_clocks(cx: &Context) -> bool {
+    let has_reported = |id| id == cx.raft.id() || cx.peers.report(id).is_some();
+    cx.raft.quorum_value(has_reported) == Some(true)
 }

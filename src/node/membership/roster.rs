@@ -9,6 +9,8 @@ use crate::node::feeds::Feeds;
 use crate::raft::{Addresses, FollowerStatus, Index, Membership, NodeId, Status, Term, Ticks};
 use crate::transport::{Members, Refusal, Restored};
 
+/// How long empty nodes wait for a member with data before founding. It covers a call that times out, and the next one.
+pub(super) const LISTEN_MS: u64 = 3000;
 /// How long a member may be unreachable or silent before it is reported.
 const SILENT_MS: u64 = 2000;
 /// How long a membership change may stay uncommitted before it is reported.
@@ -52,6 +54,7 @@ pub struct Roster {
     cluster_exists: bool,
     /// The learners, and since when this node knows them as such.
     learning: BTreeMap<NodeId, Ticks>,
+    started: Ticks,
     /// When this node last knew a leader.
     leader_seen: Ticks,
     /// Since when a change of the membership is not committed.
@@ -63,7 +66,10 @@ pub struct Roster {
 impl Roster {
     /// Starts with the recovered membership, because connection events may precede the first iteration.
     pub fn new(own: NodeId, membership: &Membership, now: Ticks) -> Roster {
-        let mut roster = Roster::default();
+        let mut roster = Roster {
+            started: now,
+            ..Roster::default()
+        };
         roster.saw_leader(now);
         roster.follow(own, membership, now);
         roster
@@ -132,6 +138,13 @@ impl Roster {
         self.cluster_exists || self.refusals.values().any(Refusal::is_of_stranger)
     }
 
+    /// Whether this empty node must still rule out that a member has data: a listed one, or one that was added later.
+    pub fn awaits_founders(&self, cx: &Context) -> bool {
+        cx.settings.founds_unanimously
+            && cx.raft.log().last().index == Index(0)
+            && (!self.unconnected.is_empty() || cx.now.ticks.since(self.started) < LISTEN_MS)
+    }
+
     /// Keeps the transport at the latest membership, which takes effect when it is appended (Diss. 4.1).
     pub fn sync(
         &mut self,
@@ -191,6 +204,10 @@ impl Roster {
                  move all their data directories aside"
                     .into(),
             );
+        } else if is_empty && self.awaits_founders(cx) {
+            problems.push(
+                "waiting until all initial members report that they are empty, or one names a leader".into(),
+            );
         }
         for (id, addresses) in &raft.membership.addresses {
             let follower = raft.followers.iter().find(|follower| follower.id == *id);
@@ -222,10 +239,17 @@ impl Roster {
         follower: Option<&FollowerStatus>,
     ) -> Option<String> {
         match self.refusals.get(&id) {
+            Some(Refusal::Wiped) if cx.raft.quorum_value(|id| !self.is_wiped(id)) == Some(false) => {
+                return Some(format!(
+                    "node {id} came back with an empty data directory, and too few voters have their data to readmit \
+                     it: start them with their old directories, or run raftline backup --stale on this node and \
+                     restore that file on all nodes"
+                ));
+            }
             Some(Refusal::Wiped) if cx.settings.auto_join => {
                 return Some(format!(
-                    "node {id} came back with another data directory: if that is empty, it rejoins by itself, and its \
-                     STATUS shows what it waits for"
+                    "node {id} came back with another data directory: if that is empty, it rejoins once the cluster \
+                     has a leader, and its STATUS shows what it waits for"
                 ));
             }
             Some(Refusal::Wiped) => {

@@ -8,7 +8,7 @@ use crate::kv::{
     Store, Write,
 };
 use crate::node::api::Stage;
-use crate::node::context::{Founding, Host, Origin, Received};
+use crate::node::context::{Host, Origin, Received};
 use crate::node::requests::StreamResponse;
 use crate::node::snapshot::{Compaction, Summary};
 use crate::raft::{Entry, EntryId, Index, Payload};
@@ -247,13 +247,7 @@ impl<C> Replica<C> {
 
     fn on_internal_command(&mut self, entry: &Decoded, host: &mut impl Host<CallId = C>) {
         match entry.mutation().and_then(Mutation::base) {
-            Some(Command::Bootstrap { .. }) => {
-                if let Some(cluster_id) = self.cx.store.cluster_id() {
-                    host.adopt_cluster_id(cluster_id);
-                    self.cx.founding = Founding::Done;
-                    self.router.retry_at(self.cx.now.ticks);
-                }
-            }
+            Some(Command::Bootstrap { .. }) => self.on_cluster_id(host),
             Some(Command::ExpireDue { .. }) => self.expiry.applied(entry.id),
             _ => {}
         }

@@ -102,6 +102,7 @@ impl<C> Replica<C> {
                     self.submit_to_leader(&PeerRequest::Replication(index), local, host)
                 }
                 Task::SyncTime => self.submit_to_leader(&PeerRequest::SyncTime, local, host),
+                Task::Rescue(request) => local.reply_with(self.rescue(request)),
                 Task::Census(request, only) => {
                     self.diagnostics.census(&mut self.cx, &request, only, local, host)
                 }

@@ -46,7 +46,7 @@ impl<C> Replica<C> {
         self.diagnostics.on_connected(&self.cx, peer);
         self.cx.peers.connected(peer);
         self.health.report_now();
-        self.cx.raft.set_refused(self.roster.is_rejected());
+        self.restrict_founding();
         self.cx.raft.peer_connected(peer, incarnation);
         self.router.retry_at(self.cx.now.ticks);
     }
@@ -72,7 +72,7 @@ impl<C> Replica<C> {
     /// Records why there is no connection to this member.
     pub fn on_refused(&mut self, peer: NodeId, refusal: Refusal) {
         self.roster.rejected(peer, refusal);
-        self.cx.raft.set_refused(self.roster.is_rejected());
+        self.restrict_founding();
     }
 
     /// Records a report that a peer sent with [`Host::report`].
@@ -158,7 +158,10 @@ impl<C> Replica<C> {
             SnapshotEvent::Lost(last) => self.cx.raft.snapshot_lost(last),
             SnapshotEvent::NotStored(reason) => self.compaction.on_failed(reason, host),
             SnapshotEvent::Written { header, result } => {
-                self.compaction.on_written(&self.cx, &header, result, host)
+                match self.skip.take_if(|skip| skip.is_writing(&header)) {
+                    Some(skip) => self.on_skip_written(skip, result, host),
+                    None => self.compaction.on_written(&self.cx, &header, result, host),
+                }
             }
             SnapshotEvent::Adopted(last) => {
                 let conditions = self.conditions();
@@ -180,6 +183,7 @@ impl<C> Replica<C> {
     pub(super) fn watch_health(&mut self, host: &mut impl Host<CallId = C>) {
         if self.health.is_due(self.cx.now.ticks) {
             self.review();
+            self.review_founding(host);
             self.health.enforce_level(&self.cx, host);
             self.health.send_report(&self.cx, self.own_report(), host);
         }

@@ -1,8 +1,11 @@
-//! Keeps an empty node from founding a second cluster, and connects `cluster.auto_join` to the driver.
+//! Keeps an empty node from founding a second cluster, completes a founding, and connects `cluster.auto_join` to the
+//! driver.
 
 use super::Replica;
+use crate::node::context::{Founding, Host};
 use crate::node::membership::{JoinAction, Joining, admit, is_admitted};
-use crate::storage::JoinRecord;
+use crate::node::snapshot::Skip;
+use crate::storage::{Committed, JoinRecord};
 use crate::transport::Profile;
 
 impl<C> Replica<C> {
@@ -10,7 +13,59 @@ impl<C> Replica<C> {
     #[doc(hidden)]
     pub fn on_cluster_exists(&mut self) {
         self.roster.cluster_exists();
-        self.cx.raft.set_refused(self.roster.is_rejected());
+        self.restrict_founding();
+    }
+
+    /// Tells the core whether a node with an empty log may be elected.
+    pub(super) fn restrict_founding(&mut self) {
+        let is_barred = self.roster.is_rejected() || self.roster.awaits_founders(&self.cx);
+        self.cx.raft.set_refused(is_barred);
+    }
+
+    /// Runs the timers of a founding.
+    pub(super) fn review_founding(&mut self, host: &mut impl Host<CallId = C>) {
+        if self.cx.settings.founds_unanimously {
+            self.restrict_founding();
+        }
+        self.skip.take_if(|skip| !skip.retry(&self.cx, host));
+    }
+
+    /// Handles an applied entry with a cluster id. Only the first one takes effect.
+    #[cold]
+    pub(super) fn on_cluster_id(&mut self, host: &mut impl Host<CallId = C>) {
+        let Some(id) = self.cx.store.cluster_id().filter(|_| self.skip.is_none()) else {
+            return;
+        };
+        if matches!(self.cx.founding, Founding::Restored(restored) if restored.skips_after(id)) {
+            self.skip = Skip::begin(&mut self.cx, host).map(Box::new);
+        } else {
+            host.adopt_cluster_id(id);
+            self.cx.founding = Founding::Done;
+            self.router.retry_at(self.cx.now.ticks);
+        }
+    }
+
+    pub(super) fn on_skip_written(
+        &mut self,
+        mut skip: Box<Skip>,
+        result: Result<Committed, String>,
+        host: &mut impl Host<CallId = C>,
+    ) {
+        match result {
+            Ok(committed) => {
+                let snapshot = skip.finish(&mut self.cx, committed);
+                self.install(snapshot, host);
+            }
+            Err(reason) => {
+                tracing::warn!(
+                    reason,
+                    "failed to write the first snapshot of the restored cluster"
+                );
+                self.compaction.on_failed(reason, host);
+                skip.on_failed(&self.cx);
+                self.skip = Some(skip);
+            }
+        }
     }
 
     /// Turns on `cluster.auto_join`. Call it after [`with_settings`](Self::with_settings).

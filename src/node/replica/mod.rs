@@ -9,6 +9,7 @@ mod dispatch;
 mod events;
 mod founding;
 mod readiness;
+mod rescue;
 mod scripts;
 mod slow_entry;
 mod status;
@@ -35,7 +36,7 @@ use crate::node::requests::{
     ReservedMemory, Router, TrackedRequests, Transfers, read_stopped,
 };
 use crate::node::scripts::{LocalScripts, Scripts, Services, Unlogged};
-use crate::node::snapshot::{Compaction, Conditions};
+use crate::node::snapshot::{Compaction, Conditions, Skip};
 use crate::raft::{Entry, Envelope, Index, Raft, ReadReady, Ready, Ticks};
 use slow_entry::SlowEntry;
 pub(super) use status::Outlook;
@@ -77,6 +78,7 @@ pub struct Replica<C> {
     changes: Changes<C>,
     leader_tasks: LeaderTasks,
     joining: Option<Joining>,
+    skip: Option<Box<Skip>>,
     divergence: Divergence,
     verifications: Verifications<C>,
     rebuilds: Rebuilds,
@@ -133,6 +135,7 @@ impl<C> Replica<C> {
             changes: Changes::new(),
             leader_tasks: LeaderTasks::default(),
             joining: None,
+            skip: None,
             divergence,
             verifications: Verifications::new(),
             rebuilds: Rebuilds::default(),
@@ -164,6 +167,7 @@ impl<C> Replica<C> {
     /// Replaces the default settings.
     pub fn with_settings(mut self, settings: Settings) -> Replica<C> {
         self.cx.settings = settings;
+        self.restrict_founding();
         self
     }
 

@@ -36,7 +36,8 @@ pub(super) fn announce_data(listener: &TcpListener, options: &node::Options) -> 
 
 /// Tells the transport what the data directory remembers, or records it once the transport learns it.
 pub(super) fn remember_cluster(transport: &Transport, dir: PathBuf, stop: CancellationToken) {
-    if has_cluster_marker(&dir) {
+    // A backup may have been restored into the directory since.
+    if has_cluster_marker(&dir) && !has_data_to_offer(&dir) {
         return transport.set_cluster_exists();
     }
     let learned = transport.until_cluster_exists();

@@ -99,29 +99,23 @@ impl Deployment {
     }
 }
 
-/// Runs a command of the runbook against node 1 alone.
-fn rescue(it: &Deployment, start: &str) {
-    let command = example("docs/runbook.md", start);
-    it.sh(0, &format!(". prod/admin.env; RAFTLINE_ADDR=$N1; {command}"));
+/// Runs the command of the runbook, and restores its file.
+fn rescue(it: &mut Deployment) {
+    let command = example("docs/runbook.md", "raftline backup --stale");
+    it.sh(0, &format!(". prod/admin.env; {command}"));
+    it.sh(0, "raftline restore rescued.raftline --data-dir new");
+    it.start_new_cluster();
+    it.wait_for(&format!("{CLI} DBSIZE && echo serving"), "\nserving");
 }
 
 #[test]
 fn the_rescue_without_a_quorum_keeps_collections_and_expiry_times() {
-    if !require_tool("python3") {
-        return;
-    }
     let mut it = Deployment::installed();
     it.lose_the_data_directory();
     it.kill(2);
     it.kill(3);
 
-    it.save("rescue.py", &example("docs/runbook.md", "# rescue.py"));
-    rescue(&it, "python3 rescue.py");
-
-    it.start_new_cluster();
-    it.wait_for_latest_level();
-    let import = example("docs/runbook.md", "raftline import");
-    it.sh(0, &format!(". prod/admin.env; {import}"));
+    rescue(&mut it);
     it.assert_has_every_key();
 }
 
@@ -133,11 +127,7 @@ fn the_rescue_of_a_single_node_keeps_collections_and_expiry_times() {
     it.wait_for_latest_level();
     it.lose_the_data_directory();
 
-    rescue(&it, "raftline backup");
-
-    it.sh(0, "raftline restore rescued.raftline --data-dir new");
-    it.start_new_cluster();
-    it.wait_for(&format!("{CLI} DBSIZE && echo serving"), "\nserving");
+    rescue(&mut it);
     it.assert_has_every_key();
 }
 

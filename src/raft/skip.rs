@@ -1,0 +1,27 @@
+//! Lets a state machine end the log at a committed entry, and continue it at a much higher index.
+//!
+//! Every server that applies that entry derives the same snapshot from it, with the entry's term and the higher index,
+//! and installs it. Later entries of the old range are void, even if they were committed, so they must hold nothing
+//! that a client was promised.
+//!
+//! A server in the old range can still be elected, and those in the new range acknowledge its entries as compacted. It
+//! then learns only what is true, that the final entry is committed, and skips too. Once an entry of the new range is
+//! committed, the election restriction excludes the old range, because no leader appends to both in one term.
+
+use super::journal::StepDown;
+use super::node::{Raft, Role};
+use super::types::Index;
+
+impl Raft {
+    /// Voids the entries after the committed entry `end`. [`Raft::install_snapshot`] must follow at once.
+    pub(crate) fn end_log_at(&mut self, end: Index) {
+        (self.commit_index, self.last_applied) = (end, end);
+        if !self.is_leader() {
+            return self.become_follower(self.hard_state.term, None);
+        }
+        self.step_down(StepDown::Skipped);
+        if let Role::Follower(follower) = &mut self.role {
+            follower.election_deadline = self.now;
+        }
+    }
+}
