@@ -1,6 +1,7 @@
 //! Small utilities, which do no I/O except in `platform`. Every layer may use them, and they depend on no other layer.
 
 pub mod address;
+pub(crate) mod backoff;
 pub mod blocks;
 pub mod copies;
 pub mod counter;

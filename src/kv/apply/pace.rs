@@ -3,6 +3,9 @@
 //! The result only decides where an entry runs, so it may change between releases without a feature level. Work is in
 //! the unit of [`Budget`](crate::kv::Budget).
 
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::base::backoff::Backoff;
 use crate::kv::keyspace::Record;
 use crate::kv::ops::budget::LOOKUP_BYTES;
 use crate::kv::ops::{Source, WriteOp};
@@ -148,7 +151,13 @@ impl Store {
 
     /// Finds out whether the next entry needs much more work than `slice`, and does at most that much to find out.
     #[inline]
-    pub(crate) fn pace(&self, time_ms: u64, entry: &LogEntry, slice: u64) -> Pace {
+    pub(crate) fn pace_with(
+        &self,
+        attempts: &mut Backoff,
+        time_ms: u64,
+        entry: &LogEntry,
+        slice: u64,
+    ) -> Pace {
         let is_single = |write: &&Write| {
             matches!(
                 write.mutation().base(),
@@ -157,11 +166,16 @@ impl Store {
         };
         match entry.write().filter(|write| !is_single(write)) {
             None => Pace::Quick,
-            Some(write) => self.pace_of_write(time_ms, write, slice),
+            Some(write) => self.pace_of_write(attempts, time_ms, write, slice),
         }
     }
 
-    fn pace_of_write(&self, time_ms: u64, write: &Write, slice: u64) -> Pace {
+    #[cfg(test)]
+    pub(crate) fn pace(&self, time_ms: u64, entry: &LogEntry, slice: u64) -> Pace {
+        self.pace_with(&mut Backoff::default(), time_ms, entry, slice)
+    }
+
+    fn pace_of_write(&self, attempts: &mut Backoff, time_ms: u64, write: &Write, slice: u64) -> Pace {
         let limit = slice.saturating_mul(ESTIMATE_FACTOR);
         let (mut estimate, mut db) = (Estimate::default(), write.db(self));
         match write.mutation() {
@@ -179,7 +193,15 @@ impl Store {
         }
         match estimate {
             Estimate { fixed, .. } if fixed > limit => Pace::Slow,
-            Estimate { budgeted, .. } if budgeted > limit => self.attempt(time_ms, write, slice),
+            Estimate { budgeted, .. } if budgeted > limit => {
+                let kind = kind_of(write.db(self), write.mutation());
+                if attempts.skips(kind) {
+                    return Pace::Slow;
+                }
+                let pace = self.attempt(time_ms, write, slice);
+                attempts.record(kind, !matches!(pace, Pace::Slow));
+                pace
+            }
             Estimate { .. } => Pace::Quick,
         }
     }
@@ -196,6 +218,25 @@ impl Store {
             Pace::Applied(Box::new((next, reply)))
         }
     }
+}
+
+/// Identifies writes that are likely to take equally long: a hash of the largest key and of the command that names it.
+fn kind_of(db: Db<'_>, mutation: &Mutation) -> u64 {
+    let effects = mutation.effects().into_iter().flat_map(|effects| &effects.writes);
+    let writes = effects
+        .chain([mutation])
+        .map(|write| (write.scope(), write.feature()));
+    let steps = mutation
+        .steps()
+        .iter()
+        .map(|step| (step.scope(), step.mutation().and_then(Mutation::feature)));
+    let keys = writes
+        .chain(steps)
+        .flat_map(|(scope, feature)| scope.keys().map(move |key| (key, feature)));
+    keys.max_by_key(|(key, _)| db.get(key).map(Record::bytes))
+        .map_or(0, |(key, feature)| {
+            xxh3_64(key) ^ xxh3_64(feature.map_or("", |feature| feature.name).as_bytes())
+        })
 }
 
 #[cfg(test)]
@@ -224,6 +265,9 @@ mod tests {
         for line in [
             "ZADD z 1 a",
             "LPOP l 10",
+            "ZREMRANGEBYSCORE z 1 5; ZADD z 1 a; ZREMRANGEBYRANK z 0 -3001",
+            "LPUSH l a; LTRIM l 0 5999",
+            "LREM l -1 2",
             "BLMOVE l m LEFT RIGHT 0",
             "COPY z y",
             "SETBIT b 100000 1; PFADD p a",
@@ -250,6 +294,7 @@ mod tests {
             "LPOP l 5000",
             "LMPOP 1 l LEFT COUNT 5000",
             "LTRIM l 0 0",
+            "ZPOPMIN z; ZREMRANGEBYRANK z -2000 2000",
             "LREM l 0 absent",
             "LINSERT l BEFORE absent a",
             "ZRANGESTORE y z 0 -1",
@@ -281,10 +326,27 @@ mod tests {
     }
 
     #[test]
+    fn attempts_that_keep_failing_are_skipped_for_that_command_and_key() {
+        let (store, mut attempts) = (store(), Backoff::default());
+        let mut is_slow = |line| {
+            matches!(
+                store.pace_with(&mut attempts, 1000, &entry(line), SLICE),
+                Pace::Slow
+            )
+        };
+        assert!((0..3).all(|_| is_slow("LINSERT l BEFORE absent a")));
+        assert!(!is_slow("ZRANGESTORE y z 0 1"));
+        assert_eq!(
+            [(); 4].map(|()| is_slow("LINSERT l BEFORE 2 a")),
+            [true, true, false, false]
+        );
+    }
+
+    #[test]
     fn an_attempt_that_succeeds_equals_the_entry() {
         let store = store();
         for line in [
-            "ZREMRANGEBYSCORE z 1 5",
+            "LINSERT l BEFORE 2 a",
             "LREM l 1 2; ZRANGE z 0 3",
             "DELPREFIX k/49",
         ] {

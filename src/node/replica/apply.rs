@@ -140,11 +140,7 @@ impl<C> Replica<C> {
                 break;
             }
             let pace = match &entry.content {
-                Content::Command(time_ms, content) => {
-                    self.cx
-                        .store
-                        .pace(*time_ms, content, self.cx.options.apply_written_bytes)
-                }
+                Content::Command(time_ms, content) => self.slow_entry.pace(&self.cx, *time_ms, content),
                 Content::Long => Pace::Slow,
                 Content::None | Content::Malformed(_) => Pace::Quick,
             };
@@ -199,12 +195,7 @@ impl<C> Replica<C> {
             self.tracked.before_changes(&self.cx, acknowledged, own);
         }
         self.reads.feeds().record(&mut self.cx.store);
-        if let Some(garbage) = self.cx.store.take_garbage() {
-            if let Some(deletion) = garbage.bulk_deletion() {
-                self.audit(deletion, index);
-            }
-            host.discard(garbage);
-        }
+        self.discard_garbage(index, host);
         self.reads.views().on_applied(keys.abs_diff(self.cx.store.len()));
         self.divergence.on_applied(index, self.cx.store.hash());
         self.reserved.applied(index);
@@ -220,6 +211,16 @@ impl<C> Replica<C> {
         }
         self.wake_readers(host);
         Ok(())
+    }
+
+    #[inline]
+    fn discard_garbage(&mut self, index: Index, host: &mut impl Host<CallId = C>) {
+        if let Some(garbage) = self.cx.store.take_garbage() {
+            if let Some(deletion) = garbage.bulk_deletion() {
+                self.audit(deletion, index);
+            }
+            host.discard(garbage);
+        }
     }
 
     /// Every node logs this, so that the line outlives any one of them.

@@ -4,8 +4,9 @@
 
 use std::sync::{Arc, Mutex};
 
+use crate::base::backoff::Backoff;
 use crate::base::lock;
-use crate::kv::{Reply, Store};
+use crate::kv::{LogEntry, Pace, Reply, Store};
 use crate::node::context::{Context, Host};
 use crate::raft::{Index, Payload, Ticks};
 
@@ -16,6 +17,7 @@ const HANG_MS: u64 = 60_000;
 #[derive(Debug, Default)]
 pub(super) struct SlowEntry {
     job: Option<Job>,
+    attempts: Backoff,
 }
 
 #[derive(Debug)]
@@ -25,6 +27,13 @@ struct Job {
 }
 
 impl SlowEntry {
+    /// Decides where the next entry is applied.
+    #[inline]
+    pub(super) fn pace(&mut self, cx: &Context, time_ms: u64, entry: &LogEntry) -> Pace {
+        cx.store
+            .pace_with(&mut self.attempts, time_ms, entry, cx.options.apply_written_bytes)
+    }
+
     /// Starts to apply the next entry, which is a command.
     pub(super) fn start(&mut self, cx: &mut Context, host: &mut impl Host) {
         let job = self.job.insert(Job {

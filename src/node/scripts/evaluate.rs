@@ -7,6 +7,7 @@ use super::libraries;
 use super::program::Program;
 use super::report::Report;
 use super::timer::{LatestTime, Timer};
+use crate::base::backoff::Backoff;
 use crate::kv::{
     Draft, Error, Evaluation, Grants, Mutation, Reply, ScriptAction, ScriptRequest, Statement, Store, Write,
     err,
@@ -22,6 +23,8 @@ pub struct Services {
     pub broker: Broker,
     pub cursors: Arc<Mutex<Cursors>>,
     pub latest_time: LatestTime,
+    /// Of the runs on a worker that get only part of the memory.
+    pub small_heaps: Arc<Mutex<Backoff>>,
 }
 
 impl Services {
@@ -117,7 +120,10 @@ impl<'a> Run<'a> {
                 Err(Failure::Rejected(error)) => Reply::Error(error),
                 Err(Failure::Aborted(error)) => return Err(error),
             },
-            step => self.timer.command(|| self.draft.execute(step.clone()))?,
+            step => {
+                let reply = self.timer.command(|| self.draft.execute(step.clone()))?;
+                self.draft.store().check_step(&reply).map(|()| reply)?
+            }
         };
         self.draft.charge_reply(&reply)?;
         Ok(reply)

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use super::evaluate::{Services, evaluate};
 use super::timer::{Progress, Timer};
+use crate::base::lock;
 use crate::kv::{Code, Error, Evaluation, ScriptAction, Store, Write, err};
 use crate::node::context::Context;
 use crate::raft::Ticks;
@@ -39,7 +40,7 @@ impl Job {
     /// Also returns the work for the thread.
     pub fn new(
         cx: &Context,
-        mut store: Store,
+        store: Store,
         write: Arc<Write>,
         services: Services,
         timer: Timer,
@@ -58,12 +59,7 @@ impl Job {
         };
         let (mut timer, slot) = (timer.until(Arc::clone(&job.progress)), Arc::clone(&job.result));
         let work = Box::new(move || {
-            let mut result = evaluate(&mut store.clone(), &write, &services, &mut timer);
-            if result.as_ref().is_err_and(script::is_memory_limit) {
-                count_rerun();
-                timer.grant_all_memory();
-                result = evaluate(&mut store, &write, &services, &mut timer);
-            }
+            let result = run(store, &write, &services, &mut timer);
             if let Ok(mut slot) = slot.lock() {
                 *slot = Some(result);
             }
@@ -111,6 +107,22 @@ impl Drop for Job {
     fn drop(&mut self) {
         self.progress.cancel();
     }
+}
+
+/// Tries the script with part of the memory, in which Lua is faster, and then with all of it.
+fn run(mut store: Store, write: &Write, services: &Services, timer: &mut Timer) -> Result<Evaluation, Error> {
+    let code = write.mutation().code_hash();
+    if !lock(&services.small_heaps).skips(code) {
+        let result = evaluate(&mut store.clone(), write, services, timer);
+        let fits = !result.as_ref().is_err_and(script::is_memory_limit);
+        lock(&services.small_heaps).record(code, fits);
+        if fits {
+            return result;
+        }
+        count_rerun();
+    }
+    timer.grant_all_memory();
+    evaluate(&mut store, write, services, timer)
 }
 
 pub fn time_limit_ms(cx: &Context) -> u64 {

@@ -7,8 +7,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::evaluate::{Services, evaluate};
-use super::job::{Job, busy, count_rerun, killed};
+use super::job::{Job, busy, count_rerun, killed, time_limit_ms};
 use super::timer::{Timer, Usage};
+use crate::base::backoff::Backoff;
 use crate::kv::{Error, Evaluation, Reply, Store, Write};
 use crate::node::context::{Context, Host};
 use crate::node::requests::ScriptRead;
@@ -26,6 +27,7 @@ pub struct LocalScripts {
     /// The run of the first slow script.
     job: Option<Job>,
     usage: Usage,
+    slices: Backoff,
 }
 
 impl LocalScripts {
@@ -64,8 +66,18 @@ impl LocalScripts {
                 finish(script, Err(busy("this node")), cx, host);
                 continue;
             }
+            // Behind a long queue, a call that would have been quick could time out.
+            let is_recent =
+                |first: &ScriptRead| script.deadline.since(first.deadline) < time_limit_ms(cx) / 4;
+            let code = script.write.mutation().code_hash();
+            if self.slow.front().is_none_or(is_recent) && self.slices.skips(code) {
+                self.slow.push_back(script);
+                continue;
+            }
             let timer = services.read_timer(cx, &script.store, script.time_ms, host);
-            match self.run_slice(&script.store, &script.write, services, timer) {
+            let result = self.run_slice(&script.store, &script.write, services, timer);
+            self.slices.record(code, result.is_some());
+            match result {
                 Some(evaluation) => finish(script, Ok(evaluation), cx, host),
                 None => {
                     count_rerun();

@@ -9,6 +9,7 @@ use super::evaluate::{Services, evaluate, not_busy};
 use super::job::{Job, busy, count_rerun, killed, time_limit_ms};
 use super::speculation::Speculation;
 use super::timer::Usage;
+use crate::base::backoff::Backoff;
 use crate::kv::{Error, Evaluation, Reply, ScriptRequest};
 use crate::node::context::{Context, Host};
 use crate::node::requests::{ParkedWrites, Proposal, Proposer};
@@ -21,12 +22,13 @@ pub struct Scripts<C> {
     phase: Phase,
     speculation: Speculation,
     usage: Usage,
+    slices: Backoff,
 }
 
 #[derive(Debug)]
 enum Phase {
     New,
-    /// It has exceeded its slice.
+    /// It has exceeded its slice, or is expected to.
     Slow,
     /// With the end of the log that the script sees.
     Running(Job, EntryId),
@@ -50,6 +52,7 @@ impl<C> Scripts<C> {
             phase: Phase::New,
             speculation: Speculation::default(),
             usage: Usage::default(),
+            slices: Backoff::default(),
         }
     }
 
@@ -139,9 +142,11 @@ impl<C> Scripts<C> {
         let first = self.queue.front().filter(|_| self.usage.is_below(1))?;
         let is_slow = matches!(self.phase, Phase::Slow);
         // However many slow scripts are queued, the writes behind them must have time to commit.
-        let needed_ms = cx.options.request_timeout_ms / 3 + if is_slow { time_limit_ms(cx) } else { 0 };
+        let has_time =
+            |run_ms| first.deadline >= cx.now.ticks.after(cx.options.request_timeout_ms / 3 + run_ms);
+        let has_worker_time = has_time(time_limit_ms(cx));
         // Alone in the queue, a short script delays nothing. It may be late because it waited for an election.
-        if (is_slow || self.queue.len() > 1) && first.deadline < cx.now.ticks.after(needed_ms) {
+        if (is_slow && !has_worker_time) || (self.queue.len() > 1 && !has_time(0)) {
             return Some(Verdict::Reject(busy("the leader")));
         }
         let mut timer = services.timer(cx, cx.time_ms(), host);
@@ -164,16 +169,21 @@ impl<C> Scripts<C> {
             host.run_script(work);
             return None;
         }
-        let Ok(evaluation) = evaluate(store, &first.write, services, &mut timer) else {
+        let code = first.write.mutation().code_hash();
+        if !(has_worker_time && self.slices.skips(code)) {
+            let result = evaluate(store, &first.write, services, &mut timer);
+            self.slices.record(code, result.is_ok());
+            if let Ok(evaluation) = result {
+                self.usage.add(&timer);
+                return Some(Verdict::Replace(evaluation, timer.time_ms()));
+            }
             self.speculation.discard_if_ahead(cx, host);
-            // The job starts in the next iteration, so that expiry gets its turn between two slow scripts.
-            self.phase = Phase::Slow;
-            self.usage.add_slice();
             count_rerun();
-            return None;
-        };
-        self.usage.add(&timer);
-        Some(Verdict::Replace(evaluation, timer.time_ms()))
+        }
+        // The job starts in the next iteration, so that expiry gets its turn between two slow scripts.
+        self.phase = Phase::Slow;
+        self.usage.add_slice();
+        None
     }
 
     fn poll_job(&mut self, cx: &Context) -> Option<Verdict> {

@@ -3,6 +3,7 @@
 //! The copy reads those entries from the log only when a script needs it, so other writes do no work for it.
 
 use super::timer::Timer;
+use crate::base::backoff::Backoff;
 use crate::kv::{LogEntry, Pace, Store};
 use crate::node::context::{Context, Host};
 use crate::raft::{Index, Payload, Term, Ticks};
@@ -22,6 +23,7 @@ pub struct Speculation {
     expires: Ticks,
     /// An entry of this term's log that is too slow for the event loop. The copy is made after the node has applied it.
     awaited: u64,
+    attempts: Backoff,
 }
 
 impl Speculation {
@@ -51,7 +53,7 @@ impl Speculation {
                 Some(Payload::Command(bytes)) => {
                     // The node stops when it has to apply an entry that it cannot decode.
                     let (time_ms, entry) = LogEntry::decode(bytes.clone()).ok()?;
-                    match store.pace(time_ms, &entry, slice) {
+                    match store.pace_with(&mut self.attempts, time_ms, &entry, slice) {
                         Pace::Quick => drop(store.apply_entry(index, time_ms, &entry)),
                         Pace::Applied(applied) => *store = applied.0,
                         Pace::Slow => break,

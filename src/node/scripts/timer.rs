@@ -3,12 +3,21 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
+use rustix::time::{ClockId, clock_gettime};
+
 use crate::kv::{Error, err};
 use crate::node::api::Stamp;
 use crate::script::Budget;
 
 /// How long a script may run on the event loop. No further script starts in an iteration that has used this much.
 const SLICE_MICROS: u64 = 4000;
+
+/// A slice that has lasted this long counts only processor time from then on, so that a busy machine does not make
+/// short scripts start again. Reading that clock takes a system call.
+const WALL_MICROS: u64 = 1000;
+
+/// A slice ends after this time, however little of it the thread has run.
+const WALL_MAX_MICROS: u64 = 20_000;
 
 /// How much longer a slice may take to compile or load code. It suffices to load the bytecode of the longest script.
 const PREPARATION_MICROS: u64 = 25_000;
@@ -82,6 +91,8 @@ pub struct Timer {
     /// The time spent on compiling and loading code, and the start of such work while it lasts.
     preparation_micros: u64,
     preparing_since: Option<u64>,
+    /// The thread's processor time when the slice was first seen to exceed [`WALL_MICROS`], less the preparation.
+    cpu_mark_micros: Option<u64>,
     /// The work that the commands of a slice may do.
     slice_work: u64,
     /// Without this, the run is a slice and ends after [`SLICE_MICROS`].
@@ -100,6 +111,7 @@ impl Timer {
             setup_micros: None,
             preparation_micros: 0,
             preparing_since: None,
+            cpu_mark_micros: None,
             slice_work,
             progress: None,
             has_all_memory: false,
@@ -196,7 +208,14 @@ impl Timer {
     fn has_used_slice(&mut self) -> bool {
         let now = self.elapsed_micros();
         let preparation = self.preparation_micros + self.preparing_since.map_or(0, |since| now - since);
-        now >= *self.setup_micros.get_or_insert(now) + preparation.min(PREPARATION_MICROS) + SLICE_MICROS
+        let excused = preparation.min(PREPARATION_MICROS);
+        let wall = now.saturating_sub(*self.setup_micros.get_or_insert(now) + excused);
+        if wall < self.cpu_mark_micros.map_or(WALL_MICROS, |_| SLICE_MICROS) {
+            return false;
+        }
+        let cpu = thread_cpu_micros().saturating_sub(excused);
+        cpu >= *self.cpu_mark_micros.get_or_insert(cpu) + SLICE_MICROS - WALL_MICROS
+            || wall >= WALL_MAX_MICROS
     }
 
     /// Fails if the run must end. No client sees the error: the scheduler runs the script again, or has replied.
@@ -211,4 +230,9 @@ impl Timer {
             Ok(())
         }
     }
+}
+
+fn thread_cpu_micros() -> u64 {
+    let time = clock_gettime(ClockId::ThreadCPUTime);
+    time.tv_sec as u64 * 1_000_000 + time.tv_nsec as u64 / 1000
 }

@@ -1,6 +1,6 @@
 //! A request that needs the leader's interpreter. It is forwarded like any write, but never logged.
 
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::kv::apply::encoding::{EXTENDED_SCRIPT_REQUEST, SCRIPT_REQUEST};
 use crate::kv::codec::Field;
@@ -209,6 +209,17 @@ impl Mutation {
 
     pub(crate) fn asks_for_function_stats(&self) -> bool {
         matches!(self, Mutation::Script(request) if request.action == ScriptAction::Stats)
+    }
+
+    /// A hash of which scripts and functions it calls, without their arguments.
+    pub(crate) fn code_hash(&self) -> u64 {
+        let steps = self.steps().iter().filter_map(Statement::mutation);
+        steps.chain([self]).fold(0, |hash, step| match step {
+            Mutation::Script(request) => {
+                xxh3_64_with_seed(request.function.as_deref().unwrap_or(&request.id.0), hash)
+            }
+            _ => hash,
+        })
     }
 
     /// Identifies a mutation with scripts for `ONCE` and `SEQ`.

@@ -235,6 +235,13 @@ impl CollectionWrite for ListRemove {
         u64::MAX
     }
 
+    fn reach_in(&self, db: Db<'_>, _: bool) -> Option<u64> {
+        const VISITS_PER_REMOVAL: usize = 32;
+        let len = db.collection::<Lists>(&self.key).ok()?.len();
+        let removed = unlimited_if_zero(self.count.unsigned_abs()).min(len);
+        Some(db.removal_reach(&self.key, removed + len / VISITS_PER_REMOVAL))
+    }
+
     fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
         let list = db.collection::<Lists>(&self.key)?;
         let count = unlimited_if_zero(self.count.unsigned_abs());
@@ -256,6 +263,11 @@ impl CollectionWrite for ListTrim {
 
     fn reach(&self) -> u64 {
         u64::MAX
+    }
+
+    fn reach_in(&self, db: Db<'_>, _: bool) -> Option<u64> {
+        let len = db.collection::<Lists>(&self.key).ok()?.len();
+        Some(db.removal_reach(&self.key, len - index_range(self.start, self.stop, len).len()))
     }
 
     fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {

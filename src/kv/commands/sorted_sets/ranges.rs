@@ -200,6 +200,19 @@ impl CollectionWrite for SortedRemoveRange {
         u64::MAX
     }
 
+    fn reach_in(&self, db: Db<'_>, is_first: bool) -> Option<u64> {
+        let may_grow_by_removals = matches!(self.interval, Interval::Ranks((..0, 0..)) | Interval::Names(_));
+        let set = db
+            .collection::<SortedSets>(&self.key)
+            .ok()
+            .filter(|_| is_first || !may_grow_by_removals)?;
+        let ranks = self
+            .interval
+            .ranks(set, End::Front, &mut Budget::unlimited())
+            .ok()?;
+        Some(db.removal_reach(&self.key, ranks.len()))
+    }
+
     fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
         let ranks = self
             .interval
