@@ -177,10 +177,28 @@ impl Statement {
 
     /// Looks up the command of a request, ignoring case.
     pub(crate) fn spec(argv: &Argv) -> Option<&'static CommandSpec<Statement>> {
-        static BY_NAME: LazyLock<BTreeMap<&[u8], CommandSpec<Statement>>> =
-            LazyLock::new(|| specs().map(|spec| (spec.name.as_bytes(), spec)).collect());
-        BY_NAME.get(argv.get(0)?.to_ascii_uppercase().as_slice())
+        static BY_NAME: LazyLock<BTreeMap<Option<Name>, CommandSpec<Statement>>> = LazyLock::new(|| {
+            specs()
+                .map(|spec| (packed_name(spec.name.as_bytes()), spec))
+                .collect()
+        });
+        BY_NAME.get(&packed_name(argv.get(0)?))
     }
+}
+
+/// A command's name in upper case and its length, in a form that needs no allocation and compares quickly.
+type Name = (u128, u128, usize);
+
+/// Returns `None` if no command has so long a name.
+fn packed_name(name: &[u8]) -> Option<Name> {
+    let mut halves = [[0; 16]; 2];
+    halves
+        .as_flattened_mut()
+        .get_mut(..name.len())?
+        .copy_from_slice(name);
+    halves.as_flattened_mut().make_ascii_uppercase();
+    let [first, second] = halves.map(u128::from_le_bytes);
+    Some((first, second, name.len()))
 }
 
 /// Adds decoders to a table.

@@ -108,7 +108,10 @@ fn unpack(call: &Call<'_>, limit: i64, offset: i64) -> Fallible<MultiValue> {
         if values.len() == RESULTS_MAX {
             return Err(Limit::Values.into());
         }
-        values.push_back(unpacker.value(0)?);
+        values.push_back(
+            call.context
+                .building(call.lua, unpacker.rest.len(), || unpacker.value(0))?,
+        );
     }
     if !wants_all {
         let left = unpacker.rest.len();

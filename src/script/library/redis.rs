@@ -89,7 +89,11 @@ fn execute(call: &Call<'_>, command: Fallible<Argv>, session: &Session, raises: 
         Err(Fault::Reply(text)) => Reply::Error(Error::custom(text)),
         args => call.context.bridge().call(args?)?,
     };
-    let value = from_reply(call, &reply, session.is_resp3())?;
+    let convert = || from_reply(call, &reply, session.is_resp3());
+    let value = match reply {
+        Reply::Integer(_) | Reply::Nil => convert()?,
+        _ => call.context.building(call.lua, reply.memory_bytes(), convert)?,
+    };
     match reply {
         Reply::Error(_) if raises => Err(Fault::Value(value)),
         _ => Ok(value),

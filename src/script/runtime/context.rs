@@ -28,6 +28,9 @@ const HEAP_BYTES_PER_POLL_STEP: usize = 4096;
 /// Nested calls from Rust into Lua need far more native stack than Lua's own limit assumes.
 const CALLBACK_DEPTH_MAX: usize = 32;
 
+/// The most heap that a value takes for each byte that it is decoded from. One byte can be a table with one slot.
+const HEAP_BYTES_PER_INPUT_BYTE: usize = 128;
+
 pub struct Context {
     bridge: Bridge,
     pcall: Function,
@@ -97,6 +100,27 @@ impl Context {
         let result = work();
         // mlua creates values faster without a limit.
         lua.set_memory_limit(0)?;
+        result
+    }
+
+    /// Runs `build`, which creates values from an input of this size and calls no Lua code.
+    ///
+    /// Under a memory limit, mlua makes a protected call for each value, which allocates two closures. The limit is
+    /// therefore lifted if the values are certain to fit.
+    #[inline]
+    pub fn building<T>(
+        &self,
+        lua: &Lua,
+        input_bytes: usize,
+        build: impl FnOnce() -> Fallible<T>,
+    ) -> Fallible<T> {
+        let free_bytes = self.heap_limit.get().saturating_sub(lua.used_memory());
+        if input_bytes >= free_bytes / HEAP_BYTES_PER_INPUT_BYTE {
+            return build();
+        }
+        let limit = lua.set_memory_limit(0)?;
+        let result = build();
+        lua.set_memory_limit(limit)?;
         result
     }
 

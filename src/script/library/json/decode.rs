@@ -19,7 +19,9 @@ pub(super) fn decode(call: &Call<'_>, settings: Settings, input: &[u8]) -> Falli
         marked: rest,
     };
     let token = decoder.token()?;
-    let value = decoder.value(token, 0)?;
+    let value = call
+        .context
+        .building(call.lua, input.len(), || decoder.value(token, 0))?;
     match decoder.token()? {
         Token::End => Ok(value),
         other => Err(decoder.expected("the end", &other)),
