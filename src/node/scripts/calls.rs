@@ -148,6 +148,7 @@ impl Calls<'_, '_> {
 impl script::Host for Calls<'_, '_> {
     fn call(&mut self, argv: Argv) -> Result<Reply, Error> {
         let reply = self.dispatch(&argv)?;
+        self.draft.store().check_step(&reply)?;
         if self.report.is_wanted() {
             self.report.record(self.draft.selected(), &argv, &reply);
         }

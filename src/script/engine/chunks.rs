@@ -18,7 +18,9 @@ use crate::script::runtime::{Chunk, Fallible};
 /// Twice the size of the replicated cache of sources.
 const BYTECODE_MAX_BYTES: usize = 32 << 20;
 
-static BYTECODE: Mutex<Cache<(Sha, Kind), Arc<[u8]>>> = Mutex::new(Cache::new(BYTECODE_MAX_BYTES));
+type Bytecode = Arc<[u8]>;
+
+static BYTECODE: Mutex<Cache<(Sha, Kind), Bytecode>> = Mutex::new(Cache::new(BYTECODE_MAX_BYTES));
 static COMPILATIONS: AtomicU64 = AtomicU64::new(0);
 
 /// How many scripts and libraries this process has compiled.
