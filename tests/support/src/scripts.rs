@@ -12,12 +12,14 @@ use crate::wait::{SOON, wait_for};
 /// The directory that `install.sh` has filled.
 pub struct Installation(PathBuf);
 
+/// A running client program.
 pub struct Script {
     name: &'static str,
     process: KillOnDrop,
 }
 
 impl Installation {
+    /// Returns `None`, and reports a skipped test, without `RAFTLINE_COMPAT`.
     pub fn find() -> Option<Installation> {
         let directory = env::var_os("RAFTLINE_COMPAT");
         if directory.is_none() {
@@ -69,6 +71,7 @@ impl Installation {
 }
 
 impl Script {
+    /// Panics if the program has exited.
     pub fn assert_runs(&mut self) {
         assert_eq!(self.process.0.try_wait().unwrap(), None, "{}", self.name);
     }

@@ -3,7 +3,7 @@
 //! This file plays the consumers' connections. A reply reaches its consumer only if its node is still running a little
 //! later, and some connections die first. A job may be received more than once.
 
-use raftline::kv::Reply;
+use raftline::kv::{FeatureLevel, Reply};
 use raftline::node::{Answer, AnyOperation, Outcome};
 use tokio::sync::mpsc::{self, UnboundedReceiver};
 
@@ -78,7 +78,9 @@ impl World {
     /// Runs until every pop is confirmed or returned, every offer is accepted or undone, and the members agree again.
     pub(super) fn settle_jobs(&mut self) {
         self.settle_pops();
-        if self.setup.max_feature_level.is_none() && self.jobs.rng.one_in(2) {
+        let process = self.nodes[&self.members()[0]].process.as_ref();
+        let level = process.map(|process| process.machine.versions().level);
+        if level >= Some(FeatureLevel::V4) && self.jobs.rng.one_in(2) {
             self.check_waiter_order();
             self.settle_pops();
         }
