@@ -120,11 +120,9 @@ impl<'a> Run<'a> {
                 Err(Failure::Rejected(error)) => Reply::Error(error),
                 Err(Failure::Aborted(error)) => return Err(error),
             },
-            step => {
-                let reply = self.timer.command(|| self.draft.execute(step.clone()))?;
-                self.draft.store().check_step(&reply).map(|()| reply)?
-            }
+            step => self.timer.command(|| self.draft.execute(step.clone()))?,
         };
+        self.draft.store().check_step(&reply)?;
         self.draft.charge_reply(&reply)?;
         Ok(reply)
     }
