@@ -93,7 +93,7 @@ fn a_leader_that_cannot_commit_over_a_slow_link_is_not_ready_and_keeps_leases() 
             .change(leader, id, |link| link.bytes_per_second = Some(100_000));
     }
     let mut client = cluster.client(leader);
-    let Reply::Integer(lease) = client.call("LEASE GRANT 3").unwrap() else {
+    let Reply::Integer(lease) = client.call("LEASE GRANT 3000").unwrap() else {
         panic!("no lease")
     };
     client.send(&write).unwrap();

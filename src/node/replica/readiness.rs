@@ -89,6 +89,7 @@ impl<C> Replica<C> {
                 "the new cluster accepts no writes yet: after a restore, it first writes a snapshot".into(),
             );
         }
-        self.lag.problem(&self.cx, self.reads.freshness())
+        let sent_at = self.own_writes.first_sent_at(&self.cx);
+        self.lag.problem(&self.cx, self.reads.freshness(), sent_at)
     }
 }
