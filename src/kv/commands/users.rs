@@ -30,6 +30,7 @@ impl WriteOp for SetUser {
     }
 
     fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+        db.store_mut().evict_waiting_moves();
         match db.store_mut().set_user(&self.name, &self.rules) {
             Ok(()) => Reply::Ok,
             Err(problem) => err(format!("Error in ACL SETUSER: {problem}; nothing was done")).into(),
@@ -52,6 +53,7 @@ impl WriteOp for DeleteUsers {
 
     fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
         let store = db.store_mut();
+        store.evict_waiting_moves();
         integer(self.names.iter().filter(|name| store.delete_user(name)).count())
     }
 

@@ -124,6 +124,22 @@ impl Row {
     }
 }
 
+impl Store {
+    /// Removes the waiting moves, so that their nodes check their rights and register them again. Unlike a pop, a move
+    /// shows its element to other clients before its offer is accepted.
+    pub(super) fn evict_waiting_moves(&mut self) {
+        let is_move = |op: Arc<dyn Blocking>| op.scope().keys().count() > op.sources().len();
+        let moves = self
+            .waiters
+            .queued()
+            .filter(|waiter| waiter.op().is_some_and(is_move));
+        for id in moves.map(|waiter| waiter.id).collect::<Vec<_>>() {
+            self.waiters.remove(id);
+            self.waiters.counts.evictions += 1;
+        }
+    }
+}
+
 impl UpdateWaiters {
     fn remove(&self, store: &mut Store, budget: &mut Budget) -> Result<(), Error> {
         let waiters = &mut store.waiters;
@@ -164,6 +180,7 @@ impl WriteOp for UpdateWaiters {
             return error.into();
         }
         for waiter in &self.added {
+            store.waiters.counts.rejections += u64::from(store.waiters.is_full());
             let has_capacity = !store.waiters.is_full() && store.check_database(waiter.db).is_ok();
             if let Some(op) = waiter
                 .op()

@@ -130,6 +130,8 @@ pub(crate) struct Waiters {
 pub(crate) struct WaiterCounts {
     pub(crate) offers: u64,
     pub(crate) evictions: u64,
+    /// The waiters that found the table full.
+    pub(crate) rejections: u64,
 }
 
 impl Store {
@@ -182,6 +184,14 @@ impl Waiters {
 
     pub(in crate::kv) fn get(&self, id: WaiterId) -> Option<&Arc<Row>> {
         self.rows.get(&id)
+    }
+
+    /// The waiters without an offer.
+    pub(in crate::kv) fn queued(&self) -> impl Iterator<Item = &Waiter> {
+        self.rows
+            .values()
+            .filter(|row| row.offer.is_none())
+            .map(|row| &row.waiter)
     }
 
     /// The table has the same capacity as that of the unconfirmed pops. The last row may exceed it.

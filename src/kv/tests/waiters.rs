@@ -2,8 +2,8 @@
 
 use super::collections::{restored, run, store_at, store_with};
 use crate::kv::{
-    AcceptOffer, DbIndex, FeatureLevel, LogEntry, Mutation, Reply, ReturnOverdue, SetRedeliverKeys, Shape,
-    Store, UpdateWaiters, Waiter, WaiterId, Write,
+    AcceptOffer, DbIndex, DeleteUsers, FeatureLevel, LogEntry, Mutation, Reply, ReturnOverdue,
+    SetRedeliverKeys, Shape, Store, UpdateWaiters, Waiter, WaiterId, Write,
 };
 
 /// The scalars of a reply, separated by spaces. A null is empty.
@@ -230,4 +230,34 @@ fn a_group_read_that_finds_nothing_keeps_the_revision_from_level_4() {
         assert_eq!(store.db(DbIndex::ZERO).revision(b"s"), revision);
         assert!(read(&mut store, "XINFO CONSUMERS s g").contains("idle 0"));
     }
+}
+
+#[test]
+fn returned_entries_are_delivered_once_after_a_cleanup_or_a_rewind() {
+    for line in [
+        "XGROUP DELCONSUMER s g __raftline__:returned",
+        "XGROUP SETID s g 0",
+    ] {
+        let mut store = store_with(&format!("{GROUP}; XADD s 1 f v"));
+        block(&mut store, &[CONSUMER]);
+        evict(&mut store, &[0]);
+        write(&mut store, line);
+        assert_eq!(write(&mut store, CONSUMER), "s 1-0 f v", "{line}");
+    }
+}
+
+#[test]
+fn a_change_of_users_stops_a_move_until_its_node_registers_it_again() {
+    let mut store = Store::at_latest_level();
+    block(&mut store, &["BRPOPLPUSH secret mine 0", "BLPOP mine 0"]);
+    apply_at(
+        &mut store,
+        0,
+        DeleteUsers {
+            names: vec!["app".into()],
+        },
+    );
+    write(&mut store, "RPUSH secret x");
+    assert_eq!(read(&mut store, "LLEN secret"), "1");
+    assert!(store.waiters.contains(WaiterId::first_of(1)));
 }

@@ -351,7 +351,13 @@ impl<C> Replica<C> {
                 Err(error) => origin.reply(error, host),
             },
             PeerRequest::Replication(index) => origin.reply(Replication::report(&self.cx, index), host),
-            PeerRequest::Waiters(changes) => origin.reply(self.registrar.on_changes(&self.cx, changes), host),
+            PeerRequest::Waiters(changes) => {
+                let is_script_running = self.scripts.is_running();
+                origin.reply(
+                    self.registrar.on_changes(&self.cx, changes, is_script_running),
+                    host,
+                );
+            }
             PeerRequest::Verify => self.verifications.start(&mut self.cx, deadline, origin, host),
             PeerRequest::Spare(id) => origin.reply(self.rebuilds.grant(&mut self.cx, id), host),
             PeerRequest::HashAt(index) => {

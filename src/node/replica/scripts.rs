@@ -70,6 +70,9 @@ impl<C> Replica<C> {
                 }
                 Verdict::Reject(error) => self.reject(proposal.proposer, Reply::Error(error), host),
             }
+            // An entry in place of a rejected script's would hide that the speculative state holds its effects.
+            self.scripts.discard_unlogged(&self.cx, host);
+            self.log_waiters();
         }
     }
 

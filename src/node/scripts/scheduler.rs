@@ -117,15 +117,14 @@ impl<C> Scripts<C> {
         self.queue.pop_front()
     }
 
-    /// Removes the first write if it is ready. The leader must append or reject it at once, and repeat the call until
-    /// it returns `None`.
+    /// Removes the first write if it is ready. The leader must append or reject it at once, call
+    /// [`Self::discard_unlogged`], and repeat until this returns `None`.
     pub fn next(
         &mut self,
         cx: &Context,
         services: &Services,
         host: &mut impl Host,
     ) -> Option<(Proposal<C>, Verdict)> {
-        self.speculation.discard_if_ahead(cx, host);
         let first = self.queue.front()?;
         let verdict = match self.phase {
             _ if first.deadline <= cx.now.ticks => Verdict::Reject(busy("the leader")),
@@ -135,6 +134,11 @@ impl<C> Scripts<C> {
             Phase::Killed => Verdict::Reject(killed(&first.write)),
         };
         Some((self.pop()?, verdict))
+    }
+
+    /// Discards the speculative state if it holds the effects of a script that did not get into the log.
+    pub fn discard_unlogged(&mut self, cx: &Context, host: &mut impl Host) {
+        self.speculation.discard_if_ahead(cx, host);
     }
 
     /// Runs the first write here, or starts it on the worker. Returns `None` if it has not finished.

@@ -81,7 +81,7 @@ impl Delivering<'_> {
         !self.is_full
     }
 
-    /// Delivers the entries that a waiter did not accept, and drops those that were deleted since.
+    /// Delivers the entries that a waiter did not accept, except those that were deleted or are new again.
     fn returned_entries(
         &mut self,
         key: &[u8],
@@ -93,7 +93,7 @@ impl Delivering<'_> {
             return Ok(replies);
         };
         for (id, _) in old.pending_of(holder, StreamId::new(0, 0)..=StreamId::MAX) {
-            let entry = stream.get(id);
+            let entry = stream.get(id).filter(|_| id <= old.last_id);
             if replies.len() == to_usize(op.count) || entry.is_some() && !self.admits(entry, key) {
                 return Ok(replies);
             }

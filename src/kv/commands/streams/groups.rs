@@ -2,6 +2,7 @@
 
 use super::prelude::*;
 use super::replies::no_group_in_stream;
+use super::returned::RETURNED;
 use crate::kv::types::stream::{CONSUMER_BYTES, Consumer, GROUP_BYTES, STREAM_BYTES};
 
 impl<A: Parsed> CommandSpec<A> {
@@ -232,6 +233,10 @@ impl CollectionWrite for ConsumerDelete {
         let Some(pending) = group.consumer(&self.consumer).map(Consumer::pending_len) else {
             return Ok(integer(0));
         };
+        // A cleanup of idle consumers must not drop entries that no client has seen.
+        if self.consumer == RETURNED && db.read().returned_len(group) > 0 {
+            return Ok(integer(0));
+        }
         budget.trim(|budget| budget.lookups(1 + pending))?;
         edit(db, &self.key, &self.group, "xgroup-delconsumer", |group| {
             group.remove_consumer(&self.consumer);

@@ -1,6 +1,6 @@
 //! The cluster's order of blocked clients, and what happens to it during faults. Node 1 leads.
 
-use super::scripts::{call, cluster, command, eval, submit};
+use super::scripts::{call, cluster, command, eval, run_worker, submit};
 use super::*;
 use crate::kv::reply_text as text;
 use crate::node::AnyOperation;
@@ -225,4 +225,21 @@ fn a_blocking_group_read_resets_the_idle_time() {
     let info = world.text(1, "XINFO CONSUMERS s g");
     let idle = info.split(' ').skip_while(|word| *word != "idle").nth(1);
     assert!(idle.unwrap().parse::<u64>().unwrap() < 100, "{info}");
+}
+
+#[test]
+fn waiters_that_come_or_go_during_a_slow_script_miss_nothing() {
+    let mut world = start();
+    let mut leaving = world.block(2, "BLPOP p 0.1");
+    world.pass(50);
+    submit(
+        &mut world,
+        1,
+        eval("for _ = 1, 1e6 do end redis.call('RPUSH', 'p', 'a')"),
+    );
+    world.pass(80);
+    let mut coming = world.block(3, "BLPOP q 0");
+    world.burst(1, "RPUSH q b; DEL q");
+    run_worker(&mut world, 1);
+    assert_eq!([leaving.text(), coming.text()], ["p a", "q b"]);
 }

@@ -47,6 +47,7 @@ pub(super) struct Registrations {
     /// The feature level and the number of evictions at the last reconciliation.
     reconciled: (FeatureLevel, u64),
     offers_seen: Option<u64>,
+    rejections_seen: u64,
     /// The clients whose last wait has just timed out. If they wait again, they are *polling*.
     timed_out: BTreeMap<u64, Ticks>,
 }
@@ -233,7 +234,7 @@ impl Blocked {
         }
         match (reply, own.withdrawals.get_mut(&ticket)) {
             (Reply::Integer(index), Some(withdrawal)) => withdrawal.index = Some(index.cast_unsigned()),
-            (Reply::Integer(_), None) => {}
+            (Reply::Integer(_) | Reply::Nil, _) => {}
             _ => _ = own.reconcile_at.get_or_insert(now.after(RETRY_MS)),
         }
         true
@@ -361,6 +362,9 @@ impl Blocked {
         local
             .into_iter()
             .for_each(|number| self.register(now, number, false));
+        for number in self.registrations.arrived.keys().copied().collect::<Vec<_>>() {
+            self.may_take(store, number);
+        }
         self.accept_offers(store);
         self.sweep_registrations(store, now);
     }
@@ -372,6 +376,10 @@ impl Blocked {
         let has_client = |id: &WaiterId| id.process == process && self.waiters.contains_key(&id.number);
         own.cancelled
             .extend(store.waiters().of_node(node).filter(|id| !has_client(id)));
+        let rejections = store.waiters().counts().rejections;
+        if std::mem::replace(&mut own.rejections_seen, rejections) != rejections {
+            own.reconcile_at.get_or_insert(now);
+        }
         own.timed_out.retain(|_, at| now.since(*at) < SWEEP_MS);
     }
 }

@@ -42,6 +42,8 @@ struct Offers {
     /// It must accept all offers up to this index by `due`.
     awaited: u64,
     due: Ticks,
+    /// The end of the log just before `due`. An acceptance up to there may still wait behind a slow entry.
+    log_end: u64,
 }
 
 /// The changes that are not in the log yet.
@@ -107,8 +109,9 @@ impl Registrar {
         Some(self.deferred.as_ref()?.due?.max(self.not_before))
     }
 
-    /// Replies with the end of the log. A waiter that has left gets no offer after that index.
-    pub fn on_changes(&mut self, cx: &Context, changes: WaiterChanges) -> Reply {
+    /// Replies with the end of the log. A waiter that has left gets no offer after that index. The reply is a
+    /// null if that is not certain, as when a running script is logged first.
+    pub fn on_changes(&mut self, cx: &Context, changes: WaiterChanges, is_script_running: bool) -> Reply {
         let deferred = deferred(&mut self.deferred, cx);
         if deferred.bytes() + changes.bytes() > 2 * DEFERRED_BYTES {
             return Reply::error(
@@ -146,7 +149,10 @@ impl Registrar {
             deferred.unchecked.insert(waiter.id);
             deferred.added.insert(waiter.id, waiter);
         }
-        Reply::Integer(cx.raft.log().last().index.0.cast_signed())
+        match deferred.withdrawn.is_empty() || !is_script_running && self.not_before <= cx.now.ticks {
+            true => Reply::Integer(cx.raft.log().last().index.0.cast_signed()),
+            false => Reply::Nil,
+        }
     }
 
     /// Evicts the nodes that have failed, and logs the changes that cannot wait for a write.
@@ -265,7 +271,10 @@ impl Registrar {
         if offers.awaited < oldest {
             (offers.awaited, offers.due) = (newest, cx.now.ticks.after(OFFER_MS));
         }
-        offers.due <= cx.now.ticks
+        if cx.now.ticks < offers.due {
+            offers.log_end = cx.raft.log().last().index.0;
+        }
+        offers.due <= cx.now.ticks && offers.log_end <= cx.store.applied()
     }
 }
 
