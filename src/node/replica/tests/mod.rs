@@ -756,7 +756,10 @@ fn without_a_leader_requests_wait_and_then_fail_as_not_executed() {
     assert_eq!(code(answer(&mut write)), Some(Code::ClusterDown));
     assert_eq!(code(answer(&mut read)), Some(Code::ClusterDown));
     let problems = world.machine(others[0]).status().problems;
-    assert!(problems[0].starts_with("no leader for "), "{problems:?}");
+    assert!(
+        problems[0].starts_with("not ready: no leader for "),
+        "{problems:?}"
+    );
 }
 
 #[test]

@@ -30,6 +30,7 @@ fn with_replaying_node() -> World {
     let mut world = with_sorted_set();
     submit_slow(&mut world, 1, 40);
     (0..40).for_each(|_| finish_after(&mut world, 60, &[1, 2, 3]));
+    world.pass(1000);
     world.restart(3);
     world.nodes.get_mut(&3).unwrap().1.entries = Some(Vec::new());
     world.machine(3).cx.settings.priority = 10;

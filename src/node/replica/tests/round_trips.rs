@@ -123,11 +123,11 @@ fn read_requests_are_paced_and_bounded() {
     for (reads, pause_ms, is_fast, expected) in cases {
         let (mut world, leader) = World::with_leader(3, |options| options.max_pending = 1000);
         let follower = 1 + leader % 3;
-        if is_fast {
-            let mut inbox = world.ask(follower, get("n"));
-            world.settle();
-            assert_eq!(answer(&mut inbox), Some(Reply::Nil));
-        }
+        let mut inbox = world.ask(follower, get("n"));
+        world.round();
+        world.now.ticks = world.now.ticks.after(if is_fast { 0 } else { 5 });
+        world.settle();
+        assert_eq!(answer(&mut inbox), Some(Reply::Nil));
         for _ in 0..reads {
             world.ask(follower, get("n"));
             world.now.ticks = world.now.ticks.after(pause_ms);
