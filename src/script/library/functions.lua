@@ -1,9 +1,10 @@
 -- Runs the top level of a function library, in an environment that has only `redis.register_function` and logging.
 --
--- Every call runs the top level again and takes the callback that it registers. Its upvalues are therefore new, and no
--- call sees what an earlier one did, which may have been aborted or have run on another thread or node.
+-- No call may see what an earlier one did, which may have been aborted or have run on another thread or node. Each
+-- function therefore gets its callback from a run of its own, and later calls restore a checkpoint of that callback.
+-- If that is impossible or would take longer, every call runs the top level again.
 
-local globals, register, callback_of, seal, reject_write, reject_unknown, setmetatable = ...
+local globals, register, callback_of, record, restore, seal, reject_write, reject_unknown, setmetatable = ...
 local error, log = error, redis.log
 
 local is_loading, is_for_call, to_skip, callback
@@ -40,16 +41,43 @@ local environment = setmetatable({}, scope)
 local function load(chunk, position)
   is_loading, is_for_call, to_skip, scope.__index = true, position ~= nil, position, load_globals
   chunk()
-  is_loading, scope.__index = false, globals
+end
+
+-- All checkpoints are dropped when they exceed this size.
+local CHECKPOINTS_MAX_BYTES = 2 * 1024 * 1024
+-- Restoring this many values takes about as long as registering a function.
+local ITEMS_PER_FUNCTION = 2
+
+-- By chunk and position. `false` marks a function that runs the top level for every call.
+local weak_keys = { __mode = "k" }
+local checkpoints, checkpoint_bytes = setmetatable({}, weak_keys), 0
+
+local function new_checkpoint(chosen, functions)
+  local constants = { [load_globals.redis] = true, [api.log] = true, [api.register_function] = true }
+  local checkpoint, bytes = record(chosen, (8 + functions) * ITEMS_PER_FUNCTION, constants)
+  if not checkpoint or bytes > CHECKPOINTS_MAX_BYTES / 4 then return false end
+  checkpoint_bytes = checkpoint_bytes + bytes
+  if checkpoint_bytes > CHECKPOINTS_MAX_BYTES then checkpoints, checkpoint_bytes = setmetatable({}, weak_keys), 0 end
+  return checkpoint
+end
+
+local function fresh_callback(chunk, position)
+  local known = checkpoints[chunk] or {}
+  checkpoints[chunk] = known
+  local chosen = known[position] and restore(known[position])
+  if chosen then return chosen end
+  load(chunk, position)
+  chosen, callback = callback, nil
+  known[position] = known[position] == nil and new_checkpoint(chosen, position - to_skip)
+  return chosen
 end
 
 -- Returns a function without parameters. It calls the callback at `position`, or only registers all if there is none.
 local function bind(chunk, position, keys, args)
   return function()
-    load(chunk, position)
-    if position == nil then return end
-    local chosen = callback
-    callback = nil
+    if position == nil then return load(chunk) end
+    local chosen = fresh_callback(chunk, position)
+    is_loading, scope.__index = false, globals
     return chosen(keys, args)
   end
 end

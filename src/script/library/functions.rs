@@ -7,6 +7,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use mlua::{Function, Lua, MultiValue, Table, Value};
 
+use super::stack;
 use crate::kv::{FunctionInfo, Library};
 use crate::script::header::INVALID_NAME;
 use crate::script::runtime::{Call, Context, Fallible, Fault, Module, SANDBOX_NAME, VALUE_STEPS};
@@ -35,10 +36,11 @@ impl Functions {
         helpers.define("register", move |call| register(call, &shared))?;
         helpers.define("callback_of", |call| parse(call).map(|(_, callback)| callback))?;
         let (register, callback_of) = (helpers.get("register")?, helpers.get("callback_of")?);
-        let (environment, bind) = lua
-            .load(include_str!("functions.lua"))
-            .set_name(format!("={SANDBOX_NAME}"))
-            .call((lua.globals(), register, callback_of, sealing))?;
+        let load = |source: &'static str| lua.load(source).set_name(format!("={SANDBOX_NAME}"));
+        let (record, restore): (Function, Function) =
+            load(include_str!("checkpoint.lua")).call(stack::upvalue(lua)?)?;
+        let inputs = (lua.globals(), register, callback_of, record, restore, sealing);
+        let (environment, bind) = load(include_str!("functions.lua")).call(inputs)?;
         Ok(Functions {
             environment,
             bind,

@@ -69,3 +69,30 @@ pub(super) fn variadic(lua: &Lua, direct: Function, packed: Function) -> mlua::R
         })
     }
 }
+
+/// `upvalue(function, number)` returns `true` and that upvalue of a Lua function, or nothing if there is none. With a
+/// third argument, it sets the upvalue instead. Scripts must not reach it.
+pub(super) fn upvalue(lua: &Lua) -> mlua::Result<Function> {
+    unsafe extern "C-unwind" fn upvalue(state: *mut ffi::lua_State) -> c_int {
+        // SAFETY: Lua passes its own state and checks the number. C functions are left alone. Two free slots are used.
+        unsafe {
+            ffi::luaL_checktype(state, 1, ffi::LUA_TFUNCTION);
+            let number = ffi::luaL_checknumber(state, 2) as c_int;
+            if ffi::lua_iscfunction(state, 1) != 0 {
+                return 0;
+            }
+            if ffi::lua_gettop(state) == 3 {
+                ffi::lua_setupvalue(state, 1, number);
+                return 0;
+            }
+            ffi::lua_pushboolean(state, 1);
+            if ffi::lua_getupvalue(state, 1, number).is_null() {
+                0
+            } else {
+                2
+            }
+        }
+    }
+    // SAFETY: the function follows Lua's calling convention.
+    unsafe { lua.create_c_function(upvalue) }
+}

@@ -76,3 +76,46 @@ fn loading_is_limited_and_an_aborted_load_leaves_nothing() {
     let functions = load("redis.register_function('f1', function() end)");
     assert_eq!(functions.unwrap().unwrap().len(), 1);
 }
+
+#[test]
+fn no_change_to_what_a_function_reaches_outlasts_the_call() {
+    for change in [
+        "n, unset = 2, {}",
+        "t.bump()",
+        "t.inner[1] = 2",
+        "t.inner[1] = nil",
+        "t.extra = 1",
+        "setmetatable(t, {__index = {extra = 1}, __metatable = false})",
+    ] {
+        let body = format!(
+            "local n, hidden, letters, unset = 1, 0, ('ab'):gmatch('.')
+            local t = {{inner = {{1}}, bump = function() hidden = hidden + 1 return hidden end}}
+            redis.register_function('f', function()
+                assert(n == 1 and not unset and t.bump() == 1 and t.inner[1] == 1 and not t.extra and letters() == 'a')
+                {change} return 1
+            end)
+            for i = 1, 50 do redis.register_function('g' .. i, function() end) end"
+        );
+        for _ in 0..3 {
+            assert_eq!(call(&body, 0), Outcome::Returned(Reply::Integer(1)), "{change}");
+            assert!(load("local _ = math").unwrap().is_err());
+        }
+    }
+}
+
+#[test]
+fn a_later_call_does_not_pay_for_the_other_functions_of_its_library() {
+    let body = "local t = {5} for i = 1, 5000 do redis.register_function('f' .. i, function() return t[1] + i end) end";
+    assert_eq!(call(body, 1), Outcome::Returned(Reply::Integer(7)));
+    let (code, name) = (code(body), "f2".into());
+    let callee = Callee { name, position: 1 };
+    let mut again = Invocation {
+        callee: Some(&callee),
+        ..invocation(&code)
+    };
+    again.budget.steps = 500;
+    assert_eq!(
+        run(again, &mut Echo::default()),
+        Outcome::Returned(Reply::Integer(7))
+    );
+}
