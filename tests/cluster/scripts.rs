@@ -156,3 +156,42 @@ fn the_audit_log_covers_script_administration_and_a_flush_by_a_script() {
         wait_for(text, SOON, || cluster.logged(id, &[text, "default"]).pop());
     }
 }
+
+#[test]
+fn a_script_is_compiled_once_and_seldom_runs_twice() {
+    let cluster = Cluster::builder(1).steady().start();
+    wait_for("scripts", SOON, || {
+        (cluster.call(1, &eval("return 1")) == Reply::Integer(1)).then_some(())
+    });
+    let counters = || {
+        let page = cluster.http(1, "/metrics");
+        ["compilations", "reruns"].map(|name| {
+            let name = format!("raftline_script_{name}_total ");
+            let value = page.lines().find_map(|line| line.strip_prefix(&name));
+            value.unwrap().parse::<u64>().unwrap()
+        })
+    };
+    let long = format!("local n {} return 1", "n = 1 ".repeat(8000));
+    let long = format!("if false then {long} end return 1");
+    // It exceeds the memory of a slice, however fast the machine is.
+    let large = "return #string.rep(string.rep('x', 1e4), 300) / 3e6";
+    for (command, source, compilations, reruns) in [
+        ("EVAL", &*long, 1, 0..=10),
+        ("EVAL", large, 1, 6..=10),
+        ("EVAL_RO", large, 0, 6..=10),
+    ] {
+        let before = counters();
+        for _ in 0..30 {
+            assert_eq!(
+                cluster.call(1, &format!("{command} \"{source}\" 0")),
+                Reply::Integer(1)
+            );
+        }
+        let after = counters();
+        assert_eq!(after[0] - before[0], compilations, "{source:.50}");
+        assert!(
+            reruns.contains(&(after[1] - before[1])),
+            "{source:.50}: {before:?}, {after:?}"
+        );
+    }
+}

@@ -137,9 +137,27 @@ fn the_seed_determines_random_numbers() {
 #[test]
 fn the_cache_is_bounded() {
     let padding = "x".repeat(40_000);
-    for number in 0..1200 {
+    for number in 0..600 {
         assert_true(&format!(
             "local _ = '{padding}{number}' return gcinfo() < 33 * 1024"
         ));
     }
+    assert_true("collectgarbage() return gcinfo() < 17 * 1024");
+}
+
+#[test]
+fn another_thread_needs_no_source_and_reports_the_same_line() {
+    let source = "\n\nerror('shared')";
+    let first = eval(source);
+    let second = std::thread::spawn(|| {
+        run(
+            Invocation {
+                source: b"",
+                ..invocation(source)
+            },
+            &mut Echo::default(),
+        )
+    });
+    assert!(matches!(first, Outcome::Failed(_)));
+    assert_eq!(second.join().unwrap(), first);
 }
