@@ -26,7 +26,7 @@ Creates the data directory for one node of a new cluster. Restore the same file 
 them, and use one release throughout. As for any new cluster, `cluster.members` defines the members.
 
 Each restore creates a new cluster, which rejects the nodes of earlier ones. Its revisions, fencing tokens and lease IDs
-start at the current time in microseconds, above those of any earlier cluster.
+start at a number that follows the clock, above those of any earlier cluster.
 
 First make sure that the old cluster's nodes cannot start: a majority of them would serve beside the new cluster. If a
 majority is permanently lost, `raftline backup --stale` saves the state of a survivor.

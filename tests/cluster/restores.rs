@@ -109,19 +109,15 @@ fn a_node_of_an_earlier_restore_is_rejected_if_it_starts_first() {
 }
 
 #[test]
-fn a_node_that_never_learned_the_earlier_id_does_not_mix_the_histories() {
+fn a_node_that_never_recorded_the_earlier_id_does_not_mix_the_histories() {
     let (mut cluster, file) = after_first_attempt();
     forget_cluster_id(&cluster.data_folder(3));
     second_attempt(&mut cluster, &file);
     cluster.restart(3);
     cluster.answering(3);
-    // If the second attempt needed more elections than the first, the old entries are overwritten instead.
-    wait_for("node 3 to be rejected or overwritten", SOON, || {
-        let reply = cluster.call(3, "GET k");
-        assert_ne!(reply, Reply::text("first"));
-        (reply == Reply::text("second") || cluster.page(3).contains("separate restores")).then_some(())
-    });
-    // A node of the second attempt finds the id in its log.
+    // Each node finds its cluster's id in the snapshot that precedes all writes.
+    wait_for_page(&cluster, 3, OTHER_CLUSTER);
+    assert_eq!(cluster.call(3, "GET k").code(), Some("CLUSTERDOWN"));
     cluster.kill_9(2);
     forget_cluster_id(&cluster.data_folder(2));
     cluster.restart(2);
@@ -304,7 +300,10 @@ fn a_founding_survives_failed_snapshots_and_a_crash() {
         .for_each(|id| move_snapshots(&cluster, id, "away", "snapshots"));
     cluster.restart(leader);
     let [token, _] = issue_tokens(&cluster, &[1, 2]);
-    assert!(token > 1_000_000_000_000_000, "{token}");
+    assert!(
+        (5_000_000_000_000..100_000_000_000_000).contains(&token),
+        "{token}"
+    );
     restore_and_start(&mut cluster, &[3], &file);
     cluster.whole();
     assert_eq!(cluster.call(3, "RAFT VERIFY"), Reply::ok());

@@ -1,18 +1,22 @@
 //! Moves a restored cluster's revisions above those of every cluster before it.
 //!
 //! Revisions and lease IDs are log indexes, and all that separate restores share is the time. A restored cluster
-//! therefore continues at the Unix time in microseconds, which no earlier cluster has reached unless it averaged a
-//! million entries a second. The nodes are restored at different times, so they start from the same low index, and take
-//! the time from the entry that commits the cluster's id. Each then writes that state as a snapshot at the new index,
-//! and installs it: see `raft::skip`. Only then does it record the id and accept writes.
+//! therefore continues at an index that follows the clock, which no earlier cluster has reached unless it averaged
+//! 200,000 entries a second. The nodes are restored at different times, so they start from the same low index, and
+//! take the time from the entry that commits the cluster's id. Each then writes that state as a snapshot at the new
+//! index, and installs it: see `raft::skip`. Only then does it record the id and accept writes.
 
 use crate::kv::Store;
 use crate::node::context::{Context, Host, Received};
 use crate::raft::{Index, SnapshotHeader, Ticks};
 use crate::storage::Committed;
 
-/// Only a skip leads to indexes above this: the time of September 2001.
-const CLOCK_INDEX_MIN: u64 = 1_000_000_000_000_000;
+/// The clock's index is 0 at the start of 2026. At this rate it has at most 14 digits until 2041, which is all that
+/// Lua's `tostring` and `cjson` preserve.
+const EPOCH_MS: u64 = 1_767_225_600_000;
+const INDEXES_PER_MS: u64 = 200;
+/// Only a skip leads to indexes above this, the clock's index in October 2026.
+const CLOCK_INDEX_MIN: u64 = 5_000_000_000_000;
 /// Keeps revisions exact in a double, whatever the clock says.
 const CLOCK_INDEX_MAX: u64 = (1 << 53) - (1 << 48);
 /// More than the entries that leaders can append before they have skipped, a few per election.
@@ -22,8 +26,8 @@ const LEAD_MAX: u64 = 100 * DISTANCE_MIN;
 const RETRY_MS: u64 = 5000;
 
 fn clock_index(store: &Store) -> u64 {
-    let unix_us = store.unix_ms(store.time_ms()).saturating_mul(1000);
-    unix_us.min(CLOCK_INDEX_MAX)
+    let elapsed_ms = store.unix_ms(store.time_ms()).saturating_sub(EPOCH_MS);
+    elapsed_ms.saturating_mul(INDEXES_PER_MS).min(CLOCK_INDEX_MAX)
 }
 
 /// The state that all nodes restored from `backup` start with. It has no cluster id, because the first leader generates
@@ -128,9 +132,14 @@ mod tests {
         for (second, (backup, generation)) in (0..).zip([(0, 1), (1, 1), (2, 7), (0, 2), (1, 1), (0, 1)]) {
             let time_ms = NOW_MS + second * 1000;
             let state = founded(&states[backup], generation, time_ms);
-            assert_eq!(state.applied(), time_ms * 1000);
+            assert_eq!(state.applied(), 6_554_880_000_000 + second * 200_000);
             states.push(state);
         }
+    }
+
+    #[test]
+    fn revisions_fit_the_14_digits_that_lua_prints_until_2041() {
+        assert!(founded(&Store::new(), 1, 2_240_611_200_000).applied() < 100_000_000_000_000);
     }
 
     #[test]
