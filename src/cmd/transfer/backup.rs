@@ -42,7 +42,7 @@ impl Summary {
             ("ONCE token", store.tokens_len()),
             (
                 "unconfirmed pop",
-                store.redelivery_counts().unconfirmed_pops as usize,
+                store.redelivery_counts().unconfirmed_pops as usize + store.waiters().offers_len(),
             ),
             ("cached script", store.script_counts().scripts),
             ("user", store.users().iter().count()),

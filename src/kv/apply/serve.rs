@@ -33,6 +33,7 @@ impl Store {
         let mut round = Round {
             context: Context::new(&User::ANONYMOUS, false, limit),
             heads: BTreeSet::new(),
+            executed: 0,
             noticed: 0,
             db: DbIndex::ZERO,
         };
@@ -50,6 +51,8 @@ struct Round {
     context: Context<'static>,
     /// The queues that may be ready, each with its first waiter.
     heads: BTreeSet<(Position, Queue)>,
+    /// The number of commands that have run.
+    executed: u64,
     /// How many of the entry's changes were examined, and the database of the last one.
     noticed: usize,
     db: DbIndex,
@@ -95,8 +98,12 @@ impl Round {
         let Statement::Write(write) = op.attempt(Some(source)) else {
             return None;
         };
-        let is_blocked =
-            store.waiters.is_full() || store.import().is_some() || self.context.budget.is_exceeded();
+        let needs_receipt = store
+            .unconfirmed
+            .patterns()
+            .is_some_and(|all| all.matches(source));
+        let is_full = store.waiters.is_full() || needs_receipt && store.unconfirmed.is_full();
+        let is_blocked = is_full || store.import().is_some() || self.context.budget.is_exceeded();
         if is_blocked || write.validation_error(store.size_limits()).is_some() {
             return None;
         }
@@ -108,8 +115,10 @@ impl Round {
         let unconfirmed = std::mem::take(&mut store.unconfirmed);
         let reply = write.execute(&mut store.db_mut(db), &mut self.context);
         store.unconfirmed = unconfirmed;
+        self.executed += 1;
         (!self.context.budget.is_exceeded()).then(|| Offer {
             index: store.applied,
+            position: self.executed,
             reply: encode_reply(&reply),
             expiry: expiry.map(|at| (source.clone(), at.get())),
         })
@@ -156,6 +165,7 @@ impl Round {
 fn empty_offer(store: &Store) -> Offer {
     Offer {
         index: store.applied,
+        position: 0,
         reply: encode_reply(&Reply::null_array()),
         expiry: None,
     }

@@ -95,7 +95,7 @@ fn check_empty(store: &Store) -> Result<(), Error> {
     let content = match (
         store.len(),
         store.libraries().count(),
-        store.unconfirmed.pops().len(),
+        store.unconfirmed.pops().len() + store.waiters.offers_len(),
     ) {
         (0, 0, 0) => return Ok(()),
         (0, 0, pops) => counted(pops, "unconfirmed pop"),

@@ -150,15 +150,11 @@ impl UpdateWaiters {
         let mut offered = Vec::new();
         for row in ids.into_iter().filter_map(|id| waiters.remove(id)) {
             budget.check_slice(row.lookups())?;
-            offered.extend(
-                row.offer
-                    .as_ref()
-                    .map(|offer| offer.index)
-                    .map(|index| (index, row)),
-            );
+            let ran_at = row.offer.as_ref().map(|offer| (offer.index, offer.position));
+            offered.extend(ran_at.map(|at| (at, row)));
         }
         // Undoing the latest offer first restores the order of a list.
-        offered.sort_unstable_by_key(|(index, row)| (*index, row.waiter.rank, row.waiter.id));
+        offered.sort_by_key(|(ran_at, _)| *ran_at);
         offered
             .iter()
             .rev()

@@ -58,6 +58,8 @@ pub(crate) struct Waiter {
 pub(in crate::kv) struct Offer {
     /// The entry that ran the command.
     pub(in crate::kv) index: u64,
+    /// Its position among the commands that this entry has run for waiters.
+    pub(in crate::kv) position: u64,
     /// The encoded reply. A null asks the node to run the command as an ordinary write.
     pub(in crate::kv) reply: Bytes,
     /// The key that the command took from and its expiry, if it had one.
@@ -66,7 +68,7 @@ pub(in crate::kv) struct Offer {
 
 struct_field!(WaiterId: node, process, number);
 struct_field!(Waiter: id, rank, db, pool, sources, command);
-struct_field!(Offer: index, reply, expiry);
+struct_field!(Offer: index, position, reply, expiry);
 
 impl Waiter {
     /// Its approximate size in memory. This decides when the table is full, so it is frozen once released.

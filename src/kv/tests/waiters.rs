@@ -2,7 +2,7 @@
 
 use super::collections::{restored, run, store_at, store_with};
 use crate::kv::{
-    AcceptOffer, DbIndex, DeleteUsers, FeatureLevel, LogEntry, Mutation, Reply, ReturnOverdue,
+    AcceptOffer, DbIndex, Dedup, DeleteUsers, FeatureLevel, LogEntry, Mutation, Reply, ReturnOverdue,
     SetRedeliverKeys, Shape, Store, UpdateWaiters, Waiter, WaiterId, Write,
 };
 
@@ -260,4 +260,41 @@ fn a_change_of_users_stops_a_move_until_its_node_registers_it_again() {
     write(&mut store, "RPUSH secret x");
     assert_eq!(read(&mut store, "LLEN secret"), "1");
     assert!(store.waiters.contains(WaiterId::first_of(1)));
+}
+
+#[test]
+fn an_element_that_was_moved_and_then_popped_returns_to_its_first_key() {
+    let mut store = Store::at_latest_level();
+    block(&mut store, &["BLPOP b 0", "BRPOPLPUSH a b 0"]);
+    write(&mut store, "RPUSH a x");
+    assert!(store.is_empty());
+    evict(&mut store, &[0, 1]);
+    assert_eq!(write(&mut store, "LRANGE a 0 -1; LLEN b"), "x 0");
+}
+
+#[test]
+fn a_waiter_takes_nothing_that_cannot_get_a_receipt() {
+    let mut store = Store::at_latest_level();
+    apply_at(&mut store, 0, SetRedeliverKeys { patterns: "q".into() });
+    block(&mut store, &["BLPOP q 0", "BLPOP other 0"]);
+    store.unconfirmed.fill();
+    run(&mut store, "RPUSH q x; RPUSH other y");
+    assert_eq!(read(&mut store, "LLEN q; LLEN other"), "1 0");
+}
+
+#[test]
+fn an_import_waits_for_held_elements_and_serves_no_waiter() {
+    let mut store = store_with("RPUSH q x");
+    block(&mut store, &["BLPOP q 0", "BLPOP imported 0"]);
+    assert!(write(&mut store, "IMPORT BEGIN").contains("1 unconfirmed pop"));
+    assert_eq!(text(&accept(&mut store, 0)), "q x");
+    let session = write(&mut store, "IMPORT BEGIN").parse().unwrap();
+    let push = Write::new(
+        Mutation::parse("RPUSH imported y"),
+        Some(Dedup::Seq { session, n: 1 }),
+    );
+    store
+        .replay(store.applied() + 1, LogEntry::Write(push).encode(0))
+        .unwrap();
+    assert_eq!(read(&mut store, "LLEN imported"), "1");
 }

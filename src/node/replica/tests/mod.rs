@@ -279,6 +279,8 @@ struct World {
     legacy: Vec<u64>,
     /// Selects the Raft messages that the network loses.
     loses: fn(&Envelope) -> bool,
+    /// Whether calls to the leader stay in their senders' queues.
+    holds_calls: bool,
 }
 
 impl World {
@@ -309,6 +311,7 @@ impl World {
             pinned: Vec::new(),
             legacy: Vec::new(),
             loses: |_| false,
+            holds_calls: false,
         };
         (1..=n).for_each(|id| world.start(id, &SimFs::new()));
         world
@@ -520,10 +523,8 @@ impl World {
             .chain(self.nodes[&id].1.connected.iter().copied())
             .collect();
         let effects = &mut self.nodes.get_mut(&id).unwrap().1;
-        let (sent, calls) = (
-            std::mem::take(&mut effects.sent),
-            std::mem::take(&mut effects.calls),
-        );
+        let sent = std::mem::take(&mut effects.sent);
+        let calls: Vec<_> = effects.calls.extract_if(.., |_| !self.holds_calls).collect();
         let (answers, hashes) = (
             std::mem::take(&mut effects.answers),
             std::mem::take(&mut effects.hashes),

@@ -243,3 +243,22 @@ fn waiters_that_come_or_go_during_a_slow_script_miss_nothing() {
     run_worker(&mut world, 1);
     assert_eq!([leaving.text(), coming.text()], ["p a", "q b"]);
 }
+
+#[test]
+fn a_waiter_whose_offer_was_undone_ignores_a_key_of_another_type() {
+    let mut world = start();
+    let mut client = world.block(2, "BLPOP text q 0");
+    world.pass(100);
+    // The acceptance arrives after the leader has undone the offer, and another client has taken the element.
+    world.holds_calls = true;
+    world.burst(1, "SET text v; RPUSH q x");
+    world.pass(4100);
+    world.burst(1, "DEL q");
+    world.pass(200);
+    world.holds_calls = false;
+    world.pass(500);
+    assert_eq!(client.text(), "waits");
+    world.burst(1, "RPUSH q y");
+    world.pass(100);
+    assert_eq!(client.text(), "q y");
+}
