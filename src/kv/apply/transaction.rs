@@ -43,6 +43,9 @@ const CACHED_READS_WORK: usize = 64 << 20;
 /// More than the budget counts for any reply that can be cached.
 const CACHED_READS_BYTES: usize = 4 * REMEMBERED_MAX_BYTES;
 
+/// How much of a key an error quotes.
+const NAMED_KEY_BYTES: usize = 100;
+
 /// `EXEC`: the fields of [`Mutation::Transaction`]. Its encoding is in `encoding::step`.
 #[derive(Debug)]
 pub(in crate::kv) struct Exec<'a> {
@@ -75,7 +78,7 @@ impl Exec<'_> {
             if let Err(error) = db.read().store().check_step(&reply) {
                 if let Some(checkpoint) = checkpoint.take() {
                     db.store_mut().roll_back(checkpoint);
-                    return discarded(error);
+                    return discarded(error, step);
                 }
                 // Only an attempt has lower limits, and its caller discards the state.
                 debug_assert!(matches!(context.budget.limit(), WorkLimit::Slice(..)), "{error}");
@@ -172,11 +175,20 @@ impl WriteOp for Exec<'_> {
 }
 
 /// `OOM` and `BUSY` stay as they are: a client also gets them when the leader rejects `EXEC`, and may retry.
-fn discarded(error: Error) -> Reply {
+fn discarded(error: Error, step: &Statement) -> Reply {
+    let scope = step.scope();
+    let key = scope
+        .keys()
+        .next()
+        .map(|key| key.get(..NAMED_KEY_BYTES).unwrap_or(key));
+    let location = key.map(|key| format!(", at the key \"{}\"", key.escape_ascii()));
     match error.code {
         Code::Err => Reply::error(
             Code::ExecAbort,
-            format!("Transaction discarded because of: {error}"),
+            format!(
+                "Transaction discarded because of: {error}{}",
+                location.unwrap_or_default()
+            ),
         ),
         _ => error.into(),
     }

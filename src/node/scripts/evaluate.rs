@@ -116,6 +116,10 @@ impl<'a> Run<'a> {
         self.timer.poll()?;
         let reply = match step {
             Statement::Write(Mutation::Script(script)) => match self.script(script) {
+                // What a script returns is its author's text. The commands that it has called are checked already.
+                Ok(reply) if matches!(script.action, ScriptAction::Eval | ScriptAction::EvalReadOnly) => {
+                    return self.draft.charge_reply(&reply).map(|()| reply);
+                }
                 Ok(reply) => reply,
                 Err(Failure::Rejected(error)) => Reply::Error(error),
                 Err(Failure::Aborted(error)) => return Err(error),

@@ -353,7 +353,10 @@ fn an_import_that_cannot_be_whole_stops_and_names_the_cause() {
     let obstacles = [
         ("SELECT 20; SET k v", "Redis uses database 20"),
         ("ARSET array 0 v", "unknown command 'ARSET'"),
-        ("SETRANGE long 70000000 v", "SETRANGE"),
+        (
+            "SETRANGE long 70000000 v",
+            "(67108864 bytes), at the key \"long\"",
+        ),
     ];
     for (count, (write, cause)) in (1..).zip(obstacles) {
         ask(address, "FLUSHALL");
