@@ -69,6 +69,10 @@ pub struct Report {
     pub(crate) users_digest: u64,
     /// The member's `node.priority`, or 0 while it is stopping.
     pub(crate) priority: u32,
+    /// The member is the leader, and all other voters respond to it.
+    pub(crate) hears_all_voters: bool,
+    /// Identifies the member's oldest write if that has waited long for the leader, and is 0 otherwise.
+    pub(crate) delayed_write: u64,
 }
 
 impl Report {
@@ -86,6 +90,8 @@ impl Report {
             memory_full: self.memory_full,
             users_digest: self.users_digest,
             priority: self.priority,
+            hears_all_voters: self.hears_all_voters,
+            delayed_write: self.delayed_write,
         }
     }
 
@@ -103,6 +109,8 @@ impl Report {
             memory_full: report.memory_full,
             users_digest: report.users_digest,
             priority: report.priority,
+            hears_all_voters: report.hears_all_voters,
+            delayed_write: report.delayed_write,
         }
     }
 }

@@ -22,8 +22,6 @@ fn lag_limit_ms(cx: &Context) -> u64 {
 #[derive(Debug)]
 pub struct Lag {
     pub backlog: Backlog,
-    /// The end of the log at startup.
-    replay_end: Index,
     /// The last time at which this node was not behind, or all other voters were too, and its lag then.
     shared_at: Ticks,
     shared_ms: u64,
@@ -35,17 +33,16 @@ impl Lag {
     pub fn new(cx: &Context) -> Lag {
         Lag {
             backlog: Backlog::default(),
-            replay_end: cx.raft.log().last().index,
             shared_at: cx.now.ticks,
             shared_ms: 0,
             yielded: None,
         }
     }
 
-    /// Whether the oldest entry that is not applied has waited too long, or since before this process started. The
-    /// probe finds the committed entries that have not reached this node's log.
+    /// Whether the oldest entry that is not applied has waited too long, or the node has not caught up since it
+    /// started. The probe finds the committed entries that have not reached this node's log.
     pub fn is_behind(&self, cx: &Context, probe: &Freshness) -> bool {
-        let is_replaying = probe.is_first() && cx.store.applied() < self.replay_end.0;
+        let is_replaying = probe.is_first() && cx.store.applied() < cx.raft.log().last().index.0;
         is_replaying || self.age_ms(cx, probe) >= lag_limit_ms(cx)
     }
 

@@ -3,10 +3,13 @@
 //! Both follow one rule: the leader ends nothing during an outage, and afterwards gives what is due a grace period,
 //! but only once. An outage ends when the entries that were waiting at its start are applied. Continuous load is
 //! therefore a series of outages, between which leases still end and pops still return.
+//!
+//! Renewals also wait behind a large write that a follower is still sending. The follower reports that, because the
+//! leader's log does not show it.
 
 use super::backlog::Backlog;
 use crate::node::context::Context;
-use crate::raft::{Index, Term, Ticks};
+use crate::raft::{Index, NodeId, Term, Ticks};
 
 /// How long a committed entry may wait to be applied.
 const APPLY_MAX_MS: u64 = 250;
@@ -22,6 +25,8 @@ pub struct Outages {
     ended: Ticks,
     term: Term,
     grace_ms: u64,
+    /// One of the writes that followers report as delayed.
+    delayed_write: Option<(NodeId, u64)>,
 }
 
 #[derive(Debug)]
@@ -29,9 +34,16 @@ struct Outage {
     since: Ticks,
     /// It ends once this entry is applied.
     until: Index,
+    /// And once this member no longer reports this write as delayed.
+    write: Option<(NodeId, u64)>,
 }
 
 impl Outages {
+    /// Call it when the members' reports have changed.
+    pub fn review(&mut self, cx: &Context) {
+        self.delayed_write = delayed_writes(cx).next();
+    }
+
     #[inline]
     pub fn advance(&mut self, cx: &Context, backlog: &Backlog) {
         let now = cx.now.ticks;
@@ -41,7 +53,8 @@ impl Outages {
         let is_over = |outage: &mut Outage| {
             // A new leader may have truncated the log.
             let until = outage.until.min(cx.raft.log().last().index);
-            cx.store.applied() >= until.0 && cx.has_applied_in_term() && !is_blocked(cx)
+            let is_delayed = delayed_writes(cx).any(|write| Some(write) == outage.write);
+            cx.store.applied() >= until.0 && cx.has_applied_in_term() && !is_blocked(cx) && !is_delayed
         };
         if let Some(outage) = self.ongoing.take_if(is_over) {
             self.grace_ms = match self.term == cx.raft.term() {
@@ -60,9 +73,13 @@ impl Outages {
         let is_late = waited_ms >= APPLY_MAX_MS
             && (backlog.committed_age_ms(cx) >= APPLY_MAX_MS
                 || waited_ms >= cx.raft.election_timeout_ms() / 2);
-        (is_late || self.term != cx.raft.term() || is_blocked(cx)).then(|| Outage {
+        let write = self
+            .delayed_write
+            .filter(|_| now.since(self.ended) >= APPLY_MAX_MS);
+        (is_late || write.is_some() || self.term != cx.raft.term() || is_blocked(cx)).then(|| Outage {
             since: Ticks(now.0 - waited_ms),
             until: cx.raft.log().last().index,
+            write,
         })
     }
 
@@ -74,4 +91,17 @@ impl Outages {
 
 fn is_blocked(cx: &Context) -> bool {
     cx.raft.is_leader() && cx.raft.is_log_blocked()
+}
+
+/// What a node reports about its oldest pending write, which it sent to the leader at this time.
+pub fn delayed_write(cx: &Context, sent_at: Option<Ticks>) -> u64 {
+    let is_delayed = |at: &Ticks| cx.now.ticks.since(*at) >= cx.raft.election_timeout_ms() / 2;
+    sent_at.filter(is_delayed).map_or(0, |at| at.0 + 1)
+}
+
+fn delayed_writes(cx: &Context) -> impl Iterator<Item = (NodeId, u64)> {
+    let writes = cx
+        .member_reports()
+        .map(|(id, received)| (id, received.report.delayed_write));
+    writes.filter(|(_, write)| *write != 0 && cx.raft.is_leader())
 }

@@ -13,6 +13,8 @@ use crate::transport::{Members, Refusal, Restored};
 pub(super) const LISTEN_MS: u64 = 3000;
 /// How long a member may be unreachable or silent before it is reported.
 const SILENT_MS: u64 = 2000;
+/// How long connecting to a running member may take.
+const RECONNECT_MS: u64 = 3000;
 /// How long a membership change may stay uncommitted before it is reported.
 const CHANGING_MS: u64 = 5000;
 /// How long a learner may lag before it is reported.
@@ -57,6 +59,8 @@ pub struct Roster {
     started: Ticks,
     /// When this node last knew a leader.
     leader_seen: Ticks,
+    /// Since when the leader has reported that it hears all voters.
+    all_heard_since: Option<Ticks>,
     /// Since when a change of the membership is not committed.
     changing: Option<Ticks>,
     /// This node's removal has been logged.
@@ -104,6 +108,17 @@ impl Roster {
 
     pub fn is_connected(&self, peer: NodeId) -> bool {
         self.connected.contains(&peer)
+    }
+
+    /// Records whether the leader hears all voters.
+    pub fn on_leader_report(&mut self, hears_all_voters: bool, now: Ticks) {
+        self.all_heard_since = hears_all_voters.then(|| self.all_heard_since.unwrap_or(now));
+    }
+
+    /// Whether this node has had time to connect to a member that is known to be running, and has not.
+    pub fn is_cut_off_from(&self, peer: NodeId, now: Ticks) -> bool {
+        let times = self.unconnected.get(&peer).zip(self.all_heard_since);
+        times.is_some_and(|(lost, heard)| now.since(heard.max(*lost)) >= RECONNECT_MS)
     }
 
     /// Whether this member was rejected because it has lost its data directory.

@@ -3,7 +3,7 @@
 use super::Replica;
 use crate::kv::Defragmentation;
 use crate::node::api::Stamp;
-use crate::node::cluster::{allowed_level, learn_time_from, raise_level};
+use crate::node::cluster::{allowed_level, delayed_write, learn_time_from, raise_level};
 use crate::node::context::{Host, SnapshotEvent};
 use crate::node::requests::needs_full_followers;
 use crate::raft::{Envelope, Index, Message, NodeId, Payload};
@@ -227,6 +227,10 @@ impl<C> Replica<C> {
                 .yield_leadership(&mut self.cx, "is behind in applying the log");
         }
         self.priorities.review(&mut self.cx, self.changes.is_waiting());
+        self.outages.review(&self.cx);
+        let report = self.cx.raft.leader().and_then(|id| self.cx.peers.report(id));
+        let hears_all_voters = report.is_some_and(|report| report.hears_all_voters);
+        self.roster.on_leader_report(hears_all_voters, self.cx.now.ticks);
     }
 
     pub(super) fn own_report(&self) -> Report {
@@ -240,6 +244,8 @@ impl<C> Replica<C> {
             reserve_depleted: self.space.has_used_half_of_reserve(),
             memory_full: !self.cx.memory.has_capacity(&self.cx.store, 1),
             priority: self.priorities.own(&self.cx),
+            hears_all_voters: self.hears_all_voters(),
+            delayed_write: delayed_write(&self.cx, self.first_write_sent_at()),
             ..Report::default()
         }
     }

@@ -4,7 +4,7 @@
 
 use super::Replica;
 use crate::node::membership::removal_notice;
-use crate::raft::Status;
+use crate::raft::{NodeId, Status, Ticks};
 
 /// Whether this node was removed, as far as it can tell.
 fn has_left(raft: &Status<'_>) -> bool {
@@ -32,6 +32,7 @@ impl<C> Replica<C> {
             diverged,
             stalled,
             self.service_problem(raft),
+            self.link_problem(),
         ]
         .into_iter()
         .flatten()
@@ -89,7 +90,32 @@ impl<C> Replica<C> {
                 "the new cluster accepts no writes yet: after a restore, it first writes a snapshot".into(),
             );
         }
-        let sent_at = self.own_writes.first_sent_at(&self.cx);
-        self.lag.problem(&self.cx, self.reads.freshness(), sent_at)
+        self.lag
+            .problem(&self.cx, self.reads.freshness(), self.first_write_sent_at())
+    }
+
+    /// When this node sent the leader its oldest pending write, in a stream or without one.
+    pub(super) fn first_write_sent_at(&self) -> Option<Ticks> {
+        let in_stream = self.own_writes.first_sent_at(&self.cx);
+        in_stream.or_else(|| self.router.first_sent_at(&self.cx))
+    }
+
+    pub(super) fn hears_all_voters(&self) -> bool {
+        let raft = &self.cx.raft;
+        let is_heard = |id: &NodeId| *id == raft.id() || self.roster.is_connected(*id) && raft.is_active(*id);
+        raft.is_leader() && raft.membership().voters.iter().all(is_heard)
+    }
+
+    /// Followers that cannot reach each other could not replace the leader. A voter that is down is not ready itself,
+    /// so it does not count against the others.
+    fn link_problem(&self) -> Option<String> {
+        let (raft, leader) = (&self.cx.raft, self.cx.raft.leader()?);
+        let mut voters = raft.membership().voters.iter();
+        let peer =
+            voters.find(|id| **id != leader && self.roster.is_cut_off_from(**id, self.cx.now.ticks))?;
+        Some(format!(
+            "this node cannot connect to node {peer} although the leader can, so an election may fail: check that \
+             node's peer address from this machine"
+        ))
     }
 }

@@ -54,6 +54,14 @@ impl<C> Router<C> {
         self.waiters.deadline().into_iter().chain(retry).min()
     }
 
+    /// When the oldest write that is forwarded outside a stream arrived.
+    pub fn first_sent_at(&self, cx: &Context) -> Option<Ticks> {
+        let first = self.waiters.first_forwarded_write()?;
+        Some(Ticks(
+            first.deadline.0.saturating_sub(cx.options.request_timeout_ms),
+        ))
+    }
+
     pub fn retry_at(&mut self, at: Ticks) {
         self.retry_parked_at = at;
     }

@@ -382,6 +382,12 @@ pub struct Report {
     /// The sender's `node.priority`, or 0 while it is stopping.
     #[prost(uint32, tag = "12")]
     pub priority: u32,
+    /// The sender is the leader, and all other voters respond to it.
+    #[prost(bool, tag = "13")]
+    pub hears_all_voters: bool,
+    /// Identifies the sender's oldest write if that has waited long for the leader, and is 0 otherwise.
+    #[prost(uint64, tag = "14")]
+    pub delayed_write: u64,
 }
 /// The sender has learned its cluster's id since the handshake. It may travel in either direction and gets no response.
 /// Since version 3.

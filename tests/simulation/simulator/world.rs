@@ -262,7 +262,7 @@ impl World {
         let theme = Theme::any(&mut rng);
         let twists = Twists::new(seed, nodes);
         let readiness = Readiness::new(seed);
-        let setup = Setup {
+        let mut setup = Setup {
             disks_tell_space: twists.has_lasting(),
             apply_written_bytes: readiness
                 .apply_written_bytes()
@@ -274,6 +274,7 @@ impl World {
                 .or(seed.is_multiple_of(5).then_some(3)),
             ..Setup::any(theme, &mut rng)
         };
+        setup.max_pending = setup.max_pending.max(readiness.min_pending());
         let groups = Groups::new(seed, setup.max_feature_level != Some(2));
         let jobs = Jobs::new(seed, setup.max_feature_level != Some(2));
         let faults = theme.some_faults(&mut rng);

@@ -34,6 +34,8 @@ fn with_replaying_node() -> World {
     world.restart(3);
     world.nodes.get_mut(&3).unwrap().1.entries = Some(Vec::new());
     world.machine(3).cx.settings.priority = 10;
+    // A short tenure during the set-up would delay the takeover.
+    world.machine(1).priorities = Default::default();
     world
 }
 
@@ -116,6 +118,60 @@ fn a_follower_that_the_leader_cannot_hear_is_not_ready() {
     world.loses = |sent| sent.from == NodeId(3);
     world.pass(2600);
     assert!(world.has_problem(3, "not ready: this node has not confirmed"));
+}
+
+#[test]
+fn a_node_that_has_stored_the_entries_it_missed_is_no_successor_until_it_has_applied_them() {
+    let mut world = with_sorted_set();
+    world.cut = vec![3];
+    submit_slow(&mut world, 1, 40);
+    (0..40).for_each(|_| finish_after(&mut world, 60, &[1, 2]));
+    world.cut.clear();
+    world.restart(3);
+    world.nodes.get_mut(&3).unwrap().1.entries = Some(Vec::new());
+    let applied = world.machine(1).applied();
+    for _ in 0..10 {
+        finish_after(&mut world, 100, &[3]);
+    }
+    assert!(world.machine(3).applied() < applied);
+    let reply = world.reply(1, Operation::Transfer(Some(NodeId(3))));
+    assert_eq!(code(Some(reply)), Some(Code::Err));
+}
+
+#[test]
+fn a_follower_is_not_ready_without_a_connection_to_another_unless_that_one_is_down() {
+    let mut world = cluster(|_| {});
+    world.machine(2).on_unreachable(NodeId(3));
+    world.pass(3200);
+    assert!(world.has_problem(2, "not ready: this node cannot connect to node 3"));
+    world.cut = vec![3];
+    world.pass(3000);
+    assert!(is_ready(&mut world, 1) && is_ready(&mut world, 2));
+}
+
+#[test]
+fn a_follower_whose_write_is_delayed_is_not_ready_with_or_without_streams() {
+    for (mut world, leader) in [World::at_base_level(), World::with_leader(3, |_| {})] {
+        world.pass(1000);
+        let follower = leader % 3 + 1;
+        world.holds_calls = true;
+        let _write = world.write(follower, set("k", "v"));
+        let timeout_ms = world.machine(follower).cx.options.request_timeout_ms;
+        world.pass(timeout_ms * 3 / 4);
+        assert!(world.has_problem(follower, "not ready: writes wait for the leader"));
+    }
+}
+
+#[test]
+fn a_lease_outlasts_a_followers_delayed_write_and_ends_after_it() {
+    let mut world = cluster(|options| options.request_timeout_ms = 8000);
+    world.reply(1, Operation::Write(Command::GrantLease { ttl_ms: 3000 }));
+    world.holds_calls = true;
+    let _write = world.write(2, set("k", "v"));
+    for (ms, leases) in [(9000, 1), (3000, 0)] {
+        world.pass(ms);
+        assert_eq!(world.machine(1).status().leases, leases);
+    }
 }
 
 #[test]

@@ -15,6 +15,7 @@ use tokio::sync::mpsc::UnboundedReceiver;
 
 use super::{Event, MS, Mark, World};
 use crate::simulator::disk::End;
+use crate::simulator::node::Version;
 
 const PROBES: [&[&str]; 2] = [&["GET", "probe"], &["SET", "probe", "v"]];
 /// How often the members are polled per request timeout.
@@ -70,6 +71,11 @@ impl Readiness {
     /// The apply budget with which the burst is applied in the background, and the probes are not.
     pub fn apply_written_bytes(&self) -> Option<u64> {
         self.is_chosen.then_some(4 << 10)
+    }
+
+    /// The probes of all members at once must not overload the leader.
+    pub fn min_pending(&self) -> usize {
+        if self.is_chosen { 100 } else { 0 }
     }
 
     fn pick(&mut self, of: &[u64]) -> u64 {
@@ -140,10 +146,12 @@ impl World {
     }
 
     fn restart_preferred_voter(&mut self, first: Index) {
-        let id = self.readiness.pick(&self.members());
-        if self.nodes[&id].is_leader() || !self.bears_loss_of(id) {
+        let mut followers = self.members();
+        followers.retain(|id| !self.nodes[id].is_leader() && self.bears_loss_of(*id));
+        if followers.is_empty() {
             return;
         }
+        let id = self.readiness.pick(&followers);
         let cost_us = self.readiness.pick(&[300 * MS, 6000 * MS, 18_000 * MS]) / BURST;
         self.say(Mark::Fault, |_| {
             format!(
@@ -185,8 +193,11 @@ impl World {
                 self.now < began + RECOVERY_US,
                 "liveness: members do not become ready: {unready:?}"
             );
+            // Release 0.1.0 does not tell its followers that it is behind.
+            let mut nodes = self.nodes.values();
+            let is_leader_silent = nodes.any(|node| node.is_leader() && node.version == Version::Old);
             probes.retain(|&(id, command), probe| {
-                let is_excused = work == SlowWork::Arrives && unready.contains_key(&id);
+                let is_excused = work == SlowWork::Arrives && (is_leader_silent || unready.contains_key(&id));
                 !is_excused && self.is_pending(id, command, probe)
             });
             is_ending |= unready.is_empty() && self.now >= began + duration_us;
