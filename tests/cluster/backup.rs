@@ -201,7 +201,8 @@ fn a_restarted_survivor_saves_everything_in_its_log() {
     let [whole, stale, stopped] = ["whole", "stale", "stopped"].map(|name| cluster.folder().join(name));
     let selections = [&[][..], &["--db", "3", "--prefix", "h"]];
     let exports = selections.map(|flags| exported(&cluster, 3, flags));
-    assert_eq!(exports.each_ref().map(Vec::len), [4, 1]);
+    // The stream takes three lines.
+    assert_eq!(exports.each_ref().map(Vec::len), [6, 1], "{exports:?}");
     run_on(&cluster, &[3], &["backup", text(&whole)]);
     cluster.ids().into_iter().for_each(|id| cluster.kill_9(id));
     run_on(
