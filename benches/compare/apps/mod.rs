@@ -165,6 +165,8 @@ pub fn run(arguments: &Arguments) {
         let servers = Servers::start(arguments);
         servers.compare(&name, arguments.rounds, |address| {
             let mut workers = idle::Workers::start(address);
+            // A client's first wait is logged, unlike those that follow a timeout.
+            workers.poll();
             servers.measure(|| workers.poll())
         });
     }
