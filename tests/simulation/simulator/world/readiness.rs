@@ -193,11 +193,9 @@ impl World {
                 self.now < began + RECOVERY_US,
                 "liveness: members do not become ready: {unready:?}"
             );
-            // Release 0.1.0 does not tell its followers that it is behind.
-            let mut nodes = self.nodes.values();
-            let is_leader_silent = nodes.any(|node| node.is_leader() && node.version == Version::Old);
             probes.retain(|&(id, command), probe| {
-                let is_excused = work == SlowWork::Arrives && (is_leader_silent || unready.contains_key(&id));
+                let is_excused =
+                    work == SlowWork::Arrives && (unready.contains_key(&id) || self.lacks_reports(id));
                 !is_excused && self.is_pending(id, command, probe)
             });
             is_ending |= unready.is_empty() && self.now >= began + duration_us;
@@ -215,6 +213,12 @@ impl World {
             }
             self.run_until(self.now + timeout_us / POLLS);
         }
+    }
+
+    /// Release 0.1.0 exchanges no reports, so a follower cannot learn that the leader is behind.
+    fn lacks_reports(&self, id: u64) -> bool {
+        let mut old = self.nodes.iter().filter(|(_, node)| node.version == Version::Old);
+        old.any(|(other, node)| *other == id || node.is_leader())
     }
 
     fn is_pending(&mut self, id: u64, command: &[&str], probe: &mut Probe) -> bool {
