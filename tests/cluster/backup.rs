@@ -165,13 +165,23 @@ fn run_on(cluster: &Cluster, ids: &[u64], arguments: &[&str]) -> String {
     output
 }
 
-fn exported(cluster: &Cluster, id: u64, flags: &[&str]) -> Vec<String> {
+/// The records in the order of their keys, each with all its parts.
+fn exported(cluster: &Cluster, id: u64, flags: &[&str]) -> Vec<serde_json::Value> {
     let output = run_on(cluster, &[id], &[&["export"], flags].concat());
-    output
-        .lines()
-        .filter(|line| line.starts_with('{'))
-        .map(String::from)
-        .collect()
+    let (mut records, mut parts) = (Vec::new(), Vec::new());
+    for line in output.lines().filter(|line| line.starts_with('{')) {
+        let mut record: serde_json::Value = serde_json::from_str(line).unwrap();
+        let is_last = record["more"].is_null();
+        if let Some(value) = record["value"].as_array_mut() {
+            parts.append(value);
+            if is_last {
+                *value = std::mem::take(&mut parts);
+            }
+        }
+        records.extend(is_last.then_some(record));
+    }
+    records.sort_by_key(|record| record["key"].to_string());
+    records
 }
 
 fn state_hash(backup: &Path) -> String {
@@ -201,8 +211,7 @@ fn a_restarted_survivor_saves_everything_in_its_log() {
     let [whole, stale, stopped] = ["whole", "stale", "stopped"].map(|name| cluster.folder().join(name));
     let selections = [&[][..], &["--db", "3", "--prefix", "h"]];
     let exports = selections.map(|flags| exported(&cluster, 3, flags));
-    // The stream takes three lines.
-    assert_eq!(exports.each_ref().map(Vec::len), [6, 1], "{exports:?}");
+    assert_eq!(exports.each_ref().map(Vec::len), [4, 1], "{exports:?}");
     run_on(&cluster, &[3], &["backup", text(&whole)]);
     cluster.ids().into_iter().for_each(|id| cluster.kill_9(id));
     run_on(

@@ -278,8 +278,10 @@ fn a_waiter_takes_nothing_that_cannot_get_a_receipt() {
     apply_at(&mut store, 0, SetRedeliverKeys { patterns: "q".into() });
     block(&mut store, &["BLPOP q 0", "BLPOP other 0"]);
     store.unconfirmed.fill();
-    run(&mut store, "RPUSH q x; RPUSH other y");
-    assert_eq!(read(&mut store, "LLEN q; LLEN other"), "1 0");
+    for (key, left) in [("q", "1"), ("other", "0")] {
+        run(&mut store, &format!("RPUSH {key} x"));
+        assert_eq!(read(&mut store, &format!("LLEN {key}")), left);
+    }
 }
 
 #[test]

@@ -1470,6 +1470,7 @@ fn a_view_is_marked_old_after_flushall() {
 fn unreachable_members_are_named() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     let (asked, dead) = (1 + leader % 3, 1 + (leader + 1) % 3);
+    world.cut = vec![dead];
     world.machine(asked).on_unreachable(NodeId(dead));
     world.pass(1900);
     assert_eq!(world.machine(asked).status().problems, [""; 0]);
