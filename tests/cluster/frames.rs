@@ -62,7 +62,11 @@ fn receive(stream: &mut TcpStream) -> Option<Frame> {
     stream.read_exact(&mut length).ok()?;
     let mut bytes = vec![0; u32::from_be_bytes(length) as usize];
     stream.read_exact(&mut bytes).unwrap();
-    Some(decode(bytes.into()).unwrap().1)
+    match decode(bytes.into()).unwrap().1 {
+        // The node sends these while a long frame is arriving.
+        Frame::Pong => receive(stream),
+        frame => Some(frame),
+    }
 }
 
 /// Connects to node 1 as a node with a newer membership, which is always admitted.
