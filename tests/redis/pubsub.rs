@@ -202,6 +202,8 @@ fn blocking_pops_that_are_woken() {
                     .contains("blocked_clients:1")
                     .then_some(())
             });
+            // A node counts a client before it has confirmed that the keys are empty. This wait shares that check.
+            exchange(actor, &["BLPOP absent 0.001"]);
             // A value of another type does not wake the client.
             exchange(actor, &["MSET a 1 b 1"]);
         }
