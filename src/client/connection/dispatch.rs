@@ -503,6 +503,7 @@ impl<'a> Dispatcher<'a> {
             Some("SHUTDOWN") if self.transaction.is_open() => return not_allowed(),
             Some("SELECT") if select::is_temporary(&error) => input.discard(),
             Some("SELECT") => self.database.on_rejected(),
+            _ if select::is_temporary(&error) => self.database.on_temporary_error(),
             _ => {}
         }
         error
@@ -540,7 +541,7 @@ impl<'a> Dispatcher<'a> {
             Action::Administer(command) => self.route_administration(command, input)?,
             Action::Topics(query) => return Ok(Continuation::Deferred(Box::new(Deferred::Topics(query)))),
             Action::Subscription(change) => (Continuation::Subscription(Box::new(change)), self.barrier()),
-            Action::Transaction(action) => self.route_transaction(action)?,
+            Action::Transaction(action) => self.route_transaction(action, input)?,
             Action::Write(write) => self.route_write(RetryId::None, write),
             Action::Retryable(id, write) => self.route_write(id, *write),
             Action::Block(command) => (Continuation::Block, self.block(command)),
@@ -606,10 +607,16 @@ impl<'a> Dispatcher<'a> {
         )
     }
 
-    fn route_transaction(&mut self, action: TransactionAction) -> Result<(Continuation, Task), Response> {
+    fn route_transaction(
+        &mut self,
+        action: TransactionAction,
+        input: &mut Input,
+    ) -> Result<(Continuation, Task), Response> {
         let (mode, db) = (self.session.mode(), self.database.current());
         if !self.transaction.is_open() {
             self.database.on_multi();
+        } else if matches!(action, TransactionAction::Exec(_)) && self.database.is_change_interrupted() {
+            input.discard();
         }
         let request = self.transaction.perform(action)?;
         if !matches!(request, NodeRequest::Watch(_)) {

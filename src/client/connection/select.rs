@@ -29,6 +29,8 @@ pub(super) struct Database {
     awaits_exec: bool,
     /// Whether such an EXEC got a temporary error, after which the client may assume either database.
     is_ambiguous: bool,
+    /// Whether a command since MULTI got a temporary error.
+    has_temporary_error: bool,
 }
 
 impl Database {
@@ -70,7 +72,16 @@ impl Database {
 
     /// Call it before a transaction begins.
     pub(super) fn on_multi(&mut self) {
-        self.queued = self.current;
+        (self.queued, self.has_temporary_error) = (self.current, false);
+    }
+
+    pub(super) fn on_temporary_error(&mut self) {
+        self.has_temporary_error = true;
+    }
+
+    /// Whether a temporary error keeps the open transaction from changing the database.
+    pub(super) fn is_change_interrupted(&self) -> bool {
+        self.has_temporary_error && self.depends_on_exec()
     }
 
     /// Returns what a transaction queues for this action.

@@ -95,6 +95,12 @@ impl Mutation {
                 .all(|step| step.mutation().is_none_or(|write| write.selects().is_some()))
     }
 
+    /// Whether it or one of its steps is `SELECT`.
+    pub(crate) fn has_select(&self) -> bool {
+        let steps = self.steps().iter().filter_map(|step| step.mutation());
+        steps.chain([self]).any(|write| write.selects().is_some())
+    }
+
     /// Whether it is `FLUSHDB` or `FLUSHALL`.
     #[inline]
     pub(crate) fn flushes(&self) -> bool {

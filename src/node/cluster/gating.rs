@@ -5,8 +5,8 @@
 
 use bytes::Bytes;
 
-use super::level::{level_error, peer_level};
-use crate::kv::{FeatureLevel, Reply, SizeLimits, Unsupported, Write};
+use super::level::{level_error, may_rise_to, peer_level};
+use crate::kv::{Code, FeatureLevel, Reply, SizeLimits, Unsupported, Write};
 use crate::node::context::{Context, PeerRequest};
 use crate::raft::NodeId;
 
@@ -14,7 +14,18 @@ use crate::raft::NodeId;
 #[inline]
 pub fn lower(cx: &Context, write: &Write, level: FeatureLevel) -> Result<Option<Write>, Reply> {
     write.lowered_to(level).map_err(|unsupported| match unsupported {
-        Unsupported::Needs(feature) => level_error(cx, feature.level, feature.name),
+        Unsupported::Needs(feature) => match level_error(cx, feature.level, feature.name) {
+            // After a permanent error, a client of a new cluster would stay in its previous database. At higher
+            // levels, a follower would resend the write after TRYAGAIN.
+            Reply::Error(error)
+                if level == FeatureLevel::BASE
+                    && write.mutation().has_select()
+                    && may_rise_to(cx, feature.level) =>
+            {
+                Reply::error(Code::TryAgain, error.text)
+            }
+            error => error,
+        },
         Unsupported::Denied(error) => Reply::Error(error),
     })
 }

@@ -103,6 +103,14 @@ pub fn level_error(cx: &Context, needed: FeatureLevel, what: &str) -> Reply {
     Reply::error(code, text)
 }
 
+/// Whether the cluster may rise to `level` as soon as all its members have started.
+pub(super) fn may_rise_to(cx: &Context, level: FeatureLevel) -> bool {
+    cx.raft.membership().addresses.keys().all(|id| {
+        release_of(cx, *id).is_none_or(|release| release.max_level >= level.0)
+            && level_allowed_by(cx, *id).is_none_or(|allowed| allowed >= level)
+    })
+}
+
 fn level_remedy(cx: &Context, id: NodeId, needed: FeatureLevel) -> Option<String> {
     if let Some(release) = release_of(cx, id).filter(|release| release.max_level < needed.0) {
         return Some(format!("upgrade node {id} (it runs {})", release.version));

@@ -71,6 +71,33 @@ async fn a_stalled_upload_delays_only_large_requests_which_then_keep_their_conne
 }
 
 #[tokio::test]
+async fn a_busy_step_closes_a_connection_whose_transaction_selects_a_database() {
+    let options = Options {
+        buffered_max_bytes: 4 << 20,
+        stall_timeout: Duration::from_millis(200),
+        ..Options::default()
+    };
+    let request = set(4 << 20);
+    for (before, after, stays_open) in [
+        ("SELECT 1\n", "", false),
+        ("", "SELECT 1\n", false),
+        ("", "", true),
+    ] {
+        let fake = Fake::start(options.clone(), Duration::ZERO);
+        let mut stalled = fake.connect();
+        stalled.write_all(&request.as_bytes()[..7 << 19]).await.unwrap();
+        let output = fake
+            .talk(format!("MULTI\n{before}{request}{after}EXEC\nPING\n"))
+            .await;
+        assert!(
+            output.contains("-BUSY") && output.contains("-EXECABORT"),
+            "{output}"
+        );
+        assert_eq!(output.ends_with("+PONG\r\n"), stays_open, "{output}");
+    }
+}
+
+#[tokio::test]
 async fn large_writes_wait_for_admission_while_other_requests_proceed() {
     let options = Options {
         request_timeout: Duration::from_secs(600),

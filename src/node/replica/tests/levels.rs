@@ -1,7 +1,8 @@
 //! When the leader raises the feature level.
 
 use super::*;
-use crate::node::cluster::level_error;
+use crate::kv;
+use crate::node::cluster::{level_error, lower};
 
 fn assert_held_back(world: &mut World, remedy: &str) {
     world.wait_for_leader();
@@ -43,4 +44,24 @@ fn a_pin_below_the_level_lowers_nothing_and_is_a_problem() {
     world.wait_for_leader();
     assert_eq!(world.machine(1).versions().level, FeatureLevel::LATEST);
     assert!(world.has_problem(1, "cannot be rolled back"));
+}
+
+#[test]
+fn select_fails_temporarily_while_only_an_absent_member_holds_the_level_back() {
+    let select = |world: &mut World| {
+        let db = kv::DbIndex::new(1).unwrap();
+        let write = kv::Write::new(kv::Select { db }.into(), None);
+        code(lower(&world.machine(1).cx, &write, FeatureLevel::BASE).err())
+    };
+    let mut world = World::new(3, |_| {});
+    world.legacy = vec![3];
+    assert_held_back(&mut world, "upgrade node 3");
+    assert_eq!(select(&mut world), Some(Code::Err));
+    (world.legacy, world.pinned, world.cut) = (vec![], vec![3], vec![3]);
+    world.restart(3);
+    assert_held_back(&mut world, "start or remove node 3");
+    assert_eq!(select(&mut world), Some(Code::TryAgain));
+    world.cut.clear();
+    assert_held_back(&mut world, "remove cluster.max_feature_level on node 3");
+    assert_eq!(select(&mut world), Some(Code::Err));
 }
