@@ -40,10 +40,7 @@ impl Summary {
             ("lease", store.leases_len()),
             ("session", store.sessions_len()),
             ("ONCE token", store.tokens_len()),
-            (
-                "unconfirmed pop",
-                store.redelivery_counts().unconfirmed_pops as usize + store.waiters().offers_len(),
-            ),
+            ("unconfirmed pop", store.revocable_pops()),
             ("cached script", store.script_counts().scripts),
             ("user", store.users().iter().count()),
         ];

@@ -92,11 +92,7 @@ fn open_owner(db: &mut DbMut<'_>, context: &mut Context<'_>, has_copy: bool) -> 
 
 /// The source's deletions, and each new copy, would destroy any other data.
 fn check_empty(store: &Store) -> Result<(), Error> {
-    let content = match (
-        store.len(),
-        store.libraries().count(),
-        store.unconfirmed.pops().len() + store.waiters.offers_len(),
-    ) {
+    let content = match (store.len(), store.libraries().count(), store.revocable_pops()) {
         (0, 0, 0) => return Ok(()),
         (0, 0, pops) => counted(pops, "unconfirmed pop"),
         (0, _, _) => "function libraries".into(),

@@ -190,6 +190,11 @@ impl Store {
         }
     }
 
+    /// The pops whose elements may still return to their keys, including those that are offered to waiters.
+    pub(crate) fn revocable_pops(&self) -> usize {
+        self.unconfirmed.pops.len() + self.waiters.offers_len()
+    }
+
     pub(in crate::kv) fn count_redelivered(&mut self, elements: usize) {
         self.journal.redelivered += elements as u64;
     }

@@ -282,11 +282,7 @@ impl Blocked {
             Shape::Error(_) => self.finish(id, reply),
             _ if phase == Phase::Syncing => self.start_waiting(store, now, id, &reply),
             Shape::Null | Shape::NullArray if phase == Phase::Accepting => {
-                let is_empty = waiter
-                    .command
-                    .op
-                    .first_ready(store.db(waiter.command.db))
-                    .is_none();
+                let is_empty = !waiter.command.is_ready(store);
                 match waiter.interruption.clone() {
                     Some(error @ Reply::Error(_)) => self.finish(id, error),
                     None if is_empty && waiter.has_blocked => self.start_waiting(store, now, id, &reply),

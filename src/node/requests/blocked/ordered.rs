@@ -260,7 +260,7 @@ impl Blocked {
                 (waiter.has_synced, waiter.has_blocked) = (true, true);
                 if waiter.interruption.is_some() {
                     self.withdraw(number);
-                } else if op.first_ready(db).is_some() {
+                } else if waiter.command.is_ready(store) {
                     self.queues.join(number, &waiter.command);
                 }
             }
@@ -331,12 +331,7 @@ impl Blocked {
             return;
         };
         waiter.is_registered = !is_confirmed;
-        let is_empty = waiter.has_blocked
-            && waiter
-                .command
-                .op
-                .first_ready(store.db(waiter.command.db))
-                .is_none();
+        let is_empty = waiter.has_blocked && !waiter.command.is_ready(store);
         match waiter.interruption.take_if(|_| is_empty) {
             Some(reply) => {
                 self.registrations.timed_out.insert(waiter.client, now);

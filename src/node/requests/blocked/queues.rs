@@ -16,6 +16,13 @@ pub struct Command {
     pub permit: Option<Arc<dyn Permit>>,
 }
 
+impl Command {
+    /// Whether one of its keys has an element for it.
+    pub(super) fn is_ready(&self, store: &Store) -> bool {
+        self.op.first_ready(store.db(self.db)).is_some()
+    }
+}
+
 /// Identifies a queue.
 #[derive(Clone, Debug)]
 pub(super) struct Source {
