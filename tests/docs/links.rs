@@ -56,9 +56,7 @@ fn broken_links_are_detected() {
 
 #[test]
 fn readme_lists_every_page() {
-    let mut listed: BTreeSet<String> = links("README.md").into_iter().collect();
-    // A generated appendix to the page on testing.
-    listed.insert("docs/internals/mutation-table.md".into());
+    let listed: BTreeSet<String> = links("README.md").into_iter().collect();
     let mut missing = files("docs", ".md");
     missing.retain(|page| !listed.contains(page));
     assert!(missing.is_empty(), "README.md does not link to {missing:?}");

@@ -28,10 +28,16 @@ pub fn files(directory: &str, suffix: &str) -> Vec<String> {
     found
 }
 
-/// Every page of the manual.
+/// Every page of the manual, and the mutation table.
 pub fn pages() -> Vec<String> {
-    let top = ["README.md", "CONTRIBUTING.md", "SECURITY.md"].map(String::from);
-    top.into_iter().chain(files("docs", ".md")).collect()
+    let outside = [
+        "README.md",
+        "CONTRIBUTING.md",
+        "SECURITY.md",
+        "tests/mutants/mutation-table.md",
+    ];
+    let outside = outside.into_iter().map(String::from);
+    outside.chain(files("docs", ".md")).collect()
 }
 
 /// A page without its code blocks.

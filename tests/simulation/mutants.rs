@@ -1,7 +1,7 @@
 //! Checks that the simulation catches every bug in `tests/mutants/`.
 //!
 //! ```sh
-//! cargo run --features mutants --example mutants    # updates docs/internals/mutation-table.md
+//! cargo run --features mutants --example mutants    # updates tests/mutants/mutation-table.md
 //! cargo run --features mutants --example mutants -- --resume --seconds 60
 //! cargo run --features mutants --example mutants -- --only ReadWithoutQuorum --baseline 0
 //! ```
@@ -58,7 +58,7 @@ struct Arguments {
 /// The rows of the table, by bug.
 type Rows = BTreeMap<String, String>;
 
-const TABLE: &str = "docs/internals/mutation-table.md";
+const TABLE: &str = "tests/mutants/mutation-table.md";
 
 thread_local! {
     static LAST_PANIC: RefCell<String> = const { RefCell::new(String::new()) };
