@@ -1,6 +1,6 @@
 //! How a node presents itself to one connection: by `redis.mode`, and by the library that the client uses.
 //!
-//! [`RULES`] holds every rule for a particular library. `docs/modes.md` has the same table. A client can claim any
+//! [`RULES`] holds every rule for a particular library. `docs/clients.md` has the same table. A client can claim any
 //! name, so no rule may grant access or weaken a guarantee.
 
 use super::mode::RedisMode::{self, Auto, Cluster, Standalone};
