@@ -157,7 +157,7 @@ fn metrics_and_their_types_match_the_endpoint() {
     let cluster = Cluster::builder(1).like_the_manual().start().flushed();
     let response = cluster.http(1, "/metrics");
     let actual = response.lines().filter_map(|line| line.strip_prefix("# TYPE "));
-    let rows = rows("docs/metrics.md", "Metric");
+    let rows = rows("docs/monitoring.md", "Metric");
     let documented = rows
         .iter()
         .map(|row| format!("{} {}", row[0].trim_matches('`'), row[1]));
