@@ -3,7 +3,7 @@
 //! A server first checks with `PreVote` whether it would win, which changes no state. A voter with a live leader grants
 //! neither pre-votes nor votes (leader stickiness), unless the leader requested the election.
 //!
-//! Beyond the paper (`docs/internals/divergence.md`): if the leader's kernel closes its connection, the process has
+//! Beyond the paper (`docs/internals/raft.md`): if the leader's kernel closes its connection, the process has
 //! exited. Its followers then campaign after a short random delay instead of a full election timeout. A voter that is
 //! still connected keeps rejecting them.
 

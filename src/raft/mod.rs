@@ -22,7 +22,7 @@
 //! - **Recovery** (`recovering`). A server that lost its log is excluded from quorums until it has resynced.
 //! - **Durability** (`ready`). A message is sent only after the state that it describes is durable.
 //!
-//! `docs/internals/divergence.md` explains the differences from the paper.
+//! `docs/internals/raft.md` explains the differences from the paper.
 
 mod catch_up;
 mod election;
