@@ -1,4 +1,4 @@
-# Three nodes. docs/installation.md explains how to build the image and create the Secret.
+# Three nodes. docs/installation.md#containers explains how to build the image and create the Secret.
 
 # Gives each pod a stable name.
 apiVersion: v1
