@@ -38,7 +38,8 @@ pub(crate) use diagnostics::{
 };
 pub use feeds::Feed;
 pub(crate) use feeds::{
-    Broker, Delivery, Invalidation, Invalidations, Registration, Subscription, TopicKind, TopicQuery,
+    Broker, CommandTable, Delivery, Invalidation, Invalidations, Registration, Subscription, TopicKind,
+    TopicQuery,
 };
 #[doc(hidden)]
 pub use membership::{JoinAction, Joining};
@@ -48,6 +49,6 @@ pub use runtime::{
     Loaded, Node, NodeError, Options, Pulse, Queue, open, persist_batch, run, run_with, stopping,
     yield_to_requests,
 };
-pub(crate) use scripts::{Report, script_reruns};
+pub(crate) use scripts::{Report, ServerRequest, script_reruns};
 pub(crate) use snapshot::seed_state;
 pub use snapshot::{Filled, Incoming, Outgoing, SnapshotError, Stored, read_snapshot, write_snapshot};

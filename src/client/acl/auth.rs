@@ -20,7 +20,7 @@ use super::verifier::{self, Verifier};
 use crate::base::lock;
 use crate::client::commands::login::{DEFAULT_USER, Login, Password};
 use crate::client::commands::tracking::TrackingAction;
-use crate::client::commands::{self, Action, CommandId, ConnectionAction, Flag, TransactionAction, err};
+use crate::client::commands::{self, Action, CommandId, ConnectionAction, TransactionAction, err, flag};
 
 /// A configured user.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -518,7 +518,7 @@ impl Access {
 
 fn allows_anyone(id: Option<CommandId>) -> bool {
     id.and_then(commands::at)
-        .is_some_and(|spec| spec.flags.contains(&Flag::NoAuth))
+        .is_some_and(|spec| spec.has(flag::NO_AUTH))
 }
 
 /// A suspension can end at any time. If it rejected these, the rest of a pipeline would run in the wrong context.

@@ -20,7 +20,7 @@ use crate::node::{Delivery, SWITCH_MASTER, TopicKind};
 use crate::client::commands::administration::Administration;
 use crate::client::commands::categories::{self, categories};
 use crate::client::commands::{
-    self, Action, CommandId, CommandSpec, ConnectionAction, Flag, RetryId, Selection, TransactionAction,
+    self, Action, CommandId, CommandSpec, ConnectionAction, RetryId, Selection, TransactionAction, flag,
 };
 
 /// `+read`, `+@read`, `-flushall`: whether these commands are allowed.
@@ -95,18 +95,7 @@ impl Rule {
             RuleTarget::All => true,
             RuleTarget::Category(name) => categories(spec).any(|own| own == name),
             RuleTarget::Command(id) => commands::at(id).is_some_and(|one| {
-                // Rules written before these commands existed must not gain a way to delete or to run Lua.
-                let implies = !self.allows
-                    && matches!(
-                        (spec.name, one.name),
-                        ("DELPREFIX", "DEL" | "FLUSHALL")
-                            | ("DELEX", "DEL")
-                            | ("SWAPDB", "FLUSHDB" | "FLUSHALL")
-                            | ("FCALL", "EVAL")
-                            | ("FCALL_RO", "EVAL_RO")
-                            | ("FUNCTION", "EVAL" | "SCRIPT")
-                    );
-                one.name == spec.name || implies
+                one.name == spec.name || !self.allows && spec.denied_with.contains(&one.name)
             }),
         }
     }
@@ -129,8 +118,7 @@ impl fmt::Display for Rule {
 /// Whether every authenticated user may run it: it neither reads nor writes keys, and is not for operators. For ONCE
 /// and SEQ, the wrapped command is checked instead.
 fn is_unrestricted(spec: &CommandSpec) -> bool {
-    let is_ruled = |flag: &Flag| matches!(flag, Flag::Read | Flag::Write | Flag::Admin);
-    !spec.flags.iter().any(is_ruled) || ["ONCE", "SEQ"].contains(&spec.name)
+    !spec.has(flag::READ | flag::WRITE | flag::ADMIN) || spec.wraps.is_some()
 }
 
 /// Whether it is `FUNCTION LIST` without the code, which monitoring tools send as any user.
@@ -173,7 +161,7 @@ impl Permissions {
             commands: commands::sorted().iter().map(may_use).collect(),
             reads_keys: commands::specs()
                 .filter(may_use)
-                .any(|spec| spec.flags.contains(&Flag::Read) && spec.keys.first > 0),
+                .any(|spec| spec.has(flag::READ) && !spec.fixed_keys.is_empty()),
             is_admin: is_allowed(&|rule| {
                 matches!(
                     rule.target,
@@ -534,9 +522,7 @@ mod tests {
     #[test]
     fn no_command_accesses_a_key_without_a_pattern() {
         let nothing = permissions(&["+all"], &[]);
-        for spec in commands::specs()
-            .filter(|spec| spec.keys.step > 0 || spec.keys.count_at.or(spec.keys.streams_from).is_some())
-        {
+        for spec in commands::specs().filter(|spec| spec.keys.iter().any(|own| own.key != kv::Key::Channel)) {
             let operands = match spec.name {
                 "COPY" => " 1 2",
                 "LINSERT" => " 1 BEFORE a b",

@@ -2,43 +2,33 @@
 //!
 //! The error starts like Redis's error for an unknown command, which clients use to detect features.
 
-/// Unsupported commands that share an explanation.
-struct Family {
-    /// The explanation that follows the command's name in the error.
-    instead: &'static str,
-    /// Their names.
-    names: &'static [&'static str],
-}
+use crate::kv::flag::{NO_FLAGS, NO_SCRIPT};
+use crate::kv::{CommandInfo, spec};
 
-/// Returns the explanation for a command, ignoring case, or `None` if it is not listed.
-pub(super) fn instead(name: &[u8]) -> Option<&'static str> {
-    let has = |family: &&Family| {
-        family
-            .names
-            .iter()
-            .any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
-    };
-    FAMILIES.iter().find(has).map(|family| family.instead)
-}
+const QUIT: &str = "QUIT closes the connection";
+const AUTOMATIC: &str = "replication is automatic: manage members with RAFT ADD and RAFT REMOVE";
+const DUMP: &str = "use DUMP, and RESTORE on the other server; Redis can MIGRATE keys to raftline";
+const NO_RDB: &str = "RDB files and Redis replicas are not supported: use raftline backup, or RAFT ADD";
 
-const FAMILIES: &[Family] = &[
-    Family {
-        instead: "QUIT closes the connection",
-        names: &["BYE", "EXIT"],
-    },
-    Family {
-        instead: "replication is automatic: manage members with RAFT ADD and RAFT REMOVE",
-        names: &["FAILOVER", "REPLICAOF", "SLAVEOF"],
-    },
-    Family {
-        instead: "use DUMP, and RESTORE on the other server; Redis can MIGRATE keys to raftline",
-        names: &["MIGRATE"],
-    },
-    Family {
-        instead: "RDB files and Redis replicas are not supported: use raftline backup, or RAFT ADD",
-        names: &["PSYNC", "REPLCONF", "SYNC"],
-    },
+/// The summary follows the command's name in the error.
+const COMMANDS: &[CommandInfo] = &[
+    spec("BYE", -1, NO_FLAGS, &[]).summary(QUIT),
+    spec("EXIT", -1, NO_FLAGS, &[]).summary(QUIT),
+    spec("FAILOVER", -1, NO_SCRIPT, &[]).summary(AUTOMATIC),
+    spec("REPLICAOF", -1, NO_SCRIPT, &[]).summary(AUTOMATIC),
+    spec("SLAVEOF", -1, NO_SCRIPT, &[]).summary(AUTOMATIC),
+    spec("MIGRATE", -1, NO_FLAGS, &[]).summary(DUMP),
+    spec("PSYNC", -1, NO_SCRIPT, &[]).summary(NO_RDB),
+    spec("REPLCONF", -1, NO_SCRIPT, &[]).summary(NO_RDB),
+    spec("SYNC", -1, NO_SCRIPT, &[]).summary(NO_RDB),
 ];
+
+/// Looks up a command, ignoring case.
+pub(super) fn find(name: &[u8]) -> Option<&'static CommandInfo> {
+    COMMANDS
+        .iter()
+        .find(|command| name.eq_ignore_ascii_case(command.name.as_bytes()))
+}
 
 #[cfg(test)]
 mod tests {
@@ -46,15 +36,15 @@ mod tests {
 
     #[test]
     fn unsupported_commands_are_listed_once_and_not_in_the_table() {
-        let mut all: Vec<&str> = FAMILIES.iter().flat_map(|family| family.names).copied().collect();
+        let mut all: Vec<&str> = COMMANDS.iter().map(|command| command.name).collect();
         for name in &all {
             assert!(super::super::find(name.as_bytes()).is_none(), "{name} is here");
-            assert!(instead(name.to_ascii_lowercase().as_bytes()).is_some());
+            assert!(find(name.to_ascii_lowercase().as_bytes()).is_some());
         }
         let count = all.len();
         all.sort_unstable();
         all.dedup();
         assert_eq!(all.len(), count);
-        assert!(instead(b"NOSUCH").is_none());
+        assert!(find(b"NOSUCH").is_none());
     }
 }

@@ -12,7 +12,7 @@ use crate::client::protocol::reply::Response;
 use crate::kv::{
     Blocking, DbIndex, Describe, Error, Expansion, KeyListing, Mutation, RangeRead, Read, ScanStep,
 };
-use crate::node::{Operation, ReadMode, Task, TopicKind, TopicQuery};
+use crate::node::{Operation, ReadMode, ServerRequest, Task, TopicKind, TopicQuery};
 
 /// A parsed request. No variant is larger than a write, because every request is moved several times.
 #[derive(Debug)]
@@ -281,5 +281,31 @@ impl From<RangeRead> for Action {
 impl From<Describe> for Action {
     fn from(describe: Describe) -> Action {
         Action::Describe(describe)
+    }
+}
+
+impl From<ServerRequest> for Action {
+    #[inline]
+    fn from(request: ServerRequest) -> Action {
+        match request {
+            ServerRequest::Reply(reply) => Action::Respond(Response::Reply(reply)),
+            ServerRequest::Time => Action::Connection(ConnectionAction::Time),
+            ServerRequest::Select(db) => {
+                let selection = db.map_or_else(Selection::Rejected, Selection::Unchecked);
+                Action::Connection(ConnectionAction::Select(selection))
+            }
+            ServerRequest::Info(sections) => Action::Page(Page::Info(sections)),
+            ServerRequest::Wait {
+                count,
+                timeout_ms,
+                is_synced,
+            } => Action::Page(Page::Wait {
+                count,
+                timeout_ms,
+                is_synced,
+            }),
+            ServerRequest::Describe(describe) => Action::Describe(describe),
+            ServerRequest::Topics(query) => Action::Topics(query),
+        }
     }
 }

@@ -1,52 +1,39 @@
 //! Redis's command categories, for ACL rules, `ACL CAT` and `COMMAND`.
 
-use super::{CommandSpec, Flag, err, specs};
+use super::{CommandSpec, err, specs};
 use crate::client::protocol::reply::Response;
 use crate::kv::Error;
+use crate::kv::flag::*;
 
 type Includes = fn(&CommandSpec) -> bool;
 
 const CATEGORIES: [(&str, Includes); 21] = [
-    ("read", |spec| spec.flags.contains(&Flag::Read)),
-    ("write", |spec| spec.flags.contains(&Flag::Write)),
-    ("keyspace", is_keyspace),
-    ("string", |spec| spec.group == "string" && !is_keyspace(spec)),
+    ("read", |spec| spec.has(READ)),
+    ("write", |spec| spec.has(WRITE)),
+    ("keyspace", |spec| {
+        spec.group == "generic" && !spec.has(COLLECTIONS) || spec.has(KEYSPACE)
+    }),
+    ("string", |spec| spec.group == "string" && !spec.has(KEYSPACE)),
     ("hash", |spec| spec.group == "hash"),
-    ("list", |spec| spec.group == "list" || sorts(spec)),
-    ("set", |spec| spec.group == "set" || sorts(spec)),
-    ("sortedset", |spec| spec.group == "sorted-set" || sorts(spec)),
+    ("list", |spec| spec.group == "list" || spec.has(COLLECTIONS)),
+    ("set", |spec| spec.group == "set" || spec.has(COLLECTIONS)),
+    ("sortedset", |spec| {
+        spec.group == "sorted-set" || spec.has(COLLECTIONS)
+    }),
     ("stream", |spec| spec.group == "stream"),
     ("bitmap", |spec| spec.group == "bitmap"),
     ("hyperloglog", |spec| spec.group == "hyperloglog"),
     ("geo", |spec| spec.group == "geo"),
-    ("admin", |spec| spec.flags.contains(&Flag::Admin)),
-    ("dangerous", is_dangerous),
-    ("fast", |spec| spec.flags.contains(&Flag::Fast)),
-    ("slow", |spec| !spec.flags.contains(&Flag::Fast)),
-    ("connection", |spec| spec.flags.contains(&Flag::Connection)),
-    ("pubsub", |spec| spec.flags.contains(&Flag::PubSub)),
-    ("blocking", |spec| spec.flags.contains(&Flag::Blocking)),
+    ("admin", |spec| spec.has(ADMIN)),
+    ("dangerous", |spec| spec.has(ADMIN | DANGEROUS)),
+    ("fast", |spec| spec.has(FAST)),
+    ("slow", |spec| !spec.has(FAST)),
+    ("connection", |spec| spec.has(CONNECTION)),
+    ("pubsub", |spec| spec.has(PUBSUB)),
+    ("blocking", |spec| spec.has(BLOCKING)),
     ("transaction", |spec| spec.group == "transactions"),
     ("scripting", |spec| spec.group == "scripting"),
 ];
-
-fn sorts(spec: &CommandSpec) -> bool {
-    spec.name.starts_with("SORT")
-}
-
-fn is_keyspace(spec: &CommandSpec) -> bool {
-    spec.group == "generic" && !sorts(spec)
-        || matches!(spec.name, "DEL" | "UNLINK" | "EXISTS" | "TYPE" | "REV" | "OBJECT")
-}
-
-fn is_dangerous(spec: &CommandSpec) -> bool {
-    spec.flags.contains(&Flag::Admin)
-        || sorts(spec)
-        || matches!(
-            spec.name,
-            "KEYS" | "FLUSHALL" | "FLUSHDB" | "SWAPDB" | "DELPREFIX" | "RESTORE" | "RESTORE-ASKING"
-        )
-}
 
 pub(crate) fn names() -> impl Iterator<Item = &'static str> {
     CATEGORIES.iter().map(|(name, _)| *name)

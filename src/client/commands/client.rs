@@ -4,117 +4,109 @@ use std::collections::BTreeSet;
 
 use super::administration::Administration;
 use super::administration::Filter;
+use crate::kv::flag::*;
 use crate::kv::{Error, Reply};
 use crate::node::Task;
 
 use super::connection::{client_text, connection};
 use super::tracking::{self, TrackingAction, tracking};
 use super::{
-    Action, Args, CommandSpec, ConnectionAction, Flag, Keys, LibraryField, Subcommand, administer, err,
-    reply_with, spec,
+    Action, Args, CommandSpec, ConnectionAction, LibraryField, administer, err, reply_with, spec, subcommand,
 };
 
-pub(super) const SPEC: CommandSpec = spec("CLIENT", -2, &[Flag::Connection], Keys::NONE)
+pub(super) const SPEC: CommandSpec = spec("CLIENT", -2, CONNECTION | NO_SCRIPT | LOADING, &[])
     .syntax("ID|INFO|LIST|KILL|GETNAME|SETNAME|SETINFO|REPLY|TRACKING|CACHING|NO-EVICT|NO-TOUCH|HELP")
     .summary("inspects and manages this node's client connections")
     .subcommands(SUBCOMMANDS)
-    .parser(client);
+    .otherwise(unsupported);
 
-pub(super) const SUBCOMMANDS: &[Subcommand] = &[
-    Subcommand("ID", "", "returns this connection's id"),
-    Subcommand("INFO", "", "returns details of this connection"),
-    Subcommand(
-        "LIST",
-        "[TYPE normal|master|replica|pubsub] [ID id …]",
-        "lists this node's connections, or in standalone mode those of all nodes, one per line",
-    ),
-    Subcommand(
-        "KILL",
-        "address | [ID id] [ADDR address] [LADDR address] [TYPE type] [USER user] [MAXAGE s] [SKIPME YES|NO]",
-        "closes connections; returns the number closed, or +OK if only an address is given",
-    ),
-    Subcommand("GETNAME", "", "returns this connection's name"),
-    Subcommand(
-        "SETNAME",
-        "name",
-        "sets the connection name shown by CLIENT LIST and SLOWLOG",
-    ),
-    Subcommand(
-        "SETINFO",
-        "LIB-NAME|LIB-VER value",
-        "records the client library's name or version",
-    ),
-    Subcommand(
-        "REPLY",
-        "ON|OFF|SKIP",
-        "turns replies on or off for this connection; SKIP suppresses the next command's reply",
-    ),
-    Subcommand("NO-EVICT", "ON|OFF", "returns +OK and has no effect"),
-    Subcommand("NO-TOUCH", "ON|OFF", "returns +OK: access times are not tracked"),
-    Subcommand(
-        "UNBLOCK",
-        "id [TIMEOUT|ERROR]",
-        "ends a client's blocking command; returns 1 if it was waiting, otherwise 0",
-    ),
-    Subcommand("UNPAUSE", "", "returns +OK: connections are never paused"),
-    Subcommand(
-        "TRACKING",
-        "ON|OFF [REDIRECT id] [PREFIX prefix …] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]",
-        "sends invalidations when keys change that this connection has read, or with BCAST that have a prefix",
-    ),
-    Subcommand(
-        "CACHING",
-        "YES|NO",
-        "sets whether the keys of the next command are tracked, in the modes OPTIN and OPTOUT",
-    ),
-    Subcommand(
-        "GETREDIR",
-        "",
-        "returns the id of the client that receives the invalidations, 0 for this one, or -1 if tracking is off",
-    ),
-    Subcommand(
-        "TRACKINGINFO",
-        "",
-        "returns this connection's tracking options and prefixes",
-    ),
-    Subcommand("HELP", "", "lists the subcommands"),
+const SUBCOMMANDS: &[CommandSpec] = &[
+    subcommand("ID", 2)
+        .summary("returns this connection's id")
+        .parser(|_| connection(ConnectionAction::Id)),
+    subcommand("INFO", 2)
+        .summary("returns details of this connection")
+        .parser(|_| connection(ConnectionAction::Info)),
+    spec("LIST", -2, ADMIN, &[])
+        .syntax("[TYPE normal|master|replica|pubsub] [ID id …]")
+        .summary("lists this node's connections, or in standalone mode those of all nodes, one per line")
+        .parser(list),
+    spec("KILL", -3, ADMIN, &[])
+        .syntax("address | [ID id] [ADDR address] [LADDR address] [TYPE type] [USER user] [MAXAGE s] [SKIPME YES|NO]")
+        .summary("closes connections; returns the number closed, or +OK if only an address is given")
+        .parser(kill),
+    subcommand("GETNAME", 2)
+        .summary("returns this connection's name")
+        .parser(|_| connection(ConnectionAction::Name)),
+    subcommand("SETNAME", 3)
+        .syntax("name")
+        .summary("sets the connection name shown by CLIENT LIST and SLOWLOG")
+        .parser(|args| connection(ConnectionAction::SetName(client_text(args, 2, "names")?))),
+    subcommand("SETINFO", 4)
+        .syntax("LIB-NAME|LIB-VER value")
+        .summary("records the client library's name or version")
+        .parser(set_info),
+    subcommand("REPLY", 3)
+        .syntax("ON|OFF|SKIP")
+        .summary("turns replies on or off for this connection; SKIP suppresses the next command's reply")
+        .parser(reply),
+    subcommand("NO-EVICT", 3)
+        .syntax("ON|OFF")
+        .summary("returns +OK and has no effect")
+        .parser(ignore_switch),
+    subcommand("NO-TOUCH", 3)
+        .syntax("ON|OFF")
+        .summary("returns +OK: access times are not tracked")
+        .parser(ignore_switch),
+    spec("UNBLOCK", -3, ADMIN, &[])
+        .syntax("id [TIMEOUT|ERROR]")
+        .summary("ends a client's blocking command; returns 1 if it was waiting, otherwise 0")
+        .parser(unblock),
+    subcommand("UNPAUSE", 2)
+        .summary("returns +OK: connections are never paused")
+        .parser(|_| reply_with(Reply::Ok)),
+    subcommand("TRACKING", -3)
+        .syntax("ON|OFF [REDIRECT id] [PREFIX prefix …] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]")
+        .summary(
+            "sends invalidations when keys change that this connection has read, or with BCAST that have a prefix",
+        )
+        .parser(tracking::switch),
+    subcommand("CACHING", 3)
+        .syntax("YES|NO")
+        .summary("sets whether the keys of the next command are tracked, in the modes OPTIN and OPTOUT")
+        .parser(tracking::caching),
+    subcommand("GETREDIR", 2)
+        .summary(
+            "returns the id of the client that receives the invalidations, 0 for this one, or -1 if tracking is \
+             off",
+        )
+        .parser(|_| tracking(TrackingAction::Redirect)),
+    subcommand("TRACKINGINFO", 2)
+        .summary("returns this connection's tracking options and prefixes")
+        .parser(|_| tracking(TrackingAction::Info)),
+    CommandSpec::HELP,
 ];
 
-fn client(args: &Args<'_>) -> Result<Action, Error> {
-    let sub = args.bytes(1).to_ascii_uppercase();
-    args.expect_len(match sub.as_slice() {
-        b"ID" | b"INFO" | b"GETNAME" | b"UNPAUSE" | b"GETREDIR" | b"TRACKINGINFO" => 2,
-        b"SETNAME" | b"NO-EVICT" | b"NO-TOUCH" | b"REPLY" | b"CACHING" => 3,
-        b"SETINFO" => 4,
-        _ => args.len(),
-    })?;
-    match sub.as_slice() {
-        b"ID" => connection(ConnectionAction::Id),
-        b"INFO" => connection(ConnectionAction::Info),
-        b"GETNAME" => connection(ConnectionAction::Name),
-        b"SETNAME" => connection(ConnectionAction::SetName(client_text(args, 2, "names")?)),
-        b"SETINFO" => set_info(args),
-        b"LIST" => list(args),
-        b"KILL" if args.len() < 3 => Err(args.wrong_subcommand_arity()),
-        b"KILL" => kill(args),
-        b"REPLY" => match args.bytes(2).to_ascii_uppercase().as_slice() {
-            b"ON" => connection(ConnectionAction::Replies(true)),
-            b"OFF" => connection(ConnectionAction::Replies(false)),
-            b"SKIP" => connection(ConnectionAction::SkipReply),
-            _ => Err(err("syntax error")),
-        },
-        // Nothing is evicted and access times are not tracked, so neither setting has an effect.
-        b"NO-EVICT" | b"NO-TOUCH" if args.is(2, "ON") || args.is(2, "OFF") => reply_with(Reply::Ok),
-        b"NO-EVICT" | b"NO-TOUCH" => Err(err("syntax error")),
-        b"UNPAUSE" => reply_with(Reply::Ok),
-        b"GETREDIR" => tracking(TrackingAction::Redirect),
-        b"UNBLOCK" | b"TRACKING" if args.len() < 3 => Err(args.wrong_subcommand_arity()),
-        b"UNBLOCK" => unblock(args),
-        b"TRACKING" => tracking::switch(args),
-        b"CACHING" => tracking::caching(args),
-        b"TRACKINGINFO" => tracking(TrackingAction::Info),
-        b"PAUSE" => Err(err("pausing connections is not supported; nothing was done")),
-        _ => Err(args.unknown_subcommand()),
+fn unsupported(args: &Args<'_>) -> Result<Action, Error> {
+    Err(match args.is(1, "PAUSE") {
+        true => err("pausing connections is not supported; nothing was done"),
+        false => args.unknown_subcommand(),
+    })
+}
+
+fn reply(args: &Args<'_>) -> Result<Action, Error> {
+    match args.bytes(2).to_ascii_uppercase().as_slice() {
+        b"ON" => connection(ConnectionAction::Replies(true)),
+        b"OFF" => connection(ConnectionAction::Replies(false)),
+        b"SKIP" => connection(ConnectionAction::SkipReply),
+        _ => Err(err("syntax error")),
+    }
+}
+
+fn ignore_switch(args: &Args<'_>) -> Result<Action, Error> {
+    match args.is(2, "ON") || args.is(2, "OFF") {
+        true => reply_with(Reply::Ok),
+        false => Err(err("syntax error")),
     }
 }
 

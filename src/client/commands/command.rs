@@ -4,79 +4,95 @@ use std::borrow::Cow;
 
 use crate::base::glob::Glob;
 use crate::client::protocol::reply::{Response, value};
-use crate::kv::{Argv, Error, Reply};
+use crate::kv::flag::*;
+use crate::kv::{Argv, Begin, Error, Find, Key, KeyRange, KeySpec, Reply};
 
 use super::categories::categories;
 use super::entry::Entry;
-use super::key_specs::{self, Begin, Find, KeySpec, NOT_A_KEY};
 use super::syntax::arguments;
-use super::{Action, Args, CommandSpec, Flag, Keys, Subcommand, err, find, spec, specs};
+use super::{Action, Args, CommandSpec, err, find, reply_with, spec, specs, subcommand};
 
-pub(super) const SPEC: CommandSpec = spec("COMMAND", -1, &[Flag::Connection], Keys::NONE)
+pub(super) const SPEC: CommandSpec = spec("COMMAND", -1, CONNECTION | LOADING, &[])
     .syntax("[COUNT|LIST|INFO [name …]|DOCS [name …]|GETKEYS command …|GETKEYSANDFLAGS command …|HELP]")
     .summary("describes the commands in machine-readable form")
     .subcommands(SUBCOMMANDS)
-    .parser(command);
+    .otherwise(|args| match args.len() {
+        1 => infos(args).map(Action::Respond),
+        _ => Err(args.unknown_subcommand()),
+    });
 
-pub(super) const SUBCOMMANDS: &[Subcommand] = &[
-    Subcommand("COUNT", "", "returns the number of commands"),
-    Subcommand(
-        "LIST",
-        "[FILTERBY ACLCAT|PATTERN|MODULE filter]",
-        "lists the names of the commands and subcommands",
-    ),
-    Subcommand(
-        "INFO",
-        "[name …]",
-        "returns the arity, flags and key positions of the given commands, or of all commands",
-    ),
-    Subcommand(
-        "DOCS",
-        "[name …]",
-        "returns the documentation of the given commands, or of all commands",
-    ),
-    Subcommand("GETKEYS", "command …", "returns the keys that a command accesses"),
-    Subcommand(
-        "GETKEYSANDFLAGS",
-        "command …",
-        "returns the keys that a command accesses, and how it uses each",
-    ),
-    Subcommand("HELP", "", "lists the subcommands"),
+const SUBCOMMANDS: &[CommandSpec] = &[
+    subcommand("COUNT", 2)
+        .summary("returns the number of commands")
+        .parser(|_| reply_with(Reply::Integer(specs().count() as i64))),
+    subcommand("LIST", -2)
+        .syntax("[FILTERBY ACLCAT|PATTERN|MODULE filter]")
+        .summary("lists the names of the commands and subcommands")
+        .parser(|args| list(args).map(Action::Respond)),
+    subcommand("INFO", -2)
+        .syntax("[name …]")
+        .summary("returns the arity, flags and key positions of the given commands, or of all commands")
+        .parser(|args| infos(args).map(Action::Respond)),
+    subcommand("DOCS", -2)
+        .syntax("[name …]")
+        .summary("returns the documentation of the given commands, or of all commands")
+        .parser(|args| all_docs(args).map(Action::Respond)),
+    subcommand("GETKEYS", -3)
+        .syntax("command …")
+        .summary("returns the keys that a command accesses")
+        .parser(|args| keys(&args.argv.from(2), false).map(Action::Respond)),
+    subcommand("GETKEYSANDFLAGS", -3)
+        .syntax("command …")
+        .summary("returns the keys that a command accesses, and how it uses each")
+        .parser(|args| keys(&args.argv.from(2), true).map(Action::Respond)),
+    CommandSpec::HELP,
 ];
 
-fn command(args: &Args<'_>) -> Result<Action, Error> {
-    let response = match args.bytes(1).to_ascii_uppercase().as_slice() {
-        _ if args.len() == 1 => Response::List(specs().map(info).collect()),
-        b"COUNT" => {
-            args.expect_len(2)?;
-            Reply::Integer(specs().count() as i64).into()
-        }
-        b"LIST" => list(args)?,
-        b"INFO" | b"DOCS" if args.len() - 2 > specs().count() => {
-            return Err(err("more names than there are commands"));
-        }
-        b"INFO" if args.len() == 2 => Response::List(specs().map(info).collect()),
-        b"INFO" => {
-            let requested = |at| info_of(args.bytes(at)).unwrap_or(Reply::Nil.into());
-            Response::List((2..args.len()).map(requested).collect())
-        }
-        b"DOCS" if args.len() == 2 => Response::Map(specs().map(docs).collect()),
-        b"DOCS" => {
-            let requested = (2..args.len()).filter_map(|at| find(args.bytes(at)));
-            Response::Map(requested.map(docs).collect())
-        }
-        b"GETKEYS" | b"GETKEYSANDFLAGS" if args.len() < 3 => return Err(args.wrong_subcommand_arity()),
-        b"GETKEYS" => keys(&args.argv.from(2), false)?,
-        b"GETKEYSANDFLAGS" => keys(&args.argv.from(2), true)?,
-        _ => return Err(args.unknown_subcommand()),
-    };
-    Ok(Action::Respond(response))
+/// The flags that `COMMAND` reports, in Redis's order.
+const FLAG_NAMES: [(Flags, &str); 13] = [
+    (WRITE, "write"),
+    (READ, "readonly"),
+    (DENY_OOM, "denyoom"),
+    (ADMIN, "admin"),
+    (PUBSUB, "pubsub"),
+    (NO_SCRIPT, "noscript"),
+    (BLOCKING, "blocking"),
+    (LOADING, "loading"),
+    (LOADING, "stale"),
+    (FAST, "fast"),
+    (NO_AUTH, "no_auth"),
+    (OPTIONAL_KEYS, "no_mandatory_keys"),
+    (NO_MULTI, "no_multi"),
+];
+
+/// The names after the subcommand. Their number bounds the reply.
+fn names<'a>(args: &'a Args<'_>) -> Result<impl Iterator<Item = &'a [u8]>, Error> {
+    if args.len() - 2 > specs().count() {
+        return Err(err("more names than there are commands"));
+    }
+    let argv: &'a Argv = args.argv;
+    Ok((2..argv.len()).filter_map(move |at| argv.get(at)))
+}
+
+fn infos(args: &Args<'_>) -> Result<Response, Error> {
+    if args.len() <= 2 {
+        return Ok(Response::List(specs().map(Entry::command).map(info).collect()));
+    }
+    let requested = |name| Entry::find(name).map_or(Reply::Nil.into(), info);
+    Ok(Response::List(names(args)?.map(requested).collect()))
+}
+
+fn all_docs(args: &Args<'_>) -> Result<Response, Error> {
+    Ok(Response::Map(match args.len() {
+        2 => specs().map(docs).collect(),
+        _ => names(args)?.filter_map(find).map(docs).collect(),
+    }))
 }
 
 fn list(args: &Args<'_>) -> Result<Response, Error> {
     let names = |is_listed: &dyn Fn(&Entry) -> bool| {
         let listed = specs().flat_map(Entry::family).filter(|entry| is_listed(entry));
-        Response::strings(listed.map(|entry| entry.name))
+        Response::strings(listed.map(Entry::name))
     };
     if args.len() == 2 {
         return Ok(names(&|_| true));
@@ -92,7 +108,7 @@ fn list(args: &Args<'_>) -> Result<Response, Error> {
         }
         b"PATTERN" => {
             let glob = Glob::new(&args.bytes(4).to_ascii_lowercase());
-            Ok(names(&|entry| glob.matches(entry.name.as_bytes())))
+            Ok(names(&|entry| glob.matches(entry.name().as_bytes())))
         }
         _ => Err(err("syntax error")),
     }
@@ -102,23 +118,24 @@ fn list(args: &Args<'_>) -> Result<Response, Error> {
 fn keys(argv: &Argv, with_flags: bool) -> Result<Response, Error> {
     let invalid = || err("Invalid command specified");
     let spec = argv.get(0).and_then(find).ok_or_else(invalid)?;
-    let sub = argv.get(1).filter(|_| !spec.subcommands.is_empty());
-    let sub = sub.map(|name| spec.subcommand(name).ok_or_else(invalid));
-    let entry = Entry::new(spec, sub.transpose()?);
-    let specs = key_specs::of(&entry.name, spec);
-    if specs.iter().all(|spec| spec.flags == NOT_A_KEY) {
+    let entry = Entry::of(spec, argv);
+    if entry.sub.is_none() && !spec.subcommands.is_empty() && argv.len() > 1 {
+        return Err(invalid());
+    }
+    if entry.keys().iter().all(|spec| spec.key == Key::Channel) {
         return Err(err("The command has no key arguments"));
     }
-    let (arity, count) = (entry.arity(), argv.len());
-    if count < arity.unsigned_abs() as usize || (arity > 0 && count != arity as usize) {
+    if !entry.own().takes(argv.len()) {
         return Err(err("Invalid number of arguments specified for command"));
     }
-    let keys = key_specs::locate(&entry.name, &specs, argv).or(entry.runs_script().then(Vec::new));
-    let keys = keys.ok_or_else(|| err("Invalid arguments specified for command"))?;
-    let describe = |(at, flags): (usize, &'static str)| {
+    let keys = entry.own().find_keys(argv).unwrap_or_default();
+    if keys.is_empty() && !spec.has(OPTIONAL_KEYS) {
+        return Err(err("Invalid arguments specified for command"));
+    }
+    let describe = |(at, usage): (usize, Key)| {
         let key = argv.owned(at).map_or(Reply::Nil, Reply::Value).into();
         if with_flags {
-            Response::List(vec![key, flag_set(flags)])
+            Response::List(vec![key, flag_set(usage)])
         } else {
             key
         }
@@ -126,38 +143,33 @@ fn keys(argv: &Argv, with_flags: bool) -> Result<Response, Error> {
     Ok(Response::List(keys.into_iter().map(describe).collect()))
 }
 
-/// Takes a command's name, or `command|subcommand`.
-fn info_of(name: &[u8]) -> Option<Response> {
-    let mut parts = name.splitn(2, |byte| *byte == b'|');
-    let spec = find(parts.next()?)?;
-    match parts.next() {
-        None => Some(info(spec)),
-        Some(sub) => Some(entry_info(Entry::new(spec, Some(spec.subcommand(sub)?)))),
-    }
-}
-
-fn info(spec: &'static CommandSpec) -> Response {
-    entry_info(Entry::new(spec, None))
-}
-
 /// Redis's ten fields: name, arity, flags, first key, last key, step, categories, tips, key specs, subcommands.
-fn entry_info(entry: Entry) -> Response {
-    let specs = key_specs::of(&entry.name, entry.spec);
-    let ([first, last, step], is_movable) = key_specs::summary(&specs);
-    let flags = entry.flags().chain(is_movable.then_some("movablekeys"));
-    let subcommands = entry.spec.subcommands.iter().filter(|_| !entry.is_subcommand());
-    let subcommands = subcommands.map(|sub| entry_info(Entry::new(entry.spec, Some(sub))));
+fn info(entry: Entry) -> Response {
+    let (own, keys) = (entry.own(), entry.keys());
+    let KeyRange { first, last, step } = KeyRange::of(keys);
+    // The flags of a command do not describe its help text.
+    let flags = if own.name == "HELP" {
+        own.flags
+    } else {
+        entry.flags()
+    };
+    let flags = FLAG_NAMES.iter().filter(|(flag, _)| flags & flag != 0);
+    let is_movable = keys.iter().any(KeySpec::is_movable);
+    let flags = flags
+        .map(|(_, name)| *name)
+        .chain(is_movable.then_some("movablekeys"));
+    let subcommands = Entry::family(entry.spec).skip(1).filter(|_| entry.sub.is_none());
     Response::List(vec![
-        value(entry.name.clone()).into(),
-        integer(entry.arity()),
+        value(entry.name()).into(),
+        integer(own.arity),
         Response::Set(flags.map(text).collect()),
         integer(first),
         integer(last),
         integer(step),
         category_set(entry.spec),
         Response::Set(vec![]),
-        Response::Set(specs.iter().map(key_spec).collect()),
-        Response::List(subcommands.collect()),
+        Response::Set(keys.iter().map(key_spec).collect()),
+        Response::List(subcommands.map(info).collect()),
     ])
 }
 
@@ -165,8 +177,8 @@ fn category_set(spec: &CommandSpec) -> Response {
     Response::Set(categories(spec).map(|name| text(format!("@{name}"))).collect())
 }
 
-fn flag_set(flags: &'static str) -> Response {
-    Response::Set(flags.split(' ').map(text).collect())
+fn flag_set(key: Key) -> Response {
+    Response::Set(key.flags().split(' ').map(text).collect())
 }
 
 fn key_spec(spec: &KeySpec) -> Response {
@@ -202,7 +214,7 @@ fn key_spec(spec: &KeySpec) -> Response {
         Find::Unknown => ("unknown", vec![]),
     };
     Response::map([
-        ("flags", flag_set(spec.flags)),
+        ("flags", flag_set(spec.key)),
         ("begin_search", typed(begin)),
         ("find_keys", typed(find)),
     ])
@@ -218,33 +230,23 @@ fn text(text: impl Into<Cow<'static, str>>) -> Response {
 
 /// A command's name and documentation.
 fn docs(spec: &'static CommandSpec) -> (String, Response) {
-    let mut fields = doc_fields(spec.group, spec.syntax, spec.summary);
-    let sub = spec.subcommands;
-    if !sub.is_empty() {
-        let docs = sub.iter().map(|sub| subcommand_docs(spec, sub));
+    entry_docs(Entry::command(spec))
+}
+
+fn entry_docs(entry: Entry) -> (String, Response) {
+    let own = entry.own();
+    let mut fields = vec![
+        ("summary", value(own.summary).into()),
+        ("since", value(SINCE).into()),
+        ("group", value(entry.spec.group).into()),
+        ("syntax", value(own.syntax).into()),
+        ("arguments", arguments(own.syntax)),
+    ];
+    if !own.subcommands.is_empty() {
+        let docs = Entry::family(entry.spec).skip(1).map(entry_docs);
         fields.push(("subcommands", Response::Map(docs.collect())));
     }
-    (spec.name.to_ascii_lowercase(), Response::map(fields))
-}
-
-fn subcommand_docs(spec: &CommandSpec, sub: &Subcommand) -> (String, Response) {
-    let Subcommand(name, syntax, summary) = sub;
-    let name = format!("{}|{}", spec.name, name).to_ascii_lowercase();
-    (name, Response::map(doc_fields(spec.group, syntax, summary)))
-}
-
-fn doc_fields(
-    group: &'static str,
-    syntax: &'static str,
-    summary: &'static str,
-) -> Vec<(&'static str, Response)> {
-    vec![
-        ("summary", value(summary).into()),
-        ("since", value(SINCE).into()),
-        ("group", value(group).into()),
-        ("syntax", value(syntax).into()),
-        ("arguments", arguments(syntax)),
-    ]
+    (entry.name(), Response::map(fields))
 }
 
 /// The version of raftline that this table belongs to.

@@ -3,53 +3,34 @@
 use bytes::Bytes;
 
 use super::login::{DEFAULT_USER, Login, Password};
+use crate::kv::flag::*;
 use crate::kv::{Code, Error, Reply};
 use crate::node::ReadMode;
 
-use super::{Action, Args, CommandSpec, ConnectionAction, Flag, Keys, Selection, err, reply_with, spec};
+use super::{Action, Args, CommandSpec, ConnectionAction, err, reply_with, spec};
 
-const BEFORE_AUTH: &[Flag] = &[Flag::Connection, Flag::Fast, Flag::NoAuth];
+const BEFORE_AUTH: Flags = CONNECTION | FAST | NO_AUTH | NO_SCRIPT | LOADING;
 
 pub(super) const SPECS: &[CommandSpec] = &[
-    spec("READ", 2, &[Flag::Connection, Flag::Fast], Keys::NONE)
+    spec("READ", 2, CONNECTION | FAST, &[])
         .syntax("quorum|lease|stale")
         .summary("sets this connection's read mode; stale reads this node's local state without waiting")
         .parser(read_mode),
-    spec("PING", -1, &[Flag::Connection, Flag::Fast], Keys::NONE)
-        .syntax("[message]")
-        .summary("returns +PONG, or the message")
-        .parser(|args| match args.len() {
-            1 => reply_with(Reply::Text("PONG".into())),
-            2 => reply_with(Reply::Value(args.owned(1))),
-            _ => Err(args.wrong_arity()),
-        }),
-    spec("ECHO", 2, &[Flag::Connection, Flag::Fast], Keys::NONE)
-        .syntax("message")
-        .summary("returns the message")
-        .parser(|args| reply_with(Reply::Value(args.owned(1)))),
-    spec("TIME", 1, &[Flag::Fast], Keys::NONE)
-        .summary("returns this node's clock as Unix seconds and microseconds")
-        .parser(|_| connection(ConnectionAction::Time)),
-    spec("QUIT", -1, BEFORE_AUTH, Keys::NONE)
+    CommandSpec::PING,
+    CommandSpec::ECHO,
+    CommandSpec::TIME,
+    spec("QUIT", -1, BEFORE_AUTH, &[])
         .summary("returns +OK and closes the connection")
         .parser(|_| connection(ConnectionAction::Quit)),
-    spec("RESET", 1, BEFORE_AUTH, Keys::NONE)
+    spec("RESET", 1, BEFORE_AUTH, &[])
         .summary("resets the connection to its initial state")
         .parser(|_| connection(ConnectionAction::Reset)),
-    spec("SELECT", 2, &[Flag::Connection, Flag::Fast], Keys::NONE)
-        .syntax("index")
-        .summary("selects the database of this connection")
-        .parser(|args| {
-            let selection = args
-                .database(1)
-                .map_or_else(Selection::Rejected, Selection::Unchecked);
-            connection(ConnectionAction::Select(selection))
-        }),
-    spec("HELLO", -1, BEFORE_AUTH, Keys::NONE)
+    CommandSpec::SELECT,
+    spec("HELLO", -1, BEFORE_AUTH, &[])
         .syntax("[2|3 [AUTH user password] [SETNAME name]]")
         .summary("selects the RESP version; returns server details")
         .parser(hello),
-    spec("AUTH", -2, BEFORE_AUTH, Keys::NONE)
+    spec("AUTH", -2, BEFORE_AUTH, &[])
         .syntax("[user] password")
         .summary("authenticates as the user (default if omitted); fails if no users are configured")
         .parser(|args| match args.len() {
@@ -57,13 +38,13 @@ pub(super) const SPECS: &[CommandSpec] = &[
             3 => connection(ConnectionAction::Login(login(Some(args.owned(1)), args.bytes(2)))),
             _ => Err(args.syntax(3)),
         }),
-    spec("READONLY", 1, &[Flag::Connection, Flag::Fast], Keys::NONE)
+    spec("READONLY", 1, CONNECTION | FAST | LOADING, &[])
         .summary("the same as READ stale: this connection reads this node's local state")
         .parser(|_| connection(ConnectionAction::ReadOnly)),
-    spec("READWRITE", 1, &[Flag::Connection, Flag::Fast], Keys::NONE)
+    spec("READWRITE", 1, CONNECTION | FAST | LOADING, &[])
         .summary("resets this connection's read mode to raft.read_mode")
         .parser(|_| connection(ConnectionAction::DefaultReadMode)),
-    spec("ASKING", 1, &[Flag::Connection, Flag::Fast], Keys::NONE)
+    spec("ASKING", 1, CONNECTION | FAST, &[])
         .summary("returns +OK: every node serves all slots")
         .parser(|_| reply_with(Reply::Ok)),
     super::client::SPEC,

@@ -1,8 +1,8 @@
 //! SENTINEL and CLUSTER, with which Redis clients find the members and the leader.
 
-use super::{Action, Args, CommandSpec, Flag, Keys, Page, Subcommand, err, reply_with, spec};
-use crate::base::slot::key_slot;
-use crate::kv::{Error, Reply};
+use super::{Action, Args, CommandSpec, Page, err, spec, subcommand};
+use crate::kv::Error;
+use crate::kv::flag::*;
 
 /// A SENTINEL subcommand that concerns one service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,94 +41,85 @@ impl Discovery {
 }
 
 pub(super) const SPECS: &[CommandSpec] = &[
-    spec("SENTINEL", -2, &[Flag::Admin], Keys::NONE)
+    spec("SENTINEL", -2, ADMIN, &[])
         .syntax("GET-MASTER-ADDR-BY-NAME|MASTERS|MASTER|REPLICAS|SLAVES|SENTINELS|CKQUORUM|MYID|HELP")
         .summary("describes the members to Redis Sentinel clients")
         .subcommands(SENTINEL)
-        .parser(sentinel),
-    spec("CLUSTER", -2, &[Flag::Admin], Keys::NONE)
+        .otherwise(|args| Err(unsupported(args))),
+    spec("CLUSTER", -2, ADMIN, &[])
         .syntax("SLOTS|SHARDS|NODES|REPLICAS|SLAVES|INFO|MYID|KEYSLOT|HELP")
         .summary("describes the members to Redis Cluster clients, as one shard with all slots")
         .subcommands(CLUSTER)
-        .parser(cluster),
+        .otherwise(|args| Err(unsupported(args))),
 ];
 
-const SENTINEL: &[Subcommand] = &[
-    Subcommand(
-        "GET-MASTER-ADDR-BY-NAME",
-        "name",
-        "returns the leader's host and port; name is cluster.name",
-    ),
-    Subcommand("MASTERS", "", "returns a list that describes the leader"),
-    Subcommand("MASTER", "name", "describes the leader"),
-    Subcommand("REPLICAS", "name", "describes all members except the leader"),
-    Subcommand("SLAVES", "name", "the same as REPLICAS"),
-    Subcommand("SENTINELS", "name", "describes all members except this node"),
-    Subcommand(
-        "CKQUORUM",
-        "name",
-        "checks that this node hears from a majority of the voters",
-    ),
-    Subcommand("MYID", "", "returns this node's id as 40 hexadecimal digits"),
-    Subcommand("HELP", "", "lists the subcommands"),
+const SENTINEL: &[CommandSpec] = &[
+    subcommand("GET-MASTER-ADDR-BY-NAME", 3)
+        .syntax("name")
+        .summary("returns the leader's host and port; name is cluster.name")
+        .parser(|args| service(args, ServiceQuery::Address)),
+    subcommand("MASTERS", 2)
+        .summary("returns a list that describes the leader")
+        .parser(|_| discover(Discovery::Masters)),
+    subcommand("MASTER", 3)
+        .syntax("name")
+        .summary("describes the leader")
+        .parser(|args| service(args, ServiceQuery::Master)),
+    subcommand("REPLICAS", 3)
+        .syntax("name")
+        .summary("describes all members except the leader")
+        .parser(|args| service(args, ServiceQuery::Replicas)),
+    subcommand("SLAVES", 3)
+        .syntax("name")
+        .summary("the same as REPLICAS")
+        .parser(|args| service(args, ServiceQuery::Replicas)),
+    subcommand("SENTINELS", 3)
+        .syntax("name")
+        .summary("describes all members except this node")
+        .parser(|args| service(args, ServiceQuery::Sentinels)),
+    subcommand("CKQUORUM", 3)
+        .syntax("name")
+        .summary("checks that this node hears from a majority of the voters")
+        .parser(|args| service(args, ServiceQuery::Quorum)),
+    subcommand("MYID", 2)
+        .summary("returns this node's id as 40 hexadecimal digits")
+        .parser(|_| discover(Discovery::SentinelId)),
+    CommandSpec::HELP,
 ];
 
-const CLUSTER: &[Subcommand] = &[
-    Subcommand(
-        "SLOTS",
-        "",
-        "returns one slot range with the leader and the other running members",
-    ),
-    Subcommand("SHARDS", "", "returns one shard with all members"),
-    Subcommand("NODES", "", "returns one line for each member"),
-    Subcommand(
-        "REPLICAS",
-        "id",
-        "returns the lines of all members except the given leader",
-    ),
-    Subcommand("SLAVES", "id", "the same as REPLICAS"),
-    Subcommand(
-        "INFO",
-        "",
-        "returns the cluster's state, which is ok while a leader is known",
-    ),
-    Subcommand("MYID", "", "returns this node's id as 40 hexadecimal digits"),
-    Subcommand("KEYSLOT", "key", "returns the key's hash slot in Redis Cluster"),
-    Subcommand("HELP", "", "lists the subcommands"),
+const CLUSTER: &[CommandSpec] = &[
+    subcommand("SLOTS", 2)
+        .summary("returns one slot range with the leader and the other running members")
+        .parser(|_| discover(Discovery::Slots)),
+    subcommand("SHARDS", 2)
+        .summary("returns one shard with all members")
+        .parser(|_| discover(Discovery::Shards)),
+    subcommand("NODES", 2)
+        .summary("returns one line for each member")
+        .parser(|_| discover(Discovery::Nodes)),
+    subcommand("REPLICAS", 3)
+        .syntax("id")
+        .summary("returns the lines of all members except the given leader")
+        .parser(|args| discover(Discovery::Replicas(args.shown(2)))),
+    subcommand("SLAVES", 3)
+        .syntax("id")
+        .summary("the same as REPLICAS")
+        .parser(|args| discover(Discovery::Replicas(args.shown(2)))),
+    subcommand("INFO", 2)
+        .summary("returns the cluster's state, which is ok while a leader is known")
+        .parser(|_| discover(Discovery::Info)),
+    subcommand("MYID", 2)
+        .summary("returns this node's id as 40 hexadecimal digits")
+        .parser(|_| discover(Discovery::MyId)),
+    CommandSpec::CLUSTER_KEYSLOT,
+    CommandSpec::HELP,
 ];
 
-fn sentinel(args: &Args<'_>) -> Result<Action, Error> {
-    let query = match args.bytes(1).to_ascii_uppercase().as_slice() {
-        b"MASTERS" => return discover(args, 2, Discovery::Masters),
-        b"MYID" => return discover(args, 2, Discovery::SentinelId),
-        b"GET-MASTER-ADDR-BY-NAME" => ServiceQuery::Address,
-        b"MASTER" => ServiceQuery::Master,
-        b"REPLICAS" | b"SLAVES" => ServiceQuery::Replicas,
-        b"SENTINELS" => ServiceQuery::Sentinels,
-        b"CKQUORUM" => ServiceQuery::Quorum,
-        _ => return Err(unsupported(args)),
-    };
-    discover(args, 3, Discovery::Service(query, args.text(2)))
+fn service(args: &Args<'_>, query: ServiceQuery) -> Result<Action, Error> {
+    discover(Discovery::Service(query, args.text(2)))
 }
 
-fn cluster(args: &Args<'_>) -> Result<Action, Error> {
-    match args.bytes(1).to_ascii_uppercase().as_slice() {
-        b"SLOTS" => discover(args, 2, Discovery::Slots),
-        b"SHARDS" => discover(args, 2, Discovery::Shards),
-        b"NODES" => discover(args, 2, Discovery::Nodes),
-        b"REPLICAS" | b"SLAVES" => discover(args, 3, Discovery::Replicas(args.shown(2))),
-        b"INFO" => discover(args, 2, Discovery::Info),
-        b"MYID" => discover(args, 2, Discovery::MyId),
-        b"KEYSLOT" => {
-            args.expect_len(3)?;
-            reply_with(Reply::Integer(key_slot(args.bytes(2)).into()))
-        }
-        _ => Err(unsupported(args)),
-    }
-}
-
-fn discover(args: &Args<'_>, len: usize, query: Discovery) -> Result<Action, Error> {
-    args.expect_len(len)?;
+fn discover(query: Discovery) -> Result<Action, Error> {
     Ok(Action::Page(Page::Discovery(Box::new(query))))
 }
 

@@ -2,19 +2,20 @@
 
 use bytes::Bytes;
 
+use crate::kv::flag::*;
 use crate::kv::{Error, KEY_MAX_BYTES};
 
-use super::{Action, Args, CommandSpec, Flag, Keys, err, spec};
+use super::{Action, Args, CommandSpec, err, spec};
 
 pub(super) const SPECS: &[CommandSpec] = &[
-    spec("FEED", -1, &[Flag::Read], Keys::NONE)
+    spec("FEED", -1, READ, &[])
         .syntax("[PREFIX p] [FROM revision]")
         .summary(
             "returns +OK, then streams events: revision, set|del|expire|mark, key, value; FROM \
              resumes after a revision",
         )
         .parser(feed),
-    spec("UNFEED", 1, &[Flag::Connection], Keys::NONE)
+    spec("UNFEED", 1, CONNECTION, &[])
         .summary("stops this connection's change feed")
         .parser(|_| Ok(Action::Unfeed)),
 ];

@@ -1,7 +1,7 @@
 //! The command table, from which lookup, argument checks, `HELP` and `COMMAND` are derived.
 //!
-//! The commands on data come from `kv::commands`. The files here add those that need a connection or a node. A command
-//! with subcommands (`RAFT STATUS`, `CLIENT ID`) has one spec, whose parser dispatches on them.
+//! The commands on data come from `kv::commands`, and the others that scripts can call from `node::scripts`. The files
+//! here add those that need a connection.
 
 mod absent;
 mod acl;
@@ -14,7 +14,6 @@ mod connection;
 pub(super) mod discovery;
 mod entry;
 mod feeds;
-mod key_specs;
 pub(super) mod login;
 mod node;
 mod once;
@@ -29,10 +28,10 @@ use std::sync::LazyLock;
 
 use crate::base::escape;
 use crate::client::protocol::reply::Response;
-use crate::kv::{self, Args, Argv, Error, Keys, Reply, Subcommand, spec};
+use crate::kv::{self, Args, Argv, CommandInfo, Error, Reply, spec, subcommand};
 use administration::Administration;
 
-pub(crate) use crate::kv::{Flag, RangeRead, ScanStep, err};
+pub(crate) use crate::kv::{RangeRead, ScanStep, err, flag};
 pub(crate) use crate::node::TopicQuery;
 pub(crate) use action::{
     Action, ConnectionAction, Kind, LibraryField, Page, RetryId, Selection, TopicChange, TransactionAction,
@@ -125,13 +124,18 @@ pub(crate) fn find(name: &[u8]) -> Option<&'static CommandSpec> {
     lookup(name).and_then(at)
 }
 
+/// Looks up a command that a script calls but the node does not serve. This includes those that Redis forbids there.
+pub(crate) fn find_for_script(name: &[u8]) -> Option<&'static CommandInfo> {
+    match find(name) {
+        Some(spec) => Some(&**spec),
+        None => absent::find(name).filter(|absent| absent.has(flag::NO_SCRIPT)),
+    }
+}
+
 /// The lines of `HELP` for a command's subcommands.
-fn subcommand_help(name: &str, sub: &'static [Subcommand]) -> impl Iterator<Item = String> {
-    let line = move |Subcommand(sub, syntax, summary): &Subcommand| {
-        let blank = if syntax.is_empty() { "" } else { " " };
-        format!("{name} {sub}{blank}{syntax} - {summary}")
-    };
-    sub.iter().map(line)
+fn subcommand_help(spec: &'static CommandSpec) -> impl Iterator<Item = String> {
+    let line = move |sub: &CommandSpec| format!("{} {}", spec.name, sub.help());
+    spec.subcommands.iter().map(line)
 }
 
 /// Parses a request.
@@ -149,8 +153,8 @@ pub(crate) fn lookup_request(argv: &Argv) -> Option<CommandId> {
 
 /// The names of a request's command and subcommand.
 pub(crate) fn subcommand_of(argv: &Argv) -> Option<(&'static str, &'static str)> {
-    let (sub, spec) = (argv.get(1)?, find(argv.get(0)?)?);
-    spec.subcommand(sub).map(|Subcommand(sub, ..)| (spec.name, *sub))
+    let spec = find(argv.get(0)?)?;
+    spec.subcommand_of(argv).map(|sub| (spec.name, sub.name))
 }
 
 /// Like [`parse`], for a request that was already looked up with [`lookup_request`].
@@ -158,13 +162,11 @@ pub(crate) fn parse_at(id: Option<CommandId>, argv: &Argv) -> Result<Action, Err
     let Some(spec) = id.and_then(at) else {
         return Err(unknown(argv));
     };
-    let args = Args::new(spec, argv)?;
-    if !spec.subcommands.is_empty() && args.is(1, "HELP") {
-        args.expect_len(2)?;
-        let lines = subcommand_help(spec.name, spec.subcommands);
-        return Ok(Action::Respond(Response::strings(lines)));
+    if !spec.subcommands.is_empty() && argv.is(1, "HELP") {
+        Args::new(spec, argv)?.expect_len(2)?;
+        return Ok(Action::Respond(Response::strings(subcommand_help(spec))));
     }
-    (spec.parse)(&args)
+    spec.parse(argv)
 }
 
 fn reply_with(reply: Reply) -> Result<Action, Error> {
@@ -178,11 +180,9 @@ fn administer(command: Administration) -> Result<Action, Error> {
 /// Redis's error, with a space after each argument, or a pointer to our alternative to a Redis command.
 fn unknown(argv: &Argv) -> Error {
     let name = argv.get(0).unwrap_or_default();
-    if let Some(instead) = absent::instead(name) {
-        return err(format!(
-            "unknown command '{}'; {instead}",
-            escape::excerpt(name, 128)
-        ));
+    if let Some(absent) = absent::find(name) {
+        let name = escape::excerpt(name, 128);
+        return err(format!("unknown command '{name}'; {}", absent.summary));
     }
     let mut shown = String::new();
     for argument in argv.iter().skip(1) {

@@ -1,17 +1,20 @@
 //! `ONCE` and `SEQ`: wrappers that make a write safe to retry.
 
+use crate::kv::flag::*;
 use crate::kv::{Error, TOKEN_MAX_BYTES};
 
-use super::{Action, Args, CommandSpec, Flag, Keys, RetryId, TransactionAction, err, parse, spec};
+use super::{Action, Args, CommandSpec, RetryId, TransactionAction, err, parse, spec};
 
-pub(super) const ONCE: CommandSpec = spec("ONCE", -3, &[Flag::Write], Keys::NONE)
+pub(super) const ONCE: CommandSpec = spec("ONCE", -3, WRITE, &[])
+    .wraps(2)
     .syntax("token command …")
     .summary(
         "executes a write or EXEC at most once; a retry with the same token gets the same reply on any node",
     )
     .parser(once);
 
-pub(super) const SEQ: CommandSpec = spec("SEQ", -4, &[Flag::Write], Keys::NONE)
+pub(super) const SEQ: CommandSpec = spec("SEQ", -4, WRITE, &[])
+    .wraps(3)
     .syntax("session n command …")
     .summary(
         "executes a write or EXEC at most once; a retry with the same sequence number (from 1) \
@@ -28,17 +31,18 @@ fn once(args: &Args<'_>) -> Result<Action, Error> {
         );
         return Err(err(text));
     }
-    wrapped(args, 2, RetryId::Once(token))
+    wrapped(args, RetryId::Once(token))
 }
 
 fn seq(args: &Args<'_>) -> Result<Action, Error> {
     let session = args.positive(1, "a session id must be a number returned by SESSION OPEN")?;
     let n = args.positive(2, "sequence numbers start at 1")?;
-    wrapped(args, 3, RetryId::Seq { session, n })
+    wrapped(args, RetryId::Seq { session, n })
 }
 
-/// Parses the write or EXEC at this position. A nested wrapper is rejected first, which bounds the recursion.
-fn wrapped(args: &Args<'_>, at: usize, retry_id: RetryId) -> Result<Action, Error> {
+/// Parses the wrapped write or EXEC. A nested wrapper is rejected first, which bounds the recursion.
+fn wrapped(args: &Args<'_>, retry_id: RetryId) -> Result<Action, Error> {
+    let at = args.spec.wraps.unwrap_or(args.len());
     // Installed CLIs match on "ONCE is for writes".
     let not_a_write = || {
         err(format!(

@@ -55,12 +55,30 @@ fn commands_of_both_layers_keep_their_released_order() {
 fn help_fits_a_line_and_says_whether_a_command_writes() {
     for spec in specs() {
         assert!(spec.help().len() < 160, "{}", spec.help());
-        let (writes, reads) = (
-            spec.flags.contains(&Flag::Write),
-            spec.flags.contains(&Flag::Read),
-        );
+        let (writes, reads) = (spec.has(flag::WRITE), spec.has(flag::READ));
         assert!(!(writes && reads), "{}", spec.name);
-        assert!(spec.keys.step == 0 || writes || reads, "{}", spec.name);
+        assert!(spec.fixed_keys.is_empty() || writes || reads, "{}", spec.name);
+    }
+}
+
+#[test]
+fn declarations_are_consistent() {
+    for entry in specs().flat_map(entry::Entry::family) {
+        let (own, name) = (entry.own(), entry.name());
+        let found = entry::Entry::find(name.as_bytes()).unwrap();
+        assert!(std::ptr::eq(found.own(), own), "{name} is declared twice");
+        assert_eq!(own.name, own.name.to_ascii_uppercase());
+        assert!(!own.has(flag::DENY_OOM) || entry.spec.has(flag::WRITE), "{name}");
+        assert!(
+            own.denied_with
+                .iter()
+                .all(|other| find(other.as_bytes()).is_some()),
+            "{name}"
+        );
+        assert!(
+            entry.sub.is_none() || own.arity.abs() >= 2 && own.subcommands.is_empty(),
+            "{name}"
+        );
     }
 }
 

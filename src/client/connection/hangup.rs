@@ -13,7 +13,7 @@ use super::blocking::ABANDONED;
 use super::pipeline::Slot;
 use super::request::{State, Trace};
 use super::{Connection, Phase};
-use crate::client::commands::Flag;
+use crate::client::commands::flag;
 use crate::client::protocol::reply::{Encoding, Response};
 use crate::kv::{Code, Error};
 use crate::node::{Invalidation, is_stopping};
@@ -60,9 +60,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         if is_native || self.gets_reasons(encoding) || !may_resend {
             return false;
         }
-        let may_block = trace
-            .command()
-            .is_some_and(|spec| spec.flags.contains(&Flag::Blocking));
+        let may_block = trace.command().is_some_and(|spec| spec.has(flag::BLOCKING));
         let is_ending = is_stopping(error) || self.input.phase() == Phase::Draining;
         let availability = self.service.node.availability();
         let is_outage = error.code == Code::ClusterDown

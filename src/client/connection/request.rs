@@ -85,7 +85,7 @@ impl Trace {
         let positions = self
             .command()
             .into_iter()
-            .flat_map(|spec| spec.keys.positions(arguments.len()));
+            .flat_map(|spec| spec.fixed_keys.positions(arguments.len()));
         positions.filter_map(|at| arguments.get(at).cloned()).collect()
     }
 

@@ -12,7 +12,7 @@ use super::handshake::Probe;
 use super::monitor::Monitor;
 use crate::client::acl::auth::{Access, no_auth};
 use crate::client::commands::login::Login;
-use crate::client::commands::{CommandSpec, ConnectionAction, Flag, LibraryField};
+use crate::client::commands::{CommandSpec, ConnectionAction, LibraryField, flag};
 use crate::client::protocol::REDIS_VERSION;
 use crate::client::protocol::reply::{Response, value};
 use crate::client::service::persona::{Clue, Persona, Trait};
@@ -187,7 +187,7 @@ impl Session {
     /// Notes a request of the handshake, which follows the command `previous`.
     pub(super) fn on_probe(&mut self, probe: Probe, previous: Option<&CommandSpec>, service: &Service) {
         match probe {
-            Probe::Ready if previous.is_none_or(|spec| spec.flags.contains(&Flag::Connection)) => {
+            Probe::Ready if previous.is_none_or(|spec| spec.has(flag::CONNECTION)) => {
                 let details = self.client.details();
                 let (library, version) = (&details.library_name.clone(), &details.library_version.clone());
                 drop(details);

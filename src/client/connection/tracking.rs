@@ -11,7 +11,7 @@ use crate::base::escape;
 use crate::client::commands::tracking::{
     PREFIXES_MAX, PREFIXES_MAX_BYTES, TrackingAction, TrackingOptions, TrackingSwitch, too_many_prefixes,
 };
-use crate::client::commands::{Action, Flag, TransactionAction, err};
+use crate::client::commands::{Action, TransactionAction, err, flag};
 use crate::client::protocol::codec::Protocol;
 use crate::client::protocol::reply::Response;
 use crate::client::service::{Service, registry::Client};
@@ -61,7 +61,7 @@ impl Reads {
     /// Returns `None` if a client would not cache the reply.
     fn of(action: &Action, trace: &Trace) -> Option<Reads> {
         let spec = trace.command()?;
-        let is_read = spec.flags.contains(&Flag::Read);
+        let is_read = spec.has(flag::READ);
         let runs_script =
             |write: &Mutation| write.has_script() && !matches!(spec.name, "SCRIPT" | "FUNCTION");
         let (scope, is_script) = match action {

@@ -42,7 +42,7 @@ pub struct Service {
     pub(super) options: Options,
     pub(super) counters: Counters,
     pub(super) settings: settings::Settings,
-    pub(super) commands: stats::CommandStats,
+    pub(super) commands: Arc<stats::CommandStats>,
     pub(super) clients: Arc<registry::Registry>,
     pub(super) monitors: monitors::Monitors,
     slowlog: Mutex<slowlog::Slowlog>,
@@ -67,6 +67,8 @@ impl Service {
     /// Creates the service for a node.
     pub fn new(node: Node, mut options: Options) -> Arc<Service> {
         node.tracker().set_max_bytes(options.buffered_max_bytes / 4);
+        let commands = Arc::new(stats::CommandStats::new());
+        node.commands().register(commands.clone());
         Arc::new(Service {
             users: Arc::new(Users::new(options.users.take())),
             pins: pins::Pins::new(node.clone(), options.buffered_max_bytes / 2),
@@ -78,7 +80,7 @@ impl Service {
             contenders: quantum::Contenders::default(),
             options,
             counters: Counters::default(),
-            commands: stats::CommandStats::new(),
+            commands,
             clients: Arc::default(),
             monitors: monitors::Monitors::default(),
             slowlog: Mutex::new(slowlog::Slowlog::new()),

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use tokio::sync::broadcast::{self, Receiver, Sender};
 
 use crate::base::lock;
-use crate::client::commands::{self, Flag};
+use crate::client::commands::{self, flag};
 use crate::kv::{Argv, DbIndex};
 
 /// The capacity of the ring, and the length at which a line is truncated: about 64 MiB together.
@@ -54,7 +54,7 @@ impl Monitors {
 
 /// Formats a request like Redis, which also omits administrative commands.
 fn line(argv: &Argv, db: DbIndex, address: &str, now: Duration) -> Option<Bytes> {
-    let spec = commands::find(argv.get(0)?).filter(|spec| !spec.flags.contains(&Flag::Admin))?;
+    let spec = commands::find(argv.get(0)?).filter(|spec| !spec.has(flag::ADMIN))?;
     let public = match spec.name {
         "AUTH" => 1,
         "HELLO" => 2,

@@ -4,6 +4,8 @@
 
 use crate::base::counter::Counter;
 use crate::client::commands;
+use crate::kv::CommandInfo;
+use crate::node::CommandTable;
 
 /// Buckets for up to 1, 2, 4, … µs. The last one has no upper bound.
 pub(super) const BUCKETS: usize = 32;
@@ -73,6 +75,12 @@ impl CommandStats {
                 counter.reset();
             }
         }
+    }
+}
+
+impl CommandTable for CommandStats {
+    fn find(&self, name: &[u8]) -> Option<&'static CommandInfo> {
+        commands::find_for_script(name)
     }
 }
 

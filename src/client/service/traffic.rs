@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use super::stats::{BUCKETS, CommandStats};
 use crate::base::histogram::Distribution;
-use crate::client::commands::{self, Flag};
+use crate::client::commands::{self, flag};
 use crate::node::CommandCalls;
 
 /// The totals at one moment, or the difference between two.
@@ -21,7 +21,7 @@ impl Traffic {
         for (spec, stat) in stats.all() {
             calls.push(stat.calls());
             // A blocking read takes as long as its client asks it to.
-            if spec.flags.contains(&Flag::Read) && !spec.flags.contains(&Flag::Blocking) {
+            if spec.has(flag::READ) && !spec.has(flag::BLOCKING) {
                 micros += stat.micros();
                 for (sum, count) in buckets.iter_mut().zip(stat.buckets()) {
                     *sum += count;

@@ -183,7 +183,7 @@ async fn next_submission(queue: &mut Queue, feeds: &Feeds) -> Option<Tasks> {
 
 fn apply(store: &mut Store, feeds: &Feeds, write: &Write) -> Outcome {
     if write.mutation().has_script() {
-        return match crate::node::effects_of(store, write, NOW_MS) {
+        return match crate::node::effects_of(store, feeds, write, NOW_MS) {
             Ok(effects) => apply(store, feeds, &effects),
             Err(error) => Outcome::Reply(Reply::Error(error)),
         };

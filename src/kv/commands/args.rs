@@ -28,6 +28,12 @@ impl Argv {
         self.text.get(self.ranges.get(at)?.clone())
     }
 
+    /// Compares an argument with a keyword, ignoring case.
+    pub(crate) fn is(&self, at: usize, keyword: &str) -> bool {
+        self.get(at)
+            .is_some_and(|argument| argument.eq_ignore_ascii_case(keyword.as_bytes()))
+    }
+
     /// Returns an owned argument, which keeps the whole buffer alive.
     #[inline]
     pub(crate) fn owned(&self, at: usize) -> Option<Bytes> {
@@ -62,6 +68,7 @@ impl FromIterator<Bytes> for Argv {
 /// The arguments of a known command, whose arity and key lengths have been checked.
 #[derive(Debug)]
 pub(crate) struct Args<'a> {
+    /// The command, also if the request names a subcommand.
     pub(crate) spec: &'a CommandInfo,
     pub(crate) argv: &'a Argv,
 }
@@ -73,10 +80,22 @@ impl<'a> Args<'a> {
         if !spec.takes(argv.len()) {
             return Err(args.wrong_arity());
         }
-        spec.keys
-            .positions(argv.len())
-            .try_for_each(|at| args.check_key(at))?;
+        args.check_keys(spec)?;
         Ok(args)
+    }
+
+    /// Checks the arity and the key lengths of a subcommand.
+    pub(super) fn check_subcommand(&self, sub: &CommandInfo) -> Result<(), Error> {
+        if !sub.takes(self.len()) {
+            return Err(self.wrong_subcommand_arity());
+        }
+        self.check_keys(sub)
+    }
+
+    #[inline]
+    fn check_keys(&self, spec: &CommandInfo) -> Result<(), Error> {
+        let mut positions = spec.fixed_keys.positions(self.len());
+        positions.try_for_each(|at| self.check_key(at))
     }
 
     pub(crate) fn len(&self) -> usize {

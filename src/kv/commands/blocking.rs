@@ -9,28 +9,35 @@ use crate::kv::commands::prelude::*;
 use crate::kv::types::Score;
 use crate::kv::{Blocking, Budget, Consumption, FeatureLevel, Pool, Shape, Statement, ValueType};
 
-const FLAGS: &[Flag] = &[Flag::Write, Flag::Blocking];
-const BEFORE_TIMEOUT: Keys = Keys::new(1, -2, 1);
-
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv) const BLOCKING_LISTS: &'static [Self] = &[
-        spec("BLPOP", -3, FLAGS, BEFORE_TIMEOUT)
+        spec("BLPOP", -3, WRITE | BLOCKING, &[Key::Pop.range(1, -2, 1)])
             .syntax("key … timeout")
             .summary("waits for a non-empty list; returns its key and pops its first element")
             .parser(|args| single(args, Form::List, End::Front)),
-        spec("BRPOP", -3, FLAGS, BEFORE_TIMEOUT)
+        spec("BRPOP", -3, WRITE | BLOCKING, &[Key::Pop.range(1, -2, 1)])
             .syntax("key … timeout")
             .summary("waits for a non-empty list; returns its key and pops its last element")
             .parser(|args| single(args, Form::List, End::Back)),
-        spec("BLMOVE", 6, FLAGS, Keys::FIRST_TWO)
-            .syntax("source destination LEFT|RIGHT LEFT|RIGHT timeout")
-            .summary("like LMOVE, but waits for an element")
-            .parser(|args| moving(args, ListMove::parse(args)?)),
-        spec("BRPOPLPUSH", 4, FLAGS, Keys::FIRST_TWO)
-            .syntax("source destination timeout")
-            .summary("like RPOPLPUSH, but waits for an element")
-            .parser(|args| moving(args, ListMove::between(args, End::Back, End::Front))),
-        spec("BLMPOP", -5, FLAGS, Keys::counted(2))
+        spec(
+            "BLMOVE",
+            6,
+            WRITE | DENY_OOM | BLOCKING,
+            &[Key::Pop.at(1), Key::Insert.at(2)],
+        )
+        .syntax("source destination LEFT|RIGHT LEFT|RIGHT timeout")
+        .summary("like LMOVE, but waits for an element")
+        .parser(|args| moving(args, ListMove::parse(args)?)),
+        spec(
+            "BRPOPLPUSH",
+            4,
+            WRITE | DENY_OOM | BLOCKING,
+            &[Key::Pop.at(1), Key::Insert.at(2)],
+        )
+        .syntax("source destination timeout")
+        .summary("like RPOPLPUSH, but waits for an element")
+        .parser(|args| moving(args, ListMove::between(args, End::Back, End::Front))),
+        spec("BLMPOP", -5, WRITE | BLOCKING, &[Key::Pop.counted(2)])
             .syntax("timeout numkeys key … LEFT|RIGHT [COUNT count]")
             .summary("like LMPOP, but waits for an element")
             .parser(|args| {
@@ -40,15 +47,15 @@ impl<A: Parsed> CommandSpec<A> {
     ];
 
     pub(in crate::kv) const BLOCKING_SORTED_SETS: &'static [Self] = &[
-        spec("BZPOPMIN", -3, FLAGS, BEFORE_TIMEOUT)
+        spec("BZPOPMIN", -3, WRITE | BLOCKING, &[Key::Pop.range(1, -2, 1)])
             .syntax("key … timeout")
             .summary("waits for a non-empty sorted set; returns its key and pops its lowest member")
             .parser(|args| single(args, Form::Sorted, End::Front)),
-        spec("BZPOPMAX", -3, FLAGS, BEFORE_TIMEOUT)
+        spec("BZPOPMAX", -3, WRITE | BLOCKING, &[Key::Pop.range(1, -2, 1)])
             .syntax("key … timeout")
             .summary("waits for a non-empty sorted set; returns its key and pops its highest member")
             .parser(|args| single(args, Form::Sorted, End::Back)),
-        spec("BZMPOP", -5, FLAGS, Keys::counted(2))
+        spec("BZMPOP", -5, WRITE | BLOCKING, &[Key::Pop.counted(2)])
             .syntax("timeout numkeys key … MIN|MAX [COUNT count]")
             .summary("like ZMPOP, but waits for a member")
             .parser(|args| {

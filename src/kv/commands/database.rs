@@ -6,18 +6,19 @@ use crate::kv::DATABASES_MAX;
 
 impl<A: Parsed> CommandSpec<A> {
     pub(super) const DATABASE: &'static [Self] = &[
-        spec("DBSIZE", 1, FAST_READ, Keys::NONE)
+        spec("DBSIZE", 1, READ | FAST, &[])
             .summary("returns the number of keys in the current database")
             .parser(|_| Ok(A::query(Query::Size))),
-        spec("FLUSHALL", -1, WRITE, Keys::NONE)
+        spec("FLUSHALL", -1, WRITE | DANGEROUS, &[])
             .syntax("[ASYNC|SYNC]")
             .summary("deletes every key of every database")
             .parser(|args| flush(args, FlushDatabases {}.into())),
-        spec("FLUSHDB", -1, WRITE, Keys::NONE)
+        spec("FLUSHDB", -1, WRITE | DANGEROUS, &[])
             .syntax("[ASYNC|SYNC]")
             .summary("deletes every key of the current database")
             .parser(|args| flush(args, Mutation::Base(Command::FlushAll))),
-        spec("SWAPDB", 3, FAST_WRITE, Keys::NONE)
+        spec("SWAPDB", 3, WRITE | FAST | DANGEROUS, &[])
+            .denied_with(&["FLUSHDB", "FLUSHALL"])
             .syntax("index1 index2")
             .summary("exchanges the keys of two databases")
             .parser(swap),

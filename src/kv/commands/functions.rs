@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::collections::operation::CollectionRead;
 use super::prelude::*;
-use super::scripts::{check_length, eval};
+use super::scripts::{check_length, eval, request};
 use crate::base::glob::{Glob, Progress, Steps};
 use crate::kv::rdb::{primitives, trailer};
 use crate::kv::state::libraries::{LIBRARIES_MAX_BYTES, check_library_capacity};
@@ -30,49 +30,69 @@ const SHOWN_MAX_BYTES: usize = 1024;
 
 impl<A: Parsed> CommandSpec<A> {
     pub(super) const FUNCTIONS: &'static [Self] = &[
-        spec("FCALL", -3, WRITE, Keys::counted(2))
-            .syntax("function numkeys [key …] [arg …]")
-            .summary("calls a function of a loaded library atomically and returns its result")
-            .parser(|args| call(args, ScriptAction::Eval)),
-        spec("FCALL_RO", -3, READ, Keys::counted(2))
-            .syntax("function numkeys [key …] [arg …]")
-            .summary("like FCALL, for a function with the flag no-writes")
-            .parser(|args| call(args, ScriptAction::EvalReadOnly)),
-        spec("FUNCTION", -2, WRITE, Keys::NONE)
+        spec(
+            "FCALL",
+            -3,
+            WRITE | NO_SCRIPT | OPTIONAL_KEYS,
+            &[Key::Modify.counted(2)],
+        )
+        .denied_with(&["EVAL"])
+        .syntax("function numkeys [key …] [arg …]")
+        .summary("calls a function of a loaded library atomically and returns its result")
+        .parser(|args| call(args, ScriptAction::Eval)),
+        spec(
+            "FCALL_RO",
+            -3,
+            READ | NO_SCRIPT | OPTIONAL_KEYS,
+            &[Key::Read.counted(2)],
+        )
+        .denied_with(&["EVAL_RO"])
+        .syntax("function numkeys [key …] [arg …]")
+        .summary("like FCALL, for a function with the flag no-writes")
+        .parser(|args| call(args, ScriptAction::EvalReadOnly)),
+        spec("FUNCTION", -2, WRITE | NO_SCRIPT, &[])
+            .denied_with(&["EVAL", "SCRIPT"])
             .syntax("LOAD|DELETE|FLUSH|LIST|STATS|KILL|DUMP|RESTORE|HELP …")
             .summary("manages the cluster's libraries of Lua functions")
-            .subcommands(SUBCOMMANDS)
-            .parser(function),
+            .subcommands(Self::FUNCTION_SUBCOMMANDS),
+    ];
+
+    const FUNCTION_SUBCOMMANDS: &'static [Self] = &[
+        spec("LOAD", -3, DENY_OOM, &[])
+            .syntax("[REPLACE] code")
+            .summary("loads a library on all nodes and returns its name")
+            .parser(load),
+        subcommand("DELETE", 3)
+            .syntax("library")
+            .summary("deletes a library and its functions")
+            .parser(|args| {
+                let name = name_at(args, 2);
+                write(DeleteLibrary { name })
+            }),
+        subcommand("FLUSH", -2)
+            .syntax("[ASYNC|SYNC]")
+            .summary("deletes all libraries")
+            .parser(flush),
+        subcommand("LIST", -2)
+            .syntax("[LIBRARYNAME pattern] [WITHCODE]")
+            .summary("describes the libraries and their functions")
+            .parser(|args| read(list(args)?)),
+        subcommand("STATS", 2)
+            .summary("returns the running function, and the numbers of libraries and functions")
+            .parser(|_| request(ScriptAction::Stats, None)),
+        subcommand("KILL", 2)
+            .summary("the same as SCRIPT KILL")
+            .parser(|_| request(ScriptAction::Kill, None)),
+        subcommand("DUMP", 2)
+            .summary("returns all libraries as a payload in Redis's format")
+            .parser(|_| read(DumpLibraries {})),
+        spec("RESTORE", -3, DENY_OOM, &[])
+            .syntax("payload [APPEND|REPLACE|FLUSH]")
+            .summary("loads all libraries of a payload, or none")
+            .parser(restore),
+        Self::HELP,
     ];
 }
-
-const SUBCOMMANDS: &[Subcommand] = &[
-    Subcommand(
-        "LOAD",
-        "[REPLACE] code",
-        "loads a library on all nodes and returns its name",
-    ),
-    Subcommand("DELETE", "library", "deletes a library and its functions"),
-    Subcommand("FLUSH", "[ASYNC|SYNC]", "deletes all libraries"),
-    Subcommand(
-        "LIST",
-        "[LIBRARYNAME pattern] [WITHCODE]",
-        "describes the libraries and their functions",
-    ),
-    Subcommand(
-        "STATS",
-        "",
-        "returns the running function, and the numbers of libraries and functions",
-    ),
-    Subcommand("KILL", "", "the same as SCRIPT KILL"),
-    Subcommand("DUMP", "", "returns all libraries as a payload in Redis's format"),
-    Subcommand(
-        "RESTORE",
-        "payload [APPEND|REPLACE|FLUSH]",
-        "loads all libraries of a payload, or none",
-    ),
-    Subcommand("HELP", "", "lists the subcommands"),
-];
 
 // A function runs with its caller's permissions, so only a user with access to everything may change one.
 operations! {
@@ -103,59 +123,41 @@ fn name_at(args: &Args<'_>, at: usize) -> Bytes {
     name.slice(..name.len().min(NAME_MAX_BYTES + 1))
 }
 
-fn function<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
-    let (action, operand) = match (args.bytes(1).to_ascii_uppercase().as_slice(), args.len()) {
-        (b"LOAD", len @ 3..) => {
-            if let Some(at) = (2..len - 1).find(|at| !args.is(*at, "REPLACE")) {
-                return Err(err(format!("Unknown option given: {}", args.shown(at))));
-            }
-            check_length(args.bytes(len - 1))?;
-            let policy = if len > 3 {
-                LoadPolicy::Replace
-            } else {
-                LoadPolicy::Append
-            };
-            (ScriptAction::LoadLibrary(policy), Some(args.owned(len - 1)))
-        }
-        (b"RESTORE", 3 | 4) => (
-            ScriptAction::RestoreLibraries(restore_policy(args)?),
-            Some(args.owned(2)),
-        ),
-        (b"STATS", 2) => (ScriptAction::Stats, None),
-        (b"KILL", 2) => (ScriptAction::Kill, None),
-        (b"DELETE", 3) => {
-            return write(DeleteLibrary {
-                name: name_at(args, 2),
-            });
-        }
-        (b"FLUSH", 2) => return write(FlushLibraries {}),
-        (b"FLUSH", 3) if args.is(2, "ASYNC") || args.is(2, "SYNC") => return write(FlushLibraries {}),
-        (b"FLUSH", 3) => return Err(err("FUNCTION FLUSH only supports SYNC|ASYNC option")),
-        (b"LIST", _) => return read(list(args)?),
-        (b"DUMP", 2) => return read(DumpLibraries {}),
-        (b"FLUSH" | b"RESTORE", 4..) => return Err(args.subcommand_syntax()),
-        (b"LOAD" | b"RESTORE" | b"STATS" | b"KILL" | b"DELETE" | b"DUMP", _) => {
-            return Err(args.wrong_subcommand_arity());
-        }
-        _ => return Err(args.unknown_subcommand()),
+fn load<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
+    let code_at = args.len() - 1;
+    if let Some(at) = (2..code_at).find(|at| !args.is(*at, "REPLACE")) {
+        return Err(err(format!("Unknown option given: {}", args.shown(at))));
+    }
+    check_length(args.bytes(code_at))?;
+    let policy = match code_at {
+        2 => LoadPolicy::Append,
+        _ => LoadPolicy::Replace,
     };
-    write(Mutation::Script(Box::new(ScriptRequest {
-        action,
-        args: operand.into_iter().collect(),
-        ..ScriptRequest::default()
-    })))
+    request(ScriptAction::LoadLibrary(policy), Some(args.owned(code_at)))
 }
 
-fn restore_policy(args: &Args<'_>) -> Result<LoadPolicy, Error> {
-    match args.bytes(3).to_ascii_uppercase().as_slice() {
-        _ if args.len() == 3 => Ok(LoadPolicy::Append),
-        b"APPEND" => Ok(LoadPolicy::Append),
-        b"REPLACE" => Ok(LoadPolicy::Replace),
-        b"FLUSH" => Ok(LoadPolicy::Flush),
-        _ => Err(err(
-            "Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
-        )),
+fn flush<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
+    match args.len() {
+        2 => write(FlushLibraries {}),
+        3 if args.is(2, "ASYNC") || args.is(2, "SYNC") => write(FlushLibraries {}),
+        3 => Err(err("FUNCTION FLUSH only supports SYNC|ASYNC option")),
+        _ => Err(args.subcommand_syntax()),
     }
+}
+
+fn restore<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
+    let policy = match (args.len(), args.bytes(3).to_ascii_uppercase().as_slice()) {
+        (3, _) | (4, b"APPEND") => LoadPolicy::Append,
+        (4, b"REPLACE") => LoadPolicy::Replace,
+        (4, b"FLUSH") => LoadPolicy::Flush,
+        (4, _) => {
+            return Err(err(
+                "Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
+            ));
+        }
+        _ => return Err(args.subcommand_syntax()),
+    };
+    request(ScriptAction::RestoreLibraries(policy), Some(args.owned(2)))
 }
 
 fn list(args: &Args<'_>) -> Result<ListLibraries, Error> {

@@ -21,54 +21,54 @@ const CHANGE_LOOKUPS: usize = 3;
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const HASH_EXPIRY: &'static [Self] = &[
-        spec("HEXPIRE", -6, FAST_WRITE, Keys::FIRST)
+        spec("HEXPIRE", -6, WRITE | DENY_OOM | FAST, &[Key::Update.at(1)])
             .syntax("key seconds [NX | XX | GT | LT] FIELDS n field …")
             .summary("sets TTLs of fields; returns for each 1 if set, 0 if not, 2 if deleted, -2 if absent")
             .parser(|args| expire(args, b"EX")),
-        spec("HPEXPIRE", -6, FAST_WRITE, Keys::FIRST)
+        spec("HPEXPIRE", -6, WRITE | DENY_OOM | FAST, &[Key::Update.at(1)])
             .syntax("key milliseconds [NX | XX | GT | LT] FIELDS n field …")
             .summary("like HEXPIRE, in milliseconds")
             .parser(|args| expire(args, b"PX")),
-        spec("HEXPIREAT", -6, FAST_WRITE, Keys::FIRST)
+        spec("HEXPIREAT", -6, WRITE | DENY_OOM | FAST, &[Key::Update.at(1)])
             .syntax("key unix-seconds [NX | XX | GT | LT] FIELDS n field …")
             .summary("like HEXPIRE, with a Unix time in seconds")
             .parser(|args| expire(args, b"EXAT")),
-        spec("HPEXPIREAT", -6, FAST_WRITE, Keys::FIRST)
+        spec("HPEXPIREAT", -6, WRITE | DENY_OOM | FAST, &[Key::Update.at(1)])
             .syntax("key unix-milliseconds [NX | XX | GT | LT] FIELDS n field …")
             .summary("like HEXPIRE, with a Unix time in milliseconds")
             .parser(|args| expire(args, b"PXAT")),
-        spec("HTTL", -5, FAST_READ, Keys::FIRST)
+        spec("HTTL", -5, READ | FAST, &[Key::Read.at(1)])
             .syntax("key FIELDS n field …")
             .summary("returns each field's TTL in seconds; -1 without expiry, -2 if there is no such field")
             .parser(|args| expiries(args, true, false)),
-        spec("HPTTL", -5, FAST_READ, Keys::FIRST)
+        spec("HPTTL", -5, READ | FAST, &[Key::Read.at(1)])
             .syntax("key FIELDS n field …")
             .summary("like HTTL, in milliseconds")
             .parser(|args| expiries(args, true, true)),
-        spec("HEXPIRETIME", -5, FAST_READ, Keys::FIRST)
+        spec("HEXPIRETIME", -5, READ | FAST, &[Key::Read.at(1)])
             .syntax("key FIELDS n field …")
             .summary("like HTTL, but returns Unix times in seconds")
             .parser(|args| expiries(args, false, false)),
-        spec("HPEXPIRETIME", -5, FAST_READ, Keys::FIRST)
+        spec("HPEXPIRETIME", -5, READ | FAST, &[Key::Read.at(1)])
             .syntax("key FIELDS n field …")
             .summary("like HTTL, but returns Unix times in milliseconds")
             .parser(|args| expiries(args, false, true)),
-        spec("HPERSIST", -5, FAST_WRITE, Keys::FIRST)
+        spec("HPERSIST", -5, WRITE | FAST, &[Key::Update.at(1)])
             .syntax("key FIELDS n field …")
             .summary("removes TTLs of fields; returns for each 1 if it had one, -1 if not, -2 if absent")
             .parser(|args| {
                 let (key, fields) = (args.owned(1), last_fields(args, 2, INVALID_COUNT)?);
                 write(HashPersist { key, fields })
             }),
-        spec("HSETEX", -6, FAST_WRITE, Keys::FIRST)
+        spec("HSETEX", -6, WRITE | DENY_OOM | FAST, &[Key::Update.at(1)])
             .syntax("key [FNX | FXX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] FIELDS n field value …")
             .summary("sets fields and their TTL; returns 1, or 0 if FNX or FXX fails")
             .parser(set),
-        spec("HGETEX", -5, FAST_WRITE, Keys::FIRST)
+        spec("HGETEX", -5, WRITE | FAST, &[Key::Modify.at(1)])
             .syntax("key [EX s | PX ms | EXAT s | PXAT ms | PERSIST] FIELDS n field …")
             .summary("returns the values of fields, and changes their TTL")
             .parser(get),
-        spec("HGETDEL", -5, FAST_WRITE, Keys::FIRST)
+        spec("HGETDEL", -5, WRITE | FAST, &[Key::Pop.at(1)])
             .syntax("key FIELDS n field …")
             .summary("returns the values of fields, and deletes them")
             .parser(|args| {

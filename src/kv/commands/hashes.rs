@@ -8,85 +8,85 @@ use crate::kv::types::decimal::{Decimal, DecimalError};
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const HASHES: &'static [Self] = &[
-        spec("HSET", -4, FAST_WRITE, Keys::FIRST)
+        spec("HSET", -4, WRITE | DENY_OOM | FAST, &[Key::Update.at(1)])
             .syntax("key field value …")
             .summary("sets fields of a hash; returns the number of new fields")
             .parser(|args| set(args, true)),
-        spec("HMSET", -4, FAST_WRITE, Keys::FIRST)
+        spec("HMSET", -4, WRITE | DENY_OOM | FAST, &[Key::Update.at(1)])
             .syntax("key field value …")
             .summary("like HSET, but returns +OK")
             .parser(|args| set(args, false)),
-        spec("HSETNX", 4, FAST_WRITE, Keys::FIRST)
+        spec("HSETNX", 4, WRITE | DENY_OOM | FAST, &[Key::Insert.at(1)])
             .syntax("key field value")
             .summary("sets the field if it is absent; returns 1 if it was set, otherwise 0")
             .parser(|args| {
                 let [key, field, value] = [1, 2, 3].map(|at| args.owned(at));
                 write(HashSetIfAbsent { key, field, value })
             }),
-        spec("HDEL", -3, FAST_WRITE, Keys::FIRST)
+        spec("HDEL", -3, WRITE | FAST, &[Key::Delete.at(1)])
             .syntax("key field …")
             .summary("deletes fields; returns the number deleted")
             .parser(|args| {
                 let (key, fields) = (args.owned(1), args.rest(2));
                 write(HashDelete { key, fields })
             }),
-        spec("HINCRBY", 4, FAST_WRITE, Keys::FIRST)
+        spec("HINCRBY", 4, WRITE | DENY_OOM | FAST, &[Key::Modify.at(1)])
             .syntax("key field n")
             .summary("adds n to the field; returns the new value")
             .parser(|args| {
                 let (key, field, by) = (args.owned(1), args.owned(2), args.integer(3)?);
                 write(HashIncrement { key, field, by })
             }),
-        spec("HINCRBYFLOAT", 4, FAST_WRITE, Keys::FIRST)
+        spec("HINCRBYFLOAT", 4, WRITE | DENY_OOM | FAST, &[Key::Modify.at(1)])
             .syntax("key field number")
             .summary("adds a decimal number to the field, like INCRBYFLOAT; returns the new value")
             .parser(|args| {
                 let [key, field, by] = [1, 2, 3].map(|at| args.owned(at));
                 write(HashIncrementFloat { key, field, by })
             }),
-        spec("HGET", 3, FAST_READ, Keys::FIRST)
+        spec("HGET", 3, READ | FAST, &[Key::Read.at(1)])
             .syntax("key field")
             .summary("returns the field's value, or _ if there is none")
             .parser(|args| tables::get(args, Kind::Hash)),
-        spec("HMGET", -3, FAST_READ, Keys::FIRST)
+        spec("HMGET", -3, READ | FAST, &[Key::Read.at(1)])
             .syntax("key field …")
             .summary("returns the values of several fields")
             .parser(|args| tables::multi_get(args, Kind::Hash)),
-        spec("HEXISTS", 3, FAST_READ, Keys::FIRST)
+        spec("HEXISTS", 3, READ | FAST, &[Key::Inspect.at(1)])
             .syntax("key field")
             .summary("returns 1 if the field exists, otherwise 0")
             .parser(|args| {
                 let (key, field) = (args.owned(1), args.owned(2));
                 read(HashExists { key, field })
             }),
-        spec("HSTRLEN", 3, FAST_READ, Keys::FIRST)
+        spec("HSTRLEN", 3, READ | FAST, &[Key::Inspect.at(1)])
             .syntax("key field")
             .summary("returns the length of the field's value, or 0 if there is none")
             .parser(|args| {
                 let (key, field) = (args.owned(1), args.owned(2));
                 read(HashValueLength { key, field })
             }),
-        spec("HLEN", 2, FAST_READ, Keys::FIRST)
+        spec("HLEN", 2, READ | FAST, &[Key::Inspect.at(1)])
             .syntax("key")
             .summary("returns the number of fields")
             .parser(|args| tables::length(args, Kind::Hash)),
-        spec("HGETALL", 2, READ, Keys::FIRST)
+        spec("HGETALL", 2, READ, &[Key::Read.at(1)])
             .syntax("key")
             .summary("returns all fields and their values")
             .parser(|args| read(HashEntries { key: args.owned(1) })),
-        spec("HKEYS", 2, READ, Keys::FIRST)
+        spec("HKEYS", 2, READ, &[Key::Read.at(1)])
             .syntax("key")
             .summary("returns all fields")
             .parser(|args| read(HashFields { key: args.owned(1) })),
-        spec("HVALS", 2, READ, Keys::FIRST)
+        spec("HVALS", 2, READ, &[Key::Read.at(1)])
             .syntax("key")
             .summary("returns the values of all fields")
             .parser(|args| read(HashValues { key: args.owned(1) })),
-        spec("HRANDFIELD", -2, READ, Keys::FIRST)
+        spec("HRANDFIELD", -2, READ, &[Key::Read.at(1)])
             .syntax("key [count [WITHVALUES]]")
             .summary("returns random fields; a negative count allows duplicates")
             .parser(|args| tables::sample(args, Kind::Hash)),
-        spec("HSCAN", -3, READ, Keys::FIRST)
+        spec("HSCAN", -3, READ, &[Key::Read.at(1)])
             .syntax("key cursor [MATCH pattern] [COUNT n] [NOVALUES]")
             .summary("returns the next cursor and a batch of fields with their values")
             .parser(|args| tables::scan(args, Kind::Hash)),

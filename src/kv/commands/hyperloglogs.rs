@@ -14,26 +14,31 @@ const SPARSE_BYTE_WORK: usize = 8;
 
 impl<A: Parsed> CommandSpec<A> {
     pub(super) const HYPERLOGLOGS: &'static [Self] = &[
-        spec("PFADD", -2, FAST_WRITE, Keys::FIRST)
+        spec("PFADD", -2, WRITE | DENY_OOM | FAST, &[Key::Insert.at(1)])
             .syntax("key [element …]")
             .summary("adds elements to a HyperLogLog; returns 1 if it changed, otherwise 0")
             .parser(|args| {
                 let (key, elements) = (args.owned(1), args.rest(2));
                 write(AddDistinct { key, elements })
             }),
-        spec("PFCOUNT", -2, READ, Keys::ALL)
+        spec("PFCOUNT", -2, READ, &[Key::Refresh.rest(1)])
             .syntax("key …")
             .summary("returns the estimated number of distinct elements in the union")
             .parser(|args| read(CountDistinct { keys: args.rest(1) })),
-        spec("PFMERGE", -2, WRITE, Keys::ALL)
-            .syntax("destination [key …]")
-            .summary("adds the elements of HyperLogLogs to the destination")
-            .parser(|args| write(MergeDistinct { keys: args.rest(1) })),
-        spec("PFDEBUG", 3, &[Flag::Write, Flag::Admin], Keys::new(2, 2, 1))
+        spec(
+            "PFMERGE",
+            -2,
+            WRITE | DENY_OOM,
+            &[Key::Merge.at(1), Key::Read.rest(2)],
+        )
+        .syntax("destination [key …]")
+        .summary("adds the elements of HyperLogLogs to the destination")
+        .parser(|args| write(MergeDistinct { keys: args.rest(1) })),
+        spec("PFDEBUG", 3, WRITE | DENY_OOM | ADMIN, &[Key::Refresh.at(2)])
             .syntax("ENCODING|DECODE|GETREG|TODENSE key")
             .summary("returns the encoding, sparse opcodes or registers of a HyperLogLog, or makes it dense")
             .parser(debug),
-        spec("PFSELFTEST", 1, &[Flag::Admin], Keys::NONE)
+        spec("PFSELFTEST", 1, ADMIN, &[])
             .summary("checks the encodings and the estimator of HyperLogLog; returns +OK")
             .parser(|_| read(SelfTest {})),
     ];

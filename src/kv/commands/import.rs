@@ -7,46 +7,35 @@ use crate::kv::state::ownership::Access;
 use crate::kv::{Import, LIFE_MAX_MS, Store};
 
 impl<A: Parsed> CommandSpec<A> {
-    pub(super) const IMPORT: &'static [Self] = &[spec("IMPORT", -2, WRITE, Keys::NONE)
+    pub(super) const IMPORT: &'static [Self] = &[spec("IMPORT", -2, WRITE, &[])
         .syntax("BEGIN|RESUME|RESET|COPYING|COPIED|END|HELP")
         .summary("reserves writing for one session, as raftline import --follow does; see HELP IMPORT")
-        .subcommands(SUBCOMMANDS)
-        .parser(parse)];
-}
+        .subcommands(Self::IMPORT_SUBCOMMANDS)];
 
-const SUBCOMMANDS: &[Subcommand] = &[
-    Subcommand(
-        "BEGIN",
-        "",
-        "if the cluster is empty, opens a session that alone may write; returns its id",
-    ),
-    Subcommand(
-        "RESUME",
-        "",
-        "replaces that session if the copy is complete; returns the new id, or nil without an import",
-    ),
-    Subcommand(
-        "RESET",
-        "",
-        "like RESUME for any copy, which then counts as incomplete",
-    ),
-    Subcommand(
-        "COPYING",
-        "",
-        "under that session's SEQ, marks the copy as incomplete",
-    ),
-    Subcommand(
-        "COPIED",
-        "",
-        "under that session's SEQ, marks the copy as complete",
-    ),
-    Subcommand(
-        "END",
-        "",
-        "under that session's SEQ, lets all clients write again",
-    ),
-    Subcommand("HELP", "", "lists the subcommands"),
-];
+    const IMPORT_SUBCOMMANDS: &'static [Self] = &[
+        subcommand("BEGIN", 2)
+            .summary("if the cluster is empty, opens a session that alone may write; returns its id")
+            .parser(|_| write(BeginImport {})),
+        subcommand("RESUME", 2)
+            .summary(
+                "replaces that session if the copy is complete; returns the new id, or nil without an import",
+            )
+            .parser(|_| write(TakeOverImport { keeps_copy: true })),
+        subcommand("RESET", 2)
+            .summary("like RESUME for any copy, which then counts as incomplete")
+            .parser(|_| write(TakeOverImport { keeps_copy: false })),
+        subcommand("COPYING", 2)
+            .summary("under that session's SEQ, marks the copy as incomplete")
+            .parser(|_| write(MarkCopy { is_complete: false })),
+        subcommand("COPIED", 2)
+            .summary("under that session's SEQ, marks the copy as complete")
+            .parser(|_| write(MarkCopy { is_complete: true })),
+        subcommand("END", 2)
+            .summary("under that session's SEQ, lets all clients write again")
+            .parser(|_| write(EndImport {})),
+        Self::HELP,
+    ];
+}
 
 operations! {
     writes {
@@ -56,19 +45,6 @@ operations! {
         208 => V4("IMPORT") EndImport {} in Scope::Everything;
     }
     reads {}
-}
-
-fn parse<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
-    let op: Mutation = match args.bytes(1).to_ascii_uppercase().as_slice() {
-        b"BEGIN" => BeginImport {}.into(),
-        b"RESUME" => TakeOverImport { keeps_copy: true }.into(),
-        b"RESET" => TakeOverImport { keeps_copy: false }.into(),
-        b"COPYING" => MarkCopy { is_complete: false }.into(),
-        b"COPIED" => MarkCopy { is_complete: true }.into(),
-        b"END" => EndImport {}.into(),
-        _ => return Err(args.unknown_subcommand()),
-    };
-    args.expect_len(2).and_then(|()| write(op))
 }
 
 /// Opens the session that owns the cluster, and closes that of the previous owner, which can then never write again.

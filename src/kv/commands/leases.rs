@@ -13,45 +13,44 @@ use crate::kv::{LEASES_MAX, LIFE_MAX_MS};
 const LIST_MAX: u64 = 10_000;
 
 impl<A: Parsed> CommandSpec<A> {
-    pub(super) const LEASES: &'static [Self] = &[spec("LEASE", -2, WRITE, Keys::NONE)
+    pub(super) const LEASES: &'static [Self] = &[spec("LEASE", -2, WRITE, &[])
         .syntax("GRANT|KEEPALIVE|REVOKE|INFO|LIST|HELP")
         .summary(
             "manages leases: keys set with LEASE id are deleted together when the lease expires; see \
                  HELP LEASE",
         )
-        .subcommands(SUBCOMMANDS)
-        .parser(lease)];
-}
+        .subcommands(Self::LEASE_SUBCOMMANDS)];
 
-const SUBCOMMANDS: &[Subcommand] = &[
-    Subcommand(
-        "GRANT",
-        "ms",
-        "creates a lease with this TTL; returns its id. The id is not a fencing token: use the lock key's \
-         revision, read with REV in the transaction that takes the lock",
-    ),
-    Subcommand(
-        "KEEPALIVE",
-        "id",
-        "renews the lease; returns its TTL in milliseconds",
-    ),
-    Subcommand(
-        "REVOKE",
-        "id",
-        "revokes the lease; returns the number of keys deleted with it",
-    ),
-    Subcommand(
-        "INFO",
-        "id",
-        "returns the lease's granted and remaining TTL in milliseconds, and its keys",
-    ),
-    Subcommand(
-        "LIST",
-        "[AFTER id] [LIMIT n]",
-        "returns up to 10000 leases that you may revoke: id, owner, TTL and remaining time in ms, number of keys",
-    ),
-    Subcommand("HELP", "", "lists the subcommands"),
-];
+    const LEASE_SUBCOMMANDS: &'static [Self] = &[
+        subcommand("GRANT", 3)
+            .syntax("ms")
+            .summary(
+                "creates a lease with this TTL; returns its id. The id is not a fencing token: use the lock key's \
+                 revision, read with REV in the transaction that takes the lock",
+            )
+            .parser(|args| parse_ttl(args, 2).map(|ttl_ms| A::write(Command::GrantLease { ttl_ms }))),
+        subcommand("KEEPALIVE", 3)
+            .syntax("id")
+            .summary("renews the lease; returns its TTL in milliseconds")
+            .parser(|args| lease_id(args, 2).map(|id| A::write(Command::RenewLease { id }))),
+        subcommand("REVOKE", 3)
+            .syntax("id")
+            .summary("revokes the lease; returns the number of keys deleted with it")
+            .parser(|args| lease_id(args, 2).map(|id| A::write(Command::RevokeLease { id }))),
+        subcommand("INFO", 3)
+            .syntax("id")
+            .summary("returns the lease's granted and remaining TTL in milliseconds, and its keys")
+            .parser(|args| lease_id(args, 2).map(|id| A::query(Query::Lease(id)))),
+        subcommand("LIST", -2)
+            .syntax("[AFTER id] [LIMIT n]")
+            .summary(
+                "returns up to 10000 leases that you may revoke: id, owner, TTL and remaining time in ms, number \
+                 of keys",
+            )
+            .parser(|args| id_range(args).and_then(|range| read(ListLeases { range }))),
+        Self::HELP,
+    ];
+}
 
 operations! {
     writes {
@@ -66,29 +65,8 @@ operations! {
     }
 }
 
-fn lease<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
-    match args.bytes(1).to_ascii_uppercase().as_slice() {
-        b"GRANT" => {
-            args.expect_len(3)?;
-            let ttl_ms = parse_ttl(args, 2)?;
-            Ok(A::write(Command::GrantLease { ttl_ms }))
-        }
-        b"KEEPALIVE" => Ok(A::write(Command::RenewLease { id: only_id(args)? })),
-        b"REVOKE" => Ok(A::write(Command::RevokeLease { id: only_id(args)? })),
-        b"INFO" => Ok(A::query(Query::Lease(only_id(args)?))),
-        b"LIST" => id_range(args).and_then(|range| read(ListLeases { range })),
-        _ => Err(args.unknown_subcommand()),
-    }
-}
-
 pub(super) fn lease_id(args: &Args<'_>, at: usize) -> Result<u64, Error> {
     args.positive(at, "a lease id must be a number returned by LEASE GRANT")
-}
-
-/// Parses a lease id that is the subcommand's only argument.
-fn only_id(args: &Args<'_>) -> Result<u64, Error> {
-    args.expect_len(3)?;
-    lease_id(args, 2)
 }
 
 /// Parses the TTL of a lease or a session, in milliseconds.

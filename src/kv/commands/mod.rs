@@ -2,12 +2,13 @@
 //!
 //! A family's file holds everything about its commands. To add one, add to that file:
 //!
-//! 1. A [`CommandSpec`]: name, arity, flags, help and parser. Several commands may parse to one operation.
+//! 1. A [`CommandSpec`]: name, arity, flags, keys, help and parser. Several commands may parse to one operation.
 //! 2. A line in `operations!`: an unused log tag, an unreleased feature level, the fields, and the scope that ACLs
 //!    check. The log encoding follows from the fields.
 //! 3. An implementation of `WriteOp` (cost and execution) or `ReadOp`.
 //!
-//! `HELP`, `COMMAND`, `MULTI`, `ONCE`, `SEQ`, forwarding, ACLs, `max_memory` and feature gating then need no change.
+//! `HELP`, `COMMAND`, `MULTI`, `ONCE`, `SEQ`, scripts, forwarding, ACLs, `max_memory` and feature gating then need
+//! no change.
 //! `DELPREFIX` in `generic::keys` is an example of a write, and `LEASE LIST` in `leases` of a read.
 
 pub(super) mod args;
@@ -15,12 +16,14 @@ mod bitmaps;
 mod blocking;
 mod collections;
 pub(super) mod database;
+pub(crate) mod flag;
 pub(super) mod functions;
 pub(super) mod generic;
 mod hash_expiry;
 mod hashes;
 mod hyperloglogs;
 mod import;
+pub(super) mod key_spec;
 pub(super) mod leases;
 mod lists;
 mod permissions;
@@ -41,7 +44,7 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use crate::kv::ops::Decoder;
-use crate::kv::{Args, Argv, CommandSpec, Error, Mutation, Parsed, Read, Statement};
+use crate::kv::{Argv, CommandSpec, Error, Mutation, Parsed, Read, Statement};
 
 pub(crate) use generic::listings::{KeyListing, RangeRead, ScanStep};
 
@@ -171,8 +174,7 @@ pub(crate) fn specs<A: Parsed>() -> impl Iterator<Item = CommandSpec<A>> {
 impl Statement {
     /// Parses a command from its name and arguments. Returns `None` if the state machine has no such command.
     pub(crate) fn parse(argv: &Argv) -> Option<Result<Statement, Error>> {
-        let spec = Statement::spec(argv)?;
-        Some(Args::new(spec, argv).and_then(|args| (spec.parse)(&args)))
+        Some(Statement::spec(argv)?.parse(argv))
     }
 
     /// Looks up the command of a request, ignoring case.

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use crate::base::escape;
 use crate::kv::ops::reserved::{Subject, notification_subject};
-use crate::kv::{Error, Flag, Grants, Scope, Statement, specs};
+use crate::kv::{Error, Grants, Scope, Statement, flag, specs};
 
 impl Grants {
     pub(crate) fn check_scope(&self, scope: Scope<'_>) -> Result<(), Error> {
@@ -56,7 +56,7 @@ impl Grants {
     fn writes_keys(&self) -> bool {
         static WRITES: LazyLock<BTreeSet<&[u8]>> = LazyLock::new(|| {
             let writes =
-                specs::<Statement>().filter(|spec| spec.flags.contains(&Flag::Write) && spec.keys.first > 0);
+                specs::<Statement>().filter(|spec| spec.has(flag::WRITE) && !spec.fixed_keys.is_empty());
             writes.map(|spec| spec.name.as_bytes()).collect()
         });
         self.commands().any(|name| WRITES.contains(name))

@@ -5,20 +5,16 @@ pub(super) use bytes::Bytes;
 pub(super) use crate::kv::codec::fields::Reader;
 pub(super) use crate::kv::codec::line::Line;
 pub(super) use crate::kv::codec::{Field, enum_field, struct_field};
+pub(super) use crate::kv::flag::*;
 pub(super) use crate::kv::keyspace::notify::EventClass;
 pub(super) use crate::kv::keyspace::{Lifetime, Record, string_of, value_or_nil};
 pub(super) use crate::kv::ops::declare::operations;
 pub(super) use crate::kv::ops::{Context, Cost, ReadOp, Source, WriteOp};
 pub(super) use crate::kv::reply::{integer, wrong_type};
 pub(super) use crate::kv::{
-    Args, Code, Command, CommandSpec, Db, DbIndex, DbMut, Error, Flag, Keys, Malformed, Mutation, Parsed,
-    Query, Read, Reply, Scope, SizeLimits, Subcommand, Text, User, err, spec,
+    Args, Argv, Code, Command, CommandSpec, Db, DbIndex, DbMut, Error, Key, Malformed, Mutation, Parsed,
+    Query, Read, Reply, Scope, SizeLimits, Text, User, err, spec, subcommand,
 };
-
-pub(super) const READ: &[Flag] = &[Flag::Read];
-pub(super) const FAST_READ: &[Flag] = &[Flag::Read, Flag::Fast];
-pub(super) const WRITE: &[Flag] = &[Flag::Write];
-pub(super) const FAST_WRITE: &[Flag] = &[Flag::Write, Flag::Fast];
 
 /// The result of a parser, for a read above the base feature level.
 pub(super) fn read<A: Parsed>(op: impl Into<Read>) -> Result<A, Error> {

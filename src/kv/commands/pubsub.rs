@@ -9,17 +9,15 @@ use crate::kv::{EventFilter, KEY_MAX_BYTES, Message};
 /// The maximum length of a channel or a pattern. The notification channel of the longest key fits.
 const CHANNEL_MAX_BYTES: usize = KEY_MAX_BYTES + 64;
 
-const FLAGS: &[Flag] = &[Flag::Write, Flag::PubSub, Flag::Fast];
-
 impl<A: Parsed> CommandSpec<A> {
     pub(super) const PUBSUB: &'static [Self] = &[
-        spec("PUBLISH", 3, FLAGS, Keys::NONE)
+        spec("PUBLISH", 3, WRITE | PUBSUB | FAST, &[])
             .syntax("channel message")
             .summary(
                 "sends the message to all subscribers; counts those on this node, or all in standalone mode",
             )
             .parser(|args| publish(args, false)),
-        spec("SPUBLISH", 3, FLAGS, Keys::NONE)
+        spec("SPUBLISH", 3, WRITE | PUBSUB | FAST, &[Key::Channel.at(1)])
             .syntax("shardchannel message")
             .summary("the same as PUBLISH, for clients that use SSUBSCRIBE")
             .parser(|args| publish(args, true)),

@@ -6,40 +6,64 @@ use crate::kv::{ScriptAction, ScriptRequest, Sha};
 
 impl<A: Parsed> CommandSpec<A> {
     pub(super) const SCRIPTS: &'static [Self] = &[
-        spec("EVAL", -3, WRITE, Keys::counted(2))
-            .syntax("script numkeys [key …] [arg …]")
-            .summary("runs a Lua script atomically and returns its result")
-            .parser(|args| eval(args, by_source(args.owned(1), ScriptAction::Eval)?)),
-        spec("EVALSHA", -3, WRITE, Keys::counted(2))
-            .syntax("sha1 numkeys [key …] [arg …]")
-            .summary("like EVAL, for a cached script; NOSCRIPT if it is not cached")
-            .parser(|args| eval(args, by_id(args.bytes(1), ScriptAction::Eval))),
-        spec("EVAL_RO", -3, READ, Keys::counted(2))
-            .syntax("script numkeys [key …] [arg …]")
-            .summary("like EVAL, but the script may not write")
-            .parser(|args| eval(args, by_source(args.owned(1), ScriptAction::EvalReadOnly)?)),
-        spec("EVALSHA_RO", -3, READ, Keys::counted(2))
-            .syntax("sha1 numkeys [key …] [arg …]")
-            .summary("like EVALSHA, but the script may not write")
-            .parser(|args| eval(args, by_id(args.bytes(1), ScriptAction::EvalReadOnly))),
-        spec("SCRIPT", -2, WRITE, Keys::NONE)
+        spec(
+            "EVAL",
+            -3,
+            WRITE | NO_SCRIPT | OPTIONAL_KEYS,
+            &[Key::Modify.counted(2)],
+        )
+        .syntax("script numkeys [key …] [arg …]")
+        .summary("runs a Lua script atomically and returns its result")
+        .parser(|args| eval(args, by_source(args.owned(1), ScriptAction::Eval)?)),
+        spec(
+            "EVALSHA",
+            -3,
+            WRITE | NO_SCRIPT | OPTIONAL_KEYS,
+            &[Key::Modify.counted(2)],
+        )
+        .syntax("sha1 numkeys [key …] [arg …]")
+        .summary("like EVAL, for a cached script; NOSCRIPT if it is not cached")
+        .parser(|args| eval(args, by_id(args.bytes(1), ScriptAction::Eval))),
+        spec(
+            "EVAL_RO",
+            -3,
+            READ | NO_SCRIPT | OPTIONAL_KEYS,
+            &[Key::Read.counted(2)],
+        )
+        .syntax("script numkeys [key …] [arg …]")
+        .summary("like EVAL, but the script may not write")
+        .parser(|args| eval(args, by_source(args.owned(1), ScriptAction::EvalReadOnly)?)),
+        spec(
+            "EVALSHA_RO",
+            -3,
+            READ | NO_SCRIPT | OPTIONAL_KEYS,
+            &[Key::Read.counted(2)],
+        )
+        .syntax("sha1 numkeys [key …] [arg …]")
+        .summary("like EVALSHA, but the script may not write")
+        .parser(|args| eval(args, by_id(args.bytes(1), ScriptAction::EvalReadOnly))),
+        spec("SCRIPT", -2, WRITE | NO_SCRIPT, &[])
             .syntax("LOAD|EXISTS|FLUSH|KILL|HELP …")
             .summary("manages the cluster's script cache, or stops the running script")
-            .subcommands(&[
-                Subcommand(
-                    "LOAD",
-                    "script",
-                    "caches a script on all nodes and returns its SHA-1",
-                ),
-                Subcommand(
-                    "EXISTS",
-                    "sha1 …",
-                    "returns 1 for each script that is cached, otherwise 0",
-                ),
-                Subcommand("FLUSH", "[ASYNC|SYNC]", "empties the cache"),
-                Subcommand("KILL", "", "stops the running script and discards its writes"),
-            ])
-            .parser(script),
+            .subcommands(Self::SCRIPT_SUBCOMMANDS),
+    ];
+
+    const SCRIPT_SUBCOMMANDS: &'static [Self] = &[
+        subcommand("LOAD", 3)
+            .syntax("script")
+            .summary("caches a script on all nodes and returns its SHA-1")
+            .parser(|args| submit(by_source(args.owned(2), ScriptAction::Load)?)),
+        subcommand("EXISTS", -3)
+            .syntax("sha1 …")
+            .summary("returns 1 for each script that is cached, otherwise 0")
+            .parser(|args| read(ScriptsExist { ids: args.rest(2) })),
+        subcommand("FLUSH", -2)
+            .syntax("[ASYNC|SYNC]")
+            .summary("empties the cache")
+            .parser(flush),
+        subcommand("KILL", 2)
+            .summary("stops the running script and discards its writes")
+            .parser(|_| request(ScriptAction::Kill, None)),
     ];
 }
 
@@ -91,24 +115,28 @@ pub(super) fn eval<A: Parsed>(args: &Args<'_>, mut request: ScriptRequest) -> Re
     }
     request.keys = (3..3 + keys).map(|at| args.owned(at)).collect();
     request.args = (3 + keys..args.len()).map(|at| args.owned(at)).collect();
+    submit(request)
+}
+
+fn submit<A: Parsed>(request: ScriptRequest) -> Result<A, Error> {
     write(Mutation::Script(Box::new(request)))
 }
 
-fn script<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
+/// A request for the leader's interpreter that names no script.
+pub(super) fn request<A: Parsed>(action: ScriptAction, operand: Option<Bytes>) -> Result<A, Error> {
+    submit(ScriptRequest {
+        action,
+        args: operand.into_iter().collect(),
+        ..ScriptRequest::default()
+    })
+}
+
+fn flush<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
     let has_mode = args.is(2, "ASYNC") || args.is(2, "SYNC");
-    let request = match (args.bytes(1).to_ascii_uppercase().as_slice(), args.len()) {
-        (b"LOAD", 3) => by_source(args.owned(2), ScriptAction::Load)?,
-        (b"KILL", 2) => ScriptRequest {
-            action: ScriptAction::Kill,
-            ..ScriptRequest::default()
-        },
-        (b"EXISTS", 3..) => return read(ScriptsExist { ids: args.rest(2) }),
-        (b"FLUSH", len) if len == 2 + usize::from(has_mode) => return write(FlushScripts {}),
-        (b"FLUSH", _) => return Err(err("SCRIPT FLUSH only support SYNC|ASYNC option")),
-        (b"LOAD" | b"KILL" | b"EXISTS", _) => return Err(args.wrong_subcommand_arity()),
-        _ => return Err(args.unknown_subcommand()),
-    };
-    write(Mutation::Script(Box::new(request)))
+    if args.len() != 2 + usize::from(has_mode) {
+        return Err(err("SCRIPT FLUSH only support SYNC|ASYNC option"));
+    }
+    write(FlushScripts {})
 }
 
 impl ReadOp for ScriptsExist {

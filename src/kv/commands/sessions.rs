@@ -10,28 +10,35 @@ use crate::kv::state::quota::Resource;
 pub(super) const DEFAULT_TTL_MS: u64 = 3600 * 1000;
 
 impl<A: Parsed> CommandSpec<A> {
-    pub(super) const SESSIONS: &'static [Self] = &[spec("SESSION", -2, WRITE, Keys::NONE)
+    pub(super) const SESSIONS: &'static [Self] = &[spec("SESSION", -2, WRITE, &[])
         .syntax("OPEN|CLOSE|LIST|HELP")
         .summary("manages sessions for SEQ, which expire when idle; see HELP SESSION")
-        .subcommands(SUBCOMMANDS)
-        .parser(session)];
-}
+        .subcommands(Self::SESSION_SUBCOMMANDS)];
 
-const SUBCOMMANDS: &[Subcommand] = &[
-    Subcommand(
-        "OPEN",
-        "[ms]",
-        "opens a session; returns its id. It expires after ms without a SEQ (default: one hour). Its latest 128 \
-         sequence numbers may arrive in any order",
-    ),
-    Subcommand("CLOSE", "id", "closes the session"),
-    Subcommand(
-        "LIST",
-        "[AFTER id] [LIMIT n]",
-        "returns your sessions, or all if you may access all keys: id, owner, TTL and remaining time in ms, highest n",
-    ),
-    Subcommand("HELP", "", "lists the subcommands"),
-];
+    const SESSION_SUBCOMMANDS: &'static [Self] = &[
+        subcommand("OPEN", -2)
+            .syntax("[ms]")
+            .summary(
+                "opens a session; returns its id. It expires after ms without a SEQ (default: one hour). Its \
+                 latest 128 sequence numbers may arrive in any order",
+            )
+            .parser(open),
+        subcommand("CLOSE", 3)
+            .syntax("id")
+            .summary("closes the session")
+            .parser(|args| {
+let id = args.positive(2, "a session id must be a number returned by SESSION OPEN")?;
+Ok(A::write(Command::CloseSession { id })) }),
+        subcommand("LIST", -2)
+            .syntax("[AFTER id] [LIMIT n]")
+            .summary(
+                "returns your sessions, or all if you may access all keys: id, owner, TTL and remaining time in \
+                 ms, highest n",
+            )
+            .parser(|args| id_range(args).and_then(|range| read(ListSessions { range }))),
+        Self::HELP,
+    ];
+}
 
 operations! {
     writes {
@@ -43,25 +50,13 @@ operations! {
     }
 }
 
-fn session<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
-    match args.bytes(1).to_ascii_uppercase().as_slice() {
-        b"OPEN" => {
-            let life_ms = if args.len() == 2 {
-                DEFAULT_TTL_MS
-            } else {
-                args.expect_len(3)?;
-                parse_ttl(args, 2)?
-            };
-            Ok(A::write(Command::OpenSession { life_ms }))
-        }
-        b"CLOSE" => {
-            args.expect_len(3)?;
-            let id = args.positive(2, "a session id must be a number returned by SESSION OPEN")?;
-            Ok(A::write(Command::CloseSession { id }))
-        }
-        b"LIST" => id_range(args).and_then(|range| read(ListSessions { range })),
-        _ => Err(args.unknown_subcommand()),
-    }
+fn open<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
+    let life_ms = match args.len() {
+        2 => DEFAULT_TTL_MS,
+        3 => parse_ttl(args, 2)?,
+        _ => return Err(args.wrong_subcommand_arity()),
+    };
+    Ok(A::write(Command::OpenSession { life_ms }))
 }
 
 impl WriteOp for OpenSession<'_> {

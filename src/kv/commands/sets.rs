@@ -7,83 +7,98 @@ use crate::base::rng::Rng;
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const SETS: &'static [Self] = &[
-        spec("SADD", -3, FAST_WRITE, Keys::FIRST)
+        spec("SADD", -3, WRITE | DENY_OOM | FAST, &[Key::Insert.at(1)])
             .syntax("key member …")
             .summary("adds members to a set; returns the number of new members")
             .parser(|args| {
                 let (key, members) = (args.owned(1), args.rest(2));
                 write(SetAdd { key, members })
             }),
-        spec("SREM", -3, FAST_WRITE, Keys::FIRST)
+        spec("SREM", -3, WRITE | FAST, &[Key::Delete.at(1)])
             .syntax("key member …")
             .summary("removes members; returns the number removed")
             .parser(|args| {
                 let (key, members) = (args.owned(1), args.rest(2));
                 write(SetRemove { key, members })
             }),
-        spec("SPOP", -2, FAST_WRITE, Keys::FIRST)
+        spec("SPOP", -2, WRITE | FAST, &[Key::Pop.at(1)])
             .syntax("key [count]")
             .summary("removes and returns random members")
             .parser(|args| {
                 let (key, count) = (args.owned(1), args.pop_count()?);
                 write(SetPop { key, count })
             }),
-        spec("SMOVE", 4, FAST_WRITE, Keys::FIRST_TWO)
+        spec("SMOVE", 4, WRITE | FAST, &[Key::Pop.at(1), Key::Insert.at(2)])
             .syntax("source destination member")
             .summary("moves a member to another set; returns 1 if it was in the source, otherwise 0")
             .parser(|args| {
                 let [from, to, member] = [1, 2, 3].map(|at| args.owned(at));
                 write(SetMove { from, to, member })
             }),
-        spec("SCARD", 2, FAST_READ, Keys::FIRST)
+        spec("SCARD", 2, READ | FAST, &[Key::Inspect.at(1)])
             .syntax("key")
             .summary("returns the number of members")
             .parser(|args| tables::length(args, Kind::Set)),
-        spec("SISMEMBER", 3, FAST_READ, Keys::FIRST)
+        spec("SISMEMBER", 3, READ | FAST, &[Key::Inspect.at(1)])
             .syntax("key member")
             .summary("returns 1 if the set has the member, otherwise 0")
             .parser(|args| tables::get(args, Kind::Set)),
-        spec("SMISMEMBER", -3, FAST_READ, Keys::FIRST)
+        spec("SMISMEMBER", -3, READ | FAST, &[Key::Read.at(1)])
             .syntax("key member …")
             .summary("like SISMEMBER, for several members")
             .parser(|args| tables::multi_get(args, Kind::Set)),
-        spec("SMEMBERS", 2, READ, Keys::FIRST)
+        spec("SMEMBERS", 2, READ, &[Key::Read.at(1)])
             .syntax("key")
             .summary("returns all members")
             .parser(|args| combine(args, Operator::Intersection)),
-        spec("SRANDMEMBER", -2, READ, Keys::FIRST)
+        spec("SRANDMEMBER", -2, READ, &[Key::Read.at(1)])
             .syntax("key [count]")
             .summary("returns random members; a negative count allows duplicates")
             .parser(|args| tables::sample(args, Kind::Set)),
-        spec("SSCAN", -3, READ, Keys::FIRST)
+        spec("SSCAN", -3, READ, &[Key::Read.at(1)])
             .syntax("key cursor [MATCH pattern] [COUNT n]")
             .summary("returns the next cursor and a batch of members")
             .parser(|args| tables::scan(args, Kind::Set)),
-        spec("SUNION", -2, READ, Keys::ALL)
+        spec("SUNION", -2, READ, &[Key::Read.rest(1)])
             .syntax("key …")
             .summary("returns the members that are in any of the sets")
             .parser(|args| combine(args, Operator::Union)),
-        spec("SINTER", -2, READ, Keys::ALL)
+        spec("SINTER", -2, READ, &[Key::Read.rest(1)])
             .syntax("key …")
             .summary("returns the members that are in all of the sets")
             .parser(|args| combine(args, Operator::Intersection)),
-        spec("SDIFF", -2, READ, Keys::ALL)
+        spec("SDIFF", -2, READ, &[Key::Read.rest(1)])
             .syntax("key …")
             .summary("returns the members that are only in the first set")
             .parser(|args| combine(args, Operator::Difference)),
-        spec("SUNIONSTORE", -3, WRITE, Keys::ALL)
-            .syntax("destination key …")
-            .summary("stores the result of SUNION; returns its size")
-            .parser(|args| store(args, Operator::Union)),
-        spec("SINTERSTORE", -3, WRITE, Keys::ALL)
-            .syntax("destination key …")
-            .summary("stores the result of SINTER; returns its size")
-            .parser(|args| store(args, Operator::Intersection)),
-        spec("SDIFFSTORE", -3, WRITE, Keys::ALL)
-            .syntax("destination key …")
-            .summary("stores the result of SDIFF; returns its size")
-            .parser(|args| store(args, Operator::Difference)),
-        spec("SINTERCARD", -3, READ, Keys::counted(1))
+        spec(
+            "SUNIONSTORE",
+            -3,
+            WRITE | DENY_OOM,
+            &[Key::Overwrite.at(1), Key::Read.rest(2)],
+        )
+        .syntax("destination key …")
+        .summary("stores the result of SUNION; returns its size")
+        .parser(|args| store(args, Operator::Union)),
+        spec(
+            "SINTERSTORE",
+            -3,
+            WRITE | DENY_OOM,
+            &[Key::Overwrite.at(1), Key::Read.rest(2)],
+        )
+        .syntax("destination key …")
+        .summary("stores the result of SINTER; returns its size")
+        .parser(|args| store(args, Operator::Intersection)),
+        spec(
+            "SDIFFSTORE",
+            -3,
+            WRITE | DENY_OOM,
+            &[Key::Overwrite.at(1), Key::Read.rest(2)],
+        )
+        .syntax("destination key …")
+        .summary("stores the result of SDIFF; returns its size")
+        .parser(|args| store(args, Operator::Difference)),
+        spec("SINTERCARD", -3, READ, &[Key::Read.counted(1)])
             .syntax("numkeys key … [LIMIT n]")
             .summary("returns the size of the intersection, counting up to n")
             .parser(count_common),

@@ -1,42 +1,50 @@
-//! Describes a command for lookup, argument checks, ACL rules, `HELP` and `COMMAND`.
+//! The declaration of a command or subcommand. Parsing, `COMMAND`, `HELP`, ACLs, scripts and statistics all read it.
 
-use std::iter::successors;
 use std::ops::Deref;
 
-use crate::kv::{Args, Command, Error, KeyListing, Mutation, Query, Read};
+use super::flag::{Flags, LOADING, NO_FLAGS};
+use super::key_spec::{Key, KeyRange, KeySpec};
+use crate::kv::{Args, Argv, Command, Error, KeyListing, Mutation, Query, Read};
+
+type Parser<A> = fn(&Args<'_>) -> Result<A, Error>;
+
+/// Returns the position and the use of each key of a request that has a valid arity.
+type KeyFinder = fn(&Argv) -> Vec<(usize, Key)>;
 
 /// A command's description and its parser.
 #[derive(Debug)]
-pub(crate) struct CommandSpec<A> {
+pub(crate) struct CommandSpec<A: 'static> {
     info: CommandInfo,
-    pub(crate) parse: fn(&Args<'_>) -> Result<A, Error>,
+    pub(crate) subcommands: &'static [CommandSpec<A>],
+    /// For a request that names none of the subcommands.
+    parser: Parser<A>,
 }
 
 /// A command's description, and the builder of its [`CommandSpec`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CommandInfo {
-    /// In upper case.
+    /// In upper case. That of a subcommand does not include its command's.
     pub(crate) name: &'static str,
-    /// The number of arguments, including the name. As in Redis, `-n` means at least n.
+    /// The number of arguments, including the names. As in Redis, `-n` means at least n.
     pub(crate) arity: i32,
-    pub(crate) flags: &'static [Flag],
-    pub(crate) keys: Keys,
+    /// A subcommand also has those of its command.
+    pub(crate) flags: Flags,
+    pub(crate) keys: &'static [KeySpec],
+    /// The keys whose length is checked before the parser runs. The parser checks the others.
+    pub(crate) fixed_keys: KeyRange,
+    key_finder: Option<KeyFinder>,
+    /// The position of the command that this one wraps.
+    pub(crate) wraps: Option<usize>,
+    /// An ACL rule that denies one of these commands also denies this one. Otherwise a rule that is older than this
+    /// command would gain a way to delete keys or to run Lua.
+    pub(crate) denied_with: &'static [&'static str],
     /// The arguments after the name, as `HELP` shows them.
     pub(crate) syntax: &'static str,
     /// The effect and the reply, in one line.
     pub(crate) summary: &'static str,
-    pub(crate) subcommands: &'static [Subcommand],
-    /// Redis's name for the family.
+    /// Redis's name for the family. It is empty for a subcommand.
     pub(crate) group: &'static str,
 }
-
-/// The name, syntax and summary of a subcommand.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Subcommand(
-    pub(crate) &'static str,
-    pub(crate) &'static str,
-    pub(crate) &'static str,
-);
 
 /// The output of a parser. It is generic so that the client's table can hold these commands beside its own without
 /// converting each request.
@@ -52,96 +60,32 @@ pub(crate) trait Parsed: From<Mutation> + From<Read> + From<KeyListing> + 'stati
 
 impl<A: From<Mutation> + From<Read> + From<KeyListing> + 'static> Parsed for A {}
 
-/// A property of a command, for ACL rules and `COMMAND`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Flag {
-    Write,
-    Read,
-    /// For operators.
-    Admin,
-    /// Runs in constant time.
-    Fast,
-    /// Affects only the connection.
-    Connection,
-    /// Allowed before `AUTH`.
-    NoAuth,
-    PubSub,
-    /// May wait for an element.
-    Blocking,
-}
-
-/// The positions of the keys among the arguments. A `last` of -1 means the last argument.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Keys {
-    pub(crate) first: i32,
-    pub(crate) last: i32,
-    pub(crate) step: i32,
-    /// The position of a `numkeys` argument, which further keys follow. The parser checks those.
-    pub(crate) count_at: Option<u8>,
-    /// The first position at which the keyword `STREAMS` can be. Keys are the first half of the arguments after it.
-    pub(crate) streams_from: Option<u8>,
-}
-
-impl Keys {
-    pub(crate) const NONE: Keys = Keys::new(0, 0, 0);
-    pub(crate) const FIRST: Keys = Keys::new(1, 1, 1);
-    pub(crate) const FIRST_TWO: Keys = Keys::new(1, 2, 1);
-    pub(crate) const ALL: Keys = Keys::new(1, -1, 1);
-    pub(crate) const PAIRS: Keys = Keys::new(1, -1, 2);
-
-    pub(crate) const fn new(first: i32, last: i32, step: i32) -> Keys {
-        Keys {
-            first,
-            last,
-            step,
-            count_at: None,
-            streams_from: None,
-        }
-    }
-
-    pub(crate) const fn counted(at: u8) -> Keys {
-        Keys::NONE.and_counted(at)
-    }
-
-    pub(crate) const fn after_streams(from: u8) -> Keys {
-        Keys {
-            streams_from: Some(from),
-            ..Keys::NONE
-        }
-    }
-
-    pub(crate) const fn and_counted(self, at: u8) -> Keys {
-        Keys {
-            count_at: Some(at),
-            ..self
-        }
-    }
-
-    /// The positions of the keys in a request with this number of arguments.
-    #[inline]
-    pub(crate) fn positions(self, argc: usize) -> impl Iterator<Item = usize> {
-        let end = match usize::try_from(self.last) {
-            _ if self.step <= 0 => 0,
-            Ok(last) => argc.min(last + 1),
-            Err(_) => argc.saturating_add_signed(self.last as isize + 1),
-        };
-        let next = move |at: &usize| Some(at + self.step.max(1) as usize);
-        successors(Some(self.first as usize), next).take_while(move |at| *at < end)
-    }
-}
-
-/// Starts a [`CommandSpec`], which [`CommandInfo::parser`] completes.
-pub(crate) const fn spec(name: &'static str, arity: i32, flags: &'static [Flag], keys: Keys) -> CommandInfo {
+/// Starts a declaration, which [`CommandInfo::parser`] or [`CommandInfo::subcommands`] completes.
+pub(crate) const fn spec(
+    name: &'static str,
+    arity: i32,
+    flags: Flags,
+    keys: &'static [KeySpec],
+) -> CommandInfo {
+    let has_channels = matches!(keys, [first] if matches!(first.key, Key::Channel));
     CommandInfo {
         name,
         arity,
         flags,
         keys,
+        fixed_keys: KeyRange::of(if has_channels { &[] } else { keys }),
+        key_finder: None,
+        wraps: None,
+        denied_with: &[],
         syntax: "",
         summary: "",
-        subcommands: &[],
         group: "",
     }
+}
+
+/// Like [`spec`], for a subcommand without keys or flags of its own.
+pub(crate) const fn subcommand(name: &'static str, arity: i32) -> CommandInfo {
+    spec(name, arity, NO_FLAGS, &[])
 }
 
 impl CommandInfo {
@@ -153,36 +97,108 @@ impl CommandInfo {
         Self { summary, ..self }
     }
 
-    pub(crate) const fn subcommands(self, subcommands: &'static [Subcommand]) -> Self {
-        Self { subcommands, ..self }
+    /// For keys that the specifications describe only roughly.
+    pub(crate) const fn key_finder(self, finder: KeyFinder) -> Self {
+        let key_finder = Some(finder);
+        Self { key_finder, ..self }
     }
 
-    pub(crate) const fn parser<A>(self, parse: fn(&Args<'_>) -> Result<A, Error>) -> CommandSpec<A> {
-        CommandSpec { info: self, parse }
+    pub(crate) const fn wraps(self, at: usize) -> Self {
+        let wraps = Some(at);
+        Self { wraps, ..self }
     }
 
-    /// Looks up a subcommand, ignoring case.
-    pub(crate) fn subcommand(&self, name: &[u8]) -> Option<&'static Subcommand> {
-        let is_named = |sub: &&Subcommand| sub.0.as_bytes().eq_ignore_ascii_case(name);
-        self.subcommands.iter().find(is_named)
+    pub(crate) const fn denied_with(self, denied_with: &'static [&'static str]) -> Self {
+        Self { denied_with, ..self }
     }
 
-    /// The command's line in `HELP`.
+    pub(crate) const fn parser<A>(self, parser: Parser<A>) -> CommandSpec<A> {
+        CommandSpec {
+            info: self,
+            subcommands: &[],
+            parser,
+        }
+    }
+
+    pub(crate) const fn subcommands<A>(self, subcommands: &'static [CommandSpec<A>]) -> CommandSpec<A> {
+        CommandSpec {
+            info: self,
+            subcommands,
+            parser: |args| Err(args.unknown_subcommand()),
+        }
+    }
+
+    /// Whether it has any of these flags.
+    #[inline]
+    pub(crate) fn has(&self, flags: Flags) -> bool {
+        self.flags & flags != 0
+    }
+
+    /// Its line in `HELP`.
     pub(crate) fn help(&self) -> String {
         let blank = if self.syntax.is_empty() { "" } else { " " };
         format!("{}{blank}{} - {}", self.name, self.syntax, self.summary)
     }
 
-    /// Whether the command accepts this number of arguments, including its name.
+    /// Whether it accepts this number of arguments, including the names.
     pub(crate) fn takes(&self, argc: usize) -> bool {
         let count = i32::try_from(argc).unwrap_or(i32::MAX);
         count == self.arity || (self.arity < 0 && count >= -self.arity)
     }
+
+    /// The position and the use of each key of a request. Returns `None` if the arguments do not fit.
+    pub(crate) fn find_keys(&self, argv: &Argv) -> Option<Vec<(usize, Key)>> {
+        if let Some(finder) = self.key_finder {
+            return Some(finder(argv));
+        }
+        let mut keys = Vec::new();
+        for spec in self.keys {
+            keys.extend(spec.positions(argv)?.into_iter().map(|at| (at, spec.key)));
+        }
+        Some(keys)
+    }
 }
 
 impl<A> CommandSpec<A> {
+    /// The `HELP` subcommand. Only a connection replies to it.
+    pub(crate) const HELP: Self = spec("HELP", 2, LOADING, &[])
+        .summary("lists the subcommands")
+        .parser(|args| Err(args.unknown_subcommand()));
+
+    /// Sets the parser for a request that names none of the subcommands.
+    pub(crate) const fn otherwise(self, parser: Parser<A>) -> Self {
+        Self { parser, ..self }
+    }
+
     pub(crate) fn in_group(&self, group: &'static str) -> Self {
-        CommandInfo { group, ..self.info }.parser(self.parse)
+        let info = CommandInfo { group, ..self.info };
+        Self { info, ..*self }
+    }
+
+    /// Looks up a subcommand, ignoring case.
+    pub(crate) fn subcommand(&self, name: &[u8]) -> Option<&'static CommandSpec<A>> {
+        let is_named = |sub: &&Self| sub.name.as_bytes().eq_ignore_ascii_case(name);
+        self.subcommands.iter().find(is_named)
+    }
+
+    /// The subcommand that a request names.
+    #[inline]
+    pub(crate) fn subcommand_of(&self, argv: &Argv) -> Option<&'static CommandSpec<A>> {
+        match self.subcommands {
+            [] => None,
+            _ => self.subcommand(argv.get(1)?),
+        }
+    }
+
+    /// Checks the arity and the key lengths of a request, and runs the parser.
+    #[inline]
+    pub(crate) fn parse(&self, argv: &Argv) -> Result<A, Error> {
+        let args = Args::new(self, argv)?;
+        let Some(sub) = self.subcommand_of(argv) else {
+            return (self.parser)(&args);
+        };
+        args.check_subcommand(sub)?;
+        (sub.parser)(&args)
     }
 }
 

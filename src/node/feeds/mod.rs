@@ -9,6 +9,7 @@
 mod allowance;
 mod archive;
 mod broker;
+mod commands;
 mod freshness;
 mod journal;
 mod lane;
@@ -33,6 +34,7 @@ use crate::kv::{Code, Cursor, DbIndex, Error, Event, History, Store};
 
 pub use archive::Archive;
 pub(crate) use broker::{Broker, Subscription};
+pub(crate) use commands::{ClientCommands, CommandTable};
 pub use freshness::Freshness;
 pub(crate) use mailbox::Delivery;
 use prefixes::matching;
@@ -56,6 +58,7 @@ const PACE_MAX: Duration = Duration::from_secs(10);
 pub(crate) struct Feeds {
     broker: Broker,
     tracker: Tracker,
+    commands: ClientCommands,
     shared: Arc<Mutex<Shared>>,
 }
 
@@ -83,14 +86,25 @@ struct Reader {
 impl Feeds {
     /// Starts with an empty history at this applied index.
     pub fn new(applied: u64) -> Feeds {
-        Feeds::from_history(History::new(applied), Broker::default(), Tracker::default())
+        Feeds::from_history(
+            History::new(applied),
+            Broker::default(),
+            Tracker::default(),
+            ClientCommands::default(),
+        )
     }
 
     /// No readers, and a history that leads to the current state.
-    pub fn from_history(history: History, broker: Broker, tracker: Tracker) -> Feeds {
+    pub fn from_history(
+        history: History,
+        broker: Broker,
+        tracker: Tracker,
+        commands: ClientCommands,
+    ) -> Feeds {
         Feeds {
             broker,
             tracker,
+            commands,
             shared: Arc::new(Mutex::new(Shared {
                 unnotified: history.end(),
                 history,
@@ -107,6 +121,10 @@ impl Feeds {
 
     pub fn tracker(&self) -> &Tracker {
         &self.tracker
+    }
+
+    pub fn commands(&self) -> &ClientCommands {
+        &self.commands
     }
 
     /// Calls `read` with the history locked. It must return quickly, because applying entries needs the lock.

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::broker::Broker;
 use super::topics::TopicKind;
 use crate::base::glob::{Glob, Progress, Steps};
-use crate::kv::{Args, Error, Reply};
+use crate::kv::Reply;
 
 /// The part of one match that runs in one call.
 const MATCH_STEPS: usize = 1 << 13;
@@ -24,23 +24,6 @@ pub(crate) enum TopicQuery {
 }
 
 impl TopicQuery {
-    pub(crate) fn parse(args: &Args<'_>) -> Result<TopicQuery, Error> {
-        let channels = || {
-            (2..args.len())
-                .map(|at| args.channel(at))
-                .collect::<Result<Vec<_>, _>>()
-        };
-        Ok(match args.bytes(1).to_ascii_uppercase().as_slice() {
-            b"CHANNELS" | b"SHARDCHANNELS" if args.len() > 3 => return Err(args.subcommand_syntax()),
-            b"CHANNELS" => TopicQuery::Names(TopicKind::Channel, channels()?.pop()),
-            b"SHARDCHANNELS" => TopicQuery::Names(TopicKind::Shard, channels()?.pop()),
-            b"NUMSUB" => TopicQuery::Subscribers(TopicKind::Channel, channels()?),
-            b"SHARDNUMSUB" => TopicQuery::Subscribers(TopicKind::Shard, channels()?),
-            b"NUMPAT" => args.expect_len(2).map(|()| TopicQuery::Patterns)?,
-            _ => return Err(args.unknown_subcommand()),
-        })
-    }
-
     /// Returns a function that does a little of the work in each call. The reply shows only the visible channels.
     pub(crate) fn start(
         &self,

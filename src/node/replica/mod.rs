@@ -124,7 +124,7 @@ impl<C> Replica<C> {
             scripts: Scripts::new(),
             unlogged: Unlogged::new(),
             local_scripts: LocalScripts::default(),
-            services: Services::new(feeds.broker().clone()),
+            services: Services::new(&feeds),
             slow_entry: SlowEntry::default(),
             reserved: ReservedMemory::default(),
             copies: CopiesInFlight::default(),
@@ -173,7 +173,7 @@ impl<C> Replica<C> {
 
     /// Starts with these feeds, whose history must lead to the current state.
     pub(in crate::node) fn with_feeds(self, feeds: Feeds) -> Replica<C> {
-        let services = Services::new(feeds.broker().clone());
+        let services = Services::new(&feeds);
         let tracked = TrackedRequests::new(feeds.tracker().clone());
         let reads = Reads::new(&self.cx, feeds);
         Replica {

@@ -20,7 +20,7 @@ use crate::node::api::{
     Versions,
 };
 use crate::node::cluster::HostCheck;
-use crate::node::feeds::{Broker, Feeds, Tracker};
+use crate::node::feeds::{Broker, ClientCommands, Feeds, Tracker};
 use crate::raft::Membership;
 use crate::storage::HistoryExtent;
 
@@ -45,6 +45,7 @@ pub(crate) struct Shared {
     pub(super) is_stopping: Arc<AtomicBool>,
     pub(super) memory_limit: Arc<OnceLock<MemoryLimit>>,
     pub(crate) broker: Broker,
+    commands: ClientCommands,
     pub(super) census: CensusQueue,
     /// Set once the state is loaded.
     feeds: Arc<OnceLock<Feeds>>,
@@ -73,7 +74,13 @@ pub(crate) struct Shared {
 impl Queue {
     /// Creates the node's feeds, and shares them with the handles.
     pub(crate) fn feeds(&self, history: History) -> Feeds {
-        let create = || Feeds::from_history(history, self.shared.broker.clone(), self.shared.tracker.clone());
+        let Shared {
+            broker,
+            tracker,
+            commands,
+            ..
+        } = &self.shared;
+        let create = || Feeds::from_history(history, broker.clone(), tracker.clone(), commands.clone());
         self.shared.feeds.get_or_init(create).clone()
     }
 
@@ -301,6 +308,10 @@ impl Node {
     /// This node's pub/sub subscribers.
     pub(crate) fn broker(&self) -> &Broker {
         &self.shared.broker
+    }
+
+    pub(crate) fn commands(&self) -> &ClientCommands {
+        &self.shared.commands
     }
 
     /// The other members' requests about this node's clients and subscriptions. Call it once.

@@ -8,11 +8,11 @@ use super::scan::scan;
 use super::server::{self, Request, not_allowed};
 use super::timer::Timer;
 use crate::kv::{
-    Args, Argv, Code, CommandSpec, DbIndex, Draft, Error, Grants, Reply, ScanStep, Scope, Statement, err,
-    flush_after_rejected_select, key_in_channel, parse_integer,
+    Args, Argv, Code, CommandInfo, CommandSpec, Draft, Error, Grants, Reply, ScanStep, Scope, Statement, err,
+    flag, flush_after_rejected_select, key_in_channel,
 };
 use crate::node::api::scan_cursor::Cursors;
-use crate::node::feeds::Broker;
+use crate::node::feeds::{Broker, ClientCommands};
 use crate::script;
 
 /// What one script can reach.
@@ -21,6 +21,7 @@ pub struct Calls<'a, 'd> {
     pub timer: &'a mut Timer,
     pub grants: Option<&'a Grants>,
     pub broker: &'a Broker,
+    pub commands: &'a ClientCommands,
     pub cursors: &'a Mutex<Cursors>,
     pub report: &'a mut Report,
     pub is_read_only: bool,
@@ -33,10 +34,10 @@ impl Calls<'_, '_> {
         if !spec.takes(argv.len()) {
             return Err(wrong_arity());
         }
-        if spec.group == "scripting" {
+        if spec.has(flag::NO_SCRIPT) {
             return Err(not_allowed());
         }
-        let statement = (spec.parse)(&Args::new(spec, argv)?)?;
+        let statement = spec.parse(argv)?;
         self.authorize(spec.name, Some(statement.scope()))?;
         match &statement {
             Statement::Write(write) if !write.may_be_step() => Err(not_allowed()),
@@ -73,26 +74,24 @@ impl Calls<'_, '_> {
             .map(|_| Reply::Integer(receivers as i64))
     }
 
-    /// Returns the database that `SELECT` names, if the caller may use it.
-    fn parse_select(&self, argv: &Argv) -> Result<DbIndex, Error> {
-        let text = argv.get(1).filter(|_| argv.len() == 2).ok_or_else(wrong_arity)?;
-        let number = parse_integer(text).ok_or_else(|| err("value is not an integer or out of range"))?;
-        let db = DbIndex::new(number).ok_or_else(DbIndex::out_of_range)?;
-        self.grants.map_or(Ok(()), |grants| grants.check_database(db))?;
-        Ok(db)
+    /// Looks up a command that only connections can run.
+    fn client_command(&self, argv: &Argv) -> Option<&'static CommandInfo> {
+        self.commands.table()?.find(argv.get(0)?)
     }
 
     /// Parses a command that the state machine does not have.
-    fn parse_server(&self, argv: &Argv) -> Result<Request, Error> {
-        let spec = server::find(argv).ok_or_else(|| server::rejection(argv))?;
+    fn parse_server(&self, spec: &CommandSpec<Request>, argv: &Argv) -> Result<Request, Error> {
         if !spec.takes(argv.len()) {
             return Err(wrong_arity());
         }
-        let request = (spec.parse)(&Args::new(spec, argv)?)?;
-        match &request {
-            Request::Reply(_) | Request::Time => {}
-            Request::Describe(describe) => self.authorize(spec.name, Some(Scope::Key(&describe.key)))?,
-            Request::Info(_) | Request::Topics(_) | Request::Slot(_) => self.authorize(spec.name, None)?,
+        let request = spec.parse(argv)?;
+        let scope = match &request {
+            Request::Describe(describe) => Some(Scope::Key(&describe.key)),
+            _ => None,
+        };
+        self.authorize(spec.name, scope)?;
+        if let (Request::Select(Ok(db)), Some(grants)) = (&request, self.grants) {
+            grants.check_database(*db)?;
         }
         Ok(request)
     }
@@ -106,7 +105,12 @@ impl Calls<'_, '_> {
                 let parts = [now / 1_000_000, now % 1_000_000];
                 Reply::List(parts.map(|part| Reply::Value(part.to_string().into())).into())
             }
-            Request::Slot(slot) => Reply::Integer(slot.into()),
+            Request::Select(db) => db
+                .and_then(|db| self.draft.select(db))
+                .map_or_else(Reply::Error, |()| Reply::Ok),
+            // A script's writes reach the log only when it ends, so they have no copies yet.
+            Request::Wait { is_synced: false, .. } => Reply::Integer(0),
+            Request::Wait { is_synced: true, .. } => Reply::List(vec![Reply::Integer(0); 2]),
             Request::Info(sections) => server::info(self.draft.store(), &sections),
             Request::Describe(describe) => describe.finish(self.execute(describe.to_read().into())?),
             Request::Topics(query) => {
@@ -117,17 +121,23 @@ impl Calls<'_, '_> {
         })
     }
 
-    fn dispatch(&mut self, argv: &Argv) -> Result<Reply, Error> {
-        if is_select(argv) {
-            let selected = self.parse_select(argv).and_then(|db| self.draft.select(db));
-            self.is_select_rejected = selected.is_err();
-            return Ok(selected.map_or_else(Reply::Error, |()| Reply::Ok));
+    fn dispatch_server(&mut self, argv: &Argv) -> Result<Reply, Error> {
+        let Some(spec) = server::find(argv) else {
+            return Ok(Reply::Error(server::rejection(self.client_command(argv), argv)));
+        };
+        let reply = match self.parse_server(spec, argv) {
+            Ok(request) => self.serve(request)?,
+            Err(error) => Reply::Error(error),
+        };
+        if spec.name == "SELECT" {
+            self.is_select_rejected = reply != Reply::Ok;
         }
+        Ok(reply)
+    }
+
+    fn dispatch(&mut self, argv: &Argv) -> Result<Reply, Error> {
         let Some(spec) = Statement::spec(argv) else {
-            return match self.parse_server(argv) {
-                Ok(request) => self.serve(request),
-                Err(error) => Ok(Reply::Error(error)),
-            };
+            return self.dispatch_server(argv);
         };
         match self.parse(spec, argv) {
             Ok(_) if spec.name == "SCAN" => {
@@ -156,26 +166,20 @@ impl script::Host for Calls<'_, '_> {
     }
 
     fn is_permitted(&mut self, argv: Argv) -> Option<bool> {
-        if is_select(&argv) {
+        if let Some(spec) = Statement::spec(&argv) {
+            let statement = spec.parse(&argv).ok();
             return Some(
-                !self
-                    .parse_select(&argv)
-                    .is_err_and(|error| error.code == Code::NoPerm),
+                self.authorize(spec.name, statement.as_ref().map(Statement::scope))
+                    .is_ok(),
             );
         }
-        let Some(spec) = Statement::spec(&argv) else {
-            let name = server::find(&argv).map(|spec| spec.name);
-            let name = name.or_else(|| server::excluded_name(&argv))?;
-            let is_denied = self
-                .parse_server(&argv)
-                .is_err_and(|error| error.code == Code::NoPerm);
-            return Some(!is_denied && self.authorize(name, None).is_ok());
+        let Some(spec) = server::find(&argv) else {
+            return Some(self.authorize(self.client_command(&argv)?.name, None).is_ok());
         };
-        let statement = Statement::parse(&argv)?.ok();
-        Some(
-            self.authorize(spec.name, statement.as_ref().map(Statement::scope))
-                .is_ok(),
-        )
+        let is_denied = self
+            .parse_server(spec, &argv)
+            .is_err_and(|error| error.code == Code::NoPerm);
+        Some(!is_denied && self.authorize(spec.name, None).is_ok())
     }
 
     fn interrupt(&mut self) -> Option<Error> {
@@ -206,11 +210,6 @@ fn may_inspect(grants: &Grants, channel: &[u8]) -> bool {
         }
         None => grants.check_channel(channel).is_ok(),
     }
-}
-
-fn is_select(argv: &Argv) -> bool {
-    argv.get(0)
-        .is_some_and(|name| name.eq_ignore_ascii_case(b"SELECT"))
 }
 
 fn wrong_arity() -> Error {

@@ -14,13 +14,14 @@ use crate::kv::{
 };
 use crate::node::api::scan_cursor::Cursors;
 use crate::node::context::{Context, Host};
-use crate::node::feeds::Broker;
+use crate::node::feeds::{Broker, ClientCommands, Feeds};
 use crate::script::{self, Invocation, Outcome};
 
 /// What scripts use besides the state.
 #[derive(Clone, Debug, Default)]
 pub struct Services {
     pub broker: Broker,
+    pub commands: ClientCommands,
     pub cursors: Arc<Mutex<Cursors>>,
     pub latest_time: LatestTime,
     /// Of the runs on a worker that get only part of the memory.
@@ -28,9 +29,10 @@ pub struct Services {
 }
 
 impl Services {
-    pub fn new(broker: Broker) -> Services {
+    pub fn new(feeds: &Feeds) -> Services {
         Services {
-            broker,
+            broker: feeds.broker().clone(),
+            commands: feeds.commands().clone(),
             ..Services::default()
         }
     }
@@ -166,6 +168,7 @@ impl<'a> Run<'a> {
             timer: self.timer,
             grants: self.grants,
             broker: &self.services.broker,
+            commands: &self.services.commands,
             cursors: &self.services.cursors,
             report: &mut self.report,
             is_read_only: request.action == ScriptAction::EvalReadOnly,
@@ -215,12 +218,15 @@ pub fn not_busy() -> Error {
 
 /// [`evaluate`] for a test that has no replica.
 #[cfg(test)]
-pub fn effects_of(store: &Store, request: &Write, time_ms: u64) -> Result<Write, Error> {
+pub fn effects_of(store: &Store, feeds: &Feeds, request: &Write, time_ms: u64) -> Result<Write, Error> {
     let timer = Timer::new(time_ms, Default::default(), Default::default(), 0);
     let evaluation = evaluate(
         &mut store.clone(),
         request,
-        &Services::default(),
+        &Services {
+            commands: feeds.commands().clone(),
+            ..Services::default()
+        },
         &mut timer.until(Default::default()),
     )?;
     Ok(match evaluation {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::kv::{Argv, Code, DbIndex, Flag, Reply, Reporting, Scope, Statement};
+use crate::kv::{Argv, Code, DbIndex, Reply, Reporting, Scope, Statement, flag};
 
 /// The most bytes of keys, and of commands, in one report. Each key and argument counts [`ITEM_BYTES`] more.
 const REPORT_MAX_BYTES: usize = 1 << 20;
@@ -118,7 +118,7 @@ impl Report {
 }
 
 fn read_keys(argv: &Argv) -> Vec<Bytes> {
-    let Some(spec) = Statement::spec(argv).filter(|spec| spec.flags.contains(&Flag::Read)) else {
+    let Some(spec) = Statement::spec(argv).filter(|spec| spec.has(flag::READ)) else {
         return Vec::new();
     };
     let Some(Ok(statement)) = Statement::parse(argv) else {
@@ -127,7 +127,7 @@ fn read_keys(argv: &Argv) -> Vec<Bytes> {
     match statement.scope() {
         // SORT with a pattern.
         Scope::AllKeys => spec
-            .keys
+            .fixed_keys
             .positions(argv.len())
             .filter_map(|at| argv.owned(at))
             .collect(),

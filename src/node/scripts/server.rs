@@ -1,21 +1,30 @@
-//! The commands outside the state machine: those that a script may call, and the errors for the others.
+//! The commands outside the state machine that scripts can call. The table of connections includes these declarations.
 
 use bytes::Bytes;
 
 use crate::base::escape::excerpt;
 use crate::base::slot::key_slot;
-use crate::kv::{Args, Argv, CommandSpec, Describe, Error, Keys, Reply, Store, err, spec};
-use crate::node::feeds::TopicQuery;
+use crate::kv::flag::*;
+use crate::kv::{
+    Args, Argv, CommandInfo, CommandSpec, DbIndex, Describe, Error, Reply, Store, err, spec, subcommand,
+};
+use crate::node::feeds::{TopicKind, TopicQuery};
 use crate::script::REDIS_VERSION;
 
 /// A parsed command.
-pub enum Request {
+pub(crate) enum Request {
     Reply(Reply),
     Time,
-    /// `CLUSTER KEYSLOT`.
-    Slot(u16),
-    /// With the names of the sections.
-    Info(Vec<Bytes>),
+    /// A connection handles an invalid number when the command runs, not when it is queued.
+    Select(Result<DbIndex, Error>),
+    /// With the names of the sections, in lower case.
+    Info(Vec<String>),
+    Wait {
+        count: u32,
+        timeout_ms: u64,
+        /// Whether it is `WAITAOF`, which counts only synced copies.
+        is_synced: bool,
+    },
     Describe(Describe),
     Topics(TopicQuery),
 }
@@ -26,63 +35,124 @@ impl From<Describe> for Request {
     }
 }
 
-/// `WAIT` and `WAITAOF` count no copies, because a script's writes reach the log only when it ends.
+impl<A: From<Request> + 'static> CommandSpec<A> {
+    pub(crate) const PING: Self = spec("PING", -1, CONNECTION | FAST, &[])
+        .syntax("[message]")
+        .summary("returns +PONG, or the message")
+        .parser(|args| match args.len() {
+            1 => reply(Reply::Text("PONG".into())),
+            2 => reply(Reply::Value(args.owned(1))),
+            _ => Err(args.wrong_arity()),
+        });
+
+    pub(crate) const ECHO: Self = spec("ECHO", 2, CONNECTION | FAST | LOADING, &[])
+        .syntax("message")
+        .summary("returns the message")
+        .parser(|args| reply(Reply::Value(args.owned(1))));
+
+    pub(crate) const TIME: Self = spec("TIME", 1, FAST | LOADING, &[])
+        .summary("returns this node's clock as Unix seconds and microseconds")
+        .parser(|_| Ok(Request::Time.into()));
+
+    pub(crate) const SELECT: Self = spec("SELECT", 2, CONNECTION | FAST | LOADING, &[])
+        .syntax("index")
+        .summary("selects the database of this connection")
+        .parser(|args| Ok(Request::Select(args.database(1)).into()));
+
+    pub(crate) const INFO: Self = spec("INFO", -1, FAST | LOADING, &[])
+        .syntax("[section …]")
+        .summary("returns this node's statistics, using Redis field names")
+        .parser(|args| {
+            let sections = (1..args.len()).map(|at| args.text(at).to_ascii_lowercase());
+            Ok(Request::Info(sections.collect()).into())
+        });
+
+    pub(crate) const WAIT: Self = spec("WAIT", 3, CONNECTION, &[])
+        .syntax("count ms")
+        .summary(
+            "waits until count followers, or all running ones, hold all acknowledged writes; returns how many do",
+        )
+        .parser(|args| {
+            let count = args.integer(1)?;
+            Ok(wait(count, args.integer_in(2, .., "timeout is negative")?, false).into())
+        });
+
+    pub(crate) const WAITAOF: Self = spec("WAITAOF", 4, CONNECTION, &[])
+        .syntax("local count ms")
+        .summary(
+            "like WAIT; returns 1 and the number of further members that have synced all acknowledged writes",
+        )
+        .parser(|args| wait_for_sync(args).map(A::from));
+
+    pub(crate) const CLUSTER_KEYSLOT: Self = subcommand("KEYSLOT", 3)
+        .syntax("key")
+        .summary("returns the key's hash slot in Redis Cluster")
+        .parser(|args| reply(Reply::Integer(key_slot(args.bytes(2)).into())));
+
+    pub(crate) const TOPICS: Self = spec("PUBSUB", -2, READ | PUBSUB | LOADING, &[])
+        .syntax("CHANNELS|NUMSUB|NUMPAT|SHARDCHANNELS|SHARDNUMSUB|HELP")
+        .summary("inspects the subscriptions on this node, or on all in standalone mode")
+        .subcommands(Self::PUBSUB_SUBCOMMANDS);
+
+    const PUBSUB_SUBCOMMANDS: &'static [Self] = &[
+        subcommand("CHANNELS", -2)
+            .syntax("[pattern]")
+            .summary("lists the channels that have subscribers")
+            .parser(|args| channels(args, TopicKind::Channel)),
+        subcommand("NUMSUB", -2)
+            .syntax("[channel …]")
+            .summary("returns each channel with its number of subscribers")
+            .parser(|args| subscribers(args, TopicKind::Channel)),
+        subcommand("NUMPAT", 2)
+            .summary("returns the number of distinct patterns")
+            .parser(|_| Ok(Request::Topics(TopicQuery::Patterns).into())),
+        subcommand("SHARDCHANNELS", -2)
+            .syntax("[pattern]")
+            .summary("the same as CHANNELS, for shard channels")
+            .parser(|args| channels(args, TopicKind::Shard)),
+        subcommand("SHARDNUMSUB", -2)
+            .syntax("[shardchannel …]")
+            .summary("the same as NUMSUB, for shard channels")
+            .parser(|args| subscribers(args, TopicKind::Shard)),
+        Self::HELP,
+    ];
+}
+
 const SPECS: &[CommandSpec<Request>] = &[
-    spec("PING", -1, &[], Keys::NONE).parser(|args| match args.len() {
-        1 => Ok(Request::Reply(Reply::Text("PONG".into()))),
-        2 => Ok(Request::Reply(Reply::Value(args.owned(1)))),
-        _ => Err(args.wrong_arity()),
-    }),
-    spec("ECHO", 2, &[], Keys::NONE).parser(|args| Ok(Request::Reply(Reply::Value(args.owned(1))))),
-    spec("TIME", 1, &[], Keys::NONE).parser(|_| Ok(Request::Time)),
-    spec("INFO", -1, &[], Keys::NONE).parser(|args| Ok(Request::Info(args.rest(1)))),
+    CommandSpec::TIME,
+    CommandSpec::SELECT,
+    CommandSpec::PING,
+    CommandSpec::ECHO,
+    CommandSpec::INFO,
+    CommandSpec::WAIT,
+    CommandSpec::WAITAOF,
+    CommandSpec::TOPICS,
     CommandSpec::OBJECT,
-    spec("MEMORY", -2, &[], Keys::NONE).parser(|args| match args.is(1, "USAGE") {
-        true => Describe::parse_usage(args).map(Request::Describe),
-        false => Err(unsupported(&format!("MEMORY {}", args.shown(1)))),
-    }),
-    spec("CLUSTER", -2, &[], Keys::NONE).parser(|args| match args.is(1, "KEYSLOT") {
-        true => args
-            .expect_len(3)
-            .map(|()| Request::Slot(key_slot(args.bytes(2)))),
-        false => Err(unsupported(&format!("CLUSTER {}", args.shown(1)))),
-    }),
-    spec("PUBSUB", -2, &[], Keys::NONE).parser(|args| TopicQuery::parse(args).map(Request::Topics)),
-    spec("WAIT", 3, &[], Keys::NONE).parser(|args| wait(args, Reply::Integer(0))),
-    spec("WAITAOF", 4, &[], Keys::NONE).parser(|args| wait(args, Reply::List(vec![Reply::Integer(0); 2]))),
+    only("MEMORY", &[CommandSpec::MEMORY_USAGE]),
+    only("CLUSTER", &[CommandSpec::CLUSTER_KEYSLOT]),
 ];
 
-/// The commands that Redis does not allow in scripts either.
-const FORBIDDEN: &str = "ACL AUTH BGREWRITEAOF BGSAVE CLIENT CONFIG DEBUG DISCARD EXEC FAILOVER HELLO LATENCY \
-    MODULE MONITOR MULTI PSUBSCRIBE PSYNC PUNSUBSCRIBE QUIT REPLCONF REPLICAOF RESET ROLE SAVE SHUTDOWN SLAVEOF \
-    SSUBSCRIBE SUBSCRIBE SUNSUBSCRIBE SYNC UNSUBSCRIBE UNWATCH WATCH";
-
-/// The other commands that only a connection can run.
-const UNSUPPORTED: &str = "ASKING COMMAND FEED HELP LASTSAVE LOLWUT ONCE PREFIX RAFT RANGE READ \
-    READONLY READWRITE SENTINEL SEQ SLOWLOG STATUS UNFEED";
+/// A command whose other subcommands need a connection.
+const fn only(name: &'static str, subcommands: &'static [CommandSpec<Request>]) -> CommandSpec<Request> {
+    spec(name, -2, NO_FLAGS, &[])
+        .subcommands(subcommands)
+        .otherwise(|args| Err(unsupported(&format!("{} {}", args.spec.name, args.shown(1)))))
+}
 
 /// Looks up a command that a script may call.
 pub fn find(argv: &Argv) -> Option<&'static CommandSpec<Request>> {
-    let name = argv.get(0)?;
-    SPECS
-        .iter()
-        .find(|spec| name.eq_ignore_ascii_case(spec.name.as_bytes()))
+    SPECS.iter().find(|spec| argv.is(0, spec.name))
 }
 
-/// The name of a command that exists, but not for scripts.
-pub fn excluded_name(argv: &Argv) -> Option<&'static str> {
-    listed(FORBIDDEN, argv).or_else(|| listed(UNSUPPORTED, argv))
-}
-
-/// The error for a command that a script cannot call.
-pub fn rejection(argv: &Argv) -> Error {
-    if listed(FORBIDDEN, argv).is_some() {
-        return not_allowed();
-    }
-    let name = excerpt(argv.get(0).unwrap_or_default(), 128);
-    match listed(UNSUPPORTED, argv) {
-        Some(name) => unsupported(name),
-        None => err(format!("Unknown Redis command called from script: '{name}'")),
+/// The error for any other command. `known` is its declaration, if connections have one.
+pub fn rejection(known: Option<&CommandInfo>, argv: &Argv) -> Error {
+    match known {
+        Some(spec) if spec.has(NO_SCRIPT) => not_allowed(),
+        Some(spec) => unsupported(spec.name),
+        None => {
+            let name = excerpt(argv.get(0).unwrap_or_default(), 128);
+            err(format!("Unknown Redis command called from script: '{name}'"))
+        }
     }
 }
 
@@ -97,23 +167,46 @@ fn unsupported(name: &str) -> Error {
     ))
 }
 
-fn listed(names: &'static str, argv: &Argv) -> Option<&'static str> {
-    let name = argv.get(0)?;
-    names
-        .split(' ')
-        .find(|known| name.eq_ignore_ascii_case(known.as_bytes()))
+fn reply<A: From<Request>>(reply: Reply) -> Result<A, Error> {
+    Ok(Request::Reply(reply).into())
 }
 
-fn wait(args: &Args<'_>, reply: Reply) -> Result<Request, Error> {
-    let timeout_at = args.len() - 1;
-    (1..timeout_at).try_for_each(|at| args.integer(at).map(drop))?;
-    args.integer_in(timeout_at, .., "timeout is negative")?;
-    Ok(Request::Reply(reply))
+fn wait(count: i64, timeout_ms: u64, is_synced: bool) -> Request {
+    Request::Wait {
+        count: u32::try_from(count.max(0)).unwrap_or(u32::MAX),
+        timeout_ms,
+        is_synced,
+    }
+}
+
+fn wait_for_sync(args: &Args<'_>) -> Result<Request, Error> {
+    // An acknowledged write always has a first copy.
+    args.integer_in(1, 0..=1, "value is out of range, value must between 0 and 1")?;
+    let count = args.at_least(2, 0, "value is out of range, must be positive")?;
+    let timeout = args
+        .integer(3)
+        .map_err(|_| err("timeout is not an integer or out of range"))?;
+    let timeout_ms = timeout.try_into().map_err(|_| err("timeout is negative"))?;
+    Ok(wait(count.cast_signed(), timeout_ms, true))
+}
+
+fn channels<A: From<Request>>(args: &Args<'_>, kind: TopicKind) -> Result<A, Error> {
+    let pattern = match args.len() {
+        2 => None,
+        3 => Some(args.channel(2)?),
+        _ => return Err(args.subcommand_syntax()),
+    };
+    Ok(Request::Topics(TopicQuery::Names(kind, pattern)).into())
+}
+
+fn subscribers<A: From<Request>>(args: &Args<'_>, kind: TopicKind) -> Result<A, Error> {
+    let channels = (2..args.len()).map(|at| args.channel(at));
+    Ok(Request::Topics(TopicQuery::Subscribers(kind, channels.collect::<Result<_, _>>()?)).into())
 }
 
 /// The part of `INFO` that does not depend on the node, which the caller does not choose. A script sees the current
 /// data wherever it runs, so its role is always `master`.
-pub fn info(store: &Store, requested: &[Bytes]) -> Reply {
+pub fn info(store: &Store, requested: &[String]) -> Reply {
     let version = env!("CARGO_PKG_VERSION");
     let sizes = store.database_sizes().into_iter();
     let keyspace = sizes.map(|size| {
@@ -142,11 +235,7 @@ pub fn info(store: &Store, requested: &[Bytes]) -> Reply {
         ("Cluster", vec!["cluster_enabled:0".into()]),
         ("Keyspace", keyspace.collect()),
     ];
-    let is_named = |name: &str| {
-        requested
-            .iter()
-            .any(|given| given.eq_ignore_ascii_case(name.as_bytes()))
-    };
+    let is_named = |name: &str| requested.iter().any(|given| given.eq_ignore_ascii_case(name));
     let shows_all = requested.is_empty() || ["all", "everything", "default"].into_iter().any(is_named);
     let shown = sections
         .into_iter()

@@ -17,7 +17,7 @@ async fn no_command_is_unknown_to_scripts() {
     let replies = fake().talk(requests).await;
     assert_eq!(replies.lines().count(), specs().count());
     for (spec, reply) in specs().zip(replies.lines()) {
-        assert_eq!(reply, ":1", "add {} to src/node/scripts/server.rs", spec.name);
+        assert_eq!(reply, ":1", "{}", spec.name);
     }
 }
 

@@ -4,11 +4,15 @@ use crate::base::rope::BLOCK_BYTES;
 use crate::kv::commands::collections::prelude::*;
 
 impl<A: Parsed> CommandSpec<A> {
-    pub(in crate::kv::commands) const BIT_OPERATIONS: &'static [Self] =
-        &[spec("BITOP", -4, WRITE, Keys::new(2, -1, 1))
-            .syntax("AND|OR|XOR|NOT|DIFF|DIFF1|ANDOR|ONE destination key …")
-            .summary("stores a bitwise combination of the values; returns its length")
-            .parser(parse)];
+    pub(in crate::kv::commands) const BIT_OPERATIONS: &'static [Self] = &[spec(
+        "BITOP",
+        -4,
+        WRITE | DENY_OOM,
+        &[Key::Overwrite.at(2), Key::Read.rest(3)],
+    )
+    .syntax("AND|OR|XOR|NOT|DIFF|DIFF1|ANDOR|ONE destination key …")
+    .summary("stores a bitwise combination of the values; returns its length")
+    .parser(parse)];
 }
 
 operations! {

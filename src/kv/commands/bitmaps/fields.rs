@@ -11,28 +11,34 @@ const TOO_LONG: &str = "bit offset is out of range: a string has at most 64 MiB,
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const BIT_FIELDS: &'static [Self] = &[
-        spec("SETBIT", 4, WRITE, Keys::FIRST)
+        spec("SETBIT", 4, WRITE | DENY_OOM, &[Key::Modify.at(1)])
             .syntax("key offset value")
             .summary("sets a bit to 0 or 1, padding the value with zeros; returns the old bit")
             .parser(set_bit),
-        spec("GETBIT", 3, FAST_READ, Keys::FIRST)
+        spec("GETBIT", 3, READ | FAST, &[Key::Read.at(1)])
             .syntax("key offset")
             .summary("returns a bit of the value; 0 beyond its end")
             .parser(|args| {
                 let (key, offset) = (args.owned(1), bit_offset(args.bytes(2), 1)?);
                 read(GetBit { key, offset })
             }),
-        spec("BITFIELD", -2, WRITE, Keys::FIRST)
+        spec("BITFIELD", -2, WRITE | DENY_OOM, &[Key::Variable.at(1)])
+            .key_finder(bitfield_keys)
             .syntax(
                 "key [GET type offset|SET type offset value|INCRBY type offset n|OVERFLOW WRAP|SAT|FAIL] …",
             )
             .summary("reads and writes integers, of types such as u8 or i5")
             .parser(|args| parse(args, true)),
-        spec("BITFIELD_RO", -2, FAST_READ, Keys::FIRST)
+        spec("BITFIELD_RO", -2, READ | FAST, &[Key::Read.at(1)])
             .syntax("key [GET type offset] …")
             .summary("like BITFIELD, with only GET")
             .parser(|args| parse(args, false)),
     ];
+}
+
+fn bitfield_keys(argv: &Argv) -> Vec<(usize, Key)> {
+    let writes = (2..argv.len()).any(|at| argv.is(at, "SET") || argv.is(at, "INCRBY"));
+    vec![(1, if writes { Key::Modify } else { Key::Read })]
 }
 
 operations! {

@@ -9,11 +9,11 @@ use super::strings::slice_range;
 
 impl<A: Parsed> CommandSpec<A> {
     pub(super) const BITMAPS: &'static [Self] = &[
-        spec("BITCOUNT", -2, READ, Keys::FIRST)
+        spec("BITCOUNT", -2, READ, &[Key::Read.at(1)])
             .syntax("key [start end [BYTE|BIT]]")
             .summary("returns the number of bits that are set")
             .parser(count),
-        spec("BITPOS", -3, READ, Keys::FIRST)
+        spec("BITPOS", -3, READ, &[Key::Read.at(1)])
             .syntax("key bit [start [end [BYTE|BIT]]]")
             .summary("returns the offset of the first bit that is 0 or 1, or -1 if there is none")
             .parser(position),

@@ -9,26 +9,26 @@ const BULK_KEYS: usize = 1000;
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const DELETION: &'static [Self] = &[
-        spec("DEL", -2, WRITE, Keys::ALL)
+        spec("DEL", -2, WRITE | KEYSPACE, &[Key::Remove.rest(1)])
             .syntax("key …")
             .summary("deletes the keys; returns the number deleted")
             .parser(|args| Ok(A::write(Command::Delete { keys: args.rest(1) }))),
-        spec("UNLINK", -2, FAST_WRITE, Keys::ALL)
+        spec("UNLINK", -2, WRITE | FAST | KEYSPACE, &[Key::Remove.rest(1)])
             .syntax("key …")
             .summary("the same as DEL")
             .parser(|args| Ok(A::write(Command::Delete { keys: args.rest(1) }))),
-        spec("DELIFEQ", 3, FAST_WRITE, Keys::FIRST)
+        spec("DELIFEQ", 3, WRITE | FAST, &[Key::Delete.at(1)])
             .syntax("key old")
             .summary("deletes the key if its value equals old; returns 1 if it was deleted, otherwise 0")
             .parser(|args| {
                 let (key, old) = (args.owned(1), args.owned(2));
                 Ok(A::write(Command::DeleteIfEqual { key, old }))
             }),
-        spec("GETDEL", 2, FAST_WRITE, Keys::FIRST)
+        spec("GETDEL", 2, WRITE | FAST, &[Key::Pop.at(1)])
             .syntax("key")
             .summary("deletes the key; returns the old value, or _")
             .parser(|args| Ok(A::write(Command::GetDelete { key: args.owned(1) }))),
-        spec("GETEX", -2, FAST_WRITE, Keys::FIRST)
+        spec("GETEX", -2, WRITE | FAST, &[Key::Modify.at(1)])
             .syntax("key [EX s|PX ms|EXAT s|PXAT ms|PERSIST]")
             .summary("returns the value, or _, and updates the key's expiry")
             .parser(get_expire),

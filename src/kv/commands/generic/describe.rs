@@ -16,29 +16,45 @@ fn overhead_bytes(level: FeatureLevel) -> (usize, usize) {
 }
 
 /// Only a caller that passes the reply to [`Describe::finish`] lists it in its table.
-impl<A: From<Describe>> CommandSpec<A> {
-    pub(crate) const OBJECT: Self = spec("OBJECT", -2, READ, Keys::NONE)
+impl<A: From<Describe> + 'static> CommandSpec<A> {
+    pub(crate) const OBJECT: Self = spec("OBJECT", -2, READ | KEYSPACE, &[])
         .syntax("ENCODING|REFCOUNT|IDLETIME|FREQ|HELP")
         .summary("reports how a value is stored")
-        .subcommands(SUBCOMMANDS)
-        .parser(|args| Describe::parse_object(args).map(A::from));
-}
+        .subcommands(Self::OBJECT_SUBCOMMANDS);
 
-const SUBCOMMANDS: &[Subcommand] = &[
-    Subcommand(
-        "ENCODING",
-        "key",
-        "returns raw, hashtable, quicklist, skiplist or stream; _ if absent",
-    ),
-    Subcommand("REFCOUNT", "key", "returns 1, or _ if absent"),
-    Subcommand(
-        "IDLETIME",
-        "key",
-        "returns 0, or _ if absent: key accesses are not tracked",
-    ),
-    Subcommand("FREQ", "key", "not supported: key accesses are not tracked"),
-    Subcommand("HELP", "", "lists the subcommands"),
-];
+    const OBJECT_SUBCOMMANDS: &'static [Self] = &[
+        spec("ENCODING", 3, NO_FLAGS, &[Key::Inspect.at(2)])
+            .syntax("key")
+            .summary("returns raw, hashtable, quicklist, skiplist or stream; _ if absent")
+            .parser(|args| describe(args, Property::Encoding)),
+        spec("REFCOUNT", 3, NO_FLAGS, &[Key::Inspect.at(2)])
+            .syntax("key")
+            .summary("returns 1, or _ if absent")
+            .parser(|args| describe(args, Property::References)),
+        spec("IDLETIME", 3, NO_FLAGS, &[Key::Inspect.at(2)])
+            .syntax("key")
+            .summary("returns 0, or _ if absent: key accesses are not tracked")
+            .parser(|args| describe(args, Property::IdleTime)),
+        spec("FREQ", 3, NO_FLAGS, &[Key::Inspect.at(2)])
+            .syntax("key")
+            .summary("not supported: key accesses are not tracked")
+            .parser(|args| describe(args, Property::Frequency)),
+        Self::HELP,
+    ];
+
+    /// The size is known without sampling, so the count has no effect.
+    pub(crate) const MEMORY_USAGE: Self = spec("USAGE", -3, NO_FLAGS, &[Key::Inspect.at(2)])
+        .syntax("key [SAMPLES count]")
+        .summary("returns the key's approximate size in bytes, or _ if absent")
+        .parser(|args| {
+            if args.len() == 5 && args.is(3, "SAMPLES") {
+                args.integer(4)?;
+            } else {
+                args.expect_len(3)?;
+            }
+            describe(args, Property::Memory)
+        });
+}
 
 operations! {
     writes {}
@@ -60,34 +76,12 @@ pub(crate) enum Property {
 enum_field!(Property, "unknown property of a key"; 0 => Memory, 1 => Encoding, 2 => References, 3 => IdleTime,
     4 => Frequency);
 
+fn describe<A: From<Describe>>(args: &Args<'_>, property: Property) -> Result<A, Error> {
+    let key = args.owned(2);
+    Ok(Describe { key, property }.into())
+}
+
 impl Describe {
-    /// Parses `MEMORY USAGE key [SAMPLES count]`. The size is known without sampling, so the count has no effect.
-    pub(crate) fn parse_usage(args: &Args<'_>) -> Result<Describe, Error> {
-        if args.len() == 5 && args.is(3, "SAMPLES") {
-            args.integer(4)?;
-        } else {
-            args.expect_len(3)?;
-        }
-        Describe::parse_key(args, Property::Memory)
-    }
-
-    fn parse_object(args: &Args<'_>) -> Result<Describe, Error> {
-        args.expect_len(3)?;
-        match args.bytes(1).to_ascii_uppercase().as_slice() {
-            b"ENCODING" => Describe::parse_key(args, Property::Encoding),
-            b"REFCOUNT" => Describe::parse_key(args, Property::References),
-            b"IDLETIME" => Describe::parse_key(args, Property::IdleTime),
-            b"FREQ" => Describe::parse_key(args, Property::Frequency),
-            _ => Err(args.unknown_subcommand()),
-        }
-    }
-
-    fn parse_key(args: &Args<'_>, property: Property) -> Result<Describe, Error> {
-        args.check_key(2)?;
-        let key = args.owned(2);
-        Ok(Describe { key, property })
-    }
-
     pub(crate) fn to_read(&self) -> Read {
         let property = match self.property {
             Property::IdleTime | Property::Frequency => Property::References,

@@ -10,41 +10,41 @@ const TTL_MAX_MS: i64 = i64::MAX - 1_700_000_000_000;
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const EXPIRY: &'static [Self] = &[
-        spec("EXPIRE", -3, FAST_WRITE, Keys::FIRST)
+        spec("EXPIRE", -3, WRITE | FAST, &[Key::Update.at(1)])
             .syntax("key seconds [NX|XX|GT|LT]")
             .summary("sets the key's TTL in seconds; returns 1 if it was set, otherwise 0")
             .parser(|args| expire(args, b"EX")),
-        spec("PEXPIRE", -3, FAST_WRITE, Keys::FIRST)
+        spec("PEXPIRE", -3, WRITE | FAST, &[Key::Update.at(1)])
             .syntax("key milliseconds [NX|XX|GT|LT]")
             .summary("sets the key's TTL in milliseconds; returns 1 if it was set, otherwise 0")
             .parser(|args| expire(args, b"PX")),
-        spec("EXPIREAT", -3, FAST_WRITE, Keys::FIRST)
+        spec("EXPIREAT", -3, WRITE | FAST, &[Key::Update.at(1)])
             .syntax("key unix-seconds [NX|XX|GT|LT]")
             .summary("sets the key's expiry to a Unix time; returns 1 if it was set, otherwise 0")
             .parser(|args| expire(args, b"EXAT")),
-        spec("PEXPIREAT", -3, FAST_WRITE, Keys::FIRST)
+        spec("PEXPIREAT", -3, WRITE | FAST, &[Key::Update.at(1)])
             .syntax("key unix-milliseconds [NX|XX|GT|LT]")
             .summary("sets the key's expiry to a Unix time; returns 1 if it was set, otherwise 0")
             .parser(|args| expire(args, b"PXAT")),
-        spec("TTL", 2, FAST_READ, Keys::FIRST)
+        spec("TTL", 2, READ | FAST, &[Key::Read.at(1)])
             .syntax("key")
             .summary("returns the remaining TTL in seconds; -1 without expiry, -2 if there is no such key")
             .parser(|args| Ok(time_to_live(args, false))),
-        spec("PTTL", 2, FAST_READ, Keys::FIRST)
+        spec("PTTL", 2, READ | FAST, &[Key::Read.at(1)])
             .syntax("key")
             .summary(
                 "returns the remaining TTL in milliseconds; -1 without expiry, -2 if there is no such key",
             )
             .parser(|args| Ok(time_to_live(args, true))),
-        spec("EXPIRETIME", 2, FAST_READ, Keys::FIRST)
+        spec("EXPIRETIME", 2, READ | FAST, &[Key::Read.at(1)])
             .syntax("key")
             .summary("returns the expiry in Unix seconds; -1 without expiry, -2 if there is no such key")
             .parser(|args| Ok(expire_time(args, false))),
-        spec("PEXPIRETIME", 2, FAST_READ, Keys::FIRST)
+        spec("PEXPIRETIME", 2, READ | FAST, &[Key::Read.at(1)])
             .syntax("key")
             .summary("returns the expiry in Unix milliseconds; -1 without expiry, -2 if there is no such key")
             .parser(|args| Ok(expire_time(args, true))),
-        spec("PERSIST", 2, FAST_WRITE, Keys::FIRST)
+        spec("PERSIST", 2, WRITE | FAST, &[Key::Update.at(1)])
             .syntax("key")
             .summary("removes the key's expiry; returns 1 if it had one, otherwise 0")
             .parser(|args| Ok(A::write(Command::Persist { key: args.owned(1) }))),

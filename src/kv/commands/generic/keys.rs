@@ -2,28 +2,33 @@
 
 use crate::kv::KEY_MAX_BYTES;
 use crate::kv::commands::prelude::*;
-use crate::kv::keyspace::key::Key;
+use crate::kv::keyspace::key::Key as StoredKey;
 use crate::kv::ops::Visited;
 use crate::kv::types::value::Value;
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const KEYS: &'static [Self] = &[
-        spec("RENAME", 3, WRITE, Keys::FIRST_TWO)
+        spec("RENAME", 3, WRITE, &[Key::Pop.at(1), Key::Overwrite.at(2)])
             .syntax("key newkey")
             .summary("renames the key, overwriting newkey; fails if there is no such key")
             .parser(|args| Ok(rename(args, false))),
-        spec("RENAMENX", 3, FAST_WRITE, Keys::FIRST_TWO)
+        spec("RENAMENX", 3, WRITE | FAST, &[Key::Pop.at(1), Key::Create.at(2)])
             .syntax("key newkey")
             .summary("renames the key unless newkey exists; returns 1 if it was renamed, otherwise 0")
             .parser(|args| Ok(rename(args, true))),
-        spec("COPY", -3, WRITE, Keys::FIRST_TWO)
-            .syntax("key newkey [DB index] [REPLACE]")
-            .summary(
-                "copies the value and expiry if newkey is absent or REPLACE is given; returns 1 if \
+        spec(
+            "COPY",
+            -3,
+            WRITE | DENY_OOM,
+            &[Key::Read.at(1), Key::Overwrite.at(2)],
+        )
+        .syntax("key newkey [DB index] [REPLACE]")
+        .summary(
+            "copies the value and expiry if newkey is absent or REPLACE is given; returns 1 if \
                  copied, otherwise 0",
-            )
-            .parser(copy),
-        spec("MOVE", 3, FAST_WRITE, Keys::FIRST)
+        )
+        .parser(copy),
+        spec("MOVE", 3, WRITE | FAST, &[Key::Modify.at(1)])
             .syntax("key index")
             .summary(
                 "moves the key to another database unless it exists there; returns 1 if moved, otherwise 0",
@@ -34,14 +39,15 @@ impl<A: Parsed> CommandSpec<A> {
                     db: args.database(2)?,
                 })
             }),
-        spec("DELPREFIX", -2, WRITE, Keys::NONE)
+        spec("DELPREFIX", -2, WRITE | DANGEROUS, &[])
+            .denied_with(&["DEL", "FLUSHALL"])
             .syntax("prefix [LIMIT n]")
             .summary(
                 "atomically deletes the keys that start with the prefix, or the first n; returns their \
                  number",
             )
             .parser(delete_prefix),
-        spec("TOUCH", -2, FAST_READ, Keys::ALL)
+        spec("TOUCH", -2, READ | FAST, &[Key::Inspect.rest(1)])
             .syntax("key …")
             .summary("the same as EXISTS, because keys are never evicted")
             .parser(|args| Ok(A::query(Query::Exists(args.rest(1))))),
@@ -337,7 +343,7 @@ impl WriteOp for DeletePrefix {
 
 impl DeletePrefix {
     /// Returns the keys to remove and whether each is still live, or `None` if they exceed the bounds.
-    fn select(&self, db: Db<'_>, visited: &mut Visited) -> Option<Vec<(Key, bool)>> {
+    fn select(&self, db: Db<'_>, visited: &mut Visited) -> Option<Vec<(StoredKey, bool)>> {
         let (mut keys, mut live) = (Vec::new(), 0);
         for (key, record) in db.with_prefix(&self.prefix) {
             if Some(live) == self.limit {
@@ -348,7 +354,7 @@ impl DeletePrefix {
             }
             let is_live = !record.is_expired(db.time_ms());
             live += u64::from(is_live);
-            keys.push((Key::new(key), is_live));
+            keys.push((StoredKey::new(key), is_live));
         }
         Some(keys)
     }

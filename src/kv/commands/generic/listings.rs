@@ -18,19 +18,19 @@ const CANDIDATES_MAX: usize = 16 << 10;
 const MATCH_BYTES: usize = 4;
 
 impl<A: Parsed> CommandSpec<A> {
-    pub(in crate::kv::commands) const RANDOM_KEY: &'static [Self] = &[spec("RANDOMKEY", 1, READ, Keys::NONE)
+    pub(in crate::kv::commands) const RANDOM_KEY: &'static [Self] = &[spec("RANDOMKEY", 1, READ, &[])
         .summary("returns a random key, or _ if there is none; takes time proportional to the number of keys")
         .parser(|_| Ok(KeyListing::Random.into()))];
 
     pub(in crate::kv::commands) const KEY_LISTINGS: &'static [Self] = &[
-        spec("SCAN", -2, READ, Keys::NONE)
+        spec("SCAN", -2, READ, &[])
             .syntax("cursor [MATCH pattern] [COUNT n] [TYPE type]")
             .summary(
                 "returns the next cursor and a batch of keys; a scan starts and ends at 0; a cursor \
                  works on any node",
             )
             .parser(|args| Ok(KeyListing::Scan(ScanStep::parse(args)?).into())),
-        spec("KEYS", 2, READ, Keys::NONE)
+        spec("KEYS", 2, READ | DANGEROUS, &[])
             .syntax("pattern")
             .summary("returns all matching keys in byte order; pattern syntax: * ? [a-z] \\")
             .parser(|args| Ok(KeyListing::Matching(args.owned(1)).into())),
@@ -40,13 +40,13 @@ impl<A: Parsed> CommandSpec<A> {
 /// These have no operation in the log, so only a caller that can stream a range lists them in its table.
 impl<A: From<RangeRead> + 'static> CommandSpec<A> {
     pub(crate) const RANGES: &'static [Self] = &[
-        spec("RANGE", -3, READ, Keys::NONE)
+        spec("RANGE", -3, READ, &[])
             .syntax("from to [LIMIT n] [KEYS]")
             .summary(
                 "returns key, value, key, value … in byte order for from ≤ key < to; KEYS returns only the keys",
             )
             .parser(|args| RangeRead::parse(args, Some(args.owned(2)), 3).map(A::from)),
-        spec("PREFIX", -2, READ, Keys::NONE)
+        spec("PREFIX", -2, READ, &[])
             .syntax("p [LIMIT n] [KEYS]")
             .summary("like RANGE, for all keys that start with p")
             .parser(|args| RangeRead::parse(args, prefix_end(args.bytes(1)), 2).map(A::from)),

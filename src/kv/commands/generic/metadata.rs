@@ -4,15 +4,15 @@ use crate::kv::commands::prelude::*;
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const METADATA: &'static [Self] = &[
-        spec("EXISTS", -2, FAST_READ, Keys::ALL)
+        spec("EXISTS", -2, READ | FAST, &[Key::Inspect.rest(1)])
             .syntax("key …")
             .summary("returns how many of the keys exist")
             .parser(|args| Ok(A::query(Query::Exists(args.rest(1))))),
-        spec("TYPE", 2, FAST_READ, Keys::FIRST)
+        spec("TYPE", 2, READ | FAST, &[Key::Inspect.at(1)])
             .syntax("key")
             .summary("returns string, hash, list, set or zset; none if there is no such key")
             .parser(|args| Ok(A::query(Query::Type(args.owned(1))))),
-        spec("REV", 2, FAST_READ, Keys::FIRST)
+        spec("REV", 2, READ | FAST, &[Key::Read.at(1)])
             .syntax("key")
             .summary("returns the revision of the key's last write, or 0 if there is no such key")
             .parser(|args| Ok(A::query(Query::Revision(args.owned(1))))),

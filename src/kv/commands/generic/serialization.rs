@@ -21,18 +21,28 @@ const RESTORE_SYNTAX: &str = "key milliseconds payload [REPLACE] [ABSTTL] [IDLET
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const SERIALIZATION: &'static [Self] = &[
-        spec("DUMP", 2, READ, Keys::FIRST)
+        spec("DUMP", 2, READ, &[Key::Read.at(1)])
             .syntax("key")
             .summary("returns the value in Redis's serialization format, or nil if there is no such key")
             .parser(|args| read(Dump { key: args.owned(1) })),
-        spec("RESTORE", -4, WRITE, Keys::FIRST)
-            .syntax(RESTORE_SYNTAX)
-            .summary("creates the key from the reply to DUMP, with this TTL unless it is 0")
-            .parser(restore),
-        spec("RESTORE-ASKING", -4, WRITE, Keys::FIRST)
-            .syntax(RESTORE_SYNTAX)
-            .summary("the same as RESTORE; a Redis Cluster sends it for MIGRATE")
-            .parser(restore),
+        spec(
+            "RESTORE",
+            -4,
+            WRITE | DENY_OOM | DANGEROUS,
+            &[Key::Overwrite.at(1)],
+        )
+        .syntax(RESTORE_SYNTAX)
+        .summary("creates the key from the reply to DUMP, with this TTL unless it is 0")
+        .parser(restore),
+        spec(
+            "RESTORE-ASKING",
+            -4,
+            WRITE | DENY_OOM | DANGEROUS,
+            &[Key::Overwrite.at(1)],
+        )
+        .syntax(RESTORE_SYNTAX)
+        .summary("the same as RESTORE; a Redis Cluster sends it for MIGRATE")
+        .parser(restore),
     ];
 }
 

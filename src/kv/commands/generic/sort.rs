@@ -8,15 +8,41 @@ use crate::kv::{FeatureLevel, Text};
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const SORT: &'static [Self] = &[
-        spec("SORT", -2, WRITE, Keys::FIRST)
-            .syntax("key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC|DESC] [ALPHA] [STORE destination]")
-            .summary("sorts a list, set or sorted set")
-            .parser(|args| parse(args, true)),
-        spec("SORT_RO", -2, READ, Keys::FIRST)
-            .syntax("key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC|DESC] [ALPHA]")
-            .summary("like SORT, without STORE")
-            .parser(|args| parse(args, false)),
+        spec(
+            "SORT",
+            -2,
+            WRITE | DENY_OOM | DANGEROUS | COLLECTIONS,
+            &[Key::Read.at(1), Key::Read.unknown(), Key::Overwrite.unknown()],
+        )
+        .key_finder(sort_keys)
+        .syntax(
+            "key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC|DESC] [ALPHA] [STORE destination]",
+        )
+        .summary("sorts a list, set or sorted set")
+        .parser(|args| parse(args, true)),
+        spec(
+            "SORT_RO",
+            -2,
+            READ | DANGEROUS | COLLECTIONS,
+            &[Key::Read.at(1), Key::Read.unknown()],
+        )
+        .syntax("key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC|DESC] [ALPHA]")
+        .summary("like SORT, without STORE")
+        .parser(|args| parse(args, false)),
     ];
+}
+
+/// The source, and the key of the last `STORE`.
+fn sort_keys(argv: &Argv) -> Vec<(usize, Key)> {
+    let (mut at, mut destination) = (2, None);
+    while at + 1 < argv.len() {
+        if argv.is(at, "STORE") {
+            destination = Some((at + 1, Key::Overwrite));
+        }
+        let has_operand = ["BY", "GET", "STORE"].iter().any(|keyword| argv.is(at, keyword));
+        at += 1 + usize::from(has_operand);
+    }
+    [(1, Key::Read)].into_iter().chain(destination).collect()
 }
 
 operations! {

@@ -4,36 +4,36 @@ use crate::kv::commands::collections::prelude::*;
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const LIST_ELEMENTS: &'static [Self] = &[
-        spec("LLEN", 2, FAST_READ, Keys::FIRST)
+        spec("LLEN", 2, READ | FAST, &[Key::Inspect.at(1)])
             .syntax("key")
             .summary("returns the length of a list")
             .parser(|args| read(ListLength { key: args.owned(1) })),
-        spec("LINDEX", 3, READ, Keys::FIRST)
+        spec("LINDEX", 3, READ, &[Key::Read.at(1)])
             .syntax("key index")
             .summary("returns the element at the index, or _; -1 is the last element")
             .parser(|args| {
                 let (key, index) = (args.owned(1), args.integer(2)?);
                 read(ListGet { key, index })
             }),
-        spec("LRANGE", 4, READ, Keys::FIRST)
+        spec("LRANGE", 4, READ, &[Key::Read.at(1)])
             .syntax("key start stop")
             .summary("returns the elements between two indexes, both included")
             .parser(|args| {
                 let (key, start, stop) = (args.owned(1), args.integer(2)?, args.integer(3)?);
                 read(ListRange { key, start, stop })
             }),
-        spec("LPOS", -3, READ, Keys::FIRST)
+        spec("LPOS", -3, READ, &[Key::Read.at(1)])
             .syntax("key element [RANK n] [COUNT n] [MAXLEN n]")
             .summary("returns the index of a matching element, or _; with COUNT, a list of indexes")
             .parser(find),
-        spec("LSET", 4, WRITE, Keys::FIRST)
+        spec("LSET", 4, WRITE | DENY_OOM, &[Key::Update.at(1)])
             .syntax("key index element")
             .summary("replaces the element at the index")
             .parser(|args| {
                 let (key, index, element) = (args.owned(1), args.integer(2)?, args.owned(3));
                 write(ListSet { key, index, element })
             }),
-        spec("LINSERT", 5, WRITE, Keys::FIRST)
+        spec("LINSERT", 5, WRITE | DENY_OOM, &[Key::Insert.at(1)])
             .syntax("key BEFORE|AFTER pivot element")
             .summary("inserts next to the pivot; returns the new length, or -1 if there is no pivot")
             .parser(|args| {
@@ -44,14 +44,14 @@ impl<A: Parsed> CommandSpec<A> {
                     element: args.owned(4),
                 })
             }),
-        spec("LREM", 4, WRITE, Keys::FIRST)
+        spec("LREM", 4, WRITE, &[Key::Delete.at(1)])
             .syntax("key count element")
             .summary("removes count matches, from the back if negative, all if 0; returns their number")
             .parser(|args| {
                 let (key, count, element) = (args.owned(1), args.integer(2)?, args.owned(3));
                 write(ListRemove { key, count, element })
             }),
-        spec("LTRIM", 4, WRITE, Keys::FIRST)
+        spec("LTRIM", 4, WRITE, &[Key::Delete.at(1)])
             .syntax("key start stop")
             .summary("keeps only the elements between two indexes, both included")
             .parser(|args| {

@@ -8,42 +8,47 @@ const ENDS: [&str; 2] = ["LEFT", "RIGHT"];
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const LISTS: &'static [Self] = &[
-        spec("LPUSH", -3, FAST_WRITE, Keys::FIRST)
+        spec("LPUSH", -3, WRITE | DENY_OOM | FAST, &[Key::Insert.at(1)])
             .syntax("key element …")
             .summary("prepends elements to a list; returns its new length")
             .parser(|args| push(args, End::Front, false)),
-        spec("RPUSH", -3, FAST_WRITE, Keys::FIRST)
+        spec("RPUSH", -3, WRITE | DENY_OOM | FAST, &[Key::Insert.at(1)])
             .syntax("key element …")
             .summary("appends elements to a list; returns its new length")
             .parser(|args| push(args, End::Back, false)),
-        spec("LPUSHX", -3, FAST_WRITE, Keys::FIRST)
+        spec("LPUSHX", -3, WRITE | DENY_OOM | FAST, &[Key::Insert.at(1)])
             .syntax("key element …")
             .summary("like LPUSH, but only if the list exists")
             .parser(|args| push(args, End::Front, true)),
-        spec("RPUSHX", -3, FAST_WRITE, Keys::FIRST)
+        spec("RPUSHX", -3, WRITE | DENY_OOM | FAST, &[Key::Insert.at(1)])
             .syntax("key element …")
             .summary("like RPUSH, but only if the list exists")
             .parser(|args| push(args, End::Back, true)),
-        spec("LPOP", -2, FAST_WRITE, Keys::FIRST)
+        spec("LPOP", -2, WRITE | FAST, &[Key::Pop.at(1)])
             .syntax("key [count]")
             .summary("removes and returns the first elements, or _ if there are none")
             .parser(|args| pop(args, End::Front)),
-        spec("RPOP", -2, FAST_WRITE, Keys::FIRST)
+        spec("RPOP", -2, WRITE | FAST, &[Key::Pop.at(1)])
             .syntax("key [count]")
             .summary("removes and returns the last elements, or _ if there are none")
             .parser(|args| pop(args, End::Back)),
-        spec("LMPOP", -4, WRITE, Keys::counted(1))
+        spec("LMPOP", -4, WRITE, &[Key::Pop.counted(1)])
             .syntax("numkeys key … LEFT|RIGHT [COUNT n]")
             .summary("pops from the first list that exists; returns its key and the elements, or _")
             .parser(|args| write(ListMultiPop::parse(args, 1)?)),
-        spec("LMOVE", 5, WRITE, Keys::FIRST_TWO)
+        spec("LMOVE", 5, WRITE | DENY_OOM, &[Key::Pop.at(1), Key::Insert.at(2)])
             .syntax("source destination LEFT|RIGHT LEFT|RIGHT")
             .summary("moves an element from one list to another; returns it, or _")
             .parser(|args| write(ListMove::parse(args)?)),
-        spec("RPOPLPUSH", 3, WRITE, Keys::FIRST_TWO)
-            .syntax("source destination")
-            .summary("the same as LMOVE with RIGHT LEFT")
-            .parser(|args| write(ListMove::between(args, End::Back, End::Front))),
+        spec(
+            "RPOPLPUSH",
+            3,
+            WRITE | DENY_OOM,
+            &[Key::Pop.at(1), Key::Insert.at(2)],
+        )
+        .syntax("source destination")
+        .summary("the same as LMOVE with RIGHT LEFT")
+        .parser(|args| write(ListMove::between(args, End::Back, End::Front))),
     ];
 }
 

@@ -6,31 +6,46 @@ use crate::kv::commands::collections::prelude::*;
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const SORTED_ALGEBRA: &'static [Self] = &[
-        spec("ZUNION", -3, READ, Keys::counted(1))
+        spec("ZUNION", -3, READ, &[Key::Read.counted(1)])
             .syntax("numkeys key … [WEIGHTS weight …] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]")
             .summary("returns the members that are in any of the sorted sets")
             .parser(|args| read(parse(args, Operator::Union, false)?)),
-        spec("ZINTER", -3, READ, Keys::counted(1))
+        spec("ZINTER", -3, READ, &[Key::Read.counted(1)])
             .syntax("numkeys key … [WEIGHTS weight …] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]")
             .summary("returns the members that are in all of the sorted sets")
             .parser(|args| read(parse(args, Operator::Intersection, false)?)),
-        spec("ZDIFF", -3, READ, Keys::counted(1))
+        spec("ZDIFF", -3, READ, &[Key::Read.counted(1)])
             .syntax("numkeys key … [WITHSCORES]")
             .summary("returns the members that are only in the first sorted set")
             .parser(|args| read(parse(args, Operator::Difference, false)?)),
-        spec("ZUNIONSTORE", -4, WRITE, Keys::FIRST.and_counted(2))
-            .syntax("destination numkeys key … [WEIGHTS weight …] [AGGREGATE SUM|MIN|MAX]")
-            .summary("stores the result of ZUNION; returns its size")
-            .parser(|args| store(args, Operator::Union)),
-        spec("ZINTERSTORE", -4, WRITE, Keys::FIRST.and_counted(2))
-            .syntax("destination numkeys key … [WEIGHTS weight …] [AGGREGATE SUM|MIN|MAX]")
-            .summary("stores the result of ZINTER; returns its size")
-            .parser(|args| store(args, Operator::Intersection)),
-        spec("ZDIFFSTORE", -4, WRITE, Keys::FIRST.and_counted(2))
-            .syntax("destination numkeys key …")
-            .summary("stores the result of ZDIFF; returns its size")
-            .parser(|args| store(args, Operator::Difference)),
-        spec("ZINTERCARD", -3, READ, Keys::counted(1))
+        spec(
+            "ZUNIONSTORE",
+            -4,
+            WRITE | DENY_OOM,
+            &[Key::Overwrite.at(1), Key::Read.counted(2)],
+        )
+        .syntax("destination numkeys key … [WEIGHTS weight …] [AGGREGATE SUM|MIN|MAX]")
+        .summary("stores the result of ZUNION; returns its size")
+        .parser(|args| store(args, Operator::Union)),
+        spec(
+            "ZINTERSTORE",
+            -4,
+            WRITE | DENY_OOM,
+            &[Key::Overwrite.at(1), Key::Read.counted(2)],
+        )
+        .syntax("destination numkeys key … [WEIGHTS weight …] [AGGREGATE SUM|MIN|MAX]")
+        .summary("stores the result of ZINTER; returns its size")
+        .parser(|args| store(args, Operator::Intersection)),
+        spec(
+            "ZDIFFSTORE",
+            -4,
+            WRITE | DENY_OOM,
+            &[Key::Overwrite.at(1), Key::Read.counted(2)],
+        )
+        .syntax("destination numkeys key …")
+        .summary("stores the result of ZDIFF; returns its size")
+        .parser(|args| store(args, Operator::Difference)),
+        spec("ZINTERCARD", -3, READ, &[Key::Read.counted(1)])
             .syntax("numkeys key … [LIMIT n]")
             .summary("returns the size of the intersection, counting up to n")
             .parser(|args| {

@@ -10,58 +10,58 @@ use super::collections::tables::{self, Kind};
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const SORTED_SETS: &'static [Self] = &[
-        spec("ZADD", -4, FAST_WRITE, Keys::FIRST)
+        spec("ZADD", -4, WRITE | DENY_OOM | FAST, &[Key::Update.at(1)])
             .syntax("key [NX|XX] [GT|LT] [CH] [INCR] score member …")
             .summary("sets the scores of members of a sorted set; returns the number of new members")
             .parser(|args| add(args, false)),
-        spec("ZINCRBY", 4, FAST_WRITE, Keys::FIRST)
+        spec("ZINCRBY", 4, WRITE | DENY_OOM | FAST, &[Key::Modify.at(1)])
             .syntax("key increment member")
             .summary("adds to the member's score; returns the new score")
             .parser(|args| add(args, true)),
-        spec("ZREM", -3, FAST_WRITE, Keys::FIRST)
+        spec("ZREM", -3, WRITE | FAST, &[Key::Delete.at(1)])
             .syntax("key member …")
             .summary("removes members; returns the number removed")
             .parser(|args| {
                 let (key, members) = (args.owned(1), args.rest(2));
                 write(SortedRemove { key, members })
             }),
-        spec("ZPOPMIN", -2, FAST_WRITE, Keys::FIRST)
+        spec("ZPOPMIN", -2, WRITE | FAST, &[Key::Pop.at(1)])
             .syntax("key [count]")
             .summary("removes and returns the members with the lowest scores")
             .parser(|args| pop(args, End::Front)),
-        spec("ZPOPMAX", -2, FAST_WRITE, Keys::FIRST)
+        spec("ZPOPMAX", -2, WRITE | FAST, &[Key::Pop.at(1)])
             .syntax("key [count]")
             .summary("removes and returns the members with the highest scores")
             .parser(|args| pop(args, End::Back)),
-        spec("ZMPOP", -4, WRITE, Keys::counted(1))
+        spec("ZMPOP", -4, WRITE, &[Key::Pop.counted(1)])
             .syntax("numkeys key … MIN|MAX [COUNT n]")
             .summary("pops from the first sorted set that exists; returns its key and the members, or _")
             .parser(|args| write(SortedMultiPop::parse(args, 1)?)),
-        spec("ZCARD", 2, FAST_READ, Keys::FIRST)
+        spec("ZCARD", 2, READ | FAST, &[Key::Inspect.at(1)])
             .syntax("key")
             .summary("returns the number of members")
             .parser(|args| tables::length(args, Kind::SortedSet)),
-        spec("ZSCORE", 3, FAST_READ, Keys::FIRST)
+        spec("ZSCORE", 3, READ | FAST, &[Key::Read.at(1)])
             .syntax("key member")
             .summary("returns the member's score, or _ if there is none")
             .parser(|args| tables::get(args, Kind::SortedSet)),
-        spec("ZMSCORE", -3, FAST_READ, Keys::FIRST)
+        spec("ZMSCORE", -3, READ | FAST, &[Key::Read.at(1)])
             .syntax("key member …")
             .summary("returns the scores of several members")
             .parser(|args| tables::multi_get(args, Kind::SortedSet)),
-        spec("ZRANK", -3, FAST_READ, Keys::FIRST)
+        spec("ZRANK", -3, READ | FAST, &[Key::Read.at(1)])
             .syntax("key member [WITHSCORE]")
             .summary("returns the member's index in ascending order, or _")
             .parser(|args| rank(args, End::Front)),
-        spec("ZREVRANK", -3, FAST_READ, Keys::FIRST)
+        spec("ZREVRANK", -3, READ | FAST, &[Key::Read.at(1)])
             .syntax("key member [WITHSCORE]")
             .summary("returns the member's index in descending order, or _")
             .parser(|args| rank(args, End::Back)),
-        spec("ZRANDMEMBER", -2, READ, Keys::FIRST)
+        spec("ZRANDMEMBER", -2, READ, &[Key::Read.at(1)])
             .syntax("key [count [WITHSCORES]]")
             .summary("returns random members; a negative count allows duplicates")
             .parser(|args| tables::sample(args, Kind::SortedSet)),
-        spec("ZSCAN", -3, READ, Keys::FIRST)
+        spec("ZSCAN", -3, READ, &[Key::Read.at(1)])
             .syntax("key cursor [MATCH pattern] [COUNT n]")
             .summary("returns the next cursor and a batch of members with their scores")
             .parser(|args| tables::scan(args, Kind::SortedSet)),

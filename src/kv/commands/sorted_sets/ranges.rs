@@ -6,55 +6,60 @@ use crate::kv::commands::collections::prelude::*;
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const SORTED_RANGES: &'static [Self] = &[
-        spec("ZRANGE", -4, READ, Keys::FIRST)
+        spec("ZRANGE", -4, READ, &[Key::Read.at(1)])
             .syntax("key start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES]")
             .summary("returns the members in a range of ranks, scores or names")
             .parser(|args| read(parse(args, false, None)?)),
-        spec("ZREVRANGE", -4, READ, Keys::FIRST)
+        spec("ZREVRANGE", -4, READ, &[Key::Read.at(1)])
             .syntax("key start stop [WITHSCORES]")
             .summary("the same as ZRANGE with REV")
             .parser(|args| range(args, By::Rank, End::Back)),
-        spec("ZRANGEBYSCORE", -4, READ, Keys::FIRST)
+        spec("ZRANGEBYSCORE", -4, READ, &[Key::Read.at(1)])
             .syntax("key min max [WITHSCORES] [LIMIT offset count]")
             .summary("the same as ZRANGE with BYSCORE")
             .parser(|args| range(args, By::Score, End::Front)),
-        spec("ZREVRANGEBYSCORE", -4, READ, Keys::FIRST)
+        spec("ZREVRANGEBYSCORE", -4, READ, &[Key::Read.at(1)])
             .syntax("key max min [WITHSCORES] [LIMIT offset count]")
             .summary("the same as ZRANGE with BYSCORE REV")
             .parser(|args| range(args, By::Score, End::Back)),
-        spec("ZRANGEBYLEX", -4, READ, Keys::FIRST)
+        spec("ZRANGEBYLEX", -4, READ, &[Key::Read.at(1)])
             .syntax("key min max [LIMIT offset count]")
             .summary("the same as ZRANGE with BYLEX")
             .parser(|args| range(args, By::Name, End::Front)),
-        spec("ZREVRANGEBYLEX", -4, READ, Keys::FIRST)
+        spec("ZREVRANGEBYLEX", -4, READ, &[Key::Read.at(1)])
             .syntax("key max min [LIMIT offset count]")
             .summary("the same as ZRANGE with BYLEX REV")
             .parser(|args| range(args, By::Name, End::Back)),
-        spec("ZRANGESTORE", -5, WRITE, Keys::FIRST_TWO)
-            .syntax("destination key start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count]")
-            .summary("stores the result of ZRANGE; returns its size")
-            .parser(|args| {
-                let SortedRange { key, selection, .. } = parse(args, true, None)?;
-                let to = args.owned(1);
-                write(SortedRangeStore { to, key, selection })
-            }),
-        spec("ZCOUNT", 4, FAST_READ, Keys::FIRST)
+        spec(
+            "ZRANGESTORE",
+            -5,
+            WRITE | DENY_OOM,
+            &[Key::Overwrite.at(1), Key::Read.at(2)],
+        )
+        .syntax("destination key start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count]")
+        .summary("stores the result of ZRANGE; returns its size")
+        .parser(|args| {
+            let SortedRange { key, selection, .. } = parse(args, true, None)?;
+            let to = args.owned(1);
+            write(SortedRangeStore { to, key, selection })
+        }),
+        spec("ZCOUNT", 4, READ | FAST, &[Key::Read.at(1)])
             .syntax("key min max")
             .summary("returns the number of members in a range of scores")
             .parser(|args| count(args, By::Score)),
-        spec("ZLEXCOUNT", 4, FAST_READ, Keys::FIRST)
+        spec("ZLEXCOUNT", 4, READ | FAST, &[Key::Read.at(1)])
             .syntax("key min max")
             .summary("returns the number of members in a range of names")
             .parser(|args| count(args, By::Name)),
-        spec("ZREMRANGEBYRANK", 4, WRITE, Keys::FIRST)
+        spec("ZREMRANGEBYRANK", 4, WRITE, &[Key::Delete.at(1)])
             .syntax("key start stop")
             .summary("removes the members in a range of ranks; returns their number")
             .parser(|args| remove(args, By::Rank)),
-        spec("ZREMRANGEBYSCORE", 4, WRITE, Keys::FIRST)
+        spec("ZREMRANGEBYSCORE", 4, WRITE, &[Key::Delete.at(1)])
             .syntax("key min max")
             .summary("removes the members in a range of scores; returns their number")
             .parser(|args| remove(args, By::Score)),
-        spec("ZREMRANGEBYLEX", 4, WRITE, Keys::FIRST)
+        spec("ZREMRANGEBYLEX", 4, WRITE, &[Key::Delete.at(1)])
             .syntax("key min max")
             .summary("removes the members in a range of names; returns their number")
             .parser(|args| remove(args, By::Name)),

@@ -203,9 +203,4 @@ impl Args<'_> {
             Some(ms) => Ok(ms.unsigned_abs()),
         }
     }
-
-    /// Checks the minimum arity of a subcommand, including both names.
-    pub(super) fn expect_min_len(&self, len: usize) -> Result<(), Error> {
-        self.expect_len(self.len().max(len))
-    }
 }

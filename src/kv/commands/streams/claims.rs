@@ -6,14 +6,14 @@ use crate::kv::types::stream::{DELIVERY_BYTES, Delivery, StreamEntry};
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const STREAM_CLAIMS: &'static [Self] = &[
-        spec("XCLAIM", -6, FAST_WRITE, Keys::FIRST)
+        spec("XCLAIM", -6, WRITE | FAST, &[Key::Update.at(1)])
             .syntax(
                 "key group consumer min-idle entry-id … [IDLE ms|TIME ms] [RETRYCOUNT n] [FORCE] [JUSTID] \
                  [LASTID entry-id]",
             )
             .summary("takes over idle pending entries")
             .parser(claim),
-        spec("XAUTOCLAIM", -6, FAST_WRITE, Keys::FIRST)
+        spec("XAUTOCLAIM", -6, WRITE | FAST, &[Key::Delete.at(1)])
             .syntax("key group consumer min-idle first [COUNT n] [JUSTID]")
             .summary("finds and takes over idle pending entries; returns a cursor, them, and deleted IDs")
             .parser(auto_claim),

@@ -5,25 +5,25 @@ use crate::kv::types::stream::References;
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const STREAM_DELETION: &'static [Self] = &[
-        spec("XACK", -4, FAST_WRITE, Keys::FIRST)
+        spec("XACK", -4, WRITE | FAST, &[Key::Update.at(1)])
             .syntax("key group entry-id …")
             .summary("removes entries from the group's pending list; returns the number removed")
             .parser(|args| {
                 let (key, group, ids) = (args.owned(1), args.owned(2), args.ids(3..args.len())?);
                 write(StreamAcknowledge { key, group, ids })
             }),
-        spec("XDEL", -3, FAST_WRITE, Keys::FIRST)
+        spec("XDEL", -3, WRITE | FAST, &[Key::Delete.at(1)])
             .syntax("key entry-id …")
             .summary("deletes entries of a stream; returns the number deleted")
             .parser(|args| {
                 let (key, ids) = (args.owned(1), args.ids(2..args.len())?);
                 write(StreamDelete { key, ids })
             }),
-        spec("XDELEX", -5, FAST_WRITE, Keys::FIRST)
+        spec("XDELEX", -5, WRITE | FAST, &[Key::Delete.at(1)])
             .syntax("key [KEEPREF|DELREF|ACKED] IDS n entry-id …")
             .summary("deletes entries; returns for each 1, -1 if it is absent, or 2 if a group needs it")
             .parser(|args| delete_each(args, None)),
-        spec("XACKDEL", -6, FAST_WRITE, Keys::FIRST)
+        spec("XACKDEL", -6, WRITE | FAST, &[Key::UpdateAndDelete.at(1)])
             .syntax("key group [KEEPREF|DELREF|ACKED] IDS n entry-id …")
             .summary("acknowledges pending entries and deletes them like XDELEX")
             .parser(|args| delete_each(args, Some(args.owned(2)))),

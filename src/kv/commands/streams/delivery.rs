@@ -11,15 +11,11 @@ use crate::kv::types::stream::{DELIVERY_BYTES, NAME_MAX_BYTES, StreamEntry};
 use crate::kv::{Blocking, Consumption, FeatureLevel, Pool, Statement};
 
 impl<A: Parsed> CommandSpec<A> {
-    pub(in crate::kv::commands) const STREAM_DELIVERY: &'static [Self] = &[spec(
-        "XREADGROUP",
-        -7,
-        &[Flag::Write, Flag::Blocking],
-        Keys::after_streams(4),
-    )
-    .syntax("GROUP group consumer [COUNT n] [BLOCK ms] [NOACK] STREAMS key … entry-id …")
-    .summary("delivers new entries for >, or else the consumer's pending ones")
-    .parser(parse)];
+    pub(in crate::kv::commands) const STREAM_DELIVERY: &'static [Self] =
+        &[spec("XREADGROUP", -7, WRITE | BLOCKING, &[Key::Read.streams(4)])
+            .syntax("GROUP group consumer [COUNT n] [BLOCK ms] [NOACK] STREAMS key … entry-id …")
+            .summary("delivers new entries for >, or else the consumer's pending ones")
+            .parser(parse)];
 }
 
 operations! {

@@ -7,18 +7,18 @@ use crate::kv::types::stream::{Counters, NODE_MAX_ENTRIES, STREAM_BYTES, Trim};
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const STREAM_ENTRIES: &'static [Self] = &[
-        spec("XADD", -5, FAST_WRITE, Keys::FIRST)
+        spec("XADD", -5, WRITE | DENY_OOM | FAST, &[Key::Update.at(1)])
             .syntax(
                 "key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [MAXLEN|MINID [=|~] threshold [LIMIT n]] *|entry-id \
                  field value …",
             )
             .summary("appends an entry; returns its ID")
             .parser(add),
-        spec("XTRIM", -4, WRITE, Keys::FIRST)
+        spec("XTRIM", -4, WRITE, &[Key::Delete.at(1)])
             .syntax("key MAXLEN|MINID [=|~] threshold [LIMIT n] [KEEPREF|DELREF|ACKED]")
             .summary("removes the oldest entries of a stream; returns the number removed")
             .parser(trim),
-        spec("XSETID", -3, FAST_WRITE, Keys::FIRST)
+        spec("XSETID", -3, WRITE | DENY_OOM | FAST, &[Key::Update.at(1)])
             .syntax("key last-id [ENTRIESADDED n] [MAXDELETEDID entry-id]")
             .summary("sets the ID that a stream's next entry must exceed")
             .parser(set_id),

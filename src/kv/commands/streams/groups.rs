@@ -7,41 +7,44 @@ use crate::kv::types::stream::{CONSUMER_BYTES, Consumer, GROUP_BYTES, STREAM_BYT
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const STREAM_GROUPS: &'static [Self] =
-        &[spec("XGROUP", -2, WRITE, Keys::new(2, 2, 1))
+        &[spec("XGROUP", -2, WRITE, &[Key::Modify.at(2)])
             .syntax("CREATE|SETID|DESTROY|CREATECONSUMER|DELCONSUMER|HELP")
             .summary("manages the consumer groups of a stream")
-            .subcommands(SUBCOMMANDS)
-            .parser(parse)];
-}
+            .subcommands(Self::XGROUP_SUBCOMMANDS)];
 
-const SUBCOMMANDS: &[Subcommand] = &[
-    Subcommand(
-        "CREATE",
-        "key group entry-id|$ [MKSTREAM] [ENTRIESREAD n]",
-        "creates a group that delivers the entries after the ID, or only new ones",
-    ),
-    Subcommand(
-        "SETID",
-        "key group entry-id|$ [ENTRIESREAD n]",
-        "sets the ID after which the group delivers entries",
-    ),
-    Subcommand(
-        "DESTROY",
-        "key group",
-        "removes the group; returns 1 if it existed, otherwise 0",
-    ),
-    Subcommand(
-        "CREATECONSUMER",
-        "key group consumer",
-        "adds a consumer; returns 1 if it is new, otherwise 0",
-    ),
-    Subcommand(
-        "DELCONSUMER",
-        "key group consumer",
-        "removes the consumer and its pending entries; returns their number",
-    ),
-    Subcommand("HELP", "", "lists the subcommands"),
-];
+    const XGROUP_SUBCOMMANDS: &'static [Self] = &[
+        spec("CREATE", -5, DENY_OOM, &[Key::Insert.at(2)])
+            .syntax("key group entry-id|$ [MKSTREAM] [ENTRIESREAD n]")
+            .summary("creates a group that delivers the entries after the ID, or only new ones")
+            .parser(create),
+        spec("SETID", -5, NO_FLAGS, &[Key::Update.at(2)])
+            .syntax("key group entry-id|$ [ENTRIESREAD n]")
+            .summary("sets the ID after which the group delivers entries")
+            .parser(set_id),
+        spec("DESTROY", 4, NO_FLAGS, &[Key::Delete.at(2)])
+            .syntax("key group")
+            .summary("removes the group; returns 1 if it existed, otherwise 0")
+            .parser(|args| {
+                let [key, group] = [2, 3].map(|at| args.owned(at));
+                write(GroupDestroy { key, group })
+            }),
+        spec("CREATECONSUMER", 5, DENY_OOM, &[Key::Insert.at(2)])
+            .syntax("key group consumer")
+            .summary("adds a consumer; returns 1 if it is new, otherwise 0")
+            .parser(|args| {
+                let [key, group, consumer] = [2, 3, 4].map(|at| args.owned(at));
+                write(ConsumerCreate { key, group, consumer })
+            }),
+        spec("DELCONSUMER", 5, NO_FLAGS, &[Key::Delete.at(2)])
+            .syntax("key group consumer")
+            .summary("removes the consumer and its pending entries; returns their number")
+            .parser(|args| {
+                let [key, group, consumer] = [2, 3, 4].map(|at| args.owned(at));
+                write(ConsumerDelete { key, group, consumer })
+            }),
+        Self::HELP,
+    ];
+}
 
 operations! {
     writes {
@@ -59,43 +62,29 @@ operations! {
     reads {}
 }
 
-fn parse<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
-    let [key, group, consumer] = [2, 3, 4].map(|at| args.owned(at));
-    let is_at_end = args.bytes(4) == b"$";
-    match args.bytes(1).to_ascii_uppercase().as_slice() {
-        b"CREATE" => {
-            let (entries_read, creates_stream) = options(args, true)?;
-            write(GroupCreate {
-                key,
-                group,
-                last_id: (!is_at_end).then(|| args.id(4)).transpose()?,
-                entries_read,
-                creates_stream,
-            })
-        }
-        b"SETID" => {
-            let (entries_read, _) = options(args, false)?;
-            write(GroupSetId {
-                key,
-                group,
-                last_id: (!is_at_end).then(|| args.id_or_end(4, 0)).transpose()?,
-                entries_read,
-            })
-        }
-        b"DESTROY" => args
-            .expect_len(4)
-            .and_then(|()| write(GroupDestroy { key, group })),
-        b"CREATECONSUMER" => {
-            (args.expect_len(5)).and_then(|()| write(ConsumerCreate { key, group, consumer }))
-        }
-        b"DELCONSUMER" => (args.expect_len(5)).and_then(|()| write(ConsumerDelete { key, group, consumer })),
-        _ => Err(args.unknown_subcommand()),
-    }
+fn create<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
+    let (entries_read, creates_stream) = options(args, true)?;
+    write(GroupCreate {
+        key: args.owned(2),
+        group: args.owned(3),
+        last_id: (!args.is(4, "$")).then(|| args.id(4)).transpose()?,
+        entries_read,
+        creates_stream,
+    })
+}
+
+fn set_id<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
+    let (entries_read, _) = options(args, false)?;
+    write(GroupSetId {
+        key: args.owned(2),
+        group: args.owned(3),
+        last_id: (!args.is(4, "$")).then(|| args.id_or_end(4, 0)).transpose()?,
+        entries_read,
+    })
 }
 
 /// Parses `ENTRIESREAD`, and for a new group `MKSTREAM`.
 fn options(args: &Args<'_>, is_new: bool) -> Result<(Option<u64>, bool), Error> {
-    args.expect_min_len(5)?;
     let (mut entries_read, mut creates_stream, mut at) = (None, false, 5);
     while at < args.len() {
         if is_new && args.is(at, "MKSTREAM") {

@@ -8,27 +8,30 @@ use crate::kv::types::stream::{Consumer, Delivery};
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const STREAM_INFO: &'static [Self] =
-        &[spec("XINFO", -2, READ, Keys::new(2, 2, 1))
+        &[spec("XINFO", -2, READ, &[Key::Read.at(2)])
             .syntax("STREAM|GROUPS|CONSUMERS|HELP")
             .summary("describes a stream, its groups or their consumers")
-            .subcommands(SUBCOMMANDS)
-            .parser(parse)];
-}
+            .subcommands(Self::XINFO_SUBCOMMANDS)];
 
-const SUBCOMMANDS: &[Subcommand] = &[
-    Subcommand(
-        "STREAM",
-        "key [FULL [COUNT n]]",
-        "returns the stream's length and IDs; FULL adds entries, groups and pending lists",
-    ),
-    Subcommand("GROUPS", "key", "returns the position and the lag of each group"),
-    Subcommand(
-        "CONSUMERS",
-        "key group",
-        "returns the number of pending entries and the idle times of each consumer",
-    ),
-    Subcommand("HELP", "", "lists the subcommands"),
-];
+    const XINFO_SUBCOMMANDS: &'static [Self] = &[
+        spec("STREAM", -3, NO_FLAGS, &[Key::Read.at(2)])
+            .syntax("key [FULL [COUNT n]]")
+            .summary("returns the stream's length and IDs; FULL adds entries, groups and pending lists")
+            .parser(parse_stream),
+        spec("GROUPS", 3, NO_FLAGS, &[Key::Read.at(2)])
+            .syntax("key")
+            .summary("returns the position and the lag of each group")
+            .parser(|args| read(GroupsInfo { key: args.owned(2) })),
+        spec("CONSUMERS", 4, NO_FLAGS, &[Key::Read.at(2)])
+            .syntax("key group")
+            .summary("returns the number of pending entries and the idle times of each consumer")
+            .parser(|args| {
+                let [key, group] = [2, 3].map(|at| args.owned(at));
+                read(ConsumersInfo { key, group })
+            }),
+        Self::HELP,
+    ];
+}
 
 operations! {
     writes {}
@@ -45,28 +48,18 @@ const ALL_IDS: RangeInclusive<StreamId> = StreamId::ZERO..=StreamId::MAX;
 
 type Fields = Vec<(&'static str, Reply)>;
 
-fn parse<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
-    let (key, group) = (args.owned(2), args.owned(3));
-    match args.bytes(1).to_ascii_uppercase().as_slice() {
-        b"STREAM" => {
-            args.expect_min_len(3)?;
-            let count = match args.len() {
-                3 => None,
-                4 if args.is(3, "FULL") => Some(DEFAULT_COUNT),
-                6 if args.is(3, "FULL") && args.is(4, "COUNT") => Some(match args.integer(5)? {
-                    0 => u64::MAX,
-                    count => count.try_into().unwrap_or(DEFAULT_COUNT),
-                }),
-                _ => return Err(args.subcommand_syntax()),
-            };
-            read(StreamInfo { key, count })
-        }
-        b"GROUPS" => args.expect_len(3).and_then(|()| read(GroupsInfo { key })),
-        b"CONSUMERS" => args
-            .expect_len(4)
-            .and_then(|()| read(ConsumersInfo { key, group })),
-        _ => Err(args.unknown_subcommand()),
-    }
+fn parse_stream<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
+    let count = match args.len() {
+        3 => None,
+        4 if args.is(3, "FULL") => Some(DEFAULT_COUNT),
+        6 if args.is(3, "FULL") && args.is(4, "COUNT") => Some(match args.integer(5)? {
+            0 => u64::MAX,
+            count => count.try_into().unwrap_or(DEFAULT_COUNT),
+        }),
+        _ => return Err(args.subcommand_syntax()),
+    };
+    let key = args.owned(2);
+    read(StreamInfo { key, count })
 }
 
 fn map(fields: Fields, budget: &mut Budget) -> Result<Reply, Error> {

@@ -5,7 +5,7 @@ use crate::kv::types::stream::Delivery;
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const STREAM_PENDING: &'static [Self] =
-        &[spec("XPENDING", -3, READ, Keys::FIRST)
+        &[spec("XPENDING", -3, READ, &[Key::Read.at(1)])
             .syntax("key group [[IDLE ms] first last count [consumer]]")
             .summary(
                 "summarizes a group's pending entries, or lists their consumers, idle times and deliveries",

@@ -11,19 +11,19 @@ use crate::kv::{Blocking, Consumption, Shape, Statement};
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const STREAM_READS: &'static [Self] = &[
-        spec("XLEN", 2, FAST_READ, Keys::FIRST)
+        spec("XLEN", 2, READ | FAST, &[Key::Inspect.at(1)])
             .syntax("key")
             .summary("returns the number of entries in a stream")
             .parser(|args| read(StreamLength { key: args.owned(1) })),
-        spec("XRANGE", -4, READ, Keys::FIRST)
+        spec("XRANGE", -4, READ, &[Key::Read.at(1)])
             .syntax("key first last [COUNT n]")
             .summary("returns the entries in a range of IDs; - and + are the ends, and ( excludes an ID")
             .parser(|args| range(args, End::Front)),
-        spec("XREVRANGE", -4, READ, Keys::FIRST)
+        spec("XREVRANGE", -4, READ, &[Key::Read.at(1)])
             .syntax("key last first [COUNT n]")
             .summary("like XRANGE, from the newest entry to the oldest")
             .parser(|args| range(args, End::Back)),
-        spec("XREAD", -4, &[Flag::Read, Flag::Blocking], Keys::after_streams(1))
+        spec("XREAD", -4, READ | BLOCKING, &[Key::Read.streams(1)])
             .syntax("[COUNT n] [BLOCK ms] STREAMS key … entry-id …")
             .summary("returns the entries after each ID, or waits for one; $ means new entries, and + the last one")
             .parser(read_streams),

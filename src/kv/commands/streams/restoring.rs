@@ -8,7 +8,7 @@ use crate::kv::types::stream::{CONSUMER_BYTES, DELIVERY_BYTES};
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const STREAM_RESTORING: &'static [Self] =
-        &[spec("XRESTORE", -6, WRITE, Keys::FIRST)
+        &[spec("XRESTORE", -6, WRITE, &[Key::Modify.at(1)])
             .syntax(
                 "key group CONSUMER name seen-ms [active-ms]|PENDING entry-id consumer delivered-ms count",
             )

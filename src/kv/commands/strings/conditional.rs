@@ -12,15 +12,16 @@ const DIGEST_LEN: usize = 16;
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const CONDITIONAL: &'static [Self] = &[
-        spec("MSETEX", -4, WRITE, Keys::counted(1))
+        spec("MSETEX", -4, WRITE | DENY_OOM, &[Key::Overwrite.counted_pairs(1)])
             .syntax("numkeys key value … [NX|XX] [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL]")
             .summary("sets several keys with one expiry; returns 1, or 0 if the condition fails")
             .parser(multi_set),
-        spec("DELEX", -2, FAST_WRITE, Keys::FIRST)
+        spec("DELEX", -2, WRITE | FAST, &[Key::Delete.at(1)])
+            .denied_with(&["DEL"])
             .syntax("key [IFEQ old|IFNE old|IFDEQ digest|IFDNE digest]")
             .summary("deletes the key if the condition holds; returns 1 if it was deleted, otherwise 0")
             .parser(delete),
-        spec("DIGEST", 2, FAST_READ, Keys::FIRST)
+        spec("DIGEST", 2, READ | FAST, &[Key::Read.at(1)])
             .syntax("key")
             .summary("returns a hash of the value for IFDEQ and IFDNE, or _")
             .parser(|args| read(Digest { key: args.owned(1) })),

@@ -5,19 +5,19 @@ use crate::kv::types::decimal::{Decimal, DecimalError};
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const COUNTERS: &'static [Self] = &[
-        spec("INCR", 2, FAST_WRITE, Keys::FIRST)
+        spec("INCR", 2, WRITE | DENY_OOM | FAST, &[Key::Modify.at(1)])
             .syntax("key")
             .summary("adds 1; returns the new value")
             .parser(|args| Ok(increment(args, 1))),
-        spec("DECR", 2, FAST_WRITE, Keys::FIRST)
+        spec("DECR", 2, WRITE | DENY_OOM | FAST, &[Key::Modify.at(1)])
             .syntax("key")
             .summary("subtracts 1; returns the new value")
             .parser(|args| Ok(increment(args, -1))),
-        spec("INCRBY", 3, FAST_WRITE, Keys::FIRST)
+        spec("INCRBY", 3, WRITE | DENY_OOM | FAST, &[Key::Modify.at(1)])
             .syntax("key n")
             .summary("adds n; returns the new value")
             .parser(|args| Ok(increment(args, args.integer(2)?))),
-        spec("DECRBY", 3, FAST_WRITE, Keys::FIRST)
+        spec("DECRBY", 3, WRITE | DENY_OOM | FAST, &[Key::Modify.at(1)])
             .syntax("key n")
             .summary("subtracts n; returns the new value")
             .parser(|args| {
@@ -27,7 +27,7 @@ impl<A: Parsed> CommandSpec<A> {
                     .ok_or_else(|| err("decrement would overflow"))?;
                 Ok(increment(args, by))
             }),
-        spec("INCRBYFLOAT", 3, FAST_WRITE, Keys::FIRST)
+        spec("INCRBYFLOAT", 3, WRITE | DENY_OOM | FAST, &[Key::Modify.at(1)])
             .syntax("key number")
             .summary("adds a decimal number, exact to 17 decimal places; returns the new value")
             .parser(|args| {

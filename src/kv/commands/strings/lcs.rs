@@ -12,10 +12,11 @@ const WORD_BITS: usize = u64::BITS as usize;
 const BYTE_VALUES: usize = 256;
 
 impl<A: Parsed> CommandSpec<A> {
-    pub(in crate::kv::commands) const LCS: &'static [Self] = &[spec("LCS", -3, READ, Keys::FIRST_TWO)
-        .syntax("key key [LEN] [IDX] [MINMATCHLEN n] [WITHMATCHLEN]")
-        .summary("returns the longest common subsequence of two values, its length, or its positions")
-        .parser(parse)];
+    pub(in crate::kv::commands) const LCS: &'static [Self] =
+        &[spec("LCS", -3, READ, &[Key::Read.range(1, 1, 1)])
+            .syntax("key key [LEN] [IDX] [MINMATCHLEN n] [WITHMATCHLEN]")
+            .summary("returns the longest common subsequence of two values, its length, or its positions")
+            .parser(parse)];
 }
 
 operations! {

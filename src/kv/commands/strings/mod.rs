@@ -15,69 +15,82 @@ use crate::kv::{Condition, FeatureLevel, SetAnswer, SetExpiry};
 
 impl<A: Parsed> CommandSpec<A> {
     pub(super) const STRINGS: &'static [Self] = &[
-        spec("GET", 2, FAST_READ, Keys::FIRST)
+        spec("GET", 2, READ | FAST, &[Key::Read.at(1)])
             .syntax("key")
             .summary("returns the key's value, or _ if there is none")
             .parser(|args| Ok(A::query(Query::Get(args.owned(1))))),
-        spec("MGET", -2, FAST_READ, Keys::ALL)
+        spec("MGET", -2, READ | FAST, &[Key::Read.rest(1)])
             .syntax("key …")
             .summary("returns the values of several keys, read atomically")
             .parser(|args| Ok(A::query(Query::MultiGet(args.rest(1))))),
-        spec("STRLEN", 2, FAST_READ, Keys::FIRST)
+        spec("STRLEN", 2, READ | FAST, &[Key::Inspect.at(1)])
             .syntax("key")
             .summary("returns the value's length in bytes, or 0 if there is no such key")
             .parser(|args| Ok(A::query(Query::Length(args.owned(1))))),
-        spec("GETRANGE", 4, READ, Keys::FIRST)
+        spec("GETRANGE", 4, READ, &[Key::Read.at(1)])
             .syntax("key start end")
             .summary("returns a substring of the value, both ends included; -1 is the last byte")
             .parser(get_range),
-        spec("SUBSTR", 4, READ, Keys::FIRST)
+        spec("SUBSTR", 4, READ, &[Key::Read.at(1)])
             .syntax("key start end")
             .summary("the same as GETRANGE")
             .parser(get_range),
-        spec("SET", -3, WRITE, Keys::FIRST)
+        spec("SET", -3, WRITE | DENY_OOM, &[Key::Variable.at(1)])
+            .key_finder(set_keys)
             .syntax(
                 "key value [NX|XX|IFEQ old|IFNE old|IFDEQ digest|IFDNE digest|IFREV n] \
                  [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL|LEASE id] [GET]",
             )
             .summary("returns +OK, or _ if not set")
             .parser(set),
-        spec("SETNX", 3, FAST_WRITE, Keys::FIRST)
+        spec("SETNX", 3, WRITE | DENY_OOM | FAST, &[Key::Create.at(1)])
             .syntax("key value")
             .summary("sets the key if it is absent; returns 1 if it was set, otherwise 0")
             .parser(|args| set_variant(args, Condition::IfAbsent, SetAnswer::Count)),
-        spec("SETEX", 4, WRITE, Keys::FIRST)
+        spec("SETEX", 4, WRITE | DENY_OOM, &[Key::Overwrite.at(1)])
             .syntax("key seconds value")
             .summary("sets the key with a TTL in seconds")
             .parser(|args| set_with_expiry(args, b"EX")),
-        spec("PSETEX", 4, WRITE, Keys::FIRST)
+        spec("PSETEX", 4, WRITE | DENY_OOM, &[Key::Overwrite.at(1)])
             .syntax("key milliseconds value")
             .summary("sets the key with a TTL in milliseconds")
             .parser(|args| set_with_expiry(args, b"PX")),
-        spec("GETSET", 3, FAST_WRITE, Keys::FIRST)
+        spec("GETSET", 3, WRITE | DENY_OOM | FAST, &[Key::Modify.at(1)])
             .syntax("key value")
             .summary("sets the key; returns the old value, or _")
             .parser(|args| set_variant(args, Condition::Always, SetAnswer::OldValue)),
-        spec("MSET", -3, WRITE, Keys::PAIRS)
+        spec("MSET", -3, WRITE | DENY_OOM, &[Key::Overwrite.range(1, -1, 2)])
             .syntax("key value …")
             .summary("sets several keys atomically")
             .parser(|args| Ok(A::write(Command::MultiSet { pairs: pairs(args)? }))),
-        spec("MSETNX", -3, WRITE, Keys::PAIRS)
+        spec("MSETNX", -3, WRITE | DENY_OOM, &[Key::Create.range(1, -1, 2)])
             .syntax("key value …")
             .summary("sets several keys if none of them exists; returns 1 if they were set, otherwise 0")
             .parser(|args| Ok(A::write(Command::MultiSetIfAbsent { pairs: pairs(args)? }))),
-        spec("APPEND", 3, FAST_WRITE, Keys::FIRST)
+        spec("APPEND", 3, WRITE | DENY_OOM | FAST, &[Key::Insert.at(1)])
             .syntax("key value")
             .summary("appends to the value; returns the new length")
             .parser(|args| {
                 let (key, value) = (args.owned(1), args.owned(2));
                 Ok(A::write(Command::Append { key, value }))
             }),
-        spec("SETRANGE", 4, WRITE, Keys::FIRST)
+        spec("SETRANGE", 4, WRITE | DENY_OOM, &[Key::Update.at(1)])
             .syntax("key offset value")
             .summary("overwrites part of the value, padding with zero bytes; returns the new length")
             .parser(set_range),
     ];
+}
+
+fn set_keys(argv: &Argv) -> Vec<(usize, Key)> {
+    let returns_value = (3..argv.len()).any(|at| argv.is(at, "GET"));
+    vec![(
+        1,
+        if returns_value {
+            Key::Modify
+        } else {
+            Key::Overwrite
+        },
+    )]
 }
 
 operations! {

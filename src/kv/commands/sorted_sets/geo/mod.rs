@@ -8,19 +8,19 @@ use crate::kv::types::geohash::Point;
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const GEO: &'static [Self] = &[
-        spec("GEOADD", -5, WRITE, Keys::FIRST)
+        spec("GEOADD", -5, WRITE | DENY_OOM, &[Key::Update.at(1)])
             .syntax("key [NX|XX] [CH] longitude latitude member …")
             .summary("sets the positions of members of a sorted set; returns the number of new members")
             .parser(add),
-        spec("GEOPOS", -2, READ, Keys::FIRST)
+        spec("GEOPOS", -2, READ, &[Key::Read.at(1)])
             .syntax("key [member …]")
             .summary("returns the longitude and latitude of each member, or _")
             .parser(|args| positions(args, false)),
-        spec("GEOHASH", -2, READ, Keys::FIRST)
+        spec("GEOHASH", -2, READ, &[Key::Read.at(1)])
             .syntax("key [member …]")
             .summary("returns the standard geohash of each member, or _")
             .parser(|args| positions(args, true)),
-        spec("GEODIST", -4, READ, Keys::FIRST)
+        spec("GEODIST", -4, READ, &[Key::Read.at(1)])
             .syntax("key member member [M|KM|FT|MI]")
             .summary("returns the distance between two members, or _")
             .parser(distance),

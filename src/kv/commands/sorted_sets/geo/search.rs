@@ -1,6 +1,7 @@
 //! `GEOSEARCH` and its older forms: the members within a circle or a box.
 
 use super::{Unit, coordinates, point, position_of, position_reply};
+use crate::kv::KeySpec;
 use crate::kv::commands::collections::prelude::*;
 use crate::kv::commands::sorted_sets::build;
 use crate::kv::types::geohash::{Area, Point};
@@ -10,14 +11,14 @@ const MEMBER_WORK: usize = 192;
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const GEO_SEARCHES: &'static [Self] = &[
-        spec("GEOSEARCH", -7, READ, Keys::FIRST)
+        spec("GEOSEARCH", -7, READ, &[Key::Read.at(1)])
             .syntax(
                 "key FROMMEMBER member|FROMLONLAT lon lat BYRADIUS r unit|BYBOX w h unit [ASC|DESC] [COUNT n [ANY]] \
                  [WITHCOORD] [WITHDIST] [WITHHASH]",
             )
             .summary("finds members")
             .parser(|args| Request::default().finish(args, Form::Search, 2)),
-        spec("GEOSEARCHSTORE", -8, WRITE, Keys::FIRST_TWO)
+        spec("GEOSEARCHSTORE", -8, WRITE | DENY_OOM, &[Key::Overwrite.at(1), Key::Read.at(2)])
             .syntax(
                 "destination key FROMMEMBER member|FROMLONLAT lon lat BYRADIUS r unit|BYBOX w h unit [ASC|DESC] \
                  [COUNT n [ANY]] [STOREDIST]",
@@ -27,29 +28,38 @@ impl<A: Parsed> CommandSpec<A> {
                 let to = Some(args.owned(1));
                 Request { to, ..Request::default() }.finish(args, Form::SearchStore, 3)
             }),
-        spec("GEORADIUS", -6, WRITE, Keys::FIRST)
+        spec("GEORADIUS", -6, WRITE | DENY_OOM, &radius_keys(6))
             .syntax(
                 "key lon lat radius unit [ASC|DESC] [COUNT n [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH] \
                  [STORE key|STOREDIST key]",
             )
             .summary("an older form of GEOSEARCH")
             .parser(|args| around_point(args, Form::Radius)),
-        spec("GEORADIUS_RO", -6, READ, Keys::FIRST)
+        spec("GEORADIUS_RO", -6, READ, &[Key::Read.at(1)])
             .syntax("key lon lat radius unit [ASC|DESC] [COUNT n [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]")
             .summary("like GEORADIUS, without STORE")
             .parser(|args| around_point(args, Form::RadiusReadOnly)),
-        spec("GEORADIUSBYMEMBER", -5, WRITE, Keys::FIRST)
+        spec("GEORADIUSBYMEMBER", -5, WRITE | DENY_OOM, &radius_keys(5))
             .syntax(
                 "key member radius unit [ASC|DESC] [COUNT n [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH] \
                  [STORE key|STOREDIST key]",
             )
             .summary("an older form of GEOSEARCH")
             .parser(|args| around_member(args, Form::Radius)),
-        spec("GEORADIUSBYMEMBER_RO", -5, READ, Keys::FIRST)
+        spec("GEORADIUSBYMEMBER_RO", -5, READ, &[Key::Read.at(1)])
             .syntax("key member radius unit [ASC|DESC] [COUNT n [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]")
             .summary("like GEORADIUSBYMEMBER, without STORE")
             .parser(|args| around_member(args, Form::RadiusReadOnly)),
     ];
+}
+
+/// The keys of a command whose options start at this index.
+const fn radius_keys(options_at: usize) -> [KeySpec; 3] {
+    [
+        Key::Read.at(1),
+        Key::Overwrite.after("STORE", options_at),
+        Key::Overwrite.after("STOREDIST", options_at),
+    ]
 }
 
 operations! {
