@@ -666,8 +666,8 @@ fn wrong_users_are_named() {
             "auth.users[1].commands[1]: found \"get\"",
         ),
         (
-            user(", commands = [\"+get\", \"-ping\"]"),
-            "commands[2]: found \"-ping\", expected + or -",
+            user(", commands = [\"+get\", \"-nosuch\"]"),
+            "commands[2]: found \"-nosuch\", expected + or -",
         ),
         (
             user(", databases = [1, 1024]"),

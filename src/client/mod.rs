@@ -30,7 +30,7 @@ mod testing;
 pub(crate) use acl::auth::LimitsByUser;
 pub use acl::auth::User;
 pub use acl::password::PasswordHash;
-pub use acl::permissions::Rule;
+pub use acl::rule::Rule;
 pub(crate) use census::{STANDALONE_NODE_ID_MAX, serve_census};
 pub(crate) use commands::login::DEFAULT_USER;
 pub(crate) use commands::secrets::has_secret;

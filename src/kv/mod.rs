@@ -81,7 +81,7 @@ pub(crate) use commands::redelivery::{GetRedeliverKeys, ReturnOverdue, SetRedeli
 pub(crate) use commands::spec::{CommandInfo, CommandSpec, Parsed, spec, subcommand};
 pub(crate) use commands::streams::entries::SetNodeEntries;
 pub(crate) use commands::strings::slice;
-pub(crate) use commands::users::{DeleteUsers, SetUser};
+pub(crate) use commands::users::{DeleteUsers, SetUser, SetUserV4};
 pub(crate) use commands::waiters::{AcceptOffer, Arrival, UpdateWaiters, WaiterChanges};
 pub(crate) use commands::{KeyListing, RangeRead, ScanStep, flag, specs};
 pub(crate) use keyspace::notify::{EventFilter, Message};
@@ -89,7 +89,7 @@ pub(crate) use keyspace::number::{DATABASES_DEFAULT, DATABASES_MAX, DbIndex};
 pub(crate) use ops::Expansion;
 pub(crate) use ops::blocking::{Blocking, Consumption, Pool};
 pub(crate) use ops::budget::Budget;
-pub(crate) use ops::grants::Grants;
+pub(crate) use ops::grants::{Grants, KeyAccess};
 pub(crate) use ops::reserved::key_in_channel;
 pub(crate) use ops::scope::Scope;
 pub(crate) use ops::script::{Reporting, ScriptAction, ScriptRequest};

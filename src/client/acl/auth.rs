@@ -14,8 +14,10 @@ use tokio::time::Instant;
 use crate::kv::{self, Argv, Code, DbIndex, Error, Store, StoredUser, StoredUsers};
 use crate::node::Delivery;
 
+use super::key_patterns;
 use super::password::PasswordHash;
-use super::permissions::{Permissions, Rights, Rule};
+use super::permissions::{Permissions, Rights};
+use super::rule::Rule;
 use super::verifier::{self, Verifier};
 use crate::base::lock;
 use crate::client::commands::login::{DEFAULT_USER, Login, Password};
@@ -126,6 +128,7 @@ impl Users {
             let limits = limits.get(&user.name).cloned().unwrap_or_default();
             let rights = Rights {
                 keys: user.keys,
+                partial_keys: Vec::new(),
                 channels: limits.channels,
                 databases: limits.databases,
                 commands: user.commands,
@@ -325,8 +328,10 @@ fn rights_of(user: &StoredUser) -> Rights {
         None if rule.starts_with(b"-@") => Rule::parse("-@all"),
         parsed => parsed,
     };
+    let (keys, partial_keys) = key_patterns::split(&user.keys);
     Rights {
-        keys: user.keys.iter().map(text).collect(),
+        keys,
+        partial_keys,
         channels: Some(user.channels.iter().map(text).collect()),
         databases: (!user.databases.is_empty()).then(|| user.databases.iter().copied().collect()),
         commands: user.commands.iter().filter_map(rule).collect(),

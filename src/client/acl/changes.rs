@@ -4,16 +4,14 @@ use bytes::Bytes;
 use sha2::{Digest, Sha256};
 
 use super::auth::Users;
+use super::key_patterns;
 use super::password::PasswordHash;
-use super::permissions::Rule;
+use super::rule::Rule;
 use crate::base::escape::excerpt;
 use crate::client::commands::administration::UserChange;
 use crate::client::commands::err;
 use crate::client::commands::login::DEFAULT_USER;
-use crate::kv::{DbIndex, DeleteUsers, Error, Mutation, SetUser, UserRule};
-
-const ONE_ACCESS: &str =
-    "a key pattern applies to both reads and writes: use '~', and deny '@read' or '@write'";
+use crate::kv::{DbIndex, DeleteUsers, Error, KeyAccess, Mutation, SetUser, SetUserV4, UserRule};
 
 impl Users {
     /// Validates a change, and returns its write.
@@ -34,7 +32,11 @@ impl Users {
                     ));
                 }
                 let name = Bytes::copy_from_slice(name);
-                Ok(SetUser { name, rules }.into())
+                let change = SetUser { name, rules };
+                Ok(match change.rules.iter().any(needs_level_4) {
+                    true => SetUserV4 { change }.into(),
+                    false => change.into(),
+                })
             }
             UserChange::Delete(names) => {
                 // A stored user that the configuration hides can be deleted.
@@ -96,12 +98,7 @@ fn parse_rule(text: &[u8]) -> Result<Vec<UserRule>, &'static str> {
         [b'!', hash @ ..] => UserRule::RemovePassword(parse_hash(hash)?),
         [b'~', pattern @ ..] => UserRule::Key(parse_pattern(pattern)?),
         [b'&', pattern @ ..] => UserRule::Channel(parse_pattern(pattern)?),
-        [b'%', rest @ ..] => match rest.split_at_checked(3) {
-            Some((access, pattern)) if matches!(&*access.to_ascii_uppercase(), b"RW~" | b"WR~") => {
-                UserRule::Key(parse_pattern(pattern)?)
-            }
-            _ => return Err(ONE_ACCESS),
-        },
+        [b'%', rest @ ..] => parse_key(rest)?,
         [b'+' | b'-', ..] => parse_command(text)?,
         [b'(', ..] => return Err("selectors are not supported: create another user"),
         _ => return parse_keyword(&text.to_ascii_lowercase()),
@@ -144,13 +141,39 @@ fn parse_keyword(keyword: &[u8]) -> Result<Vec<UserRule>, &'static str> {
 }
 
 fn parse_command(text: &[u8]) -> Result<UserRule, &'static str> {
-    let parse = |text: &[u8]| std::str::from_utf8(text).ok().and_then(Rule::parse);
-    let allowing = [&b"+"[..], text.get(1..).unwrap_or_default()].concat();
-    match parse(text) {
+    match std::str::from_utf8(text).ok().and_then(Rule::parse) {
         Some(rule) => Ok(UserRule::Command(rule.to_string().into())),
-        None if text.contains(&b'|') => Err("rules for subcommands are not supported"),
-        None if parse(&allowing).is_some() => Err("this cannot be denied, because every user may run it"),
+        None if text.to_ascii_lowercase().starts_with(b"+select|") => {
+            Err("use 'db=' to allow only some databases")
+        }
         None => Err("Unknown command or category name in ACL"),
+    }
+}
+
+/// Parses what follows `%`.
+fn parse_key(text: &[u8]) -> Result<UserRule, &'static str> {
+    let mut parts = text.splitn(2, |byte| *byte == b'~');
+    let letters = parts.next().unwrap_or_default().to_ascii_uppercase();
+    let (access, pattern) = match (letters.as_slice(), parts.next()) {
+        (b"R", Some(pattern)) => (KeyAccess::READ, pattern),
+        (b"W", Some(pattern)) => (KeyAccess::WRITE, pattern),
+        (b"RW" | b"WR", Some(pattern)) => (KeyAccess::BOTH, pattern),
+        _ => return Err("Syntax error: expected %R~, %W~ or %RW~ and a pattern"),
+    };
+    Ok(UserRule::Key(key_patterns::encode(
+        access,
+        &parse_pattern(pattern)?,
+    )))
+}
+
+/// Whether a node of release 0.1.2 would not enforce it.
+fn needs_level_4(rule: &UserRule) -> bool {
+    match rule {
+        UserRule::Key(stored) => key_patterns::decode(stored).0 != KeyAccess::BOTH,
+        UserRule::Command(text) => as_word(text)
+            .and_then(Rule::parse)
+            .is_some_and(Rule::needs_level_4),
+        _ => false,
     }
 }
 

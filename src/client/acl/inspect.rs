@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::auth::{Account, Users};
+use super::key_patterns;
 use super::permissions::Rights;
 use crate::base::escape::excerpt;
 use crate::client::commands::administration::UserQuery;
@@ -75,7 +76,7 @@ impl Description {
             name: String::from_utf8_lossy(&user.name).into_owned(),
             flags,
             hashes: user.hashes.clone(),
-            keys: prefixed("~", &user.keys).join(" "),
+            keys: Vec::from_iter(user.keys.iter().map(key_patterns::show)).join(" "),
             channels: prefixed("&", &user.channels).join(" "),
             databases: databases(user.databases.iter()),
             commands: commands.join(" "),

@@ -1,47 +1,32 @@
 //! What a user may do: which commands, and on which keys.
 //!
-//! Command rules match the name or a category. Keys are taken from the parsed [`Action`], so no spelling of a
+//! `rule` decides on commands. Keys are taken from the parsed [`Action`], so no spelling of a
 //! request avoids the check. A request that does not name its keys (a range, a feed, all keys) is rejected unless one
 //! pattern covers all that it could reach. Who may use a lease or a session depends on the replicated state, so the
 //! store checks that.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::sync::Arc;
 
 use super::channels::check_topic;
-use crate::base::escape;
+use super::rule::{self, Rule};
 use crate::base::glob::Glob;
 use crate::kv::{
-    self, Argv, DbIndex, Error, Grants, Mutation, Query, Read, Scope, ScriptAction, key_in_channel,
+    self, Argv, DbIndex, Error, Grants, KeyAccess, Mutation, Query, Read, Scope, ScriptAction, key_in_channel,
 };
 use crate::node::{Delivery, SWITCH_MASTER, TopicKind};
 
 use crate::client::commands::administration::Administration;
-use crate::client::commands::categories::{self, categories};
 use crate::client::commands::{
-    self, Action, CommandId, CommandSpec, ConnectionAction, RetryId, Selection, TransactionAction, flag,
+    self, Action, CommandId, CommandSpec, ConnectionAction, Entry, Selection, TransactionAction, flag,
 };
-
-/// `+read`, `+@read`, `-flushall`: whether these commands are allowed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rule {
-    allows: bool,
-    target: RuleTarget,
-}
-
-/// The commands to which a rule applies.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum RuleTarget {
-    All,
-    Category(&'static str),
-    Command(CommandId),
-}
 
 /// The rules of one user.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Rights {
     pub(super) keys: Vec<String>,
+    /// The patterns of `%R~` and `%W~`.
+    pub(super) partial_keys: Vec<(KeyAccess, String)>,
     /// `None` stands for the key patterns.
     pub(super) channels: Option<Vec<String>>,
     /// `None` allows all.
@@ -59,115 +44,92 @@ impl Rights {
 #[derive(Debug)]
 pub(crate) struct Permissions {
     grants: Arc<Grants>,
-    /// Whether each command is allowed, by its index in the table.
-    commands: Vec<bool>,
-    /// Whether the administrative subcommands of `CLIENT` and `ACL` are allowed.
-    is_admin: bool,
+    /// By the command's index in the table.
+    commands: Vec<Allowed>,
+    /// Whether all commands and subcommands are allowed.
+    has_all_commands: bool,
     /// Whether any command that reads keys is allowed.
     reads_keys: bool,
+    /// Whether `FUNCTION LIST` is allowed without the code. Monitoring tools send it as any user.
+    lists_functions: bool,
 }
 
-impl Rule {
-    /// Parses `+` or `-` followed by a category or command name, ignoring case. Also returns `None` for a rule that
-    /// would only deny commands that every user may run.
-    pub fn parse(text: &str) -> Option<Rule> {
-        let (allows, name) = match text.split_at_checked(1)? {
-            ("+", name) => (true, name),
-            ("-", name) => (false, name),
-            _ => return None,
-        };
-        let bare = name.strip_prefix('@').unwrap_or(name);
-        let target = match categories::names().find(|category| bare.eq_ignore_ascii_case(category)) {
-            None if bare.eq_ignore_ascii_case("all") => RuleTarget::All,
-            // `+set` is the command, and only `+@set` the category.
-            Some(category) if !name.eq_ignore_ascii_case("set") => RuleTarget::Category(category),
-            _ => RuleTarget::Command(commands::lookup(name.as_bytes())?),
-        };
-        let rule = Rule { allows, target };
-        let has_effect = commands::sorted()
-            .iter()
-            .any(|spec| rule.applies_to(spec) && !is_unrestricted(spec));
-        (allows || has_effect).then_some(rule)
-    }
+/// What is allowed of one command.
+#[derive(Debug)]
+struct Allowed {
+    /// A request that names no subcommand.
+    command: bool,
+    subcommands: Vec<&'static str>,
+}
 
-    fn applies_to(&self, spec: &CommandSpec) -> bool {
-        match self.target {
-            RuleTarget::All => true,
-            RuleTarget::Category(name) => categories(spec).any(|own| own == name),
-            RuleTarget::Command(id) => commands::at(id).is_some_and(|one| {
-                one.name == spec.name || !self.allows && spec.denied_with.contains(&one.name)
-            }),
+impl Allowed {
+    fn new(rules: &[Rule], spec: &'static CommandSpec) -> Allowed {
+        let subs = Entry::family(spec)
+            .skip(1)
+            .filter(|sub| rule::allows(rules, *sub));
+        Allowed {
+            command: rule::allows(rules, Entry::command(spec)),
+            subcommands: subs.map(|sub| sub.own().name).collect(),
         }
     }
-}
 
-/// As Redis writes rules.
-impl fmt::Display for Rule {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.allows { "+" } else { "-" })?;
-        match self.target {
-            RuleTarget::All => f.write_str("@all"),
-            RuleTarget::Category(name) => write!(f, "@{name}"),
-            RuleTarget::Command(id) => {
-                f.write_str(&commands::at(id).map_or("", |spec| spec.name).to_ascii_lowercase())
-            }
+    fn is_all_of(&self, spec: &CommandSpec) -> bool {
+        self.command && self.subcommands.len() == spec.subcommands.len()
+    }
+
+    /// The names for [`Grants`].
+    fn names(&self, spec: &CommandSpec) -> Vec<String> {
+        match self.is_all_of(spec) {
+            true => vec![spec.name.into()],
+            false => Vec::from_iter(self.subcommands.iter().map(|sub| format!("{}|{sub}", spec.name))),
         }
     }
-}
-
-/// Whether every authenticated user may run it: it neither reads nor writes keys, and is not for operators. For ONCE
-/// and SEQ, the wrapped command is checked instead.
-fn is_unrestricted(spec: &CommandSpec) -> bool {
-    !spec.has(flag::READ | flag::WRITE | flag::ADMIN) || spec.wraps.is_some()
-}
-
-/// Whether it is `FUNCTION LIST` without the code, which monitoring tools send as any user.
-#[cold]
-fn lists_function_names(argv: &Argv) -> bool {
-    commands::subcommand_of(argv) == Some(("FUNCTION", "LIST"))
-        && !argv
-            .iter()
-            .any(|argument| argument.eq_ignore_ascii_case(b"WITHCODE"))
 }
 
 impl Permissions {
     pub(super) fn new(name: &str, user: &Rights) -> Permissions {
-        let is_allowed = |applies_to: &dyn Fn(&Rule) -> bool| {
-            let last = user.commands.iter().rev().find(|rule| applies_to(rule));
-            last.is_some_and(|rule| rule.allows)
+        let rules = &user.commands;
+        let allowed: Vec<Allowed> = commands::sorted()
+            .iter()
+            .copied()
+            .map(|spec| Allowed::new(rules, spec))
+            .collect();
+        // In the order of `HELP`, so that a script finds the common commands first.
+        let all = || {
+            commands::specs().filter_map(|spec| {
+                Some((
+                    spec,
+                    allowed.get(commands::lookup(spec.name.as_bytes())?.index())?,
+                ))
+            })
         };
-        let may_use = |spec: &&CommandSpec| {
-            let names_it =
-                |rule: &Rule| matches!(rule.target, RuleTarget::Command(_)) && rule.applies_to(spec);
-            // Clients need discovery to connect, so only a rule with the command's name denies it.
-            let is_default = spec.group == "cluster" && !user.commands.iter().any(names_it);
-            is_unrestricted(spec) || is_default || is_allowed(&|rule| rule.applies_to(spec))
-        };
-        let names: Vec<&str> = commands::specs().filter(may_use).map(|spec| spec.name).collect();
+        let names: Vec<String> = all().flat_map(|(spec, own)| own.names(spec)).collect();
         let channels = user
             .channel_patterns()
             .iter()
             .map(|channel| channel.clone().into())
             .collect();
         let patterns = user.keys.iter().map(|key| key.clone().into()).collect();
+        let partial = user
+            .partial_keys
+            .iter()
+            .map(|(access, key)| (*access, key.clone().into()));
+        let grants = Grants::new(
+            name,
+            names.join(" ").into(),
+            patterns,
+            channels,
+            user.databases.clone(),
+        );
+        let is_denied_by_name =
+            |entry| rules.iter().any(|rule| rule.names_subcommand(entry)) && !rule::allows(rules, entry);
         Permissions {
-            grants: Arc::new(Grants::new(
-                name,
-                names.join(" ").into(),
-                patterns,
-                channels,
-                user.databases.clone(),
-            )),
-            commands: commands::sorted().iter().map(may_use).collect(),
-            reads_keys: commands::specs()
-                .filter(may_use)
-                .any(|spec| spec.has(flag::READ) && !spec.fixed_keys.is_empty()),
-            is_admin: is_allowed(&|rule| {
-                matches!(
-                    rule.target,
-                    RuleTarget::All | RuleTarget::Category("admin" | "dangerous" | "slow")
-                )
-            }),
+            grants: Arc::new(grants.with_partial_keys(partial.collect())),
+            has_all_commands: all().all(|(spec, own)| own.is_all_of(spec)),
+            reads_keys: all()
+                .any(|(spec, own)| own.command && spec.has(flag::READ) && !spec.fixed_keys.is_empty()),
+            lists_functions: !Entry::find(b"function|list").is_some_and(is_denied_by_name),
+            commands: allowed,
         }
     }
 
@@ -185,31 +147,45 @@ impl Permissions {
     /// # Errors
     /// NOPERM: it names the user, and the command or the key.
     pub(crate) fn check(&self, id: Option<CommandId>, argv: &Argv, action: &Action) -> Result<(), Error> {
-        let id = match action {
-            Action::Retryable(RetryId::Once(_), _) => argv.get(2).and_then(commands::lookup),
-            Action::Retryable(RetryId::Seq { .. }, _) => argv.get(3).and_then(commands::lookup),
-            _ => id,
-        };
-        let spec = id.and_then(commands::at);
-        let may_use = id.and_then(|id| self.commands.get(id.index()).copied()) == Some(true);
-        // CLIENT and ACL are unrestricted, except for subcommands that show or affect other users.
-        let is_for_admins =
-            matches!(action, Action::Administer(_) | Action::Operate(_)) && spec.is_some_and(is_unrestricted);
-        if may_use && (self.is_admin || !is_for_admins) || lists_function_names(argv) {
-            return self.check_keys(action);
+        let found = id.and_then(|id| commands::at(id).zip(self.commands.get(id.index())));
+        let (spec, allowed) = found.ok_or_else(|| self.user().denied("run this command"))?;
+        let entry = Entry::of(spec, argv);
+        if !entry
+            .sub
+            .map_or(allowed.command, |sub| allowed.subcommands.contains(&sub.name))
+        {
+            self.check_denied(entry, allowed, argv)?;
         }
-        let name = spec.map_or("", |spec| spec.name);
-        let sub = argv.get(1).filter(|_| is_for_admins);
-        let sub = sub.map_or(String::new(), |sub| format!("|{}", escape::excerpt(sub, 32)));
-        let command = format!("{name}{sub}").to_ascii_lowercase();
-        Err(self.user().denied(&format!("run the '{command}' command")))
+        match spec.wraps {
+            None => self.check_keys(spec, argv, action),
+            Some(at) => {
+                let wrapped = argv.from(at);
+                self.check(commands::lookup_request(&wrapped), &wrapped, action)
+            }
+        }
+    }
+
+    /// Fails for a command that the rules deny, unless it is `FUNCTION LIST` without the code.
+    #[cold]
+    fn check_denied(&self, entry: Entry, allowed: &Allowed, argv: &Argv) -> Result<(), Error> {
+        let has_code = (0..argv.len()).any(|at| argv.is(at, "WITHCODE"));
+        if self.lists_functions && entry.name() == "function|list" && !has_code {
+            return Ok(());
+        }
+        let is_wholly_denied = allowed.subcommands.is_empty();
+        let name = if is_wholly_denied {
+            Entry::command(entry.spec)
+        } else {
+            entry
+        }
+        .name();
+        Err(self.user().denied(&format!("run the '{name}' command")))
     }
 
     /// Fails unless the user is an administrator: one that changing users could give no further right.
     #[cold]
     fn check_all_rights(&self) -> Result<(), Error> {
-        let has_all = self.is_admin
-            && !self.commands.contains(&false)
+        let has_all = self.has_all_commands
             && self.grants.check_scope(Scope::Everything).is_ok()
             && self.grants.check_channel_pattern(b"*").is_ok();
         let action = "manage users: that needs all commands, keys, channels and databases (+@all ~* &*)";
@@ -267,7 +243,8 @@ impl Permissions {
             TopicKind::Pattern => "psubscribe",
             TopicKind::Shard => "ssubscribe",
         };
-        if commands::lookup(command.as_bytes()).and_then(|id| self.commands.get(id.index())) != Some(&true) {
+        let allowed = commands::lookup(command.as_bytes()).and_then(|id| self.commands.get(id.index()));
+        if !allowed.is_some_and(|allowed| allowed.command) {
             return Err(self.user().denied(&format!("run the '{command}' command")));
         }
         check_topic(&self.grants, kind, name)?;
@@ -287,37 +264,42 @@ impl Permissions {
 
     /// Whether the user may read the key that a notification on this channel is about.
     fn may_read(&self, channel: &[u8], key: &[u8]) -> bool {
-        self.reads_keys && self.grants.covers_notifications_on(channel) && self.grants.check_key(key).is_ok()
+        self.reads_keys
+            && self.grants.covers_notifications_on(channel)
+            && self.grants.check_key(key, KeyAccess::READ).is_ok()
     }
 
     /// Whether the user may read this key of this database.
     pub(crate) fn may_read_in(&self, db: DbIndex, key: &[u8]) -> bool {
-        self.reads_keys && self.grants.check_database(db).is_ok() && self.grants.check_key(key).is_ok()
+        self.reads_keys
+            && self.grants.check_database(db).is_ok()
+            && self.grants.check_key(key, KeyAccess::READ).is_ok()
     }
 
-    fn check_keys(&self, action: &Action) -> Result<(), Error> {
+    fn check_keys(&self, spec: &CommandSpec, argv: &Argv, action: &Action) -> Result<(), Error> {
+        let check = |scope: Scope<'_>| self.grants.check_request(spec, argv, scope);
         match action {
-            Action::Write(mutation) => self.grants.check_scope(mutation.scope()),
-            Action::Retryable(_, mutation) => self.grants.check_scope(mutation.scope()),
-            Action::Block(command) => self.grants.check_scope(command.scope()),
-            Action::Read(read) => self.grants.check_scope(read.scope()),
-            Action::Describe(describe) => self.grants.check_scope(Scope::Key(&describe.key)),
-            Action::RandomKey => self.grants.check_scope(Scope::AllKeys),
+            Action::Write(mutation) => check(mutation.scope()),
+            Action::Retryable(_, mutation) => check(mutation.scope()),
+            Action::Block(command) => check(command.scope()),
+            Action::Read(read) => check(read.scope()),
+            Action::Describe(describe) => check(Scope::Key(&describe.key)),
+            Action::RandomKey => check(Scope::AllKeys),
             Action::Backup { .. } => self.grants.check_scope(Scope::Everything),
             Action::Connection(ConnectionAction::Select(Selection::Unchecked(db))) => {
                 self.grants.check_database(*db)
             }
-            Action::Range(range) => self
-                .grants
-                .check_range(&range.scan.from, range.scan.to.as_deref()),
+            Action::Range(range) => {
+                self.grants
+                    .check_range(&range.scan.from, range.scan.to.as_deref(), KeyAccess::READ)
+            }
             Action::Scan(step) => {
                 let pattern = step.pattern.as_deref().unwrap_or_default();
-                self.grants.check_prefix(&Glob::new(pattern).prefix())
+                self.grants
+                    .check_prefix(&Glob::new(pattern).prefix(), KeyAccess::READ)
             }
-            Action::Feed { prefix, .. } => self.grants.check_prefix(prefix),
-            Action::Transaction(TransactionAction::Watch(keys)) => {
-                keys.iter().try_for_each(|key| self.grants.check_key(key))
-            }
+            Action::Feed { prefix, .. } => check(Scope::Prefix(prefix)),
+            Action::Transaction(TransactionAction::Watch(keys)) => check(Scope::Keys(keys)),
             Action::Subscription(change) if change.subscribes => change
                 .names
                 .iter()
@@ -557,37 +539,6 @@ mod tests {
             };
             let line = spec.name.to_owned() + operands;
             assert!(check(&nothing, &line).contains("access the key '1'"), "{line}");
-        }
-    }
-
-    #[test]
-    fn valid_rules_are_parsed_and_invalid_ones_rejected() {
-        for text in categories::names().map(|name| format!("+@{name}")) {
-            assert_eq!(Rule::parse(&text).unwrap().to_string(), text);
-        }
-        for (text, shown) in [
-            ("+read", "+@read"),
-            ("+@read", "+@read"),
-            ("-ALL", "-@all"),
-            ("+Get", "+get"),
-            ("+ping", "+ping"),
-            ("-flushall", "-flushall"),
-        ] {
-            assert_eq!(Rule::parse(text).unwrap().to_string(), shown);
-        }
-        for text in [
-            "",
-            "+",
-            "read",
-            "+reads",
-            "+@get",
-            "é",
-            "-ping",
-            "-connection",
-            "-quit",
-            "-once",
-        ] {
-            assert_eq!(Rule::parse(text), None, "{text}");
         }
     }
 }

@@ -23,6 +23,25 @@ const COMMANDS: &[CommandInfo] = &[
     spec("SYNC", -1, NO_SCRIPT, &[]).summary(NO_RDB),
 ];
 
+/// The other commands and subcommands of Redis and Valkey that an ACL rule may name.
+const OTHERS: &str = "acl|load client|capa client|import-source client|pause clusterscan cluster|addslots \
+    cluster|addslotsrange cluster|bumpepoch cluster|cancelslotmigrations cluster|count-failure-reports \
+    cluster|countkeysinslot cluster|delslots cluster|delslotsrange cluster|failover cluster|flushslot \
+    cluster|flushslots cluster|forget cluster|getkeysinslot cluster|getslotmigrations cluster|links cluster|meet \
+    cluster|migrateslots cluster|myshardid cluster|replicate cluster|reset cluster|saveconfig \
+    cluster|set-config-epoch cluster|setslot cluster|slot-stats cluster|syncslots commandlog commandlog|get \
+    commandlog|help commandlog|len commandlog|reset config|rewrite latency|graph memory|malloc-stats memory|purge \
+    module|load module|loadex module|unload script|debug script|show sentinel|config sentinel|debug \
+    sentinel|failover sentinel|flushconfig sentinel|info-cache sentinel|is-master-down-by-addr sentinel|monitor \
+    sentinel|pending-scripts sentinel|remove sentinel|reset sentinel|set sentinel|simulate-failure";
+
+/// Looks up the name of a `command` or `command|subcommand`, ignoring case.
+pub(crate) fn name(name: &str) -> Option<&'static str> {
+    let commands = COMMANDS.iter().map(|command| command.name);
+    let mut names = commands.chain(OTHERS.split(' '));
+    names.find(|known| known.eq_ignore_ascii_case(name))
+}
+
 /// Looks up a command, ignoring case.
 pub(super) fn find(name: &[u8]) -> Option<&'static CommandInfo> {
     COMMANDS
@@ -40,6 +59,13 @@ mod tests {
         for name in &all {
             assert!(super::super::find(name.as_bytes()).is_none(), "{name} is here");
             assert!(find(name.to_ascii_lowercase().as_bytes()).is_some());
+        }
+        for name in OTHERS.split(' ') {
+            assert!(
+                super::super::Entry::find(name.as_bytes()).is_none(),
+                "{name} is here"
+            );
+            all.push(name);
         }
         let count = all.len();
         all.sort_unstable();

@@ -1,49 +1,53 @@
 //! Redis's command categories, for ACL rules, `ACL CAT` and `COMMAND`.
 
-use super::{CommandSpec, err, specs};
+use super::{Entry, err, specs};
 use crate::client::protocol::reply::Response;
 use crate::kv::Error;
 use crate::kv::flag::*;
 
-type Includes = fn(&CommandSpec) -> bool;
+type Includes = fn(Entry) -> bool;
 
 const CATEGORIES: [(&str, Includes); 21] = [
-    ("read", |spec| spec.has(READ)),
-    ("write", |spec| spec.has(WRITE)),
-    ("keyspace", |spec| {
-        spec.group == "generic" && !spec.has(COLLECTIONS) || spec.has(KEYSPACE)
+    ("read", |entry| entry.has(READ)),
+    ("write", |entry| entry.has(WRITE)),
+    ("keyspace", |entry| {
+        entry.spec.group == "generic" && !entry.has(COLLECTIONS) || entry.has(KEYSPACE)
     }),
-    ("string", |spec| spec.group == "string" && !spec.has(KEYSPACE)),
-    ("hash", |spec| spec.group == "hash"),
-    ("list", |spec| spec.group == "list" || spec.has(COLLECTIONS)),
-    ("set", |spec| spec.group == "set" || spec.has(COLLECTIONS)),
-    ("sortedset", |spec| {
-        spec.group == "sorted-set" || spec.has(COLLECTIONS)
+    ("string", |entry| {
+        entry.spec.group == "string" && !entry.has(KEYSPACE)
     }),
-    ("stream", |spec| spec.group == "stream"),
-    ("bitmap", |spec| spec.group == "bitmap"),
-    ("hyperloglog", |spec| spec.group == "hyperloglog"),
-    ("geo", |spec| spec.group == "geo"),
-    ("admin", |spec| spec.has(ADMIN)),
-    ("dangerous", |spec| spec.has(ADMIN | DANGEROUS)),
-    ("fast", |spec| spec.has(FAST)),
-    ("slow", |spec| !spec.has(FAST)),
-    ("connection", |spec| spec.has(CONNECTION)),
-    ("pubsub", |spec| spec.has(PUBSUB)),
-    ("blocking", |spec| spec.has(BLOCKING)),
-    ("transaction", |spec| spec.group == "transactions"),
-    ("scripting", |spec| spec.group == "scripting"),
+    ("hash", |entry| entry.spec.group == "hash"),
+    ("list", |entry| {
+        entry.spec.group == "list" || entry.has(COLLECTIONS)
+    }),
+    ("set", |entry| entry.spec.group == "set" || entry.has(COLLECTIONS)),
+    ("sortedset", |entry| {
+        entry.spec.group == "sorted-set" || entry.has(COLLECTIONS)
+    }),
+    ("stream", |entry| entry.spec.group == "stream"),
+    ("bitmap", |entry| entry.spec.group == "bitmap"),
+    ("hyperloglog", |entry| entry.spec.group == "hyperloglog"),
+    ("geo", |entry| entry.spec.group == "geo"),
+    ("admin", |entry| entry.has(ADMIN)),
+    ("dangerous", |entry| entry.has(ADMIN | DANGEROUS)),
+    ("fast", |entry| entry.has(FAST)),
+    ("slow", |entry| !entry.has(FAST)),
+    ("connection", |entry| entry.has(CONNECTION)),
+    ("pubsub", |entry| entry.has(PUBSUB)),
+    ("blocking", |entry| entry.has(BLOCKING)),
+    ("transaction", |entry| entry.spec.group == "transactions"),
+    ("scripting", |entry| entry.spec.group == "scripting"),
 ];
 
 pub(crate) fn names() -> impl Iterator<Item = &'static str> {
     CATEGORIES.iter().map(|(name, _)| *name)
 }
 
-/// The categories that a command belongs to.
-pub(crate) fn categories(spec: &CommandSpec) -> impl Iterator<Item = &'static str> {
+/// The categories that a command or subcommand belongs to.
+pub(crate) fn categories(entry: Entry) -> impl Iterator<Item = &'static str> {
     CATEGORIES
         .iter()
-        .filter(|(_, includes)| includes(spec))
+        .filter(move |(_, includes)| includes(entry))
         .map(|(name, _)| *name)
 }
 
@@ -55,8 +59,9 @@ pub(super) fn list(name: Option<&str>) -> Result<Response, Error> {
     let Some((_, includes)) = CATEGORIES.iter().find(|(known, _)| *known == name) else {
         return Err(err(format!("Unknown category '{name}'")));
     };
-    let members = specs().filter(|spec| includes(spec));
-    Ok(Response::strings(
-        members.map(|spec| spec.name.to_ascii_lowercase()),
-    ))
+    // A command stands for its subcommands.
+    let is_listed =
+        |entry: &Entry| includes(*entry) && (entry.sub.is_none() || !includes(Entry::command(entry.spec)));
+    let members = specs().flat_map(Entry::family).filter(is_listed);
+    Ok(Response::strings(members.map(Entry::name)))
 }

@@ -104,7 +104,7 @@ fn list(args: &Args<'_>) -> Result<Response, Error> {
         b"MODULE" => Ok(names(&|_| false)),
         b"ACLCAT" => {
             let category = args.text(4).to_ascii_lowercase();
-            Ok(names(&|entry| categories(entry.spec).any(|own| own == category)))
+            Ok(names(&|entry| categories(*entry).any(|own| own == category)))
         }
         b"PATTERN" => {
             let glob = Glob::new(&args.bytes(4).to_ascii_lowercase());
@@ -166,15 +166,15 @@ fn info(entry: Entry) -> Response {
         integer(first),
         integer(last),
         integer(step),
-        category_set(entry.spec),
+        category_set(entry),
         Response::Set(vec![]),
         Response::Set(keys.iter().map(key_spec).collect()),
         Response::List(subcommands.map(info).collect()),
     ])
 }
 
-fn category_set(spec: &CommandSpec) -> Response {
-    Response::Set(categories(spec).map(|name| text(format!("@{name}"))).collect())
+fn category_set(entry: Entry) -> Response {
+    Response::Set(categories(entry).map(|name| text(format!("@{name}"))).collect())
 }
 
 fn flag_set(key: Key) -> Response {

@@ -58,6 +58,11 @@ impl Entry {
         self.spec.flags | self.own().flags
     }
 
+    /// Whether it has any of these flags.
+    pub(crate) fn has(self, flags: Flags) -> bool {
+        self.flags() & flags != 0
+    }
+
     /// As in Redis, a command with subcommands reports no keys of its own.
     pub(crate) fn keys(self) -> &'static [KeySpec] {
         match self.own().subcommands {

@@ -3,7 +3,7 @@
 //! The commands on data come from `kv::commands`, and the others that scripts can call from `node::scripts`. The files
 //! here add those that need a connection.
 
-mod absent;
+pub(super) mod absent;
 mod acl;
 mod action;
 pub(super) mod administration;
@@ -36,6 +36,7 @@ pub(crate) use crate::node::TopicQuery;
 pub(crate) use action::{
     Action, ConnectionAction, Kind, LibraryField, Page, RetryId, Selection, TopicChange, TransactionAction,
 };
+pub(crate) use entry::Entry;
 
 pub(crate) type CommandSpec = kv::CommandSpec<Action>;
 

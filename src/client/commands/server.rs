@@ -47,10 +47,8 @@ pub(super) const SPECS: &[CommandSpec] = &[
     spec("MODULE", -2, ADMIN | NO_SCRIPT, &[])
         .syntax("LIST")
         .summary("returns an empty list")
-        .parser(|args| match args.is(1, "LIST") {
-            true => reply_with(Reply::List(vec![])),
-            false => Err(err("modules are not supported; MODULE LIST is empty")),
-        }),
+        .subcommands(MODULE)
+        .otherwise(|_| Err(err("modules are not supported; MODULE LIST is empty"))),
     spec("BGSAVE", -1, ADMIN | NO_SCRIPT, &[])
         .syntax("[SCHEDULE]")
         .summary("starts a snapshot on this node, like RAFT SNAPSHOT, without waiting for it to finish")
@@ -176,6 +174,13 @@ const MEMORY: &[CommandSpec] = &[
     subcommand("DOCTOR", 2)
         .summary("suggests diagnostic commands")
         .parser(|_| advise(MEMORY_ADVICE)),
+    CommandSpec::HELP,
+];
+
+const MODULE: &[CommandSpec] = &[
+    subcommand("LIST", 2)
+        .summary("returns an empty list")
+        .parser(|_| reply_with(Reply::List(vec![]))),
     CommandSpec::HELP,
 ];
 

@@ -7,6 +7,7 @@ mod large;
 mod modes;
 mod pubsub;
 mod receipts;
+mod rules;
 mod scripts;
 mod tracking;
 mod users;

@@ -214,8 +214,7 @@ impl Found {
 fn user(source: &mut Source, item: &Item, extensions: &mut Extensions) -> Option<User> {
     const NAME: &str = "a name of 1 to 64 printable ASCII characters without spaces";
     const KEY: &str = "a key pattern such as \"app/*\"";
-    const COMMAND: &str = "+ or - followed by read, write, admin, connection, all or a command name; commands \
-                           that every user may run cannot be denied";
+    const COMMAND: &str = "+ or - followed by a category such as read, a command, or command|subcommand";
     let mut table = source.table(
         item,
         &[

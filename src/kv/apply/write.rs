@@ -165,6 +165,17 @@ impl Write {
                 name,
             }));
         }
+        // An older leader does not check the permission for `SELECT` in a script.
+        let grants = self
+            .mutation
+            .first_script()
+            .and_then(|script| script.grants.as_deref());
+        if level < FeatureLevel::V4 && grants.is_some_and(|grants| grants.denies_select()) {
+            return Err(Unsupported::Needs(Feature {
+                level: FeatureLevel::V4,
+                name: "a script of a user who may not run SELECT",
+            }));
+        }
         if level >= self.level() {
             return Ok(None);
         }

@@ -2,7 +2,7 @@
 
 use std::iter::successors;
 
-use crate::kv::{Argv, parse_integer};
+use crate::kv::{Argv, KeyAccess, parse_integer};
 
 /// What a command does with a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,6 +92,17 @@ impl Key {
             Key::Pop => "RW access delete",
             Key::Variable => "RW access update variable_flags",
             Key::Channel => "not_key",
+        }
+    }
+
+    /// The permission that it needs. As in Redis, metadata needs only a matching pattern of any kind.
+    pub(super) fn access(self) -> KeyAccess {
+        match self {
+            Key::Inspect | Key::Channel => KeyAccess::NONE,
+            Key::Read | Key::Refresh => KeyAccess::READ,
+            Key::Create | Key::Overwrite | Key::Insert | Key::Update => KeyAccess::WRITE,
+            Key::Delete | Key::UpdateAndDelete | Key::Remove => KeyAccess::WRITE,
+            Key::Merge | Key::Modify | Key::Pop | Key::Variable => KeyAccess::BOTH,
         }
     }
 

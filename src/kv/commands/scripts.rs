@@ -64,6 +64,7 @@ impl<A: Parsed> CommandSpec<A> {
         subcommand("KILL", 2)
             .summary("stops the running script and discards its writes")
             .parser(|_| request(ScriptAction::Kill, None)),
+        Self::HELP,
     ];
 }
 

@@ -13,9 +13,13 @@ operations! {
     writes {
         240 => V3("ACL SETUSER") SetUser { name: Bytes, rules: Vec<UserRule> } in Scope::Everything;
         241 => V3("ACL DELUSER") DeleteUsers { names: Vec<Bytes> } in Scope::Everything;
+        // The same change, with a rule that older nodes would store but not enforce.
+        242 => V4("ACL SETUSER with these rules") SetUserV4 { change: SetUser } in Scope::Everything;
     }
     reads {}
 }
+
+struct_field!(SetUser: name, rules);
 
 /// Users have their own bounds, and a password must be revocable when memory or the disks are full.
 impl WriteOp for SetUser {
@@ -43,6 +47,28 @@ impl WriteOp for SetUser {
 
     fn describe(&self, line: &mut Line) {
         line.word("ACL SETUSER").string(&self.name).word("(rules hidden)");
+    }
+}
+
+impl WriteOp for SetUserV4 {
+    fn cost(&self, db: Db<'_>, is_next: bool) -> Cost {
+        self.change.cost(db, is_next)
+    }
+
+    fn validation_error(&self, limits: &SizeLimits) -> Option<Reply> {
+        self.change.validation_error(limits)
+    }
+
+    fn execute(&self, db: &mut DbMut<'_>, context: &mut Context<'_>) -> Reply {
+        self.change.execute(db, context)
+    }
+
+    fn adds_no_data(&self) -> bool {
+        true
+    }
+
+    fn describe(&self, line: &mut Line) {
+        WriteOp::describe(&self.change, line);
     }
 }
 
@@ -136,6 +162,15 @@ mod tests {
         }
         let mut add = |n: usize| run(&mut store, set(&n.to_string(), [long(b'a')])) == Reply::Ok;
         assert!((0..200).all(&mut add) && !(200..220).all(&mut add));
+    }
+
+    #[test]
+    fn a_change_of_level_4_has_the_same_effect() {
+        let (mut old, mut new) = (Store::at_latest_level(), Store::at_latest_level());
+        let change = || set("a", [password(1), UserRule::Command("-select".into())]);
+        assert_eq!(run(&mut old, change()), Reply::Ok);
+        assert_eq!(run(&mut new, SetUserV4 { change: change() }), Reply::Ok);
+        assert_eq!(old.hash(), new.hash());
     }
 
     #[test]

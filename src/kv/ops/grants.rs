@@ -17,10 +17,13 @@ use crate::kv::{DbIndex, Error, Malformed, Scope, User, prefix_end};
 #[derive(Debug)]
 pub(crate) struct Grants {
     user: User,
-    /// The names of the allowed commands, separated by spaces.
+    /// The names of the allowed commands, separated by spaces. If only some subcommands are allowed, it has those
+    /// instead, as in `XGROUP|CREATE`. A leader of release 0.1.2 then denies the whole command.
     commands: Bytes,
     patterns: Vec<Bytes>,
-    /// The compiled `patterns`.
+    /// The patterns that allow only reads or only writes. They contain no spaces.
+    partial_patterns: Vec<(KeyAccess, Bytes)>,
+    /// The compiled `patterns` and `partial_patterns`.
     keys: Vec<Pattern>,
     channel_patterns: Vec<Bytes>,
     /// The compiled `channel_patterns`.
@@ -29,9 +32,34 @@ pub(crate) struct Grants {
     databases: Option<BTreeSet<DbIndex>>,
 }
 
+/// What a key pattern allows, or what a request needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct KeyAccess(u8);
+
+impl KeyAccess {
+    pub(crate) const NONE: KeyAccess = KeyAccess(0b00);
+    pub(crate) const READ: KeyAccess = KeyAccess(0b01);
+    pub(crate) const WRITE: KeyAccess = KeyAccess(0b10);
+    pub(crate) const BOTH: KeyAccess = KeyAccess(0b11);
+
+    /// What precedes a pattern in an ACL rule.
+    pub(crate) fn prefix(self) -> &'static str {
+        match self {
+            KeyAccess::READ => "%R~",
+            KeyAccess::WRITE => "%W~",
+            _ => "~",
+        }
+    }
+
+    fn includes(self, needed: KeyAccess) -> bool {
+        self.0 & needed.0 == needed.0
+    }
+}
+
 #[derive(Debug)]
 struct Pattern {
     glob: Glob,
+    access: KeyAccess,
     /// The prefix, if the pattern matches every key with it: `app/` for `app/*`.
     covers: Option<Vec<u8>>,
 }
@@ -53,6 +81,7 @@ impl Grants {
             user,
             commands,
             patterns,
+            partial_patterns: Vec::new(),
             keys,
             channels: channel_patterns
                 .iter()
@@ -61,6 +90,19 @@ impl Grants {
             channel_patterns,
             databases,
         }
+    }
+
+    pub(crate) fn with_partial_keys(mut self, patterns: Vec<(KeyAccess, Bytes)>) -> Grants {
+        self.keys.extend(patterns.iter().map(|(access, pattern)| Pattern {
+            access: *access,
+            ..Pattern::new(pattern)
+        }));
+        self.partial_patterns = patterns;
+        self
+    }
+
+    pub(in crate::kv) fn has_partial_keys(&self) -> bool {
+        !self.partial_patterns.is_empty()
     }
 
     pub(crate) fn user(&self) -> &User {
@@ -72,14 +114,27 @@ impl Grants {
         self.commands.split(|byte| *byte == b' ')
     }
 
-    /// `name` is in upper case.
-    pub(crate) fn check_command(&self, name: &str) -> Result<(), Error> {
+    /// `name` is in upper case. `first` is the argument after it, which may be a subcommand.
+    pub(crate) fn check_command(&self, name: &str, first: Option<&[u8]>) -> Result<(), Error> {
         if self.commands().any(|allowed| allowed == name.as_bytes()) {
             return Ok(());
         }
+        let subcommands = || {
+            self.commands()
+                .filter_map(|allowed| allowed.strip_prefix(name.as_bytes())?.strip_prefix(b"|"))
+        };
+        let name = match first.filter(|_| subcommands().next().is_some()) {
+            Some(sub) if subcommands().any(|allowed| allowed.eq_ignore_ascii_case(sub)) => return Ok(()),
+            Some(sub) => format!("{name}|{}", escape::excerpt(sub, 32)),
+            None => name.into(),
+        };
         Err(self
             .user
             .denied(&format!("run the '{}' command", name.to_ascii_lowercase())))
+    }
+
+    pub(in crate::kv) fn denies_select(&self) -> bool {
+        !self.commands().any(|name| name == b"SELECT")
     }
 
     /// The allowed databases, if they are not all.
@@ -113,8 +168,15 @@ impl Grants {
             || notification_database(channel).is_some_and(|db| self.check_database(db).is_ok())
     }
 
-    pub(crate) fn check_key(&self, key: &[u8]) -> Result<(), Error> {
-        if self.keys.iter().any(|pattern| pattern.glob.matches(key)) {
+    /// As in Redis, one pattern must allow all that a request does with a key.
+    fn keys_with(&self, access: KeyAccess) -> impl Iterator<Item = &Pattern> {
+        self.keys
+            .iter()
+            .filter(move |pattern| pattern.access.includes(access))
+    }
+
+    pub(crate) fn check_key(&self, key: &[u8], access: KeyAccess) -> Result<(), Error> {
+        if self.keys_with(access).any(|pattern| pattern.glob.matches(key)) {
             return Ok(());
         }
         Err(self
@@ -147,13 +209,13 @@ impl Grants {
             .denied(&format!("access the channel '{}'", escape::excerpt(name, 128)))
     }
 
-    pub(crate) fn check_prefix(&self, prefix: &[u8]) -> Result<(), Error> {
-        self.check_range(prefix, prefix_end(prefix).as_deref())
+    pub(crate) fn check_prefix(&self, prefix: &[u8], access: KeyAccess) -> Result<(), Error> {
+        self.check_range(prefix, prefix_end(prefix).as_deref(), access)
     }
 
     /// From ≤ key < to; `None` is the end of the keys.
-    pub(crate) fn check_range(&self, from: &[u8], to: Option<&[u8]>) -> Result<(), Error> {
-        if self.keys.iter().any(|pattern| pattern.covers(from, to)) {
+    pub(crate) fn check_range(&self, from: &[u8], to: Option<&[u8]>, access: KeyAccess) -> Result<(), Error> {
+        if self.keys_with(access).any(|pattern| pattern.covers(from, to)) {
             return Ok(());
         }
         Err(self.user.denied_range())
@@ -169,6 +231,7 @@ impl Pattern {
         Pattern {
             covers: is_star.then_some(prefix),
             glob,
+            access: KeyAccess::BOTH,
         }
     }
 
@@ -191,6 +254,7 @@ impl PartialEq for Grants {
         self.user == other.user
             && self.commands == other.commands
             && self.patterns == other.patterns
+            && self.partial_patterns == other.partial_patterns
             && self.databases == other.databases
             && self.channel_patterns == other.channel_patterns
     }
@@ -220,10 +284,27 @@ fn split_databases(names: &[u8]) -> Option<(&[u8], Option<BTreeSet<DbIndex>>)> {
     Some((commands, Some(databases)))
 }
 
+/// Removes the partial key patterns that precede the encoded names, each in the form of an ACL rule and a space.
+fn take_partial_patterns(names: &mut Bytes) -> Vec<(KeyAccess, Bytes)> {
+    let mut patterns = Vec::new();
+    while let Some(access) = [KeyAccess::READ, KeyAccess::WRITE]
+        .into_iter()
+        .find(|access| names.starts_with(access.prefix().as_bytes()))
+        && let Some(end) = names.iter().position(|byte| *byte == b' ')
+    {
+        patterns.push((access, names.split_to(end + 1).slice(access.prefix().len()..end)));
+    }
+    patterns
+}
+
 impl Field for Arc<Grants> {
     fn encode(&self, out: &mut Vec<u8>) {
         put_bytes(out, self.user.name().unwrap_or_default().as_bytes());
-        let mut names = self.commands.to_vec();
+        let mut names = Vec::new();
+        for (access, pattern) in &self.partial_patterns {
+            names.extend([access.prefix().as_bytes(), pattern, b" "].concat());
+        }
+        names.extend_from_slice(&self.commands);
         for db in self.databases.iter().flatten() {
             names.extend(format!("{DATABASE_MARK}{db}").bytes());
         }
@@ -236,20 +317,21 @@ impl Field for Arc<Grants> {
         let name = reader.bytes()?;
         let name =
             std::str::from_utf8(&name).map_err(|_| reader.malformed("a user name that is not UTF-8"))?;
-        let names = reader.bytes()?;
+        let mut names = reader.bytes()?;
+        let partial_patterns = take_partial_patterns(&mut names);
         let (commands, databases) =
             split_databases(&names).ok_or_else(|| reader.malformed("invalid databases"))?;
-        Ok(Arc::new(Grants::new(
-            name,
-            names.slice_ref(commands),
-            reader.field()?,
-            reader.field()?,
-            databases,
-        )))
+        let commands = names.slice_ref(commands);
+        let grants = Grants::new(name, commands, reader.field()?, reader.field()?, databases);
+        Ok(Arc::new(grants.with_partial_keys(partial_patterns)))
     }
 
     fn size_hint(&self) -> usize {
-        self.commands.size_hint() + self.patterns.size_hint() + self.channel_patterns.size_hint()
+        let partial = self.partial_patterns.iter();
+        let partial: usize = partial
+            .map(|(access, pattern)| access.prefix().len() + pattern.len() + 1)
+            .sum();
+        partial + self.commands.size_hint() + self.patterns.size_hint() + self.channel_patterns.size_hint()
     }
 }
 
@@ -258,15 +340,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_databases_survive_the_encoding() {
+    fn the_databases_and_partial_patterns_survive_the_encoding() {
         for databases in [None, Some([0, 12].map(|n| DbIndex::new(n).unwrap()).into())] {
-            let grants = Arc::new(Grants::new(
-                "app",
-                "GET SET".into(),
-                vec!["*".into()],
-                vec![],
-                databases,
-            ));
+            let grants = Grants::new("app", "GET SET".into(), vec!["*".into()], vec![], databases);
+            let partial = vec![(KeyAccess::READ, "@1".into()), (KeyAccess::WRITE, "".into())];
+            let grants = Arc::new(grants.with_partial_keys(partial));
             let mut out = Vec::new();
             grants.encode(&mut out);
             assert_eq!(Reader::new(out.into()).field(), Ok(grants));

@@ -8,8 +8,8 @@ use super::scan::scan;
 use super::server::{self, Request, not_allowed};
 use super::timer::Timer;
 use crate::kv::{
-    Args, Argv, Code, CommandInfo, CommandSpec, Draft, Error, Grants, Reply, ScanStep, Scope, Statement, err,
-    flag, flush_after_rejected_select, key_in_channel,
+    Args, Argv, Code, CommandInfo, CommandSpec, Draft, Error, Grants, KeyAccess, Reply, ScanStep, Scope,
+    Statement, err, flag, flush_after_rejected_select, key_in_channel,
 };
 use crate::node::api::scan_cursor::Cursors;
 use crate::node::feeds::{Broker, ClientCommands};
@@ -38,7 +38,7 @@ impl Calls<'_, '_> {
             return Err(not_allowed());
         }
         let statement = spec.parse(argv)?;
-        self.authorize(spec.name, Some(statement.scope()))?;
+        self.authorize(spec, argv, Some(statement.scope()))?;
         match &statement {
             Statement::Write(write) if !write.may_be_step() => Err(not_allowed()),
             Statement::Write(write) if self.is_select_rejected && write.flushes_current_database() => {
@@ -51,13 +51,18 @@ impl Calls<'_, '_> {
         }
     }
 
-    fn authorize(&self, name: &str, scope: Option<Scope<'_>>) -> Result<(), Error> {
+    fn authorize<A>(
+        &self,
+        spec: &CommandSpec<A>,
+        argv: &Argv,
+        scope: Option<Scope<'_>>,
+    ) -> Result<(), Error> {
         let Some(grants) = self.grants else {
             return Ok(());
         };
-        grants.check_command(name)?;
+        grants.check_command(spec.name, argv.get(1))?;
         scope.map_or(Ok(()), |scope| {
-            grants.check_scope(scope)?;
+            grants.check_request(spec, argv, scope)?;
             grants.check_scope_in(self.draft.selected(), scope)
         })
     }
@@ -89,7 +94,7 @@ impl Calls<'_, '_> {
             Request::Describe(describe) => Some(Scope::Key(&describe.key)),
             _ => None,
         };
-        self.authorize(spec.name, scope)?;
+        self.authorize(spec, argv, scope)?;
         if let (Request::Select(Ok(db)), Some(grants)) = (&request, self.grants) {
             grants.check_database(*db)?;
         }
@@ -168,18 +173,20 @@ impl script::Host for Calls<'_, '_> {
     fn is_permitted(&mut self, argv: Argv) -> Option<bool> {
         if let Some(spec) = Statement::spec(&argv) {
             let statement = spec.parse(&argv).ok();
-            return Some(
-                self.authorize(spec.name, statement.as_ref().map(Statement::scope))
-                    .is_ok(),
-            );
+            let scope = statement.as_ref().map(Statement::scope);
+            return Some(self.authorize(spec, &argv, scope).is_ok());
         }
         let Some(spec) = server::find(&argv) else {
-            return Some(self.authorize(self.client_command(&argv)?.name, None).is_ok());
+            let name = self.client_command(&argv)?.name;
+            return Some(
+                self.grants
+                    .is_none_or(|grants| grants.check_command(name, argv.get(1)).is_ok()),
+            );
         };
         let is_denied = self
             .parse_server(spec, &argv)
             .is_err_and(|error| error.code == Code::NoPerm);
-        Some(!is_denied && self.authorize(spec.name, None).is_ok())
+        Some(!is_denied && self.authorize(spec, &argv, None).is_ok())
     }
 
     fn interrupt(&mut self) -> Option<Error> {
@@ -206,7 +213,8 @@ fn may_inspect(grants: &Grants, channel: &[u8]) -> bool {
     match key_in_channel(channel) {
         Some(key) => {
             grants.covers_notifications_on(channel)
-                && grants.check_command("GET").and(grants.check_key(key)).is_ok()
+                && grants.check_command("GET", None).is_ok()
+                && grants.check_key(key, KeyAccess::READ).is_ok()
         }
         None => grants.check_channel(channel).is_ok(),
     }
