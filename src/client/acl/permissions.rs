@@ -504,7 +504,10 @@ mod tests {
     #[test]
     fn no_command_accesses_a_key_without_a_pattern() {
         let nothing = permissions(&["+all"], &[]);
-        for spec in commands::specs().filter(|spec| spec.keys.iter().any(|own| own.key != kv::Key::Channel)) {
+        for spec in commands::specs()
+            .filter(|spec| spec.wraps.is_none())
+            .filter(|spec| spec.keys.iter().any(|own| own.key != kv::Key::Channel))
+        {
             let operands = match spec.name {
                 "COPY" => " 1 2",
                 "LINSERT" => " 1 BEFORE a b",

@@ -118,6 +118,13 @@ fn list(args: &Args<'_>) -> Result<Response, Error> {
 fn keys(argv: &Argv, with_flags: bool) -> Result<Response, Error> {
     let invalid = || err("Invalid command specified");
     let spec = argv.get(0).and_then(find).ok_or_else(invalid)?;
+    if let Some(at) = spec.wraps.filter(|at| *at < argv.len()) {
+        // A nested wrapper is invalid, which bounds the recursion.
+        let wrapped = argv.get(at).and_then(find).filter(|spec| spec.wraps.is_none());
+        return wrapped
+            .ok_or_else(invalid)
+            .and_then(|_| keys(&argv.from(at), with_flags));
+    }
     let entry = Entry::of(spec, argv);
     if entry.sub.is_none() && !spec.subcommands.is_empty() && argv.len() > 1 {
         return Err(invalid());

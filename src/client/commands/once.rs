@@ -1,11 +1,11 @@
 //! `ONCE` and `SEQ`: wrappers that make a write safe to retry.
 
 use crate::kv::flag::*;
-use crate::kv::{Error, TOKEN_MAX_BYTES};
+use crate::kv::{Error, Key, TOKEN_MAX_BYTES};
 
 use super::{Action, Args, CommandSpec, RetryId, TransactionAction, err, parse, spec};
 
-pub(super) const ONCE: CommandSpec = spec("ONCE", -3, WRITE, &[])
+pub(super) const ONCE: CommandSpec = spec("ONCE", -3, WRITE, &[Key::Modify.unknown()])
     .wraps(2)
     .syntax("token command …")
     .summary(
@@ -13,7 +13,7 @@ pub(super) const ONCE: CommandSpec = spec("ONCE", -3, WRITE, &[])
     )
     .parser(once);
 
-pub(super) const SEQ: CommandSpec = spec("SEQ", -4, WRITE, &[])
+pub(super) const SEQ: CommandSpec = spec("SEQ", -4, WRITE, &[Key::Modify.unknown()])
     .wraps(3)
     .syntax("session n command …")
     .summary(

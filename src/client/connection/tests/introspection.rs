@@ -22,6 +22,11 @@ async fn keys_are_found_with_their_flags() {
         ),
         ("ZDIFFSTORE d 1 k", "*2 *2 +d *2 +OW +update *2 +k *2 +RO +access"),
         ("EVAL x 5 k", "*0"),
+        ("ONCE t INCR n", "*1 *2 +n *3 +RW +access +update"),
+        ("SEQ 1 2 SET k v", "*1 *2 +k *2 +OW +update"),
+        ("ONCE t EXEC", "-ERR The command has no key arguments"),
+        ("ONCE t ONCE t INCR n", "-ERR Invalid command specified"),
+        ("ONCE t", "-ERR Invalid number of arguments specified for command"),
         (
             "ZUNION 9223372036854775807 k",
             "-ERR Invalid arguments specified for command",
@@ -52,6 +57,12 @@ async fn command_describes_movable_keys_and_subcommands() {
     assert!(
         sort.contains("+OW +update +begin_search *4 +type +unknown"),
         "{sort}"
+    );
+    // Cluster clients ask for the keys only of a command with this flag.
+    let once = reply(&fake, "COMMAND INFO ONCE").await;
+    assert!(
+        once.starts_with("*1 *10 +once :-3 *2 +write +movablekeys :0 :0 :0 "),
+        "{once}"
     );
     let usage = reply(&fake, "COMMAND INFO memory|usage").await;
     assert!(
