@@ -152,6 +152,11 @@ pub(crate) fn lookup_request(argv: &Argv) -> Option<CommandId> {
     argv.get(0).and_then(lookup)
 }
 
+/// Looks up the command that a request for `id` wraps.
+pub(crate) fn lookup_wrapped(id: Option<CommandId>, argv: &Argv) -> Option<CommandId> {
+    lookup(argv.get(at(id?)?.wraps?)?)
+}
+
 /// The names of a request's command and subcommand.
 pub(crate) fn subcommand_of(argv: &Argv) -> Option<(&'static str, &'static str)> {
     let spec = find(argv.get(0)?)?;

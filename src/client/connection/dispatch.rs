@@ -14,11 +14,13 @@ use super::output::Output;
 use super::pipeline::{Pipeline, Slot};
 use super::push::Push;
 use super::receipts::HeldReceipts;
-use super::request::{Continuation, Request, State, Trace};
+use super::request::{Continuation, Execution, Request, State, Trace};
 use super::select::{self, Database};
 use super::session::Session;
 use super::tracking::{self, Tracking};
-use super::transaction::{NodeRequest, Transaction, count_receivers, not_allowed, with_locals};
+use super::transaction::{
+    NodeRequest, QueuedCommands, Transaction, count_receivers, not_allowed, with_locals,
+};
 use crate::client::census::Rounds;
 use crate::client::commands::administration::{Administration, UserChange};
 use crate::client::commands::tracking::TrackingAction;
@@ -337,7 +339,7 @@ impl<'a> Dispatcher<'a> {
         if let Some(deferred) = input.take_deferred() {
             return Some(*deferred);
         }
-        let (before, mut arguments, mut command) = (input.buffered_bytes(), 0, None);
+        let (before, mut arguments, mut command, mut wrapped) = (input.buffered_bytes(), 0, None, None);
         let (protocol, action, text) = loop {
             break match input.decode().transpose()? {
                 Ok(Frame::Request(protocol, mut argv)) => {
@@ -349,7 +351,10 @@ impl<'a> Dispatcher<'a> {
                     let mut action = self.session.access().parse(command, &argv);
                     match action {
                         Ok(Action::Write(_) | Action::Read(_)) if !self.service.monitors.is_active() => {}
-                        Ok(_) => action = self.observe(&argv).map_or(action, Err),
+                        Ok(_) => {
+                            wrapped = commands::lookup_wrapped(command, &argv);
+                            action = self.observe(&argv).map_or(action, Err);
+                        }
                         Err(_) => {}
                     }
                     if action.as_ref().is_ok_and(audit::applies_to) {
@@ -388,7 +393,7 @@ impl<'a> Dispatcher<'a> {
             bytes,
             arguments,
             action,
-            trace: Trace::new(command, text, self.now),
+            trace: Trace::new(command, text, self.now).wrapping(wrapped),
         })
     }
 
@@ -436,9 +441,10 @@ impl<'a> Dispatcher<'a> {
                 Err(feed_is_active().into())
             }
             Ok(action) if self.transaction.queues(&action) => {
+                let action = self.database.queue(action);
                 Err(self
                     .transaction
-                    .queue(self.database.queue(action), request.bytes, arguments))
+                    .queue(action, request.bytes, arguments, &mut trace))
             }
             Ok(action) => self.route(action, request.protocol, input, pipeline),
         };
@@ -618,6 +624,10 @@ impl<'a> Dispatcher<'a> {
         } else if matches!(action, TransactionAction::Exec(_)) && self.database.is_change_interrupted() {
             input.discard();
         }
+        let commands = match action {
+            TransactionAction::Exec(_) => self.transaction.take_commands(),
+            _ => QueuedCommands::default(),
+        };
         let request = self.transaction.perform(action)?;
         if !matches!(request, NodeRequest::Watch(_)) {
             self.database.on_exec_started();
@@ -627,20 +637,18 @@ impl<'a> Dispatcher<'a> {
                 let read = Read::Base(Query::Revisions(keys.clone()));
                 (Continuation::Watch(db, keys), self.read(read, linearizable(mode)))
             }
-            NodeRequest::Exec(retry_id, write, locals) => (
-                Continuation::Exec(count_receivers(
-                    locals,
-                    self.service,
-                    &mut self.rounds,
-                    &mut self.quantum,
-                )),
-                self.write(retry_id, write),
-            ),
+            NodeRequest::Exec(retry_id, write, locals) => {
+                let locals = count_receivers(locals, self.service, &mut self.rounds, &mut self.quantum);
+                let execution = Box::new(Execution { locals, commands });
+                (Continuation::Exec(execution), self.write(retry_id, write))
+            }
             NodeRequest::Local(locals) if locals.iter().any(|(_, local)| local.is_deferred()) => {
-                (Continuation::Exec(locals), Operation::Status.into())
+                let execution = Box::new(Execution { locals, commands });
+                (Continuation::Exec(execution), Operation::Status.into())
             }
             NodeRequest::Local(locals) => {
                 self.database.on_executed();
+                commands.count(self.service, &[]);
                 let now = self.service.node.unix_time();
                 return Err(with_locals(Reply::List(vec![]), locals, now));
             }

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::deferred::Deferred;
 use super::receivers::Receivers;
-use super::transaction::{Local, Transaction, with_locals};
+use super::transaction::{Local, QueuedCommands, Transaction, with_locals};
 use crate::client::acl::auth::Access;
 use crate::client::census::Rounds;
 use crate::client::commands::administration::UserQuery;
@@ -48,6 +48,8 @@ impl Request {
 /// What the statistics and the slow log need to know about a request.
 pub(super) struct Trace {
     command: Option<commands::CommandId>,
+    /// The command under ONCE or SEQ.
+    wrapped: Option<commands::CommandId>,
     /// The raw request, which is decoded again if it was slow.
     text: Bytes,
     start: Instant,
@@ -55,7 +57,21 @@ pub(super) struct Trace {
 
 impl Trace {
     pub(super) fn new(command: Option<commands::CommandId>, text: Bytes, start: Instant) -> Trace {
-        Trace { command, text, start }
+        Trace {
+            command,
+            wrapped: None,
+            text,
+            start,
+        }
+    }
+
+    pub(super) fn wrapping(self, wrapped: Option<commands::CommandId>) -> Trace {
+        Trace { wrapped, ..self }
+    }
+
+    /// Returns the command, which this trace then does not count.
+    pub(super) fn take_command(&mut self) -> Option<commands::CommandId> {
+        self.command.take()
     }
 
     /// Excludes the time so far, during which the request was blocked.
@@ -113,6 +129,9 @@ impl Trace {
         if let Some(command) = self.command {
             service.commands.on_ended(command, ending, micros);
         }
+        if let Some(wrapped) = self.wrapped {
+            service.commands.on_nested(wrapped, ending);
+        }
         if micros >= service.settings.slow_micros() {
             let argv = || slowlog::loggable_arguments(decode_arguments(&self.text));
             service.slowlog().keep(argv, micros, client);
@@ -142,6 +161,13 @@ pub(super) struct Slice {
     pub(super) value: Bytes,
 }
 
+/// An EXEC in flight.
+pub(super) struct Execution {
+    /// The replies to merge with those of the transaction's steps.
+    pub(super) locals: Vec<(usize, Local)>,
+    pub(super) commands: QueuedCommands,
+}
+
 /// What to do with the node's outcome. Large variants are boxed, because many of these are queued and moved.
 pub(super) enum Continuation {
     Write,
@@ -149,8 +175,7 @@ pub(super) enum Continuation {
     Exchange,
     /// A script that may not write. The node may serve it as a read or as a write, so it counts as both.
     ReadOnlyScript,
-    /// Merge these local replies with those of the transaction's steps.
-    Exec(Vec<(usize, Local)>),
+    Exec(Box<Execution>),
     /// Remember the revisions of these keys.
     Watch(DbIndex, Vec<Bytes>),
     Read,
@@ -283,8 +308,8 @@ impl Continuation {
             (Self::Describe(describe), Outcome::Reply(reply)) => State::Ready(describe.finish(reply).into()),
             (Self::Read | Self::UncountedRead | Self::Block, Outcome::View(view)) => large_read(view),
             (Self::Slice(start, end), Outcome::View(view)) => sliced_view(service, view, start, end),
-            (Self::Exec(locals), Outcome::Reply(reply)) => executed(service, reply, locals),
-            (Self::Exec(locals), Outcome::Status(_)) => executed(service, Reply::List(vec![]), locals),
+            (Self::Exec(exec), Outcome::Reply(reply)) => executed(service, reply, *exec),
+            (Self::Exec(exec), Outcome::Status(_)) => executed(service, Reply::List(vec![]), *exec),
             (Self::Watch(db, keys), Outcome::Reply(reply)) => {
                 let next_event = service.node.with_history(History::end);
                 State::Ready(transaction.on_watched(db, keys, reply, next_event))
@@ -341,8 +366,9 @@ fn sliced_view(service: &Service, view: HeldView, start: i64, end: i64) -> State
     }
 }
 
-fn executed(service: &Service, reply: Reply, locals: Vec<(usize, Local)>) -> State {
+fn executed(service: &Service, reply: Reply, Execution { locals, commands }: Execution) -> State {
     if let Reply::List(replies) = &reply {
+        commands.count(service, replies);
         for step in replies {
             if let Reply::Error(error) = step {
                 service.counters.on_error(error);

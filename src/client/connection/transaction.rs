@@ -24,14 +24,17 @@ use crate::kv::{
 
 use super::absent::AbsentKeys;
 use super::receivers::{Counter, Receivers};
+use super::request::Trace;
 use super::session;
 use crate::client::census::Rounds;
 use crate::client::commands::administration::Administration;
 use crate::client::commands::{
-    Action, ConnectionAction, Page, RetryId, TopicChange, TopicQuery, TransactionAction, err,
+    Action, CommandId, ConnectionAction, Page, RetryId, TopicChange, TopicQuery, TransactionAction, err,
 };
 use crate::client::protocol::reply::Response;
-use crate::client::service::{Service, mode::RedisMode, quantum::Quantum, registry::Details};
+use crate::client::service::{
+    Service, mode::RedisMode, quantum::Quantum, registry::Details, stats::Completion,
+};
 
 /// The overhead counted for each argument and watched key.
 const STEP_BYTES: usize = 16;
@@ -67,12 +70,30 @@ struct Queue {
     steps: Vec<Statement>,
     /// Locally produced replies, with their positions.
     locals: Vec<(usize, Local)>,
+    commands: QueuedCommands,
     /// How many commands there are.
     len: usize,
     /// How many of them are deferred.
     deferred: usize,
     /// A command was rejected.
     has_failed: bool,
+}
+
+/// The commands to count once EXEC has run them, each with the index of its step if it has one.
+#[derive(Debug, Default)]
+pub(super) struct QueuedCommands(Vec<(CommandId, Option<u32>)>);
+
+impl QueuedCommands {
+    /// `replies` are those of the steps.
+    pub(super) fn count(&self, service: &Service, replies: &[Reply]) {
+        for (id, step) in &self.0 {
+            let ending = match step.and_then(|step| replies.get(step as usize)) {
+                Some(Reply::Error(_)) => Completion::Failed,
+                _ => Completion::Done,
+            };
+            service.commands.on_nested(*id, ending);
+        }
+    }
 }
 
 /// A part of the reply to EXEC that the connection produces.
@@ -242,8 +263,15 @@ impl Transaction {
         self.queue.is_some() && !is_done_now
     }
 
-    /// Queues an action, given its request's size and number of arguments.
-    pub(crate) fn queue(&mut self, action: Action, bytes: usize, arguments: usize) -> Response {
+    /// Queues an action, given its request's size and number of arguments. If that succeeds, EXEC will count the
+    /// command instead of its `trace`.
+    pub(super) fn queue(
+        &mut self,
+        action: Action,
+        bytes: usize,
+        arguments: usize,
+        trace: &mut Trace,
+    ) -> Response {
         let bytes = match &action {
             // A list such as HELP's is much longer than its request.
             Action::Respond(response) if response.is_list() => bytes + response.bytes(),
@@ -264,11 +292,28 @@ impl Transaction {
         }
         self.bytes = bytes;
         self.memory_bytes += memory_bytes;
+        // SCAN is queued as a script, which counts it.
+        let (step, is_scan) = (queue.steps.len(), matches!(action, Action::Scan(_)));
         let result = queue.push(action);
+        if result.is_ok()
+            && let Some(id) = trace.take_command()
+            && !is_scan
+        {
+            let step = (step < queue.steps.len()).then_some(step as u32);
+            queue.commands.0.push((id, step));
+        }
         queue.has_failed |= result.is_err();
         result
             .map_or_else(Reply::Error, |()| Reply::Text("QUEUED".into()))
             .into()
+    }
+
+    /// Call it before EXEC.
+    pub(super) fn take_commands(&mut self) -> QueuedCommands {
+        let queue = self.queue.as_mut();
+        queue
+            .map(|queue| std::mem::take(&mut queue.commands))
+            .unwrap_or_default()
     }
 
     /// A request was rejected; if it was to be queued, there will be no EXEC.
@@ -535,7 +580,8 @@ mod tests {
             .collect();
         match commands::parse(&arguments).unwrap() {
             action if transaction.queues(&action) => {
-                Err(transaction.queue(action, line.len() + 1, arguments.len()))
+                let trace = &mut Trace::new(None, Bytes::new(), tokio::time::Instant::now());
+                Err(transaction.queue(action, line.len() + 1, arguments.len(), trace))
             }
             Action::Transaction(action) => transaction.perform(action),
             other => panic!("{other:?}"),

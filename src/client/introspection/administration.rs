@@ -87,12 +87,12 @@ fn histograms(service: &Service, names: &[String]) -> Response {
             (micros.to_string(), Reply::Integer(count).into())
         });
         Response::map([
-            ("calls", Reply::Integer(stat.calls() as i64).into()),
+            ("calls", Reply::Integer(stat.timed_calls() as i64).into()),
             ("histogram_usec", Response::Map(buckets.collect())),
         ])
     };
     let seen = service.commands.seen();
-    let wanted = seen.filter(|(name, stat)| stat.calls() > 0 && is_wanted(name));
+    let wanted = seen.filter(|(name, stat)| stat.timed_calls() > 0 && is_wanted(name));
     Response::Map(wanted.map(|(name, stat)| (name, histogram(stat))).collect())
 }
 

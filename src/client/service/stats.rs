@@ -1,11 +1,12 @@
 //! Per-command statistics for INFO commandstats and LATENCY HISTOGRAM.
 //!
 //! Latency runs from parsing until the reply is ready. It includes forwarding to the leader and, for a write, commit.
+//! A command that runs inside `EXEC`, a script, `ONCE` or `SEQ` is counted too, but only the outer request is timed.
 
 use crate::base::counter::Counter;
 use crate::client::commands;
 use crate::kv::CommandInfo;
-use crate::node::CommandTable;
+use crate::node::{CallCounts, CommandTable};
 
 /// Buckets for up to 1, 2, 4, … µs. The last one has no upper bound.
 pub(super) const BUCKETS: usize = 32;
@@ -21,7 +22,9 @@ pub(crate) struct Stat {
     micros: Counter,
     rejected: Counter,
     failed: Counter,
-    /// Each call is in one of them.
+    /// The calls inside other requests.
+    nested: Counter,
+    /// Each other call is in one of them.
     buckets: [Counter; BUCKETS],
 }
 
@@ -57,6 +60,19 @@ impl CommandStats {
         }
     }
 
+    /// Counts a command inside another request.
+    pub(crate) fn on_nested(&self, id: commands::CommandId, ending: Completion) {
+        let Some(stat) = self.stats.get(id.index()) else {
+            return;
+        };
+        match ending {
+            Completion::Rejected => return stat.rejected.add(1),
+            Completion::Failed => stat.failed.add(1),
+            Completion::Done => {}
+        }
+        stat.nested.add(1);
+    }
+
     pub(super) fn all(&self) -> impl Iterator<Item = (&'static commands::CommandSpec, &Stat)> {
         commands::sorted().iter().copied().zip(&self.stats)
     }
@@ -70,7 +86,7 @@ impl CommandStats {
 
     pub(crate) fn reset(&self) {
         for stat in &self.stats {
-            let counters = [&stat.micros, &stat.rejected, &stat.failed];
+            let counters = [&stat.micros, &stat.rejected, &stat.failed, &stat.nested];
             for counter in counters.into_iter().chain(&stat.buckets) {
                 counter.reset();
             }
@@ -82,11 +98,24 @@ impl CommandTable for CommandStats {
     fn find(&self, name: &[u8]) -> Option<&'static CommandInfo> {
         commands::find_for_script(name)
     }
+
+    fn count(&self, name: &str, calls: CallCounts) {
+        if let Some(stat) = commands::lookup(name.as_bytes()).and_then(|id| self.stats.get(id.index())) {
+            stat.nested.add(calls.executed);
+            stat.failed.add(calls.failed);
+            stat.rejected.add(calls.rejected);
+        }
+    }
 }
 
 impl Stat {
     /// The number of executions.
     pub(crate) fn calls(&self) -> u64 {
+        self.timed_calls() + self.nested.load()
+    }
+
+    /// The number of executions in the histogram.
+    pub(crate) fn timed_calls(&self) -> u64 {
         self.buckets().sum()
     }
 

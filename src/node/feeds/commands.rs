@@ -9,6 +9,17 @@ use crate::kv::CommandInfo;
 pub(crate) trait CommandTable: Debug + Send + Sync {
     /// Looks up a command, ignoring case.
     fn find(&self, name: &[u8]) -> Option<&'static CommandInfo>;
+
+    /// Adds a script's calls of one command to the statistics.
+    fn count(&self, name: &str, calls: CallCounts);
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct CallCounts {
+    pub(crate) executed: u64,
+    /// The executed calls that returned an error.
+    pub(crate) failed: u64,
+    pub(crate) rejected: u64,
 }
 
 /// The table of the node's first client service. Clones refer to the same state.

@@ -34,7 +34,7 @@ use crate::kv::{Code, Cursor, DbIndex, Error, Event, History, Store};
 
 pub use archive::Archive;
 pub(crate) use broker::{Broker, Subscription};
-pub(crate) use commands::{ClientCommands, CommandTable};
+pub(crate) use commands::{CallCounts, ClientCommands, CommandTable};
 pub use freshness::Freshness;
 pub(crate) use mailbox::Delivery;
 use prefixes::matching;

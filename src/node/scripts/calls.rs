@@ -12,7 +12,7 @@ use crate::kv::{
     Statement, err, flag, flush_after_rejected_select, key_in_channel,
 };
 use crate::node::api::scan_cursor::Cursors;
-use crate::node::feeds::{Broker, ClientCommands};
+use crate::node::feeds::{Broker, CallCounts, ClientCommands};
 use crate::script;
 
 /// What one script can reach.
@@ -24,9 +24,49 @@ pub struct Calls<'a, 'd> {
     pub commands: &'a ClientCommands,
     pub cursors: &'a Mutex<Cursors>,
     pub report: &'a mut Report,
+    pub tally: &'a mut Tally,
     pub is_read_only: bool,
     /// Whether the last `SELECT`, of the script or of its connection, failed.
     pub is_select_rejected: bool,
+}
+
+/// The calls of each command during one run. They count only if it completes, because an aborted run may be repeated.
+#[derive(Debug, Default)]
+pub struct Tally(Vec<(&'static str, CallCounts)>);
+
+impl Tally {
+    pub fn publish(self, commands: &ClientCommands) {
+        if let Some(table) = commands.table() {
+            self.0
+                .into_iter()
+                .for_each(|(name, calls)| table.count(name, calls));
+        }
+    }
+
+    fn on_executed(&mut self, name: &'static str, reply: &Reply) {
+        let failed = u64::from(matches!(reply, Reply::Error(_)));
+        self.update(name, |calls| {
+            calls.executed += 1;
+            calls.failed += failed;
+        });
+    }
+
+    fn on_rejected(&mut self, name: &'static str, error: Error) -> Reply {
+        self.update(name, |calls| calls.rejected += 1);
+        Reply::Error(error)
+    }
+
+    /// A script calls few different commands. Comparing addresses is enough, because a duplicate row does no harm.
+    fn update(&mut self, name: &'static str, update: impl FnOnce(&mut CallCounts)) {
+        match self.0.iter_mut().find(|(known, _)| std::ptr::eq(*known, name)) {
+            Some((_, calls)) => update(calls),
+            None => {
+                let mut calls = CallCounts::default();
+                update(&mut calls);
+                self.0.push((name, calls));
+            }
+        }
+    }
 }
 
 impl Calls<'_, '_> {
@@ -131,8 +171,10 @@ impl Calls<'_, '_> {
             return Ok(Reply::Error(server::rejection(self.client_command(argv), argv)));
         };
         let reply = match self.parse_server(spec, argv) {
-            Ok(request) => self.serve(request)?,
-            Err(error) => Reply::Error(error),
+            Ok(request) => self
+                .serve(request)
+                .inspect(|reply| self.tally.on_executed(spec.name, reply))?,
+            Err(error) => self.tally.on_rejected(spec.name, error),
         };
         if spec.name == "SELECT" {
             self.is_select_rejected = reply != Reply::Ok;
@@ -144,7 +186,7 @@ impl Calls<'_, '_> {
         let Some(spec) = Statement::spec(argv) else {
             return self.dispatch_server(argv);
         };
-        match self.parse(spec, argv) {
+        let result = match self.parse(spec, argv) {
             Ok(_) if spec.name == "SCAN" => {
                 let step = ScanStep::parse(&Args::new(spec, argv)?)?;
                 scan(
@@ -155,8 +197,9 @@ impl Calls<'_, '_> {
                 )
             }
             Ok(statement) => self.execute(statement),
-            Err(error) => Ok(Reply::Error(error)),
-        }
+            Err(error) => return Ok(self.tally.on_rejected(spec.name, error)),
+        };
+        result.inspect(|reply| self.tally.on_executed(spec.name, reply))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use super::calls::Calls;
+use super::calls::{Calls, Tally};
 use super::libraries;
 use super::program::Program;
 use super::report::Report;
@@ -79,6 +79,7 @@ fn run(
     let mut run = Run {
         grants: first.and_then(|script| script.grants.as_deref()),
         report: Report::new(first.map(|script| script.reporting).unwrap_or_default()),
+        tally: Tally::default(),
         services,
         draft: Draft::begin(store, request, timer.time_ms(), timer.slice_work())?,
         timer,
@@ -95,7 +96,9 @@ fn run(
             Reply::List(replies.collect::<Result<_, _>>()?)
         }
     };
-    run.draft.finish(run.report.attach(reply))
+    let evaluation = run.draft.finish(run.report.attach(reply))?;
+    run.tally.publish(&services.commands);
+    Ok(evaluation)
 }
 
 pub enum Failure {
@@ -110,6 +113,7 @@ struct Run<'a> {
     timer: &'a mut Timer,
     grants: Option<&'a Grants>,
     report: Report,
+    tally: Tally,
     services: &'a Services,
 }
 
@@ -171,6 +175,7 @@ impl<'a> Run<'a> {
             commands: &self.services.commands,
             cursors: &self.services.cursors,
             report: &mut self.report,
+            tally: &mut self.tally,
             is_read_only: request.action == ScriptAction::EvalReadOnly,
             is_select_rejected: request.is_select_rejected,
         }

@@ -121,3 +121,34 @@ async fn monitor_shows_the_commands_of_scripts() {
         .unwrap();
     assert!(lines.ends_with(r#"[1 lua] "INCR" "n""#), "{lines}");
 }
+
+#[tokio::test]
+async fn statistics_count_the_commands_that_run_inside_other_requests() {
+    let fake = fake();
+    let script = "redis.call('HSET', 'h', 'f', 1); redis.pcall('HSET', 'k', 'f', 1); redis.pcall('HSET'); \
+                  redis.call('TIME')";
+    fake.talk(format!(
+        "MULTI\nAPPEND k v\nDISCARD\nMULTI\nPING\nSET k v\nLLEN k\nSCAN 0\nEXEC\nMULTI\nPING\nEXEC\n\
+         ONCE t INCR n\nEVAL \"{script}\" 0\n"
+    ))
+    .await;
+    let stats = reply(&fake, "INFO commandstats").await;
+    assert!(!stats.contains("cmdstat_append"), "{stats}");
+    for (name, calls, rejected, failed) in [
+        ("ping", 2, 0, 0),
+        ("set", 1, 0, 0),
+        ("llen", 1, 0, 1),
+        ("scan", 1, 0, 0),
+        ("incr", 1, 0, 0),
+        ("hset", 2, 1, 1),
+        ("time", 1, 0, 0),
+    ] {
+        let counts = format!(
+            "calls={calls},usec=0,usec_per_call=0.00,rejected_calls={rejected},failed_calls={failed}"
+        );
+        assert!(
+            stats.contains(&format!("cmdstat_{name}:{counts}")),
+            "{name}: {stats}"
+        );
+    }
+}
