@@ -269,11 +269,11 @@ impl Permissions {
             && self.grants.check_key(key, KeyAccess::READ).is_ok()
     }
 
-    /// Whether the user may read this key of this database.
+    /// Whether the user may have cached a reply about this key. `EXISTS` also works on a key that allows only writes.
     pub(crate) fn may_read_in(&self, db: DbIndex, key: &[u8]) -> bool {
         self.reads_keys
             && self.grants.check_database(db).is_ok()
-            && self.grants.check_key(key, KeyAccess::READ).is_ok()
+            && self.grants.check_key(key, KeyAccess::NONE).is_ok()
     }
 
     fn check_keys(&self, spec: &CommandSpec, argv: &Argv, action: &Action) -> Result<(), Error> {
@@ -346,6 +346,20 @@ mod tests {
         let action = commands::parse(&argv).unwrap();
         let checked = permissions.check(commands::lookup_request(&argv), &argv, &action);
         checked.map_or_else(|error| error.to_string(), |()| String::new())
+    }
+
+    #[test]
+    fn a_key_that_allows_only_writes_gets_invalidations_but_no_notifications() {
+        let rights = Rights {
+            partial_keys: vec![(KeyAccess::WRITE, "k".into())],
+            commands: vec![Rule::parse("+all").unwrap()],
+            ..Rights::default()
+        };
+        let permissions = Permissions::new("app", &rights);
+        assert_eq!(check(&permissions, "EXISTS k"), "");
+        assert!(permissions.may_read_in(DbIndex::ZERO, b"k"));
+        assert!(!permissions.may_read_in(DbIndex::ZERO, b"other"));
+        assert!(!permissions.may_read(b"__keyspace@0__:k", b"k"));
     }
 
     #[test]
