@@ -142,8 +142,21 @@ impl World {
         operation: AnyOperation,
         client: usize,
     ) -> UnboundedReceiver<Answer> {
+        self.submit_pipeline(node, [operation], client)
+    }
+
+    /// Sends commands that the node reads together.
+    fn submit_pipeline(
+        &mut self,
+        node: u64,
+        operations: impl IntoIterator<Item = AnyOperation>,
+        client: usize,
+    ) -> UnboundedReceiver<Answer> {
         let (answers, inbox) = mpsc::unbounded_channel();
-        let requests = vec![(0, operation.blocking(client as u64))];
+        let operations = operations
+            .into_iter()
+            .map(|operation| operation.blocking(client as u64));
+        let requests = (0..).zip(operations).collect();
         let (boot, submission) = (self.nodes[&node].boot, Requests { requests, answers });
         self.at(
             self.now,

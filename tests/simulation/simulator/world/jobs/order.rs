@@ -28,33 +28,39 @@ const WAITERS: usize = 4;
 impl World {
     pub(in crate::simulator::world) fn check_waiter_order(&mut self) {
         let [wait, push, empty] = KINDS[self.jobs.rng.below(3) as usize];
-        let mut waiters: VecDeque<_> = (0..WAITERS)
-            .map(|n| self.add_waiter(wait, REQUESTS_MAX + n))
-            .collect();
+        let mut waiters: VecDeque<_> = (0..WAITERS).map(|n| self.add_waiter(wait, n)).collect();
         for number in 0..WAITERS {
-            let node = self.any_member();
             let mut inbox = waiters.pop_front().expect("one for each push");
             // The element of a client that has left returns to its key, so it must not be removed from there.
-            let has_left = number == 1 && self.jobs.rng.one_in(2);
-            if has_left {
+            if number == 1 && self.jobs.rng.one_in(2) {
                 inbox = waiters.pop_front().expect("a later one");
-                waiters.push_back(self.add_waiter(wait, REQUESTS_MAX + WAITERS));
+                waiters.push_back(self.add_waiter(wait, WAITERS));
+                self.check_push(&[push], number, inbox);
+            } else {
+                self.check_push(&[push, empty], number, inbox);
             }
-            for command in [push, empty].into_iter().take(if has_left { 1 } else { 2 }) {
-                self.submit_job(node, parse(command, number, 0), 0);
-            }
-            let reply = self.await_job_reply(node, &mut inbox);
-            assert!(
-                reply.as_ref().map(jobs_in) == Some(vec![format!("job{number}").into()]),
-                "order of waiters: after push {number}, the longest waiter has {reply:?}"
-            );
-            self.await_quiet_members();
         }
+        // Any entry makes the leader log its deferred waiters, so only the newest waiter can still be deferred.
+        let newest = self.add_waiter(wait, WAITERS + 1);
+        self.check_push(&[push, empty], WAITERS, newest);
+    }
+
+    /// Pipelines the commands through any node. The first one pushes the job that `inbox` must receive.
+    fn check_push(&mut self, commands: &[&str], number: usize, mut inbox: UnboundedReceiver<Answer>) {
+        let node = self.any_member();
+        let operations = commands.iter().map(|command| parse(command, number, 0));
+        self.submit_pipeline(node, operations, 0);
+        let reply = self.await_job_reply(node, &mut inbox);
+        assert!(
+            reply.as_ref().map(jobs_in) == Some(vec![format!("job{number}").into()]),
+            "order of waiters: after push {number}, the longest waiter has {reply:?}"
+        );
+        self.await_quiet_members();
     }
 
     /// Half of the clients time out once before they wait, so that the leader defers them.
-    fn add_waiter(&mut self, wait: &str, client: usize) -> UnboundedReceiver<Answer> {
-        let node = self.any_member();
+    fn add_waiter(&mut self, wait: &str, number: usize) -> UnboundedReceiver<Answer> {
+        let (node, client) = (self.any_member(), REQUESTS_MAX + number);
         if self.jobs.rng.one_in(2) {
             let mut inbox = self.submit_job(node, parse(&format!("{wait} 0.001"), 0, 0), client);
             let reply = self.await_job_reply(node, &mut inbox);
