@@ -57,7 +57,7 @@ impl Libraries {
         bit::install(&globals.child("bit")?)?;
         msgpack::install(&globals.child("cmsgpack")?)?;
         structs::install(&globals.child("struct")?)?;
-        redis::install(lua, &globals.child("redis")?, &redis)?;
+        redis::install(&globals.child("redis")?, &redis)?;
         let sealing = load(include_str!("sandbox.lua")).call((compiler.environment(), views.targets()))?;
         Ok(Libraries {
             functions: functions::Functions::install(lua, context, sealing)?,

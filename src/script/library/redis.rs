@@ -1,15 +1,14 @@
 //! The `redis` table.
 
-use std::borrow::Borrow;
 use std::cell::Cell;
 use std::rc::Rc;
 
-use mlua::{Lua, Table, Value};
+use mlua::{Table, Value};
 
-use super::stack;
+use super::stack::{Argument, Arguments, define_with_command};
 use crate::base::escape::excerpt;
 use crate::kv::{Argv, Error, Reply, Sha, format_double};
-use crate::script::runtime::{Call, Fallible, Fault, Module, VALUE_STEPS, c_text, from_reply, number_of};
+use crate::script::runtime::{Call, Context, Fallible, Fault, Module, VALUE_STEPS, c_text, from_reply};
 
 /// The version that scripts see.
 pub(crate) const REDIS_VERSION: &str = "7.4.0";
@@ -53,21 +52,16 @@ impl Session {
     }
 }
 
-pub(super) fn install(lua: &Lua, module: &Module<'_>, session: &Rc<Session>) -> mlua::Result<()> {
+pub(super) fn install(module: &Module<'_>, session: &Rc<Session>) -> mlua::Result<()> {
     for (name, value) in CONSTANTS {
         module.set(name, value)?;
     }
     module.set("REDIS_VERSION", REDIS_VERSION)?;
     for (name, raises) in [("call", true), ("pcall", false)] {
-        let (few, many) = (session.clone(), session.clone());
-        module.define(name, move |call| {
-            execute(call, direct_command(call), &few, raises)
+        let session = session.clone();
+        define_with_command(module, name, move |call, command| {
+            execute(call, command, &session, raises)
         })?;
-        let direct = module.get(name)?;
-        module.define(name, move |call| {
-            execute(call, packed_command(call), &many, raises)
-        })?;
-        module.set(name, stack::variadic(lua, direct, module.get(name)?)?)?;
     }
     let (protocol, logging) = (session.clone(), session.clone());
     module.define("setresp", move |call| setresp(call, &protocol))?;
@@ -75,7 +69,7 @@ pub(super) fn install(lua: &Lua, module: &Module<'_>, session: &Rc<Session>) -> 
     module.define("error_reply", error_reply)?;
     module.define("status_reply", status_reply)?;
     module.define("sha1hex", sha1hex)?;
-    module.define("acl_check_cmd", acl_check_cmd)?;
+    define_with_command(module, "acl_check_cmd", acl_check_cmd)?;
     module.define("set_repl", set_repl)?;
     module.define("replicate_commands", |_| Ok(true))?;
     // Redis behaves the same outside a debugging session.
@@ -100,44 +94,29 @@ fn execute(call: &Call<'_>, command: Fallible<Argv>, session: &Session, raises: 
     }
 }
 
-fn direct_command(call: &Call<'_>) -> Fallible<Argv> {
-    command(call, call.args.iter().map(Ok))
-}
-
-/// The arguments are a table and its length.
-fn packed_command(call: &Call<'_>) -> Fallible<Argv> {
-    let (table, count) = (call.table(1)?, call.integer(2)? as usize);
-    call.context.charge(count * VALUE_STEPS)?;
-    command(call, (0..count).map(|at| table.raw_get::<Value>(at + 1)))
-}
-
-fn command(
-    call: &Call<'_>,
-    args: impl ExactSizeIterator<Item = mlua::Result<impl Borrow<Value>>>,
-) -> Fallible<Argv> {
+pub(super) fn command(context: &Context, args: Arguments<'_>) -> Fallible<Argv> {
     if args.len() == 0 {
         return Err(Fault::Reply(
             "ERR Please specify at least one argument for this redis lib call",
         ));
     }
+    context.charge(args.len() * VALUE_STEPS)?;
     let mut text = Vec::with_capacity(COMMAND_BYTES);
     let mut ranges = Vec::with_capacity(args.len());
-    for value in args {
-        let value = value?;
-        let value: &Value = value.borrow();
+    for argument in args {
         let start = text.len();
-        match (value, number_of(value)) {
-            (Value::String(string), _) => text.extend_from_slice(&string.as_bytes()),
+        match argument {
+            Argument::String(string) => text.extend_from_slice(string),
             // Adding zero turns -0 into 0, as in Redis.
-            (_, Some(number)) => text.extend_from_slice(format_double(number + 0.0).as_bytes()),
-            _ => {
+            Argument::Number(number) => text.extend_from_slice(format_double(number + 0.0).as_bytes()),
+            Argument::Other => {
                 return Err(Fault::Reply(
                     "ERR Lua redis lib command arguments must be strings or integers",
                 ));
             }
         }
-        call.context.ensure_fits(text.len())?;
-        call.context.charge_bytes(text.len() - start)?;
+        context.ensure_fits(text.len())?;
+        context.charge_bytes(text.len() - start)?;
         ranges.push(start..text.len());
     }
     Ok(Argv {
@@ -146,8 +125,8 @@ fn command(
     })
 }
 
-fn acl_check_cmd(call: &Call<'_>) -> Fallible<bool> {
-    let verdict = call.context.bridge().is_permitted(direct_command(call)?)?;
+fn acl_check_cmd(call: &Call<'_>, command: Fallible<Argv>) -> Fallible<bool> {
+    let verdict = call.context.bridge().is_permitted(command?)?;
     verdict.ok_or(Fault::Reply(
         "ERR Invalid command passed to redis.acl_check_cmd()",
     ))

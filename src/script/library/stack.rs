@@ -1,21 +1,24 @@
 //! The functions that work directly on Lua's stack.
 //!
 //! mlua needs a handle for each value and has fewer than 8,000, but scripts pass all 7,999 results of `unpack` to
-//! `redis.call`, after the command's name and key.
+//! `redis.call`, after the command's name and key. The handles also cost more than copying the arguments.
 //!
 //! Lua calls a C function with 20 free stack slots, and raises errors with `longjmp`. The functions here therefore use
 //! few slots unless they have reserved more, and hold nothing that needs to be dropped.
 #![allow(unsafe_code)]
 
 use std::ffi::c_int;
+use std::ops::Range;
+use std::rc::Rc;
 
-use mlua::{Function, Lua, ffi};
+use mlua::{Function, IntoLua, LightUserData, Lua, ffi};
+
+use super::redis::command;
+use crate::kv::Argv;
+use crate::script::runtime::{Call, Context, Fallible, Fault, Module};
 
 /// Lua's limit on the stack of a C function, which holds its arguments and results.
 pub(super) const RESULTS_MAX: usize = 8000;
-
-/// More arguments than this are passed in a table.
-const DIRECT_MAX: c_int = 4000;
 
 /// Lua's `unpack`, without its overflow on extreme ranges (CVE-2025-46817).
 pub(super) fn unpack(lua: &Lua) -> mlua::Result<Function> {
@@ -40,34 +43,81 @@ pub(super) fn unpack(lua: &Lua) -> mlua::Result<Function> {
     unsafe { lua.create_c_function(unpack) }
 }
 
-/// Returns a function that passes a few arguments to `direct`, and many to `packed`, as a table and their number.
-/// Both return one value. A wrapper in Lua would erase its caller's line number in a tail call.
-pub(super) fn variadic(lua: &Lua, direct: Function, packed: Function) -> mlua::Result<Function> {
-    unsafe extern "C-unwind" fn dispatch(state: *mut ffi::lua_State) -> c_int {
-        // SAFETY: Lua passes its own state, and the closure has two upvalues. At most one free slot is used.
-        unsafe {
-            let count = ffi::lua_gettop(state);
-            let is_packed = count > DIRECT_MAX;
-            if is_packed {
-                ffi::lua_createtable(state, count, 0);
-                ffi::lua_insert(state, 1);
-                for index in (1..=count).rev() {
-                    ffi::lua_rawseti_(state, 1, index);
+pub(super) enum Argument<'a> {
+    String(&'a [u8]),
+    Number(f64),
+    Other,
+}
+
+/// The arguments of the running C function. Their reader must not use the interpreter.
+pub(super) struct Arguments<'a> {
+    state: &'a *mut ffi::lua_State,
+    indexes: Range<c_int>,
+}
+
+impl<'a> Iterator for Arguments<'a> {
+    type Item = Argument<'a>;
+
+    fn next(&mut self) -> Option<Argument<'a>> {
+        let (state, index, mut length) = (*self.state, self.indexes.next()?, 0);
+        // SAFETY: the index is on the stack, which keeps its string alive for `'a`. No call converts, allocates or
+        // raises an error.
+        Some(unsafe {
+            match ffi::lua_type(state, index) {
+                ffi::LUA_TSTRING => {
+                    let start = ffi::lua_tolstring(state, index, &raw mut length);
+                    Argument::String(std::slice::from_raw_parts(start.cast(), length))
                 }
-                ffi::lua_pushnumber(state, count.into());
+                ffi::LUA_TNUMBER => Argument::Number(ffi::lua_tonumber(state, index)),
+                _ => Argument::Other,
             }
-            ffi::lua_pushvalue(state, ffi::lua_upvalueindex(if is_packed { 2 } else { 1 }));
-            ffi::lua_insert(state, 1);
-            ffi::lua_call(state, ffi::lua_gettop(state) - 1, 1);
+        })
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        self.indexes.size_hint()
+    }
+}
+
+impl ExactSizeIterator for Arguments<'_> {}
+
+/// Defines a function whose arguments are a command.
+///
+/// A C function reads them, and then calls an ordinary library function without arguments. A wrapper in Lua would erase
+/// its caller's line number in a tail call.
+pub(super) fn define_with_command<R: IntoLua>(
+    module: &Module<'_>,
+    name: &str,
+    body: impl Fn(&Call<'_>, Fallible<Argv>) -> Fallible<R> + 'static,
+) -> mlua::Result<()> {
+    unsafe extern "C-unwind" fn dispatch(state: *mut ffi::lua_State) -> c_int {
+        // SAFETY: Lua passes its own state. The second upvalue keeps alive the context that the first one points to.
+        // Only `lua_call` can raise an error, and nothing needs to be dropped by then. One free slot is used.
+        unsafe {
+            let context = &*ffi::lua_touserdata(state, ffi::lua_upvalueindex(1)).cast::<Context>();
+            let arguments = Arguments {
+                state: &state,
+                indexes: 1..ffi::lua_gettop(state) + 1,
+            };
+            context.command.set(Some(command(context, arguments)));
+            ffi::lua_settop(state, 0);
+            ffi::lua_pushvalue(state, ffi::lua_upvalueindex(2));
+            ffi::lua_call(state, 0, 1);
             1
         }
     }
-    // SAFETY: the two functions are on the stack, and the closure replaces them.
-    unsafe {
-        lua.exec_raw((direct, packed), |state| {
+    module.define(name, move |call| {
+        let command = call.context.command.take();
+        body(call, command.ok_or_else(|| Fault::message("missing arguments"))?)
+    })?;
+    let context = LightUserData(Rc::as_ptr(module.context).cast_mut().cast());
+    // SAFETY: the two upvalues are on the stack, and the closure replaces them.
+    let function: Function = unsafe {
+        module.lua.exec_raw((context, module.get(name)?), |state| {
             ffi::lua_pushcclosure(state, dispatch, 2)
         })
-    }
+    }?;
+    module.set(name, function)
 }
 
 /// `upvalue(function, number)` returns `true` and that upvalue of a Lua function, or nothing if there is none. With a

@@ -9,8 +9,8 @@ use super::fault::{Fallible, Fault};
 
 /// A table of library functions under construction.
 pub struct Module<'a> {
-    lua: &'a Lua,
-    context: &'a Rc<Context>,
+    pub lua: &'a Lua,
+    pub context: &'a Rc<Context>,
     table: Table,
 }
 

@@ -11,7 +11,7 @@ use mlua::{Function, HookTriggers, IntoLuaMulti, Lua, MultiValue, Value, VmState
 
 use super::bridge::Bridge;
 use super::fault::{Fallible, Fault, Limit};
-use crate::kv::Error;
+use crate::kv::{Argv, Error};
 use crate::script::api::Budget;
 
 /// The chunk name of `sandbox.lua`.
@@ -43,6 +43,8 @@ pub struct Context {
     callback_depth: Cell<usize>,
     /// The total length of the strings that library functions are building.
     pub(super) buffered_bytes: Cell<usize>,
+    /// The arguments of `redis.call`, from when they are read until the command runs.
+    pub(in crate::script) command: Cell<Option<Fallible<Argv>>>,
     raised: Cell<Option<Value>>,
     abort: RefCell<Option<Error>>,
 }
@@ -60,6 +62,7 @@ impl Context {
             collect_at: Cell::default(),
             callback_depth: Cell::default(),
             buffered_bytes: Cell::default(),
+            command: Cell::default(),
             raised: Cell::default(),
             abort: RefCell::default(),
         })
@@ -126,6 +129,7 @@ impl Context {
 
     /// Ends an invocation. Returns the first reason to abort, if there was one.
     pub fn finish<T>(&self, result: Fallible<T>) -> Result<T, Error> {
+        self.command.take();
         self.raised.take();
         if let Some(error) = self.abort.take() {
             return Err(error);
