@@ -1,12 +1,13 @@
 //! What scripts need from the client layer, which is above the node.
 
 use std::fmt::Debug;
+use std::panic::RefUnwindSafe;
 use std::sync::{Arc, OnceLock};
 
 use crate::kv::CommandInfo;
 
 /// The commands that connections can send.
-pub(crate) trait CommandTable: Debug + Send + Sync {
+pub(crate) trait CommandTable: Debug + Send + Sync + RefUnwindSafe {
     /// Looks up a command, ignoring case.
     fn find(&self, name: &[u8]) -> Option<&'static CommandInfo>;
 
