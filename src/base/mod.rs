@@ -10,13 +10,13 @@ pub mod escape;
 pub mod fuzzing;
 pub mod glob;
 pub mod histogram;
+pub(crate) mod limits;
 pub mod mutant;
 #[doc(hidden)]
 pub mod platform;
 pub mod rng;
 pub(crate) mod rope;
 pub(crate) mod sequence;
-pub(crate) mod sizes;
 pub(crate) mod slot;
 pub mod tree;
 pub mod units;

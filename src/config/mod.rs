@@ -144,7 +144,7 @@ pub struct Storage {
 }
 
 /// The default and maximum value of `limits.max_request`.
-pub const REQUEST_MAX_BYTES: u64 = crate::base::sizes::REQUEST_MAX_BYTES as u64;
+pub const REQUEST_MAX_BYTES: u64 = crate::base::limits::REQUEST_MAX_BYTES as u64;
 
 /// `[limits]`.
 #[derive(Clone, Debug, PartialEq)]

@@ -44,6 +44,7 @@ mod snapshot;
 mod state;
 mod types;
 
+pub use crate::base::limits::KEY_MAX_BYTES;
 pub use apply::control::Control;
 pub use apply::encoding::{EntryEncoder, decode_control, decode_time};
 pub use apply::entry::LogEntry;
@@ -114,9 +115,6 @@ pub(crate) use state::waiters::{WAITER_BYTES, Waiter, WaiterId};
 pub(crate) use types::stream::{NODE_MAX_BYTES, NODE_MAX_ENTRIES, StreamId, StreamItem};
 pub(crate) use types::value::Text;
 pub(crate) use types::{Score, ValueType};
-
-/// The maximum length of a key. The minimum is 1 below feature level 3.
-pub const KEY_MAX_BYTES: usize = 4096;
 
 /// The maximum length of a value below feature level 3, which raises it to 64 MiB.
 pub const VALUE_MAX_BYTES: usize = 4 << 20;

@@ -1,6 +1,6 @@
 //! The limits on sizes that decide the result of an entry, and so depend on the feature level.
 
-use crate::base::sizes;
+use crate::base::limits;
 use crate::kv::{FeatureLevel, VALUE_MAX_BYTES};
 
 /// The limits of one feature level, in bytes.
@@ -36,12 +36,12 @@ impl SizeLimits {
 
     pub(crate) const LATEST: &'static SizeLimits = &SizeLimits {
         key_min_bytes: 0,
-        value_bytes: sizes::VALUE_MAX_BYTES,
-        returned_bytes: sizes::REQUEST_MAX_BYTES,
-        read_bytes: sizes::REPLY_MAX_BYTES,
+        value_bytes: limits::VALUE_MAX_BYTES,
+        returned_bytes: limits::REQUEST_MAX_BYTES,
+        read_bytes: limits::REPLY_MAX_BYTES,
         reply_element_bytes: 80,
-        processed_bytes: 2 * sizes::REQUEST_MAX_BYTES,
-        entry_bytes: sizes::REPLY_MAX_BYTES + (32 << 10),
+        processed_bytes: limits::PROCESSED_MAX_BYTES,
+        entry_bytes: limits::REPLY_MAX_BYTES + (32 << 10),
     };
 
     #[inline]
@@ -55,6 +55,6 @@ impl SizeLimits {
 
     /// The encoded reply to a transaction, and a script's writes together with its reply.
     pub(in crate::kv) const fn reply_bytes(&self) -> usize {
-        self.returned_bytes + sizes::STEP_REPLIES_BYTES
+        self.returned_bytes + limits::STEP_REPLIES_BYTES
     }
 }

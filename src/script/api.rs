@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::base::sizes::{REQUEST_MAX_BYTES, VALUE_MAX_BYTES};
+use crate::base::limits::{LUA_HEAP_MAX_BYTES, REQUEST_MAX_BYTES};
 use crate::kv::{Argv, Error, Reply, Sha};
 
 /// A script with its inputs.
@@ -46,7 +46,7 @@ impl Default for Budget {
     fn default() -> Budget {
         Budget {
             steps: 50_000_000,
-            memory_bytes: 4 * VALUE_MAX_BYTES,
+            memory_bytes: LUA_HEAP_MAX_BYTES,
             reply_bytes: REQUEST_MAX_BYTES,
             check_interval: 8,
         }

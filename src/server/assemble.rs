@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::metrics::metrics;
 use super::{Health, Parts, Running, ServerError, files, resources};
 use crate::base::address::is_unspecified;
-use crate::base::sizes;
+use crate::base::limits;
 use crate::client::{self, Service};
 use crate::config::{Config, Extensions, Member};
 use crate::kv::{Reply, SizeLimits};
@@ -41,7 +41,7 @@ const ENTRY_OVERHEAD_BYTES: usize = 64 * 1024;
 /// The maximum size of an entry, and of the reply to a forwarded write (an old value, or a transaction's reads). It is
 /// independent of this node's `limits.max_request`: a leader may accept larger requests, and its entries must reach
 /// this node, or no later entry would ever commit.
-const ENTRY_MAX_BYTES: usize = sizes::REPLY_MAX_BYTES + ENTRY_OVERHEAD_BYTES;
+const ENTRY_MAX_BYTES: usize = limits::REPLY_MAX_BYTES + ENTRY_OVERHEAD_BYTES;
 const _: () = assert!(SizeLimits::LATEST.entry_bytes <= ENTRY_MAX_BYTES);
 const FRAME_MAX_BYTES: u32 = transport::frame_max_bytes(ENTRY_MAX_BYTES);
 const _: () = assert!(
@@ -49,7 +49,7 @@ const _: () = assert!(
     "the largest entry fits into a frame"
 );
 /// Entries accepted and not yet committed, in bytes. Several nodes may each have the largest write in flight.
-const UNCOMMITTED_MAX_BYTES: usize = 4 * sizes::VALUE_MAX_BYTES;
+const UNCOMMITTED_MAX_BYTES: usize = 4 * limits::VALUE_MAX_BYTES;
 /// The limit on the committed log if `storage.snapshot_log_bytes` is small.
 const LOG_LIMIT_MIN_BYTES: usize = 64 * 1024 * 1024;
 /// Entries in flight to one follower, in bytes.

@@ -4,11 +4,8 @@ use bytes::Bytes;
 
 use super::connection::connection;
 use super::{Action, Args, ConnectionAction, err};
+pub(crate) use crate::base::limits::{PREFIXES_MAX, PREFIXES_MAX_BYTES};
 use crate::kv::Error;
-
-/// The most prefixes of one connection, and their total length.
-pub(crate) const PREFIXES_MAX: usize = 1024;
-pub(crate) const PREFIXES_MAX_BYTES: usize = 64 << 10;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum TrackingAction {

@@ -10,15 +10,11 @@ use tokio_util::codec::Decoder;
 
 use super::read_ahead::ReadAhead;
 use super::request::Request;
+use crate::base::limits::{ARGUMENTS_MAX, LOGIN_MAX_BYTES};
 use crate::client::Options;
 use crate::client::acl::auth::Access;
 use crate::client::protocol::codec::{Codec, Frame, Limits, Oversized, Protocol, ProtocolError};
 use crate::client::service::large::LARGE_BYTES;
-
-const ARGUMENTS_MAX: usize = 1 << 20;
-
-/// The maximum request size before AUTH.
-const LOGIN_MAX_BYTES: usize = 16 << 10;
 
 /// The bounds of one socket read. The size adapts to the traffic, so that ten thousand quiet clients cost little.
 const READ_MIN_BYTES: usize = 1 << 10;

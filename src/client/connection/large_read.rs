@@ -6,14 +6,11 @@ use bytes::{Bytes, BytesMut};
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 
+use crate::base::limits::{READ_REPLY_MAX_BYTES, READ_WORK_MAX};
 use crate::client::protocol::reply::Encoding;
 use crate::client::scan::range::random;
 use crate::kv::{Budget, Read, Reply, err};
 use crate::node::HeldView;
-
-/// About four million lookups.
-const WORK_MAX: usize = u32::MAX as usize;
-const REPLY_MAX_BYTES: usize = 256 << 20;
 
 /// Bounds the threads and the memory of the replies that are being built.
 static RUNNING: Semaphore = Semaphore::const_new(2);
@@ -23,8 +20,11 @@ pub(super) async fn run(view: HeldView, read: Read, encoding: Encoding) -> io::R
     let permit = RUNNING.acquire().await;
     let encoded = spawn_blocking(move || {
         let (_permit, mut out) = (permit, BytesMut::new());
-        let reply = view.read_keys(&read, &mut Budget::new(WORK_MAX, REPLY_MAX_BYTES, random()));
-        if value_bytes(&reply) > REPLY_MAX_BYTES {
+        let reply = view.read_keys(
+            &read,
+            &mut Budget::new(READ_WORK_MAX, READ_REPLY_MAX_BYTES, random()),
+        );
+        if value_bytes(&reply) > READ_REPLY_MAX_BYTES {
             encoding.put(
                 &err("reply too large; request fewer keys at once").into(),
                 &mut out,

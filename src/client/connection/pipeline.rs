@@ -6,14 +6,11 @@ use tokio::sync::mpsc;
 
 use super::overlap::Overlap;
 use super::request::{Continuation, State, Trace};
+use crate::base::limits::{PIPELINE_MAX_BYTES, PIPELINE_REQUESTS_MAX};
 use crate::client::commands::{Action, ConnectionAction, Kind};
 use crate::client::protocol::reply::{Encoding, Response};
 use crate::kv::Code;
 use crate::node::{Answer, InFlight, Stamp, Task, Tasks};
-
-/// The limits on requests in flight. The last request may exceed the size limit.
-const REQUESTS_MAX: usize = 1024;
-const REQUESTS_MAX_BYTES: usize = 4 << 20;
 
 /// The limit on pending writes that return values. No budget counts a replaced value until its reply arrives.
 const EXCHANGES_MAX: usize = 64;
@@ -61,7 +58,7 @@ struct Pending {
 
 impl Pipeline {
     pub(super) fn new() -> Pipeline {
-        // Bounded by REQUESTS_MAX: each request in flight has one reply.
+        // Bounded by PIPELINE_REQUESTS_MAX: each request in flight has one reply.
         let (sender, inbox) = mpsc::unbounded_channel();
         Pipeline {
             slots: VecDeque::new(),
@@ -82,7 +79,7 @@ impl Pipeline {
     }
 
     pub(super) fn has_capacity(&self) -> bool {
-        self.slots.len() < REQUESTS_MAX && self.bytes < REQUESTS_MAX_BYTES
+        self.slots.len() < PIPELINE_REQUESTS_MAX && self.bytes < PIPELINE_MAX_BYTES
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
@@ -202,7 +199,7 @@ impl Pipeline {
 
     /// Waits for replies from the node, and keeps them for [`Self::drain_received`]. Cancel safe.
     pub(super) fn receive_many(&mut self) -> impl Future<Output = usize> {
-        self.inbox.recv_many(&mut self.received, REQUESTS_MAX)
+        self.inbox.recv_many(&mut self.received, PIPELINE_REQUESTS_MAX)
     }
 
     pub(super) fn drain_received(&mut self, mut handle: impl FnMut(&mut Pipeline, Answer)) {

@@ -3,7 +3,7 @@
 //! Many clients, such as redis-py, send a whole pipeline before they read a reply. Once the socket is full in both
 //! directions, they would deadlock with the server.
 //!
-//! Buffers up to [`MAX_BYTES`], but nothing before AUTH or while half of the shared budget is in use. Further input
+//! Buffers up to [`READ_AHEAD_MAX_BYTES`], but nothing before AUTH or while half of the shared budget is in use. Further input
 //! waits in the socket, and `stall_timeout` applies.
 
 use std::collections::VecDeque;
@@ -16,9 +16,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::coop::poll_proceed;
 use tokio_util::io::poll_read_buf;
 
+use crate::base::limits::READ_AHEAD_MAX_BYTES;
 use crate::client::service::budget::{Budget, Share};
-
-const MAX_BYTES: usize = 64 << 20;
 
 /// The unit in which memory is allocated and freed.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -64,7 +63,7 @@ impl<'a, S: AsyncRead + Unpin> ReadAhead<'a, S> {
     }
 
     fn may_fill(&self) -> bool {
-        let has_capacity = self.chunks.len() * CHUNK_BYTES < MAX_BYTES;
+        let has_capacity = self.chunks.len() * CHUNK_BYTES < READ_AHEAD_MAX_BYTES;
         let has_budget = self.budget.used() < self.budget.max_bytes() / 2;
         self.is_enabled && !self.has_ended && has_capacity && has_budget
     }

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::base::limits::WATCH_KEYS_MAX;
 use crate::client::introspection::event_config::{self, EventConfig};
 use crate::kv::{
     Code, DbIndex, Describe, Error, KeyListing, Mutation, Reply, STEPS_MAX, Scope, Statement, Watch,
@@ -38,9 +39,6 @@ use crate::client::service::{
 
 /// The overhead counted for each argument and watched key.
 const STEP_BYTES: usize = 16;
-
-/// The maximum number of keys in one WATCH. The node looks them up on its event loop.
-const WATCH_KEYS_MAX: usize = 256 << 10;
 
 /// The maximum number of commands such as INFO, whose replies are much longer than their requests.
 const DEFERRED_MAX: usize = 64;

@@ -21,13 +21,11 @@ use tokio_util::codec::{Decoder, Encoder};
 use super::line;
 use super::reply::{Encoding, Response};
 use super::resp;
+pub(super) use crate::base::limits::SKIPPED_MAX_BYTES;
 use crate::kv::Argv;
 use editor::{Event, LineEditor};
 use skip::Skip;
 use telnet::Decline;
-
-/// The largest request that is skipped. A longer one closes the connection, as it does in Redis.
-pub(super) const SKIPPED_MAX_BYTES: usize = 1 << 30;
 
 /// How much of a skipped line is searched for its command name.
 const LINE_START_BYTES: usize = 1024;

@@ -8,8 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::sync::Notify;
 
-/// What a connection may hold without being counted. Ten thousand of these are 160 MiB.
-pub(crate) const ALLOWANCE_BYTES: usize = 16 << 10;
+pub(crate) use crate::base::limits::ALLOWANCE_BYTES;
 
 #[derive(Debug)]
 pub(crate) struct Budget {

@@ -9,9 +9,7 @@
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::budget::Budget;
-
-/// A request or transaction above this size is large.
-pub(crate) const LARGE_BYTES: usize = 1 << 20;
+pub(crate) use crate::base::limits::LARGE_BYTES;
 
 /// The total size of the large writes that a node has in flight, unless a single one is larger.
 const IN_FLIGHT_MAX_BYTES: u32 = 16 << 20;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::base::sizes::REQUEST_MAX_BYTES;
+use crate::base::limits::{BUFFERED_MAX_BYTES, REQUEST_MAX_BYTES};
 use crate::client::acl::auth::User;
 use crate::net::Tls;
 use crate::node::ReadMode;
@@ -68,7 +68,7 @@ impl Default for Options {
             max_memory_bytes: 0,
             request_timeout: Duration::from_secs(4),
             fsync: true,
-            buffered_max_bytes: 256 << 20,
+            buffered_max_bytes: BUFFERED_MAX_BYTES,
             users: None,
             tls: None,
         }

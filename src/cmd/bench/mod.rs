@@ -30,7 +30,7 @@ use serde::Deserialize;
 
 use super::remote::{Affinity, Request, request};
 use super::{DatabaseArgument, Failure, NodeArguments, duration, runtime, tell};
-use crate::base::sizes::VALUE_MAX_BYTES;
+use crate::base::limits::VALUE_MAX_BYTES;
 use crate::base::units::{SIZE_SYNTAX, parse_size};
 use crate::net::TlsClient;
 use requests::{Command, Workload};

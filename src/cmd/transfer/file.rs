@@ -18,7 +18,7 @@ use super::record::{Record, quoted};
 use super::spool::Seen;
 use super::tally::Tally;
 use super::{foreign, jsonl, rdb_reader, stream};
-use crate::base::sizes::VALUE_MAX_BYTES;
+use crate::base::limits::VALUE_MAX_BYTES;
 use crate::client::line::BYTE_ORDER_MARK;
 use crate::cmd::file_kind::FileKind;
 use crate::kv::{SizeLimits, ValueType};

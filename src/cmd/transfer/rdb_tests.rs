@@ -10,7 +10,7 @@ use super::record::Record;
 use super::redis_writer::dialect;
 use super::tally::Tally;
 use super::{file, rdb_reader};
-use crate::base::sizes::VALUE_MAX_BYTES;
+use crate::base::limits::VALUE_MAX_BYTES;
 use crate::cmd::remote::Reply;
 use crate::kv::ValueType;
 

@@ -3,7 +3,7 @@
 //! A script runs on a copy of the state anyway. A transaction keeps a copy to return to, which makes its writes copy
 //! the tree nodes that they change. [`Db::is_within_limits`] spares ordinary small transactions that cost.
 
-use crate::base::sizes::VALUE_MAX_BYTES;
+use crate::base::limits::VALUE_MAX_BYTES;
 use crate::kv::{Command, Db, DbIndex, Error, FeatureLevel, Mutation, Query, Read, Reply, Statement, Store};
 
 /// A byte of arguments takes under 1 KiB of work, so this is an eighth of what an entry's writes may do.

@@ -11,7 +11,8 @@ use std::num::NonZeroU64;
 
 use bytes::Bytes;
 
-use crate::base::sizes::STEP_REPLIES_BYTES;
+use crate::base::limits::{CACHED_READS_WORK, STEP_REPLIES_BYTES};
+pub use crate::base::limits::{STEPS_MAX, TRANSACTION_MAX_BYTES};
 use crate::kv::ops::budget::WorkLimit;
 use crate::kv::ops::scope::invalid_key;
 use crate::kv::ops::{Context, Cost, Source, WriteOp};
@@ -20,15 +21,8 @@ use crate::kv::{
     REMEMBERED_MAX_BYTES, Read, Reply, Shape, SizeLimits, Statement, Store, Watch, Write, answer_too_long,
 };
 
-/// The maximum number of steps in a transaction. Clients send pipelines as transactions, and this many short steps
-/// take about 0.1 s.
-pub const STEPS_MAX: usize = 128 << 10;
-
 /// The maximum encoded length of the reply to a [`Command`] below feature level 3.
 pub const REPLY_MAX_BYTES: usize = SizeLimits::BASE.reply_bytes();
-
-/// The maximum total size of a transaction's steps and watched keys, unless a single request may be longer.
-pub const TRANSACTION_MAX_BYTES: usize = REPLY_MAX_BYTES;
 
 /// The additional reply bytes available to reads when there are few steps. It affects no write, so releases may
 /// differ in it.
@@ -36,9 +30,6 @@ fn read_max_bytes(steps: &[Statement]) -> usize {
     const REPLY_BYTES: usize = 96;
     STEP_REPLIES_BYTES.saturating_sub(REPLY_BYTES * steps.len())
 }
-
-/// What the reads of a transaction under `ONCE` or `SEQ` may process, which takes about 50 ms on the leader.
-const CACHED_READS_WORK: usize = 64 << 20;
 
 /// More than the budget counts for any reply that can be cached.
 const CACHED_READS_BYTES: usize = 4 * REMEMBERED_MAX_BYTES;

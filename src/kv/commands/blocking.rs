@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::collections::position::End;
 use super::lists::{ListMove, ListMultiPop};
 use super::sorted_sets::SortedMultiPop;
+use crate::base::limits::BLOCKED_KEYS_MAX;
 use crate::kv::commands::prelude::*;
 use crate::kv::types::Score;
 use crate::kv::{Blocking, Budget, Consumption, FeatureLevel, Pool, Shape, Statement, ValueType};
@@ -73,9 +74,6 @@ operations! {
     reads {}
 }
 
-/// The maximum number of keys that one client waits for. Each takes a queue entry on its node.
-const KEYS_MAX: usize = 10_000;
-
 /// What is popped, and the form of the reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Form {
@@ -106,9 +104,9 @@ fn moving<A: Parsed>(args: &Args<'_>, op: ListMove) -> Result<A, Error> {
 }
 
 fn finish<A: Parsed>(keys: &[Bytes], form: Form, end: End, timeout: &[u8]) -> Result<A, Error> {
-    if keys.len() > KEYS_MAX {
+    if keys.len() > BLOCKED_KEYS_MAX {
         return Err(err(format!(
-            "a blocking command can wait for at most {KEYS_MAX} keys"
+            "a blocking command can wait for at most {BLOCKED_KEYS_MAX} keys"
         )));
     }
     // A slice would keep the connection's buffer alive for the whole wait.

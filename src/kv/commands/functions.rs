@@ -8,7 +8,7 @@ use super::scripts::{check_length, eval, request};
 use crate::base::glob::{Glob, Progress, Steps};
 use crate::kv::rdb::{primitives, trailer};
 use crate::kv::state::libraries::{LIBRARIES_MAX_BYTES, check_library_capacity};
-use crate::kv::state::library::NAME_MAX_BYTES;
+use crate::kv::state::library::FUNCTION_NAME_MAX_BYTES;
 use crate::kv::{Budget, FunctionInfo, Library, LoadPolicy, ScriptAction, ScriptRequest, Store};
 
 /// Precedes the code of each library in a payload.
@@ -22,7 +22,7 @@ const PAYLOAD_BYTE_WORK: usize = 8;
 /// The work of adding a function to the index.
 const FUNCTION_WORK: usize = 1024;
 
-const PATTERN_MAX_BYTES: usize = 4 * NAME_MAX_BYTES;
+const PATTERN_MAX_BYTES: usize = 4 * FUNCTION_NAME_MAX_BYTES;
 
 /// How much of a running command `FUNCTION STATS` shows: its arguments, and the bytes of each.
 const SHOWN_MAX: usize = 1024;
@@ -120,7 +120,7 @@ fn call<A: Parsed>(args: &Args<'_>, action: ScriptAction) -> Result<A, Error> {
 /// A name that is too long stays too long, and so is not found.
 fn name_at(args: &Args<'_>, at: usize) -> Bytes {
     let name = args.owned(at);
-    name.slice(..name.len().min(NAME_MAX_BYTES + 1))
+    name.slice(..name.len().min(FUNCTION_NAME_MAX_BYTES + 1))
 }
 
 fn load<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {

@@ -2,12 +2,9 @@
 
 use super::prelude::*;
 use crate::base::escape;
-use crate::base::sizes::VALUE_MAX_BYTES;
+use crate::base::limits::{CHANNEL_MAX_BYTES, VALUE_MAX_BYTES};
 use crate::kv::ops::reserved::is_sentinel_channel;
-use crate::kv::{EventFilter, KEY_MAX_BYTES, Message};
-
-/// The maximum length of a channel or a pattern. The notification channel of the longest key fits.
-const CHANNEL_MAX_BYTES: usize = KEY_MAX_BYTES + 64;
+use crate::kv::{EventFilter, Message};
 
 impl<A: Parsed> CommandSpec<A> {
     pub(super) const PUBSUB: &'static [Self] = &[

@@ -8,6 +8,7 @@ use std::num::NonZeroU64;
 
 use bytes::Bytes;
 
+use crate::base::limits::{BASE_WORK_BYTES, STORED_MAX_BYTES, WRITE_WORK_BYTES};
 use crate::base::rng::Rng;
 use crate::kv::reply::double::{format_17_digits, format_double};
 use crate::kv::types::Score;
@@ -15,16 +16,6 @@ use crate::kv::{Code, Db, Error, FeatureLevel, REMEMBERED_MAX_BYTES, Reply, Size
 
 const VISIT_BYTES: usize = 64;
 pub(in crate::kv) const LOOKUP_BYTES: u64 = 1024;
-
-/// The work of all reads of an entry, and up to level 2 also of all its writes.
-const BASE_WORK_BYTES: u64 = 256 << 20;
-
-/// The work of all writes of an entry from level 3: enough to store a million members that come from several sets.
-const WRITE_WORK_BYTES: u64 = 8 << 30;
-
-/// The content of all elements that an entry stores. A result is built before its size can be checked against the
-/// memory limit.
-const STORED_MAX_BYTES: usize = 1 << 30;
 
 /// The size of a reply's element besides its content, unless the reply may be large and forwarded.
 const REPLY_ELEMENT_BYTES: u8 = SizeLimits::BASE.reply_element_bytes;

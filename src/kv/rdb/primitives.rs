@@ -8,7 +8,7 @@
 use std::borrow::Cow;
 
 use super::{bad, ensure, lzf};
-use crate::base::sizes::REQUEST_MAX_BYTES;
+use crate::base::limits::REQUEST_MAX_BYTES;
 use crate::kv::{Budget, Error};
 
 /// The work of checking, decompressing or parsing a byte.

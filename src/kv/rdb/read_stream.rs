@@ -17,7 +17,7 @@ use super::primitives::{Input, Reader, Source};
 use super::read::counted;
 use super::{Item, Sink, bad, encoding, ensure};
 use crate::kv::Error;
-use crate::kv::types::stream::{Counters, NAME_MAX_BYTES, StreamId};
+use crate::kv::types::stream::{Counters, GROUP_NAME_MAX_BYTES, StreamId};
 
 const DELETED: i64 = 1;
 pub(super) const SAME_NAMES: i64 = 2;
@@ -170,7 +170,7 @@ fn skip_producers(reader: &mut Reader) -> Result<bool, Error> {
 fn name(reader: &mut Reader) -> Result<Vec<u8>, Error> {
     let name = reader.string()?;
     ensure(
-        name.len() <= NAME_MAX_BYTES,
+        name.len() <= GROUP_NAME_MAX_BYTES,
         "a group or consumer has too long a name",
     )?;
     Ok(name.into_owned())

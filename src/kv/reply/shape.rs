@@ -14,9 +14,7 @@ use bytes::Bytes;
 
 use super::double::format_double;
 use super::{Error, Reply, single_line};
-
-/// The maximum nesting of aggregates in a command's reply.
-pub(crate) const REPLY_DEPTH_MAX: usize = 128;
+pub(crate) use crate::base::limits::REPLY_DEPTH_MAX;
 
 const TAG_BYTES: usize = 2;
 const NULL_ARRAY: &str = "\n_";

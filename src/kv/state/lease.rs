@@ -13,16 +13,11 @@
 
 use std::num::NonZeroU64;
 
+pub use crate::base::limits::{LEASE_KEYS_MAX, LEASES_MAX};
 use crate::kv::keyspace::key::Key;
 use crate::kv::keyspace::{Lifetime, hash_words};
 use crate::kv::state::timed::{Table, Timed};
 use crate::kv::{Code, Db, DbIndex, Reply, Store, User};
-
-/// The maximum number of leases. A new leader updates them all in one entry.
-pub const LEASES_MAX: usize = 100_000;
-
-/// The maximum number of keys on a lease. They are deleted in one entry, which must not stall the node.
-pub const LEASE_KEYS_MAX: usize = 10_000;
 
 /// The maximum TTL of a lease or a session in milliseconds: a hundred years.
 pub const LIFE_MAX_MS: u64 = 100 * 365 * 24 * 3600 * 1000;

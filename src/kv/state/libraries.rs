@@ -5,14 +5,12 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use super::library::Library;
+use crate::base::limits::FUNCTIONS_MAX;
+pub(in crate::kv) use crate::base::limits::LIBRARIES_MAX_BYTES;
 use crate::kv::codec::fields::{Malformed, Reader};
 use crate::kv::codec::{Field, enum_field};
 use crate::kv::keyspace::key::Key;
 use crate::kv::{Code, Error, Store};
-
-/// The capacity. It decides whether an entry succeeds, so it is frozen once released.
-const FUNCTIONS_MAX: usize = 32 << 10;
-pub(in crate::kv) const LIBRARIES_MAX_BYTES: usize = 16 << 20;
 
 /// What becomes of the loaded libraries when others are added.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,16 +4,11 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
+pub(in crate::kv) use crate::base::limits::{FUNCTION_NAME_MAX_BYTES, LIBRARY_MAX_BYTES};
 use crate::kv::codec::fields::Reader;
 use crate::kv::codec::{Field, struct_field};
 use crate::kv::types::value::string_digest;
 use crate::kv::{Malformed, Sha};
-
-/// The maximum size of a library: its code, names and descriptions.
-pub(in crate::kv) const LIBRARY_MAX_BYTES: usize = 2 << 20;
-
-/// The maximum length of the name of a library or a function.
-pub(in crate::kv) const NAME_MAX_BYTES: usize = 256;
 
 /// The flags that a function may declare, in the order of their bits.
 const FLAGS: [&str; 5] = [
@@ -101,7 +96,7 @@ impl Library {
         };
         if library.functions.is_empty() {
             Err("No functions registered")
-        } else if names().any(|name| name.len() > NAME_MAX_BYTES) {
+        } else if names().any(|name| name.len() > FUNCTION_NAME_MAX_BYTES) {
             Err("the name of a library or function can have at most 256 bytes")
         } else if !names().all(|name| Library::is_name(name)) {
             Err("invalid name of a library or function")

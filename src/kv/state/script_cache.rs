@@ -2,18 +2,13 @@
 
 use bytes::Bytes;
 
+pub(in crate::kv) use crate::base::limits::SOURCE_MAX_BYTES;
+use crate::base::limits::{CACHE_MAX_SCRIPTS, SCRIPT_CACHE_MAX_BYTES};
 use crate::kv::keyspace::hash_words;
 use crate::kv::keyspace::key::Key;
 use crate::kv::state::timed::{Table, Timed};
 use crate::kv::types::value::string_digest;
 use crate::kv::{Sha, Store, User};
-
-/// The maximum length of a script.
-pub(in crate::kv) const SOURCE_MAX_BYTES: usize = 1 << 20;
-
-/// The capacity of the cache. It decides what is evicted, so it is frozen once released.
-const CACHE_MAX_SCRIPTS: usize = 10_000;
-const CACHE_MAX_BYTES: u64 = 16 << 20;
 
 /// Added to the rank of a script from `SCRIPT LOAD`. A client that uses `EVAL` can send the source again.
 const LOADED: u64 = 1 << 62;
@@ -82,7 +77,8 @@ impl Store {
         let id = Key::new(&Sha::of(source).0);
         self.scripts.remove(&id);
         let is_full = |scripts: &Scripts| {
-            scripts.len() >= CACHE_MAX_SCRIPTS || scripts.bytes() + source.len() as u64 > CACHE_MAX_BYTES
+            scripts.len() >= CACHE_MAX_SCRIPTS
+                || scripts.bytes() + source.len() as u64 > SCRIPT_CACHE_MAX_BYTES
         };
         while is_full(&self.scripts) && self.scripts.remove_first_due(u64::MAX) {}
         let source = Bytes::copy_from_slice(source);

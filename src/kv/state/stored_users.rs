@@ -9,20 +9,13 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::user::NAME_MAX_BYTES;
+pub(in crate::kv) use crate::base::limits::USER_MAX_BYTES;
+pub(crate) use crate::base::limits::USER_RULES_MAX;
+use crate::base::limits::{PASSWORDS_MAX, USERS_MAX, USERS_MAX_BYTES};
 use crate::kv::codec::fields::Reader;
 use crate::kv::codec::{Field, enum_field, struct_field};
 use crate::kv::keyspace::hash_words;
 use crate::kv::{DbIndex, Malformed, Store};
-
-const USERS_MAX: usize = 10_000;
-const TABLE_MAX_BYTES: usize = 8 << 20;
-const PASSWORDS_MAX: usize = 32;
-
-/// The most patterns and command rules of one user, and the most rules in one change.
-pub(crate) const USER_RULES_MAX: usize = 2048;
-
-/// The maximum encoded length of a user, and of the rules in one change.
-pub(in crate::kv) const USER_MAX_BYTES: usize = 64 << 10;
 
 const ALL: &[u8] = b"*";
 
@@ -221,7 +214,7 @@ impl Store {
         if old_bytes.is_none() && self.users.by_name.len() >= USERS_MAX {
             return Err("a cluster can have at most 10000 users");
         }
-        if self.users.bytes - old_bytes.unwrap_or(0) + encoded.len() > TABLE_MAX_BYTES {
+        if self.users.bytes - old_bytes.unwrap_or(0) + encoded.len() > USERS_MAX_BYTES {
             return Err("all users together can take at most 8 MiB");
         }
         let users = Arc::make_mut(&mut self.users);

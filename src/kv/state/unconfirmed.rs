@@ -10,19 +10,15 @@ use imbl::OrdSet;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::base::glob::Glob;
+pub(in crate::kv) use crate::base::limits::PATTERNS_MAX_BYTES;
+use crate::base::limits::POPS_MAX;
+pub(super) use crate::base::limits::POPS_MAX_BYTES;
 use crate::kv::keyspace::hash_words;
 use crate::kv::state::timed::{Table, Timed};
 use crate::kv::{DbIndex, Store, User};
 
 /// How long a pop stays recorded unless its receipt is renewed.
 pub(crate) const REDELIVER_AFTER_MS: u64 = 5000;
-
-/// The maximum length of `redeliver-keys`.
-pub(in crate::kv) const PATTERNS_MAX_BYTES: usize = 1024;
-
-/// The capacity of the table. The last pop may exceed the size.
-const POPS_MAX: usize = 128 << 10;
-pub(super) const POPS_MAX_BYTES: u64 = 256 << 20;
 
 /// The memory overhead of a pop.
 const POP_BYTES: u64 = 200;

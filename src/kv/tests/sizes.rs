@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::collections::{apply, restored, run, statement, store_at, store_with, transaction};
-use crate::base::sizes::{REPLY_MAX_BYTES, VALUE_MAX_BYTES};
+use crate::base::limits::{REPLY_MAX_BYTES, VALUE_MAX_BYTES};
 use crate::kv::{
     Command, FeatureLevel, History, LogEntry, Reply, Statement, Unsupported, Write, decode_reply,
     encode_reply,

@@ -19,7 +19,7 @@ pub(super) mod value;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::base::sizes::VALUE_MAX_BYTES;
+use crate::base::limits::VALUE_MAX_BYTES;
 use shared::Shared;
 use stream::Stream;
 

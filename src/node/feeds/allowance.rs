@@ -3,13 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
+use crate::base::limits::{CONNECTION_TOPICS_MAX_BYTES, USER_TOPICS_MAX_BYTES};
 use crate::kv::{Error, err};
-
-/// About 180,000 channels or 40,000 patterns of 30 bytes.
-const CONNECTION_MAX_BYTES: usize = 64 << 20;
-
-/// The limit for all connections of one user to one node.
-const USER_MAX_BYTES: usize = 256 << 20;
 
 #[derive(Debug)]
 pub(super) struct Allowance {
@@ -29,11 +24,15 @@ pub(super) struct Charge {
 
 impl Allowance {
     pub(super) fn for_user() -> Arc<Allowance> {
-        Allowance::new("one user on a node", USER_MAX_BYTES, None)
+        Allowance::new("one user on a node", USER_TOPICS_MAX_BYTES, None)
     }
 
     pub(super) fn for_connection(user: &Arc<Allowance>) -> Arc<Allowance> {
-        Allowance::new("one connection", CONNECTION_MAX_BYTES, Some(Arc::clone(user)))
+        Allowance::new(
+            "one connection",
+            CONNECTION_TOPICS_MAX_BYTES,
+            Some(Arc::clone(user)),
+        )
     }
 
     fn new(holder: &'static str, max_bytes: usize, parent: Option<Arc<Allowance>>) -> Arc<Allowance> {
@@ -92,7 +91,7 @@ mod tests {
     fn a_charge_counts_for_its_connection_and_its_user_until_it_is_dropped() {
         let user = Allowance::for_user();
         let connections = [(); 5].map(|()| Allowance::for_connection(&user));
-        let fill = |connection: &Arc<Allowance>| connection.charge(CONNECTION_MAX_BYTES).unwrap();
+        let fill = |connection: &Arc<Allowance>| connection.charge(CONNECTION_TOPICS_MAX_BYTES).unwrap();
         let mut charges: Vec<_> = connections[..4].iter().map(fill).collect();
         assert!(
             connections[0]

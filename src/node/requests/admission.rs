@@ -2,15 +2,10 @@
 
 use std::collections::VecDeque;
 
+use crate::base::limits::{NEW_NAMES_MAX_BYTES, RECORDS_MAX_BYTES};
 use crate::kv::{Code, Command, Expansion, Impact, Mutation, Reply, Scope, Write};
 use crate::node::context::Context;
 use crate::raft::Index;
-
-/// How far moves may grow a full state, by creating their destination keys.
-const NEW_NAMES_MAX_BYTES: u64 = 256 << 10;
-
-/// How far the pending entries of streams and the expiries of hash fields may grow a full state.
-const RECORDS_MAX_BYTES: u64 = 16 << 20;
 
 /// The memory that proposed writes may need when they are applied. Bounded by the number of those writes.
 #[derive(Debug, Default)]

@@ -7,12 +7,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
+pub use crate::base::limits::PARKED_MAX_BYTES;
 use crate::node::api::Stamp;
 use crate::node::context::{Local, Origin, is_write};
 use crate::raft::{EntryId, Index, NodeId, Term, Ticks};
-
-/// The maximum size of parked writes. The largest write leaves capacity for others.
-pub const PARKED_MAX_BYTES: usize = 2 * crate::base::sizes::VALUE_MAX_BYTES;
 
 /// A write that was not proposed yet.
 #[derive(Debug)]

@@ -2,10 +2,9 @@
 
 use bytes::Bytes;
 
+use crate::base::limits::REPORT_MAX_BYTES;
 use crate::kv::{Argv, Code, DbIndex, Reply, Reporting, Scope, Statement, flag};
 
-/// The most bytes of keys, and of commands, in one report. Each key and argument counts [`ITEM_BYTES`] more.
-const REPORT_MAX_BYTES: usize = 1 << 20;
 const ITEM_BYTES: usize = 16;
 
 /// MONITOR shows no more of an argument.

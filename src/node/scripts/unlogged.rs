@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use crate::base::sizes::VALUE_MAX_BYTES;
+use crate::base::limits::VALUE_MAX_BYTES;
 use crate::kv::Reply;
 use crate::node::context::Context;
 use crate::raft::{EntryId, Ticks};

@@ -6,7 +6,8 @@ use rmp::encode::{self, ByteBuf};
 
 use super::stack::RESULTS_MAX;
 use super::table::Keys;
-use crate::script::runtime::{Buffer, Call, DEPTH_MAX, Fallible, Fault, Limit, Module, VALUE_STEPS};
+use crate::base::limits::RECURSION_MAX;
+use crate::script::runtime::{Buffer, Call, Fallible, Fault, Limit, Module, VALUE_STEPS};
 
 /// Tables at this depth are packed as nil, which also ends cycles.
 const PACK_DEPTH_MAX: usize = 16;
@@ -188,7 +189,7 @@ impl<'a> Unpacker<'a> {
         let (length, has_keys) = match self.head()? {
             Head::Scalar(value) => return Ok(value),
             Head::String(length) => return self.call.new_string(self.take(length)?),
-            _ if depth == DEPTH_MAX => return Err(Limit::Nesting.into()),
+            _ if depth == RECURSION_MAX => return Err(Limit::Nesting.into()),
             Head::Array(length) => (length, false),
             Head::Map(length) => (length, true),
         };

@@ -4,7 +4,8 @@
 
 use std::ops::Range;
 
-use crate::script::runtime::{Context, DEPTH_MAX, Fallible, Fault, Limit};
+use crate::base::limits::RECURSION_MAX;
+use crate::script::runtime::{Context, Fallible, Fault, Limit};
 
 const CAPTURES_MAX: usize = 32;
 
@@ -60,7 +61,7 @@ impl<'a> Matcher<'a> {
 
     /// Matches all of `pattern` at offset `at`, and returns the end of the match.
     fn advance(&mut self, mut pattern: &[u8], mut at: usize, depth: usize) -> Fallible<Option<usize>> {
-        if depth > DEPTH_MAX {
+        if depth > RECURSION_MAX {
             return Err(Limit::Nesting.into());
         }
         loop {

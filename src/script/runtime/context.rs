@@ -11,6 +11,7 @@ use mlua::{Function, HookTriggers, IntoLuaMulti, Lua, MultiValue, Value, VmState
 
 use super::bridge::Bridge;
 use super::fault::{Fallible, Fault, Limit};
+use crate::base::limits::CALLBACK_DEPTH_MAX;
 use crate::kv::{Argv, Error};
 use crate::script::api::Budget;
 
@@ -25,8 +26,6 @@ const BYTES_PER_STEP: usize = 8;
 const POLL_STEPS: usize = 8192;
 /// An instruction's worst-case time grows with the heap, so a larger heap brings the next poll forward.
 const HEAP_BYTES_PER_POLL_STEP: usize = 4096;
-/// Nested calls from Rust into Lua need far more native stack than Lua's own limit assumes.
-const CALLBACK_DEPTH_MAX: usize = 32;
 
 /// The most heap that a value takes for each byte that it is decoded from. One byte can be a table with one slot.
 const HEAP_BYTES_PER_INPUT_BYTE: usize = 128;

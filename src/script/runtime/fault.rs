@@ -4,9 +4,6 @@ use mlua::Value;
 
 use crate::kv::{Code, Error};
 
-/// The recursion limit of the pattern matcher and the codecs. Lua has the same limit for nested C calls.
-pub const DEPTH_MAX: usize = 200;
-
 pub type Fallible<T> = Result<T, Fault>;
 
 /// Why a library function failed. Scripts can catch all but `Abort`.

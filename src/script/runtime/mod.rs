@@ -11,4 +11,4 @@ pub(super) use call::{Buffer, Call, Module, c_string, c_text, number_of, type_na
 pub(super) use compiler::{Chunk, Compiler};
 pub(super) use context::{Context, SANDBOX_NAME, VALUE_STEPS};
 pub(super) use convert::{from_reply, to_reply};
-pub(super) use fault::{DEPTH_MAX, Fallible, Fault, Limit, abort_reason};
+pub(super) use fault::{Fallible, Fault, Limit, abort_reason};

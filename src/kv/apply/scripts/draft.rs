@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use crate::base::limits::WRITTEN_KEYS_MAX;
 use crate::kv::apply::control::level_too_low;
 use crate::kv::commands::scripts::AddScript;
 use crate::kv::ops::script::Effects;
@@ -14,9 +15,6 @@ use crate::kv::{
 
 /// The maximum number of items in the reply, which other nodes must be able to decode.
 const REPLY_MAX_ITEMS: usize = 1 << 20;
-
-/// The maximum number of keys in all write commands.
-const WRITTEN_KEYS_MAX: usize = 2 * STEPS_MAX;
 
 /// Effects up to this size are within all limits.
 const UNCHECKED_MAX_BYTES: usize = TRANSACTION_MAX_BYTES / 16;

@@ -1,5 +1,6 @@
 //! Commands that work on keys regardless of their values: `RENAME`, `COPY`, `MOVE`, `DELPREFIX` and `TOUCH`.
 
+use crate::base::limits::{PREFIX_KEYS_MAX, PREFIX_KEYS_MAX_BYTES};
 use crate::kv::KEY_MAX_BYTES;
 use crate::kv::commands::prelude::*;
 use crate::kv::keyspace::key::Key as StoredKey;
@@ -263,13 +264,6 @@ impl WriteOp for Move {
         true
     }
 }
-
-/// The maximum number of keys that the `DELPREFIX` commands of one entry may visit. It bounds how long later
-/// entries wait, and is part of feature level 2.
-const PREFIX_KEYS_MAX: u64 = 100_000;
-
-/// The maximum total length of those keys.
-const PREFIX_KEYS_MAX_BYTES: usize = 16 << 20;
 
 /// The cost of visiting a key, as an equivalent number of written bytes.
 const VISIT_BYTES: u64 = 128;

@@ -1,7 +1,7 @@
 //! Access to the streams in a database. Unlike other collections, an empty stream differs from an absent key.
 
 use super::prelude::*;
-use crate::kv::types::stream::{CONSUMER_BYTES, NAME_MAX_BYTES};
+use crate::kv::types::stream::{CONSUMER_BYTES, GROUP_NAME_MAX_BYTES};
 
 impl<'a> Db<'a> {
     pub(super) fn stream(self, key: &[u8]) -> Result<Option<&'a Stream>, Error> {
@@ -68,9 +68,9 @@ impl DbMut<'_> {
 /// Checks the name of a group or a consumer that is to be stored.
 pub(super) fn check_name(name: &[u8]) -> Result<(), Error> {
     match name.len() {
-        ..=NAME_MAX_BYTES => Ok(()),
+        ..=GROUP_NAME_MAX_BYTES => Ok(()),
         _ => Err(err(format!(
-            "the name of a group or a consumer can have at most {NAME_MAX_BYTES} bytes"
+            "the name of a group or a consumer can have at most {GROUP_NAME_MAX_BYTES} bytes"
         ))),
     }
 }

@@ -1,10 +1,8 @@
 //! The arguments that several commands share. The error texts are Redis's.
 
 use super::prelude::*;
+use crate::base::limits::STREAMS_MAX;
 use crate::kv::types::stream::{References, Threshold, Trim};
-
-/// The maximum number of streams in one read. A client that waits takes a queue entry for each.
-const STREAMS_MAX: usize = 10_000;
 
 /// Leaves the sum of a timeout and the Unix time within 63 bits.
 const TIMEOUT_MAX_MS: i64 = i64::MAX - (1 << 42);

@@ -7,7 +7,7 @@ use super::arguments::ReadOptions;
 use super::prelude::*;
 use super::replies::{by_key, has_capacity};
 use super::returned::RETURNED;
-use crate::kv::types::stream::{DELIVERY_BYTES, NAME_MAX_BYTES, StreamEntry};
+use crate::kv::types::stream::{DELIVERY_BYTES, GROUP_NAME_MAX_BYTES, StreamEntry};
 use crate::kv::{Blocking, Consumption, FeatureLevel, Pool, Statement};
 
 impl<A: Parsed> CommandSpec<A> {
@@ -214,7 +214,7 @@ impl CollectionWrite for GroupRead {
 
     fn blocking(&self) -> Option<Arc<dyn Blocking>> {
         // A read of pending entries always has a reply, and a name that is too long an error.
-        let may_wait = self.starts.iter().all(Option::is_none) && self.group.len() <= NAME_MAX_BYTES;
+        let may_wait = self.starts.iter().all(Option::is_none) && self.group.len() <= GROUP_NAME_MAX_BYTES;
         self.timeout_ms.filter(|_| may_wait)?;
         Some(Arc::new(self.clone()))
     }

@@ -3,10 +3,8 @@
 //! The usual table has the length of the result for each pair of prefixes. Neighbours in a row differ by at most one,
 //! so a bit per cell holds it, and a row follows from the one above by word arithmetic (Crochemore and others, 2001).
 
+use crate::base::limits::LCS_TABLE_MAX_BYTES;
 use crate::kv::commands::collections::prelude::*;
-
-/// The most memory for the table, which is enough for two strings of 23,000 bytes.
-const TABLE_MAX_BYTES: usize = 64 << 20;
 
 const WORD_BITS: usize = u64::BITS as usize;
 const BYTE_VALUES: usize = 256;
@@ -89,7 +87,7 @@ impl CollectionRead for CommonSubsequence {
             (Some(first), Some(second)) if first.len() > 0 && second.len() > 0 => {
                 let row_bytes = second.len().div_ceil(WORD_BITS) * size_of::<u64>();
                 let table_bytes = (first.len() + BYTE_VALUES).saturating_mul(row_bytes);
-                if table_bytes > TABLE_MAX_BYTES {
+                if table_bytes > LCS_TABLE_MAX_BYTES {
                     return Err(err(
                         "the strings are too long: LCS would need a table of over 64 MiB",
                     ));

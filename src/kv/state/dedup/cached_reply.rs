@@ -2,17 +2,10 @@
 
 use bytes::Bytes;
 
+pub use crate::base::limits::{ANSWERS_MAX_BYTES, REMEMBERED_MAX_BYTES};
 use crate::kv::keyspace::hash_words;
 use crate::kv::{Code, Error, Reply, Store, decode_reply, encode_reply};
 use xxhash_rust::xxh3::xxh3_64;
-
-/// The capacity of the reply caches of `ONCE` and of `SEQ`, each; the last reply may exceed it. A full cache rejects
-/// new requests, because evicting a reply would let a late retry run again.
-pub const ANSWERS_MAX_BYTES: u64 = 256 << 20;
-
-/// The maximum value bytes in a cached reply. A command with a longer reply is rejected before it runs, because a few
-/// of them would fill the shared cache.
-pub const REMEMBERED_MAX_BYTES: usize = 64 << 10;
 
 /// The names of the caches in error messages.
 pub(in crate::kv) const ONCE: &str = "ONCE within limits.once_window";

@@ -7,6 +7,7 @@
 //! Each user has its own tokens. An ownerless token counts for every user, so a retry is still recognized after the
 //! feature level was raised. A user with access to all keys can also retry another user's command under its token.
 
+pub use crate::base::limits::TOKEN_MAX_BYTES;
 use crate::kv::User;
 use crate::kv::keyspace::hash_words;
 use crate::kv::keyspace::key::Key;
@@ -15,9 +16,6 @@ use crate::kv::state::timed::{Table, Timed};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::base::tree::Headed;
-
-/// A token has 1 to this many bytes.
-pub const TOKEN_MAX_BYTES: usize = 256;
 
 /// The tokens of all users.
 pub(in crate::kv) type Tokens = Table<TokenId, Token>;

@@ -6,15 +6,13 @@
 //!
 //! A session's id is the index of the entry that opened it, so ids are unique.
 
+pub use crate::base::limits::SESSIONS_MAX;
 use crate::base::tree::Tree;
 
 use crate::kv::keyspace::hash_words;
 use crate::kv::state::dedup::cached_reply::CachedReply;
 use crate::kv::state::timed::{Table, Timed};
 use crate::kv::{Code, Reply, User};
-
-/// The maximum number of sessions.
-pub const SESSIONS_MAX: usize = 10_000;
 
 /// The number of latest sequence numbers that a session accepts in any order and caches replies for.
 pub const SEQ_WINDOW: u64 = 128;

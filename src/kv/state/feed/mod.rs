@@ -21,6 +21,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
+pub use crate::base::limits::{EVENTS_MAX, HISTORY_MAX_BYTES};
 use crate::base::tree::Tree;
 use crate::kv::DbIndex;
 use crate::kv::keyspace::Record;
@@ -30,12 +31,6 @@ use crate::kv::keyspace::key::Key;
 use crate::kv::types::value::Flat;
 use crate::kv::{Code, Error, Store, Text};
 use pages::{Kind, Pages, Recorded};
-
-/// The number of events kept, not counting the oldest revision.
-pub const EVENTS_MAX: usize = 100_000;
-
-/// The bytes of keys, values and overhead kept, not counting the oldest revision.
-pub const HISTORY_MAX_BYTES: usize = 16 << 20;
 
 /// The maximum number of events scanned per batch, which takes less than 100 µs.
 const SCAN_EVENTS: usize = 4096;

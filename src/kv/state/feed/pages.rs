@@ -6,8 +6,8 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use triomphe::Arc;
 
+use crate::base::limits::{ORDINARY_VALUE_BYTES, OVERSIZE_MAX_BYTES};
 use crate::base::rope::Rope;
-use crate::base::sizes::VALUE_MAX_BYTES;
 use crate::kv::DbIndex;
 
 /// The size at which a page is full. A single revision may exceed it.
@@ -21,11 +21,6 @@ const EVENT_BYTES: usize = 32;
 
 /// A page takes no event beyond this much text, so that its offsets fit in 32 bits.
 const TEXT_MAX_BYTES: usize = 1 << 31;
-
-/// What a value has beyond this length counts against [`OVERSIZE_MAX_BYTES`] instead of the history's own bound.
-/// Otherwise one large value would push out all events before it, even those that no reader has had time to read.
-const ORDINARY_VALUE_BYTES: usize = 1 << 20;
-const OVERSIZE_MAX_BYTES: usize = 4 * VALUE_MAX_BYTES;
 
 /// An event of the history.
 #[derive(Clone, Copy, Debug)]

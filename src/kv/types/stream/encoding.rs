@@ -17,7 +17,7 @@ use bytes::Bytes;
 
 use super::group::optional;
 use super::node::{Node, take_number};
-use super::{Counters, Group, NAME_MAX_BYTES, Stream, StreamId};
+use super::{Counters, GROUP_NAME_MAX_BYTES, Group, Stream, StreamId};
 use crate::kv::codec::fields::put_number;
 
 const COUNTERS: u64 = 0;
@@ -203,7 +203,7 @@ fn read_delivery(group: &mut Group, input: &mut &[u8]) -> Option<bool> {
 }
 
 fn is_next_name(previous: Option<&[u8]>, name: &[u8]) -> bool {
-    name.len() <= NAME_MAX_BYTES && previous < Some(name)
+    name.len() <= GROUP_NAME_MAX_BYTES && previous < Some(name)
 }
 
 fn take_id(input: &mut &[u8]) -> Option<StreamId> {

@@ -9,10 +9,8 @@ use imbl::{OrdMap, OrdSet};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{StreamId, hash_words};
+pub(in crate::kv) use crate::base::limits::GROUP_NAME_MAX_BYTES;
 use crate::kv::types::summary::Summary;
-
-/// The maximum length of the name of a group or a consumer.
-pub(in crate::kv) const NAME_MAX_BYTES: usize = 4096;
 
 /// What each counts towards `max_memory`, besides its name. Snapshots record the total, so these are frozen.
 pub(in crate::kv) const GROUP_BYTES: usize = 512;

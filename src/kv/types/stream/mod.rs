@@ -20,14 +20,14 @@ use triomphe::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::summary::Summary;
-use crate::base::sizes::VALUE_MAX_BYTES;
+use crate::base::limits::STREAM_ENTRY_MAX_BYTES;
 use group::Name;
 use node::{ENTRY_HEAD_MAX_BYTES, NODE_BYTES, Node, fields_bytes};
 
 pub(crate) use encoding::StreamItem;
 pub(in crate::kv) use encoding::{Part, decode_part};
 pub(in crate::kv) use group::{
-    CONSUMER_BYTES, Consumer, DELIVERY_BYTES, Delivery, GROUP_BYTES, Group, NAME_MAX_BYTES,
+    CONSUMER_BYTES, Consumer, DELIVERY_BYTES, Delivery, GROUP_BYTES, GROUP_NAME_MAX_BYTES, Group,
 };
 pub(crate) use id::StreamId;
 pub(in crate::kv) use node::StreamEntry;
@@ -39,9 +39,6 @@ pub(in crate::kv) const STREAM_BYTES: usize = 512;
 
 /// The most that a name, a value or a list counts in a reply besides its content.
 const REPLY_ELEMENT_BYTES: usize = 80;
-
-/// The limit on the [`reply_bytes`] of an entry. It fits the reply to a write, so a group can deliver every entry.
-const ENTRY_MAX_BYTES: usize = VALUE_MAX_BYTES + (512 << 10);
 
 /// Cloning is O(1).
 #[derive(Clone, Debug, Default)]
@@ -163,7 +160,7 @@ impl Stream {
     /// Whether an entry can have these fields.
     pub(in crate::kv) fn accepts<F: AsRef<[u8]>>(fields: &[(F, F)]) -> bool {
         let strings = fields.iter().map(|(name, value)| (name.as_ref(), value.as_ref()));
-        !fields.is_empty() && reply_bytes(strings) <= ENTRY_MAX_BYTES
+        !fields.is_empty() && reply_bytes(strings) <= STREAM_ENTRY_MAX_BYTES
     }
 
     /// The most that an entry with these fields adds to the size.
@@ -259,7 +256,7 @@ impl Stream {
     }
 
     /// Creates or replaces a group. Returns whether it is new. Its name and those of its consumers must not be longer
-    /// than [`NAME_MAX_BYTES`].
+    /// than [`GROUP_NAME_MAX_BYTES`].
     pub(in crate::kv) fn put_group(&mut self, name: &[u8], group: Group) -> bool {
         let is_new = !self.groups.contains_key(name);
         if is_new {

@@ -15,15 +15,13 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 
+use crate::base::limits::TRACKED_REQUEST_KEYS_MAX;
 use crate::base::lock;
 use crate::kv::{DbIndex, History};
 use broadcasts::Broadcasts;
 use queue::Memory;
 pub(crate) use queue::{Invalidation, Invalidations};
 use table::Table;
-
-/// The most keys that one request adds to the table.
-const REQUEST_KEYS_MAX: usize = 32 << 10;
 
 /// The most invalidations that one event loop iteration queues for changed keys: some tens of milliseconds of work.
 const ITERATION_STEPS: usize = 128 << 10;
@@ -147,7 +145,7 @@ impl Tracker {
         let State { clients, table, .. } = &mut *state;
         let Some(client) = clients.get(&id) else { return };
         client.queue.hold_for(ticket);
-        if keys.len() > REQUEST_KEYS_MAX {
+        if keys.len() > TRACKED_REQUEST_KEYS_MAX {
             return client.queue.push(Invalidation::All);
         }
         for key in keys {

@@ -8,13 +8,9 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use futures::task::AtomicWaker;
 
+use crate::base::limits::{INVALIDATIONS_MAX_BYTES, INVALIDATIONS_SHORT_BYTES};
 use crate::base::lock;
 use crate::kv::DbIndex;
-
-/// The size at which a queue is replaced with [`Invalidation::All`], normally and while all queues together exceed
-/// their limit.
-const QUEUE_MAX_BYTES: usize = 4 << 20;
-const QUEUE_SHORT_BYTES: usize = 16 << 10;
 
 /// The approximate memory of an item of a queue, and of a key in it without its name.
 const ITEM_BYTES: usize = 64;
@@ -89,8 +85,8 @@ impl Invalidation {
 
     fn queue_max_bytes(&self) -> usize {
         match self {
-            Invalidation::Keys(changed) if changed.memory.is_over() => QUEUE_SHORT_BYTES,
-            _ => QUEUE_MAX_BYTES,
+            Invalidation::Keys(changed) if changed.memory.is_over() => INVALIDATIONS_SHORT_BYTES,
+            _ => INVALIDATIONS_MAX_BYTES,
         }
     }
 }
@@ -180,7 +176,7 @@ impl Invalidations {
         let due: Vec<_> = backlog.items.drain(..count).map(|(_, item)| item).collect();
         backlog.bytes -= due.iter().map(Invalidation::bytes).sum::<usize>();
         if backlog.items.is_empty() {
-            backlog.items.shrink_to(QUEUE_SHORT_BYTES / ITEM_BYTES);
+            backlog.items.shrink_to(INVALIDATIONS_SHORT_BYTES / ITEM_BYTES);
         }
         Some(due)
     }

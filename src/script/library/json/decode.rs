@@ -4,7 +4,8 @@ use mlua::{Table, Value};
 
 use super::settings::Settings;
 use crate::base::escape::hex_digit;
-use crate::script::runtime::{Call, DEPTH_MAX, Fallible, Fault, Limit, VALUE_STEPS, c_string};
+use crate::base::limits::RECURSION_MAX;
+use crate::script::runtime::{Call, Fallible, Fault, Limit, VALUE_STEPS, c_string};
 
 pub(super) fn decode(call: &Call<'_>, settings: Settings, input: &[u8]) -> Fallible<Value> {
     if let [0, _, ..] | [_, 0, ..] = input {
@@ -89,7 +90,7 @@ impl Decoder<'_> {
         if depth as i64 > self.settings.decode_depth {
             return Err(self.error(&format!("Found too many nested data structures ({depth})")));
         }
-        if depth > DEPTH_MAX {
+        if depth > RECURSION_MAX {
             return Err(Limit::Nesting.into());
         }
         Ok(())

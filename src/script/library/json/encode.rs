@@ -3,10 +3,9 @@
 use mlua::{Function, LuaString, Table, Value};
 
 use super::settings::Settings;
+use crate::base::limits::RECURSION_MAX;
 use crate::script::library::table::Keys;
-use crate::script::runtime::{
-    Buffer, Call, DEPTH_MAX, Fallible, Fault, Limit, VALUE_STEPS, number_of, type_name,
-};
+use crate::script::runtime::{Buffer, Call, Fallible, Fault, Limit, VALUE_STEPS, number_of, type_name};
 
 pub(super) fn encode(
     call: &Call<'_>,
@@ -94,7 +93,7 @@ impl Encoder<'_> {
                 "Cannot serialise, excessive nesting ({depth})"
             )));
         }
-        if depth > DEPTH_MAX {
+        if depth > RECURSION_MAX {
             return Err(Limit::Nesting.into());
         }
         let keys = Keys::of(self.call, table)?;

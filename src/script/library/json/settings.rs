@@ -7,7 +7,8 @@ use std::rc::Rc;
 use mlua::{IntoLuaMulti, Value};
 
 use crate::base::escape::excerpt;
-use crate::script::runtime::{Call, DEPTH_MAX, Fallible, Fault, Module};
+use crate::base::limits::RECURSION_MAX;
+use crate::script::runtime::{Call, Fallible, Fault, Module};
 
 const INTEGER_MAX: i64 = i32::MAX as i64;
 
@@ -34,8 +35,8 @@ impl Default for Settings {
             sparse_ratio: 2,
             sparse_safe: 10,
             sparse_as_object: false,
-            encode_depth: DEPTH_MAX as i64,
-            decode_depth: DEPTH_MAX as i64,
+            encode_depth: RECURSION_MAX as i64,
+            decode_depth: RECURSION_MAX as i64,
             precision: 14,
             encode_invalid: false,
             invalid_as_null: false,
