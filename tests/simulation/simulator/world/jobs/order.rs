@@ -41,7 +41,7 @@ impl World {
             }
         }
         // Any entry makes the leader log its deferred waiters, so only the newest waiter can still be deferred.
-        let newest = self.add_waiter(wait, WAITERS + 1);
+        let newest = self.start_wait(wait, WAITERS + 1, true);
         self.check_push(&[push, empty], WAITERS, newest);
     }
 
@@ -58,10 +58,15 @@ impl World {
         self.await_quiet_members();
     }
 
-    /// Half of the clients time out once before they wait, so that the leader defers them.
     fn add_waiter(&mut self, wait: &str, number: usize) -> UnboundedReceiver<Answer> {
+        let is_polling = self.jobs.rng.one_in(2);
+        self.start_wait(wait, number, is_polling)
+    }
+
+    /// A polling client times out once before it waits, so that the leader defers it.
+    fn start_wait(&mut self, wait: &str, number: usize, is_polling: bool) -> UnboundedReceiver<Answer> {
         let (node, client) = (self.any_member(), REQUESTS_MAX + number);
-        if self.jobs.rng.one_in(2) {
+        if is_polling {
             let mut inbox = self.submit_job(node, parse(&format!("{wait} 0.001"), 0, 0), client);
             let reply = self.await_job_reply(node, &mut inbox);
             assert!(reply.is_some(), "order of waiters: a wait does not time out");
