@@ -7,7 +7,7 @@ use crate::base::platform::ResidentMemory;
 use crate::kv::Defragmentation;
 use crate::raft::{Index, Ticks};
 
-/// The time between two measurements on a busy node. One takes about 10 µs and never blocks.
+/// The time between two measurements on a busy node. One takes a few microseconds and never blocks.
 const MEASURE_INTERVAL_MS: u64 = 10;
 
 /// A node that applies fewer than `BURST_ENTRIES` in this time is quiet.

@@ -1,7 +1,8 @@
 //! The memory that this process uses, and the memory that it may use.
 
 use std::fs::{self, File};
-use std::io::{self, Read, Seek};
+use std::io;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 /// Disables transparent huge pages for this process, if the kernel allows it.
@@ -13,23 +14,24 @@ pub fn disable_huge_pages() {
 #[derive(Debug)]
 pub(crate) struct ResidentMemory {
     /// Stays open, so that measuring needs no file descriptor.
-    status: File,
-    text: Vec<u8>,
+    statm: File,
 }
 
 impl ResidentMemory {
     pub(crate) fn open() -> io::Result<ResidentMemory> {
-        let (status, text) = (File::open("/proc/self/status")?, Vec::new());
-        let mut memory = ResidentMemory { status, text };
+        let statm = File::open("/proc/self/statm")?;
+        let mut memory = ResidentMemory { statm };
         memory.bytes().map(|_| memory)
     }
 
+    /// One system call, because the event loop measures up to a hundred times a second.
     pub(crate) fn bytes(&mut self) -> io::Result<u64> {
-        self.text.clear();
-        self.status.rewind()?;
-        self.status.read_to_end(&mut self.text)?;
-        let bytes = kibibytes_after(&String::from_utf8_lossy(&self.text), "VmRSS:");
-        bytes.ok_or_else(|| io::ErrorKind::InvalidData.into())
+        // The file starts with the total and the resident size, in pages. Each has at most 20 digits.
+        let mut text = [b' '; 64];
+        self.statm.read_at(&mut text, 0)?;
+        let resident = str::from_utf8(&text).ok().and_then(|text| text.split(' ').nth(1));
+        let pages: Option<u64> = resident.and_then(|pages| pages.parse().ok());
+        Ok(pages.ok_or(io::ErrorKind::InvalidData)? * rustix::param::page_size() as u64)
     }
 }
 
@@ -145,6 +147,15 @@ mod tests {
         assert_eq!(available(groups, container, &files), Some(1_024_000));
         let stat = [("memory/memory.stat", "rss 1\nhierarchical_memory_limit 400\n")];
         assert_eq!(available(groups, container, &stat), Some(400));
+    }
+
+    #[test]
+    fn resident_memory_agrees_with_the_status_file() {
+        let reported =
+            || kibibytes_after(&fs::read_to_string("/proc/self/status").unwrap(), "VmRSS:").unwrap();
+        let mut memory = ResidentMemory::open().unwrap();
+        // Other tests allocate meanwhile.
+        assert!((0..1000).any(|_| memory.bytes().unwrap().abs_diff(reported()) < 1 << 20));
     }
 
     #[test]
