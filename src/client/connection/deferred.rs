@@ -12,7 +12,7 @@ use super::transaction::{Local, with_locals};
 use crate::client::census::{self, Rounds};
 use crate::client::commands::administration::{Administration, Filter};
 use crate::client::commands::{Page, TopicQuery};
-use crate::client::introspection::event_config::EventConfig;
+use crate::client::introspection::replicated::EventConfig;
 use crate::client::introspection::{administration, pages, polling, pubsub};
 use crate::client::protocol::codec::Protocol;
 use crate::client::protocol::reply::{Encoding, Response};

@@ -27,7 +27,7 @@ use crate::client::commands::tracking::TrackingAction;
 use crate::client::commands::{
     self, Action, ConnectionAction, Kind, RetryId, TopicQuery, TransactionAction, err,
 };
-use crate::client::introspection::{administration, event_config::EventConfig};
+use crate::client::introspection::{administration, replicated::EventConfig};
 use crate::client::protocol::codec::{Frame, Protocol, decode_arguments};
 use crate::client::protocol::reply::{Encoding, Response};
 use crate::client::scan::Cursor;

@@ -13,7 +13,7 @@ use crate::client::acl::auth::Access;
 use crate::client::census::Rounds;
 use crate::client::commands::administration::UserQuery;
 use crate::client::commands::{self, Action, Page, RangeRead, ScanStep, TopicChange, err};
-use crate::client::introspection::{event_config::EventConfig, info::info_while_loading};
+use crate::client::introspection::{info::info_while_loading, replicated::EventConfig};
 use crate::client::protocol::codec::{Protocol, decode_arguments};
 use crate::client::protocol::reply::Response;
 use crate::client::scan::Cursor;

@@ -18,7 +18,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::base::limits::WATCH_KEYS_MAX;
-use crate::client::introspection::event_config::{self, EventConfig};
+use crate::client::introspection::replicated::{self, EventConfig};
 use crate::kv::{
     Code, DbIndex, Describe, Error, KeyListing, Mutation, Reply, STEPS_MAX, Scope, Statement, Watch,
 };
@@ -168,14 +168,14 @@ impl Queue {
             }
             Action::Block(command) => self.steps.push(command.attempt(None)),
             Action::Administer(Administration::ConfigGet(patterns))
-                if event_config::get_step(&patterns).is_some() =>
+                if replicated::get_step(&patterns).is_some() =>
             {
-                self.steps.extend(event_config::get_step(&patterns));
+                self.steps.extend(replicated::get_step(&patterns));
             }
             Action::Administer(ref command @ Administration::ConfigSet(ref pairs))
                 if EventConfig::is_in(command) =>
             {
-                self.steps.push(event_config::set_step(pairs)?)
+                self.steps.push(replicated::set_step(pairs)?)
             }
             // Only KEYS has a pattern. The guard is needed because a match cannot destructure the box.
             Action::Range(range) if range.pattern.is_some() => self

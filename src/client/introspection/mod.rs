@@ -2,8 +2,8 @@
 
 pub(super) mod administration;
 mod config;
-pub(super) mod event_config;
 pub(super) mod info;
 pub(super) mod pages;
 pub(super) mod polling;
 pub(super) mod pubsub;
+pub(super) mod replicated;
