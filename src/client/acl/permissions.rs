@@ -18,7 +18,7 @@ use crate::node::{Delivery, SWITCH_MASTER, TopicKind};
 
 use crate::client::commands::administration::Administration;
 use crate::client::commands::{
-    self, Action, CommandId, CommandSpec, ConnectionAction, Entry, Selection, TransactionAction, flag,
+    self, Action, CommandId, CommandSpec, ConnectionAction, Entry, Local, Selection, ViewRead, flag,
 };
 
 /// The rules of one user.
@@ -206,33 +206,14 @@ impl Permissions {
                 .first_script()
                 .is_some_and(|script| script.action != ScriptAction::Load)
         };
-        let scope = match action {
-            Action::Write(mutation) if evaluates(mutation) => Scope::AllKeys,
-            Action::Retryable(_, mutation) if evaluates(mutation) => Scope::AllKeys,
-            Action::Write(mutation) => mutation.scope(),
-            Action::Retryable(_, mutation) => mutation.scope(),
-            Action::Block(command) => command.scope(),
-            // `LEASE INFO` lists keys.
-            Action::Read(Read::Base(Query::Lease(_))) => Scope::AllKeys,
-            Action::Read(read) => read.scope(),
-            Action::Describe(_)
-            | Action::RandomKey
-            | Action::Range(_)
-            | Action::Scan(_)
-            | Action::Feed { .. }
-            | Action::Transaction(TransactionAction::Watch(_)) => Scope::AllKeys,
-            Action::Backup { .. }
-            | Action::Transaction(_)
-            | Action::Unfeed
-            | Action::Subscription(_)
-            | Action::Topics(_)
-            | Action::Operate(_)
-            | Action::Page(_)
-            | Action::Administer(_)
-            | Action::Respond(_)
-            | Action::Connection(_) => return Ok(()),
-        };
-        self.grants.check_scope_in(db, scope)
+        // `LEASE INFO` lists keys.
+        let is_lease = matches!(action, Action::Read(Read::Base(Query::Lease(_))));
+        if is_lease || action.mutation().is_some_and(evaluates) {
+            return self.grants.check_database(db);
+        }
+        action
+            .scope()
+            .map_or(Ok(()), |scope| self.grants.check_scope_in(db, scope))
     }
 
     /// Whether the user may see a message. Fails if the user may no longer hold the subscription.
@@ -277,47 +258,37 @@ impl Permissions {
     }
 
     fn check_keys(&self, spec: &CommandSpec, argv: &Argv, action: &Action) -> Result<(), Error> {
-        let check = |scope: Scope<'_>| self.grants.check_request(spec, argv, scope);
         match action {
-            Action::Write(mutation) => check(mutation.scope()),
-            Action::Retryable(_, mutation) => check(mutation.scope()),
-            Action::Block(command) => check(command.scope()),
-            Action::Read(read) => check(read.scope()),
-            Action::Describe(describe) => check(Scope::Key(&describe.key)),
-            Action::RandomKey => check(Scope::AllKeys),
-            Action::Backup { .. } => self.grants.check_scope(Scope::Everything),
-            Action::Connection(ConnectionAction::Select(Selection::Unchecked(db))) => {
-                self.grants.check_database(*db)
-            }
-            Action::Range(range) => {
-                self.grants
-                    .check_range(&range.scan.from, range.scan.to.as_deref(), KeyAccess::READ)
-            }
-            Action::Scan(step) => {
-                let pattern = step.pattern.as_deref().unwrap_or_default();
-                self.grants
-                    .check_prefix(&Glob::new(pattern).prefix(), KeyAccess::READ)
-            }
-            Action::Feed { prefix, .. } => check(Scope::Prefix(prefix)),
-            Action::Transaction(TransactionAction::Watch(keys)) => check(Scope::Keys(keys)),
-            Action::Subscription(change) if change.subscribes => change
+            Action::View(read) => self.check_view(read),
+            Action::Local(Local::Subscription(change)) if change.subscribes => change
                 .names
                 .iter()
                 .try_for_each(|name| check_topic(&self.grants, change.kind, name)),
-            Action::Administer(command) if command.needs_all_rights() => self.check_all_rights(),
+            Action::Local(Local::Administer(command)) if command.needs_all_rights() => {
+                self.check_all_rights()
+            }
             // These show other users' arguments.
-            Action::Administer(Administration::SlowlogGet(_))
+            Action::Local(Local::Administer(Administration::SlowlogGet(_)))
             | Action::Connection(ConnectionAction::Monitor) => self.grants.check_scope(Scope::Everything),
-            // The steps of EXEC were checked when they were queued.
-            Action::Transaction(_)
-            | Action::Unfeed
-            | Action::Subscription(_)
-            | Action::Topics(_)
-            | Action::Operate(_)
-            | Action::Page(_)
-            | Action::Administer(_)
-            | Action::Respond(_)
-            | Action::Connection(_) => Ok(()),
+            Action::Connection(ConnectionAction::Select(Selection::Unchecked(db))) => {
+                self.grants.check_database(*db)
+            }
+            _ => action
+                .scope()
+                .map_or(Ok(()), |scope| self.grants.check_request(spec, argv, scope)),
+        }
+    }
+
+    fn check_view(&self, read: &ViewRead) -> Result<(), Error> {
+        let (grants, access) = (&self.grants, KeyAccess::READ);
+        match read {
+            ViewRead::Range(range) => grants.check_range(&range.scan.from, range.scan.to.as_deref(), access),
+            ViewRead::Scan(step) => {
+                let pattern = step.pattern.as_deref().unwrap_or_default();
+                grants.check_prefix(&Glob::new(pattern).prefix(), access)
+            }
+            ViewRead::RandomKey => grants.check_range(b"", None, access),
+            ViewRead::Backup { .. } => grants.check_scope(Scope::Everything),
         }
     }
 }

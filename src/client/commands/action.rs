@@ -10,7 +10,7 @@ use super::login::Login;
 use super::tracking::TrackingAction;
 use crate::client::protocol::reply::Response;
 use crate::kv::{
-    Blocking, DbIndex, Describe, Error, Expansion, KeyListing, Mutation, RangeRead, Read, ScanStep,
+    Blocking, DbIndex, Describe, Error, Expansion, KeyListing, Mutation, RangeRead, Read, ScanStep, Scope,
 };
 use crate::node::{Operation, ReadMode, ServerRequest, Task, TopicKind, TopicQuery};
 
@@ -24,14 +24,10 @@ pub(crate) enum Action {
     Retryable(RetryId, Box<Mutation>),
     /// A read of a few keys.
     Read(Read),
-    /// RANGE, PREFIX, KEYS.
-    Range(Box<RangeRead>),
-    Scan(ScanStep),
-    RandomKey,
-    /// RAFT BACKUP.
-    Backup {
-        is_stale: bool,
-    },
+    /// MEMORY USAGE, OBJECT.
+    Describe(Describe),
+    View(Box<ViewRead>),
+    Local(Local),
     Feed {
         /// Only keys with this prefix.
         prefix: Bytes,
@@ -39,24 +35,38 @@ pub(crate) enum Action {
         from: Option<u64>,
     },
     Unfeed,
-    /// SUBSCRIBE, UNSUBSCRIBE and their variants.
-    Subscription(TopicChange),
-    /// PUBSUB.
-    Topics(TopicQuery),
     /// A cluster operation: transfer leadership, change the membership, or compare states.
     Operate(Task),
-    /// MEMORY USAGE, OBJECT.
-    Describe(Describe),
-    /// A page made of the node's status.
-    Page(Page),
-    /// A request to this process rather than to the cluster.
-    Administer(Administration),
     /// An immediate reply.
     Respond(Response),
     /// Transaction control.
     Transaction(TransactionAction),
     /// Concerns this connection.
     Connection(ConnectionAction),
+}
+
+/// A read of many keys. A connection streams it from a view, so that it does not stall the node.
+#[derive(Debug)]
+pub(crate) enum ViewRead {
+    /// RANGE, PREFIX, KEYS.
+    Range(RangeRead),
+    Scan(ScanStep),
+    RandomKey,
+    /// RAFT BACKUP.
+    Backup {
+        is_stale: bool,
+    },
+}
+
+/// A command that this node executes outside the log, after at most one task. In a transaction, it follows the commit.
+#[derive(Debug)]
+pub(crate) enum Local {
+    /// SUBSCRIBE, UNSUBSCRIBE and their variants.
+    Subscription(TopicChange),
+    /// PUBSUB.
+    Topics(TopicQuery),
+    Page(Page),
+    Administer(Administration),
 }
 
 /// How a request is ordered within a pipeline.
@@ -66,8 +76,8 @@ pub(crate) enum Kind {
     Write,
     /// May start while reads are in flight, but not writes.
     Read,
-    /// Independent of both.
-    Local,
+    /// May start while either is in flight.
+    Independent,
 }
 
 /// Topics to add to or remove from a connection's subscriptions.
@@ -194,50 +204,78 @@ impl Action {
         Action::Operate(operation.into())
     }
 
+    pub(super) fn page(page: Page) -> Action {
+        Action::Local(Local::Page(page))
+    }
+
+    /// The write, with or without ONCE or SEQ.
+    #[inline]
+    pub(crate) fn mutation(&self) -> Option<&Mutation> {
+        match self {
+            Action::Write(mutation) => Some(mutation),
+            Action::Retryable(_, mutation) => Some(mutation),
+            _ => None,
+        }
+    }
+
+    /// The part of the store that it may access. EXEC has none, because each of its steps has its own.
+    #[inline]
+    pub(crate) fn scope(&self) -> Option<Scope<'_>> {
+        Some(match self {
+            Action::Write(mutation) => mutation.scope(),
+            Action::Retryable(_, mutation) => mutation.scope(),
+            Action::Block(command) => command.scope(),
+            Action::Read(read) => read.scope(),
+            Action::Describe(describe) => Scope::Key(&describe.key),
+            Action::View(read) if matches!(**read, ViewRead::Backup { .. }) => Scope::Everything,
+            Action::View(_) => Scope::AllKeys,
+            Action::Feed { prefix, .. } => Scope::Prefix(prefix),
+            Action::Transaction(TransactionAction::Watch(keys)) => Scope::Keys(keys),
+            Action::Local(_)
+            | Action::Unfeed
+            | Action::Operate(_)
+            | Action::Respond(_)
+            | Action::Transaction(_)
+            | Action::Connection(_) => return None,
+        })
+    }
+
     /// How it is ordered within a pipeline.
     pub(crate) fn kind(&self) -> Kind {
         match self {
             Action::Write(_) | Action::Block(_) | Action::Retryable(..) | Action::Operate(_) => Kind::Write,
             Action::Read(_)
             | Action::Describe(_)
-            | Action::Range(_)
-            | Action::Scan(_)
-            | Action::RandomKey
-            | Action::Backup { .. }
-            | Action::Subscription(_)
+            | Action::View(_)
             | Action::Feed { .. }
-            | Action::Administer(Administration::Users(_))
-            | Action::Page(_) => Kind::Read,
-            Action::Transaction(TransactionAction::Watch(_)) => Kind::Read,
-            Action::Transaction(TransactionAction::Multi) => Kind::Local,
+            | Action::Local(
+                Local::Subscription(_) | Local::Page(_) | Local::Administer(Administration::Users(_)),
+            )
+            | Action::Transaction(TransactionAction::Watch(_)) => Kind::Read,
+            Action::Transaction(TransactionAction::Multi) => Kind::Independent,
             // These must wait for the reply to an earlier WATCH.
             Action::Transaction(_) | Action::Connection(ConnectionAction::Reset) => Kind::Write,
-            Action::Respond(_)
-            | Action::Administer(_)
-            | Action::Connection(_)
-            | Action::Topics(_)
-            | Action::Unfeed => Kind::Local,
+            Action::Respond(_) | Action::Local(_) | Action::Connection(_) | Action::Unfeed => {
+                Kind::Independent
+            }
         }
     }
 
     /// Whether this is a write whose compressed data must be measured before it starts.
     #[inline]
     pub(crate) fn is_unmeasured(&self) -> bool {
-        match self {
-            Action::Write(mutation) => mutation.expansion() == Expansion::Unknown,
-            Action::Retryable(_, mutation) => mutation.expansion() == Expansion::Unknown,
-            _ => false,
-        }
+        self.mutation()
+            .is_some_and(|write| write.expansion() == Expansion::Unknown)
     }
 
     /// Whether this is a write whose reply may contain values.
     pub(crate) fn returns_values(&self) -> bool {
-        match self {
-            Action::Write(mutation) => mutation.returns_values(),
-            Action::Retryable(_, mutation) => mutation.returns_values(),
-            Action::Transaction(action) => matches!(action, TransactionAction::Exec(_)),
-            _ => false,
-        }
+        self.mutation().is_some_and(Mutation::returns_values) || self.is_exec()
+    }
+
+    #[inline]
+    pub(crate) fn is_exec(&self) -> bool {
+        matches!(self, Action::Transaction(TransactionAction::Exec(_)))
     }
 }
 
@@ -261,20 +299,19 @@ impl From<Read> for Action {
     }
 }
 
-/// A connection streams these from a view, so that they do not stall the node.
 impl From<KeyListing> for Action {
     fn from(listing: KeyListing) -> Action {
         match listing {
             KeyListing::Matching(pattern) => RangeRead::matching(pattern).into(),
-            KeyListing::Scan(step) => Action::Scan(step),
-            KeyListing::Random => Action::RandomKey,
+            KeyListing::Scan(step) => Action::View(Box::new(ViewRead::Scan(step))),
+            KeyListing::Random => Action::View(Box::new(ViewRead::RandomKey)),
         }
     }
 }
 
 impl From<RangeRead> for Action {
     fn from(range: RangeRead) -> Action {
-        Action::Range(Box::new(range))
+        Action::View(Box::new(ViewRead::Range(range)))
     }
 }
 
@@ -294,18 +331,18 @@ impl From<ServerRequest> for Action {
                 let selection = db.map_or_else(Selection::Rejected, Selection::Unchecked);
                 Action::Connection(ConnectionAction::Select(selection))
             }
-            ServerRequest::Info(sections) => Action::Page(Page::Info(sections)),
+            ServerRequest::Info(sections) => Action::page(Page::Info(sections)),
             ServerRequest::Wait {
                 count,
                 timeout_ms,
                 is_synced,
-            } => Action::Page(Page::Wait {
+            } => Action::page(Page::Wait {
                 count,
                 timeout_ms,
                 is_synced,
             }),
             ServerRequest::Describe(describe) => Action::Describe(describe),
-            ServerRequest::Topics(query) => Action::Topics(query),
+            ServerRequest::Topics(query) => Action::Local(Local::Topics(query)),
         }
     }
 }

@@ -120,7 +120,7 @@ fn service(args: &Args<'_>, query: ServiceQuery) -> Result<Action, Error> {
 }
 
 fn discover(query: Discovery) -> Result<Action, Error> {
-    Ok(Action::Page(Page::Discovery(Box::new(query))))
+    Ok(Action::page(Page::Discovery(Box::new(query))))
 }
 
 fn unsupported(args: &Args<'_>) -> Error {

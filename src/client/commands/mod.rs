@@ -34,7 +34,8 @@ use administration::Administration;
 pub(crate) use crate::kv::{RangeRead, ScanStep, err, flag};
 pub(crate) use crate::node::TopicQuery;
 pub(crate) use action::{
-    Action, ConnectionAction, Kind, LibraryField, Page, RetryId, Selection, TopicChange, TransactionAction,
+    Action, ConnectionAction, Kind, LibraryField, Local, Page, RetryId, Selection, TopicChange,
+    TransactionAction, ViewRead,
 };
 pub(crate) use entry::Entry;
 
@@ -180,7 +181,7 @@ fn reply_with(reply: Reply) -> Result<Action, Error> {
 }
 
 fn administer(command: Administration) -> Result<Action, Error> {
-    Ok(Action::Administer(command))
+    Ok(Action::Local(Local::Administer(command)))
 }
 
 /// Redis's error, with a space after each argument, or a pointer to our alternative to a Redis command.

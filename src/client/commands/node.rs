@@ -10,7 +10,8 @@ use crate::node::{Inspection, MembershipChange, Operation, Rescue, Task};
 use crate::raft::{Addresses, NodeId};
 
 use super::{
-    Action, Args, CommandSpec, Page, err, find, reply_with, spec, specs, subcommand, subcommand_help,
+    Action, Args, CommandSpec, Page, ViewRead, err, find, reply_with, spec, specs, subcommand,
+    subcommand_help,
 };
 
 pub(super) const SPECS: &[CommandSpec] = &[
@@ -20,7 +21,7 @@ pub(super) const SPECS: &[CommandSpec] = &[
         .parser(help),
     spec("STATUS", 1, FAST, &[])
         .summary("summarizes this node and its cluster, with any problems and their remedies")
-        .parser(|_| Ok(Action::Page(Page::Status))),
+        .parser(|_| Ok(Action::page(Page::Status))),
     CommandSpec::INFO,
     spec("RAFT", -2, ADMIN, &[])
         .syntax(
@@ -34,12 +35,12 @@ pub(super) const SPECS: &[CommandSpec] = &[
 const SUBCOMMANDS: &[CommandSpec] = &[
     subcommand("STATUS", 2)
         .summary("returns this node's view of itself and the cluster as a JSON object")
-        .parser(|_| Ok(Action::Page(Page::Json))),
+        .parser(|_| Ok(Action::page(Page::Json))),
     subcommand("MEMBERS", 2)
         .summary(
             "lists each member's id, role, peer address, client address and match index (_ except on the leader)",
         )
-        .parser(|_| Ok(Action::Page(Page::Members))),
+        .parser(|_| Ok(Action::page(Page::Members))),
     subcommand("CLUSTER", 2)
         .summary("returns the cluster's health and every member's view as a JSON object")
         .parser(|_| Ok(inspect(Inspection::Cluster(None)))),
@@ -112,12 +113,13 @@ fn transfer(args: &Args<'_>) -> Result<Action, Error> {
 fn backup(args: &Args<'_>) -> Result<Action, Error> {
     let has = |option: &[u8]| args.len() == 3 && args.bytes(2).eq_ignore_ascii_case(option);
     if has(b"POSITION") {
-        Ok(Action::Operate(Task::Rescue(Rescue::Position)))
-    } else if has(b"STALE") {
-        Ok(Action::Backup { is_stale: true })
-    } else {
-        args.expect_len(2).map(|()| Action::Backup { is_stale: false })
+        return Ok(Action::Operate(Task::Rescue(Rescue::Position)));
     }
+    let is_stale = has(b"STALE");
+    if !is_stale {
+        args.expect_len(2)?;
+    }
+    Ok(Action::View(Box::new(ViewRead::Backup { is_stale })))
 }
 
 fn inspect(inspection: Inspection) -> Action {

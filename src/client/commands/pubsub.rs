@@ -1,7 +1,7 @@
 //! Subscriptions and `PUBSUB`. `PUBLISH` is a write of the state machine.
 
 use super::action::TopicChange;
-use super::{Action, Args, CommandSpec, spec};
+use super::{Action, Args, CommandSpec, Local, spec};
 use crate::kv::flag::*;
 use crate::kv::{Error, Key};
 use crate::node::TopicKind;
@@ -43,9 +43,10 @@ fn change(args: &Args<'_>, kind: TopicKind, subscribes: bool) -> Result<Action, 
     let names = (1..args.len())
         .map(|at| args.channel(at))
         .collect::<Result<_, _>>()?;
-    Ok(Action::Subscription(TopicChange {
+    let change = TopicChange {
         kind,
         subscribes,
         names,
-    }))
+    };
+    Ok(Action::Local(Local::Subscription(change)))
 }

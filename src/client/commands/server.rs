@@ -25,7 +25,7 @@ pub(super) const SPECS: &[CommandSpec] = &[
             "returns master, commit index and followers; or slave, the leader's address, its state \
              and commit index",
         )
-        .parser(|_| Ok(Action::Page(Page::Role))),
+        .parser(|_| Ok(Action::page(Page::Role))),
     CommandSpec::WAIT,
     CommandSpec::WAITAOF,
     spec("MONITOR", 1, ADMIN | NO_SCRIPT | LOADING, &[])
@@ -82,7 +82,7 @@ pub(super) const SPECS: &[CommandSpec] = &[
             "returns the Unix time in seconds of this node's latest snapshot, or of its start if it \
              has none",
         )
-        .parser(|_| Ok(Action::Page(Page::LastSave))),
+        .parser(|_| Ok(Action::page(Page::LastSave))),
     spec("ACL", -2, NO_SCRIPT | LOADING, &[])
         .syntax("SETUSER|DELUSER|GETUSER|LIST|WHOAMI|…")
         .summary("manages users and permissions")
@@ -170,7 +170,7 @@ const MEMORY: &[CommandSpec] = &[
     CommandSpec::MEMORY_USAGE,
     subcommand("STATS", 2)
         .summary("returns this node's memory statistics")
-        .parser(|_| Ok(Action::Page(Page::MemoryStats))),
+        .parser(|_| Ok(Action::page(Page::MemoryStats))),
     subcommand("DOCTOR", 2)
         .summary("suggests diagnostic commands")
         .parser(|_| advise(MEMORY_ADVICE)),

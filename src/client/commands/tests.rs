@@ -294,20 +294,21 @@ fn expire_takes_redis_conditions() {
 
 #[test]
 fn ranges_and_scans() {
-    let Action::Range(range) = request("range a b keys limit 7").unwrap() else {
-        panic!()
+    let range_of = |line: &str| match request(line).unwrap() {
+        Action::View(read) => match *read {
+            ViewRead::Range(range) => range,
+            other => panic!("{other:?}"),
+        },
+        other => panic!("{other:?}"),
     };
+    let range = range_of("range a b keys limit 7");
     assert_eq!(
         (range.values, range.scan.limit, range.scan.to),
         (false, Some(7), Some("b".into()))
     );
-    let Action::Range(range) = request("PREFIX user:").unwrap() else {
-        panic!()
-    };
+    let range = range_of("PREFIX user:");
     assert_eq!((range.values, range.scan.to), (true, Some("user;".into())));
-    let Action::Range(range) = request("KEYS user:*").unwrap() else {
-        panic!()
-    };
+    let range = range_of("KEYS user:*");
     assert_eq!(
         (range.scan.from, range.scan.to),
         ("user:".into(), Some("user;".into()))

@@ -11,7 +11,6 @@ use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::Connection;
-use crate::client::commands::{Action, TransactionAction};
 use crate::kv::{DbIndex, History, Reply};
 use crate::node::Outcome;
 
@@ -57,23 +56,7 @@ impl AbsentKeys {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
-    /// If the deferred request is an EXEC that watches absent keys, checks them. Returns whether it did.
-    pub(super) async fn check_deferred_exec(&mut self) -> bool {
-        let request = self.input.deferred_mut().filter(|_| self.pipeline.is_empty());
-        let is_exec = request.is_some_and(|request| {
-            matches!(
-                request.action,
-                Ok(Action::Transaction(TransactionAction::Exec(_)))
-            )
-        });
-        if !is_exec || !self.dispatcher.transaction().watches_absent_keys() {
-            return false;
-        }
-        Box::pin(self.check_absent_keys()).await;
-        true
-    }
-
-    async fn check_absent_keys(&mut self) {
+    pub(super) async fn check_absent_keys(&mut self) {
         let node = &self.service.node;
         match node.perform(self.dispatcher.barrier()).await {
             Some(Outcome::Reply(Reply::Integer(_))) => self.dispatcher.on_written(),

@@ -9,6 +9,7 @@ use super::deferred::Deferred;
 use super::handshake::{HANDSHAKE_MAX, Probe};
 use super::hangup::TOOL_HANDSHAKE;
 use super::input::{Input, Phase};
+use super::local;
 use super::monitor::Monitor;
 use super::output::Output;
 use super::pipeline::{Pipeline, Slot};
@@ -19,20 +20,18 @@ use super::select::{self, Database};
 use super::session::Session;
 use super::tracking::{self, Tracking};
 use super::transaction::{
-    NodeRequest, QueuedCommands, Transaction, count_receivers, not_allowed, with_locals,
+    NodeRequest, QueuedCommands, Transaction, count_receivers, not_allowed, with_parts,
 };
 use crate::client::census::Rounds;
 use crate::client::commands::administration::{Administration, UserChange};
 use crate::client::commands::tracking::TrackingAction;
 use crate::client::commands::{
-    self, Action, ConnectionAction, Kind, RetryId, TopicQuery, TransactionAction, err,
+    self, Action, ConnectionAction, Kind, Local, RetryId, TopicQuery, TransactionAction, ViewRead, err,
 };
-use crate::client::introspection::{administration, replicated::EventConfig};
 use crate::client::protocol::codec::{Frame, Protocol, decode_arguments};
 use crate::client::protocol::reply::{Encoding, Response};
-use crate::client::scan::Cursor;
 use crate::client::service::{
-    Service, audit, denials::Denial, large::LARGE_BYTES, mode::RedisMode, quantum::Quantum, registry::Client,
+    Service, audit, denials::Denial, large::LARGE_BYTES, quantum::Quantum, registry::Client,
 };
 use crate::kv::{
     Argv, Blocking, Code, DbIndex, Dedup, Error, Mutation, Query, Read, Reply, TRANSACTION_MAX_BYTES, User,
@@ -85,6 +84,10 @@ impl<'a> Dispatcher<'a> {
             last_command: None,
             last_subcommand: None,
         }
+    }
+
+    pub(super) fn service(&self) -> &'a Service {
+        self.service
     }
 
     pub(super) fn session(&self) -> &Session {
@@ -309,7 +312,7 @@ impl<'a> Dispatcher<'a> {
     #[cold]
     fn audit(&self, mut action: Action, argv: &Argv, input: &mut Input) -> Result<Action, Error> {
         let (users, client) = (&self.service.users, self.session.client());
-        if let Action::Administer(Administration::ChangeUsers(change)) = &action {
+        if let Action::Local(Local::Administer(Administration::ChangeUsers(change))) = &action {
             self.service.adopt_applied_users();
             let write = users.write_for(change)?;
             match &**change {
@@ -531,7 +534,6 @@ impl<'a> Dispatcher<'a> {
         pipeline: &mut Pipeline,
     ) -> Result<Continuation, Response> {
         let (mode, db) = (self.session.mode(), self.database.current());
-        let view = |mode| Task::in_database(db, Operation::View(mode));
         let (continuation, task) = match action {
             Action::Respond(response) => return Err(response),
             Action::Unfeed => return Err(Reply::Ok.into()),
@@ -539,14 +541,10 @@ impl<'a> Dispatcher<'a> {
                 return Err(self.database.select(selection));
             }
             Action::Connection(action) => return Err(self.update_session(action, protocol, input)),
-            Action::Administer(Administration::ListClients(filter))
-                if self.service.redis_mode() == RedisMode::Standalone =>
-            {
-                return Ok(Continuation::Deferred(Box::new(Deferred::Clients(filter))));
-            }
-            Action::Administer(command) => self.route_administration(command, input)?,
-            Action::Topics(query) => return Ok(Continuation::Deferred(Box::new(Deferred::Topics(query)))),
-            Action::Subscription(change) => (Continuation::Subscription(Box::new(change)), self.barrier()),
+            Action::Local(command) => match local::task(&command, self, mode)? {
+                Some(task) => (Continuation::Local(Box::new(command)), task),
+                None => return self.start_local(command, input),
+            },
             Action::Transaction(action) => self.route_transaction(action, input)?,
             Action::Write(write) => self.route_write(RetryId::None, write),
             Action::Retryable(id, write) => self.route_write(id, *write),
@@ -561,19 +559,18 @@ impl<'a> Dispatcher<'a> {
                 let task = self.read(describe.to_read(), mode);
                 (Continuation::Describe(Box::new(describe)), task)
             }
-            Action::Range(range) => (Continuation::Range(range), view(mode)),
-            Action::Scan(step) => {
-                let cursor = Cursor::parse(step.cursor);
-                (Continuation::Scan(Box::new((cursor, step))), view(mode))
+            Action::View(read) => {
+                let task = match *read {
+                    ViewRead::Backup { is_stale: true } => Task::Rescue(Rescue::State),
+                    ViewRead::Backup { .. } => Task::in_database(db, Operation::View(linearizable(mode))),
+                    _ => Task::in_database(db, Operation::View(mode)),
+                };
+                (Continuation::View(read), task)
             }
-            Action::RandomKey => (Continuation::RandomKey, view(mode)),
-            Action::Backup { is_stale: true } => (Continuation::Backup, Task::Rescue(Rescue::State)),
-            Action::Backup { is_stale: false } => (Continuation::Backup, view(linearizable(mode))),
             Action::Feed { prefix, from } => (
                 Continuation::Feed(Box::new(self.session.access().clone())),
                 Task::in_database(db, Operation::Feed { prefix, from, mode }),
             ),
-            Action::Page(page) => (Continuation::Page(page), Operation::Status.into()),
         };
         if let Some(error) = self.admission_error(&task, input.phase()) {
             return Err(self.on_not_admitted(continuation, error));
@@ -595,7 +592,7 @@ impl<'a> Dispatcher<'a> {
     fn on_not_admitted(&mut self, continuation: Continuation, error: Error) -> Response {
         match continuation {
             Continuation::Watch(db, keys) => self.transaction.on_watched(db, keys, Reply::Error(error), None),
-            Continuation::Config(config) => config.finish(self.service, Reply::Error(error)),
+            Continuation::Local(command) => local::reject(&command, error, self.service),
             Continuation::Exec(_) => {
                 self.database
                     .on_exec_outcome(&Outcome::Reply(error.clone().into()));
@@ -637,50 +634,32 @@ impl<'a> Dispatcher<'a> {
                 let read = Read::Base(Query::Revisions(keys.clone()));
                 (Continuation::Watch(db, keys), self.read(read, linearizable(mode)))
             }
-            NodeRequest::Exec(retry_id, write, locals) => {
-                let locals = count_receivers(locals, self.service, &mut self.rounds, &mut self.quantum);
-                let execution = Box::new(Execution { locals, commands });
+            NodeRequest::Exec(retry_id, write, parts) => {
+                let parts = count_receivers(parts, self.service, &mut self.rounds, &mut self.quantum);
+                let execution = Box::new(Execution { parts, commands });
                 (Continuation::Exec(execution), self.write(retry_id, write))
             }
-            NodeRequest::Local(locals) if locals.iter().any(|(_, local)| local.is_deferred()) => {
-                let execution = Box::new(Execution { locals, commands });
+            NodeRequest::Local(parts) if parts.iter().any(|(_, part)| part.is_deferred()) => {
+                let execution = Box::new(Execution { parts, commands });
                 (Continuation::Exec(execution), Operation::Status.into())
             }
-            NodeRequest::Local(locals) => {
+            NodeRequest::Local(parts) => {
                 self.database.on_executed();
                 commands.count(self.service, &[]);
                 let now = self.service.node.unix_time();
-                return Err(with_locals(Reply::List(vec![]), locals, now));
+                return Err(with_parts(Reply::List(vec![]), parts, now));
             }
         })
     }
 
-    fn route_administration(
-        &mut self,
-        command: Administration,
-        input: &mut Input,
-    ) -> Result<(Continuation, Task), Response> {
-        let (config, task) = match (EventConfig::is_in(&command), command) {
-            (true, Administration::ConfigGet(patterns)) => {
-                EventConfig::get(self.service, &patterns, self.session.mode())
-            }
-            (true, Administration::ConfigSet(pairs)) => EventConfig::set(self.service, &pairs)?,
-            (_, Administration::Users(query)) => {
-                let view = Operation::View(self.session.mode());
-                return Ok((Continuation::Users(query), view.into()));
-            }
-            (_, command) => return Err(self.administer(command, input)),
-        };
-        Ok((Continuation::Config(Box::new(config)), task))
-    }
-
-    fn administer(&mut self, command: Administration, input: &mut Input) -> Response {
+    /// Starts a command that has no task.
+    fn start_local(&mut self, command: Local, input: &mut Input) -> Result<Continuation, Response> {
         self.publish_stats(input);
-        let result = administration::execute(self.service, command, self.session.client());
+        let resumed = local::resume(command, None, self.service, self.session.client());
         if self.session.client().is_leaving() {
             input.stop();
         }
-        result.unwrap_or_else(Response::from)
+        Ok(Continuation::Deferred(Box::new(Deferred::Local(resumed?))))
     }
 
     pub(super) fn update_session(
@@ -828,7 +807,7 @@ impl<'a> Dispatcher<'a> {
             if let Continuation::Exec(_) = next {
                 self.database.on_exec_outcome(&answer.outcome);
             }
-            next.resume(answer.outcome, self.service, &mut self.transaction)
+            next.resume(answer.outcome, self.service, &self.session, &mut self.transaction)
         };
         if let Some((trace, response)) = pipeline.complete(ticket, at, resume) {
             let error = response.and_then(Response::error);
@@ -862,8 +841,8 @@ fn ends_feed(action: &Action) -> bool {
 fn conflicts_with_resp2_feed(action: &Action) -> bool {
     match action {
         Action::Connection(ConnectionAction::Hello { resp3, .. }) => *resp3 != Some(true),
-        Action::Topics(query) => !matches!(query, TopicQuery::Patterns),
-        action => action.kind() != Kind::Local,
+        Action::Local(Local::Topics(query)) => !matches!(query, TopicQuery::Patterns),
+        action => action.kind() != Kind::Independent,
     }
 }
 

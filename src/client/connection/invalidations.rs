@@ -63,25 +63,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         }
     }
 
-    /// If the deferred request turns tracking on, waits for the node to catch up and returns true.
-    pub(super) async fn sync_deferred_tracking(&mut self) -> bool {
-        let request = self.input.deferred_mut().filter(|_| self.pipeline.is_empty());
-        let Some(Ok(Action::Connection(ConnectionAction::Tracking(TrackingAction::Switch(switch))))) =
-            request.map(|request| &mut request.action)
-        else {
-            return false;
-        };
-        if !switch.needs_sync() {
-            return false;
-        }
-        switch.is_synced = true;
-        // After a failure, the client merely gets some invalidations that it does not need.
-        Box::pin(self.service.node.perform(self.dispatcher.barrier())).await;
-        // The requests behind it must not time out because of it.
-        self.dispatcher.on_written();
-        true
-    }
-
     /// Handles invalidations, and then a change of users, which the signal that they clear may have announced.
     #[cold]
     pub(super) fn on_signal(&mut self) -> io::Result<()> {

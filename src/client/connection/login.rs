@@ -1,4 +1,4 @@
-//! The parts of logging in that wait: the deadline for the first login, confirming stored users, and slow hashes.
+//! The deadline for the first login.
 
 use std::io;
 use std::pin::pin;
@@ -9,9 +9,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::dispatch::linearizable;
 use super::{Connection, timed_out};
-use crate::client::commands::Action;
 
 const TOO_LATE: &[u8] = b"-NOAUTH no login within auth.login_timeout; closing the connection\r\n";
 
@@ -39,39 +37,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             let _ = self.stream.write_all(TOO_LATE).now_or_never();
         }
         Err(timed_out("no login in time"))
-    }
-
-    /// If the deferred request is a login that has not been prepared, prepares it and returns true.
-    pub(super) async fn prepare_deferred_login(&mut self) -> bool {
-        let Some(request) = self.input.deferred_mut() else {
-            return false;
-        };
-        let Ok(Action::Connection(action)) = &mut request.action else {
-            return false;
-        };
-        let Some(login) = action.login_mut().filter(|login| !login.is_prepared) else {
-            return false;
-        };
-        let (service, mode) = (self.service, linearizable(self.dispatcher.session().mode()));
-        let is_stored = !service.users.is_configured(&login.user);
-        if is_stored && !self.pipeline.is_empty() {
-            // An earlier request may change the user.
-            return false;
-        }
-        let prepare = async {
-            if is_stored {
-                service.confirm_users(mode).await?;
-            }
-            service.users.hash(login, service.options.request_timeout).await
-        };
-        let prepared = Box::pin(prepare).await;
-        match prepared {
-            Ok(()) => login.is_prepared = true,
-            Err(error) => request.action = Err(error),
-        }
-        // The requests behind the login must not time out because of it.
-        self.dispatcher.on_written();
-        true
     }
 }
 

@@ -15,6 +15,7 @@ mod input;
 mod invalidations;
 mod large_read;
 mod large_request;
+mod local;
 mod login;
 mod messages;
 mod monitor;
@@ -47,15 +48,12 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use crate::client::acl::auth::Access;
-use crate::client::commands::administration::Administration;
 use crate::client::commands::tracking::TrackingAction;
-use crate::client::commands::{Action, ConnectionAction, Page, TransactionAction};
-use crate::client::introspection::replicated::EventConfig;
+use crate::client::commands::{Action, ConnectionAction, Local, ViewRead};
 use crate::client::protocol::reply::Encoding;
 use crate::client::service::Service;
 use crate::client::service::budget::{ALLOWANCE_BYTES, Share};
 use crate::client::service::large::LARGE_BYTES;
-use crate::client::service::mode::RedisMode;
 use crate::kv::{Code, Error};
 use crate::net::SendQueue;
 use blocking::Wait;
@@ -203,14 +201,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 last_active = self.dispatcher.on_written();
                 continue;
             }
-            if self.input.has_deferred()
-                && (self.prepare_deferred_login().await
-                    || self.check_deferred_select().await
-                    || self.check_deferred_exec().await
-                    || self.measure_deferred().await
-                    || self.sync_deferred_tracking().await
-                    || self.admit_deferred().await)
-            {
+            if self.input.has_deferred() && (self.prepare_deferred().await || self.admit_deferred().await) {
                 continue;
             }
             if self.is_done() {
@@ -391,12 +382,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
     #[inline]
     fn needs_exclusion(&self, request: &Request) -> bool {
         match &request.action {
-            Ok(
-                Action::Subscription(_)
-                | Action::Topics(_)
-                | Action::Block(_)
-                | Action::Page(Page::Wait { .. } | Page::Discovery(_)),
-            ) => true,
+            Ok(Action::Block(_)) => true,
+            Ok(Action::Local(command)) if local::is_exclusive(command, self.service) => true,
             Ok(Action::Transaction(_)) => {
                 self.dispatcher.has_deferred_steps()
                     || self.dispatcher.selects_in_transaction()
@@ -409,11 +396,6 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 true
             }
             Ok(Action::Connection(_)) => self.subscriber.is_some(),
-            Ok(Action::Administer(Administration::ListClients(_))) => {
-                self.service.redis_mode() == RedisMode::Standalone
-            }
-            Ok(Action::Administer(Administration::Users(_))) => true,
-            Ok(Action::Administer(command)) => EventConfig::is_in(command),
             _ => request.bytes > LARGE_BYTES,
         }
     }
@@ -428,9 +410,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         }
         let is_login = matches!(&request.action, Ok(Action::Connection(action)) if action.login().is_some());
         if let Some(subscriber) = &mut self.subscriber
-            && let Ok(
-                Action::Write(_) | Action::Retryable(..) | Action::Transaction(TransactionAction::Exec(_)),
-            ) = request.action
+            && request
+                .action
+                .as_ref()
+                .is_ok_and(|action| action.mutation().is_some() || action.is_exec())
         {
             subscriber.on_write(self.pipeline.next_ticket());
         }
@@ -447,9 +430,11 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         let is_rejected = match request.action {
             // EXEC needs no more memory, and a client takes a rejected EXEC as the end of its MULTI.
             Ok(Action::Transaction(_)) | Err(_) => false,
-            Ok(Action::Subscription(ref change)) if !change.subscribes => false,
+            Ok(Action::Local(Local::Subscription(ref change))) if !change.subscribes => false,
             // A view pins data that is being overwritten, which may include large values.
-            Ok(Action::Range(_) | Action::Scan(_) | Action::Backup { .. }) => self.service.budget.is_over(),
+            Ok(Action::View(ref read)) if !matches!(**read, ViewRead::RandomKey) => {
+                self.service.budget.is_over()
+            }
             // A large request was received within its own budget.
             Ok(_) => !self.share.is_within_budget() && self.large.is_none(),
         };

@@ -82,11 +82,7 @@ impl<'a> Pinning<'a> {
 
 fn held_by(slot: &Slot) -> Option<Held> {
     match &slot.state {
-        State::LargeRead(view, _)
-        | State::Range(view, _)
-        | State::Scan(view, _)
-        | State::RandomKey(view)
-        | State::Backup(view) => Some(Held::View(view.share())),
+        State::LargeRead(view, _) | State::View(view, _) => Some(Held::View(view.share())),
         State::Slice(slice) => Some(Held::values([&slice.value])),
         // The budget counts the reply to a write in full.
         State::Ready(_) if slot.done_at != Stamp::default() => None,
@@ -94,11 +90,7 @@ fn held_by(slot: &Slot) -> Option<Held> {
             Some(Held::values([value]))
         }
         State::Ready(Response::Reply(Reply::List(replies))) => Some(Held::values(values(replies))),
-        State::Ready(_)
-        | State::Waiting(_)
-        | State::Deferred(_)
-        | State::Feed(..)
-        | State::Subscription(_) => None,
+        State::Ready(_) | State::Waiting(_) | State::Deferred(_) | State::Feed(..) => None,
     }
 }
 

@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 use super::overlap::Overlap;
 use super::request::{Continuation, State, Trace};
 use crate::base::limits::{PIPELINE_MAX_BYTES, PIPELINE_REQUESTS_MAX};
-use crate::client::commands::{Action, ConnectionAction, Kind};
+use crate::client::commands::{Action, ConnectionAction, Kind, Local};
 use crate::client::protocol::reply::{Encoding, Response};
 use crate::kv::Code;
 use crate::node::{Answer, InFlight, Stamp, Task, Tasks};
@@ -139,7 +139,7 @@ impl Pipeline {
     pub(super) fn conflicts_with(&self, action: &Action, has_feed: bool) -> bool {
         let is_exclusive = match action {
             // These are expensive to build. A lease may have many keys.
-            Action::Page(_) => true,
+            Action::Local(Local::Page(_)) => true,
             Action::Read(read) => read.is_listing(),
             // These change the encoding of events, which would overtake the pending replies.
             Action::Connection(ConnectionAction::Reset | ConnectionAction::Hello { .. }) => has_feed,
@@ -149,7 +149,7 @@ impl Pipeline {
             _ if is_exclusive => self.pending.reads + self.pending.writes > 0,
             Kind::Write => self.pending.reads > 0 && !self.overlap.admits(action),
             Kind::Read => self.pending.writes > 0 && !self.overlap.admits(action),
-            Kind::Local => false,
+            Kind::Independent => false,
         }
     }
 

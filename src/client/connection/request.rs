@@ -1,5 +1,6 @@
 //! The stages of a request: parsed, waiting for the node, and ready to be written.
 
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -7,16 +8,15 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::deferred::Deferred;
+use super::local;
 use super::receivers::Receivers;
-use super::transaction::{Local, QueuedCommands, Transaction, with_locals};
+use super::session::Session;
+use super::transaction::{Part, QueuedCommands, Transaction, with_parts};
 use crate::client::acl::auth::Access;
 use crate::client::census::Rounds;
-use crate::client::commands::administration::UserQuery;
-use crate::client::commands::{self, Action, Page, RangeRead, ScanStep, TopicChange, err};
-use crate::client::introspection::{info::info_while_loading, replicated::EventConfig};
+use crate::client::commands::{self, Action, Local, ViewRead, err};
 use crate::client::protocol::codec::{Protocol, decode_arguments};
 use crate::client::protocol::reply::Response;
-use crate::client::scan::Cursor;
 use crate::client::service::{
     Service, mode::RedisMode, quantum::Quantum, registry::Client, slowlog, stats::Completion,
 };
@@ -147,12 +147,8 @@ pub(super) enum State {
     Deferred(Box<Deferred>),
     Slice(Box<Slice>),
     Feed(Feed, Box<Access>),
-    Subscription(Box<TopicChange>),
-    Range(HeldView, Box<RangeRead>),
-    Scan(HeldView, Box<(Option<Cursor>, ScanStep)>),
+    View(HeldView, Box<ViewRead>),
     LargeRead(HeldView, Box<Read>),
-    RandomKey(HeldView),
-    Backup(HeldView),
 }
 
 /// The reply to GETRANGE, with the value that it keeps alive, which is what counts as pinned.
@@ -164,7 +160,7 @@ pub(super) struct Slice {
 /// An EXEC in flight.
 pub(super) struct Execution {
     /// The replies to merge with those of the transaction's steps.
-    pub(super) locals: Vec<(usize, Local)>,
+    pub(super) parts: Vec<(usize, Part)>,
     pub(super) commands: QueuedCommands,
 }
 
@@ -186,7 +182,6 @@ pub(super) enum Continuation {
     UncountedRead,
     /// Start a feed under the permissions that were checked for the request.
     Feed(Box<Access>),
-    Subscription(Box<TopicChange>),
     /// Reply with this number of receivers.
     Publish(usize),
     /// Complete the count after the commit, because one chunk of work was not enough or it includes other members.
@@ -194,13 +189,8 @@ pub(super) enum Continuation {
     /// Not submitted to the node.
     Deferred(Box<Deferred>),
     Block,
-    Config(Box<EventConfig>),
-    Users(Box<UserQuery>),
-    Range(Box<RangeRead>),
-    Scan(Box<(Option<Cursor>, ScanStep)>),
-    RandomKey,
-    Backup,
-    Page(Page),
+    View(Box<ViewRead>),
+    Local(Box<Local>),
 }
 
 impl Continuation {
@@ -276,34 +266,27 @@ impl Continuation {
     }
 
     #[inline]
-    pub(super) fn resume(self, outcome: Outcome, service: &Service, transaction: &mut Transaction) -> State {
+    pub(super) fn resume(
+        self,
+        outcome: Outcome,
+        service: &Arc<Service>,
+        session: &Session,
+        transaction: &mut Transaction,
+    ) -> State {
         match (self, outcome) {
-            (Self::Range(range), Outcome::View(view)) => State::Range(view, range),
-            (Self::Scan(step), Outcome::View(view)) => State::Scan(view, step),
-            (Self::RandomKey, Outcome::View(view)) => State::RandomKey(view),
-            (Self::Backup, Outcome::View(view)) => State::Backup(view),
+            (Self::View(read), Outcome::View(view)) => State::View(view, read),
             (Self::Feed(access), Outcome::Feed(feed)) => State::Feed(feed, access),
-            // Unsubscribing works without a quorum.
-            (Self::Subscription(change), Outcome::Reply(reply))
-                if !(change.subscribes && matches!(reply, Reply::Error(_))) =>
-            {
-                State::Subscription(change)
-            }
             (Self::Publish(receivers), Outcome::Reply(Reply::Integer(_))) => {
                 State::Ready(Reply::Integer(receivers as i64).into())
             }
             (Self::PublishUncounted(receivers), Outcome::Reply(Reply::Integer(_))) => {
                 State::Deferred(Box::new(Deferred::Publish(*receivers)))
             }
-            (Self::Config(config), Outcome::Reply(reply)) => State::Ready(config.finish(service, reply)),
-            (Self::Users(query), outcome) => inspect_users(service, &query, outcome),
-            (Self::Page(page), Outcome::Status(status)) => {
-                State::Deferred(Box::new(Deferred::Page(page, status)))
-            }
-            (Self::Page(Page::Info(_)), Outcome::Reply(Reply::Error(error)))
-                if error.code == Code::Loading =>
-            {
-                State::Ready(Response::Page(info_while_loading()))
+            (Self::Local(command), outcome) => {
+                match local::resume(*command, Some(outcome), service, session.client()) {
+                    Ok(resumed) => State::Deferred(Box::new(Deferred::Local(resumed))),
+                    Err(response) => State::Ready(response),
+                }
             }
             (Self::Describe(describe), Outcome::Reply(reply)) => State::Ready(describe.finish(reply).into()),
             (Self::Read | Self::UncountedRead | Self::Block, Outcome::View(view)) => large_read(view),
@@ -320,32 +303,20 @@ impl Continuation {
                 State::Ready(reply.into())
             }
             (_, Outcome::Reply(reply)) => State::Ready(reply.into()),
-            _ => wrong_outcome(),
+            _ => State::Ready(wrong_outcome()),
         }
     }
 }
 
-fn wrong_outcome() -> State {
-    State::Ready(err("internal error: the node returned the wrong kind of reply").into())
-}
-
-/// Without a quorum, the lists show what this node knows.
-#[cold]
-fn inspect_users(service: &Service, query: &UserQuery, outcome: Outcome) -> State {
-    match (outcome, query) {
-        (Outcome::View(view), _) => service.adopt_users(view.applied(), view.users()),
-        (_, UserQuery::List | UserQuery::Names) => service.adopt_applied_users(),
-        (Outcome::Reply(error), _) => return State::Ready(error.into()),
-        _ => return wrong_outcome(),
-    }
-    State::Ready(service.users.inspect(query).unwrap_or_else(Response::from))
+pub(super) fn wrong_outcome() -> Response {
+    err("internal error: the node returned the wrong kind of reply").into()
 }
 
 /// The node returned a view because the read is large.
 fn large_read(view: HeldView) -> State {
     match view.read().cloned() {
         Some(read) => State::LargeRead(view, Box::new(read)),
-        None => wrong_outcome(),
+        None => State::Ready(wrong_outcome()),
     }
 }
 
@@ -354,7 +325,7 @@ fn sliced_view(service: &Service, view: HeldView, start: i64, end: i64) -> State
     /// What is copied at once instead of in the background.
     const SHORT_BYTES: usize = 32 << 10;
     let Some(Read::Base(Query::Get(key))) = view.read().cloned() else {
-        return wrong_outcome();
+        return State::Ready(wrong_outcome());
     };
     service.counters.on_lookup(true);
     let read = Read::Base(Query::Slice { key, start, end });
@@ -366,7 +337,7 @@ fn sliced_view(service: &Service, view: HeldView, start: i64, end: i64) -> State
     }
 }
 
-fn executed(service: &Service, reply: Reply, Execution { locals, commands }: Execution) -> State {
+fn executed(service: &Service, reply: Reply, Execution { parts, commands }: Execution) -> State {
     if let Reply::List(replies) = &reply {
         commands.count(service, replies);
         for step in replies {
@@ -376,10 +347,10 @@ fn executed(service: &Service, reply: Reply, Execution { locals, commands }: Exe
         }
     }
     match reply {
-        Reply::List(replies) if locals.iter().any(|(_, local)| local.is_deferred()) => {
-            State::Deferred(Box::new(Deferred::Exec(replies, locals)))
+        Reply::List(replies) if parts.iter().any(|(_, part)| part.is_deferred()) => {
+            State::Deferred(Box::new(Deferred::Exec(replies, parts)))
         }
-        reply => State::Ready(with_locals(reply, locals, service.node.unix_time())),
+        reply => State::Ready(with_parts(reply, parts, service.node.unix_time())),
     }
 }
 

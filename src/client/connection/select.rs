@@ -4,13 +4,10 @@
 //! program's keys, so it is rejected until a SELECT succeeds. If the error is temporary, the connection closes after
 //! it, and the client selects its database on a new one.
 
-use tokio::io::{AsyncRead, AsyncWrite};
-
-use super::Connection;
 use crate::client::acl::auth::Access;
 use crate::client::commands::{Action, ConnectionAction, Selection};
 use crate::client::protocol::reply::Response;
-use crate::kv::{Code, DbIndex, Error, Reply, Select, Write, flush_after_rejected_select};
+use crate::kv::{Code, DbIndex, Error, Mutation, Reply, Select, Write, flush_after_rejected_select};
 use crate::node::{Node, Outcome};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -145,11 +142,7 @@ impl Database {
     #[cold]
     pub(super) fn check(&self, action: &Action, access: &Access, is_queued: bool) -> Result<(), Error> {
         let selected = if is_queued { self.queued } else { self.current };
-        let flushes = match action {
-            Action::Write(write) => write.flushes_current_database(),
-            Action::Retryable(_, write) => write.flushes_current_database(),
-            _ => false,
-        };
+        let flushes = action.mutation().is_some_and(Mutation::flushes_current_database);
         if flushes && selected.is_doubtful {
             return Err(flush_after_rejected_select());
         }
@@ -164,26 +157,8 @@ pub(super) fn needs_check(action: &ConnectionAction, node: &Node) -> bool {
     matches!(action, ConnectionAction::Select(Selection::Unchecked(db)) if db.get() >= node.databases())
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
-    /// If the deferred request is a SELECT, asks the leader whether its database exists. Returns whether it did.
-    pub(super) async fn check_deferred_select(&mut self) -> bool {
-        let request = self.input.deferred_mut().filter(|_| self.pipeline.is_empty());
-        let Some(Ok(Action::Connection(ConnectionAction::Select(selection)))) =
-            request.map(|request| &mut request.action)
-        else {
-            return false;
-        };
-        let Selection::Unchecked(db) = *selection else {
-            return false;
-        };
-        *selection = Box::pin(check(&self.service.node, db)).await;
-        // The requests behind it must not time out because of it.
-        self.dispatcher.on_written();
-        true
-    }
-}
-
-async fn check(node: &Node, db: DbIndex) -> Selection {
+/// Asks the leader whether the database exists.
+pub(super) async fn check(node: &Node, db: DbIndex) -> Selection {
     match node.perform(Write::new(Select { db }.into(), None).into()).await {
         Some(Outcome::Reply(Reply::Error(error))) if error.code == Code::Err => Selection::Rejected(error),
         // A client that ignored a temporary error would use the wrong database. If the right one turns out not to

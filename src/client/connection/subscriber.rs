@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::request::Request;
 use crate::client::acl::auth::Access;
-use crate::client::commands::{Action, err};
+use crate::client::commands::{Action, Local, err};
 use crate::client::protocol::reply::{Encoding, Response};
 use crate::client::service::registry::TopicCounts;
 use crate::kv::{Error, Reply};
@@ -152,7 +152,7 @@ pub(super) fn restrict_resp2(request: &mut Request) {
         ))
     };
     request.action = match (name, &request.action) {
-        ("QUIT" | "RESET", _) | (_, Err(_) | Ok(Action::Subscription(_))) => return,
+        ("QUIT" | "RESET", _) | (_, Err(_) | Ok(Action::Local(Local::Subscription(_)))) => return,
         ("PING", Ok(Action::Respond(Response::Reply(Reply::Value(text))))) => pong(text.clone()),
         ("PING", _) => pong(Bytes::new()),
         _ => Err(err(format!(

@@ -11,7 +11,7 @@ use crate::base::escape;
 use crate::client::commands::tracking::{
     PREFIXES_MAX, PREFIXES_MAX_BYTES, TrackingAction, TrackingOptions, TrackingSwitch, too_many_prefixes,
 };
-use crate::client::commands::{Action, TransactionAction, err, flag};
+use crate::client::commands::{Action, TransactionAction, ViewRead, err, flag};
 use crate::client::protocol::codec::Protocol;
 use crate::client::protocol::reply::Response;
 use crate::client::service::{Service, registry::Client};
@@ -64,14 +64,12 @@ impl Reads {
         let is_read = spec.has(flag::READ);
         let runs_script =
             |write: &Mutation| write.has_script() && !matches!(spec.name, "SCRIPT" | "FUNCTION");
-        let (scope, is_script) = match action {
-            Action::Read(read) => (read.scope(), false),
-            Action::Describe(describe) => (Scope::Key(&describe.key), false),
-            Action::Write(write) if is_read || runs_script(write) => (write.scope(), runs_script(write)),
-            Action::Retryable(_, write) if runs_script(write) => (write.scope(), true),
-            Action::Block(command) if is_read => (command.scope(), false),
-            Action::Range(_) | Action::Scan(_) | Action::RandomKey => return Some(Reads::default()),
-            _ => return None,
+        let is_script = action.mutation().is_some_and(runs_script);
+        let scope = match action {
+            Action::View(read) => return (!matches!(**read, ViewRead::Backup { .. })).then(Reads::default),
+            Action::Read(_) | Action::Describe(_) => action.scope()?,
+            Action::Write(_) | Action::Block(_) if is_read => action.scope()?,
+            _ => action.scope().filter(|_| is_script)?,
         };
         let keys: Vec<Bytes> = match scope {
             // SORT with a pattern.

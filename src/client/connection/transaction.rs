@@ -18,7 +18,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::base::limits::WATCH_KEYS_MAX;
-use crate::client::introspection::replicated::{self, EventConfig};
+use crate::client::introspection::replicated;
 use crate::kv::{
     Code, DbIndex, Describe, Error, KeyListing, Mutation, Reply, STEPS_MAX, Scope, Statement, Watch,
 };
@@ -30,7 +30,7 @@ use super::session;
 use crate::client::census::Rounds;
 use crate::client::commands::administration::Administration;
 use crate::client::commands::{
-    Action, CommandId, ConnectionAction, Page, RetryId, TopicChange, TopicQuery, TransactionAction, err,
+    Action, CommandId, ConnectionAction, Local, RetryId, TransactionAction, ViewRead, err,
 };
 use crate::client::protocol::reply::Response;
 use crate::client::service::{
@@ -67,7 +67,7 @@ pub(crate) struct Transaction {
 struct Queue {
     steps: Vec<Statement>,
     /// Locally produced replies, with their positions.
-    locals: Vec<(usize, Local)>,
+    parts: Vec<(usize, Part)>,
     commands: QueuedCommands,
     /// How many commands there are.
     len: usize,
@@ -96,36 +96,34 @@ impl QueuedCommands {
 
 /// A part of the reply to EXEC that the connection produces.
 #[derive(Debug)]
-pub(crate) enum Local {
+pub(crate) enum Part {
     /// A reply that needs no node.
     Reply(Reply),
     /// TIME, as of the reply to EXEC.
     Time,
-    Page(Page),
-    Administer(Box<Administration>),
-    Connection(Box<ConnectionAction>),
-    Subscription(TopicChange),
-    /// A reply that needs no node, but depends on the protocol or is long.
-    Response(Response),
-    Topics(TopicQuery),
+    Step(Box<Step>),
     /// The reply to PUBLISH, if the step succeeds.
     Receivers(Receivers),
     /// A reply derived from the value that the step read, if any.
     Describe(Describe),
 }
 
-impl Local {
-    /// Whether it runs on this node after the commit, which must complete it or replace it with its reply.
+/// A command that runs on this node after the commit.
+#[derive(Debug)]
+pub(crate) enum Step {
+    Local(Local),
+    Connection(ConnectionAction),
+    /// A reply that needs no node, but depends on the protocol or is long.
+    Respond(Response),
+}
+
+impl Part {
+    /// Whether it must be completed at the front of the pipeline.
     pub(crate) fn is_deferred(&self) -> bool {
         match self {
-            Local::Page(_)
-            | Local::Administer(_)
-            | Local::Connection(_)
-            | Local::Subscription(_)
-            | Local::Response(_)
-            | Local::Topics(_) => true,
-            Local::Receivers(receivers) => !receivers.is_complete(),
-            Local::Reply(_) | Local::Time | Local::Describe(_) => false,
+            Part::Step(_) => true,
+            Part::Receivers(receivers) => !receivers.is_complete(),
+            Part::Reply(_) | Part::Time | Part::Describe(_) => false,
         }
     }
 }
@@ -136,9 +134,9 @@ pub(crate) enum NodeRequest {
     /// The revisions of these keys.
     Watch(Vec<Bytes>),
     /// Execute the transaction, then merge these into its replies.
-    Exec(RetryId, Mutation, Vec<(usize, Local)>),
+    Exec(RetryId, Mutation, Vec<(usize, Part)>),
     /// Nothing: these are all the replies to EXEC.
-    Local(Vec<(usize, Local)>),
+    Local(Vec<(usize, Part)>),
 }
 
 impl Queue {
@@ -149,55 +147,57 @@ impl Queue {
             // There will be no EXEC, and what is kept may be a small part of a large buffer.
             _ if self.has_failed && !matches!(action, Action::Unfeed) => {}
             Action::Write(mutation) if mutation.may_be_step() => {
-                self.locals
-                    .extend(receivers(&mutation).map(|local| (position, local)));
+                self.parts
+                    .extend(receivers(&mutation).map(|part| (position, part)));
                 self.steps.push(Statement::Write(mutation));
             }
             Action::Read(read) if !read.is_listing() => self.steps.push(Statement::Read(read)),
             Action::Describe(describe) => {
                 self.steps.push(Statement::Read(describe.to_read()));
-                self.locals.push((position, Local::Describe(describe)));
+                self.parts.push((position, Part::Describe(describe)));
             }
             Action::Respond(Response::Reply(reply)) if !matches!(reply, Reply::List(_)) => {
-                self.locals.push((position, Local::Reply(reply)));
+                self.parts.push((position, Part::Reply(reply)));
             }
-            Action::Connection(ConnectionAction::Time) => self.locals.push((position, Local::Time)),
+            Action::Connection(ConnectionAction::Time) => self.parts.push((position, Part::Time)),
             // EXEC forgets what was watched in any case.
             Action::Transaction(TransactionAction::Unwatch) => {
-                self.locals.push((position, Local::Reply(Reply::Ok)));
+                self.parts.push((position, Part::Reply(Reply::Ok)));
             }
             Action::Block(command) => self.steps.push(command.attempt(None)),
-            Action::Administer(Administration::ConfigGet(patterns))
-                if replicated::get_step(&patterns).is_some() =>
-            {
-                self.steps.extend(replicated::get_step(&patterns));
-            }
-            Action::Administer(ref command @ Administration::ConfigSet(ref pairs))
-                if EventConfig::is_in(command) =>
-            {
-                self.steps.push(replicated::set_step(pairs)?)
-            }
-            // Only KEYS has a pattern. The guard is needed because a match cannot destructure the box.
-            Action::Range(range) if range.pattern.is_some() => self
-                .steps
-                .extend(range.pattern.map(|pattern| KeyListing::Matching(pattern).into())),
-            Action::Scan(step) => self
-                .steps
-                .push(Mutation::Script(Box::new(step.into_script())).into()),
-            Action::RandomKey => self.steps.push(KeyListing::Random.into()),
-            action => self.defer(position, deferred(action).ok_or_else(not_allowed)?)?,
+            Action::View(read) => self.steps.push(match *read {
+                // Only KEYS has a pattern.
+                ViewRead::Range(range) => KeyListing::Matching(range.pattern.ok_or_else(not_allowed)?).into(),
+                ViewRead::Scan(step) => Mutation::Script(Box::new(step.into_script())).into(),
+                ViewRead::RandomKey => KeyListing::Random.into(),
+                ViewRead::Backup { .. } => return Err(not_allowed()),
+            }),
+            Action::Local(command) => match replicated_step(&command)? {
+                Some(step) => self.steps.push(step),
+                None => self.defer(position, Step::Local(command))?,
+            },
+            Action::Respond(response) => self.defer(position, Step::Respond(response))?,
+            // These would change the protocol in the middle of the reply.
+            Action::Connection(
+                ConnectionAction::Hello { .. }
+                | ConnectionAction::Monitor
+                | ConnectionAction::Replies(_)
+                | ConnectionAction::SkipReply,
+            ) => return Err(not_allowed()),
+            Action::Connection(action) => self.defer(position, Step::Connection(action))?,
+            _ => return Err(not_allowed()),
         }
         Ok(())
     }
 
-    fn defer(&mut self, position: usize, local: Local) -> Result<(), Error> {
+    fn defer(&mut self, position: usize, step: Step) -> Result<(), Error> {
         if self.deferred == DEFERRED_MAX {
             return Err(err(format!(
                 "a transaction can have at most {DEFERRED_MAX} commands such as INFO and CONFIG"
             )));
         }
         self.deferred += 1;
-        self.locals.push((position, local));
+        self.parts.push((position, Part::Step(Box::new(step))));
         Ok(())
     }
 }
@@ -291,7 +291,10 @@ impl Transaction {
         self.bytes = bytes;
         self.memory_bytes += memory_bytes;
         // SCAN is queued as a script, which counts it.
-        let (step, is_scan) = (queue.steps.len(), matches!(action, Action::Scan(_)));
+        let (step, is_scan) = (
+            queue.steps.len(),
+            matches!(&action, Action::View(read) if matches!(**read, ViewRead::Scan(_))),
+        );
         let result = queue.push(action);
         if result.is_ok()
             && let Some(id) = trace.take_command()
@@ -454,57 +457,48 @@ impl Transaction {
             return Err(abort("Transaction discarded because an earlier WATCH failed.").into());
         }
         if queue.steps.is_empty() && watched.is_empty() {
-            return Ok(NodeRequest::Local(queue.locals));
+            return Ok(NodeRequest::Local(queue.parts));
         }
         let steps = queue.steps;
         let mutation = Mutation::Transaction { watched, steps };
-        Ok(NodeRequest::Exec(retry_id, mutation, queue.locals))
+        Ok(NodeRequest::Exec(retry_id, mutation, queue.parts))
     }
 }
 
-/// The step for a command that runs on this node after the commit, if it may.
-fn deferred(action: Action) -> Option<Local> {
-    Some(match action {
-        Action::Page(page) => Local::Page(page),
-        Action::Topics(query) => Local::Topics(query),
-        Action::Administer(command) => Local::Administer(Box::new(command)),
-        Action::Subscription(change) => Local::Subscription(change),
-        Action::Respond(response) => Local::Response(response),
-        // These would change the protocol in the middle of the reply.
-        Action::Connection(
-            ConnectionAction::Hello { .. }
-            | ConnectionAction::Monitor
-            | ConnectionAction::Replies(_)
-            | ConnectionAction::SkipReply,
-        ) => return None,
-        Action::Connection(action) => Local::Connection(Box::new(action)),
-        _ => return None,
-    })
+/// The statement for a CONFIG command that the state machine serves alone.
+fn replicated_step(command: &Local) -> Result<Option<Statement>, Error> {
+    match command {
+        Local::Administer(Administration::ConfigGet(patterns)) => Ok(replicated::get_step(patterns)),
+        Local::Administer(Administration::ConfigSet(pairs)) if replicated::is_changed(pairs) => {
+            replicated::set_step(pairs).map(Some)
+        }
+        _ => Ok(None),
+    }
 }
 
 pub(super) fn not_allowed() -> Error {
     err("Command not allowed inside a transaction")
 }
 
-fn receivers(mutation: &Mutation) -> Option<Local> {
+fn receivers(mutation: &Mutation) -> Option<Part> {
     let Scope::Channel { name, is_sharded, .. } = mutation.scope() else {
         return None;
     };
-    Some(Local::Receivers(Receivers::new(name.clone(), is_sharded)))
+    Some(Part::Receivers(Receivers::new(name.clone(), is_sharded)))
 }
 
 /// Counts the receivers of each PUBLISH when EXEC starts. By its end, they may have received the message and left.
 /// Counts that would take too long are left until then.
 pub(crate) fn count_receivers(
-    mut locals: Vec<(usize, Local)>,
+    mut parts: Vec<(usize, Part)>,
     service: &Service,
     rounds: &mut Rounds,
     quantum: &mut Quantum<'_>,
-) -> Vec<(usize, Local)> {
+) -> Vec<(usize, Part)> {
     let mut counter = Counter::new(service.node.broker());
     let mut messages = 0;
-    for (_, local) in &mut locals {
-        if let Local::Receivers(receivers) = local {
+    for (_, part) in &mut parts {
+        if let Part::Receivers(receivers) = part {
             counter.attempt(receivers, quantum);
             if messages < EARLY_MESSAGES_MAX && service.redis_mode() == RedisMode::Standalone {
                 receivers.join(rounds);
@@ -512,37 +506,31 @@ pub(crate) fn count_receivers(
             messages += 1;
         }
     }
-    locals
+    parts
 }
 
 /// Merges local replies into the node's reply to EXEC. `now` is the Unix time.
-pub(crate) fn with_locals(reply: Reply, locals: Vec<(usize, Local)>, now: Duration) -> Response {
+pub(crate) fn with_parts(reply: Reply, parts: Vec<(usize, Part)>, now: Duration) -> Response {
     match reply {
         Reply::List(replies) => {
-            let mut all = Vec::with_capacity(replies.len() + locals.len());
+            let mut all = Vec::with_capacity(replies.len() + parts.len());
             let mut replies = replies.into_iter();
-            for (position, local) in locals {
+            for (position, part) in parts {
                 let before = position.saturating_sub(all.len());
                 all.extend(replies.by_ref().take(before));
-                all.extend(match local {
-                    Local::Reply(reply) => Some(reply),
-                    Local::Page(_)
-                    | Local::Administer(_)
-                    | Local::Connection(_)
-                    | Local::Subscription(_)
-                    | Local::Response(_)
-                    | Local::Topics(_)
-                    | Local::Receivers(Receivers { count: None, .. }) => {
+                all.extend(match part {
+                    Part::Reply(reply) => Some(reply),
+                    Part::Step(_) | Part::Receivers(Receivers { count: None, .. }) => {
                         Some(err("internal error: the step did not run").into())
                     }
-                    Local::Time => Some(session::time(now)),
-                    Local::Receivers(Receivers {
+                    Part::Time => Some(session::time(now)),
+                    Part::Receivers(Receivers {
                         count: Some(count), ..
                     }) => replies.next().map(|reply| match reply {
                         Reply::Integer(_) => Reply::Integer(count as i64),
                         error => error,
                     }),
-                    Local::Describe(describe) => replies.next().map(|reply| describe.finish(reply)),
+                    Part::Describe(describe) => replies.next().map(|reply| describe.finish(reply)),
                 });
             }
             all.extend(replies);
@@ -683,7 +671,7 @@ mod tests {
         for line in lines {
             let _ = request(&mut transaction, line);
         }
-        let Ok(NodeRequest::Exec(_, _, locals)) = request(&mut transaction, "EXEC") else {
+        let Ok(NodeRequest::Exec(_, _, parts)) = request(&mut transaction, "EXEC") else {
             panic!("asks the node")
         };
         let read = vec![
@@ -692,8 +680,7 @@ mod tests {
             Reply::Integer(2),
             Reply::Nil,
         ];
-        let Response::Reply(Reply::List(mut replies)) =
-            with_locals(Reply::List(read), locals, Duration::ZERO)
+        let Response::Reply(Reply::List(mut replies)) = with_parts(Reply::List(read), parts, Duration::ZERO)
         else {
             panic!("a list")
         };

@@ -14,7 +14,7 @@ use tokio_util::codec::Encoder;
 use super::output::{Output, WRITE_BYTES};
 use super::request::{Slice, State};
 use super::{Connection, Phase, large_read, timed_out};
-use crate::client::commands::{ScanStep, err};
+use crate::client::commands::{ScanStep, ViewRead, err};
 use crate::client::protocol::codec::Protocol;
 use crate::client::protocol::reply::{CHUNK_BYTES, Encoding, Response};
 use crate::client::protocol::resp::{Scalars, encode_error};
@@ -59,14 +59,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                         self.put(encoding, &Reply::Ok.into()).await?;
                     }
                 }
-                State::Subscription(change) => Box::pin(self.change_topics(encoding, *change)).await?,
                 // Boxed, so that it does not enlarge the task of every connection.
                 State::Deferred(deferred) => {
                     Box::pin(self.put_deferred(encoding, *deferred, slot.is_silent)).await?
                 }
                 _ if slot.is_silent => {}
                 State::Feed(..) => self.put(encoding, &err(SECOND_FEED).into()).await?,
-                State::Scan(view, step) => self.put_scan(encoding, view, step.0, step.1).await?,
                 State::Ready(ref response) if self.withholds(encoding, response, &slot.trace) => {
                     if !self.try_hang_up(slot) {
                         count -= 1;
@@ -75,13 +73,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 }
                 State::Ready(response) => self.put(encoding, &response).await?,
                 State::Slice(slice) => self.put_slice(encoding, &slice).await?,
-                State::Range(view, range) => {
-                    let _pin = self.pin_view(&view);
-                    self.put_range(encoding, RangeEncoder::new(view, &range)).await?;
-                }
                 State::LargeRead(view, read) => self.put_large_read(encoding, view, *read).await?,
-                State::RandomKey(view) => self.put_random_key(encoding, view).await?,
-                State::Backup(view) => Box::pin(self.put_backup(encoding, view)).await?,
+                State::View(view, read) => self.put_view(encoding, view, read).await?,
             }
             self.pinning.release(self.pipeline.first_ticket() - 1);
             if is_tracking {
@@ -152,15 +145,22 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         self.put_value(encoding, &slice.part).await
     }
 
-    async fn put_scan(
-        &mut self,
-        encoding: Encoding,
-        view: HeldView,
-        cursor: Option<Cursor>,
-        step: ScanStep,
-    ) -> io::Result<()> {
+    async fn put_view(&mut self, encoding: Encoding, view: HeldView, read: Box<ViewRead>) -> io::Result<()> {
+        match *read {
+            ViewRead::Range(ref range) => {
+                let _pin = self.pin_view(&view);
+                self.put_range(encoding, RangeEncoder::new(view, range)).await
+            }
+            ViewRead::Scan(step) => self.put_scan(encoding, view, step).await,
+            ViewRead::RandomKey => self.put_random_key(encoding, view).await,
+            ViewRead::Backup { .. } => Box::pin(self.put_backup(encoding, view)).await,
+        }
+    }
+
+    async fn put_scan(&mut self, encoding: Encoding, view: HeldView, step: ScanStep) -> io::Result<()> {
         let _pin = self.pin_view(&view);
-        let (cursor, range) = scan::plan(&self.service.cursors, &view, cursor, step).await;
+        let (cursor, range) =
+            scan::plan(&self.service.cursors, &view, Cursor::parse(step.cursor), step).await;
         encoding.put_list_head(2, self.output.buffer());
         encoding.put_value(cursor.to_string().as_bytes(), self.output.buffer());
         self.put_range(encoding, RangeEncoder::new(view, &range)).await

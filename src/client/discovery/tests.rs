@@ -3,7 +3,7 @@
 use bytes::{Bytes, BytesMut};
 
 use super::*;
-use crate::client::commands::{Action, Page, parse};
+use crate::client::commands::{Action, Local, Page, parse};
 use crate::client::protocol::reply::Encoding;
 use crate::node::{Member, Status};
 use crate::raft::{NodeId, Term};
@@ -42,7 +42,7 @@ fn ask(topology: &Topology<'_>, request: &str) -> String {
         .split(' ')
         .map(|word| Bytes::from(word.replace('#', &padding)));
     let response = match parse(&words.collect()).unwrap() {
-        Action::Page(Page::Discovery(query)) => render(&query, topology),
+        Action::Local(Local::Page(Page::Discovery(query))) => render(&query, topology),
         Action::Respond(response) => response,
         other => panic!("{other:?}"),
     };

@@ -1,8 +1,8 @@
-//! Executes CLIENT, ACL, CONFIG, SLOWLOG, LATENCY and BGSAVE, which concern this process and reply immediately.
+//! Executes CLIENT, ACL, CONFIG, SLOWLOG, LATENCY and BGSAVE, which concern this process.
 
-use super::config;
+use super::replicated;
 use crate::client::Service;
-use crate::client::commands::administration::{Administration, Filter};
+use crate::client::commands::administration::{Administration, Filter, UserQuery};
 use crate::client::commands::err;
 use crate::client::protocol::reply::Response;
 use crate::client::service::registry::Client;
@@ -10,11 +10,18 @@ use crate::kv::{Error, Reply};
 use crate::node::{Operation, Outcome};
 use std::sync::Arc;
 
+/// `outcome` is that of the command's task, if it had one.
 pub(crate) fn execute(
     service: &Arc<Service>,
     command: Administration,
+    outcome: Option<Outcome>,
     client: &Client,
 ) -> Result<Response, Error> {
+    let (view, reply) = match outcome {
+        Some(Outcome::View(view)) => (Some(view), Reply::Ok),
+        Some(Outcome::Reply(reply)) => (None, reply),
+        _ => (None, Reply::Ok),
+    };
     Ok(match command {
         Administration::ListClients(filter) => {
             let clients = service.clients.matching(&filter);
@@ -24,19 +31,14 @@ pub(crate) fn execute(
             filter.skip = skip_me.then_some(client.id);
             Reply::Integer(kill(service, &filter, client) as i64).into()
         }
-        Administration::KillClient(address) => {
-            let address = Some(address);
-            let filter = Filter {
-                address,
-                ..Filter::default()
-            };
-            if kill(service, &filter, client) == 0 {
-                return Err(err("No such client"));
-            }
-            Reply::Ok.into()
-        }
+        Administration::KillClient(address) => kill_at(service, address, client)?.into(),
         Administration::Users(query) => {
-            service.adopt_applied_users();
+            match (view, reply, &*query) {
+                (Some(view), ..) => service.adopt_users(view.applied(), view.users()),
+                (_, Reply::Error(error), UserQuery::Get(_) | UserQuery::DryRun(..)) => return Err(error),
+                // Without a quorum, the lists show what this node knows.
+                _ => service.adopt_applied_users(),
+            }
             service.users.inspect(&query)?
         }
         Administration::ChangeUsers(_) => {
@@ -47,8 +49,8 @@ pub(crate) fn execute(
             service.denials.clear();
             Reply::Ok.into()
         }
-        Administration::ConfigGet(patterns) => Response::Map(config::matching(service, &patterns)),
-        Administration::ConfigSet(pairs) => config::set(service, &pairs)?.into(),
+        Administration::ConfigGet(patterns) => replicated::finish_get(service, &patterns, reply),
+        Administration::ConfigSet(pairs) => replicated::finish_set(service, pairs, reply)?.into(),
         Administration::ResetStat => {
             service.commands.reset();
             service.counters.reset();
@@ -76,6 +78,17 @@ fn kill(service: &Service, filter: &Filter, by: &Client) -> usize {
     let clients = service.clients.matching(filter);
     clients.iter().for_each(|client| client.kill(by.id));
     clients.len()
+}
+
+fn kill_at(service: &Service, address: String, by: &Client) -> Result<Reply, Error> {
+    let filter = Filter {
+        address: Some(address),
+        ..Filter::default()
+    };
+    match kill(service, &filter, by) {
+        0 => Err(err("No such client")),
+        _ => Ok(Reply::Ok),
+    }
 }
 
 fn histograms(service: &Service, names: &[String]) -> Response {

@@ -63,7 +63,7 @@ fn reporting_level(is_synced: bool) -> FeatureLevel {
 }
 
 /// `None` if the node is overloaded or has stopped.
-pub(crate) async fn current_status(node: &Node) -> Option<Box<Status>> {
+async fn current_status(node: &Node) -> Option<Box<Status>> {
     match node.ask(Operation::Status).await? {
         Outcome::Status(status) => Some(status),
         _ => None,

@@ -3,7 +3,6 @@
 
 use super::config;
 use crate::base::glob::Glob;
-use crate::client::commands::administration::Administration;
 use crate::client::protocol::reply::Response;
 use crate::client::service::Service;
 use crate::kv::{
@@ -19,79 +18,79 @@ const NODE_ENTRIES: &str = "stream-node-max-entries";
 
 const INVALID: &str = "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.";
 
-/// The local settings of a CONFIG request that waits for the node.
-pub(crate) enum EventConfig {
-    Get(Vec<(String, Response)>),
-    Set(Vec<(String, String)>),
+/// Whether CONFIG GET with these patterns needs the node.
+pub(crate) fn is_selected(patterns: &[Vec<u8>]) -> bool {
+    selects(patterns, NAME) || selects(patterns, REDELIVER_KEYS)
 }
 
-impl EventConfig {
-    pub(crate) fn is_in(command: &Administration) -> bool {
-        match command {
-            Administration::ConfigGet(patterns) => {
-                selects(patterns, NAME) || selects(patterns, REDELIVER_KEYS)
-            }
-            Administration::ConfigSet(pairs) => pairs.iter().any(|(name, _)| is_replicated(name)),
-            _ => false,
-        }
-    }
+/// Whether CONFIG SET with these pairs needs the node.
+pub(crate) fn is_changed(pairs: &[(String, String)]) -> bool {
+    pairs.iter().any(|(name, _)| is_replicated(name))
+}
 
-    pub(crate) fn get(service: &Service, patterns: &[Vec<u8>], mode: ReadMode) -> (EventConfig, Task) {
-        let local = config::matching(service, patterns);
-        // The local settings must be available without a quorum.
-        let mode = if local.is_empty() { mode } else { ReadMode::Stale };
-        let with_event_filter = selects(patterns, NAME);
-        // A wildcard must also work at a feature level that has only one database, and no `redeliver-keys`.
-        let is_supported = service.node.databases() > 1 || !with_event_filter;
-        let read: Read = match is_supported && selects(patterns, REDELIVER_KEYS) {
-            true => GetRedeliverKeys { with_event_filter }.into(),
-            false => GetEventFilter {}.into(),
-        };
-        (
-            EventConfig::Get(local),
-            Task::Read(read, DbIndex::ZERO, User::ANONYMOUS, mode),
-        )
-    }
+pub(crate) fn get_task(service: &Service, patterns: &[Vec<u8>], mode: ReadMode) -> Task {
+    // The local settings must be available without a quorum.
+    let has_local = !config::matching(service, patterns).is_empty();
+    let mode = if has_local { ReadMode::Stale } else { mode };
+    let with_event_filter = selects(patterns, NAME);
+    // A wildcard must also work at a feature level that has only one database, and no `redeliver-keys`.
+    let is_supported = service.node.databases() > 1 || !with_event_filter;
+    let read: Read = match is_supported && selects(patterns, REDELIVER_KEYS) {
+        true => GetRedeliverKeys { with_event_filter }.into(),
+        false => GetEventFilter {}.into(),
+    };
+    Task::Read(read, DbIndex::ZERO, User::ANONYMOUS, mode)
+}
 
-    pub(crate) fn set(service: &Service, pairs: &[(String, String)]) -> Result<(EventConfig, Task), Error> {
-        let (replicated, local): (Vec<_>, Vec<_>) =
-            pairs.iter().cloned().partition(|(name, _)| is_replicated(name));
-        let write = match replicated.as_slice() {
-            [(name, text)] => parse(name, text)?,
-            [(first, _), (second, _), ..] if first == second => {
-                return Err(config::failure(first, "duplicate parameter"));
-            }
-            several => {
-                let mut names = several.iter().map(|(name, _)| name.as_str());
-                let name = names.find(|name| *name != NAME).unwrap_or(NAME);
-                return Err(config::failure(name, "it needs its own CONFIG SET"));
-            }
-        };
-        config::check(service, &local)?;
-        Ok((EventConfig::Set(local), Write::new(write, None).into()))
-    }
-
-    /// Combines the node's reply with the local settings.
-    pub(crate) fn finish(self, service: &Service, reply: Reply) -> Response {
-        match (self, reply) {
-            (EventConfig::Get(local), Reply::Error(_)) if !local.is_empty() => Response::Map(local),
-            (_, Reply::Error(error)) => error.into(),
-            (EventConfig::Get(mut local), reply) => {
-                let Shape::Map(settings) = reply.shape() else {
-                    return Response::Map(local);
-                };
-                for setting in settings.chunks(2) {
-                    if let [Reply::Value(name), value] = setting {
-                        let name = String::from_utf8_lossy(name).into_owned();
-                        let at = local.partition_point(|(other, _)| *other < name);
-                        local.insert(at, (name, value.clone().into()));
-                    }
+/// Combines the node's reply to [`get_task`] with the local settings.
+pub(crate) fn finish_get(service: &Service, patterns: &[Vec<u8>], reply: Reply) -> Response {
+    let mut all = config::matching(service, patterns);
+    match reply.shape() {
+        Shape::Error(_) if all.is_empty() => return reply.into(),
+        Shape::Map(settings) => {
+            for setting in settings.chunks(2) {
+                if let [Reply::Value(name), value] = setting {
+                    let name = String::from_utf8_lossy(name).into_owned();
+                    let at = all.partition_point(|(other, _)| *other < name);
+                    all.insert(at, (name, value.clone().into()));
                 }
-                Response::Map(local)
             }
-            (EventConfig::Set(local), _) => config::set(service, &local).unwrap_or_else(Reply::Error).into(),
         }
+        _ => {}
     }
+    Response::Map(all)
+}
+
+/// Also validates the local settings, which [`finish_set`] changes.
+pub(crate) fn set_task(service: &Service, pairs: &[(String, String)]) -> Result<Task, Error> {
+    let (replicated, local): (Vec<_>, Vec<_>) =
+        pairs.iter().cloned().partition(|(name, _)| is_replicated(name));
+    let write = match replicated.as_slice() {
+        [(name, text)] => parse(name, text)?,
+        [(first, _), (second, _), ..] if first == second => {
+            return Err(config::failure(first, "duplicate parameter"));
+        }
+        several => {
+            let mut names = several.iter().map(|(name, _)| name.as_str());
+            let name = names.find(|name| *name != NAME).unwrap_or(NAME);
+            return Err(config::failure(name, "it needs its own CONFIG SET"));
+        }
+    };
+    config::check(service, &local)?;
+    Ok(Write::new(write, None).into())
+}
+
+/// Changes the local settings, unless the node's reply to [`set_task`] is an error.
+pub(super) fn finish_set(
+    service: &Service,
+    mut pairs: Vec<(String, String)>,
+    reply: Reply,
+) -> Result<Reply, Error> {
+    if let Reply::Error(error) = reply {
+        return Err(error);
+    }
+    pairs.retain(|(name, _)| !is_replicated(name));
+    config::set(service, &pairs)
 }
 
 /// CONFIG GET as a step of a transaction, if it names exactly one setting that the node serves.

@@ -7,7 +7,7 @@ use crate::base::counter::Counter;
 use crate::base::escape::excerpt;
 use crate::client::commands::administration::Administration;
 use crate::client::commands::secrets::has_secret;
-use crate::client::commands::{Action, subcommand_of};
+use crate::client::commands::{Action, Local, ViewRead, subcommand_of};
 use crate::kv::{Argv, Mutation};
 use crate::net::LogLimit;
 
@@ -55,8 +55,9 @@ pub(in crate::client) fn applies_to(action: &Action) -> bool {
     match action {
         Action::Write(mutation) => is_logged(mutation),
         Action::Retryable(_, mutation) => is_logged(mutation),
-        Action::Operate(_) | Action::Backup { .. } => true,
-        Action::Administer(command) => matches!(
+        Action::Operate(_) => true,
+        Action::View(read) => matches!(**read, ViewRead::Backup { .. }),
+        Action::Local(Local::Administer(command)) => matches!(
             command,
             Administration::KillClients { .. }
                 | Administration::KillClient(_)
