@@ -9,7 +9,7 @@ use crate::base::escape::excerpt;
 use crate::client::commands::administration::UserQuery;
 use crate::client::commands::login::DEFAULT_USER;
 use crate::client::commands::{self, err};
-use crate::client::protocol::reply::{Response, value};
+use crate::client::protocol::reply::{map, strings, value};
 use crate::kv::{Argv, DbIndex, Error, Reply, StoredUser};
 
 /// A user, with each group of rules in the syntax of `ACL SETUSER`.
@@ -102,7 +102,7 @@ impl Description {
         format!("user {}", parts.join(" "))
     }
 
-    fn fields(self) -> Response {
+    fn fields(self) -> Reply {
         let hashes = self.hashes.into_iter().map(Reply::Value).collect();
         let databases = (!self.databases.is_empty()).then(|| ("databases", value(self.databases)));
         let fields = [
@@ -113,17 +113,17 @@ impl Description {
             ("channels", value(self.channels)),
             ("selectors", Reply::List(Vec::new())),
         ];
-        Response::map(fields.into_iter().chain(databases))
+        map(fields.into_iter().chain(databases))
     }
 }
 
 impl Users {
-    pub(crate) fn inspect(&self, query: &UserQuery) -> Result<Response, Error> {
+    pub(crate) fn inspect(&self, query: &UserQuery) -> Result<Reply, Error> {
         Ok(match query {
-            UserQuery::List => Response::strings(self.lines()),
-            UserQuery::Names => Response::strings(self.names()),
-            UserQuery::Get(name) => self.describe(name).map_or(Reply::Nil.into(), Description::fields),
-            UserQuery::DryRun(name, argv) => self.dry_run(name, argv)?.into(),
+            UserQuery::List => strings(self.lines()),
+            UserQuery::Names => strings(self.names()),
+            UserQuery::Get(name) => self.describe(name).map_or(Reply::Nil, Description::fields),
+            UserQuery::DryRun(name, argv) => self.dry_run(name, argv)?,
         })
     }
 

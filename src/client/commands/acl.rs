@@ -100,7 +100,7 @@ fn list_categories(args: &Args<'_>) -> Result<Action, Error> {
         return Err(args.wrong_subcommand_arity());
     }
     let name = (args.len() == 3).then(|| args.shown(2).to_ascii_lowercase());
-    categories::list(name.as_deref()).map(Action::Respond)
+    categories::list(name.as_deref()).and_then(reply_with)
 }
 
 fn generate_password(args: &Args<'_>) -> Result<Action, Error> {

@@ -1,9 +1,9 @@
 //! Redis's command categories, for ACL rules, `ACL CAT` and `COMMAND`.
 
 use super::{Entry, err, specs};
-use crate::client::protocol::reply::Response;
-use crate::kv::Error;
+use crate::client::protocol::reply::strings;
 use crate::kv::flag::*;
+use crate::kv::{Error, Reply};
 
 type Includes = fn(Entry) -> bool;
 
@@ -52,9 +52,9 @@ pub(crate) fn categories(entry: Entry) -> impl Iterator<Item = &'static str> {
 }
 
 /// `ACL CAT`: all categories, or the commands of one.
-pub(super) fn list(name: Option<&str>) -> Result<Response, Error> {
+pub(super) fn list(name: Option<&str>) -> Result<Reply, Error> {
     let Some(name) = name else {
-        return Ok(Response::strings(names()));
+        return Ok(strings(names()));
     };
     let Some((_, includes)) = CATEGORIES.iter().find(|(known, _)| *known == name) else {
         return Err(err(format!("Unknown category '{name}'")));
@@ -63,5 +63,5 @@ pub(super) fn list(name: Option<&str>) -> Result<Response, Error> {
     let is_listed =
         |entry: &Entry| includes(*entry) && (entry.sub.is_none() || !includes(Entry::command(entry.spec)));
     let members = specs().flat_map(Entry::family).filter(is_listed);
-    Ok(Response::strings(members.map(Entry::name)))
+    Ok(strings(members.map(Entry::name)))
 }

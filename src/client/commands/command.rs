@@ -3,21 +3,21 @@
 use std::borrow::Cow;
 
 use crate::base::glob::Glob;
-use crate::client::protocol::reply::{Response, value};
+use crate::client::protocol::reply::{map, strings, value};
 use crate::kv::flag::*;
 use crate::kv::{Argv, Begin, Error, Find, Key, KeyRange, KeySpec, Reply};
 
 use super::categories::categories;
 use super::entry::Entry;
 use super::syntax::arguments;
-use super::{Action, Args, CommandSpec, err, find, reply_with, spec, specs, subcommand};
+use super::{Args, CommandSpec, err, find, reply_with, spec, specs, subcommand};
 
 pub(super) const SPEC: CommandSpec = spec("COMMAND", -1, CONNECTION | LOADING, &[])
     .syntax("[COUNT|LIST|INFO [name …]|DOCS [name …]|GETKEYS command …|GETKEYSANDFLAGS command …|HELP]")
     .summary("describes the commands in machine-readable form")
     .subcommands(SUBCOMMANDS)
     .otherwise(|args| match args.len() {
-        1 => infos(args).map(Action::Respond),
+        1 => infos(args).and_then(reply_with),
         _ => Err(args.unknown_subcommand()),
     });
 
@@ -28,23 +28,23 @@ const SUBCOMMANDS: &[CommandSpec] = &[
     subcommand("LIST", -2)
         .syntax("[FILTERBY ACLCAT|PATTERN|MODULE filter]")
         .summary("lists the names of the commands and subcommands")
-        .parser(|args| list(args).map(Action::Respond)),
+        .parser(|args| list(args).and_then(reply_with)),
     subcommand("INFO", -2)
         .syntax("[name …]")
         .summary("returns the arity, flags and key positions of the given commands, or of all commands")
-        .parser(|args| infos(args).map(Action::Respond)),
+        .parser(|args| infos(args).and_then(reply_with)),
     subcommand("DOCS", -2)
         .syntax("[name …]")
         .summary("returns the documentation of the given commands, or of all commands")
-        .parser(|args| all_docs(args).map(Action::Respond)),
+        .parser(|args| all_docs(args).and_then(reply_with)),
     subcommand("GETKEYS", -3)
         .syntax("command …")
         .summary("returns the keys that a command accesses")
-        .parser(|args| keys(&args.argv.from(2), false).map(Action::Respond)),
+        .parser(|args| keys(&args.argv.from(2), false).and_then(reply_with)),
     subcommand("GETKEYSANDFLAGS", -3)
         .syntax("command …")
         .summary("returns the keys that a command accesses, and how it uses each")
-        .parser(|args| keys(&args.argv.from(2), true).map(Action::Respond)),
+        .parser(|args| keys(&args.argv.from(2), true).and_then(reply_with)),
     CommandSpec::HELP,
 ];
 
@@ -74,25 +74,25 @@ fn names<'a>(args: &'a Args<'_>) -> Result<impl Iterator<Item = &'a [u8]>, Error
     Ok((2..argv.len()).filter_map(move |at| argv.get(at)))
 }
 
-fn infos(args: &Args<'_>) -> Result<Response, Error> {
+fn infos(args: &Args<'_>) -> Result<Reply, Error> {
     if args.len() <= 2 {
-        return Ok(Response::List(specs().map(Entry::command).map(info).collect()));
+        return Ok(Reply::List(specs().map(Entry::command).map(info).collect()));
     }
-    let requested = |name| Entry::find(name).map_or(Reply::Nil.into(), info);
-    Ok(Response::List(names(args)?.map(requested).collect()))
+    let requested = |name| Entry::find(name).map_or(Reply::Nil, info);
+    Ok(Reply::List(names(args)?.map(requested).collect()))
 }
 
-fn all_docs(args: &Args<'_>) -> Result<Response, Error> {
-    Ok(Response::Map(match args.len() {
-        2 => specs().map(docs).collect(),
-        _ => names(args)?.filter_map(find).map(docs).collect(),
-    }))
+fn all_docs(args: &Args<'_>) -> Result<Reply, Error> {
+    Ok(match args.len() {
+        2 => map(specs().map(docs)),
+        _ => map(names(args)?.filter_map(find).map(docs)),
+    })
 }
 
-fn list(args: &Args<'_>) -> Result<Response, Error> {
+fn list(args: &Args<'_>) -> Result<Reply, Error> {
     let names = |is_listed: &dyn Fn(&Entry) -> bool| {
         let listed = specs().flat_map(Entry::family).filter(|entry| is_listed(entry));
-        Response::strings(listed.map(Entry::name))
+        strings(listed.map(Entry::name))
     };
     if args.len() == 2 {
         return Ok(names(&|_| true));
@@ -115,7 +115,7 @@ fn list(args: &Args<'_>) -> Result<Response, Error> {
 }
 
 /// The keys of a request, each with its flags. As in Redis, the other arguments are not validated.
-fn keys(argv: &Argv, with_flags: bool) -> Result<Response, Error> {
+fn keys(argv: &Argv, with_flags: bool) -> Result<Reply, Error> {
     let invalid = || err("Invalid command specified");
     let spec = argv.get(0).and_then(find).ok_or_else(invalid)?;
     if let Some(at) = spec.wraps.filter(|at| *at < argv.len()) {
@@ -140,18 +140,18 @@ fn keys(argv: &Argv, with_flags: bool) -> Result<Response, Error> {
         return Err(err("Invalid arguments specified for command"));
     }
     let describe = |(at, usage): (usize, Key)| {
-        let key = argv.owned(at).map_or(Reply::Nil, Reply::Value).into();
+        let key = argv.owned(at).map_or(Reply::Nil, Reply::Value);
         if with_flags {
-            Response::List(vec![key, flag_set(usage)])
+            Reply::List(vec![key, flag_set(usage)])
         } else {
             key
         }
     };
-    Ok(Response::List(keys.into_iter().map(describe).collect()))
+    Ok(Reply::List(keys.into_iter().map(describe).collect()))
 }
 
 /// Redis's ten fields: name, arity, flags, first key, last key, step, categories, tips, key specs, subcommands.
-fn info(entry: Entry) -> Response {
+fn info(entry: Entry) -> Reply {
     let (own, keys) = (entry.own(), entry.keys());
     let KeyRange { first, last, step } = KeyRange::of(keys);
     // The flags of a command do not describe its help text.
@@ -166,38 +166,38 @@ fn info(entry: Entry) -> Response {
         .map(|(_, name)| *name)
         .chain(is_movable.then_some("movablekeys"));
     let subcommands = Entry::family(entry.spec).skip(1).filter(|_| entry.sub.is_none());
-    Response::List(vec![
-        value(entry.name()).into(),
+    Reply::List(vec![
+        value(entry.name()),
         integer(own.arity),
-        Response::Set(flags.map(text).collect()),
+        Reply::set(flags.map(text)),
         integer(first),
         integer(last),
         integer(step),
         category_set(entry),
-        Response::Set(vec![]),
-        Response::Set(keys.iter().map(key_spec).collect()),
-        Response::List(subcommands.map(info).collect()),
+        Reply::set([]),
+        Reply::set(keys.iter().map(key_spec)),
+        Reply::List(subcommands.map(info).collect()),
     ])
 }
 
-fn category_set(entry: Entry) -> Response {
-    Response::Set(categories(entry).map(|name| text(format!("@{name}"))).collect())
+fn category_set(entry: Entry) -> Reply {
+    Reply::set(categories(entry).map(|name| text(format!("@{name}"))))
 }
 
-fn flag_set(key: Key) -> Response {
-    Response::Set(key.flags().split(' ').map(text).collect())
+fn flag_set(key: Key) -> Reply {
+    Reply::set(key.flags().split(' ').map(text))
 }
 
-fn key_spec(spec: &KeySpec) -> Response {
+fn key_spec(spec: &KeySpec) -> Reply {
     let number = |number: usize| integer(number as i32);
-    let typed = |(kind, fields): (&'static str, Vec<(&'static str, Response)>)| {
-        Response::map([("type", value(kind).into()), ("spec", Response::map(fields))])
+    let typed = |(kind, fields): (&'static str, Vec<(&'static str, Reply)>)| {
+        map([("type", value(kind)), ("spec", map(fields))])
     };
     let begin = match spec.begin {
         Begin::Index(at) => ("index", vec![("index", number(at))]),
         Begin::Keyword(keyword, from) => (
             "keyword",
-            vec![("keyword", value(keyword).into()), ("startfrom", number(from))],
+            vec![("keyword", value(keyword)), ("startfrom", number(from))],
         ),
         Begin::Unknown => ("unknown", vec![]),
     };
@@ -220,40 +220,40 @@ fn key_spec(spec: &KeySpec) -> Response {
         ),
         Find::Unknown => ("unknown", vec![]),
     };
-    Response::map([
+    map([
         ("flags", flag_set(spec.key)),
         ("begin_search", typed(begin)),
         ("find_keys", typed(find)),
     ])
 }
 
-fn integer(number: i32) -> Response {
-    Reply::Integer(number.into()).into()
+fn integer(number: i32) -> Reply {
+    Reply::Integer(number.into())
 }
 
-fn text(text: impl Into<Cow<'static, str>>) -> Response {
-    Reply::Text(text.into()).into()
+fn text(text: impl Into<Cow<'static, str>>) -> Reply {
+    Reply::Text(text.into())
 }
 
 /// A command's name and documentation.
-fn docs(spec: &'static CommandSpec) -> (String, Response) {
+fn docs(spec: &'static CommandSpec) -> (String, Reply) {
     entry_docs(Entry::command(spec))
 }
 
-fn entry_docs(entry: Entry) -> (String, Response) {
+fn entry_docs(entry: Entry) -> (String, Reply) {
     let own = entry.own();
     let mut fields = vec![
-        ("summary", value(own.summary).into()),
-        ("since", value(SINCE).into()),
-        ("group", value(entry.spec.group).into()),
-        ("syntax", value(own.syntax).into()),
+        ("summary", value(own.summary)),
+        ("since", value(SINCE)),
+        ("group", value(entry.spec.group)),
+        ("syntax", value(own.syntax)),
         ("arguments", arguments(own.syntax)),
     ];
     if !own.subcommands.is_empty() {
         let docs = Entry::family(entry.spec).skip(1).map(entry_docs);
-        fields.push(("subcommands", Response::Map(docs.collect())));
+        fields.push(("subcommands", map(docs)));
     }
-    (entry.name(), Response::map(fields))
+    (entry.name(), map(fields))
 }
 
 /// The version of raftline that this table belongs to.

@@ -27,7 +27,7 @@ mod transaction;
 use std::sync::LazyLock;
 
 use crate::base::escape;
-use crate::client::protocol::reply::Response;
+use crate::client::protocol::reply::{Response, strings};
 use crate::kv::{self, Args, Argv, CommandInfo, Error, Reply, spec, subcommand};
 use administration::Administration;
 
@@ -171,7 +171,7 @@ pub(crate) fn parse_at(id: Option<CommandId>, argv: &Argv) -> Result<Action, Err
     };
     if !spec.subcommands.is_empty() && argv.is(1, "HELP") {
         Args::new(spec, argv)?.expect_len(2)?;
-        return Ok(Action::Respond(Response::strings(subcommand_help(spec))));
+        return reply_with(strings(subcommand_help(spec)));
     }
     spec.parse(argv)
 }

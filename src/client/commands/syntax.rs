@@ -6,7 +6,7 @@
 use std::iter::{Copied, Peekable};
 use std::slice;
 
-use crate::client::protocol::reply::{Response, value};
+use crate::client::protocol::reply::{map, value};
 use crate::kv::Reply;
 
 /// One argument.
@@ -24,8 +24,8 @@ struct Argument {
 }
 
 /// The arguments in this syntax, as `COMMAND DOCS` lists them.
-pub(super) fn arguments(syntax: &str) -> Response {
-    Response::List(parse(syntax).iter().map(describe).collect())
+pub(super) fn arguments(syntax: &str) -> Reply {
+    Reply::List(parse(syntax).iter().map(describe).collect())
 }
 
 fn parse(syntax: &str) -> Vec<Argument> {
@@ -124,28 +124,28 @@ fn value_of(name: &str) -> Argument {
     }
 }
 
-fn describe(argument: &Argument) -> Response {
-    let mut fields: Vec<(&'static str, Response)> = vec![
-        ("name", value(argument.name.as_str()).into()),
-        ("type", value(argument.kind).into()),
+fn describe(argument: &Argument) -> Reply {
+    let mut fields: Vec<(&'static str, Reply)> = vec![
+        ("name", value(argument.name.as_str())),
+        ("type", value(argument.kind)),
     ];
     if argument.kind == "key" {
-        fields.push(("key_spec_index", Reply::Integer(0).into()));
+        fields.push(("key_spec_index", Reply::Integer(0)));
     }
     if let Some(token) = &argument.token {
-        fields.push(("token", value(token.as_str()).into()));
+        fields.push(("token", value(token.as_str())));
     }
     let flags = [(argument.is_optional, "optional"), (argument.repeats, "multiple")];
     let flags = flags.into_iter().filter(|(is_set, _)| *is_set);
-    let flags: Vec<Response> = flags.map(|(_, flag)| Reply::Text(flag.into()).into()).collect();
+    let flags: Vec<Reply> = flags.map(|(_, flag)| Reply::Text(flag.into())).collect();
     if !flags.is_empty() {
-        fields.push(("flags", Response::Set(flags)));
+        fields.push(("flags", Reply::set(flags)));
     }
     if !argument.parts.is_empty() {
         let parts = argument.parts.iter().map(describe);
-        fields.push(("arguments", Response::List(parts.collect())));
+        fields.push(("arguments", Reply::List(parts.collect())));
     }
-    Response::map(fields)
+    map(fields)
 }
 
 #[cfg(test)]

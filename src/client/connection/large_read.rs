@@ -24,7 +24,7 @@ pub(super) async fn run(view: HeldView, read: Read, encoding: Encoding) -> io::R
             &read,
             &mut Budget::new(READ_WORK_MAX, READ_REPLY_MAX_BYTES, random()),
         );
-        if value_bytes(&reply) > READ_REPLY_MAX_BYTES {
+        if reply.size(0, value_bytes) > READ_REPLY_MAX_BYTES {
             encoding.put(
                 &err("reply too large; request fewer keys at once").into(),
                 &mut out,
@@ -41,7 +41,6 @@ pub(super) async fn run(view: HeldView, read: Read, encoding: Encoding) -> io::R
 fn value_bytes(reply: &Reply) -> usize {
     match reply {
         Reply::Value(value) => value.len(),
-        Reply::List(replies) => replies.iter().map(value_bytes).fold(0, usize::saturating_add),
         _ => 0,
     }
 }

@@ -14,7 +14,7 @@ use crate::client::acl::auth::{Access, no_auth};
 use crate::client::commands::login::Login;
 use crate::client::commands::{CommandSpec, ConnectionAction, LibraryField, flag};
 use crate::client::protocol::REDIS_VERSION;
-use crate::client::protocol::reply::{Response, value};
+use crate::client::protocol::reply::{Response, map, value};
 use crate::client::service::persona::{Clue, Persona, Trait};
 use crate::client::service::{Service, registry::Client};
 
@@ -111,7 +111,7 @@ impl Session {
     pub(crate) fn perform(&mut self, action: ConnectionAction, service: &Service) -> Response {
         let reply = match action {
             ConnectionAction::Hello { resp3, login, name } => {
-                return self.hello(resp3, login, name).unwrap_or_else(Response::from);
+                self.hello(resp3, login, name).unwrap_or_else(Reply::Error)
             }
             ConnectionAction::Login(login) => self.log_in(&login).map_or_else(Reply::Error, |()| Reply::Ok),
             ConnectionAction::WhoAmI => value(self.access.user().to_owned()),
@@ -266,7 +266,7 @@ impl Session {
         resp3: Option<bool>,
         login: Option<Login>,
         name: Option<String>,
-    ) -> Result<Response, Error> {
+    ) -> Result<Reply, Error> {
         if let Some(login) = login {
             self.log_in(&login)?;
         }
@@ -281,7 +281,7 @@ impl Session {
         let mut details = self.client.details();
         details.resp3 = self.resp3;
         details.name = name.unwrap_or_else(|| std::mem::take(&mut details.name));
-        Ok(Response::map([
+        Ok(map([
             ("server", value("redis")),
             ("version", value(REDIS_VERSION)),
             ("proto", Reply::Integer(if self.resp3 { 3 } else { 2 })),

@@ -13,7 +13,7 @@ use crate::client::commands::tracking::{
 };
 use crate::client::commands::{Action, TransactionAction, ViewRead, err, flag};
 use crate::client::protocol::codec::Protocol;
-use crate::client::protocol::reply::Response;
+use crate::client::protocol::reply::{Response, map, value};
 use crate::client::service::{Service, registry::Client};
 use crate::kv::{Error, Grants, History, Mutation, Reply, Scope};
 use crate::node::{Invalidation, Node, Registration, Report, TrackedReads};
@@ -224,17 +224,9 @@ pub(super) fn perform(
                 ),
                 None => (vec!["off"], Vec::new()),
             };
-            return Ok(Response::map([
-                (
-                    "flags",
-                    Reply::set(flags.into_iter().map(|flag| Reply::Value(flag.into()))),
-                ),
-                ("redirect", redirect),
-                (
-                    "prefixes",
-                    Reply::List(prefixes.into_iter().map(Reply::Value).collect()),
-                ),
-            ]));
+            let flags = Reply::set(flags.into_iter().map(value));
+            let prefixes = Reply::List(prefixes.into_iter().map(Reply::Value).collect());
+            return Ok(map([("flags", flags), ("redirect", redirect), ("prefixes", prefixes)]).into());
         }
     }
     Ok(Reply::Ok.into())

@@ -536,7 +536,7 @@ pub(crate) fn with_parts(reply: Reply, parts: Vec<(usize, Part)>, now: Duration)
             all.extend(replies);
             Reply::List(all).into()
         }
-        Reply::Nil => Response::NoList,
+        Reply::Nil => Reply::null_array().into(),
         other => other.into(),
     }
 }

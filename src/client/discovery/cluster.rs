@@ -3,7 +3,7 @@
 use super::topology::{Endpoint, Topology, no_leader};
 use crate::base::slot::SLOTS;
 use crate::client::commands::err;
-use crate::client::protocol::reply::{Response, value};
+use crate::client::protocol::reply::{Response, map, strings, value};
 use crate::kv::{Error, Reply};
 
 const ALL_SLOTS: [Reply; 2] = [Reply::Integer(0), Reply::Integer(SLOTS as i64 - 1)];
@@ -27,7 +27,7 @@ pub(super) fn slots(topology: &Topology<'_>) -> Result<Response, Error> {
 pub(super) fn shards(topology: &Topology<'_>) -> Result<Response, Error> {
     topology.master().ok_or_else(no_leader)?;
     let nodes = topology.members().map(|member| {
-        Response::map([
+        map([
             ("id", value(&member.name)),
             ("port", Reply::Integer(member.port.into())),
             ("ip", value(&member.host)),
@@ -38,10 +38,10 @@ pub(super) fn shards(topology: &Topology<'_>) -> Result<Response, Error> {
         ])
     });
     let shard = [
-        ("slots", Reply::List(ALL_SLOTS.into()).into()),
-        ("nodes", Response::List(nodes.collect())),
+        ("slots", Reply::List(ALL_SLOTS.into())),
+        ("nodes", Reply::List(nodes.collect())),
     ];
-    Ok(Response::List(vec![Response::map(shard)]))
+    Ok(Reply::List(vec![map(shard)]).into())
 }
 
 pub(super) fn nodes(topology: &Topology<'_>) -> Result<Response, Error> {
@@ -56,11 +56,12 @@ pub(super) fn replicas(topology: &Topology<'_>, name: &str) -> Result<Response, 
     match topology.members().find(|member| member.name == name) {
         None => Err(err(format!("Unknown node {name}"))),
         Some(member) if !member.is_master => Err(err("The specified node is not a master")),
-        Some(master) => Ok(Response::strings(
-            topology
+        Some(master) => {
+            let lines = topology
                 .replicas()
-                .map(|member| line(member, master, topology.epoch())),
-        )),
+                .map(|member| line(member, master, topology.epoch()));
+            Ok(strings(lines).into())
+        }
     }
 }
 

@@ -15,8 +15,8 @@ pub(super) use topology::Topology;
 
 pub(super) fn render(query: &Discovery, topology: &Topology<'_>) -> Response {
     let result = match query {
-        Discovery::Masters => Ok(sentinel::masters(topology)),
-        Discovery::Service(query, name) => sentinel::service(topology, *query, name),
+        Discovery::Masters => Ok(sentinel::masters(topology).into()),
+        Discovery::Service(query, name) => sentinel::service(topology, *query, name).map(Response::from),
         Discovery::Slots => cluster::slots(topology),
         Discovery::Shards => cluster::shards(topology),
         Discovery::Nodes => cluster::nodes(topology),

@@ -3,24 +3,24 @@
 use super::topology::{Endpoint, Topology, no_leader};
 use crate::client::commands::discovery::ServiceQuery;
 use crate::client::commands::err;
-use crate::client::protocol::reply::{Response, value};
+use crate::client::protocol::reply::{map, strings, value};
 use crate::kv::{Error, Reply};
 
 /// Without a leader the list is empty, which makes clients ask the next sentinel. An error would not.
-pub(super) fn masters(topology: &Topology<'_>) -> Response {
-    Response::List(master(topology).into_iter().collect())
+pub(super) fn masters(topology: &Topology<'_>) -> Reply {
+    Reply::List(master(topology).into_iter().collect())
 }
 
-pub(super) fn service(topology: &Topology<'_>, query: ServiceQuery, name: &str) -> Result<Response, Error> {
+pub(super) fn service(topology: &Topology<'_>, query: ServiceQuery, name: &str) -> Result<Reply, Error> {
     let is_known = name == topology.service_name();
     match query {
         ServiceQuery::Address => Ok(match topology.master().filter(|_| is_known) {
-            Some(master) => Response::strings([master.host.clone(), master.port.to_string()]),
-            None => Response::NoList,
+            Some(master) => strings([master.host.clone(), master.port.to_string()]),
+            None => Reply::null_array(),
         }),
         _ if !is_known => Err(err("No such master with that name")),
         ServiceQuery::Master => master(topology).ok_or_else(no_leader),
-        ServiceQuery::Replicas => Ok(Response::List(
+        ServiceQuery::Replicas => Ok(Reply::List(
             topology
                 .replicas()
                 .map(|member| replica(topology, member))
@@ -28,7 +28,7 @@ pub(super) fn service(topology: &Topology<'_>, query: ServiceQuery, name: &str) 
         )),
         ServiceQuery::Sentinels => {
             let others = topology.members().filter(|member| !member.is_myself);
-            Ok(Response::List(
+            Ok(Reply::List(
                 others
                     .map(|member| instance(&member.name, "sentinel", member, []))
                     .collect(),
@@ -38,14 +38,14 @@ pub(super) fn service(topology: &Topology<'_>, query: ServiceQuery, name: &str) 
             let (up, quorum) = (topology.voters_up(), topology.quorum());
             let text = format!("{up} usable Sentinels. An election needs {quorum}");
             match up >= quorum {
-                true => Ok(Reply::status(&format!("OK {text}")).into()),
+                true => Ok(Reply::status(&format!("OK {text}"))),
                 false => Err(Error::custom(format!("NOQUORUM {text}"))),
             }
         }
     }
 }
 
-fn master(topology: &Topology<'_>) -> Option<Response> {
+fn master(topology: &Topology<'_>) -> Option<Reply> {
     let others = topology.replicas().count().to_string();
     let fields = [
         ("role-reported", "master".into()),
@@ -62,7 +62,7 @@ fn master(topology: &Topology<'_>) -> Option<Response> {
     ))
 }
 
-fn replica(topology: &Topology<'_>, member: &Endpoint) -> Response {
+fn replica(topology: &Topology<'_>, member: &Endpoint) -> Reply {
     let master = topology.master();
     let link = if member.is_up && master.is_some() {
         "ok"
@@ -89,7 +89,7 @@ fn instance(
     role: &str,
     member: &Endpoint,
     fields: impl IntoIterator<Item = (&'static str, String)>,
-) -> Response {
+) -> Reply {
     let flags = match member.is_up {
         true => role.to_owned(),
         false => format!("s_down,{role},disconnected"),
@@ -101,10 +101,8 @@ fn instance(
         ("runid", member.name.clone()),
         ("flags", flags),
     ];
-    Response::map(
-        common
-            .into_iter()
-            .chain(fields)
-            .map(|(field, text)| (field, value(text))),
-    )
+    map(common
+        .into_iter()
+        .chain(fields)
+        .map(|(field, text)| (field, value(text))))
 }

@@ -4,7 +4,7 @@ use super::replicated;
 use crate::client::Service;
 use crate::client::commands::administration::{Administration, Filter, UserQuery};
 use crate::client::commands::err;
-use crate::client::protocol::reply::Response;
+use crate::client::protocol::reply::{Response, map};
 use crate::client::service::registry::Client;
 use crate::kv::{Error, Reply};
 use crate::node::{Operation, Outcome};
@@ -39,12 +39,12 @@ pub(crate) fn execute(
                 // Without a quorum, the lists show what this node knows.
                 _ => service.adopt_applied_users(),
             }
-            service.users.inspect(&query)?
+            service.users.inspect(&query)?.into()
         }
         Administration::ChangeUsers(_) => {
             return Err(err("internal error: a change to users must be a write"));
         }
-        Administration::Denials(count) => service.denials.newest(count, service.node.unix_time()),
+        Administration::Denials(count) => service.denials.newest(count, service.node.unix_time()).into(),
         Administration::ResetDenials => {
             service.denials.clear();
             Reply::Ok.into()
@@ -62,7 +62,7 @@ pub(crate) fn execute(
             service.slowlog().clear();
             Reply::Ok.into()
         }
-        Administration::LatencyHistogram(names) => histograms(service, &names),
+        Administration::LatencyHistogram(names) => histograms(service, &names).into(),
         Administration::SaveInBackground => {
             save_in_background(service, "Background save", "Background saving")?
         }
@@ -91,22 +91,22 @@ fn kill_at(service: &Service, address: String, by: &Client) -> Result<Reply, Err
     }
 }
 
-fn histograms(service: &Service, names: &[String]) -> Response {
+fn histograms(service: &Service, names: &[String]) -> Reply {
     let is_wanted = |name: &str| names.is_empty() || names.iter().any(|wanted| wanted == name);
     let histogram = |stat: &crate::client::service::stats::Stat| {
         let buckets = stat.histogram().into_iter();
         let buckets = buckets.map(|(micros, count)| {
             let count = i64::try_from(count).unwrap_or(i64::MAX);
-            (micros.to_string(), Reply::Integer(count).into())
+            (micros.to_string(), Reply::Integer(count))
         });
-        Response::map([
-            ("calls", Reply::Integer(stat.timed_calls() as i64).into()),
-            ("histogram_usec", Response::Map(buckets.collect())),
+        map([
+            ("calls", Reply::Integer(stat.timed_calls() as i64)),
+            ("histogram_usec", map(buckets)),
         ])
     };
     let seen = service.commands.seen();
     let wanted = seen.filter(|(name, stat)| stat.timed_calls() > 0 && is_wanted(name));
-    Response::Map(wanted.map(|(name, stat)| (name, histogram(stat))).collect())
+    map(wanted.map(|(name, stat)| (name, histogram(stat))))
 }
 
 /// `running` and `started` name the operation in Redis's two replies.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::base::glob::Glob;
 use crate::base::units;
 use crate::client::commands::err;
-use crate::client::protocol::reply::{Response, value};
+use crate::client::protocol::reply::value;
 use crate::client::service::{Service, options::KEEPALIVE_MAX, slowlog};
 use crate::kv::{Error, NODE_MAX_BYTES, Reply};
 
@@ -191,12 +191,12 @@ fn to_i64(count: usize) -> i64 {
 }
 
 /// CONFIG GET: the settings that match one of the lowercase patterns.
-pub(crate) fn matching(service: &Service, patterns: &[Vec<u8>]) -> Vec<(String, Response)> {
+pub(crate) fn matching(service: &Service, patterns: &[Vec<u8>]) -> Vec<(String, Reply)> {
     let globs: Vec<Glob> = patterns.iter().map(|pattern| Glob::new(pattern)).collect();
     let is_requested = |setting: &&Setting| globs.iter().any(|glob| glob.matches(setting.name.as_bytes()));
     let found = SETTINGS.iter().filter(is_requested);
     found
-        .map(|setting| (setting.name.into(), value((setting.get)(service)).into()))
+        .map(|setting| (setting.name.into(), value((setting.get)(service))))
         .collect()
 }
 

@@ -15,7 +15,7 @@ use crate::base::units::timestamp;
 use crate::client::commands::discovery::Discovery;
 use crate::client::commands::{Page, err};
 use crate::client::discovery::{self, Topology};
-use crate::client::protocol::reply::{Response, value};
+use crate::client::protocol::reply::{Response, map, strings, value};
 use crate::client::service::mode::RedisMode;
 use crate::client::service::persona::{Persona, Trait};
 use crate::client::service::{Service, registry::Client};
@@ -23,7 +23,7 @@ use crate::client::service::{Service, registry::Client};
 pub(crate) fn render(page: &Page, status: &Status, service: &Service, client: &Client) -> Response {
     match page {
         Page::Info(sections) => Response::Page(info(sections, status, service, service.persona(client))),
-        Page::Status => Response::strings(overview(status, service)),
+        Page::Status => strings(overview(status, service)).into(),
         Page::Json => value(status.to_json_with(Some(&service.node.versions()))).into(),
         Page::Members => {
             let members = status.members.iter().map(|member| entry(status, member));
@@ -214,7 +214,7 @@ fn memory_stats(status: &Status, service: &Service) -> Response {
             ("peak.percentage", percentage(resident, peak)),
         ]);
     }
-    Response::map(stats)
+    map(stats).into()
 }
 
 /// STATUS: a summary of this node and its cluster.

@@ -3,7 +3,7 @@
 
 use super::config;
 use crate::base::glob::Glob;
-use crate::client::protocol::reply::Response;
+use crate::client::protocol::reply::{Response, map};
 use crate::client::service::Service;
 use crate::kv::{
     DbIndex, Error, EventFilter, GetEventFilter, GetRedeliverKeys, Mutation, Read, Reply, SetDatabases,
@@ -52,13 +52,13 @@ pub(crate) fn finish_get(service: &Service, patterns: &[Vec<u8>], reply: Reply) 
                 if let [Reply::Value(name), value] = setting {
                     let name = String::from_utf8_lossy(name).into_owned();
                     let at = all.partition_point(|(other, _)| *other < name);
-                    all.insert(at, (name, value.clone().into()));
+                    all.insert(at, (name, value.clone()));
                 }
             }
         }
         _ => {}
     }
-    Response::Map(all)
+    map(all).into()
 }
 
 /// Also validates the local settings, which [`finish_set`] changes.

@@ -9,7 +9,7 @@ use super::codec::Protocol;
 use super::line;
 use super::resp;
 
-/// A [`Reply`], or a shape that only the client layer produces.
+/// A [`Reply`], or text whose shape depends on the protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Response {
     Reply(Reply),
@@ -17,14 +17,6 @@ pub(crate) enum Response {
     Page(Vec<String>),
     /// Like `Page`, but with LF line endings, as for CLIENT LIST.
     Lines(Vec<String>),
-    /// The null array, which RESP2 distinguishes from the null string.
-    NoList,
-    /// A map in RESP3, otherwise a list of alternating names and values.
-    Map(Vec<(String, Response)>),
-    /// A list whose elements are not all plain replies.
-    List(Vec<Response>),
-    /// A set in RESP3, otherwise a list.
-    Set(Vec<Response>),
 }
 
 /// The protocol of a reply: that of its request, in the current RESP version.
@@ -147,16 +139,10 @@ fn chunk_end(value: &[u8], from: usize) -> usize {
 }
 
 impl Response {
-    pub(crate) fn map<V: Into<Response>>(pairs: impl IntoIterator<Item = (&'static str, V)>) -> Response {
-        let pairs = pairs.into_iter();
-        Response::Map(pairs.map(|(name, value)| (name.into(), value.into())).collect())
-    }
-
     /// The equivalent reply. A page is a list of lines in the line protocol.
     pub(crate) fn into_reply(self, encoding: Encoding) -> Reply {
-        let convert = |response: Response| response.into_reply(encoding);
         let page = |lines: Vec<String>, end| match encoding {
-            Encoding::Line => Reply::List(lines.into_iter().map(value).collect()),
+            Encoding::Line => strings(lines),
             _ => Reply::verbatim(
                 b"txt",
                 lines
@@ -170,26 +156,12 @@ impl Response {
             Response::Reply(reply) => reply,
             Response::Page(lines) => page(lines, "\r\n"),
             Response::Lines(lines) => page(lines, "\n"),
-            Response::NoList => Reply::null_array(),
-            Response::Map(all) => {
-                Reply::map(all.into_iter().map(|(name, field)| (value(name), convert(field))))
-            }
-            Response::List(all) => Reply::List(all.into_iter().map(convert).collect()),
-            Response::Set(all) => Reply::set(all.into_iter().map(convert)),
         }
     }
 
     /// Whether it is a list in RESP2.
     pub(crate) fn is_list(&self) -> bool {
-        matches!(
-            self,
-            Response::Reply(Reply::List(_)) | Response::Map(_) | Response::List(_) | Response::Set(_)
-        )
-    }
-
-    /// A list of strings.
-    pub(crate) fn strings(strings: impl IntoIterator<Item = impl Into<String>>) -> Response {
-        Response::List(strings.into_iter().map(|string| value(string).into()).collect())
+        matches!(self, Response::Reply(Reply::List(_)))
     }
 
     pub(crate) fn error(&self) -> Option<&Error> {
@@ -210,36 +182,26 @@ impl Response {
 
     /// Roughly the memory that it takes until it is written, in bytes.
     pub(crate) fn bytes(&self) -> usize {
-        let all = |responses: &[Response]| responses.iter().map(Response::bytes).sum();
         let inner: usize = match self {
-            Response::Reply(reply) => reply_bytes(reply),
-            Response::NoList => 0,
+            Response::Reply(reply) => reply.size(size_of::<Reply>(), Reply::text_bytes),
             Response::Page(lines) | Response::Lines(lines) => lines.iter().map(|line| 24 + line.len()).sum(),
-            Response::Map(pairs) => {
-                let pair = |(name, value): &(String, Response)| 24 + name.len() + value.bytes();
-                pairs.iter().map(pair).sum()
-            }
-            Response::List(responses) | Response::Set(responses) => all(responses),
         };
         size_of::<Response>() + inner
     }
 }
 
-fn reply_bytes(reply: &Reply) -> usize {
-    match reply {
-        Reply::Value(value) => value.len(),
-        Reply::Text(text) => text.len(),
-        Reply::Error(error) => error.text.len(),
-        Reply::List(replies) => replies
-            .iter()
-            .map(|reply| size_of::<Reply>() + reply_bytes(reply))
-            .sum(),
-        Reply::Ok | Reply::Integer(_) | Reply::Nil => 0,
-    }
-}
-
 pub(crate) fn value(text: impl Into<String>) -> Reply {
     Reply::Value(Bytes::from(text.into()))
+}
+
+/// A list of strings.
+pub(crate) fn strings(all: impl IntoIterator<Item = impl Into<String>>) -> Reply {
+    Reply::List(all.into_iter().map(value).collect())
+}
+
+/// A map whose keys are strings.
+pub(crate) fn map(fields: impl IntoIterator<Item = (impl Into<String>, Reply)>) -> Reply {
+    Reply::map(fields.into_iter().map(|(name, field)| (value(name), field)))
 }
 
 impl From<Reply> for Response {
@@ -274,7 +236,7 @@ mod tests {
 
     #[test]
     fn maps_and_sets_have_their_own_types_only_in_resp3() {
-        let map = Response::map([("proto", Response::Set(vec![Reply::Integer(3).into()]))]);
+        let map = Response::from(map([("proto", Reply::set([Reply::Integer(3)]))]));
         let mut out = BytesMut::new();
         Encoding::Resp3.put_response(&map, &mut out);
         Encoding::Resp2.put_response(&map, &mut out);

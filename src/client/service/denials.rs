@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::registry::Client;
 use crate::base::lock;
-use crate::client::protocol::reply::{Response, value};
+use crate::client::protocol::reply::{map, value};
 use crate::kv::{Error, Reply};
 
 /// The number of entries, and how long an entry absorbs equal events. Both are Redis's defaults.
@@ -97,9 +97,9 @@ impl Denials {
         });
     }
 
-    pub(crate) fn newest(&self, count: usize, now: Duration) -> Response {
+    pub(crate) fn newest(&self, count: usize, now: Duration) -> Reply {
         let log = lock(&self.0);
-        Response::List(
+        Reply::List(
             log.entries
                 .iter()
                 .take(count)
@@ -114,10 +114,10 @@ impl Denials {
 }
 
 impl Entry {
-    fn fields(&self, now: Duration) -> Response {
+    fn fields(&self, now: Duration) -> Reply {
         let denial = &self.denial;
         let age_ms = now.saturating_sub(self.updated).as_millis();
-        Response::map([
+        map([
             ("count", Reply::Integer(self.count as i64)),
             ("reason", value(denial.reason)),
             (

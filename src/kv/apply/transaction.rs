@@ -315,12 +315,11 @@ impl Store {
 
 /// The approximate size of a reply in bytes.
 fn length(reply: &Reply) -> usize {
-    match reply {
+    reply.size(10, |scalar| match scalar {
         Reply::Value(value) => value.len(),
-        Reply::List(replies) => replies.iter().map(|reply| length(reply) + 10).sum(),
-        Reply::Text(text) if matches!(reply.shape(), Shape::Double(_)) => text.len(),
-        Reply::Ok | Reply::Text(_) | Reply::Integer(_) | Reply::Nil | Reply::Error(_) => 0,
-    }
+        Reply::Text(text) if matches!(scalar.shape(), Shape::Double(_)) => text.len(),
+        _ => 0,
+    })
 }
 
 #[cfg(test)]

@@ -168,6 +168,33 @@ impl Reply {
     pub fn error(code: Code, text: impl Into<Cow<'static, str>>) -> Reply {
         Reply::Error(Error::new(code, text))
     }
+
+    /// Adds up `of_scalar` for everything but lists, and `per_element` for each element of a list.
+    #[inline]
+    pub(crate) fn size(&self, per_element: usize, of_scalar: impl Fn(&Reply) -> usize + Copy) -> usize {
+        match self {
+            Reply::List(all) => all
+                .iter()
+                .map(|reply| per_element + reply.size(per_element, of_scalar))
+                .sum(),
+            scalar => of_scalar(scalar),
+        }
+    }
+
+    /// The length of a scalar's string.
+    #[inline]
+    pub(crate) fn text_bytes(&self) -> usize {
+        match self {
+            Reply::Value(value) => value.len(),
+            Reply::Text(text) | Reply::Error(Error { text, .. }) => text.len(),
+            Reply::Ok | Reply::Integer(_) | Reply::Nil | Reply::List(_) => 0,
+        }
+    }
+
+    /// The size of its items and strings, which is at least its encoded length.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        size_of::<Reply>() + self.size(size_of::<Reply>(), |scalar| 1 + scalar.text_bytes())
+    }
 }
 
 #[cold]

@@ -300,25 +300,9 @@ impl Store {
     }
 }
 
-impl Reply {
-    /// The size of its items and strings, which is at least its encoded length.
-    pub(crate) fn memory_bytes(&self) -> usize {
-        size_of::<Reply>()
-            + match self {
-                Reply::List(replies) => replies.iter().map(Reply::memory_bytes).sum(),
-                other => min_bytes(other),
-            }
-    }
-}
-
 /// A lower bound on the encoded length.
 fn min_bytes(reply: &Reply) -> usize {
-    1 + match reply {
-        Reply::Value(value) => value.len(),
-        Reply::Text(text) | Reply::Error(Error { text, .. }) => text.len(),
-        Reply::List(replies) => replies.iter().map(min_bytes).sum(),
-        Reply::Ok | Reply::Integer(_) | Reply::Nil => 0,
-    }
+    1 + reply.size(1, Reply::text_bytes)
 }
 
 fn check_budget(budget: &Budget) -> Result<(), Error> {
