@@ -127,10 +127,10 @@ impl Trace {
         let took = now.saturating_duration_since(self.start);
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         if let Some(command) = self.command {
-            service.commands.on_ended(command, ending, micros);
+            service.commands.on_ended(command, ending, Some(micros));
         }
         if let Some(wrapped) = self.wrapped {
-            service.commands.on_nested(wrapped, ending);
+            service.commands.on_ended(wrapped, ending, None);
         }
         if micros >= service.settings.slow_micros() {
             let argv = || slowlog::loggable_arguments(decode_arguments(&self.text));

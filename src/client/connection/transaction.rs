@@ -89,7 +89,7 @@ impl QueuedCommands {
                 Some(Reply::Error(_)) => Completion::Failed,
                 _ => Completion::Done,
             };
-            service.commands.on_nested(*id, ending);
+            service.commands.on_ended(*id, ending, None);
         }
     }
 }
@@ -140,8 +140,9 @@ pub(crate) enum NodeRequest {
 }
 
 impl Queue {
-    fn push(&mut self, action: Action) -> Result<(), Error> {
-        let position = self.len;
+    /// If it succeeds, EXEC will count the command instead of its `trace`.
+    fn push(&mut self, action: Action, trace: &mut Trace) -> Result<(), Error> {
+        let (position, step) = (self.len, self.steps.len());
         self.len += 1;
         match action {
             // There will be no EXEC, and what is kept may be a small part of a large buffer.
@@ -168,7 +169,11 @@ impl Queue {
             Action::View(read) => self.steps.push(match *read {
                 // Only KEYS has a pattern.
                 ViewRead::Range(range) => KeyListing::Matching(range.pattern.ok_or_else(not_allowed)?).into(),
-                ViewRead::Scan(step) => Mutation::Script(Box::new(step.into_script())).into(),
+                ViewRead::Scan(scan) => {
+                    // The script counts the command when it calls it.
+                    trace.take_command();
+                    Mutation::Script(Box::new(scan.into_script())).into()
+                }
                 ViewRead::RandomKey => KeyListing::Random.into(),
                 ViewRead::Backup { .. } => return Err(not_allowed()),
             }),
@@ -186,6 +191,11 @@ impl Queue {
             ) => return Err(not_allowed()),
             Action::Connection(action) => self.defer(position, Step::Connection(action))?,
             _ => return Err(not_allowed()),
+        }
+        if let Some(id) = trace.take_command() {
+            self.commands
+                .0
+                .push((id, (step < self.steps.len()).then_some(step as u32)));
         }
         Ok(())
     }
@@ -261,8 +271,7 @@ impl Transaction {
         self.queue.is_some() && !is_done_now
     }
 
-    /// Queues an action, given its request's size and number of arguments. If that succeeds, EXEC will count the
-    /// command instead of its `trace`.
+    /// Queues an action, given its request's size and number of arguments.
     pub(super) fn queue(
         &mut self,
         action: Action,
@@ -290,19 +299,7 @@ impl Transaction {
         }
         self.bytes = bytes;
         self.memory_bytes += memory_bytes;
-        // SCAN is queued as a script, which counts it.
-        let (step, is_scan) = (
-            queue.steps.len(),
-            matches!(&action, Action::View(read) if matches!(**read, ViewRead::Scan(_))),
-        );
-        let result = queue.push(action);
-        if result.is_ok()
-            && let Some(id) = trace.take_command()
-            && !is_scan
-        {
-            let step = (step < queue.steps.len()).then_some(step as u32);
-            queue.commands.0.push((id, step));
-        }
+        let result = queue.push(action, trace);
         queue.has_failed |= result.is_err();
         result
             .map_or_else(Reply::Error, |()| Reply::Text("QUEUED".into()))

@@ -45,7 +45,9 @@ impl CommandStats {
         }
     }
 
-    pub(crate) fn on_ended(&self, id: commands::CommandId, ending: Completion, micros: u64) {
+    /// Counts a command. `micros` is `None` for one inside another request, which is not timed.
+    #[inline]
+    pub(crate) fn on_ended(&self, id: commands::CommandId, ending: Completion, micros: Option<u64>) {
         let Some(stat) = self.stats.get(id.index()) else {
             return;
         };
@@ -54,23 +56,13 @@ impl CommandStats {
             Completion::Failed => stat.failed.add(1),
             Completion::Done => {}
         }
+        let Some(micros) = micros else {
+            return stat.nested.add(1);
+        };
         stat.micros.add(micros);
         if let Some(bucket) = stat.buckets.get(bucket_of(micros)) {
             bucket.add(1);
         }
-    }
-
-    /// Counts a command inside another request.
-    pub(crate) fn on_nested(&self, id: commands::CommandId, ending: Completion) {
-        let Some(stat) = self.stats.get(id.index()) else {
-            return;
-        };
-        match ending {
-            Completion::Rejected => return stat.rejected.add(1),
-            Completion::Failed => stat.failed.add(1),
-            Completion::Done => {}
-        }
-        stat.nested.add(1);
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = (&'static commands::CommandSpec, &Stat)> {
@@ -172,10 +164,10 @@ mod tests {
         let stats = CommandStats::new();
         let id = commands::lookup(b"get").unwrap();
         for micros in [3, 1, 4, 700] {
-            stats.on_ended(id, Completion::Done, micros);
+            stats.on_ended(id, Completion::Done, Some(micros));
         }
-        stats.on_ended(id, Completion::Failed, 4);
-        stats.on_ended(id, Completion::Rejected, 4);
+        stats.on_ended(id, Completion::Failed, Some(4));
+        stats.on_ended(id, Completion::Rejected, Some(4));
         let (name, stat) = stats.seen().next().unwrap();
         assert_eq!(name, "get");
         assert_eq!(stat.histogram(), [(1, 1), (4, 4), (1024, 5)]);

@@ -77,7 +77,7 @@ mod tests {
             stats.on_ended(
                 commands::lookup(name.as_bytes()).unwrap(),
                 Completion::Done,
-                micros,
+                Some(micros),
             );
         }
         Traffic::of(stats)
