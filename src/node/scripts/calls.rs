@@ -8,8 +8,8 @@ use super::scan::scan;
 use super::server::{self, Request, not_allowed};
 use super::timer::Timer;
 use crate::kv::{
-    Args, Argv, Code, CommandInfo, CommandSpec, Draft, Error, Grants, KeyAccess, Reply, ScanStep, Scope,
-    Statement, err, flag, flush_after_rejected_select, key_in_channel,
+    Args, Argv, CommandInfo, CommandSpec, Draft, Error, Grants, KeyAccess, Reply, ScanStep, Scope, Statement,
+    err, flag, flush_after_rejected_select, key_in_channel,
 };
 use crate::node::api::scan_cursor::Cursors;
 use crate::node::feeds::{Broker, CallCounts, ClientCommands};
@@ -130,15 +130,26 @@ impl Calls<'_, '_> {
             return Err(wrong_arity());
         }
         let request = spec.parse(argv)?;
-        let scope = match &request {
-            Request::Describe(describe) => Some(Scope::Key(&describe.key)),
+        self.authorize_server(spec, argv, Some(&request))?;
+        Ok(request)
+    }
+
+    /// `request` is `None` if the arguments are invalid.
+    fn authorize_server(
+        &self,
+        spec: &CommandSpec<Request>,
+        argv: &Argv,
+        request: Option<&Request>,
+    ) -> Result<(), Error> {
+        let scope = match request {
+            Some(Request::Describe(describe)) => Some(Scope::Key(&describe.key)),
             _ => None,
         };
         self.authorize(spec, argv, scope)?;
-        if let (Request::Select(Ok(db)), Some(grants)) = (&request, self.grants) {
-            grants.check_database(*db)?;
+        match (request, self.grants) {
+            (Some(Request::Select(Ok(db))), Some(grants)) => grants.check_database(*db),
+            _ => Ok(()),
         }
-        Ok(request)
     }
 
     fn serve(&mut self, request: Request) -> Result<Reply, Error> {
@@ -226,10 +237,8 @@ impl script::Host for Calls<'_, '_> {
                     .is_none_or(|grants| grants.check_command(name, argv.get(1)).is_ok()),
             );
         };
-        let is_denied = self
-            .parse_server(spec, &argv)
-            .is_err_and(|error| error.code == Code::NoPerm);
-        Some(!is_denied && self.authorize(spec, &argv, None).is_ok())
+        let request = spec.parse(&argv).ok();
+        Some(self.authorize_server(spec, &argv, request.as_ref()).is_ok())
     }
 
     fn interrupt(&mut self) -> Option<Error> {
