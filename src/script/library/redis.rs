@@ -5,18 +5,16 @@ use std::rc::Rc;
 
 use mlua::{Table, Value};
 
-use super::stack::{Argument, Arguments, define_with_command};
+use super::stack::define_with_command;
 use crate::base::escape::excerpt;
-use crate::kv::{Argv, Error, Reply, Sha, format_double};
-use crate::script::runtime::{Call, Context, Fallible, Fault, Module, VALUE_STEPS, c_text, from_reply};
+use crate::kv::{Argv, Error, Reply, Sha};
+use crate::script::runtime::{Call, Fallible, Fault, Module, c_text, from_reply};
 
 /// The version that scripts see.
 pub(crate) const REDIS_VERSION: &str = "7.4.0";
 
 /// The cost of a typical command.
 const COMMAND_STEPS: usize = 128;
-/// Enough for most commands.
-const COMMAND_BYTES: usize = 128;
 const LOG_LINES_MAX: u32 = 100;
 const LOG_LINE_BYTES_MAX: usize = 1024;
 const BAD_ARGUMENTS: &str = "ERR wrong number or type of arguments";
@@ -92,37 +90,6 @@ fn execute(call: &Call<'_>, command: Fallible<Argv>, session: &Session, raises: 
         Reply::Error(_) if raises => Err(Fault::Value(value)),
         _ => Ok(value),
     }
-}
-
-pub(super) fn command(context: &Context, args: Arguments<'_>) -> Fallible<Argv> {
-    if args.len() == 0 {
-        return Err(Fault::Reply(
-            "ERR Please specify at least one argument for this redis lib call",
-        ));
-    }
-    context.charge(args.len() * VALUE_STEPS)?;
-    let mut text = Vec::with_capacity(COMMAND_BYTES);
-    let mut ranges = Vec::with_capacity(args.len());
-    for argument in args {
-        let start = text.len();
-        match argument {
-            Argument::String(string) => text.extend_from_slice(string),
-            // Adding zero turns -0 into 0, as in Redis.
-            Argument::Number(number) => text.extend_from_slice(format_double(number + 0.0).as_bytes()),
-            Argument::Other => {
-                return Err(Fault::Reply(
-                    "ERR Lua redis lib command arguments must be strings or integers",
-                ));
-            }
-        }
-        context.ensure_fits(text.len())?;
-        context.charge_bytes(text.len() - start)?;
-        ranges.push(start..text.len());
-    }
-    Ok(Argv {
-        text: text.into(),
-        ranges,
-    })
 }
 
 fn acl_check_cmd(call: &Call<'_>, command: Fallible<Argv>) -> Fallible<bool> {

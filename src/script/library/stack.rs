@@ -13,12 +13,14 @@ use std::rc::Rc;
 
 use mlua::{Function, IntoLua, LightUserData, Lua, ffi};
 
-use super::redis::command;
-use crate::kv::Argv;
-use crate::script::runtime::{Call, Context, Fallible, Fault, Module};
+use crate::kv::{Argv, format_double};
+use crate::script::runtime::{Call, Context, Fallible, Fault, Module, VALUE_STEPS};
 
 /// Lua's limit on the stack of a C function, which holds its arguments and results.
 pub(super) const RESULTS_MAX: usize = 8000;
+
+/// Enough for most commands.
+const COMMAND_BYTES: usize = 128;
 
 /// Lua's `unpack`, without its overflow on extreme ranges (CVE-2025-46817).
 pub(super) fn unpack(lua: &Lua) -> mlua::Result<Function> {
@@ -43,14 +45,14 @@ pub(super) fn unpack(lua: &Lua) -> mlua::Result<Function> {
     unsafe { lua.create_c_function(unpack) }
 }
 
-pub(super) enum Argument<'a> {
+enum Argument<'a> {
     String(&'a [u8]),
     Number(f64),
     Other,
 }
 
 /// The arguments of the running C function. Their reader must not use the interpreter.
-pub(super) struct Arguments<'a> {
+struct Arguments<'a> {
     state: &'a *mut ffi::lua_State,
     indexes: Range<c_int>,
 }
@@ -80,6 +82,37 @@ impl<'a> Iterator for Arguments<'a> {
 }
 
 impl ExactSizeIterator for Arguments<'_> {}
+
+fn command(context: &Context, args: Arguments<'_>) -> Fallible<Argv> {
+    if args.len() == 0 {
+        return Err(Fault::Reply(
+            "ERR Please specify at least one argument for this redis lib call",
+        ));
+    }
+    context.charge(args.len() * VALUE_STEPS)?;
+    let mut text = Vec::with_capacity(COMMAND_BYTES);
+    let mut ranges = Vec::with_capacity(args.len());
+    for argument in args {
+        let start = text.len();
+        match argument {
+            Argument::String(string) => text.extend_from_slice(string),
+            // Adding zero turns -0 into 0, as in Redis.
+            Argument::Number(number) => text.extend_from_slice(format_double(number + 0.0).as_bytes()),
+            Argument::Other => {
+                return Err(Fault::Reply(
+                    "ERR Lua redis lib command arguments must be strings or integers",
+                ));
+            }
+        }
+        context.ensure_fits(text.len())?;
+        context.charge_bytes(text.len() - start)?;
+        ranges.push(start..text.len());
+    }
+    Ok(Argv {
+        text: text.into(),
+        ranges,
+    })
+}
 
 /// Defines a function whose arguments are a command.
 ///
