@@ -29,7 +29,7 @@ pub enum NotReady {
 /// # Errors
 /// The node cannot serve such reads now.
 pub async fn probe(node: &Node, patience: Duration) -> Result<(), NotReady> {
-    let read = node.ask(Operation::Query(Query::Size, ReadMode::Quorum));
+    let read = node.ask(Operation::Query(Query::BARRIER, ReadMode::Quorum));
     match timeout(patience, read).await {
         Err(_) => Err(NotReady::Late(patience)),
         Ok(Some(Outcome::Reply(Reply::Error(error)))) => Err(NotReady::Refused(error)),

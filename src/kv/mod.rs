@@ -22,7 +22,7 @@
 //! **Feature levels.** The [`FeatureLevel`] is part of the state and is raised by a [`Control`] entry. At the base
 //! level, entries, snapshots and the hash are those of release 0.1.0. All stored times are in log time; commands that
 //! take or return a Unix time convert it with [`Store::clock_offset_ms`]. [`Command`] and [`Query`] are the closed sets
-//! of release 0.1.0. A node works with their extensible counterparts, [`Write`] and `Read`.
+//! of release 0.1.0. `compat` converts them to [`Write`] and `Read`, with which a node works.
 //!
 //! **Modules.** Each uses only those before it: `reply`, `codec`, `types`, `keyspace`, `state`, `ops`, `rdb`,
 //! `commands`, `apply`, `snapshot`, `compat`. `docs/internals/architecture.md` describes them, and `commands` explains
@@ -73,15 +73,18 @@ pub(crate) use apply::pace::Pace;
 pub(crate) use apply::scripts::draft::{Draft, Evaluation};
 pub(crate) use apply::write::{Dedup, Unsupported};
 pub(crate) use commands::args::{Args, Argv, err};
-pub(crate) use commands::database::{Select, SetDatabases, flush_after_rejected_select};
+pub(crate) use commands::database::{Bootstrap, Select, SetDatabases, flush_after_rejected_select};
 pub(crate) use commands::functions::{AddLibraries, library_codes};
 pub(crate) use commands::generic::describe::Describe;
+pub(crate) use commands::generic::expiry::ExpireDue;
+pub(crate) use commands::generic::metadata::Revisions;
 pub(crate) use commands::key_spec::{Begin, Find, Key, KeyRange, KeySpec};
+pub(crate) use commands::leases::{Lease, RenewLease, RenewLeases};
 pub(crate) use commands::pubsub::{GetEventFilter, SetEventFilter};
 pub(crate) use commands::redelivery::{GetRedeliverKeys, ReturnOverdue, SetRedeliverKeys, SettleReceipts};
 pub(crate) use commands::spec::{CommandInfo, CommandSpec, Parsed, spec, subcommand};
 pub(crate) use commands::streams::entries::SetNodeEntries;
-pub(crate) use commands::strings::slice;
+pub(crate) use commands::strings::{Slice, slice};
 pub(crate) use commands::users::{DeleteUsers, SetUser, SetUserV4};
 pub(crate) use commands::waiters::{AcceptOffer, Arrival, UpdateWaiters, WaiterChanges};
 pub(crate) use commands::{KeyListing, RangeRead, ScanStep, flag, specs};
@@ -94,7 +97,7 @@ pub(crate) use ops::grants::{Grants, KeyAccess};
 pub(crate) use ops::reserved::key_in_channel;
 pub(crate) use ops::scope::Scope;
 pub(crate) use ops::script::{Reporting, ScriptAction, ScriptRequest};
-pub(crate) use ops::statement::{Mutation, Read, Statement, Watch};
+pub(crate) use ops::statement::{Get, Mutation, Read, Set, Statement, Watch};
 pub(crate) use reply::double::format_double;
 pub(crate) use reply::shape::{REPLY_DEPTH_MAX, Shape};
 pub(crate) use sizes::SizeLimits;

@@ -12,7 +12,7 @@ use super::channels::check_topic;
 use super::rule::{self, Rule};
 use crate::base::glob::Glob;
 use crate::kv::{
-    self, Argv, DbIndex, Error, Grants, KeyAccess, Mutation, Query, Read, Scope, ScriptAction, key_in_channel,
+    self, Argv, DbIndex, Error, Grants, KeyAccess, Lease, Mutation, Scope, ScriptAction, key_in_channel,
 };
 use crate::node::{Delivery, SWITCH_MASTER, TopicKind};
 
@@ -207,7 +207,7 @@ impl Permissions {
                 .is_some_and(|script| script.action != ScriptAction::Load)
         };
         // `LEASE INFO` lists keys.
-        let is_lease = matches!(action, Action::Read(Read::Base(Query::Lease(_))));
+        let is_lease = matches!(action, Action::Read(read) if read.is::<Lease>());
         if is_lease || action.mutation().is_some_and(evaluates) {
             return self.grants.check_database(db);
         }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
-use crate::kv::{Command, Condition, ExpireCondition, Moment, Mutation, SetAnswer, SetExpiry};
+use crate::kv::{Command, Condition, ExpireCondition, Moment, SetAnswer, SetExpiry};
 use crate::node::{MembershipChange, Operation, Task};
 use crate::raft::{Addresses, NodeId};
 
@@ -22,7 +22,7 @@ fn error(line: &str) -> String {
 
 fn command(line: &str) -> Command {
     match request(line).unwrap() {
-        Action::Write(Mutation::Base(command)) => command,
+        Action::Write(mutation) => mutation.into_command().unwrap(),
         other => panic!("{other:?}"),
     }
 }

@@ -34,8 +34,8 @@ use crate::client::service::{
     Service, audit, denials::Denial, large::LARGE_BYTES, quantum::Quantum, registry::Client,
 };
 use crate::kv::{
-    Argv, Blocking, Code, DbIndex, Dedup, Error, Mutation, Query, Read, Reply, TRANSACTION_MAX_BYTES, User,
-    Write,
+    Argv, Blocking, Code, DbIndex, Dedup, Error, Get, Mutation, Read, Reply, Revisions, Slice,
+    TRANSACTION_MAX_BYTES, User, Write,
 };
 use crate::node::{
     Answer, Invalidations, Operation, Outcome, Permit, ReadMode, Report, Rescue, Stage, Stamp, Task, stopping,
@@ -161,7 +161,7 @@ impl<'a> Dispatcher<'a> {
 
     /// A read that completes once this node has applied every acknowledged write.
     pub(super) fn barrier(&self) -> Task {
-        self.read(Read::Base(Query::Size), linearizable(self.session.mode()))
+        self.read(Read::Barrier, linearizable(self.session.mode()))
     }
 
     pub(super) fn has_deferred_steps(&self) -> bool {
@@ -550,11 +550,13 @@ impl<'a> Dispatcher<'a> {
             Action::Retryable(id, write) => self.route_write(id, *write),
             Action::Block(command) => (Continuation::Block, self.block(command)),
             Action::Operate(task) => (Continuation::Write, task),
-            Action::Read(Read::Base(Query::Slice { key, start, end })) => (
-                Continuation::Slice(start, end),
-                self.read(Read::Base(Query::Get(key)), mode),
-            ),
-            Action::Read(read) => (Continuation::for_read(&read), self.read(read, mode)),
+            Action::Read(read) => match read.as_op::<Slice>() {
+                Some(Slice { key, start, end }) => {
+                    let whole = Get { key: key.clone() }.into();
+                    (Continuation::Slice(*start, *end), self.read(whole, mode))
+                }
+                None => (Continuation::for_read(&read), self.read(read, mode)),
+            },
             Action::Describe(describe) => {
                 let task = self.read(describe.to_read(), mode);
                 (Continuation::Describe(Box::new(describe)), task)
@@ -631,7 +633,7 @@ impl<'a> Dispatcher<'a> {
         }
         Ok(match request {
             NodeRequest::Watch(keys) => {
-                let read = Read::Base(Query::Revisions(keys.clone()));
+                let read = Revisions { keys: keys.clone() }.into();
                 (Continuation::Watch(db, keys), self.read(read, linearizable(mode)))
             }
             NodeRequest::Exec(retry_id, write, parts) => {
@@ -745,7 +747,7 @@ impl<'a> Dispatcher<'a> {
 
     #[inline]
     fn read(&self, read: Read, mode: ReadMode) -> Task {
-        let user = if read.depends_on_user() {
+        let user = if read.is_listing() {
             self.session.access().store_user().clone()
         } else {
             User::ANONYMOUS

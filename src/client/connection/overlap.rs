@@ -83,10 +83,10 @@ impl Overlap {
 mod tests {
     use super::*;
     use crate::kv::DbIndex;
-    use crate::kv::{Command, Query, Read, User, Write};
+    use crate::kv::{Command, Read, User, Write};
     use crate::node::ReadMode;
 
-    const SIZE: Read = Read::Base(Query::Size);
+    const SIZE: Read = Read::Barrier;
     const READS: InFlight = InFlight {
         reads: true,
         writes: false,

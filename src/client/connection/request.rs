@@ -20,7 +20,7 @@ use crate::client::protocol::reply::Response;
 use crate::client::service::{
     Service, mode::RedisMode, quantum::Quantum, registry::Client, slowlog, stats::Completion,
 };
-use crate::kv::{Budget, Code, DbIndex, Describe, Error, History, Mutation, Query, Read, Reply, Scope};
+use crate::kv::{Budget, Code, DbIndex, Describe, Error, Get, History, Mutation, Read, Reply, Scope};
 use crate::node::{Feed, HeldView, Outcome};
 
 pub(super) struct Request {
@@ -196,9 +196,9 @@ pub(super) enum Continuation {
 impl Continuation {
     #[inline]
     pub(super) fn for_read(read: &Read) -> Self {
-        match read {
-            Read::Base(_) => Self::Read,
-            Read::Extension(_) => Self::UncountedRead,
+        match read.is_base() {
+            true => Self::Read,
+            false => Self::UncountedRead,
         }
     }
 
@@ -208,7 +208,7 @@ impl Continuation {
         rounds: &mut Rounds,
         quantum: &mut Quantum<'_>,
     ) -> Self {
-        if mutation.base().is_none()
+        if !matches!(mutation, Mutation::Set(_))
             && let Scope::Channel { name, is_sharded, .. } = mutation.scope()
         {
             return Self::for_publish(name, is_sharded, service, rounds, quantum);
@@ -324,11 +324,11 @@ fn large_read(view: HeldView) -> State {
 fn sliced_view(service: &Service, view: HeldView, start: i64, end: i64) -> State {
     /// What is copied at once instead of in the background.
     const SHORT_BYTES: usize = 32 << 10;
-    let Some(Read::Base(Query::Get(key))) = view.read().cloned() else {
+    let Some(Read::Get(Get { key })) = view.read().cloned() else {
         return State::Ready(wrong_outcome());
     };
     service.counters.on_lookup(true);
-    let read = Read::Base(Query::Slice { key, start, end });
+    let read = Read::from(crate::kv::Slice { key, start, end });
     let mut budget = Budget::new(usize::MAX, SHORT_BYTES, 0);
     let reply = view.read_keys(&read, &mut budget);
     match budget.is_exceeded() {

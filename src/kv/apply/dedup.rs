@@ -5,15 +5,14 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::kv::keyspace::hash_words;
 use crate::kv::keyspace::key::Key;
-use crate::kv::ops::Context;
 use crate::kv::state::dedup::cached_reply::{CachedReply, ONCE, SEQ, cache_full};
 use crate::kv::state::dedup::once::{Token, TokenId};
 use crate::kv::state::dedup::session::no_session;
 use crate::kv::state::ownership::Access;
 use crate::kv::state::quota::Resource;
 use crate::kv::{
-    ANSWERS_MAX_BYTES, Code, DbIndex, Mutation, REMEMBERED_MAX_BYTES, Reply, SEQ_WINDOW, Store, User, Write,
-    answer_too_long,
+    ANSWERS_MAX_BYTES, Budget, Code, DbIndex, Mutation, REMEMBERED_MAX_BYTES, Reply, SEQ_WINDOW, Store, User,
+    Write, answer_too_long,
 };
 
 impl Store {
@@ -56,9 +55,9 @@ impl Store {
         token: &Bytes,
         window_ms: u64,
         write: &Write,
-        context: &mut Context<'_>,
+        budget: &mut Budget,
     ) -> Reply {
-        let user = context.user;
+        let user = &write.user;
         if let Some(cached) = self.cached_reply(token, write, self.time_ms) {
             return cached.replay(write.fingerprint());
         }
@@ -66,9 +65,9 @@ impl Store {
             return cache_full(ONCE);
         }
         if let Some(error) = Resource::OnceReplies.quota_error(self.tokens.ledger(), user, user) {
-            return error;
+            return error.into();
         }
-        let (reply, cached) = match self.execute_and_cache(write, context) {
+        let (reply, cached) = match self.execute_and_cache(write, budget) {
             Ok(done) => done,
             Err(error) => return error,
         };
@@ -81,10 +80,10 @@ impl Store {
         reply
     }
 
-    pub(in crate::kv) fn seq(&mut self, id: u64, n: u64, write: &Write, context: &mut Context<'_>) -> Reply {
+    pub(in crate::kv) fn seq(&mut self, id: u64, n: u64, write: &Write, budget: &mut Budget) -> Reply {
         let session = self.sessions.get(&id);
         let Some(session) = session.filter(|session| session.deadline_ms > self.time_ms) else {
-            return no_session(id);
+            return no_session(id).into();
         };
         if let Some(cached) = session.replies().get(&n) {
             let reply = cached.replay(write.fingerprint());
@@ -103,10 +102,10 @@ impl Store {
             return cache_full(SEQ);
         }
         let ledger = self.sessions.ledger();
-        if let Some(error) = Resource::SeqReplies.quota_error(ledger, context.user, &session.owner) {
-            return error;
+        if let Some(error) = Resource::SeqReplies.quota_error(ledger, &write.user, &session.owner) {
+            return error.into();
         }
-        let (reply, cached) = match self.execute_and_cache(write, context) {
+        let (reply, cached) = match self.execute_and_cache(write, budget) {
             Ok(done) => done,
             Err(error) => return error,
         };
@@ -127,13 +126,13 @@ impl Store {
     fn execute_and_cache(
         &mut self,
         write: &Write,
-        context: &mut Context<'_>,
+        budget: &mut Budget,
     ) -> Result<(Reply, CachedReply), Reply> {
         let bytes = write.mutation.reply_bytes(write.db(self));
         if bytes > REMEMBERED_MAX_BYTES {
             return Err(answer_too_long(bytes));
         }
-        let reply = self.execute_write(write, context);
+        let reply = self.execute_write(write, budget);
         if let (Mutation::Transaction { .. }, Reply::Error(_)) = (&write.mutation, &reply) {
             return Err(reply);
         }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::kv::{Command, Control, Malformed, Mutation, Reply, Statement, Store, Write};
+use crate::kv::{Control, Malformed, Reply, Store, Write};
 
 /// The content of a log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,26 +15,6 @@ pub enum LogEntry {
 }
 
 impl LogEntry {
-    /// A copy of the command that the entry executes, if release 0.1.0 has it. See [`Write::into_command`].
-    pub fn command(&self) -> Option<Command> {
-        self.write()?.clone().into_command()
-    }
-
-    /// For the simulator's checker: a script's write commands of release 0.1.0, as a transaction.
-    #[doc(hidden)]
-    pub fn script_command(&self) -> Option<Command> {
-        let mut write = self.write()?.clone();
-        let writes = write
-            .mutation
-            .effects()?
-            .writes
-            .iter()
-            .filter(|write| write.base().is_some());
-        let (watched, steps) = (Vec::new(), writes.cloned().map(Statement::Write).collect());
-        write.mutation = Mutation::Transaction { watched, steps };
-        write.into_command()
-    }
-
     pub(crate) fn write(&self) -> Option<&Write> {
         match self {
             LogEntry::Write(write) => Some(write),

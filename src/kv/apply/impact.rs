@@ -5,8 +5,10 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use crate::kv::ops::{Context, Source};
-use crate::kv::{Budget, Command, Db, Mutation, Scope, Statement, User};
+use crate::kv::commands::strings::SetRange;
+use crate::kv::ops::Operation;
+use crate::kv::ops::flags::{ADDS_NO_DATA, ADDS_RECORDS, ONLY_REMOVES};
+use crate::kv::{Budget, Db, Mutation, Scope, Statement, User};
 
 /// The work of all trial runs that share a [`TrialBudget`], in the unit of [`Budget`]: about 4,000
 /// elements, or a few milliseconds.
@@ -16,7 +18,7 @@ const TRIAL_WORK_BYTES: usize = 4 << 20;
 const KEY_WORK_BYTES: usize = 1024;
 
 /// The largest entry that a full disk admits for its net effect. The log has to hold all that it carries.
-pub(in crate::kv) const RELEASE_MAX_BYTES: usize = 16 << 10;
+const RELEASE_MAX_BYTES: usize = 16 << 10;
 
 /// What a write does to the amount of data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,8 +49,15 @@ impl TrialBudget {
 impl Mutation {
     /// Whether any of its commands may add pending entries to a stream or expiries to a hash.
     pub(crate) fn adds_records(&self) -> bool {
-        let adds = |part: &&Mutation| matches!(part, Mutation::Extension(op) if op.adds_records());
-        self.parts().iter().any(adds)
+        self.parts().iter().any(|part| part.has(ADDS_RECORDS))
+    }
+
+    /// Whether it only deletes data or schedules its deletion. Such writes are admitted on a full disk.
+    pub(crate) fn only_removes(&self) -> bool {
+        // The script that releases a lock may also count down or wake a waiter, so its net effect is enough.
+        self.effects()
+            .is_some_and(|effects| effects.growth < 0 && effects.size_hint() <= RELEASE_MAX_BYTES)
+            || self.parts().iter().all(|part| part.has(ONLY_REMOVES))
     }
 
     /// The write commands of a transaction or a script's effects; otherwise the mutation itself.
@@ -72,7 +81,7 @@ impl Db<'_> {
             return Impact::Rearranges { name_bytes: 0 };
         }
         let parts: Vec<_> = self.locate(mutation.parts()).collect();
-        if parts.iter().all(|(_, part)| part.adds_no_data()) {
+        if parts.iter().all(|(_, part)| part.has(ADDS_NO_DATA)) {
             let name_bytes = Db::new_name_bytes(&parts);
             return Impact::Rearranges { name_bytes };
         }
@@ -86,7 +95,7 @@ impl Db<'_> {
         // A move can also be spelled as a pop and a push.
         let takes_data = parts
             .iter()
-            .any(|(db, part)| part.adds_no_data() && part.finds_keys(*db));
+            .any(|(db, part)| part.has(ADDS_NO_DATA) && part.finds_keys(*db));
         match name_bytes {
             _ if takes_data && name_bytes <= Db::new_name_bytes(&parts) => Impact::Rearranges { name_bytes },
             0 => Impact::Replaces,
@@ -97,25 +106,22 @@ impl Db<'_> {
     /// Whether a write removes or moves data, and needs little space in the log for anything else.
     pub(crate) fn is_rearranged_by(self, mutation: &Mutation, budget: &TrialBudget) -> bool {
         let parts: Vec<_> = self.locate(mutation.parts()).collect();
-        let carriers = parts.iter().filter(|(_, part)| !part.adds_no_data());
+        let carriers = parts.iter().filter(|(_, part)| !part.has(ADDS_NO_DATA));
         mutation.has_script()
-            || (parts.iter().any(|(_, part)| part.adds_no_data())
+            || (parts.iter().any(|(_, part)| part.has(ADDS_NO_DATA))
                 && carriers.map(|(_, part)| part.size_hint()).sum::<usize>() <= RELEASE_MAX_BYTES
                 && matches!(self.impact(mutation, false, budget), Impact::Rearranges { .. }))
     }
 
     /// The total size of the keys and other names that these writes may create.
     fn new_name_bytes(parts: &[(Db<'_>, &Mutation)]) -> u64 {
-        let creators = parts.iter().filter(|(_, part)| !part.only_removes());
+        let creators = parts.iter().filter(|(_, part)| !part.has(ONLY_REMOVES));
         let keys = creators.flat_map(|(db, part)| part.scope().keys().map(move |key| (db, key)));
         let absent: BTreeSet<_> = keys
             .filter(|(db, key)| db.get(key).is_none())
             .map(|(db, key)| (db.index(), key))
             .collect();
-        let others = parts.iter().map(|(db, part)| match part {
-            Mutation::Extension(op) => op.name_bytes(*db),
-            _ => 0,
-        });
+        let others = parts.iter().map(|(db, part)| part.cost(*db, false).name_bytes);
         absent
             .iter()
             .map(|(_, key)| key.len())
@@ -128,8 +134,7 @@ impl Db<'_> {
         let (store, mut work) = (self.store(), budget.left());
         for (db, part) in parts {
             let cost = part.cost(*db, false);
-            let writes_more_than_it_carries = matches!(cost.source, Source::Copied(_))
-                || matches!(part.base(), Some(Command::SetRange { .. }));
+            let writes_more_than_it_carries = cost.copies() || part.is::<SetRange>();
             let keys = part.scope().keys().count();
             work = work.checked_sub(cost.processed + keys.max(1) * KEY_WORK_BYTES)?;
             // The trial would skip `SWAPDB`, which changes what the later steps find.
@@ -145,18 +150,17 @@ impl Db<'_> {
         }
         let mut copy = store.clone();
         copy.begin_entry(store.applied + 1, store.time_ms);
-        let context = &mut Context::new(&User::ANONYMOUS, false, store.work_limit(None));
-        context.budget = Budget::new(work, usize::MAX, 0);
+        let trial = &mut Budget::new(work, usize::MAX, 0);
         // Any other command that names no key adds no data, and may delete more than the budget allows.
         for (db, part) in parts
             .iter()
             .filter(|(_, part)| part.scope().keys().next().is_some())
         {
-            part.execute(&mut copy.db_mut(db.index()), context);
+            part.execute(&mut copy.db_mut(db.index()), trial, &User::ANONYMOUS);
         }
-        budget.leave(work - context.budget.work_done() as usize);
+        budget.leave(work - trial.work_done() as usize);
         let growth = copy.bytes().cast_signed() - store.bytes().cast_signed();
-        (!context.budget.is_exceeded()).then_some(growth)
+        (!trial.is_exceeded()).then_some(growth)
     }
 }
 

@@ -1,7 +1,6 @@
 //! Decodes log entries and runs them.
 
 mod authorize;
-pub(super) mod base;
 pub(super) mod control;
 pub(super) mod dedup;
 mod describe;

@@ -1,40 +1,62 @@
 //! Dispatches a [`Mutation`] to its operation.
 
-use crate::kv::apply::base::with_command;
 use crate::kv::apply::encoding::{COMMAND_VERSION, FIXED_FIELDS_BYTES};
 use crate::kv::apply::transaction::Exec;
-use crate::kv::ops::{Context, Cost, Feature, Operation, WriteOp};
-use crate::kv::{Command, Db, DbMut, Expansion, Mutation, Reply, Scope, SizeLimits, Statement};
+use crate::kv::commands::database::{FlushAll, FlushDatabases};
+use crate::kv::commands::generic::serialization::RestoreKey;
+use crate::kv::ops::flags::*;
+use crate::kv::ops::script::Effects;
+use crate::kv::ops::{Cost, Feature, Operation, WriteOp};
+use crate::kv::{
+    Budget, Code, Db, DbIndex, DbMut, Expansion, FeatureLevel, Mutation, Reply, Scope, Select, SizeLimits,
+    Statement, User,
+};
 
-/// Evaluates `$body` with `$op` bound to the mutation's [`WriteOp`].
+/// Evaluates `$body` with `$op` bound to the mutation's [`Operation`]. Only [`Mutation::Op`] is dispatched dynamically.
 macro_rules! with_op {
     ($mutation:expr, $op:ident => $body:expr) => {
         match $mutation {
-            Mutation::Base(command) => with_command!(command, $op => $body),
+            Mutation::Set($op) => $body,
+            Mutation::Op($op) => $body,
             Mutation::Transaction { watched, steps } => {
                 let $op = Exec { watched, steps };
                 $body
             }
-            Mutation::Extension($op) => $body,
             Mutation::Script($op) => $body,
         }
     };
 }
 
-/// See [`Operation`] and [`WriteOp`] for the methods that only delegate.
+/// See [`Operation`], [`WriteOp`] and `ops::flags` for the methods that only delegate.
 impl Mutation {
     #[inline]
     pub(in crate::kv) fn feature(&self) -> Option<Feature> {
         with_op!(self, op => op.feature())
     }
 
+    /// Whether it is a single operation of the base feature level.
+    #[inline]
+    pub(crate) fn is_base(&self) -> bool {
+        matches!(self, Mutation::Set(_)) || matches!(self, Mutation::Op(op) if op.feature().is_none())
+    }
+
+    #[inline]
     pub(crate) fn scope(&self) -> Scope<'_> {
         match self {
-            Mutation::Base(command) => command.scope(),
+            Mutation::Set(op) => op.scope(),
+            Mutation::Op(op) => op.scope(),
             Mutation::Transaction { .. } => Scope::Internal,
-            Mutation::Extension(op) => op.scope(),
             Mutation::Script(request) => request.scope(),
         }
+    }
+
+    pub(super) fn flags(&self) -> OpFlags {
+        with_op!(self, op => op.flags())
+    }
+
+    #[inline]
+    pub(in crate::kv) fn has(&self, flags: OpFlags) -> bool {
+        with_op!(self, op => op.has(flags))
     }
 
     /// Whether it may be a step of a transaction.
@@ -44,46 +66,58 @@ impl Mutation {
 
     /// Whether it may run under `ONCE` or `SEQ`.
     pub(crate) fn may_be_wrapped(&self) -> bool {
-        self.base().is_none_or(Command::may_be_wrapped)
-    }
-
-    /// Whether its reply may contain values.
-    pub(crate) fn returns_values(&self) -> bool {
-        matches!(self, Mutation::Transaction { .. } | Mutation::Script(_))
-            || with_op!(self, op => op.returns_values())
-    }
-
-    pub(crate) fn only_removes(&self) -> bool {
-        with_op!(self, op => op.only_removes())
-    }
-
-    pub(in crate::kv) fn adds_no_data(&self) -> bool {
-        with_op!(self, op => op.adds_no_data())
-    }
-
-    pub(super) fn conflicts_with_import(&self) -> bool {
-        self.parts()
-            .into_iter()
-            .any(|part| with_op!(part, op => op.conflicts_with_import()))
-    }
-
-    pub(crate) fn finds_keys(&self, db: Db<'_>) -> bool {
-        with_op!(self, op => op.finds_keys(db))
+        !self.has(NO_DEDUP)
     }
 
     #[inline]
-    pub(crate) fn expansion(&self) -> Expansion {
-        match self {
-            Mutation::Extension(op) => op.expansion(),
-            _ => Expansion::None,
-        }
+    pub(crate) fn returns_values(&self) -> bool {
+        self.has(RETURNS_VALUES)
     }
 
+    #[inline]
+    pub(crate) fn carries_all(&self) -> bool {
+        self.has(CARRIES_ALL)
+    }
+
+    #[inline]
+    pub(crate) fn amplifies(&self) -> bool {
+        self.has(AMPLIFIES)
+    }
+
+    #[inline]
+    pub(in crate::kv) fn effects(&self) -> Option<&Effects> {
+        self.as_op()
+    }
+
+    /// The database in which the later steps of its transaction run, if it is `SELECT`.
+    pub(crate) fn selects(&self) -> Option<DbIndex> {
+        self.as_op::<Select>().map(|select| select.db)
+    }
+
+    pub(super) fn conflicts_with_import(&self) -> bool {
+        let conflicts = |part: &&Mutation| part.has(CONFLICTS_WITH_IMPORT) || part.scope().uses_database();
+        self.parts().iter().any(conflicts)
+    }
+
+    /// Whether it or one of its steps finds keys to delete. A script is judged later, by its effects.
+    pub(crate) fn finds_keys(&self, db: Db<'_>) -> bool {
+        db.locate(self.parts()).any(|(db, part)| match part {
+            Mutation::Set(op) => op.finds_keys(db),
+            Mutation::Op(op) => op.finds_keys(db),
+            Mutation::Transaction { .. } => part.finds_keys(db),
+            Mutation::Script(_) => true,
+        })
+    }
+
+    /// How much it stores, if it carries compressed data.
+    #[inline]
+    pub(crate) fn expansion(&self) -> Expansion {
+        self.as_op().map_or(Expansion::None, RestoreKey::expansion)
+    }
+
+    /// The same write with a known expansion, if that was unknown. This can take seconds.
     pub(crate) fn measured(&self) -> Option<Mutation> {
-        match self {
-            Mutation::Extension(op) => op.measured(),
-            _ => None,
-        }
+        self.as_op().and_then(RestoreKey::measured)
     }
 
     /// Whether it is a transaction without writes.
@@ -104,32 +138,60 @@ impl Mutation {
     /// Whether it is `FLUSHDB` or `FLUSHALL`.
     #[inline]
     pub(crate) fn flushes(&self) -> bool {
-        match self {
-            Mutation::Base(command) => matches!(command, Command::FlushAll),
-            Mutation::Extension(op) => matches!(op.base_substitute(), Some(Command::FlushAll)),
-            Mutation::Transaction { .. } | Mutation::Script(_) => false,
-        }
-    }
-
-    /// Whether it or one of its steps may delete many keys at once.
-    pub(in crate::kv) fn deletes_in_bulk(&self) -> bool {
-        match self {
-            Mutation::Transaction { steps, .. } => steps
-                .iter()
-                .filter_map(Statement::mutation)
-                .any(Mutation::deletes_in_bulk),
-            _ => with_op!(self, op => op.deletes_in_bulk()),
-        }
+        self.is::<FlushAll>() || self.is::<FlushDatabases>()
     }
 
     /// Whether it is `FLUSHDB`.
     pub(crate) fn flushes_current_database(&self) -> bool {
-        matches!(self, Mutation::Base(Command::FlushAll))
+        self.is::<FlushAll>()
+    }
+
+    /// Whether it or one of its steps may delete many keys at once.
+    pub(in crate::kv) fn deletes_in_bulk(&self) -> bool {
+        let mut steps = self.steps().iter().filter_map(Statement::mutation);
+        self.has(DELETES_IN_BULK) || steps.any(Mutation::deletes_in_bulk)
+    }
+
+    /// Replaces the operations above `level` that have a substitute.
+    pub(in crate::kv) fn substitute(&mut self, level: FeatureLevel) {
+        match self {
+            Mutation::Op(op) if op.feature().is_some_and(|feature| feature.level > level) => {
+                if let Some(substitute) = op.substitute() {
+                    *self = substitute;
+                }
+            }
+            Mutation::Script(request) if level < FeatureLevel::V3 => request.is_select_rejected = false,
+            Mutation::Transaction { steps, .. } => {
+                for step in steps {
+                    match step {
+                        Statement::Write(write) => write.substitute(level),
+                        Statement::Read(read) if level < FeatureLevel::V2 => {
+                            if let Some(substitute) = read.op().substitute() {
+                                *read = substitute;
+                            }
+                        }
+                        Statement::Read(_) => {}
+                    }
+                }
+            }
+            _ => {}
+        }
     }
 
     /// The error for a mutation that is invalid in any state.
     pub(in crate::kv) fn validation_error(&self, limits: &SizeLimits) -> Option<Reply> {
-        with_op!(self, op => op.scope().key_error(limits).or_else(|| op.validation_error(limits)))
+        match self {
+            Mutation::Set(op) => op
+                .scope()
+                .key_error(limits)
+                .or_else(|| op.validation_error(limits)),
+            Mutation::Op(op) => op
+                .scope()
+                .key_error(limits)
+                .or_else(|| op.validation_error(limits)),
+            Mutation::Transaction { watched, steps } => Exec { watched, steps }.validation_error(limits),
+            Mutation::Script(request) => request.scope().key_error(limits),
+        }
     }
 
     /// What it has that only the size limits of level 3 allow. A script's commands are checked when they run.
@@ -146,8 +208,14 @@ impl Mutation {
         (has_empty_key && !self.has_script()).then_some("the empty key")
     }
 
-    pub(in crate::kv) fn cost(&self, db: Db<'_>, is_next: bool) -> Cost {
-        with_op!(self, op => op.cost(db, is_next))
+    /// All that it costs, in one pass. A script costs nothing until the leader has replaced it with its effects.
+    pub(crate) fn cost(&self, db: Db<'_>, is_next: bool) -> Cost {
+        match self {
+            Mutation::Set(op) => op.cost(db, is_next),
+            Mutation::Op(op) => op.cost(db, is_next),
+            Mutation::Transaction { watched, steps } => Exec { watched, steps }.cost(db, is_next),
+            Mutation::Script(_) => Cost::NONE,
+        }
     }
 
     /// The maximum growth of the state, which the leader checks before proposing it. `is_next` is as for
@@ -158,11 +226,25 @@ impl Mutation {
 
     /// The maximum number of value bytes in its reply. A transaction accounts for each step instead.
     pub(in crate::kv) fn reply_bytes(&self, db: Db<'_>) -> usize {
-        with_op!(self, op => op.returned_key().map_or(0, |key| db.length(key)))
+        match self.has(RETURNS_OLD_VALUE) {
+            true => self.scope().keys().map(|key| db.length(key)).sum(),
+            false => 0,
+        }
     }
 
-    pub(in crate::kv) fn execute(&self, db: &mut DbMut<'_>, context: &mut Context<'_>) -> Reply {
-        with_op!(self, op => op.execute(db, context))
+    pub(in crate::kv) fn execute(&self, db: &mut DbMut<'_>, budget: &mut Budget, user: &User) -> Reply {
+        match self {
+            Mutation::Set(op) => op.run(db, budget, user).unwrap_or_else(Reply::Error),
+            Mutation::Op(op) if op.has(UNMETERED) => op.run(db, budget, user).unwrap_or_else(Reply::Error),
+            Mutation::Op(op) => {
+                let before = budget.work_done();
+                let reply = budget.refunding(|budget| op.run(db, budget, user));
+                db.count_work(budget.work_done() - before);
+                reply
+            }
+            Mutation::Transaction { watched, steps } => Exec { watched, steps }.execute(db, budget, user),
+            Mutation::Script(_) => Reply::error(Code::Err, "only a leader runs scripts; nothing was done"),
+        }
     }
 
     /// The approximate length of the encoding.
@@ -175,6 +257,24 @@ impl Mutation {
         out.reserve(self.size_hint());
         out.push(COMMAND_VERSION);
         with_op!(self, op => op.encode(out));
+    }
+}
+
+impl<'a> Db<'a> {
+    /// The database of the step that follows this one.
+    pub(in crate::kv) fn after(self, step: &Mutation) -> Db<'a> {
+        step.selects().map_or(self, |index| self.store().db(index))
+    }
+
+    /// Pairs consecutive writes with the databases that they run in, and omits each `SELECT`.
+    pub(in crate::kv) fn locate<'m>(
+        mut self,
+        writes: impl IntoIterator<Item = &'m Mutation>,
+    ) -> impl Iterator<Item = (Db<'a>, &'m Mutation)> {
+        writes.into_iter().filter_map(move |write| {
+            self = self.after(write);
+            write.selects().is_none().then_some((self, write))
+        })
     }
 }
 

@@ -6,10 +6,12 @@
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::base::backoff::Backoff;
+use crate::kv::commands::strings::counters::Increment;
 use crate::kv::keyspace::Record;
 use crate::kv::ops::budget::LOOKUP_BYTES;
+use crate::kv::ops::flags::{UNKNOWN_WORK, UNMETERED};
 use crate::kv::ops::{Source, WriteOp};
-use crate::kv::{Command, Db, Expansion, LogEntry, Mutation, Reply, Scope, Statement, Store, Write};
+use crate::kv::{Db, Expansion, LogEntry, Mutation, Reply, Scope, Set, Statement, Store, Write};
 
 /// The estimate is usually far too high, so it may exceed the slice by this factor.
 const ESTIMATE_FACTOR: u64 = 4;
@@ -56,10 +58,12 @@ impl Estimate {
         let unnamed = db.store().revoked_keys(write) + db.store().flushed_pops(write);
         self.add_keys(write.scope().keys().count() + unnamed);
         self.fixed = self.fixed.saturating_add(cost.processed as u64);
-        let op_bytes = match write {
-            Mutation::Extension(op) => op.size_hint(),
-            _ => 0,
+        // The operations of the base level do not pay the budget.
+        let op = match write {
+            Mutation::Op(op) if !write.is_base() => Some(&**op),
+            _ => None,
         };
+        let op_bytes = op.map_or(0, |op| op.size_hint());
         let arguments = match write.expansion() {
             Expansion::Unknown => u64::MAX,
             Expansion::Bytes(bytes) => {
@@ -71,14 +75,14 @@ impl Estimate {
             Expansion::None => op_bytes as u64 * ARGUMENT_BYTE_WORK,
         };
         let moved = (cost.source_bytes as u64).saturating_mul(STORED_BYTE_WORK);
-        let (work, added) = match (cost.source, write) {
+        let (work, added) = match (cost.source, op) {
             // `COPY` shares the value with its source.
-            (Source::Copied(_), Mutation::Extension(op)) if !matches!(op.scope(), Scope::KeysAcross(..)) => {
+            (Source::Copied(_), Some(op)) if !matches!(op.scope(), Scope::KeysAcross(..)) => {
                 (u64::MAX, u64::MAX)
             }
             (Source::Edited(work), _) => ((self.added / STORED_BYTE_WORK).saturating_add(work as u64), 0),
-            (_, Mutation::Extension(op)) if op.reach() > 0 => (self.reach(db, &**op, is_first), 0),
-            (_, Mutation::Extension(op)) => (self.replace(db, op.scope(), op_bytes), moved),
+            (_, Some(op)) if cost.reach > 0 => (self.reach(db, op, cost.reach, is_first), 0),
+            (_, Some(op)) => (self.replace(db, op.scope(), op_bytes), moved),
             _ => (0, moved),
         };
         self.budgeted = self.budgeted.saturating_add(arguments).saturating_add(work);
@@ -90,9 +94,9 @@ impl Estimate {
             Statement::Write(write) => self.add_write(db, write),
             Statement::Read(read) => {
                 self.add_keys(read.scope().keys().count());
-                if read.with_op(|op| op.pays_budget()) {
-                    let arguments = read.with_op(|op| op.size_hint()) as u64 * ARGUMENT_BYTE_WORK;
-                    let work = match read.with_op(|op| op.has_unknown_work()) {
+                if !read.op().has(UNMETERED) {
+                    let arguments = read.op().size_hint() as u64 * ARGUMENT_BYTE_WORK;
+                    let work = match read.op().has(UNKNOWN_WORK) {
                         true => u64::MAX,
                         false => self.scan(db, read.scope(), u64::MAX),
                     };
@@ -118,8 +122,8 @@ impl Estimate {
     }
 
     /// The work of a write on the stored elements that it does not name.
-    fn reach(&self, db: Db<'_>, op: &dyn WriteOp, is_first: bool) -> u64 {
-        let work = self.scan(db, op.scope(), op.reach());
+    fn reach(&self, db: Db<'_>, op: &dyn WriteOp, reach: u64, is_first: bool) -> u64 {
+        let work = self.scan(db, op.scope(), reach);
         // The earlier steps may have added to what it finds.
         let in_state = |reach: u64| reach.saturating_mul(ELEMENT_WORK).saturating_add(self.added);
         op.reach_in(db, is_first)
@@ -158,12 +162,7 @@ impl Store {
         entry: &LogEntry,
         slice: u64,
     ) -> Pace {
-        let is_single = |write: &&Write| {
-            matches!(
-                write.mutation().base(),
-                Some(Command::Set { .. } | Command::Increment { .. })
-            )
-        };
+        let is_single = |write: &&Write| write.mutation().is::<Set>() || write.mutation().is::<Increment>();
         match entry.write().filter(|write| !is_single(write)) {
             None => Pace::Quick,
             Some(write) => self.pace_of_write(attempts, time_ms, write, slice),
@@ -210,9 +209,9 @@ impl Store {
     fn attempt(&self, time_ms: u64, write: &Write, slice: u64) -> Pace {
         let mut next = self.clone();
         next.begin_entry(self.applied + 1, time_ms);
-        let mut context = write.context(self.work_limit(Some(slice)));
-        let reply = next.run_write(write, &mut context);
-        if context.budget.is_exceeded() {
+        let mut budget = write.budget(self.work_limit(Some(slice)));
+        let reply = next.run_write(write, &mut budget);
+        if budget.is_exceeded() {
             Pace::Slow
         } else {
             Pace::Applied(Box::new((next, reply)))

@@ -1,81 +1,83 @@
 //! Dispatches a [`Read`] to its operation.
 
-use crate::kv::apply::base::with_query;
-use crate::kv::ops::ReadOp;
-use crate::kv::{Budget, Db, DbIndex, Query, Read, Reply, Scope, Store, User, View};
+use crate::kv::commands::database::Size;
+use crate::kv::commands::generic::metadata::Exists;
+use crate::kv::commands::strings::MultiGet;
+use crate::kv::ops::flags::UNMETERED;
+use crate::kv::ops::{Caller, Operation, ReadOp};
+use crate::kv::{Budget, Db, Read, Reply, Scope, User, View};
 
 impl Read {
     #[inline]
+    pub(in crate::kv) fn op(&self) -> &dyn ReadOp {
+        match self {
+            Read::Get(op) => op,
+            Read::Op(op) => &**op,
+            Read::Barrier => &Size {},
+        }
+    }
+
+    #[inline]
     pub(crate) fn scope(&self) -> Scope<'_> {
         match self {
-            Read::Base(query) => query.scope(),
-            Read::Extension(op) => op.scope(),
+            Read::Get(op) => op.scope(),
+            read => read.op().scope(),
         }
+    }
+
+    /// Whether it is an operation of the base feature level.
+    #[inline]
+    pub(crate) fn is_base(&self) -> bool {
+        !matches!(self, Read::Op(op) if op.feature().is_some())
     }
 
     /// Whether the reply can be a long list however short the request is. A connection runs one such read at a time,
-    /// and none in a transaction.
+    /// and none in a transaction. Only such a reply depends on who reads.
     #[inline]
     pub(crate) fn is_listing(&self) -> bool {
-        match self {
-            Read::Base(query) => matches!(query, Query::Lease(_)),
-            Read::Extension(op) => matches!(op.scope(), Scope::Listing),
-        }
+        matches!(self, Read::Op(op) if matches!(op.scope(), Scope::Listing | Scope::Owned(_)))
     }
 
-    /// Whether the reply depends on who reads.
+    /// The number of keys of `MGET` or `EXISTS`, whose lookups no budget counts.
     #[inline]
-    pub(crate) fn depends_on_user(&self) -> bool {
-        self.is_listing() || matches!(self, Read::Extension(op) if op.scope().access().is_some())
-    }
-
-    /// This read or its substitute, for a cluster or node that only has the reads of release 0.1.0.
-    pub(crate) fn to_query(&self) -> Option<Query> {
+    pub(crate) fn unmetered_keys(&self) -> usize {
         match self {
-            Read::Base(query) => Some(query.clone()),
-            Read::Extension(op) => op.base_substitute(),
-        }
-    }
-
-    pub(in crate::kv) fn with_op<T>(&self, visit: impl FnOnce(&dyn ReadOp) -> T) -> T {
-        match self {
-            Read::Base(query) => with_query!(query, op => visit(&op)),
-            Read::Extension(op) => visit(&**op),
+            Read::Op(op) => match op.scope() {
+                Scope::Keys(keys) if self.is::<MultiGet>() || self.is::<Exists>() => keys.len(),
+                _ => 0,
+            },
+            Read::Get(_) | Read::Barrier => 0,
         }
     }
 }
 
-impl Store {
-    /// Executes a read in database 0. `now_ms` is the local clock. It affects remaining TTLs, but not whether a key
-    /// exists.
-    pub fn query(&self, query: &Query, now_ms: u64) -> Reply {
-        self.db(DbIndex::ZERO).query(query, now_ms)
-    }
-
-    #[cfg(test)]
+#[cfg(test)]
+impl crate::kv::Store {
     pub(crate) fn read(&self, read: &Read, user: &User, now_ms: u64) -> Reply {
-        self.db(DbIndex::ZERO)
-            .read_within(read, user, now_ms, &mut Budget::for_reads(self.work_limit(None)))
+        let budget = &mut Budget::for_reads(self.work_limit(None));
+        self.db(crate::kv::DbIndex::ZERO)
+            .read_within(read, user, now_ms, budget)
     }
 }
 
 impl Db<'_> {
-    fn query(self, query: &Query, now_ms: u64) -> Reply {
-        // The clock may be behind the leader's, but a TTL never counts from before the store's time.
-        with_query!(query, op => op.execute(self, &User::ANONYMOUS, now_ms.max(self.time_ms())))
-    }
-
-    /// Replies to a user's read. `now_ms` is as for [`Store::query`]. Several reads may share the budget.
+    /// Replies to a user's read. `now_ms` is the local clock. Several reads may share the budget.
     pub(crate) fn read_within(self, read: &Read, user: &User, now_ms: u64, budget: &mut Budget) -> Reply {
-        let access = read.scope().access();
-        if let Some(Err(error)) = access.map(|access| self.store().check_access(access, user)) {
+        // The clock may be behind the leader's, but a TTL never counts from before the store's time.
+        let now_ms = now_ms.max(self.time_ms());
+        let caller = Caller { user, now_ms };
+        let op = match read {
+            Read::Get(op) => return op.run(self, budget, caller).unwrap_or_else(Reply::Error),
+            read => read.op(),
+        };
+        if let Some(access) = op.scope().access()
+            && let Err(error) = self.store().check_access(access, user)
+        {
             return Reply::Error(error);
         }
-        match read {
-            Read::Base(query) => {
-                with_query!(query, op => op.execute_within(self, &User::ANONYMOUS, now_ms.max(self.time_ms()), budget))
-            }
-            Read::Extension(op) => op.execute_within(self, user, now_ms.max(self.time_ms()), budget),
+        match op.has(UNMETERED) {
+            true => op.run(self, budget, caller).unwrap_or_else(Reply::Error),
+            false => budget.refunding(|budget| op.run(self, budget, caller)),
         }
     }
 }

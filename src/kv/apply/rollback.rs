@@ -4,7 +4,9 @@
 //! the tree nodes that they change. [`Db::is_within_limits`] spares ordinary small transactions that cost.
 
 use crate::base::limits::VALUE_MAX_BYTES;
-use crate::kv::{Command, Db, DbIndex, Error, FeatureLevel, Mutation, Query, Read, Reply, Statement, Store};
+use crate::kv::commands::lists::ListPop;
+use crate::kv::ops::flags::{BOUND_BY_ARGUMENTS, BOUND_BY_FIELDS, BOUND_BY_KEYS, BOUNDS};
+use crate::kv::{Db, DbIndex, Error, FeatureLevel, Reply, Statement, Store};
 
 /// A byte of arguments takes under 1 KiB of work, so this is an eighth of what an entry's writes may do.
 const ARGUMENTS_MAX_BYTES: usize = 1 << 20;
@@ -18,24 +20,18 @@ const VISITED_MAX_BYTES: usize = 128 << 10;
 /// The least that a field and its value add to the size hint of a command.
 const FIELD_MIN_BYTES: usize = 6;
 
-/// What bounds the work and the reply of a step that has no limit besides those, and stores only its arguments.
-enum Bound {
-    Arguments,
-    /// Its arguments, and the old values of the fields that it names.
-    Fields,
-    /// Its arguments, and one pass over each of its keys.
-    Keys,
-}
-
 impl Db<'_> {
     /// Whether it is certain that no step will exceed a limit, unless the reply is cached. Releases may differ in
     /// which transactions they recognize.
     pub(super) fn is_within_limits(self, steps: &[Statement]) -> bool {
         let (mut arguments, mut overwritten, mut visited) = (0, 0, 0);
+        let records_pops = self.store().unconfirmed.patterns().is_some();
         steps.iter().all(|step| {
-            let (bound, bytes) = match step {
-                Statement::Write(write) => (self.bound_of_write(write), write.size_hint()),
-                Statement::Read(read) => (bound_of_read(read), read.with_op(|op| op.size_hint())),
+            let (flags, bytes) = match step {
+                // The table of unconfirmed pops can be full.
+                Statement::Write(write) if records_pops && write.is::<ListPop>() => return false,
+                Statement::Write(write) => (write.flags(), write.size_hint()),
+                Statement::Read(read) => (read.op().flags(), read.op().size_hint()),
             };
             // The steps so far may have added all their arguments to any key.
             arguments += bytes;
@@ -45,61 +41,18 @@ impl Db<'_> {
                     .map(|key| self.size(key) + arguments)
                     .sum::<usize>()
             };
-            match bound.filter(|_| arguments <= ARGUMENTS_MAX_BYTES) {
-                None => return false,
-                Some(Bound::Arguments) => {}
-                Some(Bound::Fields) => {
+            match flags & BOUNDS {
+                _ if arguments > ARGUMENTS_MAX_BYTES => return false,
+                BOUND_BY_ARGUMENTS => {}
+                BOUND_BY_FIELDS => {
                     overwritten += stored().min(VALUE_MAX_BYTES) as u64 * (bytes / FIELD_MIN_BYTES) as u64;
                 }
-                Some(Bound::Keys) => visited += stored(),
+                BOUND_BY_KEYS => visited += stored(),
+                _ => return false,
             }
             overwritten <= OVERWRITTEN_MAX_BYTES && visited <= VISITED_MAX_BYTES
         })
     }
-
-    fn bound_of_write(self, write: &Mutation) -> Option<Bound> {
-        Some(match write.base() {
-            // A lease can be full.
-            Some(Command::Set { .. }) if write.scope().access().is_some() => return None,
-            Some(Command::Set { .. }) if write.returns_values() => Bound::Keys,
-            Some(
-                Command::Set { .. }
-                | Command::MultiSet { .. }
-                | Command::Increment { .. }
-                | Command::Delete { .. }
-                | Command::Expire { .. }
-                | Command::Persist { .. },
-            ) => Bound::Arguments,
-            Some(_) => return None,
-            None => match write.feature()?.name {
-                "LPUSH or RPUSH" | "SADD" | "SREM" | "ZADD" | "ZINCRBY" | "ZREM" | "PUBLISH" => {
-                    Bound::Arguments
-                }
-                "HSET" | "HSETNX" | "HINCRBY" | "HDEL" => Bound::Fields,
-                "LREM" | "LTRIM" | "XADD" | "ZREMRANGEBYRANK, ZREMRANGEBYSCORE or ZREMRANGEBYLEX" => {
-                    Bound::Keys
-                }
-                // The table of unconfirmed pops can be full.
-                "LPOP or RPOP" if self.store().unconfirmed.patterns().is_none() => Bound::Keys,
-                _ => return None,
-            },
-        })
-    }
-}
-
-fn bound_of_read(read: &Read) -> Option<Bound> {
-    Some(match read {
-        Read::Base(Query::Exists(_) | Query::TimeToLive { .. }) => Bound::Arguments,
-        Read::Base(Query::Get(_) | Query::MultiGet(_)) => Bound::Keys,
-        Read::Base(_) => return None,
-        Read::Extension(op) => match op.feature()?.name {
-            "LLEN" => Bound::Arguments,
-            "HLEN, SCARD or ZCARD" | "HGET, SISMEMBER or ZSCORE" | "HGETALL" | "LRANGE" | "ZRANGE" => {
-                Bound::Keys
-            }
-            _ => return None,
-        },
-    })
 }
 
 impl Store {
@@ -127,6 +80,7 @@ mod tests {
     use std::num::NonZeroU64;
 
     use super::*;
+    use crate::kv::Mutation;
     use crate::kv::{Code, Dedup, SetRedeliverKeys, Write};
 
     fn write(lines: &str) -> Write {

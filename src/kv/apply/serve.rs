@@ -9,10 +9,12 @@ use bytes::Bytes;
 
 use crate::kv::keyspace::changes::Change;
 use crate::kv::keyspace::key::Key;
-use crate::kv::ops::Context;
 use crate::kv::ops::budget::WorkLimit;
 use crate::kv::state::waiters::{Offer, Position, Queue};
-use crate::kv::{Blocking, DbIndex, Error, Mutation, Reply, Statement, Store, User, Waiter, encode_reply};
+use crate::kv::{
+    Blocking, Budget, DbIndex, Error, Mutation, Reply, Statement, Store, UpdateWaiters, User, Waiter,
+    encode_reply,
+};
 
 /// The work that one entry does for waiters: as much as a quick entry may do for itself, or about 10,000 pops. It is
 /// part of feature level 4. The nodes serve the remaining waiters with ordinary writes.
@@ -31,16 +33,15 @@ impl Store {
     fn serve_ready_waiters(&mut self, mutation: &Mutation) {
         let limit = WorkLimit::Slice(WORK_MAX_BYTES, self.level());
         let mut round = Round {
-            context: Context::new(&User::ANONYMOUS, false, limit),
+            budget: Budget::for_entry(false, limit),
             heads: BTreeSet::new(),
             executed: 0,
             noticed: 0,
             db: DbIndex::ZERO,
         };
-        let added = match mutation {
-            Mutation::Extension(op) => op.added_waiters(),
-            _ => &[],
-        };
+        let added = mutation
+            .as_op::<UpdateWaiters>()
+            .map_or(&[][..], |update| &update.added);
         // An error only means that the budget is used up.
         let _ = round.run(self, added);
     }
@@ -48,7 +49,7 @@ impl Store {
 
 /// The serving that ends one entry.
 struct Round {
-    context: Context<'static>,
+    budget: Budget,
     /// The queues that may be ready, each with its first waiter.
     heads: BTreeSet<(Position, Queue)>,
     /// The number of commands that have run.
@@ -69,7 +70,7 @@ impl Round {
         while let Some(((_, id), queue)) = self.heads.pop_first() {
             // A waiter with several keys may have been served from another queue.
             if let Some(row) = store.waiters.get(id).filter(|row| row.offer.is_none()).cloned() {
-                self.context.budget.lookups(row.waiter.lookups())?;
+                self.budget.lookups(row.waiter.lookups())?;
                 let is_ready =
                     |op: &dyn Blocking| op.available(store.db(queue.db), queue.key.as_slice(), 1) > 0;
                 let Some(op) = row.waiter.op().filter(|op| is_ready(&**op)) else {
@@ -103,7 +104,7 @@ impl Round {
             .patterns()
             .is_some_and(|all| all.matches(source));
         let is_full = store.waiters.is_full() || needs_receipt && store.unconfirmed.is_full();
-        let is_blocked = is_full || store.import().is_some() || self.context.budget.is_exceeded();
+        let is_blocked = is_full || store.import().is_some() || self.budget.is_exceeded();
         if is_blocked || write.validation_error(store.size_limits()).is_some() {
             return None;
         }
@@ -113,10 +114,10 @@ impl Round {
             .and_then(|record| record.lifetime().expiry);
         // The receipt for `redeliver-keys` belongs to the entry that accepts the offer.
         let unconfirmed = std::mem::take(&mut store.unconfirmed);
-        let reply = write.execute(&mut store.db_mut(db), &mut self.context);
+        let reply = write.execute(&mut store.db_mut(db), &mut self.budget, &User::ANONYMOUS);
         store.unconfirmed = unconfirmed;
         self.executed += 1;
-        (!self.context.budget.is_exceeded()).then(|| Offer {
+        (!self.budget.is_exceeded()).then(|| Offer {
             index: store.applied,
             position: self.executed,
             reply: encode_reply(&reply),
@@ -154,7 +155,7 @@ impl Round {
     /// Adds the queues of a key, or of a whole database.
     fn notice(&mut self, store: &Store, db: DbIndex, key: Option<&Key>) -> Result<(), Error> {
         for queue in store.waiters.queues(db, key) {
-            self.context.budget.lookups(1)?;
+            self.budget.lookups(1)?;
             self.heads
                 .extend(store.waiters.head(queue).map(|head| (head, queue.clone())));
         }

@@ -13,15 +13,16 @@ use bytes::Bytes;
 
 use crate::base::limits::{CACHED_READS_WORK, STEP_REPLIES_BYTES};
 pub use crate::base::limits::{STEPS_MAX, TRANSACTION_MAX_BYTES};
+use crate::kv::commands::leases::RevokeLease;
 use crate::kv::ops::budget::WorkLimit;
 use crate::kv::ops::scope::invalid_key;
-use crate::kv::ops::{Context, Cost, Source, WriteOp};
+use crate::kv::ops::{Cost, Source};
 use crate::kv::{
-    Budget, Code, Command, Db, DbMut, Error, FeatureLevel, LEASE_KEYS_MAX, Mutation, Query,
-    REMEMBERED_MAX_BYTES, Read, Reply, Shape, SizeLimits, Statement, Store, Watch, Write, answer_too_long,
+    Budget, Code, Db, DbMut, Error, FeatureLevel, LEASE_KEYS_MAX, Mutation, REMEMBERED_MAX_BYTES, Reply,
+    Shape, SizeLimits, Slice, Statement, Store, User, Watch, Write, answer_too_long,
 };
 
-/// The maximum encoded length of the reply to a [`Command`] below feature level 3.
+/// The maximum encoded length of the reply to a [`Command`](crate::kv::Command) below feature level 3.
 pub const REPLY_MAX_BYTES: usize = SizeLimits::BASE.reply_bytes();
 
 /// The additional reply bytes available to reads when there are few steps. It affects no write, so releases may
@@ -48,7 +49,8 @@ impl Exec<'_> {
     fn key_error(&self, limits: &SizeLimits) -> Option<Reply> {
         let invalid_key = |key: &Bytes| invalid_key(key, limits);
         let of_step = |step: &Statement| match step {
-            Statement::Write(Mutation::Base(command)) => command.keys().find_map(invalid_key),
+            // The scope of a nested `ONCE` or `SEQ` does not have its keys.
+            Statement::Write(write) if !write.may_be_wrapped() => write.validation_error(limits),
             Statement::Write(Mutation::Transaction { watched, steps }) => {
                 Exec { watched, steps }.key_error(limits)
             }
@@ -58,21 +60,27 @@ impl Exec<'_> {
         of_watch.or_else(|| self.steps.iter().find_map(of_step))
     }
 
-    fn run_steps(&self, db: &mut DbMut<'_>, allowance: &mut Allowance, context: &mut Context<'_>) -> Reply {
+    fn run_steps(
+        &self,
+        db: &mut DbMut<'_>,
+        allowance: &mut Allowance,
+        budget: &mut Budget,
+        user: &User,
+    ) -> Reply {
         let store = db.read().store();
         let may_roll_back = store.level() >= FeatureLevel::V4
-            && (context.is_cached || !db.read().is_within_limits(self.steps));
+            && (budget.is_cached() || !db.read().is_within_limits(self.steps));
         let mut checkpoint = may_roll_back.then(|| store.clone());
         let mut replies = Vec::with_capacity(self.steps.len());
         for step in self.steps {
-            let reply = db.step(step, allowance, context);
+            let reply = db.step(step, allowance, budget, user);
             if let Err(error) = db.read().store().check_step(&reply) {
                 if let Some(checkpoint) = checkpoint.take() {
                     db.store_mut().roll_back(checkpoint);
                     return discarded(error, step);
                 }
                 // Only an attempt has lower limits, and its caller discards the state.
-                debug_assert!(matches!(context.budget.limit(), WorkLimit::Slice(..)), "{error}");
+                debug_assert!(matches!(budget.limit(), WorkLimit::Slice(..)), "{error}");
             }
             replies.push(reply);
         }
@@ -82,10 +90,8 @@ impl Exec<'_> {
     fn writes(&self) -> impl Iterator<Item = &Mutation> {
         self.steps.iter().filter_map(Statement::mutation)
     }
-}
 
-impl WriteOp for Exec<'_> {
-    fn cost(&self, db: Db<'_>, mut is_next: bool) -> Cost {
+    pub(super) fn cost(&self, db: Db<'_>, mut is_next: bool) -> Cost {
         // Bounds the value that a step copies. Earlier steps may have lengthened it, though not by copying.
         let mut longest = 0;
         let costs: Vec<Cost> = db
@@ -100,12 +106,17 @@ impl WriteOp for Exec<'_> {
             }
         }
         // Only a collection can outgrow the limit on values.
-        let only_strings = db.locate(self.writes()).all(|(_, step)| step.base().is_some());
+        let only_strings = db.locate(self.writes()).all(|(_, step)| step.is_base());
         let largest = if only_strings {
             longest.max(SizeLimits::LATEST.value_bytes)
         } else {
             usize::MAX
         };
+        let estimate = costs
+            .iter()
+            .filter(|cost| cost.is_estimate())
+            .max_by_key(|cost| cost.copies());
+        let source = estimate.map_or(Source::Arguments, |cost| cost.source);
         let growth = db
             .locate(self.writes())
             .zip(costs)
@@ -119,15 +130,15 @@ impl WriteOp for Exec<'_> {
                 sum.saturating_add(growth)
             });
         // Each step accounts for its own processed bytes when it runs.
-        Cost::new(growth, 0)
+        Cost::new(growth, 0).with_source(source)
     }
 
-    fn execute(&self, db: &mut DbMut<'_>, context: &mut Context<'_>) -> Reply {
+    pub(super) fn execute(&self, db: &mut DbMut<'_>, budget: &mut Budget, user: &User) -> Reply {
         if db.read().store().has_changed(self.watched) {
             return Reply::Nil;
         }
         let limits = db.read().store().size_limits();
-        let (returned, read) = if context.is_cached {
+        let (returned, read) = if budget.is_cached() {
             (REMEMBERED_MAX_BYTES, 0)
         } else {
             (limits.returned_bytes, read_max_bytes(self.steps))
@@ -136,15 +147,15 @@ impl WriteOp for Exec<'_> {
             returned,
             processed: limits.processed_bytes,
             read,
-            collection_reads: Budget::for_reads(context.budget.limit()),
+            collection_reads: Budget::for_reads(budget.limit()),
         };
-        let reply = self.run_steps(db, &mut allowance, context);
+        let reply = self.run_steps(db, &mut allowance, budget, user);
         db.count_work(allowance.collection_reads.work_done());
-        context.budget.include(&allowance.collection_reads);
+        budget.include(&allowance.collection_reads);
         reply
     }
 
-    fn validation_error(&self, limits: &SizeLimits) -> Option<Reply> {
+    pub(super) fn validation_error(&self, limits: &SizeLimits) -> Option<Reply> {
         if let Some(error) = self.key_error(limits) {
             return Some(error);
         }
@@ -154,14 +165,6 @@ impl WriteOp for Exec<'_> {
         }
         let text = "this command cannot be part of a transaction; nothing was done";
         (!self.writes().all(Mutation::may_be_step)).then(|| Reply::error(Code::Err, text))
-    }
-
-    fn only_removes(&self) -> bool {
-        self.writes().all(Mutation::only_removes)
-    }
-
-    fn finds_keys(&self, db: Db<'_>) -> bool {
-        db.locate(self.writes()).any(|(db, step)| step.finds_keys(db))
     }
 }
 
@@ -212,32 +215,38 @@ impl Allowance {
 }
 
 impl DbMut<'_> {
-    fn step(&mut self, step: &Statement, allowance: &mut Allowance, context: &mut Context<'_>) -> Reply {
+    fn step(
+        &mut self,
+        step: &Statement,
+        allowance: &mut Allowance,
+        budget: &mut Budget,
+        user: &User,
+    ) -> Reply {
         match step {
             Statement::Write(mutation) => {
                 if allowance.take(
                     mutation.cost(self.read(), false).processed,
                     mutation.reply_bytes(self.read()),
                 ) {
-                    *context.budget.reply_left() = allowance.returned;
+                    *budget.reply_left() = allowance.returned;
                     let reply = mutation
                         .validation_error(self.read().store().size_limits())
-                        .unwrap_or_else(|| mutation.execute(self, context));
-                    allowance.returned = *context.budget.reply_left();
+                        .unwrap_or_else(|| mutation.execute(self, budget, user));
+                    allowance.returned = *budget.reply_left();
                     return reply;
                 }
             }
             Statement::Read(read) => {
                 let reply = self
                     .read()
-                    .read_within(read, context.user, 0, &mut allowance.collection_reads);
+                    .read_within(read, user, 0, &mut allowance.collection_reads);
                 if allowance.take(0, length(&reply)) || allowance.take_for_read(length(&reply)) {
-                    return match (read, reply) {
+                    return match reply {
                         // A substring would keep the whole value alive until the client reads it.
-                        (Read::Base(Query::Slice { .. }), Reply::Value(part)) => {
+                        Reply::Value(part) if read.is::<Slice>() => {
                             Reply::Value(Bytes::copy_from_slice(&part))
                         }
-                        (_, reply) => reply,
+                        reply => reply,
                     };
                 }
             }
@@ -263,10 +272,10 @@ impl Store {
 
     /// The number of keys that a write deletes by revoking their lease.
     pub(in crate::kv) fn revoked_keys(&self, mutation: &Mutation) -> usize {
-        match mutation.base() {
-            Some(Command::RevokeLease { id }) => NonZeroU64::new(*id).map_or(0, |id| self.leased_len(id)),
-            _ => 0,
-        }
+        let id = mutation
+            .as_op::<RevokeLease>()
+            .and_then(|op| NonZeroU64::new(op.id));
+        id.map_or(0, |id| self.leased_len(id))
     }
 
     /// The number of value bytes that would be cached for retries of this write, as far as `budget` reaches.
@@ -327,7 +336,7 @@ mod tests {
     use super::*;
     use crate::kv::DbIndex;
     use crate::kv::encode_reply;
-    use crate::kv::{Step, VALUE_MAX_BYTES};
+    use crate::kv::{Command, Query, Step, VALUE_MAX_BYTES};
 
     fn transaction(steps: Vec<Step>) -> Command {
         let watched = vec![];

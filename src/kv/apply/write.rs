@@ -7,10 +7,10 @@ use bytes::Bytes;
 use crate::kv::apply::control::level_too_low;
 use crate::kv::keyspace::hash_words;
 use crate::kv::ops::budget::WorkLimit;
-use crate::kv::ops::{Context, Feature, Source};
+use crate::kv::ops::{Cost, Feature};
 use crate::kv::state::user::NAME_MAX_BYTES;
 use crate::kv::{
-    Code, Db, DbIndex, Error, FeatureLevel, Mutation, Reply, SizeLimits, Store, TOKEN_MAX_BYTES, User,
+    Budget, Code, Db, DbIndex, Error, FeatureLevel, Mutation, Reply, SizeLimits, Store, TOKEN_MAX_BYTES, User,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -96,24 +96,24 @@ impl Write {
     #[inline]
     pub(crate) fn with_memory_limit(&self, bytes: u64, store: &Store, level: FeatureLevel) -> Option<Write> {
         let limit = NonZeroU64::new(bytes).filter(|_| level >= FeatureLevel::V2)?;
-        let is_estimate = |source| matches!(source, Source::Copied(_) | Source::Edited(_));
-        self.has_source(store, is_estimate).then(|| Write {
+        self.cost(store, false).is_estimate().then(|| Write {
             memory_limit: Some(limit),
             ..self.clone()
         })
     }
 
-    /// Whether it stores data that it does not carry.
-    pub(crate) fn copies(&self, store: &Store) -> bool {
-        self.has_source(store, |source| matches!(source, Source::Copied(_)))
+    /// All that it costs. `is_next` says that no other entry is applied before it.
+    #[inline]
+    pub(crate) fn cost(&self, store: &Store, is_next: bool) -> Cost {
+        self.mutation.cost(self.db(store), is_next)
     }
 
-    /// Whether this holds for the source of the write or of one of its steps.
-    fn has_source(&self, store: &Store, holds: impl Fn(Source) -> bool) -> bool {
-        let has = |mutation: &Mutation| holds(mutation.cost(self.db(store), false).source);
+    /// [`Cost::copies`] alone, which is cheaper for a transaction.
+    pub(crate) fn copies(&self, store: &Store) -> bool {
+        let copies = |mutation: &Mutation| mutation.cost(self.db(store), false).copies();
         match self.mutation.steps() {
-            [] => has(&self.mutation),
-            steps => steps.iter().filter_map(|step| step.mutation()).any(has),
+            [] => copies(&self.mutation),
+            steps => steps.iter().filter_map(|step| step.mutation()).any(copies),
         }
     }
 
@@ -198,10 +198,10 @@ impl Write {
     }
 
     #[inline]
-    pub(super) fn context(&self, limit: WorkLimit) -> Context<'_> {
-        let mut context = Context::new(&self.user, self.dedup.is_some(), limit);
-        context.budget.limit_memory(self.memory_limit);
-        context
+    pub(super) fn budget(&self, limit: WorkLimit) -> Budget {
+        let mut budget = Budget::for_entry(self.dedup.is_some(), limit);
+        budget.limit_memory(self.memory_limit);
+        budget
     }
 
     /// The error for a write that is invalid in any state.
@@ -225,11 +225,11 @@ impl Store {
     /// Applies a write. `index` and `time_ms` are as for [`Store::apply_entry`].
     pub(crate) fn apply_write(&mut self, index: u64, time_ms: u64, write: &Write) -> Reply {
         self.begin_entry(index, time_ms);
-        self.run_write(write, &mut write.context(self.work_limit(None)))
+        self.run_write(write, &mut write.budget(self.work_limit(None)))
     }
 
     #[inline]
-    pub(super) fn run_write(&mut self, write: &Write, context: &mut Context<'_>) -> Reply {
+    pub(super) fn run_write(&mut self, write: &Write, budget: &mut Budget) -> Reply {
         if self.level() < FeatureLevel::LATEST && self.level() < write.level() {
             return level_too_low(write.level());
         }
@@ -246,16 +246,18 @@ impl Store {
             return import.rejection().into();
         }
         match write.dedup() {
-            None => self.execute_write(write, context),
-            Some(Dedup::Once { token, window_ms }) => self.once(token, *window_ms, write, context),
-            Some(Dedup::Seq { session, n }) => self.seq(*session, *n, write, context),
+            None => self.execute_write(write, budget),
+            Some(Dedup::Once { token, window_ms }) => self.once(token, *window_ms, write, budget),
+            Some(Dedup::Seq { session, n }) => self.seq(*session, *n, write, budget),
         }
     }
 
     /// Runs the mutation. The receipt is part of the reply, so that a retry that gets a cached one confirms the pops.
     #[inline(always)]
-    pub(super) fn execute_write(&mut self, write: &Write, context: &mut Context<'_>) -> Reply {
-        let reply = write.mutation.execute(&mut self.db_mut(write.db), context);
+    pub(super) fn execute_write(&mut self, write: &Write, budget: &mut Budget) -> Reply {
+        let reply = write
+            .mutation
+            .execute(&mut self.db_mut(write.db), budget, &write.user);
         self.serve_waiters(&write.mutation);
         match self.unconfirmed.has_pops_of_latest(self.applied) {
             true => reply.with_receipt(self.applied),

@@ -8,7 +8,7 @@ use super::sorted_sets::SortedMultiPop;
 use crate::base::limits::BLOCKED_KEYS_MAX;
 use crate::kv::commands::prelude::*;
 use crate::kv::types::Score;
-use crate::kv::{Blocking, Budget, Consumption, FeatureLevel, Pool, Shape, Statement, ValueType};
+use crate::kv::{Blocking, Consumption, FeatureLevel, Pool, Shape, Statement, ValueType};
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv) const BLOCKING_LISTS: &'static [Self] = &[
@@ -69,7 +69,8 @@ impl<A: Parsed> CommandSpec<A> {
 operations! {
     writes {
         87 => V2("a blocking pop") #[derive(Clone)]
-            BlockingPop { keys: Vec<Bytes>, form: Form, end: End, timeout_ms: u64 } in Scope::Keys(keys);
+            BlockingPop { keys: Vec<Bytes>, form: Form, end: End, timeout_ms: u64 }
+            in Scope::Keys(keys), ADDS_NO_DATA | RETURNS_VALUES | when(!matches!(form, Form::Move(_)), ONLY_REMOVES);
     }
     reads {}
 }
@@ -249,14 +250,14 @@ impl Blocking for BlockingPop {
 
 impl WriteOp for BlockingPop {
     fn cost(&self, db: Db<'_>, is_next: bool) -> Cost {
-        self.inner().cost(db, is_next)
+        self.inner().cost(db, is_next).with_reach(self.count())
     }
 
-    fn execute(&self, db: &mut DbMut<'_>, context: &mut Context<'_>) -> Reply {
-        let reply = self.inner().execute(db, context);
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, user: &User) -> Result<Reply, Error> {
+        let reply = self.inner().run(db, budget, user)?;
         match (self.form, reply.shape()) {
-            (Form::List | Form::Sorted, Shape::Array(_)) => Reply::List(flatten(reply)),
-            _ => reply,
+            (Form::List | Form::Sorted, Shape::Array(_)) => Ok(Reply::List(flatten(reply))),
+            _ => Ok(reply),
         }
     }
 
@@ -266,22 +267,6 @@ impl WriteOp for BlockingPop {
             .scope()
             .key_error(limits)
             .or_else(|| inner.validation_error(limits))
-    }
-
-    fn reach(&self) -> u64 {
-        self.count()
-    }
-
-    fn returns_values(&self) -> bool {
-        true
-    }
-
-    fn only_removes(&self) -> bool {
-        !matches!(self.form, Form::Move(_))
-    }
-
-    fn adds_no_data(&self) -> bool {
-        true
     }
 
     fn finds_keys(&self, db: Db<'_>) -> bool {

@@ -8,7 +8,7 @@ impl<A: Parsed> CommandSpec<A> {
     pub(super) const DATABASE: &'static [Self] = &[
         spec("DBSIZE", 1, READ | FAST, &[])
             .summary("returns the number of keys in the current database")
-            .parser(|_| Ok(A::query(Query::Size))),
+            .parser(|_| read(Size {})),
         spec("FLUSHALL", -1, WRITE | DANGEROUS, &[])
             .syntax("[ASYNC|SYNC]")
             .summary("deletes every key of every database")
@@ -16,7 +16,7 @@ impl<A: Parsed> CommandSpec<A> {
         spec("FLUSHDB", -1, WRITE | DANGEROUS, &[])
             .syntax("[ASYNC|SYNC]")
             .summary("deletes every key of the current database")
-            .parser(|args| flush(args, Mutation::Base(Command::FlushAll))),
+            .parser(|args| flush(args, FlushAll {}.into())),
         spec("SWAPDB", 3, WRITE | FAST | DANGEROUS, &[])
             .denied_with(&["FLUSHDB", "FLUSHALL"])
             .syntax("index1 index2")
@@ -27,21 +27,23 @@ impl<A: Parsed> CommandSpec<A> {
 
 operations! {
     writes {
-        10 => BASE FlushAll {} in Scope::AllKeys;
-        12 => BASE Bootstrap { cluster_id: [u8; 16] } in Scope::Internal;
-        32 => V3("SELECT") Select { db: DbIndex } in Scope::Keys(&[]);
-        33 => V3("FLUSHALL") FlushDatabases {} in Scope::Everything;
-        34 => V3("SWAPDB") SwapDatabases { first: DbIndex, second: DbIndex } in Scope::Databases(*first, *second);
+        10 => BASE("FLUSHDB") FlushAll {} in Scope::AllKeys, DELETES_IN_BULK | ONLY_REMOVES;
+        12 => BASE("# sets the cluster's ID") Bootstrap { cluster_id: [u8; 16] } in Scope::Internal, NO_DEDUP;
+        32 => V3("SELECT") Select { db: DbIndex } in Scope::Keys(&[]), ONLY_REMOVES;
+        33 => V3("FLUSHALL") FlushDatabases {}
+            in Scope::Everything, DELETES_IN_BULK | ONLY_REMOVES | CONFLICTS_WITH_IMPORT;
+        34 => V3("SWAPDB") SwapDatabases { first: DbIndex, second: DbIndex }
+            in Scope::Databases(*first, *second), ADDS_NO_DATA | CONFLICTS_WITH_IMPORT;
         35 => V3("CONFIG SET databases") SetDatabases { count: u64 } in Scope::Everything;
     }
     reads {
-        8 => BASE Size {} in Scope::AllKeys;
+        8 => BASE("DBSIZE") Size {} in Scope::AllKeys, UNMETERED;
     }
 }
 
 impl ReadOp for Size {
-    fn execute(&self, db: Db<'_>, _: &User, _: u64) -> Reply {
-        integer(db.len())
+    fn run(&self, db: Db<'_>, _: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
+        Ok(integer(db.len()))
     }
 }
 
@@ -62,11 +64,7 @@ fn flush<A: Parsed>(args: &Args<'_>, op: Mutation) -> Result<A, Error> {
 }
 
 impl WriteOp for FlushAll {
-    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
-        Cost::NONE
-    }
-
-    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
         // Below feature level 3, `FLUSHALL` is logged as this command too.
         let name = if db.read().store().databases() > 1 {
             "FLUSHDB"
@@ -76,15 +74,7 @@ impl WriteOp for FlushAll {
         let keys = db.read().len();
         db.store_mut().note_bulk_deletion(name, keys);
         db.flush();
-        Reply::Ok
-    }
-
-    fn deletes_in_bulk(&self) -> bool {
-        true
-    }
-
-    fn only_removes(&self) -> bool {
-        true
+        Ok(Reply::Ok)
     }
 
     fn finds_keys(&self, db: Db<'_>) -> bool {
@@ -93,54 +83,26 @@ impl WriteOp for FlushAll {
 }
 
 impl WriteOp for FlushDatabases {
-    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
-        Cost::NONE
-    }
-
-    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
         let keys = db.read().store().len();
         db.store_mut().note_bulk_deletion("FLUSHALL", keys);
         db.flush_all();
-        Reply::Ok
-    }
-
-    fn deletes_in_bulk(&self) -> bool {
-        true
-    }
-
-    fn only_removes(&self) -> bool {
-        true
+        Ok(Reply::Ok)
     }
 
     fn finds_keys(&self, db: Db<'_>) -> bool {
         !db.store().is_empty()
     }
 
-    fn base_substitute(&self) -> Option<Command> {
-        Some(Command::FlushAll)
-    }
-
-    fn conflicts_with_import(&self) -> bool {
-        true
+    fn substitute(&self) -> Option<Mutation> {
+        Some(FlushAll {}.into())
     }
 }
 
 /// A step of a transaction or of a script's effects. On its own it only reports whether the database exists.
 impl WriteOp for Select {
-    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
-        Cost::NONE
-    }
-
-    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
-        db.select(self.db).map_or_else(Reply::Error, |()| Reply::Ok)
-    }
-
-    fn only_removes(&self) -> bool {
-        true
-    }
-
-    fn selects(&self) -> Option<DbIndex> {
-        Some(self.db)
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
+        db.select(self.db).map(|()| Reply::Ok)
     }
 
     fn describe(&self, line: &mut Line) {
@@ -170,21 +132,13 @@ impl WriteOp for SwapDatabases {
             .with_source_bytes(bytes as usize)
     }
 
-    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
         let swapped = db.other(self.first).and_then(|mut first| first.swap(self.second));
-        swapped.map_or_else(Reply::Error, |()| Reply::Ok)
-    }
-
-    fn adds_no_data(&self) -> bool {
-        true
+        swapped.map(|()| Reply::Ok)
     }
 
     fn describe(&self, line: &mut Line) {
         line.word("SWAPDB").word(self.first).word(self.second);
-    }
-
-    fn conflicts_with_import(&self) -> bool {
-        true
     }
 }
 
@@ -193,29 +147,28 @@ impl WriteOp for SetDatabases {
         Cost::NONE
     }
 
-    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
         // A connection may have selected any database that has ever existed.
         let current = db.read().store().databases();
         match u16::try_from(self.count) {
             Ok(count) if (current..=DATABASES_MAX).contains(&count) => {
                 db.store_mut().settings.added_databases = count.saturating_sub(DATABASES_DEFAULT);
-                Reply::Ok
+                Ok(Reply::Ok)
             }
-            _ => err(format!(
+            _ => Err(err(format!(
                 "the number of databases must be between the current {current} and {DATABASES_MAX}; nothing was done"
-            ))
-            .into(),
+            ))),
         }
     }
 }
 
-impl WriteOp for Bootstrap<'_> {
+impl WriteOp for Bootstrap {
     fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         Cost::NONE
     }
 
-    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
-        db.store_mut().cluster_id.get_or_insert(*self.cluster_id);
-        Reply::Ok
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
+        db.store_mut().cluster_id.get_or_insert(self.cluster_id);
+        Ok(Reply::Ok)
     }
 }

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use super::collections::operation::CollectionRead;
 use super::prelude::*;
 use super::scripts::{check_length, eval, request};
 use crate::base::glob::{Glob, Progress, Steps};
+use crate::kv::commands::strings::MultiSet;
 use crate::kv::rdb::{primitives, trailer};
 use crate::kv::state::libraries::{LIBRARIES_MAX_BYTES, check_library_capacity};
 use crate::kv::state::library::FUNCTION_NAME_MAX_BYTES;
-use crate::kv::{Budget, FunctionInfo, Library, LoadPolicy, ScriptAction, ScriptRequest, Store};
+use crate::kv::{FunctionInfo, Library, LoadPolicy, ScriptAction, ScriptRequest, Store};
 
 /// Precedes the code of each library in a payload.
 const LIBRARY_OPCODE: u8 = 245;
@@ -97,9 +97,10 @@ impl<A: Parsed> CommandSpec<A> {
 // A function runs with its caller's permissions, so only a user with access to everything may change one.
 operations! {
     writes {
-        236 => V3("FUNCTION") AddLibraries { libraries: Vec<Arc<Library>>, policy: LoadPolicy } in Scope::Everything;
-        237 => V3("FUNCTION") DeleteLibrary { name: Bytes } in Scope::Everything;
-        238 => V3("FUNCTION") FlushLibraries {} in Scope::Everything;
+        236 => V3("FUNCTION") AddLibraries { libraries: Vec<Arc<Library>>, policy: LoadPolicy }
+            in Scope::Everything, CONFLICTS_WITH_IMPORT;
+        237 => V3("FUNCTION") DeleteLibrary { name: Bytes } in Scope::Everything, ONLY_REMOVES | CONFLICTS_WITH_IMPORT;
+        238 => V3("FUNCTION") FlushLibraries {} in Scope::Everything, ONLY_REMOVES | CONFLICTS_WITH_IMPORT;
     }
     reads {
         235 => V3("FUNCTION") ListLibraries { pattern: Option<Bytes>, with_code: bool } in Scope::Keys(&[]);
@@ -193,8 +194,8 @@ fn fields(entries: impl IntoIterator<Item = (&'static str, Reply)>) -> Reply {
     )
 }
 
-impl CollectionRead for ListLibraries {
-    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for ListLibraries {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let glob = Glob::new(self.pattern.as_deref().unwrap_or(b"*"));
         let mut replies = Vec::new();
         for library in db.store().libraries.iter() {
@@ -243,8 +244,8 @@ impl ListLibraries {
     }
 }
 
-impl CollectionRead for DumpLibraries {
-    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for DumpLibraries {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let mut body = Vec::new();
         for library in db.store().libraries.iter() {
             budget.output(library.code.len())?;
@@ -327,57 +328,29 @@ impl WriteOp for AddLibraries {
         Cost::new(0, self.libraries.iter().map(work).sum())
     }
 
-    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
         let added = db.store_mut().add_libraries(&self.libraries, self.policy);
-        added.map_or_else(Reply::Error, |()| Reply::Ok)
-    }
-
-    fn conflicts_with_import(&self) -> bool {
-        true
+        added.map(|()| Reply::Ok)
     }
 }
 
 impl WriteOp for DeleteLibrary {
-    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
-        Cost::NONE
-    }
-
-    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
         match Arc::make_mut(&mut db.store_mut().libraries).remove(&self.name) {
-            true => Reply::Ok,
-            false => err("Library not found").into(),
+            true => Ok(Reply::Ok),
+            false => Err(err("Library not found")),
         }
-    }
-
-    fn only_removes(&self) -> bool {
-        true
-    }
-
-    fn conflicts_with_import(&self) -> bool {
-        true
     }
 }
 
 impl WriteOp for FlushLibraries {
-    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
-        Cost::NONE
-    }
-
-    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
         db.store_mut().libraries = Arc::default();
-        Reply::Ok
-    }
-
-    fn only_removes(&self) -> bool {
-        true
+        Ok(Reply::Ok)
     }
 
     /// A lower level has no libraries, so a write of no keys has the same effect and reply.
-    fn base_substitute(&self) -> Option<Command> {
-        Some(Command::MultiSet { pairs: Vec::new() })
-    }
-
-    fn conflicts_with_import(&self) -> bool {
-        true
+    fn substitute(&self) -> Option<Mutation> {
+        Some(MultiSet { pairs: Vec::new() }.into())
     }
 }

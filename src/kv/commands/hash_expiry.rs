@@ -82,13 +82,16 @@ operations! {
     writes {
         115 => V3("HEXPIRE")
             HashExpire { key: Bytes, at: Moment, milliseconds: bool, condition: ExpireCondition, fields: Vec<Bytes> }
-            in Scope::Key(key);
-        116 => V3("HPERSIST") HashPersist { key: Bytes, fields: Vec<Bytes> } in Scope::Key(key);
+            in Scope::Key(key), RETURNS_VALUES | ONLY_REMOVES | KEEPS_DATA | ADDS_RECORDS;
+        116 => V3("HPERSIST") HashPersist { key: Bytes, fields: Vec<Bytes> }
+            in Scope::Key(key), RETURNS_VALUES | KEEPS_DATA;
         117 => V3("HSETEX")
             HashSetExpire { key: Bytes, must_exist: Option<bool>, expiry: NewExpiry, pairs: Vec<(Bytes, Bytes)> }
             in Scope::Key(key);
-        118 => V3("HGETEX") HashGetExpire { key: Bytes, expiry: NewExpiry, fields: Vec<Bytes> } in Scope::Key(key);
-        119 => V3("HGETDEL") HashGetDelete { key: Bytes, fields: Vec<Bytes> } in Scope::Key(key);
+        118 => V3("HGETEX") HashGetExpire { key: Bytes, expiry: NewExpiry, fields: Vec<Bytes> }
+            in Scope::Key(key), KEEPS_DATA | RETURNS_VALUES | when(matches!(expiry, NewExpiry::At(_)), ADDS_RECORDS);
+        119 => V3("HGETDEL") HashGetDelete { key: Bytes, fields: Vec<Bytes> }
+            in Scope::Key(key), RETURNS_VALUES | ONLY_REMOVES;
     }
     reads {
         115 => V3("HTTL") HashExpiries { key: Bytes, relative: bool, milliseconds: bool, fields: Vec<Bytes> }
@@ -368,37 +371,26 @@ fn expiry_growth(db: Db<'_>, key: &[u8], fields: &[Bytes]) -> Cost {
     Cost::new(bytes.sum(), 0)
 }
 
-impl CollectionWrite for HashExpire {
-    const RETURNS_ELEMENTS: bool = true;
-    const ONLY_REMOVES: bool = true;
-    const ONLY_CHANGES_EXPIRY: bool = true;
-
-    fn growth(&self, db: Db<'_>) -> Cost {
+impl WriteOp for HashExpire {
+    fn cost(&self, db: Db<'_>, _: bool) -> Cost {
         expiry_growth(db, &self.key, &self.fields)
     }
 
-    fn adds_records(&self) -> bool {
-        true
-    }
-
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let command = if self.milliseconds { "hpexpire" } else { "hexpire" };
         db.collection::<Hashes>(&self.key)?;
         Change::expire(db.read(), self.at, self.condition, command)?.run(db, &self.key, &self.fields, budget)
     }
 }
 
-impl CollectionWrite for HashPersist {
-    const RETURNS_ELEMENTS: bool = true;
-    const ONLY_CHANGES_EXPIRY: bool = true;
-
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl WriteOp for HashPersist {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         Change::Persist.run(db, &self.key, &self.fields, budget)
     }
 }
 
-impl CollectionWrite for HashSetExpire {
-    fn growth(&self, _: Db<'_>) -> Cost {
+impl WriteOp for HashSetExpire {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         let expires = usize::from(matches!(self.expiry, NewExpiry::At(_)));
         let bytes = |(field, value): &(Bytes, Bytes)| {
             field.len() + value.len() + expires * Table::expiry_bytes(field)
@@ -406,7 +398,7 @@ impl CollectionWrite for HashSetExpire {
         growth(&self.key, self.pairs.iter().map(bytes))
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let (hash, time_ms) = (db.collection::<Hashes>(&self.key)?, db.read().time_ms());
         let change = self.expiry.change(db.read(), "hsetex")?;
         for (field, value) in &self.pairs {
@@ -464,43 +456,29 @@ fn get_and_change(
     Ok(Reply::List(values))
 }
 
-impl CollectionWrite for HashGetExpire {
-    const RETURNS_ELEMENTS: bool = true;
-    const ONLY_CHANGES_EXPIRY: bool = true;
-
-    fn growth(&self, db: Db<'_>) -> Cost {
+impl WriteOp for HashGetExpire {
+    fn cost(&self, db: Db<'_>, _: bool) -> Cost {
         match self.expiry {
             NewExpiry::At(_) => expiry_growth(db, &self.key, &self.fields),
             NewExpiry::Keep | NewExpiry::Clear => Cost::NONE,
         }
     }
 
-    fn adds_records(&self) -> bool {
-        matches!(self.expiry, NewExpiry::At(_))
-    }
-
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         db.collection::<Hashes>(&self.key)?;
         let change = self.expiry.change(db.read(), "hgetex")?;
         get_and_change(db, &self.key, &self.fields, change, budget)
     }
 }
 
-impl CollectionWrite for HashGetDelete {
-    const RETURNS_ELEMENTS: bool = true;
-    const ONLY_REMOVES: bool = true;
-
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl WriteOp for HashGetDelete {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         get_and_change(db, &self.key, &self.fields, Some(Change::DELETE), budget)
     }
 }
 
-impl CollectionRead for HashExpiries {
-    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
-        self.run_at(db, db.time_ms(), budget)
-    }
-
-    fn run_at(&self, db: Db<'_>, now_ms: u64, budget: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for HashExpiries {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, caller: Caller<'_>) -> Result<Reply, Error> {
         let hash = db.collection::<Hashes>(&self.key)?;
         let reply = |field: &Bytes| {
             budget.lookup(field)?;
@@ -509,7 +487,7 @@ impl CollectionRead for HashExpiries {
                 None => return Ok(Reply::Integer(NO_FIELD)),
                 Some(None) => return Ok(Reply::Integer(NO_EXPIRY)),
                 // A field that exists has at least 1 ms left.
-                Some(Some(at_ms)) if self.relative => at_ms.saturating_sub(now_ms).max(1),
+                Some(Some(at_ms)) if self.relative => at_ms.saturating_sub(caller.now_ms).max(1),
                 Some(Some(at_ms)) => db.store().unix_ms(at_ms),
             };
             Ok(integer(if self.milliseconds { ms } else { ms.div_ceil(1000) }))

@@ -95,16 +95,19 @@ impl<A: Parsed> CommandSpec<A> {
 
 operations! {
     writes {
-        110 => V2("HSET") HashSet { key: Bytes, pairs: Vec<(Bytes, Bytes)>, counts: bool } in Scope::Key(key);
-        111 => V2("HSETNX") HashSetIfAbsent { key: Bytes, field: Bytes, value: Bytes } in Scope::Key(key);
-        112 => V2("HDEL") HashDelete { key: Bytes, fields: Vec<Bytes> } in Scope::Key(key);
-        113 => V2("HINCRBY") HashIncrement { key: Bytes, field: Bytes, by: i64 } in Scope::Key(key);
+        110 => V2("HSET") HashSet { key: Bytes, pairs: Vec<(Bytes, Bytes)>, counts: bool }
+            in Scope::Key(key), BOUND_BY_FIELDS;
+        111 => V2("HSETNX") HashSetIfAbsent { key: Bytes, field: Bytes, value: Bytes }
+            in Scope::Key(key), BOUND_BY_FIELDS;
+        112 => V2("HDEL") HashDelete { key: Bytes, fields: Vec<Bytes> }
+            in Scope::Key(key), ONLY_REMOVES | BOUND_BY_FIELDS;
+        113 => V2("HINCRBY") HashIncrement { key: Bytes, field: Bytes, by: i64 } in Scope::Key(key), BOUND_BY_FIELDS;
         114 => V2("HINCRBYFLOAT") HashIncrementFloat { key: Bytes, field: Bytes, by: Bytes } in Scope::Key(key);
     }
     reads {
         110 => V2("HEXISTS") HashExists { key: Bytes, field: Bytes } in Scope::Key(key);
         111 => V2("HSTRLEN") HashValueLength { key: Bytes, field: Bytes } in Scope::Key(key);
-        112 => V2("HGETALL") HashEntries { key: Bytes } in Scope::Key(key);
+        112 => V2("HGETALL") HashEntries { key: Bytes } in Scope::Key(key), BOUND_BY_KEYS;
         113 => V2("HKEYS") HashFields { key: Bytes } in Scope::Key(key);
         114 => V2("HVALS") HashValues { key: Bytes } in Scope::Key(key);
     }
@@ -121,15 +124,15 @@ fn set<A: Parsed>(args: &Args<'_>, counts: bool) -> Result<A, Error> {
     write(HashSet { key, pairs, counts })
 }
 
-impl CollectionWrite for HashSet {
-    fn growth(&self, _: Db<'_>) -> Cost {
+impl WriteOp for HashSet {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         growth(
             &self.key,
             self.pairs.iter().map(|(field, value)| field.len() + value.len()),
         )
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let hash = db.collection::<Hashes>(&self.key)?;
         for (field, value) in &self.pairs {
             budget.insert(field, value)?;
@@ -191,12 +194,12 @@ fn put(
     Ok(())
 }
 
-impl CollectionWrite for HashSetIfAbsent {
-    fn growth(&self, _: Db<'_>) -> Cost {
+impl WriteOp for HashSetIfAbsent {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         growth(&self.key, [self.field.len() + self.value.len()])
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let (old, is_due) = old_value(db, &self.key, &self.field, budget)?;
         let is_absent = old.is_none();
         if is_absent {
@@ -206,10 +209,8 @@ impl CollectionWrite for HashSetIfAbsent {
     }
 }
 
-impl CollectionWrite for HashDelete {
-    const ONLY_REMOVES: bool = true;
-
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl WriteOp for HashDelete {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         tables::remove::<Hashes>(db, &self.key, "hdel", &self.fields, budget)
     }
 }
@@ -217,12 +218,12 @@ impl CollectionWrite for HashDelete {
 /// The maximum length of a sum: a sign, 21 digits, a point and 17 digits.
 const NUMBER_MAX_BYTES: usize = 40;
 
-impl CollectionWrite for HashIncrement {
-    fn growth(&self, _: Db<'_>) -> Cost {
+impl WriteOp for HashIncrement {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         growth(&self.key, [self.field.len() + NUMBER_MAX_BYTES])
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let (old, is_due) = old_value(db, &self.key, &self.field, budget)?;
         let old = old
             .map_or(Some(0), parse_integer)
@@ -242,12 +243,12 @@ impl CollectionWrite for HashIncrement {
     }
 }
 
-impl CollectionWrite for HashIncrementFloat {
-    fn growth(&self, _: Db<'_>) -> Cost {
+impl WriteOp for HashIncrementFloat {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         growth(&self.key, [self.field.len() + NUMBER_MAX_BYTES])
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let by = parse_float(&self.by).map_err(|problem| match problem {
             DecimalError::Infinite => err("value is NaN or Infinity"),
             problem => err(problem.text()),
@@ -267,8 +268,8 @@ impl CollectionWrite for HashIncrementFloat {
     }
 }
 
-impl CollectionRead for HashExists {
-    fn run(&self, db: Db<'_>, _: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for HashExists {
+    fn run(&self, db: Db<'_>, _: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         Ok(integer(
             db.collection::<Hashes>(&self.key)?
                 .get_at(&self.field, db.time_ms())
@@ -277,8 +278,8 @@ impl CollectionRead for HashExists {
     }
 }
 
-impl CollectionRead for HashValueLength {
-    fn run(&self, db: Db<'_>, _: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for HashValueLength {
+    fn run(&self, db: Db<'_>, _: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let value = db
             .collection::<Hashes>(&self.key)?
             .get_at(&self.field, db.time_ms());
@@ -286,23 +287,23 @@ impl CollectionRead for HashValueLength {
     }
 }
 
-impl CollectionRead for HashEntries {
-    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for HashEntries {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let entries = live::entries(db.collection::<Hashes>(&self.key)?, db.time_ms(), budget)?;
         let entries = entries.map(|(field, value)| Ok((budget.value(field)?, budget.value(value)?)));
         entries.collect::<Result<Vec<_>, _>>().map(Reply::map)
     }
 }
 
-impl CollectionRead for HashFields {
-    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for HashFields {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let entries = live::entries(db.collection::<Hashes>(&self.key)?, db.time_ms(), budget)?;
         budget.values(entries.map(|(field, _)| field)).map(Reply::List)
     }
 }
 
-impl CollectionRead for HashValues {
-    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for HashValues {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let entries = live::entries(db.collection::<Hashes>(&self.key)?, db.time_ms(), budget)?;
         budget.values(entries.map(|(_, value)| value)).map(Reply::List)
     }

@@ -52,9 +52,9 @@ operations! {
         72 => V3("PFDEBUG") MakeDense { key: Bytes } in Scope::Key(key);
     }
     reads {
-        70 => V3("PFCOUNT") CountDistinct { keys: Vec<Bytes> } in Scope::Keys(keys);
-        71 => V3("PFDEBUG") Inspect { key: Bytes, detail: Detail } in Scope::Key(key);
-        72 => V3("PFSELFTEST") SelfTest {} in Scope::Keys(&[]);
+        70 => V3("PFCOUNT") CountDistinct { keys: Vec<Bytes> } in Scope::Keys(keys), UNKNOWN_WORK;
+        71 => V3("PFDEBUG") Inspect { key: Bytes, detail: Detail } in Scope::Key(key), UNKNOWN_WORK;
+        72 => V3("PFSELFTEST") SelfTest {} in Scope::Keys(&[]), UNKNOWN_WORK;
     }
 }
 
@@ -139,13 +139,13 @@ fn no_such_key() -> Error {
     err("The specified key does not exist")
 }
 
-impl CollectionWrite for AddDistinct {
-    fn growth(&self, db: Db<'_>) -> Cost {
+impl WriteOp for AddDistinct {
+    fn cost(&self, db: Db<'_>, _: bool) -> Cost {
         // An empty sparse string has 18 bytes, and a register adds up to three.
         cost(db, &self.key, 18 + 3 * self.elements.len(), 0)
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         self.elements
             .iter()
             .try_for_each(|element| budget.visit(element))?;
@@ -161,12 +161,12 @@ impl CollectionWrite for AddDistinct {
     }
 }
 
-impl CollectionWrite for MergeDistinct {
-    fn growth(&self, db: Db<'_>) -> Cost {
+impl WriteOp for MergeDistinct {
+    fn cost(&self, db: Db<'_>, _: bool) -> Cost {
         (self.keys.first()).map_or(Cost::NONE, |to| cost(db, to, DENSE_BYTES, self.keys.len()))
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let to = self
             .keys
             .first()
@@ -178,12 +178,12 @@ impl CollectionWrite for MergeDistinct {
     }
 }
 
-impl CollectionWrite for MakeDense {
-    fn growth(&self, db: Db<'_>) -> Cost {
+impl WriteOp for MakeDense {
+    fn cost(&self, db: Db<'_>, _: bool) -> Cost {
         cost(db, &self.key, DENSE_BYTES, 1)
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         budget.spend(PASS_WORK)?;
         let convert =
             |counter: HyperLogLog<'_>| (!counter.is_dense()).then(|| encode(&counter.registers(), false));
@@ -194,18 +194,14 @@ impl CollectionWrite for MakeDense {
     }
 }
 
-impl CollectionRead for CountDistinct {
-    const HAS_UNKNOWN_WORK: bool = true;
-
-    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for CountDistinct {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         union(db, &self.keys, budget).map(|(registers, _)| integer(estimate(&registers)))
     }
 }
 
-impl CollectionRead for Inspect {
-    const HAS_UNKNOWN_WORK: bool = true;
-
-    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for Inspect {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         match self.detail {
             Detail::Encoding => {
                 let is_dense =
@@ -227,10 +223,8 @@ impl CollectionRead for Inspect {
     }
 }
 
-impl CollectionRead for SelfTest {
-    const HAS_UNKNOWN_WORK: bool = true;
-
-    fn run(&self, _: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for SelfTest {
+    fn run(&self, _: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         budget.lookups(to_usize(SELF_TEST_ELEMENTS))?;
         (self_test().then_some(Reply::Ok)).ok_or_else(|| err("the self-test of HyperLogLog failed"))
     }

@@ -40,20 +40,19 @@ impl<A: Parsed> CommandSpec<A> {
 operations! {
     writes {
         205 => V4("IMPORT") BeginImport {} in Scope::Owned(Access::Create);
-        206 => V4("IMPORT") TakeOverImport { keeps_copy: bool } in Scope::Owned(Access::Create);
-        207 => V4("IMPORT") MarkCopy { is_complete: bool } in Scope::Everything;
-        208 => V4("IMPORT") EndImport {} in Scope::Everything;
+        // If an import has filled the disks, no key can be deleted without this.
+        206 => V4("IMPORT") TakeOverImport { keeps_copy: bool } in Scope::Owned(Access::Create), ONLY_REMOVES;
+        207 => V4("IMPORT") MarkCopy { is_complete: bool }
+            in Scope::Everything, CONFLICTS_WITH_IMPORT | when(!is_complete, ONLY_REMOVES);
+        208 => V4("IMPORT") EndImport {} in Scope::Everything, CONFLICTS_WITH_IMPORT | ONLY_REMOVES;
     }
     reads {}
 }
 
 /// Opens the session that owns the cluster, and closes that of the previous owner, which can then never write again.
-fn open_owner(db: &mut DbMut<'_>, context: &mut Context<'_>, has_copy: bool) -> Reply {
+fn open_owner(db: &mut DbMut<'_>, budget: &mut Budget, user: &User, has_copy: bool) -> Result<Reply, Error> {
     // The source may be idle for any time.
-    let reply = OpenSession {
-        life_ms: &LIFE_MAX_MS,
-    }
-    .execute(db, context);
+    let reply = OpenSession { life_ms: LIFE_MAX_MS }.run(db, budget, user)?;
     let store = db.store_mut();
     if let Reply::Integer(id) = reply
         && let Some(previous) = store.settings.import.replace(Import {
@@ -63,7 +62,7 @@ fn open_owner(db: &mut DbMut<'_>, context: &mut Context<'_>, has_copy: bool) -> 
     {
         store.sessions.remove(&previous.session);
     }
-    reply
+    Ok(reply)
 }
 
 /// The source's deletions, and each new copy, would destroy any other data.
@@ -80,8 +79,8 @@ fn check_empty(store: &Store) -> Result<(), Error> {
     )))
 }
 
-fn no_import() -> Reply {
-    err("no import owns the cluster; nothing was done").into()
+fn no_import() -> Error {
+    err("no import owns the cluster; nothing was done")
 }
 
 impl WriteOp for BeginImport {
@@ -89,36 +88,27 @@ impl WriteOp for BeginImport {
         Cost::NONE
     }
 
-    fn execute(&self, db: &mut DbMut<'_>, context: &mut Context<'_>) -> Reply {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, user: &User) -> Result<Reply, Error> {
         let store = db.read().store();
         let checked = match store.import() {
-            _ if !context.user.has_all_keys() => Err(context.user.denied_range()),
+            _ if !user.has_all_keys() => Err(user.denied_range()),
             Some(import) => Err(import.rejection()),
             None => check_empty(store),
         };
-        checked.map_or_else(Reply::Error, |()| open_owner(db, context, false))
+        checked.and_then(|()| open_owner(db, budget, user, false))
     }
 }
 
 impl WriteOp for TakeOverImport {
-    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
-        Cost::NONE
-    }
-
-    fn execute(&self, db: &mut DbMut<'_>, context: &mut Context<'_>) -> Reply {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, user: &User) -> Result<Reply, Error> {
         match db.read().store().import() {
-            _ if !context.user.has_all_keys() => context.user.denied_range().into(),
-            None => Reply::Nil,
-            Some(import) if self.keeps_copy && !import.has_copy => {
-                err("the copy is incomplete; nothing was done: delete it with raftline import --abort").into()
-            }
-            Some(_) => open_owner(db, context, self.keeps_copy),
+            _ if !user.has_all_keys() => Err(user.denied_range()),
+            None => Ok(Reply::Nil),
+            Some(import) if self.keeps_copy && !import.has_copy => Err(err(
+                "the copy is incomplete; nothing was done: delete it with raftline import --abort",
+            )),
+            Some(_) => open_owner(db, budget, user, self.keeps_copy),
         }
-    }
-
-    /// If an import has filled the disks, no key can be deleted without this.
-    fn only_removes(&self) -> bool {
-        true
     }
 
     fn finds_keys(&self, db: Db<'_>) -> bool {
@@ -131,46 +121,26 @@ impl WriteOp for MarkCopy {
         Cost::NONE
     }
 
-    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
         let Some(import) = &mut db.store_mut().settings.import else {
-            return no_import();
+            return Err(no_import());
         };
         import.has_copy = self.is_complete;
-        Reply::Ok
-    }
-
-    fn conflicts_with_import(&self) -> bool {
-        true
-    }
-
-    fn only_removes(&self) -> bool {
-        !self.is_complete
+        Ok(Reply::Ok)
     }
 }
 
 impl WriteOp for EndImport {
-    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
-        Cost::NONE
-    }
-
-    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
         let store = db.store_mut();
         let Some(import) = store.settings.import.take() else {
-            return no_import();
+            return Err(no_import());
         };
         // The session remains for a retry of this command, and then expires like any other.
         store
             .sessions
             .update(&import.session, |session| session.ttl_ms = DEFAULT_TTL_MS);
-        Reply::Ok
-    }
-
-    fn conflicts_with_import(&self) -> bool {
-        true
-    }
-
-    fn only_removes(&self) -> bool {
-        true
+        Ok(Reply::Ok)
     }
 
     fn finds_keys(&self, db: Db<'_>) -> bool {

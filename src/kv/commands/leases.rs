@@ -28,19 +28,19 @@ impl<A: Parsed> CommandSpec<A> {
                 "creates a lease with this TTL; returns its id. The id is not a fencing token: use the lock key's \
                  revision, read with REV in the transaction that takes the lock",
             )
-            .parser(|args| parse_ttl(args, 2).map(|ttl_ms| A::write(Command::GrantLease { ttl_ms }))),
+            .parser(|args| parse_ttl(args, 2).and_then(|ttl_ms| write(GrantLease { ttl_ms }))),
         subcommand("KEEPALIVE", 3)
             .syntax("id")
             .summary("renews the lease; returns its TTL in milliseconds")
-            .parser(|args| lease_id(args, 2).map(|id| A::write(Command::RenewLease { id }))),
+            .parser(|args| lease_id(args, 2).and_then(|id| write(RenewLease { id }))),
         subcommand("REVOKE", 3)
             .syntax("id")
             .summary("revokes the lease; returns the number of keys deleted with it")
-            .parser(|args| lease_id(args, 2).map(|id| A::write(Command::RevokeLease { id }))),
+            .parser(|args| lease_id(args, 2).and_then(|id| write(RevokeLease { id }))),
         subcommand("INFO", 3)
             .syntax("id")
             .summary("returns the lease's granted and remaining TTL in milliseconds, and its keys")
-            .parser(|args| lease_id(args, 2).map(|id| A::query(Query::Lease(id)))),
+            .parser(|args| lease_id(args, 2).and_then(|id| read(Lease { id }))),
         subcommand("LIST", -2)
             .syntax("[AFTER id] [LIMIT n]")
             .summary(
@@ -54,14 +54,14 @@ impl<A: Parsed> CommandSpec<A> {
 
 operations! {
     writes {
-        40 => BASE GrantLease { ttl_ms: u64 } in Scope::Owned(Access::Create);
-        41 => BASE RenewLease { id: u64 } in Scope::Owned(Access::UseLease(*id));
-        42 => BASE RevokeLease { id: u64 } in Scope::Owned(Access::ControlLease(*id));
-        43 => BASE RenewLeases {} in Scope::Internal;
+        40 => BASE("LEASE GRANT") GrantLease { ttl_ms: u64 } in Scope::Owned(Access::Create);
+        41 => BASE("LEASE KEEPALIVE") RenewLease { id: u64 } in Scope::Owned(Access::UseLease(*id)), ADDS_NO_DATA;
+        42 => BASE("LEASE REVOKE") RevokeLease { id: u64 } in Scope::Owned(Access::ControlLease(*id)), ONLY_REMOVES;
+        43 => BASE("# restarts the TTLs of all leases") RenewLeases {} in Scope::Internal, NO_DEDUP;
     }
     reads {
-        11 => BASE Lease(id: u64) in Scope::Owned(Access::ControlLease(*id));
-        13 => V2("LEASE LIST") ListLeases { range: IdRange } in Scope::Listing;
+        11 => BASE("LEASE INFO") Lease { id: u64 } in Scope::Owned(Access::ControlLease(*id)), UNMETERED;
+        13 => V2("LEASE LIST") ListLeases { range: IdRange } in Scope::Listing, UNMETERED;
     }
 }
 
@@ -80,21 +80,21 @@ pub(super) fn ttl_error(ttl_ms: u64) -> Option<Reply> {
     (!(1..=LIFE_MAX_MS).contains(&ttl_ms)).then(|| Reply::error(Code::Err, text()))
 }
 
-impl WriteOp for GrantLease<'_> {
+impl WriteOp for GrantLease {
     fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         // Leases have their own limit and do not count towards `max_memory`.
         Cost::NONE
     }
 
-    fn execute(&self, db: &mut DbMut<'_>, context: &mut Context<'_>) -> Reply {
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, user: &User) -> Result<Reply, Error> {
         let store = db.store_mut();
-        let (ttl_ms, user) = (*self.ttl_ms, context.user);
+        let ttl_ms = self.ttl_ms;
         if store.leases.len() >= LEASES_MAX {
             let text = format!("there are {LEASES_MAX} leases, the most there may be; nothing was done");
-            return Reply::error(Code::Busy, text);
+            return Err(Error::new(Code::Busy, text));
         }
         if let Some(error) = Resource::Leases.quota_error(store.leases.ledger(), user, user) {
-            return error;
+            return Err(error);
         }
         // Entries count from 1.
         if let Some(id) = NonZeroU64::new(store.applied) {
@@ -103,33 +103,33 @@ impl WriteOp for GrantLease<'_> {
                 .leases
                 .put(id, lease::Lease::new(store.time_ms, ttl_ms, owner));
         }
-        integer(store.applied)
+        Ok(integer(store.applied))
     }
 
     fn validation_error(&self, _: &SizeLimits) -> Option<Reply> {
-        ttl_error(*self.ttl_ms)
+        ttl_error(self.ttl_ms)
+    }
+
+    fn describe(&self, line: &mut Line) {
+        line.word("LEASE GRANT").word(self.ttl_ms);
     }
 }
 
-impl WriteOp for RenewLease<'_> {
-    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
-        Cost::NONE
-    }
-
-    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+impl WriteOp for RenewLease {
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
         let store = db.store_mut();
-        let id = *self.id;
+        let id = self.id;
         let Some((id, lease)) = find(&store.leases, id) else {
-            return no_lease(id);
+            return Err(no_lease(id));
         };
         let ttl_ms = lease.ttl_ms;
         let renewed = lease.renewed(store.time_ms);
         store.leases.update(&id, |lease| *lease = renewed);
-        integer(ttl_ms)
+        Ok(integer(ttl_ms))
     }
 
-    fn adds_no_data(&self) -> bool {
-        true
+    fn describe(&self, line: &mut Line) {
+        line.word("LEASE KEEPALIVE").word(self.id);
     }
 }
 
@@ -138,68 +138,68 @@ impl WriteOp for RenewLeases {
         Cost::NONE
     }
 
-    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
         let store = db.store_mut();
         let renewed = |(id, lease): (&NonZeroU64, &lease::Lease)| (*id, lease.renewed(store.time_ms));
         store.leases = store.leases.map().iter().map(renewed).collect();
-        integer(store.leases.len())
+        Ok(integer(store.leases.len()))
     }
 }
 
-impl WriteOp for RevokeLease<'_> {
-    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
-        Cost::NONE
-    }
-
-    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+impl WriteOp for RevokeLease {
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
         let store = db.store_mut();
-        let id = *self.id;
+        let id = self.id;
         match find(&store.leases, id) {
-            Some((id, _)) => integer(store.end_lease(id, false)),
-            None => no_lease(id),
+            Some((id, _)) => Ok(integer(store.end_lease(id, false))),
+            None => Err(no_lease(id)),
         }
     }
 
-    fn only_removes(&self) -> bool {
-        true
+    fn finds_keys(&self, db: Db<'_>) -> bool {
+        find(&db.store().leases, self.id).is_some()
     }
 
-    fn finds_keys(&self, db: Db<'_>) -> bool {
-        find(&db.store().leases, *self.id).is_some()
+    fn describe(&self, line: &mut Line) {
+        line.word("LEASE REVOKE").word(self.id);
     }
 }
 
-impl ReadOp for Lease<'_> {
-    fn execute(&self, db: Db<'_>, _: &User, now_ms: u64) -> Reply {
+impl ReadOp for Lease {
+    fn run(&self, db: Db<'_>, _: &mut Budget, caller: Caller<'_>) -> Result<Reply, Error> {
         let store = db.store();
-        let id = *self.id;
+        let id = self.id;
         let name = |name: &'static str| Reply::Value(name.into());
         let Some((id, lease)) = find(&store.leases, id) else {
-            return no_lease(id);
+            return Err(no_lease(id));
         };
         let live = db.leased(id).filter(|key| db.get(key).is_some());
         let names = live.map(|key| Reply::Value(Bytes::copy_from_slice(key)));
-        Reply::List(vec![
+        Ok(Reply::List(vec![
             name("ttl"),
             integer(lease.ttl_ms),
             name("remaining"),
-            integer(lease.deadline_ms.saturating_sub(now_ms)),
+            integer(lease.deadline_ms.saturating_sub(caller.now_ms)),
             name("keys"),
             Reply::List(names.collect()),
-        ])
+        ]))
+    }
+
+    fn describe(&self, line: &mut Line) {
+        line.word("LEASE INFO").word(self.id);
     }
 }
 
 impl ReadOp for ListLeases {
-    fn execute(&self, db: Db<'_>, user: &User, now_ms: u64) -> Reply {
+    fn run(&self, db: Db<'_>, _: &mut Budget, caller: Caller<'_>) -> Result<Reply, Error> {
         let store = db.store();
         let leases = store.leases.map().iter_from(&self.range.first());
-        let visible = leases.filter(|(_, lease)| user.controls(&lease.owner));
-        self.range.reply(visible.map(|(id, lease)| {
-            let remaining_ms = lease.deadline_ms.saturating_sub(now_ms);
+        let visible = leases.filter(|(_, lease)| caller.user.controls(&lease.owner));
+        Ok(self.range.reply(visible.map(|(id, lease)| {
+            let remaining_ms = lease.deadline_ms.saturating_sub(caller.now_ms);
             let keys = store.leased_len(*id) as u64;
             (id.get(), &lease.owner, [lease.ttl_ms, remaining_ms, keys])
-        }))
+        })))
     }
 }
 

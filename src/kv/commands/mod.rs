@@ -3,9 +3,9 @@
 //! A family's file holds everything about its commands. To add one, add to that file:
 //!
 //! 1. A [`CommandSpec`]: name, arity, flags, keys, help and parser. Several commands may parse to one operation.
-//! 2. A line in `operations!`: an unused log tag, an unreleased feature level, the fields, and the scope that ACLs
-//!    check. The log encoding follows from the fields.
-//! 3. An implementation of `WriteOp` (cost and execution) or `ReadOp`.
+//! 2. A line in `operations!`: an unused log tag, an unreleased feature level, the fields, the scope that ACLs
+//!    check, and any flags. The log encoding follows from the fields.
+//! 3. An implementation of `WriteOp` (`cost` and `run`) or `ReadOp`.
 //!
 //! `HELP`, `COMMAND`, `MULTI`, `ONCE`, `SEQ`, scripts, forwarding, ACLs, `max_memory` and feature gating then need
 //! no change.
@@ -25,7 +25,7 @@ mod hyperloglogs;
 mod import;
 pub(super) mod key_spec;
 pub(super) mod leases;
-mod lists;
+pub(super) mod lists;
 mod permissions;
 mod prelude;
 pub(super) mod pubsub;
@@ -47,13 +47,6 @@ use crate::kv::ops::Decoder;
 use crate::kv::{Argv, CommandSpec, Error, Mutation, Parsed, Read, Statement};
 
 pub(crate) use generic::listings::{KeyListing, RangeRead, ScanStep};
-
-/// The families that have operations of the base feature level.
-pub(super) mod base {
-    pub(in crate::kv) use super::generic::{deletion, expiry, keys, metadata};
-    pub(in crate::kv) use super::strings::counters;
-    pub(in crate::kv) use super::{database, leases, sessions, strings};
-}
 
 /// Builds the decoder tables from the `operations!` of these families.
 macro_rules! decoders {

@@ -9,19 +9,22 @@ pub(super) use crate::kv::flag::*;
 pub(super) use crate::kv::keyspace::notify::EventClass;
 pub(super) use crate::kv::keyspace::{Lifetime, Record, string_of, value_or_nil};
 pub(super) use crate::kv::ops::declare::operations;
-pub(super) use crate::kv::ops::{Context, Cost, ReadOp, Source, WriteOp};
+pub(super) use crate::kv::ops::flags::*;
+pub(super) use crate::kv::ops::{Caller, Cost, Operation, ReadOp, Source, WriteOp};
 pub(super) use crate::kv::reply::{integer, wrong_type};
 pub(super) use crate::kv::{
-    Args, Argv, Code, Command, CommandSpec, Db, DbIndex, DbMut, Error, Key, Malformed, Mutation, Parsed,
-    Query, Read, Reply, Scope, SizeLimits, Text, User, err, spec, subcommand,
+    Args, Argv, Budget, Code, CommandSpec, Db, DbIndex, DbMut, Error, Key, Malformed, Mutation, Parsed, Read,
+    Reply, Scope, SizeLimits, Text, User, err, spec, subcommand,
 };
 
-/// The result of a parser, for a read above the base feature level.
+/// The result of a parser, for a read.
+#[inline]
 pub(super) fn read<A: Parsed>(op: impl Into<Read>) -> Result<A, Error> {
     Ok(A::from(op.into()))
 }
 
 /// The same for a write.
+#[inline]
 pub(super) fn write<A: Parsed>(op: impl Into<Mutation>) -> Result<A, Error> {
     Ok(A::from(op.into()))
 }

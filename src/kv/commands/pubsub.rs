@@ -24,11 +24,11 @@ impl<A: Parsed> CommandSpec<A> {
 operations! {
     writes {
         85 => V2("PUBLISH") Publish { channel: Bytes, payload: Bytes, is_sharded: bool }
-            in Scope::Channel { name: channel, payload, is_sharded: *is_sharded };
+            in Scope::Channel { name: channel, payload, is_sharded: *is_sharded }, BOUND_BY_ARGUMENTS;
         86 => V2("notify-keyspace-events") SetEventFilter { filter: EventFilter } in Scope::Keys(&[]);
     }
     reads {
-        85 => V2("notify-keyspace-events") GetEventFilter {} in Scope::Keys(&[]);
+        85 => V2("notify-keyspace-events") GetEventFilter {} in Scope::Keys(&[]), UNMETERED;
     }
 }
 
@@ -68,14 +68,14 @@ impl WriteOp for Publish {
     }
 
     /// Replies 0, because the store knows no subscribers. The connection substitutes the number on its node.
-    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
         db.publish(Message {
             channel: self.channel.clone(),
             payload: self.payload.clone(),
             is_sharded: self.is_sharded,
             key: None,
         });
-        Reply::Integer(0)
+        Ok(Reply::Integer(0))
     }
 
     fn describe(&self, line: &mut Line) {
@@ -89,15 +89,18 @@ impl WriteOp for SetEventFilter {
         Cost::NONE
     }
 
-    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
         db.store_mut().set_event_filter(self.filter);
-        Reply::Ok
+        Ok(Reply::Ok)
     }
 }
 
 impl ReadOp for GetEventFilter {
-    fn execute(&self, db: Db<'_>, _: &User, _: u64) -> Reply {
+    fn run(&self, db: Db<'_>, _: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let value = Reply::Value(db.store().settings.events.to_string().into());
-        Reply::map([(Reply::Value("notify-keyspace-events".into()), value)])
+        Ok(Reply::map([(
+            Reply::Value("notify-keyspace-events".into()),
+            value,
+        )]))
     }
 }

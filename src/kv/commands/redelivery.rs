@@ -17,12 +17,15 @@ use crate::kv::state::unconfirmed::{
 operations! {
     writes {
         181 => V3("CONFIG SET redeliver-keys") SetRedeliverKeys { patterns: Bytes } in Scope::Everything;
+        // The elements that it returns were in the state all along.
         182 => V3("redeliver-keys") #[derive(Clone, Default)]
-            SettleReceipts { confirmed: Vec<u64>, returned: Vec<u64>, renewed: Vec<u64> } in Scope::Internal;
-        183 => V3("redeliver-keys") ReturnOverdue {} in Scope::Internal;
+            SettleReceipts { confirmed: Vec<u64>, returned: Vec<u64>, renewed: Vec<u64> }
+            in Scope::Internal, ONLY_REMOVES;
+        183 => V3("redeliver-keys") ReturnOverdue {} in Scope::Internal, ONLY_REMOVES;
     }
     reads {
-        181 => V3("CONFIG GET redeliver-keys") GetRedeliverKeys { with_event_filter: bool } in Scope::Keys(&[]);
+        181 => V3("CONFIG GET redeliver-keys") GetRedeliverKeys { with_event_filter: bool }
+            in Scope::Keys(&[]), UNMETERED;
     }
 }
 
@@ -31,25 +34,26 @@ impl WriteOp for SetRedeliverKeys {
         Cost::NONE
     }
 
-    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
         match db.store_mut().unconfirmed.set_patterns(&self.patterns) {
-            true => Reply::Ok,
-            false => err(format!(
+            true => Ok(Reply::Ok),
+            false => Err(err(format!(
                 "redeliver-keys can have at most {PATTERNS_MAX_BYTES} bytes"
-            ))
-            .into(),
+            ))),
         }
     }
 }
 
 impl ReadOp for GetRedeliverKeys {
-    fn execute(&self, db: Db<'_>, _: &User, _: u64) -> Reply {
+    fn run(&self, db: Db<'_>, _: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let store = db.store();
         let events = || ("notify-keyspace-events", store.settings.events.to_string().into());
         let patterns = store.unconfirmed.patterns().map(|patterns| patterns.text.clone());
         let own = ("redeliver-keys", patterns.unwrap_or_default());
         let settings = self.with_event_filter.then(events).into_iter().chain([own]);
-        Reply::map(settings.map(|(name, value)| (Reply::Value(name.into()), Reply::Value(value))))
+        Ok(Reply::map(settings.map(|(name, value)| {
+            (Reply::Value(name.into()), Reply::Value(value))
+        })))
     }
 }
 
@@ -199,12 +203,9 @@ fn read_all<T: Field>(reader: &mut Reader) -> Option<Vec<T>> {
 }
 
 /// Only an attempt, whose state is discarded, can run out of budget.
-impl CollectionWrite for SettleReceipts {
-    /// The elements that it returns were in the state all along.
-    const ONLY_REMOVES: bool = true;
-
-    fn reach(&self) -> u64 {
-        u64::MAX
+impl WriteOp for SettleReceipts {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
+        Cost::NONE.with_reach(u64::MAX)
     }
 
     fn reach_in(&self, db: Db<'_>, _: bool) -> Option<u64> {
@@ -219,7 +220,7 @@ impl CollectionWrite for SettleReceipts {
         db.store().next_redelivery().is_some()
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         take(db, &self.confirmed, budget)?;
         for (id, pop) in take(db, &self.renewed, budget)? {
             postpone(db, id, pop);
@@ -230,18 +231,16 @@ impl CollectionWrite for SettleReceipts {
 }
 
 /// It names no pops but checks the deadlines when it is applied, so it spares those that were settled in the meantime.
-impl CollectionWrite for ReturnOverdue {
-    const ONLY_REMOVES: bool = true;
-
-    fn reach(&self) -> u64 {
-        u64::MAX
+impl WriteOp for ReturnOverdue {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
+        Cost::NONE.with_reach(u64::MAX)
     }
 
     fn reach_in(&self, db: Db<'_>, _: bool) -> Option<u64> {
         Some(elements_in(db.store().unconfirmed.pops().bytes()))
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let (store, mut overdue) = (db.store_mut(), Vec::new());
         while let Some(id) = store.unconfirmed.pops().first_due(store.time_ms)
             && let Some(pop) = store.unconfirmed.remove(id)

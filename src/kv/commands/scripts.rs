@@ -70,11 +70,12 @@ impl<A: Parsed> CommandSpec<A> {
 
 operations! {
     writes {
-        62 => V2("SCRIPT") AddScript { source: Bytes, is_loaded: bool } in Scope::Keys(&[]);
-        63 => V2("SCRIPT") FlushScripts {} in Scope::Everything;
+        // On a full disk, a client must still be able to load the script that releases its lock.
+        62 => V2("SCRIPT") AddScript { source: Bytes, is_loaded: bool } in Scope::Keys(&[]), ONLY_REMOVES;
+        63 => V2("SCRIPT") FlushScripts {} in Scope::Everything, ONLY_REMOVES;
     }
     reads {
-        60 => V2("SCRIPT") ScriptsExist { ids: Vec<Bytes> } in Scope::Keys(&[]);
+        60 => V2("SCRIPT") ScriptsExist { ids: Vec<Bytes> } in Scope::Keys(&[]), UNMETERED;
     }
 }
 
@@ -141,9 +142,11 @@ fn flush<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
 }
 
 impl ReadOp for ScriptsExist {
-    fn execute(&self, db: Db<'_>, _: &User, _: u64) -> Reply {
+    fn run(&self, db: Db<'_>, _: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let exists = |hex: &Bytes| Sha::parse(hex).is_some_and(|id| db.store().script(&id).is_some());
-        Reply::List(self.ids.iter().map(|hex| integer(exists(hex))).collect())
+        Ok(Reply::List(
+            self.ids.iter().map(|hex| integer(exists(hex))).collect(),
+        ))
     }
 }
 
@@ -153,18 +156,13 @@ impl WriteOp for AddScript {
         Cost::new(0, self.source.len())
     }
 
-    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
         db.store_mut().add_script(&self.source, self.is_loaded);
-        Reply::Ok
+        Ok(Reply::Ok)
     }
 
     fn validation_error(&self, _: &SizeLimits) -> Option<Reply> {
         check_length(&self.source).err().map(Reply::Error)
-    }
-
-    /// On a full disk, a client must still be able to load the script that releases its lock.
-    fn only_removes(&self) -> bool {
-        true
     }
 
     fn describe(&self, line: &mut Line) {
@@ -174,16 +172,8 @@ impl WriteOp for AddScript {
 }
 
 impl WriteOp for FlushScripts {
-    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
-        Cost::NONE
-    }
-
-    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
         db.store_mut().scripts = Scripts::default();
-        Reply::Ok
-    }
-
-    fn only_removes(&self) -> bool {
-        true
+        Ok(Reply::Ok)
     }
 }

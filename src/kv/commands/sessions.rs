@@ -27,8 +27,9 @@ impl<A: Parsed> CommandSpec<A> {
             .syntax("id")
             .summary("closes the session")
             .parser(|args| {
-let id = args.positive(2, "a session id must be a number returned by SESSION OPEN")?;
-Ok(A::write(Command::CloseSession { id })) }),
+                let id = args.positive(2, "a session id must be a number returned by SESSION OPEN")?;
+                write(CloseSession { id })
+            }),
         subcommand("LIST", -2)
             .syntax("[AFTER id] [LIMIT n]")
             .summary(
@@ -42,11 +43,11 @@ Ok(A::write(Command::CloseSession { id })) }),
 
 operations! {
     writes {
-        45 => BASE OpenSession { life_ms: u64 } in Scope::Owned(Access::Create);
-        47 => BASE CloseSession { id: u64 } in Scope::Owned(Access::UseSession(*id));
+        45 => BASE("SESSION OPEN") OpenSession { life_ms: u64 } in Scope::Owned(Access::Create);
+        47 => BASE("SESSION CLOSE") CloseSession { id: u64 } in Scope::Owned(Access::UseSession(*id)), ONLY_REMOVES;
     }
     reads {
-        14 => V2("SESSION LIST") ListSessions { range: IdRange } in Scope::Listing;
+        14 => V2("SESSION LIST") ListSessions { range: IdRange } in Scope::Listing, UNMETERED;
     }
 }
 
@@ -56,26 +57,26 @@ fn open<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
         3 => parse_ttl(args, 2)?,
         _ => return Err(args.wrong_subcommand_arity()),
     };
-    Ok(A::write(Command::OpenSession { life_ms }))
+    write(OpenSession { life_ms })
 }
 
-impl WriteOp for OpenSession<'_> {
+impl WriteOp for OpenSession {
     fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         // Sessions have their own limits and do not count towards `max_memory`.
         Cost::NONE
     }
 
-    fn execute(&self, db: &mut DbMut<'_>, context: &mut Context<'_>) -> Reply {
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, user: &User) -> Result<Reply, Error> {
         let store = db.store_mut();
-        let (ttl_ms, user) = (*self.life_ms, context.user);
+        let ttl_ms = self.life_ms;
         if store.sessions.len() >= SESSIONS_MAX {
             let text = format!("there are {SESSIONS_MAX} sessions, the most there may be; nothing was done");
-            return Reply::error(Code::Busy, text);
+            return Err(Error::new(Code::Busy, text));
         }
         // An empty session takes memory too.
         for resource in [Resource::Sessions, Resource::SeqReplies] {
             if let Some(error) = resource.quota_error(store.sessions.ledger(), user, user) {
-                return error;
+                return Err(error);
             }
         }
         let owner = store.sessions.ledger().intern(user);
@@ -83,43 +84,43 @@ impl WriteOp for OpenSession<'_> {
         store
             .sessions
             .put(store.applied, Session::new(ttl_ms, deadline_ms, owner));
-        integer(store.applied)
+        Ok(integer(store.applied))
     }
 
     fn validation_error(&self, _: &SizeLimits) -> Option<Reply> {
-        ttl_error(*self.life_ms)
+        ttl_error(self.life_ms)
+    }
+
+    fn describe(&self, line: &mut Line) {
+        line.word("SESSION OPEN").word(self.life_ms);
     }
 }
 
-impl WriteOp for CloseSession<'_> {
-    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
-        Cost::NONE
-    }
-
-    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+impl WriteOp for CloseSession {
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
         let store = db.store_mut();
-        let id = *self.id;
+        let id = self.id;
         match store.sessions.remove(&id) {
-            Some(session) if session.deadline_ms > store.time_ms => Reply::Ok,
-            _ => no_session(id),
+            Some(session) if session.deadline_ms > store.time_ms => Ok(Reply::Ok),
+            _ => Err(no_session(id)),
         }
     }
 
-    fn only_removes(&self) -> bool {
-        true
+    fn describe(&self, line: &mut Line) {
+        line.word("SESSION CLOSE").word(self.id);
     }
 }
 
 impl ReadOp for ListSessions {
-    fn execute(&self, db: Db<'_>, user: &User, now_ms: u64) -> Reply {
+    fn run(&self, db: Db<'_>, _: &mut Budget, caller: Caller<'_>) -> Result<Reply, Error> {
         let store = db.store();
         let sessions = store.sessions.map().iter_from(&self.range.first().get());
         let open = sessions.filter(|(_, session)| session.deadline_ms > store.time_ms);
-        let visible = open.filter(|(_, session)| user.controls(&session.owner));
-        self.range.reply(visible.map(|(id, session)| {
-            let remaining_ms = session.deadline_ms.saturating_sub(now_ms);
+        let visible = open.filter(|(_, session)| caller.user.controls(&session.owner));
+        Ok(self.range.reply(visible.map(|(id, session)| {
+            let remaining_ms = session.deadline_ms.saturating_sub(caller.now_ms);
             let numbers = [session.ttl_ms, remaining_ms, session.newest()];
             (*id, &session.owner, numbers)
-        }))
+        })))
     }
 }

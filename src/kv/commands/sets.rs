@@ -107,10 +107,11 @@ impl<A: Parsed> CommandSpec<A> {
 
 operations! {
     writes {
-        160 => V2("SADD") SetAdd { key: Bytes, members: Vec<Bytes> } in Scope::Key(key);
-        161 => V2("SREM") SetRemove { key: Bytes, members: Vec<Bytes> } in Scope::Key(key);
-        162 => V2("SPOP") SetPop { key: Bytes, count: Option<u64> } in Scope::Key(key);
-        163 => V2("SMOVE") SetMove { from: Bytes, to: Bytes, member: Bytes } in Scope::TwoKeys(from, to);
+        160 => V2("SADD") SetAdd { key: Bytes, members: Vec<Bytes> } in Scope::Key(key), BOUND_BY_ARGUMENTS;
+        161 => V2("SREM") SetRemove { key: Bytes, members: Vec<Bytes> }
+            in Scope::Key(key), ONLY_REMOVES | BOUND_BY_ARGUMENTS;
+        162 => V2("SPOP") SetPop { key: Bytes, count: Option<u64> } in Scope::Key(key), RETURNS_VALUES | ONLY_REMOVES;
+        163 => V2("SMOVE") SetMove { from: Bytes, to: Bytes, member: Bytes } in Scope::TwoKeys(from, to), MOVES;
         164 => V2("SUNIONSTORE, SINTERSTORE or SDIFFSTORE") SetStore { keys: Vec<Bytes>, operator: Operator }
             in Scope::Keys(keys);
     }
@@ -121,12 +122,12 @@ operations! {
     }
 }
 
-impl CollectionWrite for SetAdd {
-    fn growth(&self, _: Db<'_>) -> Cost {
+impl WriteOp for SetAdd {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         growth(&self.key, self.members.iter().map(Bytes::len))
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         db.collection::<Sets>(&self.key)?;
         self.members
             .iter()
@@ -141,23 +142,18 @@ impl CollectionWrite for SetAdd {
     }
 }
 
-impl CollectionWrite for SetRemove {
-    const ONLY_REMOVES: bool = true;
-
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl WriteOp for SetRemove {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         tables::remove::<Sets>(db, &self.key, "srem", &self.members, budget)
     }
 }
 
-impl CollectionWrite for SetPop {
-    const RETURNS_ELEMENTS: bool = true;
-    const ONLY_REMOVES: bool = true;
-
-    fn reach(&self) -> u64 {
-        self.count.unwrap_or(1)
+impl WriteOp for SetPop {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
+        Cost::NONE.with_reach(self.count.unwrap_or(1))
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let set = db.collection::<Sets>(&self.key)?;
         // The seed is replicated state, so all nodes pick the same members.
         let weight = db.get(&self.key).map_or(0, |record| record.weight(&self.key));
@@ -177,12 +173,12 @@ impl CollectionWrite for SetPop {
     }
 }
 
-impl CollectionWrite for SetMove {
-    fn growth(&self, _: Db<'_>) -> Cost {
+impl WriteOp for SetMove {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         growth(&self.to, [self.member.len()])
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let source = db.collection::<Sets>(&self.from)?;
         if source.len() > 0 {
             db.collection::<Sets>(&self.to)?;
@@ -195,10 +191,6 @@ impl CollectionWrite for SetMove {
         }
         Ok(integer(is_member))
     }
-
-    fn moves(&self) -> Option<(&Bytes, &Bytes)> {
-        Some((&self.from, &self.to))
-    }
 }
 
 fn combine<A: Parsed>(args: &Args<'_>, operator: Operator) -> Result<A, Error> {
@@ -208,8 +200,8 @@ fn combine<A: Parsed>(args: &Args<'_>, operator: Operator) -> Result<A, Error> {
     })
 }
 
-impl CollectionRead for SetCombine {
-    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for SetCombine {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let mut members = Operands::sets(db, &self.keys)?.combine(self.operator, budget)?;
         tables::order_integers(&mut members);
         budget
@@ -225,12 +217,12 @@ fn store<A: Parsed>(args: &Args<'_>, operator: Operator) -> Result<A, Error> {
     })
 }
 
-impl CollectionWrite for SetStore {
-    fn growth(&self, db: Db<'_>) -> Cost {
+impl WriteOp for SetStore {
+    fn cost(&self, db: Db<'_>, _: bool) -> Cost {
         self.operator.cost(&self.keys, |key| db.size(key))
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let (destination, sources) = split_destination(&self.keys)?;
         let members = Operands::sets(db.read(), sources)?.combine(self.operator, budget)?;
         members
@@ -256,8 +248,8 @@ fn count_common<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
     read(SetCountCommon { keys, limit })
 }
 
-impl CollectionRead for SetCountCommon {
-    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for SetCountCommon {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         Operands::sets(db, &self.keys)?.count_common(self.limit, budget)
     }
 }

@@ -4,7 +4,7 @@ use std::ops::Deref;
 
 use super::flag::{Flags, LOADING, NO_FLAGS};
 use super::key_spec::{Key, KeyRange, KeySpec};
-use crate::kv::{Args, Argv, Command, Error, KeyListing, Mutation, Query, Read};
+use crate::kv::{Args, Argv, Error, KeyListing, Mutation, Read};
 
 type Parser<A> = fn(&Args<'_>) -> Result<A, Error>;
 
@@ -48,15 +48,7 @@ pub(crate) struct CommandInfo {
 
 /// The output of a parser. It is generic so that the client's table can hold these commands beside its own without
 /// converting each request.
-pub(crate) trait Parsed: From<Mutation> + From<Read> + From<KeyListing> + 'static {
-    fn write(command: Command) -> Self {
-        Mutation::Base(command).into()
-    }
-
-    fn query(query: Query) -> Self {
-        Read::Base(query).into()
-    }
-}
+pub(crate) trait Parsed: From<Mutation> + From<Read> + From<KeyListing> + 'static {}
 
 impl<A: From<Mutation> + From<Read> + From<KeyListing> + 'static> Parsed for A {}
 

@@ -11,10 +11,10 @@ const RULE_WORK: usize = 2048;
 
 operations! {
     writes {
-        240 => V3("ACL SETUSER") SetUser { name: Bytes, rules: Vec<UserRule> } in Scope::Everything;
-        241 => V3("ACL DELUSER") DeleteUsers { names: Vec<Bytes> } in Scope::Everything;
+        240 => V3("ACL SETUSER") SetUser { name: Bytes, rules: Vec<UserRule> } in Scope::Everything, ADDS_NO_DATA;
+        241 => V3("ACL DELUSER") DeleteUsers { names: Vec<Bytes> } in Scope::Everything, ONLY_REMOVES;
         // The same change, with a rule that older nodes would store but not enforce.
-        242 => V4("ACL SETUSER with these rules") SetUserV4 { change: SetUser } in Scope::Everything;
+        242 => V4("ACL SETUSER with these rules") SetUserV4 { change: SetUser } in Scope::Everything, ADDS_NO_DATA;
     }
     reads {}
 }
@@ -33,16 +33,12 @@ impl WriteOp for SetUser {
             .then(|| err("one ACL SETUSER can have at most 2048 rules and 64 KiB; nothing was done").into())
     }
 
-    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
         db.store_mut().evict_waiting_moves();
         match db.store_mut().set_user(&self.name, &self.rules) {
-            Ok(()) => Reply::Ok,
-            Err(problem) => err(format!("Error in ACL SETUSER: {problem}; nothing was done")).into(),
+            Ok(()) => Ok(Reply::Ok),
+            Err(problem) => Err(err(format!("Error in ACL SETUSER: {problem}; nothing was done"))),
         }
-    }
-
-    fn adds_no_data(&self) -> bool {
-        true
     }
 
     fn describe(&self, line: &mut Line) {
@@ -59,12 +55,8 @@ impl WriteOp for SetUserV4 {
         self.change.validation_error(limits)
     }
 
-    fn execute(&self, db: &mut DbMut<'_>, context: &mut Context<'_>) -> Reply {
-        self.change.execute(db, context)
-    }
-
-    fn adds_no_data(&self) -> bool {
-        true
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, user: &User) -> Result<Reply, Error> {
+        self.change.run(db, budget, user)
     }
 
     fn describe(&self, line: &mut Line) {
@@ -77,14 +69,12 @@ impl WriteOp for DeleteUsers {
         Cost::new(0, self.names.len() * RULE_WORK)
     }
 
-    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
         let store = db.store_mut();
         store.evict_waiting_moves();
-        integer(self.names.iter().filter(|name| store.delete_user(name)).count())
-    }
-
-    fn only_removes(&self) -> bool {
-        true
+        Ok(integer(
+            self.names.iter().filter(|name| store.delete_user(name)).count(),
+        ))
     }
 
     fn describe(&self, line: &mut Line) {

@@ -11,10 +11,12 @@ use crate::kv::{Blocking, REDELIVER_AFTER_MS, Store, WAITER_BYTES, Waiter, Waite
 operations! {
     writes {
         // Only a leader proposes it. `evicted` are nodes, all of whose waiters count as cancelled.
+        // The elements that it returns were in the state all along.
         220 => V4("an update of the blocked clients") UpdateWaiters {
             evicted: Vec<u64>, cancelled: Vec<WaiterId>, withdrawn: Vec<WaiterId>, added: Vec<Waiter>
-        } in Scope::Internal;
-        221 => V4("the result of a blocked command") AcceptOffer { id: WaiterId } in Scope::Internal;
+        } in Scope::Internal, ONLY_REMOVES | UNMETERED;
+        221 => V4("the result of a blocked command") AcceptOffer { id: WaiterId }
+            in Scope::Internal, RETURNS_VALUES | ONLY_REMOVES;
     }
     reads {}
 }
@@ -165,16 +167,14 @@ impl UpdateWaiters {
 /// Only an attempt, whose state is discarded, can run out of budget.
 impl WriteOp for UpdateWaiters {
     fn cost(&self, _: Db<'_>, _: bool) -> Cost {
-        Cost::NONE
+        Cost::NONE.with_reach(u64::MAX)
     }
 
-    fn execute(&self, db: &mut DbMut<'_>, context: &mut Context<'_>) -> Reply {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let store = db.store_mut();
         let work = self.added.iter().map(Waiter::lookups).sum();
-        let budget = &mut context.budget;
-        if let Err(error) = budget.check_slice(work).and_then(|()| self.remove(store, budget)) {
-            return error.into();
-        }
+        budget.check_slice(work)?;
+        self.remove(store, budget)?;
         for waiter in &self.added {
             store.waiters.counts.rejections += u64::from(store.waiters.is_full());
             let has_capacity = !store.waiters.is_full() && store.check_database(waiter.db).is_ok();
@@ -186,15 +186,7 @@ impl WriteOp for UpdateWaiters {
                 store.waiters.put(waiter, None);
             }
         }
-        Reply::Ok
-    }
-
-    fn added_waiters(&self) -> &[Waiter] {
-        &self.added
-    }
-
-    fn reach(&self) -> u64 {
-        u64::MAX
+        Ok(Reply::Ok)
     }
 
     /// Undoing a move searches its destination, so the work of an offer is unknown.
@@ -203,11 +195,6 @@ impl WriteOp for UpdateWaiters {
         let rows = ids.filter_map(|id| db.store().waiters.get(*id));
         (self.evicted.is_empty() && !self.finds_keys(db))
             .then(|| rows.map(|row| row.waiter.lookups() as u64).sum())
-    }
-
-    /// The elements that it returns were in the state all along.
-    fn only_removes(&self) -> bool {
-        true
     }
 
     /// Whether it undoes an offer.
@@ -222,15 +209,12 @@ impl WriteOp for UpdateWaiters {
 }
 
 /// Replies with a null if the offer was undone in the meantime.
-impl CollectionWrite for AcceptOffer {
-    const RETURNS_ELEMENTS: bool = true;
-    const ONLY_REMOVES: bool = true;
-
+impl WriteOp for AcceptOffer {
     fn finds_keys(&self, db: Db<'_>) -> bool {
         db.store().waiters.has_offer(self.id)
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let (store, mut reply) = (db.store_mut(), Reply::null_array());
         if let Some(row) = store.waiters.get(self.id).cloned()
             && let Some((offer, op)) = row.offer.as_ref().zip(row.waiter.op())

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::kv::apply::encoding::{ENTRY_VERSION, ONCE, SEQ, TRANSACTION, unknown, write};
 use crate::kv::codec::fields::Reader;
 use crate::kv::codec::put_tag_and_number;
-use crate::kv::{Command, EntryEncoder, Malformed, Mutation, Write};
+use crate::kv::{Command, EntryEncoder, Malformed, Write};
 
 impl EntryEncoder {
     /// The command and the leader's time.
@@ -66,7 +66,7 @@ fn command(reader: &mut Reader) -> Result<Command, Malformed> {
     }
     let tag = write::next_tag(reader)?;
     match write::mutation(reader, tag)? {
-        Mutation::Base(command) => Ok(command),
-        Mutation::Transaction { .. } | Mutation::Extension(_) | Mutation::Script(_) => unknown(reader),
+        mutation if mutation.is_base() => mutation.into_command().map_or_else(|| unknown(reader), Ok),
+        _ => unknown(reader),
     }
 }

@@ -1,11 +1,16 @@
-//! The entry points that only programs written for release 0.1.0 use. They convert to the types of a node.
+//! [`Command`] and [`Query`], the public enums of release 0.1.0, and the entry points that take them. They convert to
+//! the types of a node.
 #![allow(deprecated)]
 
+mod convert;
 mod encoding;
 
 use bytes::Bytes;
 
-use crate::kv::{Budget, Command, DbIndex, LOOKUP_BATCH_SIZE, Mutation, Reply, SetAnswer, Store, Write};
+use crate::kv::{
+    Budget, Command, DbIndex, LOOKUP_BATCH_SIZE, Mutation, Query, Reply, Scope, SetAnswer, Step, Store, User,
+    Write,
+};
 
 pub use encoding::{decode_command, decode_entry, encode_command, encode_entry};
 
@@ -17,7 +22,7 @@ impl Command {
     /// Whether it may be a step of a transaction.
     #[deprecated(since = "0.1.2", note = "a node no longer uses it")]
     pub fn may_be_step(&self) -> bool {
-        self.scope().allows_step()
+        Mutation::from(self.clone()).may_be_step()
     }
 
     /// The key whose previous value it returns, if any.
@@ -36,9 +41,73 @@ impl Command {
         let command = self.unwrapped();
         matches!(command, Command::Transaction { .. }) || command.answered_key().is_some()
     }
+
+    /// The keys that it names, in order. A transaction names its watched keys, then those of its steps.
+    pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
+        let command = self.unwrapped();
+        let (watched, steps) = match command {
+            Command::Transaction { watched, steps } => (&watched[..], &steps[..]),
+            _ => (&[][..], &[][..]),
+        };
+        let watched = watched.iter().map(|(key, _)| key);
+        let steps = steps.iter().flat_map(Step::keys);
+        let scope = match command {
+            Command::Set { key, .. }
+            | Command::DeleteIfEqual { key, .. }
+            | Command::GetDelete { key }
+            | Command::GetExpire { key, .. }
+            | Command::Increment { key, .. }
+            | Command::IncrementFloat { key, .. }
+            | Command::Append { key, .. }
+            | Command::SetRange { key, .. }
+            | Command::Expire { key, .. }
+            | Command::Persist { key } => Scope::Key(key),
+            Command::Rename { from, to, .. } | Command::Copy { from, to, .. } => Scope::TwoKeys(from, to),
+            Command::Delete { keys } => Scope::Keys(keys),
+            Command::MultiSet { pairs } | Command::MultiSetIfAbsent { pairs } => Scope::Pairs(pairs),
+            _ => Scope::Keys(&[]),
+        };
+        scope.keys().chain(watched).chain(steps)
+    }
+}
+
+impl Query {
+    /// The keys that it names, in order.
+    pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
+        let scope = match self {
+            Query::Get(key)
+            | Query::Length(key)
+            | Query::Type(key)
+            | Query::Revision(key)
+            | Query::TimeToLive { key, .. }
+            | Query::ExpireTime { key, .. }
+            | Query::Slice { key, .. } => Scope::Key(key),
+            Query::MultiGet(keys) | Query::Exists(keys) | Query::Revisions(keys) => Scope::Keys(keys),
+            Query::Size | Query::Lease(_) => Scope::Keys(&[]),
+        };
+        scope.keys()
+    }
+}
+
+impl Step {
+    /// The keys it names.
+    pub fn keys(&self) -> Box<dyn Iterator<Item = &Bytes> + '_> {
+        match self {
+            Step::Write(command) => Box::new(command.keys()),
+            Step::Read(query) => Box::new(query.keys()),
+        }
+    }
 }
 
 impl Store {
+    /// Executes a read in database 0. `now_ms` is the local clock. It affects remaining TTLs, but not whether a key
+    /// exists.
+    pub fn query(&self, query: &Query, now_ms: u64) -> Reply {
+        let (read, budget) = (query.clone().into(), &mut Budget::unlimited());
+        self.db(DbIndex::ZERO)
+            .read_within(&read, &User::ANONYMOUS, now_ms, budget)
+    }
+
     /// Applies a command. `index` and `time_ms` are as for [`Store::apply_entry`].
     #[deprecated(
         since = "0.1.2",

@@ -81,6 +81,14 @@ pub(crate) struct Budget {
     memory_limit: Option<NonZeroU64>,
     /// Makes the random picks of consecutive reads differ.
     seed: u64,
+    pub(in crate::kv) visited: Visited,
+}
+
+/// The keys that one entry has visited by prefix. A rejected command counts too, since it also takes time.
+#[derive(Clone, Debug)]
+pub(in crate::kv) struct Visited {
+    pub(in crate::kv) keys: u64,
+    pub(in crate::kv) bytes: usize,
 }
 
 impl Budget {
@@ -97,6 +105,7 @@ impl Budget {
             is_exceeded: false,
             memory_limit: None,
             seed,
+            visited: Visited { keys: 0, bytes: 0 },
         }
     }
 
@@ -145,6 +154,24 @@ impl Budget {
 
     pub(in crate::kv) fn limit(&self) -> WorkLimit {
         self.limit
+    }
+
+    /// Whether the reply is cached for `ONCE` or `SEQ`, which lowers its size limit.
+    pub(in crate::kv) fn is_cached(&self) -> bool {
+        self.is_cached
+    }
+
+    /// Runs a command. One that fails has sent no elements, so it leaves the reply bytes to later steps.
+    #[inline]
+    pub(in crate::kv) fn refunding(
+        &mut self,
+        run: impl FnOnce(&mut Budget) -> Result<Reply, Error>,
+    ) -> Reply {
+        let before = self.reply;
+        run(self).unwrap_or_else(|error| {
+            self.reply = before;
+            Reply::Error(error)
+        })
     }
 
     /// Counts as exceeded if `other`, which covered other commands of the same entry, is.

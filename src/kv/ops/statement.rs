@@ -1,25 +1,25 @@
-//! Parsed commands of any feature level: the extensible counterparts of [`Command`] and [`Query`]. `apply` runs them.
+//! Parsed commands of any feature level. `apply` runs them.
 
+use std::any::Any;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::script::Effects;
 use super::{ReadOp, WriteOp};
-use crate::kv::{Blocking, Command, Db, DbIndex, Query, ScriptRequest};
+use crate::kv::{Blocking, Condition, DbIndex, ScriptRequest, SetAnswer, SetExpiry};
 
 /// A change to the state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Mutation {
-    /// A single command of release 0.1.0: neither a transaction, `ONCE` nor `SEQ`.
-    Base(Command),
-    /// `EXEC`, as [`Command::Transaction`], with steps of any feature level.
+    /// The most frequent write, which needs no allocation.
+    Set(Set),
+    /// Any other single operation.
+    Op(Arc<dyn WriteOp>),
+    /// `EXEC`.
     Transaction {
         watched: Vec<Watch>,
         steps: Vec<Statement>,
     },
-    /// An operation of a later feature level.
-    Extension(Arc<dyn WriteOp>),
     /// A script, which the leader replaces with its effects.
     Script(Box<ScriptRequest>),
 }
@@ -42,20 +42,44 @@ pub(crate) enum Statement {
 /// A read that the store serves at once.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Read {
-    /// A read of release 0.1.0.
-    Base(Query),
-    /// An operation of a later feature level.
-    Extension(Arc<dyn ReadOp>),
+    /// The most frequent read, which needs no allocation.
+    Get(Get),
+    /// Any other operation.
+    Op(Arc<dyn ReadOp>),
+    /// A read that is sent only to wait until the state is as recent as its read mode requires. It replies as `DBSIZE`.
+    Barrier,
+}
+
+/// `SET` and its variants, declared in `commands::strings`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Set {
+    pub(crate) key: Bytes,
+    pub(crate) value: Bytes,
+    pub(crate) condition: Condition,
+    pub(crate) expiry: SetExpiry,
+    pub(crate) answer: SetAnswer,
+}
+
+/// `GET`, declared in `commands::strings`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Get {
+    pub(crate) key: Bytes,
 }
 
 impl Mutation {
-    /// The command, if it is a single one of release 0.1.0.
-    pub(crate) fn base(&self) -> Option<&Command> {
-        if let Mutation::Base(command) = self {
-            Some(command)
-        } else {
-            None
+    /// The operation, if it is a `T`.
+    #[inline]
+    pub(crate) fn as_op<T: WriteOp>(&self) -> Option<&T> {
+        match self {
+            Mutation::Set(op) => (op as &dyn Any).downcast_ref(),
+            Mutation::Op(op) => (&**op as &dyn Any).downcast_ref(),
+            Mutation::Transaction { .. } | Mutation::Script(_) => None,
         }
+    }
+
+    #[inline]
+    pub(crate) fn is<T: WriteOp>(&self) -> bool {
+        self.as_op::<T>().is_some()
     }
 
     /// The steps, if it is a transaction.
@@ -67,38 +91,38 @@ impl Mutation {
         }
     }
 
-    pub(in crate::kv) fn effects(&self) -> Option<&Effects> {
-        match self {
-            Mutation::Extension(op) => op.as_effects(),
-            _ => None,
-        }
-    }
-
-    /// See [`WriteOp::selects`].
-    pub(crate) fn selects(&self) -> Option<DbIndex> {
-        match self {
-            Mutation::Extension(op) => op.selects(),
-            _ => None,
-        }
-    }
-
     /// What it waits for, if a plain request for it blocks.
     #[inline]
     pub(crate) fn blocking(&self) -> Option<Arc<dyn Blocking>> {
         match self {
-            Mutation::Extension(op) => op.blocking(),
+            Mutation::Op(op) => op.blocking(),
             _ => None,
         }
     }
 }
 
 impl Read {
+    /// The operation, if it is a `T`.
+    #[inline]
+    pub(crate) fn as_op<T: ReadOp>(&self) -> Option<&T> {
+        match self {
+            Read::Get(op) => (op as &dyn Any).downcast_ref(),
+            Read::Op(op) => (&**op as &dyn Any).downcast_ref(),
+            Read::Barrier => None,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn is<T: ReadOp>(&self) -> bool {
+        self.as_op::<T>().is_some()
+    }
+
     /// What it waits for, if a plain request for it blocks.
     #[inline]
     pub(crate) fn blocking(&self) -> Option<Arc<dyn Blocking>> {
         match self {
-            Read::Base(_) => None,
-            Read::Extension(op) => op.blocking(),
+            Read::Op(op) => op.blocking(),
+            Read::Get(_) | Read::Barrier => None,
         }
     }
 }
@@ -121,23 +145,5 @@ impl From<Mutation> for Statement {
 impl From<Read> for Statement {
     fn from(read: Read) -> Statement {
         Statement::Read(read)
-    }
-}
-
-impl<'a> Db<'a> {
-    /// The database of the step that follows this one.
-    pub(in crate::kv) fn after(self, step: &Mutation) -> Db<'a> {
-        step.selects().map_or(self, |index| self.store().db(index))
-    }
-
-    /// Pairs consecutive writes with the databases that they run in, and omits each `SELECT`.
-    pub(in crate::kv) fn locate<'m>(
-        mut self,
-        writes: impl IntoIterator<Item = &'m Mutation>,
-    ) -> impl Iterator<Item = (Db<'a>, &'m Mutation)> {
-        writes.into_iter().filter_map(move |write| {
-            self = self.after(write);
-            write.selects().is_none().then_some((self, write))
-        })
     }
 }

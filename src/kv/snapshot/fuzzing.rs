@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::restore::{Head, Restore};
 use crate::base::fuzzing::parts;
 use crate::kv::fuzzing::same_from_snapshot;
-use crate::kv::{Command, FeatureLevel, LogEntry};
+use crate::kv::{ExpireDue, FeatureLevel, LogEntry, Write};
 
 /// Restores the parts as chunks, then checks that the state is usable. The head is synthesized, because a fuzzer cannot
 /// guess its hashes.
@@ -49,7 +49,7 @@ fn chunks_at(level: FeatureLevel, data: &[u8]) {
     for (time_ms, entry) in taken {
         store.apply_entry(store.applied() + 1, time_ms, &entry);
     }
-    let expire = Command::ExpireDue { limit: 1000 };
-    store.apply_write(store.applied() + 1, u64::MAX >> 1, &expire.into());
+    let expire = Write::new(ExpireDue { limit: 1000 }.into(), None);
+    store.apply_write(store.applied() + 1, u64::MAX >> 1, &expire);
     same_from_snapshot(&store);
 }

@@ -17,7 +17,7 @@ pub use crate::base::limits::{LEASE_KEYS_MAX, LEASES_MAX};
 use crate::kv::keyspace::key::Key;
 use crate::kv::keyspace::{Lifetime, hash_words};
 use crate::kv::state::timed::{Table, Timed};
-use crate::kv::{Code, Db, DbIndex, Reply, Store, User};
+use crate::kv::{Code, Db, DbIndex, Error, Store, User};
 
 /// The maximum TTL of a lease or a session in milliseconds: a hundred years.
 pub const LIFE_MAX_MS: u64 = 100 * 365 * 24 * 3600 * 1000;
@@ -123,7 +123,7 @@ impl Store {
 
 impl<'a> Db<'a> {
     /// The lifetime of a key attached to this lease, or the error if it cannot be attached.
-    pub(in crate::kv) fn on_lease(self, key: &[u8], id: u64) -> Result<Lifetime, Reply> {
+    pub(in crate::kv) fn on_lease(self, key: &[u8], id: u64) -> Result<Lifetime, Error> {
         let Some((id, _)) = find(&self.store().leases, id) else {
             return Err(no_lease(id));
         };
@@ -139,7 +139,7 @@ impl<'a> Db<'a> {
             let text = format!(
                 "{LEASE_KEYS_MAX} keys hang on lease {id}, the most there may be; nothing was written"
             );
-            return Err(Reply::error(Code::Busy, text));
+            return Err(Error::new(Code::Busy, text));
         }
         Ok(lifetime)
     }
@@ -161,7 +161,7 @@ pub(in crate::kv) fn find(leases: &Leases, id: u64) -> Option<(NonZeroU64, &Leas
     leases.get(&id).map(|lease| (id, lease))
 }
 
-pub(in crate::kv) fn no_lease(id: u64) -> Reply {
+pub(in crate::kv) fn no_lease(id: u64) -> Error {
     let text = format!("there is no lease {id}: it has ended or was never granted; nothing was done");
-    Reply::error(Code::Err, text)
+    Error::new(Code::Err, text)
 }

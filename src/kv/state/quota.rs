@@ -6,7 +6,7 @@
 
 use crate::kv::state::dedup::cached_reply::{ONCE, SEQ};
 use crate::kv::state::timed::{Ledger, Usage};
-use crate::kv::{ANSWERS_MAX_BYTES, Code, LEASES_MAX, Reply, SESSIONS_MAX, Store, User};
+use crate::kv::{ANSWERS_MAX_BYTES, Code, Error, LEASES_MAX, SESSIONS_MAX, Store, User};
 
 /// A bounded resource that all users share.
 #[derive(Clone, Copy, Debug)]
@@ -66,9 +66,9 @@ impl Resource {
     }
 
     /// The `BUSY` error if `user` may not add to what `owner` holds. The two differ for an ownerless session.
-    pub(in crate::kv) fn quota_error(self, ledger: &Ledger, user: &User, owner: &User) -> Option<Reply> {
+    pub(in crate::kv) fn quota_error(self, ledger: &Ledger, user: &User, owner: &User) -> Option<Error> {
         let reached = self.reached_quota(ledger, user, owner)?;
-        Some(Reply::error(
+        Some(Error::new(
             Code::Busy,
             format!("{reached}; nothing was done; {}", self.remedy()),
         ))
@@ -106,6 +106,7 @@ impl Store {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kv::Reply;
     use crate::kv::{Command, Control, FeatureLevel, Write};
 
     fn store() -> Store {

@@ -50,7 +50,7 @@ fn pages_cover_a_prefix_of_binary_keys_once() {
         .map(|byte| vec![b'k', byte])
         .chain([vec![b'j'], vec![b'l']]);
     let pairs = keys.map(|key| (Bytes::from(key), Bytes::new())).collect();
-    apply(&mut store, Mutation::Base(Command::MultiSet { pairs }));
+    apply(&mut store, Mutation::from(Command::MultiSet { pairs }));
     let (mut names, mut next) = (Vec::new(), Some(Vec::new()));
     while let Some(from) = next {
         let page = page(&store, b"k", &from);
@@ -117,6 +117,6 @@ fn an_entry_is_shown_as_its_commands() {
     let transaction = describe(Mutation::parse("GET a; LLEN l; DEL a"));
     assert_eq!(transaction, "MULTI\n  GET a\n  LLEN l\n  DEL a\nEXEC");
     let keys = [&b"a \"b\""[..], b"", b"\xff\n", "é".as_bytes()].map(Bytes::from_static);
-    let delete = Mutation::Base(Command::Delete { keys: keys.into() });
+    let delete = Mutation::from(Command::Delete { keys: keys.into() });
     assert_eq!(describe(delete), r#"DEL "a \"b\"" "" "\xff\n" é"#);
 }

@@ -174,7 +174,7 @@ mod tests {
         let tasks = [
             Task::from(Write::from(Command::RenewLease { id: 1 }).by(&app)),
             Task::from(Write::from(Command::RevokeLease { id: 1 }).by(&app)),
-            Task::Read(Read::Base(Query::Lease(1)), DbIndex::ZERO, app, ReadMode::Quorum),
+            Task::Read(Read::from(Query::Lease(1)), DbIndex::ZERO, app, ReadMode::Quorum),
             Task::SyncTime,
         ];
         let (answers, mut inbox) = tokio::sync::mpsc::unbounded_channel();

@@ -2,7 +2,7 @@
 //! their holders could not renew them.
 
 use super::outage::Outages;
-use crate::kv::{Command, Control, FeatureLevel};
+use crate::kv::{Control, ExpireDue, FeatureLevel, RenewLeases};
 use crate::node::context::Context;
 use crate::raft::{EntryId, Term, Ticks};
 
@@ -79,7 +79,7 @@ impl Expiry {
         let is_done = if cx.store.leases_len() == 0 {
             true
         } else if cx.log_level() < FeatureLevel::V2 {
-            cx.propose(&Command::RenewLeases).is_ok()
+            cx.propose(RenewLeases {}).is_ok()
         } else {
             self.extended_ms = cx.time_ms();
             let extend = Control::ExtendLeases {
@@ -91,7 +91,7 @@ impl Expiry {
         self.extended_in = is_done.then_some(cx.raft.term());
     }
 
-    /// When the leader next proposes [`Command::ExpireDue`].
+    /// When the leader next proposes [`ExpireDue`].
     pub fn deadline(&self, cx: &Context) -> Option<Ticks> {
         if !cx.raft.has_committed_in_term() || !self.has_extended_leases(cx) || self.in_flight.is_some() {
             return None;
@@ -114,7 +114,7 @@ impl Expiry {
         let due_since = cx.store.next_expiry().unwrap_or(u64::MAX);
         let more = EXPIRE_MORE_PER_MS.saturating_mul(cx.time_ms().saturating_sub(due_since));
         let limit = more.saturating_add(EXPIRE_LIMIT).min(EXPIRE_LIMIT_MAX);
-        self.in_flight = cx.propose(&Command::ExpireDue { limit: limit as u32 }).ok();
+        self.in_flight = cx.propose(ExpireDue { limit: limit as u32 }).ok();
         let pause_ms = self.in_flight.map_or(EXPIRE_RETRY_MS, |_| EXPIRE_INTERVAL_MS);
         self.not_before = cx.now.ticks.after(pause_ms);
     }

@@ -5,7 +5,7 @@
 //! Otherwise the cluster is read-only: the leader admits only deletes, moves and changes of expiry, and all nodes write
 //! those to their reserves. A follower may then catch up, but not into the last quarter.
 
-use crate::kv::{Code, Command, Reply, Write};
+use crate::kv::{Code, RenewLease, Reply, Write};
 use crate::node::context::{Context, Host, list};
 use crate::raft::{AppendPolicy, NodeId, Ticks};
 
@@ -155,13 +155,13 @@ impl Space {
         let mutation = write.mutation();
         let adds_nothing =
             || mutation.only_removes() || write.db(&cx.store).is_rearranged_by(mutation, &cx.trials);
-        let is_admitted = match mutation.base() {
+        let is_admitted = match mutation {
             // What is left is kept for elections, and for the deletes that end the shortage and the moves before them.
             _ if !self.is_gone && self.is_reserve_depleted(cx) => {
                 mutation.finds_keys(write.db(&cx.store)) && adds_nothing()
             }
             // The holder of a lock must be able to keep it.
-            Some(Command::RenewLease { .. }) => true,
+            _ if mutation.is::<RenewLease>() => true,
             _ if mutation.only_reads() => true,
             _ => !self.is_gone && adds_nothing(),
         };

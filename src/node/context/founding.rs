@@ -3,7 +3,7 @@
 //! A leader holds back client requests until it has applied the id. The id therefore reaches its disk before the first
 //! write does, and a log without a committed id holds nothing that a client was promised.
 
-use crate::kv::{Command, LogEntry, Store};
+use crate::kv::{Bootstrap, LogEntry, Store};
 use crate::raft::{Index, Payload, Raft, Term};
 use crate::transport::{ClusterId, Restored};
 
@@ -70,9 +70,6 @@ fn first_proposed_id(raft: &Raft) -> Option<ClusterId> {
             return None;
         };
         let (_, entry) = LogEntry::decode(bytes.clone()).ok()?;
-        match entry.command()? {
-            Command::Bootstrap { cluster_id } => Some(cluster_id),
-            _ => None,
-        }
+        Some(entry.write()?.mutation().as_op::<Bootstrap>()?.cluster_id)
     })
 }

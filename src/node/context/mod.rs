@@ -12,7 +12,7 @@ mod peers;
 
 use bytes::Bytes;
 
-use crate::kv::{self, Command, EntryEncoder, OriginTag, Store, TrialBudget, Write};
+use crate::kv::{self, EntryEncoder, Mutation, OriginTag, Store, TrialBudget, Write};
 use crate::raft::{EntryId, Index, NodeId, Payload, ProposeError, Raft, Term, Ticks};
 pub use founding::Founding;
 pub use host::{Host, Now, Received, SnapshotEvent};
@@ -146,8 +146,8 @@ impl Context {
     }
 
     /// Appends a command, stamped with log time so that all nodes apply it with the same, never decreasing time.
-    pub fn propose(&mut self, command: &Command) -> Result<EntryId, ProposeError> {
-        let (time_ms, write) = (self.time_ms(), command.clone().into());
+    pub fn propose(&mut self, command: impl Into<Mutation>) -> Result<EntryId, ProposeError> {
+        let (time_ms, write) = (self.time_ms(), Write::new(command.into(), None));
         self.raft.propose(self.entries.encode_write(time_ms, &write))
     }
 

@@ -1,6 +1,6 @@
 //! The entries that a leader proposes to record the cluster's id, its members and their incarnations.
 
-use crate::kv::Command;
+use crate::kv::Bootstrap;
 use crate::node::context::{Context, Founding, Host};
 use crate::raft::{Change, Term, Ticks};
 
@@ -40,7 +40,7 @@ impl LeaderTasks {
                 return;
             }
             let cluster_id = cx.founding.new_id(term, host.mint_cluster_id());
-            if cx.propose(&Command::Bootstrap { cluster_id }).is_err() {
+            if cx.propose(Bootstrap { cluster_id }).is_err() {
                 return;
             }
             self.named_in = Some(term);

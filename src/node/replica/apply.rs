@@ -4,8 +4,8 @@ use arrayvec::ArrayVec;
 
 use super::{Replica, UnreadableEntry};
 use crate::kv::{
-    self, BulkDeletion, Command, FeatureLevel, LOOKUP_BATCH_SIZE, LogEntry, Mutation, OriginTag, Pace, Reply,
-    Store, Write,
+    self, Bootstrap, BulkDeletion, ExpireDue, FeatureLevel, LOOKUP_BATCH_SIZE, LogEntry, Mutation, OriginTag,
+    Pace, Reply, Store, Write,
 };
 use crate::node::api::Stage;
 use crate::node::context::{Host, Origin, Received};
@@ -247,9 +247,9 @@ impl<C> Replica<C> {
     }
 
     fn on_internal_command(&mut self, entry: &Decoded, host: &mut impl Host<CallId = C>) {
-        match entry.mutation().and_then(Mutation::base) {
-            Some(Command::Bootstrap { .. }) => self.on_cluster_id(host),
-            Some(Command::ExpireDue { .. }) => self.expiry.applied(entry.id),
+        match entry.mutation() {
+            Some(write) if write.is::<Bootstrap>() => self.on_cluster_id(host),
+            Some(write) if write.is::<ExpireDue>() => self.expiry.applied(entry.id),
             _ => {}
         }
     }

@@ -158,7 +158,7 @@ impl<C> Replica<C> {
                 host,
             ),
             Operation::Query(query, mode) => {
-                self.query(ReadKind::Query(kv::Read::Base(query), db), mode, local, in_flight)
+                self.query(ReadKind::Query(query.into(), db), mode, local, in_flight)
             }
             Operation::View(mode) => self.query(ReadKind::View(db), mode, local, in_flight),
             Operation::Feed { prefix, from, mode } => match from {

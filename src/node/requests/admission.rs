@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use crate::base::limits::{NEW_NAMES_MAX_BYTES, RECORDS_MAX_BYTES};
-use crate::kv::{Code, Command, Expansion, Impact, Mutation, Reply, Scope, Write};
+use crate::kv::{Code, Impact, Mutation, Reply, Write};
 use crate::node::context::Context;
 use crate::raft::Index;
 
@@ -97,7 +97,8 @@ impl ReservedMemory {
         let full_at = self.full_at_bytes.map_or(expected, |bytes| bytes.min(expected));
         // Until then, the entries of earlier leaders may still add to the state.
         self.full_at_bytes = cx.has_applied_in_term().then_some(full_at);
-        if carries_all(mutation) {
+        // Writes in flight could shrink what it overwrites, but the limit is then exceeded by at most their bytes.
+        if mutation.carries_all() {
             return mutation.growth(write.db(&cx.store), true) > 0;
         }
         match write.db(&cx.store).impact(mutation, is_next(cx), &cx.trials) {
@@ -170,29 +171,13 @@ pub fn needs_full_followers(cx: &Context) -> bool {
 /// carries is in memory already, and the estimate for a stored result can be many times its real size.
 #[inline]
 fn threatens_resident_limit(cx: &Context, mutation: &Mutation) -> bool {
-    cx.memory.is_scarce()
-        || match mutation {
-            Mutation::Base(command) => matches!(command, Command::SetRange { .. } | Command::Copy { .. }),
-            mutation => {
-                matches!(mutation.scope(), Scope::KeysAcross(..)) || mutation.expansion() != Expansion::None
-            }
-        }
+    cx.memory.is_scarce() || mutation.amplifies()
 }
 
 /// Whether an entry that is proposed now is applied next.
 #[inline]
 fn is_next(cx: &Context) -> bool {
     cx.raft.log().last().index.0 == cx.store.applied()
-}
-
-/// Whether a command carries all that it writes. Writes in flight could shrink or remove what it overwrites, but the
-/// limit is then exceeded by at most the bytes in flight.
-#[inline]
-fn carries_all(mutation: &Mutation) -> bool {
-    matches!(
-        mutation.base(),
-        Some(Command::Set { .. } | Command::MultiSet { .. } | Command::Increment { .. })
-    )
 }
 
 /// The error if this node serves no requests at all.

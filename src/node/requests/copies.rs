@@ -31,7 +31,7 @@ impl CopiesInFlight {
     #[inline]
     pub fn proposed(&mut self, cx: &mut Context, index: Index, write: &Write) {
         // Admission has reserved the exact size of a single `COPY`.
-        if write.mutation().base().is_none() && write.copies(&cx.store) {
+        if !write.mutation().is_base() && write.copies(&cx.store) {
             let bytes = write.mutation().growth(write.db(&cx.store), false);
             self.largest_bytes = self.largest_bytes.max(bytes).max(COPY_MIN_BYTES);
             self.total_bytes = self.total_bytes.saturating_add(self.largest_bytes);

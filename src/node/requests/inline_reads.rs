@@ -2,7 +2,7 @@
 //!
 //! A read that exceeds its small budget gets a view instead of a reply, and its connection runs it on another thread.
 
-use crate::kv::{Budget, Db, Query, Read, Reply, User};
+use crate::kv::{Budget, Db, Read, Reply, User};
 
 /// The work of one read, as [`Budget`] measures it: about 250 lookups.
 const READ_WORK: usize = 256 << 10;
@@ -31,7 +31,7 @@ impl InlineReads {
 
     /// Returns `None` if the read is too large.
     pub(super) fn read(&mut self, db: Db<'_>, read: &Read, user: &User, now_ms: u64) -> Option<Reply> {
-        if matches!(read, Read::Base(Query::MultiGet(keys) | Query::Exists(keys)) if keys.len() > KEYS_MAX) {
+        if read.unmetered_keys() > KEYS_MAX {
             return None;
         }
         let work = if self.work < ITERATION_WORK {

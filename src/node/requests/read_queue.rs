@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::kv::{self, DbIndex, Query, User};
+use crate::kv::{self, DbIndex, User};
 use crate::node::context::Local;
 use crate::raft::{Index, ReadReady, Ticks};
 
@@ -36,8 +36,8 @@ impl Read {
     /// The key whose value is requested.
     pub fn key(&self) -> Option<&Bytes> {
         match &self.kind {
-            ReadKind::Read(kv::Read::Base(Query::Get(key)), DbIndex::ZERO, _)
-            | ReadKind::Query(kv::Read::Base(Query::Get(key)), DbIndex::ZERO) => Some(key),
+            ReadKind::Read(kv::Read::Get(get), DbIndex::ZERO, _)
+            | ReadKind::Query(kv::Read::Get(get), DbIndex::ZERO) => Some(&get.key),
             _ => None,
         }
     }

@@ -16,6 +16,7 @@ use crate::kv::apply::transaction::Exec;
 use crate::kv::codec::fields::{Reader, put_number};
 use crate::kv::codec::{Field, put_tag_and_number};
 use crate::kv::commands::READS;
+use crate::kv::ops::flags::{OpFlags, RETURNS_VALUES};
 use crate::kv::ops::{Feature, Operation};
 use crate::kv::{DbIndex, Malformed, Mutation, Scope, Statement, Watch};
 
@@ -25,7 +26,7 @@ impl Operation for Exec<'_> {
     fn feature(&self) -> Option<Feature> {
         let features = self.steps.iter().filter_map(|step| match step {
             Statement::Write(mutation) => mutation.feature(),
-            Statement::Read(read) => read.with_op(|op| op.feature()),
+            Statement::Read(read) => read.op().feature(),
         });
         features
             .max()
@@ -36,10 +37,14 @@ impl Operation for Exec<'_> {
         Scope::Internal
     }
 
+    fn flags(&self) -> OpFlags {
+        RETURNS_VALUES
+    }
+
     fn size_hint(&self) -> usize {
         let step = |step: &Statement| match step {
             Statement::Write(mutation) => mutation.size_hint() + FIXED_FIELDS_BYTES,
-            Statement::Read(read) => read.with_op(|op| op.size_hint()) + FIXED_FIELDS_BYTES,
+            Statement::Read(read) => read.op().size_hint() + FIXED_FIELDS_BYTES,
         };
         let watched: usize = self.watched.iter().map(|watch| watch.key.len() + 12).sum();
         watched + self.steps.iter().map(step).sum::<usize>()
@@ -67,7 +72,7 @@ impl Operation for Exec<'_> {
                     out.push(WRITE);
                     mutation.encode(out);
                 }
-                Statement::Read(read) => read.with_op(|op| op.encode(out)),
+                Statement::Read(read) => read.op().encode(out),
             }
         }
     }

@@ -5,8 +5,8 @@ use bytes::Bytes;
 use crate::base::limits::WRITTEN_KEYS_MAX;
 use crate::kv::apply::control::level_too_low;
 use crate::kv::commands::scripts::AddScript;
+use crate::kv::ops::Operation;
 use crate::kv::ops::script::Effects;
-use crate::kv::ops::{Context, Operation};
 use crate::kv::state::sha::Sha;
 use crate::kv::{
     Budget, DbIndex, Error, LEASE_KEYS_MAX, Mutation, REMEMBERED_MAX_BYTES, Reply, STEPS_MAX, Select,
@@ -51,7 +51,7 @@ pub(crate) struct Draft<'a> {
     db: DbIndex,
     /// The database that `writes` leave selected.
     logged_db: DbIndex,
-    context: Context<'a>,
+    budget: Budget,
     reads: Budget,
     writes: Vec<Mutation>,
     initial_bytes: u64,
@@ -83,7 +83,7 @@ impl<'a> Draft<'a> {
             request,
             db: request.db,
             logged_db: request.db,
-            context: Context::new(&request.user, false, limit),
+            budget: Budget::for_entry(false, limit),
             reads: Budget::for_reads(limit),
             writes: Vec::new(),
             entry_bytes: 0,
@@ -151,8 +151,12 @@ impl<'a> Draft<'a> {
             self.logged_db = self.db;
         }
         self.charge(&write)?;
-        let reply = write.execute(&mut self.store.db_mut(self.db), &mut self.context);
-        check_budget(&self.context.budget)?;
+        let reply = write.execute(
+            &mut self.store.db_mut(self.db),
+            &mut self.budget,
+            &self.request.user,
+        );
+        check_budget(&self.budget)?;
         // A write that fails is logged too, because it may have removed an expired key.
         self.writes.push(write);
         Ok(reply)
@@ -169,7 +173,7 @@ impl<'a> Draft<'a> {
     fn charge(&mut self, write: &Mutation) -> Result<(), Error> {
         let (revoked, written) = (self.store.revoked_keys(write), write.scope().keys().count());
         let flushed = self.store.flushed_pops(write);
-        self.context.budget.check_slice(revoked + written + flushed)?;
+        self.budget.check_slice(revoked + written + flushed)?;
         self.revoked_keys += revoked;
         self.written_keys += written;
         self.entry_bytes += write.size_hint();

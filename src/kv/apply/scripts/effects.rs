@@ -5,12 +5,14 @@
 
 use crate::kv::apply::encoding::SCRIPT_EFFECTS;
 use crate::kv::apply::encoding::step::write_step;
-use crate::kv::apply::impact::RELEASE_MAX_BYTES;
 use crate::kv::codec::Field;
 use crate::kv::codec::fields::Reader;
 use crate::kv::ops::script::Effects;
-use crate::kv::ops::{Context, Cost, Feature, Operation, WriteOp};
-use crate::kv::{Code, Db, DbMut, FeatureLevel, Malformed, Mutation, Reply, Scope, SizeLimits, decode_reply};
+use crate::kv::ops::{Cost, Feature, Operation, WriteOp};
+use crate::kv::{
+    Budget, Code, Db, DbMut, Error, FeatureLevel, Malformed, Mutation, Reply, Scope, SizeLimits, User,
+    decode_reply,
+};
 
 impl Effects {
     pub(in crate::kv) fn decode(reader: &mut Reader) -> Result<Mutation, Malformed> {
@@ -31,7 +33,7 @@ impl Effects {
 
 impl From<Effects> for Mutation {
     fn from(effects: Effects) -> Mutation {
-        Mutation::Extension(std::sync::Arc::new(effects))
+        Mutation::Op(std::sync::Arc::new(effects))
     }
 }
 
@@ -65,34 +67,20 @@ impl WriteOp for Effects {
         Cost::new(self.growth.max(0) as usize, 0)
     }
 
-    fn execute(&self, db: &mut DbMut<'_>, context: &mut Context<'_>) -> Reply {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, user: &User) -> Result<Reply, Error> {
         // The replies of the writes are not cached, even if the script's is.
-        let inner = &mut Context::new(context.user, false, context.budget.limit());
+        let inner = &mut Budget::for_entry(false, budget.limit());
         for write in &self.writes {
-            write.execute(db, inner);
+            write.execute(db, inner, user);
         }
-        context.budget.include(&inner.budget);
-        self.decoded_reply()
+        budget.include(inner);
+        Ok(self.decoded_reply())
     }
 
     fn validation_error(&self, limits: &SizeLimits) -> Option<Reply> {
         self.writes
             .iter()
             .find_map(|write| write.validation_error(limits))
-    }
-
-    /// The script that releases a lock may also count down or wake a waiter, so the net effect is enough.
-    fn only_removes(&self) -> bool {
-        (self.growth < 0 && self.size_hint() <= RELEASE_MAX_BYTES)
-            || self.writes.iter().all(Mutation::only_removes)
-    }
-
-    fn finds_keys(&self, db: Db<'_>) -> bool {
-        db.locate(&self.writes).any(|(db, write)| write.finds_keys(db))
-    }
-
-    fn as_effects(&self) -> Option<&Effects> {
-        Some(self)
     }
 }
 
@@ -109,7 +97,7 @@ mod tests {
         let effects = Effects {
             fingerprint: 5,
             growth: 3,
-            writes: vec![Mutation::Base(Command::Persist { key: "k".into() })],
+            writes: vec![Mutation::from(Command::Persist { key: "k".into() })],
             reply: encode_reply(&Reply::Integer(1)),
         };
         let entry = LogEntry::Write(Write::new(effects.into(), None));

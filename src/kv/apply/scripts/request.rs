@@ -5,10 +5,11 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use crate::kv::apply::encoding::{EXTENDED_SCRIPT_REQUEST, SCRIPT_REQUEST};
 use crate::kv::codec::Field;
 use crate::kv::codec::fields::Reader;
-use crate::kv::ops::{Context, Cost, Feature, Operation, WriteOp};
+use crate::kv::ops::flags::{ONLY_REMOVES, OpFlags, RETURNS_VALUES};
+use crate::kv::ops::{Feature, Operation};
 use crate::kv::{
-    Code, Db, DbMut, FeatureLevel, Malformed, Mutation, Reply, Reporting, Scope, ScriptAction, ScriptRequest,
-    Sha, Statement, Store, Write,
+    FeatureLevel, Malformed, Mutation, Reporting, Scope, ScriptAction, ScriptRequest, Sha, Statement, Store,
+    Write,
 };
 
 impl ScriptRequest {
@@ -89,6 +90,11 @@ impl Operation for ScriptRequest {
         }
     }
 
+    /// The request passes the checks of memory and disk space. The leader applies them to its effects.
+    fn flags(&self) -> OpFlags {
+        ONLY_REMOVES | RETURNS_VALUES
+    }
+
     fn size_hint(&self) -> usize {
         let lists = self.keys.size_hint() + self.args.size_hint();
         self.id.0.len()
@@ -108,25 +114,6 @@ impl Operation for ScriptRequest {
         self.encode_call(out);
         self.source.encode(out);
         self.grants.encode(out);
-    }
-}
-
-/// The request passes the checks of memory and disk space. The leader applies them to its effects.
-impl WriteOp for ScriptRequest {
-    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
-        Cost::NONE
-    }
-
-    fn execute(&self, _: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
-        Reply::error(Code::Err, "only a leader runs scripts; nothing was done")
-    }
-
-    fn only_removes(&self) -> bool {
-        true
-    }
-
-    fn finds_keys(&self, _: Db<'_>) -> bool {
-        true
     }
 }
 
@@ -154,7 +141,7 @@ impl Mutation {
                 Statement::Write(Mutation::Script(request)) => Some(&**request),
                 _ => None,
             }),
-            Mutation::Base(_) | Mutation::Extension(_) => None,
+            Mutation::Set(_) | Mutation::Op(_) => None,
         }
     }
 
@@ -166,7 +153,7 @@ impl Mutation {
                 Statement::Write(Mutation::Script(request)) => Some(&mut **request),
                 _ => None,
             }),
-            Mutation::Base(_) | Mutation::Extension(_) => None,
+            Mutation::Set(_) | Mutation::Op(_) => None,
         }
     }
 
@@ -192,14 +179,14 @@ impl Mutation {
                     }
                 }
             }
-            Mutation::Base(_) | Mutation::Extension(_) => {}
+            Mutation::Set(_) | Mutation::Op(_) => {}
         }
     }
 
     /// Whether it affects other users' scripts or functions, as `SCRIPT FLUSH` and `FUNCTION LOAD` do.
     #[inline]
     pub(crate) fn administers_scripts(&self) -> bool {
-        self.base().is_none()
+        !matches!(self, Mutation::Set(_))
             && matches!(self.scope(), Scope::Everything)
             && self
                 .feature()
@@ -233,7 +220,7 @@ impl Mutation {
             match step {
                 Statement::Write(Mutation::Script(request)) => request.encode_identity(&mut out),
                 Statement::Write(mutation) => mutation.encode(&mut out),
-                Statement::Read(read) => read.with_op(|op| op.encode(&mut out)),
+                Statement::Read(read) => read.op().encode(&mut out),
             }
         }
         xxh3_64(&out)

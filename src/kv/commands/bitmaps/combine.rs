@@ -123,13 +123,13 @@ fn mark_unique(unique: &mut [u8], seen: &mut [u8], source: Text<'_>) {
     }
 }
 
-impl CollectionWrite for CombineBits {
-    fn growth(&self, db: Db<'_>) -> Cost {
+impl WriteOp for CombineBits {
+    fn cost(&self, db: Db<'_>, _: bool) -> Cost {
         let longest = self.keys.iter().skip(1).map(|key| db.length(key)).max();
         Cost::copy(self.keys.first().map_or(0, Bytes::len), longest.unwrap_or(0))
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let (to, keys) = self
             .keys
             .split_first()

@@ -285,38 +285,38 @@ impl SetBit {
     }
 }
 
-impl CollectionWrite for SetBit {
-    fn growth(&self, db: Db<'_>) -> Cost {
+impl WriteOp for SetBit {
+    fn cost(&self, db: Db<'_>, _: bool) -> Cost {
         edit_cost(db, &self.key, &self.steps())
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         Ok(edit(db, &self.key, &self.steps(), budget)?
             .pop()
             .unwrap_or(Reply::Nil))
     }
 }
 
-impl CollectionWrite for EditFields {
-    fn growth(&self, db: Db<'_>) -> Cost {
+impl WriteOp for EditFields {
+    fn cost(&self, db: Db<'_>, _: bool) -> Cost {
         edit_cost(db, &self.key, &self.steps)
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         self.steps.iter().try_for_each(|_| budget.output(0))?;
         edit(db, &self.key, &self.steps, budget).map(Reply::List)
     }
 }
 
-impl CollectionRead for GetBit {
-    fn run(&self, db: Db<'_>, _: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for GetBit {
+    fn run(&self, db: Db<'_>, _: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let string = Editor::new(string_of(db.get(&self.key))?, 0);
         Ok(Reply::Integer(Integer::bit(self.offset).get(&string)))
     }
 }
 
-impl CollectionRead for GetFields {
-    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for GetFields {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let string = Editor::new(string_of(db.get(&self.key))?, 0);
         let value = |field: &Integer| budget.output(0).map(|()| Reply::Integer(field.get(&string)));
         self.fields

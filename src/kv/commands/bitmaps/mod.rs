@@ -23,9 +23,10 @@ impl<A: Parsed> CommandSpec<A> {
 operations! {
     writes {}
     reads {
-        66 => V3("BITCOUNT") CountBits { key: Bytes, start: i64, end: i64, in_bits: bool } in Scope::Key(key);
+        66 => V3("BITCOUNT") CountBits { key: Bytes, start: i64, end: i64, in_bits: bool }
+            in Scope::Key(key), UNKNOWN_WORK;
         67 => V3("BITPOS") FindBit { key: Bytes, bit: bool, start: i64, end: Option<i64>, in_bits: bool }
-            in Scope::Key(key);
+            in Scope::Key(key), UNKNOWN_WORK;
     }
 }
 
@@ -92,10 +93,8 @@ fn count_ones(bytes: &[u8]) -> usize {
     (of_words.sum::<u32>() + rest.iter().map(|byte| byte.count_ones()).sum::<u32>()) as usize
 }
 
-impl CollectionRead for CountBits {
-    const HAS_UNKNOWN_WORK: bool = true;
-
-    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for CountBits {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let Some(string) = string_of(db.get(&self.key))? else {
             return Ok(Reply::Integer(0));
         };
@@ -134,10 +133,8 @@ impl FindBit {
     }
 }
 
-impl CollectionRead for FindBit {
-    const HAS_UNKNOWN_WORK: bool = true;
-
-    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for FindBit {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let Some(string) = string_of(db.get(&self.key))? else {
             return Ok(Reply::Integer(if self.bit { -1 } else { 0 }));
         };

@@ -2,11 +2,10 @@
 
 use std::sync::LazyLock;
 
-use crate::kv::Budget;
 use crate::kv::commands::prelude::*;
 use crate::kv::types::stream::Stream;
 use crate::kv::types::value::Value;
-use crate::kv::types::{Collection, List, SortedSet, Table};
+use crate::kv::types::{Collection, ELEMENT_BYTES, List, SortedSet, Table};
 
 /// Selects a variant of [`Collection`].
 pub(in crate::kv::commands) trait Family {
@@ -147,4 +146,10 @@ impl DbMut<'_> {
         }
         len
     }
+}
+
+/// The cost of adding elements with these lengths to a key.
+pub(in crate::kv::commands) fn growth(key: &[u8], lengths: impl IntoIterator<Item = usize>) -> Cost {
+    let elements: usize = lengths.into_iter().map(|length| length + ELEMENT_BYTES).sum();
+    Cost::new(key.len() + elements, 0)
 }

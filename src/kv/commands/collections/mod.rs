@@ -7,7 +7,6 @@ pub(super) mod access;
 pub(super) mod algebra;
 pub(super) mod arguments;
 pub(super) mod live;
-pub(super) mod operation;
 pub(super) mod position;
 pub(super) mod prelude;
 pub(super) mod tables;

@@ -2,11 +2,10 @@
 
 pub(in crate::kv::commands) use std::ops::Range;
 
-pub(in crate::kv::commands) use super::access::{Family, Hashes, Lists, Sets, SortedSets};
-pub(in crate::kv::commands) use super::operation::{CollectionRead, CollectionWrite, growth};
+pub(in crate::kv::commands) use super::access::{Family, Hashes, Lists, Sets, SortedSets, growth};
 pub(in crate::kv::commands) use super::position::{End, index_range, to_usize};
 pub(in crate::kv::commands) use crate::kv::commands::prelude::*;
+pub(in crate::kv::commands) use crate::kv::parse_integer;
 pub(in crate::kv::commands) use crate::kv::types::{
     Collection, Entry, List, Score, Scored, SortedSet, Table,
 };
-pub(in crate::kv::commands) use crate::kv::{Budget, parse_integer};

@@ -12,8 +12,9 @@ use crate::kv::FeatureLevel;
 operations! {
     writes {}
     reads {
-        100 => V2("HLEN, SCARD or ZCARD") TableLength { key: Bytes, kind: Kind } in Scope::Key(key);
-        101 => V2("HGET, SISMEMBER or ZSCORE") TableGet { key: Bytes, kind: Kind, name: Bytes } in Scope::Key(key);
+        100 => V2("HLEN, SCARD or ZCARD") TableLength { key: Bytes, kind: Kind } in Scope::Key(key), BOUND_BY_KEYS;
+        101 => V2("HGET, SISMEMBER or ZSCORE") TableGet { key: Bytes, kind: Kind, name: Bytes }
+            in Scope::Key(key), BOUND_BY_KEYS;
         102 => V2("HMGET, SMISMEMBER or ZMSCORE") TableMultiGet { key: Bytes, kind: Kind, names: Vec<Bytes> }
             in Scope::Key(key);
         103 => V2("HSCAN, SSCAN or ZSCAN")
@@ -61,8 +62,8 @@ pub(in crate::kv::commands) fn length<A: Parsed>(args: &Args<'_>, kind: Kind) ->
     })
 }
 
-impl CollectionRead for TableLength {
-    fn run(&self, db: Db<'_>, _: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for TableLength {
+    fn run(&self, db: Db<'_>, _: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         Ok(integer(live::len(self.kind.table(db, &self.key)?, db.time_ms())))
     }
 }
@@ -72,8 +73,8 @@ pub(in crate::kv::commands) fn get<A: Parsed>(args: &Args<'_>, kind: Kind) -> Re
     read(TableGet { key, kind, name })
 }
 
-impl CollectionRead for TableGet {
-    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for TableGet {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         self.kind.reply(
             self.kind.table(db, &self.key)?.get_at(&self.name, db.time_ms()),
             budget,
@@ -86,8 +87,8 @@ pub(in crate::kv::commands) fn multi_get<A: Parsed>(args: &Args<'_>, kind: Kind)
     read(TableMultiGet { key, kind, names })
 }
 
-impl CollectionRead for TableMultiGet {
-    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for TableMultiGet {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let table = self.kind.table(db, &self.key)?;
         budget.lookups(self.names.len())?;
         let replies = self
@@ -136,14 +137,14 @@ pub(in crate::kv::commands) fn scan<A: Parsed>(args: &Args<'_>, kind: Kind) -> R
     }
 }
 
-impl CollectionRead for TableScan {
-    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for TableScan {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         self.step(db, self.kind != Kind::Set, budget)
     }
 }
 
-impl CollectionRead for FieldScan {
-    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for FieldScan {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let scan = TableScan {
             key: self.key.clone(),
             kind: Kind::Hash,
@@ -243,8 +244,8 @@ pub(in crate::kv::commands) fn sample<A: Parsed>(args: &Args<'_>, kind: Kind) ->
     })
 }
 
-impl CollectionRead for TableSample {
-    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for TableSample {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let entries = self.pick(db, budget)?;
         let mut names = entries.iter().map(|(name, _)| *name);
         if self.count.is_none() {

@@ -3,7 +3,7 @@
 //! In a transaction at the base feature level the read is logged as a `GET`, and the connection describes the string.
 
 use crate::kv::commands::prelude::*;
-use crate::kv::{FeatureLevel, ValueType};
+use crate::kv::{FeatureLevel, Get, ValueType};
 
 /// The approximate overhead of a key, and what a collection adds to it. `ONCE` and `SEQ` cache replies, so the numbers
 /// of a released feature level never change.
@@ -59,7 +59,8 @@ impl<A: From<Describe> + 'static> CommandSpec<A> {
 operations! {
     writes {}
     reads {
-        180 => V2("MEMORY or OBJECT") #[derive(Clone)] Describe { key: Bytes, property: Property } in Scope::Key(key);
+        180 => V2("MEMORY or OBJECT") #[derive(Clone)] Describe { key: Bytes, property: Property }
+            in Scope::Key(key), UNMETERED;
     }
 }
 
@@ -136,16 +137,21 @@ impl Describe {
 }
 
 impl ReadOp for Describe {
-    fn execute(&self, db: Db<'_>, _: &User, _: u64) -> Reply {
-        Reply::List(
+    fn run(&self, db: Db<'_>, _: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
+        Ok(Reply::List(
             db.get(&self.key)
                 .map(|record| self.of(record.kind(), record.bytes(), db.store().level()))
                 .into_iter()
                 .collect(),
-        )
+        ))
     }
 
-    fn base_substitute(&self) -> Option<Query> {
-        Some(Query::Get(self.key.clone()))
+    fn substitute(&self) -> Option<Read> {
+        Some(
+            Get {
+                key: self.key.clone(),
+            }
+            .into(),
+        )
     }
 }

@@ -29,37 +29,40 @@ impl<A: Parsed> CommandSpec<A> {
         spec("TTL", 2, READ | FAST, &[Key::Read.at(1)])
             .syntax("key")
             .summary("returns the remaining TTL in seconds; -1 without expiry, -2 if there is no such key")
-            .parser(|args| Ok(time_to_live(args, false))),
+            .parser(|args| time_to_live(args, false)),
         spec("PTTL", 2, READ | FAST, &[Key::Read.at(1)])
             .syntax("key")
             .summary(
                 "returns the remaining TTL in milliseconds; -1 without expiry, -2 if there is no such key",
             )
-            .parser(|args| Ok(time_to_live(args, true))),
+            .parser(|args| time_to_live(args, true)),
         spec("EXPIRETIME", 2, READ | FAST, &[Key::Read.at(1)])
             .syntax("key")
             .summary("returns the expiry in Unix seconds; -1 without expiry, -2 if there is no such key")
-            .parser(|args| Ok(expire_time(args, false))),
+            .parser(|args| expire_time(args, false)),
         spec("PEXPIRETIME", 2, READ | FAST, &[Key::Read.at(1)])
             .syntax("key")
             .summary("returns the expiry in Unix milliseconds; -1 without expiry, -2 if there is no such key")
-            .parser(|args| Ok(expire_time(args, true))),
+            .parser(|args| expire_time(args, true)),
         spec("PERSIST", 2, WRITE | FAST, &[Key::Update.at(1)])
             .syntax("key")
             .summary("removes the key's expiry; returns 1 if it had one, otherwise 0")
-            .parser(|args| Ok(A::write(Command::Persist { key: args.owned(1) }))),
+            .parser(|args| write(Persist { key: args.owned(1) })),
     ];
 }
 
 operations! {
     writes {
-        8 => BASE Expire { key: Bytes, at: Moment, condition: ExpireCondition } in Scope::Key(key);
-        9 => BASE Persist { key: Bytes } in Scope::Key(key);
-        11 => BASE ExpireDue { limit: u32 } in Scope::Internal;
+        8 => BASE("PEXPIRE") Expire { key: Bytes, at: Moment, condition: ExpireCondition }
+            in Scope::Key(key), ONLY_REMOVES | KEEPS_DATA | BOUND_BY_ARGUMENTS;
+        9 => BASE("PERSIST") Persist { key: Bytes } in Scope::Key(key), KEEPS_DATA | BOUND_BY_ARGUMENTS;
+        11 => BASE("# advances time, and removes what has expired") ExpireDue { limit: u32 }
+            in Scope::Internal, ONLY_REMOVES | NO_DEDUP;
     }
     reads {
-        6 => BASE TimeToLive { key: Bytes, milliseconds: bool } in Scope::Key(key);
-        10 => BASE ExpireTime { key: Bytes, milliseconds: bool } in Scope::Key(key);
+        6 => BASE("TTL") TimeToLive { key: Bytes, milliseconds: bool }
+            in Scope::Key(key), UNMETERED | BOUND_BY_ARGUMENTS;
+        10 => BASE("EXPIRETIME") ExpireTime { key: Bytes, milliseconds: bool } in Scope::Key(key), UNMETERED;
     }
 }
 
@@ -68,7 +71,7 @@ fn expire<A: Parsed>(args: &Args<'_>, unit: &[u8]) -> Result<A, Error> {
     let number = args.integer(2)?;
     let at = expiry_moment(args, expiry_unit(unit).and_then(|unit| unit(number)))?;
     let key = args.owned(1);
-    Ok(A::write(Command::Expire { key, at, condition }))
+    write(Expire { key, at, condition })
 }
 
 /// Parses NX, XX, GT and LT. XX with GT equals GT, because GT never holds for a key without expiry.
@@ -97,32 +100,35 @@ fn expire_condition(args: &Args<'_>) -> Result<ExpireCondition, Error> {
     }
 }
 
-impl WriteOp for Expire<'_> {
-    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
-        Cost::NONE
-    }
-
-    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
-        let (key, at, condition) = (self.key, *self.at, self.condition);
+impl WriteOp for Expire {
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
+        let (key, at, condition) = (&self.key, self.at, self.condition);
         let Some(at_ms) = db.read().resolve(at) else {
-            return Reply::error(Code::Err, "invalid expire time in 'expire' command");
+            return Err(err("invalid expire time in 'expire' command"));
         };
         let Some(record) = db.get_for_write(key) else {
-            return Reply::Integer(0);
+            return Ok(Reply::Integer(0));
         };
         if !condition.holds(record.lifetime().expiry.map(NonZeroU64::get), at_ms) {
-            return Reply::Integer(0);
+            return Ok(Reply::Integer(0));
         }
         db.expire_at(key, at_ms);
-        Reply::Integer(1)
+        Ok(Reply::Integer(1))
     }
 
-    fn only_removes(&self) -> bool {
-        true
-    }
-
-    fn finds_keys(&self, _: Db<'_>) -> bool {
-        false
+    fn describe(&self, line: &mut Line) {
+        match self.at {
+            Moment::In(ms) => line.word("PEXPIRE").string(&self.key).word(ms),
+            Moment::At(ms) => line.word("PEXPIREAT").string(&self.key).word(ms),
+        };
+        match self.condition {
+            ExpireCondition::Always => line,
+            ExpireCondition::IfNone => line.word("NX"),
+            ExpireCondition::IfSome => line.word("XX"),
+            ExpireCondition::IfLater => line.word("GT"),
+            ExpireCondition::IfEarlier => line.word("LT"),
+            ExpireCondition::IfSomeAndEarlier => line.word("XX LT"),
+        };
     }
 }
 
@@ -143,40 +149,16 @@ impl ExpireCondition {
 enum_field!(ExpireCondition, "unknown condition";
     0 => Always, 1 => IfNone, 2 => IfSome, 3 => IfLater, 4 => IfEarlier, 5 => IfSomeAndEarlier);
 
-impl WriteOp for Persist<'_> {
-    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
-        Cost::NONE
-    }
-
-    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
-        let key = self.key;
-        let expiring = db
-            .get_for_write(key)
-            .is_some_and(|record| record.lifetime().expiry.is_some());
-        if expiring {
-            db.set_expiry(key, None);
-            db.notify(EventClass::Generic, "persist", key);
-        }
-        Reply::Integer(expiring.into())
-    }
-
-    fn adds_no_data(&self) -> bool {
-        true
-    }
-
-    fn finds_keys(&self, _: Db<'_>) -> bool {
-        false
+impl WriteOp for Persist {
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
+        Ok(Reply::Integer(db.persist(&self.key).into()))
     }
 }
 
-impl WriteOp for ExpireDue<'_> {
-    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
-        Cost::NONE
-    }
-
-    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+impl WriteOp for ExpireDue {
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
         // Each table is visited in order of (deadline, key), so that all nodes stop at the same item.
-        let (store, limit) = (db.store_mut(), *self.limit as usize);
+        let (store, limit) = (db.store_mut(), self.limit as usize);
         let mut count = store.expire_due_keys(limit);
         while count < limit
             && let Some(keys) = store.end_first_due_lease()
@@ -189,36 +171,42 @@ impl WriteOp for ExpireDue<'_> {
         while count < limit && store.tokens.remove_first_due(store.time_ms) {
             count += 1;
         }
-        integer(count)
-    }
-
-    fn only_removes(&self) -> bool {
-        true
+        Ok(integer(count))
     }
 }
 
-fn time_to_live<A: Parsed>(args: &Args<'_>, milliseconds: bool) -> A {
+fn time_to_live<A: Parsed>(args: &Args<'_>, milliseconds: bool) -> Result<A, Error> {
     let key = args.owned(1);
-    A::query(Query::TimeToLive { key, milliseconds })
+    read(TimeToLive { key, milliseconds })
 }
 
-impl ReadOp for TimeToLive<'_> {
-    fn execute(&self, db: Db<'_>, _: &User, now_ms: u64) -> Reply {
+impl ReadOp for TimeToLive {
+    fn run(&self, db: Db<'_>, _: &mut Budget, caller: Caller<'_>) -> Result<Reply, Error> {
         // A key that exists has at least 1 ms left.
-        let remaining = |at_ms: u64| at_ms.saturating_sub(now_ms).max(1);
-        expiry_reply(db.get(self.key), *self.milliseconds, remaining)
+        let remaining = |at_ms: u64| at_ms.saturating_sub(caller.now_ms).max(1);
+        Ok(expiry_reply(db.get(&self.key), self.milliseconds, remaining))
+    }
+
+    fn describe(&self, line: &mut Line) {
+        line.word(if self.milliseconds { "PTTL" } else { "TTL" })
+            .string(&self.key);
     }
 }
 
-fn expire_time<A: Parsed>(args: &Args<'_>, milliseconds: bool) -> A {
+fn expire_time<A: Parsed>(args: &Args<'_>, milliseconds: bool) -> Result<A, Error> {
     let key = args.owned(1);
-    A::query(Query::ExpireTime { key, milliseconds })
+    read(ExpireTime { key, milliseconds })
 }
 
-impl ReadOp for ExpireTime<'_> {
-    fn execute(&self, db: Db<'_>, _: &User, _: u64) -> Reply {
+impl ReadOp for ExpireTime {
+    fn run(&self, db: Db<'_>, _: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let unix_time = |at_ms: u64| db.store().unix_ms(at_ms);
-        expiry_reply(db.get(self.key), *self.milliseconds, unix_time)
+        Ok(expiry_reply(db.get(&self.key), self.milliseconds, unix_time))
+    }
+
+    fn describe(&self, line: &mut Line) {
+        let unit = if self.milliseconds { "P" } else { "" };
+        line.word(format_args!("{unit}EXPIRETIME")).string(&self.key);
     }
 }
 
@@ -303,7 +291,29 @@ fn expiry_moment(args: &Args<'_>, moment: Option<Moment>) -> Result<Moment, Erro
 enum_field!(Moment, "unknown kind of timestamp";
     0 => In(ms), 1 => At(ms));
 
+impl Moment {
+    /// Appends it as an option of `SET`.
+    pub(in crate::kv::commands) fn describe_option(self, line: &mut Line) -> &mut Line {
+        match self {
+            Moment::In(ms) => line.word("PX").word(ms),
+            Moment::At(ms) => line.word("PXAT").word(ms),
+        }
+    }
+}
+
 impl DbMut<'_> {
+    /// Removes the expiry of a key. Returns whether it had one.
+    pub(super) fn persist(&mut self, key: &[u8]) -> bool {
+        let expires = self
+            .get_for_write(key)
+            .is_some_and(|record| record.lifetime().expiry.is_some());
+        if expires {
+            self.set_expiry(key, None);
+            self.notify(EventClass::Generic, "persist", key);
+        }
+        expires
+    }
+
     /// Sets the expiry of an existing key, or deletes the key if that time has passed.
     pub(in crate::kv::commands) fn expire_at(&mut self, key: &[u8], at_ms: u64) {
         let Some(at) = self.read().future_expiry(at_ms) else {

@@ -2,9 +2,10 @@
 
 use crate::base::limits::{PREFIX_KEYS_MAX, PREFIX_KEYS_MAX_BYTES};
 use crate::kv::KEY_MAX_BYTES;
+use crate::kv::commands::generic::metadata::Exists;
 use crate::kv::commands::prelude::*;
 use crate::kv::keyspace::key::Key as StoredKey;
-use crate::kv::ops::Visited;
+use crate::kv::ops::budget::Visited;
 use crate::kv::types::value::Value;
 
 impl<A: Parsed> CommandSpec<A> {
@@ -12,11 +13,11 @@ impl<A: Parsed> CommandSpec<A> {
         spec("RENAME", 3, WRITE, &[Key::Pop.at(1), Key::Overwrite.at(2)])
             .syntax("key newkey")
             .summary("renames the key, overwriting newkey; fails if there is no such key")
-            .parser(|args| Ok(rename(args, false))),
+            .parser(|args| rename(args, false)),
         spec("RENAMENX", 3, WRITE | FAST, &[Key::Pop.at(1), Key::Create.at(2)])
             .syntax("key newkey")
             .summary("renames the key unless newkey exists; returns 1 if it was renamed, otherwise 0")
-            .parser(|args| Ok(rename(args, true))),
+            .parser(|args| rename(args, true)),
         spec(
             "COPY",
             -3,
@@ -51,42 +52,43 @@ impl<A: Parsed> CommandSpec<A> {
         spec("TOUCH", -2, READ | FAST, &[Key::Inspect.rest(1)])
             .syntax("key …")
             .summary("the same as EXISTS, because keys are never evicted")
-            .parser(|args| Ok(A::query(Query::Exists(args.rest(1))))),
+            .parser(|args| read(Exists { keys: args.rest(1) })),
     ];
 }
 
 operations! {
     writes {
-        24 => BASE Rename { from: Bytes, to: Bytes, if_absent: bool } in Scope::TwoKeys(from, to);
-        25 => BASE Copy { from: Bytes, to: Bytes, replace: bool } in Scope::TwoKeys(from, to);
-        36 => V3("MOVE") Move { key: Bytes, db: DbIndex } in Scope::KeysAcross(key, key, *db);
+        24 => BASE("RENAME") Rename { from: Bytes, to: Bytes, if_absent: bool } in Scope::TwoKeys(from, to), MOVES;
+        25 => BASE("COPY") Copy { from: Bytes, to: Bytes, replace: bool } in Scope::TwoKeys(from, to), AMPLIFIES;
+        36 => V3("MOVE") Move { key: Bytes, db: DbIndex } in Scope::KeysAcross(key, key, *db), ADDS_NO_DATA | AMPLIFIES;
         37 => V3("COPY to another database") CopyAcross { from: Bytes, to: Bytes, db: DbIndex, replace: bool }
-            in Scope::KeysAcross(from, to, *db);
-        49 => V2("DELPREFIX") DeletePrefix { prefix: Bytes, limit: Option<u64> } in Scope::Prefix(prefix);
+            in Scope::KeysAcross(from, to, *db), AMPLIFIES;
+        49 => V2("DELPREFIX") DeletePrefix { prefix: Bytes, limit: Option<u64> }
+            in Scope::Prefix(prefix), DELETES_IN_BULK | ONLY_REMOVES | UNMETERED;
     }
     reads {}
 }
 
-fn rename<A: Parsed>(args: &Args<'_>, if_absent: bool) -> A {
-    A::write(Command::Rename {
+fn rename<A: Parsed>(args: &Args<'_>, if_absent: bool) -> Result<A, Error> {
+    write(Rename {
         from: args.owned(1),
         to: args.owned(2),
         if_absent,
     })
 }
 
-impl WriteOp for Rename<'_> {
+impl WriteOp for Rename {
     fn cost(&self, db: Db<'_>, _: bool) -> Cost {
         let growth = self.to.len().saturating_sub(self.from.len());
-        Cost::new(growth, db.length(self.from))
+        Cost::new(growth, db.length(&self.from))
             .with_source(Source::Moved)
-            .with_source_bytes(db.size(self.from))
+            .with_source_bytes(db.size(&self.from))
     }
 
-    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
-        let (from, to, if_absent) = (self.from, self.to, *self.if_absent);
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
+        let (from, to, if_absent) = (&self.from, &self.to, self.if_absent);
         if db.get_for_write(from).is_none() {
-            return Reply::error(Code::Err, "no such key");
+            return Err(err("no such key"));
         }
         // A key that keeps its name is not written.
         let moves = from != to && !(if_absent && db.get_for_write(to).is_some());
@@ -98,19 +100,16 @@ impl WriteOp for Rename<'_> {
             db.notify(EventClass::Generic, "rename_from", from);
             db.notify(EventClass::Generic, "rename_to", to);
         }
-        if if_absent {
+        Ok(if if_absent {
             Reply::Integer(moves.into())
         } else {
             Reply::Ok
-        }
+        })
     }
 
-    fn adds_no_data(&self) -> bool {
-        true
-    }
-
-    fn finds_keys(&self, db: Db<'_>) -> bool {
-        self.from != self.to && db.get(self.from).is_some()
+    fn describe(&self, line: &mut Line) {
+        let name = if self.if_absent { "RENAMENX" } else { "RENAME" };
+        line.word(name).strings([&self.from, &self.to]);
     }
 }
 
@@ -150,102 +149,77 @@ fn copy<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
             replace,
         }),
         None if from == to => Err(same_object()),
-        None => Ok(A::write(Command::Copy { from, to, replace })),
+        None => write(Copy { from, to, replace }),
     }
 }
 
-impl WriteOp for Copy<'_> {
-    fn cost(&self, db: Db<'_>, _: bool) -> Cost {
-        let length = db.get(self.from).map(|record| record.bytes());
-        let growth = length.map_or(0, |length| self.to.len() + length);
-        Cost {
-            growth,
-            processed: db.length(self.from),
-            ..Cost::copy(self.to.len(), length.unwrap_or(0))
-        }
-    }
-
-    fn execute(&self, db: &mut DbMut<'_>, context: &mut Context<'_>) -> Reply {
-        let own = db.read().index();
-        self.copy_to(own, db, context).unwrap_or_else(Reply::Error)
+fn copy_cost(db: Db<'_>, from: &[u8], to: &[u8]) -> Cost {
+    let length = db.get(from).map(|record| record.bytes());
+    Cost {
+        growth: length.map_or(0, |length| to.len() + length),
+        processed: db.length(from),
+        ..Cost::copy(to.len(), length.unwrap_or(0))
     }
 }
 
-impl Copy<'_> {
-    fn copy_to(&self, target: DbIndex, db: &mut DbMut<'_>, context: &Context<'_>) -> Result<Reply, Error> {
-        let (from, to) = (self.from, self.to);
-        db.read().store().check_database(target)?;
-        if from == to && target == db.read().index() {
-            return Err(same_object());
-        }
-        let Some((value, lifetime)) = contents(db, from) else {
-            return Ok(Reply::Integer(0));
-        };
-        let target = &mut db.other(target)?;
-        let copies = *self.replace || target.get_for_write(to).is_none();
-        if copies {
-            context.budget.check_memory(target.read(), to, value.bytes())?;
-            notify_if_replaced(target, to);
-            target.put_value(to, value, Lifetime::until(lifetime.expiry));
-            target.notify(EventClass::Generic, "copy_to", to);
-        }
-        Ok(Reply::Integer(copies.into()))
+fn copy_key(
+    db: &mut DbMut<'_>,
+    from: &Bytes,
+    to: &Bytes,
+    target: DbIndex,
+    replace: bool,
+    budget: &Budget,
+) -> Result<Reply, Error> {
+    db.read().store().check_database(target)?;
+    if from == to && target == db.read().index() {
+        return Err(same_object());
     }
+    let Some((value, lifetime)) = contents(db, from) else {
+        return Ok(Reply::Integer(0));
+    };
+    let target = &mut db.other(target)?;
+    let copies = replace || target.get_for_write(to).is_none();
+    if copies {
+        budget.check_memory(target.read(), to, value.bytes())?;
+        notify_if_replaced(target, to);
+        target.put_value(to, value, Lifetime::until(lifetime.expiry));
+        target.notify(EventClass::Generic, "copy_to", to);
+    }
+    Ok(Reply::Integer(copies.into()))
 }
 
 fn same_object() -> Error {
     err("source and destination objects are the same")
 }
 
-impl CopyAcross {
-    fn copy(&self) -> Copy<'_> {
-        Copy {
-            from: &self.from,
-            to: &self.to,
-            replace: &self.replace,
-        }
+impl WriteOp for Copy {
+    fn cost(&self, db: Db<'_>, _: bool) -> Cost {
+        copy_cost(db, &self.from, &self.to)
+    }
+
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
+        let own = db.read().index();
+        copy_key(db, &self.from, &self.to, own, self.replace, budget)
+    }
+
+    fn describe(&self, line: &mut Line) {
+        self.replace
+            .describe("REPLACE", line.word("COPY").strings([&self.from, &self.to]));
     }
 }
 
 impl WriteOp for CopyAcross {
-    fn cost(&self, db: Db<'_>, is_next: bool) -> Cost {
-        self.copy().cost(db, is_next)
+    fn cost(&self, db: Db<'_>, _: bool) -> Cost {
+        copy_cost(db, &self.from, &self.to)
     }
 
-    fn execute(&self, db: &mut DbMut<'_>, context: &mut Context<'_>) -> Reply {
-        self.copy()
-            .copy_to(self.db, db, context)
-            .unwrap_or_else(Reply::Error)
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
+        copy_key(db, &self.from, &self.to, self.db, self.replace, budget)
     }
 
-    fn base_substitute(&self) -> Option<Command> {
-        (self.db == DbIndex::ZERO).then(|| Command::Copy {
-            from: self.from.clone(),
-            to: self.to.clone(),
-            replace: self.replace,
-        })
-    }
-}
-
-impl Move {
-    fn run(&self, db: &mut DbMut<'_>) -> Result<bool, Error> {
-        let key = &self.key;
-        db.read().store().check_database(self.db)?;
-        if self.db == db.read().index() {
-            return Err(same_object());
-        }
-        let Some((value, lifetime)) = contents(db, key) else {
-            return Ok(false);
-        };
-        let mut target = db.other(self.db)?;
-        if target.get_for_write(key).is_some() {
-            return Ok(false);
-        }
-        target.put_value(key, value, lifetime);
-        db.remove(key);
-        db.notify(EventClass::Generic, "move_from", key);
-        db.other(self.db)?.notify(EventClass::Generic, "move_to", key);
-        Ok(true)
+    fn substitute(&self) -> Option<Mutation> {
+        let (from, to, replace) = (self.from.clone(), self.to.clone(), self.replace);
+        (self.db == DbIndex::ZERO).then(|| Copy { from, to, replace }.into())
     }
 }
 
@@ -256,12 +230,24 @@ impl WriteOp for Move {
             .with_source_bytes(db.size(&self.key))
     }
 
-    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
-        self.run(db).map_or_else(Reply::Error, integer)
-    }
-
-    fn adds_no_data(&self) -> bool {
-        true
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
+        let key = &self.key;
+        db.read().store().check_database(self.db)?;
+        if self.db == db.read().index() {
+            return Err(same_object());
+        }
+        let Some((value, lifetime)) = contents(db, key) else {
+            return Ok(Reply::Integer(0));
+        };
+        let mut target = db.other(self.db)?;
+        if target.get_for_write(key).is_some() {
+            return Ok(Reply::Integer(0));
+        }
+        target.put_value(key, value, lifetime);
+        db.remove(key);
+        db.notify(EventClass::Generic, "move_from", key);
+        db.other(self.db)?.notify(EventClass::Generic, "move_to", key);
+        Ok(Reply::Integer(1))
     }
 }
 
@@ -288,11 +274,12 @@ fn delete_prefix<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
 
 impl WriteOp for DeletePrefix {
     fn cost(&self, _: Db<'_>, _: bool) -> Cost {
-        Cost::NONE
+        // Expired keys do not count towards `LIMIT`.
+        Cost::NONE.with_reach(PREFIX_KEYS_MAX)
     }
 
-    fn execute(&self, db: &mut DbMut<'_>, context: &mut Context<'_>) -> Reply {
-        let visited = &mut context.visited;
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
+        let visited = &mut budget.visited;
         let visited_before = visited.keys;
         let Some(keys) = self.select(db.read(), visited) else {
             db.count_work((visited.keys - visited_before) * VISIT_BYTES);
@@ -300,11 +287,9 @@ impl WriteOp for DeletePrefix {
                 "DELPREFIX exceeds {PREFIX_KEYS_MAX} keys or {} MiB of key names; use LIMIT; nothing was done",
                 PREFIX_KEYS_MAX_BYTES >> 20
             );
-            return Reply::error(Code::Err, text);
+            return Err(err(text));
         };
-        if let Err(error) = context.budget.check_slice(keys.len()) {
-            return Reply::Error(error);
-        }
+        budget.check_slice(keys.len())?;
         for (key, is_live) in &keys {
             if *is_live {
                 db.delete(key.as_slice());
@@ -314,20 +299,7 @@ impl WriteOp for DeletePrefix {
         }
         let count = keys.iter().filter(|(_, is_live)| *is_live).count();
         db.store_mut().note_bulk_deletion("DELPREFIX", count);
-        integer(count)
-    }
-
-    fn deletes_in_bulk(&self) -> bool {
-        true
-    }
-
-    fn only_removes(&self) -> bool {
-        true
-    }
-
-    fn reach(&self) -> u64 {
-        // Expired keys do not count towards `LIMIT`.
-        PREFIX_KEYS_MAX
+        Ok(integer(count))
     }
 
     fn finds_keys(&self, db: Db<'_>) -> bool {

@@ -221,8 +221,8 @@ impl From<ScanStep> for ListKeys {
     }
 }
 
-impl CollectionRead for ListKeys {
-    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for ListKeys {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         budget.spend(MATCH_BYTES * self.pattern.len())?;
         let (glob, mut keys) = (Glob::new(&self.pattern), Vec::new());
         // Matching never backtracks into the literal prefix.
@@ -245,8 +245,8 @@ impl CollectionRead for ListKeys {
     }
 }
 
-impl CollectionRead for PickKey {
-    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for PickKey {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let skipped = budget
             .rng(db.time_ms())
             .below(db.len().clamp(1, CANDIDATES_MAX) as u64);

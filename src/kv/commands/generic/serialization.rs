@@ -3,13 +3,12 @@
 //! A compressed payload can expand to far more than its length, and the limits on memory and on transactions need the
 //! expanded size in O(1). So a payload is measured once, on the node that receives it, and logged with the result.
 
-use crate::kv::commands::collections::operation::CollectionRead;
 use crate::kv::commands::generic::expiry::positive_moment;
 use crate::kv::commands::generic::keys::notify_if_replaced;
 use crate::kv::commands::prelude::*;
 use crate::kv::ops::budget::WorkLimit;
 use crate::kv::rdb::{self, Clock};
-use crate::kv::{Budget, Expansion, Moment};
+use crate::kv::{Expansion, Moment};
 
 /// What the parser may spend on measuring a payload: in all, and per byte, so that a pipeline cannot multiply it.
 const PARSER_WORK: usize = 4 << 20;
@@ -49,15 +48,15 @@ impl<A: Parsed> CommandSpec<A> {
 operations! {
     writes {
         230 => V3("RESTORE") RestoreKey { key: Bytes, expiry: Option<Moment>, replace: bool, payload: Payload }
-            in Scope::Key(key);
+            in Scope::Key(key), when(!matches!(payload, Payload::Invalid(_)), AMPLIFIES);
     }
     reads {
         230 => V3("DUMP") Dump { key: Bytes } in Scope::Key(key);
     }
 }
 
-impl CollectionRead for Dump {
-    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for Dump {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         match db.get(&self.key) {
             Some(record) => rdb::dump(record, Clock::of(db.store()), budget).map(Reply::Value),
             None => Ok(Reply::Nil),
@@ -134,40 +133,7 @@ impl WriteOp for RestoreKey {
         Cost::new(db.put_growth(&self.key, size, is_next), size)
     }
 
-    fn execute(&self, db: &mut DbMut<'_>, context: &mut Context<'_>) -> Reply {
-        let before = context.budget.work_done();
-        let result = self.run(db, &mut context.budget);
-        db.count_work(context.budget.work_done() - before);
-        result.map_or_else(Reply::Error, |()| Reply::Ok)
-    }
-
-    fn expansion(&self) -> Expansion {
-        match self.payload {
-            Payload::Unmeasured(_) => Expansion::Unknown,
-            Payload::Measured((size, _)) => Expansion::Bytes(size),
-            Payload::Invalid(_) => Expansion::None,
-        }
-    }
-
-    fn measured(&self) -> Option<Mutation> {
-        let Payload::Unmeasured(payload) = &self.payload else {
-            return None;
-        };
-        let payload = match Payload::measure(payload, &mut Budget::for_entry(false, WorkLimit::Level3)) {
-            Payload::Unmeasured(_) => Payload::Invalid(TOO_LARGE.into()),
-            payload => payload,
-        };
-        let key = self.key.clone();
-        Some(Mutation::from(RestoreKey {
-            key,
-            payload,
-            ..*self
-        }))
-    }
-}
-
-impl RestoreKey {
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<(), Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let key = &self.key;
         if db.get_for_write(key).is_some() && !self.replace {
             return Err(Error::custom("BUSYKEY Target key name already exists."));
@@ -193,6 +159,32 @@ impl RestoreKey {
                 db.notify(EventClass::Generic, "restore", key);
             }
         }
-        Ok(())
+        Ok(Reply::Ok)
+    }
+}
+
+impl RestoreKey {
+    pub(in crate::kv) fn expansion(&self) -> Expansion {
+        match self.payload {
+            Payload::Unmeasured(_) => Expansion::Unknown,
+            Payload::Measured((size, _)) => Expansion::Bytes(size),
+            Payload::Invalid(_) => Expansion::None,
+        }
+    }
+
+    pub(in crate::kv) fn measured(&self) -> Option<Mutation> {
+        let Payload::Unmeasured(payload) = &self.payload else {
+            return None;
+        };
+        let payload = match Payload::measure(payload, &mut Budget::for_entry(false, WorkLimit::Level3)) {
+            Payload::Unmeasured(_) => Payload::Invalid(TOO_LARGE.into()),
+            payload => payload,
+        };
+        let key = self.key.clone();
+        Some(Mutation::from(RestoreKey {
+            key,
+            payload,
+            ..*self
+        }))
     }
 }

@@ -217,8 +217,8 @@ fn look_up<'a>(
     Ok(value)
 }
 
-impl CollectionRead for Sort {
-    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for Sort {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let results = self.options.evaluate(db, &self.key, budget)?.into_iter();
         results
             .map(|result| budget.value_or_nil(result.as_deref()))
@@ -227,16 +227,16 @@ impl CollectionRead for Sort {
     }
 }
 
-impl CollectionWrite for SortStore {
+impl WriteOp for SortStore {
     /// The values that `GET` finds are estimated to be as long as the elements. `put_result` checks the real size.
-    fn growth(&self, db: Db<'_>) -> Cost {
+    fn cost(&self, db: Db<'_>, _: bool) -> Cost {
         Cost::copy(
             self.to.len(),
             db.size(&self.key).saturating_mul(self.options.gets.len().max(1)),
         )
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         // With a pattern, the scope does not name the destination, so it has not been checked.
         if let Some(error) = Scope::Key(&self.to).key_error(db.read().store().size_limits()) {
             return Ok(error);

@@ -65,33 +65,35 @@ operations! {
     writes {
         150 => V2("LSET") ListSet { key: Bytes, index: i64, element: Bytes } in Scope::Key(key);
         151 => V2("LINSERT") ListInsert { key: Bytes, side: End, pivot: Bytes, element: Bytes } in Scope::Key(key);
-        152 => V2("LREM") ListRemove { key: Bytes, count: i64, element: Bytes } in Scope::Key(key);
-        153 => V2("LTRIM") ListTrim { key: Bytes, start: i64, stop: i64 } in Scope::Key(key);
+        152 => V2("LREM") ListRemove { key: Bytes, count: i64, element: Bytes }
+            in Scope::Key(key), ONLY_REMOVES | BOUND_BY_KEYS;
+        153 => V2("LTRIM") ListTrim { key: Bytes, start: i64, stop: i64 }
+            in Scope::Key(key), ONLY_REMOVES | BOUND_BY_KEYS;
     }
     reads {
-        150 => V2("LLEN") ListLength { key: Bytes } in Scope::Key(key);
+        150 => V2("LLEN") ListLength { key: Bytes } in Scope::Key(key), BOUND_BY_ARGUMENTS;
         151 => V2("LINDEX") ListGet { key: Bytes, index: i64 } in Scope::Key(key);
-        152 => V2("LRANGE") ListRange { key: Bytes, start: i64, stop: i64 } in Scope::Key(key);
+        152 => V2("LRANGE") ListRange { key: Bytes, start: i64, stop: i64 } in Scope::Key(key), BOUND_BY_KEYS;
         153 => V2("LPOS") ListFind { key: Bytes, element: Bytes, rank: i64, count: Option<u64>, max_len: u64 }
             in Scope::Key(key);
     }
 }
 
-impl CollectionRead for ListLength {
-    fn run(&self, db: Db<'_>, _: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for ListLength {
+    fn run(&self, db: Db<'_>, _: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         Ok(integer(db.collection::<Lists>(&self.key)?.len()))
     }
 }
 
-impl CollectionRead for ListGet {
-    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for ListGet {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let list = db.collection::<Lists>(&self.key)?;
         budget.value_or_nil(list.range(index_range(self.index, self.index, list.len())).next())
     }
 }
 
-impl CollectionRead for ListRange {
-    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for ListRange {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let list = db.collection::<Lists>(&self.key)?;
         budget
             .values(list.range(index_range(self.start, self.stop, list.len())))
@@ -162,8 +164,8 @@ fn matches<'a>(
     Ok(indexes)
 }
 
-impl CollectionRead for ListFind {
-    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for ListFind {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let list = db.collection::<Lists>(&self.key)?;
         let elements = indexed(list, self.rank).take(unlimited_if_zero(self.max_len));
         let skip = to_usize(self.rank.unsigned_abs().saturating_sub(1));
@@ -180,12 +182,12 @@ impl CollectionRead for ListFind {
     }
 }
 
-impl CollectionWrite for ListSet {
-    fn growth(&self, _: Db<'_>) -> Cost {
+impl WriteOp for ListSet {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         Cost::new(self.element.len(), 0)
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let list = db.collection::<Lists>(&self.key)?;
         let range = index_range(self.index, self.index, list.len());
         let problem = if list.len() == 0 {
@@ -204,16 +206,12 @@ impl CollectionWrite for ListSet {
     }
 }
 
-impl CollectionWrite for ListInsert {
-    fn growth(&self, _: Db<'_>) -> Cost {
-        growth(&self.key, [self.element.len()])
+impl WriteOp for ListInsert {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
+        growth(&self.key, [self.element.len()]).with_reach(u64::MAX)
     }
 
-    fn reach(&self) -> u64 {
-        u64::MAX
-    }
-
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let list = db.collection::<Lists>(&self.key)?;
         let len = list.len();
         let Some(pivot) = matches(indexed(list, 1), &self.pivot, 1, budget)?.pop() else {
@@ -228,11 +226,9 @@ impl CollectionWrite for ListInsert {
     }
 }
 
-impl CollectionWrite for ListRemove {
-    const ONLY_REMOVES: bool = true;
-
-    fn reach(&self) -> u64 {
-        u64::MAX
+impl WriteOp for ListRemove {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
+        Cost::NONE.with_reach(u64::MAX)
     }
 
     fn reach_in(&self, db: Db<'_>, _: bool) -> Option<u64> {
@@ -242,7 +238,7 @@ impl CollectionWrite for ListRemove {
         Some(db.removal_reach(&self.key, removed + len / VISITS_PER_REMOVAL))
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let list = db.collection::<Lists>(&self.key)?;
         let count = unlimited_if_zero(self.count.unsigned_abs());
         let mut indexes = matches(indexed(list, self.count), &self.element, count, budget)?;
@@ -258,11 +254,9 @@ impl CollectionWrite for ListRemove {
     }
 }
 
-impl CollectionWrite for ListTrim {
-    const ONLY_REMOVES: bool = true;
-
-    fn reach(&self) -> u64 {
-        u64::MAX
+impl WriteOp for ListTrim {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
+        Cost::NONE.with_reach(u64::MAX)
     }
 
     fn reach_in(&self, db: Db<'_>, _: bool) -> Option<u64> {
@@ -270,7 +264,7 @@ impl CollectionWrite for ListTrim {
         Some(db.removal_reach(&self.key, len - index_range(self.start, self.stop, len).len()))
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let list = db.collection::<Lists>(&self.key)?;
         let kept = index_range(self.start, self.stop, list.len());
         if kept.is_empty() {

@@ -55,10 +55,13 @@ impl<A: Parsed> CommandSpec<A> {
 operations! {
     writes {
         140 => V2("LPUSH or RPUSH") ListPush { key: Bytes, end: End, if_present: bool, elements: Vec<Bytes> }
-            in Scope::Key(key);
-        141 => V2("LPOP or RPOP") ListPop { key: Bytes, end: End, count: Option<u64> } in Scope::Key(key);
-        142 => V2("LMPOP") ListMultiPop { keys: Vec<Bytes>, end: End, count: u64 } in Scope::Keys(keys);
-        143 => V2("LMOVE") ListMove { from: Bytes, to: Bytes, from_end: End, to_end: End } in Scope::TwoKeys(from, to);
+            in Scope::Key(key), BOUND_BY_ARGUMENTS;
+        141 => V2("LPOP or RPOP") ListPop { key: Bytes, end: End, count: Option<u64> }
+            in Scope::Key(key), RETURNS_VALUES | ONLY_REMOVES | BOUND_BY_KEYS;
+        142 => V2("LMPOP") ListMultiPop { keys: Vec<Bytes>, end: End, count: u64 }
+            in Scope::Keys(keys), RETURNS_VALUES | ONLY_REMOVES;
+        143 => V2("LMOVE") ListMove { from: Bytes, to: Bytes, from_end: End, to_end: End }
+            in Scope::TwoKeys(from, to), RETURNS_VALUES | MOVES;
     }
     reads {}
 }
@@ -72,12 +75,12 @@ fn push<A: Parsed>(args: &Args<'_>, end: End, if_present: bool) -> Result<A, Err
     })
 }
 
-impl CollectionWrite for ListPush {
-    fn growth(&self, _: Db<'_>) -> Cost {
+impl WriteOp for ListPush {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         growth(&self.key, self.elements.iter().map(Bytes::len))
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let len = db.collection::<Lists>(&self.key)?.len();
         if self.if_present && len == 0 {
             return Ok(Reply::Integer(0));
@@ -139,15 +142,12 @@ fn pop<A: Parsed>(args: &Args<'_>, end: End) -> Result<A, Error> {
     write(ListPop { key, end, count })
 }
 
-impl CollectionWrite for ListPop {
-    const RETURNS_ELEMENTS: bool = true;
-    const ONLY_REMOVES: bool = true;
-
-    fn reach(&self) -> u64 {
-        self.count.unwrap_or(1)
+impl WriteOp for ListPop {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
+        Cost::NONE.with_reach(self.count.unwrap_or(1))
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         match self.count {
             None => Ok(take(db, &self.key, self.end, 1, budget)?
                 .pop()
@@ -172,15 +172,12 @@ impl ListMultiPop {
     }
 }
 
-impl CollectionWrite for ListMultiPop {
-    const RETURNS_ELEMENTS: bool = true;
-    const ONLY_REMOVES: bool = true;
-
-    fn reach(&self) -> u64 {
-        self.count
+impl WriteOp for ListMultiPop {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
+        Cost::NONE.with_reach(self.count)
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let Some(key) = self.keys.iter().find(|key| db.get(key).is_some()) else {
             return Ok(Reply::null_array());
         };
@@ -230,16 +227,14 @@ impl ListMove {
     }
 }
 
-impl CollectionWrite for ListMove {
-    const RETURNS_ELEMENTS: bool = true;
-
-    fn growth(&self, db: Db<'_>) -> Cost {
+impl WriteOp for ListMove {
+    fn cost(&self, db: Db<'_>, _: bool) -> Cost {
         Cost::new(self.to.len(), 0)
             .with_source(Source::Moved)
             .with_source_bytes(db.size(&self.from))
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let list = db.collection::<Lists>(&self.from)?;
         let Some(element) = self.from_end.iterate(list.range(0..list.len())).next() else {
             return Ok(Reply::Nil);
@@ -252,9 +247,5 @@ impl CollectionWrite for ListMove {
         push_all(db, &self.to, self.to_end, std::slice::from_ref(&element));
         discard(db, &self.from, self.from_end, 1);
         Ok(Reply::Value(element))
-    }
-
-    fn moves(&self) -> Option<(&Bytes, &Bytes)> {
-        Some((&self.from, &self.to))
     }
 }

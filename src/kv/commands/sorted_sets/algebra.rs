@@ -139,8 +139,8 @@ fn parse(args: &Args<'_>, operator: Operator, stores: bool) -> Result<SortedComb
     })
 }
 
-impl CollectionRead for SortedCombine {
-    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for SortedCombine {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let mut members = self.formula.evaluate(db, &self.keys, budget)?;
         budget.lookups(members.len())?;
         members.sort_unstable_by_key(|&(member, score)| (score, member));
@@ -156,15 +156,15 @@ fn store<A: Parsed>(args: &Args<'_>, operator: Operator) -> Result<A, Error> {
     write(SortedStore { keys, formula })
 }
 
-impl CollectionWrite for SortedStore {
-    fn growth(&self, db: Db<'_>) -> Cost {
+impl WriteOp for SortedStore {
+    fn cost(&self, db: Db<'_>, _: bool) -> Cost {
         let added_scores = |key: &Bytes| Score::BYTES * db.collection::<Sets>(key).map_or(0, Table::len);
         self.formula
             .operator
             .cost(&self.keys, |key| db.size(key) + added_scores(key))
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let (destination, sources) = split_destination(&self.keys)?;
         let set = build(self.formula.evaluate(db.read(), sources, budget)?, budget)?;
         let event = match self.formula.operator {
@@ -176,8 +176,8 @@ impl CollectionWrite for SortedStore {
     }
 }
 
-impl CollectionRead for SortedCountCommon {
-    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for SortedCountCommon {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         Operands::sets_or_sorted_sets(db, &self.keys)?.count_common(self.limit, budget)
     }
 }

@@ -71,12 +71,15 @@ impl<A: Parsed> CommandSpec<A> {
 operations! {
     writes {
         120 => V2("ZADD") SortedAdd { key: Bytes, only: Conditions, counts_updates: bool, members: Vec<(Bytes, Score)> }
-            in Scope::Key(key);
+            in Scope::Key(key), BOUND_BY_ARGUMENTS;
         121 => V2("ZINCRBY") SortedIncrement { key: Bytes, only: Conditions, member: Bytes, by: Score }
-            in Scope::Key(key);
-        122 => V2("ZREM") SortedRemove { key: Bytes, members: Vec<Bytes> } in Scope::Key(key);
-        123 => V2("ZPOPMIN or ZPOPMAX") SortedPop { key: Bytes, end: End, count: Option<u64> } in Scope::Key(key);
-        124 => V2("ZMPOP") SortedMultiPop { keys: Vec<Bytes>, end: End, count: u64 } in Scope::Keys(keys);
+            in Scope::Key(key), BOUND_BY_ARGUMENTS;
+        122 => V2("ZREM") SortedRemove { key: Bytes, members: Vec<Bytes> }
+            in Scope::Key(key), ONLY_REMOVES | BOUND_BY_ARGUMENTS;
+        123 => V2("ZPOPMIN or ZPOPMAX") SortedPop { key: Bytes, end: End, count: Option<u64> }
+            in Scope::Key(key), RETURNS_VALUES | ONLY_REMOVES;
+        124 => V2("ZMPOP") SortedMultiPop { keys: Vec<Bytes>, end: End, count: u64 }
+            in Scope::Keys(keys), RETURNS_VALUES | ONLY_REMOVES;
     }
     reads {
         120 => V2("ZRANK") SortedRank { key: Bytes, member: Bytes, end: End } in Scope::Key(key);
@@ -163,15 +166,15 @@ fn pay(member: &[u8], budget: &mut Budget) -> Result<(), Error> {
     budget.lookup(member)
 }
 
-impl CollectionWrite for SortedAdd {
-    fn growth(&self, _: Db<'_>) -> Cost {
+impl WriteOp for SortedAdd {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         growth(
             &self.key,
             self.members.iter().map(|(member, _)| member.len() + Score::BYTES),
         )
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         db.collection::<SortedSets>(&self.key)?;
         self.members
             .iter()
@@ -208,12 +211,12 @@ impl CollectionWrite for SortedAdd {
     }
 }
 
-impl CollectionWrite for SortedIncrement {
-    fn growth(&self, _: Db<'_>) -> Cost {
+impl WriteOp for SortedIncrement {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         growth(&self.key, [self.member.len() + Score::BYTES])
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let old = db.collection::<SortedSets>(&self.key)?.score(&self.member);
         let score = match Score::new(old.unwrap_or_default().get() + self.by.get()) {
             None if !self.only.absent => return Err(err("resulting score is not a number (NaN)")),
@@ -229,10 +232,8 @@ impl CollectionWrite for SortedIncrement {
     }
 }
 
-impl CollectionWrite for SortedRemove {
-    const ONLY_REMOVES: bool = true;
-
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl WriteOp for SortedRemove {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         db.collection::<SortedSets>(&self.key)?;
         self.members.iter().try_for_each(|member| pay(member, budget))?;
         let remove = |set: &mut SortedSet| self.members.iter().filter(|member| set.remove(member)).count();
@@ -266,15 +267,12 @@ fn take(
     Ok(members)
 }
 
-impl CollectionWrite for SortedPop {
-    const RETURNS_ELEMENTS: bool = true;
-    const ONLY_REMOVES: bool = true;
-
-    fn reach(&self) -> u64 {
-        self.count.unwrap_or(1)
+impl WriteOp for SortedPop {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
+        Cost::NONE.with_reach(self.count.unwrap_or(1))
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let members = take(db, &self.key, self.end, self.count.unwrap_or(1), budget)?;
         Ok(match self.count {
             Some(_) => Reply::pairs(members),
@@ -301,15 +299,12 @@ impl SortedMultiPop {
     }
 }
 
-impl CollectionWrite for SortedMultiPop {
-    const RETURNS_ELEMENTS: bool = true;
-    const ONLY_REMOVES: bool = true;
-
-    fn reach(&self) -> u64 {
-        self.count
+impl WriteOp for SortedMultiPop {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
+        Cost::NONE.with_reach(self.count)
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let Some(key) = self.keys.iter().find(|key| db.get(key).is_some()) else {
             return Ok(Reply::null_array());
         };
@@ -339,15 +334,15 @@ fn locate(db: Db<'_>, key: &[u8], member: &[u8], end: End) -> Result<Option<(usi
     }))
 }
 
-impl CollectionRead for SortedRank {
-    fn run(&self, db: Db<'_>, _: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for SortedRank {
+    fn run(&self, db: Db<'_>, _: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let found = locate(db, &self.key, &self.member, self.end)?;
         Ok(found.map_or(Reply::Nil, |(rank, _)| integer(rank)))
     }
 }
 
-impl CollectionRead for SortedRankWithScore {
-    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for SortedRankWithScore {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         Ok(match locate(db, &self.key, &self.member, self.end)? {
             Some((rank, score)) => Reply::List(vec![integer(rank), budget.score(score)?]),
             None => Reply::null_array(),

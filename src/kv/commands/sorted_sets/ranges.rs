@@ -71,10 +71,11 @@ operations! {
         130 => V2("ZRANGESTORE") SortedRangeStore { to: Bytes, key: Bytes, selection: Selection }
             in Scope::TwoKeys(to, key);
         131 => V2("ZREMRANGEBYRANK, ZREMRANGEBYSCORE or ZREMRANGEBYLEX")
-            SortedRemoveRange { key: Bytes, interval: Interval } in Scope::Key(key);
+            SortedRemoveRange { key: Bytes, interval: Interval } in Scope::Key(key), ONLY_REMOVES | BOUND_BY_KEYS;
     }
     reads {
-        130 => V2("ZRANGE") SortedRange { key: Bytes, selection: Selection, with_scores: bool } in Scope::Key(key);
+        130 => V2("ZRANGE") SortedRange { key: Bytes, selection: Selection, with_scores: bool }
+            in Scope::Key(key), BOUND_BY_KEYS;
         131 => V2("ZCOUNT or ZLEXCOUNT") SortedCount { key: Bytes, interval: Interval } in Scope::Key(key);
     }
 }
@@ -159,19 +160,19 @@ fn parse(args: &Args<'_>, stores: bool, fixed: Option<(By, End)>) -> Result<Sort
     })
 }
 
-impl CollectionRead for SortedRange {
-    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for SortedRange {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let set = db.collection::<SortedSets>(&self.key)?;
         members_reply(self.selection.members(set, budget)?, self.with_scores, budget)
     }
 }
 
-impl CollectionWrite for SortedRangeStore {
-    fn growth(&self, db: Db<'_>) -> Cost {
+impl WriteOp for SortedRangeStore {
+    fn cost(&self, db: Db<'_>, _: bool) -> Cost {
         Cost::copy(self.to.len(), db.size(&self.key))
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let set = build(
             self.selection
                 .members(db.collection::<SortedSets>(&self.key)?, budget)?,
@@ -186,8 +187,8 @@ fn count<A: Parsed>(args: &Args<'_>, by: By) -> Result<A, Error> {
     read(SortedCount { key, interval })
 }
 
-impl CollectionRead for SortedCount {
-    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for SortedCount {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let set = db.collection::<SortedSets>(&self.key)?;
         Ok(integer(self.interval.ranks(set, End::Front, budget)?.len()))
     }
@@ -198,11 +199,9 @@ fn remove<A: Parsed>(args: &Args<'_>, by: By) -> Result<A, Error> {
     write(SortedRemoveRange { key, interval })
 }
 
-impl CollectionWrite for SortedRemoveRange {
-    const ONLY_REMOVES: bool = true;
-
-    fn reach(&self) -> u64 {
-        u64::MAX
+impl WriteOp for SortedRemoveRange {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
+        Cost::NONE.with_reach(u64::MAX)
     }
 
     fn reach_in(&self, db: Db<'_>, is_first: bool) -> Option<u64> {
@@ -218,7 +217,7 @@ impl CollectionWrite for SortedRemoveRange {
         Some(db.removal_reach(&self.key, ranks.len()))
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let ranks = self
             .interval
             .ranks(db.collection::<SortedSets>(&self.key)?, End::Front, budget)?;

@@ -25,10 +25,10 @@ operations! {
         202 => V3("XCLAIM") Claim {
             key: Bytes, claimant: Claimant, ids: Vec<StreamId>, time: ClaimTime, count: Option<u64>, is_forced: bool,
             last_id: StreamId
-        } in Scope::Key(key);
+        } in Scope::Key(key), KEEPS_DATA | RETURNS_VALUES | when(*is_forced, ADDS_RECORDS);
         203 => V3("XAUTOCLAIM") AutoClaim {
             key: Bytes, claimant: Claimant, first: StreamId, count: u64
-        } in Scope::Key(key);
+        } in Scope::Key(key), RETURNS_VALUES | KEEPS_DATA;
     }
     reads {}
 }
@@ -172,28 +172,14 @@ fn auto_claim<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
     write(op)
 }
 
-impl CollectionWrite for Claim {
-    const RETURNS_ELEMENTS: bool = true;
-    const DELIVERS: bool = true;
-
-    fn growth(&self, db: Db<'_>) -> Cost {
+impl WriteOp for Claim {
+    fn cost(&self, db: Db<'_>, _: bool) -> Cost {
         let created = if self.is_forced { self.ids.len() } else { 0 };
-        Cost::new(self.claimant.growth(db, &self.key) + created * DELIVERY_BYTES, 0)
+        Cost::names(self.claimant.growth(db, &self.key), created * DELIVERY_BYTES)
+            .with_reach(self.ids.len() as u64)
     }
 
-    fn name_bytes(&self, db: Db<'_>) -> usize {
-        self.claimant.growth(db, &self.key)
-    }
-
-    fn adds_records(&self) -> bool {
-        self.is_forced
-    }
-
-    fn reach(&self) -> u64 {
-        self.ids.len() as u64
-    }
-
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let (claimant, read, mut claimed) = (&self.claimant, db.read(), Vec::new());
         let (stream, _, mut group) = claimant.begin(read, &self.key)?;
         budget.lookups(4 + 3 * self.ids.len())?;
@@ -217,20 +203,10 @@ impl CollectionWrite for Claim {
     }
 }
 
-impl CollectionWrite for AutoClaim {
-    const RETURNS_ELEMENTS: bool = true;
-    const DELIVERS: bool = true;
-
-    fn growth(&self, db: Db<'_>) -> Cost {
-        Cost::new(self.claimant.growth(db, &self.key), 0)
-    }
-
-    fn name_bytes(&self, db: Db<'_>) -> usize {
-        self.claimant.growth(db, &self.key)
-    }
-
-    fn reach(&self) -> u64 {
-        self.count.saturating_mul(ATTEMPTS_FACTOR)
+impl WriteOp for AutoClaim {
+    fn cost(&self, db: Db<'_>, _: bool) -> Cost {
+        Cost::names(self.claimant.growth(db, &self.key), 0)
+            .with_reach(self.count.saturating_mul(ATTEMPTS_FACTOR))
     }
 
     fn reach_in(&self, db: Db<'_>, is_first: bool) -> Option<u64> {
@@ -238,7 +214,7 @@ impl CollectionWrite for AutoClaim {
         is_first.then(|| found.map_or(0, |(_, group)| group.pending_len() as u64))
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let (claimant, read) = (&self.claimant, db.read());
         let (stream, old, mut group) = claimant.begin(read, &self.key)?;
         budget.lookups(4)?;
@@ -248,7 +224,7 @@ impl CollectionWrite for AutoClaim {
             let takes_entry = entry.filter(|_| claimant.may_take(delivery, read.time_ms()));
             let fields = takes_entry.filter(|_| !claimant.wants_only_ids);
             let is_full = returned == self.count || returned > 0 && !has_capacity(fields, &[], budget);
-            if is_full || attempt == CollectionWrite::reach(self) {
+            if is_full || attempt == self.count.saturating_mul(ATTEMPTS_FACTOR) {
                 cursor = id;
                 break;
             }

@@ -32,11 +32,12 @@ impl<A: Parsed> CommandSpec<A> {
 
 operations! {
     writes {
-        193 => V3("XACK") StreamAcknowledge { key: Bytes, group: Bytes, ids: Vec<StreamId> } in Scope::Key(key);
-        194 => V3("XDEL") StreamDelete { key: Bytes, ids: Vec<StreamId> } in Scope::Key(key);
+        193 => V3("XACK") StreamAcknowledge { key: Bytes, group: Bytes, ids: Vec<StreamId> }
+            in Scope::Key(key), ONLY_REMOVES;
+        194 => V3("XDEL") StreamDelete { key: Bytes, ids: Vec<StreamId> } in Scope::Key(key), ONLY_REMOVES;
         195 => V3("XDELEX or XACKDEL") StreamDeleteEach {
             key: Bytes, group: Option<Bytes>, references: References, ids: Vec<StreamId>
-        } in Scope::Key(key);
+        } in Scope::Key(key), ONLY_REMOVES | RETURNS_VALUES;
     }
     reads {}
 }
@@ -70,10 +71,8 @@ fn delete_each<A: Parsed>(args: &Args<'_>, group: Option<Bytes>) -> Result<A, Er
     })
 }
 
-impl CollectionWrite for StreamAcknowledge {
-    const ONLY_REMOVES: bool = true;
-
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl WriteOp for StreamAcknowledge {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         if db.read().group(&self.key, &self.group)?.is_none() {
             return Ok(integer(0));
         }
@@ -85,10 +84,8 @@ impl CollectionWrite for StreamAcknowledge {
     }
 }
 
-impl CollectionWrite for StreamDelete {
-    const ONLY_REMOVES: bool = true;
-
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl WriteOp for StreamDelete {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         if db.read().stream(&self.key)?.is_none() {
             return Ok(integer(0));
         }
@@ -128,15 +125,12 @@ impl StreamDeleteEach {
     }
 }
 
-impl CollectionWrite for StreamDeleteEach {
-    const ONLY_REMOVES: bool = true;
-    const RETURNS_ELEMENTS: bool = true;
-
-    fn reach(&self) -> u64 {
-        match self.references {
+impl WriteOp for StreamDeleteEach {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
+        Cost::NONE.with_reach(match self.references {
             References::Keep => 0,
             References::Delete | References::Respect => u64::MAX,
-        }
+        })
     }
 
     fn reach_in(&self, db: Db<'_>, _: bool) -> Option<u64> {
@@ -144,7 +138,7 @@ impl CollectionWrite for StreamDeleteEach {
         Some(stream.map_or(0, |stream| self.searches(stream) as u64))
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let stream = db.read().stream(&self.key)?;
         self.ids.iter().try_for_each(|_| budget.output(0))?;
         let Some(stream) = stream else {

@@ -24,7 +24,8 @@ operations! {
         196 => V3("XREADGROUP") #[derive(Clone)] GroupRead {
             keys: Vec<Bytes>, starts: Vec<Option<StreamId>>, group: Bytes, consumer: Bytes, count: u64,
             skips_pending: bool, timeout_ms: Option<u64>
-        } in Scope::Keys(keys);
+        } in Scope::Keys(keys),
+            KEEPS_DATA | RETURNS_VALUES | when(!skips_pending && starts.contains(&None), ADDS_RECORDS);
     }
     reads {}
 }
@@ -182,30 +183,16 @@ impl GroupRead {
     }
 }
 
-impl CollectionWrite for GroupRead {
-    const RETURNS_ELEMENTS: bool = true;
-    const DELIVERS: bool = true;
-
-    fn growth(&self, db: Db<'_>) -> Cost {
-        let pending = match CollectionWrite::adds_records(self) {
+impl WriteOp for GroupRead {
+    fn cost(&self, db: Db<'_>, _: bool) -> Cost {
+        let pending = match self.has(ADDS_RECORDS) {
             // At least one, because earlier writes may bring entries, and a write without growth is not checked.
             true => DELIVERY_BYTES * self.deliveries(db, false).max(1) as usize,
             false => 0,
         };
-        Cost::new(CollectionWrite::name_bytes(self, db) + pending, 0)
-    }
-
-    fn adds_records(&self) -> bool {
-        !self.skips_pending && self.starts.contains(&None)
-    }
-
-    fn name_bytes(&self, db: Db<'_>) -> usize {
         let growth = |key: &Bytes| db.consumer_growth(key, &self.group, &self.consumer);
-        self.keys.iter().map(growth).sum()
-    }
-
-    fn reach(&self) -> u64 {
-        self.count.saturating_mul(self.keys.len() as u64)
+        let reach = self.count.saturating_mul(self.keys.len() as u64);
+        Cost::names(self.keys.iter().map(growth).sum(), pending).with_reach(reach)
     }
 
     fn reach_in(&self, db: Db<'_>, is_first: bool) -> Option<u64> {
@@ -219,7 +206,7 @@ impl CollectionWrite for GroupRead {
         Some(Arc::new(self.clone()))
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         check_name(&self.consumer)?;
         let is_level_4 = db.read().store().level() >= FeatureLevel::V4;
         if is_level_4 && self.consumer == RETURNED {

@@ -29,8 +29,8 @@ operations! {
     writes {
         190 => V3("XADD") StreamAdd {
             key: Bytes, id: NewId, fields: Vec<(Bytes, Bytes)>, creates_stream: bool, trim: Option<Trim>
-        } in Scope::Key(key);
-        191 => V3("XTRIM") StreamTrim { key: Bytes, trim: Trim } in Scope::Key(key);
+        } in Scope::Key(key), BOUND_BY_KEYS;
+        191 => V3("XTRIM") StreamTrim { key: Bytes, trim: Trim } in Scope::Key(key), ONLY_REMOVES;
         192 => V3("XSETID") StreamSetId {
             key: Bytes, last_id: StreamId, entries_added: Option<u64>, max_deleted_id: StreamId
         } in Scope::Key(key);
@@ -152,20 +152,17 @@ fn trim_reach(db: Db<'_>, key: &[u8], trim: &Trim, added: usize) -> Option<u64> 
     stream.map_or(Some(0), |stream| stream.trim_reach(trim, added))
 }
 
-impl CollectionWrite for StreamAdd {
-    fn growth(&self, _: Db<'_>) -> Cost {
+impl WriteOp for StreamAdd {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         Cost::new(self.key.len() + STREAM_BYTES + Stream::growth(&self.fields), 0)
-    }
-
-    fn reach(&self) -> u64 {
-        self.trim.map_or(0, |_| u64::MAX)
+            .with_reach(self.trim.map_or(0, |_| u64::MAX))
     }
 
     fn reach_in(&self, db: Db<'_>, _: bool) -> Option<u64> {
         trim_reach(db, &self.key, self.trim.as_ref()?, 1)
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let read = db.read();
         let last_id = match read.stream(&self.key)? {
             Some(stream) => stream.counters().last_id,
@@ -210,18 +207,16 @@ impl CollectionWrite for StreamAdd {
     }
 }
 
-impl CollectionWrite for StreamTrim {
-    const ONLY_REMOVES: bool = true;
-
-    fn reach(&self) -> u64 {
-        u64::MAX
+impl WriteOp for StreamTrim {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
+        Cost::NONE.with_reach(u64::MAX)
     }
 
     fn reach_in(&self, db: Db<'_>, _: bool) -> Option<u64> {
         trim_reach(db, &self.key, &self.trim, 0)
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let (mut removed, node_entries) = (0, db.read().store().stream_node_entries());
         if db.read().stream(&self.key)?.is_some() {
             budget.trim(|budget| {
@@ -235,12 +230,12 @@ impl CollectionWrite for StreamTrim {
     }
 }
 
-impl CollectionWrite for StreamSetId {
-    fn growth(&self, _: Db<'_>) -> Cost {
+impl WriteOp for StreamSetId {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         Cost::NONE
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let stream = db.read().stream(&self.key)?.ok_or_else(no_key)?;
         budget.lookups(1)?;
         let old = stream.counters();
@@ -276,13 +271,12 @@ impl WriteOp for SetNodeEntries {
         Cost::NONE
     }
 
-    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
         match db.store_mut().set_stream_node_entries(self.count) {
-            true => Reply::Ok,
-            false => err(format!(
+            true => Ok(Reply::Ok),
+            false => Err(err(format!(
                 "stream-node-max-entries must be between 1 and {NODE_MAX_ENTRIES}"
-            ))
-            .into(),
+            ))),
         }
     }
 }

@@ -55,9 +55,10 @@ operations! {
         198 => V3("XGROUP") GroupSetId {
             key: Bytes, group: Bytes, last_id: Option<StreamId>, entries_read: Option<u64>
         } in Scope::Key(key);
-        199 => V3("XGROUP") GroupDestroy { key: Bytes, group: Bytes } in Scope::Key(key);
+        199 => V3("XGROUP") GroupDestroy { key: Bytes, group: Bytes } in Scope::Key(key), ONLY_REMOVES;
         200 => V3("XGROUP") ConsumerCreate { key: Bytes, group: Bytes, consumer: Bytes } in Scope::Key(key);
-        201 => V3("XGROUP") ConsumerDelete { key: Bytes, group: Bytes, consumer: Bytes } in Scope::Key(key);
+        201 => V3("XGROUP") ConsumerDelete { key: Bytes, group: Bytes, consumer: Bytes }
+            in Scope::Key(key), ONLY_REMOVES;
     }
     reads {}
 }
@@ -124,12 +125,12 @@ fn edit(db: &mut DbMut<'_>, key: &[u8], group: &[u8], event: &'static str, edit:
     });
 }
 
-impl CollectionWrite for GroupCreate {
-    fn growth(&self, _: Db<'_>) -> Cost {
+impl WriteOp for GroupCreate {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         Cost::new(self.key.len() + STREAM_BYTES + GROUP_BYTES + self.group.len(), 0)
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         match db.read().stream(&self.key)? {
             None if !self.creates_stream => return Err(no_stream()),
             Some(stream) if stream.group(&self.group).is_some() => {
@@ -148,12 +149,12 @@ impl CollectionWrite for GroupCreate {
     }
 }
 
-impl CollectionWrite for GroupSetId {
-    fn growth(&self, _: Db<'_>) -> Cost {
+impl WriteOp for GroupSetId {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         Cost::NONE
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         find(db.read(), &self.key, &self.group)?;
         budget.lookup(&self.group)?;
         let end = db.collection::<Streams>(&self.key)?.counters().last_id;
@@ -164,14 +165,12 @@ impl CollectionWrite for GroupSetId {
     }
 }
 
-impl CollectionWrite for GroupDestroy {
-    const ONLY_REMOVES: bool = true;
-
-    fn reach(&self) -> u64 {
-        u64::MAX
+impl WriteOp for GroupDestroy {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
+        Cost::NONE.with_reach(u64::MAX)
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let stream = db.read().stream(&self.key)?.ok_or_else(no_stream)?;
         let Some(elements) = stream.group(&self.group).map(Group::elements) else {
             return Ok(integer(0));
@@ -188,12 +187,12 @@ impl CollectionWrite for GroupDestroy {
     }
 }
 
-impl CollectionWrite for ConsumerCreate {
-    fn growth(&self, _: Db<'_>) -> Cost {
+impl WriteOp for ConsumerCreate {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         Cost::new(CONSUMER_BYTES + self.consumer.len(), 0)
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         if find(db.read(), &self.key, &self.group)?
             .consumer(&self.consumer)
             .is_some()
@@ -210,14 +209,12 @@ impl CollectionWrite for ConsumerCreate {
     }
 }
 
-impl CollectionWrite for ConsumerDelete {
-    const ONLY_REMOVES: bool = true;
-
-    fn reach(&self) -> u64 {
-        u64::MAX
+impl WriteOp for ConsumerDelete {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
+        Cost::NONE.with_reach(u64::MAX)
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let group = find(db.read(), &self.key, &self.group)?;
         let Some(pending) = group.consumer(&self.consumer).map(Consumer::pending_len) else {
             return Ok(integer(0));

@@ -142,8 +142,8 @@ impl Details<'_> {
     }
 }
 
-impl CollectionRead for StreamInfo {
-    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for StreamInfo {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let stream = db.stream(&self.key)?.ok_or_else(no_key)?;
         let counters = stream.counters();
         let mut fields = vec![
@@ -179,8 +179,8 @@ impl CollectionRead for StreamInfo {
     }
 }
 
-impl CollectionRead for GroupsInfo {
-    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for GroupsInfo {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let stream = db.stream(&self.key)?.ok_or_else(no_key)?;
         list(stream.groups(), |(name, group)| {
             let mut fields = vec![
@@ -194,15 +194,11 @@ impl CollectionRead for GroupsInfo {
     }
 }
 
-impl CollectionRead for ConsumersInfo {
-    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
-        self.run_at(db, db.time_ms(), budget)
-    }
-
-    fn run_at(&self, db: Db<'_>, now_ms: u64, budget: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for ConsumersInfo {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, caller: Caller<'_>) -> Result<Reply, Error> {
         let group = db.stream(&self.key)?.ok_or_else(no_key)?.group(&self.group);
         let group = group.ok_or_else(|| no_group_in_stream(&self.key, &self.group))?;
-        let since = |time_ms| integer(now_ms.saturating_sub(time_ms));
+        let since = |time_ms| integer(caller.now_ms.saturating_sub(time_ms));
         list(group.consumers(), |(name, consumer)| {
             let fields = vec![
                 ("name", budget.value(name)?),

@@ -53,8 +53,8 @@ fn find<'a>(db: Db<'a>, key: &[u8], group: &[u8]) -> Result<&'a Group, Error> {
     Ok(db.group(key, group)?.ok_or_else(|| no_group(key, group, ""))?.1)
 }
 
-impl CollectionRead for PendingSummary {
-    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for PendingSummary {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let group = find(db, &self.key, &self.group)?;
         let ids = || group.pending(StreamId::ZERO..=StreamId::MAX).map(|(id, _)| id);
         let (Some(first), Some(last)) = (ids().next(), ids().next_back()) else {
@@ -111,16 +111,12 @@ impl PendingRange {
     }
 }
 
-impl CollectionRead for PendingRange {
-    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
-        self.run_at(db, db.time_ms(), budget)
-    }
-
-    fn run_at(&self, db: Db<'_>, now_ms: u64, budget: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for PendingRange {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, caller: Caller<'_>) -> Result<Reply, Error> {
         let (group, ids) = (find(db, &self.key, &self.group)?, self.first..=self.last);
         match self.consumer.as_ref().map(|name| group.consumer(name)) {
-            None => self.list(group.pending(ids), now_ms, budget),
-            Some(Some(consumer)) => self.list(group.pending_of(consumer, ids), now_ms, budget),
+            None => self.list(group.pending(ids), caller.now_ms, budget),
+            Some(Some(consumer)) => self.list(group.pending_of(consumer, ids), caller.now_ms, budget),
             Some(None) => Ok(Reply::List(Vec::new())),
         }
     }

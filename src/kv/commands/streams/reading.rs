@@ -41,7 +41,7 @@ operations! {
         192 => V3("XREAD") #[derive(Clone)] StreamRead {
             keys: Vec<Bytes>, starts: Vec<Start>, count: u64, timeout_ms: Option<u64>, by_key: Vec<u32>
         } in Scope::Keys(keys);
-        193 => V3("XREAD") StreamEnds { keys: Vec<Bytes> } in Scope::Keys(keys);
+        193 => V3("XREAD") StreamEnds { keys: Vec<Bytes> } in Scope::Keys(keys), UNMETERED;
     }
 }
 
@@ -116,14 +116,14 @@ fn sort_by_key(keys: &[Bytes], starts: &[Start]) -> Vec<u32> {
     all.into_iter().map(|(_, index)| index).collect()
 }
 
-impl CollectionRead for StreamLength {
-    fn run(&self, db: Db<'_>, _: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for StreamLength {
+    fn run(&self, db: Db<'_>, _: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         Ok(integer(db.stream(&self.key)?.map_or(0, Stream::len)))
     }
 }
 
-impl CollectionRead for StreamRange {
-    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for StreamRange {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let (ids, count) = (self.first..=self.last, to_usize(self.count));
         budget.lookups(2)?;
         match (db.stream(&self.key)?, self.from) {
@@ -135,9 +135,9 @@ impl CollectionRead for StreamRange {
     }
 }
 
-impl CollectionRead for StreamRead {
+impl ReadOp for StreamRead {
     /// Pays only for streams with entries. A waiter whose read exceeds the budget thus knows that its wait is over.
-    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let mut found = Vec::new();
         for (key, start) in self.keys.iter().zip(&self.starts) {
             let entries = db
@@ -165,14 +165,14 @@ impl CollectionRead for StreamRead {
 /// Returns the last ID and the length of each stream. It pays nothing, so that the node always serves it itself; the
 /// number of keys is bounded.
 impl ReadOp for StreamEnds {
-    fn execute(&self, db: Db<'_>, _: &User, _: u64) -> Reply {
+    fn run(&self, db: Db<'_>, _: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let last_id = |key: &Bytes| -> Result<Reply, Error> {
             let stream = db.collection::<Streams>(key)?;
             let id = Reply::Value(stream.counters().last_id.to_string().into());
             Ok(Reply::List(vec![id, integer(stream.len())]))
         };
         let ids: Result<_, _> = self.keys.iter().map(last_id).collect();
-        ids.map_or_else(Reply::Error, Reply::List)
+        ids.map(Reply::List)
     }
 }
 

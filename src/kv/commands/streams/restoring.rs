@@ -73,12 +73,12 @@ fn edit(
     Ok(Reply::Ok)
 }
 
-impl CollectionWrite for RestoreConsumer {
-    fn growth(&self, _: Db<'_>) -> Cost {
+impl WriteOp for RestoreConsumer {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         Cost::new(CONSUMER_BYTES + self.consumer.len(), 0)
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         edit(
             db,
             [&self.key, &self.group, &self.consumer],
@@ -90,12 +90,12 @@ impl CollectionWrite for RestoreConsumer {
     }
 }
 
-impl CollectionWrite for RestorePending {
-    fn growth(&self, _: Db<'_>) -> Cost {
+impl WriteOp for RestorePending {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         Cost::new(CONSUMER_BYTES + self.consumer.len() + DELIVERY_BYTES, 0)
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         edit(
             db,
             [&self.key, &self.group, &self.consumer],

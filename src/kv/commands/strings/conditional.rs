@@ -2,8 +2,9 @@
 
 use xxhash_rust::xxh3::Xxh3Default;
 
-use super::{MultiSet, Set, SetOptions, set_expiry, set_option};
+use super::{SetOptions, length_error, pairs_cost, pairs_error, set_expiry, set_key, set_option};
 use crate::kv::commands::collections::prelude::*;
+use crate::kv::commands::generic::deletion::Delete;
 use crate::kv::commands::generic::expiry::{ExpiryOption, new_expiry};
 use crate::kv::{Condition, Moment, SetAnswer, SetExpiry};
 
@@ -32,14 +33,15 @@ operations! {
     writes {
         64 => V3("SET with IFNE, IFDEQ or IFDNE")
             SetIf { key: Bytes, value: Bytes, comparison: Comparison, expiry: SetExpiry, answer: SetAnswer }
-            in super::set_scope(key, *expiry);
-        65 => V3("DELEX with a condition") DeleteIf { key: Bytes, comparison: Comparison } in Scope::Key(key);
+            in super::set_scope(key, *expiry), when(*answer == SetAnswer::OldValue, RETURNS_OLD_VALUE);
+        65 => V3("DELEX with a condition") DeleteIf { key: Bytes, comparison: Comparison }
+            in Scope::Key(key), ONLY_REMOVES;
         66 => V3("MSETEX")
             MultiSetExpiring { pairs: Vec<(Bytes, Bytes)>, if_exist: Option<bool>, at: Option<Moment>, keeps: bool }
             in Scope::Pairs(pairs);
     }
     reads {
-        64 => V3("DIGEST") Digest { key: Bytes } in Scope::Key(key);
+        64 => V3("DIGEST") Digest { key: Bytes } in Scope::Key(key), UNKNOWN_WORK;
     }
 }
 
@@ -98,9 +100,7 @@ impl Comparison {
         not_string: fn() -> Error,
         budget: &mut Budget,
     ) -> Result<Option<bool>, Error> {
-        let processed = self.processed(db.read(), key);
-        budget.spend(processed)?;
-        db.count_work(processed as u64);
+        budget.spend(self.processed(db.read(), key))?;
         let (old, _) = db.string_for_write(key).ok_or_else(not_string)?;
         old.map(|old| self.holds(old)).transpose()
     }
@@ -112,10 +112,8 @@ fn digest(value: Text<'_>) -> String {
     format!("{:0DIGEST_LEN$x}", hasher.digest())
 }
 
-impl CollectionRead for Digest {
-    const HAS_UNKNOWN_WORK: bool = true;
-
-    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for Digest {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let Some(value) = string_of(db.get(&self.key))? else {
             return Ok(Reply::Nil);
         };
@@ -154,54 +152,34 @@ pub(super) fn set<A: Parsed>(
     })
 }
 
-impl SetIf {
-    fn with<'a>(&'a self, condition: &'a Condition) -> Set<'a> {
-        Set {
-            key: &self.key,
-            value: &self.value,
-            condition,
-            expiry: &self.expiry,
-            answer: &self.answer,
-        }
-    }
-}
-
 impl WriteOp for SetIf {
     fn cost(&self, db: Db<'_>, is_next: bool) -> Cost {
-        let cost = self.with(&Condition::Always).cost(db, is_next);
+        let (key, length) = (&self.key, self.value.len());
         Cost::new(
-            cost.growth,
-            cost.processed + self.comparison.processed(db, &self.key),
+            db.put_growth(key, length, is_next),
+            length + self.comparison.processed(db, key),
         )
     }
 
-    fn execute(&self, db: &mut DbMut<'_>, context: &mut Context<'_>) -> Reply {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         // The condition of a plain SET that has the same outcome for this key.
-        let condition = match self
-            .comparison
-            .test(db, &self.key, wrong_type, &mut context.budget)
-        {
-            Ok(Some(true)) => Condition::Always,
-            Ok(None) if self.comparison.wants_equal => Condition::IfPresent,
-            Ok(Some(false) | None) => Condition::IfAbsent,
-            Err(error) => return error.into(),
+        let condition = match self.comparison.test(db, &self.key, wrong_type, budget)? {
+            Some(true) => Condition::Always,
+            None if self.comparison.wants_equal => Condition::IfPresent,
+            Some(false) | None => Condition::IfAbsent,
         };
-        self.with(&condition).execute(db, context)
+        set_key(db, &self.key, &self.value, &condition, self.expiry, self.answer)
     }
 
     fn validation_error(&self, limits: &SizeLimits) -> Option<Reply> {
-        self.with(&Condition::Always).validation_error(limits)
-    }
-
-    fn returned_key(&self) -> Option<&Bytes> {
-        (self.answer == SetAnswer::OldValue).then_some(&self.key)
+        length_error(&self.value, limits)
     }
 }
 
 fn delete<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
     let key = args.owned(1);
     match (args.len(), Comparison::parse(args, 2)) {
-        (2, _) => Ok(A::write(Command::Delete { keys: vec![key] })),
+        (2, _) => write(Delete { keys: vec![key] }),
         (4, Some(comparison)) => write(DeleteIf { key, comparison }),
         (4, None) => Err(err("Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE")),
         _ => Err(args.wrong_arity()),
@@ -213,23 +191,13 @@ impl WriteOp for DeleteIf {
         Cost::new(0, self.comparison.processed(db, &self.key))
     }
 
-    fn execute(&self, db: &mut DbMut<'_>, context: &mut Context<'_>) -> Reply {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let not_string = || err("Key should be of string type if conditions are specified");
-        match self
-            .comparison
-            .test(db, &self.key, not_string, &mut context.budget)
-        {
-            Ok(Some(true)) => {
-                db.delete(&self.key);
-                Reply::Integer(1)
-            }
-            Ok(Some(false) | None) => Reply::Integer(0),
-            Err(error) => error.into(),
+        let holds = self.comparison.test(db, &self.key, not_string, budget)? == Some(true);
+        if holds {
+            db.delete(&self.key);
         }
-    }
-
-    fn only_removes(&self) -> bool {
-        true
+        Ok(Reply::Integer(holds.into()))
     }
 
     fn finds_keys(&self, db: Db<'_>) -> bool {
@@ -267,13 +235,13 @@ fn multi_set<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
 
 impl WriteOp for MultiSetExpiring {
     fn cost(&self, db: Db<'_>, is_next: bool) -> Cost {
-        MultiSet { pairs: &self.pairs }.cost(db, is_next)
+        pairs_cost(db, &self.pairs, is_next)
     }
 
-    fn execute(&self, db: &mut DbMut<'_>, context: &mut Context<'_>) -> Reply {
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
         let expiry = match self.at {
             Some(moment) if db.read().resolve(moment).is_none() => {
-                return err("invalid expire time in 'msetex' command").into();
+                return Err(err("invalid expire time in 'msetex' command"));
             }
             Some(moment) => SetExpiry::At(moment),
             None if self.keeps => SetExpiry::Keep,
@@ -282,22 +250,15 @@ impl WriteOp for MultiSetExpiring {
         if let Some(wanted) = self.if_exist
             && (self.pairs.iter()).any(|(key, _)| db.get_for_write(key).is_some() != wanted)
         {
-            return Reply::Integer(0);
+            return Ok(Reply::Integer(0));
         }
         for (key, value) in &self.pairs {
-            let set = Set {
-                key,
-                value,
-                condition: &Condition::Always,
-                expiry: &expiry,
-                answer: &SetAnswer::Status,
-            };
-            set.execute(db, context);
+            set_key(db, key, value, &Condition::Always, expiry, SetAnswer::Status)?;
         }
-        Reply::Integer(1)
+        Ok(Reply::Integer(1))
     }
 
     fn validation_error(&self, limits: &SizeLimits) -> Option<Reply> {
-        MultiSet { pairs: &self.pairs }.validation_error(limits)
+        pairs_error(&self.pairs, limits)
     }
 }

@@ -8,15 +8,15 @@ impl<A: Parsed> CommandSpec<A> {
         spec("INCR", 2, WRITE | DENY_OOM | FAST, &[Key::Modify.at(1)])
             .syntax("key")
             .summary("adds 1; returns the new value")
-            .parser(|args| Ok(increment(args, 1))),
+            .parser(|args| increment(args, 1)),
         spec("DECR", 2, WRITE | DENY_OOM | FAST, &[Key::Modify.at(1)])
             .syntax("key")
             .summary("subtracts 1; returns the new value")
-            .parser(|args| Ok(increment(args, -1))),
+            .parser(|args| increment(args, -1)),
         spec("INCRBY", 3, WRITE | DENY_OOM | FAST, &[Key::Modify.at(1)])
             .syntax("key n")
             .summary("adds n; returns the new value")
-            .parser(|args| Ok(increment(args, args.integer(2)?))),
+            .parser(|args| increment(args, args.integer(2)?)),
         spec("DECRBY", 3, WRITE | DENY_OOM | FAST, &[Key::Modify.at(1)])
             .syntax("key n")
             .summary("subtracts n; returns the new value")
@@ -25,7 +25,7 @@ impl<A: Parsed> CommandSpec<A> {
                     .integer(2)?
                     .checked_neg()
                     .ok_or_else(|| err("decrement would overflow"))?;
-                Ok(increment(args, by))
+                increment(args, by)
             }),
         spec("INCRBYFLOAT", 3, WRITE | DENY_OOM | FAST, &[Key::Modify.at(1)])
             .syntax("key number")
@@ -35,69 +35,76 @@ impl<A: Parsed> CommandSpec<A> {
                     return Err(err("value is not a valid float"));
                 }
                 let (key, by) = (args.owned(1), args.owned(2));
-                Ok(A::write(Command::IncrementFloat { key, by }))
+                write(IncrementFloat { key, by })
             }),
     ];
 }
 
 operations! {
     writes {
-        5 => BASE Increment { key: Bytes, by: i64 } in Scope::Key(key);
-        21 => BASE IncrementFloat { key: Bytes, by: Bytes } in Scope::Key(key);
+        5 => BASE("INCRBY") Increment { key: Bytes, by: i64 } in Scope::Key(key), BOUND_BY_ARGUMENTS | CARRIES_ALL;
+        21 => BASE("INCRBYFLOAT") IncrementFloat { key: Bytes, by: Bytes } in Scope::Key(key);
     }
     reads {}
 }
 
-fn increment<A: Parsed>(args: &Args<'_>, by: i64) -> A {
+fn increment<A: Parsed>(args: &Args<'_>, by: i64) -> Result<A, Error> {
     let key = args.owned(1);
-    A::write(Command::Increment { key, by })
+    write(Increment { key, by })
 }
 
-impl WriteOp for Increment<'_> {
+impl WriteOp for Increment {
     fn cost(&self, db: Db<'_>, is_next: bool) -> Cost {
-        let old = db.overwritten(self.key, is_next);
-        let sum = old.and_then(|old| parse_integer(old.string()?.flat()?)?.checked_add(*self.by));
+        let old = db.overwritten(&self.key, is_next);
+        let sum = old.and_then(|old| parse_integer(old.string()?.flat()?)?.checked_add(self.by));
         // The longest number is -9223372036854775808.
         let length = sum.map_or(20, |sum| sum.to_string().len());
-        Cost::new(db.put_growth(self.key, length, is_next), 0).with_source(Source::Computed)
+        Cost::new(db.put_growth(&self.key, length, is_next), 0).with_source(Source::Computed)
     }
 
-    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
-        let (key, by) = (self.key, *self.by);
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
+        let (key, by) = (&self.key, self.by);
         let Some((old, kept)) = db.string_for_write(key) else {
-            return wrong_type().into();
+            return Err(wrong_type());
         };
         let Some(number) = old.map_or(Some(0), |old| parse_integer(old.flat()?)) else {
-            return Reply::error(Code::Err, "value is not an integer or out of range");
+            return Err(err("value is not an integer or out of range"));
         };
         let Some(sum) = number.checked_add(by) else {
-            return Reply::error(Code::Err, "increment or decrement would overflow");
+            return Err(err("increment or decrement would overflow"));
         };
         db.put(key, &Bytes::from(sum.to_string()), kept);
         db.notify(EventClass::String, "incrby", key);
-        Reply::Integer(sum)
+        Ok(Reply::Integer(sum))
+    }
+
+    fn describe(&self, line: &mut Line) {
+        match self.by {
+            1 => line.word("INCR").string(&self.key),
+            by => line.word("INCRBY").string(&self.key).word(by),
+        };
     }
 }
 
-impl WriteOp for IncrementFloat<'_> {
+impl WriteOp for IncrementFloat {
     fn cost(&self, db: Db<'_>, is_next: bool) -> Cost {
         // A sign, 21 digits, a point and 17 digits.
-        Cost::new(db.put_growth(self.key, 40, is_next), db.length(self.key))
+        Cost::new(db.put_growth(&self.key, 40, is_next), db.length(&self.key))
     }
 
-    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
-        let (key, by) = (self.key, self.by);
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
+        let (key, by) = (&self.key, &self.by);
         let Some((old, kept)) = db.string_for_write(key) else {
-            return wrong_type().into();
+            return Err(wrong_type());
         };
         match sum_of_floats(old.map(Text::to_bytes).as_ref(), by) {
             Ok(sum) => {
                 let sum = Bytes::from(sum.to_string());
                 db.put(key, &sum, kept);
                 db.notify(EventClass::String, "incrbyfloat", key);
-                Reply::Value(sum)
+                Ok(Reply::Value(sum))
             }
-            Err(problem) => Reply::error(Code::Err, problem.text()),
+            Err(problem) => Err(err(problem.text())),
         }
     }
 }

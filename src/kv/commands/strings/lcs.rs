@@ -21,7 +21,7 @@ operations! {
     writes {}
     reads {
         65 => V3("LCS") CommonSubsequence { first: Bytes, second: Bytes, output: Output }
-            in Scope::TwoKeys(first, second);
+            in Scope::TwoKeys(first, second), UNKNOWN_WORK;
     }
 }
 
@@ -76,10 +76,8 @@ struct Match {
     len: usize,
 }
 
-impl CollectionRead for CommonSubsequence {
-    const HAS_UNKNOWN_WORK: bool = true;
-
-    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for CommonSubsequence {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let string = |key: &Bytes| {
             string_of(db.get(key)).map_err(|_| err("The specified keys must contain string values"))
         };

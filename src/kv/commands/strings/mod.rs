@@ -7,26 +7,25 @@ pub(super) mod lcs;
 use std::ops::Range;
 
 use super::prelude::*;
-use crate::kv::Budget;
 use crate::kv::commands::generic::expiry::{ExpiryOption, expiry_unit, new_expiry, positive_moment};
 use crate::kv::commands::leases::lease_id;
 use crate::kv::keyspace::copy_or_nil;
-use crate::kv::{Condition, FeatureLevel, SetAnswer, SetExpiry};
+use crate::kv::{Condition, FeatureLevel, Get, Set, SetAnswer, SetExpiry};
 
 impl<A: Parsed> CommandSpec<A> {
     pub(super) const STRINGS: &'static [Self] = &[
         spec("GET", 2, READ | FAST, &[Key::Read.at(1)])
             .syntax("key")
             .summary("returns the key's value, or _ if there is none")
-            .parser(|args| Ok(A::query(Query::Get(args.owned(1))))),
+            .parser(|args| read(Get { key: args.owned(1) })),
         spec("MGET", -2, READ | FAST, &[Key::Read.rest(1)])
             .syntax("key …")
             .summary("returns the values of several keys, read atomically")
-            .parser(|args| Ok(A::query(Query::MultiGet(args.rest(1))))),
+            .parser(|args| read(MultiGet { keys: args.rest(1) })),
         spec("STRLEN", 2, READ | FAST, &[Key::Inspect.at(1)])
             .syntax("key")
             .summary("returns the value's length in bytes, or 0 if there is no such key")
-            .parser(|args| Ok(A::query(Query::Length(args.owned(1))))),
+            .parser(|args| read(Length { key: args.owned(1) })),
         spec("GETRANGE", 4, READ, &[Key::Read.at(1)])
             .syntax("key start end")
             .summary("returns a substring of the value, both ends included; -1 is the last byte")
@@ -62,17 +61,17 @@ impl<A: Parsed> CommandSpec<A> {
         spec("MSET", -3, WRITE | DENY_OOM, &[Key::Overwrite.range(1, -1, 2)])
             .syntax("key value …")
             .summary("sets several keys atomically")
-            .parser(|args| Ok(A::write(Command::MultiSet { pairs: pairs(args)? }))),
+            .parser(|args| write(MultiSet { pairs: pairs(args)? })),
         spec("MSETNX", -3, WRITE | DENY_OOM, &[Key::Create.range(1, -1, 2)])
             .syntax("key value …")
             .summary("sets several keys if none of them exists; returns 1 if they were set, otherwise 0")
-            .parser(|args| Ok(A::write(Command::MultiSetIfAbsent { pairs: pairs(args)? }))),
+            .parser(|args| write(MultiSetIfAbsent { pairs: pairs(args)? })),
         spec("APPEND", 3, WRITE | DENY_OOM | FAST, &[Key::Insert.at(1)])
             .syntax("key value")
             .summary("appends to the value; returns the new length")
             .parser(|args| {
                 let (key, value) = (args.owned(1), args.owned(2));
-                Ok(A::write(Command::Append { key, value }))
+                write(Append { key, value })
             }),
         spec("SETRANGE", 4, WRITE | DENY_OOM, &[Key::Update.at(1)])
             .syntax("key offset value")
@@ -95,18 +94,20 @@ fn set_keys(argv: &Argv) -> Vec<(usize, Key)> {
 
 operations! {
     writes {
-        1 => BASE Set { key: Bytes, value: Bytes, condition: Condition, expiry: SetExpiry, answer: SetAnswer }
-            in set_scope(key, *expiry);
-        6 => BASE Append { key: Bytes, value: Bytes } in Scope::Key(key);
-        7 => BASE MultiSet { pairs: Vec<(Bytes, Bytes)> } in Scope::Pairs(pairs);
-        22 => BASE MultiSetIfAbsent { pairs: Vec<(Bytes, Bytes)> } in Scope::Pairs(pairs);
-        23 => BASE SetRange { key: Bytes, value: Bytes, offset: u64 } in Scope::Key(key);
+        1 => BASE("SET") #[inline]
+            Set { key: Bytes, value: Bytes, condition: Condition, expiry: SetExpiry, answer: SetAnswer }
+            in set_scope(key, *expiry), set_flags(*expiry, *answer);
+        6 => BASE("APPEND") Append { key: Bytes, value: Bytes } in Scope::Key(key);
+        7 => BASE("MSET") MultiSet { pairs: Vec<(Bytes, Bytes)> }
+            in Scope::Pairs(pairs), BOUND_BY_ARGUMENTS | CARRIES_ALL;
+        22 => BASE("MSETNX") MultiSetIfAbsent { pairs: Vec<(Bytes, Bytes)> } in Scope::Pairs(pairs);
+        23 => BASE("SETRANGE") SetRange { key: Bytes, value: Bytes, offset: u64 } in Scope::Key(key), AMPLIFIES;
     }
     reads {
-        1 => BASE Get(key: Bytes) in Scope::Key(key);
-        2 => BASE MultiGet(keys: Vec<Bytes>) in Scope::Keys(keys);
-        4 => BASE Length(key: Bytes) in Scope::Key(key);
-        9 => BASE Slice { key: Bytes, start: i64, end: i64 } in Scope::Key(key);
+        1 => BASE("GET") #[inline] Get { key: Bytes } in Scope::Key(key), UNMETERED | BOUND_BY_KEYS;
+        2 => BASE("MGET") MultiGet { keys: Vec<Bytes> } in Scope::Keys(keys), UNMETERED | BOUND_BY_KEYS;
+        4 => BASE("STRLEN") Length { key: Bytes } in Scope::Key(key), UNMETERED;
+        9 => BASE("GETRANGE") Slice { key: Bytes, start: i64, end: i64 } in Scope::Key(key), UNMETERED;
     }
 }
 
@@ -118,65 +119,57 @@ fn pay_for_copy(record: Option<&Record>, budget: &mut Budget) -> Result<(), Erro
     }
 }
 
-impl ReadOp for Get<'_> {
+impl ReadOp for Get {
     #[inline]
-    fn execute(&self, db: Db<'_>, _: &User, _: u64) -> Reply {
-        copy_or_nil(db.get(self.key))
-    }
-
-    #[inline]
-    fn execute_within(&self, db: Db<'_>, _: &User, _: u64, budget: &mut Budget) -> Reply {
-        let record = db.get(self.key);
-        pay_for_copy(record, budget).map_or_else(Reply::Error, |()| copy_or_nil(record))
+    fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
+        let record = db.get(&self.key);
+        pay_for_copy(record, budget).map(|()| copy_or_nil(record))
     }
 }
 
-impl ReadOp for MultiGet<'_> {
-    fn execute(&self, db: Db<'_>, user: &User, now_ms: u64) -> Reply {
-        self.execute_within(db, user, now_ms, &mut Budget::unlimited())
-    }
-
-    fn execute_within(&self, db: Db<'_>, _: &User, _: u64, budget: &mut Budget) -> Reply {
+impl ReadOp for MultiGet {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let mut replies = Vec::with_capacity(self.keys.len());
         for record in self.keys.iter().map(|key| db.get(key)) {
-            if let Err(error) = pay_for_copy(record, budget) {
-                return error.into();
-            }
+            pay_for_copy(record, budget)?;
             // As in Redis, a collection reads as absent.
             let string = record.and_then(Record::string);
             replies.push(string.map_or(Reply::Nil, |string| Reply::Value(string.to_bytes())));
         }
-        Reply::List(replies)
+        Ok(Reply::List(replies))
     }
 }
 
-impl ReadOp for Length<'_> {
-    fn execute(&self, db: Db<'_>, _: &User, _: u64) -> Reply {
-        string_of(db.get(self.key)).map_or_else(Reply::Error, |value| integer(value.map_or(0, Text::len)))
+impl ReadOp for Length {
+    fn run(&self, db: Db<'_>, _: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
+        string_of(db.get(&self.key)).map(|value| integer(value.map_or(0, Text::len)))
     }
 }
 
 fn get_range<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
     let (start, end) = (args.integer(2)?, args.integer(3)?);
     let key = args.owned(1);
-    Ok(A::query(Query::Slice { key, start, end }))
+    read(Slice { key, start, end })
 }
 
-impl ReadOp for Slice<'_> {
-    fn execute(&self, db: Db<'_>, user: &User, now_ms: u64) -> Reply {
-        self.execute_within(db, user, now_ms, &mut Budget::unlimited())
-    }
-
-    fn execute_within(&self, db: Db<'_>, _: &User, _: u64, budget: &mut Budget) -> Reply {
-        let part = string_of(db.get(self.key)).and_then(|string| match string {
+impl ReadOp for Slice {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
+        let part = string_of(db.get(&self.key)).and_then(|string| match string {
             None => Ok(Bytes::new()),
-            Some(Text::Flat(string)) => Ok(slice(string.to_bytes(), *self.start, *self.end)),
+            Some(Text::Flat(string)) => Ok(slice(string.to_bytes(), self.start, self.end)),
             Some(Text::Rope(rope)) => {
-                let range = slice_range(rope.len(), *self.start, *self.end);
+                let range = slice_range(rope.len(), self.start, self.end);
                 budget.output(range.len()).map(|()| rope.copy(range))
             }
         });
-        part.map_or_else(Reply::Error, Reply::Value)
+        part.map(Reply::Value)
+    }
+
+    fn describe(&self, line: &mut Line) {
+        line.word("GETRANGE")
+            .string(&self.key)
+            .word(self.start)
+            .word(self.end);
     }
 }
 
@@ -213,13 +206,13 @@ struct SetOptions {
 impl SetOptions {
     #[inline]
     fn finish<A: Parsed>(self, args: &Args<'_>, value_at: usize) -> A {
-        A::write(Command::Set {
+        A::from(Mutation::Set(Set {
             key: args.owned(1),
             value: args.owned(value_at),
             condition: self.condition,
             expiry: self.expiry,
             answer: self.answer,
-        })
+        }))
     }
 }
 
@@ -309,69 +302,107 @@ fn set_scope(key: &Bytes, expiry: SetExpiry) -> Scope<'_> {
     }
 }
 
-impl WriteOp for Set<'_> {
+#[inline]
+fn set_flags(expiry: SetExpiry, answer: SetAnswer) -> OpFlags {
+    let returns_old = answer == SetAnswer::OldValue;
+    let bound = match expiry {
+        // A lease can be full.
+        SetExpiry::Lease(_) => 0,
+        _ if returns_old => BOUND_BY_KEYS,
+        _ => BOUND_BY_ARGUMENTS,
+    };
+    CARRIES_ALL | when(returns_old, RETURNS_OLD_VALUE) | bound
+}
+
+impl WriteOp for Set {
     #[inline]
     fn cost(&self, db: Db<'_>, is_next: bool) -> Cost {
         let length = self.value.len();
-        Cost::new(db.put_growth(self.key, length, is_next), length)
+        Cost::new(db.put_growth(&self.key, length, is_next), length)
     }
 
     #[inline]
-    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
-        let (expiry, answer) = (*self.expiry, *self.answer);
-        let (key, value, condition) = (self.key, self.value, self.condition);
-        let end = match set_end(db.read(), key, expiry) {
-            Ok(end) => end,
-            Err(error) => return error,
-        };
-        // A plain SET, the common case, needs no lookup before the write.
-        let plain =
-            *condition == Condition::Always && expiry != SetExpiry::Keep && answer != SetAnswer::OldValue;
-        let swapped_at = if plain { 0 } else { db.read().swapped_at() };
-        let old = if plain { None } else { db.get_for_write(key) };
-        if old.is_some_and(|old| old.string().is_none())
-            && (answer == SetAnswer::OldValue || matches!(condition, Condition::IfEqual(_)))
-        {
-            return wrong_type().into();
-        }
-        let holds = condition.holds(old, swapped_at);
-        let kept = old.map(|record| record.lifetime()).unwrap_or_default();
-        let reply = match (answer, holds) {
-            (SetAnswer::OldValue, _) => {
-                let (value, copied) = (value_or_nil(old), old.map_or(0, |old| old.copied_bytes()));
-                db.count_work(copied as u64);
-                value
-            }
-            (SetAnswer::Status, true) => Reply::Ok,
-            (SetAnswer::Status, false) => Reply::Nil,
-            (SetAnswer::Count, _) => Reply::Integer(holds.into()),
-        };
-        if holds {
-            match end {
-                SetEnd::Kept => db.put(key, value, kept),
-                SetEnd::Given(lifetime) => db.put(key, value, lifetime),
-                SetEnd::Passed => {
-                    db.delete(key);
-                    return reply;
-                }
-            }
-            db.notify(EventClass::String, "set", key);
-            if let SetExpiry::At(_) = expiry {
-                db.notify(EventClass::Generic, "expire", key);
-            }
-        }
-        reply
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
+        set_key(
+            db,
+            &self.key,
+            &self.value,
+            &self.condition,
+            self.expiry,
+            self.answer,
+        )
     }
 
     #[inline]
     fn validation_error(&self, limits: &SizeLimits) -> Option<Reply> {
-        (self.value.len() > limits.value_bytes).then(|| value_too_long(limits.value_bytes))
+        length_error(&self.value, limits)
     }
 
-    #[inline]
-    fn returned_key(&self) -> Option<&Bytes> {
-        (*self.answer == SetAnswer::OldValue).then_some(self.key)
+    fn describe(&self, line: &mut Line) {
+        line.word("SET").strings([&self.key, &self.value]);
+        match &self.condition {
+            Condition::Always => &mut *line,
+            Condition::IfAbsent => line.word("NX"),
+            Condition::IfPresent => line.word("XX"),
+            Condition::IfEqual(old) => line.word("IFEQ").string(old),
+            Condition::IfRevision(revision) => line.word("IFREV").word(revision),
+        };
+        match self.expiry {
+            SetExpiry::Clear => &mut *line,
+            SetExpiry::Keep => line.word("KEEPTTL"),
+            SetExpiry::At(at) => at.describe_option(line),
+            SetExpiry::Lease(id) => line.word("LEASE").word(id),
+        };
+        (self.answer == SetAnswer::OldValue).describe("GET", line);
     }
+}
+
+#[inline(always)]
+fn set_key(
+    db: &mut DbMut<'_>,
+    key: &Bytes,
+    value: &Bytes,
+    condition: &Condition,
+    expiry: SetExpiry,
+    answer: SetAnswer,
+) -> Result<Reply, Error> {
+    let end = set_end(db.read(), key, expiry)?;
+    // A plain SET, the common case, needs no lookup before the write.
+    let plain = *condition == Condition::Always && expiry != SetExpiry::Keep && answer != SetAnswer::OldValue;
+    let swapped_at = if plain { 0 } else { db.read().swapped_at() };
+    let old = if plain { None } else { db.get_for_write(key) };
+    if old.is_some_and(|old| old.string().is_none())
+        && (answer == SetAnswer::OldValue || matches!(condition, Condition::IfEqual(_)))
+    {
+        return Err(wrong_type());
+    }
+    let holds = condition.holds(old, swapped_at);
+    let kept = old.map(|record| record.lifetime()).unwrap_or_default();
+    let reply = match (answer, holds) {
+        (SetAnswer::OldValue, _) => {
+            let (value, copied) = (value_or_nil(old), old.map_or(0, |old| old.copied_bytes()));
+            db.count_work(copied as u64);
+            value
+        }
+        (SetAnswer::Status, true) => Reply::Ok,
+        (SetAnswer::Status, false) => Reply::Nil,
+        (SetAnswer::Count, _) => Reply::Integer(holds.into()),
+    };
+    if holds {
+        match end {
+            SetEnd::Kept => db.put(key, value, kept),
+            SetEnd::Given(lifetime) => db.put(key, value, lifetime),
+            SetEnd::Passed => {
+                db.delete(key);
+                return Ok(reply);
+            }
+        }
+        db.notify(EventClass::String, "set", key);
+        if let SetExpiry::At(_) = expiry {
+            db.notify(EventClass::Generic, "expire", key);
+        }
+    }
+    Ok(reply)
 }
 
 /// The expiry and lease of the key after a `SET`.
@@ -383,7 +414,7 @@ enum SetEnd {
 }
 
 #[inline]
-fn set_end(db: Db<'_>, key: &[u8], expiry: SetExpiry) -> Result<SetEnd, Reply> {
+fn set_end(db: Db<'_>, key: &[u8], expiry: SetExpiry) -> Result<SetEnd, Error> {
     Ok(match expiry {
         SetExpiry::Clear => SetEnd::Given(Lifetime::default()),
         SetExpiry::Keep => SetEnd::Kept,
@@ -393,9 +424,7 @@ fn set_end(db: Db<'_>, key: &[u8], expiry: SetExpiry) -> Result<SetEnd, Reply> {
                 Some(at) => SetEnd::Given(Lifetime::until(Some(at))),
                 None => SetEnd::Passed,
             },
-            None => {
-                return Err(Reply::error(Code::Err, "invalid expire time in 'set' command"));
-            }
+            None => return Err(err("invalid expire time in 'set' command")),
         },
     })
 }
@@ -432,126 +461,145 @@ fn pairs(args: &Args<'_>) -> Result<Vec<(Bytes, Bytes)>, Error> {
     Ok(pairs.collect())
 }
 
-impl WriteOp for MultiSet<'_> {
-    fn cost(&self, db: Db<'_>, is_next: bool) -> Cost {
-        let growth = |(key, value): &(Bytes, Bytes)| db.put_growth(key, value.len(), is_next);
-        let processed = self.pairs.iter().map(|(_, value)| value.len()).sum();
-        Cost::new(self.pairs.iter().map(growth).sum(), processed)
-    }
+fn pairs_cost(db: Db<'_>, pairs: &[(Bytes, Bytes)], is_next: bool) -> Cost {
+    let growth = |(key, value): &(Bytes, Bytes)| db.put_growth(key, value.len(), is_next);
+    let processed = pairs.iter().map(|(_, value)| value.len()).sum();
+    Cost::new(pairs.iter().map(growth).sum(), processed)
+}
 
-    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
-        for (key, value) in self.pairs {
-            db.put(key, value, Lifetime::default());
-            db.notify(EventClass::String, "set", key);
-        }
-        Reply::Ok
-    }
+fn pairs_error(pairs: &[(Bytes, Bytes)], limits: &SizeLimits) -> Option<Reply> {
+    pairs.iter().find_map(|(_, value)| length_error(value, limits))
+}
 
-    fn validation_error(&self, limits: &SizeLimits) -> Option<Reply> {
-        let is_too_long = self
-            .pairs
-            .iter()
-            .any(|(_, value)| value.len() > limits.value_bytes);
-        is_too_long.then(|| value_too_long(limits.value_bytes))
+fn set_pairs(db: &mut DbMut<'_>, pairs: &[(Bytes, Bytes)]) {
+    for (key, value) in pairs {
+        db.put(key, value, Lifetime::default());
+        db.notify(EventClass::String, "set", key);
     }
 }
 
-impl WriteOp for MultiSetIfAbsent<'_> {
+impl WriteOp for MultiSet {
     fn cost(&self, db: Db<'_>, is_next: bool) -> Cost {
-        MultiSet { pairs: self.pairs }.cost(db, is_next)
+        pairs_cost(db, &self.pairs, is_next)
     }
 
-    fn execute(&self, db: &mut DbMut<'_>, context: &mut Context<'_>) -> Reply {
-        let pairs = self.pairs;
-        let absent = pairs.iter().all(|(key, _)| db.get_for_write(key).is_none());
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
+        set_pairs(db, &self.pairs);
+        Ok(Reply::Ok)
+    }
+
+    fn validation_error(&self, limits: &SizeLimits) -> Option<Reply> {
+        pairs_error(&self.pairs, limits)
+    }
+}
+
+impl WriteOp for MultiSetIfAbsent {
+    fn cost(&self, db: Db<'_>, is_next: bool) -> Cost {
+        pairs_cost(db, &self.pairs, is_next)
+    }
+
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
+        let absent = self.pairs.iter().all(|(key, _)| db.get_for_write(key).is_none());
         if absent {
-            MultiSet { pairs }.execute(db, context);
+            set_pairs(db, &self.pairs);
         }
-        Reply::Integer(absent.into())
+        Ok(Reply::Integer(absent.into()))
     }
 
     fn validation_error(&self, limits: &SizeLimits) -> Option<Reply> {
-        MultiSet { pairs: self.pairs }.validation_error(limits)
+        pairs_error(&self.pairs, limits)
     }
 }
 
-impl WriteOp for Append<'_> {
+impl WriteOp for Append {
     fn cost(&self, db: Db<'_>, is_next: bool) -> Cost {
-        let exists = db.overwritten(self.key, is_next).is_some();
+        let exists = db.overwritten(&self.key, is_next).is_some();
         let growth = self.value.len() + if exists { 0 } else { self.key.len() };
         let length = self.value.len();
-        let processed = db.rope_write_bytes(self.key, 0, length);
-        Cost::new(growth, processed.unwrap_or_else(|| db.length(self.key) + length))
+        let processed = db.rope_write_bytes(&self.key, 0, length);
+        Cost::new(growth, processed.unwrap_or_else(|| db.length(&self.key) + length))
     }
 
-    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
-        let (key, value, max_bytes) = (self.key, self.value, db.read().store().size_limits().value_bytes);
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
+        let (key, value, max_bytes) = (
+            &self.key,
+            &self.value,
+            db.read().store().size_limits().value_bytes,
+        );
         let Some((old, _)) = db.string_for_write(key) else {
-            return wrong_type().into();
+            return Err(wrong_type());
         };
         let offset = old.map_or(0, Text::len);
         if offset + value.len() > max_bytes {
-            return value_too_long(max_bytes);
+            return Err(value_too_long(max_bytes));
         }
         let length = db.write_range(key, offset, value);
         db.notify(EventClass::String, "append", key);
-        integer(length)
+        Ok(integer(length))
     }
 }
 
 fn set_range<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
     let offset = u64::try_from(args.integer(2)?).map_err(|_| err("offset is out of range"))?;
     let (key, value) = (args.owned(1), args.owned(3));
-    Ok(A::write(Command::SetRange { key, offset, value }))
+    write(SetRange { key, offset, value })
 }
 
-impl WriteOp for SetRange<'_> {
+impl WriteOp for SetRange {
     fn cost(&self, db: Db<'_>, is_next: bool) -> Cost {
-        let start = usize::try_from(*self.offset).unwrap_or(usize::MAX);
+        let start = usize::try_from(self.offset).unwrap_or(usize::MAX);
         let end = start.saturating_add(self.value.len());
         let processed = db
-            .length(self.key)
+            .length(&self.key)
             .max(end.min(db.store().size_limits().value_bytes));
         if end > db.store().size_limits().value_bytes {
             // The command fails and writes nothing.
             return Cost::new(0, processed);
         }
         let processed = db
-            .rope_write_bytes(self.key, start, self.value.len())
+            .rope_write_bytes(&self.key, start, self.value.len())
             .unwrap_or(processed);
-        Cost::new(db.put_growth(self.key, end, is_next), processed)
+        Cost::new(db.put_growth(&self.key, end, is_next), processed)
     }
 
-    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
-        let (key, value, offset) = (self.key, self.value, *self.offset);
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
+        let (key, value, offset) = (&self.key, &self.value, self.offset);
         let max_bytes = db.read().store().size_limits().value_bytes;
         let Some((old, _)) = db.string_for_write(key) else {
-            return wrong_type().into();
+            return Err(wrong_type());
         };
         if value.is_empty() {
-            return integer(old.map_or(0, Text::len));
+            return Ok(integer(old.map_or(0, Text::len)));
         }
         let start = usize::try_from(offset).unwrap_or(usize::MAX);
         let end = start.saturating_add(value.len());
         if end > REDIS_MAX_BYTES && db.read().store().level() >= FeatureLevel::V4 {
-            return Reply::error(
-                Code::Err,
-                "string exceeds maximum allowed size (proto-max-bulk-len)",
-            );
+            return Err(err("string exceeds maximum allowed size (proto-max-bulk-len)"));
         }
         if end > max_bytes {
-            return value_too_long(max_bytes);
+            return Err(value_too_long(max_bytes));
         }
         let length = db.write_range(key, start, value);
         db.notify(EventClass::String, "setrange", key);
-        integer(length)
+        Ok(integer(length))
+    }
+
+    fn describe(&self, line: &mut Line) {
+        line.word("SETRANGE")
+            .string(&self.key)
+            .word(self.offset)
+            .string(&self.value);
     }
 }
 
 /// Redis rejects a longer string too, so that error does not discard a transaction.
 const REDIS_MAX_BYTES: usize = 512 << 20;
 
-fn value_too_long(max_bytes: usize) -> Reply {
-    let text = format!("string exceeds maximum allowed size ({max_bytes} bytes)");
-    Reply::error(Code::Err, text)
+fn value_too_long(max_bytes: usize) -> Error {
+    err(format!("string exceeds maximum allowed size ({max_bytes} bytes)"))
+}
+
+#[inline]
+fn length_error(value: &Bytes, limits: &SizeLimits) -> Option<Reply> {
+    (value.len() > limits.value_bytes).then(|| value_too_long(limits.value_bytes).into())
 }

@@ -212,7 +212,7 @@ mod tests {
                 })
                 .into_iter()
                 .collect(),
-            steps: vec![Statement::Read(Read::Base(Query::Get(key.into())))],
+            steps: vec![Statement::Read(Read::from(Query::Get(key.into())))],
         };
         let cached = CachedReply::new(fingerprint(&transaction(Some(7), "k")), &Reply::Nil);
         for again in [Some(7), Some(8), None] {

@@ -12,7 +12,7 @@ use crate::base::tree::Tree;
 use crate::kv::keyspace::hash_words;
 use crate::kv::state::dedup::cached_reply::CachedReply;
 use crate::kv::state::timed::{Table, Timed};
-use crate::kv::{Code, Reply, User};
+use crate::kv::{Code, Error, User};
 
 /// The number of latest sequence numbers that a session accepts in any order and caches replies for.
 pub const SEQ_WINDOW: u64 = 128;
@@ -116,9 +116,9 @@ fn weight(n: u64, cached: &CachedReply) -> u64 {
     hash_words([n, cached.weight()])
 }
 
-pub(in crate::kv) fn no_session(id: u64) -> Reply {
+pub(in crate::kv) fn no_session(id: u64) -> Error {
     let text = format!("there is no session {id}: it has ended or was never opened; nothing was done");
-    Reply::error(Code::NoSession, text)
+    Error::new(Code::NoSession, text)
 }
 
 #[cfg(test)]
@@ -129,6 +129,7 @@ mod tests {
 
     use super::*;
     use crate::base::rng::Rng;
+    use crate::kv::Reply;
     use crate::kv::{ANSWERS_MAX_BYTES, Store};
     use crate::kv::{Command, Error};
 
@@ -195,7 +196,7 @@ mod tests {
             command: Box::new(Command::CloseSession { id: 1 }),
         };
         assert_eq!(store.apply(2, 0, &close), Reply::Ok);
-        assert_eq!(store.apply(3, 0, &close), no_session(1));
+        assert_eq!(store.apply(3, 0, &close), no_session(1).into());
         assert_eq!((store.sessions_len(), store.sessions.sum()), (0, 0));
     }
 

@@ -66,7 +66,7 @@ fn mutation(argv: &[Bytes], texts: &[&str]) -> Mutation {
             prefix: argv[1].clone(),
             limit: texts.get(2).map(|limit| number(limit) as u64),
         }),
-        _ => Mutation::Base(command(argv, texts)),
+        _ => Mutation::from(command(argv, texts)),
     }
 }
 
@@ -78,7 +78,7 @@ pub(super) fn read(argv: &[Bytes], texts: &[&str]) -> Option<Read> {
     match texts[0] {
         "leases" => Some(ListLeases { range: range() }.into()),
         "sessions" => Some(ListSessions { range: range() }.into()),
-        _ => query(argv, texts).map(Read::Base),
+        _ => query(argv, texts).map(Read::from),
     }
 }
 

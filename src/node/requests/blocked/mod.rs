@@ -23,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use crate::kv::{Code, DbIndex, Error, Query, Read, Reply, Shape, Statement, Store, User, Write};
+use crate::kv::{Code, DbIndex, Error, Read, Reply, Shape, Statement, Store, User, Write};
 use crate::node::api::{Answer, Answers, Outcome, ReadMode, Task};
 use crate::node::context::Local;
 use crate::node::feeds::Feeds;
@@ -467,12 +467,7 @@ impl Blocked {
 
 /// A read whose reply shows that the local state is current.
 fn barrier() -> Task {
-    Task::Read(
-        Read::Base(Query::Size),
-        DbIndex::ZERO,
-        User::ANONYMOUS,
-        ReadMode::Quorum,
-    )
+    Task::Read(Read::Barrier, DbIndex::ZERO, User::ANONYMOUS, ReadMode::Quorum)
 }
 
 fn take_due(timers: &mut BTreeSet<(Ticks, u64)>, now: Ticks) -> Option<u64> {

@@ -145,8 +145,8 @@ fn positions<A: Parsed>(args: &Args<'_>, as_hashes: bool) -> Result<A, Error> {
     })
 }
 
-impl CollectionRead for Positions {
-    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for Positions {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let set = db.collection::<SortedSets>(&self.key)?;
         let reply = |member: &Bytes| match position_of(set, member, budget)? {
             position if self.as_hashes => budget.value_or_nil(position.map(Point::geohash).as_deref()),
@@ -171,8 +171,8 @@ fn distance<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
     read(Distance { key, from, to, unit })
 }
 
-impl CollectionRead for Distance {
-    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for Distance {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let set = db.collection::<SortedSets>(&self.key)?;
         match (
             position_of(set, &self.from, budget)?,

@@ -343,8 +343,8 @@ impl Details {
     }
 }
 
-impl CollectionRead for GeoSearch {
-    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+impl ReadOp for GeoSearch {
+    fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let found = self
             .search
             .find(db.collection::<SortedSets>(&self.key)?, budget)?;
@@ -355,12 +355,12 @@ impl CollectionRead for GeoSearch {
     }
 }
 
-impl CollectionWrite for GeoStore {
-    fn growth(&self, db: Db<'_>) -> Cost {
+impl WriteOp for GeoStore {
+    fn cost(&self, db: Db<'_>, _: bool) -> Cost {
         Cost::copy(self.to.len(), db.size(&self.key))
     }
 
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let found = self
             .search
             .find(db.collection::<SortedSets>(&self.key)?, budget)?;

@@ -1,0 +1,51 @@
+//! The facts that a row of `operations!` states about an operation. They may depend on its fields, never on the state.
+
+/// A union of the constants below. The type differs from that of a command's flags, so the two cannot be mixed up.
+pub(crate) type OpFlags = u64;
+
+/// In any state, it at most removes or moves data, or changes its expiry. See `Db::impact`.
+pub(in crate::kv) const ADDS_NO_DATA: OpFlags = 1 << 0;
+/// It only deletes data or schedules its deletion, so a full disk admits it.
+pub(in crate::kv) const ONLY_REMOVES: OpFlags = 1 << 1 | ADDS_NO_DATA;
+/// It only moves data from its first key to its second.
+pub(in crate::kv) const MOVES: OpFlags = 1 << 2 | ADDS_NO_DATA;
+/// It frees nothing at once: it only changes an expiry, or records which consumer has received an element.
+pub(in crate::kv) const KEEPS_DATA: OpFlags = 1 << 3 | ADDS_NO_DATA;
+/// It adds no data, but may add pending entries to a stream or expiries to a hash.
+pub(in crate::kv) const ADDS_RECORDS: OpFlags = 1 << 4;
+/// It stores only strings that it carries.
+pub(in crate::kv) const CARRIES_ALL: OpFlags = 1 << 5;
+/// It may need much more memory than it carries, and its cost is not a large overestimate.
+pub(in crate::kv) const AMPLIFIES: OpFlags = 1 << 6;
+
+/// The reply to this write may contain values or elements.
+pub(in crate::kv) const RETURNS_VALUES: OpFlags = 1 << 7;
+/// The reply is the string at its key, which counts towards the limits on reply size.
+pub(in crate::kv) const RETURNS_OLD_VALUE: OpFlags = 1 << 8 | RETURNS_VALUES;
+
+/// It may call `Store::note_bulk_deletion`. Its entry then names the user, for the audit log.
+pub(in crate::kv) const DELETES_IN_BULK: OpFlags = 1 << 9;
+/// During an import only the owner may run it, although its scope has no key of the current database.
+pub(in crate::kv) const CONFLICTS_WITH_IMPORT: OpFlags = 1 << 10;
+/// It may not run under `ONCE` or `SEQ`.
+pub(in crate::kv) const NO_DEDUP: OpFlags = 1 << 11;
+
+/// The budget does not measure its work. What it pays is neither counted as work nor refunded after an error.
+pub(in crate::kv) const UNMETERED: OpFlags = 1 << 12;
+/// This read may pay much more than the size of its keys before a transaction suggests. See `Store::pace`.
+pub(in crate::kv) const UNKNOWN_WORK: OpFlags = 1 << 13;
+
+/// It stores only its arguments, which also bound its work and its reply, and it has no other limit. A transaction of
+/// such steps may need no copy to roll back to.
+pub(in crate::kv) const BOUND_BY_ARGUMENTS: OpFlags = 1 << 14;
+/// The same, plus the old values of the fields that it names.
+pub(in crate::kv) const BOUND_BY_FIELDS: OpFlags = 1 << 15;
+/// The same, plus one pass over each of its keys.
+pub(in crate::kv) const BOUND_BY_KEYS: OpFlags = 1 << 16;
+pub(in crate::kv) const BOUNDS: OpFlags = BOUND_BY_ARGUMENTS | BOUND_BY_FIELDS | BOUND_BY_KEYS;
+
+/// Returns `flags` if the condition holds, and otherwise none.
+#[inline]
+pub(in crate::kv) fn when(condition: bool, flags: OpFlags) -> OpFlags {
+    if condition { flags } else { 0 }
+}
