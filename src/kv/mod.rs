@@ -52,10 +52,11 @@ pub use apply::transaction::{REPLY_MAX_BYTES, STEPS_MAX, TRANSACTION_MAX_BYTES};
 pub use apply::write::Write;
 pub use codec::{Malformed, decode_reply, encode_reply};
 pub use commands::strings::counters::{is_float, parse_integer};
+pub use compat::enums::{Command, Query, Step};
 #[allow(deprecated)]
 pub use compat::{TOGETHER, decode_command, decode_entry, encode_command, encode_entry};
 pub use level::FeatureLevel;
-pub use ops::base::{Command, Condition, ExpireCondition, Moment, Query, SetAnswer, SetExpiry, Step};
+pub use ops::options::{Condition, ExpireCondition, Moment, SetAnswer, SetExpiry};
 pub use reply::{Code, Error, Reply};
 pub use snapshot::{CHUNK_MAX_BYTES, Restore, RestoreError};
 pub use state::dedup::cached_reply::{ANSWERS_MAX_BYTES, REMEMBERED_MAX_BYTES, answer_too_long};

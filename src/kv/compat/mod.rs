@@ -4,6 +4,7 @@
 
 mod convert;
 mod encoding;
+pub(super) mod enums;
 
 use bytes::Bytes;
 

@@ -1,12 +1,12 @@
 //! The traits that commands implement, and the types in which parsed commands travel.
 //! No concrete command is named here.
 
-pub(super) mod base;
 pub(super) mod blocking;
 pub(super) mod budget;
 pub(super) mod declare;
 pub(super) mod flags;
 pub(super) mod grants;
+pub(super) mod options;
 pub(super) mod reserved;
 pub(super) mod scope;
 pub(super) mod script;
