@@ -353,6 +353,38 @@ fn only_wire_knows_the_wire_format() {
     report(problems);
 }
 
+/// A node works with operations. Code that matches on the enums of release 0.1.0 would miss all later commands.
+#[test]
+fn only_compat_knows_the_variants_of_command_and_query() {
+    let enums = fs::read_to_string(root().join("src/kv/compat/enums.rs")).unwrap();
+    let mut variants = vec![];
+    for name in ["Command", "Query"] {
+        let (_, body) = enums.split_once(&format!("pub enum {name} {{")).unwrap();
+        let lines = body.lines().take_while(|line| *line != "}");
+        let names = lines.filter_map(|line| line.strip_prefix("    ")).map(first_word);
+        variants.extend(
+            names
+                .filter(|word| !word.is_empty())
+                .map(|word| format!("{name}::{word}")),
+        );
+    }
+    assert!(variants.iter().any(|path| path == "Query::Get"), "{variants:?}");
+    let mut problems = vec![];
+    // `raftline bench` has a `Command::Set` of its own.
+    let is_exempt = |path: &Path| path.starts_with("src/kv/compat") || path.starts_with("src/cmd/bench");
+    for source in sources().iter().filter(|source| !is_exempt(&source.path)) {
+        for (line, text) in source.lines_without_tests() {
+            for path in code(text).split(|c: char| !c.is_alphanumeric() && c != ':') {
+                let path = path.rsplit("kv::").next().unwrap().trim_end_matches(':');
+                if variants.iter().any(|variant| variant == path) {
+                    problems.push(source.at(line, &format!("use the operation instead of `{path}`")));
+                }
+            }
+        }
+    }
+    report(problems);
+}
+
 /// The type check for macOS finds the calls that do not exist there. These compile, but behave differently.
 #[test]
 fn only_platform_knows_the_operating_system() {
