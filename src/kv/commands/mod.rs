@@ -48,120 +48,73 @@ use crate::kv::{Argv, CommandSpec, Error, Mutation, Parsed, Read, Statement};
 
 pub(crate) use generic::listings::{KeyListing, RangeRead, ScanStep};
 
-/// Builds the decoder tables from the `operations!` of these families.
-macro_rules! decoders {
-    ($($($family:ident)::+,)*) => {
+/// Registers the families. A row gives Redis's group, a list of commands, and the module whose `operations!` they use
+/// unless an earlier row has named it. The modules after the rows have operations but no commands of their own.
+macro_rules! families {
+    ($($group:literal: $specs:ident $(in $($family:ident)::+)?,)* ; $($($other:ident)::+),*) => {
         /// The decoder of each write, by log tag.
         pub(super) const WRITES: [Option<Decoder<Mutation>>; 256] =
-            with_tags([None; 256], &[$($($family)::+::WRITES),*]);
+            with_tags([None; 256], &[$($($($family)::+::WRITES,)?)* $($($other)::+::WRITES),*]);
 
         /// The decoder of each read, by its tag as a step of a transaction.
         pub(super) static READS: [Option<Decoder<Read>>; 256] =
-            with_tags([None; 256], &[$($($family)::+::READS),*]);
+            with_tags([None; 256], &[$($($($family)::+::READS,)?)* $($($other)::+::READS),*]);
+
+        /// Returns the commands that the state machine can run by name, in the order of `HELP`.
+        pub(crate) fn specs<A: Parsed>() -> impl Iterator<Item = CommandSpec<A>> {
+            [$(($group, CommandSpec::<A>::$specs)),*]
+                .into_iter()
+                .flat_map(|(group, specs)| specs.iter().map(move |spec| spec.in_group(group)))
+        }
     };
 }
 
-decoders! {
-    hashes,
-    hash_expiry,
-    generic::listings,
-    lists::elements,
-    lists,
-    blocking,
-    sets,
-    generic::sort,
-    sorted_sets::algebra,
-    sorted_sets::ranges,
-    sorted_sets,
-    collections::tables,
-    streams::claims,
-    streams::deletion,
-    streams::delivery,
-    streams::entries,
-    streams::groups,
-    streams::info,
-    streams::pending,
-    streams::reading,
-    streams::restoring,
-    strings::counters,
-    strings::conditional,
-    strings::lcs,
-    bitmaps,
-    bitmaps::combine,
-    bitmaps::fields,
-    hyperloglogs,
-    sorted_sets::geo,
-    sorted_sets::geo::search,
-    database,
-    generic::deletion,
-    generic::describe,
-    generic::expiry,
-    generic::keys,
-    generic::serialization,
-    leases,
-    pubsub,
-    redelivery,
-    scripts,
-    functions,
-    sessions,
-    import,
-    users,
-    waiters,
-    strings,
-    generic::metadata,
-}
-
-/// Returns the commands that the state machine can run by name, in the order of `HELP`.
-pub(crate) fn specs<A: Parsed>() -> impl Iterator<Item = CommandSpec<A>> {
-    let families = [
-        ("string", CommandSpec::<A>::STRINGS),
-        ("string", CommandSpec::COUNTERS),
-        ("string", CommandSpec::DELETION),
-        ("string", CommandSpec::CONDITIONAL),
-        ("string", CommandSpec::LCS),
-        ("generic", CommandSpec::METADATA),
-        ("generic", CommandSpec::EXPIRY),
-        ("generic", CommandSpec::KEYS),
-        ("generic", CommandSpec::SERIALIZATION),
-        ("generic", CommandSpec::RANDOM_KEY),
-        ("generic", CommandSpec::LEASES),
-        ("generic", CommandSpec::SESSIONS),
-        ("generic", CommandSpec::KEY_LISTINGS),
-        ("generic", CommandSpec::DATABASE),
-        ("generic", CommandSpec::IMPORT),
-        ("hash", CommandSpec::HASHES),
-        ("hash", CommandSpec::HASH_EXPIRY),
-        ("sorted-set", CommandSpec::SORTED_SETS),
-        ("sorted-set", CommandSpec::SORTED_RANGES),
-        ("sorted-set", CommandSpec::SORTED_ALGEBRA),
-        ("sorted-set", CommandSpec::BLOCKING_SORTED_SETS),
-        ("list", CommandSpec::LISTS),
-        ("list", CommandSpec::LIST_ELEMENTS),
-        ("list", CommandSpec::BLOCKING_LISTS),
-        ("set", CommandSpec::SETS),
-        ("stream", CommandSpec::STREAM_ENTRIES),
-        ("stream", CommandSpec::STREAM_READS),
-        ("stream", CommandSpec::STREAM_GROUPS),
-        ("stream", CommandSpec::STREAM_DELIVERY),
-        ("stream", CommandSpec::STREAM_DELETION),
-        ("stream", CommandSpec::STREAM_PENDING),
-        ("stream", CommandSpec::STREAM_CLAIMS),
-        ("stream", CommandSpec::STREAM_INFO),
-        ("stream", CommandSpec::STREAM_RESTORING),
-        ("generic", CommandSpec::SORT),
-        ("bitmap", CommandSpec::BIT_FIELDS),
-        ("bitmap", CommandSpec::BITMAPS),
-        ("bitmap", CommandSpec::BIT_OPERATIONS),
-        ("hyperloglog", CommandSpec::HYPERLOGLOGS),
-        ("geo", CommandSpec::GEO),
-        ("geo", CommandSpec::GEO_SEARCHES),
-        ("scripting", CommandSpec::SCRIPTS),
-        ("scripting", CommandSpec::FUNCTIONS),
-        ("pubsub", CommandSpec::PUBSUB),
-    ];
-    families
-        .into_iter()
-        .flat_map(|(group, specs)| specs.iter().map(move |spec| spec.in_group(group)))
+families! {
+    "string": STRINGS in strings,
+    "string": COUNTERS in strings::counters,
+    "string": DELETION in generic::deletion,
+    "string": CONDITIONAL in strings::conditional,
+    "string": LCS in strings::lcs,
+    "generic": METADATA in generic::metadata,
+    "generic": EXPIRY in generic::expiry,
+    "generic": KEYS in generic::keys,
+    "generic": SERIALIZATION in generic::serialization,
+    "generic": RANDOM_KEY in generic::listings,
+    "generic": LEASES in leases,
+    "generic": SESSIONS in sessions,
+    "generic": KEY_LISTINGS,
+    "generic": DATABASE in database,
+    "generic": IMPORT in import,
+    "hash": HASHES in hashes,
+    "hash": HASH_EXPIRY in hash_expiry,
+    "sorted-set": SORTED_SETS in sorted_sets,
+    "sorted-set": SORTED_RANGES in sorted_sets::ranges,
+    "sorted-set": SORTED_ALGEBRA in sorted_sets::algebra,
+    "sorted-set": BLOCKING_SORTED_SETS in blocking,
+    "list": LISTS in lists,
+    "list": LIST_ELEMENTS in lists::elements,
+    "list": BLOCKING_LISTS,
+    "set": SETS in sets,
+    "stream": STREAM_ENTRIES in streams::entries,
+    "stream": STREAM_READS in streams::reading,
+    "stream": STREAM_GROUPS in streams::groups,
+    "stream": STREAM_DELIVERY in streams::delivery,
+    "stream": STREAM_DELETION in streams::deletion,
+    "stream": STREAM_PENDING in streams::pending,
+    "stream": STREAM_CLAIMS in streams::claims,
+    "stream": STREAM_INFO in streams::info,
+    "stream": STREAM_RESTORING in streams::restoring,
+    "generic": SORT in generic::sort,
+    "bitmap": BIT_FIELDS in bitmaps::fields,
+    "bitmap": BITMAPS in bitmaps,
+    "bitmap": BIT_OPERATIONS in bitmaps::combine,
+    "hyperloglog": HYPERLOGLOGS in hyperloglogs,
+    "geo": GEO in sorted_sets::geo,
+    "geo": GEO_SEARCHES in sorted_sets::geo::search,
+    "scripting": SCRIPTS in scripts,
+    "scripting": FUNCTIONS in functions,
+    "pubsub": PUBSUB in pubsub,
+    ; collections::tables, generic::describe, redelivery, users, waiters
 }
 
 impl Statement {
