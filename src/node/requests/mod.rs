@@ -2,7 +2,6 @@
 
 mod admission;
 mod blocked;
-mod copies;
 mod errors;
 mod inline_reads;
 mod read_queue;
@@ -13,9 +12,8 @@ mod transfers;
 mod waiters;
 mod writes;
 
-pub use admission::{ReservedMemory, needs_full_followers, unavailable};
+pub use admission::{CopiesInFlight, ReservedMemory, needs_full_followers, unavailable};
 pub use blocked::{Blocked, Command as BlockedCommand, Registrar};
-pub use copies::CopiesInFlight;
 pub use errors::{not_leader, read_stopped, too_many_parked, undecodable};
 pub use read_queue::{Read, ReadKind};
 pub use reads::{Reads, ScriptRead};
