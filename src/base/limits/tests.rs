@@ -89,7 +89,7 @@ fn size(bytes: u64) -> String {
 
 #[test]
 fn the_manual_states_the_limits() {
-    let manual = include_str!("../../../docs/limits.md");
+    let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/limits.md")).unwrap();
     let manual = manual.split_whitespace().collect::<Vec<_>>().join(" ");
     let phrases = PHRASES.iter().map(|(text, figures)| {
         let mut figures = figures.iter().copied();
