@@ -91,6 +91,7 @@ pub(crate) use commands::waiters::{AcceptOffer, Arrival, UpdateWaiters, WaiterCh
 pub(crate) use commands::{KeyListing, RangeRead, ScanStep, flag, specs};
 pub(crate) use keyspace::notify::{EventFilter, Message};
 pub(crate) use keyspace::number::{DATABASES_DEFAULT, DATABASES_MAX, DbIndex};
+pub(crate) use ops::Cost;
 pub(crate) use ops::Expansion;
 pub(crate) use ops::blocking::{Blocking, Consumption, Pool};
 pub(crate) use ops::budget::Budget;

@@ -94,9 +94,9 @@ impl Write {
     /// proposing is only an estimate. With the limit in the entry, every node makes the same exact check when it
     /// applies the write.
     #[inline]
-    pub(crate) fn with_memory_limit(&self, bytes: u64, store: &Store, level: FeatureLevel) -> Option<Write> {
+    pub(crate) fn with_memory_limit(&self, bytes: u64, cost: Cost, level: FeatureLevel) -> Option<Write> {
         let limit = NonZeroU64::new(bytes).filter(|_| level >= FeatureLevel::V2)?;
-        self.cost(store, false).is_estimate().then(|| Write {
+        cost.is_estimate().then(|| Write {
             memory_limit: Some(limit),
             ..self.clone()
         })

@@ -95,7 +95,7 @@ fn an_edit_reserves_little_and_meets_the_memory_limit_when_it_runs() {
         apply(&mut unlimited, &write);
         let mut is_rejected = |limit| {
             let limited = write
-                .with_memory_limit(limit, &store, FeatureLevel::LATEST)
+                .with_memory_limit(limit, write.cost(&store, false), FeatureLevel::LATEST)
                 .unwrap();
             matches!(apply(&mut store, &limited), Reply::Error(error) if error.to_string().starts_with("OOM"))
         };

@@ -5,7 +5,7 @@
 //! Otherwise the cluster is read-only: the leader admits only deletes, moves and changes of expiry, and all nodes write
 //! those to their reserves. A follower may then catch up, but not into the last quarter.
 
-use crate::kv::{Code, RenewLease, Reply, Write};
+use crate::kv::{Code, Reply};
 use crate::node::context::{Context, Host, list};
 use crate::raft::{AppendPolicy, NodeId, Ticks};
 
@@ -136,7 +136,7 @@ impl Space {
     }
 
     /// Whether the leader, or a member that it needs for a quorum, has used half of its reserve.
-    fn is_reserve_depleted(&self, cx: &Context) -> bool {
+    pub fn is_reserve_depleted(&self, cx: &Context) -> bool {
         let has_reserve = |id: NodeId| {
             let is_depleted = cx.peers.report(id).is_some_and(|report| report.reserve_depleted);
             id == cx.raft.id() || (cx.raft.is_active(id) && !is_depleted)
@@ -144,39 +144,17 @@ impl Space {
         self.has_used_half_of_reserve() || !cx.raft.has_quorum(has_reserve)
     }
 
-    /// The error for a write that there is no space for. A follower leaves that decision to the leader, and a leader
-    /// that is transferring leadership leaves it to its successor.
-    #[inline]
-    pub fn write_error(&self, cx: &Context, write: &Write) -> Option<Reply> {
-        let is_read_only = self.is_read_only(cx) && !cx.raft.is_transferring();
-        if !self.is_gone && !is_read_only {
-            return None;
-        }
-        let mutation = write.mutation();
-        let adds_nothing =
-            || mutation.only_removes() || write.db(&cx.store).is_rearranged_by(mutation, &cx.trials);
-        let is_admitted = match mutation {
-            // What is left is kept for elections, and for the deletes that end the shortage and the moves before them.
-            _ if !self.is_gone && self.is_reserve_depleted(cx) => {
-                mutation.finds_keys(write.db(&cx.store)) && adds_nothing()
-            }
-            // The holder of a lock must be able to keep it.
-            _ if mutation.is::<RenewLease>() => true,
-            _ if mutation.only_reads() => true,
-            _ => !self.is_gone && adds_nothing(),
-        };
-        if is_admitted {
-            return None;
-        }
+    /// The error for the writes that the leader of a read-only cluster rejects, and any node without a data directory.
+    pub fn error(&self) -> Reply {
         if self.is_gone {
-            return Some(Reply::error(Code::ReadOnly, GONE));
+            return Reply::error(Code::ReadOnly, GONE);
         }
         let text = format!(
             "free disk space on {} is less than storage.min_free_space, or snapshots fail there; nothing was \
              written; delete keys or add space",
             list(self.blocking.iter())
         );
-        Some(Reply::error(Code::ReadOnly, text))
+        Reply::error(Code::ReadOnly, text)
     }
 
     pub fn problems(&self, cx: &Context, problems: &mut Vec<String>) {

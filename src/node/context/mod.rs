@@ -39,7 +39,7 @@ pub struct Context {
     /// Renewed in each iteration, so that a pipeline of rejected writes cannot delay heartbeats.
     pub trials: TrialBudget,
     pub founding: Founding,
-    /// A leader parks writes until then, to give a snapshot or large copies time to finish.
+    /// A leader parks writes until then, to give a snapshot or large copies time to finish. Admission sets it.
     pub writes_paused_until: Ticks,
     /// Set when this node is elected.
     log_end: Option<LogEnd>,
@@ -154,8 +154,6 @@ impl Context {
     /// Makes the entry for a client's write.
     #[inline]
     pub fn encode_write(&mut self, write: &Write, time_ms: u64, tag: Option<OriginTag>) -> Bytes {
-        let limited = write.with_memory_limit(self.options.max_memory_bytes, &self.store, self.log_level());
-        let write = limited.as_ref().unwrap_or(write);
         match tag {
             Some(tag) => self.entries.encode_tagged(time_ms, tag, write),
             None => self.entries.encode_write(time_ms, write),

@@ -198,7 +198,7 @@ impl<C> Replica<C> {
         self.discard_garbage(index, host);
         self.reads.views().on_applied(keys.abs_diff(self.cx.store.len()));
         self.divergence.on_applied(index, self.cx.store.hash());
-        self.reserved.applied(index);
+        self.admission.on_applied(index);
         let own = own.and_then(|position| self.own_writes.on_applied(&self.cx, &self.stages, position));
         let caller = self.router.on_applied(entry.id, host);
         match (own.map(Origin::Local).or(caller), reply) {

@@ -291,12 +291,6 @@ impl<C> Replica<C> {
         }
     }
 
-    /// The error for a peer's request if this node cannot take another.
-    pub(super) fn capacity_error(&self) -> Option<Reply> {
-        let text = "too many requests are pending on the leader; nothing was done, try again later";
-        (self.pending() >= self.cx.options.max_pending).then(|| Reply::error(Code::Busy, text))
-    }
-
     /// Handles the response to a [`Host::call`], or the reason why there is none.
     pub fn on_answer(&mut self, sequence: u64, result: Result<Bytes, CallError>) {
         if self.own_writes.awaits(sequence) {

@@ -32,8 +32,8 @@ use crate::node::feeds::Feeds;
 use crate::node::integrity::{Divergence, Rebuilds, Verifications};
 use crate::node::membership::{Changes, Joining, LeaderTasks, Roster};
 use crate::node::requests::{
-    Blocked, CopiesInFlight, InboundStreams, OwnWrites, ParkedWrites, Proposal, Reads, Registrar,
-    ReservedMemory, Router, TrackedRequests, Transfers, read_stopped,
+    Admission, Blocked, InboundStreams, OwnWrites, Reads, Registrar, Router, TrackedRequests, Transfers,
+    read_stopped,
 };
 use crate::node::scripts::{LocalScripts, Scripts, Services, Unlogged};
 use crate::node::snapshot::{Compaction, Conditions, Skip};
@@ -61,9 +61,7 @@ pub struct Replica<C> {
     router: Router<C>,
     own_writes: OwnWrites,
     inbound: InboundStreams,
-    paused: ParkedWrites<Proposal<C>>,
-    reserved: ReservedMemory,
-    copies: CopiesInFlight,
+    admission: Admission<C>,
     scripts: Scripts<C>,
     unlogged: Unlogged<C>,
     local_scripts: LocalScripts,
@@ -120,14 +118,12 @@ impl<C> Replica<C> {
             registrar: Registrar::default(),
             own_writes,
             inbound: InboundStreams::default(),
-            paused: ParkedWrites::new(),
+            admission: Admission::new(),
             scripts: Scripts::new(),
             unlogged: Unlogged::new(),
             local_scripts: LocalScripts::default(),
             services: Services::new(&feeds),
             slow_entry: SlowEntry::default(),
-            reserved: ReservedMemory::default(),
-            copies: CopiesInFlight::default(),
             tracked: TrackedRequests::new(feeds.tracker().clone()),
             reads: Reads::new(&cx, feeds),
             transfers: Transfers::new(),
@@ -198,7 +194,7 @@ impl<C> Replica<C> {
         let others = [
             self.router.deadline(),
             self.own_writes.deadline(),
-            self.paused.front().map(|_| cx.writes_paused_until),
+            self.admission.deadline(cx),
             self.reads.deadline(),
             self.blocked.deadline(),
             self.registrar.deadline().filter(|_| !self.scripts.is_running()),
@@ -260,7 +256,8 @@ impl<C> Replica<C> {
         self.divergence.advance(cx, feeds, host);
         let conditions = self.conditions();
         let more_to_drop = self.compaction.advance(&mut self.cx, conditions, feeds, host);
-        self.copies.advance(&mut self.cx);
+        self.admission
+            .end_iteration(&mut self.cx, self.compaction.paces_until());
         self.diagnostics.observe(&mut self.cx, &self.stages);
         let has_submitted = self.advance_blocked(host);
         self.release_tracked(self.cx.now.ticks);
@@ -343,8 +340,7 @@ impl<C> Replica<C> {
         self.timings
             .keep_if(self.cx.raft.is_leader(), self.cx.raft.term());
         if !self.cx.raft.is_leader() {
-            // The proposed entries may have been truncated.
-            self.reserved = ReservedMemory::default();
+            self.admission.on_following();
         }
         if self.timings.awaits_replication() {
             let upto = self.cx.raft.replicated_index();
@@ -396,7 +392,7 @@ impl<C> Replica<C> {
     pub(in crate::node) fn pending(&self) -> usize {
         let requests =
             self.transfers.len() + self.scripts.len() + self.changes.len() + self.verifications.len();
-        let writes = self.router.waiters().len() + self.own_writes.len() + self.paused.len();
+        let writes = self.router.waiters().len() + self.own_writes.len() + self.admission.waiting.len();
         let reads = self.reads.len() + self.local_scripts.len() + self.unlogged.len();
         writes + reads + requests + self.compaction.waiting()
     }

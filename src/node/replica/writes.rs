@@ -6,12 +6,12 @@ use bytes::Bytes;
 
 use super::Replica;
 use crate::kv::{Code, FeatureLevel, Reply, Write};
-use crate::node::cluster::{check_size, lower};
 use crate::node::context::{Host, Local, Origin, PeerRequest};
 use crate::node::requests::{
-    Header, Proposal, Proposer, StreamRequest, StreamResponse, too_many_parked, undecodable,
+    Header, Proposal, Proposer, StreamRequest, StreamResponse, Verdict, capacity_error, disk_error,
+    overload_error, undecodable,
 };
-use crate::raft::{EntryId, ProposeError, Term, Ticks};
+use crate::raft::{Term, Ticks};
 
 impl<C> Replica<C> {
     /// Accepts a write from a client of this node.
@@ -22,7 +22,7 @@ impl<C> Replica<C> {
         local: Local,
         host: &mut impl Host<CallId = C>,
     ) {
-        let error = self.space.write_error(&self.cx, &write);
+        let error = disk_error(&self.cx, &self.space, &write);
         if let Some(error) = error.or_else(|| self.overload_error()) {
             return local.reply(error);
         }
@@ -58,10 +58,8 @@ impl<C> Replica<C> {
 
     /// Runs after entries are applied, because they show which writes must be sent again.
     pub(super) fn advance_writes(&mut self, host: &mut impl Host<CallId = C>) {
-        while !self.cx.pauses_writes()
-            && let Some(paused) = self.paused.pop_front()
-        {
-            self.propose(paused, host);
+        while let Some(waiting) = self.admission.resume(&self.cx) {
+            self.propose(waiting, host);
         }
         self.own_writes.advance(&mut self.cx, self.router.waiters(), host);
         while let Some(pending) = self.own_writes.pop_direct(&self.cx) {
@@ -72,30 +70,31 @@ impl<C> Replica<C> {
         }
     }
 
-    /// Proposes a write of a stream. While writes are paused, all streams wait in one queue, so that none starves.
+    /// Proposes a write of a stream, unless writes are paused.
     #[inline]
     fn pace(&mut self, proposal: Proposal<C>, host: &mut impl Host<CallId = C>) {
-        if self.paused.is_empty() && !self.cx.pauses_writes() {
-            self.propose(proposal, host);
-        } else if self.paused.has_capacity() {
-            self.paused.push_back(proposal);
-        } else {
-            self.reject(proposal.proposer, too_many_parked(), host);
+        match self.admission.pace(&self.cx) {
+            Verdict::Append(()) => self.propose(proposal, host),
+            Verdict::Wait => self.admission.waiting.push_back(proposal),
+            Verdict::Reject(error) => self.reject(proposal.proposer, error, host),
         }
     }
 
     pub(super) fn stop_writes(&mut self, host: &mut impl Host<CallId = C>) {
         self.stop_scripts(host);
         self.abandon_unlogged(Ticks(u64::MAX), host);
-        while let Some(paused) = self.paused.pop_front() {
-            self.return_for_retry(paused, host);
+        while let Some(waiting) = self.admission.waiting.pop_front() {
+            self.return_for_retry(waiting, host);
         }
         self.own_writes.stop(&self.cx, host);
     }
 
     pub(super) fn overload_error(&mut self) -> Option<Reply> {
-        self.router
-            .overload_error(&self.cx, self.own_writes.first_sent_at(&self.cx))
+        overload_error(&self.cx, &self.own_writes, &mut self.router)
+    }
+
+    pub(super) fn capacity_error(&self) -> Option<Reply> {
+        capacity_error(&self.cx, self.pending())
     }
 
     pub(super) fn on_stream_request(
@@ -174,14 +173,21 @@ impl<C> Replica<C> {
         if !self.is_current(&proposal.proposer) {
             return self.return_for_retry(proposal, host);
         }
-        match self.admit(write, time_ms, &proposal.proposer) {
-            Ok(Some(id)) => match proposal.proposer {
-                Proposer::Own(attempt) => self.own_writes.on_appended(attempt, id.index),
-                Proposer::Peer(call, ..) => self.router.on_proposed(id, deadline, Origin::Remote(call)),
-                Proposer::Direct(origin) => self.router.on_proposed(id, deadline, origin),
-            },
-            Ok(None) => self.return_for_retry(proposal, host),
-            Err(error) => self.reject(proposal.proposer, error, host),
+        let tag = proposal.proposer.tag();
+        match self
+            .admission
+            .append(&mut self.cx, &self.space, write, time_ms, tag)
+        {
+            Verdict::Append(id) => {
+                self.timings.proposed(id, self.cx.now.at);
+                match proposal.proposer {
+                    Proposer::Own(attempt) => self.own_writes.on_appended(attempt, id.index),
+                    Proposer::Peer(call, ..) => self.router.on_proposed(id, deadline, Origin::Remote(call)),
+                    Proposer::Direct(origin) => self.router.on_proposed(id, deadline, origin),
+                }
+            }
+            Verdict::Wait => self.return_for_retry(proposal, host),
+            Verdict::Reject(error) => self.reject(proposal.proposer, error, host),
         }
     }
 
@@ -192,43 +198,6 @@ impl<C> Replica<C> {
             Proposer::Own(attempt) => self.own_writes.is_current(&self.cx, *attempt),
             Proposer::Peer(_, term, header) => self.is_stream_open(*term, *header),
             Proposer::Direct(_) => true,
-        }
-    }
-
-    /// Checks the limits and returns the new entry, or `None` if this node has stopped leading.
-    #[inline]
-    fn admit(
-        &mut self,
-        write: &Write,
-        time_ms: u64,
-        proposer: &Proposer<C>,
-    ) -> Result<Option<EntryId>, Reply> {
-        let lowered = lower(&self.cx, write, self.cx.log_level())?;
-        let logged = lowered.as_ref().unwrap_or(write);
-        if let Some(error) = self.space.write_error(&self.cx, logged) {
-            return Err(error);
-        }
-        self.reserved.yield_if_due(&mut self.cx);
-        let growth = self.reserved.admit(&self.cx, logged)?;
-        let entry = self.cx.encode_write(logged, time_ms, proposer.tag());
-        check_size(&self.cx, entry.len(), None)?;
-        match self.cx.raft.propose(entry) {
-            Ok(id) => {
-                self.reserved.proposed(id.index, growth, write.retry_id());
-                self.copies.proposed(&mut self.cx, id.index, logged);
-                self.timings.proposed(id, self.cx.now.at);
-                Ok(Some(id))
-            }
-            Err(ProposeError::TooMuchUncommitted) => {
-                let text = "the leader has too many uncommitted bytes; nothing was written, try again later";
-                Err(Reply::error(Code::Busy, text))
-            }
-            Err(ProposeError::LogFull) => {
-                let text =
-                    "the leader's log is full until its next snapshot; nothing was written, try again later";
-                Err(Reply::error(Code::Busy, text))
-            }
-            Err(ProposeError::NotLeader | ProposeError::Transferring) => Ok(None),
         }
     }
 

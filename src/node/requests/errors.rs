@@ -1,4 +1,4 @@
-//! The errors for requests that did not reach the leader, or whose outcome is unknown.
+//! The errors for requests that this node does not serve, that did not reach the leader, or whose outcome is unknown.
 
 use std::fmt::Display;
 
@@ -62,4 +62,31 @@ pub fn undecodable(reason: &impl Display) -> Reply {
     let text =
         format!("the leader cannot decode the request that this node forwarded ({reason}); nothing was done");
     Reply::error(Code::Err, text)
+}
+
+/// The error if this node serves no requests at all.
+#[inline]
+pub fn unavailable(cx: &Context, is_diverged: bool) -> Option<Reply> {
+    if cx.raft.is_removed() {
+        let text = "this node was removed from its cluster and no longer serves requests; use another node; \
+             nothing was done";
+        return Some(Reply::error(Code::ClusterDown, text));
+    }
+    if cx.waits_to_be_added() {
+        if cx.settings.auto_join {
+            let text = "this node is waiting to found or join a cluster: STATUS shows why; nothing was done";
+            return Some(Reply::error(Code::ClusterDown, text));
+        }
+        let text = format!(
+            "this node is waiting to be added to a cluster: run {} on a member; nothing was done",
+            cx.add_command(cx.raft.id())
+        );
+        return Some(Reply::error(Code::ClusterDown, text));
+    }
+    if is_diverged {
+        let text = "this node's state has diverged from the other nodes, so it does not serve requests; use \
+             another node; nothing was done";
+        return Some(Reply::error(Code::ClusterDown, text));
+    }
+    None
 }

@@ -12,9 +12,9 @@ mod transfers;
 mod waiters;
 mod writes;
 
-pub use admission::{CopiesInFlight, ReservedMemory, needs_full_followers, unavailable};
+pub use admission::{Admission, Verdict, capacity_error, disk_error, needs_full_followers, overload_error};
 pub use blocked::{Blocked, Command as BlockedCommand, Registrar};
-pub use errors::{not_leader, read_stopped, too_many_parked, undecodable};
+pub use errors::{not_leader, read_stopped, unavailable, undecodable};
 pub use read_queue::{Read, ReadKind};
 pub use reads::{Reads, ScriptRead};
 pub use router::Router;

@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::admission::unavailable;
-use super::errors::read_stopped;
+use super::errors::{read_stopped, unavailable};
 use super::inline_reads::InlineReads;
 use super::read_queue::{Read, ReadKind, ReadQueue, WriteProgress};
 use crate::kv::{Budget, Code, DbIndex, LOOKUP_BATCH_SIZE, Reply, Store, User, Write};

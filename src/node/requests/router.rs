@@ -88,21 +88,10 @@ impl<C> Router<C> {
         }
     }
 
-    /// A leader rejects writes while its oldest one has used half of its timeout. Under overload, every write would
-    /// otherwise complete too late, and none be acknowledged. `own_since` is when its own oldest write was proposed.
+    /// When the oldest write that this leader has proposed for a caller times out.
     #[inline]
-    pub fn overload_error(&mut self, cx: &Context, own_since: Option<Ticks>) -> Option<Reply> {
-        let half = cx.now.ticks.after(cx.options.request_timeout_ms / 2);
-        let is_late = |deadline: Ticks| deadline <= half;
-        let own = own_since.map(|since| since.after(cx.options.request_timeout_ms));
-        if !cx.raft.is_leader()
-            || !(own.is_some_and(is_late) || self.waiters.first_proposed_deadline().is_some_and(is_late))
-        {
-            return None;
-        }
-        let text = "writes have been queued on the leader for more than half of limits.request_timeout; nothing \
-             was done, try again later";
-        Some(Reply::error(Code::Busy, text))
+    pub fn first_proposed_deadline(&mut self) -> Option<Ticks> {
+        self.waiters.first_proposed_deadline()
     }
 
     /// Whether a new request must wait for earlier ones, so that a connection's writes keep their order.

@@ -87,7 +87,10 @@ impl LogBudget {
         } else if appended > 0 {
             self.charge(cx, appended, left);
         }
-        cx.writes_paused_until = Ticks(self.paid_at_us / 1000);
+    }
+
+    pub fn paces_until(&self) -> Ticks {
+        Ticks(self.paid_at_us / 1000)
     }
 
     /// Permits the rate that would use up the `left` bytes in one request timeout. The rate falls as they do, but no

@@ -288,6 +288,11 @@ impl Compaction {
         retry.into_iter().chain(waiting).min()
     }
 
+    /// The time until which writes have to wait, so that the log does not fill up while a snapshot is written.
+    pub fn paces_until(&self) -> Ticks {
+        self.budget.paces_until()
+    }
+
     /// Starts a snapshot if one is needed, and truncates the log. Returns whether there is more to do.
     pub fn advance(
         &mut self,

@@ -28,25 +28,21 @@ pub struct CopiesInFlight {
 }
 
 impl CopiesInFlight {
-    #[inline]
-    pub fn proposed(&mut self, cx: &mut Context, index: Index, write: &Write) {
-        // Admission has reserved the exact size of a single `COPY`.
-        if !write.mutation().is_base() && write.copies(&cx.store) {
-            let bytes = write.mutation().growth(write.db(&cx.store), false);
-            self.largest_bytes = self.largest_bytes.max(bytes).max(COPY_MIN_BYTES);
-            self.total_bytes = self.total_bytes.saturating_add(self.largest_bytes);
-            self.last = index;
-            self.advance(cx);
-        }
+    pub fn proposed(&mut self, cx: &Context, index: Index, write: &Write) {
+        // What a result overwrites is freed only after the result is built.
+        let bytes = write.cost(&cx.store, false).growth as u64;
+        self.largest_bytes = self.largest_bytes.max(bytes).max(COPY_MIN_BYTES);
+        self.total_bytes = self.total_bytes.saturating_add(self.largest_bytes);
+        self.last = index;
     }
 
-    /// Pauses writes if necessary. Call it after everything else that sets a pause.
-    pub fn advance(&mut self, cx: &mut Context) {
+    /// Returns the time until which later writes have to wait.
+    pub fn review(&mut self, cx: &Context) -> Ticks {
         if self.last.0 <= cx.store.applied() || !cx.raft.is_leader() {
             (self.total_bytes, self.largest_bytes) = (0, 0);
         } else if self.total_bytes.saturating_mul(MEMORY_FACTOR) > cx.memory.free_bytes() {
             self.paused_until = cx.now.ticks.after(MEASURE_MS);
         }
-        cx.writes_paused_until = cx.writes_paused_until.max(self.paused_until);
+        self.paused_until
     }
 }

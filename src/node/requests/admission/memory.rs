@@ -1,9 +1,9 @@
-//! Decides whether a node serves requests, and whether the leader has the memory for a write.
+//! Decides whether the leader has the memory for a write.
 
 use std::collections::VecDeque;
 
 use crate::base::limits::{NEW_NAMES_MAX_BYTES, RECORDS_MAX_BYTES};
-use crate::kv::{Code, Impact, Mutation, Reply, Write};
+use crate::kv::{Code, Cost, Impact, Mutation, Reply, Write};
 use crate::node::context::Context;
 use crate::raft::Index;
 
@@ -29,11 +29,6 @@ impl ReservedMemory {
         }
     }
 
-    /// Whether this write was proposed before.
-    fn has(&self, retry_id: Option<u64>) -> bool {
-        retry_id.is_some() && self.writes.iter().any(|(_, _, proposed)| *proposed == retry_id)
-    }
-
     /// Releases the reservations up to this index, whichever entries were applied there.
     pub fn applied(&mut self, index: Index) {
         while let Some((proposed, bytes, _)) = self.writes.front()
@@ -44,33 +39,46 @@ impl ReservedMemory {
         }
     }
 
-    /// Returns the number of bytes to reserve for a write, or the error that rejects it.
+    /// The error that rejects a write that may add up to `growth` bytes.
     #[inline]
-    pub fn admit(&mut self, cx: &Context, write: &Write) -> Result<u64, Reply> {
-        if let Some(error) = self.revocation_error(cx, write) {
-            return Err(error);
+    pub fn error(&mut self, cx: &Context, write: &Write, growth: u64) -> Option<Reply> {
+        let (error, why) = match cx.store.revocation_error(write) {
+            Some(error) if !cx.store.is_retry(write, cx.time_ms()) => {
+                (error, "this write revokes too many keys at once")
+            }
+            _ => (
+                self.capacity_error(cx, write, growth)?,
+                "there is no capacity for this write",
+            ),
+        };
+        if !self.may_be_in_flight(cx, write) {
+            return Some(error);
         }
-        let mutation = write.mutation();
-        let growth = match cx.options.max_memory_bytes {
-            0 if !threatens_resident_limit(cx, mutation) => 0,
-            0 => mutation.growth(write.db(&cx.store), true),
-            _ => mutation.growth(write.db(&cx.store), is_next(cx)),
-        };
-        let exceeded = if growth > 0 {
-            self.exceeded_limit(cx, write, growth)
-        } else {
-            None
-        };
-        self.memory_error(cx, write, exceeded).map_or(Ok(growth), Err)
+        let text = format!("{why}, but an earlier attempt may be in flight: retry it");
+        Some(Reply::error(Code::UnknownResult, text))
     }
 
-    /// Leaves further writes to the next iteration once the checks have done as much work as applying may.
+    /// The error if there is no memory for the write or for its cached reply. A retry needs none.
     #[inline]
-    pub fn yield_if_due(&mut self, cx: &mut Context) {
-        if self.read_work > cx.options.apply_written_bytes {
-            self.read_work = 0;
-            cx.writes_paused_until = cx.writes_paused_until.max(cx.now.ticks.after(1));
+    fn capacity_error(&mut self, cx: &Context, write: &Write, growth: u64) -> Option<Reply> {
+        let exceeded = (growth > 0)
+            .then(|| self.exceeded_limit(cx, write, growth))
+            .flatten();
+        let too_long = cx.store.caching_error(write, &mut self.read_work);
+        if exceeded.is_none() && too_long.is_none() || cx.store.is_retry(write, cx.time_ms()) {
+            return None;
         }
+        exceeded.map(|text| Reply::error(Code::Oom, text)).or(too_long)
+    }
+
+    /// Whether to leave further writes to the next iteration: the checks have done as much work as applying may.
+    #[inline]
+    pub fn should_yield(&mut self, cx: &Context) -> bool {
+        let is_due = self.read_work > cx.options.apply_written_bytes;
+        if is_due {
+            self.read_work = 0;
+        }
+        is_due
     }
 
     /// The error text for the limit that rejects a write that may add up to `growth` bytes, if any does.
@@ -119,43 +127,20 @@ impl ReservedMemory {
         }
     }
 
-    /// The error if there is no memory for the write or for its cached reply. A retry needs none.
-    #[inline]
-    fn memory_error(&mut self, cx: &Context, write: &Write, exceeded: Option<&'static str>) -> Option<Reply> {
-        let too_long = cx.store.caching_error(write, &mut self.read_work);
-        if exceeded.is_none() && too_long.is_none() || cx.store.is_retry(write, cx.time_ms()) {
-            return None;
-        }
-        if self.may_be_in_flight(cx, write) {
-            let text =
-                "there is no capacity for this write, but an earlier attempt may be in flight: retry it";
-            return Some(Reply::error(Code::UnknownResult, text));
-        }
-        exceeded.map(|text| Reply::error(Code::Oom, text)).or(too_long)
-    }
-
-    /// See [`kv::Store::revocation_error`]. A retry already has a cached reply.
-    #[inline]
-    fn revocation_error(&self, cx: &Context, write: &Write) -> Option<Reply> {
-        let error = cx.store.revocation_error(write)?;
-        if cx.store.is_retry(write, cx.time_ms()) {
-            return None;
-        }
-        let text =
-            "this write revokes too many keys at once, but an earlier attempt may be in flight: retry it";
-        let is_known = self.may_be_in_flight(cx, write);
-        Some(if is_known {
-            Reply::error(Code::UnknownResult, text)
-        } else {
-            error
-        })
-    }
-
     /// Whether an earlier attempt of this write may be in the log and not applied yet.
     fn may_be_in_flight(&self, cx: &Context, write: &Write) -> bool {
         let retry_id = write.retry_id();
-        retry_id.is_some() && !cx.has_applied_in_term() || self.has(retry_id)
+        let is_proposed = || self.writes.iter().any(|(_, _, proposed)| *proposed == retry_id);
+        retry_id.is_some() && (!cx.has_applied_in_term() || is_proposed())
     }
+}
+
+/// What a write costs, or `None` if no limit on memory applies to it.
+#[inline]
+pub fn limited_cost(cx: &Context, write: &Write) -> Option<Cost> {
+    let has_limit = cx.options.max_memory_bytes > 0;
+    (has_limit || threatens_resident_limit(cx, write.mutation()))
+        .then(|| write.cost(&cx.store, !has_limit || is_next(cx)))
 }
 
 /// Whether this node leads, and has a quorum only with followers that have reached their limit on resident memory.
@@ -178,31 +163,4 @@ fn threatens_resident_limit(cx: &Context, mutation: &Mutation) -> bool {
 #[inline]
 fn is_next(cx: &Context) -> bool {
     cx.raft.log().last().index.0 == cx.store.applied()
-}
-
-/// The error if this node serves no requests at all.
-#[inline]
-pub fn unavailable(cx: &Context, is_diverged: bool) -> Option<Reply> {
-    if cx.raft.is_removed() {
-        let text = "this node was removed from its cluster and no longer serves requests; use another node; \
-             nothing was done";
-        return Some(Reply::error(Code::ClusterDown, text));
-    }
-    if cx.waits_to_be_added() {
-        if cx.settings.auto_join {
-            let text = "this node is waiting to found or join a cluster: STATUS shows why; nothing was done";
-            return Some(Reply::error(Code::ClusterDown, text));
-        }
-        let text = format!(
-            "this node is waiting to be added to a cluster: run {} on a member; nothing was done",
-            cx.add_command(cx.raft.id())
-        );
-        return Some(Reply::error(Code::ClusterDown, text));
-    }
-    if is_diverged {
-        let text = "this node's state has diverged from the other nodes, so it does not serve requests; use \
-             another node; nothing was done";
-        return Some(Reply::error(Code::ClusterDown, text));
-    }
-    None
 }

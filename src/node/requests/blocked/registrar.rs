@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::kv::{Code, Reply, UpdateWaiters, WAITER_BYTES, Waiter, WaiterChanges, WaiterId, Write};
 use crate::node::cluster::Space;
 use crate::node::context::{APPLY_WRITTEN_BYTES, Context};
+use crate::node::requests::disk_error;
 use crate::raft::{Index, NodeId, Ticks};
 
 /// Deferred changes of this size are logged at once. At twice the size, the leader rejects further ones.
@@ -201,7 +202,7 @@ impl Registrar {
                 .collect(),
         };
         let write = Write::new(update.into(), None);
-        let has_space = space.write_error(cx, &write).is_none();
+        let has_space = disk_error(cx, space, &write).is_none();
         let entry = has_space.then(|| cx.encode_write(&write, cx.time_ms(), None));
         let Some(id) = entry.and_then(|entry| cx.raft.propose(entry).ok()) else {
             self.not_before = cx.now.ticks.after(RETRY_MS);
