@@ -83,6 +83,13 @@ impl Context {
         self.sequence
     }
 
+    /// Calls a peer in the current term. Returns the call's number, or `None` if it cannot be sent now.
+    pub fn call(&mut self, to: NodeId, request: Bytes, deadline: Ticks, host: &mut impl Host) -> Option<u64> {
+        let sequence = self.next_sequence();
+        host.call(to, self.raft.term(), sequence, request, deadline)
+            .then_some(sequence)
+    }
+
     /// Records the term of the entry that is applied next. Returns whether it differs from the previous entry's.
     pub fn enter_applied_term(&mut self, term: Term) -> bool {
         std::mem::replace(&mut self.applied_term, term) != term

@@ -54,8 +54,7 @@ impl Censuses {
         let deadline = cx.now.ticks.after(CENSUS_TIMEOUT_MS);
         let (mut first, mut calls) = (None, 0);
         for member in members {
-            let sequence = cx.next_sequence();
-            if host.call(member, cx.raft.term(), sequence, request.clone(), deadline) {
+            if let Some(sequence) = cx.call(member, request.clone(), deadline, host) {
                 self.calls
                     .insert(sequence, (*first.get_or_insert(sequence), member));
                 calls += 1;

@@ -26,11 +26,7 @@ impl Probe {
         cx.peers.release(to)?;
         let mut request = vec![PROBE];
         serde_json::to_writer(&mut request, &self).ok()?;
-        let (sequence, deadline) = (
-            cx.next_sequence(),
-            cx.now.ticks.after(Inspection::PEER_TIMEOUT_MS),
-        );
-        host.call(to, cx.raft.term(), sequence, request.into(), deadline)
-            .then_some(sequence)
+        let deadline = cx.now.ticks.after(Inspection::PEER_TIMEOUT_MS);
+        cx.call(to, request.into(), deadline, host)
     }
 }

@@ -54,11 +54,10 @@ impl Rebuilds {
             let text = "no leader is known, and a rebuild needs one to resync from; nothing was done";
             return local.reply(Reply::error(Code::ClusterDown, text));
         };
-        let sequence = cx.next_sequence();
         let term = cx.raft.term();
         let deadline = cx.request_deadline().min(cx.now.ticks.after(GRANT_MS / 2));
         let request = PeerRequest::Spare(cx.raft.id()).encode();
-        if host.call(leader, term, sequence, request, deadline) {
+        if let Some(sequence) = cx.call(leader, request, deadline, host) {
             let call = GrantCall {
                 term,
                 deadline,

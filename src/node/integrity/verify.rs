@@ -78,8 +78,7 @@ impl<C> Verifications<C> {
         let request = PeerRequest::HashAt(index).encode();
         let members: Vec<NodeId> = cx.raft.membership().others(own).collect();
         for member in members {
-            let sequence = cx.next_sequence();
-            if host.call(member, cx.raft.term(), sequence, request.clone(), deadline) {
+            if let Some(sequence) = cx.call(member, request.clone(), deadline, host) {
                 verification.waiting.insert(sequence, member);
             } else {
                 let why = CallError::NotSent.to_string();
