@@ -105,23 +105,21 @@ pub fn level_error(cx: &Context, needed: FeatureLevel, what: &str) -> Reply {
 
 /// Whether the cluster may rise to `level` as soon as all its members have started.
 pub(super) fn may_rise_to(cx: &Context, level: FeatureLevel) -> bool {
-    cx.raft.membership().addresses.keys().all(|id| {
-        release_of(cx, *id).is_none_or(|release| release.max_level >= level.0)
-            && level_allowed_by(cx, *id).is_none_or(|allowed| allowed >= level)
-    })
+    let mut ids = cx.raft.membership().addresses.keys();
+    ids.all(|id| known_remedy(cx, *id, level).is_none())
 }
 
-fn level_remedy(cx: &Context, id: NodeId, needed: FeatureLevel) -> Option<String> {
+/// What the operator has to do, if this member is known to hold the cluster below `needed`.
+fn known_remedy(cx: &Context, id: NodeId, needed: FeatureLevel) -> Option<String> {
     if let Some(release) = release_of(cx, id).filter(|release| release.max_level < needed.0) {
         return Some(format!("upgrade node {id} (it runs {})", release.version));
     }
-    match level_allowed_by(cx, id) {
-        Some(allowed) if allowed >= needed => None,
-        Some(_) => Some(format!("remove cluster.max_feature_level on node {id}")),
-        None => Some(format!(
-            "start or remove node {id} (it has not reported its version)"
-        )),
-    }
+    (level_allowed_by(cx, id)? < needed).then(|| format!("remove cluster.max_feature_level on node {id}"))
+}
+
+fn level_remedy(cx: &Context, id: NodeId, needed: FeatureLevel) -> Option<String> {
+    let start = || format!("start or remove node {id} (it has not reported its version)");
+    known_remedy(cx, id, needed).or_else(|| level_allowed_by(cx, id).is_none().then(start))
 }
 
 pub fn level_problem(cx: &Context) -> Option<String> {
