@@ -12,7 +12,6 @@ use std::{fmt, io};
 
 use bytes::Bytes;
 use ring::hmac;
-use ring::rand::{SecureRandom, SystemRandom};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
@@ -224,8 +223,7 @@ fn check_certificate(stream: &Stream, profile: &Profile, has_secret: bool) -> Re
 
 fn challenge() -> io::Result<Join> {
     let mut nonce = [0; NONCE_BYTES];
-    let filled = SystemRandom::new().fill(&mut nonce);
-    filled.map_err(|_| io::Error::other("failed to get random bytes"))?;
+    getrandom::fill(&mut nonce).map_err(|_| io::Error::other("failed to get random bytes"))?;
     Ok(Join {
         nonce: Bytes::copy_from_slice(&nonce),
         ..Join::default()

@@ -143,7 +143,7 @@ impl Host for Io {
 
     fn mint_cluster_id(&mut self) -> [u8; 16] {
         let mut bytes = [0; 16];
-        if let Err(error) = random_bytes(&mut bytes) {
+        if let Err(error) = getrandom::fill(&mut bytes) {
             // The clock is not random, but no two clusters start in the same nanosecond.
             tracing::warn!(%error, "failed to get random bytes; deriving the cluster id from the clock");
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -168,9 +168,4 @@ pub async fn stop_threads(io: Io) {
     if tokio::time::timeout(STOP_MAX, stopped).await.is_err() {
         tracing::error!("pending disk writes did not finish within {STOP_MAX:?}; stopping without them");
     }
-}
-
-pub fn random_bytes(bytes: &mut [u8]) -> std::io::Result<()> {
-    use std::io::Read;
-    std::fs::File::open("/dev/urandom")?.read_exact(bytes)
 }

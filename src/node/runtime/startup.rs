@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 use super::clock::Clock;
 use super::driver::Driver;
 use super::handle::{Queue, reply_loading};
-use super::io::{Io, random_bytes};
+use super::io::Io;
 use super::joining::JoinIo;
 use super::persist::{Disk, Job};
 use super::replay::Replayed;
@@ -259,10 +259,8 @@ fn log_recovery<F: Fs>(found: &storage::Recovered<F>) {
 }
 
 fn random_u64() -> Result<u64, NodeError> {
-    let mut bytes = [0; 8];
-    random_bytes(&mut bytes).map_err(|error| NodeError::System {
+    getrandom::u64().map_err(|error| NodeError::System {
         what: "get random bytes",
-        error,
-    })?;
-    Ok(u64::from_ne_bytes(bytes))
+        error: error.into(),
+    })
 }
