@@ -14,6 +14,8 @@ mod posix;
 #[cfg(test)]
 mod tests;
 
+use std::time::{Duration, UNIX_EPOCH};
+
 #[cfg(target_os = "linux")]
 use linux as system;
 #[cfg(not(target_os = "linux"))]
@@ -26,6 +28,11 @@ pub(crate) use system::{
     exit_with_parent, has_hung_up, limit_tcp_output, lower_thread_priority, open_files, own_executable,
     reopen_direct, time_with_suspend, unacknowledged_bytes, unsent_bytes,
 };
+
+/// The wall clock, as the time since 1970-01-01 UTC. It is zero for a clock that is set earlier.
+pub(crate) fn unix_time() -> Duration {
+    UNIX_EPOCH.elapsed().unwrap_or_default()
+}
 
 impl ProcessStats {
     /// Takes several system calls, so it does not belong on the path of a request.

@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 use std::task::Poll;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
@@ -14,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::query::{Fill, Listing, Page, Query, Topic, encode_counts};
 use super::siblings::has_sibling;
+use crate::base::platform::unix_time;
 use crate::client::commands::administration::Filter;
 use crate::client::service::{Service, mode::RedisMode, quantum::Quantum};
 use crate::node::{CensusCall, TopicKind};
@@ -36,7 +36,7 @@ pub(crate) fn serve_census(
 ) -> impl Future<Output = ()> + Send {
     if service.redis_mode() == RedisMode::Standalone {
         // Another node's list may outlive this process, so the time keeps a restart from reusing the IDs in it.
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let now = unix_time();
         let first = node.0.saturating_mul(CLIENT_IDS_PER_NODE);
         let offset = now.as_millis() as u64 % CLIENT_IDS_PER_NODE;
         service.clients.continue_after(first.saturating_add(offset));

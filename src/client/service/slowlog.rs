@@ -1,11 +1,11 @@
 //! SLOWLOG: the most recent slow commands.
 
 use std::collections::VecDeque;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 
 use super::registry::Client;
+use crate::base::platform::unix_time;
 use crate::client::commands::secrets::has_secret;
 use crate::client::protocol::reply::{Response, value};
 use crate::kv::Reply;
@@ -54,7 +54,7 @@ impl Slowlog {
 
     /// Adds an entry, unless `decode` returns no arguments.
     pub(crate) fn keep(&mut self, decode: impl FnOnce() -> Vec<Bytes>, micros: u64, client: &Client) {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let now = unix_time();
         let time_s = now.as_secs();
         if self.second.0 != time_s {
             self.second = (time_s, 0);
@@ -189,7 +189,7 @@ mod tests {
             AbortHandle::new_pair().0,
         );
         let (mut log, mut read) = (Slowlog::new(), 0);
-        let began = SystemTime::now();
+        let began = std::time::SystemTime::now();
         for _ in 0..10 * SECOND_MAX {
             let argv = || {
                 read += 1;

@@ -1,8 +1,8 @@
 //! The driver's time.
 
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
-use crate::base::platform::time_with_suspend;
+use crate::base::platform::{time_with_suspend, unix_time};
 use crate::node::api::Stamp;
 use crate::node::context::Now;
 use crate::raft::Ticks;
@@ -21,10 +21,9 @@ impl Clock {
     }
 
     pub fn now(&self) -> Now {
-        let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Now {
             ticks: self.ticks(),
-            wall_ms: wall.as_millis() as u64,
+            wall_ms: unix_time().as_millis() as u64,
             at: Stamp::now(),
         }
     }

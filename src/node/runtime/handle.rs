@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU16, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use tokio::sync::mpsc;
 
@@ -12,6 +12,7 @@ use super::memory::MemoryLimit;
 use super::pressure::Pressure;
 use super::users::AppliedUsers;
 use crate::base::lock;
+use crate::base::platform::unix_time;
 use crate::kv::{
     Code, DatabaseSize, Error, History, NODE_MAX_ENTRIES, RedeliveryCounts, Reply, ScriptCounts, Store,
 };
@@ -274,7 +275,7 @@ impl Node {
 
     /// Unix time by the wall clock, or cluster time if the two disagree: absolute expiry times refer to the latter.
     pub(crate) fn unix_time(&self) -> Duration {
-        let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let wall = unix_time();
         let error_ms = self.shared.clock_error_ms.load(Ordering::Relaxed);
         let error = Duration::from_millis(error_ms.unsigned_abs());
         if error_ms < 0 {

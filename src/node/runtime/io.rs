@@ -1,7 +1,7 @@
 //! The production [`Host`].
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -9,6 +9,7 @@ use super::clock::Clock;
 use super::persist::{Disk, Job};
 use super::snapshot_workers::SnapshotThreads;
 use super::worker::Worker;
+use crate::base::platform::unix_time;
 use crate::kv::{self, Code, Garbage, History, Reply, View};
 use crate::node::api::{Stamp, discard};
 use crate::node::context::Host;
@@ -146,8 +147,7 @@ impl Host for Io {
         if let Err(error) = getrandom::fill(&mut bytes) {
             // The clock is not random, but no two clusters start in the same nanosecond.
             tracing::warn!(%error, "failed to get random bytes; deriving the cluster id from the clock");
-            let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-            bytes = now.as_nanos().to_be_bytes();
+            bytes = unix_time().as_nanos().to_be_bytes();
         }
         bytes
     }

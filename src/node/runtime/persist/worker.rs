@@ -3,12 +3,13 @@
 
 use std::collections::VecDeque;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::mark_schedule::MarkSchedule;
 use super::{Done, Job, Stamp, persist_batch};
+use crate::base::platform::unix_time;
 use crate::raft::{Batch, EntryId};
 use crate::storage::fs::Fs;
 use crate::storage::{Committed, ObsoleteFiles, PersistError, Storage};
@@ -241,8 +242,7 @@ impl<F: Fs, R: Fn(ObsoleteFiles<F>)> Worker<F, R> {
     /// Removes the history that is too old or too large, and reports the extent of the rest.
     fn trim_history(&mut self) {
         self.release_history_if_in_reserve();
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let now_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
+        let now_ms = u64::try_from(unix_time().as_millis()).unwrap_or(u64::MAX);
         let (files, extent) = self.storage.trim_history(now_ms);
         if !files.is_empty() {
             (self.remove)(files);
