@@ -1,7 +1,8 @@
 //! Keeps requests within the feature level: the log's on the leader, and the leader's release when forwarding.
 //!
 //! A follower never decides by its own applied level, which may lag. It forwards a write with its user to any leader
-//! that can read one, and the leader decides by the level at the end of its log.
+//! that can read one, and the leader decides by the level at the end of its log. A request that an old release cannot
+//! take unchanged waits until the leader's release is known, because an old leader could ignore an ACL rule in it.
 
 use bytes::Bytes;
 
@@ -30,13 +31,31 @@ pub fn lower(cx: &Context, write: &Write, level: FeatureLevel) -> Result<Option<
     })
 }
 
+/// A request in the form for a certain leader.
+pub enum Forward<T> {
+    Unchanged,
+    Lowered(T),
+    /// The form depends on the leader's release, which its handshake will name.
+    Wait,
+}
+
+fn forward<T>(lowered: Result<Option<T>, Reply>, is_release_known: bool) -> Result<Forward<T>, Reply> {
+    match lowered {
+        Ok(None) => Ok(Forward::Unchanged),
+        _ if !is_release_known => Ok(Forward::Wait),
+        Ok(Some(lowered)) => Ok(Forward::Lowered(lowered)),
+        Err(error) => Err(error),
+    }
+}
+
 /// Like [`lower`], for a write that is forwarded in a stream. Such a leader reads at least level 2.
 #[inline]
-pub fn lower_for(cx: &Context, leader: NodeId, write: &Write) -> Result<Option<Write>, Reply> {
-    if cx.store.level() >= FeatureLevel::LATEST || cx.peers.release(leader).is_none() {
-        return Ok(None);
+pub fn lower_for(cx: &Context, leader: NodeId, write: &Write) -> Result<Forward<Write>, Reply> {
+    if cx.store.level() >= FeatureLevel::LATEST {
+        return Ok(Forward::Unchanged);
     }
-    lower(cx, write, peer_level(cx, leader).max(FeatureLevel::V2))
+    let lowered = lower(cx, write, peer_level(cx, leader).max(FeatureLevel::V2));
+    forward(lowered, cx.peers.release(leader).is_some())
 }
 
 /// Fails if an encoded write is too large for the frames of an older release: that of the `leader` to which it is
@@ -52,19 +71,22 @@ pub fn check_size(cx: &Context, bytes: usize, leader: Option<NodeId>) -> Result<
 
 /// Returns the request in a form that `leader` can read. A retry must start from the original, because the next leader
 /// may run a newer release.
-pub fn readable_by(cx: &Context, leader: NodeId, request: &Bytes) -> Result<Bytes, Reply> {
+pub fn readable_by(cx: &Context, leader: NodeId, request: &Bytes) -> Result<Forward<Bytes>, Reply> {
     check_size(cx, request.len(), Some(leader))?;
     let level = peer_level(cx, leader);
-    // If the release is unknown, risk an error from an old leader rather than hide the user from a new one.
-    if level >= FeatureLevel::LATEST || !cx.peers.is_legacy(leader) && cx.peers.release(leader).is_none() {
-        return Ok(request.clone());
+    if level >= FeatureLevel::LATEST {
+        return Ok(Forward::Unchanged);
     }
+    let encode = |write| PeerRequest::Write(write).encode();
     let lowered = match PeerRequest::decode(request) {
-        Ok(PeerRequest::Write(write)) => lower(cx, &write, level)?,
+        Ok(PeerRequest::Write(write)) => lower(cx, &write, level).map(|lowered| lowered.map(encode)),
         Ok(PeerRequest::SyncTime) if level < FeatureLevel::V2 => {
-            return Err(level_error(cx, FeatureLevel::V2, "RAFT SYNCTIME"));
+            Err(level_error(cx, FeatureLevel::V2, "RAFT SYNCTIME"))
         }
-        _ => None,
+        _ => Ok(None),
     };
-    Ok(lowered.map_or_else(|| request.clone(), |write| PeerRequest::Write(write).encode()))
+    forward(
+        lowered,
+        cx.peers.is_legacy(leader) || cx.peers.release(leader).is_some(),
+    )
 }

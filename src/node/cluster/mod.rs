@@ -20,7 +20,7 @@ pub use clocks::{ClockSync, learn_time_from, wall_clock_error_ms};
 pub use expiry::Expiry;
 pub use failover::FailoverAnnouncer;
 pub(crate) use failover::SWITCH_MASTER;
-pub use gating::{check_size, lower, lower_for, readable_by};
+pub use gating::{Forward, check_size, lower, lower_for, readable_by};
 pub use health::{HealthMonitor, health_problems, unfit_successor};
 pub use host_check::HostCheck;
 pub use lag::Lag;

@@ -12,7 +12,7 @@ use super::errors::{
 use super::waiters::{Forwarded, Overdue, Parked, Waiters};
 use crate::kv::{self, Code, Reply};
 use crate::node::api::{Stage, Stages};
-use crate::node::cluster::readable_by;
+use crate::node::cluster::{Forward, readable_by};
 use crate::node::context::{Context, Host, Origin, PeerRequest, is_write};
 use crate::raft::{EntryId, NodeId, Term, Ticks};
 use crate::transport::CallError;
@@ -189,10 +189,12 @@ impl<C> Router<C> {
             return parked.origin.reply(not_leader(), host);
         };
         let readable = match readable_by(cx, to, &parked.request) {
-            Ok(readable) => readable,
+            Ok(Forward::Unchanged) => Some(parked.request.clone()),
+            Ok(Forward::Lowered(request)) => Some(request),
+            Ok(Forward::Wait) => None,
             Err(error) => return local.reply(error),
         };
-        if host.call(to, term, sequence, readable, deadline) {
+        if readable.is_some_and(|request| host.call(to, term, sequence, request, deadline)) {
             let forwarded = Forwarded {
                 to,
                 term,

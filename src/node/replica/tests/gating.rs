@@ -1,7 +1,7 @@
 //! What is forwarded and logged while members differ in release or applied level.
 
 use super::*;
-use crate::kv::{DeletePrefix, Mutation, User, Write};
+use crate::kv::{DeletePrefix, Grants, Mutation, User, Write};
 use crate::node::cluster::raise_level;
 use crate::node::{Task, Tasks};
 
@@ -121,4 +121,37 @@ fn a_large_write_and_those_behind_it_get_time_for_its_size() {
     assert!(inboxes.iter_mut().all(|inbox| inbox.try_recv().is_err()));
     world.pass(200);
     assert!(inboxes.iter_mut().all(|inbox| inbox.try_recv().is_ok()));
+}
+
+#[test]
+fn a_script_that_an_old_leader_would_not_restrict_waits_for_the_leaders_release() {
+    // A write is forwarded alone at level 1, and in a stream at level 3.
+    for level in [FeatureLevel::BASE, FeatureLevel::V3] {
+        let mut world = World::new(3, |_| {});
+        world.pinned = vec![3];
+        world.restart(3);
+        world.machine(3).cx.settings.max_feature_level = Some(level.0);
+        world.wait_for_leader();
+        world.pass(1100);
+        world.transfer_to(1);
+        world.pass(100);
+        let cx = &mut world.machine(2).cx;
+        assert_eq!(cx.store.level(), level);
+        cx.peers.prune(cx.now.ticks, |id| id != NodeId(1));
+
+        let mut script = Mutation::parse("EVAL redis.call('SELECT',1) 0");
+        let grants = Grants::new("app", "EVAL".into(), vec!["*".into()], vec![], None);
+        script.first_script_mut().unwrap().grants = Some(grants.into());
+        let mut inbox = submit(&mut world, 2, Write::new(script, None).into());
+        assert!(world.nodes[&2].1.calls.is_empty(), "forwarded at level {level}");
+        world.pass(100);
+        assert_eq!(answer(&mut inbox), None);
+
+        let release = Release::new("0.1.2", FeatureLevel::V3.0);
+        world.machine(2).on_release(NodeId(1), Some(release));
+        world.pass(100);
+        let error = answer(&mut inbox).unwrap();
+        assert_rejected(&error, "may not run SELECT needs feature level 4");
+        assert_rejected(&error, "upgrade node 1 (it runs 0.1.2)");
+    }
 }

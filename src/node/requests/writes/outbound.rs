@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::message::{Header, StreamId, StreamResponse};
 use crate::kv::{Code, Reply, Write};
 use crate::node::api::{Answers, Stamp};
-use crate::node::cluster::{check_size, lower_for};
+use crate::node::cluster::{Forward, check_size, lower_for};
 use crate::node::context::{Context, Host, Local};
 use crate::node::requests::errors::{covered_by_snapshot, never_sent, unconfirmed, unknown};
 use crate::node::requests::router::RETRY_MS;
@@ -136,8 +136,8 @@ impl Outbound {
         self.phase == Phase::Open && cx.leader_in_term() == Some(self.target())
     }
 
-    /// Sends a write to the leader. Returns `false` if the transport cannot take it now, and an error if the leader
-    /// cannot take it at all.
+    /// Sends a write to the leader. Returns `false` if it cannot be sent now, and an error if the leader cannot take it
+    /// at all.
     pub fn forward(
         &self,
         cx: &Context,
@@ -145,14 +145,17 @@ impl Outbound {
         pending: &Pending,
         host: &mut impl Host,
     ) -> Result<bool, Reply> {
-        let lowered = lower_for(cx, self.leader, &pending.write)?;
         let header = Header {
             stream: self.id,
             offset: self.next_offset,
             position: pending.position,
             may_skip_log: pending.may_skip_log,
         };
-        let request = header.encode_with(lowered.as_ref().unwrap_or(&pending.write));
+        let request = match lower_for(cx, self.leader, &pending.write)? {
+            Forward::Unchanged => header.encode_with(&pending.write),
+            Forward::Lowered(write) => header.encode_with(&write),
+            Forward::Wait => return Ok(false),
+        };
         check_size(cx, request.len(), Some(self.leader))?;
         Ok(host.call(self.leader, self.term, number, request, pending.deadline))
     }
