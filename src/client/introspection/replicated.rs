@@ -6,8 +6,8 @@ use crate::base::glob::Glob;
 use crate::client::protocol::reply::{Response, map};
 use crate::client::service::Service;
 use crate::kv::{
-    DbIndex, Error, EventFilter, GetEventFilter, GetRedeliverKeys, Mutation, Read, Reply, SetDatabases,
-    SetEventFilter, SetNodeEntries, SetRedeliverKeys, Shape, Statement, User, Write,
+    DbIndex, Error, EventFilter, GetEventFilter, GetRedeliverKeys, Mutation, Read, Reply, SetSettings, Shape,
+    Statement, User, Write,
 };
 use crate::node::{ReadMode, Task};
 
@@ -65,17 +65,7 @@ pub(crate) fn finish_get(service: &Service, patterns: &[Vec<u8>], reply: Reply) 
 pub(crate) fn set_task(service: &Service, pairs: &[(String, String)]) -> Result<Task, Error> {
     let (replicated, local): (Vec<_>, Vec<_>) =
         pairs.iter().cloned().partition(|(name, _)| is_replicated(name));
-    let write = match replicated.as_slice() {
-        [(name, text)] => parse(name, text)?,
-        [(first, _), (second, _), ..] if first == second => {
-            return Err(config::failure(first, "duplicate parameter"));
-        }
-        several => {
-            let mut names = several.iter().map(|(name, _)| name.as_str());
-            let name = names.find(|name| *name != NAME).unwrap_or(NAME);
-            return Err(config::failure(name, "it needs its own CONFIG SET"));
-        }
-    };
+    let write = parse(&replicated)?;
     config::check(service, &local)?;
     Ok(Write::new(write, None).into())
 }
@@ -105,17 +95,15 @@ pub(crate) fn get_step(patterns: &[Vec<u8>]) -> Option<Statement> {
 
 /// CONFIG SET as a step of a transaction.
 pub(crate) fn set_step(pairs: &[(String, String)]) -> Result<Statement, Error> {
-    match pairs {
-        [(name, text)] => Ok(Statement::Write(parse(name, text)?)),
-        _ => Err(config::failure(
-            pairs
-                .iter()
-                .map(|(name, _)| name.as_str())
-                .find(|name| is_replicated(name))
-                .unwrap_or(NAME),
-            "inside a transaction it needs its own CONFIG SET",
-        )),
+    let mut names = pairs.iter().map(|(name, _)| name.as_str());
+    if names.clone().all(is_replicated) {
+        return parse(pairs).map(Statement::Write);
     }
+    let name = names.find(|name| is_replicated(name)).unwrap_or(NAME);
+    Err(config::failure(
+        name,
+        "inside a transaction it needs its own CONFIG SET",
+    ))
 }
 
 fn selects(patterns: &[Vec<u8>], name: &str) -> bool {
@@ -128,20 +116,27 @@ fn is_replicated(name: &str) -> bool {
     matches!(name, NAME | REDELIVER_KEYS | DATABASES | NODE_ENTRIES)
 }
 
-fn parse(name: &str, text: &str) -> Result<Mutation, Error> {
-    if name == REDELIVER_KEYS {
-        let patterns = text.to_owned().into();
-        return Ok(SetRedeliverKeys { patterns }.into());
+/// One write that changes all of these replicated settings, or none.
+fn parse(pairs: &[(String, String)]) -> Result<Mutation, Error> {
+    let mut settings = SetSettings::default();
+    for (name, text) in pairs {
+        let failure = |why| config::failure(name, why);
+        let count = || {
+            text.parse::<u64>()
+                .map_err(|_| failure("argument couldn't be parsed into an integer"))
+        };
+        let is_repeated = match name.as_str() {
+            DATABASES => settings.databases.replace(count()?).is_some(),
+            NODE_ENTRIES => settings.node_entries.replace(count()?).is_some(),
+            REDELIVER_KEYS => settings.redeliver_keys.replace(text.clone().into()).is_some(),
+            _ => {
+                let filter = EventFilter::parse(text.as_bytes()).ok_or_else(|| failure(INVALID))?;
+                settings.events.replace(filter).is_some()
+            }
+        };
+        if is_repeated {
+            return Err(failure("duplicate parameter"));
+        }
     }
-    if name != NAME {
-        let count = text
-            .parse()
-            .map_err(|_| config::failure(name, "argument couldn't be parsed into an integer"))?;
-        return Ok(match name {
-            DATABASES => SetDatabases { count }.into(),
-            _ => SetNodeEntries { count }.into(),
-        });
-    }
-    let filter = EventFilter::parse(text.as_bytes()).ok_or_else(|| config::failure(NAME, INVALID))?;
-    Ok(SetEventFilter { filter }.into())
+    Ok(settings.into_mutation())
 }

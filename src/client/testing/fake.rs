@@ -99,7 +99,7 @@ async fn drive(
     peer: Arc<OnceLock<Arc<Service>>>,
 ) {
     let (mut store, feeds) = (Store::at_latest_level(), queue.feeds(History::new(0)));
-    let databases = queue.shared.databases.clone();
+    let node_entries = queue.shared.stream_node_entries.clone();
     while let Some(submission) = next_submission(&mut queue, &feeds).await {
         seen.send(submission.requests.len()).ok();
         if !delay.is_zero() {
@@ -141,7 +141,8 @@ async fn drive(
             },
         });
         let answers: Vec<Answer> = answers.collect();
-        databases.store(store.databases(), Relaxed);
+        queue.shared.databases.store(store.databases(), Relaxed);
+        node_entries.store(store.stream_node_entries(), Relaxed);
         queue.shared.users.publish(&store);
         feeds.tell();
         for mut answer in answers.into_iter().rev() {

@@ -1,8 +1,10 @@
 //! Commands on whole databases, and the entry that sets the cluster id.
 
 use super::prelude::*;
-use crate::kv::DATABASES_DEFAULT;
-use crate::kv::DATABASES_MAX;
+use super::pubsub::SetEventFilter;
+use super::redelivery::SetRedeliverKeys;
+use super::streams::entries::SetNodeEntries;
+use crate::kv::{DATABASES_DEFAULT, DATABASES_MAX, EventFilter};
 
 impl<A: Parsed> CommandSpec<A> {
     pub(super) const DATABASE: &'static [Self] = &[
@@ -35,6 +37,10 @@ operations! {
         34 => V3("SWAPDB") SwapDatabases { first: DbIndex, second: DbIndex }
             in Scope::Databases(*first, *second), ADDS_NO_DATA | CONFLICTS_WITH_IMPORT;
         35 => V3("CONFIG SET databases") SetDatabases { count: u64 } in Scope::Everything;
+        209 => V4("CONFIG SET with several replicated settings") #[derive(Default)] SetSettings {
+            databases: Option<u64>, events: Option<EventFilter>, redeliver_keys: Option<Bytes>,
+            node_entries: Option<u64>
+        } in Scope::Everything;
     }
     reads {
         8 => BASE("DBSIZE") Size {} in Scope::AllKeys, UNMETERED;
@@ -159,6 +165,49 @@ impl WriteOp for SetDatabases {
                 "the number of databases must be between the current {current} and {DATABASES_MAX}; nothing was done"
             ))),
         }
+    }
+}
+
+impl SetSettings {
+    /// A single setting has an operation of its own, which needs a lower feature level.
+    pub(crate) fn into_mutation(self) -> Mutation {
+        match <[Mutation; 1]>::try_from(self.parts()) {
+            Ok([single]) => single,
+            Err(_) => self.into(),
+        }
+    }
+
+    fn parts(&self) -> Vec<Mutation> {
+        let parts: [Option<Mutation>; 4] = [
+            self.databases.map(|count| SetDatabases { count }.into()),
+            self.events.map(|filter| SetEventFilter { filter }.into()),
+            self.redeliver_keys
+                .clone()
+                .map(|patterns| SetRedeliverKeys { patterns }.into()),
+            self.node_entries.map(|count| SetNodeEntries { count }.into()),
+        ];
+        parts.into_iter().flatten().collect()
+    }
+}
+
+impl WriteOp for SetSettings {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
+        Cost::NONE
+    }
+
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, user: &User) -> Result<Reply, Error> {
+        let mut change_all = |db: &mut DbMut<'_>| {
+            for part in self.parts() {
+                if let Reply::Error(error) = part.execute(db, budget, user) {
+                    return Err(error);
+                }
+            }
+            Ok(Reply::Ok)
+        };
+        // A trial on a copy finds any error before the first change.
+        let mut copy = db.read().store().clone();
+        change_all(&mut copy.db_mut(DbIndex::ZERO))?;
+        change_all(db)
     }
 }
 

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::base::rng::Rng;
+use crate::kv::commands::database::SetDatabases;
 use crate::kv::{
     Command, DbIndex, Dedup, FeatureLevel, History, LogEntry, Mutation, Reply, Restore, Scan, Select,
-    SetDatabases, Statement, Store, Unsupported, User, Watch, Write,
+    Statement, Store, Unsupported, User, Watch, Write,
 };
 
 type Contents = BTreeMap<Vec<u8>, Bytes>;

@@ -2,9 +2,10 @@
 
 use super::collections::{apply, restored, run, statement, store_at, store_with, transaction};
 use crate::base::rng::Rng;
+use crate::kv::commands::streams::entries::SetNodeEntries;
 use crate::kv::{
-    DbIndex, Dedup, EventFilter, FeatureLevel, Impact, LogEntry, Mutation, Pace, Reply, SetNodeEntries,
-    Store, TrialBudget, Write,
+    DbIndex, Dedup, EventFilter, FeatureLevel, Impact, LogEntry, Mutation, Pace, Reply, Store, TrialBudget,
+    Write,
 };
 
 /// `#` is a small number, and `|` a choice.

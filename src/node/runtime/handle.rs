@@ -67,7 +67,7 @@ pub(crate) struct Shared {
     redelivery_counts: Arc<Mutex<RedeliveryCounts>>,
     resources: Arc<Mutex<Resources>>,
     /// `stream-node-max-entries` in the applied state; 0 until it is loaded.
-    pub(super) stream_node_entries: Arc<AtomicU8>,
+    pub(crate) stream_node_entries: Arc<AtomicU8>,
     /// See [`Node::blocking_keys`].
     blocking_keys: Arc<Mutex<(usize, usize)>>,
 }

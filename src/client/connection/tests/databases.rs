@@ -64,6 +64,52 @@ async fn more_databases_can_be_added() {
 }
 
 #[tokio::test]
+async fn several_replicated_settings_change_together_or_not_at_all() {
+    let fake = fake();
+    let names = [
+        "databases",
+        "notify-keyspace-events",
+        "redeliver-keys",
+        "stream-node-max-entries",
+        "timeout",
+    ];
+    let values = async || {
+        let replies = fake
+            .talk(names.map(|name| format!("CONFIG GET {name}\n")).concat())
+            .await;
+        replies.lines().skip(2).step_by(3).collect::<String>()
+    };
+    let set = "CONFIG SET databases 20 redeliver-keys q* timeout 9 notify-keyspace-events xE \
+               stream-node-max-entries 5\n";
+    assert_eq!(fake.talk(set).await, "+OK\r\n");
+    assert_eq!(values().await, "+20+xE+q*+5+9");
+
+    for (pairs, cause) in [
+        (
+            "redeliver-keys r timeout 8 databases 19",
+            "between the current 20",
+        ),
+        ("databases 21 stream-node-max-entries 101", "between 1 and 100"),
+        ("databases 21 notify-keyspace-events ?", "Invalid event class"),
+        ("databases 21 redeliver-keys r timeout x", "'timeout'"),
+        (
+            "databases 21 redeliver-keys r databases 22",
+            "duplicate parameter",
+        ),
+    ] {
+        let error = fake.talk(format!("CONFIG SET {pairs}\n")).await;
+        assert!(error.starts_with("-ERR") && error.contains(cause), "{error}");
+        assert_eq!(values().await, "+20+xE+q*+5+9", "{pairs}");
+    }
+
+    let replies = fake
+        .talk("MULTI\nCONFIG SET databases 21 redeliver-keys r\nEXEC\n")
+        .await;
+    assert_eq!(replies, "+OK\r\n+QUEUED\r\n*1\r\n+OK\r\n");
+    assert_eq!(values().await, "+21+xE+r+5+9");
+}
+
+#[tokio::test]
 async fn select_fails_only_if_the_cluster_is_known_to_lack_the_database() {
     for (code, expected) in [(Code::ClusterDown, "+OK"), (Code::Err, "-ERR no")] {
         let (node, mut queue) = Node::channel(16);
