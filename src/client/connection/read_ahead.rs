@@ -3,8 +3,8 @@
 //! Many clients, such as redis-py, send a whole pipeline before they read a reply. Once the socket is full in both
 //! directions, they would deadlock with the server.
 //!
-//! Buffers up to [`READ_AHEAD_MAX_BYTES`], but nothing before AUTH or while half of the shared budget is in use. Further input
-//! waits in the socket, and `stall_timeout` applies.
+//! Buffers up to [`READ_AHEAD_MAX_BYTES`], but nothing before AUTH or while half of the shared budget is in use.
+//! Further input waits in the socket, and `stall_timeout` applies.
 
 use std::collections::VecDeque;
 use std::io;
