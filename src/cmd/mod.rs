@@ -45,7 +45,7 @@ use crate::config::read_password;
 use crate::net::TlsClient;
 use crate::node::SnapshotError;
 use crate::storage::OpenError;
-use remote::{Request, request};
+use remote::{Caller, Request, request};
 
 /// A Raft-replicated key-value store you can talk to with netcat.
 #[derive(Debug, Parser)]
@@ -231,9 +231,9 @@ impl NodeArguments {
     }
 
     /// Connects to a database with failover. `limit` bounds each request, including its retries.
-    async fn connect(&self, tool: &str, database: u32, limit: Duration) -> Result<cli::Caller, Failure> {
+    async fn connect(&self, tool: &str, database: u32, limit: Duration) -> Result<Caller, Failure> {
         let (login, tls) = self.credentials(tool)?;
-        Ok(cli::Caller::connect(self.addr.clone(), tls, login, database, limit, false).await?)
+        Ok(Caller::connect(self.addr.clone(), tls, login, database, limit, false).await?)
     }
 }
 

@@ -11,10 +11,8 @@ use bytes::Bytes;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::time::sleep;
 
-use super::caller::{Caller, Unreachable};
 use super::print::{Event, Style};
-use super::session::name;
-use crate::cmd::remote::{Reply, Request};
+use crate::cmd::remote::{Caller, Reply, Request, Unreachable, name};
 
 /// How long a feed may be silent. An idle feed gets marks far more often, so a silent node is down.
 const SILENCE: Duration = Duration::from_secs(30);
@@ -41,11 +39,6 @@ struct Position {
     shown: Option<(i64, usize)>,
     /// The revision that the resumed feed sends again, and how many of its changes to skip.
     again: Option<(i64, usize)>,
-}
-
-/// Whether a request begins a feed.
-pub(super) fn is_feed(args: &[Bytes]) -> bool {
-    name(args) == b"FEED"
 }
 
 /// Whether a request starts a stream that lasts until the user interrupts it.

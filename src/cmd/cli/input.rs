@@ -62,14 +62,6 @@ pub(super) fn parse(mut line: &[u8]) -> Result<Request, String> {
         .map_err(|error| format!("ERR {}; not sent", error.explain(line)))
 }
 
-/// The command that a malformed line was meant to be: its first run of letters, in upper case.
-pub(super) fn intended_command(line: &[u8]) -> Vec<u8> {
-    let mut runs = line.split(|byte| !byte.is_ascii_alphabetic());
-    runs.find(|run| !run.is_empty())
-        .unwrap_or_default()
-        .to_ascii_uppercase()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,22 +1,14 @@
 //! `raftline cli`: sends commands to a cluster from the command line, a pipe or a prompt.
 //!
-//! A command goes to the first address that responds, and to the next when that connection is lost. Writes are wrapped
-//! in ONCE, so a retry cannot execute them twice. `caller` talks to the nodes, `attempts` has the retry rules,
-//! `commands` knows which commands write, `session` tracks the state of the connection, and `feed` resumes change
-//! feeds. `print` formats replies; `prompt`, `syntax` and `history` make up the interactive mode.
-//!
-//! Limitation: EXEC is not retried if keys were watched and its outcome is unknown.
+//! `remote` talks to the nodes, and `feed` resumes change feeds. `print` formats replies; `prompt`, `syntax` and
+//! `history` make up the interactive mode.
 
-mod attempts;
-mod caller;
-mod commands;
 mod feed;
 mod history;
 mod input;
 mod print;
 mod prompt;
 mod script;
-mod session;
 mod subscription;
 mod syntax;
 
@@ -30,10 +22,8 @@ use bytes::Bytes;
 use clap::Args;
 use tokio::runtime::Runtime;
 
-use super::remote::{REPLY_MAX_BYTES, Reply, Request};
+use super::remote::{Caller, REPLY_MAX_BYTES, Reply, Request, Unreachable, name};
 use super::{DatabaseArgument, Failure, NodeArguments, positive_duration, runtime};
-pub(super) use caller::Caller;
-use caller::Unreachable;
 use feed::Ended;
 use print::Style;
 
@@ -222,7 +212,7 @@ impl Shell {
 async fn execute(caller: &mut Caller, args: &[Bytes], style: Style) -> Result<Done, Stop> {
     let mut out = BufWriter::new(io::stdout().lock());
     let reply = if feed::is_stream(args) && !caller.in_transaction() {
-        let ended = match feed::is_feed(args) {
+        let ended = match name(args) == b"FEED" {
             true => feed::run(caller, args, style, &mut out).await,
             false => subscription::run(caller, args, style, &mut out).await,
         };

@@ -11,9 +11,8 @@ use std::io::{self, Write};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 
-use super::session::name;
 use crate::base::escape;
-use crate::cmd::remote::Reply;
+use crate::cmd::remote::{Reply, name};
 
 /// How replies are printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -14,11 +14,10 @@ use rustyline::history::FileHistory;
 use rustyline::validate::Validator;
 use rustyline::{CompletionType, Config, Context, Editor, Helper};
 
-use super::session::name;
 use super::syntax::Syntax;
 use super::{Shell, Stop, execute, feed, history, input};
 use crate::base::words::plain_error;
-use crate::cmd::remote::Reply;
+use crate::cmd::remote::{Reply, name};
 use crate::cmd::{Failure, say};
 
 /// How many lines the history keeps.

@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::caller::Caller;
 use super::feed::{Ended, reader_is_gone};
 use super::print::Style;
-use crate::cmd::remote::Reply;
+use crate::cmd::remote::{Caller, Reply};
 
 /// Prints confirmations and messages until no node accepts the subscription.
 pub(super) async fn run(caller: &mut Caller, args: &[Bytes], style: Style, out: &mut impl Write) -> Ended {

@@ -11,8 +11,7 @@ use super::renewal::Renewer;
 use super::validity::{RENEW_AT, Validity, now};
 use crate::base::escape::excerpt;
 use crate::base::platform;
-use crate::cmd::cli::Caller;
-use crate::cmd::remote::{Reply, request};
+use crate::cmd::remote::{Caller, Reply, request};
 use crate::cmd::warn;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);

@@ -21,8 +21,7 @@ use futures::{FutureExt, StreamExt};
 use tokio::time::{sleep, timeout};
 
 use super::validity::{RENEW_AT, TERMINATE_AT, Validity, now};
-use crate::cmd::cli::Caller;
-use crate::cmd::remote::{Link, Reply, Request, request};
+use crate::cmd::remote::{Caller, Link, Reply, Request, request};
 
 /// The fraction of the TTL after which the next address is tried too. Leaves time for several before `TERMINATE_AT`.
 const OVERDUE_AFTER: f64 = 0.125;

@@ -8,8 +8,7 @@ use bytes::Bytes;
 use tokio::runtime::Runtime;
 
 use super::record::{quoted, unix_ms};
-use crate::cmd::cli::Caller;
-use crate::cmd::remote::{BackupDenied, Download, Reply, Request, request};
+use crate::cmd::remote::{BackupDenied, Caller, Download, Reply, Request, request};
 use crate::cmd::{Failure, NodeArguments, runtime};
 use crate::kv::FeatureLevel;
 

@@ -14,7 +14,6 @@
 
 use bytes::Bytes;
 
-use super::input::intended_command;
 use crate::cmd::remote::{Reply, Request};
 use crate::kv::parse_integer;
 
@@ -257,6 +256,14 @@ pub(super) fn database_of(args: &[Bytes]) -> Option<u32> {
     parse_integer(number)?.try_into().ok()
 }
 
+/// The command that a malformed line was meant to be: its first run of letters, in upper case.
+fn intended_command(line: &[u8]) -> Vec<u8> {
+    let mut runs = line.split(|byte| !byte.is_ascii_alphabetic());
+    runs.find(|run| !run.is_empty())
+        .unwrap_or_default()
+        .to_ascii_uppercase()
+}
+
 /// Extracts the AUTH clause of a HELLO.
 fn login_within(args: &[Bytes]) -> Option<Request> {
     let at = args.iter().position(|arg| arg.eq_ignore_ascii_case(b"AUTH"))?;
@@ -264,7 +271,7 @@ fn login_within(args: &[Bytes]) -> Option<Request> {
 }
 
 /// The name of a command in upper case. Returns EXEC also if the user wrapped it in ONCE or SEQ.
-pub(super) fn name(args: &[Bytes]) -> Vec<u8> {
+pub(in crate::cmd) fn name(args: &[Bytes]) -> Vec<u8> {
     let arg = |at: usize| {
         args.get(at)
             .map(|arg| arg.to_ascii_uppercase())

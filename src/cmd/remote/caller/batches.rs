@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::TryFutureExt;
 
+use super::commands::{Commands, Plan};
 use super::{Caller, Tokens, Unreachable};
-use crate::cmd::cli::commands::{Commands, Plan};
 use crate::cmd::remote::{Link, Reply, Request, request};
 
 impl Caller {

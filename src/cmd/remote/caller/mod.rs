@@ -1,8 +1,14 @@
 //! Sends commands to a cluster over one connection at a time: to the first address that responds, and to the next when
 //! that connection is lost. [`Attempts`] decides whether a command is retried, and [`Affinity`] where.
+//!
+//! Writes are wrapped in ONCE, so a retry cannot execute them twice. `commands` knows which commands write, and
+//! `session` tracks the state of the connection. EXEC is not retried if keys were watched and its outcome is unknown.
 
+mod attempts;
 mod batches;
+mod commands;
 mod overdue;
+mod session;
 
 use std::fmt;
 use std::hash::{BuildHasher, Hasher, RandomState};
@@ -14,14 +20,14 @@ use futures::FutureExt;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use self::attempts::{Attempts, Next, Outcome, Safety};
+use self::commands::{Commands, Plan};
 use self::overdue::{Completed, Overdue};
-use super::attempts::{Attempts, Next, Outcome, Safety};
-use super::commands::{Commands, Plan};
-use super::feed::is_feed;
-use super::session::{Session, database_of, name};
+pub(in crate::cmd) use self::session::name;
+use self::session::{Session, database_of};
+use super::{Affinity, Link, REQUIRES_TLS, Reply, Request, request};
 use crate::base::escape::lookalike;
 use crate::base::words::plain_error;
-use crate::cmd::remote::{Affinity, Link, REQUIRES_TLS, Reply, Request, request};
 use crate::net::TlsClient;
 
 /// How long one node may take to accept a connection, and to complete the handshake before the next is tried too.
@@ -151,32 +157,32 @@ impl Caller {
     }
 
     /// The address in use.
-    pub(super) fn address(&self) -> &str {
+    pub(in crate::cmd) fn address(&self) -> &str {
         self.addresses.get(self.at).map_or("", String::as_str)
     }
 
     /// Whether there is a connection.
-    pub(super) fn is_connected(&self) -> bool {
+    pub(in crate::cmd) fn is_connected(&self) -> bool {
         self.link.is_some()
     }
 
     /// The current database, or `None` after a failed SELECT.
-    pub(super) fn database(&self) -> Option<u32> {
+    pub(in crate::cmd) fn database(&self) -> Option<u32> {
         self.session.database()
     }
 
     /// Whether a transaction is open on the connection.
-    pub(super) fn in_transaction(&self) -> bool {
+    pub(in crate::cmd) fn in_transaction(&self) -> bool {
         self.session.in_transaction()
     }
 
     /// Whether the user has started a transaction and not ended it.
-    pub(super) fn awaits_exec(&self) -> bool {
+    pub(in crate::cmd) fn awaits_exec(&self) -> bool {
         self.session.awaits_exec()
     }
 
     /// Records that a line was not executed. A transaction that depends on it will not commit.
-    pub(super) fn not_executed(&mut self, line: &[u8]) {
+    pub(in crate::cmd) fn not_executed(&mut self, line: &[u8]) {
         self.session.not_executed(line);
     }
 
@@ -216,7 +222,7 @@ impl Caller {
     /// No node can be reached, and the command was not executed.
     pub(in crate::cmd) async fn call(&mut self, args: &[Bytes]) -> Result<Reply, Unreachable> {
         // A new connection begins with HELLO 3.
-        let must_dial = self.speaks_resp2 && is_feed(args);
+        let must_dial = self.speaks_resp2 && name(args) == b"FEED";
         if must_dial || self.link.as_ref().is_some_and(Link::is_stale) {
             self.abandon();
         }
@@ -352,7 +358,7 @@ impl Caller {
     ///
     /// # Errors
     /// The connection is lost.
-    pub(super) async fn receive(&mut self, timeout: Duration) -> io::Result<Reply> {
+    pub(in crate::cmd) async fn receive(&mut self, timeout: Duration) -> io::Result<Reply> {
         let Some(link) = &mut self.link else {
             return Err(io::ErrorKind::NotConnected.into());
         };
@@ -372,14 +378,14 @@ impl Caller {
     }
 
     /// Prints a progress note in an interactive session.
-    pub(super) fn mention(&self, text: fmt::Arguments<'_>) {
+    pub(in crate::cmd) fn mention(&self, text: fmt::Arguments<'_>) {
         if self.is_verbose {
             note(text);
         }
     }
 
     /// Reports why a feed or a subscription ended and what happens next, and turns to the next address.
-    pub(super) fn lost_stream(&mut self, error: &io::Error, next: &str) {
+    pub(in crate::cmd) fn lost_stream(&mut self, error: &io::Error, next: &str) {
         note(format_args!("{}: {error}; {next}", self.address()));
         self.at = (self.at + 1) % self.addresses.len().max(1);
     }
