@@ -5,16 +5,13 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use clap::Args;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, timeout_at};
 
+use super::remote::http;
 use super::{Failure, positive_duration, runtime, tell};
 use crate::base::address::{is_address, is_unspecified, split_address};
 use crate::base::units;
 use crate::net::{Endpoint, Resolver};
-
-/// Far above the problems of a node.
-const RESPONSE_MAX_BYTES: u64 = 1 << 20;
 
 /// Arguments of `raftline ready`.
 #[derive(Debug, Args)]
@@ -61,25 +58,18 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
             )
         })?
         .with_context(|| format!("not ready: cannot reach {address}"))?;
-    let response = String::from_utf8_lossy(&response);
-    let (head, body) = response.split_once("\r\n\r\n").unwrap_or_default();
-    match head.split(' ').nth(1) {
-        Some("200") if body == "ready\n" => tell("ready"),
-        Some("503") => Err(anyhow!("{}", body.trim_end()).into()),
+    match response {
+        Some((200, body)) if body == "ready\n" => tell("ready"),
+        Some((503, body)) => Err(anyhow!("{}", body.trim_end()).into()),
         _ => Err(
             anyhow!("unexpected response from {address}; check that it is the node's listen.admin").into(),
         ),
     }
 }
 
-async fn get(endpoint: &Endpoint<'_>, limit: Duration) -> io::Result<Vec<u8>> {
-    let (mut socket, address) = (endpoint.connect(limit).await?, endpoint.name);
-    // HTTP/1.0 rules out a chunked body, and the node closes the connection.
-    let request = format!("GET /readyz HTTP/1.0\r\nHost: {address}\r\n\r\n");
-    socket.write_all(request.as_bytes()).await?;
-    let mut response = Vec::new();
-    socket.take(RESPONSE_MAX_BYTES).read_to_end(&mut response).await?;
-    Ok(response)
+async fn get(endpoint: &Endpoint<'_>, limit: Duration) -> io::Result<Option<(u16, String)>> {
+    let (socket, host) = (endpoint.connect(limit).await?, format!("Host: {}", endpoint.name));
+    http::exchange(socket, "GET /readyz", &[host], "").await
 }
 
 #[cfg(test)]

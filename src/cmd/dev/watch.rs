@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use futures::future::join_all;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 use super::nodes::Plan;
-use crate::node::{Browse, Cursor, MemberView, VIEW_MAX_BYTES};
+use crate::cmd::remote::http;
+use crate::node::{Browse, Cursor, MemberView};
 
 /// A node that reports itself as leader, confirmed by a quorum.
 #[derive(Debug)]
@@ -33,7 +33,7 @@ pub(super) async fn leader(plans: &[Plan]) -> Leader {
 }
 
 async fn leads(admin: u16) -> Option<Leader> {
-    let status: serde_json::Value = serde_json::from_str(&get(admin, "/status", "").await?).ok()?;
+    let status: serde_json::Value = serde_json::from_str(&get(admin, "/status", &[]).await?).ok()?;
     if status.get("role")?.as_str()? != "leader" {
         return None;
     }
@@ -41,27 +41,28 @@ async fn leads(admin: u16) -> Option<Leader> {
         id: status.get("node")?.as_u64()?,
         term: status.get("term")?.as_u64()?,
     };
-    get(admin, "/readyz", "").await.map(|_| leader)
+    get(admin, "/readyz", &[]).await.map(|_| leader)
 }
 
 /// A node's view of itself, if it responds.
 pub(super) async fn member(admin: u16, cursor: Option<Cursor>) -> Option<MemberView> {
     let header = match cursor {
-        Some(cursor) => format!("Last-Event-ID: {}\r\n", serde_json::to_string(&cursor).ok()?),
-        None => String::new(),
+        Some(cursor) => Some(format!("Last-Event-ID: {}", serde_json::to_string(&cursor).ok()?)),
+        None => None,
     };
-    serde_json::from_str(&get(admin, "/member", &header).await?).ok()
+    serde_json::from_str(&get(admin, "/member", header.as_slice()).await?).ok()
 }
 
 /// Keys or a log entry of a node, as JSON.
 pub(super) async fn browse(plan: &Plan, request: &Browse) -> anyhow::Result<String> {
     let (id, body) = (plan.id, serde_json::to_string(request)?);
-    let headers = "Host: localhost\r\nContent-Type: application/json";
-    let request = format!(
-        "POST /browse HTTP/1.0\r\n{headers}\r\nContent-Length: {}\r\n\r\n{body}",
-        body.len()
-    );
-    let response = send(plan.admin, &request).await;
+    let length = format!("Content-Length: {}", body.len());
+    let headers = [
+        "Host: localhost".into(),
+        "Content-Type: application/json".into(),
+        length,
+    ];
+    let response = send(plan.admin, "POST /browse", &headers, &body).await;
     let (status, body) = response.with_context(|| format!("node {id} does not respond"))?;
     match status {
         200 => Ok(body.trim_end().into()),
@@ -71,26 +72,17 @@ pub(super) async fn browse(plan: &Plan, request: &Browse) -> anyhow::Result<Stri
 }
 
 /// Returns the body of a page if the status is 200.
-async fn get(port: u16, path: &str, headers: &str) -> Option<String> {
-    let (status, body) = send(port, &format!("GET {path} HTTP/1.0\r\n{headers}\r\n")).await?;
+async fn get(port: u16, path: &str, headers: &[String]) -> Option<String> {
+    let (status, body) = send(port, &format!("GET {path}"), headers, "").await?;
     (status == 200).then_some(body)
 }
 
 /// Returns the status and the body of the response.
-async fn send(port: u16, request: &str) -> Option<(u16, String)> {
+async fn send(port: u16, target: &str, headers: &[String], body: &str) -> Option<(u16, String)> {
     const TIMEOUT: Duration = Duration::from_secs(2);
     let exchange = async {
-        let mut socket = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.ok()?;
-        socket.write_all(request.as_bytes()).await.ok()?;
-        let mut response = String::new();
-        socket
-            .take(VIEW_MAX_BYTES as u64)
-            .read_to_string(&mut response)
-            .await
-            .ok()?;
-        let (head, body) = response.split_once("\r\n\r\n")?;
-        let status = head.split(' ').nth(1)?.parse::<u16>().ok()?;
-        Some((status, body.to_string()))
+        let socket = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
+        http::exchange(socket, target, headers, body).await
     };
-    timeout(TIMEOUT, exchange).await.ok()?
+    timeout(TIMEOUT, exchange).await.ok()?.ok()?
 }

@@ -1,14 +1,15 @@
-//! The client side of RESP, shared by all subcommands that talk to a server.
+//! The client that all subcommands share.
 //!
-//! `resp` encodes requests and decodes replies, `convert` turns replies into the types that a caller expects, and
-//! `link` is a connection. The load generator uses `skip` instead, which finds the end of a reply without decoding it.
-//! `caller` chooses the node for each command, and retries it on others.
-//! `affinity` checks that all connections of a subcommand lead to the same cluster, and `download` reads a backup.
+//! `caller` chooses the node for each command and retries it on others, and `affinity` checks that they all belong to
+//! one cluster. `link` is a connection, `resp` encodes requests and decodes replies, and `convert` turns replies into
+//! the types that a subcommand expects. The load generator uses `skip` instead, which finds the end of a reply without
+//! decoding it. `download` reads a backup, and `http` talks to the admin port.
 
 mod affinity;
 mod caller;
 mod convert;
 mod download;
+pub(super) mod http;
 mod link;
 mod resp;
 mod skip;
