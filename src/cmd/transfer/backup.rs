@@ -16,7 +16,6 @@ use super::held;
 use super::jsonl::Binary;
 use super::library::Library;
 use super::record::{CHUNK_BYTES, Record, weight};
-use super::server::Cluster;
 use super::stream::{Consumer, Counters, Entry, Group, Part, Pending};
 use crate::base::words::counted;
 use crate::cmd::file_kind::FileKind;
@@ -85,27 +84,38 @@ pub(super) fn read_file(
     reader: &mut SnapshotReader<FrozenFs>,
     sink: &mut dyn FnMut(Record) -> Result<()>,
 ) -> Result<Summary> {
-    let mut decoder = Decoder::new(sink);
     reader.rewind().map_err(|error| backup_error(error.into()))?;
-    while let Some(chunk) = reader.next_chunk().map_err(|error| backup_error(error.into()))? {
-        decoder.push(chunk)?;
-    }
-    decoder.finish()
+    read(
+        || reader.next_chunk().map_err(|error| backup_error(error.into())),
+        sink,
+    )
 }
 
-/// Passes every key of one revision to `sink`. Returns `None`, without any key, if the user may not take a backup.
-pub(super) fn read_cluster(
-    cluster: &mut Cluster,
+/// Passes every key in the chunks of a backup to `sink`.
+pub(super) fn read(
+    mut next_chunk: impl FnMut() -> Result<Option<Bytes>>,
     sink: &mut dyn FnMut(Record) -> Result<()>,
-) -> Result<Option<Summary>> {
-    let mut decoder = Decoder::new(sink);
-    let is_permitted = cluster.back_up(&mut |chunk| decoder.push(chunk))?;
-    is_permitted.then(|| decoder.finish()).transpose()
+) -> Result<Summary> {
+    let mut restore = Restore::listing();
+    let mut decoder = Decoder {
+        sink,
+        record: None,
+        bytes: 0,
+        stream: StreamOrder::default(),
+        is_importing: false,
+    };
+    while let Some(chunk) = next_chunk()? {
+        decoder.is_importing |= Import::in_chunk(&chunk).is_some();
+        restore.push(chunk)?;
+        for content in restore.take_contents() {
+            decoder.add(content)?;
+        }
+    }
+    Ok(Summary::new(&restore.finish()?))
 }
 
-/// Turns the chunks of a snapshot into records.
-pub(super) struct Decoder<'a> {
-    restore: Restore,
+/// Turns the contents of a snapshot into records.
+struct Decoder<'a> {
     sink: &'a mut dyn FnMut(Record) -> Result<()>,
     /// The chunk of the current key that is being filled, and its weight.
     record: Option<Record>,
@@ -124,29 +134,7 @@ struct StreamOrder {
     pending: Vec<Pending>,
 }
 
-impl<'a> Decoder<'a> {
-    pub(super) fn new(sink: &'a mut dyn FnMut(Record) -> Result<()>) -> Decoder<'a> {
-        Decoder {
-            restore: Restore::listing(),
-            sink,
-            record: None,
-            bytes: 0,
-            stream: StreamOrder::default(),
-            is_importing: false,
-        }
-    }
-
-    pub(super) fn push(&mut self, chunk: Bytes) -> Result<()> {
-        self.is_importing |= Import::in_chunk(&chunk).is_some();
-        self.restore.push(chunk)?;
-        let contents = self.restore.take_contents();
-        contents.into_iter().try_for_each(|content| self.add(content))
-    }
-
-    pub(super) fn finish(self) -> Result<Summary> {
-        Ok(Summary::new(&self.restore.finish()?))
-    }
-
+impl Decoder<'_> {
     fn add(&mut self, content: Content) -> Result<()> {
         let release = if self.is_importing {
             held::original

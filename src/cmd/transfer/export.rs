@@ -358,20 +358,17 @@ impl Source<'_> {
         let summary = match &mut self.origin {
             Origin::Cluster(cluster) => {
                 only.map_or(Ok(()), |database| cluster.select(database))?;
-                backup::read_cluster(cluster, &mut select)?
+                let Some((mut download, runtime)) = cluster.back_up()? else {
+                    return Ok(None);
+                };
+                backup::read(|| runtime.block_on(download.next_chunk()), &mut select)?
             }
             Origin::Survivor(download, runtime) => {
-                let mut decoder = backup::Decoder::new(&mut select);
-                while let Some(chunk) = runtime.block_on(download.next_chunk())? {
-                    decoder.push(chunk)?;
-                }
-                Some(decoder.finish()?)
+                backup::read(|| runtime.block_on(download.next_chunk()), &mut select)?
             }
         };
-        Ok(summary.map(|summary| {
-            summary.report_left_behind();
-            self.keep_if_whole(summary.libraries)
-        }))
+        summary.report_left_behind();
+        Ok(Some(self.keep_if_whole(summary.libraries)))
     }
 
     /// Passes on the keys that the user may read, each as it is when its turn comes. Returns the libraries.

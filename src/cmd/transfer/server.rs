@@ -224,29 +224,21 @@ impl Cluster {
         Ok(self.runtime.block_on(self.caller.transact(commands, exec))?)
     }
 
-    /// Passes the chunks of a backup to `sink`. Returns `false` if the user may not take one.
-    pub(super) fn back_up(&mut self, sink: &mut dyn FnMut(Bytes) -> Result<()>) -> Result<bool> {
+    /// Starts a backup on the first node that can send one. Returns `None` if the user may not take one.
+    pub(super) fn back_up(&self) -> Result<Option<(Download, &Runtime)>> {
         let mut problems = Vec::new();
         for at in 0..self.caller.address_count() {
-            let mut download = match self.runtime.block_on(self.start_backup(at)) {
-                Ok(download) => download,
-                Err(error) if error.is::<BackupDenied>() => return Ok(false),
-                Err(error) => {
-                    problems.push(format!("{error:#}"));
-                    continue;
-                }
+            let start = async {
+                let link = self.caller.open_link(at, REQUEST_LIMIT).await?;
+                Download::start(link, request!["RAFT", "BACKUP"]).await
             };
-            while let Some(chunk) = self.runtime.block_on(download.next_chunk())? {
-                sink(chunk)?;
+            match self.runtime.block_on(start) {
+                Ok(download) => return Ok(Some((download, &self.runtime))),
+                Err(error) if error.is::<BackupDenied>() => return Ok(None),
+                Err(error) => problems.push(format!("{error:#}")),
             }
-            return Ok(true);
         }
         bail!("no node sent its state: {}", problems.join("; "))
-    }
-
-    async fn start_backup(&self, at: usize) -> Result<Download> {
-        let link = self.caller.open_link(at, REQUEST_LIMIT).await?;
-        Download::start(link, request!["RAFT", "BACKUP"]).await
     }
 
     /// The keys in the current database of all leases that this user may see.
