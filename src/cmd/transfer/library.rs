@@ -5,13 +5,22 @@ use bytes::Bytes;
 
 use super::record::quoted;
 use super::server::{Fields, Server};
-use crate::cmd::remote::request;
+use crate::cmd::remote::{Request, request};
 use crate::cmd::warn;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Library {
     pub name: Bytes,
     pub code: Bytes,
+}
+
+impl Library {
+    pub(super) fn load(&self, overwrite: bool) -> Request {
+        match overwrite {
+            true => request!["FUNCTION", "LOAD", "REPLACE", self.code.clone()],
+            false => request!["FUNCTION", "LOAD", self.code.clone()],
+        }
+    }
 }
 
 pub(super) fn read_all(server: &mut dyn Server) -> Result<Vec<Library>> {

@@ -1,8 +1,6 @@
 //! Writes records to a cluster, in transactions that a session makes safe to retry.
 //!
-//! A collection, or a string too long for one request, is built under a staging key and then renamed, so that
-//! clients never see a part of it and an existing key is never merged with it. The staging key has a TTL in case the
-//! import dies.
+//! A collection, or a string too long for one request, goes through [`Staging`].
 //!
 //! Batches of whole keys are sent concurrently. Those with a part of a key are sent one at a time.
 
@@ -20,18 +18,15 @@ use super::record::{Record, quoted, unix_ms, weight};
 use super::senders::{Outcome, Senders, Transaction};
 use super::server::{Cluster, Server, info_field};
 use super::session::Session;
-use super::stream::Part;
+use super::staging::{Staging, has_expired};
 use super::tally::Tally;
 use crate::cmd::remote::{Reply, Request, request};
 use crate::kv::{FeatureLevel, KEY_MAX_BYTES, SizeLimits, ValueType};
 
 /// Small enough not to delay other clients' writes noticeably.
 const BATCH_BYTES: usize = 128 << 10;
-pub(super) const STAGING_TTL_MS: &str = "600000";
 /// The latest expiry that a command accepts, in 146 million years. Redis and relative TTLs can exceed it.
 const EXPIRY_MAX_MS: u64 = i64::MAX as u64 / 2;
-/// The same for a field of a hash, in the year 4199. Valkey can exceed it.
-pub(super) const FIELD_EXPIRY_MAX_MS: u64 = (1 << 46) - 1;
 
 pub(super) const EXISTS: &str = "already present; see --overwrite";
 pub(super) const EXPIRED: &str = "expired";
@@ -90,7 +85,7 @@ pub(super) struct Loader {
     new_bytes: u64,
     current: Current,
     /// A staging key that outlives its transaction.
-    staged: Option<Bytes>,
+    staged: Option<Staging>,
     /// Whether the staged hash has a field that keeps it from vanishing when its other fields expire.
     has_placeholder: bool,
     imported: u64,
@@ -203,7 +198,7 @@ impl Loader {
             self.tally.skip(&chunk.key, reason);
             self.current = Current::Skipped;
             if let Some(staging) = self.staged.take() {
-                self.queue(chunk, Step::Prepare, request!["DEL", staging]);
+                self.queue(chunk, Step::Prepare, staging.command("DEL"));
             }
             return Ok(());
         }
@@ -215,17 +210,12 @@ impl Loader {
             self.current = Current::Skipped;
             return Ok(());
         }
-        match (self.policy.dry_run, chunk.kind) {
-            (true, _) => self.probe(chunk),
-            (false, ValueType::String) if chunk.more || self.staged.is_some() => {
-                self.stage(chunk, "APPEND")?
-            }
-            (false, ValueType::String) => self.set_string(chunk),
-            (false, ValueType::Hash) => self.stage(chunk, "HSET")?,
-            (false, ValueType::List) => self.stage(chunk, "RPUSH")?,
-            (false, ValueType::Set) => self.stage(chunk, "SADD")?,
-            (false, ValueType::SortedSet) => self.stage(chunk, "ZADD")?,
-            (false, ValueType::Stream) => self.stage(chunk, "XADD")?,
+        if self.policy.dry_run {
+            self.probe(chunk);
+        } else if chunk.kind == ValueType::String && !chunk.more && self.staged.is_none() {
+            self.set_string(chunk);
+        } else {
+            self.stage(chunk)?;
         }
         if !chunk.is_empty() {
             self.current = Current::Started;
@@ -272,7 +262,7 @@ impl Loader {
         self.queue(record, Step::Publish, set);
     }
 
-    /// It starts like the key, so that the same permissions apply, and differs for different keys.
+    /// It differs for different keys.
     fn staging_key(&self, key: &Bytes) -> Bytes {
         if key.len() + self.suffix.len() <= KEY_MAX_BYTES {
             return [key.as_ref(), self.suffix.as_bytes()].concat().into();
@@ -282,22 +272,21 @@ impl Loader {
         [start.as_ref(), suffix.as_bytes()].concat().into()
     }
 
-    fn stage(&mut self, chunk: &Record, command: &'static str) -> Result<()> {
-        let staging = self.staging_key(&chunk.key);
-        let refresh = || request!["PEXPIRE", staging.clone(), STAGING_TTL_MS];
+    fn stage(&mut self, chunk: &Record) -> Result<()> {
+        let staging = Staging(self.staging_key(&chunk.key));
         if self.staged.is_some() {
-            self.queue(chunk, Step::Refresh, refresh());
+            self.queue(chunk, Step::Refresh, staging.refresh());
         }
-        if !chunk.is_empty() {
-            match chunk.kind {
-                ValueType::Stream => self.add_parts(chunk, &staging),
-                _ => self.add_items(chunk, command, &staging),
-            }
-            // One of a stream's commands could fail after others have created the key.
-            if chunk.more || chunk.kind == ValueType::Stream {
-                self.queue(chunk, Step::Prepare, refresh());
-                self.staged = Some(staging.clone());
-            }
+        self.prepare(chunk, staging.add(chunk, self.current == Current::Empty));
+        if chunk.more && !chunk.field_expiries.is_empty() && !self.has_placeholder {
+            self.prepare(chunk, [staging.add_placeholder()]);
+            self.has_placeholder = true;
+        }
+        self.prepare(chunk, staging.expire_fields(chunk));
+        // One of a stream's commands could fail after others have created the key.
+        if !chunk.is_empty() && (chunk.more || chunk.kind == ValueType::Stream) {
+            self.prepare(chunk, [staging.refresh()]);
+            self.staged = Some(staging.clone());
         }
         if chunk.more {
             Ok(())
@@ -306,87 +295,29 @@ impl Loader {
         }
     }
 
-    fn add_items(&mut self, chunk: &Record, command: &'static str, staging: &Bytes) {
-        let mut add = request![command, staging.clone()];
-        match chunk.kind {
-            ValueType::SortedSet => {
-                add.extend(chunk.items.chunks(2).flat_map(|pair| pair.iter().rev().cloned()))
-            }
-            _ => add.extend_from_slice(&chunk.items),
-        }
-        self.queue(chunk, Step::Prepare, add);
-        if chunk.more && !chunk.field_expiries.is_empty() && !self.has_placeholder {
-            self.queue(
-                chunk,
-                Step::Prepare,
-                request!["HSET", staging.clone(), staging.clone(), ""],
-            );
-            self.has_placeholder = true;
-        }
-        for (field, time) in &chunk.field_expiries {
-            let expire = request![
-                "HPEXPIREAT",
-                staging.clone(),
-                FIELD_EXPIRY_MAX_MS.min(*time).to_string(),
-                "FIELDS",
-                "1",
-                field.clone()
-            ];
-            self.queue(chunk, Step::Prepare, expire);
-        }
-    }
-
-    fn add_parts(&mut self, chunk: &Record, staging: &Bytes) {
-        if self.current == Current::Empty && !matches!(chunk.parts.first(), Some(Part::Entry(_))) {
-            // No other command creates a stream without an entry.
-            let create = request!["XGROUP", "CREATE", staging.clone(), "", "0", "MKSTREAM"];
-            self.queue(chunk, Step::Prepare, create);
-            self.queue(
-                chunk,
-                Step::Prepare,
-                request!["XGROUP", "DESTROY", staging.clone(), ""],
-            );
-        }
-        for part in &chunk.parts {
-            self.queue(chunk, Step::Prepare, part.command(staging));
-        }
-    }
-
-    fn publish(&mut self, last: &Record, staging: Bytes) -> Result<()> {
+    fn publish(&mut self, last: &Record, staging: Staging) -> Result<()> {
         if self.staged.is_some() {
             // A failed command does not abort its transaction, so confirm every chunk before the rename.
             self.flush()?;
-            self.queue(last, Step::Refresh, request!["PERSIST", staging.clone()]);
+            self.queue(last, Step::Refresh, staging.command("PERSIST"));
             self.staged = None;
         }
-        if self.has_placeholder {
-            self.queue(
-                last,
-                Step::Prepare,
-                request!["HDEL", staging.clone(), staging.clone()],
-            );
-        }
-        if let Some(time) = last.expires_at_ms {
-            self.queue(
-                last,
-                Step::Prepare,
-                request!["PEXPIREAT", staging.clone(), time.to_string()],
-            );
-        }
-        let rename = if self.policy.overwrite {
-            "RENAME"
-        } else {
-            "RENAMENX"
-        };
+        self.prepare(last, staging.complete(last, self.has_placeholder));
         self.queue(
             last,
             Step::Publish,
-            request![rename, staging.clone(), last.key.clone()],
+            staging.rename(&last.key, self.policy.overwrite),
         );
         if !self.policy.overwrite {
-            self.leftovers.push(staging);
+            self.leftovers.push(staging.0);
         }
         Ok(())
+    }
+
+    fn prepare(&mut self, record: &Record, commands: impl IntoIterator<Item = Request>) {
+        for command in commands {
+            self.queue(record, Step::Prepare, command);
+        }
     }
 
     fn queue(&mut self, record: &Record, step: Step, command: Request) {
@@ -463,8 +394,7 @@ impl Loader {
     }
 
     fn count(&mut self, key: &[u8], step: Step, reply: Reply) -> Result<()> {
-        // The expiry passed while the batch was in flight, so there was nothing to rename.
-        if matches!(&reply, Reply::Error(text) if text.starts_with(b"ERR no such key")) {
+        if has_expired(&reply) {
             self.tally.skip(key, EXPIRED);
             return Ok(());
         }
@@ -514,9 +444,7 @@ impl Loader {
         };
         let mut loaded = 0;
         for library in libraries {
-            let mut load = request!["FUNCTION", "LOAD"];
-            load.extend(self.policy.overwrite.then(|| Bytes::from("REPLACE")));
-            load.push(library.code.clone());
+            let load = library.load(self.policy.overwrite);
             let reply = match existing.contains(&library.name) {
                 true => Reply::error(EXISTS),
                 false if self.policy.dry_run => Reply::Nil,
@@ -552,7 +480,7 @@ impl Loader {
             && self.session.close(&mut self.cluster).is_ok()
             && let Some(staging) = self.staged
         {
-            self.cluster.call(&request!["DEL", staging]).ok();
+            self.cluster.call(&staging.command("DEL")).ok();
         }
         imported
     }

@@ -28,6 +28,7 @@ mod server;
 mod session;
 mod slots;
 mod spool;
+mod staging;
 mod stream;
 mod stream_reader;
 mod tally;

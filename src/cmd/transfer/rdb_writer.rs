@@ -14,8 +14,7 @@ use crc::{Digest, Table};
 
 use super::file;
 use super::library::Library;
-use super::loader::FIELD_EXPIRY_MAX_MS;
-use super::record::{Record, quoted};
+use super::record::{FIELD_EXPIRY_MAX_MS, Record, quoted};
 use super::stream::{Counters, Id, Part};
 use crate::kv::rdb::{CRC, NodeWriter, encoding, opcode, put_id, put_length, put_string, raw_id, seal};
 use crate::kv::{Score, ValueType};

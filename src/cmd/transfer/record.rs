@@ -17,6 +17,8 @@ pub(super) const CHUNK_BYTES: usize = 128 << 10;
 const ITEM_OVERHEAD: usize = 64;
 /// The weight of the command that gives a field its expiry.
 pub(super) const EXPIRY_OVERHEAD: usize = 6 * ITEM_OVERHEAD;
+/// The latest expiry of a field that a command accepts, in the year 4199. Valkey can exceed it.
+pub(super) const FIELD_EXPIRY_MAX_MS: u64 = (1 << 46) - 1;
 
 /// A key, or one chunk of a collection.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! Writes records to a running Redis or Valkey server. Each key appears atomically.
 //!
 //! A key of one chunk takes one `RESTORE`, and so does a stream, whose consumers no other command recreates. A larger
-//! collection is built under a staging key and then renamed. The staging key has a TTL in case the export dies.
+//! collection goes through [`Staging`].
 
 use std::hash::{BuildHasher, RandomState};
 use std::mem::replace;
@@ -10,11 +10,12 @@ use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 
 use super::library::{self, Library};
-use super::loader::{EXISTS, EXPIRED, FIELD_EXPIRY_MAX_MS, STAGING_TTL_MS};
+use super::loader::{EXISTS, EXPIRED};
 use super::rdb_writer::{Dialect, Value};
 use super::record::{Record, quoted, unix_ms, weight};
 use super::redis::Redis;
 use super::server::{Server, info_field};
+use super::staging::{Staging, has_expired};
 use super::tally::Tally;
 use crate::cmd::remote::{Reply, Request, request};
 use crate::kv::ValueType;
@@ -29,7 +30,7 @@ const LOST: &str = "its staging key expired or was evicted";
 enum Current {
     Payload(Box<Value>),
     /// The staging key, and whether it has been written.
-    Staged(Bytes, bool),
+    Staged(Staging, bool),
     Skipped,
 }
 
@@ -112,7 +113,7 @@ impl RedisWriter {
         }
         match self.current.take_if(|_| !chunk.more) {
             Some(Current::Payload(value)) => self.restore(chunk, value.into_payload()?),
-            Some(Current::Staged(staging, _)) => self.publish(chunk, staging)?,
+            Some(Current::Staged(staging, _)) => self.publish(chunk, &staging)?,
             Some(Current::Skipped) | None => return Ok(()),
         }
         if self.loses_expiries {
@@ -148,9 +149,11 @@ impl RedisWriter {
         if !first.more || first.kind == ValueType::Stream {
             return Ok(Current::Payload(Box::new(Value::new(first.kind, self.dialect))));
         }
-        // The staging key starts like the key, so that the same permissions apply.
         let suffix = format!(".raftline-export-{:x}", RandomState::new().hash_one(0));
-        Ok(Current::Staged([key, suffix.as_bytes()].concat().into(), false))
+        Ok(Current::Staged(
+            Staging([key, suffix.as_bytes()].concat().into()),
+            false,
+        ))
     }
 
     fn restore(&mut self, last: &Record, payload: Bytes) {
@@ -161,30 +164,14 @@ impl RedisWriter {
         self.batch.push((last.key.clone(), restore));
     }
 
-    fn stage(&mut self, chunk: &Record, staging: &Bytes, is_first: bool) -> Result<()> {
-        let refresh = request!["PEXPIRE", staging.clone(), STAGING_TTL_MS];
-        let mut add = match chunk.kind {
-            ValueType::List => request!["RPUSH", staging.clone()],
-            ValueType::Set => request!["SADD", staging.clone()],
-            ValueType::SortedSet => request!["ZADD", staging.clone()],
-            // The placeholder keeps the hash from vanishing when its other fields expire.
-            _ => request!["HSET", staging.clone(), staging.clone(), ""],
-        };
-        match chunk.kind {
-            ValueType::SortedSet => {
-                add.extend(chunk.items.chunks(2).flat_map(|pair| pair.iter().rev().cloned()))
-            }
-            _ => add.extend_from_slice(&chunk.items),
-        }
-        let mut commands = vec![refresh.clone()];
-        commands.extend((!chunk.items.is_empty()).then_some(add));
+    fn stage(&mut self, chunk: &Record, staging: &Staging, is_first: bool) -> Result<()> {
+        let mut commands = vec![staging.refresh()];
+        commands.extend((chunk.kind == ValueType::Hash).then(|| staging.add_placeholder()));
+        commands.extend(staging.add(chunk, is_first));
         if self.dialect >= Dialect::Redis74 {
-            commands.extend(chunk.field_expiries.iter().map(|(field, time)| {
-                let time = FIELD_EXPIRY_MAX_MS.min(*time).to_string();
-                request!["HPEXPIREAT", staging.clone(), time, "FIELDS", "1", field.clone()]
-            }));
+            commands.extend(staging.expire_fields(chunk));
         }
-        commands.push(refresh);
+        commands.push(staging.refresh());
         let replies = self.transact(commands)?;
         ensure!(is_first || replies.first() == Some(&Reply::Integer(1)), LOST);
         replies
@@ -192,24 +179,19 @@ impl RedisWriter {
             .try_for_each(|reply| reply.into_result().map(drop))
     }
 
-    fn publish(&mut self, last: &Record, staging: Bytes) -> Result<()> {
-        let mut commands = vec![request!["PERSIST", staging.clone()]];
-        if last.kind == ValueType::Hash {
-            commands.push(request!["HDEL", staging.clone(), staging.clone()]);
-        }
-        if let Some(time) = last.expires_at_ms {
-            let time = time.min(i64::MAX.unsigned_abs()).to_string();
-            commands.push(request!["PEXPIREAT", staging.clone(), time]);
-        }
-        let rename = if self.overwrite { "RENAME" } else { "RENAMENX" };
-        commands.push(request![rename, staging.clone(), last.key.clone()]);
-        commands.push(request!["UNLINK", staging]);
+    fn publish(&mut self, last: &Record, staging: &Staging) -> Result<()> {
+        let mut commands = vec![staging.command("PERSIST")];
+        commands.extend(staging.complete(last, last.kind == ValueType::Hash));
+        commands.extend([
+            staging.rename(&last.key, self.overwrite),
+            staging.command("UNLINK"),
+        ]);
         let replies = self.transact(commands)?;
         let [Reply::Integer(1), .., renamed, _] = replies.as_slice() else {
             bail!(LOST)
         };
         match renamed {
-            Reply::Error(text) if text.starts_with(b"ERR no such key") => self.tally.skip(&last.key, EXPIRED),
+            reply if has_expired(reply) => self.tally.skip(&last.key, EXPIRED),
             Reply::Integer(0) => self.tally.skip(&last.key, EXISTS),
             reply => reply.clone().into_result().map(|_| self.written += 1)?,
         }
@@ -247,10 +229,7 @@ impl RedisWriter {
     pub(super) fn load_libraries(&mut self, libraries: &[Library]) -> Result<usize> {
         let mut loaded = 0;
         for library in libraries {
-            let mut load = request!["FUNCTION", "LOAD"];
-            load.extend(self.overwrite.then(|| Bytes::from("REPLACE")));
-            load.push(library.code.clone());
-            match self.redis.read(load)?.into_result() {
+            match self.redis.read(library.load(self.overwrite))?.into_result() {
                 Ok(_) => loaded += 1,
                 Err(error) => library::report_skipped(library, &error.to_string()),
             }
@@ -261,7 +240,7 @@ impl RedisWriter {
     /// Reports the skipped keys and returns the number written. What cannot be cleaned up expires.
     pub(super) fn close(mut self) -> u64 {
         if let Some(Current::Staged(staging, _)) = self.current.take() {
-            self.redis.read(request!["UNLINK", staging]).ok();
+            self.redis.read(staging.command("UNLINK")).ok();
         }
         self.tally.report();
         self.written
