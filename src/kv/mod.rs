@@ -116,9 +116,9 @@ pub(crate) use state::stored_users::{StoredUser, StoredUsers, USER_RULES_MAX, Us
 pub(crate) use state::unconfirmed::{REDELIVER_AFTER_MS, RedeliveryCounts};
 pub(crate) use state::user::User;
 pub(crate) use state::waiters::{WAITER_BYTES, Waiter, WaiterId};
-pub(crate) use types::stream::{NODE_MAX_BYTES, NODE_MAX_ENTRIES, StreamId, StreamItem};
+pub(crate) use types::stream::{NODE_MAX_BYTES, NODE_MAX_ENTRIES, StreamId};
 pub(crate) use types::value::Text;
-pub(crate) use types::{Score, ValueType};
+pub(crate) use types::{Item, Score, ValueType};
 
 /// The maximum length of a value below feature level 3, which raises it to 64 MiB.
 pub const VALUE_MAX_BYTES: usize = 4 << 20;

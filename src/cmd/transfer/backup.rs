@@ -9,18 +9,17 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 
+use super::chunker::Chunker;
 use super::held;
-use super::jsonl::Binary;
 use super::library::Library;
-use super::record::{CHUNK_BYTES, Record, weight};
-use super::stream::{Consumer, Counters, Entry, Group, Part, Pending};
+use super::record::Record;
 use crate::base::words::counted;
 use crate::cmd::file_kind::FileKind;
 use crate::cmd::{backup_error, warn};
-use crate::kv::{Content, Import, Restore, Store, StreamItem};
+use crate::kv::{Content, Import, Item, Restore, Store, StreamId};
 use crate::storage::fs::FrozenFs;
 use crate::storage::{SnapshotReader, open_backup};
 
@@ -99,16 +98,16 @@ pub(super) fn read(
     let mut restore = Restore::listing();
     let mut decoder = Decoder {
         sink,
-        record: None,
-        bytes: 0,
-        stream: StreamOrder::default(),
+        chunker: None,
+        counters: None,
+        pending: Vec::new(),
         is_importing: false,
     };
     while let Some(chunk) = next_chunk()? {
         decoder.is_importing |= Import::in_chunk(&chunk).is_some();
         restore.push(chunk)?;
         for content in restore.take_contents() {
-            decoder.add(content)?;
+            decoder.receive(content)?;
         }
     }
     Ok(Summary::new(&restore.finish()?))
@@ -117,30 +116,18 @@ pub(super) fn read(
 /// Turns the contents of a snapshot into records.
 struct Decoder<'a> {
     sink: &'a mut dyn FnMut(Record) -> Result<()>,
-    /// The chunk of the current key that is being filled, and its weight.
-    record: Option<Record>,
-    bytes: usize,
-    stream: StreamOrder,
+    /// The current key.
+    chunker: Option<Chunker>,
+    /// A snapshot has a stream's counters first and its pending entries by consumer. Records have another order, so
+    /// these wait for the end of the entries or of the group.
+    counters: Option<Item<'static>>,
+    pending: Vec<(StreamId, Item<'static>)>,
     /// Whether the expiries are [`held`].
     is_importing: bool,
 }
 
-/// A snapshot has a stream's counters first and its pending entries by consumer. Records have another order.
-#[derive(Default)]
-struct StreamOrder {
-    counters: Option<Counters>,
-    group: Bytes,
-    consumer: Bytes,
-    pending: Vec<Pending>,
-}
-
 impl Decoder<'_> {
-    fn add(&mut self, content: Content) -> Result<()> {
-        let release = if self.is_importing {
-            held::original
-        } else {
-            std::convert::identity
-        };
+    fn receive(&mut self, content: Content) -> Result<()> {
         match content {
             Content::Start {
                 database,
@@ -149,111 +136,57 @@ impl Decoder<'_> {
                 expires_at_ms,
                 is_leased,
             } => {
-                self.bytes = 0;
-                self.record = Some(Record {
+                self.chunker = Some(Chunker::new(Record {
                     database: database.into(),
-                    expires_at_ms: expires_at_ms.map(release),
+                    expires_at_ms,
                     leased: is_leased,
                     ..Record::new(key, kind, Vec::new())
-                });
+                }));
             }
-            Content::Item(item) => self
-                .reserve(weight(std::slice::from_ref(&item)))?
-                .items
-                .push(item),
-            Content::Pair(name, value, expiry) => {
-                let pair = [name.clone(), value];
-                let record = self.reserve(weight(&pair))?;
-                record.items.extend(pair);
-                record
-                    .field_expiries
-                    .extend(expiry.map(|time| (name, release(time))));
+            Content::Item(item @ Item::Counters(_)) => {
+                ensure!(
+                    self.counters.replace(item).is_none(),
+                    "a stream has two sets of counters"
+                );
             }
-            Content::Stream(item) => self.add_stream_item(item)?,
+            Content::Item(item @ Item::Pending(_, _, id, _)) => self.pending.push((id, item)),
+            Content::Item(item) => {
+                if let Item::Group(..) = item {
+                    self.add_waiting()?;
+                }
+                self.add(item)?;
+            }
             Content::End => {
-                self.release_parts()?;
+                self.add_waiting()?;
+                let last = self.chunker.take().map(|chunker| chunker.record);
                 // All fields of a hash may have expired.
-                if let Some(record) = self.record.take().filter(|record| !record.is_empty()) {
-                    (self.sink)(record)?;
-                }
+                self.emit(last.filter(|record| !record.is_empty()))?;
             }
         }
         Ok(())
     }
 
-    /// Returns the record for an element of this weight, after passing on a full one.
-    fn reserve(&mut self, bytes: usize) -> Result<&mut Record> {
-        let record = self.record.as_mut().context("an element has no key")?;
-        if self.bytes > 0 && self.bytes + bytes > CHUNK_BYTES {
-            (self.sink)(record.take_chunk())?;
-            self.bytes = 0;
+    fn add_waiting(&mut self) -> Result<()> {
+        self.pending.sort_unstable_by_key(|(id, _)| *id);
+        let pending = take(&mut self.pending).into_iter().map(|(_, item)| item);
+        self.counters
+            .take()
+            .into_iter()
+            .chain(pending)
+            .try_for_each(|item| self.add(item))
+    }
+
+    fn add(&mut self, item: Item<'_>) -> Result<()> {
+        let full = self.chunker.as_mut().context("an element has no key")?.add(item);
+        self.emit(full)
+    }
+
+    fn emit(&mut self, chunk: Option<Record>) -> Result<()> {
+        let Some(mut chunk) = chunk else { return Ok(()) };
+        if self.is_importing {
+            chunk.map_expiries(held::original);
         }
-        self.bytes += bytes;
-        Ok(record)
-    }
-
-    fn add_part(&mut self, part: Part) -> Result<()> {
-        self.reserve(part.weight())?.parts.push(part);
-        Ok(())
-    }
-
-    /// Adds the parts that were held back until the end of the entries or of a group.
-    fn release_parts(&mut self) -> Result<()> {
-        let mut pending = take(&mut self.stream.pending);
-        pending.sort_unstable_by_key(|entry| entry.id);
-        let counters = self.stream.counters.take().map(Part::Counters);
-        let mut parts = counters.into_iter().chain(pending.into_iter().map(Part::Pending));
-        parts.try_for_each(|part| self.add_part(part))
-    }
-
-    fn add_stream_item(&mut self, item: StreamItem) -> Result<()> {
-        match item {
-            StreamItem::Counters(last_id, max_deleted_id, entries_added) => {
-                let counters = Counters {
-                    last_id: last_id.into(),
-                    entries_added: Some(entries_added),
-                    max_deleted_id: Some(max_deleted_id.into()),
-                };
-                if self.stream.counters.replace(counters).is_some() {
-                    bail!("a stream has two sets of counters");
-                }
-            }
-            StreamItem::Entry(entry, fields) => {
-                let fields = fields
-                    .into_iter()
-                    .map(|(name, value)| (Binary(name), Binary(value)));
-                self.add_part(Part::Entry(Entry {
-                    id: entry.into(),
-                    fields: fields.collect(),
-                }))?;
-            }
-            StreamItem::Group(name, last_id, entries_read) => {
-                self.release_parts()?;
-                self.stream.group = name.clone();
-                self.add_part(Part::Group(Group {
-                    name: Binary(name),
-                    last_delivered_id: last_id.into(),
-                    entries_read,
-                }))?;
-            }
-            StreamItem::Consumer(name, seen_at_ms, active_at_ms) => {
-                self.stream.consumer = name.clone();
-                self.add_part(Part::Consumer(Consumer {
-                    group: Binary(self.stream.group.clone()),
-                    name: Binary(name),
-                    seen_at_ms,
-                    active_at_ms,
-                }))?;
-            }
-            StreamItem::Delivery(entry, delivered_at_ms, deliveries) => self.stream.pending.push(Pending {
-                group: Binary(self.stream.group.clone()),
-                id: entry.into(),
-                consumer: Binary(self.stream.consumer.clone()),
-                delivered_at_ms,
-                deliveries,
-            }),
-        }
-        Ok(())
+        (self.sink)(chunk)
     }
 }
 

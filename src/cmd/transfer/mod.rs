@@ -5,6 +5,7 @@
 //! A `library` of functions is not a key, and travels beside the records. `follow` replicates a Redis server.
 
 mod backup;
+mod chunker;
 pub(super) mod export;
 mod file;
 mod follow;

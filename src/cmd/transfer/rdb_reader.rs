@@ -6,13 +6,13 @@ use std::io::{BufRead, ErrorKind};
 use anyhow::{Context, Result, anyhow};
 use bytes::Bytes;
 
-use super::jsonl::Binary;
+use super::chunker::{Chunker, time};
 use super::library::Library;
-use super::record::{CHUNK_BYTES, EXPIRY_OVERHEAD, Record, quoted, weight};
-use super::stream::{self, Consumer, Counters, Entry, Group, Part, Pending};
+use super::record::{Record, quoted};
+use super::stream::{self, NUMBER_MAX, Part};
 use super::tally::Tally;
-use crate::kv::rdb::{FileEvent, Item, read_file};
-use crate::kv::{Code, Error, ValueType, format_double};
+use crate::kv::rdb::{FileEvent, read_file};
+use crate::kv::{Code, Error, Item, ValueType};
 use crate::script::library_name;
 
 /// Redis writes about ten properties, and one more for each cached script in a replica's file.
@@ -39,9 +39,9 @@ pub(super) fn read(
     let (mut input_error, mut sink_error, mut offset) = (None, None, 0);
     let stop = || Error::new(Code::Err, "stopped");
     let mut assembler = Assembler {
-        record: Record::new(Bytes::new(), ValueType::List, Vec::new()),
+        chunker: Chunker::new(Record::new(Bytes::new(), ValueType::List, Vec::new())),
         is_in_key: false,
-        size: 0,
+        database: 0,
         stream: stream::Checker::default(),
         contents: Contents::default(),
         tally,
@@ -71,7 +71,7 @@ pub(super) fn read(
         (None, Ok(())) => Ok(assembler.contents),
         (None, Err(error)) => {
             let key = match assembler.is_in_key {
-                true => format!(", in the key {}", quoted(&assembler.record.key)),
+                true => format!(", in the key {}", quoted(&assembler.chunker.record.key)),
                 false => String::new(),
             };
             let reason = error.text.trim_start_matches("Bad data format: ");
@@ -84,10 +84,9 @@ pub(super) fn read(
 
 /// Collects the items of a key into chunks.
 struct Assembler<'a> {
-    record: Record,
+    chunker: Chunker,
     is_in_key: bool,
-    /// The weight of the record's content.
-    size: usize,
+    database: u32,
     stream: stream::Checker,
     contents: Contents,
     tally: &'a mut Tally,
@@ -120,133 +119,64 @@ impl Assembler<'_> {
             },
             FileEvent::ModuleData(name) => self.tally.note(format!("skipped the data of the module {name}")),
             FileEvent::Database(number) => {
-                self.record.database = number.try_into().context("invalid database number")?;
+                self.database = number.try_into().context("invalid database number")?
             }
             FileEvent::Key(key, expiry) => {
-                // An empty collection has no item to give its type.
-                (self.record.key, self.record.kind) = (copy(key), ValueType::List);
-                self.record.expires_at_ms = expiry.map(time);
+                self.chunker = Chunker::new(Record {
+                    database: self.database,
+                    expires_at_ms: expiry.map(time),
+                    // An empty collection has no item to give its type.
+                    ..Record::new(copy(key), ValueType::List, Vec::new())
+                });
                 (self.is_in_key, self.stream) = (true, stream::Checker::default());
             }
             FileEvent::Item(item) => self.add(item)?,
             FileEvent::End(has_module_data) => {
                 if has_module_data {
                     self.tally.flag(
-                        &self.record.key,
+                        &self.chunker.record.key,
                         "the data that a module attached is not imported",
                     );
                 }
                 self.is_in_key = false;
-                self.emit(false)?;
+                let last = self.chunker.record.take_chunk();
+                (self.sink)(Record { more: false, ..last })?;
             }
             FileEvent::Skipped(reason) => {
                 self.is_in_key = false;
-                self.tally.skip(&self.record.key, reason);
+                self.tally.skip(&self.chunker.record.key, reason);
             }
         }
         Ok(())
     }
 
     fn add(&mut self, item: Item<'_>) -> Result<()> {
-        self.record.kind = item.kind();
-        match item {
-            Item::String(element) | Item::ListElement(element) | Item::SetMember(element) => {
-                self.add_items([copy(element)], 0)
-            }
-            Item::ScoredMember(member, score) => {
-                self.add_items([copy(member), format_double(score.get()).into()], 0)
-            }
-            Item::Field(name, value, expiry) => {
-                let name = copy(name);
-                self.add_items([name.clone(), copy(value)], expiry.map_or(0, |_| EXPIRY_OVERHEAD))?;
-                self.record
-                    .field_expiries
-                    .extend(expiry.map(|at| (name, time(at))));
-                Ok(())
-            }
+        let record = &mut self.chunker.record;
+        record.kind = item.kind();
+        let full = match item {
             Item::Producers => {
-                self.tally.flag(&self.record.key, stream::NO_PRODUCERS);
-                Ok(())
+                self.tally.flag(&record.key, stream::NO_PRODUCERS);
+                None
             }
-            _ => stream_part(item).map_or(Ok(()), |part| self.add_part(part)),
-        }
+            // The parser has checked the pending entries, which a file orders by consumer.
+            Item::Pending(group, consumer, id, (time, count)) => {
+                self.chunker
+                    .add(Item::Pending(group, consumer, id, (time, count.min(NUMBER_MAX))))
+            }
+            _ if record.kind == ValueType::Stream => {
+                let Some(part) = Part::new(item) else {
+                    return Ok(());
+                };
+                let context = || format!("the stream {} is invalid", quoted(&record.key));
+                self.stream.check(&part).with_context(context)?;
+                self.chunker.add_part(part)
+            }
+            _ => self.chunker.add(item),
+        };
+        full.map_or(Ok(()), &mut self.sink)
     }
-
-    fn add_items<const N: usize>(&mut self, items: [Bytes; N], overhead: usize) -> Result<()> {
-        self.reserve(weight(&items) + overhead)?;
-        self.record.items.extend(items);
-        Ok(())
-    }
-
-    fn add_part(&mut self, part: Part) -> Result<()> {
-        // The parser has checked the pending entries, which a file orders by consumer.
-        if !matches!(part, Part::Pending(_)) {
-            let context = || format!("the stream {} is invalid", quoted(&self.record.key));
-            self.stream.check(&part).with_context(context)?;
-        }
-        self.reserve(part.weight())?;
-        self.record.parts.push(part);
-        Ok(())
-    }
-
-    fn reserve(&mut self, bytes: usize) -> Result<()> {
-        if self.size > 0 && self.size + bytes > CHUNK_BYTES {
-            self.emit(true)?;
-        }
-        self.size += bytes;
-        Ok(())
-    }
-
-    fn emit(&mut self, more: bool) -> Result<()> {
-        self.size = 0;
-        let chunk = self.record.take_chunk();
-        (self.sink)(Record { more, ..chunk })
-    }
-}
-
-fn stream_part(item: Item<'_>) -> Option<Part> {
-    let binary = |bytes: &[u8]| Binary(copy(bytes));
-    let group = |name: &[u8], last_delivered_id, entries_read| Group {
-        name: binary(name),
-        last_delivered_id,
-        entries_read,
-    };
-    Some(match item {
-        Item::Entry(id, fields) => Part::Entry(Entry {
-            id: id.into(),
-            fields: fields
-                .iter()
-                .map(|(name, value)| (binary(name), binary(value)))
-                .collect(),
-        }),
-        Item::Counters(counters) => Part::Counters(Counters {
-            last_id: counters.last_id.into(),
-            entries_added: Some(counters.entries_added),
-            max_deleted_id: Some(counters.max_deleted_id.into()),
-        }),
-        Item::Group(name, last_id, entries_read) => Part::Group(group(name, last_id.into(), entries_read)),
-        Item::UncountedGroup(name, last_id) => Part::Group(group(name, last_id.into(), None)),
-        Item::Consumer(group, name, seen, active) => Part::Consumer(Consumer {
-            group: binary(group),
-            name: binary(name),
-            seen_at_ms: time(seen),
-            active_at_ms: active.map(time),
-        }),
-        Item::Pending(group, consumer, id, (delivered, deliveries)) => Part::Pending(Pending {
-            group: binary(group),
-            id: id.into(),
-            consumer: binary(consumer),
-            delivered_at_ms: time(delivered),
-            deliveries: deliveries.min(i64::MAX.unsigned_abs()),
-        }),
-        _ => return None,
-    })
 }
 
 fn copy(bytes: &[u8]) -> Bytes {
     Bytes::copy_from_slice(bytes)
-}
-
-fn time(unix_ms: i64) -> u64 {
-    unix_ms.max(0).unsigned_abs()
 }

@@ -15,9 +15,9 @@ use crc::{Digest, Table};
 use super::file;
 use super::library::Library;
 use super::record::{FIELD_EXPIRY_MAX_MS, Record, quoted};
-use super::stream::{Counters, Id, Part};
+use super::stream::{Counters, Part};
 use crate::kv::rdb::{CRC, NodeWriter, encoding, opcode, put_id, put_length, put_string, raw_id, seal};
-use crate::kv::{Score, ValueType};
+use crate::kv::{Score, StreamId, ValueType};
 
 const SPOOL_MEMORY_BYTES: usize = 8 << 20;
 
@@ -190,7 +190,7 @@ impl Value {
             Part::Entry(entry) => {
                 let fields = || entry.fields.iter().map(|(name, value)| (&*name.0, &*value.0));
                 let node = stream.node.get_or_insert_with(NodeWriter::default);
-                node.push(entry.id.into(), fields);
+                node.push(entry.id, fields);
                 let is_full = node.is_full();
                 stream.first_id.get_or_insert(entry.id);
                 stream.len += 1;
@@ -203,7 +203,7 @@ impl Value {
                 stream.end_group(self.dialect);
                 let out = &mut stream.groups.buffer;
                 put_string(out, &group.name.0);
-                put_id(out, group.last_delivered_id.into());
+                put_id(out, group.last_delivered_id);
                 if self.dialect >= Dialect::Redis70 {
                     put_length(out, group.entries_read.unwrap_or(u64::MAX));
                 }
@@ -214,7 +214,7 @@ impl Value {
                 (consumer.seen_at_ms, consumer.active_at_ms) = (part.seen_at_ms, part.active_at_ms);
             }
             Part::Pending(pending) => {
-                stream.pending.extend(raw_id(pending.id.into()));
+                stream.pending.extend(raw_id(pending.id));
                 stream.pending.extend(pending.delivered_at_ms.to_le_bytes());
                 put_length(&mut stream.pending, pending.deliveries);
                 let consumer = stream.consumers.entry(pending.consumer.0.clone()).or_default();
@@ -284,7 +284,7 @@ impl Value {
 struct Stream {
     node: Option<NodeWriter>,
     len: u64,
-    first_id: Option<Id>,
+    first_id: Option<StreamId>,
     counters: Option<Counters>,
     group_count: u64,
     groups: Spool,
@@ -297,7 +297,7 @@ struct Stream {
 struct Consumer {
     seen_at_ms: u64,
     active_at_ms: Option<u64>,
-    pending: Vec<Id>,
+    pending: Vec<StreamId>,
 }
 
 impl Stream {
@@ -322,7 +322,7 @@ impl Stream {
                 out.extend(consumer.active_at_ms.map_or(-1, u64::cast_signed).to_le_bytes());
             }
             put_length(out, consumer.pending.len() as u64);
-            out.extend(consumer.pending.into_iter().flat_map(|id| raw_id(id.into())));
+            out.extend(consumer.pending.into_iter().flat_map(|id| raw_id(id)));
         }
     }
 
@@ -333,10 +333,10 @@ impl Stream {
             .ok_or_else(|| io::Error::other("a stream has no last ID"))?;
         let mut head = Vec::new();
         put_length(&mut head, self.len);
-        put_id(&mut head, counters.last_id.into());
+        put_id(&mut head, counters.last_id);
         if dialect >= Dialect::Redis70 {
-            put_id(&mut head, self.first_id.unwrap_or_default().into());
-            put_id(&mut head, counters.max_deleted_id.unwrap_or_default().into());
+            put_id(&mut head, self.first_id.unwrap_or_default());
+            put_id(&mut head, counters.max_deleted_id.unwrap_or_default());
             put_length(&mut head, counters.entries_added.unwrap_or(self.len));
         }
         put_length(&mut head, self.group_count);

@@ -7,6 +7,7 @@ use std::time::SystemTime;
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 
+use super::chunker::Chunker;
 use super::stream::Part;
 use crate::base::escape::excerpt;
 use crate::kv::{KEY_MAX_BYTES, SizeLimits, ValueType};
@@ -16,7 +17,7 @@ pub(super) const CHUNK_BYTES: usize = 128 << 10;
 /// Added to each item's length, so that a size limit also bounds the number of items.
 const ITEM_OVERHEAD: usize = 64;
 /// The weight of the command that gives a field its expiry.
-pub(super) const EXPIRY_OVERHEAD: usize = 6 * ITEM_OVERHEAD;
+const EXPIRY_OVERHEAD: usize = 6 * ITEM_OVERHEAD;
 /// The latest expiry of a field that a command accepts, in the year 4199. Valkey can exceed it.
 pub(super) const FIELD_EXPIRY_MAX_MS: u64 = (1 << 46) - 1;
 
@@ -115,26 +116,13 @@ impl Record {
             take(&mut self.field_expiries),
             take(&mut self.parts),
         );
-        let (mut chunks, mut size) = (Vec::new(), 0);
-        let mut reserve = |last: &mut Record, bytes: usize| {
-            if size > 0 && size + bytes > CHUNK_BYTES {
-                chunks.push(last.take_chunk());
-                size = 0;
-            }
-            size += bytes;
-        };
+        let (mut chunks, mut chunker) = (Vec::new(), Chunker::new(self));
         for element in items.chunks(width) {
-            let expiry = element.first().and_then(|name| expiries.get_key_value(name));
-            reserve(&mut self, weight(element) + expiry.map_or(0, |_| EXPIRY_OVERHEAD));
-            self.items.extend_from_slice(element);
-            self.field_expiries
-                .extend(expiry.map(|(name, time)| (name.clone(), *time)));
+            let expiry = element.first().and_then(|name| expiries.get(name)).copied();
+            chunks.extend(chunker.add_element(element, expiry, expiry.map_or(0, |_| EXPIRY_OVERHEAD)));
         }
-        for part in parts {
-            reserve(&mut self, part.weight());
-            self.parts.push(part);
-        }
-        chunks.push(self);
+        chunks.extend(parts.into_iter().filter_map(|part| chunker.add_part(part)));
+        chunks.push(chunker.record);
         chunks
     }
 

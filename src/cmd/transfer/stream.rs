@@ -3,73 +3,40 @@
 //! The entries come first, then the counters, and then each group with its consumers and its pending entries.
 
 use std::collections::HashSet;
-use std::fmt;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
+use super::chunker::{owned, time};
 use super::jsonl::Binary;
 use super::record::{quoted, weight};
 use crate::cmd::remote::{Request, request};
-use crate::kv::StreamId;
+use crate::kv::{Item, StreamId};
 
 /// Why a stream with idempotent producers is reported.
 pub(super) const NO_PRODUCERS: &str = "the state of XADD IDMP is not imported";
 
 /// The largest time or counter that a command accepts.
-const NUMBER_MAX: u64 = i64::MAX as u64;
+pub(super) const NUMBER_MAX: u64 = i64::MAX as u64;
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
-pub(super) struct Id(u64, u64);
+pub(super) fn parse_id(text: &[u8]) -> Result<StreamId> {
+    let parse = || {
+        let (ms, sequence) = str::from_utf8(text).ok()?.split_once('-')?;
+        Some(StreamId::new(ms.parse().ok()?, sequence.parse().ok()?))
+    };
+    parse().with_context(|| format!("{} is not a stream ID", quoted(text)))
+}
 
-impl Id {
-    pub(super) fn parse(text: &[u8]) -> Result<Id> {
-        let parse = || {
-            let (ms, sequence) = str::from_utf8(text).ok()?.split_once('-')?;
-            Some(Id(ms.parse().ok()?, sequence.parse().ok()?))
-        };
-        parse().with_context(|| format!("{} is not a stream ID", quoted(text)))
-    }
-
-    pub(super) fn next(self) -> Option<Id> {
-        match self.1.checked_add(1) {
-            Some(sequence) => Some(Id(self.0, sequence)),
-            None => Some(Id(self.0.checked_add(1)?, 0)),
-        }
+impl Serialize for StreamId {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
     }
 }
 
-impl From<StreamId> for Id {
-    fn from(id: StreamId) -> Id {
-        Id(id.ms, id.seq)
-    }
-}
-
-impl From<Id> for StreamId {
-    fn from(Id(ms, seq): Id) -> StreamId {
-        StreamId { ms, seq }
-    }
-}
-
-impl fmt::Display for Id {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{}-{}", self.0, self.1)
-    }
-}
-
-impl TryFrom<String> for Id {
-    type Error = anyhow::Error;
-
-    fn try_from(text: String) -> Result<Id> {
-        Id::parse(text.as_bytes())
-    }
-}
-
-impl From<Id> for String {
-    fn from(id: Id) -> String {
-        id.to_string()
+impl<'de> Deserialize<'de> for StreamId {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<StreamId, D::Error> {
+        parse_id(String::deserialize(deserializer)?.as_bytes()).map_err(de::Error::custom)
     }
 }
 
@@ -87,7 +54,7 @@ pub(super) enum Part {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Entry {
-    pub id: Id,
+    pub id: StreamId,
     pub fields: Vec<(Binary, Binary)>,
 }
 
@@ -95,16 +62,16 @@ pub(super) struct Entry {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Counters {
-    pub last_id: Id,
+    pub last_id: StreamId,
     pub entries_added: Option<u64>,
-    pub max_deleted_id: Option<Id>,
+    pub max_deleted_id: Option<StreamId>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Group {
     pub name: Binary,
-    pub last_delivered_id: Id,
+    pub last_delivered_id: StreamId,
     pub entries_read: Option<u64>,
 }
 
@@ -121,13 +88,52 @@ pub(super) struct Consumer {
 #[serde(deny_unknown_fields)]
 pub(super) struct Pending {
     pub group: Binary,
-    pub id: Id,
+    pub id: StreamId,
     pub consumer: Binary,
     pub delivered_at_ms: u64,
     pub deliveries: u64,
 }
 
 impl Part {
+    /// Returns `None` for an item that is not a part of a stream.
+    pub(super) fn new(item: Item<'_>) -> Option<Part> {
+        let binary = |data| Binary(owned(data));
+        Some(match item {
+            Item::Entry(id, fields) => {
+                let fields = fields
+                    .into_iter()
+                    .map(|(name, value)| (binary(name), binary(value)))
+                    .collect();
+                Part::Entry(Entry { id, fields })
+            }
+            Item::Counters(counters) => Part::Counters(Counters {
+                last_id: counters.last_id,
+                entries_added: Some(counters.entries_added),
+                max_deleted_id: Some(counters.max_deleted_id),
+            }),
+            Item::Group(name, last_delivered_id, entries_read) => Part::Group(Group {
+                name: binary(name),
+                last_delivered_id,
+                entries_read,
+            }),
+            Item::UncountedGroup(name, last_id) => return Part::new(Item::Group(name, last_id, None)),
+            Item::Consumer(group, name, seen, active) => Part::Consumer(Consumer {
+                group: binary(group),
+                name: binary(name),
+                seen_at_ms: time(seen),
+                active_at_ms: active.map(time),
+            }),
+            Item::Pending(group, consumer, id, (delivered, deliveries)) => Part::Pending(Pending {
+                group: binary(group),
+                id,
+                consumer: binary(consumer),
+                delivered_at_ms: time(delivered),
+                deliveries,
+            }),
+            _ => return None,
+        })
+    }
+
     /// The command that adds this part to a stream that has the earlier ones.
     pub(super) fn command(&self, key: &Bytes) -> Request {
         let key = key.clone();
@@ -185,12 +191,12 @@ fn option(name: &'static str, value: Option<impl ToString>) -> Request {
 /// Checks that the parts of one stream are in order and agree, so that none of their commands fails.
 #[derive(Debug, Default)]
 pub(super) struct Checker {
-    last_entry: Id,
+    last_entry: StreamId,
     entries: u64,
     has_counters: bool,
     groups: HashSet<Bytes>,
     /// The last group, and its last pending entry.
-    group: Option<(Bytes, Option<Id>)>,
+    group: Option<(Bytes, Option<StreamId>)>,
 }
 
 impl Checker {
@@ -246,7 +252,7 @@ impl Checker {
         Ok(())
     }
 
-    fn last_pending(&mut self, group: &Binary) -> Result<&mut Option<Id>> {
+    fn last_pending(&mut self, group: &Binary) -> Result<&mut Option<StreamId>> {
         let current = self.group.as_mut().filter(|(name, _)| *name == group.0);
         let context = || {
             format!(

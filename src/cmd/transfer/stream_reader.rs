@@ -10,8 +10,9 @@ use super::jsonl::Binary;
 use super::page_size::PageSize;
 use super::record::unix_ms;
 use super::server::{Fields, Server, time_ms};
-use super::stream::{Consumer, Counters, Entry, Group, Id, Part, Pending};
+use super::stream::{Consumer, Counters, Entry, Group, Part, Pending, parse_id};
 use crate::cmd::remote::{Reply, Request, request};
+use crate::kv::StreamId;
 
 /// The number of pending entries in a page.
 const PAGE_ENTRIES: usize = 1000;
@@ -53,8 +54,8 @@ impl StreamReader<'_> {
         Ok(is_whole)
     }
 
-    fn read_entries(&mut self, last_id: Id) -> Result<bool> {
-        let mut start = Some(Id::default());
+    fn read_entries(&mut self, last_id: StreamId) -> Result<bool> {
+        let mut start = Some(StreamId::default());
         while let Some(first) = start.filter(|first| *first <= last_id) {
             let count = self.page_size.count() as usize;
             let range = request!["XRANGE", self.key.clone(), first.to_string(), last_id.to_string()];
@@ -84,7 +85,7 @@ impl StreamReader<'_> {
         Ok(true)
     }
 
-    fn read_group(&mut self, mut fields: Fields, last_id: Id) -> Result<bool> {
+    fn read_group(&mut self, mut fields: Fields, last_id: StreamId) -> Result<bool> {
         let group = Binary(fields.take("name").into_bytes()?);
         let last_delivered_id = id(fields.take("last-delivered-id"))?;
         let mut parts = vec![Part::Group(Group {
@@ -116,7 +117,7 @@ impl StreamReader<'_> {
 
     /// `XPENDING` has only idle times. Each page therefore starts with an entry whose delivery time is `known`, which
     /// gives the exact time of the reply. If that entry was acknowledged or delivered again, the clock serves.
-    fn read_pending(&mut self, group: &Binary, mut known: (Id, u64), end: Id) -> Result<bool> {
+    fn read_pending(&mut self, group: &Binary, mut known: (StreamId, u64), end: StreamId) -> Result<bool> {
         let mut last_read = None;
         loop {
             let mut page = request!["XPENDING", self.key.clone(), group.0.clone(), known.0.to_string()];
@@ -166,8 +167,8 @@ fn entry(reply: Reply) -> Result<Part> {
     }))
 }
 
-fn id(reply: Reply) -> Result<Id> {
-    Id::parse(&reply.into_bytes().context("a stream ID is missing")?)
+fn id(reply: Reply) -> Result<StreamId> {
+    parse_id(&reply.into_bytes().context("a stream ID is missing")?)
 }
 
 /// Redis gives an unknown number as nil or as -1.

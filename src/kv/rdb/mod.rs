@@ -26,10 +26,7 @@ mod read_stream;
 mod restore;
 pub(super) mod trailer;
 
-use std::borrow::Cow;
-
-use crate::kv::types::stream::{Counters, StreamId};
-use crate::kv::{Budget, Code, Error, Score, Store};
+use crate::kv::{Budget, Code, Error, Item, Store};
 
 pub(super) use dump::dump;
 pub(crate) use dump_stream::{NodeWriter, put_id, raw_id};
@@ -89,33 +86,6 @@ pub(crate) mod opcode {
     pub(crate) const DATABASE: u8 = 254;
     pub(crate) const END: u8 = 255;
 }
-
-/// A part of a value. Times are Unix times in milliseconds.
-#[derive(Debug)]
-pub(crate) enum Item<'a> {
-    String(&'a [u8]),
-    ListElement(&'a [u8]),
-    SetMember(&'a [u8]),
-    ScoredMember(&'a [u8], Score),
-    /// A name, a value and an expiry.
-    Field(&'a [u8], &'a [u8], Option<i64>),
-    Entry(StreamId, &'a [EntryField<'a>]),
-    /// It follows a stream's entries.
-    Counters(Counters),
-    /// A name, the last delivered ID and the number of entries read.
-    Group(&'a [u8], StreamId, Option<u64>),
-    /// A group of a format that has no number of entries read.
-    UncountedGroup(&'a [u8], StreamId),
-    /// A group, a name, and the times at which it was last seen and active.
-    Consumer(&'a [u8], &'a [u8], i64, Option<i64>),
-    /// A group, a consumer, an ID, and the time and the number of its deliveries.
-    Pending(&'a [u8], &'a [u8], StreamId, (i64, u64)),
-    /// Ends a stream that had producers of `XADD … IDMP`. Their state is dropped.
-    Producers,
-}
-
-/// A name and a value.
-pub(crate) type EntryField<'a> = (Cow<'a, [u8]>, Cow<'a, [u8]>);
 
 /// Converts between the log time of a store and the Unix time of a payload.
 #[derive(Clone, Copy, Debug)]

@@ -12,12 +12,12 @@ pub(super) fn value(reader: &mut Reader, type_byte: u8, version: u16, sink: Sink
     use Container::{Intset, Listpack, Ziplist};
     let is_valkey = version >= VALKEY_VERSION;
     match type_byte {
-        encoding::STRING => sink(Item::String(&reader.string()?), reader.budget),
-        encoding::LIST => counted(reader, |r| sink(Item::ListElement(&r.string()?), r.budget)),
+        encoding::STRING => sink(Item::String(reader.string()?), reader.budget),
+        encoding::LIST => counted(reader, |r| sink(Item::ListElement(r.string()?), r.budget)),
         encoding::LIST_ZIPLIST => packed_list(reader, Ziplist, sink),
         encoding::LIST_QUICKLIST => counted(reader, |r| packed_list(r, Ziplist, sink)),
         encoding::LIST_QUICKLIST_2 => counted(reader, |r| quicklist_node(r, sink)),
-        encoding::SET => counted(reader, |r| sink(Item::SetMember(&r.string()?), r.budget)),
+        encoding::SET => counted(reader, |r| sink(Item::SetMember(r.string()?), r.budget)),
         encoding::SET_INTSET => packed_set(reader, Intset, sink),
         encoding::SET_LISTPACK => packed_set(reader, Listpack, sink),
         encoding::ZSET_TEXT_SCORES => sorted_set(reader, text_score, sink),
@@ -25,7 +25,7 @@ pub(super) fn value(reader: &mut Reader, type_byte: u8, version: u16, sink: Sink
         encoding::ZSET_ZIPLIST => packed_sorted_set(reader, Ziplist, sink),
         encoding::ZSET_LISTPACK => packed_sorted_set(reader, Listpack, sink),
         encoding::HASH => counted(reader, |r| {
-            sink(Item::Field(&r.string()?, &r.string()?, None), r.budget)
+            sink(Item::Field(r.string()?, r.string()?, None), r.budget)
         }),
         encoding::HASH_ZIPLIST => packed_hash(reader, Ziplist, sink),
         encoding::HASH_LISTPACK => packed_hash(reader, Listpack, sink),
@@ -63,7 +63,7 @@ fn packed(
 
 fn packed_list(reader: &mut Reader, container: Container, sink: Sink<'_>) -> Result<(), Error> {
     packed(reader, container, |elements, reader| {
-        sink(Item::ListElement(&elements.text()?), reader.budget)
+        sink(Item::ListElement(elements.text()?), reader.budget)
     })
 }
 
@@ -71,7 +71,7 @@ fn quicklist_node(reader: &mut Reader, sink: Sink<'_>) -> Result<(), Error> {
     const PLAIN: u64 = 1;
     const PACKED: u64 = 2;
     match reader.length()? {
-        PLAIN => sink(Item::ListElement(&reader.string()?), reader.budget),
+        PLAIN => sink(Item::ListElement(reader.string()?), reader.budget),
         PACKED => packed_list(reader, Container::Listpack, sink),
         _ => Err(bad("invalid quicklist node")),
     }
@@ -79,7 +79,7 @@ fn quicklist_node(reader: &mut Reader, sink: Sink<'_>) -> Result<(), Error> {
 
 fn packed_set(reader: &mut Reader, container: Container, sink: Sink<'_>) -> Result<(), Error> {
     packed(reader, container, |elements, reader| {
-        sink(Item::SetMember(&elements.text()?), reader.budget)
+        sink(Item::SetMember(elements.text()?), reader.budget)
     })
 }
 
@@ -90,7 +90,7 @@ fn sorted_set(
 ) -> Result<(), Error> {
     counted(reader, |reader| {
         let (member, score) = (reader.string()?, score(reader)?.ok_or_else(not_a_number)?);
-        sink(Item::ScoredMember(&member, score), reader.budget)
+        sink(Item::ScoredMember(member, score), reader.budget)
     })
 }
 
@@ -115,7 +115,7 @@ fn packed_sorted_set(reader: &mut Reader, container: Container, sink: Sink<'_>) 
             Element::String(text) => Score::parse(text),
         };
         let score = score.ok_or_else(not_a_number)?;
-        sink(Item::ScoredMember(&member, score), reader.budget)
+        sink(Item::ScoredMember(member, score), reader.budget)
     })
 }
 
@@ -126,7 +126,7 @@ fn not_a_number() -> Error {
 fn packed_hash(reader: &mut Reader, container: Container, sink: Sink<'_>) -> Result<(), Error> {
     packed(reader, container, |elements, reader| {
         let (name, value) = (elements.text()?, elements.text()?);
-        sink(Item::Field(&name, &value, None), reader.budget)
+        sink(Item::Field(name, value, None), reader.budget)
     })
 }
 
@@ -137,7 +137,7 @@ fn hash_with_expiries(reader: &mut Reader, sink: Sink<'_>) -> Result<(), Error> 
         let distance = reader.length()?.checked_sub(1);
         let expiry = distance.map(|distance| expiry(earliest.checked_add_unsigned(distance)));
         let (name, value) = (reader.string()?, reader.string()?);
-        sink(Item::Field(&name, &value, expiry.transpose()?), reader.budget)
+        sink(Item::Field(name, value, expiry.transpose()?), reader.budget)
     })
 }
 
@@ -151,7 +151,7 @@ fn packed_hash_with_expiries(reader: &mut Reader, sink: Sink<'_>) -> Result<(), 
             Element::Integer(time) => Some(expiry(Some(time))?),
             Element::String(_) => Some(expiry(None)?),
         };
-        sink(Item::Field(&name, &value, expiry), reader.budget)
+        sink(Item::Field(name, value, expiry), reader.budget)
     })
 }
 
@@ -160,7 +160,7 @@ fn valkey_hash_with_expiries(reader: &mut Reader, sink: Sink<'_>) -> Result<(), 
     counted(reader, |reader| {
         let (name, value, time) = (reader.string()?, reader.string()?, reader.input.signed(8)?);
         let expiry = (time != -1).then(|| expiry(Some(time))).transpose()?;
-        sink(Item::Field(&name, &value, expiry), reader.budget)
+        sink(Item::Field(name, value, expiry), reader.budget)
     })
 }
 

@@ -159,7 +159,7 @@ impl File {
     ) -> Result<Option<Cow<'static, str>>, Error> {
         match type_byte {
             encoding::STRING => match reader.string_up_to(VALUE_MAX_BYTES as u64)? {
-                Some(string) => sink(Item::String(&string), reader.budget)?,
+                Some(string) => sink(Item::String(string), reader.budget)?,
                 None => return Ok(Some(TOO_LONG.into())),
             },
             encoding::MODULE => {
@@ -171,14 +171,14 @@ impl File {
             }
             encoding::HASH_TEMPLATE if !self.is_valkey() => {
                 for name in self.template(reader.length()?)? {
-                    sink(Item::Field(name, &reader.string()?, None), reader.budget)?;
+                    sink(Item::Field(name.into(), reader.string()?, None), reader.budget)?;
                 }
             }
             encoding::HASH_TEMPLATE_LISTPACK if !self.is_valkey() => {
                 let bytes = reader.string()?;
                 let mut values = Packed::new(Container::Listpack, &bytes)?;
                 for name in self.template(values.integer()?.cast_unsigned())? {
-                    sink(Item::Field(name, &values.text()?, None), reader.budget)?;
+                    sink(Item::Field(name.into(), values.text()?, None), reader.budget)?;
                 }
                 ensure(!values.has_next()?, "a hash has more values than names")?;
             }

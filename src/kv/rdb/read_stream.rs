@@ -10,6 +10,7 @@
 //!
 //! A superscript is the format that added the part.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use super::packed::{Container, Element, Packed};
@@ -77,7 +78,7 @@ fn node(reader: &mut Reader, sink: Sink<'_>) -> Result<u64, Error> {
                 true => std::iter::from_fn(|| own.next().zip(own.next())).collect(),
                 false => names.iter().copied().map(Element::text).zip(own).collect(),
             };
-            sink(Item::Entry(id, &fields), reader.budget)?;
+            sink(Item::Entry(id, fields), reader.budget)?;
             len += 1;
         }
     }
@@ -101,9 +102,9 @@ fn group(reader: &mut Reader, type_byte: u8, sink: Sink<'_>) -> Result<(), Error
     let (group, last_id) = (name(reader)?, id(reader)?);
     let item = if type_byte >= encoding::STREAM_2 {
         let entries_read = Some(reader.length()?).filter(|read| read.cast_signed() >= 0);
-        Item::Group(&group, last_id, entries_read)
+        Item::Group(Cow::from(&group), last_id, entries_read)
     } else {
-        Item::UncountedGroup(&group, last_id)
+        Item::UncountedGroup(Cow::from(&group), last_id)
     };
     sink(item, reader.budget)?;
     let mut unowned = BTreeMap::new();
@@ -124,7 +125,8 @@ fn group(reader: &mut Reader, type_byte: u8, sink: Sink<'_>) -> Result<(), Error
         let delivery = unowned
             .remove(&id)
             .ok_or_else(|| bad("a consumer has an unknown pending entry"))?;
-        sink(Item::Pending(&group, consumer, id, delivery), reader.budget)
+        let item = Item::Pending(Cow::from(&group), consumer.into(), id, delivery);
+        sink(item, reader.budget)
     };
     let mut has_nameless = false;
     counted(reader, |reader| {
@@ -135,17 +137,17 @@ fn group(reader: &mut Reader, type_byte: u8, sink: Sink<'_>) -> Result<(), Error
             seen
         };
         has_nameless |= consumer.is_empty();
-        sink(
-            Item::Consumer(&group, &consumer, seen, (active >= 0).then_some(active)),
-            reader.budget,
-        )?;
+        let active = (active >= 0).then_some(active);
+        let item = Item::Consumer(Cow::from(&group), Cow::from(&consumer), seen, active);
+        sink(item, reader.budget)?;
         counted(reader, |reader| assign(reader, &consumer, sink))
     })?;
     if type_byte >= encoding::STREAM_5 {
         // Redis shows the entries that `XNACK` has released with an empty owner. Here that is a consumer.
         counted(reader, |reader| {
             if !std::mem::replace(&mut has_nameless, true) {
-                sink(Item::Consumer(&group, b"", 0, None), reader.budget)?;
+                let item = Item::Consumer(Cow::from(&group), Cow::default(), 0, None);
+                sink(item, reader.budget)?;
             }
             assign(reader, b"", sink)
         })?;

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 
 use super::primitives::{BYTE_WORK, Reader};
-use super::{Clock, Item, Sink, bad, ensure, read, trailer};
+use super::{Clock, Item, bad, ensure, read, trailer};
 use crate::kv::types::stream::{CONSUMER_BYTES, DELIVERY_BYTES, GROUP_BYTES, Group, STREAM_BYTES, Stream};
 use crate::kv::types::value::Value;
 use crate::kv::types::{Collection, ELEMENT_BYTES, Table};
-use crate::kv::{Budget, Code, Error, Score, ValueType};
+use crate::kv::{Budget, Code, Error, Score};
 
 /// Redis rejects a payload with a later expiry, which Valkey can write. It is in the year 10889.
 const FIELD_EXPIRY_MAX_MS: i64 = (1 << 48) - 1;
@@ -16,7 +16,7 @@ const FIELD_EXPIRY_MAX_MS: i64 = (1 << 48) - 1;
 /// as [`restore`], and fails in the same way, except that it does not compare items with each other.
 pub(in crate::kv) fn measure(payload: &[u8], budget: &mut Budget) -> Result<usize, Error> {
     let mut bytes = 0;
-    read_payload(payload, budget, &mut |item, budget| {
+    read_payload(payload, budget, |item, budget| {
         item.pay(budget).map(|()| bytes += item.bytes())
     })?;
     Ok(bytes)
@@ -25,7 +25,7 @@ pub(in crate::kv) fn measure(payload: &[u8], budget: &mut Budget) -> Result<usiz
 /// Fields whose expiry has passed are kept, and are then due.
 pub(in crate::kv) fn restore(payload: &[u8], clock: Clock, budget: &mut Budget) -> Result<Value, Error> {
     let (mut string, mut collection) = (Bytes::new(), None);
-    read_payload(payload, budget, &mut |item, budget| {
+    read_payload(payload, budget, |item, budget| {
         item.pay(budget)?;
         if let Item::String(value) = item {
             string = Bytes::copy_from_slice(value);
@@ -34,7 +34,7 @@ pub(in crate::kv) fn restore(payload: &[u8], clock: Clock, budget: &mut Budget) 
         }
         collection
             .as_mut()
-            .map_or(Ok(()), |collection| add(collection, &item, clock))
+            .map_or(Ok(()), |collection| add(collection, item, clock))
     })?;
     Ok(match collection {
         Some(collection) => Value::Collection(collection),
@@ -42,7 +42,11 @@ pub(in crate::kv) fn restore(payload: &[u8], clock: Clock, budget: &mut Budget) 
     })
 }
 
-fn read_payload(payload: &[u8], budget: &mut Budget, sink: Sink<'_>) -> Result<(), Error> {
+fn read_payload(
+    payload: &[u8],
+    budget: &mut Budget,
+    mut sink: impl FnMut(&Item<'_>, &mut Budget) -> Result<(), Error>,
+) -> Result<(), Error> {
     budget.spend(payload.len() * BYTE_WORK)?;
     let wrong = || Error::new(Code::Err, "DUMP payload version or checksum are wrong");
     let (body, version) = trailer::open(payload).ok_or_else(wrong)?;
@@ -50,27 +54,16 @@ fn read_payload(payload: &[u8], budget: &mut Budget, sink: Sink<'_>) -> Result<(
     let type_byte = reader.byte()?;
     read::value(reader, type_byte, version, &mut |item, budget| {
         has_items = true;
-        sink(item, budget)
+        sink(&item, budget)
     })?;
     ensure(has_items, "the collection is empty")?;
     ensure(reader.is_empty(), "bytes follow the value")
 }
 
 impl Item<'_> {
-    pub(crate) fn kind(&self) -> ValueType {
-        match self {
-            Item::String(_) => ValueType::String,
-            Item::ListElement(_) => ValueType::List,
-            Item::SetMember(_) => ValueType::Set,
-            Item::ScoredMember(..) => ValueType::SortedSet,
-            Item::Field(..) => ValueType::Hash,
-            _ => ValueType::Stream,
-        }
-    }
-
     /// Also checks its length.
     fn pay(&self, budget: &mut Budget) -> Result<(), Error> {
-        match *self {
+        match self {
             Item::String(name)
             | Item::ListElement(name)
             | Item::SetMember(name)
@@ -94,7 +87,7 @@ impl Item<'_> {
 
     /// What it adds to the size of the value.
     fn bytes(&self) -> usize {
-        match *self {
+        match self {
             Item::String(value) => value.len(),
             Item::ListElement(element) | Item::SetMember(element) => ELEMENT_BYTES + element.len(),
             Item::ScoredMember(member, _) => ELEMENT_BYTES + member.len() + Score::BYTES,
@@ -144,23 +137,23 @@ fn add(collection: &mut Collection, item: &Item<'_>, clock: Clock) -> Result<(),
 
 fn add_to_stream(stream: &mut Stream, item: &Item<'_>, clock: Clock) -> Result<(), Error> {
     let is_new = match *item {
-        Item::Entry(id, fields) => {
+        Item::Entry(id, ref fields) => {
             return ensure(stream.append(id, fields), "an entry is out of order or too large");
         }
         Item::Counters(counters) => {
             return ensure(stream.set_counters(counters), "an entry is above the last ID");
         }
-        Item::Group(name, last_id, entries_read) => {
+        Item::Group(ref name, last_id, entries_read) => {
             Some(stream.put_group(name, Group::new(last_id, entries_read)))
         }
-        Item::UncountedGroup(name, last_id) => {
+        Item::UncountedGroup(ref name, last_id) => {
             let group = Group::new(last_id, stream.estimate_read(last_id));
             Some(stream.put_group(name, group))
         }
-        Item::Consumer(group, name, seen, active) => stream.edit_group(group, |group| {
+        Item::Consumer(ref group, ref name, seen, active) => stream.edit_group(group, |group| {
             group.put_consumer(name, clock.log_ms(seen), active.map(|time| clock.log_ms(time)))
         }),
-        Item::Pending(group, consumer, id, (time, count)) => stream.edit_group(group, |group| {
+        Item::Pending(ref group, ref consumer, id, (time, count)) => stream.edit_group(group, |group| {
             group.assign(id, consumer, clock.log_ms(time), count)
         }),
         Item::Producers => return Ok(()),

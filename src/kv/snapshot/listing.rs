@@ -5,11 +5,11 @@ use std::num::NonZeroU64;
 use bytes::Bytes;
 
 use crate::kv::keyspace::Lifetime;
-use crate::kv::types::stream::{StreamItem, decode_part};
-use crate::kv::types::{ValueType, decode_entry};
-use crate::kv::{DbIndex, Score, Store, format_double};
+use crate::kv::types::stream::PartDecoder;
+use crate::kv::types::{Item, ValueType, decode_entry};
+use crate::kv::{DbIndex, Score, Store};
 
-/// A key is its `Start`, its elements and an `End`. All times are Unix times.
+/// A key is its `Start`, its items and an `End`. All times are Unix times.
 #[derive(Debug)]
 pub(crate) enum Content {
     Start {
@@ -19,11 +19,7 @@ pub(crate) enum Content {
         expires_at_ms: Option<u64>,
         is_leased: bool,
     },
-    /// A whole string, or an element of a list or set.
-    Item(Bytes),
-    /// A field of a hash with its value and expiry, or a member of a sorted set with its score.
-    Pair(Bytes, Bytes, Option<u64>),
-    Stream(StreamItem),
+    Item(Item<'static>),
     End,
 }
 
@@ -36,7 +32,8 @@ pub(super) struct Listing {
     /// The type of the current key, unless it has expired.
     kind: Option<ValueType>,
     /// The last field of a hash, whose expiry may be the next element.
-    field: Option<(Bytes, Bytes)>,
+    field: Option<(Vec<u8>, Vec<u8>)>,
+    stream: PartDecoder,
 }
 
 impl Listing {
@@ -56,45 +53,46 @@ impl Listing {
 
     /// Adds a string's value or a collection's element. Returns `None` if it is malformed.
     pub(super) fn push(&mut self, store: &Store, element: Bytes) -> Option<()> {
-        let entry = || {
-            let (name, value) = decode_entry(&element)?;
-            Some((element.slice_ref(name), element.slice_ref(value)))
-        };
+        let unix_ms = |time_ms| i64::try_from(store.unix_ms(time_ms)).unwrap_or(i64::MAX);
         match self.kind {
             None => {}
-            Some(ValueType::String | ValueType::List) => self.contents.push(Content::Item(element)),
-            Some(ValueType::Set) => self.contents.push(Content::Item(entry()?.0)),
+            Some(ValueType::String) => self.add(Item::String(Vec::from(element).into())),
+            Some(ValueType::List) => self.add(Item::ListElement(Vec::from(element).into())),
+            Some(ValueType::Set) => self.add(Item::SetMember(decode_entry(&element)?.0.to_vec().into())),
             Some(ValueType::SortedSet) => {
-                let (name, score) = entry()?;
-                let score = format_double(Score::from_bytes(&score)?.get());
-                self.contents.push(Content::Pair(name, score.into(), None));
+                let (name, score) = decode_entry(&element)?;
+                self.add(Item::ScoredMember(
+                    name.to_vec().into(),
+                    Score::from_bytes(score)?,
+                ));
             }
-            Some(ValueType::Hash) => self.push_field(store, entry()?)?,
+            Some(ValueType::Hash) => {
+                let (name, value) = decode_entry(&element)?;
+                if let Some((name, field_value)) = self.field.take_if(|(last, _)| *last == name) {
+                    let at_ms = u64::from_be_bytes(value.try_into().ok()?);
+                    if at_ms > store.time_ms() {
+                        self.add(Item::Field(name.into(), field_value.into(), Some(unix_ms(at_ms))));
+                    }
+                } else {
+                    self.end_field();
+                    self.field = Some((name.to_vec(), value.to_vec()));
+                }
+            }
             Some(ValueType::Stream) => {
-                let items = decode_part(&element, |time_ms| store.unix_ms(time_ms))?;
-                self.contents.extend(items.into_iter().map(Content::Stream));
+                let items = self.stream.decode(&element, unix_ms)?;
+                self.contents.extend(items.into_iter().map(Content::Item));
             }
         }
         Some(())
     }
 
-    fn push_field(&mut self, store: &Store, (name, value): (Bytes, Bytes)) -> Option<()> {
-        let Some((name, field_value)) = self.field.take_if(|(last, _)| *last == name) else {
-            self.end_field();
-            self.field = Some((name, value));
-            return Some(());
-        };
-        let at_ms = u64::from_be_bytes(<[u8; 8]>::try_from(&*value).ok()?);
-        if at_ms > store.time_ms() {
-            let expiry = Some(store.unix_ms(at_ms));
-            self.contents.push(Content::Pair(name, field_value, expiry));
-        }
-        Some(())
+    fn add(&mut self, item: Item<'static>) {
+        self.contents.push(Content::Item(item));
     }
 
     fn end_field(&mut self) {
         if let Some((name, value)) = self.field.take() {
-            self.contents.push(Content::Pair(name, value, None));
+            self.add(Item::Field(name.into(), value.into(), None));
         }
     }
 

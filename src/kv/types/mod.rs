@@ -8,6 +8,7 @@ pub(super) mod decimal;
 pub(super) mod geohash;
 mod hex_float;
 pub(super) mod hyperloglog;
+mod item;
 mod list;
 mod score;
 mod shared;
@@ -23,6 +24,7 @@ use crate::base::limits::VALUE_MAX_BYTES;
 use shared::Shared;
 use stream::Stream;
 
+pub(crate) use item::Item;
 pub(super) use list::List;
 pub(crate) use score::Score;
 pub(super) use sorted_set::{Scored, SortedSet};

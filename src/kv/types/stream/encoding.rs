@@ -11,14 +11,14 @@
 //! The counters come first, then the nodes, then the groups. Each group is followed by its consumers, and each consumer
 //! by its pending entries, all in ascending order. An ID is two varints. A flag says whether the next number is set.
 
+use std::borrow::Cow;
 use std::iter::once;
-
-use bytes::Bytes;
 
 use super::group::optional;
 use super::node::{Node, take_number};
 use super::{Counters, GROUP_NAME_MAX_BYTES, Group, Stream, StreamId};
 use crate::kv::codec::fields::put_number;
+use crate::kv::types::Item;
 
 const COUNTERS: u64 = 0;
 const NODE: u64 = 1;
@@ -118,11 +118,7 @@ impl Stream {
     }
 
     fn read_counters(&mut self, input: &mut &[u8]) -> Option<bool> {
-        let counters = Counters {
-            last_id: take_id(input)?,
-            max_deleted_id: take_id(input)?,
-            entries_added: take_number(input)?,
-        };
+        let counters = take_counters(input)?;
         Some(input.is_empty() && self.parts_len() == 1 && self.set_counters(counters))
     }
 
@@ -143,45 +139,63 @@ impl Stream {
     }
 }
 
-/// A decoded element, or one entry of a node.
-#[derive(Debug)]
-pub(crate) enum StreamItem {
-    /// The last ID, the highest deleted ID and the number of entries added.
-    Counters(StreamId, StreamId, u64),
-    Entry(StreamId, Vec<(Bytes, Bytes)>),
-    /// Its name, the last delivered ID and the number of entries read.
-    Group(Bytes, StreamId, Option<u64>),
-    /// Its name, and when it was last seen and last active.
-    Consumer(Bytes, u64, Option<u64>),
-    /// A pending entry of the last consumer: its ID, the time of delivery and the number of deliveries.
-    Delivery(StreamId, u64, u64),
+/// Decodes [`Stream::parts`] without building the stream.
+#[derive(Debug, Default)]
+pub(in crate::kv) struct PartDecoder {
+    /// The last group and the last consumer.
+    group: Vec<u8>,
+    consumer: Vec<u8>,
 }
 
-/// Decodes one of [`Stream::parts`], and converts its times with `time`. Returns `None` if it is malformed.
-pub(in crate::kv) fn decode_part(mut part: &[u8], time: impl Fn(u64) -> u64) -> Option<Vec<StreamItem>> {
-    let (input, copy) = (&mut part, |bytes: &[u8]| Bytes::copy_from_slice(bytes));
-    let item = match take_number(input)? {
-        COUNTERS => StreamItem::Counters(take_id(input)?, take_id(input)?, take_number(input)?),
-        NODE => {
-            let node = take_node(input)?;
-            let entries = node.entries().map(|entry| {
-                let fields = entry.fields().map(|(name, value)| (copy(name), copy(value)));
-                StreamItem::Entry(entry.id, fields.collect())
-            });
-            return Some(entries.collect());
-        }
-        GROUP => {
-            let (last_id, entries_read) = (take_id(input)?, take_optional(input)?);
-            StreamItem::Group(copy(input), last_id, entries_read)
-        }
-        CONSUMER => {
-            let (seen_ms, active_ms) = (take_number(input)?, take_optional(input)?);
-            StreamItem::Consumer(copy(input), time(seen_ms), active_ms.map(&time))
-        }
-        DELIVERY => StreamItem::Delivery(take_id(input)?, time(take_number(input)?), take_number(input)?),
-        _ => return None,
-    };
-    Some(vec![item])
+impl PartDecoder {
+    /// Converts times with `time`. Returns `None` if the part is malformed.
+    pub(in crate::kv) fn decode(
+        &mut self,
+        mut part: &[u8],
+        time: impl Fn(u64) -> i64,
+    ) -> Option<Vec<Item<'static>>> {
+        let (input, copy) = (&mut part, |bytes: &[u8]| Cow::Owned(bytes.to_vec()));
+        let item = match take_number(input)? {
+            COUNTERS => Item::Counters(take_counters(input)?),
+            NODE => {
+                let node = take_node(input)?;
+                let entries = node.entries().map(|entry| {
+                    let fields = entry.fields().map(|(name, value)| (copy(name), copy(value)));
+                    Item::Entry(entry.id, fields.collect())
+                });
+                return Some(entries.collect());
+            }
+            GROUP => {
+                let (last_id, entries_read) = (take_id(input)?, take_optional(input)?);
+                self.group = input.to_vec();
+                Item::Group(copy(input), last_id, entries_read)
+            }
+            CONSUMER => {
+                let (seen_ms, active_ms) = (take_number(input)?, take_optional(input)?);
+                self.consumer = input.to_vec();
+                Item::Consumer(
+                    copy(&self.group),
+                    copy(input),
+                    time(seen_ms),
+                    active_ms.map(&time),
+                )
+            }
+            DELIVERY => {
+                let (id, delivery) = (take_id(input)?, (time(take_number(input)?), take_number(input)?));
+                Item::Pending(copy(&self.group), copy(&self.consumer), id, delivery)
+            }
+            _ => return None,
+        };
+        Some(vec![item])
+    }
+}
+
+fn take_counters(input: &mut &[u8]) -> Option<Counters> {
+    Some(Counters {
+        last_id: take_id(input)?,
+        max_deleted_id: take_id(input)?,
+        entries_added: take_number(input)?,
+    })
 }
 
 fn take_node(input: &mut &[u8]) -> Option<Node> {

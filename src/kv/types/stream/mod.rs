@@ -24,8 +24,7 @@ use crate::base::limits::STREAM_ENTRY_MAX_BYTES;
 use group::Name;
 use node::{ENTRY_HEAD_MAX_BYTES, NODE_BYTES, Node, fields_bytes};
 
-pub(crate) use encoding::StreamItem;
-pub(in crate::kv) use encoding::{Part, decode_part};
+pub(in crate::kv) use encoding::{Part, PartDecoder};
 pub(in crate::kv) use group::{
     CONSUMER_BYTES, Consumer, DELIVERY_BYTES, Delivery, GROUP_BYTES, GROUP_NAME_MAX_BYTES, Group,
 };

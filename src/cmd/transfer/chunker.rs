@@ -1,0 +1,73 @@
+//! Collects the content of a key into records of about [`CHUNK_BYTES`].
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+
+use super::record::{CHUNK_BYTES, Record, weight};
+use super::stream::Part;
+use crate::kv::{Item, format_double};
+
+/// Each method that adds content returns the previous chunk if that is full.
+pub(super) struct Chunker {
+    /// The chunk that is being filled. Once the key is complete, it is the last one.
+    pub record: Record,
+    weight: usize,
+}
+
+impl Chunker {
+    /// `record` describes the key, and is empty.
+    pub(super) fn new(record: Record) -> Chunker {
+        Chunker { record, weight: 0 }
+    }
+
+    pub(super) fn add(&mut self, item: Item<'_>) -> Option<Record> {
+        match item {
+            Item::String(element) | Item::ListElement(element) | Item::SetMember(element) => {
+                self.add_element(&[owned(element)], None, 0)
+            }
+            Item::ScoredMember(member, score) => {
+                self.add_element(&[owned(member), format_double(score.get()).into()], None, 0)
+            }
+            Item::Field(name, value, expiry) => {
+                self.add_element(&[owned(name), owned(value)], expiry.map(time), 0)
+            }
+            _ => self.add_part(Part::new(item)?),
+        }
+    }
+
+    /// Adds an element, or a name with its value or score. `overhead` is added to its weight.
+    pub(super) fn add_element(
+        &mut self,
+        element: &[Bytes],
+        expiry: Option<u64>,
+        overhead: usize,
+    ) -> Option<Record> {
+        let full = self.reserve(weight(element) + overhead);
+        self.record.items.extend_from_slice(element);
+        if let (Some(name), Some(time)) = (element.first(), expiry) {
+            self.record.field_expiries.insert(name.clone(), time);
+        }
+        full
+    }
+
+    pub(super) fn add_part(&mut self, part: Part) -> Option<Record> {
+        let full = self.reserve(part.weight());
+        self.record.parts.push(part);
+        full
+    }
+
+    fn reserve(&mut self, weight: usize) -> Option<Record> {
+        let is_full = self.weight > 0 && self.weight + weight > CHUNK_BYTES;
+        self.weight = if is_full { weight } else { self.weight + weight };
+        is_full.then(|| self.record.take_chunk())
+    }
+}
+
+pub(super) fn owned(data: Cow<'_, [u8]>) -> Bytes {
+    data.into_owned().into()
+}
+
+pub(super) fn time(unix_ms: i64) -> u64 {
+    unix_ms.max(0).unsigned_abs()
+}
