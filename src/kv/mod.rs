@@ -116,7 +116,7 @@ pub(crate) use state::stored_users::{StoredUser, StoredUsers, USER_RULES_MAX, Us
 pub(crate) use state::unconfirmed::{REDELIVER_AFTER_MS, RedeliveryCounts};
 pub(crate) use state::user::User;
 pub(crate) use state::waiters::{WAITER_BYTES, Waiter, WaiterId};
-pub(crate) use types::stream::{NODE_MAX_BYTES, NODE_MAX_ENTRIES, StreamId};
+pub(crate) use types::stream::{Counters as StreamCounters, NODE_MAX_BYTES, NODE_MAX_ENTRIES, StreamId};
 pub(crate) use types::value::Text;
 pub(crate) use types::{Item, Score, ValueType};
 

@@ -5,7 +5,7 @@ use std::io::{self, BufReader, Cursor, Read};
 use bytes::Bytes;
 
 use super::library::Library;
-use super::rdb_writer::{Dialect, FileWriter};
+use super::rdb_writer::FileWriter;
 use super::record::Record;
 use super::redis_writer::dialect;
 use super::tally::Tally;
@@ -13,6 +13,7 @@ use super::{file, rdb_reader};
 use crate::base::limits::VALUE_MAX_BYTES;
 use crate::cmd::remote::Reply;
 use crate::kv::ValueType;
+use crate::kv::rdb::Dialect;
 
 fn read(input: impl AsRef<[u8]>) -> Result<(Vec<Record>, Vec<Library>), String> {
     let mut records = Vec::new();

@@ -3,10 +3,8 @@
 //! A value starts with its number of elements, which only its last chunk reveals. Large values therefore wait in a
 //! temporary file. Memory holds the consumers and the pending entries of one group of a stream.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Seek, Write};
-use std::mem::take;
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
@@ -15,29 +13,17 @@ use crc::{Digest, Table};
 use super::file;
 use super::library::Library;
 use super::record::{FIELD_EXPIRY_MAX_MS, Record, quoted};
-use super::stream::{Counters, Part};
-use crate::kv::rdb::{CRC, NodeWriter, encoding, opcode, put_id, put_length, put_string, raw_id, seal};
-use crate::kv::{Score, StreamId, ValueType};
+use super::stream::Part;
+use crate::kv::rdb::{
+    CRC, Dialect, Format, GroupWriter, NodeWriter, opcode, put_length, put_scored, put_string, seal,
+};
+use crate::kv::{Score, StreamCounters, ValueType};
 
 const SPOOL_MEMORY_BYTES: usize = 8 << 20;
 
 /// Redis does not compare a file's types with its version. With that of Redis 7.2, Valkey also loads a file unless a
 /// hash field has a TTL.
 const HEADER: &[u8] = b"REDIS0011";
-
-/// The formats that a server reads, by the release that introduced them. The number is the RDB version.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Dialect {
-    Redis5 = 9,
-    /// Adds the counters of streams and groups.
-    Redis70 = 10,
-    /// Adds the time at which a consumer was active.
-    Redis72 = 11,
-    /// Adds the expiries of hash fields.
-    Redis74 = 12,
-    /// Has another format for those.
-    Valkey9 = 80,
-}
 
 /// Writes a file that Redis 7.4 loads.
 pub(super) struct FileWriter<W> {
@@ -76,7 +62,7 @@ impl<W: Write> FileWriter<W> {
             head.push(opcode::EXPIRY);
             head.extend(i64::try_from(time).unwrap_or(i64::MAX).to_le_bytes());
         }
-        head.push(value.type_byte());
+        head.push(value.format().type_byte);
         put_string(&mut head, &record.key);
         self.out.write_all(&head)?;
         Ok(value.write_to(&mut self.out)?)
@@ -115,13 +101,17 @@ impl<W: Write> Write for Summed<W> {
 pub(super) struct Value {
     kind: ValueType,
     dialect: Dialect,
-    /// The number of elements, or of a stream's nodes.
+    /// The number of elements, or of a stream's groups.
     count: u64,
     body: Spool,
     /// A hash's fields in the format with expiries, which replace `body` once a field has one.
     expiring_body: Spool,
     has_expiries: bool,
-    stream: Stream,
+    nodes: NodeWriter,
+    counters: Option<StreamCounters>,
+    /// A stream's current group, and those before it.
+    group: Option<GroupWriter>,
+    groups: Spool,
 }
 
 impl Value {
@@ -133,7 +123,10 @@ impl Value {
             body: Spool::default(),
             expiring_body: Spool::default(),
             has_expiries: false,
-            stream: Stream::default(),
+            nodes: NodeWriter::default(),
+            counters: None,
+            group: None,
+            groups: Spool::default(),
         }
     }
 
@@ -148,84 +141,70 @@ impl Value {
                 for [member, score] in record.items.as_chunks::<2>().0 {
                     let invalid =
                         || format!("{} has the invalid score {}", quoted(&record.key), quoted(score));
-                    put_string(out, member);
-                    out.extend(Score::parse(score).with_context(invalid)?.get().to_le_bytes());
+                    put_scored(out, member, Score::parse(score).with_context(invalid)?);
                     self.count += 1;
                 }
             }
             ValueType::Hash => self.add_fields(record),
             ValueType::Stream => record.parts.iter().for_each(|part| self.add_part(part)),
         }
-        [&mut self.body, &mut self.expiring_body, &mut self.stream.groups]
+        [&mut self.body, &mut self.expiring_body, &mut self.groups]
             .into_iter()
             .try_for_each(Spool::spill)
     }
 
     fn add_fields(&mut self, record: &Record) {
         self.has_expiries |= self.dialect >= Dialect::Redis74 && !record.field_expiries.is_empty();
+        let [plain, expiring] = [None, Some(0)].map(|base| Format::new(self.kind, self.dialect, base));
         for [name, value] in record.items.as_chunks::<2>().0 {
             self.count += 1;
             if !self.has_expiries {
-                put_string(&mut self.body.buffer, name);
-                put_string(&mut self.body.buffer, value);
+                plain.put_field(&mut self.body.buffer, name, value, None);
             }
             if self.has_expiries || record.more {
-                let (out, expiry) = (&mut self.expiring_body.buffer, record.field_expiries.get(name));
-                let expiry = expiry.map(|time| FIELD_EXPIRY_MAX_MS.min(*time));
-                if self.dialect != Dialect::Valkey9 {
-                    put_length(out, expiry.map_or(0, |time| time + 1));
-                }
-                put_string(out, name);
-                put_string(out, value);
-                if self.dialect == Dialect::Valkey9 {
-                    out.extend(expiry.map_or(-1, u64::cast_signed).to_le_bytes());
-                }
+                let expiry = record
+                    .field_expiries
+                    .get(name)
+                    .map(|time| FIELD_EXPIRY_MAX_MS.min(*time));
+                expiring.put_field(&mut self.expiring_body.buffer, name, value, expiry);
             }
         }
     }
 
     fn add_part(&mut self, part: &Part) {
-        let stream = &mut self.stream;
-        match part {
-            Part::Entry(entry) => {
+        match (part, &mut self.group) {
+            (Part::Entry(entry), _) => {
                 let fields = || entry.fields.iter().map(|(name, value)| (&*name.0, &*value.0));
-                let node = stream.node.get_or_insert_with(NodeWriter::default);
-                node.push(entry.id, fields);
-                let is_full = node.is_full();
-                stream.first_id.get_or_insert(entry.id);
-                stream.len += 1;
-                if is_full {
-                    self.end_node();
-                }
+                self.nodes.push(&mut self.body.buffer, entry.id, fields);
             }
-            Part::Counters(counters) => stream.counters = Some(counters.clone()),
-            Part::Group(group) => {
-                stream.end_group(self.dialect);
-                let out = &mut stream.groups.buffer;
-                put_string(out, &group.name.0);
-                put_id(out, group.last_delivered_id);
-                if self.dialect >= Dialect::Redis70 {
-                    put_length(out, group.entries_read.unwrap_or(u64::MAX));
-                }
-                stream.group_count += 1;
+            (Part::Counters(part), _) => {
+                self.counters = Some(StreamCounters {
+                    last_id: part.last_id,
+                    max_deleted_id: part.max_deleted_id.unwrap_or_default(),
+                    entries_added: part.entries_added.unwrap_or(self.nodes.entries),
+                });
             }
-            Part::Consumer(part) => {
-                let consumer = stream.consumers.entry(part.name.0.clone()).or_default();
-                (consumer.seen_at_ms, consumer.active_at_ms) = (part.seen_at_ms, part.active_at_ms);
+            (Part::Group(part), _) => {
+                self.end_group();
+                self.group = Some(GroupWriter::new(
+                    &part.name.0,
+                    part.last_delivered_id,
+                    part.entries_read,
+                ));
             }
-            Part::Pending(pending) => {
-                stream.pending.extend(raw_id(pending.id));
-                stream.pending.extend(pending.delivered_at_ms.to_le_bytes());
-                put_length(&mut stream.pending, pending.deliveries);
-                let consumer = stream.consumers.entry(pending.consumer.0.clone()).or_default();
-                consumer.pending.push(pending.id);
+            (Part::Consumer(part), Some(group)) => {
+                group.add_consumer(&part.name.0, part.seen_at_ms, part.active_at_ms)
             }
+            (Part::Pending(part), Some(group)) => {
+                group.add_pending(part.id, &part.consumer.0, part.delivered_at_ms, part.deliveries);
+            }
+            (Part::Consumer(_) | Part::Pending(_), None) => {}
         }
     }
 
-    fn end_node(&mut self) {
-        if let Some(node) = self.stream.node.take() {
-            node.finish(&mut self.body.buffer);
+    fn end_group(&mut self) {
+        if let Some(group) = self.group.take() {
+            group.finish(&mut self.groups.buffer, self.dialect);
             self.count += 1;
         }
     }
@@ -233,115 +212,37 @@ impl Value {
     /// About the size of its payload so far.
     pub(super) fn bytes(&self) -> usize {
         let body = self.body.bytes().max(self.expiring_body.bytes());
-        body + self.stream.groups.bytes() + 2 * self.stream.pending.len()
+        body + self.groups.bytes() + self.group.as_ref().map_or(0, GroupWriter::bytes)
     }
 
-    fn type_byte(&self) -> u8 {
-        match (self.kind, self.dialect) {
-            (ValueType::String, _) => encoding::STRING,
-            (ValueType::List, _) => encoding::LIST,
-            (ValueType::Set, _) => encoding::SET,
-            (ValueType::SortedSet, _) => encoding::ZSET,
-            (ValueType::Hash, _) if !self.has_expiries => encoding::HASH,
-            (ValueType::Hash, Dialect::Valkey9) => encoding::VALKEY_HASH_EXPIRIES,
-            (ValueType::Hash, _) => encoding::HASH_EXPIRIES,
-            (ValueType::Stream, Dialect::Redis5) => encoding::STREAM,
-            (ValueType::Stream, Dialect::Redis70) => encoding::STREAM_2,
-            (ValueType::Stream, _) => encoding::STREAM_3,
-        }
+    fn format(&self) -> Format {
+        Format::new(self.kind, self.dialect, self.has_expiries.then_some(0))
     }
 
     fn write_to(mut self, out: &mut impl Write) -> io::Result<()> {
-        self.end_node();
-        let mut head = Vec::new();
-        if self.type_byte() == encoding::HASH_EXPIRIES {
-            // The time to which the expiries are relative.
-            head.extend(0_u64.to_le_bytes());
+        let (mut head, mut count) = (Vec::new(), self.count);
+        if self.kind == ValueType::Stream {
+            self.end_group();
+            count = self.nodes.finish(&mut self.body.buffer);
+            let counters = self
+                .counters
+                .ok_or_else(|| io::Error::other("a stream has no last ID"))?;
+            self.nodes
+                .put_counters(&mut self.body.buffer, self.dialect, counters, self.count);
         }
-        if self.kind != ValueType::String {
-            put_length(&mut head, self.count);
-        }
+        self.format().put_head(&mut head, count);
         out.write_all(&head)?;
         match self.has_expiries {
             true => self.expiring_body.write_to(out)?,
             false => self.body.write_to(out)?,
         }
-        match self.kind {
-            ValueType::Stream => self.stream.write_to(self.dialect, out),
-            _ => Ok(()),
-        }
+        self.groups.write_to(out)
     }
 
     pub(super) fn into_payload(self) -> Result<Bytes> {
-        let (mut payload, version) = (vec![self.type_byte()], self.dialect as u16);
+        let (mut payload, version) = (vec![self.format().type_byte], self.dialect as u16);
         self.write_to(&mut payload)?;
         Ok(seal(payload, version))
-    }
-}
-
-/// What follows the nodes of a stream.
-#[derive(Default)]
-struct Stream {
-    node: Option<NodeWriter>,
-    len: u64,
-    first_id: Option<StreamId>,
-    counters: Option<Counters>,
-    group_count: u64,
-    groups: Spool,
-    /// These two belong to the last group.
-    pending: Vec<u8>,
-    consumers: BTreeMap<Bytes, Consumer>,
-}
-
-#[derive(Default)]
-struct Consumer {
-    seen_at_ms: u64,
-    active_at_ms: Option<u64>,
-    pending: Vec<StreamId>,
-}
-
-impl Stream {
-    fn end_group(&mut self, dialect: Dialect) {
-        if self.group_count == 0 {
-            return;
-        }
-        let (out, consumers) = (&mut self.groups.buffer, take(&mut self.consumers));
-        put_length(
-            out,
-            consumers
-                .values()
-                .map(|consumer| consumer.pending.len() as u64)
-                .sum(),
-        );
-        out.append(&mut self.pending);
-        put_length(out, consumers.len() as u64);
-        for (name, consumer) in consumers {
-            put_string(out, &name);
-            out.extend(consumer.seen_at_ms.to_le_bytes());
-            if dialect >= Dialect::Redis72 {
-                out.extend(consumer.active_at_ms.map_or(-1, u64::cast_signed).to_le_bytes());
-            }
-            put_length(out, consumer.pending.len() as u64);
-            out.extend(consumer.pending.into_iter().flat_map(|id| raw_id(id)));
-        }
-    }
-
-    fn write_to(mut self, dialect: Dialect, out: &mut impl Write) -> io::Result<()> {
-        self.end_group(dialect);
-        let counters = self
-            .counters
-            .ok_or_else(|| io::Error::other("a stream has no last ID"))?;
-        let mut head = Vec::new();
-        put_length(&mut head, self.len);
-        put_id(&mut head, counters.last_id);
-        if dialect >= Dialect::Redis70 {
-            put_id(&mut head, self.first_id.unwrap_or_default());
-            put_id(&mut head, counters.max_deleted_id.unwrap_or_default());
-            put_length(&mut head, counters.entries_added.unwrap_or(self.len));
-        }
-        put_length(&mut head, self.group_count);
-        out.write_all(&head)?;
-        self.groups.write_to(out)
     }
 }
 

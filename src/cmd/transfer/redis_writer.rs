@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::library::{self, Library};
 use super::loader::{EXISTS, EXPIRED};
-use super::rdb_writer::{Dialect, Value};
+use super::rdb_writer::Value;
 use super::record::{Record, quoted, unix_ms, weight};
 use super::redis::Redis;
 use super::server::{Server, info_field};
@@ -19,6 +19,7 @@ use super::staging::{Staging, has_expired};
 use super::tally::Tally;
 use crate::cmd::remote::{Reply, Request, request};
 use crate::kv::ValueType;
+use crate::kv::rdb::Dialect;
 
 const BATCH_BYTES: usize = 256 << 10;
 /// A little less than Redis's default `proto-max-bulk-len`.

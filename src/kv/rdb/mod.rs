@@ -5,16 +5,15 @@
 //! ```
 //!
 //! `primitives` has the lengths and strings, and `packed` the containers that Redis nests in a string. `read` turns
-//! every encoding of a value into a series of items, from which `restore` computes its size or builds it. `dump` writes
-//! only the plainest encodings, which every version of Redis and Valkey converts to its own. `read_file` reads the
-//! values of a file in the same way, from bytes that its caller supplies.
+//! every encoding of a value into a series of items, from which `restore` computes its size or builds it. `read_file`
+//! reads the values of a file in the same way, from bytes that its caller supplies. `write` encodes values, for `dump`
+//! and for exports.
 //!
 //! All input is untrusted. No count in it sizes an allocation, and a [`Budget`] is paid before each
 //! step. Every replica decodes a logged payload, so what is accepted, and at what price, is part of the feature level.
 //! The crates for this format and for LZF panic on bad input, or allocate whatever length it declares.
 
 mod dump;
-mod dump_stream;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(super) mod fuzzing;
 mod lzf;
@@ -25,15 +24,18 @@ mod read_file;
 mod read_stream;
 mod restore;
 pub(super) mod trailer;
+mod write;
+mod write_stream;
 
 use crate::kv::{Budget, Code, Error, Item, Store};
 
 pub(super) use dump::dump;
-pub(crate) use dump_stream::{NodeWriter, put_id, raw_id};
 pub(crate) use primitives::{put_length, put_string};
 pub(crate) use read_file::{FileEvent, file_version, read_file};
 pub(super) use restore::{measure, restore};
 pub(crate) use trailer::{CRC, VALKEY_VERSION, seal};
+pub(crate) use write::{Dialect, Format, put_scored};
+pub(crate) use write_stream::{GroupWriter, NodeWriter};
 
 /// The type bytes, each of which names a type and its encoding.
 pub(crate) mod encoding {

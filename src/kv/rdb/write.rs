@@ -1,0 +1,81 @@
+//! Writes values in the plainest encodings, which every version of Redis and Valkey converts to its own.
+//!
+//! A value is its type byte, a head and its elements. For a stream, `write_stream` supplies what follows the head.
+
+use super::encoding;
+use super::primitives::{put_length, put_string};
+use crate::kv::{Score, ValueType};
+
+/// The formats that a server reads, by the release that introduced them. The number is the RDB version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Dialect {
+    /// The first with `DUMP`.
+    Redis26 = 6,
+    /// Adds the binary scores that sorted sets are written with.
+    Redis4 = 8,
+    /// Adds streams.
+    Redis5 = 9,
+    /// Adds the counters of streams and groups.
+    Redis70 = 10,
+    /// Adds the time at which a consumer was active.
+    Redis72 = 11,
+    /// Adds the expiries of hash fields.
+    Redis74 = 12,
+    /// Has another format for those.
+    Valkey9 = 80,
+}
+
+/// The encoding of one value.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Format {
+    pub(crate) type_byte: u8,
+    expiry_base_ms: u64,
+}
+
+impl Format {
+    /// A hash keeps the expiries of its fields if it has a base for them, which must not be later than any.
+    pub(crate) fn new(kind: ValueType, dialect: Dialect, expiry_base_ms: Option<u64>) -> Format {
+        let type_byte = match (kind, dialect) {
+            (ValueType::String, _) => encoding::STRING,
+            (ValueType::List, _) => encoding::LIST,
+            (ValueType::Set, _) => encoding::SET,
+            (ValueType::SortedSet, _) => encoding::ZSET,
+            (ValueType::Hash, _) if expiry_base_ms.is_none() => encoding::HASH,
+            (ValueType::Hash, Dialect::Valkey9) => encoding::VALKEY_HASH_EXPIRIES,
+            (ValueType::Hash, _) => encoding::HASH_EXPIRIES,
+            (ValueType::Stream, Dialect::Redis5) => encoding::STREAM,
+            (ValueType::Stream, Dialect::Redis70) => encoding::STREAM_2,
+            (ValueType::Stream, _) => encoding::STREAM_3,
+        };
+        Format {
+            type_byte,
+            expiry_base_ms: expiry_base_ms.unwrap_or(0),
+        }
+    }
+
+    /// `count` is the number of elements, or of a stream's nodes.
+    pub(crate) fn put_head(self, out: &mut Vec<u8>, count: u64) {
+        if self.type_byte == encoding::HASH_EXPIRIES {
+            out.extend(self.expiry_base_ms.to_le_bytes());
+        }
+        if self.type_byte != encoding::STRING {
+            put_length(out, count);
+        }
+    }
+
+    pub(crate) fn put_field(self, out: &mut Vec<u8>, name: &[u8], value: &[u8], expiry_ms: Option<u64>) {
+        if self.type_byte == encoding::HASH_EXPIRIES {
+            put_length(out, expiry_ms.map_or(0, |time| time - self.expiry_base_ms + 1));
+        }
+        put_string(out, name);
+        put_string(out, value);
+        if self.type_byte == encoding::VALKEY_HASH_EXPIRIES {
+            out.extend(expiry_ms.map_or(-1, u64::cast_signed).to_le_bytes());
+        }
+    }
+}
+
+pub(crate) fn put_scored(out: &mut Vec<u8>, member: &[u8], score: Score) {
+    put_string(out, member);
+    out.extend(score.get().to_le_bytes());
+}
