@@ -126,8 +126,9 @@ impl Permissions {
         Permissions {
             grants: Arc::new(grants.with_partial_keys(partial.collect())),
             has_all_commands: all().all(|(spec, own)| own.is_all_of(spec)),
-            reads_keys: all()
-                .any(|(spec, own)| own.command && spec.has(flag::READ) && !spec.fixed_keys.is_empty()),
+            reads_keys: commands::specs()
+                .flat_map(Entry::family)
+                .any(|entry| reads_keys(entry) && rule::allows(rules, entry)),
             lists_functions: !Entry::find(b"function|list").is_some_and(is_denied_by_name),
             commands: allowed,
         }
@@ -291,6 +292,12 @@ impl Permissions {
             ViewRead::Backup { .. } => grants.check_scope(Scope::Everything),
         }
     }
+}
+
+/// Whether a command reads the keys that it names. A script reads only through other commands.
+fn reads_keys(entry: Entry) -> bool {
+    let has_keys = entry.keys().iter().any(|spec| spec.key != kv::Key::Channel);
+    has_keys && entry.has(flag::READ) && !entry.has(flag::OPTIONAL_KEYS)
 }
 
 #[cfg(test)]

@@ -90,6 +90,36 @@ async fn broadcasts_reveal_only_readable_keys_and_follow_reloads() {
 }
 
 #[tokio::test]
+async fn any_permitted_read_of_keys_is_enough_for_broadcasts() {
+    for (rule, expected) in [
+        ("+xinfo|stream", ">2 +invalidate *1 +app/a +PONG"),
+        ("+memory|usage", ">2 +invalidate *1 +app/a +PONG"),
+        ("+xread", ">2 +invalidate *1 +app/a +PONG"),
+        ("+zunion", ">2 +invalidate *1 +app/a +PONG"),
+        ("+memory|stats", "+PONG"),
+        ("+eval_ro", "+PONG"),
+        ("+ssubscribe", "+PONG"),
+    ] {
+        let (fake, mut users) = (fake_with_users(), users());
+        users[0].commands = vec![crate::client::Rule::parse(rule).unwrap()];
+        fake.service.set_users(Some(users));
+        let mut client = fake.connect();
+        check(
+            &mut client,
+            "AUTH app secret\nCLIENT TRACKING ON BCAST\n",
+            "+OK +OK",
+        )
+        .await;
+        fake.talk("AUTH root\nSET app/a 1\n").await;
+        client.write_all(b"PING\nQUIT\n").await.unwrap();
+        let mut replies = String::new();
+        let read = client.read_to_string(&mut replies);
+        timeout(Duration::from_secs(60), read).await.unwrap().unwrap();
+        assert_eq!(replies.replace("\r\n", " "), format!("{expected} +OK "), "{rule}");
+    }
+}
+
+#[tokio::test]
 async fn the_reads_of_transactions_and_scripts_are_tracked() {
     let fake = fake();
     for (requests, replies, invalidated) in [
