@@ -49,6 +49,6 @@ pub use runtime::{
     Loaded, Node, NodeError, Options, Pulse, Queue, open, persist_batch, run, run_with, stopping,
     yield_to_requests,
 };
-pub(crate) use scripts::{Report, ServerRequest, script_reruns};
+pub(crate) use scripts::{Report, ServerRequest, is_known_to_scripts, script_reruns};
 pub(crate) use snapshot::seed_state;
 pub use snapshot::{Filled, Incoming, Outgoing, SnapshotError, Stored, read_snapshot, write_snapshot};

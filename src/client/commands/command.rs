@@ -1,11 +1,15 @@
 //! COMMAND: the command table in machine-readable form.
 
 use std::borrow::Cow;
+use std::iter::once;
+
+use bytes::Bytes;
 
 use crate::base::glob::Glob;
 use crate::client::protocol::reply::{map, strings, value};
 use crate::kv::flag::*;
 use crate::kv::{Argv, Begin, Error, Find, Key, KeyRange, KeySpec, Reply};
+use crate::node::is_known_to_scripts;
 
 use super::categories::categories;
 use super::entry::Entry;
@@ -154,12 +158,7 @@ fn keys(argv: &Argv, with_flags: bool) -> Result<Reply, Error> {
 fn info(entry: Entry) -> Reply {
     let (own, keys) = (entry.own(), entry.keys());
     let KeyRange { first, last, step } = KeyRange::of(keys);
-    // The flags of a command do not describe its help text.
-    let flags = if own.name == "HELP" {
-        own.flags
-    } else {
-        entry.flags()
-    };
+    let flags = reported_flags(entry);
     let flags = FLAG_NAMES.iter().filter(|(flag, _)| flags & flag != 0);
     let is_movable = keys.iter().any(KeySpec::is_movable);
     let flags = flags
@@ -178,6 +177,20 @@ fn info(entry: Entry) -> Reply {
         Reply::set(keys.iter().map(key_spec)),
         Reply::List(subcommands.map(info).collect()),
     ])
+}
+
+fn reported_flags(entry: Entry) -> Flags {
+    // The flags of a command do not describe its help text.
+    if entry.sub.is_some_and(|sub| sub.name == "HELP") {
+        return entry.own().flags;
+    }
+    let names = once(entry.spec)
+        .chain(entry.sub)
+        .map(|spec| Bytes::from(spec.name));
+    match is_known_to_scripts(&names.collect()) {
+        true => entry.flags(),
+        false => entry.flags() | NO_SCRIPT,
+    }
 }
 
 fn category_set(entry: Entry) -> Reply {

@@ -13,15 +13,15 @@ impl<A: Parsed> CommandSpec<A> {
         .subcommands(Self::IMPORT_SUBCOMMANDS)];
 
     const IMPORT_SUBCOMMANDS: &'static [Self] = &[
-        subcommand("BEGIN", 2)
+        spec("BEGIN", 2, NO_SCRIPT, &[])
             .summary("if the cluster is empty, opens a session that alone may write; returns its id")
             .parser(|_| write(BeginImport {})),
-        subcommand("RESUME", 2)
+        spec("RESUME", 2, NO_SCRIPT, &[])
             .summary(
                 "replaces that session if the copy is complete; returns the new id, or nil without an import",
             )
             .parser(|_| write(TakeOverImport { keeps_copy: true })),
-        subcommand("RESET", 2)
+        spec("RESET", 2, NO_SCRIPT, &[])
             .summary("like RESUME for any copy, which then counts as incomplete")
             .parser(|_| write(TakeOverImport { keeps_copy: false })),
         subcommand("COPYING", 2)

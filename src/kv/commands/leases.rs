@@ -22,7 +22,7 @@ impl<A: Parsed> CommandSpec<A> {
         .subcommands(Self::LEASE_SUBCOMMANDS)];
 
     const LEASE_SUBCOMMANDS: &'static [Self] = &[
-        subcommand("GRANT", 3)
+        spec("GRANT", 3, NO_SCRIPT, &[])
             .syntax("ms")
             .summary(
                 "creates a lease with this TTL; returns its id. The id is not a fencing token: use the lock key's \

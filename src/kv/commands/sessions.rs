@@ -16,14 +16,14 @@ impl<A: Parsed> CommandSpec<A> {
         .subcommands(Self::SESSION_SUBCOMMANDS)];
 
     const SESSION_SUBCOMMANDS: &'static [Self] = &[
-        subcommand("OPEN", -2)
+        spec("OPEN", -2, NO_SCRIPT, &[])
             .syntax("[ms]")
             .summary(
                 "opens a session; returns its id. It expires after ms without a SEQ (default: one hour). Its \
                  latest 128 sequence numbers may arrive in any order",
             )
             .parser(open),
-        subcommand("CLOSE", 3)
+        spec("CLOSE", 3, NO_SCRIPT, &[])
             .syntax("id")
             .summary("closes the session")
             .parser(|args| {

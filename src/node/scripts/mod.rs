@@ -27,7 +27,7 @@ pub(crate) use job::script_reruns;
 pub use local::LocalScripts;
 pub(crate) use report::Report;
 pub use scheduler::{Scripts, Verdict};
-pub(crate) use server::Request as ServerRequest;
+pub(crate) use server::{Request as ServerRequest, is_known_to_scripts};
 pub use unlogged::{Caller, Held, Unlogged};
 
 #[cfg(test)]

@@ -6,7 +6,8 @@ use crate::base::escape::excerpt;
 use crate::base::slot::key_slot;
 use crate::kv::flag::*;
 use crate::kv::{
-    Args, Argv, CommandInfo, CommandSpec, DbIndex, Describe, Error, Reply, Store, err, spec, subcommand,
+    Args, Argv, CommandInfo, CommandSpec, DbIndex, Describe, Error, Reply, Statement, Store, err, spec,
+    subcommand,
 };
 use crate::node::feeds::{TopicKind, TopicQuery};
 use crate::script::REDIS_VERSION;
@@ -142,6 +143,12 @@ const fn only(name: &'static str, subcommands: &'static [CommandSpec<Request>]) 
 /// Looks up a command that a script may call.
 pub fn find(argv: &Argv) -> Option<&'static CommandSpec<Request>> {
     SPECS.iter().find(|spec| argv.is(0, spec.name))
+}
+
+/// Whether the tables of scripts have the command, and the subcommand if `names` includes one.
+pub(crate) fn is_known_to_scripts(names: &Argv) -> bool {
+    let has_all = |spec: &CommandSpec<Request>| names.len() == 1 || spec.subcommand_of(names).is_some();
+    Statement::spec(names).is_some() || find(names).is_some_and(has_all)
 }
 
 /// The error for any other command. `known` is its declaration, if connections have one.

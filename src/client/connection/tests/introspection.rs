@@ -61,7 +61,7 @@ async fn command_describes_movable_keys_and_subcommands() {
     // Cluster clients ask for the keys only of a command with this flag.
     let once = reply(&fake, "COMMAND INFO ONCE").await;
     assert!(
-        once.starts_with("*1 *10 +once :-3 *2 +write +movablekeys :0 :0 :0 "),
+        once.starts_with("*1 *10 +once :-3 *3 +write +noscript +movablekeys :0 :0 :0 "),
         "{once}"
     );
     let usage = reply(&fake, "COMMAND INFO memory|usage").await;

@@ -1,7 +1,7 @@
 //! What scripts know about the commands and the state of their connection.
 
 use super::*;
-use crate::client::commands::specs;
+use crate::client::commands::{Entry, specs};
 use crate::kv::{FeatureLevel, Mutation, Write};
 
 #[tokio::test]
@@ -19,6 +19,25 @@ async fn no_command_is_unknown_to_scripts() {
     for (spec, reply) in specs().zip(replies.lines()) {
         assert_eq!(reply, ":1", "{}", spec.name);
     }
+}
+
+#[tokio::test]
+async fn command_reports_noscript_for_exactly_what_scripts_reject() {
+    let (fake, mut wrong) = (fake(), Vec::new());
+    for entry in specs().flat_map(Entry::family) {
+        let (own, name) = (entry.own(), entry.name());
+        if !own.subcommands.is_empty() || name.ends_with("|help") {
+            continue;
+        }
+        let names = 1 + usize::from(entry.sub.is_some());
+        let call = name.replace('|', " ") + &" 60000".repeat(own.arity.unsigned_abs() as usize - names);
+        let requests = format!("COMMAND INFO {name}\nEVAL \"return redis.pcall(unpack(ARGV))\" 0 {call}\n");
+        let replies = fake.talk(requests).await;
+        if replies.contains("+noscript") != replies.contains("not allowed from script") {
+            wrong.push(name);
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:?}");
 }
 
 #[tokio::test]
