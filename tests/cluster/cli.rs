@@ -289,6 +289,9 @@ fn an_interactive_session_at_the_prompt() {
     let mut person = prompt_on_pty(&address, cluster.folder());
     person.sees("HELP lists the commands");
     person.sees(&prompt);
+    person.types("help\r");
+    person.sees("@sorted-set ");
+    person.sees(&prompt);
     person.types("set greeting \"hello world\"\r");
     person.sees("OK\r\n");
     person.sees(&prompt);

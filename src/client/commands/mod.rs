@@ -14,6 +14,7 @@ mod connection;
 pub(super) mod discovery;
 mod entry;
 mod feeds;
+mod help;
 pub(super) mod login;
 mod node;
 mod once;

@@ -1,24 +1,15 @@
 //! Commands about the node and its cluster.
 
-use std::iter::once;
-
 use crate::base::address::{is_address, is_unspecified};
-use crate::client::protocol::reply::value;
+use crate::kv::Error;
 use crate::kv::flag::*;
-use crate::kv::{Error, Reply};
 use crate::node::{Inspection, MembershipChange, Operation, Rescue, Task};
 use crate::raft::{Addresses, NodeId};
 
-use super::{
-    Action, Args, CommandSpec, Page, ViewRead, err, find, reply_with, spec, specs, subcommand,
-    subcommand_help,
-};
+use super::{Action, Args, CommandSpec, Page, ViewRead, err, spec, subcommand};
 
 pub(super) const SPECS: &[CommandSpec] = &[
-    spec("HELP", -1, FAST, &[])
-        .syntax("[command]")
-        .summary("lists all commands, or describes one")
-        .parser(help),
+    super::help::SPEC,
     spec("STATUS", 1, FAST, &[])
         .summary("summarizes this node and its cluster, with any problems and their remedies")
         .parser(|_| Ok(Action::page(Page::Status))),
@@ -176,19 +167,4 @@ fn address(args: &Args<'_>, at: usize) -> Result<String, Error> {
         )));
     }
     Ok(text)
-}
-
-fn help(args: &Args<'_>) -> Result<Action, Error> {
-    if args.len() == 1 {
-        let lines = specs().map(|spec| value(spec.help()));
-        return reply_with(Reply::List(lines.collect()));
-    }
-    let Some(spec) = find(args.bytes(1)) else {
-        return Err(err(format!(
-            "there is no command '{}'; HELP lists all commands",
-            args.shown(1)
-        )));
-    };
-    let lines = once(spec.help()).chain(subcommand_help(spec));
-    reply_with(Reply::List(lines.map(value).collect()))
 }

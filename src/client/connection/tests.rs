@@ -604,7 +604,7 @@ async fn pages_are_lists_of_lines() {
     ));
     assert_eq!(fake.talk("RAFT TRANSFER 2\n").await, "+OK\r\n");
     assert!(fake.talk("HELP get\n").await.starts_with("*1\r\n+GET key - "));
-    assert!(fake.talk("HELP\n").await.contains("+RANGE from to"));
+    assert!(fake.talk("HELP ALL\n").await.contains("+RANGE from to"));
 }
 
 #[tokio::test]

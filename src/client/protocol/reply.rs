@@ -17,6 +17,11 @@ pub(crate) enum Response {
     Page(Vec<String>),
     /// Like `Page`, but with LF line endings, as for CLIENT LIST.
     Lines(Vec<String>),
+    /// One list for the line protocol, and another for RESP.
+    PerProtocol {
+        line: Box<Reply>,
+        resp: Box<Reply>,
+    },
 }
 
 /// The protocol of a reply: that of its request, in the current RESP version.
@@ -156,12 +161,17 @@ impl Response {
             Response::Reply(reply) => reply,
             Response::Page(lines) => page(lines, "\r\n"),
             Response::Lines(lines) => page(lines, "\n"),
+            Response::PerProtocol { line, .. } if encoding == Encoding::Line => *line,
+            Response::PerProtocol { resp, .. } => *resp,
         }
     }
 
     /// Whether it is a list in RESP2.
     pub(crate) fn is_list(&self) -> bool {
-        matches!(self, Response::Reply(Reply::List(_)))
+        matches!(
+            self,
+            Response::Reply(Reply::List(_)) | Response::PerProtocol { .. }
+        )
     }
 
     pub(crate) fn error(&self) -> Option<&Error> {
@@ -185,6 +195,7 @@ impl Response {
         let inner: usize = match self {
             Response::Reply(reply) => reply.size(size_of::<Reply>(), Reply::text_bytes),
             Response::Page(lines) | Response::Lines(lines) => lines.iter().map(|line| 24 + line.len()).sum(),
+            Response::PerProtocol { line, resp } => line.memory_bytes() + resp.memory_bytes(),
         };
         size_of::<Response>() + inner
     }

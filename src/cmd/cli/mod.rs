@@ -230,6 +230,12 @@ async fn execute(caller: &mut Caller, args: &[Bytes], style: Style) -> Result<Do
             }
             Ended::Unreachable(error, None) => return Err(error.into()),
         }
+    } else if style == Style::Terminal && is_plain_help(args) && !caller.in_transaction() {
+        // Releases up to 0.1.2 have no groups.
+        match caller.call(&["HELP".into(), "GROUPS".into()]).await? {
+            Reply::Error(_) => caller.call(args).await?,
+            groups => groups,
+        }
     } else {
         caller.call(args).await?
     };
@@ -239,6 +245,10 @@ async fn execute(caller: &mut Caller, args: &[Bytes], style: Style) -> Result<Do
         Reply::Error(text) => Done::Error(String::from_utf8_lossy(&text).into_owned()),
         _ => Done::Success,
     })
+}
+
+fn is_plain_help(args: &[Bytes]) -> bool {
+    matches!(args, [name] if name.eq_ignore_ascii_case(b"HELP"))
 }
 
 #[cfg(test)]

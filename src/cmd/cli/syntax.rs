@@ -109,7 +109,7 @@ impl Syntax {
             };
         };
         if typed.len() == 1 && entry.name.first().is_some_and(|name| name == "HELP") {
-            return names().collect();
+            return names().chain(entry.subcommands()).collect();
         }
         if typed.len() == 1 && !entry.subcommands().is_empty() {
             return entry.subcommands();

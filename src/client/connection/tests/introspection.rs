@@ -152,3 +152,40 @@ async fn statistics_count_the_commands_that_run_inside_other_requests() {
         );
     }
 }
+
+#[tokio::test]
+async fn help_shows_the_groups_on_one_screen_but_all_commands_in_resp() {
+    let (fake, count) = (fake(), crate::client::commands::specs().count());
+    let overview = fake.talk("HELP\n").await;
+    assert!(overview.lines().count() < 24, "{overview}");
+    assert!(
+        overview.lines().all(|line| line.chars().count() <= 80),
+        "{overview}"
+    );
+    assert_eq!(fake.talk("help groups\n").await, overview);
+    assert!(fake.talk("MULTI\nHELP\nEXEC\n").await.ends_with(&overview));
+
+    let mut listed = Vec::new();
+    for line in overview.lines().filter_map(|line| line.strip_prefix("+@")) {
+        let group = line.split(' ').next().unwrap();
+        let members = fake.talk(format!("HELP @{group}\n")).await;
+        listed.extend(members.lines().skip(1).map(String::from));
+    }
+    let all = fake.talk("HELP ALL\n").await;
+    let mut all: Vec<&str> = all.lines().skip(1).collect();
+    all.sort_unstable();
+    listed.sort_unstable();
+    assert_eq!(listed, all);
+    assert_eq!(all.len(), count);
+
+    assert_eq!(fake.talk("HELP hash\n").await, fake.talk("HELP @HASH\n").await);
+    assert!(fake.talk("HELP set\n").await.starts_with("*1\r\n+SET key value"));
+    assert!(
+        fake.talk("HELP @get\n")
+            .await
+            .starts_with("-ERR there is no group '@get'")
+    );
+
+    let resp = fake.talk("*1\r\n$4\r\nHELP\r\n").await;
+    assert!(resp.starts_with(&format!("*{count}\r\n")) && resp.contains("\r\nGET key - "));
+}
