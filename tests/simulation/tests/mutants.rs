@@ -1,4 +1,4 @@
-//! Checks that the mutants still fit the source. The `mutants` example checks that the simulation catches them.
+//! Checks that the mutants still fit the source. The `mutants` example checks that the simulation catches all.
 
 use std::collections::BTreeSet;
 
@@ -38,8 +38,13 @@ fn anchors_ignore_formatting() {
     );
 }
 
+/// The copy is not optimized, so these are mutants that many seeds catch: the search stays short when a change makes
+/// their recorded seeds stale.
 #[test]
 #[ignore = "runs the compiler; .ci/run includes it"]
-fn the_patched_copy_compiles() {
-    assert!(patcher::cargo("check").status().unwrap().success());
+fn the_patched_copy_compiles_and_recorded_seeds_catch_their_mutants() {
+    let only = "--only=AckBeforeSync,MinorityCommits,ReadOvertakesWrite,WriteOvertakesWaiter";
+    let mut search = patcher::cargo("run");
+    search.args(["--", only, "--baseline=0", "--seeds=40"]);
+    assert!(search.status().unwrap().success());
 }
