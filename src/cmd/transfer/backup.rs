@@ -3,6 +3,7 @@
 //! Records leave as the chunks arrive, so memory holds one chunk or one string, the pending entries of one consumer
 //! group, and the bounded tables of leases, sessions and scripts.
 
+use std::borrow::Cow;
 use std::fs::File;
 use std::mem::take;
 use std::os::fd::AsRawFd;
@@ -101,6 +102,7 @@ pub(super) fn read(
         chunker: None,
         counters: None,
         pending: Vec::new(),
+        owners: Vec::new(),
         is_importing: false,
     };
     while let Some(chunk) = next_chunk()? {
@@ -121,7 +123,9 @@ struct Decoder<'a> {
     /// A snapshot has a stream's counters first and its pending entries by consumer. Records have another order, so
     /// these wait for the end of the entries or of the group.
     counters: Option<Item<'static>>,
-    pending: Vec<(StreamId, Item<'static>)>,
+    pending: Vec<(StreamId, usize, (i64, u64))>,
+    /// The group and the consumer at the index that a pending entry has. Entries share them, as names may be long.
+    owners: Vec<[Cow<'static, [u8]>; 2]>,
     /// Whether the expiries are [`held`].
     is_importing: bool,
 }
@@ -149,7 +153,13 @@ impl Decoder<'_> {
                     "a stream has two sets of counters"
                 );
             }
-            Content::Item(item @ Item::Pending(_, _, id, _)) => self.pending.push((id, item)),
+            Content::Item(Item::Pending(group, consumer, id, delivery)) => {
+                let owner = [group, consumer];
+                if self.owners.last() != Some(&owner) {
+                    self.owners.push(owner);
+                }
+                self.pending.push((id, self.owners.len() - 1, delivery));
+            }
             Content::Item(item) => {
                 if let Item::Group(..) = item {
                     self.add_waiting()?;
@@ -167,8 +177,19 @@ impl Decoder<'_> {
     }
 
     fn add_waiting(&mut self) -> Result<()> {
-        self.pending.sort_unstable_by_key(|(id, _)| *id);
-        let pending = take(&mut self.pending).into_iter().map(|(_, item)| item);
+        self.pending.sort_unstable_by_key(|(id, ..)| *id);
+        let owners = take(&mut self.owners);
+        let pending = take(&mut self.pending)
+            .into_iter()
+            .filter_map(|(id, owner, delivery)| {
+                let [group, consumer] = owners.get(owner)?;
+                Some(Item::Pending(
+                    Cow::Borrowed(group),
+                    Cow::Borrowed(consumer),
+                    id,
+                    delivery,
+                ))
+            });
         self.counters
             .take()
             .into_iter()
