@@ -34,7 +34,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     ) -> io::Result<()> {
         let (service, mut confirmations) = (self.service, Vec::new());
         let response = match deferred {
-            Deferred::Local(resumed) => match self.finish_local(encoding, resumed).await? {
+            Deferred::Local(resumed) => match self.complete_local(encoding, resumed).await? {
                 Some(response) => response,
                 None => return Ok(()),
             },

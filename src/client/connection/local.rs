@@ -97,7 +97,7 @@ pub(super) fn resume(
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     /// Finishes the command at the front of the pipeline. Returns its reply, unless it has written confirmations.
-    pub(super) async fn finish_local(
+    pub(super) async fn complete_local(
         &mut self,
         encoding: Encoding,
         resumed: Resumed,
@@ -135,6 +135,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             Some(task) => Some(self.service.node.perform(task).await.ok_or_else(unavailable)?),
             None => None,
         };
+        // The node's own error would say that nothing was written, although the transaction has committed.
+        if matches!(command, Local::Page(_)) && !matches!(outcome, Some(Outcome::Status(_))) {
+            return Err(unavailable().into());
+        }
         match resume(command, outcome, self.service, self.dispatcher.session().client())? {
             Resumed(Local::Subscription(change), _) => {
                 let mut all = self.change_topics_quietly(encoding, change).await?.into_iter();
