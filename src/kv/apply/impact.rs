@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use crate::kv::commands::strings::SetRange;
 use crate::kv::ops::Operation;
-use crate::kv::ops::flags::{ADDS_NO_DATA, ADDS_RECORDS, ONLY_REMOVES};
+use crate::kv::ops::flags::{ADDS_NO_DATA, ADDS_RECORDS, KEEPS_DATA, ONLY_REMOVES};
 use crate::kv::{Budget, Db, Mutation, Scope, Statement, User};
 
 /// The work of all trial runs that share a [`TrialBudget`], in the unit of [`Budget`]: about 4,000
@@ -121,7 +121,8 @@ impl Db<'_> {
             .filter(|(db, key)| db.get(key).is_none())
             .map(|(db, key)| (db.index(), key))
             .collect();
-        let others = parts.iter().map(|(db, part)| part.cost(*db, false).name_bytes);
+        let consumers = parts.iter().filter(|(_, part)| part.has(KEEPS_DATA));
+        let others = consumers.map(|(db, part)| part.cost(*db, false).name_bytes);
         absent
             .iter()
             .map(|(_, key)| key.len())
