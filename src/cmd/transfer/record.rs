@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::mem::take;
-use std::time::SystemTime;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
@@ -10,6 +9,7 @@ use bytes::Bytes;
 use super::chunker::Chunker;
 use super::stream::Part;
 use crate::base::escape::excerpt;
+use crate::base::platform::unix_time;
 use crate::kv::{KEY_MAX_BYTES, SizeLimits, ValueType};
 
 /// The size of a line or request, unless a single element is larger.
@@ -161,7 +161,5 @@ pub(super) fn quoted(bytes: &[u8]) -> String {
 }
 
 pub(super) fn unix_ms() -> u64 {
-    SystemTime::UNIX_EPOCH
-        .elapsed()
-        .map_or(0, |time| time.as_millis() as u64)
+    unix_time().as_millis() as u64
 }
