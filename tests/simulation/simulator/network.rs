@@ -105,6 +105,8 @@ struct Call {
 
 pub struct Network {
     pub style: Style,
+    /// Whether a connection can stall by chance, which goes on after the other faults have stopped.
+    pub may_stall: bool,
     /// The bandwidth of each link, if it is limited.
     pub bytes_per_second: Option<u64>,
     /// When the bulk lane of each link is empty.
@@ -128,6 +130,8 @@ pub struct Network {
 
 /// The maximum delay of a duplicate. Most runs have settled by then, but a run waits for its last packet.
 const COPY_LATE_MAX_US: u64 = 20_000_000;
+/// The longest time until a stalled connection closes.
+pub const STALL_MAX_US: u64 = 1_000_000;
 /// The maximum number of messages kept for replay.
 const SAID_MAX: usize = 400;
 
@@ -145,6 +149,7 @@ impl Network {
         };
         Network {
             style,
+            may_stall: true,
             bytes_per_second: None,
             busy_until: BTreeMap::new(),
             cut: BTreeSet::new(),

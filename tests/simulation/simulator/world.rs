@@ -806,9 +806,13 @@ impl World {
         };
         self.disturb_call(from, to);
         // Occasionally the socket stalls until the connection closes.
-        if !self.readiness.is_stable && self.rng.one_in(200) && self.network.stall(connection) {
+        if self.network.may_stall && self.rng.one_in(200) && self.network.stall(connection) {
             let (number, by) = (connection, None);
-            self.after(MS, 1000 * MS, Event::Break { from, to, number, by });
+            self.after(
+                MS,
+                super::network::STALL_MAX_US,
+                Event::Break { from, to, number, by },
+            );
         }
         let written = !self.network.is_stalled(connection);
         self.network.call(from, sequence, connection, written);

@@ -34,7 +34,7 @@ pub struct Readiness {
     rng: Rng,
     is_chosen: bool,
     /// Whether the scenarios have begun. No connection breaks by chance from then on.
-    pub is_stable: bool,
+    is_stable: bool,
     /// The large entries that each term's leader has sent to each follower.
     sent: BTreeSet<(Term, NodeId, Index)>,
     /// The number of probes that were served, and of preferred voters that took over.
@@ -119,6 +119,7 @@ impl World {
             return;
         }
         (self.readiness.is_stable, self.network.style.is_tcp) = (true, true);
+        self.network.may_stall = false;
         let first = self.checker.invariants.commit_index();
         self.send_slow_entries(first);
         self.restart_preferred_voter(first);

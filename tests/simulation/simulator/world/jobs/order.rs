@@ -10,6 +10,7 @@ use raftline::node::{Answer, AnyOperation, Outcome};
 use tokio::sync::mpsc::UnboundedReceiver;
 
 use super::{REQUESTS_MAX, jobs_in, parse};
+use crate::simulator::network::STALL_MAX_US;
 use crate::simulator::world::{MS, World};
 
 /// The commands that wait, push and empty the key.
@@ -27,6 +28,9 @@ const WAITERS: usize = 4;
 
 impl World {
     pub(in crate::simulator::world) fn check_waiter_order(&mut self) {
+        // A stall is a fault: a push can time out behind it without reaching the leader.
+        let may_stall = std::mem::replace(&mut self.network.may_stall, false);
+        self.run_until(self.now + STALL_MAX_US);
         let [wait, push, empty] = KINDS[self.jobs.rng.below(3) as usize];
         let mut waiters: VecDeque<_> = (0..WAITERS).map(|n| self.add_waiter(wait, n)).collect();
         for number in 0..WAITERS {
@@ -43,6 +47,7 @@ impl World {
         // Any entry makes the leader log its deferred waiters, so only the newest waiter can still be deferred.
         let newest = self.start_wait(wait, WAITERS + 1, true);
         self.check_push(&[push, empty], WAITERS, newest);
+        self.network.may_stall = may_stall;
     }
 
     /// Pipelines the commands through any node. The first one pushes the job that `inbox` must receive.
