@@ -161,6 +161,7 @@ fn a_founder_that_is_set_to_join_does_not_start_a_second_cluster() {
         ". prod/admin.env; raftline status --addr $N2",
         "empty data directory",
     );
+    it.wait_for(&format!("{CLI} --addr $N2 GET lock"), "first");
     it.wait_for(&format!("{CLI} --addr $N2 RAFT ADD 1 $P1 $N1 VOTER"), "OK");
     it.wait_for(&format!("{CLI} GET lock"), "first");
 }

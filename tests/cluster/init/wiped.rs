@@ -76,7 +76,9 @@ fn a_node_that_started_alone_does_not_found_a_cluster_beside_a_later_member() {
         "raftline init --dir prod $N1; raftline init --dir prod --add $N2",
     );
     it.start_all(&[1, 2]);
-    it.wait_for(&format!("{CLI} RAFT ADD 2 $P2 $N2 VOTER"), "OK");
+    // Without a leader, `RAFT ADD` has only the request timeout for the promotion, and it cannot be repeated.
+    it.wait_for(&format!("{CLI} SET lock me"), "OK");
+    it.sh(0, &format!("{CLI} RAFT ADD 2 $P2 $N2 VOTER"));
     it.nodes[0].kill().unwrap();
     it.nodes[0].wait().unwrap();
     it.sh(0, "rm -r data-1");
