@@ -159,7 +159,9 @@ async function aLateResponseLeavesTheMatchIndex() {
   const timer = await burst.evaluate((button) => setInterval(() => button.click(), 1000));
   await Promise.all([see(".chip.flying", /#\d+/), see(".chip", /#\d+ late, match stays \d+/)]);
   await page.evaluate((id) => clearInterval(id), timer);
-  await control(node, "Heal");
+  // The replies to the last burst can replace the action's text at once.
+  await press("Heal");
+  await see('#actions [aria-disabled="true"]', "Heal");
 }
 
 async function aFollowerShowsTheClusterWithoutControls() {
