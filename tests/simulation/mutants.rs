@@ -33,6 +33,9 @@ use raftline::base::mutant;
 use patcher::Bug;
 use simulator::world;
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 #[derive(Parser)]
 struct Arguments {
     /// Maximum number of seeds to search per bug.
