@@ -40,6 +40,7 @@ mod init;
 mod libraries;
 mod lost_tail;
 mod membership;
+mod memory;
 mod overload;
 mod ownership;
 mod partitions;

@@ -79,9 +79,11 @@ impl Mutation {
         self.has(CARRIES_ALL)
     }
 
+    /// A script's effects count too, because their growth is exact.
     #[inline]
     pub(crate) fn amplifies(&self) -> bool {
-        self.has(AMPLIFIES)
+        let mut steps = self.steps().iter().filter_map(Statement::mutation);
+        self.has(AMPLIFIES) || self.effects().is_some() || steps.any(|step| step.has(AMPLIFIES))
     }
 
     #[inline]

@@ -69,7 +69,7 @@ impl Exec<'_> {
     ) -> Reply {
         let store = db.read().store();
         let may_roll_back = store.level() >= FeatureLevel::V4
-            && (budget.is_cached() || !db.read().is_within_limits(self.steps));
+            && (budget.is_reduced() || !db.read().is_within_limits(self.steps));
         let mut checkpoint = may_roll_back.then(|| store.clone());
         let mut replies = Vec::with_capacity(self.steps.len());
         for step in self.steps {

@@ -27,6 +27,8 @@ pub struct Write {
     pub(in crate::kv) mutation: Mutation,
     /// See [`Write::with_memory_limit`].
     pub(in crate::kv) memory_limit: Option<NonZeroU64>,
+    /// See [`Write::with_allocation_limit`].
+    pub(in crate::kv) allocation_limit: Option<NonZeroU64>,
 }
 
 /// Identifies a write, so that a retry gets the cached reply instead of running again.
@@ -53,6 +55,7 @@ impl Write {
             dedup: dedup.map(Box::new),
             mutation,
             memory_limit: None,
+            allocation_limit: None,
         }
     }
 
@@ -102,18 +105,28 @@ impl Write {
         })
     }
 
+    /// Lets the write store at most `bytes`, less the growth of the state from `store` until it is applied.
+    ///
+    /// Nodes differ in their resident memory, so the entry carries the leader's figure and all of them decide alike.
+    pub(crate) fn with_allocation_limit(mut self, store: &Store, bytes: u64) -> Write {
+        self.allocation_limit = NonZeroU64::new(store.bytes().saturating_add(bytes).max(1));
+        self
+    }
+
     /// All that it costs. `is_next` says that no other entry is applied before it.
     #[inline]
     pub(crate) fn cost(&self, store: &Store, is_next: bool) -> Cost {
         self.mutation.cost(self.db(store), is_next)
     }
 
-    /// [`Cost::copies`] alone, which is cheaper for a transaction.
-    pub(crate) fn copies(&self, store: &Store) -> bool {
-        let copies = |mutation: &Mutation| mutation.cost(self.db(store), false).copies();
+    /// A cost that is right only about [`Cost::copies`] and [`Cost::is_estimate`], and is cheaper for a transaction.
+    pub(crate) fn kind_of_cost(&self, store: &Store) -> Cost {
+        let cost = |mutation: &Mutation| mutation.cost(self.db(store), false);
         match self.mutation.steps() {
-            [] => copies(&self.mutation),
-            steps => steps.iter().filter_map(|step| step.mutation()).any(copies),
+            [] => cost(&self.mutation),
+            steps => (steps.iter().filter_map(|step| step.mutation()).map(cost))
+                .max_by_key(|cost| (cost.copies(), cost.is_estimate()))
+                .unwrap_or(Cost::NONE),
         }
     }
 
@@ -135,7 +148,9 @@ impl Write {
 
     /// The lowest feature level at which members can read and apply it.
     pub(in crate::kv) fn level(&self) -> FeatureLevel {
-        let of_prefixes = if self.db != DbIndex::ZERO {
+        let of_prefixes = if self.allocation_limit.is_some() {
+            FeatureLevel::V4
+        } else if self.db != DbIndex::ZERO {
             FeatureLevel::V3
         } else if self.user.is_anonymous() && self.memory_limit.is_none() {
             FeatureLevel::BASE
@@ -244,6 +259,9 @@ impl Store {
             && !self.is_retry(write, self.time_ms)
         {
             return import.rejection().into();
+        }
+        if let Some(limit) = write.allocation_limit {
+            budget.limit_allocation(limit.get().saturating_sub(self.bytes()));
         }
         match write.dedup() {
             None => self.execute_write(write, budget),

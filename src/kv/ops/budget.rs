@@ -25,6 +25,11 @@ const TOO_MUCH_WORK: &str = "work limit exceeded; process fewer elements at once
 const TOO_LONG: &str = "reply too large; request fewer elements at once; nothing was done";
 const TOO_LONG_TO_CACHE: &str = "the reply is too long to be remembered; nothing was done";
 const OUT_OF_MEMORY: &str = "the result would exceed limits.max_memory; nothing was written";
+const OUT_OF_RESIDENT_MEMORY: &str =
+    "the result would exceed limits.max_resident_memory; nothing was written";
+
+/// The memory of a stored element besides its content. It covers both indexes of a sorted set.
+const ELEMENT_MEMORY_BYTES: u64 = 96;
 
 /// How much work the commands of an entry may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,6 +84,8 @@ pub(crate) struct Budget {
     is_cached: bool,
     is_exceeded: bool,
     memory_limit: Option<NonZeroU64>,
+    /// What remains of [`Budget::limit_allocation`].
+    allocation_left: Option<u64>,
     /// Makes the random picks of consecutive reads differ.
     seed: u64,
     pub(in crate::kv) visited: Visited,
@@ -104,6 +111,7 @@ impl Budget {
             is_cached: false,
             is_exceeded: false,
             memory_limit: None,
+            allocation_left: None,
             seed,
             visited: Visited { keys: 0, bytes: 0 },
         }
@@ -181,6 +189,17 @@ impl Budget {
 
     pub(in crate::kv) fn limit_memory(&mut self, limit: Option<NonZeroU64>) {
         self.memory_limit = limit;
+    }
+
+    /// Limits the memory for all that the commands store. Overwriting gives none back, because the entry's journal and
+    /// the state before it keep the old values.
+    pub(in crate::kv) fn limit_allocation(&mut self, bytes: u64) {
+        self.allocation_left = Some(bytes);
+    }
+
+    /// Whether even a small command can exceed it.
+    pub(in crate::kv) fn is_reduced(&self) -> bool {
+        self.is_cached || self.allocation_left.is_some()
     }
 
     /// Fails if storing a value of this size would grow the state beyond the entry's memory limit.
@@ -285,6 +304,10 @@ impl Budget {
         }
         self.pay(LOOKUP_BYTES + bytes as u64)?;
         self.stored_bytes += bytes;
+        if let Some(left) = &mut self.allocation_left {
+            let rest = left.checked_sub(ELEMENT_MEMORY_BYTES + bytes as u64);
+            *left = rest.ok_or_else(|| Error::new(Code::Oom, OUT_OF_RESIDENT_MEMORY))?;
+        }
         Ok(())
     }
 

@@ -75,6 +75,13 @@ impl ResidentMemory {
             .map_or(u64::MAX, |limit| limit.saturating_sub(self.resident_bytes))
     }
 
+    /// What one entry may store: half of the memory below the ceiling, because building a result can take twice its
+    /// size. The minimum lets small writes drain a full store.
+    pub fn allocation_bytes(&self) -> Option<u64> {
+        let limit = self.limit_bytes?;
+        Some((ceiling(limit).saturating_sub(self.resident_bytes) / 2).max(limit / 64))
+    }
+
     /// Whether the process has reached nine tenths of its limit.
     fn is_near_limit(&self) -> bool {
         self.peak.is_some()

@@ -40,7 +40,9 @@ impl Services {
     /// Starts a slice that runs at this log time.
     pub fn timer(&self, cx: &Context, time_ms: u64, host: &impl Host) -> Timer {
         let latest = self.latest_time.clone();
-        Timer::new(time_ms, latest, host.stamp(), cx.options.apply_written_bytes)
+        let mut timer = Timer::new(time_ms, latest, host.stamp(), cx.options.apply_written_bytes);
+        timer.allocation_bytes = cx.memory.allocation_bytes();
+        timer
     }
 
     /// The same for a script that reads this state without an entry. As for any read, only the log's time expires keys.
@@ -84,6 +86,9 @@ fn run(
         draft: Draft::begin(store, request, timer.time_ms(), timer.slice_work())?,
         timer,
     };
+    if let Some(bytes) = run.timer.allocation_bytes {
+        run.draft.limit_allocation(bytes);
+    }
     let reply = match request.mutation() {
         Mutation::Script(script) => match run.script(script) {
             Ok(reply) => reply,

@@ -99,6 +99,8 @@ pub struct Timer {
     progress: Option<Arc<Progress>>,
     /// Whether an earlier run on the worker has run out of memory.
     has_all_memory: bool,
+    /// The memory for what the commands store, if the process has a limit.
+    pub allocation_bytes: Option<u64>,
 }
 
 impl Timer {
@@ -115,6 +117,7 @@ impl Timer {
             slice_work,
             progress: None,
             has_all_memory: false,
+            allocation_bytes: None,
         }
     }
 

@@ -49,8 +49,10 @@ const TRANSACTION_ACROSS: u8 = 31;
 pub(in crate::kv) const EXTENDED_SCRIPT_REQUEST: u8 = 235;
 pub(in crate::kv) const SCRIPT_REQUEST: u8 = 60;
 pub(in crate::kv) const SCRIPT_EFFECTS: u8 = 61;
+/// Since feature level 4.
+const ALLOCATION_LIMIT: u8 = 212;
 
-/// The tags that no family may use. The last five are valid only as prefixes of a write.
+/// The tags that no family may use. The last six are valid only as prefixes of a write.
 const RESERVED_TAGS: &[(u8, Decoder<Mutation>)] = &[
     (TRANSACTION, step::transaction),
     (TRANSACTION_ACROSS, step::transaction_across),
@@ -62,6 +64,7 @@ const RESERVED_TAGS: &[(u8, Decoder<Mutation>)] = &[
     (BY_USER, unknown),
     (MEMORY_LIMIT, unknown),
     (IN_DATABASE, unknown),
+    (ALLOCATION_LIMIT, unknown),
 ];
 
 /// The decoder of each write, by log tag.

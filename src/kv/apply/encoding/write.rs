@@ -1,7 +1,8 @@
 //! Encodes a [`Write`]. A write that the base feature level supports has the same bytes as its `Command`.
 //!
 //! ```text
-//! write      [1 │ MEMORY_LIMIT │ bytes]  [1 │ BY_USER │ user]  [1 │ IN_DATABASE │ number, unless 0]
+//! write      [1 │ ALLOCATION_LIMIT │ bytes]  [1 │ MEMORY_LIMIT │ bytes]
+//!            [1 │ BY_USER │ user]  [1 │ IN_DATABASE │ number, unless 0]
 //!            [1 │ ONCE │ token │ window, or 1 │ SEQ │ session │ n]  mutation
 //! mutation   1 │ tag │ fields
 //! user       0: anonymous, or 1: restricted │ name, or 2: all keys │ name
@@ -12,7 +13,7 @@ use std::num::NonZeroU64;
 use bytes::Bytes;
 
 use super::WRITES;
-use super::{BY_USER, IN_DATABASE, MEMORY_LIMIT, ONCE, SEQ, unknown};
+use super::{ALLOCATION_LIMIT, BY_USER, IN_DATABASE, MEMORY_LIMIT, ONCE, SEQ, unknown};
 use crate::kv::apply::encoding::COMMAND_VERSION;
 use crate::kv::codec::fields::{Reader, put_number};
 use crate::kv::codec::{put_tag_and_bytes, put_tag_and_number};
@@ -25,10 +26,8 @@ const ALL_KEYS: u8 = 2;
 impl Write {
     /// Appends the encoding to `out`.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        if let Some(limit) = self.memory_limit {
-            out.push(COMMAND_VERSION);
-            put_tag_and_number(out, MEMORY_LIMIT, limit.get());
-        }
+        put_limit(out, ALLOCATION_LIMIT, self.allocation_limit);
+        put_limit(out, MEMORY_LIMIT, self.memory_limit);
         if !self.user.is_anonymous() {
             out.extend([COMMAND_VERSION, BY_USER]);
             put_user(out, &self.user);
@@ -65,12 +64,8 @@ pub(in crate::kv) fn mutation(reader: &mut Reader, tag: u8) -> Result<Mutation, 
 #[inline]
 pub(in crate::kv) fn write(reader: &mut Reader) -> Result<Write, Malformed> {
     let (mut user, mut tag) = (User::ANONYMOUS, next_tag(reader)?);
-    let mut memory_limit = None;
-    if tag == MEMORY_LIMIT {
-        let limit = NonZeroU64::new(reader.number()?);
-        memory_limit = Some(limit.ok_or_else(|| reader.malformed("a memory limit of zero"))?);
-        tag = next_tag(reader)?;
-    }
+    let allocation_limit = limit(reader, &mut tag, ALLOCATION_LIMIT)?;
+    let memory_limit = limit(reader, &mut tag, MEMORY_LIMIT)?;
     if tag == BY_USER {
         user = read_user(reader)?;
         if user.is_anonymous() {
@@ -100,13 +95,34 @@ pub(in crate::kv) fn write(reader: &mut Reader) -> Result<Write, Malformed> {
         dedup,
         mutation,
         memory_limit,
+        allocation_limit,
     })
+}
+
+#[inline]
+fn put_limit(out: &mut Vec<u8>, tag: u8, limit: Option<NonZeroU64>) {
+    if let Some(limit) = limit {
+        out.push(COMMAND_VERSION);
+        put_tag_and_number(out, tag, limit.get());
+    }
+}
+
+/// If `tag` is the expected prefix, reads its limit and the next tag.
+#[inline(always)]
+fn limit(reader: &mut Reader, tag: &mut u8, expected: u8) -> Result<Option<NonZeroU64>, Malformed> {
+    if *tag != expected {
+        return Ok(None);
+    }
+    let limit =
+        NonZeroU64::new(reader.number()?).ok_or_else(|| reader.malformed("a memory limit of zero"))?;
+    *tag = next_tag(reader)?;
+    Ok(Some(limit))
 }
 
 /// Reads a write only as far as its user.
 pub(super) fn user(reader: &mut Reader) -> Result<User, Malformed> {
     match next_tag(reader)? {
-        MEMORY_LIMIT => reader.number().and_then(|_| user(reader)),
+        ALLOCATION_LIMIT | MEMORY_LIMIT => reader.number().and_then(|_| user(reader)),
         BY_USER => read_user(reader),
         _ => Ok(User::ANONYMOUS),
     }
@@ -198,6 +214,10 @@ mod tests {
                     ..Write::new(delete(None), None)
                 },
                 b"\x01\x32\x09\x01\x31\x01p\0",
+            ),
+            (
+                Write::new(delete(None), None).with_allocation_limit(&crate::kv::Store::new(), 9),
+                b"\x01\xd4\x09\x01\x31\x01p\0",
             ),
             (
                 Write::from(Command::RenewLease { id: 7 }).by(&User::new("u", false)),

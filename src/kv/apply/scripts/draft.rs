@@ -9,7 +9,7 @@ use crate::kv::ops::Operation;
 use crate::kv::ops::script::Effects;
 use crate::kv::state::sha::Sha;
 use crate::kv::{
-    Budget, DbIndex, Error, LEASE_KEYS_MAX, Mutation, REMEMBERED_MAX_BYTES, Reply, STEPS_MAX, Select,
+    Budget, Code, DbIndex, Error, LEASE_KEYS_MAX, Mutation, REMEMBERED_MAX_BYTES, Reply, STEPS_MAX, Select,
     Statement, Store, TRANSACTION_MAX_BYTES, Write, answer_too_long, decode_reply, encode_reply, err,
 };
 
@@ -93,6 +93,11 @@ impl<'a> Draft<'a> {
         })
     }
 
+    /// Limits the memory for all that its commands store.
+    pub(crate) fn limit_allocation(&mut self, bytes: u64) {
+        self.budget.limit_allocation(bytes);
+    }
+
     pub(crate) fn store(&self) -> &Store {
         self.store
     }
@@ -157,6 +162,10 @@ impl<'a> Draft<'a> {
             &self.request.user,
         );
         check_budget(&self.budget)?;
+        // The entry has no limit on memory, so this write would succeed when it is applied.
+        if let Reply::Error(error @ Error { code: Code::Oom, .. }) = reply {
+            return Err(error);
+        }
         // A write that fails is logged too, because it may have removed an expired key.
         self.writes.push(write);
         Ok(reply)
@@ -280,6 +289,7 @@ impl Write {
             dedup: self.dedup.clone(),
             mutation: effects.into(),
             memory_limit: None,
+            allocation_limit: None,
         }
     }
 }

@@ -495,3 +495,17 @@ fn growth_stops_when_the_quorum_needs_a_follower_at_its_resident_limit() {
     measure(&mut world, 3, 50);
     assert_eq!(call(&mut world, 1, "SET second v"), Reply::Ok);
 }
+
+#[test]
+fn pipelined_edits_share_the_free_resident_memory_on_every_node() {
+    let mut world = with_jobs();
+    use_memory(&mut world, 89);
+    let mut inboxes = [0, 1, 2, 3].map(|key| submit(&mut world, 1, &format!("SETBIT {key} 40000000 1")));
+    world.pass(500);
+    let [first, second, third, fourth] = inboxes.each_mut().map(|inbox| answer(inbox).unwrap());
+    assert_eq!([first, second], [const { Reply::Integer(0) }; 2]);
+    for reply in [third, fourth] {
+        assert_rejected(&reply, "limits.max_resident_memory");
+    }
+    assert_eq!(world.machine(1).applied(), world.machine(2).applied());
+}

@@ -1,8 +1,8 @@
 //! Holds back writes while the results of earlier ones could exhaust the leader's memory.
 //!
-//! A short command such as `SUNIONSTORE` can allocate hundreds of megabytes, and an entry in the log is applied on
-//! every node whatever it takes. Estimates are too rough to reject writes by. So when those in flight might not fit,
-//! later writes wait until the results exist and the memory has been measured.
+//! A short command such as `SUNIONSTORE` can allocate hundreds of megabytes. Estimates are too rough to reject
+//! writes by, and the limit in an entry is only as recent as the last measurement. So when the results in flight might
+//! not fit, later writes wait until they exist and the memory has been measured.
 
 use crate::kv::Write;
 use crate::node::context::Context;

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use crate::base::limits::{NEW_NAMES_MAX_BYTES, RECORDS_MAX_BYTES};
-use crate::kv::{Code, Cost, Impact, Mutation, Reply, Write};
+use crate::kv::{Code, Cost, FeatureLevel, Impact, Mutation, Reply, Write};
 use crate::node::context::Context;
 use crate::raft::Index;
 
@@ -141,6 +141,25 @@ pub fn limited_cost(cx: &Context, write: &Write) -> Option<Cost> {
     let has_limit = cx.options.max_memory_bytes > 0;
     (has_limit || threatens_resident_limit(cx, write.mutation()))
         .then(|| write.cost(&cx.store, !has_limit || is_next(cx)))
+}
+
+/// The write with the limits that every node checks when it applies it, or `None` if it needs none. `cost` is from
+/// [`limited_cost`], and `builds_result` says that only applying the write shows how much it stores.
+#[inline]
+pub fn with_limits(cx: &Context, write: &Write, cost: Option<Cost>, builds_result: bool) -> Option<Write> {
+    let max_bytes = cx.options.max_memory_bytes;
+    let limited = cost.and_then(|cost| write.with_memory_limit(max_bytes, cost, cx.log_level()));
+    if builds_result
+        && cx.log_level() >= FeatureLevel::V4
+        && let Some(bytes) = cx.memory.allocation_bytes()
+    {
+        return Some(
+            limited
+                .unwrap_or_else(|| write.clone())
+                .with_allocation_limit(&cx.store, bytes),
+        );
+    }
+    limited
 }
 
 /// Whether this node leads, and has a quorum only with followers that have reached their limit on resident memory.

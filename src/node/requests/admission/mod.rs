@@ -26,7 +26,7 @@ use copies::CopiesInFlight;
 pub use disk::disk_error;
 pub use load::{capacity_error, overload_error};
 pub use memory::needs_full_followers;
-use memory::{ReservedMemory, limited_cost};
+use memory::{ReservedMemory, limited_cost, with_limits};
 
 /// What becomes of a write.
 #[derive(Debug)]
@@ -107,8 +107,11 @@ impl<C> Admission<C> {
         if let Some(error) = self.memory.error(cx, write, growth) {
             return Verdict::Reject(error);
         }
-        let max_bytes = cx.options.max_memory_bytes;
-        let limited = cost.and_then(|cost| write.with_memory_limit(max_bytes, cost, cx.log_level()));
+        // For a single `COPY`, the reservation is exact.
+        let estimate = (!write.mutation().is_base())
+            .then(|| cost.unwrap_or_else(|| write.kind_of_cost(&cx.store)))
+            .filter(|cost| cost.is_estimate());
+        let limited = with_limits(cx, write, cost, estimate.is_some());
         let entry = cx.encode_write(limited.as_ref().unwrap_or(write), time_ms, tag);
         if let Err(error) = check_size(cx, entry.len(), None) {
             return Verdict::Reject(error);
@@ -116,8 +119,7 @@ impl<C> Admission<C> {
         let text = match cx.raft.propose(entry) {
             Ok(id) => {
                 self.memory.proposed(id.index, growth, write.retry_id());
-                // For a single `COPY`, that reservation is exact.
-                if !write.mutation().is_base() && cost.map_or_else(|| write.copies(&cx.store), Cost::copies) {
+                if estimate.is_some_and(Cost::copies) {
                     self.copies.proposed(cx, id.index, write);
                     let until = self.copies.review(cx);
                     pause(cx, until);

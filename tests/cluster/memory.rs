@@ -1,0 +1,66 @@
+//! Nodes with little memory stay below their container's size, by the kernel's record of their peak.
+
+use support::client::{Client, Reply};
+use support::cluster::Cluster;
+use support::process::memory_bytes;
+use support::wait::{SOON, wait_until};
+use support::workload::put;
+
+/// The limit is the default for a container of this size.
+const CONTAINER_BYTES: u64 = 250 << 20;
+const LIMIT: &str = "max_resident_memory = \"200MiB\"";
+
+fn start(nodes: u64) -> Cluster {
+    let builder = Cluster::builder(nodes).steady().set("limits", LIMIT);
+    let cluster = builder.set("limits", "request_timeout = \"30s\"").start();
+    // This needs feature level 4.
+    succeed_soon(
+        &mut cluster.client(cluster.leader()),
+        "CONFIG SET databases 16 redeliver-keys q",
+    );
+    cluster
+}
+
+fn succeed_soon(client: &mut Client, line: &str) {
+    wait_until("a write to succeed", SOON, || match client.call(line).unwrap() {
+        reply if reply == Reply::ok() => Ok(()),
+        reply => Err(reply),
+    });
+}
+
+#[track_caller]
+fn assert_all_fit(cluster: &Cluster) {
+    cluster.whole();
+    for id in cluster.ids() {
+        let peak = memory_bytes(cluster.pid(id), "VmHWM:");
+        assert!(peak < CONTAINER_BYTES, "node {id} reached {} MiB", peak >> 20);
+    }
+}
+
+#[test]
+fn results_that_do_not_fit_are_rejected_and_do_not_prevent_a_restart() {
+    let mut cluster = start(3);
+    let follower = cluster.follower();
+    let mut client = cluster.client(follower);
+    assert_eq!(client.call("SETBIT k 67108863 1").unwrap(), Reply::Integer(0));
+    for step in [
+        "BITOP NOT k# k",
+        "BITOP NOT same k",
+        "SETBIT k# 67108863 1",
+        "COPY k k#",
+    ] {
+        put(&mut client, "MULTI");
+        for n in 0..40 {
+            let queued = client.call(&step.replace('#', &n.to_string())).unwrap();
+            assert_eq!(queued, Reply::text("QUEUED"));
+        }
+        assert_eq!(client.call("EXEC").unwrap().code(), Some("OOM"), "{step}");
+    }
+    let reply = client.call("EVAL \"for n = 1, 40 do redis.pcall('BITOP', 'NOT', n, 'k') end\" 0");
+    assert_eq!(reply.unwrap().code(), Some("OOM"));
+    assert_eq!(client.call("DBSIZE").unwrap(), Reply::Integer(1));
+    assert_all_fit(&cluster);
+    cluster.kill_9(follower);
+    cluster.restart(follower);
+    assert_all_fit(&cluster);
+}
