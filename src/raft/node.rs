@@ -110,6 +110,8 @@ pub struct Raft {
     pub(super) snapshot_end: u64,
     /// What the driver has added to `max_log_bytes`.
     pub(super) extra_log_bytes: u64,
+    /// See [`Raft::limit_log_for_followers`].
+    pub(super) log_for_followers_bytes: Option<usize>,
     /// That snapshot can't be read: followers wait for a newer one.
     pub(super) snapshot_is_lost: bool,
     /// Chunks to send and to store.
@@ -174,6 +176,7 @@ impl Raft {
         }
         let log = Log::after(applied, applied_bytes, recovered.entries);
         let mut rng = Rng::new(options.seed);
+        let until = now.after(options.election_timeout_ms);
         let mut raft = Raft {
             numbers: rng.below(1 << 48),
             rng,
@@ -191,6 +194,7 @@ impl Raft {
             snapshot,
             snapshot_end: 0,
             extra_log_bytes: 0,
+            log_for_followers_bytes: None,
             snapshot_is_lost: false,
             chunks: Chunks::default(),
             role: Role::Follower(Follower::default()),
@@ -201,10 +205,7 @@ impl Raft {
             is_rejected: false,
             vote_written: None,
             undecided_elections: 0,
-            promise: Promise {
-                to: None,
-                until: now.after(options.election_timeout_ms),
-            },
+            promise: Promise { to: None, until },
             disk_busy_since: None,
             disk_busy_bytes: 0,
             succession: Succession::default(),

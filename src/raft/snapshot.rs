@@ -76,6 +76,11 @@ impl Raft {
         self.extra_log_bytes = bytes;
     }
 
+    /// While the log in memory is larger than this, none of it is retained for followers that need a snapshot.
+    pub(crate) fn limit_log_for_followers(&mut self, bytes: Option<usize>) {
+        self.log_for_followers_bytes = bytes;
+    }
+
     /// The size of the entries that are in memory or follow the newest snapshot.
     pub(crate) fn retained_log_bytes(&self) -> u64 {
         self.retained_bytes_upto(self.log.last().index)
@@ -135,6 +140,12 @@ impl Raft {
         let Role::Leader(leader) = &self.role else {
             return all;
         };
+        if self
+            .log_for_followers_bytes
+            .is_some_and(|bytes| self.log_bytes() > bytes)
+        {
+            return all;
+        }
         let (base, newest) = (self.log.base().index, self.snapshot.last.index);
         let needed = |progress: &Progress| match progress.snapshot_transfer() {
             Some(transfer) => transfer.last().index,

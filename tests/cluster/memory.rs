@@ -64,3 +64,17 @@ fn results_that_do_not_fit_are_rejected_and_do_not_prevent_a_restart() {
     cluster.restart(follower);
     assert_all_fit(&cluster);
 }
+
+#[test]
+fn overwritten_values_do_not_fill_the_memory() {
+    let mut cluster = start(1);
+    let (mut client, value) = (cluster.client(1), "v".repeat(16 << 20));
+    for n in 0..20 {
+        put(&mut client, &format!("SET large {value}"));
+        put(&mut client, &format!("SET small:{n} v"));
+    }
+    assert_all_fit(&cluster);
+    cluster.kill_9(1);
+    cluster.restart(1);
+    assert_all_fit(&cluster);
+}

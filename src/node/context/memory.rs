@@ -13,6 +13,24 @@ use crate::kv::Store;
 /// Roughly what a key takes in memory besides its name and value.
 const KEY_OVERHEAD_BYTES: u64 = 128;
 
+/// The memory for what a node could do without: the applied log and the feed history.
+#[derive(Clone, Copy, Debug)]
+pub struct BufferBudget {
+    pub log_bytes: usize,
+    pub history_bytes: usize,
+}
+
+impl BufferBudget {
+    /// A sixth of the limit. Near the limit, where writes are about to be rejected, it shrinks to a quarter of that.
+    pub fn new(limit_bytes: u64, is_near_limit: bool) -> BufferBudget {
+        let total = usize::try_from(limit_bytes / if is_near_limit { 24 } else { 6 }).unwrap_or(usize::MAX);
+        BufferBudget {
+            log_bytes: total - total / 4,
+            history_bytes: total / 4,
+        }
+    }
+}
+
 /// The latest measurement. Without one there is no limit.
 #[derive(Debug, Default)]
 pub struct ResidentMemory {
@@ -75,6 +93,10 @@ impl ResidentMemory {
             .map_or(u64::MAX, |limit| limit.saturating_sub(self.resident_bytes))
     }
 
+    pub fn buffers(&self) -> BufferBudget {
+        BufferBudget::new(self.limit_bytes.unwrap_or(u64::MAX), self.is_near_limit())
+    }
+
     /// What one entry may store: half of the memory below the ceiling, because building a result can take twice its
     /// size. The minimum lets small writes drain a full store.
     pub fn allocation_bytes(&self) -> Option<u64> {
@@ -83,7 +105,7 @@ impl ResidentMemory {
     }
 
     /// Whether the process has reached nine tenths of its limit.
-    fn is_near_limit(&self) -> bool {
+    pub fn is_near_limit(&self) -> bool {
         self.peak.is_some()
     }
 

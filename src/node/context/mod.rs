@@ -18,6 +18,7 @@ pub use founding::Founding;
 pub use host::{Host, Now, Received, SnapshotEvent};
 use log_end::LogEnd;
 use log_time::LogClock;
+pub use memory::BufferBudget;
 use memory::ResidentMemory;
 pub use options::{APPLY_WRITTEN_BYTES, Options, Settings};
 pub use origin::{Local, Origin};

@@ -147,6 +147,15 @@ impl Feeds {
         }
     }
 
+    /// Limits the memory of the history. If `is_urgent`, it also releases the excess at once.
+    pub fn limit_history(&self, bytes: usize, is_urgent: bool) {
+        let history = &mut lock(&self.shared).history;
+        history.set_budget(bytes);
+        if is_urgent {
+            history.release();
+        }
+    }
+
     /// A snapshot has replaced the state.
     pub fn jump(&self, index: u64) {
         self.change_history(|history| history.jump(index));

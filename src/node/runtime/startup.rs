@@ -17,7 +17,7 @@ use super::snapshot_workers::SnapshotThreads;
 use super::worker::Worker;
 use super::{NodeError, Options};
 use crate::kv::{History, Store};
-use crate::node::context::{Founding, Settings};
+use crate::node::context::{BufferBudget, Founding, Settings};
 use crate::node::feeds::Archive;
 use crate::node::membership::Joining;
 use crate::node::replica::Replica;
@@ -133,11 +133,15 @@ async fn load(
     queue: &mut Queue,
 ) -> Result<(Loaded, History, Replayed, Option<Joining>), NodeError> {
     let incarnation = random_u64()?;
+    let memory_limit = Arc::clone(&queue.shared.memory_limit);
     let open = move || {
         let mut loaded = open_with(RealFs, &storage, incarnation, membership.clone(), true)?;
         let joining = auto_join.then(|| resume_joining(&storage.dir, membership, &mut loaded));
         let joining = joining.transpose().map_err(storage::OpenError::from)?;
         let mut history = archive.load(&loaded.store);
+        if let Some(limit) = memory_limit.get() {
+            history.set_budget(BufferBudget::new(limit.bytes, false).history_bytes);
+        }
         let replayed = Replayed::apply(&loaded.storage, &mut loaded.store, &mut history)?;
         Ok((loaded, history, replayed, joining))
     };

@@ -521,7 +521,5 @@ fn max_log_bytes_in_memory(cx: &Context, is_quiet: bool) -> usize {
         usize::MAX
     };
     let wanted = for_state.max(for_followers.min(4 * in_flight));
-    cx.memory.limit_bytes().map_or(wanted, |bytes| {
-        wanted.min(usize::try_from(bytes / 8).unwrap_or(usize::MAX).max(in_flight))
-    })
+    wanted.min(cx.memory.buffers().log_bytes.max(in_flight))
 }

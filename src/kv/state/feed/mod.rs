@@ -10,7 +10,7 @@
 //! **Bounds.** A revision is dropped when the later ones reach [`EVENTS_MAX`] or [`HISTORY_MAX_BYTES`], so readers also
 //! have time to read a large one. The part of values beyond 1 MiB has a separate bound. A value of 64 KiB or more is a
 //! slice of its entry, and may keep 16 times its size alive. Flushing or swapping more keys than fit resets the
-//! history.
+//! history. A node with little memory sets a lower bound on all bytes.
 //!
 //! All databases share the history. A cursor reads the events of one.
 
@@ -138,6 +138,8 @@ pub struct History {
     oldest: u64,
     newest: u64,
     clearings: u64,
+    /// The share of the process's memory for all but the oldest page.
+    budget_bytes: usize,
 }
 
 /// How far a reader has read.
@@ -191,6 +193,26 @@ impl History {
             oldest: applied,
             newest: applied,
             clearings: 0,
+            budget_bytes: usize::MAX,
+        }
+    }
+
+    /// Lowers the bounds on bytes, from the next entry on.
+    pub(crate) fn set_budget(&mut self, bytes: usize) {
+        self.budget_bytes = bytes;
+    }
+
+    /// Drops all that exceeds the budget now, even a large revision that readers have had no time to read.
+    pub(crate) fn release(&mut self) {
+        self.drop_beyond_budget(|events| events.memory_bytes().0);
+    }
+
+    #[inline]
+    fn drop_beyond_budget(&mut self, bytes: impl Fn(&Pages) -> usize) {
+        while bytes(&self.events) > self.budget_bytes
+            && let Some(gone) = self.events.drop_first(0, 0)
+        {
+            self.oldest = gone;
         }
     }
 
@@ -268,6 +290,7 @@ impl History {
         while let Some(gone) = self.events.drop_first(EVENTS_MAX, HISTORY_MAX_BYTES) {
             self.oldest = gone;
         }
+        self.drop_beyond_budget(|events| events.memory_bytes().1);
     }
 
     fn push(&mut self, revision: u64, db: DbIndex, key: &Key, kind: Kind<'_>) {

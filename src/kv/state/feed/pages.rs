@@ -256,6 +256,14 @@ impl Pages {
         self.bytes + versions.map(|(rope, _)| rope.len()).sum::<usize>()
     }
 
+    /// The memory of all pages, and of those after the first.
+    pub(super) fn memory_bytes(&self) -> (usize, usize) {
+        (
+            self.bytes,
+            self.bytes - self.pages.front().map_or(0, |page| page.bytes),
+        )
+    }
+
     /// Appends an event.
     pub(super) fn push(&mut self, event: Recorded<'_>) {
         let last = self.pages.back();
