@@ -338,6 +338,11 @@ impl Raft {
         self.send(to, request_id, Message::InstallSnapshotResponse(response));
     }
 
+    /// What [`Raft::install_snapshot`] would return now for a snapshot that ends at `last`.
+    pub(crate) fn would_install(&self, last: EntryId) -> bool {
+        !self.is_leader() && last.index > self.commit_index && !self.contradicts(last)
+    }
+
     /// Offers the leader's snapshot, once it is durable and loaded. On `true`, it replaces the log up to its last entry
     /// and the caller must switch to its state at once. The leader is notified after the next batch is durable. On
     /// `false`, the snapshot is not needed and should be discarded.

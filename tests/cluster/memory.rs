@@ -78,3 +78,33 @@ fn overwritten_values_do_not_fill_the_memory() {
     cluster.restart(1);
     assert_all_fit(&cluster);
 }
+
+/// Writes values of 10 kB that start with this letter.
+fn fill(client: &mut Client, keys: usize, letter: char) {
+    let value = "v".repeat(10_000);
+    for first in (0..keys).step_by(50) {
+        let pairs: String = (first..first + 50)
+            .map(|n| format!(" key:{n} {letter}{value}"))
+            .collect();
+        succeed_soon(client, &format!("MSET{pairs}"));
+    }
+}
+
+#[test]
+fn a_follower_that_is_over_half_full_catches_up_from_a_snapshot() {
+    let mut cluster = start(3);
+    let (mut client, follower) = (cluster.client(cluster.leader()), cluster.follower());
+    fill(&mut client, 11_500, 'a');
+    cluster.whole();
+    cluster.kill_9(follower);
+    fill(&mut client, 5000, 'b');
+    put(&mut client, "RAFT SNAPSHOT");
+    cluster.restart(follower);
+    assert_all_fit(&cluster);
+    assert_ne!(cluster.logged(follower, &["dropping the local state"]), [""; 0]);
+    cluster.kill_9(follower);
+    cluster.restart(follower);
+    assert_all_fit(&cluster);
+    assert_eq!(cluster.call(follower, "GETRANGE key:4999 0 0"), Reply::text("b"));
+    assert_eq!(cluster.call(follower, "DBSIZE"), Reply::Integer(11_500));
+}

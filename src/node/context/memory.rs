@@ -109,6 +109,14 @@ impl ResidentMemory {
         self.peak.is_some()
     }
 
+    /// Whether the state has to be freed before another is built. Freeing a small one would gain nothing.
+    pub fn fits_only_one(&self, store: &Store) -> bool {
+        self.is_near_limit()
+            && self
+                .limit_bytes
+                .is_some_and(|limit| footprint(store) > limit / 16)
+    }
+
     pub fn set_followers_full(&mut self, are_full: bool) {
         self.are_followers_full = are_full;
         self.is_scarce = self.is_near_limit() || are_full;

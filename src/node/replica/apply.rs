@@ -254,6 +254,19 @@ impl<C> Replica<C> {
         }
     }
 
+    /// Gives up the state, if the leader's snapshot that ends at `last` would replace it. The replica's next input must
+    /// be that snapshot, unless the node stops.
+    pub(in crate::node) fn release_state(
+        &mut self,
+        last: EntryId,
+        host: &mut impl Host<CallId = C>,
+    ) -> Option<Store> {
+        self.cx.raft.would_install(last).then(|| {
+            self.slow_entry.cancel(&mut self.cx, host);
+            std::mem::take(&mut self.cx.store)
+        })
+    }
+
     /// Replaces the state with the leader's snapshot, unless the log has already caught up.
     pub(super) fn install(&mut self, received: Received, host: &mut impl Host<CallId = C>) {
         let (last, store) = (received.header.last, received.store);

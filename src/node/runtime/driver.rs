@@ -1,5 +1,7 @@
 //! The event loop: waits for inputs, passes them all to the [`Replica`], and lets it work.
 
+mod reload;
+
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -124,7 +126,12 @@ impl Driver {
             if let Some(faults) = &mut self.faults {
                 faults.apply(self.io.clock.now().ticks, &mut inputs.events);
             }
+            let last_response = self.response_to_last_chunk(inputs);
             more = self.iterate(inputs)?;
+            if let Some(response) = last_response {
+                self.load_received(response, inputs).await?;
+                more = true;
+            }
             if let Some(last) = self.commit_mark.take_if_due(self.replica.context()) {
                 self.io.disk.submit(Job::MarkCommitted(last));
             }
@@ -219,10 +226,7 @@ impl Driver {
             }
         }
         for event in inputs.snapshots.drain(..) {
-            if let SnapshotEvent::Received(received) = &event {
-                self.io.disk.submit(Job::Received(received.committed));
-            }
-            self.replica.on_snapshot(event, &mut self.io);
+            self.on_snapshot(event);
         }
         let is_call = |notice: &&Notice| matches!(notice, Notice::Event(Event::Call { .. }));
         let mut arrived = inputs.events.iter().filter(is_call).count();
@@ -259,6 +263,13 @@ impl Driver {
         Ok(more || is_defragmenting)
     }
 
+    fn on_snapshot(&mut self, event: SnapshotEvent) {
+        if let SnapshotEvent::Received(received) = &event {
+            self.io.disk.submit(Job::Received(received.committed));
+        }
+        self.replica.on_snapshot(event, &mut self.io);
+    }
+
     /// Returns whether there is more to do.
     fn manage_memory(&mut self) -> bool {
         let Some(gauge) = &mut self.memory else {
@@ -268,6 +279,10 @@ impl Driver {
         if let Some(bytes) = gauge.measure_if_due(cx.now.ticks, cx.store.applied()) {
             gauge.defragment_if_due(cx.now.ticks, cx.raft.snapshot().last.index, bytes);
             self.replica.on_resident_memory(bytes, gauge.limit.bytes);
+            let cx = self.replica.context();
+            self.io
+                .snapshots
+                .receive_to_disk(cx.memory.fits_only_one(&cx.store));
         }
         gauge.advance(|pass| self.replica.defragment(pass))
     }

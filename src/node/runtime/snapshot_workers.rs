@@ -1,19 +1,19 @@
 //! The snapshot threads, which keep slow work off the driver and the disk thread. One sends and receives chunks. The
 //! other writes this node's snapshots, one at a time, and removes obsolete files. Neither waits for the other.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use tokio::sync::mpsc as async_mpsc;
+use tokio::sync::{mpsc as async_mpsc, oneshot};
 
-use crate::base::platform;
-use crate::kv::{History, View};
-use crate::node::context::SnapshotEvent;
+use crate::base::{lock, platform};
+use crate::kv::{History, Store, View};
+use crate::node::context::{Received, SnapshotEvent};
 use crate::node::feeds::Archive;
-use crate::node::snapshot::{Filled, Incoming, Outgoing, SnapshotError, write_snapshot};
+use crate::node::snapshot::{Filled, Incoming, Outgoing, SnapshotError, Unloaded, write_snapshot};
 use crate::raft::{EntryId, Envelope, Message, SnapshotHeader};
 use crate::storage::{ObsoleteFiles, Snapshots};
 
@@ -35,8 +35,18 @@ pub struct SnapshotThreads {
     files: mpsc::Sender<FileJob>,
     stopping: Arc<AtomicBool>,
     shortage: Shortage,
+    to_disk: Arc<ToDisk>,
     threads: Vec<thread::JoinHandle<()>>,
 }
+
+/// What the driver shares with the chunk thread, to receive a snapshot without building its state.
+#[derive(Debug, Default)]
+struct ToDisk {
+    is_wanted: AtomicBool,
+    unloaded: Mutex<Option<Unloaded>>,
+}
+
+type Loaded = Result<Received, SnapshotError>;
 
 /// Whether a snapshot has failed on a full disk or quota.
 #[derive(Clone, Debug, Default)]
@@ -60,6 +70,7 @@ enum ChunkJob {
 #[derive(Debug)]
 enum FileJob {
     Take(SnapshotHeader, Box<View>, Box<History>),
+    Load(Box<(Store, Unloaded)>, oneshot::Sender<Loaded>),
     RemoveHistory,
     Remove(ObsoleteFiles),
 }
@@ -75,7 +86,9 @@ impl SnapshotThreads {
         let (events, results) = async_mpsc::unbounded_channel();
         let stopping = Arc::new(AtomicBool::new(false));
         let shortage = Shortage::default();
+        let to_disk = Arc::<ToDisk>::default();
         let worker = ChunkWorker {
+            to_disk: Arc::clone(&to_disk),
             shortage: shortage.clone(),
             outgoing: Outgoing::new(snapshots.clone()),
             incoming: Incoming::new(snapshots.clone()),
@@ -105,6 +118,7 @@ impl SnapshotThreads {
             files,
             stopping,
             shortage,
+            to_disk,
             threads,
         };
         Ok((threads, results))
@@ -118,6 +132,24 @@ impl SnapshotThreads {
     /// Stores a leader's chunk; `SnapshotEvent::Stored` follows, if it is not dropped.
     pub fn store_chunk(&self, envelope: Envelope) {
         let _ = self.chunks.try_send(ChunkJob::Store(envelope));
+    }
+
+    /// Says whether a snapshot that is being received must go to the disk only.
+    pub fn receive_to_disk(&self, is_wanted: bool) {
+        self.to_disk.is_wanted.store(is_wanted, Ordering::Relaxed);
+    }
+
+    /// Such a snapshot, which is here before the `SnapshotEvent::Stored` of its last chunk.
+    pub(super) fn take_unloaded(&self) -> Option<Unloaded> {
+        lock(&self.to_disk.unloaded).take()
+    }
+
+    /// Frees the old state, and then loads the new one. It follows any snapshot of this node, whose view would keep the
+    /// old state alive.
+    pub(super) fn load(&self, old: Store, new: Unloaded) -> oneshot::Receiver<Loaded> {
+        let (sender, loaded) = oneshot::channel();
+        let _ = self.files.send(FileJob::Load(Box::new((old, new)), sender));
+        loaded
     }
 
     /// Writes a snapshot; `SnapshotEvent::Written` follows.
@@ -165,6 +197,7 @@ pub fn yield_to_requests() {
 }
 
 struct ChunkWorker {
+    to_disk: Arc<ToDisk>,
     shortage: Shortage,
     outgoing: Outgoing,
     incoming: Incoming,
@@ -221,8 +254,14 @@ impl ChunkWorker {
         {
             return;
         }
+        if self.to_disk.is_wanted.load(Ordering::Relaxed) {
+            self.incoming.stop_building();
+        }
         match self.incoming.store(term, install) {
             Ok(stored) => {
+                if let Some(unloaded) = self.incoming.take_unloaded() {
+                    *lock(&self.to_disk.unloaded) = Some(unloaded);
+                }
                 if stored.began {
                     tracing::info!(leader = %from, %last, "receiving a snapshot from the leader");
                 }
@@ -279,6 +318,11 @@ fn run_file_jobs(
                 let written = written.inspect_err(|error| shortage.note(error));
                 let result = written.map_err(|error| error.to_string());
                 let _ = events.send(SnapshotEvent::Written { header, result });
+            }
+            FileJob::Load(states, loaded) => {
+                let (old, new) = *states;
+                drop(old);
+                let _ = loaded.send(new.load());
             }
             FileJob::Remove(obsolete) => {
                 if let Err(error) = obsolete.remove() {

@@ -8,4 +8,5 @@ mod stream;
 pub use policy::{Compaction, Conditions, Summary};
 pub use skip::Skip;
 pub(crate) use skip::seed_state;
+pub(super) use stream::Unloaded;
 pub use stream::{Filled, Incoming, Outgoing, SnapshotError, Stored, read_snapshot, write_snapshot};

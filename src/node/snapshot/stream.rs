@@ -1,8 +1,9 @@
 //! Writes and reads snapshots, and streams them in chunks. The snapshot threads and the simulator run this slow work on
 //! their own [`Fs`].
 //!
-//! An incoming state is built while its chunks are stored, so the old and the new state are both in memory. The file
-//! gets its final name only when the state is complete and its hash matches: startup never finds an unreadable one.
+//! An incoming state is built while its chunks are stored, so the old and the new state are both in memory. If they do
+//! not fit, only the file is written, and it is loaded later. The file gets its final name only when the state is
+//! complete and its hash matches: startup never finds an unreadable one.
 
 use std::collections::BTreeMap;
 
@@ -183,6 +184,31 @@ impl<F: Fs> Cursor<F> {
 pub struct Incoming<F: Fs = RealFs> {
     snapshots: Snapshots<F>,
     transfer: Option<Transfer<F>>,
+    unloaded: Option<Unloaded<F>>,
+}
+
+/// A leader's snapshot that is complete on the disk, but whose state was not built. Dropping it removes the file.
+#[derive(Debug)]
+pub(in crate::node) struct Unloaded<F: Fs = RealFs> {
+    writer: SnapshotWriter<F>,
+    reader: SnapshotReader<F>,
+}
+
+impl<F: Fs> Unloaded<F> {
+    pub(in crate::node) fn last(&self) -> EntryId {
+        self.writer.last()
+    }
+
+    pub(in crate::node) fn load(self) -> Result<Received, SnapshotError> {
+        let header = self.reader.header().clone();
+        let store = read_snapshot(self.reader)?;
+        let committed = self.writer.commit()?;
+        Ok(Received {
+            header,
+            committed,
+            store,
+        })
+    }
 }
 
 /// The result of storing a chunk.
@@ -209,7 +235,8 @@ struct Transfer<F: Fs> {
 #[derive(Debug)]
 struct Parts<F: Fs> {
     writer: SnapshotWriter<F>,
-    restore: Restore,
+    /// `None` if there is no memory for a second state.
+    restore: Option<Restore>,
 }
 
 impl<F: Fs> Incoming<F> {
@@ -218,6 +245,7 @@ impl<F: Fs> Incoming<F> {
         Incoming {
             snapshots,
             transfer: None,
+            unloaded: None,
         }
     }
 
@@ -279,6 +307,21 @@ impl<F: Fs> Incoming<F> {
         self.transfer = None;
     }
 
+    /// Frees the part of the state that is built. The transfer continues, and ends in [`Incoming::take_unloaded`].
+    pub(in crate::node) fn stop_building(&mut self) {
+        if let Some(parts) = self
+            .transfer
+            .as_mut()
+            .and_then(|transfer| transfer.parts.as_mut())
+        {
+            parts.restore = None;
+        }
+    }
+
+    pub(in crate::node) fn take_unloaded(&mut self) -> Option<Unloaded<F>> {
+        self.unloaded.take()
+    }
+
     /// Whether a transfer is partly complete.
     #[cfg(test)]
     pub fn is_receiving(&self) -> bool {
@@ -292,7 +335,7 @@ impl<F: Fs> Incoming<F> {
         self.transfer = None;
         let parts = Some(Parts {
             writer: self.snapshots.begin(&header)?,
-            restore: Restore::new(),
+            restore: Some(Restore::new()),
         });
         self.transfer = Some(Transfer {
             term,
@@ -311,7 +354,9 @@ impl<F: Fs> Incoming<F> {
         let Some(mut parts) = transfer.parts.take() else {
             return Ok(None);
         };
-        parts.restore.push(data.clone())?;
+        if let Some(restore) = &mut parts.restore {
+            restore.push(data.clone())?;
+        }
         parts.writer.write_chunk(data)?;
         transfer.next_chunk += 1;
         if !done {
@@ -319,8 +364,14 @@ impl<F: Fs> Incoming<F> {
             self.transfer = Some(transfer);
             return Ok(None);
         }
+        let Some(restore) = parts.restore else {
+            parts.writer.complete()?;
+            let (reader, writer) = (parts.writer.read_back()?, parts.writer);
+            (self.transfer, self.unloaded) = (Some(transfer), Some(Unloaded { writer, reader }));
+            return Ok(None);
+        };
         let header = transfer.header.clone();
-        let store = finish(parts.restore, header.last)?;
+        let store = finish(restore, header.last)?;
         let committed = parts.writer.commit()?;
         self.transfer = Some(transfer);
         Ok(Some(Received {

@@ -137,6 +137,7 @@ impl<F: Fs> Snapshots<F> {
             encoder: Encoder::new(header),
             written: 0,
             unsynced: 0,
+            is_complete: false,
             committed: false,
         }
     }
@@ -245,6 +246,8 @@ pub struct SnapshotWriter<F: Fs = RealFs> {
     encoder: Encoder,
     written: u64,
     unsynced: u64,
+    /// Whether the end of the file is written.
+    is_complete: bool,
     committed: bool,
 }
 
@@ -276,12 +279,26 @@ impl<F: Fs> SnapshotWriter<F> {
         self.commit_as(&path)
     }
 
+    /// Opens the complete file under its temporary name, so that it can be verified before the commit.
+    pub(crate) fn read_back(&self) -> Result<SnapshotReader<F>, OpenError> {
+        SnapshotReader::open_file(&self.snapshots.fs, self.path.clone())
+    }
+
+    /// Writes the end of the file and syncs it. No chunk may follow.
+    pub(crate) fn complete(&mut self) -> Result<(), DiskError> {
+        if !self.is_complete {
+            self.encoder.finish();
+            self.flush()?;
+            sync(&mut self.file, &self.path, self.snapshots.fsync)?;
+            self.is_complete = true;
+        }
+        Ok(())
+    }
+
     /// Commits under another name in the same directory.
     pub(super) fn commit_as(mut self, path: &Path) -> Result<Committed, DiskError> {
-        self.encoder.finish();
-        self.flush()?;
+        self.complete()?;
         let Snapshots { fs, dir, fsync, .. } = &self.snapshots;
-        sync(&mut self.file, &self.path, *fsync)?;
         let renamed = fs.rename(&self.path, path);
         renamed.map_err(DiskError::with("rename", &self.path))?;
         self.committed = true;
