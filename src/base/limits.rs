@@ -52,7 +52,7 @@ pub const PARKED_MAX_BYTES: usize = 2 * VALUE_MAX_BYTES;
 /// How far moves may grow a full state, by creating their destination keys.
 pub(crate) const NEW_NAMES_MAX_BYTES: u64 = 256 << 10;
 
-/// How far the pending entries of streams and the expiries of hash fields may grow a full state.
+/// How far pending entries of streams, expiries of hash fields and scripts that take jobs may grow a full state.
 pub(crate) const RECORDS_MAX_BYTES: u64 = 16 << 20;
 
 // Transactions

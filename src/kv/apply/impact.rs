@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use crate::kv::commands::strings::SetRange;
 use crate::kv::ops::Operation;
-use crate::kv::ops::flags::{ADDS_NO_DATA, ADDS_RECORDS, KEEPS_DATA, ONLY_REMOVES};
+use crate::kv::ops::flags::{ADDS_NO_DATA, ADDS_RECORDS, KEEPS_DATA, ONLY_REMOVES, RETURNS_VALUES};
 use crate::kv::{Budget, Db, Mutation, Scope, Statement, User};
 
 /// The work of all trial runs that share a [`TrialBudget`], in the unit of [`Budget`]: about 4,000
@@ -20,6 +20,9 @@ const KEY_WORK_BYTES: usize = 1024;
 /// The largest entry that a full disk admits for its net effect. The log has to hold all that it carries.
 const RELEASE_MAX_BYTES: usize = 16 << 10;
 
+/// The most that a script may add for the jobs that it takes.
+const JOB_GROWTH_MAX_BYTES: u64 = 64 << 10;
+
 /// What a write does to the amount of data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Impact {
@@ -28,6 +31,8 @@ pub(crate) enum Impact {
     Rearranges { name_bytes: u64 },
     /// It overwrites data, and the state does not grow.
     Replaces,
+    /// A script takes a job from a queue, and adds a little for its lock and its status.
+    TakesJob,
     /// It adds data, or is too large to try.
     Adds,
 }
@@ -96,9 +101,17 @@ impl Db<'_> {
         let takes_data = parts
             .iter()
             .any(|(db, part)| part.has(ADDS_NO_DATA) && part.finds_keys(*db));
+        let pops = |(_, part): &(Db<'_>, &Mutation)| {
+            part.has(ADDS_NO_DATA | RETURNS_VALUES) && !part.has(KEEPS_DATA)
+        };
         match name_bytes {
             _ if takes_data && name_bytes <= Db::new_name_bytes(&parts) => Impact::Rearranges { name_bytes },
             0 => Impact::Replaces,
+            ..=JOB_GROWTH_MAX_BYTES
+                if takes_data && mutation.effects().is_some() && parts.iter().any(pops) =>
+            {
+                Impact::TakesJob
+            }
             _ => Impact::Adds,
         }
     }

@@ -219,7 +219,8 @@ fn assert_only_moves_succeed(world: &mut World, error: Code) {
     for line in [
         "RPUSH running z",
         "COPY running copy",
-        "EVAL redis.call('RPOPLPUSH', 'running', 'third') redis.call('SET', 'new', 'a long value')",
+        "EVAL redis.call('RPOPLPUSH', 'running', 'third') redis.call('SETRANGE', 'new', 70000, 'x')",
+        "EVAL redis.call('LREM', 'running', 0, 'z') redis.call('SET', 'new', 'a long value')",
     ] {
         assert_eq!(code(Some(call(world, 2, line))), Some(error), "{line}");
     }
@@ -508,4 +509,20 @@ fn pipelined_edits_share_the_free_resident_memory_on_every_node() {
         assert_rejected(&reply, "limits.max_resident_memory");
     }
     assert_eq!(world.machine(1).applied(), world.machine(2).applied());
+}
+
+#[test]
+fn scripts_that_take_jobs_have_bounded_headroom_in_a_full_store() {
+    let mut world = with_jobs();
+    limit_memory(&mut world, 1);
+    let mut take = |queue: &str, n: usize| {
+        let script = format!(
+            "EVAL redis.call('RPOPLPUSH', '{queue}', 'q{n}') redis.call('SETRANGE', {n}, 60000, 'x')"
+        );
+        call(&mut world, 2, &script)
+    };
+    assert_rejected(&take("empty", 0), "limits.max_memory");
+    let queue = |n: usize| n.checked_sub(1).map_or("jobs".into(), |last| format!("q{last}"));
+    let taken = (0..400).take_while(|n| take(&queue(*n), *n) == Reply::Nil);
+    assert_eq!(taken.count(), (16_usize << 20).div_ceil(60_000));
 }

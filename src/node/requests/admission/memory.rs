@@ -123,6 +123,7 @@ impl ReservedMemory {
                 self.name_bytes += if is_rejected { 0 } else { name_bytes };
                 is_rejected
             }
+            Impact::TakesJob => expected > full_at + RECORDS_MAX_BYTES,
             Impact::Adds => true,
         }
     }
