@@ -54,13 +54,17 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} will run out of disk space within 4 hours at this rate."
       - alert: RaftlineDataNearLimit
-        expr: raftline_bytes / (raftline_data_limit_bytes > 0) > 0.8
+        expr: >-
+          raftline_bytes / (raftline_data_limit_bytes > 0) > 0.8
+          unless raftline_cache_bytes / raftline_data_limit_bytes > 0.15
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has used 80% of limits.max_memory. Delete keys or raise it."
       - alert: RaftlineMemoryNearLimit
-        expr: raftline_memory_bytes / (raftline_memory_limit_bytes > 0) > 0.8
+        expr: >-
+          raftline_memory_bytes / (raftline_memory_limit_bytes > 0) > 0.8
+          unless raftline_cache_bytes / raftline_memory_limit_bytes > 0.15
         for: 2m
         labels: {severity: warning}
         annotations:

@@ -16,6 +16,7 @@ use std::slice;
 use arrayvec::ArrayVec;
 use triomphe::Arc;
 
+use super::rng::Rng;
 pub(crate) use deadline::Deadline;
 use deadline::DeadlineOf;
 pub(crate) use defragment::Defragmenter;
@@ -204,6 +205,17 @@ impl<K: Headed, V: Clone> Tree<K, V> {
                     iter.leaf = leaf.iter_from(leaf.lower_bound(key));
                     return iter;
                 }
+            }
+        }
+    }
+
+    /// Returns a random entry. Those below sparse nodes are more likely, so the result depends on the tree's history.
+    pub(crate) fn sample(&self, rng: &mut Rng) -> Option<(&K, &V)> {
+        let (mut node, mut pick) = (&self.root, |len: usize| rng.below(len as u64) as usize);
+        loop {
+            match node {
+                Node::Branch(branch, _) => node = branch.items.get(pick(branch.items.len()))?,
+                Node::Leaf(leaf, _) => return leaf.iter_from(pick(leaf.items.len())).next(),
             }
         }
     }

@@ -72,6 +72,10 @@ fn register_resources(metrics: &mut Metrics, node: &Node, service: &Arc<Service>
         gauge memory_limit_bytes = node.resources().memory_limit_bytes.unwrap_or(0);
         /// limits.max_memory, the limit on raftline_bytes; 0 without a limit
         gauge data_limit_bytes = node.resources().data_limit_bytes.unwrap_or(0);
+        /// The part of raftline_bytes that may be evicted
+        gauge cache_bytes = node.cache_counts().bytes;
+        /// Keys that were evicted from cache-databases
+        counter evicted_keys = node.cache_counts().evicted;
         /// Free space on the disk of the data directory
         gauge disk_free_bytes = node.resources().disk_free_bytes.unwrap_or(0);
         /// The size of that disk

@@ -108,3 +108,56 @@ fn a_follower_that_is_over_half_full_catches_up_from_a_snapshot() {
     assert_eq!(cluster.call(follower, "GETRANGE key:4999 0 0"), Reply::text("b"));
     assert_eq!(cluster.call(follower, "DBSIZE"), Reply::Integer(11_500));
 }
+
+#[test]
+fn a_cache_stays_within_the_resident_limit() {
+    let cluster = start(1);
+    let mut client = cluster.client(1);
+    put(&mut client, "SET lock me");
+    put(&mut client, "CONFIG SET cache-databases 1");
+    put(&mut client, "SELECT 1");
+    fill(&mut client, 24_000, 'a');
+    let size = client.call("DBSIZE").unwrap();
+    assert!(matches!(size, Reply::Integer(3000..20_000)), "{size:?}");
+    assert_eq!(cluster.call(1, "GET lock"), Reply::text("me"));
+    assert_all_fit(&cluster);
+}
+
+#[test]
+fn a_cache_gives_way_to_a_queue_also_under_a_new_leader() {
+    let builder = Cluster::builder(3).steady().set("limits", "max_memory = \"1MB\"");
+    let mut cluster = builder.set("limits", "request_timeout = \"60s\"").start();
+    let (leader, follower, value) = (cluster.leader(), cluster.follower(), "v".repeat(1000));
+    let (mut cache, mut queue) = (cluster.client(follower), cluster.client(follower));
+    succeed_soon(&mut cache, "CONFIG SET cache-databases \"2 1\"");
+    assert_eq!(
+        cache.call("CONFIG GET cache-*").unwrap().into_texts(),
+        ["cache-databases", "1 2"]
+    );
+    put(&mut cache, "SELECT 1");
+    let sets: Vec<String> = (0..3000).map(|n| format!("SET {n} {value}")).collect();
+    cache.send(&sets.join("\n")).unwrap();
+    sets.iter()
+        .for_each(|_| assert_eq!(cache.receive().unwrap(), Reply::ok()));
+
+    cluster.kill_9(leader);
+    cluster.restart(leader);
+    cluster.whole();
+    let mut push = |jobs: usize| {
+        queue
+            .call(&format!("RPUSH jobs{}", format!(" {value}").repeat(jobs)))
+            .unwrap()
+    };
+    assert_eq!(push(1100).code(), Some("OOM"));
+    assert!(
+        matches!(cache.call("DBSIZE").unwrap(), Reply::Integer(800..)),
+        "no eviction could have helped"
+    );
+    assert_eq!([500, 480].map(&mut push), [500, 980].map(Reply::Integer));
+    assert_eq!(push(100).code(), Some("OOM"));
+    wait_until("the eviction of all keys", SOON, || {
+        let info = format!("{:?}", cache.call("INFO stats").unwrap());
+        info.contains("evicted_keys:3000").then_some(()).ok_or(info)
+    });
+    cluster.whole();
+}

@@ -3,6 +3,7 @@
 //! Each reference to a node holds the earliest deadline below it. A tree whose values have deadlines must be changed
 //! only through the methods here, except that a value may be modified in place and then rescheduled.
 
+use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
 use triomphe::Arc;
@@ -32,6 +33,40 @@ pub(crate) type DeadlineOf<V> = fn(&V) -> Deadline;
 impl<K: Headed, V: Clone> Tree<K, V> {
     pub(crate) fn earliest_deadline(&self) -> Deadline {
         self.root.earliest()
+    }
+
+    /// Iterates over the entries that have a deadline, earliest first.
+    pub(crate) fn by_deadline(&self, deadline: DeadlineOf<V>) -> impl Iterator<Item = (Deadline, &K, &V)> {
+        enum Item<'a, K, V> {
+            Subtree(&'a Node<K, V>),
+            Entry(&'a K, &'a V),
+        }
+        // Among equal deadlines the newest item is first, so that the search descends before it widens.
+        let mut rank = usize::MAX;
+        let mut queue = BTreeMap::from([((self.root.earliest(), rank), Item::Subtree(&self.root))]);
+        std::iter::from_fn(move || {
+            loop {
+                let ((at, _), item) = queue.pop_first()?;
+                at.time()?;
+                let mut push = |at, item| {
+                    rank -= 1;
+                    queue.insert((at, rank), item);
+                };
+                match item {
+                    Item::Entry(key, value) => return Some((at, key, value)),
+                    Item::Subtree(Node::Leaf(leaf, _)) => {
+                        leaf.iter_from(0)
+                            .for_each(|(key, value)| push(deadline(value), Item::Entry(key, value)));
+                    }
+                    Item::Subtree(Node::Branch(branch, _)) => {
+                        branch
+                            .items
+                            .iter()
+                            .for_each(|child| push(child.earliest(), Item::Subtree(child)));
+                    }
+                }
+            }
+        })
     }
 
     /// Returns the first entry by (deadline, key), unless no value has a deadline.

@@ -241,7 +241,12 @@ fn changeable(name: &str) -> Result<Set, Error> {
         let text = format!("Unknown option or number of arguments for CONFIG SET - '{name}'");
         return Err(err(text));
     };
-    let why = "this setting cannot be changed at runtime: edit the configuration file and restart the node";
+    let why = match name {
+        "maxmemory-policy" => {
+            "keys are evicted only from the databases that CONFIG SET cache-databases names"
+        }
+        _ => "this setting cannot be changed at runtime: edit the configuration file and restart the node",
+    };
     setting.set.ok_or_else(|| failure(name, why))
 }
 

@@ -273,7 +273,7 @@ fn stats(status: &Status, service: &Service) -> Vec<String> {
         format!("unconfirmed_pop_bytes:{}", redelivery.unconfirmed_bytes),
         format!("redelivered_elements:{}", redelivery.redelivered),
         // Nothing is ever evicted.
-        "evicted_keys:0".into(),
+        format!("evicted_keys:{}", service.node.cache_counts().evicted),
         format!("slowlog_len:{}", service.slowlog().len()),
     ]
 }

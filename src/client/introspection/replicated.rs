@@ -1,18 +1,19 @@
-//! CONFIG GET and SET with `notify-keyspace-events` or `redeliver-keys`, and CONFIG SET with `databases` or
-//! `stream-node-max-entries`. Unlike the other settings they are replicated, so the node serves them.
+//! CONFIG GET and SET with `notify-keyspace-events`, `redeliver-keys` or `cache-databases`, and CONFIG SET with
+//! `databases` or `stream-node-max-entries`. Unlike the other settings they are replicated, so the node serves them.
 
 use super::config;
 use crate::base::glob::Glob;
 use crate::client::protocol::reply::{Response, map};
 use crate::client::service::Service;
 use crate::kv::{
-    DbIndex, Error, EventFilter, GetEventFilter, GetRedeliverKeys, Mutation, Read, Reply, SetSettings, Shape,
-    Statement, User, Write,
+    DbIndex, DbSet, Error, EventFilter, GetCacheDatabases, GetEventFilter, GetRedeliverKeys, Mutation, Read,
+    Reply, SetSettings, Shape, Statement, User, Write,
 };
 use crate::node::{ReadMode, Task};
 
 const NAME: &str = "notify-keyspace-events";
 const REDELIVER_KEYS: &str = "redeliver-keys";
+const CACHE: &str = "cache-databases";
 const DATABASES: &str = "databases";
 const NODE_ENTRIES: &str = "stream-node-max-entries";
 
@@ -20,7 +21,9 @@ const INVALID: &str = "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.";
 
 /// Whether CONFIG GET with these patterns needs the node.
 pub(crate) fn is_selected(patterns: &[Vec<u8>]) -> bool {
-    selects(patterns, NAME) || selects(patterns, REDELIVER_KEYS)
+    [NAME, REDELIVER_KEYS, CACHE]
+        .iter()
+        .any(|name| selects(patterns, name))
 }
 
 /// Whether CONFIG SET with these pairs needs the node.
@@ -36,6 +39,7 @@ pub(crate) fn get_task(service: &Service, patterns: &[Vec<u8>], mode: ReadMode) 
     // A wildcard must also work at a feature level that has only one database, and no `redeliver-keys`.
     let is_supported = service.node.databases() > 1 || !with_event_filter;
     let read: Read = match is_supported && selects(patterns, REDELIVER_KEYS) {
+        _ if selects(patterns, CACHE) => GetCacheDatabases { with_others: true }.into(),
         true => GetRedeliverKeys { with_event_filter }.into(),
         false => GetEventFilter {}.into(),
     };
@@ -49,8 +53,10 @@ pub(crate) fn finish_get(service: &Service, patterns: &[Vec<u8>], reply: Reply) 
         Shape::Error(_) if all.is_empty() => return reply.into(),
         Shape::Map(settings) => {
             for setting in settings.chunks(2) {
-                if let [Reply::Value(name), value] = setting {
-                    let name = String::from_utf8_lossy(name).into_owned();
+                if let [Reply::Value(name), value] = setting
+                    && let name = String::from_utf8_lossy(name).into_owned()
+                    && selects(patterns, &name)
+                {
                     let at = all.partition_point(|(other, _)| *other < name);
                     all.insert(at, (name, value.clone()));
                 }
@@ -89,6 +95,7 @@ pub(crate) fn get_step(patterns: &[Vec<u8>]) -> Option<Statement> {
     Some(Statement::Read(match patterns {
         [name] if name == NAME.as_bytes() => GetEventFilter {}.into(),
         [name] if name == REDELIVER_KEYS.as_bytes() => GetRedeliverKeys { with_event_filter }.into(),
+        [name] if name == CACHE.as_bytes() => GetCacheDatabases { with_others: false }.into(),
         _ => return None,
     }))
 }
@@ -113,7 +120,7 @@ fn selects(patterns: &[Vec<u8>], name: &str) -> bool {
 }
 
 fn is_replicated(name: &str) -> bool {
-    matches!(name, NAME | REDELIVER_KEYS | DATABASES | NODE_ENTRIES)
+    matches!(name, NAME | REDELIVER_KEYS | CACHE | DATABASES | NODE_ENTRIES)
 }
 
 /// One write that changes all of these replicated settings, or none.
@@ -129,6 +136,11 @@ fn parse(pairs: &[(String, String)]) -> Result<Mutation, Error> {
             DATABASES => settings.databases.replace(count()?).is_some(),
             NODE_ENTRIES => settings.node_entries.replace(count()?).is_some(),
             REDELIVER_KEYS => settings.redeliver_keys.replace(text.clone().into()).is_some(),
+            CACHE => {
+                let why = "argument must be database numbers, separated by spaces";
+                let databases = DbSet::parse(text).ok_or_else(|| failure(why))?;
+                settings.cache.replace(databases).is_some()
+            }
             _ => {
                 let filter = EventFilter::parse(text.as_bytes()).ok_or_else(|| failure(INVALID))?;
                 settings.events.replace(filter).is_some()

@@ -1,10 +1,11 @@
 //! Commands on whole databases, and the entry that sets the cluster id.
 
+use super::cache::SetCacheDatabases;
 use super::prelude::*;
 use super::pubsub::SetEventFilter;
 use super::redelivery::SetRedeliverKeys;
 use super::streams::entries::SetNodeEntries;
-use crate::kv::{DATABASES_DEFAULT, DATABASES_MAX, EventFilter};
+use crate::kv::{DATABASES_DEFAULT, DATABASES_MAX, DbSet, EventFilter};
 
 impl<A: Parsed> CommandSpec<A> {
     pub(super) const DATABASE: &'static [Self] = &[
@@ -39,7 +40,7 @@ operations! {
         35 => V3("CONFIG SET databases") SetDatabases { count: u64 } in Scope::Everything;
         209 => V4("CONFIG SET with several replicated settings") #[derive(Default)] SetSettings {
             databases: Option<u64>, events: Option<EventFilter>, redeliver_keys: Option<Bytes>,
-            node_entries: Option<u64>
+            node_entries: Option<u64>, cache: Option<DbSet>
         } in Scope::Everything;
     }
     reads {
@@ -178,13 +179,14 @@ impl SetSettings {
     }
 
     fn parts(&self) -> Vec<Mutation> {
-        let parts: [Option<Mutation>; 4] = [
+        let parts: [Option<Mutation>; 5] = [
             self.databases.map(|count| SetDatabases { count }.into()),
             self.events.map(|filter| SetEventFilter { filter }.into()),
             self.redeliver_keys
                 .clone()
                 .map(|patterns| SetRedeliverKeys { patterns }.into()),
             self.node_entries.map(|count| SetNodeEntries { count }.into()),
+            self.cache.map(|databases| SetCacheDatabases { databases }.into()),
         ];
         parts.into_iter().flatten().collect()
     }

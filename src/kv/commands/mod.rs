@@ -14,6 +14,7 @@
 pub(super) mod args;
 mod bitmaps;
 mod blocking;
+pub(super) mod cache;
 mod collections;
 pub(super) mod database;
 pub(crate) mod flag;
@@ -114,7 +115,7 @@ families! {
     "scripting": SCRIPTS in scripts,
     "scripting": FUNCTIONS in functions,
     "pubsub": PUBSUB in pubsub,
-    ; collections::tables, generic::describe, redelivery, users, waiters
+    ; cache, collections::tables, generic::describe, redelivery, users, waiters
 }
 
 impl Statement {

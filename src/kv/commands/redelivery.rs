@@ -7,6 +7,7 @@
 //! The elements of a list are in the order of their removal. A member of a sorted set is followed by its score.
 
 use super::collections::prelude::*;
+use crate::kv::Store;
 use crate::kv::codec::fields::put_bytes;
 use crate::kv::ops::budget::LOOKUP_BYTES;
 use crate::kv::state::timed::Timed;
@@ -46,15 +47,26 @@ impl WriteOp for SetRedeliverKeys {
 
 impl ReadOp for GetRedeliverKeys {
     fn run(&self, db: Db<'_>, _: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
-        let store = db.store();
-        let events = || ("notify-keyspace-events", store.settings.events.to_string().into());
-        let patterns = store.unconfirmed.patterns().map(|patterns| patterns.text.clone());
-        let own = ("redeliver-keys", patterns.unwrap_or_default());
-        let settings = self.with_event_filter.then(events).into_iter().chain([own]);
-        Ok(Reply::map(settings.map(|(name, value)| {
-            (Reply::Value(name.into()), Reply::Value(value))
-        })))
+        let events = self.with_event_filter.then(|| event_setting(db.store()));
+        Ok(settings_reply([events, Some(redelivery_setting(db.store()))]))
     }
+}
+
+/// The name and the value of a replicated setting.
+type Setting = (&'static str, Bytes);
+
+pub(super) fn event_setting(store: &Store) -> Setting {
+    ("notify-keyspace-events", store.settings.events.to_string().into())
+}
+
+pub(super) fn redelivery_setting(store: &Store) -> Setting {
+    let patterns = store.unconfirmed.patterns().map(|patterns| patterns.text.clone());
+    ("redeliver-keys", patterns.unwrap_or_default())
+}
+
+pub(super) fn settings_reply(settings: impl IntoIterator<Item = Option<Setting>>) -> Reply {
+    let settings = settings.into_iter().flatten();
+    Reply::map(settings.map(|(name, value)| (Reply::Value(name.into()), Reply::Value(value))))
 }
 
 impl Db<'_> {

@@ -106,6 +106,11 @@ impl Keyspace {
         self.map.earliest_deadline().time().map(NonZeroU64::get)
     }
 
+    /// The keys that expire or have a field that does, earliest first.
+    pub(super) fn by_expiry(&self) -> impl Iterator<Item = (Deadline, &Key, &Record)> {
+        self.map.by_deadline(Record::deadline)
+    }
+
     pub(super) fn map(&self) -> &Tree<Key, Record> {
         &self.map
     }

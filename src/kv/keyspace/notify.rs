@@ -31,6 +31,7 @@ pub(crate) enum EventClass {
     Hash = 4,
     SortedSet = 5,
     Expired = 6,
+    Evicted = 7,
     Stream = 8,
     New = 10,
 }

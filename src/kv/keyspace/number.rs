@@ -56,3 +56,60 @@ impl Field for DbIndex {
         DbIndex::new(reader.number()?).ok_or_else(|| reader.malformed("database number out of range"))
     }
 }
+
+/// A set of databases. It is written as their numbers in ascending order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct DbSet(pub(in crate::kv) [u64; DATABASES_MAX as usize / 64]);
+
+impl DbSet {
+    /// Parses numbers that are separated by spaces.
+    pub(crate) fn parse(text: &str) -> Option<DbSet> {
+        let numbers = text.split_ascii_whitespace();
+        numbers
+            .map(|number| DbIndex::new(number.parse::<u16>().ok()?))
+            .collect()
+    }
+
+    pub(in crate::kv) fn contains(&self, db: DbIndex) -> bool {
+        self.0
+            .get(usize::from(db.0 / 64))
+            .is_some_and(|word| word >> (db.0 % 64) & 1 == 1)
+    }
+
+    pub(in crate::kv) fn iter(&self) -> impl Iterator<Item = DbIndex> {
+        (0..DATABASES_MAX).map(DbIndex).filter(|db| self.contains(*db))
+    }
+}
+
+impl FromIterator<DbIndex> for DbSet {
+    fn from_iter<I: IntoIterator<Item = DbIndex>>(databases: I) -> DbSet {
+        let mut set = DbSet::default();
+        for db in databases {
+            if let Some(word) = set.0.get_mut(usize::from(db.0 / 64)) {
+                *word |= 1 << (db.0 % 64);
+            }
+        }
+        set
+    }
+}
+
+impl fmt::Display for DbSet {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let numbers: Vec<String> = self.iter().map(|db| db.to_string()).collect();
+        f.write_str(&numbers.join(" "))
+    }
+}
+
+impl Field for DbSet {
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.iter().collect::<Vec<_>>().encode(out);
+    }
+
+    fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
+        let databases: Vec<DbIndex> = reader.field()?;
+        match databases.is_sorted_by(|first, second| first < second) {
+            true => Ok(databases.into_iter().collect()),
+            false => Err(reader.malformed("databases out of order")),
+        }
+    }
+}

@@ -49,6 +49,9 @@
 //! **Import.** From level 4, a chunk of kind 60 precedes the records while an import owns the cluster: `session │
 //! whether its copy is complete`.
 //!
+//! **Cache.** From level 4, a chunk of kind 61 precedes the records unless `cache-databases` is empty:
+//! `count │ numbers`.
+//!
 //! **Ropes.** A string that is held as a rope also makes all records of kind 8, and has the type byte 128.
 //!
 //! **Validation.** [`Restore`] checks each chunk on arrival and the whole state at the end. It allocates for the bytes
@@ -85,6 +88,7 @@ const USERS: u8 = 41;
 const REDELIVER_KEYS: u8 = 50;
 const POPS: u8 = 51;
 const IMPORT: u8 = 60;
+const CACHE: u8 = 61;
 const WAITERS: u8 = 70;
 
 /// The type byte of a string that is held as a rope. The other type bytes are those of `ValueType`.

@@ -8,9 +8,9 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::collections::PartialCollection;
 use super::listing::{Content, Listing};
 use super::{
-    CACHED_REPLIES, DATABASE, DATABASE_COUNT, HEAD, IMPORT, LEASES, LIBRARIES, POPS, RECORDS, REDELIVER_KEYS,
-    ROPE, SCRIPTS, SESSIONS, STREAM_NODE_ENTRIES, TOKENS, TYPED_RECORDS, USERS, VERSION, VERSION_WITH_LEVEL,
-    WAITERS,
+    CACHE, CACHED_REPLIES, DATABASE, DATABASE_COUNT, HEAD, IMPORT, LEASES, LIBRARIES, POPS, RECORDS,
+    REDELIVER_KEYS, ROPE, SCRIPTS, SESSIONS, STREAM_NODE_ENTRIES, TOKENS, TYPED_RECORDS, USERS, VERSION,
+    VERSION_WITH_LEVEL, WAITERS,
 };
 use crate::kv::apply::encoding::entry::level;
 use crate::kv::apply::encoding::write::read_user;
@@ -260,6 +260,10 @@ impl Restore {
             }
             (IMPORT, _) if self.store.level() >= FeatureLevel::V4 => {
                 self.store.settings.import = Some(reader.field()?);
+                reader.end()
+            }
+            (CACHE, _) if self.store.level() >= FeatureLevel::V4 => {
+                self.store.set_cache(reader.field()?);
                 reader.end()
             }
             (LIBRARIES, _) if self.store.level() < FeatureLevel::V3 => {

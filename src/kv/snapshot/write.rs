@@ -7,7 +7,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
-    CACHED_REPLIES, CHUNK_BYTES, DATABASE, DATABASE_COUNT, HEAD, IMPORT, LEASES, LIBRARIES, POPS,
+    CACHE, CACHED_REPLIES, CHUNK_BYTES, DATABASE, DATABASE_COUNT, HEAD, IMPORT, LEASES, LIBRARIES, POPS,
     RECORD_HEAD_MAX_BYTES, RECORDS, RECORDS_AND_LEASES, REDELIVER_KEYS, ROPE, SCRIPTS, SESSIONS,
     STREAM_NODE_ENTRIES, TOKENS, TYPED_RECORDS, USERS, VERSION, VERSION_WITH_LEVEL, WAITERS,
 };
@@ -25,7 +25,7 @@ use crate::kv::state::unconfirmed::{Pop, PopId, split_pop_id};
 use crate::kv::state::view::Database;
 use crate::kv::types::Collection;
 use crate::kv::types::stream::Part;
-use crate::kv::{DbIndex, FeatureLevel, Import, Library, Text, User, View};
+use crate::kv::{DbIndex, DbSet, FeatureLevel, Import, Library, Text, User, View};
 
 impl View {
     /// Lazily encodes the state in one or more chunks of about 128 KiB. Equal states yield equal chunks.
@@ -70,6 +70,7 @@ impl View {
                 .chain(self.waiters.encoded().map(Item::Waiter))
                 .chain(self.stream_node_entries().map(Item::StreamNodeEntries))
                 .chain(self.import().map(Item::Import))
+                .chain(self.cache().map(Item::Cache))
                 .chain(count)
                 .chain(records)
                 .peekable(),
@@ -97,6 +98,12 @@ fn contents(record: &Record) -> Option<Box<dyn Iterator<Item = Item<'_>> + Send 
         (None, Some(Text::Rope(rope))) => Box::new(rope.blocks().map(Item::Block)),
         (None, _) => return None,
     })
+}
+
+/// A setting has no value after its fields.
+fn put_setting(out: &mut Vec<u8>, setting: &impl Field) -> &'static [u8] {
+    setting.encode(out);
+    &[]
 }
 
 fn head(view: &View) -> Bytes {
@@ -134,6 +141,7 @@ enum Item<'a> {
     Waiter(&'a [u8]),
     StreamNodeEntries(u8),
     Import(Import),
+    Cache(&'a DbSet),
     DatabaseCount(u16),
     Database(&'a Database),
     /// With the kind of its chunk.
@@ -161,6 +169,7 @@ impl<'a> Item<'a> {
             Item::Waiter(_) => WAITERS,
             Item::StreamNodeEntries(_) => STREAM_NODE_ENTRIES,
             Item::Import(_) => IMPORT,
+            Item::Cache(_) => CACHE,
             Item::DatabaseCount(_) => DATABASE_COUNT,
             Item::Database(_) => DATABASE,
             Item::Record(kind, ..) => *kind,
@@ -213,18 +222,10 @@ impl<'a> Item<'a> {
             }
             Item::Pop(id, pop) => put_pop(out, **id, pop),
             Item::Record(kind, key, record) => put_record(out, *kind, key, record),
-            Item::StreamNodeEntries(count) => {
-                put_number(out, (*count).into());
-                &[]
-            }
-            Item::Import(import) => {
-                import.encode(out);
-                &[]
-            }
-            Item::DatabaseCount(added) => {
-                put_number(out, (*added).into());
-                &[]
-            }
+            Item::StreamNodeEntries(count) => put_setting(out, &u64::from(*count)),
+            Item::Cache(databases) => put_setting(out, *databases),
+            Item::Import(import) => put_setting(out, import),
+            Item::DatabaseCount(added) => put_setting(out, &u64::from(*added)),
             Item::Database(db) => {
                 put_numbers(out, [db.index.get().into(), db.swapped_at]);
                 &[]

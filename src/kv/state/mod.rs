@@ -2,6 +2,7 @@
 //! waiters.
 
 mod browse;
+pub(super) mod cache;
 pub(super) mod databases;
 pub(super) mod db;
 pub(super) mod dedup;

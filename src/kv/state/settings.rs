@@ -2,7 +2,7 @@
 
 use crate::kv::keyspace::hash_words;
 use crate::kv::{
-    DATABASES_DEFAULT, DbIndex, Error, EventFilter, FeatureLevel, Import, NODE_MAX_ENTRIES, Store,
+    DATABASES_DEFAULT, DbIndex, DbSet, Error, EventFilter, FeatureLevel, Import, NODE_MAX_ENTRIES, Store,
 };
 
 /// The replicated settings of the cluster.
@@ -18,11 +18,13 @@ pub(in crate::kv) struct Settings {
     /// `stream-node-max-entries`, unless it has its default.
     pub(in crate::kv) stream_node_entries: Option<u8>,
     pub(in crate::kv) import: Option<Import>,
+    /// `cache-databases`, unless it is empty.
+    pub(in crate::kv) cache: Option<DbSet>,
 }
 
 impl Settings {
     /// The contribution to the state hash. It is 0 at the base level, where hashes must match those of 0.1.0.
-    pub(in crate::kv) fn weight(self) -> u64 {
+    pub(in crate::kv) fn weight(&self) -> u64 {
         if self.level == FeatureLevel::BASE {
             return 0;
         }
@@ -34,6 +36,10 @@ impl Settings {
             self.events.bits(),
         ]);
         let weight = self.import.map_or(weight, |import| import.mix_into(weight));
+        let weight = self
+            .cache
+            .as_ref()
+            .map_or(weight, |cache| hash_words([weight, hash_words(cache.0)]));
         match (self.added_databases, self.stream_node_entries) {
             (0, None) => weight,
             (added, None) => hash_words([weight, added.into()]),
@@ -66,6 +72,7 @@ impl Store {
                 self.settings.events != EventFilter::default(),
             ),
             ("redeliver-keys", self.unconfirmed.patterns().is_some()),
+            ("cache-databases", self.has_cache()),
             ("databases", self.settings.added_databases > 0),
             (
                 "stream-node-max-entries",

@@ -38,9 +38,11 @@ pub struct ResidentMemory {
     resident_bytes: u64,
     /// Set while the process is near its limit.
     peak: Option<Peak>,
+    /// The size of the state when the process passed [`cache_threshold`], while it is above it.
+    state_at_threshold: Option<u64>,
     /// Whether this node leads, and every quorum includes a follower that has reached its own limit.
     are_followers_full: bool,
-    /// Whether either of the two is set. Every write checks it.
+    /// Whether the process is near its limit or the followers are full. Every write checks it.
     is_scarce: bool,
 }
 
@@ -57,6 +59,8 @@ impl ResidentMemory {
         let state_bytes = footprint(store);
         let resident_bytes = resident_bytes.max(state_bytes);
         (self.resident_bytes, self.limit_bytes) = (resident_bytes, Some(limit_bytes));
+        let is_above = resident_bytes > cache_threshold(limit_bytes);
+        self.state_at_threshold = is_above.then_some(self.state_at_threshold.unwrap_or(state_bytes));
         if resident_bytes < limit_bytes - limit_bytes / 10 {
             self.peak = None;
         } else if self.peak.is_none_or(|peak| {
@@ -133,10 +137,27 @@ impl ResidentMemory {
 
     /// Whether the state may grow by this much.
     pub fn has_capacity(&self, store: &Store, bytes: u64) -> bool {
-        self.limit_bytes.is_none_or(|limit| {
-            self.resident_bytes.max(footprint(store)).saturating_add(bytes) <= limit
-                || footprint(store).saturating_add(bytes) <= self.reusable_bytes(ceiling(limit))
-        })
+        self.shortfall(store, bytes) == 0
+    }
+
+    /// By how much the state would have to shrink in order to grow by `bytes`.
+    pub fn shortfall(&self, store: &Store, bytes: u64) -> u64 {
+        let Some(limit) = self.limit_bytes else { return 0 };
+        let beyond = |used: u64, most: u64| used.saturating_add(bytes).saturating_sub(most);
+        match beyond(self.resident_bytes.max(footprint(store)), limit) {
+            0 => 0,
+            lacking => lacking.min(beyond(footprint(store), self.reusable_bytes(ceiling(limit)))),
+        }
+    }
+
+    /// How much a cache should shrink. Eviction seldom lowers resident memory at once, so the target is a size of the
+    /// state: the one that reached the threshold, less what the process has grown since.
+    pub fn cache_excess(&self, store: &Store) -> u64 {
+        self.state_at_threshold
+            .zip(self.limit_bytes)
+            .map_or(0, |(state_bytes, limit)| {
+                (footprint(store) + self.resident_bytes - cache_threshold(limit)).saturating_sub(state_bytes)
+            })
     }
 
     /// The size of a state that is expected to fit in the memory that the process already has.
@@ -159,6 +180,11 @@ impl ResidentMemory {
 
 fn ceiling(limit_bytes: u64) -> u64 {
     limit_bytes + limit_bytes / 8
+}
+
+/// The resident memory from which a cache stops growing. A full cache is normal, so this is below the warning.
+fn cache_threshold(limit_bytes: u64) -> u64 {
+    limit_bytes / 5 * 4
 }
 
 fn footprint(store: &Store) -> u64 {

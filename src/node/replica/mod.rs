@@ -249,6 +249,7 @@ impl<C> Replica<C> {
             self.outages.advance(cx, &self.lag.backlog);
             self.expiry.advance(cx, &self.outages);
             self.redelivery.advance(cx, &self.outages);
+            self.admission.evict(cx);
         }
         let more_scripts = self.scripts.end_iteration(cx, host);
         self.failovers.advance(cx, feeds.broker());

@@ -73,7 +73,7 @@ impl<C> Replica<C> {
     /// Proposes a write of a stream, unless writes are paused.
     #[inline]
     fn pace(&mut self, proposal: Proposal<C>, host: &mut impl Host<CallId = C>) {
-        match self.admission.pace(&self.cx) {
+        match self.admission.pace(&self.cx, &proposal) {
             Verdict::Append(()) => self.propose(proposal, host),
             Verdict::Wait => self.admission.waiting.push_back(proposal),
             Verdict::Reject(error) => self.reject(proposal.proposer, error, host),

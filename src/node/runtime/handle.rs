@@ -14,7 +14,8 @@ use super::users::AppliedUsers;
 use crate::base::lock;
 use crate::base::platform::unix_time;
 use crate::kv::{
-    Code, DatabaseSize, Error, History, NODE_MAX_ENTRIES, RedeliveryCounts, Reply, ScriptCounts, Store,
+    CacheCounts, Code, DatabaseSize, Error, History, NODE_MAX_ENTRIES, RedeliveryCounts, Reply, ScriptCounts,
+    Store,
 };
 use crate::node::api::{
     Answer, AnyBatch, Inspection, Operation, Outcome, Resources, Stages, Stamp, Submission, Task, Tasks,
@@ -65,6 +66,7 @@ pub(crate) struct Shared {
     database_sizes: Arc<Mutex<Option<Vec<DatabaseSize>>>>,
     script_counts: Arc<Mutex<Option<ScriptCounts>>>,
     redelivery_counts: Arc<Mutex<RedeliveryCounts>>,
+    cache_counts: Arc<Mutex<CacheCounts>>,
     resources: Arc<Mutex<Resources>>,
     /// `stream-node-max-entries` in the applied state; 0 until it is loaded.
     pub(crate) stream_node_entries: Arc<AtomicU8>,
@@ -135,6 +137,7 @@ impl Queue {
         *lock(&self.shared.database_sizes) = Some(store.database_sizes());
         *lock(&self.shared.script_counts) = Some(store.script_counts());
         *lock(&self.shared.redelivery_counts) = store.redelivery_counts();
+        *lock(&self.shared.cache_counts) = store.cache_counts();
     }
 }
 
@@ -196,6 +199,11 @@ impl Node {
     /// As recent as [`Node::database_sizes`].
     pub(crate) fn redelivery_counts(&self) -> RedeliveryCounts {
         *lock(&self.shared.redelivery_counts)
+    }
+
+    /// As recent as [`Node::database_sizes`].
+    pub(crate) fn cache_counts(&self) -> CacheCounts {
+        *lock(&self.shared.cache_counts)
     }
 
     /// The resources that the replica knows, as of the latest reply to [`Operation::Status`].

@@ -224,6 +224,12 @@ tests:
         values: 81x30
       - series: 'raftline_memory_limit_bytes{job="raftline",instance="b"}'
         values: 0x30
+      - series: 'raftline_memory_bytes{job="raftline",instance="cache"}'
+        values: 81x30
+      - series: 'raftline_memory_limit_bytes{job="raftline",instance="cache"}'
+        values: 100x30
+      - series: 'raftline_cache_bytes{job="raftline",instance="cache"}'
+        values: 16x30
     alert_rule_test:
       - {eval_time: 9m, alertname: RaftlineMemoryNearLimit, exp_alerts: []}
       - eval_time: 20m

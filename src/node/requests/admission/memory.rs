@@ -22,6 +22,10 @@ pub struct ReservedMemory {
 }
 
 impl ReservedMemory {
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
     pub fn proposed(&mut self, index: Index, bytes: u64, retry_id: Option<u64>) {
         if bytes > 0 || retry_id.is_some() {
             self.writes.push_back((index, bytes, retry_id));

@@ -4,6 +4,7 @@
 //! | --- | --- | --- |
 //! | Time in the queues | `BUSY` on arrival | `load` |
 //! | Disk | `READONLY` | `disk` |
+//! | Memory that a cache holds | The write and later ones wait | `eviction` |
 //! | Memory | `OOM` | `memory` |
 //! | Memory for results that do not exist yet | Later writes wait | `copies` |
 //! | Log | Later writes wait while a snapshot is written; `BUSY` once it is full | `snapshot::log_budget` |
@@ -13,6 +14,7 @@
 
 mod copies;
 mod disk;
+mod eviction;
 mod load;
 mod memory;
 
@@ -24,6 +26,7 @@ use crate::node::context::Context;
 use crate::raft::{EntryId, Index, ProposeError, Ticks};
 use copies::CopiesInFlight;
 pub use disk::disk_error;
+use eviction::{Eviction, awaited_growth};
 pub use load::{capacity_error, overload_error};
 pub use memory::needs_full_followers;
 use memory::{ReservedMemory, limited_cost, with_limits};
@@ -44,6 +47,7 @@ pub struct Admission<C> {
     pub waiting: ParkedWrites<Proposal<C>>,
     memory: ReservedMemory,
     copies: CopiesInFlight,
+    eviction: Eviction,
 }
 
 impl<C> Admission<C> {
@@ -52,13 +56,14 @@ impl<C> Admission<C> {
             waiting: ParkedWrites::new(),
             memory: ReservedMemory::default(),
             copies: CopiesInFlight::default(),
+            eviction: Eviction::default(),
         }
     }
 
     /// Decides whether the next write of a stream proceeds now, or joins the waiting ones.
     #[inline]
-    pub fn pace(&self, cx: &Context) -> Verdict<()> {
-        if self.waiting.is_empty() && !cx.pauses_writes() {
+    pub fn pace(&self, cx: &Context, proposal: &Proposal<C>) -> Verdict<()> {
+        if self.waiting.is_empty() && !cx.pauses_writes() && !self.awaits_eviction(cx, proposal) {
             Verdict::Append(())
         } else if self.waiting.has_capacity() {
             Verdict::Wait
@@ -70,14 +75,31 @@ impl<C> Admission<C> {
     /// The oldest waiting write, once the pause is over.
     #[inline]
     pub fn resume(&mut self, cx: &Context) -> Option<Proposal<C>> {
-        match cx.pauses_writes() {
+        match cx.pauses_writes() || self.awaits_eviction(cx, self.waiting.front()?) {
             true => None,
             false => self.waiting.pop_front(),
         }
     }
 
     pub fn deadline(&self, cx: &Context) -> Option<Ticks> {
-        self.waiting.front().map(|_| cx.writes_paused_until)
+        Some(match self.awaits_eviction(cx, self.waiting.front()?) {
+            true => cx.now.ticks.after(1),
+            false => cx.writes_paused_until,
+        })
+    }
+
+    #[inline]
+    fn awaits_eviction(&self, cx: &Context, proposal: &Proposal<C>) -> bool {
+        cx.store.has_cache() && awaited_growth(cx, self.memory.bytes(), proposal).is_some()
+    }
+
+    /// Proposes an eviction if memory is short. Call it in each iteration in which the log may grow.
+    #[inline]
+    pub fn evict(&mut self, cx: &mut Context) {
+        if cx.store.has_cache() {
+            self.eviction
+                .advance(cx, self.memory.bytes(), self.waiting.front());
+        }
     }
 
     /// Appends a write if every limit permits it. If this node has stopped leading, it has to wait for the next leader.

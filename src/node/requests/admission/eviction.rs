@@ -1,0 +1,82 @@
+//! Evicts keys of `cache-databases` near either limit on memory.
+//!
+//! The leader keeps a margin free. A write that outruns it waits for the eviction, instead of getting `OOM`.
+
+use crate::kv::EvictKeys;
+use crate::node::context::Context;
+use crate::node::requests::writes::Proposal;
+use crate::raft::{EntryId, Ticks};
+
+/// Eviction keeps a sixteenth of a limit free.
+const TARGET_MARGIN: u64 = 16;
+
+/// Writes wait once less than this fraction is free. It covers scripts, whose growth is not known before they run.
+const WAITING_MARGIN: u64 = 64;
+
+/// A full follower does not report how much it lacks, so the cache shrinks by a sixty-fourth at this interval.
+const FOLLOWER_INTERVAL_MS: u64 = 100;
+const FOLLOWER_SHARE: u64 = 64;
+
+/// The last eviction that this node has proposed.
+#[derive(Debug, Default)]
+pub struct Eviction {
+    entry: EntryId,
+    proposed_at: Ticks,
+}
+
+impl Eviction {
+    /// Proposes an eviction if one is needed and none is in flight. `reserved` is the growth from the writes in flight,
+    /// and `next` the first write that waits.
+    pub fn advance<C>(&mut self, cx: &mut Context, reserved: u64, next: Option<&Proposal<C>>) {
+        let is_in_flight = self.entry.term == cx.raft.term() && self.entry.index.0 > cx.store.applied();
+        if is_in_flight || !cx.raft.is_leader() || !cx.has_applied_in_term() {
+            return;
+        }
+        let needed = next.and_then(|next| awaited_growth(cx, reserved, next));
+        let mut bytes =
+            shortfall(cx, needed.unwrap_or(reserved), TARGET_MARGIN).max(cx.memory.cache_excess(&cx.store));
+        if cx.memory.are_followers_full() && cx.now.ticks.since(self.proposed_at) >= FOLLOWER_INTERVAL_MS {
+            bytes = bytes.max(cx.store.cache_bytes().div_ceil(FOLLOWER_SHARE));
+        }
+        if bytes == 0 || cx.store.cache_bytes() == 0 {
+            return;
+        }
+        let (chosen_at, keys) = (cx.store.applied(), cx.store.victims(bytes));
+        if let Ok(entry) = cx.propose(EvictKeys { chosen_at, keys }) {
+            (self.entry, self.proposed_at) = (entry, cx.now.ticks);
+        }
+    }
+}
+
+/// If a write should wait for an eviction, returns its growth plus `reserved`. It waits for a quarter of its timeout at
+/// most, and not at all if the whole cache would not suffice.
+pub fn awaited_growth<C>(cx: &Context, reserved: u64, proposal: &Proposal<C>) -> Option<u64> {
+    let growth = match proposal.write.mutation() {
+        script if script.has_script() => script.size_hint(),
+        _ => proposal.write.cost(&cx.store, false).growth,
+    } as u64;
+    let total = reserved.saturating_add(growth);
+    let waits = growth > 0
+        && shortfall(cx, total, WAITING_MARGIN) > 0
+        && shortfall(cx, growth, u64::MAX) < cx.store.cache_bytes() + reserved
+        && cx.raft.is_leader()
+        && proposal.deadline > cx.now.ticks.after(cx.options.request_timeout_ms / 4 * 3);
+    waits.then_some(total)
+}
+
+/// What must be freed for this growth to leave the fraction 1/`margin` of both limits.
+fn shortfall(cx: &Context, growth: u64, margin: u64) -> u64 {
+    let of_data = match cx.options.max_memory_bytes {
+        0 => 0,
+        limit => cx
+            .store
+            .bytes()
+            .saturating_add(growth)
+            .saturating_sub(limit - limit / margin),
+    };
+    let margin_bytes = cx.memory.limit_bytes().unwrap_or(0) / margin;
+    of_data.max(
+        cx.memory
+            .shortfall(&cx.store, growth.saturating_add(margin_bytes)),
+    )
+}
