@@ -75,3 +75,26 @@ fn the_oldest_readers_are_disconnected_and_the_node_stays_within_a_memory_cap() 
         (metric(&cluster, "pinned_bytes") == 0).then_some(())
     });
 }
+
+#[test]
+fn readers_of_an_unchanged_element_share_one_copy() {
+    let cluster = Cluster::start(1).flushed();
+    let value = "v".repeat(3_000_000);
+    assert_eq!(
+        cluster.call(1, &format!("RPUSH list{}", format!(" {value}").repeat(4))),
+        Reply::Integer(4)
+    );
+    // Each reply exceeds its socket's buffers, and all together exceed the limit on pinned memory.
+    let mut readers: Vec<_> = (0..16).map(|_| cluster.client(1)).collect();
+    for reader in &mut readers {
+        reader.send("LRANGE list 0 -1").unwrap();
+        assert_eq!(reader.receive_count().unwrap(), 4);
+    }
+    let pinned = wait_for("an audit", SOON, || {
+        Some(metric(&cluster, "pinned_bytes")).filter(|bytes| *bytes > 0)
+    });
+    assert!(pinned < 12 * MIB, "{pinned}");
+    for reader in &mut readers {
+        assert!((0..4).all(|_| reader.receive().unwrap() == Reply::text(&value)));
+    }
+}
