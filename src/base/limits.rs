@@ -172,9 +172,6 @@ pub(crate) const LIBRARY_MAX_BYTES: usize = 2 << 20;
 /// The maximum length of the name of a library or a function.
 pub(crate) const FUNCTION_NAME_MAX_BYTES: usize = 256;
 
-/// The maximum number of keys in all write commands of a script.
-pub(crate) const WRITTEN_KEYS_MAX: usize = 2 * STEPS_MAX;
-
 /// The growth of the Lua heap in one invocation.
 pub(crate) const LUA_HEAP_MAX_BYTES: usize = 4 * VALUE_MAX_BYTES;
 

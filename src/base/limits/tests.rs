@@ -56,7 +56,7 @@ const PHRASES: &[(&str, &[u64])] = &phrases! {
     ("one library has at most $", LIBRARY_MAX_BYTES),
     ("A name has at most # bytes", FUNCTION_NAME_MAX_BYTES),
     ("| # scripts and $", CACHE_MAX_SCRIPTS, SCRIPT_CACHE_MAX_BYTES),
-    ("| #, with # keys, and $", STEPS_MAX, WRITTEN_KEYS_MAX, REPLY_MAX_BYTES),
+    ("Write commands | $", REPLY_MAX_BYTES),
     ("write or rewrite | $", PROCESSED_MAX_BYTES),
     ("recent garbage | $", LUA_HEAP_MAX_BYTES),
     ("| Reply | $", REQUEST_MAX_BYTES),

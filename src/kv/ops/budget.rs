@@ -304,9 +304,16 @@ impl Budget {
         }
         self.pay(LOOKUP_BYTES + bytes as u64)?;
         self.stored_bytes += bytes;
+        self.allocate(ELEMENT_MEMORY_BYTES + bytes as u64)
+    }
+
+    /// Counts memory towards [`Budget::limit_allocation`].
+    #[inline]
+    pub(in crate::kv) fn allocate(&mut self, bytes: u64) -> Result<(), Error> {
         if let Some(left) = &mut self.allocation_left {
-            let rest = left.checked_sub(ELEMENT_MEMORY_BYTES + bytes as u64);
-            *left = rest.ok_or_else(|| Error::new(Code::Oom, OUT_OF_RESIDENT_MEMORY))?;
+            *left = left
+                .checked_sub(bytes)
+                .ok_or_else(|| Error::new(Code::Oom, OUT_OF_RESIDENT_MEMORY))?;
         }
         Ok(())
     }

@@ -2,19 +2,26 @@
 
 use bytes::Bytes;
 
-use crate::base::limits::WRITTEN_KEYS_MAX;
 use crate::kv::apply::control::level_too_low;
 use crate::kv::commands::scripts::AddScript;
 use crate::kv::ops::Operation;
 use crate::kv::ops::script::Effects;
 use crate::kv::state::sha::Sha;
 use crate::kv::{
-    Budget, Code, DbIndex, Error, LEASE_KEYS_MAX, Mutation, REMEMBERED_MAX_BYTES, Reply, STEPS_MAX, Select,
-    Statement, Store, TRANSACTION_MAX_BYTES, Write, answer_too_long, decode_reply, encode_reply, err,
+    Budget, Code, DbIndex, Error, FeatureLevel, LEASE_KEYS_MAX, Mutation, REMEMBERED_MAX_BYTES, Reply,
+    STEPS_MAX, Select, Statement, Store, TRANSACTION_MAX_BYTES, Write, answer_too_long, decode_reply,
+    encode_reply, err,
 };
 
 /// The maximum number of items in the reply, which other nodes must be able to decode.
 const REPLY_MAX_ITEMS: usize = 1 << 20;
+
+/// The memory of a parsed write command, and of each of its keys with the record of its change.
+const COMMAND_MEMORY_BYTES: u64 = 128;
+const KEY_MEMORY_BYTES: u64 = 64;
+
+/// The maximum number of keys in all write commands, below feature level 4.
+const WRITTEN_KEYS_MAX: usize = 2 * STEPS_MAX;
 
 /// Effects up to this size are within all limits.
 const UNCHECKED_MAX_BYTES: usize = TRANSACTION_MAX_BYTES / 16;
@@ -190,13 +197,18 @@ impl<'a> Draft<'a> {
             .processed_bytes
             .saturating_add(write.cost(self.store.db(self.db), false).processed);
         check_entry(self.store, self.entry_bytes)?;
-        check(self.writes.len() + 1, STEPS_MAX, "write commands")?;
+        if self.store.level() >= FeatureLevel::V4 {
+            self.budget
+                .allocate(COMMAND_MEMORY_BYTES + written as u64 * KEY_MEMORY_BYTES)?;
+        } else {
+            check(self.writes.len() + 1, STEPS_MAX, "write commands")?;
+            check(self.written_keys, WRITTEN_KEYS_MAX, "keys in write commands")?;
+        }
         check(
             self.processed_bytes,
             self.store.size_limits().processed_bytes,
             "bytes of rewritten values",
         )?;
-        check(self.written_keys, WRITTEN_KEYS_MAX, "keys in write commands")?;
         check(self.revoked_keys, LEASE_KEYS_MAX, "keys of revoked leases")
     }
 
@@ -349,4 +361,22 @@ fn exceeded(limit: usize, unit: &str) -> Error {
     err(format!(
         "the script exceeded the limit of {limit} {unit}; nothing was written"
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commands_and_keys_are_counted_only_below_level_4() {
+        for (line, most) in [("DEL a", 131_072), ("DEL a b c d", 65_536)] {
+            for (level, expected) in [(FeatureLevel::V3, most), (FeatureLevel::V4, most + 1)] {
+                let (mut store, request) = (Store::at_level(level), Write::new(Mutation::parse(line), None));
+                let mut draft = Draft::begin(&mut store, &request, 0, None).unwrap();
+                let executed =
+                    (0..=most).take_while(|_| draft.execute(request.mutation.clone().into()).is_ok());
+                assert_eq!(executed.count(), expected, "{line}");
+            }
+        }
+    }
 }
