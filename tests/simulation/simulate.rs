@@ -82,6 +82,7 @@ struct Sum {
     recoveries: u64,
     replays: usize,
     expired_fields: usize,
+    evicted_keys: usize,
     probes: usize,
     takeovers: usize,
 }
@@ -179,6 +180,7 @@ impl Sum {
         self.recoveries += report.recoveries;
         self.replays += report.replays;
         self.expired_fields += report.expired_fields;
+        self.evicted_keys += report.evicted_keys;
         self.probes += report.probes;
         self.takeovers += report.takeovers;
     }
@@ -188,8 +190,8 @@ impl Sum {
         println!(
             "{} seeds in {real:.0} s, {violations} violations; {:.0} simulated seconds per second; {} requests done, \
              {} failed, {} of unknown outcome; {} entries, {} terms, {} changes of the membership, {} snapshots \
-             installed, {} recoveries, {} replays, {} expired fields, {} probes of ready nodes, {} takeovers by \
-             priority; {} histories not judged",
+             installed, {} recoveries, {} replays, {} expired fields, {} evicted keys, {} probes of ready nodes, \
+             {} takeovers by priority; {} histories not judged",
             self.seeds + violations as u64,
             simulated / real,
             self.done,
@@ -202,6 +204,7 @@ impl Sum {
             self.recoveries,
             self.replays,
             self.expired_fields,
+            self.evicted_keys,
             self.probes,
             self.takeovers,
             self.undecided

@@ -6,7 +6,8 @@ use bytes::Bytes;
 use super::request::{Answers, Operation, ReadMode};
 use super::task::{Task, Tasks};
 use crate::kv::{
-    DbIndex, Dedup, Error, Mutation, Reply, SetRedeliverKeys, SettleReceipts, Statement, User, Write, err,
+    DbIndex, Dedup, Error, Mutation, Reply, SetRedeliverKeys, SetSettings, SettleReceipts, Statement, User,
+    Write, err,
 };
 
 /// An operation of any feature level. For tests only; not part of the stable API.
@@ -37,6 +38,16 @@ impl AnyOperation {
     /// `CONFIG SET redeliver-keys`.
     pub fn set_redeliver_keys(patterns: Bytes) -> AnyOperation {
         AnyOperation(Write::new(SetRedeliverKeys { patterns }.into(), None).into())
+    }
+
+    /// `CONFIG SET cache-databases`.
+    pub fn set_cache_database(number: u16) -> AnyOperation {
+        let cache = Some(DbIndex::new(number).into_iter().collect());
+        let settings = SetSettings {
+            cache,
+            ..SetSettings::default()
+        };
+        AnyOperation(Write::new(settings.into_mutation(), None).into())
     }
 
     /// Removes the receipt from a reply, as a connection does. Returns the write that confirms the reply's delivery,

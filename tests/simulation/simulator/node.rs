@@ -27,6 +27,7 @@ pub struct Setup {
     pub election_timeout_ms: u64,
     pub request_timeout_ms: u64,
     pub max_pending: usize,
+    pub max_memory_bytes: u64,
     /// Whether all size limits are minimal, and whether at least disk batches are small.
     pub is_tight: bool,
     pub has_small_batches: bool,
@@ -71,6 +72,7 @@ pub enum Leases {
 impl Setup {
     pub fn any(theme: Theme, rng: &mut Rng) -> Setup {
         let mut setup = Setup {
+            max_memory_bytes: 0,
             election_timeout_ms: [200, 500, 1000][rng.below(3) as usize],
             request_timeout_ms: [1000, 4000][rng.below(2) as usize],
             max_pending: [5, 10_000, 10_000][rng.below(3) as usize],
@@ -498,7 +500,7 @@ impl Node {
             request_timeout_ms: setup.request_timeout_ms,
             snapshot_timeout_ms: setup.request_timeout_ms,
             max_pending: setup.max_pending,
-            max_memory_bytes: 0,
+            max_memory_bytes: setup.max_memory_bytes,
             min_free_space_bytes: MIN_FREE_BYTES,
             fsync: true,
             snapshot_log_bytes: self.snapshot_log_bytes,

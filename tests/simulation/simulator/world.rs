@@ -24,6 +24,7 @@ use crate::simulator::network::{Body, Closed, Network, Packet};
 use crate::simulator::node::{self, CallId, Effect, Input, Node, Requests, Setup, Version};
 use support::linearizable::Outcome;
 
+mod cache;
 mod faults;
 mod feeds;
 mod fields;
@@ -38,6 +39,7 @@ mod time;
 mod twists;
 mod uneven;
 
+use cache::Cache;
 use faults::Fault;
 pub(super) use faults::Theme;
 use feeds::Readers;
@@ -110,6 +112,8 @@ enum Event {
     GroupRequest,
     /// A client sets hash fields with TTLs.
     SetFields,
+    /// A client writes to a cache database.
+    FillCache,
     Fault,
     /// A follow-up to an earlier fault, on this node.
     Strike(Fault, u64),
@@ -176,6 +180,7 @@ pub struct Report {
     pub deliveries: usize,
     /// Hash fields that expired.
     pub expired_fields: usize,
+    pub evicted_keys: usize,
     /// Starts that applied a part of the log while reading it.
     pub replays: usize,
     /// Requests that nodes served after they had reported ready.
@@ -209,6 +214,7 @@ struct World {
     jobs: Jobs,
     groups: Groups,
     fields: Fields,
+    cache: Cache,
     readiness: Readiness,
     forwarding: Forwarding,
     joins: Joins,
@@ -302,6 +308,7 @@ impl World {
             jobs,
             groups,
             fields: Fields::new(seed),
+            cache: Cache::new(seed),
             readiness,
             forwarding: Forwarding::new(theme, &mut rng),
             joins: Joins::default(),
@@ -318,6 +325,7 @@ impl World {
     }
 
     fn begin(&mut self) {
+        self.begin_cache();
         self.say(Mark::World, |world| {
             format!(
                 "{} nodes, {:?}: {:?}, {:?}, faults every {} ms or so: {:?}",
@@ -484,6 +492,7 @@ impl World {
             Event::Job => self.on_job(),
             Event::GroupRequest => self.on_group_request(),
             Event::SetFields => self.on_set_fields(),
+            Event::FillCache => self.on_fill_cache(),
             Event::Strike(fault, id) => self.strike(fault, id, id),
             Event::Operate => self.on_operate(),
             Event::Folders => self.on_folders(),
@@ -1526,7 +1535,7 @@ impl World {
         self.await_jobs_of_non_members();
         self.agree();
         self.settle_jobs();
-        let expired_fields = self.check_fields();
+        let (expired_fields, evicted_keys) = (self.check_fields(), self.check_cache());
         let members = self.members();
         self.readers.check(&mut self.nodes, &members);
         let (jobs, deliveries) = (self.check_jobs(), self.check_groups());
@@ -1550,6 +1559,7 @@ impl World {
             jobs,
             deliveries,
             expired_fields,
+            evicted_keys,
             replays: self.nodes.values().map(|node| node.disk.replays as usize).sum(),
             probes: self.readiness.served,
             takeovers: self.readiness.takeovers,

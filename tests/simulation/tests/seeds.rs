@@ -167,3 +167,9 @@ fn a_seed_reproduces_the_same_run() {
         assert_eq!(run(seed, 3), run(seed, 3), "seed {seed}");
     }
 }
+
+#[test]
+fn caches_are_evicted() {
+    let evicted: usize = (1000..1030).map(|seed| run(seed, 3).evicted_keys).sum();
+    assert!(evicted > 30, "only {evicted} keys were evicted");
+}

@@ -1,0 +1,106 @@
+//! The cache workload: clients overfill a cache database under a small `max_memory`.
+//!
+//! The other workloads check that their keys survive, and the state hash that all nodes evict the same ones.
+
+use raftline::base::rng::Rng;
+use raftline::kv::Reply;
+use raftline::node::{Answer, AnyOperation, Outcome};
+use tokio::sync::mpsc::UnboundedReceiver;
+
+use super::{Event, MS, World};
+
+/// No other workload uses this database.
+const DB: u16 = 6;
+const MAX_MEMORY_BYTES: u64 = 24_000;
+const VALUE_BYTES: u64 = 1000;
+
+/// Lower seeds have no cache, so that those in the mutation table stay valid.
+const FIRST_SEED: u64 = 1000;
+
+pub struct Cache {
+    rng: Rng,
+    is_used: bool,
+    /// The attempts to make the database a cache, until one succeeds.
+    settings: Option<Vec<UnboundedReceiver<Answer>>>,
+    writes: Vec<UnboundedReceiver<Answer>>,
+}
+
+impl Cache {
+    pub fn new(seed: u64) -> Cache {
+        let mut rng = Rng::new(seed ^ u64::from_le_bytes(*b"eviction"));
+        Cache {
+            is_used: seed >= FIRST_SEED && rng.one_in(2),
+            rng,
+            settings: Some(Vec::new()),
+            writes: Vec::new(),
+        }
+    }
+}
+
+fn has_succeeded(inbox: &mut UnboundedReceiver<Answer>) -> bool {
+    inbox
+        .try_recv()
+        .is_ok_and(|answer| matches!(answer.outcome, Outcome::Reply(Reply::Ok | Reply::List(_))))
+}
+
+impl World {
+    /// Call it before the nodes start.
+    pub(super) fn begin_cache(&mut self) {
+        // The readiness scenario writes more than the limit.
+        if self.cache.is_used && self.readiness.apply_written_bytes().is_none() {
+            self.setup.max_memory_bytes = MAX_MEMORY_BYTES;
+            self.at(100 * MS, Event::FillCache);
+        }
+    }
+
+    pub(super) fn on_fill_cache(&mut self) {
+        if self.is_calm {
+            return;
+        }
+        let (ids, rng) = (self.ids(), &mut self.cache.rng);
+        let (id, pause_us, has_ttl) = (
+            ids[rng.below(ids.len() as u64) as usize],
+            rng.below(150 * MS),
+            rng.one_in(2),
+        );
+        self.cache
+            .settings
+            .take_if(|attempts| attempts.iter_mut().any(has_succeeded));
+        if self.cache.settings.is_some() {
+            let inbox = self.submit(id, AnyOperation::set_cache_database(DB));
+            self.cache.settings.get_or_insert_default().push(inbox);
+        } else {
+            let [key, offset] =
+                [self.cache.writes.len() as u64, VALUE_BYTES - 1].map(|number| number.to_string());
+            let steps: [&[&str]; 2] = [&["SETRANGE", &key, &offset, "x"], &["EXPIRE", &key, "999999999"]];
+            let operation = AnyOperation::transaction(&steps[..1 + usize::from(has_ttl)])
+                .and_then(|operation| operation.in_database(DB))
+                .expect("valid commands");
+            let inbox = self.submit(id, operation);
+            self.cache.writes.push(inbox);
+        }
+        self.at(self.lull_until.max(self.now + pause_us), Event::FillCache);
+    }
+
+    /// Runs when the cluster has settled. Returns a lower bound on the number of evicted keys.
+    pub(super) fn check_cache(&mut self) -> usize {
+        if self.cache.writes.is_empty() {
+            return 0;
+        }
+        let Reply::List(keys) = self.read_settled("KEYS *", 0, DB) else {
+            unreachable!()
+        };
+        assert!(
+            keys.len() as u64 * VALUE_BYTES <= MAX_MEMORY_BYTES,
+            "cache: {} keys exceed the limit",
+            keys.len()
+        );
+        let written = self
+            .cache
+            .writes
+            .iter_mut()
+            .map(has_succeeded)
+            .filter(|is_written| *is_written);
+        written.count().saturating_sub(keys.len())
+    }
+}
