@@ -272,7 +272,6 @@ fn stats(status: &Status, service: &Service) -> Vec<String> {
         format!("unconfirmed_pops:{}", redelivery.unconfirmed_pops),
         format!("unconfirmed_pop_bytes:{}", redelivery.unconfirmed_bytes),
         format!("redelivered_elements:{}", redelivery.redelivered),
-        // Nothing is ever evicted.
         format!("evicted_keys:{}", service.node.cache_counts().evicted),
         format!("slowlog_len:{}", service.slowlog().len()),
     ]

@@ -39,7 +39,7 @@ impl Store {
     }
 
     /// Whether keys of this database may be evicted now. An import must end with all keys of its source.
-    pub(in crate::kv) fn may_evict_from(&self, db: DbIndex) -> bool {
+    pub(crate) fn may_evict_from(&self, db: DbIndex) -> bool {
         self.import().is_none()
             && self
                 .settings

@@ -82,6 +82,11 @@ impl ResidentMemory {
         }
     }
 
+    /// Forgets the size of a state that a snapshot has replaced.
+    pub fn on_replaced(&mut self) {
+        self.state_at_threshold = None;
+    }
+
     pub fn limit_bytes(&self) -> Option<u64> {
         self.limit_bytes
     }

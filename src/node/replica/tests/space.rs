@@ -526,3 +526,47 @@ fn scripts_that_take_jobs_have_bounded_headroom_in_a_full_store() {
     let taken = (0..400).take_while(|n| take(&queue(*n), *n) == Reply::Nil);
     assert_eq!(taken.count(), (16_usize << 20).div_ceil(60_000));
 }
+
+#[test]
+fn a_script_that_outgrows_the_margin_of_a_cache_succeeds_when_it_is_retried() {
+    let mut world = with_jobs();
+    limit_memory(&mut world, 100_000);
+    super::scripts::submit(&mut world, 1, AnyOperation::set_cache_database(0));
+    world.pass(50);
+    for n in 0..20 {
+        assert_eq!(
+            call(&mut world, 2, &format!("SETRANGE {n} 9999 x")),
+            Reply::Integer(10_000)
+        );
+    }
+    let script = "EVAL return redis.call('SETRANGE', 'large', 49999, 'x')";
+    assert_eq!(code(Some(call(&mut world, 2, script))), Some(Code::Busy));
+    world.pass(200);
+    assert_eq!(call(&mut world, 2, script), Reply::Integer(50_000));
+}
+
+#[test]
+fn a_rough_estimate_evicts_nothing() {
+    let mut world = with_jobs();
+    super::scripts::submit(&mut world, 1, AnyOperation::set_cache_database(0));
+    assert_eq!(
+        call(&mut world, 1, &format!("ZADD due 2 {}", "m".repeat(500_000))),
+        Reply::Integer(1)
+    );
+    world.machine(1).on_resident_memory(700_000, 1_000_000);
+    assert_eq!(call(&mut world, 1, "ZRANGESTORE top due 0 0"), Reply::Integer(1));
+    assert_eq!(world.machine(1).cx.store.cache_counts().evicted, 0);
+}
+
+#[test]
+fn no_write_waits_for_an_empty_cache() {
+    let mut world = with_jobs();
+    super::scripts::submit(&mut world, 1, AnyOperation::set_cache_database(1));
+    assert_eq!(
+        call(&mut world, 1, "SETRANGE big 98999 x"),
+        Reply::Integer(99_000)
+    );
+    limit_memory(&mut world, 100_000);
+    let _inboxes = ["SET a v", "SET b v"].map(|line| submit(&mut world, 1, line));
+    assert_eq!(world.machine(1).admission.waiting.len(), 0);
+}

@@ -1,8 +1,10 @@
 //! Evicts keys of `cache-databases` near either limit on memory.
 //!
-//! The leader keeps a margin free. A write that outruns it waits for the eviction, instead of getting `OOM`.
+//! The leader keeps a margin free. A write that outruns it waits for the eviction, or else gets `BUSY`. It gets `OOM`
+//! only if the whole cache would not suffice.
 
-use crate::kv::EvictKeys;
+use super::memory::limited_cost;
+use crate::kv::{Code, EvictKeys, Reply};
 use crate::node::context::Context;
 use crate::node::requests::writes::Proposal;
 use crate::raft::{EntryId, Ticks};
@@ -22,9 +24,25 @@ const FOLLOWER_SHARE: u64 = 64;
 pub struct Eviction {
     entry: EntryId,
     proposed_at: Ticks,
+    /// The largest growth that has got `BUSY` since the last time at which nothing had to be evicted.
+    rejected_bytes: u64,
 }
 
 impl Eviction {
+    /// Replaces an `OOM` with `BUSY` if a retry can succeed, and then evicts for that retry.
+    #[cold]
+    pub fn on_rejected(&mut self, cx: &Context, growth: u64, error: Reply) -> Reply {
+        let is_oom = matches!(&error, Reply::Error(error) if error.code == Code::Oom);
+        if !is_oom || !fits_after_eviction(cx, growth, 0) {
+            return error;
+        }
+        self.rejected_bytes = self.rejected_bytes.max(growth);
+        Reply::error(
+            Code::Busy,
+            "the leader is still evicting keys of cache-databases; nothing was written, try again",
+        )
+    }
+
     /// Proposes an eviction if one is needed and none is in flight. `reserved` is the growth from the writes in flight,
     /// and `next` the first write that waits.
     pub fn advance<C>(&mut self, cx: &mut Context, reserved: u64, next: Option<&Proposal<C>>) {
@@ -33,12 +51,17 @@ impl Eviction {
             return;
         }
         let needed = next.and_then(|next| awaited_growth(cx, reserved, next));
-        let mut bytes =
-            shortfall(cx, needed.unwrap_or(reserved), TARGET_MARGIN).max(cx.memory.cache_excess(&cx.store));
+        let mut bytes = shortfall(
+            cx,
+            needed.unwrap_or(reserved).max(self.rejected_bytes),
+            TARGET_MARGIN,
+        )
+        .max(cx.memory.cache_excess(&cx.store));
         if cx.memory.are_followers_full() && cx.now.ticks.since(self.proposed_at) >= FOLLOWER_INTERVAL_MS {
             bytes = bytes.max(cx.store.cache_bytes().div_ceil(FOLLOWER_SHARE));
         }
         if bytes == 0 || cx.store.cache_bytes() == 0 {
+            self.rejected_bytes = 0;
             return;
         }
         let (chosen_at, keys) = (cx.store.applied(), cx.store.victims(bytes));
@@ -48,20 +71,34 @@ impl Eviction {
     }
 }
 
-/// If a write should wait for an eviction, returns its growth plus `reserved`. It waits for a quarter of its timeout at
+/// If a write should wait for an eviction, returns its growth plus `reserved`. It waits for half of its timeout at
 /// most, and not at all if the whole cache would not suffice.
 pub fn awaited_growth<C>(cx: &Context, reserved: u64, proposal: &Proposal<C>) -> Option<u64> {
-    let growth = match proposal.write.mutation() {
-        script if script.has_script() => script.size_hint(),
-        _ => proposal.write.cost(&cx.store, false).growth,
+    let write = &proposal.write;
+    let growth = match write.cost(&cx.store, false) {
+        _ if write.mutation().has_script() => write.mutation().size_hint(),
+        // The estimate for a result can be far too high, so it counts only if it could reject the write.
+        cost if cost.copies() => limited_cost(cx, write)?.growth,
+        cost => cost.growth,
     } as u64;
+    // A pipeline can fill an empty cache before its first write is applied.
+    let incoming = if cx.store.may_evict_from(write.database()) {
+        reserved
+    } else {
+        0
+    };
     let total = reserved.saturating_add(growth);
     let waits = growth > 0
         && shortfall(cx, total, WAITING_MARGIN) > 0
-        && shortfall(cx, growth, u64::MAX) < cx.store.cache_bytes() + reserved
+        && fits_after_eviction(cx, growth, incoming)
         && cx.raft.is_leader()
-        && proposal.deadline > cx.now.ticks.after(cx.options.request_timeout_ms / 4 * 3);
+        && proposal.deadline > cx.now.ticks.after(cx.options.request_timeout_ms / 2);
     waits.then_some(total)
+}
+
+/// `incoming` is what the writes in flight may add to the cache.
+fn fits_after_eviction(cx: &Context, growth: u64, incoming: u64) -> bool {
+    shortfall(cx, growth, u64::MAX) < cx.store.cache_bytes() + incoming
 }
 
 /// What must be freed for this growth to leave the fraction 1/`margin` of both limits.

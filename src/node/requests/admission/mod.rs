@@ -127,7 +127,7 @@ impl<C> Admission<C> {
         let cost = limited_cost(cx, write);
         let growth = cost.map_or(0, |cost| cost.growth as u64);
         if let Some(error) = self.memory.error(cx, write, growth) {
-            return Verdict::Reject(error);
+            return Verdict::Reject(self.eviction.on_rejected(cx, growth, error));
         }
         // For a single `COPY`, the reservation is exact.
         let estimate = (!write.mutation().is_base())
