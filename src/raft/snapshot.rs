@@ -162,6 +162,19 @@ impl Raft {
         }
     }
 
+    /// Whether this server leads, and retains its log for a follower that is responding.
+    pub(crate) fn has_follower_catching_up(&self) -> bool {
+        let Role::Leader(leader) = &self.role else {
+            return false;
+        };
+        leader.progress.values().any(|progress| {
+            let needs_log = progress.snapshot_transfer().is_some()
+                || progress.follows_snapshot
+                || progress.needs_compacted_entries(self.log.base().index);
+            needs_log && self.now.since(progress.last_response) < self.options.election_timeout_ms
+        })
+    }
+
     fn is_responsive(&self, progress: &Progress) -> bool {
         self.now.since(progress.last_response) < UNRESPONSIVE_TIMEOUTS * self.options.election_timeout_ms
     }

@@ -4,7 +4,7 @@ use super::Replica;
 use crate::kv::Defragmentation;
 use crate::node::api::Stamp;
 use crate::node::cluster::{allowed_level, delayed_write, learn_time_from, raise_level};
-use crate::node::context::{BufferBudget, Host, SnapshotEvent};
+use crate::node::context::{Host, SnapshotEvent};
 use crate::node::requests::needs_full_followers;
 use crate::raft::{Envelope, Index, Message, NodeId, Payload};
 use crate::transport::{Refusal, Release, Report};
@@ -126,11 +126,6 @@ impl<C> Replica<C> {
         self.reads
             .feeds()
             .limit_history(memory.buffers().history_bytes, memory.is_near_limit());
-        // Without these entries a follower needs another snapshot, so they keep the log's usual share.
-        let retained_bytes = BufferBudget::new(limit_bytes, false).log_bytes;
-        self.cx
-            .raft
-            .limit_log_for_followers(memory.is_near_limit().then_some(retained_bytes));
     }
 
     /// Runs one step of the pass. Returns whether more remain.

@@ -4,7 +4,7 @@
 //! log does, however large the state is, and a restart replays a log of about the state's size. Short entries can
 //! take long to apply, so their work has a limit too.
 
-use crate::node::context::Context;
+use crate::node::context::{BufferBudget, Context};
 use crate::raft::Ticks;
 
 /// Parked writes are retried at this granularity, so a pause may end this much late. The next one is shorter for it.
@@ -49,6 +49,21 @@ pub fn crowds_disk(cx: &Context, log_bytes: u64, free_bytes: u64) -> bool {
     left.is_some_and(|left| log_bytes + entries * PADDING_MAX_BYTES > left)
 }
 
+/// Near the memory limit, bounds the log that is retained for followers that need a snapshot. Returns the bytes by
+/// which to pace writes while one is catching up, because it needs another snapshot if that log is dropped.
+#[inline]
+fn limit_log_for_followers(cx: &mut Context) -> Option<u64> {
+    cx.raft.limit_log_for_followers(None);
+    let limit = cx.memory.limit_bytes().filter(|_| cx.memory.is_near_limit())?;
+    let (share, held) = (BufferBudget::new(limit, false).log_bytes, cx.raft.log_bytes());
+    let (is_needed, free) = (cx.raft.has_follower_catching_up(), cx.memory.free_bytes());
+    if !is_needed || free == 0 {
+        cx.raft.limit_log_for_followers(Some(share));
+    }
+    // The minimum keeps a follower that never catches up from stopping the writes.
+    is_needed.then(|| free.max(share.saturating_sub(held) as u64).max(limit / 64))
+}
+
 /// Keeps Raft's log limit above the snapshot interval, and slows writers down before they reach it.
 #[derive(Debug, Default)]
 pub struct LogBudget {
@@ -82,10 +97,11 @@ impl LogBudget {
         cx.raft.extend_log_limit(self.extra_bytes);
         let left = cx.raft.log_limit().saturating_sub(used_bytes);
         let is_tight = left < cx.raft.log_limit().saturating_sub(interval) / 2;
-        if !(is_writing_snapshot && is_tight && cx.raft.is_leader()) {
-            self.paid_at_us = 0;
-        } else if appended > 0 {
-            self.charge(cx, appended, left);
+        let in_log = (is_writing_snapshot && is_tight && cx.raft.is_leader()).then_some(left);
+        match in_log.into_iter().chain(limit_log_for_followers(cx)).min() {
+            None => self.paid_at_us = 0,
+            Some(left) if appended > 0 => self.charge(cx, appended, left),
+            Some(_) => {}
         }
     }
 

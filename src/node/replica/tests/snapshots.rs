@@ -373,3 +373,27 @@ fn a_node_that_starts_from_its_snapshot_alone_can_be_compared() {
     world.pass(1000);
     assert_eq!(world.reply(leader, Operation::Verify), Reply::Ok);
 }
+
+#[test]
+fn near_its_memory_limit_a_leader_slows_writes_for_a_transfer_before_it_drops_the_log() {
+    let (mut world, leader) = World::with_leader(3, small_log);
+    let behind = 1 + leader % 3;
+    world.cut = vec![behind];
+    world.fill(leader, 100);
+    world.nodes.get_mut(&behind).unwrap().1.holds_snapshots = true;
+    world.cut.clear();
+    world.pass(500);
+    world.fill(leader, 100);
+    assert!(!world.machine(leader).cx.pauses_writes());
+
+    world.machine(leader).on_resident_memory(380_000, 400_000);
+    world.fill(leader, 1);
+    assert!(world.machine(leader).cx.pauses_writes());
+    for (resident_bytes, is_retained) in [(380_000, true), (400_000, false)] {
+        world.machine(leader).on_resident_memory(resident_bytes, 400_000);
+        world.pass(1500);
+        assert_eq!(world.machine(leader).raft().log_bytes() > 100_000, is_retained);
+    }
+    world.nodes.get_mut(&behind).unwrap().1.holds_snapshots = false;
+    world.assert_agreement();
+}
