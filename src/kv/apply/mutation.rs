@@ -82,8 +82,15 @@ impl Mutation {
     /// A script's effects count too, because their growth is exact.
     #[inline]
     pub(crate) fn amplifies(&self) -> bool {
-        let mut steps = self.steps().iter().filter_map(Statement::mutation);
-        self.has(AMPLIFIES) || self.effects().is_some() || steps.any(|step| step.has(AMPLIFIES))
+        self.has(AMPLIFIES) || self.effects().is_some()
+    }
+
+    #[inline]
+    pub(crate) fn has_amplifying_step(&self) -> bool {
+        self.steps()
+            .iter()
+            .filter_map(Statement::mutation)
+            .any(|step| step.has(AMPLIFIES))
     }
 
     #[inline]

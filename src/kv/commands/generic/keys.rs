@@ -168,7 +168,7 @@ fn copy_key(
     to: &Bytes,
     target: DbIndex,
     replace: bool,
-    budget: &Budget,
+    budget: &mut Budget,
 ) -> Result<Reply, Error> {
     db.read().store().check_database(target)?;
     if from == to && target == db.read().index() {
@@ -181,6 +181,8 @@ fn copy_key(
     let copies = replace || target.get_for_write(to).is_none();
     if copies {
         budget.check_memory(target.read(), to, value.bytes())?;
+        // The copy stops sharing memory when a snapshot is loaded.
+        budget.allocate(value.bytes() as u64)?;
         notify_if_replaced(target, to);
         target.put_value(to, value, Lifetime::until(lifetime.expiry));
         target.notify(EventClass::Generic, "copy_to", to);

@@ -562,14 +562,15 @@ impl WriteOp for SetRange {
         Cost::new(db.put_growth(&self.key, end, is_next), processed)
     }
 
-    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let (key, value, offset) = (&self.key, &self.value, self.offset);
         let max_bytes = db.read().store().size_limits().value_bytes;
         let Some((old, _)) = db.string_for_write(key) else {
             return Err(wrong_type());
         };
+        let old_length = old.map_or(0, Text::len);
         if value.is_empty() {
-            return Ok(integer(old.map_or(0, Text::len)));
+            return Ok(integer(old_length));
         }
         let start = usize::try_from(offset).unwrap_or(usize::MAX);
         let end = start.saturating_add(value.len());
@@ -579,6 +580,7 @@ impl WriteOp for SetRange {
         if end > max_bytes {
             return Err(value_too_long(max_bytes));
         }
+        budget.allocate(end.saturating_sub(old_length) as u64)?;
         let length = db.write_range(key, start, value);
         db.notify(EventClass::String, "setrange", key);
         Ok(integer(length))

@@ -570,3 +570,24 @@ fn no_write_waits_for_an_empty_cache() {
     let _inboxes = ["SET a v", "SET b v"].map(|line| submit(&mut world, 1, line));
     assert_eq!(world.machine(1).admission.waiting.len(), 0);
 }
+
+#[test]
+fn a_transaction_is_limited_by_what_it_stores_and_not_by_its_estimate() {
+    let mut world = with_jobs();
+    assert_eq!(
+        call(&mut world, 1, &format!("ZADD due 2 {}", "m".repeat(500_000))),
+        Reply::Integer(1)
+    );
+    use_memory(&mut world, 80);
+    for (offset, fits) in [("0", true), ("30000000", false)] {
+        let mut steps: Vec<&[&str]> = vec![&["ZRANGESTORE", "top", "due", "0", "0"]; 50];
+        let padding = ["SETRANGE", "flag", offset, "x"];
+        steps.push(&padding);
+        let mut inbox = super::scripts::submit(&mut world, 1, AnyOperation::transaction(&steps).unwrap());
+        world.pass(200);
+        match answer(&mut inbox).unwrap() {
+            Reply::List(_) => assert!(fits),
+            error => assert_eq!((code(Some(error)), fits), (Some(Code::Oom), false)),
+        }
+    }
+}

@@ -129,11 +129,13 @@ impl<C> Admission<C> {
         if let Some(error) = self.memory.error(cx, write, growth) {
             return Verdict::Reject(self.eviction.on_rejected(cx, growth, error));
         }
+        let mutation = write.mutation();
         // For a single `COPY`, the reservation is exact.
-        let estimate = (!write.mutation().is_base())
+        let estimate = (!mutation.is_base())
             .then(|| cost.unwrap_or_else(|| write.kind_of_cost(&cx.store)))
             .filter(|cost| cost.is_estimate());
-        let limited = with_limits(cx, write, cost, estimate.is_some());
+        let builds_result = estimate.is_some() && !mutation.amplifies() || mutation.has_amplifying_step();
+        let limited = with_limits(cx, write, cost, builds_result);
         let entry = cx.encode_write(limited.as_ref().unwrap_or(write), time_ms, tag);
         if let Err(error) = check_size(cx, entry.len(), None) {
             return Verdict::Reject(error);
