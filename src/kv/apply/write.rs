@@ -14,6 +14,9 @@ use crate::kv::{
 };
 use xxhash_rust::xxh3::xxh3_64;
 
+/// What a write may store even if the entries before it have used up its allocation limit: a HyperLogLog, or an edit.
+const ALLOCATION_MIN_BYTES: u64 = 32 << 10;
+
 /// A write of any feature level: what to change, for which user, and how to recognize a retry.
 ///
 /// Every [`Command`](crate::kv::Command) converts into a `Write` with the same encoding and effect.
@@ -261,7 +264,7 @@ impl Store {
             return import.rejection().into();
         }
         if let Some(limit) = write.allocation_limit {
-            budget.limit_allocation(limit.get().saturating_sub(self.bytes()));
+            budget.limit_allocation(limit.get().saturating_sub(self.bytes()).max(ALLOCATION_MIN_BYTES));
         }
         match write.dedup() {
             None => self.execute_write(write, budget),

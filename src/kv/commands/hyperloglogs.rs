@@ -124,8 +124,11 @@ fn store(db: &mut DbMut<'_>, key: &[u8], string: Vec<u8>, budget: &mut Budget) -
     let kept = db.get_for_write(key).map(Record::lifetime).unwrap_or_default();
     budget.check_memory(db.read(), key, string.len())?;
     budget.store(string.len())?;
+    let replaced = db.read().length(key).min(string.len());
     db.put(key, &string.into(), kept);
-    db.merge_last_change();
+    if db.merge_last_change() {
+        budget.deallocate(replaced);
+    }
     Ok(())
 }
 

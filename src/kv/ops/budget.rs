@@ -318,6 +318,19 @@ impl Budget {
         Ok(())
     }
 
+    /// Runs `pay` for elements that cost as much work as storing them, but take no memory.
+    pub(in crate::kv) fn without_allocation<T>(&mut self, pay: impl FnOnce(&mut Budget) -> T) -> T {
+        let left = self.allocation_left.take();
+        let result = pay(self);
+        self.allocation_left = left;
+        result
+    }
+
+    /// Gives back memory that [`Budget::store`] has counted, and that the entry has freed again.
+    pub(in crate::kv) fn deallocate(&mut self, bytes: usize) {
+        self.allocation_left = self.allocation_left.map(|left| left.saturating_add(bytes as u64));
+    }
+
     /// Pays for an element of a reply.
     pub(in crate::kv) fn output(&mut self, bytes: usize) -> Result<(), Error> {
         let text = if self.is_cached {

@@ -257,8 +257,12 @@ impl DbMut<'_> {
     }
 
     /// Lets the string that was just written replace a recent version from this entry in the change history.
-    pub(in crate::kv) fn merge_last_change(&mut self) {
+    ///
+    /// Returns whether it has freed an earlier version. From level 4, that affects an entry's allocation limit.
+    pub(in crate::kv) fn merge_last_change(&mut self) -> bool {
+        let before = self.read().store().changes().len();
         self.store.journal.changes.merge_last();
+        self.read().store().changes().len() < before
     }
 
     /// See [`KeyspaceMut::edit_collection`].

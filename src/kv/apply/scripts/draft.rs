@@ -197,12 +197,13 @@ impl<'a> Draft<'a> {
             .processed_bytes
             .saturating_add(write.cost(self.store.db(self.db), false).processed);
         check_entry(self.store, self.entry_bytes)?;
-        if self.store.level() >= FeatureLevel::V4 {
-            self.budget
-                .allocate(COMMAND_MEMORY_BYTES + written as u64 * KEY_MEMORY_BYTES)?;
-        } else {
+        if self.store.level() < FeatureLevel::V4 {
             check(self.writes.len() + 1, STEPS_MAX, "write commands")?;
             check(self.written_keys, WRITTEN_KEYS_MAX, "keys in write commands")?;
+        } else if self.writes.len() >= STEPS_MAX || self.written_keys > WRITTEN_KEYS_MAX {
+            // What the earlier levels allow is free, so that a cleanup still succeeds in a full store.
+            self.budget
+                .allocate(COMMAND_MEMORY_BYTES + written as u64 * KEY_MEMORY_BYTES)?;
         }
         check(
             self.processed_bytes,
@@ -366,6 +367,22 @@ fn exceeded(limit: usize, unit: &str) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn removals_and_repeated_edits_need_little_of_the_allocation_limit() {
+        for line in ["DEL # a b c", "ZREM z # a b c", "SETBIT b #00 1", "PFADD h #"] {
+            let (mut store, request) = (
+                Store::at_latest_level(),
+                Write::new(Mutation::parse("DEL a"), None),
+            );
+            let mut draft = Draft::begin(&mut store, &request, 0, None).unwrap();
+            draft.limit_allocation(400_000);
+            for n in 1..3000 {
+                let result = draft.execute(Mutation::parse(&line.replace('#', &n.to_string())).into());
+                assert!(matches!(result, Ok(Reply::Integer(_))), "{line}, {n}: {result:?}");
+            }
+        }
+    }
 
     #[test]
     fn commands_and_keys_are_counted_only_below_level_4() {

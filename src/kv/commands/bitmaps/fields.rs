@@ -268,9 +268,15 @@ fn edit(
     let blocks = editor.finish();
     if !blocks.is_empty() {
         budget.check_memory(db.read(), key, len)?;
-        budget.store(db.read().blocks_write_bytes(key, len, blocks.len()))?;
+        let (stored, growth) = (
+            db.read().blocks_write_bytes(key, len, blocks.len()),
+            len - db.read().length(key),
+        );
+        budget.store(stored)?;
         db.write_parts(key, &blocks);
-        db.merge_last_change();
+        if db.merge_last_change() {
+            budget.deallocate(stored - growth);
+        }
         db.notify(EventClass::String, "setbit", key);
     }
     Ok(results)

@@ -235,7 +235,7 @@ impl WriteOp for SortedIncrement {
 impl WriteOp for SortedRemove {
     fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         db.collection::<SortedSets>(&self.key)?;
-        self.members.iter().try_for_each(|member| pay(member, budget))?;
+        budget.without_allocation(|budget| self.members.iter().try_for_each(|member| pay(member, budget)))?;
         let remove = |set: &mut SortedSet| self.members.iter().filter(|member| set.remove(member)).count();
         Ok(integer(db.edit::<SortedSets>(&self.key, "zrem", remove)))
     }

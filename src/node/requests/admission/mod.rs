@@ -143,7 +143,7 @@ impl<C> Admission<C> {
         let text = match cx.raft.propose(entry) {
             Ok(id) => {
                 self.memory.proposed(id.index, growth, write.retry_id());
-                if estimate.is_some_and(Cost::copies) {
+                if estimate.is_some_and(Cost::copies) || builds_result && mutation.has_amplifying_step() {
                     self.copies.proposed(cx, id.index, write);
                     let until = self.copies.review(cx);
                     pause(cx, until);
