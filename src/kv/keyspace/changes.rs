@@ -14,7 +14,7 @@ use crate::kv::types::value::Flat;
 const KEPT_CAPACITY: usize = 1024;
 const KEPT_VALUE_BYTES: usize = 64 << 10;
 
-/// How many changes back [`Changes::merge_last`] looks.
+/// How many changes back [`Changes::merge_last`] looks. It affects allocation limits, so it is part of level 4.
 const MERGED_MAX_DISTANCE: usize = 64;
 
 /// The key changes of the current entry, in order.

@@ -553,6 +553,7 @@ fn a_rough_estimate_evicts_nothing() {
         call(&mut world, 1, &format!("ZADD due 2 {}", "m".repeat(500_000))),
         Reply::Integer(1)
     );
+    limit_memory(&mut world, 1 << 30);
     world.machine(1).on_resident_memory(700_000, 1_000_000);
     assert_eq!(call(&mut world, 1, "ZRANGESTORE top due 0 0"), Reply::Integer(1));
     assert_eq!(world.machine(1).cx.store.cache_counts().evicted, 0);

@@ -1,9 +1,8 @@
 //! Evicts keys of `cache-databases` near either limit on memory.
 //!
-//! The leader keeps a margin free. A write that outruns it waits for the eviction, or else gets `BUSY`. It gets `OOM`
-//! only if the whole cache would not suffice.
+//! The leader keeps a margin free. A write that outruns it waits for the eviction, or else gets `BUSY`.
 
-use super::memory::limited_cost;
+use super::memory::threatens_resident_limit;
 use crate::kv::{Code, EvictKeys, Reply};
 use crate::node::context::Context;
 use crate::node::requests::writes::Proposal;
@@ -14,6 +13,7 @@ const TARGET_MARGIN: u64 = 16;
 
 /// Writes wait once less than this fraction is free. It covers scripts, whose growth is not known before they run.
 const WAITING_MARGIN: u64 = 64;
+const NO_MARGIN: u64 = u64::MAX;
 
 /// A full follower does not report how much it lacks, so the cache shrinks by a sixty-fourth at this interval.
 const FOLLOWER_INTERVAL_MS: u64 = 100;
@@ -26,6 +26,8 @@ pub struct Eviction {
     proposed_at: Ticks,
     /// The largest growth that has got `BUSY` since the last time at which nothing had to be evicted.
     rejected_bytes: u64,
+    /// After this, no retry is expected.
+    retry_deadline: Ticks,
 }
 
 impl Eviction {
@@ -37,6 +39,7 @@ impl Eviction {
             return error;
         }
         self.rejected_bytes = self.rejected_bytes.max(growth);
+        self.retry_deadline = cx.request_deadline();
         Reply::error(
             Code::Busy,
             "the leader is still evicting keys of cache-databases; nothing was written, try again",
@@ -46,17 +49,16 @@ impl Eviction {
     /// Proposes an eviction if one is needed and none is in flight. `reserved` is the growth from the writes in flight,
     /// and `next` the first write that waits.
     pub fn advance<C>(&mut self, cx: &mut Context, reserved: u64, next: Option<&Proposal<C>>) {
+        if self.retry_deadline <= cx.now.ticks {
+            self.rejected_bytes = 0;
+        }
         let is_in_flight = self.entry.term == cx.raft.term() && self.entry.index.0 > cx.store.applied();
         if is_in_flight || !cx.raft.is_leader() || !cx.has_applied_in_term() {
             return;
         }
         let needed = next.and_then(|next| awaited_growth(cx, reserved, next));
-        let mut bytes = shortfall(
-            cx,
-            needed.unwrap_or(reserved).max(self.rejected_bytes),
-            TARGET_MARGIN,
-        )
-        .max(cx.memory.cache_excess(&cx.store));
+        let growth = needed.unwrap_or(0).max(self.rejected_bytes);
+        let mut bytes = shortfall(cx, growth, reserved, TARGET_MARGIN).max(cx.memory.cache_excess(&cx.store));
         if cx.memory.are_followers_full() && cx.now.ticks.since(self.proposed_at) >= FOLLOWER_INTERVAL_MS {
             bytes = bytes.max(cx.store.cache_bytes().div_ceil(FOLLOWER_SHARE));
         }
@@ -71,14 +73,19 @@ impl Eviction {
     }
 }
 
-/// If a write should wait for an eviction, returns its growth plus `reserved`. It waits for half of its timeout at
+/// If a write should wait for an eviction, returns its growth. It waits for half of its timeout at
 /// most, and not at all if the whole cache would not suffice.
 pub fn awaited_growth<C>(cx: &Context, reserved: u64, proposal: &Proposal<C>) -> Option<u64> {
     let write = &proposal.write;
     let growth = match write.cost(&cx.store, false) {
         _ if write.mutation().has_script() => write.mutation().size_hint(),
         // The estimate for a result can be far too high, so it counts only if it could reject the write.
-        cost if cost.copies() => limited_cost(cx, write)?.growth,
+        cost if cost.copies()
+            && !threatens_resident_limit(cx, write.mutation())
+            && data_shortfall(cx, reserved.saturating_add(cost.growth as u64), NO_MARGIN) == 0 =>
+        {
+            0
+        }
         cost => cost.growth,
     } as u64;
     // A pipeline can fill an empty cache before its first write is applied.
@@ -87,33 +94,33 @@ pub fn awaited_growth<C>(cx: &Context, reserved: u64, proposal: &Proposal<C>) ->
     } else {
         0
     };
-    let total = reserved.saturating_add(growth);
     let waits = growth > 0
-        && shortfall(cx, total, WAITING_MARGIN) > 0
+        && shortfall(cx, growth, reserved, WAITING_MARGIN) > 0
         && fits_after_eviction(cx, growth, incoming)
         && cx.raft.is_leader()
         && proposal.deadline > cx.now.ticks.after(cx.options.request_timeout_ms / 2);
-    waits.then_some(total)
+    waits.then_some(growth)
 }
 
 /// `incoming` is what the writes in flight may add to the cache.
 fn fits_after_eviction(cx: &Context, growth: u64, incoming: u64) -> bool {
-    shortfall(cx, growth, u64::MAX) < cx.store.cache_bytes() + incoming
+    shortfall(cx, growth, 0, NO_MARGIN) < cx.store.cache_bytes() + incoming
 }
 
 /// What must be freed for this growth to leave the fraction 1/`margin` of both limits.
-fn shortfall(cx: &Context, growth: u64, margin: u64) -> u64 {
-    let of_data = match cx.options.max_memory_bytes {
+fn shortfall(cx: &Context, growth: u64, reserved: u64, margin: u64) -> u64 {
+    let total = growth.saturating_add(reserved);
+    // Reservations include rough estimates, which reject few writes far from the resident limit.
+    let resident = if cx.memory.is_scarce() { total } else { growth };
+    let resident = resident.saturating_add(cx.memory.limit_bytes().unwrap_or(0) / margin);
+    data_shortfall(cx, total, margin).max(cx.memory.shortfall(&cx.store, resident))
+}
+
+/// The same for `max_memory` alone.
+fn data_shortfall(cx: &Context, growth: u64, margin: u64) -> u64 {
+    let expected = cx.store.bytes().saturating_add(growth);
+    match cx.options.max_memory_bytes {
         0 => 0,
-        limit => cx
-            .store
-            .bytes()
-            .saturating_add(growth)
-            .saturating_sub(limit - limit / margin),
-    };
-    let margin_bytes = cx.memory.limit_bytes().unwrap_or(0) / margin;
-    of_data.max(
-        cx.memory
-            .shortfall(&cx.store, growth.saturating_add(margin_bytes)),
-    )
+        limit => expected.saturating_sub(limit - limit / margin),
+    }
 }

@@ -179,7 +179,7 @@ pub fn needs_full_followers(cx: &Context) -> bool {
 /// Whether a write is checked against the limit on resident memory. Far from that limit, most are not: what a command
 /// carries is in memory already, and the estimate for a stored result can be many times its real size.
 #[inline]
-fn threatens_resident_limit(cx: &Context, mutation: &Mutation) -> bool {
+pub fn threatens_resident_limit(cx: &Context, mutation: &Mutation) -> bool {
     cx.memory.is_scarce() || mutation.amplifies()
 }
 
