@@ -885,6 +885,8 @@ fn judge(wish: &Wish, outcome: &node::Outcome) -> Outcome {
         (_, Reply::Error(error)) => match error.code {
             Code::UnknownResult => Outcome::Unknown,
             Code::ClusterDown | Code::TryAgain | Code::Busy | Code::ReadOnly => Outcome::Failed,
+            // The long values of `other` can fill the memory of a run with a cache.
+            Code::Oom if error.text.contains("limits.max_memory") => Outcome::Failed,
             // A deposed leader may not know that the level has risen.
             Code::Err if wish.script.is_some() && error.text.contains("feature level") => Outcome::Failed,
             _ => panic!("fitting answers: {action:?} was answered {error}"),
