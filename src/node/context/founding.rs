@@ -33,8 +33,9 @@ impl Founding {
     }
 
     /// A restored node must keep its first snapshot until it has an id: its origin is computed from it at each start.
-    pub fn allows_snapshots(&self) -> bool {
-        !matches!(self, Founding::Restored(_))
+    /// Any other snapshot without an id would be taken for a restored backup.
+    pub fn allows_snapshot_of(&self, store: &Store) -> bool {
+        self.is_done() && store.cluster_id().is_some()
     }
 
     /// The leader's snapshot has replaced the state.
@@ -72,4 +73,18 @@ fn first_proposed_id(raft: &Raft) -> Option<ClusterId> {
         let (_, entry) = LogEntry::decode(bytes.clone()).ok()?;
         Some(entry.write()?.mutation().as_op::<Bootstrap>()?.cluster_id)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_snapshot_lacks_the_cluster_id() {
+        for (id, is_allowed) in [(None, false), (Some([7; 16]), true)] {
+            let store = Store::new().rebased(1, id);
+            assert!(!Founding::Empty.allows_snapshot_of(&store));
+            assert_eq!(Founding::Done.allows_snapshot_of(&store), is_allowed);
+        }
+    }
 }

@@ -315,7 +315,7 @@ impl Compaction {
     fn begin_snapshot(&mut self, cx: &Context, node: Conditions, feeds: &Feeds, host: &mut impl Host) {
         let applied = Index(cx.store.applied());
         let header = cx.raft.snapshot_header(applied);
-        let Some(header) = header.filter(|_| cx.founding.allows_snapshots()) else {
+        let Some(header) = header.filter(|_| cx.founding.allows_snapshot_of(&cx.store)) else {
             self.not_before = cx.now.ticks.after(RETRY_MS);
             let text = "no snapshot can be taken at the moment; try again later";
             return self.reply_all(&Reply::error(Code::TryAgain, text));
