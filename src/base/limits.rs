@@ -13,8 +13,11 @@ pub(crate) const REQUEST_MAX_BYTES: usize = VALUE_MAX_BYTES + (1 << 20);
 /// What a transaction's reply needs besides values: an error or a number for each of its steps.
 pub(crate) const STEP_REPLIES_BYTES: usize = 11 << 20;
 
-/// The largest reply to a write, and the largest entry of a script, which includes its reply. A peer frame fits either.
+/// The largest reply to a write, and the largest entry of a script, without an execution budget.
 pub(crate) const REPLY_MAX_BYTES: usize = REQUEST_MAX_BYTES + STEP_REPLIES_BYTES;
+
+/// The most bytes in an execution budget, however much memory there is. A peer frame and a batch of the log fit them.
+pub(crate) const EXECUTION_MAX_BYTES: usize = 1 << 30;
 
 // Requests and connections
 
@@ -57,8 +60,8 @@ pub(crate) const RECORDS_MAX_BYTES: u64 = 16 << 20;
 
 // Transactions
 
-/// The maximum number of steps in a transaction. Clients send pipelines as transactions, and this many short steps
-/// take about 0.1 s.
+/// The maximum number of steps in a transaction's entry, which take about 0.1 s if they are short. From feature
+/// level 4, a server runs a longer transaction like a script.
 pub const STEPS_MAX: usize = 128 << 10;
 
 /// The maximum total size of a transaction's steps and watched keys, unless a single request may be longer.

@@ -16,6 +16,12 @@ use crate::transport::JoinSecret;
 /// The default of `auth.login_timeout`: long enough to type AUTH into netcat.
 pub(super) const LOGIN_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// The default of `limits.request_timeout`.
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Enough for what Redis runs within its five seconds of `busy-reply-threshold`, also on a busy machine.
+const EXECUTION_TIME: Duration = Duration::from_secs(30);
+
 /// The values of all keys that [`Config`](super::Config) does not hold. The default is that of a file without them.
 #[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]
@@ -37,6 +43,8 @@ pub struct Extensions {
     pub allow_plaintext_peers: bool,
     /// `limits.max_resident_memory`: 0 is no limit, and `None` is `"auto"`.
     pub(crate) max_resident_memory: Option<u64>,
+    /// `limits.max_execution_time`; `None` is `"auto"`.
+    pub(super) max_execution_time: Option<Duration>,
     /// `storage.history`; `None` is the default.
     pub(crate) history: Option<Duration>,
     /// This node's entry if it is not an initial member: from `node.advertise`, or by analogy with the listed hosts.
@@ -68,6 +76,15 @@ impl Extensions {
         self.tcp_keepalive.unwrap_or(KEEPALIVE)
     }
 
+    /// How long a script may run. An operator who has lowered the request timeout has limited scripts with it.
+    pub(crate) fn max_execution_time(&self, request_timeout: Duration) -> Duration {
+        self.max_execution_time
+            .unwrap_or(match request_timeout < REQUEST_TIMEOUT {
+                true => request_timeout / 4,
+                false => EXECUTION_TIME.max(request_timeout / 4),
+            })
+    }
+
     /// The keys that differ in `newer` and take effect only after a restart.
     pub(super) fn needs_restart(&self, newer: &Extensions) -> Vec<&'static str> {
         // No `..` here: a new field must be classified before this compiles.
@@ -78,6 +95,7 @@ impl Extensions {
             fixed_snapshot_interval,
             history,
             max_resident_memory,
+            max_execution_time,
             tcp_keepalive,
             redis_mode,
             priority,
@@ -102,6 +120,10 @@ impl Extensions {
             (
                 "limits.max_resident_memory",
                 self.max_resident_memory != *max_resident_memory,
+            ),
+            (
+                "limits.max_execution_time",
+                self.max_execution_time != *max_execution_time,
             ),
             ("cluster.auto_join", self.auto_join != *auto_join),
             ("cluster.secret_file", self.join_secret != *join_secret),

@@ -21,6 +21,7 @@ use crate::transport::JoinSecret;
 
 pub(super) use self::auth::UserSources;
 use self::auth::auth;
+use super::extensions::REQUEST_TIMEOUT;
 use super::members::{self, Ports};
 use super::source::{Item, Source, Table};
 use super::{
@@ -322,6 +323,7 @@ fn limits(source: &mut Source, extensions: &mut Extensions) -> Limits {
             "max_memory",
             "max_resident_memory",
             "request_timeout",
+            "max_execution_time",
             "once_window",
             "idle_timeout",
             "tcp_keepalive",
@@ -334,6 +336,10 @@ fn limits(source: &mut Source, extensions: &mut Extensions) -> Limits {
         .take(table, "max_resident_memory")
         .filter(|item| item.string() != Some("auto"))
         .and_then(|item| size_or(source, &item, 0..=SIZE_MAX, "\"auto\" or "));
+    extensions.max_execution_time = source
+        .take(table, "max_execution_time")
+        .filter(|item| item.string() != Some("auto"))
+        .and_then(|item| span_or(source, &item, ms(10)..=HOUR, "\"auto\" or "));
     let keepalive = span(
         source,
         table,
@@ -355,7 +361,13 @@ fn limits(source: &mut Source, extensions: &mut Extensions) -> Limits {
         client_threads: count(source, table, "client_threads", 0..=64, 0),
         max_pending: count(source, table, "max_pending", 1..=1 << 24, 65_536),
         max_memory: (max_memory > 0).then_some(max_memory),
-        request_timeout: span(source, table, "request_timeout", ms(10)..=10 * MINUTE, ms(4000)),
+        request_timeout: span(
+            source,
+            table,
+            "request_timeout",
+            ms(10)..=10 * MINUTE,
+            REQUEST_TIMEOUT,
+        ),
         once_window: span(source, table, "once_window", ms(1)..=30 * DAY, HOUR),
         idle_timeout: (!idle_timeout.is_zero()).then_some(idle_timeout),
     }
@@ -461,15 +473,24 @@ fn span(
     range: RangeInclusive<Duration>,
     default: Duration,
 ) -> Duration {
-    let Some(item) = source.take(table, key) else {
-        return default;
-    };
+    let item = source.take(table, key);
+    item.and_then(|item| span_or(source, &item, range, ""))
+        .unwrap_or(default)
+}
+
+/// `alternatives` starts the error's list of what was expected.
+fn span_or(
+    source: &mut Source,
+    item: &Item,
+    range: RangeInclusive<Duration>,
+    alternatives: &str,
+) -> Option<Duration> {
     let value = match item.integer() {
         Some(0) => Some(Duration::ZERO),
         _ => item.string().and_then(units::parse_duration),
     };
     let expected = match value {
-        Some(value) if range.contains(&value) => return value,
+        Some(value) if range.contains(&value) => return Some(value),
         Some(_) => format!(
             "a duration from {} to {}",
             units::duration(*range.start()),
@@ -477,8 +498,8 @@ fn span(
         ),
         None => units::DURATION_SYNTAX.into(),
     };
-    source.reject(&item, &expected);
-    default
+    source.reject(item, &format!("{alternatives}{expected}"));
+    None
 }
 
 /// A size in a range.

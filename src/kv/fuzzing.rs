@@ -26,7 +26,9 @@ pub fn entries(data: &[u8]) {
         }
         if let Ok((time_ms, entry)) = LogEntry::decode(bytes.clone()) {
             let encoded = match OriginTag::of(&bytes).zip(entry.write()) {
-                Some((tag, write)) => EntryEncoder::default().encode_tagged(time_ms, tag, write),
+                Some((tag, write)) => {
+                    EntryEncoder::default().encode_proposal(time_ms, Some(tag), write, write.execution)
+                }
                 None => entry.encode(time_ms),
             };
             assert_eq!(encoded, bytes, "two encodings of one entry");

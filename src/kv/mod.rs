@@ -95,6 +95,7 @@ pub(crate) use ops::Cost;
 pub(crate) use ops::Expansion;
 pub(crate) use ops::blocking::{Blocking, Consumption, Pool};
 pub(crate) use ops::budget::Budget;
+pub(crate) use ops::execution::ExecutionBudget;
 pub(crate) use ops::grants::{Grants, KeyAccess};
 pub(crate) use ops::reserved::key_in_channel;
 pub(crate) use ops::scope::Scope;

@@ -41,7 +41,7 @@ const ENTRY_OVERHEAD_BYTES: usize = 64 * 1024;
 /// The maximum size of an entry, and of the reply to a forwarded write (an old value, or a transaction's reads). It is
 /// independent of this node's `limits.max_request`: a leader may accept larger requests, and its entries must reach
 /// this node, or no later entry would ever commit.
-const ENTRY_MAX_BYTES: usize = limits::REPLY_MAX_BYTES + ENTRY_OVERHEAD_BYTES;
+const ENTRY_MAX_BYTES: usize = limits::EXECUTION_MAX_BYTES + ENTRY_OVERHEAD_BYTES;
 const _: () = assert!(SizeLimits::LATEST.entry_bytes <= ENTRY_MAX_BYTES);
 const FRAME_MAX_BYTES: u32 = transport::frame_max_bytes(ENTRY_MAX_BYTES);
 const _: () = assert!(
@@ -109,7 +109,7 @@ pub(super) fn assemble(parts: Parts) -> Running {
     // even from its own thread.
     let run = tokio::spawn(node::run_with(
         options,
-        node_settings(&extensions),
+        node_settings(&config, &extensions),
         peer,
         queue,
         stop_node.clone(),
@@ -267,7 +267,8 @@ fn node_options(
     }
 }
 
-fn node_settings(extensions: &Extensions) -> node::Settings {
+fn node_settings(config: &Config, extensions: &Extensions) -> node::Settings {
+    let execution_time = extensions.max_execution_time(config.limits.request_timeout);
     node::Settings {
         max_feature_level: extensions.max_feature_level,
         faults_from_stdin: extensions.faults_from_stdin,
@@ -277,6 +278,7 @@ fn node_settings(extensions: &Extensions) -> node::Settings {
         founds_unanimously: extensions.is_from_init && !extensions.auto_join,
         join_secret: extensions.join_secret.clone(),
         priority: extensions.priority,
+        execution_limits: Some((limits::EXECUTION_MAX_BYTES as u64, to_ms(execution_time))),
     }
 }
 

@@ -73,6 +73,10 @@ pub struct Report {
     pub(crate) hears_all_voters: bool,
     /// Identifies the member's oldest write if that has waited long for the leader, and is 0 otherwise.
     pub(crate) delayed_write: u64,
+    /// The member is the leader, and a long script or transaction holds up its log.
+    pub(crate) executing: bool,
+    /// What the member can allocate for one entry, if it has a limit.
+    pub(crate) allocation_bytes: Option<u64>,
 }
 
 impl Report {
@@ -92,6 +96,8 @@ impl Report {
             priority: self.priority,
             hears_all_voters: self.hears_all_voters,
             delayed_write: self.delayed_write,
+            executing: self.executing,
+            allocation_bytes: self.allocation_bytes,
         }
     }
 
@@ -111,6 +117,8 @@ impl Report {
             priority: report.priority,
             hears_all_voters: report.hears_all_voters,
             delayed_write: report.delayed_write,
+            executing: report.executing,
+            allocation_bytes: report.allocation_bytes,
         }
     }
 }

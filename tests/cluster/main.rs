@@ -16,6 +16,7 @@ mod tmpfs;
 
 mod auth;
 mod auto_join;
+mod backlogs;
 mod backup;
 mod bench;
 mod blocking;

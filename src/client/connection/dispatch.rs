@@ -447,7 +447,9 @@ impl<'a> Dispatcher<'a> {
                 let action = self.database.queue(action);
                 Err(self
                     .transaction
-                    .queue(action, request.bytes, arguments, &mut trace))
+                    .queue(action, request.bytes, arguments, &mut trace, || {
+                        self.service.node.execution_budget()
+                    }))
             }
             Ok(action) => self.route(action, request.protocol, input, pipeline),
         };

@@ -6,6 +6,7 @@ use tokio::time::timeout;
 
 use super::Connection;
 use super::request::{Request, Trace};
+use crate::base::limits::REQUEST_MAX_BYTES;
 use crate::client::commands::{self, Action, TransactionAction};
 use crate::client::service::Service;
 use crate::client::service::budget::Share;
@@ -48,7 +49,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         let budget = &self.service.large.budget;
         if held <= LARGE_BYTES {
             self.large = None;
-        } else if self.large.is_none() && self.input.buffered_bytes() > LARGE_BYTES {
+        } else if self.large.is_none()
+            && (self.input.buffered_bytes() > LARGE_BYTES
+                || self.dispatcher.open_transaction_bytes() > Some(REQUEST_MAX_BYTES))
+        {
             let (share, overdraft) = (budget.share(), None);
             self.large = Some(Box::new(LargeShare { share, overdraft }));
         }

@@ -49,6 +49,10 @@ impl<'a, S: AsyncRead + Unpin> ReadAhead<'a, S> {
         &self.stream
     }
 
+    pub(super) fn has_input(&self) -> bool {
+        !self.chunks.is_empty()
+    }
+
     pub(super) fn set_enabled(&mut self, is_enabled: bool) {
         self.is_enabled = is_enabled;
     }

@@ -8,7 +8,7 @@
 //!
 //! **Bounds.** The buffer is limited to the larger of `limits.max_request` and [`TRANSACTION_MAX_BYTES`]. Each argument
 //! and watched key counts its wire size plus [`STEP_BYTES`]. A step's encoding is never longer than that, so the entry
-//! fits in a peer frame.
+//! fits in a peer frame. Unless an operator has lowered that setting, the node's execution budget permits more.
 //!
 //! [`TRANSACTION_MAX_BYTES`]: crate::kv::TRANSACTION_MAX_BYTES
 
@@ -17,10 +17,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::base::limits::WATCH_KEYS_MAX;
+use crate::base::limits::{REQUEST_MAX_BYTES, WATCH_KEYS_MAX};
 use crate::client::introspection::replicated;
 use crate::kv::{
-    Code, DbIndex, Describe, Error, KeyListing, Mutation, Reply, STEPS_MAX, Scope, Statement, Watch,
+    Code, DbIndex, Describe, Error, ExecutionBudget, KeyListing, Mutation, Reply, STEPS_MAX, Scope,
+    Statement, Watch,
 };
 
 use super::absent::AbsentKeys;
@@ -278,6 +279,7 @@ impl Transaction {
         bytes: usize,
         arguments: usize,
         trace: &mut Trace,
+        budget: impl FnOnce() -> Option<ExecutionBudget>,
     ) -> Response {
         let bytes = match &action {
             // A list such as HELP's is much longer than its request.
@@ -289,13 +291,22 @@ impl Transaction {
         let Some(queue) = &mut self.queue else {
             return err("internal error: cannot queue a command without MULTI").into();
         };
-        if queue.len >= STEPS_MAX {
-            queue.has_failed = true;
-            return err(format!("a transaction can have at most {STEPS_MAX} commands")).into();
-        }
-        if bytes > self.max_bytes {
-            queue.has_failed = true;
-            return too_large(self.max_bytes).into();
+        if queue.len >= STEPS_MAX || bytes > self.max_bytes {
+            let error = match budget() {
+                _ if bytes > self.max_bytes && self.max_bytes < REQUEST_MAX_BYTES => {
+                    Some(too_large(self.max_bytes))
+                }
+                Some(budget) if self.memory_bytes + memory_bytes <= budget.bytes() => None,
+                Some(budget) => Some(budget.exceeded("too many bytes for one transaction")),
+                None if bytes > self.max_bytes => Some(too_large(self.max_bytes)),
+                None => Some(err(format!(
+                    "a transaction can have at most {STEPS_MAX} commands"
+                ))),
+            };
+            if let Some(error) = error {
+                queue.has_failed = true;
+                return error.into();
+            }
         }
         self.bytes = bytes;
         self.memory_bytes += memory_bytes;
@@ -564,7 +575,7 @@ mod tests {
         match commands::parse(&arguments).unwrap() {
             action if transaction.queues(&action) => {
                 let trace = &mut Trace::new(None, Bytes::new(), tokio::time::Instant::now());
-                Err(transaction.queue(action, line.len() + 1, arguments.len(), trace))
+                Err(transaction.queue(action, line.len() + 1, arguments.len(), trace, || None))
             }
             Action::Transaction(action) => transaction.perform(action),
             other => panic!("{other:?}"),

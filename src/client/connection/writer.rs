@@ -1,7 +1,8 @@
 //! The writing half of the event loop. Small replies are batched into one write; large ones are streamed in chunks.
 
+use std::future::poll_fn;
 use std::io;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::task::Poll;
 
 use bytes::{Bytes, BytesMut};
@@ -14,6 +15,7 @@ use tokio_util::codec::Encoder;
 use super::output::{Output, WRITE_BYTES};
 use super::request::{Slice, State};
 use super::{Connection, Phase, large_read, timed_out};
+use crate::base::limits::{LARGE_BYTES, READ_AHEAD_MAX_BYTES};
 use crate::client::commands::{ScanStep, ViewRead, err};
 use crate::client::protocol::codec::Protocol;
 use crate::client::protocol::reply::{CHUNK_BYTES, Encoding, Response};
@@ -314,7 +316,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         while !self.output.unsent().is_empty() {
             let written = match poll!(pin!(self.stream.write(self.output.unsent()))) {
                 Poll::Ready(written) => written?,
-                Poll::Pending => self.write_stalled().await?,
+                Poll::Pending => match self.write_stalled().await? {
+                    Some(written) => written,
+                    None => return Ok(()),
+                },
             };
             if written == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
@@ -336,17 +341,26 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
 
     /// Waits until the stream accepts some of the output, or until it is flushed if there is none. Accounts for the
     /// replies that queue up meanwhile.
-    async fn write_stalled(&mut self) -> io::Result<usize> {
+    ///
+    /// Returns `None` if more of a large transaction has arrived instead. Its client may read nothing before EXEC, and
+    /// the replies take less memory than the input would.
+    async fn write_stalled(&mut self) -> io::Result<Option<usize>> {
         let deadline = Instant::now() + self.service.options.stall_timeout;
+        let prefers_input = self.dispatcher.open_transaction_bytes() > Some(LARGE_BYTES)
+            && self.input.phase() == Phase::Open
+            && self.output.unsent().len() < READ_AHEAD_MAX_BYTES;
         loop {
             self.pin_queued();
-            let write = async {
-                if self.output.unsent().is_empty() {
-                    self.stream.flush().await.map(|()| 0)
-                } else {
-                    self.stream.write(self.output.unsent()).await
+            let write = poll_fn(|context| {
+                let written = match (Pin::new(&mut self.stream), self.output.unsent()) {
+                    (stream, []) => stream.poll_flush(context).map_ok(|()| 0),
+                    (stream, unsent) => stream.poll_write(context, unsent),
+                };
+                match written {
+                    Poll::Pending if prefers_input && self.stream.has_input() => Poll::Ready(Ok(None)),
+                    written => written.map_ok(Some),
                 }
-            };
+            });
             tokio::select! {
                 1.. = self.pipeline.receive_many() => {
                     self.pipeline.drain_received(|pipeline, answer| self.dispatcher.complete(pipeline, answer));

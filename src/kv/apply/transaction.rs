@@ -4,7 +4,7 @@
 //! failed step does not undo the others, unless it exceeds one of our own limits: see `rollback`. All written keys get
 //! the entry's revision.
 //!
-//! Later entries wait for this one, and its reply must fit in one peer frame. A short step can be expensive (`APPEND`
+//! Later entries wait for this one, and every node holds its reply in memory. A short step can be expensive (`APPEND`
 //! or `GET` on a large value), so every node counts the same costs and rejects a step that would exceed the bounds.
 
 use std::num::NonZeroU64;
@@ -18,8 +18,9 @@ use crate::kv::ops::budget::WorkLimit;
 use crate::kv::ops::scope::invalid_key;
 use crate::kv::ops::{Cost, Source};
 use crate::kv::{
-    Budget, Code, Db, DbMut, Error, FeatureLevel, LEASE_KEYS_MAX, Mutation, REMEMBERED_MAX_BYTES, Reply,
-    Shape, SizeLimits, Slice, Statement, Store, User, Watch, Write, answer_too_long,
+    Budget, Code, Db, DbMut, Error, ExecutionBudget, FeatureLevel, LEASE_KEYS_MAX, Mutation,
+    REMEMBERED_MAX_BYTES, Reply, Shape, SizeLimits, Slice, Statement, Store, User, Watch, Write,
+    answer_too_long,
 };
 
 /// The maximum encoded length of the reply to a [`Command`](crate::kv::Command) below feature level 3.
@@ -138,17 +139,17 @@ impl Exec<'_> {
             return Reply::Nil;
         }
         let limits = db.read().store().size_limits();
-        let (returned, read) = if budget.is_cached() {
-            (REMEMBERED_MAX_BYTES, 0)
-        } else {
-            (limits.returned_bytes, read_max_bytes(self.steps))
-        };
+        let extended = budget.extension().map_or(0, ExecutionBudget::bytes);
         let mut allowance = Allowance {
-            returned,
-            processed: limits.processed_bytes,
-            read,
+            processed: limits.processed_bytes.max(extended),
+            read: if budget.is_cached() {
+                0
+            } else {
+                read_max_bytes(self.steps)
+            },
             collection_reads: Budget::for_reads(budget.limit()),
         };
+        allowance.collection_reads.extend(budget.extension());
         let reply = self.run_steps(db, &mut allowance, budget, user);
         db.count_work(allowance.collection_reads.work_done());
         budget.include(&allowance.collection_reads);
@@ -188,9 +189,8 @@ fn discarded(error: Error, step: &Statement) -> Reply {
     }
 }
 
-/// The bytes left for the remaining steps.
+/// The bytes left for the remaining steps, besides those of the entry's [`Budget`].
 struct Allowance {
-    returned: usize,
     processed: usize,
     /// See [`read_max_bytes`].
     read: usize,
@@ -198,11 +198,10 @@ struct Allowance {
 }
 
 impl Allowance {
-    fn take(&mut self, processed: usize, returned: usize) -> bool {
-        let fits = processed <= self.processed && returned <= self.returned;
+    fn take(&mut self, processed: usize, returned: usize, budget: &mut Budget) -> bool {
+        let fits = processed <= self.processed && budget.take_reply(returned);
         if fits {
             self.processed -= processed;
-            self.returned -= returned;
         }
         fits
     }
@@ -227,20 +226,18 @@ impl DbMut<'_> {
                 if allowance.take(
                     mutation.cost(self.read(), false).processed,
                     mutation.reply_bytes(self.read()),
+                    budget,
                 ) {
-                    *budget.reply_left() = allowance.returned;
-                    let reply = mutation
+                    return mutation
                         .validation_error(self.read().store().size_limits())
                         .unwrap_or_else(|| mutation.execute(self, budget, user));
-                    allowance.returned = *budget.reply_left();
-                    return reply;
                 }
             }
             Statement::Read(read) => {
                 let reply = self
                     .read()
                     .read_within(read, user, 0, &mut allowance.collection_reads);
-                if allowance.take(0, length(&reply)) || allowance.take_for_read(length(&reply)) {
+                if budget.take_reply(length(&reply)) || allowance.take_for_read(length(&reply)) {
                     return match reply {
                         // A substring would keep the whole value alive until the client reads it.
                         Reply::Value(part) if read.is::<Slice>() => {
@@ -250,6 +247,9 @@ impl DbMut<'_> {
                     };
                 }
             }
+        }
+        if let Some(extension) = budget.extension().filter(|_| !budget.is_cached()) {
+            return extension.exceeded("too many bytes for one transaction").into();
         }
         let text = match self.read().store().level() >= FeatureLevel::V4 {
             true => "too many bytes for one transaction; nothing was done",

@@ -10,7 +10,8 @@ use crate::kv::ops::budget::WorkLimit;
 use crate::kv::ops::{Cost, Feature};
 use crate::kv::state::user::NAME_MAX_BYTES;
 use crate::kv::{
-    Budget, Code, Db, DbIndex, Error, FeatureLevel, Mutation, Reply, SizeLimits, Store, TOKEN_MAX_BYTES, User,
+    Budget, Code, Db, DbIndex, Error, ExecutionBudget, FeatureLevel, Mutation, Reply, SizeLimits, Store,
+    TOKEN_MAX_BYTES, User,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -32,6 +33,8 @@ pub struct Write {
     pub(in crate::kv) memory_limit: Option<NonZeroU64>,
     /// See [`Write::with_allocation_limit`].
     pub(in crate::kv) allocation_limit: Option<NonZeroU64>,
+    /// What the leader has granted to a transaction. Only a decoded entry has it.
+    pub(in crate::kv) execution: Option<ExecutionBudget>,
 }
 
 /// Identifies a write, so that a retry gets the cached reply instead of running again.
@@ -59,6 +62,7 @@ impl Write {
             mutation,
             memory_limit: None,
             allocation_limit: None,
+            execution: None,
         }
     }
 
@@ -151,7 +155,7 @@ impl Write {
 
     /// The lowest feature level at which members can read and apply it.
     pub(in crate::kv) fn level(&self) -> FeatureLevel {
-        let of_prefixes = if self.allocation_limit.is_some() {
+        let of_prefixes = if self.allocation_limit.is_some() || self.execution.is_some() {
             FeatureLevel::V4
         } else if self.db != DbIndex::ZERO {
             FeatureLevel::V3
@@ -219,6 +223,7 @@ impl Write {
     pub(super) fn budget(&self, limit: WorkLimit) -> Budget {
         let mut budget = Budget::for_entry(self.dedup.is_some(), limit);
         budget.limit_memory(self.memory_limit);
+        budget.extend(self.execution);
         budget
     }
 

@@ -39,8 +39,11 @@ pub(in crate::kv) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
 const LIST_MAX_ITEMS: u64 = 1 << 20;
 
 /// The maximum decoded size of all lists in a forwarded command or reply, where one byte can become a whole item.
-/// The largest transaction that a client can send fits: 4 Mi watched keys take 160 MiB.
+/// The largest transaction without an execution budget fits: 4 Mi watched keys take 160 MiB.
 const LISTS_MAX_BYTES: usize = 192 << 20;
+
+/// The reason with which a bounded reader rejects valid input.
+pub(in crate::kv) const TOO_MANY_ITEMS: &str = "too many list items";
 
 /// Reads fields in order. Byte strings are slices of the input.
 pub(in crate::kv) struct Reader {
@@ -63,10 +66,14 @@ impl Reader {
     /// A reader with limits on lists, for forwarded commands and replies. Log entries have none, because a committed
     /// entry must be applied.
     pub(in crate::kv) fn bounded(input: Bytes) -> Reader {
+        Reader::with_list_budget(input, LISTS_MAX_BYTES)
+    }
+
+    pub(in crate::kv) fn with_list_budget(input: Bytes, bytes: usize) -> Reader {
         Reader {
             input,
             at: 0,
-            list_budget_bytes: Some(LISTS_MAX_BYTES),
+            list_budget_bytes: Some(bytes),
         }
     }
 
@@ -200,7 +207,7 @@ impl Reader {
         if let Some(budget) = self.list_budget_bytes {
             let bytes = (count as usize).saturating_mul(size_of::<T>());
             if count > max_items || bytes > budget {
-                return Err(self.malformed("too many list items"));
+                return Err(self.malformed(TOO_MANY_ITEMS));
             }
             self.list_budget_bytes = Some(budget - bytes);
         }

@@ -3,7 +3,7 @@
 mod field;
 pub(super) mod fields;
 pub(super) mod line;
-mod reply;
+pub(super) mod reply;
 
 pub use fields::Malformed;
 pub use reply::{decode_reply, encode_reply};

@@ -31,7 +31,10 @@ pub fn encode_reply(reply: &Reply) -> Bytes {
 /// # Errors
 /// For all bytes that [`encode_reply`] does not make, and for more list items than any command returns.
 pub fn decode_reply(input: Bytes) -> Result<Reply, Malformed> {
-    let mut reader = Reader::bounded(input);
+    read_reply(Reader::bounded(input))
+}
+
+pub(in crate::kv) fn read_reply(mut reader: Reader) -> Result<Reply, Malformed> {
     reader.version(VERSION)?;
     let reply = reply(&mut reader, 0)?;
     reader.end()?;

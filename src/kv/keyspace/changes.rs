@@ -6,6 +6,7 @@ use triomphe::Arc;
 use super::Record;
 use super::key::Key;
 use super::number::DbIndex;
+use crate::base::limits::{ARGUMENTS_MAX, PROCESSED_MAX_BYTES};
 use crate::base::rope::Rope;
 use crate::base::tree::Tree;
 use crate::kv::types::value::Flat;
@@ -144,6 +145,19 @@ impl Changes {
         self.list
             .iter()
             .all(|change| matches!(change, Change::Database(_)))
+    }
+
+    /// Whether copying them into the feed history would stall the event loop.
+    #[inline]
+    pub(in crate::kv) fn are_oversized(&self) -> bool {
+        let key_bytes = |change: &Change| match change {
+            Change::Set(key, _) | Change::SetLarge(key, _) | Change::SetRope(key, ..) => key.as_slice().len(),
+            Change::Collection(key) | Change::Delete(key) | Change::Expire(key) => key.as_slice().len(),
+            Change::Clear(_) | Change::Fill(_) | Change::Database(_) => 0,
+        };
+        self.list.len() > KEPT_CAPACITY
+            && (self.list.len() > 2 * ARGUMENTS_MAX
+                || self.values.len() + self.list.iter().map(key_bytes).sum::<usize>() > PROCESSED_MAX_BYTES)
     }
 
     /// Discards the unrecorded changes.

@@ -12,7 +12,9 @@ use crate::base::limits::{BASE_WORK_BYTES, STORED_MAX_BYTES, WRITE_WORK_BYTES};
 use crate::base::rng::Rng;
 use crate::kv::reply::double::{format_17_digits, format_double};
 use crate::kv::types::Score;
-use crate::kv::{Code, Db, Error, FeatureLevel, REMEMBERED_MAX_BYTES, Reply, SizeLimits, Store};
+use crate::kv::{
+    Code, Db, Error, ExecutionBudget, FeatureLevel, REMEMBERED_MAX_BYTES, Reply, SizeLimits, Store,
+};
 
 const VISIT_BYTES: usize = 64;
 pub(in crate::kv) const LOOKUP_BYTES: u64 = 1024;
@@ -22,6 +24,7 @@ const REPLY_ELEMENT_BYTES: u8 = SizeLimits::BASE.reply_element_bytes;
 
 /// A transaction reserves about 80 bytes for each error. Installed CLIs match on "too long to be remembered".
 const TOO_MUCH_WORK: &str = "work limit exceeded; process fewer elements at once; nothing was done";
+const TOO_MUCH_TIME: &str = "work limit exceeded; raise limits.max_execution_time; nothing was done";
 const TOO_LONG: &str = "reply too large; request fewer elements at once; nothing was done";
 const TOO_LONG_TO_CACHE: &str = "the reply is too long to be remembered; nothing was done";
 const OUT_OF_MEMORY: &str = "the result would exceed limits.max_memory; nothing was written";
@@ -86,6 +89,9 @@ pub(crate) struct Budget {
     memory_limit: Option<NonZeroU64>,
     /// What remains of [`Budget::limit_allocation`].
     allocation_left: Option<u64>,
+    /// See [`Budget::extend`], and the bytes that it leaves once `reply` is used up.
+    extension: Option<ExecutionBudget>,
+    extra_bytes: usize,
     /// Makes the random picks of consecutive reads differ.
     seed: u64,
     pub(in crate::kv) visited: Visited,
@@ -112,6 +118,8 @@ impl Budget {
             is_exceeded: false,
             memory_limit: None,
             allocation_left: None,
+            extension: None,
+            extra_bytes: 0,
             seed,
             visited: Visited { keys: 0, bytes: 0 },
         }
@@ -158,6 +166,37 @@ impl Budget {
             reply: limit.sizes().read_bytes,
             ..writes
         }
+    }
+
+    /// Lets the following commands use up this budget, where it is above the fixed limits. A slice gets no more work,
+    /// and a cached reply no more bytes. [`Budget::reply_left`] stays, because it decides where `XREADGROUP` stops.
+    #[inline]
+    pub(in crate::kv) fn extend(&mut self, budget: Option<ExecutionBudget>) {
+        let Some(budget) = budget else { return };
+        self.extension = Some(budget);
+        if self.limit == WorkLimit::Level3 {
+            self.work_max = self.work_max.max(self.work.saturating_add(budget.work()));
+        }
+        if !self.is_cached {
+            self.extra_bytes = budget.bytes().saturating_sub(self.reply);
+        }
+    }
+
+    pub(in crate::kv) fn extension(&self) -> Option<ExecutionBudget> {
+        self.extension
+    }
+
+    /// Takes reply bytes if that many remain.
+    #[inline]
+    pub(in crate::kv) fn take_reply(&mut self, bytes: usize) -> bool {
+        if bytes <= self.reply {
+            self.reply -= bytes;
+        } else if let Some(left) = self.extra_bytes.checked_sub(bytes - self.reply) {
+            (self.reply, self.extra_bytes) = (0, left);
+        } else {
+            return false;
+        }
+        true
     }
 
     pub(in crate::kv) fn limit(&self) -> WorkLimit {
@@ -222,9 +261,9 @@ impl Budget {
         self.work + self.trimmed
     }
 
-    /// The reply bytes that remain. A transaction shares them with its other steps.
-    pub(in crate::kv) fn reply_left(&mut self) -> &mut usize {
-        &mut self.reply
+    /// The reply bytes that remain of the fixed limit. A transaction shares them with its other steps.
+    pub(in crate::kv) fn reply_left(&self) -> usize {
+        self.reply
     }
 
     /// Returns a different generator on each call.
@@ -239,7 +278,7 @@ impl Budget {
 
     fn pay(&mut self, work: u64) -> Result<(), Error> {
         if work > self.work_max - self.work {
-            return Err(self.exceeded(TOO_MUCH_WORK));
+            return Err(self.too_much_work());
         }
         self.work += work;
         Ok(())
@@ -254,8 +293,8 @@ impl Budget {
         if self.limit != WorkLimit::Level3 {
             return pay(self);
         }
-        if self.trimmed > WRITE_WORK_BYTES {
-            return Err(self.exceeded(TOO_MUCH_WORK));
+        if self.trimmed > WRITE_WORK_BYTES.max(self.work_max) {
+            return Err(self.too_much_work());
         }
         let mut unlimited = Budget::for_entry(false, WorkLimit::Slice(u64::MAX, FeatureLevel::LATEST));
         pay(&mut unlimited)?;
@@ -333,15 +372,9 @@ impl Budget {
 
     /// Pays for an element of a reply.
     pub(in crate::kv) fn output(&mut self, bytes: usize) -> Result<(), Error> {
-        let text = if self.is_cached {
-            TOO_LONG_TO_CACHE
-        } else {
-            TOO_LONG
-        };
-        self.reply = self
-            .reply
-            .checked_sub(usize::from(self.reply_element_bytes) + bytes)
-            .ok_or_else(|| self.exceeded(text))?;
+        if !self.take_reply(usize::from(self.reply_element_bytes) + bytes) {
+            return Err(self.too_long());
+        }
         self.spend(2 * VISIT_BYTES + bytes)
     }
 
@@ -377,6 +410,21 @@ impl Budget {
             WorkLimit::Level3 => format_double(score.get()),
             WorkLimit::Slice(_, level) if level >= FeatureLevel::V3 => format_double(score.get()),
             WorkLimit::Level2 | WorkLimit::Slice(..) => format_17_digits(score.get()),
+        }
+    }
+
+    #[cold]
+    fn too_much_work(&mut self) -> Error {
+        self.exceeded(self.extension.map_or(TOO_MUCH_WORK, |_| TOO_MUCH_TIME))
+    }
+
+    #[cold]
+    fn too_long(&mut self) -> Error {
+        self.is_exceeded = true;
+        match self.extension {
+            _ if self.is_cached => Error::new(Code::Err, TOO_LONG_TO_CACHE),
+            Some(budget) => budget.exceeded("reply too large"),
+            None => Error::new(Code::Err, TOO_LONG),
         }
     }
 

@@ -4,6 +4,7 @@
 pub(super) mod blocking;
 pub(super) mod budget;
 pub(super) mod declare;
+pub(super) mod execution;
 pub(super) mod flags;
 pub(super) mod grants;
 pub(super) mod options;

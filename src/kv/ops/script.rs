@@ -21,10 +21,12 @@ pub(crate) enum ScriptAction {
     RestoreLibraries(LoadPolicy),
     /// `FUNCTION STATS`.
     Stats,
+    /// A forwarded write that is too long to decode on the event loop. The only argument is its encoding.
+    Decode,
 }
 
 enum_field!(ScriptAction, "unknown script action"; 0 => Eval, 1 => EvalReadOnly, 2 => Load, 3 => Kill,
-    4 => LoadLibrary(policy), 5 => RestoreLibraries(policy), 6 => Stats);
+    4 => LoadLibrary(policy), 5 => RestoreLibraries(policy), 6 => Stats, 7 => Decode);
 
 /// A request that needs the leader's interpreter.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -9,6 +9,8 @@ use std::fmt;
 
 use bytes::Bytes;
 
+use crate::kv::SizeLimits;
+
 /// A reply from the state machine or the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
@@ -194,6 +196,14 @@ impl Reply {
     /// The size of its items and strings, which is at least its encoded length.
     pub(crate) fn memory_bytes(&self) -> usize {
         size_of::<Reply>() + self.size(size_of::<Reply>(), |scalar| 1 + scalar.text_bytes())
+    }
+
+    /// Whether the leader can encode it on the event loop, and a follower can decode it. Otherwise the follower has to
+    /// take it from the log.
+    #[inline]
+    pub(crate) fn may_be_forwarded(&self) -> bool {
+        let element_bytes = SizeLimits::LATEST.reply_element_bytes.into();
+        self.size(element_bytes, Reply::text_bytes) <= SizeLimits::LATEST.reply_bytes()
     }
 }
 

@@ -7,6 +7,7 @@
 use bytes::Bytes;
 
 use super::level::{level_error, may_rise_to, peer_level};
+use crate::base::limits::EXECUTION_MAX_BYTES;
 use crate::kv::{Code, FeatureLevel, Reply, SizeLimits, Unsupported, Write};
 use crate::node::context::{Context, PeerRequest};
 use crate::raft::NodeId;
@@ -59,12 +60,18 @@ pub fn lower_for(cx: &Context, leader: NodeId, write: &Write) -> Result<Forward<
 }
 
 /// Fails if an encoded write is too large for the frames of an older release: that of the `leader` to which it is
-/// forwarded, or else any that the log's level admits.
+/// forwarded, or else any that the log's level admits. Only level 4 has writes between 76 MiB and 1 GiB.
 #[inline]
 pub fn check_size(cx: &Context, bytes: usize, leader: Option<NodeId>) -> Result<(), Reply> {
     let level = || leader.map_or_else(|| cx.log_level(), |leader| peer_level(cx, leader));
     if bytes > SizeLimits::BASE.entry_bytes && level() < FeatureLevel::V3 {
         return Err(level_error(cx, FeatureLevel::V3, "a write over 64 MiB"));
+    }
+    if bytes > EXECUTION_MAX_BYTES {
+        return Err(Reply::error(
+            Code::Err,
+            "a log entry can have at most 1 GiB; nothing was written",
+        ));
     }
     Ok(())
 }

@@ -23,7 +23,7 @@ const TRANSFER_RETRY_TIMEOUTS: u64 = 4;
 /// When this node next reports, reviews the reports of others, and tries to transfer leadership.
 #[derive(Debug, Default)]
 pub struct HealthMonitor {
-    /// The last report sent, without its times.
+    /// The last report sent, without its times and its memory.
     sent: Report,
     report_at: Ticks,
     review_at: Ticks,
@@ -75,6 +75,7 @@ impl HealthMonitor {
         }
         self.sent = report;
         self.report_at = now.after(REPORT_INTERVAL_MS);
+        report.allocation_bytes = cx.memory.allocation_bytes();
         report.wall_ms = cx.now.wall_ms;
         report.log_time_ms = cx.established_time_ms();
         for peer in cx.raft.membership().others(cx.raft.id()) {

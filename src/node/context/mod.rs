@@ -1,5 +1,6 @@
 //! What all parts of the replica work on: the Raft core, the state machine, the time, and the [`Host`] for effects.
 
+mod execution;
 mod founding;
 mod host;
 mod log_end;
@@ -14,6 +15,7 @@ use bytes::Bytes;
 
 use crate::kv::{self, EntryEncoder, Mutation, OriginTag, Store, TrialBudget, Write};
 use crate::raft::{EntryId, Index, NodeId, Payload, ProposeError, Raft, Term, Ticks};
+use execution::Execution;
 pub use founding::Founding;
 pub use host::{Host, Now, Received, SnapshotEvent};
 use log_end::LogEnd;
@@ -44,6 +46,7 @@ pub struct Context {
     pub writes_paused_until: Ticks,
     /// Set when this node is elected.
     log_end: Option<LogEnd>,
+    execution: Execution,
     entries: EntryEncoder,
     /// The term of the last applied entry.
     applied_term: Term,
@@ -65,6 +68,7 @@ impl Context {
             trials: TrialBudget::default(),
             writes_paused_until: Ticks(0),
             log_end: None,
+            execution: Execution::default(),
             entries: EntryEncoder::default(),
             applied_term: Term(0),
             sequence: 0,
@@ -162,10 +166,11 @@ impl Context {
     /// Makes the entry for a client's write.
     #[inline]
     pub fn encode_write(&mut self, write: &Write, time_ms: u64, tag: Option<OriginTag>) -> Bytes {
-        match tag {
-            Some(tag) => self.entries.encode_tagged(time_ms, tag, write),
-            None => self.entries.encode_write(time_ms, write),
-        }
+        let execution = match write.mutation() {
+            Mutation::Transaction { .. } => self.execution_budget(),
+            _ => None,
+        };
+        self.entries.encode_proposal(time_ms, tag, write, execution)
     }
 
     pub fn leader_in_term(&self) -> Option<(Term, NodeId)> {

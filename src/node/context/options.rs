@@ -54,6 +54,10 @@ pub struct Settings {
     /// `node.priority`. Public for the simulator only.
     #[doc(hidden)]
     pub priority: u32,
+    /// The most bytes and milliseconds of a script or transaction. Without them, the fixed limits of feature level 3
+    /// apply, because an embedder's frames may fit no more. Public for the simulator only.
+    #[doc(hidden)]
+    pub execution_limits: Option<(u64, u64)>,
 }
 
 /// The default amount to apply per iteration: a few milliseconds of work.

@@ -204,7 +204,7 @@ impl<C> Replica<C> {
         match (own.map(Origin::Local).or(caller), reply) {
             (Some(Origin::Local(local)), Some(reply)) => self.done.push((local, reply)),
             (Some(Origin::Remote(call)), Some(reply)) if entry.tag.is_some() => {
-                host.answer(call, StreamResponse::Applied(index, reply).encode());
+                host.answer(call, StreamResponse::for_entry(index, reply).encode());
             }
             (Some(origin), Some(reply)) => origin.reply(reply, host),
             _ => {}

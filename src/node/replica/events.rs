@@ -193,6 +193,19 @@ impl<C> Replica<C> {
         }
     }
 
+    /// Notices when a long script or transaction starts and stops to hold up the log, here or on the leader.
+    #[inline]
+    pub(super) fn watch_stall(&mut self) {
+        let cx = &self.cx;
+        let is_stalled = match cx.raft.leader() {
+            None => false,
+            Some(_) if self.slow_entry.has_run_for(cx, cx.timely_ms()) => true,
+            Some(leader) if leader == cx.raft.id() => self.scripts.stalls(cx),
+            Some(leader) => cx.peers.report(leader).is_some_and(|report| report.executing),
+        };
+        self.cx.set_stalled(is_stalled);
+    }
+
     /// A node that has caught up reports it at once, so that it can be made the leader as soon as it is ready.
     #[inline]
     pub(super) fn watch_lag(&mut self) {
@@ -215,6 +228,7 @@ impl<C> Replica<C> {
         self.space.review(&mut self.cx, needs_space);
         let are_full = needs_full_followers(&self.cx);
         self.cx.memory.set_followers_full(are_full);
+        self.cx.review_quorum_memory();
         self.compaction.shortcut_backlogs(&self.cx);
         if raise_level(&mut self.cx) {
             // The new level may allow a correction, which must precede the next write.
@@ -250,6 +264,7 @@ impl<C> Replica<C> {
             priority: self.priorities.own(&self.cx),
             hears_all_voters: self.hears_all_voters(),
             delayed_write: delayed_write(&self.cx, self.first_write_sent_at()),
+            executing: self.cx.raft.is_leader() && self.cx.is_stalled(),
             ..Report::default()
         }
     }

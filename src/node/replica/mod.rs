@@ -192,10 +192,10 @@ impl<C> Replica<C> {
     pub fn deadline(&self) -> Ticks {
         let cx = &self.cx;
         let others = [
-            self.router.deadline(),
-            self.own_writes.deadline(),
+            self.router.deadline(cx),
+            self.own_writes.deadline(cx),
             self.admission.deadline(cx),
-            self.reads.deadline(),
+            self.reads.deadline(cx),
             self.blocked.deadline(),
             self.registrar.deadline().filter(|_| !self.scripts.is_running()),
             self.changes.deadline(),
@@ -205,7 +205,7 @@ impl<C> Replica<C> {
             self.redelivery
                 .deadline(cx)
                 .filter(|_| !self.scripts.is_running()),
-            self.unlogged.deadline(),
+            self.unlogged.deadline().map(|at| cx.postponed(at)),
             self.local_scripts.deadline(cx),
             self.compaction.deadline(cx, self.conditions()),
             self.transfers.deadline(),
@@ -221,6 +221,7 @@ impl<C> Replica<C> {
     /// # Errors
     /// If a committed entry cannot be decoded. The node must stop.
     pub fn work(&mut self, host: &mut impl Host<CallId = C>) -> Result<bool, UnreadableEntry> {
+        self.watch_stall();
         self.end_stale_listeners();
         self.run_timers(host);
         let (committed, confirmed) = self.flush_ready(host);
@@ -245,10 +246,13 @@ impl<C> Replica<C> {
             self.leader_tasks.advance(cx, self.changes.is_waiting(), host);
             self.divergence.start_if_due(cx, feeds);
         }
-        if !self.scripts.is_running() {
+        // A new entry would restart a running script. A stall is an outage, in which these propose none.
+        if !self.scripts.is_running() || cx.is_stalled() {
             self.outages.advance(cx, &self.lag.backlog);
             self.expiry.advance(cx, &self.outages);
             self.redelivery.advance(cx, &self.outages);
+        }
+        if !self.scripts.is_running() {
             self.admission.evict(cx);
         }
         let more_scripts = self.scripts.end_iteration(cx, host);
@@ -261,7 +265,7 @@ impl<C> Replica<C> {
             .end_iteration(&mut self.cx, self.compaction.paces_until());
         self.diagnostics.observe(&mut self.cx, &self.stages);
         let has_submitted = self.advance_blocked(host);
-        self.release_tracked(self.cx.now.ticks);
+        self.release_tracked(self.cx.overdue());
         let more_messages = self.reads.feeds().broker().is_behind();
         let more_requests = has_submitted || more_scripts || more_reads;
         Ok(more_to_drop || more_requests || more_messages || self.cx.raft.has_more())

@@ -66,7 +66,13 @@ impl<C> Replica<C> {
                     self.hold_or_append(proposal, reply, time_ms, host)
                 }
                 Verdict::Replace(Evaluation::Entry(effects), time_ms) => {
-                    self.append(proposal, Some(&effects), time_ms, host);
+                    self.append(proposal, Some((&effects, None)), time_ms, host);
+                }
+                Verdict::Encoded(effects, entry, time_ms) => {
+                    let request = Arc::clone(&proposal.write);
+                    self.append(proposal, Some((&effects, Some(entry))), time_ms, host);
+                    // Freeing a million commands takes as long as parsing them.
+                    host.run_script(Box::new(move || drop((effects, request))));
                 }
                 Verdict::Reject(error) => self.reject(proposal.proposer, Reply::Error(error), host),
             }
@@ -93,7 +99,7 @@ impl<C> Replica<C> {
             Proposer::Peer(call, _, header) if may_hold && header.may_skip_log => Caller::Peer(call),
             _ => {
                 let effects = proposal.write.with_reply(&reply);
-                return self.append(proposal, Some(&effects), time_ms, host);
+                return self.append(proposal, Some((&effects, None)), time_ms, host);
             }
         };
         self.unlogged.push(Held {
@@ -117,7 +123,7 @@ impl<C> Replica<C> {
     #[inline]
     pub(super) fn advance_unlogged(&mut self, host: &mut impl Host<CallId = C>) {
         // An installed snapshot or a new term may have left older replies in front.
-        self.abandon_unlogged(self.cx.now.ticks, host);
+        self.abandon_unlogged(self.cx.overdue(), host);
         while let Some(held) = self
             .unlogged
             .pop_confirmed(&self.cx, self.reads.confirmed_ticket())

@@ -10,7 +10,7 @@ use crate::kv::{LogEntry, Pace, Reply, Store};
 use crate::node::context::{Context, Host};
 use crate::raft::{Index, Payload, Ticks};
 
-/// An entry that takes this long counts as hung. The slowest permitted ones take seconds.
+/// An entry that takes this long counts as hung, unless the execution budget permits more.
 const HANG_MS: u64 = 60_000;
 
 /// The entry that is being applied in the background, if any.
@@ -85,8 +85,13 @@ impl SlowEntry {
     }
 
     pub(super) fn hangs(&self, cx: &Context) -> bool {
+        self.has_run_for(cx, HANG_MS.max(cx.stall_max_ms()))
+    }
+
+    #[inline]
+    pub(super) fn has_run_for(&self, cx: &Context, ms: u64) -> bool {
         self.job
             .as_ref()
-            .is_some_and(|job| cx.now.ticks.since(job.started) >= HANG_MS)
+            .is_some_and(|job| cx.now.ticks.since(job.started) >= ms)
     }
 }

@@ -138,7 +138,7 @@ impl<C> Replica<C> {
             return self.reject(proposer, error, host);
         }
         let deadline = self.cx.request_deadline();
-        match Write::decode(write) {
+        match Write::decode_or_defer(write) {
             Ok(write) => self.pace(Proposal::new(write, deadline, proposer), host),
             Err(reason) => self.reject(proposer, undecodable(&reason), host),
         }
@@ -155,28 +155,29 @@ impl<C> Replica<C> {
     /// Every client write passes through here on the leader, in the order in which it must take effect.
     pub(super) fn propose(&mut self, proposal: Proposal<C>, host: &mut impl Host<CallId = C>) {
         self.log_waiters();
-        if proposal.write.mutation().has_script() || self.scripts.has_backlog() {
+        if proposal.write.mutation().needs_evaluation() || self.scripts.has_backlog() {
             return self.schedule(proposal, host);
         }
         self.append(proposal, None, self.cx.time_ms(), host);
     }
 
-    /// Appends a write to the log, rejects it, or returns it for a retry. A script's `effects` are logged in its place.
+    /// Appends a write to the log, rejects it, or returns it for a retry. A script's `effects` are logged in its place,
+    /// and may come with their entry.
     pub(super) fn append(
         &mut self,
         proposal: Proposal<C>,
-        effects: Option<&Write>,
+        effects: Option<(&Write, Option<Bytes>)>,
         time_ms: u64,
         host: &mut impl Host<CallId = C>,
     ) {
-        let (write, deadline) = (effects.unwrap_or(&proposal.write), proposal.deadline);
+        let ((write, encoded), deadline) = (effects.unwrap_or((&proposal.write, None)), proposal.deadline);
         if !self.is_current(&proposal.proposer) {
             return self.return_for_retry(proposal, host);
         }
         let tag = proposal.proposer.tag();
         match self
             .admission
-            .append(&mut self.cx, &self.space, write, time_ms, tag)
+            .append(&mut self.cx, &self.space, write, encoded, time_ms, tag)
         {
             Verdict::Append(id) => {
                 self.timings.proposed(id, self.cx.now.at);

@@ -54,9 +54,9 @@ impl Reads {
         self.queue.len() + self.scripts.len()
     }
 
-    pub fn deadline(&self) -> Option<Ticks> {
-        let probe = self.freshness.deadline();
-        self.queue.deadline().into_iter().chain(probe).min()
+    pub fn deadline(&self, cx: &Context) -> Option<Ticks> {
+        let timeout = self.queue.deadline().map(|at| cx.postponed(at));
+        timeout.into_iter().chain(self.freshness.deadline()).min()
     }
 
     pub fn feeds(&self) -> &Feeds {
@@ -250,7 +250,9 @@ impl Reads {
         let has_clients = has_blocked || self.feeds.tracker().is_active();
         let has_feeds = has_clients || self.feeds.len() + self.feeds.broker().subscribers() > 0;
         let now = cx.now.ticks;
-        let reason = self.freshness.check(&mut cx.raft, now, has_feeds)?;
+        // During a stall, no other node is more current.
+        let may_end = has_feeds && !cx.is_stalled();
+        let reason = self.freshness.check(&mut cx.raft, now, may_end)?;
         self.feeds.redirect(Code::ClusterDown, reason);
         Some(reason)
     }
@@ -259,7 +261,7 @@ impl Reads {
     /// `keeps_tickets` says that others wait for a requested ticket.
     pub fn time_out(&mut self, cx: &mut Context, keeps_tickets: bool) {
         let is_removed = self.queue.len() > 0 && cx.raft.is_removed();
-        let now = if is_removed { Ticks(u64::MAX) } else { cx.now.ticks };
+        let now = if is_removed { Ticks(u64::MAX) } else { cx.overdue() };
         if self.queue.deadline().is_some_and(|deadline| deadline <= now) {
             let (overdue, needed) = self.queue.take_overdue(now);
             cx.raft.forget_reads_below(needed);

@@ -49,9 +49,14 @@ impl<C> Router<C> {
         &self.waiters
     }
 
-    pub fn deadline(&self) -> Option<Ticks> {
+    pub fn deadline(&self, cx: &Context) -> Option<Ticks> {
         let retry = self.waiters.has_parked().then_some(self.retry_parked_at);
-        self.waiters.deadline().into_iter().chain(retry).min()
+        self.waiters
+            .deadline()
+            .map(|at| cx.postponed(at))
+            .into_iter()
+            .chain(retry)
+            .min()
     }
 
     /// When the oldest write that is forwarded outside a stream arrived.
@@ -282,7 +287,7 @@ impl<C> Router<C> {
 
     /// Fails the requests whose deadline has passed.
     pub fn time_out(&mut self, cx: &Context, host: &mut impl Host<CallId = C>) {
-        while let Some(overdue) = self.waiters.take_overdue(cx.now.ticks) {
+        while let Some(overdue) = self.waiters.take_overdue(cx.overdue()) {
             fail(cx, overdue, host);
         }
     }

@@ -21,6 +21,7 @@ use super::memory::MemoryGauge;
 use super::persist::{Done, Job};
 use super::pressure::ThreadShare;
 use super::{NodeError, Pulse};
+use crate::base::lock;
 use crate::kv::StoredUsers;
 use crate::node::api::Tasks;
 use crate::node::cluster::wall_clock_error_ms;
@@ -295,6 +296,7 @@ impl Driver {
         shared
             .databases
             .store(replica.context().store.databases(), Ordering::Relaxed);
+        *lock(&shared.execution_budget) = replica.context().execution_budget();
         let node_entries = replica.context().store.stream_node_entries();
         shared.stream_node_entries.store(node_entries, Ordering::Relaxed);
         let store = &replica.context().store;

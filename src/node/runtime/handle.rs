@@ -14,8 +14,8 @@ use super::users::AppliedUsers;
 use crate::base::lock;
 use crate::base::platform::unix_time;
 use crate::kv::{
-    CacheCounts, Code, DatabaseSize, Error, History, NODE_MAX_ENTRIES, RedeliveryCounts, Reply, ScriptCounts,
-    Store,
+    CacheCounts, Code, DatabaseSize, Error, ExecutionBudget, History, NODE_MAX_ENTRIES, RedeliveryCounts,
+    Reply, ScriptCounts, Store,
 };
 use crate::node::api::{
     Answer, AnyBatch, Inspection, Operation, Outcome, Resources, Stages, Stamp, Submission, Task, Tasks,
@@ -70,6 +70,7 @@ pub(crate) struct Shared {
     resources: Arc<Mutex<Resources>>,
     /// `stream-node-max-entries` in the applied state; 0 until it is loaded.
     pub(crate) stream_node_entries: Arc<AtomicU8>,
+    pub(super) execution_budget: Arc<Mutex<Option<ExecutionBudget>>>,
     /// See [`Node::blocking_keys`].
     blocking_keys: Arc<Mutex<(usize, usize)>>,
 }
@@ -215,6 +216,11 @@ impl Node {
     /// reply to [`Operation::Status`].
     pub(crate) fn blocking_keys(&self) -> (usize, usize) {
         *lock(&self.shared.blocking_keys)
+    }
+
+    /// What this node's memory allows a transaction now; `None` if only the fixed limits apply.
+    pub(crate) fn execution_budget(&self) -> Option<ExecutionBudget> {
+        *lock(&self.shared.execution_budget)
     }
 
     pub(crate) fn stream_node_entries(&self) -> u8 {

@@ -41,7 +41,7 @@ impl Services {
     pub fn timer(&self, cx: &Context, time_ms: u64, host: &impl Host) -> Timer {
         let latest = self.latest_time.clone();
         let mut timer = Timer::new(time_ms, latest, host.stamp(), cx.options.apply_written_bytes);
-        timer.allocation_bytes = cx.memory.allocation_bytes();
+        timer.allocation_bytes = cx.allocation_bytes();
         timer
     }
 
@@ -89,6 +89,7 @@ fn run(
     if let Some(bytes) = run.timer.allocation_bytes {
         run.draft.limit_allocation(bytes);
     }
+    run.draft.extend(run.timer.execution);
     let reply = match request.mutation() {
         Mutation::Script(script) => match run.script(script) {
             Ok(reply) => reply,
@@ -147,6 +148,9 @@ impl<'a> Run<'a> {
         match request.action {
             ScriptAction::Eval | ScriptAction::EvalReadOnly | ScriptAction::Load => self.program(request),
             ScriptAction::Kill => Err(Failure::Rejected(not_busy())),
+            ScriptAction::Decode => Err(Failure::Aborted(err(
+                "this leader accepts no transaction of this size; nothing was written",
+            ))),
             ScriptAction::Stats => Ok(self.draft.store().function_stats(None)),
             ScriptAction::LoadLibrary(policy) => libraries::load(&mut self.calls(request), operand(), policy),
             ScriptAction::RestoreLibraries(policy) => {

@@ -24,8 +24,7 @@ pub fn count_rerun() {
 
 /// Dropping it interrupts the script.
 #[derive(Debug)]
-pub struct Job {
-    time_ms: u64,
+pub struct Job<T> {
     started: Ticks,
     /// Starts the error at the deadline.
     timeout_prefix: &'static str,
@@ -33,20 +32,21 @@ pub struct Job {
     progress: Arc<Progress>,
     /// When it was last polled, and the command that was running.
     seen: (Ticks, Option<u64>),
-    result: Arc<Mutex<Option<Result<Evaluation, Error>>>>,
+    result: Arc<Mutex<Option<Result<T, Error>>>>,
 }
 
-impl Job {
-    /// Also returns the work for the thread.
+impl<T: Send + 'static> Job<T> {
+    /// Also returns the work for the thread, which ends with `finish`.
     pub fn new(
         cx: &Context,
         store: Store,
         write: Arc<Write>,
         services: Services,
-        timer: Timer,
-    ) -> (Job, Box<dyn FnOnce() + Send>) {
+        mut timer: Timer,
+        finish: impl FnOnce(Evaluation) -> T + Send + 'static,
+    ) -> (Job<T>, Box<dyn FnOnce() + Send>) {
+        timer.execution = cx.execution_budget();
         let job = Job {
-            time_ms: timer.time_ms(),
             started: cx.now.ticks,
             timeout_prefix: match write.mutation().first_script().map(|script| script.action) {
                 Some(ScriptAction::LoadLibrary(_)) => "FUNCTION LOAD timeout: ",
@@ -59,7 +59,7 @@ impl Job {
         };
         let (mut timer, slot) = (timer.until(Arc::clone(&job.progress)), Arc::clone(&job.result));
         let work = Box::new(move || {
-            let result = run(store, &write, &services, &mut timer);
+            let result = run(store, &write, &services, &mut timer).map(finish);
             if let Ok(mut slot) = slot.lock() {
                 *slot = Some(result);
             }
@@ -67,33 +67,33 @@ impl Job {
         (job, work)
     }
 
-    /// The log time at which the script runs.
-    pub fn time_ms(&self) -> u64 {
-        self.time_ms
-    }
-
     pub fn elapsed_ms(&self, cx: &Context) -> u64 {
         cx.now.ticks.since(self.started)
     }
 
     /// Returns the script's result once it has finished, or an error once it has exceeded a limit.
-    pub fn poll(&mut self, cx: &Context) -> Option<Result<Evaluation, Error>> {
+    pub fn poll(&mut self, cx: &Context) -> Option<Result<T, Error>> {
         if let Some(result) = self.result.try_lock().ok().and_then(|mut result| result.take()) {
             return Some(result);
         }
-        self.excuse_slow_command(cx.now.ticks);
+        if cx.stall_max_ms() == 0 {
+            self.excuse_slow_command(cx.now.ticks);
+        }
         (self.deadline <= cx.now.ticks).then(|| {
             Err(err(format!(
-                "{}the script exceeded the time limit of {} ms, a quarter of limits.request_timeout; nothing was \
-                 written",
+                "{}the script exceeded the time limit of {} ms, {}; nothing was written",
                 self.timeout_prefix,
-                time_limit_ms(cx)
+                time_limit_ms(cx),
+                match cx.execution_time_ms() {
+                    Some(_) => "limits.max_execution_time",
+                    None => "a quarter of limits.request_timeout",
+                }
             )))
         })
     }
 
-    /// The time of a command that spans several polls does not count, so that a script can trim or store whatever a
-    /// single command can. The limits on work and the request's timeout bound that time.
+    /// Under a short limit, the time of a command that spans several polls does not count, so that a script can trim or
+    /// store whatever a single command can. The request's timeout bounds that time.
     fn excuse_slow_command(&mut self, now: Ticks) {
         let command = self.progress.command();
         let (seen_at, seen_command) = std::mem::replace(&mut self.seen, (now, command));
@@ -103,14 +103,31 @@ impl Job {
     }
 }
 
-impl Drop for Job {
+impl<T> Drop for Job<T> {
     fn drop(&mut self) {
         self.progress.cancel();
     }
 }
 
+fn run(store: Store, write: &Write, services: &Services, timer: &mut Timer) -> Result<Evaluation, Error> {
+    let Some(budget) = timer.execution else {
+        return run_with_growing_heap(store, write, services, timer);
+    };
+    let decoded = write.finish_decoding(budget)?;
+    let result = run_with_growing_heap(store, decoded.as_ref().unwrap_or(write), services, timer);
+    result.map_err(|error| match error.text.split_once(';') {
+        Some((limit, _)) if script::is_size_limit(&error) => budget.exceeded(limit),
+        _ => error,
+    })
+}
+
 /// Tries the script with part of the memory, in which Lua is faster, and then with all of it.
-fn run(mut store: Store, write: &Write, services: &Services, timer: &mut Timer) -> Result<Evaluation, Error> {
+fn run_with_growing_heap(
+    mut store: Store,
+    write: &Write,
+    services: &Services,
+    timer: &mut Timer,
+) -> Result<Evaluation, Error> {
     let code = write.mutation().code_hash();
     if !lock(&services.small_heaps).skips(code) {
         let result = evaluate(&mut store.clone(), write, services, timer);
@@ -125,8 +142,8 @@ fn run(mut store: Store, write: &Write, services: &Services, timer: &mut Timer) 
     evaluate(&mut store, write, services, timer)
 }
 
-pub fn time_limit_ms(cx: &Context) -> u64 {
-    cx.options.request_timeout_ms / 4
+fn time_limit_ms(cx: &Context) -> u64 {
+    cx.execution_time_ms().unwrap_or(cx.timely_ms())
 }
 
 pub fn killed(write: &Write) -> Error {
@@ -152,8 +169,7 @@ mod tests {
 
     #[test]
     fn only_the_time_within_one_command_extends_the_deadline() {
-        let mut job = Job {
-            time_ms: 0,
+        let mut job = Job::<()> {
             started: Ticks(0),
             timeout_prefix: "",
             deadline: Ticks(1000),

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::evaluate::{Services, evaluate};
-use super::job::{Job, busy, count_rerun, killed, time_limit_ms};
+use super::job::{Job, busy, count_rerun, killed};
 use super::timer::{Timer, Usage};
 use crate::base::backoff::Backoff;
 use crate::kv::{Error, Evaluation, Reply, Store, Write};
@@ -25,7 +25,7 @@ pub struct LocalScripts {
     new: VecDeque<ScriptRead>,
     slow: VecDeque<ScriptRead>,
     /// The run of the first slow script.
-    job: Option<Job>,
+    job: Option<Job<Reply>>,
     usage: Usage,
     slices: Backoff,
 }
@@ -67,8 +67,7 @@ impl LocalScripts {
                 continue;
             }
             // Behind a long queue, a call that would have been quick could time out.
-            let is_recent =
-                |first: &ScriptRead| script.deadline.since(first.deadline) < time_limit_ms(cx) / 4;
+            let is_recent = |first: &ScriptRead| script.deadline.since(first.deadline) < cx.timely_ms() / 4;
             let code = script.write.mutation().code_hash();
             if self.slow.front().is_none_or(is_recent) && self.slices.skips(code) {
                 self.slow.push_back(script);
@@ -78,7 +77,7 @@ impl LocalScripts {
             let result = self.run_slice(&script.store, &script.write, services, timer);
             self.slices.record(code, result.is_some());
             match result {
-                Some(evaluation) => finish(script, Ok(evaluation), cx, host),
+                Some(evaluation) => finish(script, Ok(evaluation.into_reply()), cx, host),
                 None => {
                     count_rerun();
                     self.slow.push_back(script);
@@ -89,23 +88,24 @@ impl LocalScripts {
 
     fn advance_slow(&mut self, cx: &Context, services: &Services, host: &mut impl Host) {
         // Each script that waits for the worker may keep a different old state alive.
-        while cx.memory.free_bytes() == 0
-            && self
-                .slow
-                .get(1)
-                .is_some_and(|next| next.store.applied() != cx.store.applied())
+        let must_end = |next: &ScriptRead| {
+            next.deadline <= cx.now.ticks
+                || cx.memory.free_bytes() == 0 && next.store.applied() != cx.store.applied()
+        };
+        while self.slow.get(1).is_some_and(must_end)
             && let Some(script) = self.slow.remove(1)
         {
             finish(script, Err(busy("this node")), cx, host);
         }
         while let Some(first) = self.slow.front() {
             let result = match &mut self.job {
+                Some(job) if first.deadline.after(cx.stall_max_ms()) > cx.now.ticks => job.poll(cx),
                 _ if first.deadline <= cx.now.ticks => Some(Err(busy("this node"))),
-                Some(job) => job.poll(cx),
-                None => {
+                _ => {
                     let (store, write) = (Store::clone(&first.store), Arc::clone(&first.write));
                     let timer = services.read_timer(cx, &store, first.time_ms, host);
-                    let (job, work) = Job::new(cx, store, write, services.clone(), timer);
+                    let (job, work) =
+                        Job::new(cx, store, write, services.clone(), timer, Evaluation::into_reply);
                     self.job = Some(job);
                     host.run_read_only_script(work);
                     None
@@ -116,12 +116,7 @@ impl LocalScripts {
         }
     }
 
-    fn end_first_slow(
-        &mut self,
-        result: Result<Evaluation, Error>,
-        cx: &Context,
-        host: &mut impl Host,
-    ) -> bool {
+    fn end_first_slow(&mut self, result: Result<Reply, Error>, cx: &Context, host: &mut impl Host) -> bool {
         self.job = None;
         let first = self.slow.pop_front();
         first.map(|first| finish(first, result, cx, host)).is_some()
@@ -172,8 +167,8 @@ impl LocalScripts {
 }
 
 /// The only possible effect of a read-only script is to cache its source again after an eviction. That is dropped.
-fn finish(script: ScriptRead, result: Result<Evaluation, Error>, cx: &Context, host: &mut impl Host) {
-    let reply = result.map_or_else(Reply::Error, Evaluation::into_reply);
+fn finish(script: ScriptRead, result: Result<Reply, Error>, cx: &Context, host: &mut impl Host) {
+    let reply = result.unwrap_or_else(Reply::Error);
     script.local.reply(reply);
     // An old state may be the last owner of deleted data.
     if let Some(store) = Arc::into_inner(script.store).filter(|store| store.applied() != cx.store.applied()) {

@@ -2,15 +2,21 @@
 //!
 //! A script gets a short slice of the event loop. If it needs more, it starts again on the worker thread, while
 //! heartbeats and reads continue. Its result is valid only if the log has not grown, so other writes wait here.
+//!
+//! After a long script they also wait until its entry is applied. One that times out here gets `BUSY`, whereas in the
+//! log its outcome would be unknown.
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::evaluate::{Services, evaluate, not_busy};
-use super::job::{Job, busy, count_rerun, killed, time_limit_ms};
+use super::job::{Job, busy, count_rerun, killed};
 use super::speculation::Speculation;
 use super::timer::Usage;
 use crate::base::backoff::Backoff;
-use crate::kv::{Error, Evaluation, Reply, ScriptRequest};
+use crate::base::limits::{LARGE_BYTES, TRANSACTION_MAX_BYTES};
+use crate::kv::{EntryEncoder, Error, Evaluation, OriginTag, Reply, ScriptRequest, Write};
 use crate::node::context::{Context, Host};
 use crate::node::requests::{ParkedWrites, Proposal, Proposer};
 use crate::raft::{EntryId, Ticks};
@@ -20,6 +26,8 @@ pub struct Scripts<C> {
     queue: ParkedWrites<Proposal<C>>,
     /// The progress of the first write in the queue.
     phase: Phase,
+    /// The end of the log before the entry of a long script, until that entry is applied.
+    before_long_entry: Option<EntryId>,
     speculation: Speculation,
     usage: Usage,
     slices: Backoff,
@@ -31,7 +39,7 @@ enum Phase {
     /// It has exceeded its slice, or is expected to.
     Slow,
     /// With the end of the log that the script sees.
-    Running(Job, EntryId),
+    Running(Job<Verdict>, EntryId),
     Killed,
 }
 
@@ -42,7 +50,22 @@ pub enum Verdict {
     Append,
     /// This result takes its place, with the log time at which the script ran.
     Replace(Evaluation, u64),
+    /// The same for large effects, with the entry that the worker has made of them.
+    Encoded(Write, Bytes, u64),
     Reject(Error),
+}
+
+impl Verdict {
+    /// Runs on the worker.
+    fn of(evaluation: Evaluation, time_ms: u64, tag: Option<OriginTag>) -> Verdict {
+        match evaluation {
+            Evaluation::Entry(effects) if effects.mutation().size_hint() > LARGE_BYTES => {
+                let entry = EntryEncoder::default().encode_proposal(time_ms, tag, &effects, None);
+                Verdict::Encoded(effects, entry, time_ms)
+            }
+            evaluation => Verdict::Replace(evaluation, time_ms),
+        }
+    }
 }
 
 impl<C> Scripts<C> {
@@ -50,6 +73,7 @@ impl<C> Scripts<C> {
         Scripts {
             queue: ParkedWrites::new(),
             phase: Phase::New,
+            before_long_entry: None,
             speculation: Speculation::default(),
             usage: Usage::default(),
             slices: Backoff::default(),
@@ -63,7 +87,14 @@ impl<C> Scripts<C> {
     /// Whether a new write must wait behind earlier ones.
     #[inline]
     pub fn has_backlog(&self) -> bool {
-        !self.queue.is_empty()
+        !self.queue.is_empty() || self.before_long_entry.is_some()
+    }
+
+    /// Whether a script takes longer to run or to commit than request timeouts allow for.
+    #[inline]
+    pub fn stalls(&self, cx: &Context) -> bool {
+        self.before_long_entry.is_some()
+            || matches!(&self.phase, Phase::Running(job, _) if job.elapsed_ms(cx) >= cx.timely_ms())
     }
 
     /// Whether a new log entry would force the worker to start its script again.
@@ -73,7 +104,7 @@ impl<C> Scripts<C> {
 
     /// The replica polls for the worker's result.
     pub fn deadline(&self, cx: &Context) -> Option<Ticks> {
-        self.is_running().then(|| cx.now.ticks.after(1))
+        (self.is_running() || self.before_long_entry.is_some()).then(|| cx.now.ticks.after(1))
     }
 
     /// Queues a write, or returns its proposer with an immediate reply.
@@ -125,10 +156,16 @@ impl<C> Scripts<C> {
         services: &Services,
         host: &mut impl Host,
     ) -> Option<(Proposal<C>, Verdict)> {
-        let first = self.queue.front()?;
+        if self.stalls(cx) {
+            let is_late = |waiting: &Proposal<C>| waiting.deadline <= cx.now.ticks;
+            if let Some(late) = self.queue.remove_if(usize::from(self.is_running()), is_late) {
+                return Some((late, Verdict::Reject(busy("the leader"))));
+            }
+        }
+        let first = self.queue.front().filter(|_| self.before_long_entry.is_none())?;
         let verdict = match self.phase {
-            _ if first.deadline <= cx.now.ticks => Verdict::Reject(busy("the leader")),
-            _ if !first.write.mutation().has_script() => Verdict::Append,
+            _ if first.deadline <= cx.overdue() => Verdict::Reject(busy("the leader")),
+            Phase::New if !first.write.mutation().needs_evaluation() => Verdict::Append,
             Phase::New | Phase::Slow => self.start(cx, services, host)?,
             Phase::Running(..) => self.poll_job(cx)?,
             Phase::Killed => Verdict::Reject(killed(&first.write)),
@@ -147,8 +184,8 @@ impl<C> Scripts<C> {
         let is_slow = matches!(self.phase, Phase::Slow);
         // However many slow scripts are queued, the writes behind them must have time to commit.
         let has_time =
-            |run_ms| first.deadline >= cx.now.ticks.after(cx.options.request_timeout_ms / 3 + run_ms);
-        let has_worker_time = has_time(time_limit_ms(cx));
+            |run_ms| first.deadline >= cx.overdue().after(cx.options.request_timeout_ms / 3 + run_ms);
+        let has_worker_time = has_time(cx.timely_ms());
         // Alone in the queue, a short script delays nothing. It may be late because it waited for an election.
         if (is_slow && !has_worker_time) || (self.queue.len() > 1 && !has_time(0)) {
             return Some(Verdict::Reject(busy("the leader")));
@@ -162,19 +199,21 @@ impl<C> Scripts<C> {
         }
         let store = store?;
         if is_slow {
+            let (time_ms, tag) = (timer.time_ms(), first.proposer.tag());
             let (job, work) = Job::new(
                 cx,
                 store.clone(),
                 Arc::clone(&first.write),
                 services.clone(),
                 timer,
+                move |evaluation| Verdict::of(evaluation, time_ms, tag),
             );
             self.phase = Phase::Running(job, cx.raft.log().last());
             host.run_script(work);
             return None;
         }
         let code = first.write.mutation().code_hash();
-        if !(has_worker_time && self.slices.skips(code)) {
+        if !(first.write.mutation().is_oversized() || has_worker_time && self.slices.skips(code)) {
             let result = evaluate(store, &first.write, services, &mut timer);
             self.slices.record(code, result.is_ok());
             if let Ok(evaluation) = result {
@@ -200,10 +239,14 @@ impl<C> Scripts<C> {
             self.phase = Phase::Slow;
             return None;
         }
-        let result = job.poll(cx)?;
-        Some(result.map_or_else(Verdict::Reject, |evaluation| {
-            Verdict::Replace(evaluation, job.time_ms())
-        }))
+        let verdict = job.poll(cx)?.unwrap_or_else(Verdict::Reject);
+        if let Verdict::Encoded(_, entry, _) = &verdict
+            && cx.stall_max_ms() > 0
+            && (cx.is_stalled() || entry.len() > TRANSACTION_MAX_BYTES)
+        {
+            self.before_long_entry = Some(*after);
+        }
+        Some(verdict)
     }
 
     /// Renews the slice. Returns whether a script waits for it.
@@ -211,6 +254,10 @@ impl<C> Scripts<C> {
     pub fn end_iteration(&mut self, cx: &Context, host: &mut impl Host) -> bool {
         self.usage = Usage::default();
         self.speculation.discard_if_old(cx, host);
-        self.has_backlog() && !self.is_running() && !self.speculation.is_waiting(cx)
+        self.before_long_entry.take_if(|before| {
+            let is_rejected = cx.raft.log().last() == *before;
+            is_rejected || cx.store.applied() > before.index.0 || !cx.raft.is_leader()
+        });
+        self.has_backlog() && self.deadline(cx).is_none() && !self.speculation.is_waiting(cx)
     }
 }

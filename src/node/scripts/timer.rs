@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::kv::{Error, err};
+use crate::kv::{Error, ExecutionBudget, err};
 use crate::node::api::Stamp;
 use crate::script::Budget;
 
@@ -28,8 +28,8 @@ const SLICE_STEPS: u64 = 500_000;
 /// One instruction on a long string cannot be interrupted, so a slice gets little memory.
 const SLICE_MEMORY_BYTES: usize = 2 << 20;
 
-/// Minutes of Lua: on the worker, the time limit ends a script.
-const WORKER_STEPS: u64 = 1 << 36;
+/// On the worker, the time limit ends a script.
+const WORKER_STEPS: u64 = u64::MAX;
 
 /// The latest reply to `TIME`, in log time. Rate limiters use the microseconds as unique members of a sorted set, so
 /// the replies of a leader strictly increase.
@@ -101,6 +101,8 @@ pub struct Timer {
     has_all_memory: bool,
     /// The memory for what the commands store, if the process has a limit.
     pub allocation_bytes: Option<u64>,
+    /// Only a run on the worker has it.
+    pub execution: Option<ExecutionBudget>,
 }
 
 impl Timer {
@@ -118,6 +120,7 @@ impl Timer {
             progress: None,
             has_all_memory: false,
             allocation_bytes: None,
+            execution: None,
         }
     }
 
@@ -185,8 +188,10 @@ impl Timer {
     }
 
     pub fn budget(&self) -> Budget {
+        let bytes = self.execution.map(ExecutionBudget::bytes);
         let full = Budget {
             steps: WORKER_STEPS,
+            reply_bytes: bytes.unwrap_or(Budget::default().reply_bytes),
             ..Budget::default()
         };
         match self.is_slice() {
@@ -195,8 +200,14 @@ impl Timer {
                 memory_bytes: SLICE_MEMORY_BYTES,
                 ..full
             },
-            false if self.has_all_memory => full,
-            false => full.for_speed(),
+            false if self.has_all_memory => Budget {
+                memory_bytes: bytes.unwrap_or(full.memory_bytes),
+                ..full
+            },
+            false => Budget {
+                memory_bytes: full.for_speed().memory_bytes.min(bytes.unwrap_or(usize::MAX)),
+                ..full.for_speed()
+            },
         }
     }
 

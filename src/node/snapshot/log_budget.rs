@@ -4,6 +4,7 @@
 //! log does, however large the state is, and a restart replays a log of about the state's size. Short entries can
 //! take long to apply, so their work has a limit too.
 
+use crate::base::limits::{EXECUTION_MAX_BYTES, REPLY_MAX_BYTES};
 use crate::node::context::{BufferBudget, Context};
 use crate::raft::Ticks;
 
@@ -93,6 +94,11 @@ impl LogBudget {
         // After a large delete, the limit falls only once the log has been compacted.
         if wanted > self.extra_bytes || used_bytes <= interval {
             self.extra_bytes = wanted;
+        }
+        // One oversized entry could fill the log, and so stop all writes until the next snapshot.
+        if appended > REPLY_MAX_BYTES as u64 && cx.execution_time_ms().is_some() {
+            let most = wanted + 2 * EXECUTION_MAX_BYTES as u64;
+            self.extra_bytes += appended.min(most.saturating_sub(self.extra_bytes));
         }
         cx.raft.extend_log_limit(self.extra_bytes);
         let left = cx.raft.log_limit().saturating_sub(used_bytes);

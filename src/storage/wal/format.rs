@@ -24,6 +24,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use crate::base::limits::EXECUTION_MAX_BYTES;
 use crate::raft::{Entry, EntryId, HardState, Index, NodeId, Term};
 use crate::storage::datadir::{VERSION, VERSION_MIN};
 use crate::wire::disk::{Malformed, decode_entry, decode_hard_state, encode_entry, encode_hard_state};
@@ -34,8 +35,8 @@ pub(crate) const SECTOR_BYTES: usize = 512;
 /// Writes are padded to whole pages if possible, which avoids a read-modify-write.
 pub(crate) const PAGE_SECTORS: u32 = 8;
 
-/// The largest batch, in bytes of its records. Far above anything the core makes.
-pub(crate) const BATCH_MAX_BYTES: usize = 256 * 1024 * 1024;
+/// The largest batch, in bytes of its records. It fits the largest entry after a full batch of others.
+pub(crate) const BATCH_MAX_BYTES: usize = EXECUTION_MAX_BYTES + (256 << 20);
 
 /// The smallest segment: a header, a batch and a seal fit.
 pub(crate) const SEGMENT_MIN_BYTES: u64 = 8 * 1024;

@@ -388,6 +388,12 @@ pub struct Report {
     /// Identifies the sender's oldest write if that has waited long for the leader, and is 0 otherwise.
     #[prost(uint64, tag = "14")]
     pub delayed_write: u64,
+    /// The sender is the leader, and a long script or transaction holds up its log.
+    #[prost(bool, tag = "15")]
+    pub executing: bool,
+    /// What the sender can allocate for one entry, if it has a limit.
+    #[prost(uint64, optional, tag = "16")]
+    pub allocation_bytes: ::core::option::Option<u64>,
 }
 /// The sender has learned its cluster's id since the handshake. It may travel in either direction and gets no response.
 /// Since version 3.

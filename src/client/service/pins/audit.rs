@@ -28,6 +28,7 @@ pub(super) struct Audit {
     items: HashMap<Item, Usage>,
     by_reader: HashMap<u64, Vec<Item>>,
     bytes: usize,
+    largest_bytes: usize,
 }
 
 impl Audit {
@@ -40,6 +41,7 @@ impl Audit {
         let views: BTreeMap<u64, &View> = held.chain(current).map(|view| (view.applied(), view)).collect();
         let mut audit = Audit::default();
         for entry in entries {
+            let before = audit.bytes;
             match &entry.held {
                 Held::View(view) => {
                     let applied = view.applied();
@@ -53,6 +55,7 @@ impl Audit {
                     }
                 }
             }
+            audit.largest_bytes = audit.largest_bytes.max(audit.bytes - before);
         }
         audit
     }
@@ -71,9 +74,9 @@ impl Audit {
         self.bytes
     }
 
-    /// The most that a single view or value pins.
+    /// The most that a single view or reply pins.
     pub(super) fn largest_bytes(&self) -> usize {
-        self.items.values().map(|usage| usage.bytes).max().unwrap_or(0)
+        self.largest_bytes
     }
 
     /// Subtracts what only this reader holds. Returns `false` if the reader was released before. An older view may keep

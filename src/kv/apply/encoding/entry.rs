@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::{ENTRY_VERSION, EntryEncoder, write};
 use crate::kv::codec::fields::{Malformed, Reader, put_number, put_signed};
 use crate::kv::codec::put_tag_and_number;
-use crate::kv::{Control, FeatureLevel, LogEntry, Write};
+use crate::kv::{Control, ExecutionBudget, FeatureLevel, LogEntry, Write};
 
 const CONTROL_ENTRY: u8 = 2;
 const TAGGED_ENTRY: u8 = 3;
@@ -101,19 +101,29 @@ impl LogEntry {
 impl EntryEncoder {
     /// Encodes a write with the leader's time.
     pub(crate) fn encode_write(&mut self, time_ms: u64, write: &Write) -> Bytes {
-        self.out.clear();
-        put_tag_and_number(&mut self.out, ENTRY_VERSION, time_ms);
-        write.encode(&mut self.out);
-        self.finish()
+        self.encode_proposal(time_ms, None, write, write.execution)
     }
 
-    /// Encodes a forwarded write with the leader's time.
-    pub(crate) fn encode_tagged(&mut self, time_ms: u64, tag: OriginTag, write: &Write) -> Bytes {
+    /// Also adds the tag of a forwarded write, and the budget of a transaction.
+    #[inline]
+    pub(crate) fn encode_proposal(
+        &mut self,
+        time_ms: u64,
+        tag: Option<OriginTag>,
+        write: &Write,
+        execution: Option<ExecutionBudget>,
+    ) -> Bytes {
         self.out.clear();
-        put_tag_and_number(&mut self.out, TAGGED_ENTRY, time_ms);
-        self.out.extend(tag.sender.to_le_bytes());
-        put_number(&mut self.out, tag.position);
-        write.encode(&mut self.out);
+        put_tag_and_number(
+            &mut self.out,
+            tag.map_or(ENTRY_VERSION, |_| TAGGED_ENTRY),
+            time_ms,
+        );
+        if let Some(tag) = tag {
+            self.out.extend(tag.sender.to_le_bytes());
+            put_number(&mut self.out, tag.position);
+        }
+        write.encode_with(execution, &mut self.out);
         self.finish()
     }
 
@@ -218,7 +228,7 @@ mod tests {
             OriginTag { sender, position },
             Command::RenewLease { id: 9 }.into(),
         );
-        let entry = EntryEncoder::default().encode_tagged(7, tag, &write);
+        let entry = EntryEncoder::default().encode_proposal(7, Some(tag), &write, None);
         assert_eq!(entry, &b"\x03\x07\x02\x01\0\0\0\0\0\0\xac\x02\x01\x29\x09"[..]);
         assert_eq!((decode_time(&entry), OriginTag::of(&entry)), (Some(7), Some(tag)));
         assert!((0..entry.len()).all(|length| LogEntry::decode(entry.slice(..length)).is_err()));

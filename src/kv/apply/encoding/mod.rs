@@ -51,8 +51,9 @@ pub(in crate::kv) const SCRIPT_REQUEST: u8 = 60;
 pub(in crate::kv) const SCRIPT_EFFECTS: u8 = 61;
 /// Since feature level 4.
 const ALLOCATION_LIMIT: u8 = 212;
+const EXECUTION_BUDGET: u8 = 213;
 
-/// The tags that no family may use. The last six are valid only as prefixes of a write.
+/// The tags that no family may use. The last seven are valid only as prefixes of a write.
 const RESERVED_TAGS: &[(u8, Decoder<Mutation>)] = &[
     (TRANSACTION, step::transaction),
     (TRANSACTION_ACROSS, step::transaction_across),
@@ -65,6 +66,7 @@ const RESERVED_TAGS: &[(u8, Decoder<Mutation>)] = &[
     (MEMORY_LIMIT, unknown),
     (IN_DATABASE, unknown),
     (ALLOCATION_LIMIT, unknown),
+    (EXECUTION_BUDGET, unknown),
 ];
 
 /// The decoder of each write, by log tag.

@@ -1,7 +1,8 @@
 //! Encodes a [`Write`]. A write that the base feature level supports has the same bytes as its `Command`.
 //!
 //! ```text
-//! write      [1 │ ALLOCATION_LIMIT │ bytes]  [1 │ MEMORY_LIMIT │ bytes]
+//! write      [1 │ EXECUTION_BUDGET │ mebibytes │ seconds]
+//!            [1 │ ALLOCATION_LIMIT │ bytes]  [1 │ MEMORY_LIMIT │ bytes]
 //!            [1 │ BY_USER │ user]  [1 │ IN_DATABASE │ number, unless 0]
 //!            [1 │ ONCE │ token │ window, or 1 │ SEQ │ session │ n]  mutation
 //! mutation   1 │ tag │ fields
@@ -13,11 +14,11 @@ use std::num::NonZeroU64;
 use bytes::Bytes;
 
 use super::WRITES;
-use super::{ALLOCATION_LIMIT, BY_USER, IN_DATABASE, MEMORY_LIMIT, ONCE, SEQ, unknown};
+use super::{ALLOCATION_LIMIT, BY_USER, EXECUTION_BUDGET, IN_DATABASE, MEMORY_LIMIT, ONCE, SEQ, unknown};
 use crate::kv::apply::encoding::COMMAND_VERSION;
 use crate::kv::codec::fields::{Reader, put_number};
 use crate::kv::codec::{put_tag_and_bytes, put_tag_and_number};
-use crate::kv::{DbIndex, Dedup, Malformed, Mutation, User, Write};
+use crate::kv::{DbIndex, Dedup, ExecutionBudget, Malformed, Mutation, User, Write};
 
 const ANONYMOUS: u8 = 0;
 const RESTRICTED: u8 = 1;
@@ -26,6 +27,16 @@ const ALL_KEYS: u8 = 2;
 impl Write {
     /// Appends the encoding to `out`.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        self.encode_with(self.execution, out);
+    }
+
+    /// The same with another execution budget, which spares the leader a copy of each transaction.
+    #[inline]
+    pub(super) fn encode_with(&self, execution: Option<ExecutionBudget>, out: &mut Vec<u8>) {
+        if let Some(budget) = execution {
+            out.extend([COMMAND_VERSION, EXECUTION_BUDGET]);
+            budget.encode(out);
+        }
         put_limit(out, ALLOCATION_LIMIT, self.allocation_limit);
         put_limit(out, MEMORY_LIMIT, self.memory_limit);
         if !self.user.is_anonymous() {
@@ -45,7 +56,11 @@ impl Write {
     /// The inverse of [`Write::encode`], with the list bounds for forwarded writes.
     /// Keys and values are slices of the input.
     pub(crate) fn decode(input: Bytes) -> Result<Write, Malformed> {
-        let mut reader = Reader::bounded(input);
+        Write::read_all(Reader::bounded(input))
+    }
+
+    #[inline]
+    pub(in crate::kv) fn read_all(mut reader: Reader) -> Result<Write, Malformed> {
         let write = write(&mut reader)?;
         reader.end()?;
         Ok(write)
@@ -64,6 +79,11 @@ pub(in crate::kv) fn mutation(reader: &mut Reader, tag: u8) -> Result<Mutation, 
 #[inline]
 pub(in crate::kv) fn write(reader: &mut Reader) -> Result<Write, Malformed> {
     let (mut user, mut tag) = (User::ANONYMOUS, next_tag(reader)?);
+    let mut execution = None;
+    if tag == EXECUTION_BUDGET {
+        execution = Some(ExecutionBudget::decode(reader)?);
+        tag = next_tag(reader)?;
+    }
     let allocation_limit = limit(reader, &mut tag, ALLOCATION_LIMIT)?;
     let memory_limit = limit(reader, &mut tag, MEMORY_LIMIT)?;
     if tag == BY_USER {
@@ -96,6 +116,7 @@ pub(in crate::kv) fn write(reader: &mut Reader) -> Result<Write, Malformed> {
         mutation,
         memory_limit,
         allocation_limit,
+        execution,
     })
 }
 
@@ -123,6 +144,7 @@ fn limit(reader: &mut Reader, tag: &mut u8, expected: u8) -> Result<Option<NonZe
 pub(super) fn user(reader: &mut Reader) -> Result<User, Malformed> {
     match next_tag(reader)? {
         ALLOCATION_LIMIT | MEMORY_LIMIT => reader.number().and_then(|_| user(reader)),
+        EXECUTION_BUDGET => ExecutionBudget::decode(reader).and_then(|_| user(reader)),
         BY_USER => read_user(reader),
         _ => Ok(User::ANONYMOUS),
     }

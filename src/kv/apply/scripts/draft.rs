@@ -8,19 +8,19 @@ use crate::kv::ops::Operation;
 use crate::kv::ops::script::Effects;
 use crate::kv::state::sha::Sha;
 use crate::kv::{
-    Budget, Code, DbIndex, Error, FeatureLevel, LEASE_KEYS_MAX, Mutation, REMEMBERED_MAX_BYTES, Reply,
+    Budget, Code, DbIndex, Error, ExecutionBudget, LEASE_KEYS_MAX, Mutation, REMEMBERED_MAX_BYTES, Reply,
     STEPS_MAX, Select, Statement, Store, TRANSACTION_MAX_BYTES, Write, answer_too_long, decode_reply,
     encode_reply, err,
 };
 
-/// The maximum number of items in the reply, which other nodes must be able to decode.
+/// The maximum number of items in a reply that another node can decode, unless it is in an entry of level 4.
 const REPLY_MAX_ITEMS: usize = 1 << 20;
 
 /// The memory of a parsed write command, and of each of its keys with the record of its change.
-const COMMAND_MEMORY_BYTES: u64 = 128;
-const KEY_MEMORY_BYTES: u64 = 64;
+const COMMAND_MEMORY_BYTES: usize = 128;
+const KEY_MEMORY_BYTES: usize = 64;
 
-/// The maximum number of keys in all write commands, below feature level 4.
+/// The maximum number of keys in all write commands, without an execution budget.
 const WRITTEN_KEYS_MAX: usize = 2 * STEPS_MAX;
 
 /// Effects up to this size are within all limits.
@@ -60,6 +60,7 @@ pub(crate) struct Draft<'a> {
     logged_db: DbIndex,
     budget: Budget,
     reads: Budget,
+    execution: Option<ExecutionBudget>,
     writes: Vec<Mutation>,
     initial_bytes: u64,
     initial_sum: u64,
@@ -92,6 +93,7 @@ impl<'a> Draft<'a> {
             logged_db: request.db,
             budget: Budget::for_entry(false, limit),
             reads: Budget::for_reads(limit),
+            execution: None,
             writes: Vec::new(),
             entry_bytes: 0,
             processed_bytes: 0,
@@ -103,6 +105,11 @@ impl<'a> Draft<'a> {
     /// Limits the memory for all that its commands store.
     pub(crate) fn limit_allocation(&mut self, bytes: u64) {
         self.budget.limit_allocation(bytes);
+    }
+
+    /// Replaces the fixed limits. Each command gets the budget's whole work, so the caller must limit the time.
+    pub(crate) fn extend(&mut self, budget: Option<ExecutionBudget>) {
+        self.execution = budget;
     }
 
     pub(crate) fn store(&self) -> &Store {
@@ -126,11 +133,12 @@ impl<'a> Draft<'a> {
         let mut write = match statement {
             Statement::Read(read) => {
                 let (user, now_ms) = (&self.request.user, self.store.time_ms);
+                self.reads.extend(self.execution);
                 let reply = self
                     .store
                     .db(self.db)
                     .read_within(&read, user, now_ms, &mut self.reads);
-                return check_budget(&self.reads).map(|()| reply);
+                return within_budget(&self.reads, reply);
             }
             Statement::Write(write) => write,
         };
@@ -162,13 +170,19 @@ impl<'a> Draft<'a> {
             self.writes.push(select);
             self.logged_db = self.db;
         }
+        let (processed_bytes, changes) = (self.processed_bytes, self.store.changes().len());
         self.charge(&write)?;
+        self.budget.extend(self.execution);
         let reply = write.execute(
             &mut self.store.db_mut(self.db),
             &mut self.budget,
             &self.request.user,
         );
-        check_budget(&self.budget)?;
+        let reply = within_budget(&self.budget, reply)?;
+        if self.execution.is_some() && self.store.changes().len() == changes {
+            // The entry holds no further version of a value.
+            self.processed_bytes = processed_bytes;
+        }
         // The entry has no limit on memory, so this write would succeed when it is applied.
         if let Reply::Error(error @ Error { code: Code::Oom, .. }) = reply {
             return Err(error);
@@ -196,27 +210,37 @@ impl<'a> Draft<'a> {
         self.processed_bytes = self
             .processed_bytes
             .saturating_add(write.cost(self.store.db(self.db), false).processed);
-        check_entry(self.store, self.entry_bytes)?;
-        if self.store.level() < FeatureLevel::V4 {
+        if self.execution.is_none() {
             check(self.writes.len() + 1, STEPS_MAX, "write commands")?;
             check(self.written_keys, WRITTEN_KEYS_MAX, "keys in write commands")?;
         } else if self.writes.len() >= STEPS_MAX || self.written_keys > WRITTEN_KEYS_MAX {
-            // What the earlier levels allow is free, so that a cleanup still succeeds in a full store.
-            self.budget
-                .allocate(COMMAND_MEMORY_BYTES + written as u64 * KEY_MEMORY_BYTES)?;
+            // What the fixed limits allow is free, so that a cleanup still succeeds in a full store.
+            self.entry_bytes += COMMAND_MEMORY_BYTES + written * KEY_MEMORY_BYTES;
         }
-        check(
-            self.processed_bytes,
-            self.store.size_limits().processed_bytes,
-            "bytes of rewritten values",
-        )?;
+        self.check_entry(self.entry_bytes)?;
+        let fixed = self.store.size_limits().processed_bytes;
+        self.check_bytes(self.processed_bytes, fixed, "bytes of rewritten values")?;
         check(self.revoked_keys, LEASE_KEYS_MAX, "keys of revoked leases")
     }
 
     /// Counts the reply to a step of a transaction, so that many large replies cannot accumulate.
     pub(crate) fn charge_reply(&mut self, reply: &Reply) -> Result<(), Error> {
         self.entry_bytes += min_bytes(reply);
-        check_entry(self.store, self.entry_bytes)
+        self.check_entry(self.entry_bytes)
+    }
+
+    fn check_entry(&self, bytes: usize) -> Result<(), Error> {
+        let fixed = self.store.size_limits().reply_bytes();
+        self.check_bytes(bytes, fixed, "bytes of write commands and reply")
+    }
+
+    /// `fixed` is the limit without an execution budget.
+    fn check_bytes(&self, bytes: usize, fixed: usize, unit: &str) -> Result<(), Error> {
+        match self.execution {
+            None => check(bytes, fixed, unit),
+            Some(budget) if bytes <= budget.bytes() => Ok(()),
+            Some(budget) => Err(budget.exceeded(&format!("too many {unit}"))),
+        }
     }
 
     /// If the commands have changed nothing, forgets them and returns the store to its previous entry.
@@ -246,14 +270,14 @@ impl<'a> Draft<'a> {
 
     /// Fails if the effects or the reply exceed a limit.
     pub(crate) fn finish(mut self, reply: Reply) -> Result<Evaluation, Error> {
-        let is_read = self.rewind_if_unchanged() && self.request.dedup.is_none();
+        let mut is_read = self.rewind_if_unchanged() && self.request.dedup.is_none();
         if is_read && reply.memory_bytes() <= UNCHECKED_MAX_BYTES {
             return Ok(Evaluation::Read(reply));
         }
         let mut effects = Effects {
             fingerprint: 0,
             growth: self.store.bytes() as i64 - self.initial_bytes as i64,
-            writes: self.writes,
+            writes: std::mem::take(&mut self.writes),
             reply: encode_reply(&reply),
         };
         let reply_bytes = effects.reply.len();
@@ -265,11 +289,14 @@ impl<'a> Draft<'a> {
                 return Err(error);
             }
         }
-        // The hint is not an upper bound, so a large entry is measured.
-        if effects.size_hint() > UNCHECKED_MAX_BYTES {
+        if self.execution.is_some() {
+            self.check_entry(effects.size_hint())?;
+            is_read &= reply.may_be_forwarded();
+        } else if effects.size_hint() > UNCHECKED_MAX_BYTES {
+            // The hint is not an upper bound, so a large entry is measured.
             let mut encoded = Vec::new();
             effects.encode(&mut encoded);
-            check_entry(self.store, encoded.len())?;
+            self.check_entry(encoded.len())?;
             decode_reply(effects.reply.clone())
                 .map_err(|_| exceeded(REPLY_MAX_ITEMS, "items in its reply"))?;
         }
@@ -303,6 +330,7 @@ impl Write {
             mutation: effects.into(),
             memory_limit: None,
             allocation_limit: None,
+            execution: None,
         }
     }
 }
@@ -332,22 +360,15 @@ fn min_bytes(reply: &Reply) -> usize {
     1 + reply.size(1, Reply::text_bytes)
 }
 
-fn check_budget(budget: &Budget) -> Result<(), Error> {
+/// Passes on the reply to a command, unless the command has exceeded this budget.
+fn within_budget(budget: &Budget, reply: Reply) -> Result<Reply, Error> {
     let text =
         "the script's commands exceeded the limit on elements processed or returned; nothing was written";
-    if budget.is_exceeded() {
-        Err(err(text))
-    } else {
-        Ok(())
+    match reply {
+        reply if !budget.is_exceeded() => Ok(reply),
+        Reply::Error(error) if budget.extension().is_some() => Err(error),
+        _ => Err(err(text)),
     }
-}
-
-fn check_entry(store: &Store, bytes: usize) -> Result<(), Error> {
-    check(
-        bytes,
-        store.size_limits().reply_bytes(),
-        "bytes of write commands and reply",
-    )
 }
 
 fn check(amount: usize, limit: usize, unit: &str) -> Result<(), Error> {
@@ -385,11 +406,13 @@ mod tests {
     }
 
     #[test]
-    fn commands_and_keys_are_counted_only_below_level_4() {
+    fn commands_and_keys_are_counted_only_without_an_execution_budget() {
         for (line, most) in [("DEL a", 131_072), ("DEL a b c d", 65_536)] {
-            for (level, expected) in [(FeatureLevel::V3, most), (FeatureLevel::V4, most + 1)] {
-                let (mut store, request) = (Store::at_level(level), Write::new(Mutation::parse(line), None));
+            for (budget, expected) in [(None, most), (Some(ExecutionBudget::MAX), most + 1)] {
+                let (mut store, request) =
+                    (Store::at_latest_level(), Write::new(Mutation::parse(line), None));
                 let mut draft = Draft::begin(&mut store, &request, 0, None).unwrap();
+                draft.extend(budget);
                 let executed =
                     (0..=most).take_while(|_| draft.execute(request.mutation.clone().into()).is_ok());
                 assert_eq!(executed.count(), expected, "{line}");

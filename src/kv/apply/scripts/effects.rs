@@ -7,11 +7,12 @@ use crate::kv::apply::encoding::SCRIPT_EFFECTS;
 use crate::kv::apply::encoding::step::write_step;
 use crate::kv::codec::Field;
 use crate::kv::codec::fields::Reader;
+use crate::kv::codec::reply::read_reply;
 use crate::kv::ops::script::Effects;
 use crate::kv::ops::{Cost, Feature, Operation, WriteOp};
 use crate::kv::{
-    Budget, Code, Db, DbMut, Error, FeatureLevel, Malformed, Mutation, Reply, Scope, SizeLimits, User,
-    decode_reply,
+    Budget, Code, Db, DbMut, Error, ExecutionBudget, FeatureLevel, Malformed, Mutation, Reply, Scope,
+    SizeLimits, User,
 };
 
 impl Effects {
@@ -27,7 +28,8 @@ impl Effects {
 
     pub(super) fn decoded_reply(&self) -> Reply {
         let text = "the script ran, but its reply cannot be decoded";
-        decode_reply(self.reply.clone()).unwrap_or_else(|_| Reply::error(Code::UnknownResult, text))
+        read_reply(Reader::new(self.reply.clone()))
+            .unwrap_or_else(|_| Reply::error(Code::UnknownResult, text))
     }
 }
 
@@ -70,7 +72,9 @@ impl WriteOp for Effects {
     fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, user: &User) -> Result<Reply, Error> {
         // The replies of the writes are not cached, even if the script's is.
         let inner = &mut Budget::for_entry(false, budget.limit());
+        let extension = (db.read().store().level() >= FeatureLevel::V4).then_some(ExecutionBudget::MAX);
         for write in &self.writes {
+            inner.extend(extension);
             write.execute(db, inner, user);
         }
         budget.include(inner);

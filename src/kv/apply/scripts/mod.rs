@@ -5,4 +5,5 @@
 
 pub(in crate::kv) mod draft;
 pub(in crate::kv) mod effects;
+mod oversized;
 pub(in crate::kv) mod request;

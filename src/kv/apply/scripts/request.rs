@@ -73,6 +73,7 @@ impl Operation for ScriptRequest {
             _ if self.function.is_some() => (FeatureLevel::V3, "FCALL"),
             ScriptAction::Eval | ScriptAction::EvalReadOnly => (FeatureLevel::V2, "EVAL"),
             ScriptAction::Load | ScriptAction::Kill => (FeatureLevel::V2, "SCRIPT"),
+            ScriptAction::Decode => (FeatureLevel::V4, "a transaction of this size"),
             _ => (FeatureLevel::V3, "FUNCTION"),
         };
         let level = if self.is_extended() {

@@ -32,9 +32,9 @@ pub(super) fn entry_replies<'a>(
 
 /// Whether a reply has capacity for an entry, or for an ID alone, and for the key that may follow it. A command that
 /// the client repeats anyway stops there, so that a long backlog does not make it fail forever.
-pub(super) fn has_capacity(entry: Option<StreamEntry<'_>>, key: &[u8], budget: &mut Budget) -> bool {
+pub(super) fn has_capacity(entry: Option<StreamEntry<'_>>, key: &[u8], budget: &Budget) -> bool {
     let fields = entry.into_iter().flat_map(StreamEntry::fields);
-    reply_bytes(fields.chain([(key, b"".as_slice())])) <= *budget.reply_left()
+    reply_bytes(fields.chain([(key, b"".as_slice())])) <= budget.reply_left()
 }
 
 /// The reply of `XREAD` and `XREADGROUP`, from the keys and their entries.

@@ -42,7 +42,10 @@ const BATCH_BYTES: usize = 64 << 10;
 impl Store {
     /// Moves the last entry's changes into the history. Call it after each entry, before [`Store::take_garbage`].
     pub fn record_changes(&mut self, history: &mut History) {
-        history.extend(self.applied, &self.journal.changes);
+        match self.journal.changes.are_oversized() {
+            true => history.jump(self.applied),
+            false => history.extend(self.applied, &self.journal.changes),
+        }
         self.journal.changes.forget();
     }
 }

@@ -3,6 +3,7 @@
 mod census;
 mod clocks;
 mod diagnostics;
+mod execution;
 mod file_users;
 mod functions;
 mod gating;

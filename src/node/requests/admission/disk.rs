@@ -1,6 +1,7 @@
 //! Decides which writes are admitted while disk space is low.
 
-use crate::kv::{RenewLease, Reply, Write};
+use crate::base::limits::REPLY_MAX_BYTES;
+use crate::kv::{Code, RenewLease, Reply, Write};
 use crate::node::cluster::Space;
 use crate::node::context::Context;
 
@@ -10,6 +11,18 @@ use crate::node::context::Context;
 pub fn disk_error(cx: &Context, space: &Space, write: &Write) -> Option<Reply> {
     let is_short = space.is_gone() || space.is_read_only(cx) && !cx.raft.is_transferring();
     (is_short && !may_use_reserve(cx, space, write)).then(|| space.error())
+}
+
+/// Fails if an oversized entry could use up the disk's reserve at once.
+#[inline]
+pub fn check_space(cx: &Context, space: &Space, entry_bytes: usize) -> Result<(), Reply> {
+    let available = space.free_bytes().saturating_sub(cx.options.min_free_space_bytes);
+    if entry_bytes > REPLY_MAX_BYTES && entry_bytes as u64 > available / 2 {
+        let text =
+            "this write needs over half of the disk space above storage.min_free_space; nothing was written";
+        return Err(Reply::error(Code::Err, text));
+    }
+    Ok(())
 }
 
 fn may_use_reserve(cx: &Context, space: &Space, write: &Write) -> bool {

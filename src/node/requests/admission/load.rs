@@ -17,7 +17,7 @@ pub fn capacity_error(cx: &Context, pending: usize) -> Option<Reply> {
 #[inline]
 pub fn overload_error<C>(cx: &Context, own: &OwnWrites, router: &mut Router<C>) -> Option<Reply> {
     let timeout_ms = cx.options.request_timeout_ms;
-    let is_late = |deadline: Ticks| deadline <= cx.now.ticks.after(timeout_ms / 2);
+    let is_late = |deadline: Ticks| deadline <= cx.overdue().after(timeout_ms / 2);
     let is_overloaded = cx.raft.is_leader()
         && (own
             .first_sent_at(cx)

@@ -156,7 +156,7 @@ pub fn with_limits(cx: &Context, write: &Write, cost: Option<Cost>, builds_resul
     let limited = cost.and_then(|cost| write.with_memory_limit(max_bytes, cost, cx.log_level()));
     if builds_result
         && cx.log_level() >= FeatureLevel::V4
-        && let Some(bytes) = cx.memory.allocation_bytes()
+        && let Some(bytes) = cx.allocation_bytes()
     {
         return Some(
             limited

@@ -18,6 +18,8 @@ mod eviction;
 mod load;
 mod memory;
 
+use bytes::Bytes;
+
 use super::errors::too_many_parked;
 use super::writes::{ParkedWrites, Proposal};
 use crate::kv::{Code, Cost, OriginTag, Reply, Write};
@@ -25,6 +27,7 @@ use crate::node::cluster::{Space, check_size, lower};
 use crate::node::context::Context;
 use crate::raft::{EntryId, Index, ProposeError, Ticks};
 use copies::CopiesInFlight;
+use disk::check_space;
 pub use disk::disk_error;
 use eviction::{Eviction, awaited_growth};
 pub use load::{capacity_error, overload_error};
@@ -103,12 +106,14 @@ impl<C> Admission<C> {
     }
 
     /// Appends a write if every limit permits it. If this node has stopped leading, it has to wait for the next leader.
+    /// `encoded` is the entry, if a worker has made it already.
     #[inline]
     pub fn append(
         &mut self,
         cx: &mut Context,
         space: &Space,
         write: &Write,
+        encoded: Option<Bytes>,
         time_ms: u64,
         tag: Option<OriginTag>,
     ) -> Verdict<EntryId> {
@@ -136,8 +141,11 @@ impl<C> Admission<C> {
             .filter(|cost| cost.is_estimate());
         let builds_result = estimate.is_some() && !mutation.amplifies() || mutation.has_amplifying_step();
         let limited = with_limits(cx, write, cost, builds_result);
-        let entry = cx.encode_write(limited.as_ref().unwrap_or(write), time_ms, tag);
-        if let Err(error) = check_size(cx, entry.len(), None) {
+        let entry =
+            encoded.unwrap_or_else(|| cx.encode_write(limited.as_ref().unwrap_or(write), time_ms, tag));
+        if let Err(error) =
+            check_size(cx, entry.len(), None).and_then(|()| check_space(cx, space, entry.len()))
+        {
             return Verdict::Reject(error);
         }
         let text = match cx.raft.propose(entry) {

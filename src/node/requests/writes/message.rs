@@ -13,6 +13,7 @@
 use bytes::{Buf, BufMut, Bytes};
 
 use crate::kv::{self, Reply, Write};
+use crate::node::requests::errors::unknown;
 use crate::raft::Index;
 
 /// These differ from the kinds of `PeerRequest`, and from the first byte of a reply.
@@ -108,6 +109,15 @@ impl StreamRequest {
 }
 
 impl StreamResponse {
+    /// The response to a write that was applied. The sender gets a very large reply when it applies the entry itself.
+    #[inline]
+    pub fn for_entry(index: Index, reply: Reply) -> StreamResponse {
+        match reply.may_be_forwarded() {
+            true => StreamResponse::Applied(index, reply),
+            false => StreamResponse::Failed(unknown()),
+        }
+    }
+
     pub fn encode(&self) -> Bytes {
         match self {
             StreamResponse::Applied(index, reply) => {

@@ -124,8 +124,8 @@ impl Outbound {
         self.attempts.front().map(|attempt| attempt.sent_at)
     }
 
-    pub fn deadline(&self) -> Option<Ticks> {
-        let timeout = self.first()?.deadline;
+    pub fn deadline(&self, cx: &Context) -> Option<Ticks> {
+        let timeout = cx.postponed(self.first()?.deadline);
         match self.phase {
             Phase::CloseAt(at) => Some(timeout.min(at)),
             _ => Some(timeout),
@@ -157,7 +157,8 @@ impl Outbound {
             Forward::Wait => return Ok(false),
         };
         check_size(cx, request.len(), Some(self.leader))?;
-        Ok(host.call(self.leader, self.term, number, request, pending.deadline))
+        let deadline = pending.deadline.after(cx.stall_max_ms());
+        Ok(host.call(self.leader, self.term, number, request, deadline))
     }
 
     #[inline]

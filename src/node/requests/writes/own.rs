@@ -112,10 +112,10 @@ impl OwnWrites {
         }
     }
 
-    pub fn deadline(&self) -> Option<Ticks> {
+    pub fn deadline(&self, cx: &Context) -> Option<Ticks> {
         let deadlines = [
-            self.stream.as_ref().and_then(Outbound::deadline),
-            self.parked.front().map(|first| first.deadline),
+            self.stream.as_ref().and_then(|stream| stream.deadline(cx)),
+            self.parked.front().map(|first| cx.postponed(first.deadline)),
             self.backoff.map(|(_, until)| until),
         ];
         deadlines.into_iter().flatten().min()
@@ -373,7 +373,7 @@ impl OwnWrites {
         let now = cx.now.ticks;
         self.backoff.take_if(|(_, until)| *until <= now);
         if let Some(stream) = &mut self.stream {
-            stream.time_out(cx, now, host);
+            stream.time_out(cx, cx.overdue(), host);
             stream.close_if_due(cx, host);
         }
         if let Some(ended) = self.stream.take_if(|stream| stream.has_ended(cx, self.applied)) {
@@ -389,7 +389,7 @@ impl OwnWrites {
         if cx.raft.leader().is_none() && cx.raft.is_removed() {
             self.fail_parked(Ticks(u64::MAX), removed);
         }
-        self.fail_parked(now, || never_sent(cx));
+        self.fail_parked(cx.overdue(), || never_sent(cx));
     }
 
     fn choose_mode<C>(&mut self, cx: &Context, direct: &Waiters<C>) {

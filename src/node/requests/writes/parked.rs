@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use crate::base::limits::REQUEST_MAX_BYTES;
 use crate::kv::Write;
 use crate::node::requests::waiters::PARKED_MAX_BYTES;
 
@@ -52,8 +53,17 @@ impl<T: AsRef<Write>> ParkedWrites<T> {
         Some(item)
     }
 
+    /// Removes the write at this position if it meets the condition.
+    pub fn remove_if(&mut self, at: usize, condition: impl FnOnce(&T) -> bool) -> Option<T> {
+        condition(&self.items.get(at)?.0).then_some(())?;
+        let (item, bytes) = self.items.remove(at)?;
+        self.bytes -= bytes;
+        Some(item)
+    }
+
     fn count(&mut self, write: &Write) -> usize {
-        let bytes = write.mutation().size_hint();
+        // One oversized transaction must leave space for other writes.
+        let bytes = write.mutation().size_hint().min(REQUEST_MAX_BYTES);
         self.bytes += bytes;
         bytes
     }

@@ -1,0 +1,123 @@
+//! The execution budget of scripts and transactions, and the time that the requests behind a long one may wait.
+
+use super::Context;
+use crate::kv::{ExecutionBudget, FeatureLevel};
+use crate::raft::{NodeId, Ticks};
+
+/// At its peak, a script's data is in Lua's heap, the write commands, the entry, the state and the feed.
+const COPIES: u64 = 5;
+
+/// The share of the memory limit that the budget has even in a full store. Its copies fit in what the default limit
+/// leaves of a container.
+const MIN_ONE_IN: u64 = 24;
+const MIN_BYTES: u64 = 4 << 20;
+
+/// A long request is run, replicated and applied, and each may take the time of the budget.
+const PHASES: u64 = 3;
+
+/// What the budget depends on, and the stall that a long request causes.
+#[derive(Debug, Default)]
+pub struct Execution {
+    /// What a quorum can allocate for one entry according to the latest reports, if that is limited.
+    quorum_bytes: Option<u64>,
+    /// The start of the time that does not count towards timeouts, and the last time at which the stall lasted.
+    stall: Option<(Ticks, Ticks)>,
+    is_stalled: bool,
+    excused_ms: u64,
+}
+
+impl Context {
+    /// How long a script may run, if the node and the feature level have execution budgets.
+    #[inline]
+    pub fn execution_time_ms(&self) -> Option<u64> {
+        let limits = self.settings.execution_limits;
+        limits
+            .filter(|_| self.log_level() >= FeatureLevel::V4)
+            .map(|(_, time_ms)| time_ms)
+    }
+
+    #[inline]
+    pub fn execution_budget(&self) -> Option<ExecutionBudget> {
+        let (time_ms, (max_bytes, _)) = (self.execution_time_ms()?, self.settings.execution_limits?);
+        let least = (self.memory.limit_bytes().unwrap_or(0) / MIN_ONE_IN).max(MIN_BYTES);
+        // The allocation limit is half of the free memory.
+        let affordable = self.allocation_bytes().map_or(u64::MAX, |half| half / COPIES * 2);
+        Some(ExecutionBudget::new(
+            affordable.max(least).min(max_bytes),
+            time_ms,
+        ))
+    }
+
+    /// What one entry may store, so that this node and a quorum can apply it.
+    #[inline]
+    pub fn allocation_bytes(&self) -> Option<u64> {
+        let limits = [self.memory.allocation_bytes(), self.execution.quorum_bytes];
+        limits.into_iter().flatten().min()
+    }
+
+    /// Call it when the members' reports may have changed.
+    pub fn review_quorum_memory(&mut self) {
+        let reported = |id: NodeId| self.peers.report(id).and_then(|report| report.allocation_bytes);
+        let has_quorum = |bytes: &u64| {
+            let has_memory = |id| self.raft.is_active(id) && reported(id).is_none_or(|own| own >= *bytes);
+            self.raft.is_leader() && self.raft.has_quorum(|id| id == self.raft.id() || has_memory(id))
+        };
+        let candidates = self.member_reports().filter_map(|(id, _)| reported(id));
+        let most = candidates.chain([u64::MAX]).filter(has_quorum).max();
+        self.execution.quorum_bytes = most.filter(|bytes| *bytes < u64::MAX);
+    }
+
+    /// The running time that a request timeout leaves to a script. One that takes longer causes a stall.
+    pub fn timely_ms(&self) -> u64 {
+        self.options.request_timeout_ms / 4
+    }
+
+    /// The most that a stall adds to a request's timeout.
+    #[inline]
+    pub fn stall_max_ms(&self) -> u64 {
+        let time_ms = self.execution_time_ms().filter(|ms| *ms > self.timely_ms());
+        time_ms.map_or(0, |ms| ms.saturating_mul(PHASES))
+    }
+
+    /// Records whether a long request holds up the log. Call it before timers run.
+    #[inline]
+    pub fn set_stalled(&mut self, is_stalled: bool) {
+        if !is_stalled && self.execution.stall.is_none() {
+            return;
+        }
+        let (now, timely_ms, max_ms) = (self.now.ticks, self.timely_ms(), self.stall_max_ms());
+        let execution = &mut self.execution;
+        execution.is_stalled = is_stalled && max_ms > 0;
+        let (since, last) = execution
+            .stall
+            .get_or_insert((Ticks(now.0.saturating_sub(timely_ms)), now));
+        if is_stalled {
+            *last = now;
+            execution.excused_ms = now.since(*since).min(max_ms);
+        } else if now.since(*last) >= self.options.request_timeout_ms {
+            // Every request that has waited for the stall has had a whole timeout since.
+            (execution.stall, execution.excused_ms) = (None, 0);
+        }
+    }
+
+    #[inline]
+    pub fn is_stalled(&self) -> bool {
+        self.execution.is_stalled
+    }
+
+    /// The latest deadline that has passed, not counting the time of a stall.
+    #[inline]
+    pub fn overdue(&self) -> Ticks {
+        Ticks(self.now.ticks.0.saturating_sub(self.execution.excused_ms))
+    }
+
+    /// When [`Context::overdue`] may reach this deadline.
+    #[inline]
+    pub fn postponed(&self, deadline: Ticks) -> Ticks {
+        self.execution.stall.map_or(deadline, |(_, last)| {
+            deadline
+                .after(self.execution.excused_ms)
+                .min(last.after(self.options.request_timeout_ms))
+        })
+    }
+}

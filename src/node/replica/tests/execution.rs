@@ -1,0 +1,126 @@
+//! The execution budget, and the requests and leases that wait for a long script.
+
+use super::scripts::{call, cluster, command, eval, run_worker, submit};
+use super::*;
+
+const SLOW: &str = "for _ = 1, 1e6 do end return redis.call('INCR', 'n')";
+
+/// Its entry is large enough for the worker to encode it.
+const LARGE: &str = "for _ = 1, 1e6 do end return redis.call('SET', 'k', string.rep('v', 1.1e6))";
+
+fn with_budget() -> World {
+    let mut world = cluster(|_| {});
+    for id in 1..=3 {
+        world.machine(id).cx.settings.execution_limits = Some((1 << 30, 30_000));
+    }
+    world
+}
+
+#[test]
+fn a_script_outlasts_the_request_timeout_and_writes_that_time_out_behind_it_have_no_effect() {
+    for id in [1, 2] {
+        let mut world = with_budget();
+        let mut script = submit(&mut world, id, eval(SLOW));
+        world.pass(5000);
+        let early = [1, 2, 3].map(|id| submit(&mut world, id, command(&["INCR", "n"])));
+        world.pass(4100);
+        assert_eq!(
+            early.map(|mut inbox| code(answer(&mut inbox))),
+            [Some(Code::Busy); 3]
+        );
+        let mut late = submit(&mut world, 3, command(&["INCR", "n"]));
+        world.pass(3500);
+        run_worker(&mut world, 1);
+        assert_eq!(
+            [&mut script, &mut late].map(answer),
+            [1, 2].map(|n| Some(Reply::Integer(n)))
+        );
+    }
+}
+
+#[test]
+fn a_long_script_ends_at_the_limit_or_with_script_kill_and_timeouts_return_to_normal() {
+    let mut world = with_budget();
+    let mut script = submit(&mut world, 2, eval(SLOW));
+    world.pass(30_100);
+    assert_rejected(
+        &answer(&mut script).unwrap(),
+        "30000 ms, limits.max_execution_time",
+    );
+    let mut script = submit(&mut world, 1, eval(SLOW));
+    world.pass(10_000);
+    assert_eq!(call(&mut world, 3, command(&["SCRIPT", "KILL"])), Reply::Ok);
+    assert_rejected(&answer(&mut script).unwrap(), "SCRIPT KILL");
+    world.cut = vec![1];
+    let mut write = submit(&mut world, 1, command(&["INCR", "n"]));
+    world.pass(4100);
+    assert_eq!(code(answer(&mut write)), Some(Code::UnknownResult));
+}
+
+#[test]
+fn a_lease_outlasts_a_long_script_and_ends_after_it() {
+    let mut world = with_budget();
+    world.reply(1, Operation::Write(Command::GrantLease { ttl_ms: 3000 }));
+    let _script = submit(&mut world, 1, eval(SLOW));
+    world.pass(10_000);
+    run_worker(&mut world, 1);
+    for (ms, leases) in [(2500, 1), (1000, 0)] {
+        world.pass(ms);
+        assert_eq!(world.machine(1).status().leases, leases);
+    }
+}
+
+#[test]
+fn reads_wait_while_a_large_entry_is_applied_and_writes_stay_out_of_the_log() {
+    let mut world = with_budget();
+    world
+        .nodes
+        .values_mut()
+        .for_each(|(_, effects)| effects.entries = Some(Vec::new()));
+    let mut script = submit(&mut world, 2, eval(LARGE));
+    world.pass(2000);
+    run_worker(&mut world, 1);
+    let [mut read, mut write] =
+        [["STRLEN", "k"], ["DEL", "k"]].map(|args| submit(&mut world, 3, command(&args)));
+    world.pass(10_000);
+    assert_eq!(code(answer(&mut write)), Some(Code::Busy));
+    let jobs = world
+        .nodes
+        .values_mut()
+        .flat_map(|(_, effects)| effects.entries.take().unwrap());
+    jobs.for_each(|job| job());
+    world.pass(100);
+    assert_eq!(answer(&mut script), Some(Reply::Ok));
+    assert_eq!(answer(&mut read), Some(Reply::Integer(1_100_000)));
+    assert_eq!(call(&mut world, 3, command(&["DEL", "k"])), Reply::Integer(1));
+}
+
+#[test]
+fn the_next_leader_runs_a_long_script_again() {
+    let mut world = with_budget();
+    let mut script = submit(&mut world, 2, eval(SLOW));
+    world.pass(10_000);
+    world.cut = vec![1];
+    world.pass(15_000);
+    let leader = if world.machine(2).is_leader() { 2 } else { 3 };
+    run_worker(&mut world, leader);
+    assert_eq!(answer(&mut script), Some(Reply::Integer(1)));
+}
+
+#[test]
+fn the_budget_follows_the_memory_of_a_quorum() {
+    let mut world = with_budget();
+    for (id, resident_mib) in [(1, 100), (2, 400), (3, 700)] {
+        world
+            .machine(id)
+            .on_resident_memory(resident_mib << 20, 800 << 20);
+    }
+    for (cut, budget_mib) in [(vec![], 100), (vec![2], 40)] {
+        world.cut = cut;
+        world.pass(3000);
+        assert_eq!(
+            world.machine(1).cx.execution_budget().unwrap().bytes() >> 20,
+            budget_mib
+        );
+    }
+}
