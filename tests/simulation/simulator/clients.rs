@@ -224,7 +224,7 @@ pub struct Clients {
     /// One batch in this many is a stream of writes; 0 disables streams.
     streams_one_in: u64,
     /// Of the values outside the history, one in this many may be longer than a disk page.
-    long_one_in: u64,
+    pub long_one_in: u64,
     /// Whether clients also use a pair of keys: see [`PAIR`].
     pub have_pair: bool,
     /// Whether some node has reached feature level 2.
@@ -885,8 +885,6 @@ fn judge(wish: &Wish, outcome: &node::Outcome) -> Outcome {
         (_, Reply::Error(error)) => match error.code {
             Code::UnknownResult => Outcome::Unknown,
             Code::ClusterDown | Code::TryAgain | Code::Busy | Code::ReadOnly => Outcome::Failed,
-            // The long values of `other` can fill the memory of a run with a cache.
-            Code::Oom if error.text.contains("limits.max_memory") => Outcome::Failed,
             // A deposed leader may not know that the level has risen.
             Code::Err if wish.script.is_some() && error.text.contains("feature level") => Outcome::Failed,
             _ => panic!("fitting answers: {action:?} was answered {error}"),

@@ -28,6 +28,8 @@ pub struct Setup {
     pub request_timeout_ms: u64,
     pub max_pending: usize,
     pub max_memory_bytes: u64,
+    /// The bytes and milliseconds of the execution budget.
+    pub execution_limits: Option<(u64, u64)>,
     /// Whether all size limits are minimal, and whether at least disk batches are small.
     pub is_tight: bool,
     pub has_small_batches: bool,
@@ -73,6 +75,7 @@ impl Setup {
     pub fn any(theme: Theme, rng: &mut Rng) -> Setup {
         let mut setup = Setup {
             max_memory_bytes: 0,
+            execution_limits: None,
             election_timeout_ms: [200, 500, 1000][rng.below(3) as usize],
             request_timeout_ms: [1000, 4000][rng.below(2) as usize],
             max_pending: [5, 10_000, 10_000][rng.below(3) as usize],
@@ -223,12 +226,14 @@ impl From<Submission> for Requests {
 pub struct Effects {
     list: Vec<Effect>,
     cluster_id: [u8; 16],
-    /// Slow entries, each with the time at which it is done. The replica polls every millisecond meanwhile.
+    /// Slow entries and scripts, each with the time at which it is done. The replica polls every millisecond meanwhile.
     entries: Vec<(u64, Box<dyn FnOnce() + Send>)>,
     entries_started: u64,
     now_us: u64,
     /// How long the next slow entry takes, unless that is random.
     entry_us: Option<u64>,
+    /// How long the next script on the worker takes.
+    script_us: u64,
 }
 
 impl Effects {
@@ -267,6 +272,12 @@ impl Host for Effects {
     }
     fn measure_free_space(&mut self) {
         self.list.push(Effect::Disk(Job::MeasureFreeSpace));
+    }
+    fn run_script(&mut self, job: Box<dyn FnOnce() + Send>) {
+        match std::mem::take(&mut self.script_us) {
+            0 => job(),
+            us => self.entries.push((self.now_us + us, job)),
+        }
     }
     fn run_entry(&mut self, job: Box<dyn FnOnce() + Send>) {
         self.entries_started += 1;
@@ -532,6 +543,7 @@ impl Node {
             .or(setup.max_feature_level);
         // Most nodes take snapshots often, whatever the size of the state.
         settings.fixed_snapshot_interval = !self.id.is_multiple_of(3);
+        settings.execution_limits = setup.execution_limits;
         settings.priority = self.priority;
         settings
     }
@@ -613,6 +625,12 @@ impl Node {
             since_us: now_us,
             drift_ppm,
         };
+    }
+
+    pub fn delay_next_script(&mut self, us: u64) {
+        if let Some(process) = &mut self.process {
+            process.effects.script_us = us;
+        }
     }
 
     /// Runs one event loop iteration with all queued inputs. Returns whether work remains, or an error if the process

@@ -1302,7 +1302,8 @@ impl World {
             checker::check_leader_is_heard(node, self.setup.election_timeout_ms);
         }
         self.check_operator();
-        let timeout_us = self.setup.request_timeout_ms * MS;
+        let stall_ms = self.setup.execution_limits.map_or(0, |(_, ms)| 3 * ms);
+        let timeout_us = (self.setup.request_timeout_ms + stall_ms) * MS;
         for client in &self.clients.list {
             let Some(waiting) = &client.waiting else {
                 continue;

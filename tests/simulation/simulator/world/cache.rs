@@ -1,10 +1,11 @@
-//! The cache workload: clients overfill a cache database under a small `max_memory`.
+//! The cache workload: clients overfill a cache database under a small `max_memory`. Long scripts stall the log
+//! meanwhile, and exceed a small execution budget.
 //!
 //! The other workloads check that their keys survive, and the state hash that all nodes evict the same ones.
 
 use raftline::base::rng::Rng;
 use raftline::kv::Reply;
-use raftline::node::{Answer, AnyOperation, Outcome};
+use raftline::node::{Answer, AnyOperation, Outcome, ReadMode};
 use tokio::sync::mpsc::UnboundedReceiver;
 
 use super::{Event, MS, World};
@@ -13,6 +14,11 @@ use super::{Event, MS, World};
 const DB: u16 = 6;
 const MAX_MEMORY_BYTES: u64 = 24_000;
 const VALUE_BYTES: u64 = 1000;
+
+const EXECUTION_BYTES: u64 = 1 << 20;
+
+/// Its string is too large for a slice of the event loop, and for the budget.
+const OVER_BUDGET: &str = "redis.call('SET', 'over-budget', 1) return #string.rep('x', 3e6)";
 
 /// Lower seeds have no cache, so that those in the mutation table stay valid.
 const FIRST_SEED: u64 = 1000;
@@ -49,6 +55,9 @@ impl World {
         // The readiness scenario writes more than the limit.
         if self.cache.is_used && self.readiness.apply_written_bytes().is_none() {
             self.setup.max_memory_bytes = MAX_MEMORY_BYTES;
+            self.setup.execution_limits = Some((EXECUTION_BYTES, self.setup.request_timeout_ms * 3 / 2));
+            // Long values outside the cache could fill the memory for good.
+            self.clients.long_one_in = u64::MAX;
             self.at(100 * MS, Event::FillCache);
         }
     }
@@ -69,6 +78,8 @@ impl World {
         if self.cache.settings.is_some() {
             let inbox = self.submit(id, AnyOperation::set_cache_database(DB));
             self.cache.settings.get_or_insert_default().push(inbox);
+        } else if self.cache.rng.one_in(40) {
+            self.submit_long_script(id);
         } else {
             let [key, offset] =
                 [self.cache.writes.len() as u64, VALUE_BYTES - 1].map(|number| number.to_string());
@@ -82,11 +93,26 @@ impl World {
         self.at(self.lull_until.max(self.now + pause_us), Event::FillCache);
     }
 
+    fn submit_long_script(&mut self, id: u64) {
+        let us = self.cache.rng.below(self.setup.request_timeout_ms * MS * 5 / 4);
+        for node in self.nodes.values_mut().filter(|node| node.is_leader()) {
+            node.delay_next_script(us);
+        }
+        let script = AnyOperation::parse(&["EVAL", OVER_BUDGET, "0"], ReadMode::Quorum);
+        self.submit(id, script.expect("a valid command"));
+    }
+
     /// Runs when the cluster has settled. Returns a lower bound on the number of evicted keys.
     pub(super) fn check_cache(&mut self) -> usize {
         if self.cache.writes.is_empty() {
             return 0;
         }
+        let left = self.read_settled("GET over-budget", 0, 0);
+        assert_eq!(
+            left,
+            Reply::Nil,
+            "execution budget: a script beyond it has written"
+        );
         let Reply::List(keys) = self.read_settled("KEYS *", 0, DB) else {
             unreachable!()
         };
