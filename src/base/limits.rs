@@ -19,6 +19,9 @@ pub(crate) const REPLY_MAX_BYTES: usize = REQUEST_MAX_BYTES + STEP_REPLIES_BYTES
 /// The most bytes in an execution budget, however much memory there is. A peer frame and a batch of the log fit them.
 pub(crate) const EXECUTION_MAX_BYTES: usize = 1 << 30;
 
+/// The least, however little memory there is. A script that needs more leaves the event loop, where it has no budget.
+pub(crate) const EXECUTION_MIN_BYTES: usize = 4 << 20;
+
 // Requests and connections
 
 /// The maximum length of a key. The minimum is 1 below feature level 3.

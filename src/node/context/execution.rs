@@ -1,6 +1,7 @@
 //! The execution budget of scripts and transactions, and the time that the requests behind a long one may wait.
 
 use super::Context;
+use crate::base::limits::EXECUTION_MIN_BYTES;
 use crate::kv::{ExecutionBudget, FeatureLevel};
 use crate::raft::{NodeId, Ticks};
 
@@ -10,7 +11,6 @@ const COPIES: u64 = 5;
 /// The share of the memory limit that the budget has even in a full store. Its copies fit in what the default limit
 /// leaves of a container.
 const MIN_ONE_IN: u64 = 24;
-const MIN_BYTES: u64 = 4 << 20;
 
 /// A long request is run, replicated and applied, and each may take the time of the budget.
 const PHASES: u64 = 3;
@@ -39,7 +39,7 @@ impl Context {
     #[inline]
     pub fn execution_budget(&self) -> Option<ExecutionBudget> {
         let (time_ms, (max_bytes, _)) = (self.execution_time_ms()?, self.settings.execution_limits?);
-        let least = (self.memory.limit_bytes().unwrap_or(0) / MIN_ONE_IN).max(MIN_BYTES);
+        let least = (self.memory.limit_bytes().unwrap_or(0) / MIN_ONE_IN).max(EXECUTION_MIN_BYTES as u64);
         // The allocation limit is half of the free memory.
         let affordable = self.allocation_bytes().map_or(u64::MAX, |half| half / COPIES * 2);
         Some(ExecutionBudget::new(

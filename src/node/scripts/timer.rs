@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use rustix::time::{ClockId, clock_gettime};
 
+use crate::base::limits::EXECUTION_MIN_BYTES;
 use crate::kv::{Error, ExecutionBudget, err};
 use crate::node::api::Stamp;
 use crate::script::Budget;
@@ -198,6 +199,7 @@ impl Timer {
             true => Budget {
                 steps: SLICE_STEPS,
                 memory_bytes: SLICE_MEMORY_BYTES,
+                reply_bytes: EXECUTION_MIN_BYTES,
                 ..full
             },
             false if self.has_all_memory => Budget {

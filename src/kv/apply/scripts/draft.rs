@@ -2,9 +2,11 @@
 
 use bytes::Bytes;
 
+use crate::base::limits::EXECUTION_MIN_BYTES;
 use crate::kv::apply::control::level_too_low;
 use crate::kv::commands::scripts::AddScript;
 use crate::kv::ops::Operation;
+use crate::kv::ops::budget::WorkLimit;
 use crate::kv::ops::script::Effects;
 use crate::kv::state::sha::Sha;
 use crate::kv::{
@@ -237,6 +239,9 @@ impl<'a> Draft<'a> {
     /// `fixed` is the limit without an execution budget.
     fn check_bytes(&self, bytes: usize, fixed: usize, unit: &str) -> Result<(), Error> {
         match self.execution {
+            None if matches!(self.budget.limit(), WorkLimit::Slice(..)) => {
+                check(bytes, EXECUTION_MIN_BYTES, unit)
+            }
             None => check(bytes, fixed, unit),
             Some(budget) if bytes <= budget.bytes() => Ok(()),
             Some(budget) => Err(budget.exceeded(&format!("too many {unit}"))),

@@ -165,10 +165,9 @@ fn effects_over_a_limit_leave_no_trace() {
 
     let wide =
         "local t = {} for i = 1, 7000 do t[i] = 'n' end for _ = 1, 38 do redis.call('DEL', unpack(t)) end";
-    world.machine(1).on_resident_memory(1 << 19, 1 << 20);
     let mut inbox = submit(&mut world, 2, eval(wide));
     run_worker(&mut world, 1);
-    assert_rejected(&answer(&mut inbox).unwrap(), "limits.max_resident_memory");
+    assert_rejected(&answer(&mut inbox).unwrap(), "keys in write commands");
     assert_eq!(call(&mut world, 2, eval(INCREMENT)), Reply::Integer(2));
 }
 

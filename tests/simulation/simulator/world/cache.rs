@@ -107,7 +107,7 @@ impl World {
         if self.cache.writes.is_empty() {
             return 0;
         }
-        let left = self.read_settled("GET over-budget", 0, 0);
+        let left = self.read_settled("KEYS over-budget", 0, 0);
         assert_eq!(
             left,
             Reply::Nil,
