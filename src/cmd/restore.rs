@@ -5,12 +5,13 @@ use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use clap::Args;
 use indicatif::HumanCount;
 
 use super::offline::load_state;
 use super::{Failure, backup_error, progress, tell, warn};
+use crate::base::slot::SlotRange;
 use crate::base::words::counted;
 use crate::kv::Store;
 use crate::node::{seed_state, write_snapshot};
@@ -44,6 +45,16 @@ pub(super) struct Arguments {
     /// Keeps this restore apart from others of the same file; if given, use the same value on every node
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     generation: u32,
+    /// Makes the new cluster a shard with only these hash slots; required for the backup of a shard
+    #[arg(long, value_name = "FIRST-LAST", value_parser = parse_slots)]
+    slots: Option<SlotRange>,
+    /// Takes part of the slots although the backup precedes RAFT FENCE; only to replace a shard that is lost
+    #[arg(long, requires = "slots")]
+    unfenced: bool,
+}
+
+fn parse_slots(text: &str) -> Result<SlotRange, String> {
+    SlotRange::parse(text).ok_or_else(|| format!("expected {}", SlotRange::SYNTAX))
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
@@ -74,12 +85,33 @@ fn restore(arguments: &Arguments) -> anyhow::Result<u64> {
             lead.as_secs()
         ));
     }
-    let store = seed_state(store, arguments.generation);
+    let store = seed_state(select_slots(store, arguments)?, arguments.generation);
     let header = seed_header(Index(store.applied()));
     spinner.set_message(format!("writing {} keys", HumanCount(store.len() as u64)));
     let written = write_snapshot(&seed(&arguments.data_dir)?, &header, &store.view(), || true);
     let _ = written.map_err(backup_error)?;
     Ok(store.len() as u64)
+}
+
+fn select_slots(store: Store, arguments: &Arguments) -> anyhow::Result<Store> {
+    let wanted = match (arguments.slots, store.shard()) {
+        (Some(wanted), _) => wanted,
+        (None, None) => return Ok(store),
+        (None, Some(shard)) => bail!(
+            "this is a backup of a shard with slots {}: name with --slots those that no other shard has taken since",
+            shard.slots
+        ),
+    };
+    let held = store.splittable_slots().map_err(|why| anyhow!(why))?;
+    ensure!(
+        held.contains(wanted.first) && held.contains(wanted.last),
+        "the backup has only slots {held}"
+    );
+    ensure!(
+        wanted == held || store.is_fenced() || arguments.unfenced,
+        "the cluster of this backup may still serve slots {wanted}: run RAFT FENCE {held} on it, and take a new backup"
+    );
+    Ok(store.into_shard(wanted))
 }
 
 /// Reads a backup through a temporary file in the data directory, which may be a container's only writable place.

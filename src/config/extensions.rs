@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use super::Member;
 use super::read::UserSources;
+use crate::base::slot::SlotRange;
 use crate::client::{KEEPALIVE, LimitsByUser, RedisMode};
 use crate::transport::JoinSecret;
 
@@ -51,6 +52,10 @@ pub struct Extensions {
     pub(crate) own_member: Option<Member>,
     /// `node.priority`.
     pub(crate) priority: u32,
+    /// `shard.slots`.
+    pub(crate) slots: Option<SlotRange>,
+    /// `shard.seeds`.
+    pub(crate) shard_seeds: Vec<String>,
     /// `redis.mode`.
     pub(crate) redis_mode: RedisMode,
     /// `limits.tcp_keepalive`; `None` is the default.
@@ -99,6 +104,8 @@ impl Extensions {
             tcp_keepalive,
             redis_mode,
             priority,
+            slots,
+            shard_seeds,
             allow_unauthenticated_clients: _,
             allow_plaintext_peers: _,
             is_from_init: _,
@@ -130,6 +137,8 @@ impl Extensions {
             ("storage.history", self.history != *history),
             ("limits.tcp_keepalive", self.tcp_keepalive != *tcp_keepalive),
             ("node.priority", self.priority != *priority),
+            ("shard.slots", self.slots != *slots),
+            ("shard.seeds", self.shard_seeds != *shard_seeds),
             ("redis.mode", self.redis_mode != *redis_mode),
         ];
         keys.into_iter()

@@ -12,6 +12,7 @@ use tracing_subscriber::EnvFilter;
 
 use crate::base::address::{is_address, is_unspecified};
 use crate::base::platform::host_name;
+use crate::base::slot::SlotRange;
 use crate::base::units;
 use crate::client::{KEEPALIVE, KEEPALIVE_MAX, RedisMode, STANDALONE_NODE_ID_MAX};
 use crate::net::TlsFiles;
@@ -31,7 +32,7 @@ use super::{
 
 /// Every section, for the message about an unknown one.
 const SECTIONS: &[&str] = &[
-    "node", "listen", "cluster", "raft", "storage", "limits", "redis", "tls", "auth", "log",
+    "node", "listen", "cluster", "shard", "raft", "storage", "limits", "redis", "tls", "auth", "log",
 ];
 
 const KIB: u64 = 1 << 10;
@@ -60,6 +61,7 @@ pub(super) fn config(source: &mut Source, extensions: &mut Extensions) -> Option
         let expected = format!("{owner}, to which {dir} belongs: correct node.id or node.data_dir");
         source.reject_key("node.id", &node.id.to_string(), &expected);
     }
+    shard(source, extensions);
     let raft = raft(source);
     let storage = storage(source, extensions);
     let limits = limits(source, extensions);
@@ -370,6 +372,28 @@ fn limits(source: &mut Source, extensions: &mut Extensions) -> Limits {
         ),
         once_window: span(source, table, "once_window", ms(1)..=30 * DAY, HOUR),
         idle_timeout: (!idle_timeout.is_zero()).then_some(idle_timeout),
+    }
+}
+
+fn shard(source: &mut Source, extensions: &mut Extensions) {
+    let mut table = source.section("shard", &["slots", "seeds"]);
+    extensions.slots = source.read(&mut table, "slots", SlotRange::SYNTAX, |item| {
+        SlotRange::parse(item.string()?)
+    });
+    let Some(item) = source.take(&mut table, "seeds") else {
+        return;
+    };
+    let seeds = item
+        .split_at_commas()
+        .or_else(|| source.list(&item, "a list of peer addresses"));
+    for seed in seeds.iter().flatten() {
+        match seed
+            .string()
+            .filter(|text| is_address(text, 1) && !is_unspecified(text))
+        {
+            Some(address) => extensions.shard_seeds.push(address.into()),
+            None => source.reject(seed, "the peer address of a node, as HOST:PORT"),
+        }
     }
 }
 

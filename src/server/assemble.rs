@@ -278,6 +278,7 @@ fn node_settings(config: &Config, extensions: &Extensions) -> node::Settings {
         founds_unanimously: extensions.is_from_init && !extensions.auto_join,
         join_secret: extensions.join_secret.clone(),
         priority: extensions.priority,
+        slots: extensions.slots,
         execution_limits: Some((limits::EXECUTION_MAX_BYTES as u64, to_ms(execution_time))),
     }
 }

@@ -1,8 +1,9 @@
 //! Commands about the node and its cluster.
 
 use crate::base::address::{is_address, is_unspecified};
-use crate::kv::Error;
+use crate::base::slot::SlotRange;
 use crate::kv::flag::*;
+use crate::kv::{Error, Fence, Write};
 use crate::node::{Inspection, MembershipChange, Operation, Rescue, Task};
 use crate::raft::{Addresses, NodeId};
 
@@ -17,7 +18,7 @@ pub(super) const SPECS: &[CommandSpec] = &[
     spec("RAFT", -2, ADMIN, &[])
         .syntax(
             "STATUS|MEMBERS|CLUSTER|EVENTS|ADD|PROMOTE|REMOVE|TRANSFER|SNAPSHOT|\
-             BACKUP|VERIFY|REBUILD|SYNCTIME|HELP",
+             BACKUP|VERIFY|REBUILD|SYNCTIME|FENCE|HELP",
         )
         .summary("administers the cluster; see RAFT HELP")
         .subcommands(SUBCOMMANDS),
@@ -89,8 +90,18 @@ const SUBCOMMANDS: &[CommandSpec] = &[
              committed",
         )
         .parser(|_| Ok(Action::Operate(Task::SyncTime))),
+    subcommand("FENCE", 3)
+        .syntax("first-last")
+        .summary("gives up this cluster's slots for good, before it is split; the range must name all of them")
+        .parser(fence),
     CommandSpec::HELP,
 ];
+
+fn fence(args: &Args<'_>) -> Result<Action, Error> {
+    let slots =
+        SlotRange::parse(&args.text(2)).ok_or_else(|| err(format!("expected {}", SlotRange::SYNTAX)))?;
+    Ok(Action::Operate(Write::new(Fence { slots }.into(), None).into()))
+}
 
 fn transfer(args: &Args<'_>) -> Result<Action, Error> {
     let target = match args.len() {

@@ -18,6 +18,7 @@ use super::receipts::HeldReceipts;
 use super::request::{Continuation, Execution, Request, State, Trace};
 use super::select::{self, Database};
 use super::session::Session;
+use super::slots;
 use super::tracking::{self, Tracking};
 use super::transaction::{
     NodeRequest, QueuedCommands, Transaction, count_receivers, not_allowed, with_parts,
@@ -352,6 +353,9 @@ impl<'a> Dispatcher<'a> {
                     }
                     (arguments, command) = (argv.len(), commands::lookup_request(&argv));
                     let mut action = self.session.access().parse(command, &argv);
+                    if let Some(shard) = self.service.node.shard() {
+                        slots::check(shard, &mut action, &self.service.node);
+                    }
                     match action {
                         Ok(Action::Write(_) | Action::Read(_)) if !self.service.monitors.is_active() => {}
                         Ok(_) => {
@@ -793,6 +797,9 @@ impl<'a> Dispatcher<'a> {
     }
 
     pub(super) fn complete(&mut self, pipeline: &mut Pipeline, mut answer: Answer) {
+        if let Outcome::Reply(Reply::Error(error)) = &mut answer.outcome {
+            slots::add_owner(error, &self.service.node);
+        }
         let mut was_blocked = false;
         let (ticket, at) = (answer.ticket, answer.at);
         let resume = |next: Continuation| {

@@ -31,6 +31,7 @@ mod receivers;
 mod request;
 mod select;
 mod session;
+mod slots;
 mod subscriber;
 mod tracking;
 mod transaction;

@@ -23,7 +23,7 @@ use crate::client::protocol::resp::{Scalars, encode_error};
 use crate::client::scan::range::{RangeEncoder, random, random_key};
 use crate::client::scan::{self, Cursor};
 use crate::client::service::pins::{Held, PinGuard};
-use crate::kv::{Code, Error, Event, Read, Reply};
+use crate::kv::{Code, Error, Event, Read, Reply, Shard};
 use crate::node::HeldView;
 
 const SECOND_FEED: &str =
@@ -149,13 +149,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
 
     async fn put_view(&mut self, encoding: Encoding, view: HeldView, read: Box<ViewRead>) -> io::Result<()> {
         match *read {
+            ViewRead::Backup { .. } => Box::pin(self.put_backup(encoding, view)).await,
+            _ if view.shard().is_some_and(|shard| shard.is_fenced) => {
+                self.put(encoding, &Shard::fenced().into()).await
+            }
             ViewRead::Range(ref range) => {
                 let _pin = self.pin_view(&view);
                 self.put_range(encoding, RangeEncoder::new(view, range)).await
             }
             ViewRead::Scan(step) => self.put_scan(encoding, view, step).await,
             ViewRead::RandomKey => self.put_random_key(encoding, view).await,
-            ViewRead::Backup { .. } => Box::pin(self.put_backup(encoding, view)).await,
         }
     }
 

@@ -63,6 +63,11 @@ impl crate::kv::Store {
 impl Db<'_> {
     /// Replies to a user's read. `now_ms` is the local clock. Several reads may share the budget.
     pub(crate) fn read_within(self, read: &Read, user: &User, now_ms: u64, budget: &mut Budget) -> Reply {
+        if let Some(shard) = self.store().shard()
+            && let Err(error) = shard.check(read.scope())
+        {
+            return Reply::Error(error);
+        }
         // The clock may be behind the leader's, but a TTL never counts from before the store's time.
         let now_ms = now_ms.max(self.time_ms());
         let caller = Caller { user, now_ms };

@@ -24,7 +24,7 @@ impl Store {
     /// Must end every entry that may have changed a key. `mutation` is that of the entry.
     #[inline]
     pub(in crate::kv) fn serve_waiters(&mut self, mutation: &Mutation) {
-        if !self.waiters.is_empty() {
+        if !self.waiters.is_empty() && !self.is_fenced() {
             self.serve_ready_waiters(mutation);
         }
     }

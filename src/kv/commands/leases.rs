@@ -4,10 +4,11 @@ use std::num::NonZeroU64;
 
 use super::prelude::*;
 
+use crate::base::slot::key_slot;
 use crate::kv::state::lease::{self, find, no_lease};
 use crate::kv::state::ownership::Access;
 use crate::kv::state::quota::Resource;
-use crate::kv::{LEASES_MAX, LIFE_MAX_MS};
+use crate::kv::{LEASES_MAX, LIFE_MAX_MS, Store};
 
 /// The maximum number of rows in a reply to `LEASE LIST` or `SESSION LIST`.
 const LIST_MAX: u64 = 10_000;
@@ -22,13 +23,13 @@ impl<A: Parsed> CommandSpec<A> {
         .subcommands(Self::LEASE_SUBCOMMANDS)];
 
     const LEASE_SUBCOMMANDS: &'static [Self] = &[
-        spec("GRANT", 3, NO_SCRIPT, &[])
-            .syntax("ms")
+        spec("GRANT", -3, NO_SCRIPT, &[])
+            .syntax("ms [KEY key]")
             .summary(
                 "creates a lease with this TTL; returns its id. The id is not a fencing token: use the lock key's \
-                 revision, read with REV in the transaction that takes the lock",
+                 revision, read with REV in the transaction that takes the lock. On a shard, KEY chooses its slot",
             )
-            .parser(|args| parse_ttl(args, 2).and_then(|ttl_ms| write(GrantLease { ttl_ms }))),
+            .parser(parse_grant),
         subcommand("KEEPALIVE", 3)
             .syntax("id")
             .summary("renews the lease; returns its TTL in milliseconds")
@@ -58,11 +59,25 @@ operations! {
         41 => BASE("LEASE KEEPALIVE") RenewLease { id: u64 } in Scope::Owned(Access::UseLease(*id)), ADDS_NO_DATA;
         42 => BASE("LEASE REVOKE") RevokeLease { id: u64 } in Scope::Owned(Access::ControlLease(*id)), ONLY_REMOVES;
         43 => BASE("# restarts the TTLs of all leases") RenewLeases {} in Scope::Internal, NO_DEDUP;
+        218 => V4("LEASE GRANT with KEY") GrantLeaseIn { ttl_ms: u64, key: Bytes } in Scope::Owned(Access::Create);
     }
     reads {
         11 => BASE("LEASE INFO") Lease { id: u64 } in Scope::Owned(Access::ControlLease(*id)), UNMETERED;
         13 => V2("LEASE LIST") ListLeases { range: IdRange } in Scope::Listing, UNMETERED;
     }
+}
+
+fn parse_grant<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
+    if args.len() == 5 && args.is(3, "KEY") {
+        return write(GrantLeaseIn {
+            ttl_ms: parse_ttl(args, 2)?,
+            key: args.owned(4),
+        });
+    }
+    args.expect_len(3)?;
+    write(GrantLease {
+        ttl_ms: parse_ttl(args, 2)?,
+    })
 }
 
 pub(super) fn lease_id(args: &Args<'_>, at: usize) -> Result<u64, Error> {
@@ -87,23 +102,12 @@ impl WriteOp for GrantLease {
     }
 
     fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, user: &User) -> Result<Reply, Error> {
-        let store = db.store_mut();
-        let ttl_ms = self.ttl_ms;
-        if store.leases.len() >= LEASES_MAX {
-            let text = format!("there are {LEASES_MAX} leases, the most there may be; nothing was done");
-            return Err(Error::new(Code::Busy, text));
+        if db.read().store().shard().is_some() {
+            return Err(err(
+                "on a shard, a lease belongs to the slot of a key: use LEASE GRANT ms KEY key",
+            ));
         }
-        if let Some(error) = Resource::Leases.quota_error(store.leases.ledger(), user, user) {
-            return Err(error);
-        }
-        // Entries count from 1.
-        if let Some(id) = NonZeroU64::new(store.applied) {
-            let owner = store.leases.ledger().intern(user);
-            store
-                .leases
-                .put(id, lease::Lease::new(store.time_ms, ttl_ms, owner));
-        }
-        Ok(integer(store.applied))
+        grant(db.store_mut(), self.ttl_ms, None, user)
     }
 
     fn validation_error(&self, _: &SizeLimits) -> Option<Reply> {
@@ -113,6 +117,46 @@ impl WriteOp for GrantLease {
     fn describe(&self, line: &mut Line) {
         line.word("LEASE GRANT").word(self.ttl_ms);
     }
+}
+
+impl WriteOp for GrantLeaseIn {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
+        Cost::NONE
+    }
+
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, user: &User) -> Result<Reply, Error> {
+        grant(db.store_mut(), self.ttl_ms, Some(key_slot(&self.key)), user)
+    }
+
+    fn validation_error(&self, _: &SizeLimits) -> Option<Reply> {
+        ttl_error(self.ttl_ms)
+    }
+
+    fn describe(&self, line: &mut Line) {
+        line.word("LEASE GRANT")
+            .word(self.ttl_ms)
+            .word("KEY")
+            .strings([&self.key]);
+    }
+}
+
+fn grant(store: &mut Store, ttl_ms: u64, slot: Option<u16>, user: &User) -> Result<Reply, Error> {
+    if store.leases.len() >= LEASES_MAX {
+        let text = format!("there are {LEASES_MAX} leases, the most there may be; nothing was done");
+        return Err(Error::new(Code::Busy, text));
+    }
+    if let Some(error) = Resource::Leases.quota_error(store.leases.ledger(), user, user) {
+        return Err(error);
+    }
+    let id = store.new_id(slot);
+    // Entries count from 1.
+    if let Some(id) = NonZeroU64::new(id) {
+        let owner = store.leases.ledger().intern(user);
+        store
+            .leases
+            .put(id, lease::Lease::new(store.time_ms, ttl_ms, owner));
+    }
+    Ok(integer(id))
 }
 
 impl WriteOp for RenewLease {

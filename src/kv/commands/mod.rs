@@ -34,6 +34,7 @@ pub(super) mod redelivery;
 pub(super) mod scripts;
 pub(super) mod sessions;
 mod sets;
+pub(super) mod shard;
 mod sorted_sets;
 pub(super) mod spec;
 pub(super) mod streams;
@@ -115,7 +116,7 @@ families! {
     "scripting": SCRIPTS in scripts,
     "scripting": FUNCTIONS in functions,
     "pubsub": PUBSUB in pubsub,
-    ; cache, collections::tables, generic::describe, redelivery, users, waiters
+    ; cache, collections::tables, generic::describe, redelivery, shard, users, waiters
 }
 
 impl Statement {

@@ -81,10 +81,9 @@ impl WriteOp for OpenSession {
         }
         let owner = store.sessions.ledger().intern(user);
         let deadline_ms = store.time_ms.saturating_add(ttl_ms);
-        store
-            .sessions
-            .put(store.applied, Session::new(ttl_ms, deadline_ms, owner));
-        Ok(integer(store.applied))
+        let id = store.new_id(None);
+        store.sessions.put(id, Session::new(ttl_ms, deadline_ms, owner));
+        Ok(integer(id))
     }
 
     fn validation_error(&self, _: &SizeLimits) -> Option<Reply> {

@@ -52,6 +52,9 @@
 //! **Cache.** From level 4, a chunk of kind 61 precedes the records unless `cache-databases` is empty:
 //! `count │ numbers`.
 //!
+//! **Shard.** From level 4, a chunk of kind 62 follows the head of a shard: `first slot │ last slot │ whether it is
+//! fenced │ skipped IDs`.
+//!
 //! **Ropes.** A string that is held as a rope also makes all records of kind 8, and has the type byte 128.
 //!
 //! **Validation.** [`Restore`] checks each chunk on arrival and the whole state at the end. It allocates for the bytes
@@ -89,6 +92,7 @@ const REDELIVER_KEYS: u8 = 50;
 const POPS: u8 = 51;
 const IMPORT: u8 = 60;
 const CACHE: u8 = 61;
+const SHARD: u8 = 62;
 const WAITERS: u8 = 70;
 
 /// The type byte of a string that is held as a rope. The other type bytes are those of `ValueType`.

@@ -9,8 +9,8 @@ use super::collections::PartialCollection;
 use super::listing::{Content, Listing};
 use super::{
     CACHE, CACHED_REPLIES, DATABASE, DATABASE_COUNT, HEAD, IMPORT, LEASES, LIBRARIES, POPS, RECORDS,
-    REDELIVER_KEYS, ROPE, SCRIPTS, SESSIONS, STREAM_NODE_ENTRIES, TOKENS, TYPED_RECORDS, USERS, VERSION,
-    VERSION_WITH_LEVEL, WAITERS,
+    REDELIVER_KEYS, ROPE, SCRIPTS, SESSIONS, SHARD, STREAM_NODE_ENTRIES, TOKENS, TYPED_RECORDS, USERS,
+    VERSION, VERSION_WITH_LEVEL, WAITERS,
 };
 use crate::kv::apply::encoding::entry::level;
 use crate::kv::apply::encoding::write::read_user;
@@ -258,12 +258,13 @@ impl Restore {
                     false => Err(reader.malformed("invalid number of entries per node")),
                 }
             }
-            (IMPORT, _) if self.store.level() >= FeatureLevel::V4 => {
-                self.store.settings.import = Some(reader.field()?);
-                reader.end()
-            }
-            (CACHE, _) if self.store.level() >= FeatureLevel::V4 => {
-                self.store.set_cache(reader.field()?);
+            (kind @ (IMPORT | CACHE | SHARD), _) if self.store.level() >= FeatureLevel::V4 => {
+                let settings = &mut self.store.settings;
+                match kind {
+                    IMPORT => settings.import = Some(reader.field()?),
+                    SHARD => (settings.shard, settings.id_offset) = (Some(reader.field()?), reader.field()?),
+                    _ => self.store.set_cache(reader.field()?),
+                }
                 reader.end()
             }
             (LIBRARIES, _) if self.store.level() < FeatureLevel::V3 => {
@@ -453,10 +454,10 @@ impl Restore {
         Ok(())
     }
 
-    /// Reads the id of a lease or session, which must be an applied index above `last`.
+    /// Reads the id of a lease or session, which must have been issued, and be above `last`.
     fn next_number(&self, reader: &mut Reader, last: u64) -> Result<NonZeroU64, Malformed> {
         let number = reader.number()?;
-        let is_next = last < number && number <= self.store.applied;
+        let is_next = last < number && number <= self.store.last_id();
         NonZeroU64::new(number)
             .filter(|_| is_next)
             .ok_or_else(|| reader.malformed("id outside the log or out of order"))

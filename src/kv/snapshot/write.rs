@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     CACHE, CACHED_REPLIES, CHUNK_BYTES, DATABASE, DATABASE_COUNT, HEAD, IMPORT, LEASES, LIBRARIES, POPS,
-    RECORD_HEAD_MAX_BYTES, RECORDS, RECORDS_AND_LEASES, REDELIVER_KEYS, ROPE, SCRIPTS, SESSIONS,
+    RECORD_HEAD_MAX_BYTES, RECORDS, RECORDS_AND_LEASES, REDELIVER_KEYS, ROPE, SCRIPTS, SESSIONS, SHARD,
     STREAM_NODE_ENTRIES, TOKENS, TYPED_RECORDS, USERS, VERSION, VERSION_WITH_LEVEL, WAITERS,
 };
 use crate::kv::apply::encoding::write::put_user;
@@ -25,7 +25,7 @@ use crate::kv::state::unconfirmed::{Pop, PopId, split_pop_id};
 use crate::kv::state::view::Database;
 use crate::kv::types::Collection;
 use crate::kv::types::stream::Part;
-use crate::kv::{DbIndex, DbSet, FeatureLevel, Import, Library, Text, User, View};
+use crate::kv::{DbIndex, DbSet, FeatureLevel, Import, Library, Shard, Text, User, View};
 
 impl View {
     /// Lazily encodes the state in one or more chunks of about 128 KiB. Equal states yield equal chunks.
@@ -61,10 +61,13 @@ impl View {
             .iter()
             .map(|own| Item::RedeliverKeys(&own.text));
         let pops = self.pops.iter().map(|(id, pop)| Item::Pop(id, pop));
+        let shard = self.shard().map(|shard| Item::Shard((shard, self.id_offset())));
         Chunks {
             head: Some(head(self)),
             level: self.level(),
-            items: tables
+            items: shard
+                .into_iter()
+                .chain(tables)
                 .chain(self.users().encoded().map(Item::User))
                 .chain(patterns.chain(pops))
                 .chain(self.waiters.encoded().map(Item::Waiter))
@@ -142,6 +145,7 @@ enum Item<'a> {
     StreamNodeEntries(u8),
     Import(Import),
     Cache(&'a DbSet),
+    Shard((Shard, u64)),
     DatabaseCount(u16),
     Database(&'a Database),
     /// With the kind of its chunk.
@@ -170,6 +174,7 @@ impl<'a> Item<'a> {
             Item::StreamNodeEntries(_) => STREAM_NODE_ENTRIES,
             Item::Import(_) => IMPORT,
             Item::Cache(_) => CACHE,
+            Item::Shard(_) => SHARD,
             Item::DatabaseCount(_) => DATABASE_COUNT,
             Item::Database(_) => DATABASE,
             Item::Record(kind, ..) => *kind,
@@ -224,6 +229,7 @@ impl<'a> Item<'a> {
             Item::Record(kind, key, record) => put_record(out, *kind, key, record),
             Item::StreamNodeEntries(count) => put_setting(out, &u64::from(*count)),
             Item::Cache(databases) => put_setting(out, *databases),
+            Item::Shard(shard) => put_setting(out, shard),
             Item::Import(import) => put_setting(out, import),
             Item::DatabaseCount(added) => put_setting(out, &u64::from(*added)),
             Item::Database(db) => {

@@ -2,7 +2,8 @@
 
 use crate::kv::keyspace::hash_words;
 use crate::kv::{
-    DATABASES_DEFAULT, DbIndex, DbSet, Error, EventFilter, FeatureLevel, Import, NODE_MAX_ENTRIES, Store,
+    DATABASES_DEFAULT, DbIndex, DbSet, Error, EventFilter, FeatureLevel, Import, NODE_MAX_ENTRIES, Shard,
+    Store,
 };
 
 /// The replicated settings of the cluster.
@@ -20,6 +21,9 @@ pub(in crate::kv) struct Settings {
     pub(in crate::kv) import: Option<Import>,
     /// `cache-databases`, unless it is empty.
     pub(in crate::kv) cache: Option<DbSet>,
+    pub(in crate::kv) shard: Option<Shard>,
+    /// The IDs of leases and sessions that a shard has skipped.
+    pub(in crate::kv) id_offset: u64,
 }
 
 impl Settings {
@@ -40,6 +44,9 @@ impl Settings {
             .cache
             .as_ref()
             .map_or(weight, |cache| hash_words([weight, hash_words(cache.0)]));
+        let weight = self.shard.map_or(weight, |shard| {
+            hash_words([weight, shard.to_bits(), self.id_offset])
+        });
         match (self.added_databases, self.stream_node_entries) {
             (0, None) => weight,
             (added, None) => hash_words([weight, added.into()]),

@@ -11,6 +11,7 @@ pub(super) mod reference_model;
 mod ropes;
 pub(super) mod scripts;
 pub(super) mod serialization;
+mod shards;
 mod sizes;
 mod streams;
 pub(super) mod waiters;

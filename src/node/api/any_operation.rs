@@ -5,9 +5,10 @@ use bytes::Bytes;
 
 use super::request::{Answers, Operation, ReadMode};
 use super::task::{Task, Tasks};
+use crate::base::slot::SlotRange;
 use crate::kv::{
-    DbIndex, Dedup, Error, Mutation, Reply, SetRedeliverKeys, SetSettings, SettleReceipts, Statement, User,
-    Write, err,
+    DbIndex, Dedup, Error, Fence, Mutation, Reply, SetRedeliverKeys, SetSettings, SettleReceipts, Statement,
+    User, Write, err,
 };
 
 /// An operation of any feature level. For tests only; not part of the stable API.
@@ -38,6 +39,12 @@ impl AnyOperation {
     /// `CONFIG SET redeliver-keys`.
     pub fn set_redeliver_keys(patterns: Bytes) -> AnyOperation {
         AnyOperation(Write::new(SetRedeliverKeys { patterns }.into(), None).into())
+    }
+
+    /// `RAFT FENCE`; `None` if the range is invalid.
+    pub fn fence(range: &str) -> Option<AnyOperation> {
+        let slots = SlotRange::parse(range)?;
+        Some(AnyOperation(Write::new(Fence { slots }.into(), None).into()))
     }
 
     /// `CONFIG SET cache-databases`.

@@ -14,6 +14,7 @@ mod priority;
 mod redelivery;
 mod replication;
 mod skew;
+mod slots;
 mod space;
 
 pub use clocks::{ClockSync, learn_time_from, wall_clock_error_ms};
@@ -31,4 +32,5 @@ pub use outage::{Outages, delayed_write};
 pub(crate) use priority::Priorities;
 pub use redelivery::Redelivery;
 pub(crate) use replication::Replication;
+pub use slots::{assign_slots, slots_problem, unassigned_problem};
 pub use space::Space;

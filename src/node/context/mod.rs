@@ -13,6 +13,7 @@ mod peers;
 
 use bytes::Bytes;
 
+use crate::base::slot::SlotRange;
 use crate::kv::{self, EntryEncoder, Mutation, OriginTag, Store, TrialBudget, Write};
 use crate::raft::{EntryId, Index, NodeId, Payload, ProposeError, Raft, Term, Ticks};
 use execution::Execution;
@@ -184,7 +185,15 @@ impl Context {
 
     /// Whether a leader takes the writes of streams. Otherwise they wait at their senders.
     pub fn accepts_streams(&self) -> bool {
-        !self.raft.is_transferring() && self.founding.is_done()
+        !self.raft.is_transferring()
+            && self.founding.is_done()
+            && self.awaited_slots().is_none_or(|slots| slots == SlotRange::ALL)
+    }
+
+    /// The configured slots, while the log has yet to assign them.
+    #[inline]
+    pub fn awaited_slots(&self) -> Option<SlotRange> {
+        self.settings.slots.filter(|slots| self.store.may_own(*slots))
     }
 
     pub fn pauses_writes(&self) -> bool {

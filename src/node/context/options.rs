@@ -1,5 +1,6 @@
 //! A replica's configuration.
 
+use crate::base::slot::SlotRange;
 use crate::raft::Addresses;
 use crate::transport::JoinSecret;
 
@@ -58,6 +59,16 @@ pub struct Settings {
     /// apply, because an embedder's frames may fit no more. Public for the simulator only.
     #[doc(hidden)]
     pub execution_limits: Option<(u64, u64)>,
+    /// `shard.slots`.
+    pub(crate) slots: Option<SlotRange>,
+}
+
+impl Settings {
+    /// Sets `shard.slots`. Public for the simulator only.
+    #[doc(hidden)]
+    pub fn set_slots(&mut self, range: &str) {
+        self.slots = SlotRange::parse(range);
+    }
 }
 
 /// The default amount to apply per iteration: a few milliseconds of work.

@@ -3,7 +3,7 @@
 use super::Replica;
 use crate::kv::Defragmentation;
 use crate::node::api::Stamp;
-use crate::node::cluster::{allowed_level, delayed_write, learn_time_from, raise_level};
+use crate::node::cluster::{allowed_level, assign_slots, delayed_write, learn_time_from, raise_level};
 use crate::node::context::{Host, SnapshotEvent};
 use crate::node::requests::needs_full_followers;
 use crate::raft::{Envelope, Index, Message, NodeId, Payload};
@@ -234,6 +234,7 @@ impl<C> Replica<C> {
             // The new level may allow a correction, which must precede the next write.
             self.clocks.review(&mut self.cx);
         }
+        assign_slots(&mut self.cx);
         if self.needs_space() {
             let defect = match self.space.is_gone() {
                 true => "has lost its data directory",

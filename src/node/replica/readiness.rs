@@ -3,6 +3,7 @@
 //! The reasons against it lead the problems of the status, from which every display and check takes them.
 
 use super::Replica;
+use crate::node::cluster::unassigned_problem;
 use crate::node::membership::removal_notice;
 use crate::raft::{NodeId, Status, Ticks};
 
@@ -33,6 +34,7 @@ impl<C> Replica<C> {
             stalled,
             self.service_problem(raft),
             self.link_problem(),
+            unassigned_problem(&self.cx),
         ]
         .into_iter()
         .flatten()

@@ -7,7 +7,7 @@ use super::Replica;
 use crate::base::words::plain_error;
 use crate::kv::ANSWERS_MAX_BYTES;
 use crate::node::api::{Member, MemberProgress, Resources, Role, Status, Versions};
-use crate::node::cluster::{HostCheck, health_problems, level_problem, versions};
+use crate::node::cluster::{HostCheck, health_problems, level_problem, slots_problem, versions};
 use crate::node::requests::unavailable;
 use crate::raft::{Index, RoleName};
 
@@ -182,6 +182,7 @@ impl<C> Replica<C> {
         self.roster.problems(&self.cx, raft, &mut problems);
         health_problems(&self.cx, &mut problems);
         self.clocks.problems(&mut problems);
+        problems.extend(slots_problem(&self.cx));
         problems.extend(level_problem(&self.cx));
         problems.extend(self.health.host_problems(&self.cx));
         problems.iter().map(|text| plain_error(text)).collect()

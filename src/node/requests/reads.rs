@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::errors::{read_stopped, unavailable};
 use super::inline_reads::InlineReads;
 use super::read_queue::{Read, ReadKind, ReadQueue, WriteProgress};
-use crate::kv::{Budget, Code, DbIndex, LOOKUP_BATCH_SIZE, Reply, Store, User, Write};
+use crate::kv::{Budget, Code, DbIndex, LOOKUP_BATCH_SIZE, Reply, Scope, Shard, Store, User, Write};
 use crate::node::api::{Answers, Outcome, ReadMode, Views};
 use crate::node::context::{Context, Local};
 use crate::node::feeds::{Feeds, Freshness};
@@ -128,14 +128,17 @@ impl Reads {
         self.inline.begin_iteration();
         self.freshness.on_applied(Index(cx.store.applied()), cx.now.ticks);
         let mut reads = self.queue.take_ready(Index(cx.store.applied()), writes);
+        let shard = cx.store.shard();
+        let owns =
+            |shard: Shard, read: &Read| read.key().is_some_and(|key| shard.check(Scope::Key(key)).is_ok());
         while !reads.is_empty() {
             let batch = ..reads.len().min(LOOKUP_BATCH_SIZE);
             let mut values = cx.store.get_many_shared(reads.range(batch).filter_map(Read::key));
             let mut values = values.drain(..);
             for read in reads.drain(batch) {
                 match read.key().and_then(|_| values.next().flatten()) {
-                    Some(value) => read.local.reply(value),
-                    None => self.serve(cx, is_diverged, read),
+                    Some(value) if shard.is_none_or(|shard| owns(shard, &read)) => read.local.reply(value),
+                    _ => self.serve(cx, is_diverged, read),
                 }
             }
         }
@@ -245,14 +248,15 @@ impl Reads {
     }
 
     /// Runs before Raft's output is collected, so that a new probe is sent in the same iteration. Returns the
-    /// reason if this node is out of date.
+    /// reason if this node is out of date or its shard is fenced.
     pub fn end_stale_feeds(&mut self, cx: &mut Context, has_blocked: bool) -> Option<&'static str> {
         let has_clients = has_blocked || self.feeds.tracker().is_active();
         let has_feeds = has_clients || self.feeds.len() + self.feeds.broker().subscribers() > 0;
         let now = cx.now.ticks;
         // During a stall, no other node is more current.
         let may_end = has_feeds && !cx.is_stalled();
-        let reason = self.freshness.check(&mut cx.raft, now, may_end)?;
+        let reason = self.freshness.check(&mut cx.raft, now, may_end);
+        let reason = reason.or((has_feeds && cx.store.is_fenced()).then_some(Shard::FENCED))?;
         self.feeds.redirect(Code::ClusterDown, reason);
         Some(reason)
     }

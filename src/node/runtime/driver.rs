@@ -22,7 +22,7 @@ use super::persist::{Done, Job};
 use super::pressure::ThreadShare;
 use super::{NodeError, Pulse};
 use crate::base::lock;
-use crate::kv::StoredUsers;
+use crate::kv::{Shard, StoredUsers};
 use crate::node::api::Tasks;
 use crate::node::cluster::wall_clock_error_ms;
 use crate::node::context::{CENSUS, SnapshotEvent};
@@ -300,6 +300,12 @@ impl Driver {
         let node_entries = replica.context().store.stream_node_entries();
         shared.stream_node_entries.store(node_entries, Ordering::Relaxed);
         let store = &replica.context().store;
+        let shard = store
+            .shard()
+            .or_else(|| replica.context().awaited_slots().map(Shard::owning));
+        shared
+            .shard
+            .store(shard.map_or(0, Shard::to_bits), Ordering::Relaxed);
         if !Arc::ptr_eq(&self.users, store.users()) {
             self.users = Arc::clone(store.users());
             shared.users.publish(store);

@@ -1,6 +1,6 @@
 //! The handle through which callers submit requests, and the queue that the driver reads.
 
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU16, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::base::lock;
 use crate::base::platform::unix_time;
 use crate::kv::{
     CacheCounts, Code, DatabaseSize, Error, ExecutionBudget, History, NODE_MAX_ENTRIES, RedeliveryCounts,
-    Reply, ScriptCounts, Store,
+    Reply, ScriptCounts, Shard, Store,
 };
 use crate::node::api::{
     Answer, AnyBatch, Inspection, Operation, Outcome, Resources, Stages, Stamp, Submission, Task, Tasks,
@@ -71,6 +71,8 @@ pub(crate) struct Shared {
     /// `stream-node-max-entries` in the applied state; 0 until it is loaded.
     pub(crate) stream_node_entries: Arc<AtomicU8>,
     pub(super) execution_budget: Arc<Mutex<Option<ExecutionBudget>>>,
+    /// See [`Shard::to_bits`].
+    pub(crate) shard: Arc<AtomicU64>,
     /// See [`Node::blocking_keys`].
     blocking_keys: Arc<Mutex<(usize, usize)>>,
 }
@@ -221,6 +223,17 @@ impl Node {
     /// What this node's memory allows a transaction now; `None` if only the fixed limits apply.
     pub(crate) fn execution_budget(&self) -> Option<ExecutionBudget> {
         *lock(&self.shared.execution_budget)
+    }
+
+    /// The slots of the applied state, or the configured ones until it has any. `None` if the cluster is not a shard.
+    #[inline]
+    pub(crate) fn shard(&self) -> Option<Shard> {
+        Shard::from_bits(self.shared.shard.load(Ordering::Relaxed))
+    }
+
+    /// The client address of the leader of the other shard that owns a slot.
+    pub(crate) fn slot_owner(&self, _slot: u16) -> Option<String> {
+        None
     }
 
     pub(crate) fn stream_node_entries(&self) -> u8 {

@@ -132,6 +132,13 @@ impl<'a> Draft<'a> {
 
     /// Runs a command. Its own failure is an error reply; `Err` means that the entry exceeds a limit or is forbidden.
     pub(crate) fn execute(&mut self, statement: Statement) -> Result<Reply, Error> {
+        if let Some(shard) = self.store.shard()
+            && let Err(error) = shard.check(statement.scope())
+        {
+            // The key was not declared, so a redirection would not help.
+            let text = "Script attempted to access a non local key in a cluster node; nothing was written";
+            return error.moved_slot().map_or(Ok(error.into()), |_| Err(err(text)));
+        }
         let mut write = match statement {
             Statement::Read(read) => {
                 let (user, now_ms) = (&self.request.user, self.store.time_ms);

@@ -116,6 +116,9 @@ impl Options {
         key: &[u8],
         budget: &mut Budget,
     ) -> Result<Vec<Option<Cow<'a, [u8]>>>, Error> {
+        if db.store().shard().is_some() && matches!(self.widen(Scope::Internal), Scope::AllKeys) {
+            return Err(err("patterns in SORT are not allowed in cluster mode"));
+        }
         let Some(collection) = db.any_collection(key)? else {
             return Ok(Vec::new());
         };

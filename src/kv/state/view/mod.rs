@@ -25,7 +25,7 @@ use crate::kv::state::stored_users::StoredUsers;
 use crate::kv::state::timed::{Timed, weigh};
 use crate::kv::state::unconfirmed::{Patterns, Pop, PopId};
 use crate::kv::state::waiters::Waiters;
-use crate::kv::{DbIndex, DbSet, FeatureLevel, Import, Store, Text, ValueType};
+use crate::kv::{DbIndex, DbSet, FeatureLevel, Import, Shard, Store, Text, ValueType};
 
 /// An O(1) copy of the state after one entry. It keeps overwritten data alive, so drop it promptly, and drop a large
 /// one in the background. Its scans read database 0.
@@ -305,6 +305,14 @@ impl View {
 
     pub(in crate::kv) fn stream_node_entries(&self) -> Option<u8> {
         self.settings.stream_node_entries
+    }
+
+    pub(crate) fn shard(&self) -> Option<Shard> {
+        self.settings.shard
+    }
+
+    pub(in crate::kv) fn id_offset(&self) -> u64 {
+        self.settings.id_offset
     }
 
     pub(in crate::kv) fn cache(&self) -> Option<&DbSet> {

@@ -1,0 +1,121 @@
+//! The entries that give a cluster its slots and take them away, and the split of a backup. See `state::shard`.
+
+use super::prelude::*;
+use crate::base::slot::{SlotRange, key_slot};
+use crate::kv::codec::fields::Reader;
+use crate::kv::state::shard::id_slot;
+use crate::kv::{FeatureLevel, Shard, Store, UpdateWaiters, WaiterId};
+
+operations! {
+    writes {
+        216 => V4("shard.slots") AssignSlots { slots: SlotRange } in Scope::Internal, ONLY_REMOVES;
+        // The range confirms that the operator has reached the intended cluster.
+        217 => V4("RAFT FENCE") Fence { slots: SlotRange } in Scope::Internal, ONLY_REMOVES;
+    }
+    reads {}
+}
+
+/// A restored shard skips this many IDs, which covers 67 million leases and sessions after its backup.
+const ID_GAP: u64 = 1 << 40;
+
+const HAS_LEASES: &str =
+    "a cluster without slots has leases whose keys can be in any slot: revoke them first";
+
+impl WriteOp for AssignSlots {
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
+        let store = db.store_mut();
+        if store.may_own(self.slots) {
+            store.settings.shard = Some(Shard::owning(self.slots));
+        }
+        Ok(Reply::Ok)
+    }
+}
+
+impl WriteOp for Fence {
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
+        let store = db.store_mut();
+        let slots = store
+            .splittable_slots()
+            .map_err(|why| err(format!("{why}; nothing was done")))?;
+        if slots != self.slots {
+            return Err(err(format!(
+                "this cluster has slots {slots}, not {}; nothing was done",
+                self.slots
+            )));
+        }
+        if let Some(import) = store.import() {
+            return Err(import.rejection());
+        }
+        store.settings.shard = Some(Shard {
+            slots,
+            is_fenced: true,
+        });
+        Ok(Reply::Ok)
+    }
+
+    fn describe(&self, line: &mut Line) {
+        line.word("RAFT FENCE").word(self.slots);
+    }
+}
+
+impl Store {
+    /// The slots whose keys this state holds.
+    pub(crate) fn splittable_slots(&self) -> Result<SlotRange, &'static str> {
+        match self.shard() {
+            None if self.leases.len() > 0 => Err(HAS_LEASES),
+            shard => Ok(shard.map_or(SlotRange::ALL, |shard| shard.slots)),
+        }
+    }
+
+    /// The state of a new shard with some of [`Store::splittable_slots`]. Tokens and sessions go to every part, so that
+    /// a retry gets its reply wherever its key has gone.
+    pub(crate) fn into_shard(mut self, slots: SlotRange) -> Store {
+        self.return_offers();
+        let is_foreign = |key: &[u8]| !slots.contains(key_slot(key));
+        for index in self.database_sizes().into_iter().map(|size| size.db) {
+            let keys = self.db(index).with_prefix(b"").map(|(key, _)| key);
+            let foreign: Vec<Box<[u8]>> = keys.filter(|key| is_foreign(key)).map(Box::from).collect();
+            let mut db = self.db_mut(index);
+            foreign.into_iter().for_each(|key| db.remove(&key));
+        }
+        for (id, _) in self.leases.map().clone().iter() {
+            if !slots.contains(id_slot(id.get())) {
+                self.end_lease(*id, false);
+            }
+        }
+        for (id, pop) in self.unconfirmed.pops().map().clone().iter() {
+            if Reader::new(pop.encoded.clone())
+                .bytes()
+                .is_ok_and(|key| is_foreign(&key))
+            {
+                self.unconfirmed.remove(*id);
+            }
+        }
+        let settings = &mut self.settings;
+        settings.level = settings.level.max(FeatureLevel::V4);
+        settings.shard = Some(Shard::owning(slots));
+        settings.id_offset = settings.id_offset.saturating_add(ID_GAP);
+        self
+    }
+
+    /// Removes all waiters, and returns the elements that were offered to them.
+    fn return_offers(&mut self) {
+        let first_from = |node| {
+            self.waiters
+                .first_from(WaiterId::first_of(node))
+                .map(|id| id.node)
+        };
+        let update = UpdateWaiters {
+            evicted: std::iter::successors(first_from(0), |node| first_from(node.checked_add(1)?)).collect(),
+            cancelled: Vec::new(),
+            withdrawn: Vec::new(),
+            added: Vec::new(),
+        };
+        // It fails only for lack of budget.
+        let _ = update.run(
+            &mut self.db_mut(DbIndex::ZERO),
+            &mut Budget::unlimited(),
+            &User::ANONYMOUS,
+        );
+    }
+}

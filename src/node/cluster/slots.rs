@@ -1,0 +1,49 @@
+//! Records `shard.slots` in the log of a new shard. From then on, only the log counts.
+
+use crate::kv::{AssignSlots, FeatureLevel, Shard};
+use crate::node::context::Context;
+
+/// Call it regularly. A repeated entry has no effect.
+pub fn assign_slots(cx: &mut Context) {
+    if let Some(slots) = cx.awaited_slots()
+        && cx.founding.is_done()
+        && cx.has_applied_in_term()
+        && cx.log_level() >= FeatureLevel::V4
+    {
+        // Only a leader succeeds.
+        let _ = cx.propose(AssignSlots { slots });
+    }
+}
+
+/// Why this node is not ready as a member of the configured shard.
+pub fn unassigned_problem(cx: &Context) -> Option<String> {
+    let slots = cx
+        .settings
+        .slots
+        .filter(|_| cx.store.shard().is_none() && cx.has_applied_in_term())?;
+    Some(match cx.awaited_slots() {
+        Some(_) => format!(
+            "slots {slots} are not in the log yet: the leader needs shard.slots too, and feature level 4, for which \
+             every member must have started"
+        ),
+        None => format!(
+            "shard.slots is {slots}, but this cluster has keys or leases from before: remove the setting, or split \
+             the cluster with raftline restore --slots"
+        ),
+    })
+}
+
+pub fn slots_problem(cx: &Context) -> Option<String> {
+    let Shard { slots, is_fenced } = cx.store.shard()?;
+    if is_fenced {
+        return Some(format!(
+            "{}: back it up, and restore slots {slots} with raftline restore --slots",
+            Shard::FENCED
+        ));
+    }
+    let configured = cx.settings.slots.filter(|configured| *configured != slots)?;
+    Some(format!(
+        "shard.slots is {configured}, but this shard owns {slots}: correct the setting; only raftline restore --slots \
+         changes a range"
+    ))
+}
