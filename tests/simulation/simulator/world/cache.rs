@@ -110,7 +110,7 @@ impl World {
         let left = self.read_settled("KEYS over-budget", 0, 0);
         assert_eq!(
             left,
-            Reply::Nil,
+            Reply::List(vec![]),
             "execution budget: a script beyond it has written"
         );
         let Reply::List(keys) = self.read_settled("KEYS *", 0, DB) else {
