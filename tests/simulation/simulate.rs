@@ -4,6 +4,7 @@
 //! cargo run --profile fast --example simulate -- --seeds 100000                # of 3, 5 and 7 nodes in turn
 //! cargo run --profile fast --example simulate -- --seeds 1000 --nodes 5 --first 4711
 //! cargo run --profile fast --example simulate -- --seeds 10000 --joining       # short runs with cluster.auto_join
+//! cargo run --profile fast --example simulate -- --seeds 10000 --shard         # a shard that is fenced under faults
 //! ```
 //!
 //! Stops at the first failing seed, and prints the command that replays it and the path of its trace. With
@@ -50,6 +51,9 @@ struct Arguments {
     /// Run the short scenario in which nodes found and join a cluster automatically.
     #[arg(long, conflicts_with = "nodes")]
     joining: bool,
+    /// Run the scenario in which a shard redirects foreign keys and is fenced.
+    #[arg(long, conflicts_with_all = ["nodes", "joining"])]
+    shard: bool,
     /// Print every event.
     #[arg(long)]
     trace: bool,
@@ -100,13 +104,14 @@ fn main() -> ExitCode {
         for _ in 0..arguments.jobs {
             let results = results.clone();
             let (next, nodes, trace) = (&next, arguments.nodes, arguments.trace);
-            let joining = arguments.joining;
+            let (joining, shard) = (arguments.joining, arguments.shard);
             scope.spawn(move || {
                 loop {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
                     let nodes = nodes.unwrap_or([3, 5, 7][(seed % 3) as usize]);
                     let run = || match joining {
                         true => world::run_joining(seed, trace),
+                        false if shard => world::run_shard(seed, trace),
                         false => run(seed, nodes, trace),
                     };
                     if seed >= end || results.send(run()).is_err() {

@@ -28,6 +28,8 @@ pub struct Setup {
     pub request_timeout_ms: u64,
     pub max_pending: usize,
     pub max_memory_bytes: u64,
+    /// `shard.slots`, or empty.
+    pub slots: &'static str,
     /// The bytes and milliseconds of the execution budget.
     pub execution_limits: Option<(u64, u64)>,
     /// Whether all size limits are minimal, and whether at least disk batches are small.
@@ -75,6 +77,7 @@ impl Setup {
     pub fn any(theme: Theme, rng: &mut Rng) -> Setup {
         let mut setup = Setup {
             max_memory_bytes: 0,
+            slots: "",
             execution_limits: None,
             election_timeout_ms: [200, 500, 1000][rng.below(3) as usize],
             request_timeout_ms: [1000, 4000][rng.below(2) as usize],
@@ -544,6 +547,7 @@ impl Node {
         // Most nodes take snapshots often, whatever the size of the state.
         settings.fixed_snapshot_interval = !self.id.is_multiple_of(3);
         settings.execution_limits = setup.execution_limits;
+        settings.set_slots(setup.slots);
         settings.priority = self.priority;
         settings
     }

@@ -35,6 +35,7 @@ mod joining;
 mod operator;
 mod readiness;
 mod redelivery;
+mod shard;
 mod time;
 mod twists;
 mod uneven;
@@ -246,6 +247,12 @@ pub fn run_named(seed: u64, nodes: u64, trace: bool) -> Result<Report, String> {
 pub fn run_joining(seed: u64, trace: bool) -> Result<Report, String> {
     const REPLAY: &str = "cargo run --profile fast --example simulate -- --joining --trace --seeds 1";
     std::panic::catch_unwind(|| joining::run(seed, trace)).map_err(|_| format!("{REPLAY} --first {seed}"))
+}
+
+/// Like [`run_named`], for the scenario of a shard.
+pub fn run_shard(seed: u64, trace: bool) -> Result<Report, String> {
+    const REPLAY: &str = "cargo run --profile fast --example simulate -- --shard --trace --seeds 1";
+    std::panic::catch_unwind(|| shard::run(seed, trace)).map_err(|_| format!("{REPLAY} --first {seed}"))
 }
 
 /// Runs one simulation. Panics if a check fails.

@@ -173,3 +173,10 @@ fn caches_are_evicted() {
     let evicted: usize = (1000..1030).map(|seed| run(seed, 3).evicted_keys).sum();
     assert!(evicted > 30, "only {evicted} keys were evicted");
 }
+
+#[test]
+fn a_redirected_request_has_no_effect() {
+    let reports = (0..20).map(|seed| crate::simulator::world::run_shard(seed, false).unwrap());
+    let (done, moved) = reports.fold((0, 0), |sum, report| (sum.0 + report.done, sum.1 + report.failed));
+    assert!(done > 100 && moved > 100, "{done} served, {moved} redirected");
+}

@@ -65,6 +65,14 @@ impl Readers {
         &self.store
     }
 
+    /// How often the committed log has changed a key of database 0.
+    pub fn changes_of(&self, key: &[u8]) -> usize {
+        self.events
+            .iter()
+            .filter(|event| event.key() == Some(key))
+            .count()
+    }
+
     /// Applies entries that this node is the first to see committed to the reference state.
     pub fn on_committed(&mut self, indexes: RangeInclusive<Index>, node: &Node) {
         let Some(process) = &node.process else { return };
