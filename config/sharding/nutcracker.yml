@@ -1,4 +1,4 @@
-# Spreads keys over two raftline clusters, which it reaches through haproxy.cfg. See docs/operations.md#sharding.
+# Spreads keys over two raftline clusters, which it reaches through haproxy.cfg. See docs/sharding.md#proxies.
 raftline:
   listen: 127.0.0.1:7300
   redis: true
