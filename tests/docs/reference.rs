@@ -62,8 +62,10 @@ fn commands_and_their_options_match_help() {
 }
 
 /// The codes that have no variant in `Code`, because the server writes them as text.
-const TEXT_CODES: [&str; 9] = [
+const TEXT_CODES: [&str; 11] = [
     "WRONGTYPE",
+    "MOVED",
+    "CROSSSLOT",
     "BUSYKEY",
     "NOGROUP",
     "BUSYGROUP",

@@ -353,9 +353,7 @@ impl<'a> Dispatcher<'a> {
                     }
                     (arguments, command) = (argv.len(), commands::lookup_request(&argv));
                     let mut action = self.session.access().parse(command, &argv);
-                    if let Some(shard) = self.service.node.shard() {
-                        slots::check(shard, &mut action, &self.service.node);
-                    }
+                    slots::check(&mut action, &self.service.node);
                     match action {
                         Ok(Action::Write(_) | Action::Read(_)) if !self.service.monitors.is_active() => {}
                         Ok(_) => {
@@ -449,11 +447,8 @@ impl<'a> Dispatcher<'a> {
             }
             Ok(action) if self.transaction.queues(&action) => {
                 let action = self.database.queue(action);
-                Err(self
-                    .transaction
-                    .queue(action, request.bytes, arguments, &mut trace, || {
-                        self.service.node.execution_budget()
-                    }))
+                let (transaction, budget) = (&mut self.transaction, || self.service.node.execution_budget());
+                Err(transaction.queue(action, request.bytes, arguments, &mut trace, budget))
             }
             Ok(action) => self.route(action, request.protocol, input, pipeline),
         };
@@ -514,6 +509,8 @@ impl<'a> Dispatcher<'a> {
         }
         match trace.command_name() {
             Some("EXEC") => return self.transaction.on_exec_rejected(error),
+            // The client watches the key on another shard.
+            Some("WATCH") if error.custom_code() == Some("MOVED") => {}
             Some("WATCH") if arguments > 1 => self.transaction.on_watch_rejected(),
             Some("SHUTDOWN") if self.transaction.is_open() => return not_allowed(),
             Some("SELECT") if select::is_temporary(&error) => input.discard(),

@@ -9,8 +9,15 @@ use crate::kv::{Code, Error, Shard};
 use crate::node::{Node, TopicKind};
 
 /// Replaces the action with an error unless this shard serves it.
+#[inline]
+pub(super) fn check(action: &mut Result<Action, Error>, node: &Node) {
+    if let Some(shard) = node.shard() {
+        check_in(shard, action, node);
+    }
+}
+
 #[inline(never)]
-pub(super) fn check(shard: Shard, action: &mut Result<Action, Error>, node: &Node) {
+fn check_in(shard: Shard, action: &mut Result<Action, Error>, node: &Node) {
     let checked = match action {
         Ok(Action::Local(Local::Subscription(change)))
             if change.subscribes && change.kind == TopicKind::Shard =>
@@ -29,7 +36,7 @@ pub(super) fn check(shard: Shard, action: &mut Result<Action, Error>, node: &Nod
 /// Completes a `MOVED` from the state machine.
 #[cold]
 pub(super) fn add_owner(error: &mut Error, node: &Node) {
-    if let Some(slot) = error.moved_slot() {
+    if let Some(slot) = error.moved_slot().filter(|_| node.shard().is_some()) {
         *error = match node.slot_owner(slot) {
             Some(address) => Error::custom(format!("MOVED {slot} {address}")),
             None => Error::new(Code::ClusterDown, "Hash slot not served"),

@@ -8,6 +8,7 @@ use crate::base::slot::key_slot;
 use crate::kv::commands::leases::GrantLeaseIn;
 use crate::kv::commands::sessions::{CloseSession, OpenSession};
 use crate::kv::state::ownership::Access;
+use crate::kv::state::shard::id_slot;
 use crate::kv::{AcceptOffer, Dedup, Error, Import, Mutation, Read, Scope, Shard, Store, User, Write};
 
 impl Mutation {
@@ -51,7 +52,7 @@ impl Shard {
     fn check_write(self, write: &Write) -> Result<(), Error> {
         let mutation = &write.mutation;
         let passes_fence = match (mutation, mutation.as_op::<GrantLeaseIn>()) {
-            (_, Some(grant)) => return self.check(Scope::Key(&grant.key)).map(drop),
+            (_, Some(grant)) => return self.check_slots([id_slot(grant.slot)].into_iter()).map(drop),
             (Mutation::Transaction { watched, steps }, _) => {
                 let mut slot = self.check_slots(watched.iter().map(|watch| key_slot(&watch.key)))?;
                 // A session belongs to one shard, so an import can write to many of its slots at once.

@@ -65,6 +65,8 @@ impl Db<'_> {
     pub(crate) fn read_within(self, read: &Read, user: &User, now_ms: u64, budget: &mut Budget) -> Reply {
         if let Some(shard) = self.store().shard()
             && let Err(error) = shard.check(read.scope())
+            // A fenced shard must stay ready for its backup, and these are its probes.
+            && !(read.is::<Size>() || matches!(read, Read::Barrier))
         {
             return Reply::Error(error);
         }

@@ -8,6 +8,7 @@ use crate::base::slot::key_slot;
 use crate::kv::state::lease::{self, find, no_lease};
 use crate::kv::state::ownership::Access;
 use crate::kv::state::quota::Resource;
+use crate::kv::state::shard::id_slot;
 use crate::kv::{LEASES_MAX, LIFE_MAX_MS, Store};
 
 /// The maximum number of rows in a reply to `LEASE LIST` or `SESSION LIST`.
@@ -59,7 +60,7 @@ operations! {
         41 => BASE("LEASE KEEPALIVE") RenewLease { id: u64 } in Scope::Owned(Access::UseLease(*id)), ADDS_NO_DATA;
         42 => BASE("LEASE REVOKE") RevokeLease { id: u64 } in Scope::Owned(Access::ControlLease(*id)), ONLY_REMOVES;
         43 => BASE("# restarts the TTLs of all leases") RenewLeases {} in Scope::Internal, NO_DEDUP;
-        218 => V4("LEASE GRANT with KEY") GrantLeaseIn { ttl_ms: u64, key: Bytes } in Scope::Owned(Access::Create);
+        218 => V4("LEASE GRANT with KEY") GrantLeaseIn { ttl_ms: u64, slot: u64 } in Scope::Owned(Access::Create);
     }
     reads {
         11 => BASE("LEASE INFO") Lease { id: u64 } in Scope::Owned(Access::ControlLease(*id)), UNMETERED;
@@ -71,7 +72,7 @@ fn parse_grant<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
     if args.len() == 5 && args.is(3, "KEY") {
         return write(GrantLeaseIn {
             ttl_ms: parse_ttl(args, 2)?,
-            key: args.owned(4),
+            slot: key_slot(args.bytes(4)).into(),
         });
     }
     args.expect_len(3)?;
@@ -125,7 +126,7 @@ impl WriteOp for GrantLeaseIn {
     }
 
     fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, user: &User) -> Result<Reply, Error> {
-        grant(db.store_mut(), self.ttl_ms, Some(key_slot(&self.key)), user)
+        grant(db.store_mut(), self.ttl_ms, Some(id_slot(self.slot)), user)
     }
 
     fn validation_error(&self, _: &SizeLimits) -> Option<Reply> {
@@ -135,8 +136,8 @@ impl WriteOp for GrantLeaseIn {
     fn describe(&self, line: &mut Line) {
         line.word("LEASE GRANT")
             .word(self.ttl_ms)
-            .word("KEY")
-            .strings([&self.key]);
+            .word("# in slot")
+            .word(self.slot);
     }
 }
 

@@ -15,9 +15,6 @@ operations! {
     reads {}
 }
 
-/// A restored shard skips this many IDs, which covers 67 million leases and sessions after its backup.
-const ID_GAP: u64 = 1 << 40;
-
 const HAS_LEASES: &str =
     "a cluster without slots has leases whose keys can be in any slot: revoke them first";
 
@@ -94,7 +91,6 @@ impl Store {
         let settings = &mut self.settings;
         settings.level = settings.level.max(FeatureLevel::V4);
         settings.shard = Some(Shard::owning(slots));
-        settings.id_offset = settings.id_offset.saturating_add(ID_GAP);
         self
     }
 

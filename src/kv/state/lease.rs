@@ -9,7 +9,7 @@
 //! [`Command::ExpireDue`]: crate::kv::Command::ExpireDue
 //! [`Command::RenewLeases`]: crate::kv::Command::RenewLeases
 //!
-//! A lease's id is the index of the entry that granted it, so ids are unique and increasing.
+//! A lease's id is the index of the entry that granted it, so ids are unique and increasing. A shard adds an offset.
 
 use std::num::NonZeroU64;
 

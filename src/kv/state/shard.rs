@@ -110,7 +110,7 @@ impl Error {
             .text
             .split_once(' ')
             .filter(|_| self.custom_code() == Some("MOVED"))?;
-        slot.parse().ok()
+        slot.parse().ok().filter(|slot| *slot < SLOTS)
     }
 }
 
@@ -139,6 +139,18 @@ impl Store {
     /// The highest ID that a lease or a session can have.
     pub(in crate::kv) fn last_id(&self) -> u64 {
         self.applied.saturating_add(self.settings.id_offset)
+    }
+
+    /// Moves the IDs of a restored shard, whose index follows the clock, above those of the shards before it.
+    pub(crate) fn skip_ids(&mut self) {
+        /// IDs then stay exact in a double until 2048, and lead a shard that issues 780 a second.
+        const FACTOR: u64 = 64;
+        if self.shard().is_some() {
+            self.settings.id_offset = self
+                .settings
+                .id_offset
+                .max(self.applied.saturating_mul(FACTOR - 1));
+        }
     }
 
     /// The ID of the lease or the session that this entry creates: its index, unless this is a shard.

@@ -96,7 +96,8 @@ impl Expiry {
         if !cx.raft.has_committed_in_term() || !self.has_extended_leases(cx) || self.in_flight.is_some() {
             return None;
         }
-        let mut due_ms = cx.store.next_expiry()?;
+        // A fenced shard renews no leases, and keeps them for its backup.
+        let mut due_ms = cx.store.next_expiry().filter(|_| !cx.store.is_fenced())?;
         if cx.store.leases_len() > 0 && cx.store.level() >= FeatureLevel::V2 {
             let last_ms = cx.store.time_ms().max(self.extended_ms);
             let interval_ms = (last_ms - self.extended_ms).clamp(CHECKPOINT_MIN_MS, CHECKPOINT_MAX_MS);

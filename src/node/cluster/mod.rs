@@ -32,5 +32,5 @@ pub use outage::{Outages, delayed_write};
 pub(crate) use priority::Priorities;
 pub use redelivery::Redelivery;
 pub(crate) use replication::Replication;
-pub use slots::{assign_slots, slots_problem, unassigned_problem};
+pub use slots::{assign_slots, slots_problem, unassigned_error, unassigned_problem};
 pub use space::Space;

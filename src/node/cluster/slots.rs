@@ -1,6 +1,7 @@
 //! Records `shard.slots` in the log of a new shard. From then on, only the log counts.
 
-use crate::kv::{AssignSlots, FeatureLevel, Shard};
+use crate::base::slot::SlotRange;
+use crate::kv::{AssignSlots, Code, FeatureLevel, Reply, Shard};
 use crate::node::context::Context;
 
 /// Call it regularly. A repeated entry has no effect.
@@ -13,6 +14,14 @@ pub fn assign_slots(cx: &mut Context) {
         // Only a leader succeeds.
         let _ = cx.propose(AssignSlots { slots });
     }
+}
+
+/// The error for a write while the state cannot tell whether another shard owns its keys.
+#[inline]
+pub fn unassigned_error(cx: &Context) -> Option<Reply> {
+    let is_unassigned = cx.settings.slots? != SlotRange::ALL && cx.store.shard().is_none();
+    let text = "shard.slots is not in this cluster's log: see STATUS on the leader; nothing was written";
+    is_unassigned.then(|| Reply::error(Code::ClusterDown, text))
 }
 
 /// Why this node is not ready as a member of the configured shard.

@@ -180,7 +180,7 @@ impl Context {
 
     /// Whether a leader parks requests: while it transfers leadership or paces writes, and until the cluster has an id.
     pub fn holds_requests(&self) -> bool {
-        !self.accepts_streams() || self.pauses_writes()
+        self.raft.is_transferring() || !self.founding.is_done() || self.pauses_writes()
     }
 
     /// Whether a leader takes the writes of streams. Otherwise they wait at their senders.

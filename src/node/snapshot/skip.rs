@@ -63,7 +63,8 @@ impl Skip {
         let (from, to) = (Index(cx.store.applied()), first_index(&cx.store));
         let mut header = cx.raft.snapshot_header(from)?;
         header.last.index = Index(to);
-        let store = cx.store.clone().rebased(to, cx.store.cluster_id());
+        let mut store = cx.store.clone().rebased(to, cx.store.cluster_id());
+        store.skip_ids();
         tracing::info!(
             revision = to,
             "writing the first snapshot of the restored cluster"

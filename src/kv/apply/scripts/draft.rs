@@ -173,6 +173,11 @@ impl<'a> Draft<'a> {
         {
             return Err(import.rejection());
         }
+        self.write(write)
+    }
+
+    /// Runs and records a valid write.
+    fn write(&mut self, write: Mutation) -> Result<Reply, Error> {
         if self.logged_db != self.db {
             let select = Select { db: self.db }.into();
             self.charge(&select)?;

@@ -4,7 +4,7 @@
 //! command of an ended session, so a late retry has no effect. A session ends after being idle for its TTL, in log
 //! time. Its window bounds its memory, so `SEQ` can run indefinitely where `ONCE` would fill its cache.
 //!
-//! A session's id is the index of the entry that opened it, so ids are unique.
+//! A session's id is the index of the entry that opened it, so ids are unique. A shard adds an offset.
 
 pub use crate::base::limits::SESSIONS_MAX;
 use crate::base::tree::Tree;

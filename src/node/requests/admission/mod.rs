@@ -23,7 +23,7 @@ use bytes::Bytes;
 use super::errors::too_many_parked;
 use super::writes::{ParkedWrites, Proposal};
 use crate::kv::{Code, Cost, OriginTag, Reply, Write};
-use crate::node::cluster::{Space, check_size, lower};
+use crate::node::cluster::{Space, check_size, lower, unassigned_error};
 use crate::node::context::Context;
 use crate::raft::{EntryId, Index, ProposeError, Ticks};
 use copies::CopiesInFlight;
@@ -122,7 +122,7 @@ impl<C> Admission<C> {
             Err(error) => return Verdict::Reject(error),
         };
         let write = lowered.as_ref().unwrap_or(write);
-        if let Some(error) = disk_error(cx, space, write) {
+        if let Some(error) = disk_error(cx, space, write).or_else(|| unassigned_error(cx)) {
             return Verdict::Reject(error);
         }
         if self.memory.should_yield(cx) {
