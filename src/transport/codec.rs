@@ -165,10 +165,14 @@ impl FrameDecoder {
         Ok(Some(buffer.split_to(len_bytes).freeze()))
     }
 
-    fn parse(&self, mut frame: Bytes) -> Result<(u64, Packet), CodecError> {
+    /// A reassembled frame comes with its `crc`.
+    fn parse(&self, mut frame: Bytes, crc: Option<u32>) -> Result<(u64, Packet), CodecError> {
         let (len_bytes, has_checksum) = (frame.len(), self.has_checksum(&frame));
         if has_checksum {
-            checksum::verify(&frame)?;
+            crc.map_or_else(
+                || checksum::verify(&frame),
+                |crc| checksum::verify_with(&frame, crc),
+            )?;
             frame.advance(checksum::HEADER_BYTES);
         }
         let (request_id, packet) = Packet::decode(frame)?;
@@ -190,13 +194,13 @@ impl Decoder for FrameDecoder {
     fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Self::Item>, CodecError> {
         while let Some(frame) = self.split_frame(buffer)? {
             self.consumed_bytes += LENGTH_BYTES + frame.len();
-            let decoded = self.parse(frame)?;
+            let decoded = self.parse(frame, None)?;
             let (_, Packet::Frame(Frame::Part { data, is_last })) = &decoded else {
                 return Ok(Some(decoded));
             };
             // The reassembled frame has its own checksum, which detects missing and reordered parts.
             if let Some(whole) = self.parts.add(data, *is_last, self.max_bytes)? {
-                return self.parse(whole).map(Some);
+                return self.parse(whole, Some(self.parts.crc())).map(Some);
             }
         }
         if buffer.len() + self.parts.len() > SHORT_FRAME_BYTES

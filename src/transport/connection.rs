@@ -32,6 +32,7 @@ use super::parts::{Fragments, is_long};
 use super::shortcut::BUFFER_KEPT_BYTES;
 use super::slow_frames::SlowFrames;
 use super::{Counters, Shared};
+use crate::base::limits::REPLY_MAX_BYTES;
 use crate::base::lock;
 use crate::base::words::nonzero;
 use crate::net::{Stream, is_closed_by_peer};
@@ -39,6 +40,7 @@ use crate::raft::{Envelope, Message, Term};
 use crate::wire::checksum::Mismatch;
 use crate::wire::packet::{Packet, VERSION_3};
 use crate::wire::peer::{ClusterId, Frame};
+use crate::wire::split::Split;
 
 /// How long to keep reading the peer's last frames after a write has failed.
 const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(1);
@@ -346,7 +348,8 @@ impl Connection {
         long: Outgoing,
     ) -> io::Result<()> {
         let (mut batch, mut buffer, version) = (Vec::new(), BytesMut::new(), self.link.peer.version);
-        let mut fragments = if let Some(split) = self.link.encoder().split(&long) {
+        let (split, long) = self.split(stream, long).await?;
+        let mut fragments = if let Some(split) = split {
             self.shared.counters.frames_out.add(1);
             Fragments::of_split(split, version)
         } else {
@@ -361,6 +364,28 @@ impl Connection {
             self.encode(&mut batch, &mut buffer);
         }
         self.write_whole(stream, &buffer).await
+    }
+
+    /// Encodes a long frame's head. The checksum of an oversized one takes another thread, while urgent frames pass.
+    async fn split(
+        &self,
+        stream: &mut (impl AsyncWrite + Unpin),
+        long: Outgoing,
+    ) -> io::Result<(Option<Split>, Outgoing)> {
+        let encoder = self.link.encoder();
+        if long.packet.size_bytes() <= REPLY_MAX_BYTES {
+            return Ok((encoder.split(&long), long));
+        }
+        let mut job = tokio::task::spawn_blocking(move || (encoder.split(&long), long));
+        loop {
+            let (mut batch, mut buffer) = (Vec::new(), BytesMut::new());
+            self.link.outbox().take_urgent_share(&mut batch);
+            self.encode(&mut batch, &mut buffer);
+            self.write_whole(stream, &buffer).await?;
+            if let Ok(done) = tokio::time::timeout(Duration::from_millis(1), &mut job).await {
+                return Ok(done?);
+            }
+        }
     }
 
     /// Waits for something to write. During shutdown, closes the write half instead. The peer then closes its side,

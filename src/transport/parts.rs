@@ -24,8 +24,11 @@ const SINCE_VERSION: u32 = 2;
 /// Frames above this size are fragmented. A full batch of entries is about the size of a fragment, and stays whole.
 const LONG_BYTES: usize = PART_BYTES + PART_BYTES / 8;
 
-/// Reassembly allocates at most this multiple of the bytes received, whatever length the frame announces.
+/// At first, reassembly allocates at most this multiple of the bytes received, whatever length the frame announces.
 const ALLOCATION_FACTOR: usize = 4;
+
+/// From this size it allocates the announced length, because moving the buffer again would delay heartbeats.
+const TRUSTED_BYTES: usize = 4 << 20;
 
 /// Whether the frame must be fragmented for a peer of this protocol version.
 pub(super) fn is_long(packet: &Packet, version: u32) -> bool {
@@ -71,6 +74,8 @@ impl Fragments {
 #[derive(Debug, Default)]
 pub(super) struct Reassembly {
     bytes: Vec<u8>,
+    /// Of the bytes after the checksum field. It stays valid until the next frame starts.
+    crc: u32,
 }
 
 /// The fragments add up to more than the frame limit.
@@ -84,6 +89,10 @@ impl Reassembly {
     /// The number of bytes received so far.
     pub(super) fn len(&self) -> usize {
         self.bytes.len()
+    }
+
+    pub(super) fn crc(&self) -> u32 {
+        self.crc
     }
 
     /// Adds a fragment. Returns the whole frame if it was the last one.
@@ -103,9 +112,17 @@ impl Reassembly {
             && let Some(announced) = checksum::announced_length(start)
             && (len..=max_bytes).contains(&announced)
         {
-            let capacity = announced.min(len.saturating_mul(ALLOCATION_FACTOR));
+            let capacity = if len < TRUSTED_BYTES {
+                announced.min(len * ALLOCATION_FACTOR)
+            } else {
+                announced
+            };
             self.bytes.reserve_exact(capacity - self.bytes.len());
         }
+        let fields = data
+            .get(checksum::HEADER_BYTES.saturating_sub(self.bytes.len())..)
+            .unwrap_or_default();
+        self.crc = crc32c::crc32c_append(if self.bytes.is_empty() { 0 } else { self.crc }, fields);
         self.bytes.extend_from_slice(data);
         Ok(is_last.then(|| std::mem::take(&mut self.bytes).into()))
     }

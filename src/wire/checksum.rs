@@ -73,8 +73,17 @@ pub(crate) fn verify_length(len_bytes: usize, received: &[u8]) -> Result<(), Mis
 
 /// Verifies a complete frame.
 pub(crate) fn verify(frame: &[u8]) -> Result<(), Mismatch> {
+    verify_with(
+        frame,
+        crc32c::crc32c(frame.get(HEADER_BYTES..).unwrap_or_default()),
+    )
+}
+
+/// The same, given the CRC of its other fields.
+#[inline]
+pub(crate) fn verify_with(frame: &[u8], crc: u32) -> Result<(), Mismatch> {
     match frame.split_first_chunk::<HEADER_BYTES>() {
-        Some((header, fields)) if *header == header_for(fields) => Ok(()),
+        Some((header, fields)) if *header == header_of(fields.len(), crc) => Ok(()),
         _ => Err(Mismatch),
     }
 }

@@ -75,12 +75,28 @@ pub struct Report {
     pub(crate) delayed_write: u64,
     /// The member is the leader, and a long script or transaction holds up its log.
     pub(crate) executing: bool,
-    /// What the member can allocate for one entry, if it has a limit.
-    pub(crate) allocation_bytes: Option<u64>,
+    pub(crate) allowance: Allowance,
+}
+
+/// What a member's memory allows one entry. `u64::MAX` is no limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Allowance {
+    pub(crate) allocation_bytes: u64,
+    pub(crate) execution_bytes: u64,
+}
+
+impl Default for Allowance {
+    fn default() -> Allowance {
+        Allowance {
+            allocation_bytes: u64::MAX,
+            execution_bytes: u64::MAX,
+        }
+    }
 }
 
 impl Report {
     pub(super) fn to_proto(self) -> proto::Report {
+        let limited = |bytes: u64| (bytes < u64::MAX).then_some(bytes);
         proto::Report {
             allowed_level: self.allowed_level,
             wall_ms: self.wall_ms,
@@ -97,7 +113,8 @@ impl Report {
             hears_all_voters: self.hears_all_voters,
             delayed_write: self.delayed_write,
             executing: self.executing,
-            allocation_bytes: self.allocation_bytes,
+            allocation_bytes: limited(self.allowance.allocation_bytes),
+            execution_bytes: limited(self.allowance.execution_bytes),
         }
     }
 
@@ -118,7 +135,10 @@ impl Report {
             hears_all_voters: report.hears_all_voters,
             delayed_write: report.delayed_write,
             executing: report.executing,
-            allocation_bytes: report.allocation_bytes,
+            allowance: Allowance {
+                allocation_bytes: report.allocation_bytes.unwrap_or(u64::MAX),
+                execution_bytes: report.execution_bytes.unwrap_or(u64::MAX),
+            },
         }
     }
 }

@@ -9,7 +9,10 @@ use support::wait::{SOON, wait_for};
 
 /// Returns a cluster that has reached the feature level of scripts, and one of its followers.
 fn start() -> (Cluster, u64) {
-    let cluster = Cluster::builder(3).steady().start();
+    let builder = Cluster::builder(3)
+        .steady()
+        .set("limits", "max_execution_time = \"1s\"");
+    let cluster = builder.set("limits", "max_resident_memory = \"300MiB\"").start();
     let follower = cluster.follower();
     wait_for("scripts", SOON, || {
         (cluster.call(follower, "SCRIPT FLUSH") == Reply::ok()).then_some(())

@@ -128,12 +128,11 @@ class Libraries(unittest.TestCase):
                 self.assertEqual(multiply.delay(21, 2).get(DEADLINE), 42)
                 self.assertEqual(len(app.control.ping(timeout=DEADLINE, limit=1)), 1)
 
-    def test_a_buffer_that_is_too_large_to_return_is_not_deleted(self):
+    def test_a_buffer_of_a_million_elements_is_returned_and_deleted(self):
         for _ in range(10):
             client.rpush("buffer", *range(100_000))
-        with self.assertRaisesRegex(redis.exceptions.ExecAbortError, "reply too large"):
-            client.pipeline().lrange("buffer", 0, -1).delete("buffer").execute()
-        self.assertEqual(client.pipeline().llen("buffer").delete("buffer").execute(), [1_000_000, 1])
+        elements, deleted = client.pipeline().lrange("buffer", 0, -1).delete("buffer").execute()
+        self.assertEqual((len(elements), deleted), (1_000_000, 1))
 
     def test_django_cache(self):
         cache = RedisCache(URL, {})

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use crate::kv::commands::strings::SetRange;
 use crate::kv::ops::Operation;
 use crate::kv::ops::flags::{ADDS_NO_DATA, ADDS_RECORDS, KEEPS_DATA, ONLY_REMOVES, RETURNS_VALUES};
-use crate::kv::{Budget, Db, Mutation, Scope, Statement, User};
+use crate::kv::{Budget, Db, Mutation, STEPS_MAX, Scope, Statement, User};
 
 /// The work of all trial runs that share a [`TrialBudget`], in the unit of [`Budget`]: about 4,000
 /// elements, or a few milliseconds.
@@ -82,8 +82,17 @@ impl Db<'_> {
     /// outcome, but by no more than the bytes that this write carries.
     pub(crate) fn impact(self, mutation: &Mutation, is_next: bool, budget: &TrialBudget) -> Impact {
         // A script is judged later, by its effects.
-        if mutation.has_script() {
+        if mutation.needs_evaluation() {
             return Impact::Rearranges { name_bytes: 0 };
+        }
+        // Looking up this many keys would stall the leader.
+        if let Some(effects) = mutation
+            .effects()
+            .filter(|effects| effects.writes.len() > STEPS_MAX)
+        {
+            return Impact::Rearranges {
+                name_bytes: effects.growth.max(0).cast_unsigned(),
+            };
         }
         let parts: Vec<_> = self.locate(mutation.parts()).collect();
         if parts.iter().all(|(_, part)| part.has(ADDS_NO_DATA)) {

@@ -52,6 +52,8 @@ pub(in crate::kv) struct Reader {
     at: usize,
     /// How much memory further lists may take, if that is limited.
     list_budget_bytes: Option<usize>,
+    /// In a bounded reader, the most steps of a transaction.
+    pub(in crate::kv) steps_max: u32,
 }
 
 impl Reader {
@@ -59,6 +61,7 @@ impl Reader {
         Reader {
             input,
             at: 0,
+            steps_max: u32::MAX,
             list_budget_bytes: None,
         }
     }
@@ -73,6 +76,7 @@ impl Reader {
         Reader {
             input,
             at: 0,
+            steps_max: u32::MAX,
             list_budget_bytes: Some(bytes),
         }
     }

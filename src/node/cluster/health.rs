@@ -75,7 +75,7 @@ impl HealthMonitor {
         }
         self.sent = report;
         self.report_at = now.after(REPORT_INTERVAL_MS);
-        report.allocation_bytes = cx.memory.allocation_bytes();
+        report.allowance = cx.own_allowance();
         report.wall_ms = cx.now.wall_ms;
         report.log_time_ms = cx.established_time_ms();
         for peer in cx.raft.membership().others(cx.raft.id()) {

@@ -4,6 +4,7 @@ use super::Context;
 use crate::base::limits::EXECUTION_MIN_BYTES;
 use crate::kv::{ExecutionBudget, FeatureLevel};
 use crate::raft::{NodeId, Ticks};
+use crate::wire::member::Allowance;
 
 /// At its peak, a script's data is in Lua's heap, the write commands, the entry, the state and the feed.
 const COPIES: u64 = 5;
@@ -18,8 +19,8 @@ const PHASES: u64 = 3;
 /// What the budget depends on, and the stall that a long request causes.
 #[derive(Debug, Default)]
 pub struct Execution {
-    /// What a quorum can allocate for one entry according to the latest reports, if that is limited.
-    quorum_bytes: Option<u64>,
+    /// According to the latest reports.
+    quorum: Allowance,
     /// The start of the time that does not count towards timeouts, and the last time at which the stall lasted.
     stall: Option<(Ticks, Ticks)>,
     is_stalled: bool,
@@ -39,11 +40,13 @@ impl Context {
     #[inline]
     pub fn execution_budget(&self) -> Option<ExecutionBudget> {
         let (time_ms, (max_bytes, _)) = (self.execution_time_ms()?, self.settings.execution_limits?);
-        let least = (self.memory.limit_bytes().unwrap_or(0) / MIN_ONE_IN).max(EXECUTION_MIN_BYTES as u64);
-        // The allocation limit is half of the free memory.
-        let affordable = self.allocation_bytes().map_or(u64::MAX, |half| half / COPIES * 2);
+        let bytes = self
+            .execution
+            .quorum
+            .execution_bytes
+            .min(self.own_allowance().execution_bytes);
         Some(ExecutionBudget::new(
-            affordable.max(least).min(max_bytes),
+            bytes.max(EXECUTION_MIN_BYTES as u64).min(max_bytes),
             time_ms,
         ))
     }
@@ -51,20 +54,52 @@ impl Context {
     /// What one entry may store, so that this node and a quorum can apply it.
     #[inline]
     pub fn allocation_bytes(&self) -> Option<u64> {
-        let limits = [self.memory.allocation_bytes(), self.execution.quorum_bytes];
-        limits.into_iter().flatten().min()
+        let bytes = self
+            .execution
+            .quorum
+            .allocation_bytes
+            .min(self.own_allowance().allocation_bytes);
+        (bytes < u64::MAX).then_some(bytes)
+    }
+
+    #[inline]
+    pub fn own_allowance(&self) -> Allowance {
+        let limits = self.memory.limit_bytes().zip(self.memory.allocation_bytes());
+        limits.map_or_else(Allowance::default, |(limit, half_of_free)| Allowance {
+            allocation_bytes: half_of_free,
+            execution_bytes: (half_of_free / COPIES * 2).max(limit / MIN_ONE_IN),
+        })
     }
 
     /// Call it when the members' reports may have changed.
     pub fn review_quorum_memory(&mut self) {
-        let reported = |id: NodeId| self.peers.report(id).and_then(|report| report.allocation_bytes);
-        let has_quorum = |bytes: &u64| {
-            let has_memory = |id| self.raft.is_active(id) && reported(id).is_none_or(|own| own >= *bytes);
-            self.raft.is_leader() && self.raft.has_quorum(|id| id == self.raft.id() || has_memory(id))
+        self.execution.quorum = Allowance {
+            allocation_bytes: self.quorum_bytes(|allowance| allowance.allocation_bytes),
+            execution_bytes: self.quorum_bytes(|allowance| allowance.execution_bytes),
         };
-        let candidates = self.member_reports().filter_map(|(id, _)| reported(id));
-        let most = candidates.chain([u64::MAX]).filter(has_quorum).max();
-        self.execution.quorum_bytes = most.filter(|bytes| *bytes < u64::MAX);
+    }
+
+    /// On a leader, the most that the active members of a quorum all report, or the least of any without one.
+    fn quorum_bytes(&self, figure: fn(Allowance) -> u64) -> u64 {
+        let (raft, own) = (&self.raft, self.raft.id());
+        let reported = |id: NodeId| {
+            self.peers
+                .report(id)
+                .map_or(u64::MAX, |report| figure(report.allowance))
+        };
+        let all = || {
+            raft.membership()
+                .others(own)
+                .filter(|_| raft.is_leader())
+                .map(reported)
+        };
+        let has_quorum =
+            |bytes: &u64| raft.has_quorum(|id| id == own || raft.is_active(id) && reported(id) >= *bytes);
+        all()
+            .filter(has_quorum)
+            .max()
+            .or_else(|| all().min())
+            .unwrap_or(u64::MAX)
     }
 
     /// The running time that a request timeout leaves to a script. One that takes longer causes a stall.
@@ -103,6 +138,11 @@ impl Context {
     #[inline]
     pub fn is_stalled(&self) -> bool {
         self.execution.is_stalled
+    }
+
+    /// Whether a stall lasts, or has ended less than a request timeout ago.
+    pub fn was_stalled(&self) -> bool {
+        self.execution.stall.is_some()
     }
 
     /// The latest deadline that has passed, not counting the time of a stall.

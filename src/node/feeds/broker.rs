@@ -20,6 +20,7 @@ use super::patterns::Pattern;
 use super::router::{Count, Holding, JOURNAL_MAX_BYTES, Router, ended};
 use super::topics::{TopicKind, Topics};
 use crate::base::glob::Steps;
+use crate::base::limits::{ARGUMENTS_MAX, PROCESSED_MAX_BYTES};
 use crate::base::lock;
 use crate::kv::{Code, Error, Message};
 
@@ -118,6 +119,16 @@ impl Broker {
     }
 
     fn append(&self, messages: &[Message]) {
+        let bytes = messages
+            .iter()
+            .map(|message| message.channel.len() + message.payload.len());
+        if messages.len() > 2 * ARGUMENTS_MAX || bytes.sum::<usize>() > PROCESSED_MAX_BYTES {
+            // Copying them would stall the event loop.
+            return self.disconnect_all(
+                Code::Busy,
+                "one script or transaction has published too much to deliver",
+            );
+        }
         let copy = |message| Published::new(message, &self.0.total_bytes);
         let published = messages.iter().map(copy).collect();
         let mut router = self.lock();

@@ -197,10 +197,12 @@ impl<C> Replica<C> {
     #[inline]
     pub(super) fn watch_stall(&mut self) {
         let cx = &self.cx;
+        let is_applying = self.slow_entry.has_run_for(cx, cx.timely_ms());
         let is_stalled = match cx.raft.leader() {
             None => false,
-            Some(_) if self.slow_entry.has_run_for(cx, cx.timely_ms()) => true,
-            Some(leader) if leader == cx.raft.id() => self.scripts.stalls(cx),
+            Some(leader) if leader == cx.raft.id() => is_applying || self.scripts.stalls(cx),
+            // A follower that is slow by itself must send its clients elsewhere.
+            Some(_) if is_applying && cx.was_stalled() => true,
             Some(leader) => cx.peers.report(leader).is_some_and(|report| report.executing),
         };
         self.cx.set_stalled(is_stalled);

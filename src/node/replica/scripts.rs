@@ -69,10 +69,9 @@ impl<C> Replica<C> {
                     self.append(proposal, Some((&effects, None)), time_ms, host);
                 }
                 Verdict::Encoded(effects, entry, time_ms) => {
-                    let request = Arc::clone(&proposal.write);
                     self.append(proposal, Some((&effects, Some(entry))), time_ms, host);
                     // Freeing a million commands takes as long as parsing them.
-                    host.run_script(Box::new(move || drop((effects, request))));
+                    host.run_script(Box::new(move || drop(effects)));
                 }
                 Verdict::Reject(error) => self.reject(proposal.proposer, Reply::Error(error), host),
             }

@@ -155,7 +155,8 @@ impl<C> Replica<C> {
     /// Every client write passes through here on the leader, in the order in which it must take effect.
     pub(super) fn propose(&mut self, proposal: Proposal<C>, host: &mut impl Host<CallId = C>) {
         self.log_waiters();
-        if proposal.write.mutation().needs_evaluation() || self.scripts.has_backlog() {
+        if proposal.write.mutation().needs_evaluation() || self.scripts.has_backlog() || self.cx.is_stalled()
+        {
             return self.schedule(proposal, host);
         }
         self.append(proposal, None, self.cx.time_ms(), host);

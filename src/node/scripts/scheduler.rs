@@ -3,7 +3,7 @@
 //! A script gets a short slice of the event loop. If it needs more, it starts again on the worker thread, while
 //! heartbeats and reads continue. Its result is valid only if the log has not grown, so other writes wait here.
 //!
-//! After a long script they also wait until its entry is applied. One that times out here gets `BUSY`, whereas in the
+//! They also wait until a long entry is applied. One that times out here gets `BUSY`, whereas in the
 //! log its outcome would be unknown.
 
 use std::sync::Arc;
@@ -97,6 +97,11 @@ impl<C> Scripts<C> {
             || matches!(&self.phase, Phase::Running(job, _) if job.elapsed_ms(cx) >= cx.timely_ms())
     }
 
+    /// Whether no further write may start.
+    fn is_held(&self, cx: &Context) -> bool {
+        self.before_long_entry.is_some() || cx.is_stalled() && !self.queue.is_empty()
+    }
+
     /// Whether a new log entry would force the worker to start its script again.
     pub fn is_running(&self) -> bool {
         matches!(self.phase, Phase::Running(..))
@@ -104,12 +109,12 @@ impl<C> Scripts<C> {
 
     /// The replica polls for the worker's result.
     pub fn deadline(&self, cx: &Context) -> Option<Ticks> {
-        (self.is_running() || self.before_long_entry.is_some()).then(|| cx.now.ticks.after(1))
+        (self.is_running() || self.is_held(cx)).then(|| cx.now.ticks.after(1))
     }
 
     /// Queues a write, or returns its proposer with an immediate reply.
     #[must_use]
-    pub fn push(&mut self, queued: Proposal<C>, cx: &Context) -> Option<(Proposer<C>, Reply)> {
+    pub fn push(&mut self, mut queued: Proposal<C>, cx: &Context) -> Option<(Proposer<C>, Reply)> {
         if queued.write.mutation().kills_script() {
             return Some((queued.proposer, self.kill()));
         }
@@ -120,6 +125,10 @@ impl<C> Scripts<C> {
         }
         if !self.queue.has_capacity() {
             return Some((queued.proposer, Reply::Error(busy("the leader"))));
+        }
+        if cx.is_stalled() || !matches!(self.phase, Phase::New) {
+            // It may have inherited the deadline of a large write, long before which its client would resend it.
+            queued.deadline = queued.deadline.min(cx.request_deadline());
         }
         self.queue.push_back(queued);
         None
@@ -156,13 +165,14 @@ impl<C> Scripts<C> {
         services: &Services,
         host: &mut impl Host,
     ) -> Option<(Proposal<C>, Verdict)> {
-        if self.stalls(cx) {
+        let (is_held, has_started) = (self.is_held(cx), !matches!(self.phase, Phase::New));
+        if is_held {
             let is_late = |waiting: &Proposal<C>| waiting.deadline <= cx.now.ticks;
-            if let Some(late) = self.queue.remove_if(usize::from(self.is_running()), is_late) {
+            if let Some(late) = self.queue.remove_if(usize::from(has_started), is_late) {
                 return Some((late, Verdict::Reject(busy("the leader"))));
             }
         }
-        let first = self.queue.front().filter(|_| self.before_long_entry.is_none())?;
+        let first = self.queue.front().filter(|_| has_started || !is_held)?;
         let verdict = match self.phase {
             _ if first.deadline <= cx.overdue() => Verdict::Reject(busy("the leader")),
             Phase::New if !first.write.mutation().needs_evaluation() => Verdict::Append,

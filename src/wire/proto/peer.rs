@@ -394,6 +394,9 @@ pub struct Report {
     /// What the sender can allocate for one entry, if it has a limit.
     #[prost(uint64, optional, tag = "16")]
     pub allocation_bytes: ::core::option::Option<u64>,
+    /// The execution budget that its memory allows, if it has a limit.
+    #[prost(uint64, optional, tag = "17")]
+    pub execution_bytes: ::core::option::Option<u64>,
 }
 /// The sender has learned its cluster's id since the handshake. It may travel in either direction and gets no response.
 /// Since version 3.

@@ -93,7 +93,7 @@ pub(super) fn transaction_across(reader: &mut Reader) -> Result<Mutation, Malfor
 }
 
 fn transaction_with(reader: &mut Reader, is_across: bool) -> Result<Mutation, Malformed> {
-    // Watched keys and steps accumulate over many requests.
+    // Watched keys accumulate over many requests.
     let watched = reader.list_up_to(u64::MAX, |reader| {
         Ok(Watch {
             key: reader.bytes()?,
@@ -104,7 +104,7 @@ fn transaction_with(reader: &mut Reader, is_across: bool) -> Result<Mutation, Ma
     if is_across && watched.iter().all(|watch| watch.db == DbIndex::ZERO) {
         return Err(reader.malformed("no watched key outside database 0"));
     }
-    let steps = reader.list_up_to(u64::MAX, step)?;
+    let steps = reader.list_up_to(reader.steps_max.into(), step)?;
     Ok(Mutation::Transaction { watched, steps })
 }
 

@@ -32,7 +32,9 @@ impl Write {
     #[inline]
     pub(crate) fn decode_or_defer(input: Bytes) -> Result<Write, Malformed> {
         if input.len() <= REPLY_MAX_BYTES {
-            match Write::decode(input.clone()) {
+            let mut reader = Reader::bounded(input.clone());
+            reader.steps_max = STEPS_MAX as u32;
+            match Write::read_all(reader) {
                 Err(error) if error.reason == TOO_MANY_ITEMS => {}
                 result => return result,
             }

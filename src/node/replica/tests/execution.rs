@@ -110,7 +110,8 @@ fn the_next_leader_runs_a_long_script_again() {
 #[test]
 fn the_budget_follows_the_memory_of_a_quorum() {
     let mut world = with_budget();
-    for (id, resident_mib) in [(1, 100), (2, 400), (3, 700)] {
+    world.machine(1).on_resident_memory(0, 24 << 30);
+    for (id, resident_mib) in [(2, 400), (3, 700)] {
         world
             .machine(id)
             .on_resident_memory(resident_mib << 20, 800 << 20);
@@ -123,4 +124,37 @@ fn the_budget_follows_the_memory_of_a_quorum() {
             budget_mib
         );
     }
+}
+
+#[test]
+fn keys_expire_between_two_long_scripts() {
+    let mut world = with_budget();
+    call(&mut world, 1, command(&["SET", "k", "v", "PX", "500"]));
+    let _scripts = [1, 2].map(|id| {
+        submit(
+            &mut world,
+            id,
+            eval("for _ = 1, 1e6 do end return redis.call('GET', 'x')"),
+        )
+    });
+    world.pass(2000);
+    world.nodes.get_mut(&1).unwrap().1.scripts.clear();
+    assert_eq!(call(&mut world, 1, command(&["SCRIPT", "KILL"])), Reply::Ok);
+    assert!(world.machine(1).scripts.is_running());
+    assert_eq!(world.machine(1).cx.store.len(), 0);
+}
+
+#[test]
+fn writes_stay_out_of_the_log_behind_any_slow_entry() {
+    let mut world = super::slow_entries::with_sorted_set();
+    (1..=3).for_each(|id| world.machine(id).cx.settings.execution_limits = Some((1 << 30, 30_000)));
+    let mut slow = submit(&mut world, 2, command(&["ZREMRANGEBYSCORE", "z", "-inf", "249"]));
+    world.pass(1500);
+    let waiting = [command(&["INCR", "n"]), eval(SLOW)].map(|operation| submit(&mut world, 3, operation));
+    world.pass(4100);
+    assert_eq!(
+        waiting.map(|mut inbox| code(answer(&mut inbox))),
+        [Some(Code::Busy); 2]
+    );
+    assert_eq!(answer(&mut slow), None);
 }

@@ -77,6 +77,10 @@ impl Eviction {
 /// most, and not at all if the whole cache would not suffice.
 pub fn awaited_growth<C>(cx: &Context, reserved: u64, proposal: &Proposal<C>) -> Option<u64> {
     let write = &proposal.write;
+    if write.mutation().is_oversized() {
+        // Its cost takes too long to compute. If its effects do not fit, `Eviction::on_rejected` evicts for a retry.
+        return None;
+    }
     let growth = match write.cost(&cx.store, false) {
         _ if write.mutation().has_script() => write.mutation().size_hint(),
         // The estimate for a result can be far too high, so it counts only if it could reject the write.

@@ -1,7 +1,9 @@
 //! The sender's end of one write stream: what is known about each write in flight, and where the stream ends.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
 
 use super::message::{Header, StreamId, StreamResponse};
 use crate::kv::{Code, Reply, Write};
@@ -92,6 +94,16 @@ pub struct Outbound {
     applied_position: Option<u64>,
     /// The last term in which [`Outbound::request_commit_index`] sent a request.
     requested_in: Term,
+    encoding: Option<Encoding>,
+}
+
+/// The request for an oversized write, which a worker thread encodes.
+#[derive(Debug)]
+struct Encoding {
+    header: Header,
+    since: Ticks,
+    deadline: Ticks,
+    request: Arc<OnceLock<Bytes>>,
 }
 
 impl Outbound {
@@ -105,6 +117,7 @@ impl Outbound {
             attempts: VecDeque::new(),
             applied_position: None,
             requested_in: Term(0),
+            encoding: None,
         }
     }
 
@@ -121,7 +134,11 @@ impl Outbound {
     }
 
     pub fn first_sent_at(&self) -> Option<Ticks> {
-        self.attempts.front().map(|attempt| attempt.sent_at)
+        let encoding = || self.encoding.as_ref().map(|encoding| encoding.since);
+        self.attempts
+            .front()
+            .map(|attempt| attempt.sent_at)
+            .or_else(encoding)
     }
 
     pub fn deadline(&self, cx: &Context) -> Option<Ticks> {
@@ -139,7 +156,7 @@ impl Outbound {
     /// Sends a write to the leader. Returns `false` if it cannot be sent now, and an error if the leader cannot take it
     /// at all.
     pub fn forward(
-        &self,
+        &mut self,
         cx: &Context,
         number: u64,
         pending: &Pending,
@@ -152,6 +169,12 @@ impl Outbound {
             may_skip_log: pending.may_skip_log,
         };
         let request = match lower_for(cx, self.leader, &pending.write)? {
+            Forward::Unchanged if pending.write.mutation().is_oversized() => {
+                let Some(request) = self.encode_in_background(cx, header, pending, host) else {
+                    return Ok(false);
+                };
+                request
+            }
             Forward::Unchanged => header.encode_with(&pending.write),
             Forward::Lowered(write) => header.encode_with(&write),
             Forward::Wait => return Ok(false),
@@ -161,6 +184,30 @@ impl Outbound {
         Ok(host.call(self.leader, self.term, number, request, deadline))
     }
 
+    /// Returns the request once it is ready.
+    #[cold]
+    fn encode_in_background(
+        &mut self,
+        cx: &Context,
+        header: Header,
+        pending: &Pending,
+        host: &mut impl Host,
+    ) -> Option<Bytes> {
+        self.encoding.take_if(|encoding| encoding.header != header);
+        let encoding = self.encoding.get_or_insert_with(|| {
+            let request = Arc::new(OnceLock::new());
+            let (slot, write) = (Arc::clone(&request), Arc::clone(&pending.write));
+            host.run_script(Box::new(move || drop(slot.set(header.encode_with(&write)))));
+            Encoding {
+                header,
+                since: cx.now.ticks,
+                deadline: pending.deadline,
+                request,
+            }
+        });
+        encoding.request.get().cloned()
+    }
+
     #[inline]
     pub fn push(&mut self, cx: &Context, number: u64, pending: Pending) {
         self.next_offset += 1;
@@ -168,7 +215,10 @@ impl Outbound {
             pending,
             since: cx.now.at,
             number,
-            sent_at: cx.now.ticks,
+            sent_at: self
+                .encoding
+                .take()
+                .map_or(cx.now.ticks, |encoding| encoding.since),
             state: State::Sent,
             is_covered: false,
             order: Order::Kept,
@@ -397,6 +447,7 @@ impl Outbound {
 
     /// Fails the writes whose deadline is at most `until`.
     pub fn time_out(&mut self, cx: &Context, until: Ticks, host: &mut impl Host) {
+        self.encoding.take_if(|encoding| encoding.deadline <= until);
         while self.first().is_some_and(|first| first.deadline <= until)
             && let Some(attempt) = self.attempts.pop_front()
         {

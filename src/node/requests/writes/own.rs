@@ -51,6 +51,8 @@ pub struct OwnWrites {
     applied: EntryId,
     /// The highest index at which a leader has reported a write as applied.
     acknowledged: Index,
+    /// Keeps these writes until they are complete, so that a worker thread frees them.
+    oversized: Vec<Arc<Write>>,
 }
 
 impl OwnWrites {
@@ -66,6 +68,7 @@ impl OwnWrites {
             backoff: None,
             applied: EntryId::default(),
             acknowledged: Index(0),
+            oversized: Vec::new(),
         }
     }
 
@@ -149,6 +152,9 @@ impl OwnWrites {
         self.last_deadline = self
             .last_deadline
             .max(cx.request_deadline().after(extra_ms as u64));
+        if extra_ms > 0 && write.mutation().is_oversized() {
+            self.oversized.push(Arc::clone(&write));
+        }
         let pending = Pending {
             position: self.next_position,
             deadline: self.last_deadline,
@@ -372,6 +378,12 @@ impl OwnWrites {
     pub fn advance<C>(&mut self, cx: &mut Context, direct: &Waiters<C>, host: &mut impl Host) {
         let now = cx.now.ticks;
         self.backoff.take_if(|(_, until)| *until <= now);
+        for write in self
+            .oversized
+            .extract_if(.., |write| Arc::strong_count(write) == 1)
+        {
+            host.run_script(Box::new(move || drop(write)));
+        }
         if let Some(stream) = &mut self.stream {
             stream.time_out(cx, cx.overdue(), host);
             stream.close_if_due(cx, host);

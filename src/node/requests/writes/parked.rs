@@ -63,7 +63,10 @@ impl<T: AsRef<Write>> ParkedWrites<T> {
 
     fn count(&mut self, write: &Write) -> usize {
         // One oversized transaction must leave space for other writes.
-        let bytes = write.mutation().size_hint().min(REQUEST_MAX_BYTES);
+        let bytes = match write.mutation() {
+            large if large.is_oversized() => REQUEST_MAX_BYTES,
+            other => other.size_hint(),
+        };
         self.bytes += bytes;
         bytes
     }
