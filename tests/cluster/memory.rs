@@ -1,17 +1,15 @@
-//! Nodes with little memory stay below their container's size, by the kernel's record of their peak.
+//! Nodes with little memory stay below their container's size, which the kernel enforces where it can.
 
 use support::client::{Client, Reply};
 use support::cluster::Cluster;
-use support::process::memory_bytes;
 use support::wait::{SOON, wait_until};
 use support::workload::put;
 
-/// The limit is the default for a container of this size.
+/// The nodes derive a limit of 200 MiB from it.
 const CONTAINER_BYTES: u64 = 250 << 20;
-const LIMIT: &str = "max_resident_memory = \"200MiB\"";
 
 fn start(nodes: u64) -> Cluster {
-    let builder = Cluster::builder(nodes).steady().set("limits", LIMIT);
+    let builder = Cluster::builder(nodes).steady().memory_cap(CONTAINER_BYTES);
     let cluster = builder.set("limits", "request_timeout = \"30s\"").start();
     // This needs feature level 4.
     succeed_soon(
@@ -28,13 +26,9 @@ fn succeed_soon(client: &mut Client, line: &str) {
     });
 }
 
-#[track_caller]
 fn assert_all_fit(cluster: &Cluster) {
     cluster.whole();
-    for id in cluster.ids() {
-        let peak = memory_bytes(cluster.pid(id), "VmHWM:");
-        assert!(peak < CONTAINER_BYTES, "node {id} reached {} MiB", peak >> 20);
-    }
+    cluster.assert_within_memory_cap();
 }
 
 #[test]

@@ -27,6 +27,7 @@ pub struct Builder {
     users: String,
     pub(super) login: Option<String>,
     pub(super) files: Option<FileLimit>,
+    pub(super) memory_cap: Option<u64>,
     program: PathBuf,
     settings: BTreeMap<&'static str, Vec<String>>,
 }
@@ -43,6 +44,7 @@ impl Builder {
             users: String::new(),
             login: None,
             files: None,
+            memory_cap: None,
             program: raftline(),
             settings: BTreeMap::new(),
         }
@@ -96,6 +98,13 @@ impl Builder {
         self
     }
 
+    /// Runs each node as in a container with this much memory. Where no cgroup can be created, a note says so, and only
+    /// [`Cluster::assert_within_memory_cap`] detects an excess.
+    pub fn memory_cap(mut self, bytes: u64) -> Builder {
+        self.memory_cap = Some(bytes);
+        self
+    }
+
     /// Starts the first nodes from another binary.
     pub fn program(mut self, program: &Path) -> Builder {
         self.program = program.into();
@@ -116,7 +125,7 @@ impl Builder {
             Host::reserve()
         };
         let mut nodes: Vec<Node> = (1..=self.nodes)
-            .map(|id| Node::new(id, &host, folder.path()))
+            .map(|id| Node::new(id, &host, folder.path(), self.memory_cap))
             .collect();
         let routes: Vec<_> = nodes
             .iter()
@@ -190,6 +199,16 @@ impl Builder {
         if !self.documented && !self.settings.contains_key("storage") {
             // Small segments, so that tests fill and recycle some.
             add("storage", &["segment_size = \"1MiB\"".into()]);
+        }
+        if let (Some(cap), None) = (&node.cap, node.cgroup()) {
+            // The default that the node would derive from its cgroup.
+            add(
+                "limits",
+                &[format!(
+                    "max_resident_memory = \"{}KiB\"",
+                    (cap.bytes / 5 * 4) >> 10
+                )],
+            );
         }
         let section = |(name, lines): (&&str, &Vec<String>)| format!("[{name}]\n{}\n", lines.join("\n"));
         sections.iter().map(section).collect::<Vec<_>>().join("\n") + &self.users

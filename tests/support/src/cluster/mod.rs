@@ -4,6 +4,7 @@
 
 mod builder;
 mod host;
+mod memory;
 mod node;
 mod slots;
 
@@ -25,7 +26,7 @@ use self::node::{FileLimit, Node};
 use self::slots::Slot;
 pub use self::slots::concurrency;
 use crate::client::{Client, Reply, http_get};
-use crate::process::process_stat;
+use crate::process::{memory_bytes, process_stat};
 use crate::proxy::Proxy;
 use crate::wait::{SOON, let_pass, wait_for, wait_until};
 use crate::workload::put;
@@ -332,7 +333,7 @@ impl Cluster {
     /// Starts another node, which waits to be added or joins automatically, and returns its ID.
     pub fn join(&mut self) -> u64 {
         let id = self.nodes.len() as u64 + 1;
-        let mut node = Node::new(id, &self.host, self.folder.path());
+        let mut node = Node::new(id, &self.host, self.folder.path(), self.builder.memory_cap);
         fs::write(
             &node.config,
             self.builder.config(&node, &self.builder.later_members),
@@ -392,6 +393,21 @@ impl Cluster {
     /// Panics unless every node that was started and not ended by the test still runs.
     pub fn assert_all_run(&self) {
         self.nodes.iter().for_each(Node::assert_runs);
+    }
+
+    /// Panics if the kernel has killed a node, or if the peak of a running one has reached its memory cap. Returns the
+    /// highest of those peaks.
+    pub fn assert_within_memory_cap(&self) -> u64 {
+        let mut highest = 0;
+        self.assert_all_run();
+        for node in &self.nodes {
+            if let (Some(process), Some(cap)) = (&node.process, &node.cap) {
+                let peak = memory_bytes(process.id(), "VmHWM:");
+                assert!(peak < cap.bytes, "node {} reached {} MiB", node.id, peak >> 20);
+                highest = highest.max(peak);
+            }
+        }
+        highest
     }
 
     fn log_in(&self, id: u64, timeout: Duration) -> io::Result<Client> {

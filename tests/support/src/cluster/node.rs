@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use super::Host;
+use super::memory::{Cgroup, MemoryCap};
 use crate::process::process_stat;
 use crate::tools::raftline;
 
@@ -26,10 +27,11 @@ pub(super) struct Node {
     pub log: PathBuf,
     pub process: Option<Child>,
     pub stopped: bool,
+    pub cap: Option<MemoryCap>,
 }
 
 impl Node {
-    pub fn new(id: u64, host: &Host, folder: &Path) -> Node {
+    pub fn new(id: u64, host: &Host, folder: &Path, cap_bytes: Option<u64>) -> Node {
         Node {
             id,
             client: host.address(id * 4 + 1),
@@ -40,11 +42,22 @@ impl Node {
             log: folder.join(format!("node{id}.log")),
             process: None,
             stopped: false,
+            cap: cap_bytes.map(MemoryCap::new),
         }
+    }
+
+    pub fn cgroup(&self) -> Option<&Cgroup> {
+        self.cap.as_ref()?.group.as_ref()
     }
 
     /// A child that has ended is a zombie until it is waited for.
     pub fn assert_runs(&self) {
+        let was_killed = self.cgroup().is_some_and(Cgroup::has_oom_kill);
+        assert!(
+            !was_killed,
+            "the kernel killed node {} at its memory cap",
+            self.id
+        );
         if let Some(process) = &self.process {
             let stat = process_stat(process.id());
             let state = stat.as_ref().and_then(|fields| fields.first());
@@ -68,6 +81,9 @@ impl Node {
             None => Command::new(&self.program),
             Some(files) => limited(&self.program, files),
         };
+        if let Some(group) = self.cgroup() {
+            command = group.wrap(&command);
+        }
         command
             .arg("serve")
             .arg("--config")
