@@ -104,6 +104,16 @@ fn a_follower_that_is_over_half_full_catches_up_from_a_snapshot() {
 }
 
 #[test]
+fn overwrites_during_a_snapshot_do_not_fill_the_memory() {
+    let cluster = start(1);
+    let (mut client, mut operator) = (cluster.client(1), cluster.client(1));
+    fill(&mut client, 13_000, 'a');
+    operator.send("RAFT SNAPSHOT").unwrap();
+    fill(&mut client, 13_000, 'b');
+    assert_all_fit(&cluster);
+}
+
+#[test]
 fn a_cache_stays_within_the_resident_limit() {
     let cluster = start(1);
     let mut client = cluster.client(1);

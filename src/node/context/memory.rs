@@ -113,6 +113,24 @@ impl ResidentMemory {
         Some((ceiling(limit).saturating_sub(self.resident_bytes) / 2).max(limit / 64))
     }
 
+    /// Near the limit, what a leader may still use while it writes a snapshot: up to half way to the ceiling, so that a
+    /// full store can drain meanwhile. The minimum is for lease renewals.
+    pub fn snapshot_headroom(&self) -> Option<u64> {
+        let limit = self.limit_bytes.filter(|_| self.is_near_limit())?;
+        Some(
+            limit
+                .midpoint(ceiling(limit))
+                .saturating_sub(self.resident_bytes)
+                .max(limit / 1024),
+        )
+    }
+
+    /// Whether the process is an eighth above its limit.
+    pub fn is_at_ceiling(&self) -> bool {
+        self.limit_bytes
+            .is_some_and(|limit| self.resident_bytes >= ceiling(limit))
+    }
+
     /// Whether the process has reached nine tenths of its limit.
     pub fn is_near_limit(&self) -> bool {
         self.peak.is_some()

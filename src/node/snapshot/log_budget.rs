@@ -6,7 +6,7 @@
 
 use crate::base::limits::{EXECUTION_MAX_BYTES, REPLY_MAX_BYTES};
 use crate::node::context::{BufferBudget, Context};
-use crate::raft::Ticks;
+use crate::raft::{AppendPolicy, Ticks};
 
 /// Parked writes are retried at this granularity, so a pause may end this much late. The next one is shorter for it.
 const PAUSE_CREDIT_MS: u64 = 20;
@@ -65,6 +65,20 @@ fn limit_log_for_followers(cx: &mut Context) -> Option<u64> {
     is_needed.then(|| free.max(share.saturating_sub(held) as u64).max(limit / 64))
 }
 
+/// While a snapshot is written, its view keeps replaced data alive and the log cannot be truncated, so even a write
+/// that adds no data takes memory. A follower that has none left stops appending, and the leader gets the bytes by
+/// which to pace writes.
+fn limit_growth_during_snapshot(cx: &mut Context) -> Option<u64> {
+    if cx.raft.is_leader() {
+        return cx.memory.snapshot_headroom();
+    }
+    if cx.memory.is_at_ceiling() {
+        // `Space::review` resets the policy periodically, earlier in the iteration.
+        cx.raft.set_append_policy(AppendPolicy::Paused);
+    }
+    None
+}
+
 /// Keeps Raft's log limit above the snapshot interval, and slows writers down before they reach it.
 #[derive(Debug, Default)]
 pub struct LogBudget {
@@ -104,7 +118,15 @@ impl LogBudget {
         let left = cx.raft.log_limit().saturating_sub(used_bytes);
         let is_tight = left < cx.raft.log_limit().saturating_sub(interval) / 2;
         let in_log = (is_writing_snapshot && is_tight && cx.raft.is_leader()).then_some(left);
-        match in_log.into_iter().chain(limit_log_for_followers(cx)).min() {
+        let in_memory = is_writing_snapshot
+            .then(|| limit_growth_during_snapshot(cx))
+            .flatten();
+        match in_log
+            .into_iter()
+            .chain(in_memory)
+            .chain(limit_log_for_followers(cx))
+            .min()
+        {
             None => self.paid_at_us = 0,
             Some(left) if appended > 0 => self.charge(cx, appended, left),
             Some(_) => {}

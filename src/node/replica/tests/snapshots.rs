@@ -397,3 +397,25 @@ fn near_its_memory_limit_a_leader_slows_writes_for_a_transfer_before_it_drops_th
     world.nodes.get_mut(&behind).unwrap().1.holds_snapshots = false;
     world.assert_agreement();
 }
+
+#[test]
+fn a_snapshot_without_spare_memory_pauses_a_follower_and_paces_a_leader() {
+    let (mut world, leader) = World::with_leader(3, |_| {});
+    let follower = 1 + leader % 3;
+    for id in [follower, leader] {
+        world.fill(leader, 1);
+        world.assert_agreement();
+        world.nodes.get_mut(&id).unwrap().1.holds_snapshots = true;
+        let _inbox = world.ask(id, Operation::Snapshot);
+        world.machine(id).on_resident_memory(450_000, 400_000);
+        world.settle();
+        world.fill(leader, 1);
+        world.pass(300);
+        assert_eq!(world.machine(leader).cx.pauses_writes(), id == leader);
+        let lags = world.machine(follower).applied() != world.machine(leader).applied();
+        assert_eq!(lags, id == follower);
+        world.nodes.get_mut(&id).unwrap().1.holds_snapshots = false;
+        world.assert_agreement();
+        assert!(!world.machine(leader).cx.pauses_writes());
+    }
+}
