@@ -23,7 +23,13 @@ pub struct BufferBudget {
 impl BufferBudget {
     /// A sixth of the limit. Near the limit, where writes are about to be rejected, it shrinks to a quarter of that.
     pub fn new(limit_bytes: u64, is_near_limit: bool) -> BufferBudget {
-        let total = usize::try_from(limit_bytes / if is_near_limit { 24 } else { 6 }).unwrap_or(usize::MAX);
+        BufferBudget::beside(if is_near_limit { limit_bytes } else { 0 }, limit_bytes)
+    }
+
+    /// The budget also shrinks as the state grows, and is at its minimum before a cache has to give way.
+    fn beside(state_bytes: u64, limit_bytes: u64) -> BufferBudget {
+        let spare = (limit_bytes / 3 * 2).saturating_sub(state_bytes);
+        let total = usize::try_from(spare.clamp(limit_bytes / 24, limit_bytes / 6)).unwrap_or(usize::MAX);
         BufferBudget {
             log_bytes: total - total / 4,
             history_bytes: total / 4,
@@ -36,6 +42,9 @@ impl BufferBudget {
 pub struct ResidentMemory {
     limit_bytes: Option<u64>,
     resident_bytes: u64,
+    state_bytes: u64,
+    /// Set from the warning until the process is below [`cache_threshold`], so that hovering does not repeat it.
+    has_warned: bool,
     /// Set while the process is near its limit.
     peak: Option<Peak>,
     /// The size of the state when the process passed [`cache_threshold`], while it is above it.
@@ -55,10 +64,10 @@ struct Peak {
 
 impl ResidentMemory {
     pub fn record(&mut self, resident_bytes: u64, limit_bytes: u64, store: &Store) {
-        let was_near = self.is_near_limit();
         let state_bytes = footprint(store);
         let resident_bytes = resident_bytes.max(state_bytes);
         (self.resident_bytes, self.limit_bytes) = (resident_bytes, Some(limit_bytes));
+        self.state_bytes = state_bytes;
         let is_above = resident_bytes > cache_threshold(limit_bytes);
         self.state_at_threshold = is_above.then_some(self.state_at_threshold.unwrap_or(state_bytes));
         if resident_bytes < limit_bytes - limit_bytes / 10 {
@@ -73,7 +82,9 @@ impl ResidentMemory {
             });
         }
         self.is_scarce = self.is_near_limit() || self.are_followers_full;
-        if self.is_near_limit() && !was_near {
+        self.has_warned &= is_above;
+        if self.is_near_limit() && !self.has_warned {
+            self.has_warned = true;
             tracing::warn!(
                 resident_bytes,
                 limit_bytes,
@@ -103,7 +114,15 @@ impl ResidentMemory {
     }
 
     pub fn buffers(&self) -> BufferBudget {
-        BufferBudget::new(self.limit_bytes.unwrap_or(u64::MAX), self.is_near_limit())
+        let limit = self.limit_bytes.unwrap_or(u64::MAX);
+        BufferBudget::beside(
+            if self.is_near_limit() {
+                limit
+            } else {
+                self.state_bytes
+            },
+            limit,
+        )
     }
 
     /// What one entry may store: half of the memory below the ceiling, because building a result can take twice its
@@ -212,4 +231,23 @@ fn cache_threshold(limit_bytes: u64) -> u64 {
 
 fn footprint(store: &Store) -> u64 {
     store.bytes() + store.len() as u64 * KEY_OVERHEAD_BYTES
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::{LogEntry, Mutation, Write};
+
+    #[test]
+    fn buffers_shrink_before_a_cache_does() {
+        let (mut memory, mut store) = (ResidentMemory::default(), Store::at_latest_level());
+        for (index, state_bytes, buffer_bytes) in [(1, 110_000, 40_000), (2, 170_000, 10_000)] {
+            let write = Write::new(Mutation::parse(&format!("SETRANGE k {state_bytes} v")), None);
+            store.apply_entry(index, 1000, &LogEntry::Write(write));
+            memory.record((state_bytes + buffer_bytes) as u64, 240_000, &store);
+            let buffers = memory.buffers();
+            assert_eq!(buffers.log_bytes + buffers.history_bytes, buffer_bytes);
+            assert_eq!(memory.cache_excess(&store), 0);
+        }
+    }
 }
