@@ -512,7 +512,7 @@ fn has_lagging_follower(cx: &Context) -> bool {
 /// state.
 fn max_log_bytes_in_memory(cx: &Context, is_quiet: bool) -> usize {
     let limit = cx.options.snapshot_log_bytes;
-    let for_state = (cx.store.bytes() / 4).clamp(limit / 4, limit);
+    let for_state = (cx.store.bytes() / 16).clamp(limit / 4, limit);
     let for_state = usize::try_from(for_state).unwrap_or(usize::MAX);
     let in_flight = cx.raft.max_bytes_under_way();
     let for_followers = if is_quiet {
