@@ -17,6 +17,7 @@
 //! cargo run --release --example measure -- values       # large values beside the disk alone
 //! cargo run --release --example measure -- tails        # the slowest writes at half the best rate, DURATION=10m
 //! cargo run --release --example measure -- pauses       # pauses and elections while commands run at their limits
+//! cargo run --release --example measure -- endurance    # backlogs and faults on nearly full nodes, DURATION=30m
 //! cargo run --release --example measure -- costs        # what a write takes: time, system calls, wake-ups, bytes
 //! cargo run --release --example measure -- growth       # rates, times and memory as all of it grows, and growth.svg
 //! cargo run --release --example measure -- distance     # catch-up rates at round trips of 0 and 20 ms
@@ -25,6 +26,7 @@
 //! ```
 //!
 //! The nodes write below the folder for temporary files (`TMPDIR`), which should be on the disk in question.
+//! `CARGO_BIN_EXE_raftline` names another server binary to measure.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -56,6 +58,7 @@ use tokio::net::TcpStream;
 mod connections;
 mod costs;
 mod disk;
+mod endurance;
 mod feeds;
 mod growth;
 mod import;
@@ -70,7 +73,7 @@ const VALUE_BYTES: usize = 128;
 
 fn main() {
     build();
-    let measurements: [(&str, fn()); 22] = [
+    let measurements: [(&str, fn()); 23] = [
         ("failover", failover),
         ("latency", latency),
         ("throughput", throughput),
@@ -87,6 +90,7 @@ fn main() {
         ("values", scale::values),
         ("tails", tails::tails),
         ("pauses", pauses::pauses),
+        ("endurance", endurance::endurance),
         ("costs", costs::costs),
         ("growth", growth::growth),
         ("amplification", snapshots::amplification),
@@ -113,7 +117,9 @@ fn main() {
 
 /// An example does not bring the binary up to date by itself. Not run by cargo: what is there is measured.
 fn build() {
-    if let Some(cargo) = std::env::var_os("CARGO") {
+    if let Some(cargo) = std::env::var_os("CARGO")
+        && std::env::var_os("CARGO_BIN_EXE_raftline").is_none()
+    {
         let manifest = concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml");
         let mut build = Command::new(cargo);
         let program = raftline();

@@ -51,18 +51,22 @@ impl Installation {
         command
     }
 
-    /// Starts a script with the addresses of these nodes.
-    pub fn start(&self, name: &'static str, cluster: &Cluster, ids: &[u64]) -> Script {
+    /// Like [`command`](Self::command), with these nodes' addresses in `NODES` and the cluster's name in `SERVICE`.
+    pub fn command_for(&self, name: &str, cluster: &Cluster, ids: &[u64]) -> Command {
         let nodes: Vec<String> = ids
             .iter()
             .map(|id| cluster.client_address(*id).to_string())
             .collect();
-        let child = self
-            .command(name)
+        let mut command = self.command(name);
+        command
             .env("NODES", nodes.join(","))
-            .env("SERVICE", service_name(cluster))
-            .stdin(Stdio::piped())
-            .spawn();
+            .env("SERVICE", service_name(cluster));
+        command
+    }
+
+    /// Starts a script with the addresses of these nodes.
+    pub fn start(&self, name: &'static str, cluster: &Cluster, ids: &[u64]) -> Script {
+        let child = self.command_for(name, cluster, ids).stdin(Stdio::piped()).spawn();
         Script {
             name,
             process: KillOnDrop(child.unwrap()),
