@@ -24,8 +24,8 @@ pub(crate) const EXECUTION_MIN_BYTES: usize = 4 << 20;
 
 // Requests and connections
 
-/// The maximum length of a key. The minimum is 1 below feature level 3.
-pub const KEY_MAX_BYTES: usize = 4096;
+/// The maximum length of a stored key. A longer one is absent.
+pub(crate) const KEY_MAX_BYTES: usize = 64 << 10;
 
 /// The maximum number of arguments in a request.
 pub(crate) const ARGUMENTS_MAX: usize = 1 << 20;

@@ -44,7 +44,6 @@ mod snapshot;
 mod state;
 mod types;
 
-pub use crate::base::limits::KEY_MAX_BYTES;
 pub use apply::control::Control;
 pub use apply::encoding::{EntryEncoder, decode_control, decode_time};
 pub use apply::entry::LogEntry;
@@ -127,6 +126,9 @@ pub(crate) use types::{Item, Score, ValueType};
 
 /// The maximum length of a value below feature level 3, which raises it to 64 MiB.
 pub const VALUE_MAX_BYTES: usize = 4 << 20;
+
+/// The maximum length of a key below feature level 4, which raises it to 64 KiB. The minimum is 1 below level 3.
+pub const KEY_MAX_BYTES: usize = 4096;
 
 /// The number of keys that are looked up in one batch.
 pub const LOOKUP_BATCH_SIZE: usize = 32;

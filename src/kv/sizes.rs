@@ -1,12 +1,13 @@
 //! The limits on sizes that decide the result of an entry, and so depend on the feature level.
 
 use crate::base::limits;
-use crate::kv::{FeatureLevel, VALUE_MAX_BYTES};
+use crate::kv::{FeatureLevel, KEY_MAX_BYTES, VALUE_MAX_BYTES};
 
 /// The limits of one feature level, in bytes.
 #[derive(Debug)]
 pub(crate) struct SizeLimits {
     pub(crate) key_min_bytes: usize,
+    pub(crate) key_max_bytes: usize,
     /// A string, an element or a message.
     pub(crate) value_bytes: usize,
     /// The values in the reply to a write or a transaction.
@@ -26,6 +27,7 @@ impl SizeLimits {
     /// Levels 1 and 2.
     pub(crate) const BASE: &'static SizeLimits = &SizeLimits {
         key_min_bytes: 1,
+        key_max_bytes: KEY_MAX_BYTES,
         value_bytes: VALUE_MAX_BYTES,
         returned_bytes: 5 << 20,
         read_bytes: 11 << 20,
@@ -34,8 +36,9 @@ impl SizeLimits {
         entry_bytes: (64 << 20) + (32 << 10),
     };
 
-    pub(crate) const LATEST: &'static SizeLimits = &SizeLimits {
+    pub(crate) const LEVEL_3: &'static SizeLimits = &SizeLimits {
         key_min_bytes: 0,
+        key_max_bytes: KEY_MAX_BYTES,
         value_bytes: limits::VALUE_MAX_BYTES,
         returned_bytes: limits::REQUEST_MAX_BYTES,
         read_bytes: limits::REPLY_MAX_BYTES,
@@ -44,13 +47,25 @@ impl SizeLimits {
         entry_bytes: limits::REPLY_MAX_BYTES + (32 << 10),
     };
 
+    pub(crate) const LATEST: &'static SizeLimits = &SizeLimits {
+        key_max_bytes: limits::KEY_MAX_BYTES,
+        ..*SizeLimits::LEVEL_3
+    };
+
     #[inline]
     pub(crate) const fn at(level: FeatureLevel) -> &'static SizeLimits {
-        if level.0 >= FeatureLevel::V3.0 {
+        if level.0 >= FeatureLevel::V4.0 {
             SizeLimits::LATEST
+        } else if level.0 >= FeatureLevel::V3.0 {
+            SizeLimits::LEVEL_3
         } else {
             SizeLimits::BASE
         }
+    }
+
+    /// Whether a key over the limit is absent. Below level 4, it fails any entry that names it.
+    pub(in crate::kv) const fn long_keys_are_absent(&self) -> bool {
+        self.key_max_bytes > KEY_MAX_BYTES
     }
 
     /// The encoded reply to a transaction, and a script's writes together with its reply.

@@ -2,12 +2,14 @@
 
 use std::fs;
 
-use support::client::Reply;
+use raftline::kv::FeatureLevel;
+use support::client::{Client, Reply};
 use support::cluster::Cluster;
 use support::wait::{SOON, wait_until};
 use support::workload::put;
 
 use crate::backup::tool;
+use crate::membership::wait_for_page;
 
 const LEN: usize = 5 << 20;
 
@@ -85,4 +87,90 @@ fn reads_of_very_many_keys_work_up_to_the_limit_on_replies() {
     assert_eq!(call("MGET", " b").code(), Some("ERR"));
     assert_eq!(call("WATCH", " a"), Reply::ok());
     assert_eq!(call("WATCH", " a b").code(), Some("ERR"));
+}
+
+/// Runs requests that are separated by semicolons, with `key` in place of `@`. Returns the last reply.
+fn with_key(client: &mut Client, key: &str, requests: &str) -> Reply {
+    let replies = requests
+        .split("; ")
+        .map(|request| client.call(&request.replace('@', key)).unwrap());
+    Vec::from_iter(replies).pop().unwrap()
+}
+
+fn start_with_long_keys(nodes: u64) -> Cluster {
+    let cluster = Cluster::builder(nodes)
+        .steady()
+        .set("limits", "request_timeout = \"30s\"")
+        .start();
+    for id in cluster.ids() {
+        wait_for_page(&cluster, id, &format!("feature level: {}", FeatureLevel::LATEST));
+    }
+    cluster
+}
+
+#[test]
+fn the_longest_keys_reach_waiters_subscribers_scans_snapshots_and_files() {
+    let (mut cluster, stem) = (start_with_long_keys(3), "k".repeat((64 << 10) - 1));
+    let (leader, follower) = (cluster.leader(), cluster.follower());
+    let [mut client, mut waiter, mut subscriber, mut feed] = [follower; 4].map(|id| cluster.client(id));
+    let mut call = |requests: &str| with_key(&mut client, &stem, requests);
+    let names = |reply: Reply| format!("{reply:?}").matches(&stem).count();
+    call("CONFIG SET notify-keyspace-events KA");
+    subscriber
+        .call(&format!("SUBSCRIBE __keyspace@0__:{stem}l"))
+        .unwrap();
+    assert_eq!(with_key(&mut feed, &stem, "FEED @l").code(), None);
+    waiter.send(&format!("BLPOP {stem}absent {stem}l 0")).unwrap();
+    assert_eq!(call("WATCH @l; MULTI; RPUSH @l a b; SET @s v; EXEC").code(), None);
+    for receiver in [&mut waiter, &mut subscriber, &mut feed] {
+        assert_eq!(names(receiver.receive().unwrap()), 1);
+    }
+    assert_eq!(
+        call("EVAL \"redis.call('XADD', KEYS[1], 1, 'f', 'v')\" 1 @x").code(),
+        None
+    );
+    for listing in [
+        "KEYS @*",
+        "SCAN 0 MATCH @*",
+        "MULTI; KEYS @*; EXEC",
+        "MULTI; SCAN 0 MATCH @*; EXEC",
+    ] {
+        assert_eq!(names(call(listing)), 3, "{listing}");
+    }
+    let (file, address) = (
+        cluster.folder().join("keys"),
+        cluster.client_address(follower).to_string(),
+    );
+    for save in [&["export"][..], &["export", "--format", "rdb"], &["backup"]] {
+        let transfer = |command: &[&str]| {
+            let (code, said) = tool(&[command, &["--addr", &address, file.to_str().unwrap()]].concat());
+            assert!(code == Some(0) && said.contains("3 keys"), "{command:?}: {said}");
+        };
+        transfer(save);
+        assert_eq!(call("DELPREFIX @"), Reply::Integer(3));
+        transfer(&["import"]);
+    }
+    put(&mut cluster.client(leader), "RAFT SNAPSHOT");
+    cluster.kill_9(leader);
+    cluster.restart(leader);
+    assert_eq!(cluster.whole().keys, 3);
+    assert_reads(&cluster, leader, &format!("LPOP {stem}l"), "b");
+}
+
+#[test]
+fn a_key_over_the_limit_is_absent_in_transactions_and_scripts() {
+    let (cluster, key) = (start_with_long_keys(1), "k".repeat((64 << 10) + 1));
+    let mut client = cluster.client(1);
+    let mut call = |requests: &str| with_key(&mut client, &key, requests);
+    let script = "EVAL \"return redis.call('DEL', 'a', KEYS[1])\" 1 @";
+    for delete in ["DEL a @", script] {
+        assert_eq!(call(&format!("SET a 1; {delete}")), Reply::Integer(1));
+        let rejected = call(&format!("SET a 1; MULTI; {delete}; SET @ v; EXEC"));
+        assert!(
+            format!("{rejected:?}").contains("a key can have at most"),
+            "{rejected:?}"
+        );
+        let replies = call(&format!("WATCH @; MULTI; EXISTS a @; {delete}; EXEC"));
+        assert_eq!(replies, Reply::List(vec![Reply::Integer(1); 2]));
+    }
 }

@@ -8,8 +8,10 @@ use hyper::header::{CONTENT_TYPE, HOST, ORIGIN};
 use hyper::{HeaderMap, Request};
 use serde::de::DeserializeOwned;
 
+use crate::base::limits::KEY_MAX_BYTES;
+
 /// Holds a prefix and a key of the maximum length as arrays of numbers.
-const BODY_MAX_BYTES: usize = 64 << 10;
+const BODY_MAX_BYTES: usize = 2 * "255,".len() * KEY_MAX_BYTES + 1024;
 
 /// What the `Host` header may name. Other names could belong to a website that resolves them to this machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

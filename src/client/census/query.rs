@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use crate::base::limits::CHANNEL_MAX_BYTES;
 use crate::kv::{Reply, decode_reply, encode_reply};
 use crate::node::TopicKind;
 
@@ -10,7 +11,7 @@ const ITEMS_MAX: usize = 1024;
 const ITEMS_MAX_BYTES: usize = 64 << 10;
 
 /// A longer message is not decoded.
-const MESSAGE_MAX_BYTES: usize = 2 * ITEMS_MAX_BYTES;
+const MESSAGE_MAX_BYTES: usize = 2 * ITEMS_MAX_BYTES + CHANNEL_MAX_BYTES;
 
 const RECEIVERS: i64 = 1;
 const SUBSCRIBERS: i64 = 2;

@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 
+use crate::base::limits::KEY_MAX_BYTES;
+use crate::kv::Error;
 use crate::kv::flag::*;
-use crate::kv::{Error, KEY_MAX_BYTES};
 
 use super::{Action, Args, CommandSpec, err, spec};
 

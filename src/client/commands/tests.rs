@@ -164,19 +164,8 @@ fn raft_rejects_invalid_nodes_and_addresses() {
 }
 
 #[test]
-fn keys_have_1_to_4096_bytes() {
-    let key = |len| "k".repeat(len);
-    assert!(request(&format!("GET {}", key(4096))).is_ok());
-    assert_eq!(
-        error(&format!("GET {}", key(4097))),
-        "a key can have at most 4096 bytes; word 2 has 4097"
-    );
-    for line in [
-        format!("MSET a 1 {} 2", key(4097)),
-        format!("DEL a b {}", key(4097)),
-    ] {
-        assert_eq!(error(&line), "a key can have at most 4096 bytes; word 4 has 4097");
-    }
+fn the_length_of_keys_is_left_to_the_store() {
+    assert!(request(&format!("DEL a {}", "k".repeat(70_000))).is_ok());
     for line in ["GET ", "MSET a 1  2", "MSET a  b ", "DEL a b "] {
         assert!(request(line).is_ok(), "keys and values may be empty");
     }

@@ -1,6 +1,6 @@
 //! SCAN with cursors that work on any node.
 //!
-//! Keys are returned in byte order, so a position is a key of up to 4 KiB. A cursor has only 53 bits, because some
+//! Keys are returned in byte order, so a position is a key of up to 64 KiB. A cursor has only 53 bits, because some
 //! clients keep it in a double. It therefore holds a fingerprint of the *anchor*, the first key of the next step. No
 //! cursor state is replicated, and nothing is stored per key. A node finds the anchor in one of three places:
 //!

@@ -21,7 +21,7 @@ use super::session::Session;
 use super::staging::{Staging, has_expired};
 use super::tally::Tally;
 use crate::cmd::remote::{Reply, Request, request};
-use crate::kv::{FeatureLevel, KEY_MAX_BYTES, SizeLimits, ValueType};
+use crate::kv::{FeatureLevel, SizeLimits, ValueType};
 
 /// Small enough not to delay other clients' writes noticeably.
 const BATCH_BYTES: usize = 128 << 10;
@@ -264,11 +264,12 @@ impl Loader {
 
     /// It differs for different keys.
     fn staging_key(&self, key: &Bytes) -> Bytes {
-        if key.len() + self.suffix.len() <= KEY_MAX_BYTES {
+        let key_max = SizeLimits::at(self.level).key_max_bytes;
+        if key.len() + self.suffix.len() <= key_max {
             return [key.as_ref(), self.suffix.as_bytes()].concat().into();
         }
         let suffix = format!("{}-{:032x}", self.suffix, xxh3_128(key));
-        let start = key.slice(..KEY_MAX_BYTES - suffix.len());
+        let start = key.slice(..key_max - suffix.len());
         [start.as_ref(), suffix.as_bytes()].concat().into()
     }
 

@@ -10,7 +10,7 @@ use super::chunker::Chunker;
 use super::stream::Part;
 use crate::base::escape::excerpt;
 use crate::base::platform::unix_time;
-use crate::kv::{KEY_MAX_BYTES, SizeLimits, ValueType};
+use crate::kv::{SizeLimits, ValueType};
 
 /// The size of a line or request, unless a single element is larger.
 pub(super) const CHUNK_BYTES: usize = 128 << 10;
@@ -60,10 +60,11 @@ impl Record {
     }
 
     pub(super) fn check_limits(&self, limits: &SizeLimits) -> Result<()> {
-        let (length, key_min, value_max) = (self.key.len(), limits.key_min_bytes, limits.value_bytes);
+        let (key_min, key_max) = (limits.key_min_bytes, limits.key_max_bytes);
+        let (length, value_max) = (self.key.len(), limits.value_bytes);
         ensure!(
-            (key_min..=KEY_MAX_BYTES).contains(&length),
-            "a key must have {key_min} to {KEY_MAX_BYTES} bytes, not {length}"
+            (key_min..=key_max).contains(&length),
+            "a key must have {key_min} to {key_max} bytes, not {length}"
         );
         let lengths = self.items.iter().map(Bytes::len);
         let longest = lengths

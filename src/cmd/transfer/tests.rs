@@ -204,10 +204,10 @@ fn a_numeric_score_keeps_every_digit() {
 
 #[test]
 fn an_error_names_its_line_and_cause() {
-    let long_key = format!(r#"{{"key":"{}","value":"2"}}"#, "k".repeat(4097));
+    let long_key = format!(r#"{{"key":"{}","value":"2"}}"#, "k".repeat(65_537));
     for (line, cause) in [
         (r#"{"key":"a","value":"2"}"#, "also in line 1"),
-        (long_key.as_str(), "0 to 4096 bytes"),
+        (long_key.as_str(), "0 to 65536 bytes"),
         (r#"{"key":"b","value":2}"#, "expected a string"),
         (r#"{"key":"b","value":"2","ttl":5}"#, "unknown field `ttl`"),
         (

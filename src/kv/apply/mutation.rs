@@ -192,14 +192,14 @@ impl Mutation {
         match self {
             Mutation::Set(op) => op
                 .scope()
-                .key_error(limits)
+                .key_error(limits, || op.flags())
                 .or_else(|| op.validation_error(limits)),
             Mutation::Op(op) => op
                 .scope()
-                .key_error(limits)
+                .key_error(limits, || op.flags())
                 .or_else(|| op.validation_error(limits)),
             Mutation::Transaction { watched, steps } => Exec { watched, steps }.validation_error(limits),
-            Mutation::Script(request) => request.scope().key_error(limits),
+            Mutation::Script(request) => request.scope().key_error(limits, || CREATES_NO_KEY),
         }
     }
 
@@ -213,8 +213,19 @@ impl Mutation {
             return Some("a value over 4 MiB");
         }
         let has_empty_key = self.validation_error(SizeLimits::BASE).is_some()
-            && self.validation_error(SizeLimits::LATEST).is_none();
+            && self.validation_error(SizeLimits::LEVEL_3).is_none();
         (has_empty_key && !self.has_script()).then_some("the empty key")
+    }
+
+    /// Names the key, prefix or channel whose length needs level 4.
+    pub(in crate::kv) fn long_name(&self) -> Option<&'static str> {
+        let Mutation::Transaction { watched, steps } = self else {
+            return self.scope().long_name();
+        };
+        let watched = watched.iter().map(|watch| Scope::Key(&watch.key));
+        watched
+            .chain(steps.iter().map(Statement::scope))
+            .find_map(Scope::long_name)
     }
 
     /// All that it costs, in one pass. A script costs nothing until the leader has replaced it with its effects.

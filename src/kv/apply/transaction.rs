@@ -15,12 +15,12 @@ use crate::base::limits::{CACHED_READS_WORK, STEP_REPLIES_BYTES};
 pub use crate::base::limits::{STEPS_MAX, TRANSACTION_MAX_BYTES};
 use crate::kv::commands::leases::RevokeLease;
 use crate::kv::ops::budget::WorkLimit;
-use crate::kv::ops::scope::invalid_key;
+use crate::kv::ops::flags::CREATES_NO_KEY;
 use crate::kv::ops::{Cost, Source};
 use crate::kv::{
-    Budget, Code, Db, DbMut, Error, ExecutionBudget, FeatureLevel, LEASE_KEYS_MAX, Mutation,
-    REMEMBERED_MAX_BYTES, Reply, Shape, SizeLimits, Slice, Statement, Store, User, Watch, Write,
-    answer_too_long,
+    Budget, Code, Db, DbMut, Error, ExecutionBudget, FeatureLevel, LEASE_KEYS_MAX, Mutation, REMEMBERED_MAX_BYTES, Reply,
+    Scope,
+    Shape, SizeLimits, Slice, Statement, Store, User, Watch, Write, answer_too_long,
 };
 
 /// The maximum encoded length of the reply to a [`Command`](crate::kv::Command) below feature level 3.
@@ -48,14 +48,16 @@ pub(in crate::kv) struct Exec<'a> {
 
 impl Exec<'_> {
     fn key_error(&self, limits: &SizeLimits) -> Option<Reply> {
-        let invalid_key = |key: &Bytes| invalid_key(key, limits);
+        let invalid_key = |key: &Bytes| Scope::Key(key).key_error(limits, || CREATES_NO_KEY);
         let of_step = |step: &Statement| match step {
             // The scope of a nested `ONCE` or `SEQ` does not have its keys.
             Statement::Write(write) if !write.may_be_wrapped() => write.validation_error(limits),
             Statement::Write(Mutation::Transaction { watched, steps }) => {
                 Exec { watched, steps }.key_error(limits)
             }
-            step => step.scope().key_error(limits),
+            step => step
+                .scope()
+                .key_error(limits, || step.mutation().map_or(CREATES_NO_KEY, Mutation::flags)),
         };
         let of_watch = self.watched.iter().find_map(|watch| invalid_key(&watch.key));
         of_watch.or_else(|| self.steps.iter().find_map(of_step))

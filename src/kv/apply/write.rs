@@ -187,6 +187,10 @@ impl Write {
                 name,
             }));
         }
+        if let Some(name) = self.mutation.long_name().filter(|_| level < FeatureLevel::V4) {
+            let level = FeatureLevel::V4;
+            return Err(Unsupported::Needs(Feature { level, name }));
+        }
         // An older leader does not check the permission for `SELECT` in a script.
         let grants = self
             .mutation

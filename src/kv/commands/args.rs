@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use crate::base::escape;
 use crate::kv::commands::spec::CommandInfo;
-use crate::kv::{Code, DbIndex, Error, KEY_MAX_BYTES, parse_integer};
+use crate::kv::{Code, DbIndex, Error, parse_integer};
 
 /// The arguments of a request, as ranges of its buffer. This avoids an allocation or reference count per argument.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -65,7 +65,7 @@ impl FromIterator<Bytes> for Argv {
     }
 }
 
-/// The arguments of a known command, whose arity and key lengths have been checked.
+/// The arguments of a known command, whose arity has been checked.
 #[derive(Debug)]
 pub(crate) struct Args<'a> {
     /// The command, also if the request names a subcommand.
@@ -80,22 +80,15 @@ impl<'a> Args<'a> {
         if !spec.takes(argv.len()) {
             return Err(args.wrong_arity());
         }
-        args.check_keys(spec)?;
         Ok(args)
     }
 
-    /// Checks the arity and the key lengths of a subcommand.
+    /// Checks the arity of a subcommand.
     pub(super) fn check_subcommand(&self, sub: &CommandInfo) -> Result<(), Error> {
         if !sub.takes(self.len()) {
             return Err(self.wrong_subcommand_arity());
         }
-        self.check_keys(sub)
-    }
-
-    #[inline]
-    fn check_keys(&self, spec: &CommandInfo) -> Result<(), Error> {
-        let mut positions = spec.fixed_keys.positions(self.len());
-        positions.try_for_each(|at| self.check_key(at))
+        Ok(())
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -236,17 +229,6 @@ impl<'a> Args<'a> {
             "syntax error: {what}; usage: {} {}",
             self.spec.name, self.spec.syntax
         ))
-    }
-
-    #[inline]
-    pub(crate) fn check_key(&self, at: usize) -> Result<(), Error> {
-        match self.bytes(at).len() {
-            ..=KEY_MAX_BYTES => Ok(()),
-            len => Err(err(format!(
-                "a key can have at most {KEY_MAX_BYTES} bytes; word {} has {len}",
-                at + 1
-            ))),
-        }
     }
 }
 

@@ -70,7 +70,8 @@ operations! {
     writes {
         87 => V2("a blocking pop") #[derive(Clone)]
             BlockingPop { keys: Vec<Bytes>, form: Form, end: End, timeout_ms: u64 }
-            in Scope::Keys(keys), ADDS_NO_DATA | RETURNS_VALUES | when(!matches!(form, Form::Move(_)), ONLY_REMOVES);
+            in Scope::Keys(keys),
+            ADDS_NO_DATA | RETURNS_VALUES | if let Form::Move(_) = form { CREATES_SECOND_KEY } else { ONLY_REMOVES };
     }
     reads {}
 }
@@ -265,7 +266,7 @@ impl WriteOp for BlockingPop {
         let inner = self.inner();
         inner
             .scope()
-            .key_error(limits)
+            .key_error(limits, || inner.flags())
             .or_else(|| inner.validation_error(limits))
     }
 

@@ -48,7 +48,7 @@ operations! {
     writes {
         70 => V3("PFADD") AddDistinct { key: Bytes, elements: Vec<Bytes> } in Scope::Key(key);
         // The first key is the destination.
-        71 => V3("PFMERGE") MergeDistinct { keys: Vec<Bytes> } in Scope::Keys(keys);
+        71 => V3("PFMERGE") MergeDistinct { keys: Vec<Bytes> } in Scope::Keys(keys), CREATES_FIRST_KEY;
         72 => V3("PFDEBUG") MakeDense { key: Bytes } in Scope::Key(key);
     }
     reads {

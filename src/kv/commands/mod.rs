@@ -217,10 +217,9 @@ mod tests {
     }
 
     #[test]
-    fn parsing_by_name_checks_the_name_the_arity_and_the_keys() {
+    fn parsing_by_name_checks_the_name_and_the_arity() {
         assert_eq!(parse("QUIT"), None);
         let error = |line: &str| parse(line).unwrap().unwrap_err().text;
         assert!(error("GET").starts_with("wrong number of arguments"));
-        assert!(error(&format!("GET {}", "k".repeat(4097))).starts_with("a key can have at most"));
     }
 }

@@ -113,7 +113,7 @@ operations! {
         162 => V2("SPOP") SetPop { key: Bytes, count: Option<u64> } in Scope::Key(key), RETURNS_VALUES | ONLY_REMOVES;
         163 => V2("SMOVE") SetMove { from: Bytes, to: Bytes, member: Bytes } in Scope::TwoKeys(from, to), MOVES;
         164 => V2("SUNIONSTORE, SINTERSTORE or SDIFFSTORE") SetStore { keys: Vec<Bytes>, operator: Operator }
-            in Scope::Keys(keys);
+            in Scope::Keys(keys), CREATES_FIRST_KEY;
     }
     reads {
         160 => V2("SMEMBERS, SUNION, SINTER or SDIFF") SetCombine { keys: Vec<Bytes>, operator: Operator }

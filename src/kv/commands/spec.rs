@@ -182,7 +182,7 @@ impl<A> CommandSpec<A> {
         }
     }
 
-    /// Checks the arity and the key lengths of a request, and runs the parser.
+    /// Checks the arity of a request, and runs the parser.
     #[inline]
     pub(crate) fn parse(&self, argv: &Argv) -> Result<A, Error> {
         let args = Args::new(self, argv)?;

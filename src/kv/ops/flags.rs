@@ -6,11 +6,11 @@ pub(crate) type OpFlags = u64;
 /// In any state, it at most removes or moves data, or changes its expiry. See `Db::impact`.
 pub(in crate::kv) const ADDS_NO_DATA: OpFlags = 1 << 0;
 /// It only deletes data or schedules its deletion, so a full disk admits it.
-pub(in crate::kv) const ONLY_REMOVES: OpFlags = 1 << 1 | ADDS_NO_DATA;
+pub(in crate::kv) const ONLY_REMOVES: OpFlags = 1 << 1 | ADDS_NO_DATA | CREATES_NO_KEY;
 /// It only moves data from its first key to its second.
-pub(in crate::kv) const MOVES: OpFlags = 1 << 2 | ADDS_NO_DATA;
+pub(in crate::kv) const MOVES: OpFlags = 1 << 2 | ADDS_NO_DATA | CREATES_SECOND_KEY;
 /// It frees nothing at once: it only changes an expiry, or records which consumer has received an element.
-pub(in crate::kv) const KEEPS_DATA: OpFlags = 1 << 3 | ADDS_NO_DATA;
+pub(in crate::kv) const KEEPS_DATA: OpFlags = 1 << 3 | ADDS_NO_DATA | CREATES_NO_KEY;
 /// It adds no data, but may add pending entries to a stream or expiries to a hash.
 pub(in crate::kv) const ADDS_RECORDS: OpFlags = 1 << 4;
 /// It stores only strings that it carries.
@@ -43,6 +43,13 @@ pub(in crate::kv) const BOUND_BY_FIELDS: OpFlags = 1 << 15;
 /// The same, plus one pass over each of its keys.
 pub(in crate::kv) const BOUND_BY_KEYS: OpFlags = 1 << 16;
 pub(in crate::kv) const BOUNDS: OpFlags = BOUND_BY_ARGUMENTS | BOUND_BY_FIELDS | BOUND_BY_KEYS;
+
+/// It creates no key, so the keys of its scope may be too long to exist.
+pub(in crate::kv) const CREATES_NO_KEY: OpFlags = 1 << 24;
+/// The same, except for the first key of its scope.
+pub(in crate::kv) const CREATES_FIRST_KEY: OpFlags = 1 << 25;
+/// The same, except for the second.
+pub(in crate::kv) const CREATES_SECOND_KEY: OpFlags = 1 << 26;
 
 /// Returns `flags` if the condition holds, and otherwise none.
 #[inline]

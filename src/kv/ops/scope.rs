@@ -2,8 +2,12 @@
 
 use bytes::Bytes;
 
+use crate::kv::ops::flags::{CREATES_FIRST_KEY, CREATES_NO_KEY, CREATES_SECOND_KEY, OpFlags};
 use crate::kv::state::ownership::Access;
 use crate::kv::{Code, DbIndex, KEY_MAX_BYTES, Reply, SizeLimits};
+
+/// The longest channel on which a client can publish below level 4.
+const LEVEL_3_CHANNEL_MAX_BYTES: usize = KEY_MAX_BYTES + 64;
 
 /// What an operation can reach. The client layer checks keys against the user's ACL, and the store checks ownership.
 #[derive(Clone, Copy, Debug)]
@@ -87,13 +91,47 @@ impl<'a> Scope<'a> {
         }
     }
 
-    /// The error if a key or the prefix is too short or too long. No level allows an empty prefix.
+    /// The error if a key or the prefix is too short or too long for an operation with these flags. No level allows an
+    /// empty prefix.
     #[inline(always)]
-    pub(in crate::kv) fn key_error(self, limits: &SizeLimits) -> Option<Reply> {
-        match self {
+    pub(in crate::kv) fn key_error(
+        self,
+        limits: &SizeLimits,
+        flags: impl FnOnce() -> OpFlags,
+    ) -> Option<Reply> {
+        let error = match self {
             Scope::Key(key) | Scope::LeasedKey(key, _) => invalid_key(key, limits),
-            Scope::Prefix(prefix) => invalid_key(prefix, SizeLimits::BASE),
+            Scope::Prefix(prefix) if limits.long_keys_are_absent() && !prefix.is_empty() => None,
+            Scope::Prefix(prefix) => return invalid_key(prefix, SizeLimits::BASE),
             scope => scope.keys().find_map(|key| invalid_key(key, limits)),
+        }?;
+        match limits.long_keys_are_absent() {
+            true => self.created_key_error(limits, flags()),
+            false => Some(error),
+        }
+    }
+
+    #[cold]
+    fn created_key_error(self, limits: &SizeLimits, flags: OpFlags) -> Option<Reply> {
+        match flags & (CREATES_NO_KEY | CREATES_FIRST_KEY | CREATES_SECOND_KEY) {
+            CREATES_NO_KEY => None,
+            CREATES_FIRST_KEY => invalid_key(self.keys().next()?, limits),
+            CREATES_SECOND_KEY => invalid_key(self.keys().nth(1)?, limits),
+            _ => self.keys().find_map(|key| invalid_key(key, limits)),
+        }
+    }
+
+    /// Names the argument whose length needs level 4 in a log entry.
+    pub(in crate::kv) fn long_name(self) -> Option<&'static str> {
+        match self {
+            Scope::Prefix(prefix) => (prefix.len() > KEY_MAX_BYTES).then_some("a prefix over 4 KiB"),
+            Scope::Channel { name, .. } => {
+                (name.len() > LEVEL_3_CHANNEL_MAX_BYTES).then_some("a channel over 4160 bytes")
+            }
+            scope => scope
+                .keys()
+                .any(|key| key.len() > KEY_MAX_BYTES)
+                .then_some("a key over 4 KiB"),
         }
     }
 
@@ -109,7 +147,16 @@ impl<'a> Scope<'a> {
 
 #[inline]
 pub(in crate::kv) fn invalid_key(key: &Bytes, limits: &SizeLimits) -> Option<Reply> {
-    let min = limits.key_min_bytes;
-    let is_invalid = key.len() < min || key.len() > KEY_MAX_BYTES;
-    is_invalid.then(|| Reply::error(Code::Err, format!("a key is {min} to {KEY_MAX_BYTES} bytes long")))
+    let is_invalid = key.len() < limits.key_min_bytes || key.len() > limits.key_max_bytes;
+    is_invalid.then(|| length_error(key.len(), limits))
+}
+
+#[cold]
+fn length_error(len: usize, limits: &SizeLimits) -> Reply {
+    let (min, max) = (limits.key_min_bytes, limits.key_max_bytes);
+    let text = match limits.long_keys_are_absent() {
+        true => format!("a key can have at most {max} bytes, not {len}; nothing was done"),
+        false => format!("a key is {min} to {max} bytes long"),
+    };
+    Reply::error(Code::Err, text)
 }

@@ -104,7 +104,8 @@ const STREAM_NODE_ENTRIES: u8 = 30;
 /// The target size of a chunk. It may be exceeded by one record without its value.
 const CHUNK_BYTES: usize = 128 << 10;
 
-/// The longest record without its value: a key and its length, and at most four numbers.
+/// How far a record without its value may exceed that: a key and its length, and at most four numbers. A longer key,
+/// which needs level 4, starts a new chunk if necessary.
 const RECORD_HEAD_MAX_BYTES: usize = KEY_MAX_BYTES + 50;
 
 /// The maximum length of a chunk.

@@ -29,8 +29,8 @@ use crate::kv::state::unconfirmed::{Pop, PopId, pop_id};
 use crate::kv::state::user::NAME_MAX_BYTES;
 use crate::kv::types::{Collection, ValueType};
 use crate::kv::{
-    DATABASES_DEFAULT, DATABASES_MAX, DbIndex, FeatureLevel, Import, KEY_MAX_BYTES, Library, LoadPolicy,
-    Store, User, decode_reply,
+    DATABASES_DEFAULT, DATABASES_MAX, DbIndex, FeatureLevel, Import, Library, LoadPolicy, Store, User,
+    decode_reply,
 };
 
 /// Why a restore failed. The [`Restore`] must then be discarded.
@@ -516,7 +516,7 @@ impl Restore {
     /// Returns `None` for a collection, whose elements are the next items.
     fn start_of_record(&mut self, reader: &mut Reader, kind: u8) -> Result<Option<Start>, Malformed> {
         let key = reader.bytes()?;
-        if key.len() > KEY_MAX_BYTES {
+        if key.len() > self.store.size_limits().key_max_bytes {
             return Err(reader.malformed("key too long"));
         }
         let is_first = || self.last_key.is_empty() && self.store.db(self.db).len() == 0;

@@ -25,7 +25,7 @@ use crate::kv::state::unconfirmed::{Pop, PopId, split_pop_id};
 use crate::kv::state::view::Database;
 use crate::kv::types::Collection;
 use crate::kv::types::stream::Part;
-use crate::kv::{DbIndex, DbSet, FeatureLevel, Import, Library, Shard, Text, User, View};
+use crate::kv::{DbIndex, DbSet, FeatureLevel, Import, KEY_MAX_BYTES, Library, Shard, Text, User, View};
 
 impl View {
     /// Lazily encodes the state in one or more chunks of about 128 KiB. Equal states yield equal chunks.
@@ -182,6 +182,15 @@ impl<'a> Item<'a> {
         }
     }
 
+    /// Whether a chunk of this length stays within its maximum with this item. A key cannot span chunks.
+    fn fits_after(&self, bytes: usize) -> bool {
+        const { assert!(crate::base::limits::KEY_MAX_BYTES < CHUNK_BYTES) }
+        match self {
+            Item::Record(_, key, _) => bytes + key.as_slice().len() <= CHUNK_BYTES + KEY_MAX_BYTES,
+            _ => true,
+        }
+    }
+
     fn owner(&self) -> Option<&'a User> {
         match self {
             Item::Lease(_, lease) => Some(&lease.owner),
@@ -314,7 +323,10 @@ impl<'a, I: Iterator<Item = Item<'a>>> Iterator for Chunks<'a, I> {
             if out.len() >= self.full_bytes {
                 break;
             }
-            let Some(item) = self.items.next_if(|item| item.kind() == self.kind) else {
+            let Some(item) = self
+                .items
+                .next_if(|item| item.kind() == self.kind && item.fits_after(out.len()))
+            else {
                 break;
             };
             self.value = item.put(&mut out, self.level);

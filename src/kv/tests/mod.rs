@@ -6,6 +6,7 @@ mod databases;
 mod edits;
 mod hash_expiry;
 mod import;
+mod long_keys;
 mod redelivery;
 pub(super) mod reference_model;
 mod ropes;

@@ -9,14 +9,14 @@ use crate::kv::{
     encode_reply,
 };
 
-fn write(line: &str) -> Write {
+pub(super) fn write(line: &str) -> Write {
     match statement(line) {
         Statement::Write(mutation) => Write::new(mutation, None),
         Statement::Read(read) => panic!("{read:?}"),
     }
 }
 
-fn error(reply: Reply) -> String {
+pub(super) fn error(reply: Reply) -> String {
     match reply {
         Reply::Error(error) => error.text.into_owned(),
         _ => "no error".into(),

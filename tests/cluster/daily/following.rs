@@ -342,7 +342,7 @@ fn an_import_that_cannot_be_whole_stops_and_names_the_cause() {
         &["needs an empty cluster, but this one has 1 key"],
     );
     ask(copy, "DEL mine");
-    ask(address, &format!("SET {} v", "k".repeat(5000)));
+    ask(address, &format!("SET {} v", "k".repeat(70_000)));
     expect(
         &cluster,
         &command,
@@ -473,7 +473,10 @@ fn an_incomplete_copy_can_only_be_aborted() {
         return;
     };
     let cluster = start_cluster(1);
-    ask(source.address(), &format!("MSET short v {} v", "k".repeat(5000)));
+    ask(
+        source.address(),
+        &format!("MSET short v {} v", "k".repeat(70_000)),
+    );
     for command in [&procedure(&source), "raftline import --finish", "raftline status"] {
         expect(&cluster, command, 1, &["incomplete", "raftline import --abort"]);
     }

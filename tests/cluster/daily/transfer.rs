@@ -189,7 +189,7 @@ fn a_dry_run_lists_every_obstacle() {
     let cluster = Cluster::builder(1).set("limits", limits).start().flushed();
     let set =
         |key: &str, length| serde_json::json!({"key": key, "type": "set", "value": ["x".repeat(length)]});
-    let mut lines = vec![set("a", 1 << 20), set(&"k".repeat(5000), 1), set("b", 1 << 20)];
+    let mut lines = vec![set("a", 1 << 20), set(&"k".repeat(70_000), 1), set("b", 1 << 20)];
     lines.push(serde_json::json!({"db": 99, "key": "c", "value": ""}));
     lines.extend((0..17).map(|n| set(&n.to_string(), 1_000_000)));
     let text: Vec<_> = lines.iter().map(ToString::to_string).collect();

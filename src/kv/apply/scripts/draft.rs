@@ -159,6 +159,9 @@ impl<'a> Draft<'a> {
         if let Some(feature) = write.feature().filter(|feature| feature.level > level) {
             return Ok(level_too_low(feature.level));
         }
+        if level < FeatureLevel::V4 && write.long_name().is_some() {
+            return Ok(level_too_low(FeatureLevel::V4));
+        }
         if let Some(error) = write.validation_error(self.store.size_limits()) {
             return Ok(error);
         }

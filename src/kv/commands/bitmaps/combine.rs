@@ -18,7 +18,7 @@ impl<A: Parsed> CommandSpec<A> {
 operations! {
     writes {
         // The first key is the destination.
-        69 => V3("BITOP") CombineBits { operator: Operator, keys: Vec<Bytes> } in Scope::Keys(keys);
+        69 => V3("BITOP") CombineBits { operator: Operator, keys: Vec<Bytes> } in Scope::Keys(keys), CREATES_FIRST_KEY;
     }
     reads {}
 }

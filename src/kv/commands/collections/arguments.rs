@@ -43,9 +43,7 @@ impl Args<'_> {
         if end > self.len() {
             return Err(self.syntax(self.len()));
         }
-        (first..end)
-            .map(|at| self.check_key(at).map(|()| self.owned(at)))
-            .collect()
+        Ok((first..end).map(|at| self.owned(at)).collect())
     }
 
     /// Parses `numkeys key … end [COUNT count]`.

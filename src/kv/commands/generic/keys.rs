@@ -1,7 +1,6 @@
 //! Commands that work on keys regardless of their values: `RENAME`, `COPY`, `MOVE`, `DELPREFIX` and `TOUCH`.
 
 use crate::base::limits::{PREFIX_KEYS_MAX, PREFIX_KEYS_MAX_BYTES};
-use crate::kv::KEY_MAX_BYTES;
 use crate::kv::commands::generic::metadata::Exists;
 use crate::kv::commands::prelude::*;
 use crate::kv::keyspace::key::Key as StoredKey;
@@ -59,10 +58,11 @@ impl<A: Parsed> CommandSpec<A> {
 operations! {
     writes {
         24 => BASE("RENAME") Rename { from: Bytes, to: Bytes, if_absent: bool } in Scope::TwoKeys(from, to), MOVES;
-        25 => BASE("COPY") Copy { from: Bytes, to: Bytes, replace: bool } in Scope::TwoKeys(from, to), AMPLIFIES;
+        25 => BASE("COPY") Copy { from: Bytes, to: Bytes, replace: bool }
+            in Scope::TwoKeys(from, to), AMPLIFIES | CREATES_SECOND_KEY;
         36 => V3("MOVE") Move { key: Bytes, db: DbIndex } in Scope::KeysAcross(key, key, *db), ADDS_NO_DATA | AMPLIFIES;
         37 => V3("COPY to another database") CopyAcross { from: Bytes, to: Bytes, db: DbIndex, replace: bool }
-            in Scope::KeysAcross(from, to, *db), AMPLIFIES;
+            in Scope::KeysAcross(from, to, *db), AMPLIFIES | CREATES_SECOND_KEY;
         49 => V2("DELPREFIX") DeletePrefix { prefix: Bytes, limit: Option<u64> }
             in Scope::Prefix(prefix), DELETES_IN_BULK | ONLY_REMOVES | UNMETERED;
     }
@@ -261,9 +261,6 @@ fn delete_prefix<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
     // An unset variable in a script must not delete everything.
     if prefix.is_empty() {
         return Err(err("the prefix is empty; use FLUSHALL to delete all keys"));
-    }
-    if prefix.len() > KEY_MAX_BYTES {
-        return Err(err(format!("the prefix is longer than {KEY_MAX_BYTES} bytes")));
     }
     let limit = match args.len() {
         2 => None,

@@ -9,7 +9,7 @@
 use crate::base::glob::Glob;
 use crate::kv::commands::collections::arguments::INVALID_COUNT;
 use crate::kv::commands::collections::prelude::*;
-use crate::kv::{KEY_MAX_BYTES, Scan, ScriptRequest, Sha, Statement, ValueType, prefix_end};
+use crate::kv::{FeatureLevel, KEY_MAX_BYTES, Scan, ScriptRequest, Sha, Statement, ValueType, prefix_end};
 
 /// `RANDOMKEY` picks among this many keys at the start of the keyspace, because the tree cannot seek by rank.
 const CANDIDATES_MAX: usize = 16 << 10;
@@ -201,6 +201,7 @@ impl ScanStep {
 impl ListKeys {
     fn matching(pattern: Bytes) -> ListKeys {
         let mut prefix = Glob::new(&pattern).prefix();
+        // Every feature level accepts this length. The pattern decides about the rest.
         prefix.truncate(KEY_MAX_BYTES);
         ListKeys {
             prefix: prefix.into(),
@@ -226,7 +227,11 @@ impl ReadOp for ListKeys {
         budget.spend(MATCH_BYTES * self.pattern.len())?;
         let (glob, mut keys) = (Glob::new(&self.pattern), Vec::new());
         // Matching never backtracks into the literal prefix.
-        let passes = self.pattern.len().saturating_sub(self.prefix.len()).max(1);
+        let literal = match self.prefix.len() {
+            KEY_MAX_BYTES if db.store().level() >= FeatureLevel::V4 => glob.prefix().len(),
+            len => len,
+        };
+        let passes = self.pattern.len().saturating_sub(literal).max(1);
         for (key, record) in db.with_prefix(&self.prefix) {
             budget.visit(key)?;
             budget.spend((MATCH_BYTES * key.len()).saturating_mul(passes))?;

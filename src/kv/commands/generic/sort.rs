@@ -48,7 +48,7 @@ fn sort_keys(argv: &Argv) -> Vec<(usize, Key)> {
 operations! {
     writes {
         170 => V2("SORT") SortStore { key: Bytes, to: Bytes, options: Options }
-            in options.widen(Scope::TwoKeys(key, to));
+            in options.widen(Scope::TwoKeys(key, to)), CREATES_SECOND_KEY;
     }
     reads {
         170 => V2("SORT") Sort { key: Bytes, options: Options } in options.widen(Scope::Key(key));
@@ -241,7 +241,9 @@ impl WriteOp for SortStore {
 
     fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         // With a pattern, the scope does not name the destination, so it has not been checked.
-        if let Some(error) = Scope::Key(&self.to).key_error(db.read().store().size_limits()) {
+        if let Some(error) =
+            Scope::Key(&self.to).key_error(db.read().store().size_limits(), || CREATES_FIRST_KEY)
+        {
             return Ok(error);
         }
         let results = self.options.evaluate(db.read(), &self.key, budget)?;

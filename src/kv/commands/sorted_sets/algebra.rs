@@ -59,7 +59,7 @@ impl<A: Parsed> CommandSpec<A> {
 operations! {
     writes {
         135 => V2("ZUNIONSTORE, ZINTERSTORE or ZDIFFSTORE") SortedStore { keys: Vec<Bytes>, formula: Formula }
-            in Scope::Keys(keys);
+            in Scope::Keys(keys), CREATES_FIRST_KEY;
     }
     reads {
         135 => V2("ZUNION, ZINTER or ZDIFF") SortedCombine { keys: Vec<Bytes>, formula: Formula, with_scores: bool }

@@ -69,7 +69,7 @@ impl<A: Parsed> CommandSpec<A> {
 operations! {
     writes {
         130 => V2("ZRANGESTORE") SortedRangeStore { to: Bytes, key: Bytes, selection: Selection }
-            in Scope::TwoKeys(to, key);
+            in Scope::TwoKeys(to, key), CREATES_FIRST_KEY;
         131 => V2("ZREMRANGEBYRANK, ZREMRANGEBYSCORE or ZREMRANGEBYLEX")
             SortedRemoveRange { key: Bytes, interval: Interval } in Scope::Key(key), ONLY_REMOVES | BOUND_BY_KEYS;
     }

@@ -116,9 +116,7 @@ impl ReadOptions {
         }
         let keys = at + 1..at + 1 + streams_len(args, at + 1, is_for_group)?;
         options.ids = keys.end..args.len();
-        options.keys = keys
-            .map(|at| args.check_key(at).map(|()| copy(at)))
-            .collect::<Result<_, _>>()?;
+        options.keys = keys.map(copy).collect();
         if options.count == 0 {
             options.count = u64::MAX;
         }

@@ -214,8 +214,8 @@ fn multi_set<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
     if end > args.len() {
         return Err(err("wrong number of key-value pairs"));
     }
-    let pair = |at: usize| args.check_key(at).map(|()| (args.owned(at), args.owned(at + 1)));
-    let pairs = (2..end).step_by(2).map(pair).collect::<Result<_, _>>()?;
+    let pair = |at: usize| (args.owned(at), args.owned(at + 1));
+    let pairs = (2..end).step_by(2).map(pair).collect();
     let (mut if_exist, mut expiry, mut at) = (None, ExpiryOption::default(), end);
     while at < args.len() {
         if args.is(at, "NX") && if_exist != Some(true) || args.is(at, "XX") && if_exist != Some(false) {

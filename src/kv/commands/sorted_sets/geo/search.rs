@@ -66,7 +66,7 @@ operations! {
     writes {
         73 => V3("GEOSEARCHSTORE or GEORADIUS")
             GeoStore { key: Bytes, to: Bytes, search: Search, stores_distances: bool, is_radius: bool }
-            in Scope::TwoKeys(key, to);
+            in Scope::TwoKeys(key, to), CREATES_SECOND_KEY;
     }
     reads {
         215 => V3("GEOSEARCH or GEORADIUS") GeoSearch { key: Bytes, search: Search, with: Details }
