@@ -174,3 +174,11 @@ fn a_key_over_the_limit_is_absent_in_transactions_and_scripts() {
         assert_eq!(replies, Reply::List(vec![Reply::Integer(1); 2]));
     }
 }
+
+#[test]
+fn a_slow_match_continues_across_the_chunks_of_a_scan() {
+    let (cluster, stem) = (start_with_long_keys(1), "k".repeat(60_000));
+    let requests = "MSET @a 1 @b 1 @ka 1 z 1; KEYS *kkkkkkkkkkkka";
+    let keys = with_key(&mut cluster.client(1), &stem, requests).into_texts();
+    assert!(keys == [format!("{stem}a"), format!("{stem}ka")]);
+}

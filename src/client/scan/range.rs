@@ -4,13 +4,13 @@
 //! the same keys because a view is immutable.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
-use std::time::{Duration, Instant};
+use std::task::Poll;
 
 use bytes::{Bytes, BytesMut};
 use tokio::task::yield_now;
 
-use crate::base::glob::Glob;
-use crate::kv::{Reply, Scan, Text, ValueType, View};
+use crate::base::glob::{Glob, Progress, Steps};
+use crate::kv::{Reply, Scan, Text, View};
 use crate::node::HeldView;
 
 use crate::client::commands::RangeRead;
@@ -19,8 +19,8 @@ use crate::client::protocol::reply::{CHUNK_BYTES, Encoding};
 /// The number of keys examined per chunk, which takes about 50 µs.
 pub(crate) const CHUNK_KEYS: usize = 512;
 
-/// The time limit of a chunk. Matching a long pattern against a long key can be slow.
-const CHUNK_TIME: Duration = Duration::from_millis(1);
+/// The matching that one chunk may do. A long pattern can take a billion steps for a single long key.
+const CHUNK_STEPS: usize = 256 << 10;
 
 /// The size up to which a result of one chunk takes a single pass.
 const SHORT_BYTES: usize = 16 << 10;
@@ -32,6 +32,8 @@ pub(crate) struct RangeEncoder {
     range: RangeRead,
     /// The compiled pattern of the range.
     glob: Option<Glob>,
+    /// How far the first key of `rest` has been matched.
+    progress: Progress,
     /// The remainder of the current pass.
     rest: Option<Scan>,
     /// A value that ended the last chunk and is too large to be encoded at once.
@@ -44,6 +46,7 @@ impl RangeEncoder {
             view,
             range: range.clone(),
             glob: range.pattern.as_deref().map(Glob::new),
+            progress: Progress::default(),
             rest: None,
             large_value: None,
         }
@@ -62,21 +65,13 @@ impl RangeEncoder {
     /// Begins a pass over all keys.
     pub(crate) fn restart(&mut self) {
         self.rest = Some(self.range.scan.clone());
+        self.progress = Progress::default();
         self.large_value = None;
     }
 
     /// Counts the elements of one chunk; `None` after the last.
     pub(crate) fn count(&mut self) -> Option<u64> {
-        let scan = self.rest.take()?;
-        let (glob, per_key) = (self.glob.as_ref(), self.per_key());
-        let (mut count, until) = (0, Instant::now() + CHUNK_TIME);
-        self.rest = self.view.visit_typed(&scan, CHUNK_KEYS, |key, kind, _| {
-            if is_match(glob, self.range.kind, key, kind) {
-                count += per_key;
-            }
-            glob.is_none() || Instant::now() < until
-        });
-        Some(count)
+        self.visit(|_, _| true)
     }
 
     /// The last element of the last chunk, if the caller has to stream it.
@@ -87,32 +82,46 @@ impl RangeEncoder {
     /// Encodes one chunk, or less once `out` has `max_bytes`. Returns the number of its elements, including that of
     /// [`RangeEncoder::take_large_value`]; `None` after the last chunk.
     pub(crate) fn chunk(&mut self, encoding: Encoding, max_bytes: usize, out: &mut BytesMut) -> Option<u64> {
-        let scan = self.rest.take()?;
-        let mut count = 0;
-        let (glob, per_key, values) = (self.glob.as_ref(), self.per_key(), self.range.values);
-        let until = Instant::now() + CHUNK_TIME;
-        self.rest = self.view.visit_typed(&scan, CHUNK_KEYS, |key, kind, value| {
-            if is_match(glob, self.range.kind, key, kind) {
-                count += per_key;
-                encoding.put_value(key, out);
-                match value {
-                    _ if !values => {}
-                    Some(value) if value.len() > CHUNK_BYTES => {
-                        self.large_value = Some(value.to_bytes());
-                        return false;
-                    }
-                    Some(Text::Flat(value)) => encoding.put_value(&value, out),
-                    Some(value) => encoding.put_value(&value.to_bytes(), out),
-                    None => encoding.put(&Reply::Nil, out),
-                }
+        let (values, mut large_value) = (self.range.values, None);
+        let count = self.visit(|key, value| {
+            encoding.put_value(key, out);
+            match value {
+                _ if !values => {}
+                Some(value) if value.len() > CHUNK_BYTES => large_value = Some(value.to_bytes()),
+                Some(Text::Flat(value)) => encoding.put_value(&value, out),
+                Some(value) => encoding.put_value(&value.to_bytes(), out),
+                None => encoding.put(&Reply::Nil, out),
             }
-            out.len() < max_bytes && (glob.is_none() || Instant::now() < until)
-        });
+            large_value.is_none() && out.len() < max_bytes
+        })?;
+        self.large_value = large_value;
         Some(count)
     }
 
-    fn per_key(&self) -> u64 {
-        if self.range.values { 2 } else { 1 }
+    /// Passes the matching keys of one chunk to `on_match` until it returns `false`, and counts their elements.
+    fn visit(&mut self, mut on_match: impl FnMut(&[u8], Option<Text<'_>>) -> bool) -> Option<u64> {
+        let scan = self.rest.take()?;
+        let (mut steps, mut visited, mut count, mut paused_at) = (Steps::new(CHUNK_STEPS), 0, 0, None);
+        self.rest = self.view.visit_typed(&scan, CHUNK_KEYS, |key, kind, value| {
+            let matched = match &self.glob {
+                _ if self.range.kind.is_some_and(|wanted| wanted != kind) => Poll::Ready(false),
+                Some(glob) => glob.resume(key, &mut self.progress, &mut steps),
+                None => Poll::Ready(true),
+            };
+            let Poll::Ready(is_match) = matched else {
+                paused_at = Some(Bytes::copy_from_slice(key));
+                return false;
+            };
+            self.progress = Progress::default();
+            visited += 1;
+            count += u64::from(is_match);
+            !is_match || on_match(key, value)
+        });
+        if let Some(from) = paused_at {
+            let limit = scan.limit.map(|limit| limit - visited);
+            self.rest = Some(Scan { from, limit, ..scan });
+        }
+        Some(if self.range.values { 2 * count } else { count })
     }
 }
 
@@ -148,10 +157,6 @@ pub(crate) async fn random_key(view: &View, random: u64) -> Option<Bytes> {
 /// An unpredictable number.
 pub(crate) fn random() -> u64 {
     RandomState::new().build_hasher().finish()
-}
-
-fn is_match(glob: Option<&Glob>, wanted: Option<ValueType>, key: &[u8], kind: ValueType) -> bool {
-    wanted.is_none_or(|wanted| wanted == kind) && glob.is_none_or(|glob| glob.matches(key))
 }
 
 #[cfg(test)]
