@@ -32,7 +32,8 @@ function api.register_function(...)
 end
 
 local strict = { __index = reject_unknown }
-local load_globals = setmetatable({ redis = seal(setmetatable(api, strict), {}) }, strict)
+local sealed_api = seal(setmetatable(api, strict), {})
+local load_globals = setmetatable({ redis = sealed_api, server = sealed_api }, strict)
 
 -- The globals of all libraries. Scripts cannot reach this table.
 local scope = { __newindex = reject_write }

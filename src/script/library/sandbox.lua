@@ -171,6 +171,9 @@ for name, value in next, globals do
   end
 end
 
+-- Valkey's name for the same table.
+globals.server = globals.redis
+
 getmetatable("").__metatable = seal({ __index = string }, {})
 
 local function reject_unknown(_, name)
