@@ -595,3 +595,77 @@ fn exports_backups_and_restores_report_an_unfinished_import() {
         assert_same(address, copy);
     }
 }
+
+/// Follows a server while `write` runs, and compares the copy with it.
+fn assert_followed(product: Product, write: impl FnOnce(&mut Connection)) -> Option<Cluster> {
+    let (source, cluster) = (start_source(product, &[])?, start_cluster(1));
+    let mut import = follow(&cluster, &source, 1);
+    write(&mut connect(source.address()));
+    signal(&cluster, &import, "INT");
+    wait_for("the import to end", 4 * SOON, || import.0.try_wait().unwrap());
+    wait_for_output(&cluster, "safe to switch: the cluster has all data", 1);
+    assert_same_except(
+        source.address(),
+        cluster.client_address(1),
+        &["seen-time", "active-time"],
+    );
+    Some(cluster)
+}
+
+#[test]
+fn an_oversized_transaction_is_applied_in_parts() {
+    assert_followed(Product::Redis7, |source| {
+        let script = b"for n = 1, 70000 do redis.call('SET', n, 1) redis.call('DEL', n - 9) end return 1";
+        assert_eq!(show(&call(source, &[b"EVAL", script, b"0"])), "1");
+        let members = String::from_iter((0..135_009).map(|n| format!(" {n}")));
+        assert_eq!(
+            send(source, &format!("SADD s{members}; SPOP s 135000; SCARD s")),
+            "9"
+        );
+    });
+}
+
+#[test]
+fn commands_with_thousands_of_arguments_are_followed() {
+    let list =
+        |item: &str, count| String::from_iter((1..=count).map(|n: u32| item.replace('#', &n.to_string())));
+    let (ids, pairs) = (list(" #-0", 9000), list(" # f#", 4500));
+    assert_followed(Product::Redis8, |source| {
+        let script = b"for n = 1, 9009 do redis.call('XADD', 'IDS', n, 'f', 1) end";
+        call(source, &[b"EVAL", script, b"0"]);
+        let after_move = |command| format!("MULTI; LMOVE list list LEFT RIGHT; {command}; EXEC");
+        for commands in [
+            format!("BITFIELD bits{}", list(" SET u8 #0 #", 2100)),
+            format!(
+                "BITFIELD bits overflow SAT{}",
+                list(" GET u8 0 INCRBY u8 #0 99", 2100)
+            ),
+            "XGROUP CREATE IDS IDS 0; XREADGROUP GROUP IDS c COUNT 2000 STREAMS IDS >".into(),
+            format!("XACKDEL IDS IDS IDS 9000{ids}; XDELEX IDS DELREF IDS 9000{ids}"),
+            format!(
+                "LPUSH list{ids}; PFADD distinct{ids}; SET {} v EX 9000",
+                "k".repeat(64 << 10)
+            ),
+            format!(
+                "MSETNX{pairs} 1 again; MSETEX 4500{pairs} EX 9000; DEL{}",
+                list(" #", 4490)
+            ),
+            after_move(format!("ZADD ranks GT CH{pairs}")),
+            after_move(format!("HSETEX hash EX 9000 FIELDS 4500{pairs}")),
+            after_move(format!("XADD wide 1{pairs}")),
+        ] {
+            send(source, &commands);
+        }
+    });
+}
+
+#[test]
+fn a_library_may_use_the_name_that_valkey_has_for_redis() {
+    let library =
+        b"#!lua name=l\nserver.register_function('f', function() return server.call('INCR', 'n') end)";
+    let load = |source: &mut Connection| drop(call(source, &[b"FUNCTION", b"LOAD", library]));
+    if let Some(cluster) = assert_followed(Product::Valkey, load) {
+        let calls = "FCALL f 0; FCALL f 0; EVAL return(server.call('INCR','n')) 0";
+        assert_eq!(ask(cluster.client_address(1), calls), "3");
+    }
+}

@@ -11,6 +11,7 @@ mod queue;
 mod replica;
 mod rewrite;
 mod shared;
+mod split;
 mod writer;
 
 use std::mem::take;

@@ -9,6 +9,7 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 
 use super::shared::Shared;
+use super::split::split;
 use crate::cmd::remote::{Reply, Request, request};
 use crate::cmd::transfer::record::{quoted, weight};
 use crate::cmd::transfer::server::{Cluster, Server, Unavailable};
@@ -17,12 +18,16 @@ use crate::kv::REMEMBERED_MAX_BYTES;
 
 /// Small enough not to delay other clients' writes noticeably.
 const BATCH_BYTES: usize = 256 << 10;
+/// A larger transaction of the source is split, because it might exceed a limit of the cluster.
+const ATOMIC_MAX_BYTES: usize = 2 << 20;
 /// Half of what a session caches. The rest is for the replies of `SELECT` and of [`WITHOUT_REPLY`].
 const REPLY_BYTES: usize = REMEMBERED_MAX_BYTES / 2;
 /// No command of [`Cost::of`] returns more than this for each of its arguments.
 const REPLY_BYTES_PER_ARGUMENT: usize = 32;
 /// Runs a command whose reply a session could not cache.
 const WITHOUT_REPLY: &str = "redis.call(unpack(ARGV))";
+/// Lua unpacks fewer than 8,000 values. The commands that are still longer after [`split`] have short replies.
+const UNPACKED_MAX: usize = 4000;
 /// A leader that stalls can make any script exceed its time limit.
 const SCRIPT_ATTEMPTS: usize = 20;
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -76,6 +81,16 @@ impl Cost {
     }
 }
 
+fn fits_one_transaction(commands: &[(u32, Request)]) -> bool {
+    let cost = commands
+        .iter()
+        .map(|(_, command)| Cost::of(command))
+        .fold(Cost::default(), Cost::plus);
+    // Dropped replies and those of `SELECT` still take a few bytes of the session's cache.
+    let replies_fit = cost.reply <= REMEMBERED_MAX_BYTES || 4 * commands.len() < REPLY_BYTES;
+    cost.work <= ATOMIC_MAX_BYTES && replies_fit
+}
+
 /// If the replies of a transaction exceed what a session caches, makes its commands drop them. Returns its cost.
 fn limit_replies(commands: &mut [(u32, Request)]) -> Cost {
     let elements: usize = commands.iter().map(|(_, command)| Cost::of(command).reply).sum();
@@ -84,7 +99,8 @@ fn limit_replies(commands: &mut [(u32, Request)]) -> Cost {
         let is_over =
             elements > REMEMBERED_MAX_BYTES && cost.plus(Cost::of(command)).all_replies() > REPLY_BYTES;
         // A script cannot call FUNCTION.
-        if is_over && command.first().is_some_and(|name| name != "FUNCTION") {
+        if is_over && command.len() <= UNPACKED_MAX && command.first().is_some_and(|name| name != "FUNCTION")
+        {
             *command = [request!["EVAL", WITHOUT_REPLY, "0"], take(command)].concat();
         }
         cost = cost.plus(Cost::of(command));
@@ -177,16 +193,27 @@ impl Writer {
         Ok(count)
     }
 
-    /// Adds commands that take effect together. Their names must be in upper case.
+    /// Adds commands that take effect together, unless they are too large. Their names must be in upper case.
     pub(super) fn add(&mut self, database: u32, commands: Vec<Request>) -> Result<()> {
         self.add_atomic(commands.into_iter().map(|command| (database, command)).collect())
     }
 
     /// Like [`Writer::add`], with a database for each command.
-    pub(super) fn add_atomic(&mut self, mut commands: Vec<(u32, Request)>) -> Result<()> {
+    pub(super) fn add_atomic(&mut self, commands: Vec<(u32, Request)>) -> Result<()> {
         for (database, _) in &commands {
             self.require_database(*database)?;
         }
+        let parts = |(database, command)| split(command).into_iter().map(move |part| (database, part));
+        let commands: Vec<_> = commands.into_iter().flat_map(parts).collect();
+        if fits_one_transaction(&commands) {
+            return self.add_to_batch(commands);
+        }
+        commands
+            .into_iter()
+            .try_for_each(|command| self.add_to_batch(vec![command]))
+    }
+
+    fn add_to_batch(&mut self, mut commands: Vec<(u32, Request)>) -> Result<()> {
         let cost = limit_replies(&mut commands);
         let total = self.cost.plus(cost);
         if total.work > BATCH_BYTES || total.all_replies() > REPLY_BYTES {
