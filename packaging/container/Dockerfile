@@ -13,6 +13,8 @@ COPY --from=build --chown=65532:65532 /image/var/empty/ /var/lib/raftline/
 # Numeric, so that Kubernetes can verify runAsNonRoot.
 USER 65532:65532
 ENV PATH=/usr/bin
+# The only writable directory. Temporary files are unlinked as soon as they are open.
+ENV TMPDIR=/var/lib/raftline
 ENV RAFTLINE_LISTEN__ADMIN=0.0.0.0:7240
 # Clients, peers, and HTTP for health checks and metrics.
 EXPOSE 7238 7239 7240
