@@ -119,7 +119,7 @@ fn the_longest_keys_reach_waiters_subscribers_scans_snapshots_and_files() {
     subscriber
         .call(&format!("SUBSCRIBE __keyspace@0__:{stem}l"))
         .unwrap();
-    assert_eq!(with_key(&mut feed, &stem, "FEED @l").code(), None);
+    assert_eq!(with_key(&mut feed, &stem, "FEED PREFIX @l").code(), None);
     waiter.send(&format!("BLPOP {stem}absent {stem}l 0")).unwrap();
     assert_eq!(call("WATCH @l; MULTI; RPUSH @l a b; SET @s v; EXEC").code(), None);
     for receiver in [&mut waiter, &mut subscriber, &mut feed] {

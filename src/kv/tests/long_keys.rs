@@ -46,7 +46,10 @@ fn every_write_creates_the_longest_key_and_no_longer_one() {
             "no error",
             "{line}"
         );
-        assert!(restored(&store, 1000).bytes() > KEY_MAX_BYTES as u64, "{line}");
+        assert!(
+            restored(&store, CHUNK_MAX_BYTES).bytes() > KEY_MAX_BYTES as u64,
+            "{line}"
+        );
     }
 }
 
@@ -99,5 +102,5 @@ fn long_keys_do_not_enlarge_the_chunks_of_a_snapshot() {
         run(&mut store, &with_key("SET @ @", len));
     }
     assert!(store.view().chunks().all(|chunk| chunk.len() <= CHUNK_MAX_BYTES));
-    assert_eq!(restored(&store, usize::MAX).hash(), store.hash());
+    assert_eq!(restored(&store, CHUNK_MAX_BYTES).hash(), store.hash());
 }
