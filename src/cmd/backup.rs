@@ -34,7 +34,7 @@ With --stale, it needs no quorum. It holds the state after the whole log of the 
 the stopped node in --data-dir. Writes that reached only other nodes are missing.
 
 With --data-dir and --until, it holds an earlier state instead, rebuilt from the history of a running or stopped
-node. This needs no connection, but as much memory as the data. STATUS shows how far back the history reaches.
+node. This needs no connection. If memory is short, it works in TMPDIR. STATUS shows how far back the history reaches.
 
 Examples:
   raftline backup --addr 10.0.0.1,10.0.0.2 monday.raftline
@@ -117,6 +117,8 @@ fn back_up_directory(data_dir: &Path, until: Option<Until>, file: &Path) -> Resu
     let size_bytes = writer.commit()?;
     drop(spinner);
     report(file, store.len() as u64, store.applied(), size_bytes);
+    // Freeing a state that is on disk would read and write all of it.
+    std::mem::forget(store);
     Ok(())
 }
 

@@ -2,9 +2,12 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::process::Command;
 
 use support::client::Reply;
 use support::cluster::Cluster;
+use support::datasets::{call, connect};
+use support::tools::raftline;
 use support::wait::{SOON, wait_until};
 use support::workload::{Writers, meanwhile, put};
 
@@ -133,4 +136,67 @@ fn a_node_starts_with_a_corrupt_history_and_removes_it_when_it_is_turned_off() {
         files if files.is_empty() => Ok(()),
         files => Err(files),
     });
+}
+
+/// A child of this process's cgroup with a limit on memory.
+struct MemoryCap(PathBuf);
+
+impl MemoryCap {
+    /// Needs root and version 1, in which a group with processes may have limited children.
+    fn new(bytes: u64) -> Option<MemoryCap> {
+        let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
+        let (_, own) = groups.lines().find_map(|line| line.split_once(":memory:"))?;
+        let dir = format!("/sys/fs/cgroup/memory{own}/raftline-undo-{}", std::process::id());
+        let cap = fs::create_dir(&dir).map(|()| MemoryCap(dir.into())).ok()?;
+        fs::write(cap.0.join("memory.limit_in_bytes"), bytes.to_string()).unwrap();
+        Some(cap)
+    }
+
+    fn raftline(&self) -> Command {
+        let mut command = Command::new("sh");
+        command.args(["-ec", r#"echo $$ > "$0/cgroup.procs"; exec "$@""#]);
+        command.arg(&self.0).arg(raftline());
+        command
+    }
+}
+
+impl Drop for MemoryCap {
+    fn drop(&mut self) {
+        fs::remove_dir(&self.0).ok();
+    }
+}
+
+#[test]
+fn a_state_that_exceeds_the_memory_is_rebuilt_on_disk_or_rejected() {
+    let Some(cap) = MemoryCap::new(96 << 20) else {
+        return eprintln!("skipped: cannot create a memory cgroup");
+    };
+    let cluster = Cluster::start(1);
+    let mut client = cluster.client(cluster.leader());
+    put(&mut client, "SET first 1");
+    let (connection, value) = (&mut connect(cluster.client_address(1)), vec![7; 1 << 20]);
+    for n in 0..128 {
+        call(connection, &[b"SET", n.to_string().as_bytes(), &value]);
+    }
+    let revision = revision_of(&cluster, "127");
+    assert_eq!(back_up_until(&cluster, 1, &revision).0, Some(0));
+    let back_up = |temporary: &str, code, text: &str| {
+        let mut command = cap.raftline();
+        command.args(["backup", "-", "--until", &revision, "--data-dir"]);
+        let output = command
+            .arg(cluster.data_folder(1))
+            .env("TMPDIR", temporary)
+            .output()
+            .unwrap();
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            output.status.code() == Some(code) && said.contains(text),
+            "{}: {said}",
+            output.status
+        );
+        output.stdout
+    };
+    let on_disk = back_up(env!("CARGO_TARGET_TMPDIR"), 0, "memory is short");
+    assert!(on_disk == fs::read(backup_file(&cluster)).unwrap());
+    assert!(back_up("/dev/shm", 1, "TMPDIR is not on a disk").is_empty());
 }

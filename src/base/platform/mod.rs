@@ -24,10 +24,19 @@ use portable as system;
 pub(crate) use posix::{ProcessStats, Ready, Watched, host_name, is_ignored};
 pub use system::disable_huge_pages;
 pub(crate) use system::{
-    Descendants, Poller, ResidentMemory, abstract_socket_address, available_memory_bytes, drop_cache,
-    exit_with_parent, has_hung_up, limit_tcp_output, lower_thread_priority, open_files, own_executable,
-    reopen_direct, time_with_suspend, unacknowledged_bytes, unsent_bytes,
+    Descendants, Poller, ResidentMemory, abstract_socket_address, allocate_from_file, available_memory_bytes,
+    drop_cache, exit_with_parent, has_hung_up, is_on_disk, limit_tcp_output, lower_thread_priority,
+    memory_usage, open_files, own_executable, reopen_direct, time_with_suspend, unacknowledged_bytes,
+    unsent_bytes,
 };
+
+/// The memory of a container or a machine, for all of its processes, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct MemoryUsage {
+    pub(crate) limit: u64,
+    /// Includes the page cache, which the kernel can reclaim.
+    pub(crate) free: u64,
+}
 
 /// The wall clock, as the time since 1970-01-01 UTC. It is zero for a clock that is set earlier.
 pub(crate) fn unix_time() -> Duration {

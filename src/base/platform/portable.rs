@@ -42,6 +42,20 @@ pub(crate) fn available_memory_bytes() -> Option<u64> {
     None
 }
 
+/// Unknown, so `backup --until` always works in memory.
+pub(crate) fn memory_usage() -> Option<super::MemoryUsage> {
+    None
+}
+
+/// Unknown, so no file replaces memory.
+pub(crate) fn is_on_disk(_: &File) -> bool {
+    false
+}
+
+pub(crate) fn allocate_from_file(_: &File) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
 /// Cannot be opened: POSIX reports only the peak.
 #[derive(Debug)]
 pub(crate) enum ResidentMemory {}

@@ -1,5 +1,6 @@
 //! Rebuilds an earlier state from the history in a data directory, for `raftline backup --until`.
 
+mod memory;
 #[cfg(test)]
 mod tests;
 
@@ -129,8 +130,13 @@ impl std::fmt::Display for Position {
 )]
 struct TooEarly(Until, Position);
 
-/// Returns the committed state as of `until`. The node may be running.
+/// Returns the committed state as of `until`. The node may be running. If memory is short, the process starts again
+/// or exits.
 pub(super) fn state_until(dir: &Path, until: Until) -> anyhow::Result<Store> {
+    memory::supervise(until, |until| rebuild_with_retries(dir, until))
+}
+
+fn rebuild_with_retries(dir: &Path, until: Until) -> anyhow::Result<Store> {
     let deadline = Instant::now() + PATIENCE;
     loop {
         let is_last = Instant::now() >= deadline;

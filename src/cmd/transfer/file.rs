@@ -53,7 +53,7 @@ fn spool(mut input: impl Read) -> Result<File> {
 }
 
 /// Creates a private file without a name in `TMPDIR`.
-pub(super) fn temporary() -> Result<File> {
+pub(in crate::cmd) fn temporary() -> Result<File> {
     let path = std::env::temp_dir().join(format!("raftline-{:x}", RandomState::new().hash_one(0)));
     let mut options = File::options();
     let file = options

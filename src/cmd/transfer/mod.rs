@@ -7,7 +7,7 @@
 mod backup;
 mod chunker;
 pub(super) mod export;
-mod file;
+pub(super) mod file;
 mod follow;
 mod foreign;
 mod held;

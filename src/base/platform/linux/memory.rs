@@ -2,8 +2,12 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::ptr::null_mut;
+
+use crate::base::platform::MemoryUsage;
 
 /// Disables transparent huge pages for this process, if the kernel allows it.
 pub fn disable_huge_pages() {
@@ -41,21 +45,89 @@ pub(crate) fn available_memory_bytes() -> Option<u64> {
 }
 
 fn available_bytes(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
+    usages(read).iter().map(|usage| usage.limit).min()
+}
+
+/// Of the machine and these cgroups, the one with the least free memory.
+pub(crate) fn memory_usage() -> Option<MemoryUsage> {
+    usages(|path| fs::read_to_string(path).ok())
+        .into_iter()
+        .min_by_key(|usage| usage.free)
+}
+
+fn usages(read: impl Fn(&Path) -> Option<String>) -> Vec<MemoryUsage> {
     let text = |path: &Path| read(path).unwrap_or_default();
-    let machine = kibibytes_after(&text("/proc/meminfo".as_ref()), "MemTotal:");
-    let (groups, mounts) = (
-        text("/proc/self/cgroup".as_ref()),
-        text("/proc/self/mountinfo".as_ref()),
-    );
+    let [info, groups, mounts] =
+        ["/proc/meminfo", "/proc/self/cgroup", "/proc/self/mountinfo"].map(|path| text(path.as_ref()));
+    let machine = kibibytes_after(&info, "MemTotal:").map(|limit| MemoryUsage {
+        limit,
+        free: kibibytes_after(&info, "MemAvailable:").unwrap_or(limit),
+    });
     let dirs = mounts.lines().filter_map(|mount| cgroup_dirs(mount, &groups));
-    let limits = dirs.flatten().flat_map(|dir| {
+    let limited = dirs.flatten().filter_map(|dir| {
+        let stat = text(&dir.join("memory.stat"));
         // Version 2 writes `max` for no limit. Version 1 also reports the ancestors that a container cannot see.
         let v2 = number_after(&text(&dir.join("memory.max")), "");
         let v1 = number_after(&text(&dir.join("memory.limit_in_bytes")), "");
-        let inherited = number_after(&text(&dir.join("memory.stat")), "hierarchical_memory_limit ");
-        [v2, v1, inherited]
+        let inherited = number_after(&stat, "hierarchical_memory_limit ");
+        Some(cgroup_usage(
+            [v2, v1, inherited].into_iter().flatten().min()?,
+            &stat,
+        ))
     });
-    limits.chain([machine]).flatten().min()
+    limited.chain(machine).collect()
+}
+
+/// `stat` is the content of `memory.stat`.
+fn cgroup_usage(limit: u64, stat: &str) -> MemoryUsage {
+    let bytes = |v1, v2| number_after(stat, v1).or(number_after(stat, v2)).unwrap_or(0);
+    MemoryUsage {
+        limit,
+        free: limit.saturating_sub(bytes("total_rss ", "anon ") + bytes("total_shmem ", "shmem ")),
+    }
+}
+
+/// Whether the kernel can drop the pages of this file from memory.
+pub(crate) fn is_on_disk(file: &File) -> bool {
+    const TMPFS_AND_RAMFS: [u32; 2] = [0x0102_1994, 0x8584_58f6];
+    rustix::fs::fstatfs(file).is_ok_and(|system| !TMPFS_AND_RAMFS.contains(&(system.f_type as u32)))
+}
+
+/// Gives a file to mimalloc as arenas, for the rest of the process. It must have no name and hold only zeroes, and
+/// the caller must not change it afterwards.
+#[allow(unsafe_code)]
+pub(crate) fn allocate_from_file(file: &File) -> io::Result<()> {
+    // mimalloc rejects an arena of 16 GiB or under 32 MiB.
+    const ARENA_BYTES: usize = 4 << 30;
+    let bytes = usize::try_from(file.metadata()?.len()).map_err(io::Error::other)?;
+    let access = libc::PROT_READ | libc::PROT_WRITE;
+    let (is_committed, is_pinned, is_zero, any_node, is_exclusive) = (true, true, true, -1, false);
+    // SAFETY: the mapping is new and never unmapped, and only the allocator gets its address.
+    let arenas = unsafe {
+        let start = libc::mmap(null_mut(), bytes, access, libc::MAP_SHARED, file.as_raw_fd(), 0);
+        if start == libc::MAP_FAILED {
+            return Err(io::Error::last_os_error());
+        }
+        // Reading ahead would evict the pages in use.
+        libc::madvise(start, bytes, libc::MADV_RANDOM);
+        let add = |offset: &usize| {
+            let (start, bytes) = (start.byte_add(*offset), (bytes - offset).min(ARENA_BYTES));
+            libmimalloc_sys::mi_manage_os_memory_ex(
+                start,
+                bytes,
+                is_committed,
+                is_pinned,
+                is_zero,
+                any_node,
+                is_exclusive,
+                null_mut(),
+            )
+        };
+        (0..bytes).step_by(ARENA_BYTES).take_while(add).count()
+    };
+    (arenas > 0)
+        .then_some(())
+        .ok_or_else(|| io::Error::other("the allocator rejected the file"))
 }
 
 /// If this line of `mountinfo` mounts a hierarchy that can limit memory, the directories in it of this process's cgroup
@@ -97,6 +169,17 @@ pub(super) fn number_after(text: &str, prefix: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_page_cache_counts_as_free_in_both_versions() {
+        let (limit, free) = (100, 30);
+        for stat in [
+            "anon 60\nfile 35\nshmem 10\nfile_dirty 2\nfile_writeback 3\nanon_thp 9",
+            "rss 1\nshmem 1\ntotal_rss 60\ntotal_shmem 10\ntotal_dirty 2\ntotal_writeback 3",
+        ] {
+            assert_eq!(cgroup_usage(limit, stat), MemoryUsage { limit, free });
+        }
+    }
 
     const UNLIMITED_V1: &str = "9223372036854771712\n";
 
