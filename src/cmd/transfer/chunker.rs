@@ -52,9 +52,15 @@ impl Chunker {
     }
 
     pub(super) fn add_part(&mut self, part: Part) -> Option<Record> {
-        let full = self.reserve(part.weight());
+        let full = self.reserve(part.weight() + self.key_weight());
         self.record.parts.push(part);
         full
+    }
+
+    /// The weight of the key in an item that takes a command of its own. It keeps the copies of a long key in one
+    /// chunk's transaction to about 4 MiB.
+    pub(super) fn key_weight(&self) -> usize {
+        self.record.key.len() / 32
     }
 
     fn reserve(&mut self, weight: usize) -> Option<Record> {
@@ -70,4 +76,24 @@ pub(super) fn owned(data: Cow<'_, [u8]>) -> Bytes {
 
 pub(super) fn time(unix_ms: i64) -> u64 {
     unix_ms.max(0).unsigned_abs()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::limits::KEY_MAX_BYTES;
+    use crate::kv::ValueType;
+
+    #[test]
+    fn a_chunk_does_not_repeat_a_long_key_too_often() {
+        let mut record = Record::new(Bytes::from(vec![7; KEY_MAX_BYTES]), ValueType::Hash, Vec::new());
+        for time in 0..1000 {
+            let name = Bytes::from(format!("{time}"));
+            record.items.extend([name.clone(), Bytes::new()]);
+            record.field_expiries.insert(name, time);
+        }
+        for chunk in record.into_chunks() {
+            assert!(chunk.field_expiries.len() * KEY_MAX_BYTES <= 4 << 20);
+        }
+    }
 }

@@ -120,7 +120,8 @@ impl Record {
         let (mut chunks, mut chunker) = (Vec::new(), Chunker::new(self));
         for element in items.chunks(width) {
             let expiry = element.first().and_then(|name| expiries.get(name)).copied();
-            chunks.extend(chunker.add_element(element, expiry, expiry.map_or(0, |_| EXPIRY_OVERHEAD)));
+            let overhead = expiry.map_or(0, |_| EXPIRY_OVERHEAD + chunker.key_weight());
+            chunks.extend(chunker.add_element(element, expiry, overhead));
         }
         chunks.extend(parts.into_iter().filter_map(|part| chunker.add_part(part)));
         chunks.push(chunker.record);
