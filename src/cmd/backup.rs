@@ -173,7 +173,7 @@ fn report(file: &Path, keys: u64, applied: u64, size_bytes: u64) {
 fn back_up(nodes: &NodeArguments, file: &Path) -> Result<(), Failure> {
     let (login, tls) = nodes.credentials("backup")?;
     let runtime = runtime()?;
-    let (affinity, mut problems) = (Affinity::default(), Vec::new());
+    let (affinity, mut problems) = (Affinity::anchored(&nodes.addr), Vec::new());
     for address in &nodes.addr {
         let mut has_begun = false;
         let fetched = fetch(
@@ -214,6 +214,11 @@ async fn fetch(
     let download = Download::start(link, request!["RAFT", "BACKUP"]).await?;
     *has_begun = true;
     drop(waiting);
+    if let Some(slots) = affinity.slots() {
+        warn(format_args!(
+            "this backup holds only slots {slots}; back up each shard separately"
+        ));
+    }
     save(download, file).await
 }
 

@@ -31,7 +31,7 @@ struct Survivor<'a> {
 /// Starts to read the state of the most up-to-date node, and says what that state may lack.
 pub(super) async fn download(nodes: &NodeArguments, tool: &str) -> Result<Download, Failure> {
     let (login, tls) = nodes.credentials(tool)?;
-    let (affinity, mut survivors) = (Affinity::default(), Vec::new());
+    let (affinity, mut survivors) = (Affinity::anchored(&nodes.addr), Vec::new());
     for address in &nodes.addr {
         match examine(address, tls.as_ref(), login.as_ref(), &affinity).await {
             Ok(survivor) => survivors.push(survivor),
@@ -88,6 +88,9 @@ async fn examine<'a>(
     }
     let [term, last, commit] = reply.into_array()?.map(Reply::into_integer);
     // The logs of two clusters cannot be compared.
+    affinity
+        .check_anchor(&mut link, address, &info, REPLY_TIMEOUT)
+        .await?;
     if let Err(Skipped::Foreign(reason)) = affinity.admit(address, &info) {
         bail!(reason);
     }

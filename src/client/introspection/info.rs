@@ -310,8 +310,8 @@ fn replication(status: &Status, service: &Service, persona: Persona) -> Vec<Stri
     section
 }
 
-fn raft(status: &Status, _: &Service) -> Vec<String> {
-    vec![
+fn raft(status: &Status, service: &Service) -> Vec<String> {
+    let mut lines = vec![
         format!("raft_cluster:{}", status.cluster),
         format!("raft_node:{}", status.node),
         format!("raft_role:{}", status.role.as_str()),
@@ -330,7 +330,14 @@ fn raft(status: &Status, _: &Service) -> Vec<String> {
         format!("raft_state_hash:{:016x}", status.state_hash),
         // STATUS lists them.
         format!("raft_problems:{}", status.problems.len()),
-    ]
+    ];
+    lines.extend(
+        service
+            .node
+            .shard()
+            .map(|shard| format!("raft_slots:{}", shard.slots)),
+    );
+    lines
 }
 
 fn keyspace(status: &Status, service: &Service) -> Vec<String> {

@@ -3,6 +3,9 @@
 //! An address can pass to a node of another cluster, as when a pod's IP address is reused. The first node that knows
 //! its cluster's ID therefore binds the subcommand to that cluster, and every later connection must show the same ID
 //! before it is used. The ID comes from `INFO`, which every user may run.
+//!
+//! Each shard is a cluster, and a list of addresses may span several. Which node happens to respond must not decide
+//! the shard, so that is named beforehand: by its slots, or by the first address.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -11,6 +14,8 @@ use std::{fmt, thread};
 
 use super::link::{Link, Request, request};
 use super::resp::Reply;
+use super::shards::confirm_member;
+use crate::base::slot::SlotRange;
 use crate::base::{escape::excerpt, lock};
 use crate::cmd::warn;
 
@@ -23,6 +28,10 @@ pub(in crate::cmd) struct Affinity(Arc<Mutex<State>>);
 #[derive(Debug, Default)]
 struct State {
     cluster: Option<Cluster>,
+    /// The name and the slots that the first node must have.
+    shard: Option<(String, SlotRange)>,
+    /// If the first node is in a shard, this address must be in it too.
+    anchor: Option<String>,
     /// A server that is not a raftline node was admitted, so there is no ID to wait for.
     is_other_server: bool,
     /// The addresses that a warning has named.
@@ -35,6 +44,7 @@ struct Cluster {
     name: String,
     /// Empty if the node does not know it yet.
     id: String,
+    slots: Option<SlotRange>,
 }
 
 /// What a reply to [`Affinity::request`] says about a server.
@@ -55,6 +65,29 @@ pub(in crate::cmd) enum Skipped {
 }
 
 impl Affinity {
+    /// Like the default, but among shards it admits only that of the first address.
+    pub(in crate::cmd) fn anchored(addresses: &[String]) -> Affinity {
+        let affinity = Affinity::default();
+        lock(&affinity.0).anchor = addresses.first().cloned();
+        affinity
+    }
+
+    /// Admits only the shard of this deployment that has `slots`.
+    pub(in crate::cmd) fn for_shard(&self, slots: SlotRange) -> Affinity {
+        let (affinity, state) = (Affinity::default(), lock(&self.0));
+        let name = state.cluster.as_ref().map(|cluster| &cluster.name);
+        let name = name.or(state.shard.as_ref().map(|(name, _)| name));
+        lock(&affinity.0).shard = Some((name.cloned().unwrap_or_default(), slots));
+        affinity
+    }
+
+    /// The slots of the cluster, if it is known to be a shard.
+    pub(in crate::cmd) fn slots(&self) -> Option<SlotRange> {
+        let state = lock(&self.0);
+        let expected = state.shard.as_ref().map(|(_, slots)| *slots);
+        expected.or_else(|| state.cluster.as_ref()?.slots)
+    }
+
     /// The request that identifies a server.
     /// Nodes recognize raftline's tools by it, and give them errors where a library gets a closed connection.
     pub(in crate::cmd) fn request() -> Request {
@@ -85,14 +118,39 @@ impl Affinity {
         limit: Duration,
     ) -> anyhow::Result<()> {
         let info = link.call(&Affinity::request(), Some(limit)).await?;
-        Ok(self.admit(address, &info.into_result()?)?)
+        let info = info.into_result()?;
+        self.check_anchor(link, address, &info, limit).await?;
+        Ok(self.admit(address, &info)?)
+    }
+
+    /// Fails if the server that sent `info` would bind an [anchored](Self::anchored) affinity to the wrong shard.
+    pub(in crate::cmd) async fn check_anchor(
+        &self,
+        link: &mut Link,
+        address: &str,
+        info: &Reply,
+        limit: Duration,
+    ) -> anyhow::Result<()> {
+        let anchor = lock(&self.0).anchor.clone();
+        match (anchor, Identity::parse(info)) {
+            (Some(first), Identity::Node(node))
+                if node.slots.is_some() && first != address && !self.is_bound() =>
+            {
+                confirm_member(link, &first, limit).await
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Decides whether the server that sent `info` may be used. Warns once about each foreign address.
     pub(in crate::cmd) fn admit(&self, address: &str, info: &Reply) -> Result<(), Skipped> {
         let mut state = lock(&self.0);
-        let verdict = state.admit(Identity::parse(info));
+        let identity = Identity::parse(info);
+        let is_other_shard = matches!((&state.cluster, &identity), (Some(ours), Identity::Node(theirs))
+            if ours.name == theirs.name && ours.slots.zip(theirs.slots).is_some_and(|(a, b)| a != b));
+        let verdict = state.admit(identity);
         if let Err(Skipped::Foreign(reason)) = &verdict
+            && !is_other_shard
             && state.reported.insert(address.into())
         {
             let text = format!("skipping {address}: {reason}");
@@ -109,6 +167,17 @@ impl Affinity {
 impl State {
     fn admit(&mut self, identity: Identity) -> Result<(), Skipped> {
         let Some(ours) = &self.cluster else {
+            if let Some((name, slots)) = &self.shard {
+                match &identity {
+                    Identity::Node(node) if node.name == *name && node.slots == Some(*slots) => {}
+                    Identity::Unavailable(reason) => return Err(Skipped::Unconfirmed(reason.clone())),
+                    _ => {
+                        return Err(Skipped::Foreign(format!(
+                            "it is not in shard {slots} of \"{name}\""
+                        )));
+                    }
+                }
+            }
             match identity {
                 Identity::Node(cluster) if !cluster.id.is_empty() => self.cluster = Some(cluster),
                 Identity::OtherServer => self.is_other_server = true,
@@ -142,6 +211,7 @@ impl Identity {
             (Some(name), Some(id)) => Identity::Node(Cluster {
                 name: printable(name),
                 id: printable(id.trim_start_matches('0')),
+                slots: field("raft_slots:").and_then(SlotRange::parse),
             }),
             _ if field("loading:") == Some("1") => {
                 Identity::Unavailable("the node is loading its data".into())
@@ -156,7 +226,9 @@ impl fmt::Display for Cluster {
         match self.id.as_str() {
             "" => write!(f, "\"{}\"", self.name),
             id => write!(f, "\"{}\" (ID {id:0>32})", self.name),
-        }
+        }?;
+        self.slots
+            .map_or(Ok(()), |slots| write!(f, " with slots {slots}"))
     }
 }
 
@@ -195,6 +267,26 @@ mod tests {
         }
         let busy = Identity::parse(&Reply::error("BUSY later"));
         assert_eq!(state.admit(busy), Err(Skipped::Unconfirmed("BUSY later".into())));
+    }
+
+    #[test]
+    fn only_the_expected_shard_binds() {
+        let shard = |name, id, slots| format!("{}raft_slots:{slots}\r\n", node(name, id));
+        let mut state = State {
+            shard: SlotRange::parse("0-9").map(|slots| ("prod".into(), slots)),
+            ..State::default()
+        };
+        for page in [
+            LOADING,
+            REDIS,
+            &node("prod", 7),
+            &shard("prod", 7, "10-19"),
+            &shard("test", 7, "0-9"),
+        ] {
+            assert!(admit(&mut state, page).is_err(), "{page}");
+        }
+        assert_eq!(admit(&mut state, &shard("prod", 7, "0-9")), Ok(()));
+        assert!(admit(&mut state, &shard("prod", 8, "0-9")).is_err());
     }
 
     #[test]

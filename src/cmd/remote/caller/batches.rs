@@ -4,12 +4,14 @@
 use std::io;
 use std::time::Duration;
 
+use anyhow::Context;
 use bytes::Bytes;
 use futures::TryFutureExt;
 
 use super::commands::{Commands, Plan};
 use super::{Caller, Tokens, Unreachable};
-use crate::cmd::remote::{Link, Reply, Request, request};
+use crate::cmd::remote::shards::other_members;
+use crate::cmd::remote::{Link, Reply, Request, Shard, request};
 
 impl Caller {
     /// Runs `commands` as one transaction, and retries it on any node. Unless they are idempotent, `exec` must wrap
@@ -80,16 +82,46 @@ impl Caller {
     /// Another caller with the same credentials and database, connected to the same node.
     pub(in crate::cmd) async fn connect_again(&self) -> io::Result<Caller> {
         Ok(Caller {
+            link: Some(self.open_link(self.at, self.attempt_limit).await?),
+            ..self.unconnected()
+        })
+    }
+
+    fn unconnected(&self) -> Caller {
+        Caller {
             addresses: self.addresses.clone(),
             tls: self.tls.clone(),
             affinity: self.affinity.clone(),
-            link: Some(self.open_link(self.at, self.attempt_limit).await?),
+            link: None,
             speaks_resp2: false,
             commands: Commands::default(),
             session: self.session.clone(),
             tokens: Tokens::new(),
             ..*self
-        })
+        }
+    }
+
+    /// The shards in the order of their slots, or none if the cluster is not sharded. Fails unless each slot has one
+    /// owner.
+    pub(in crate::cmd) async fn shards(&mut self) -> anyhow::Result<Vec<Shard>> {
+        if self.affinity.slots().is_none() {
+            return Ok(Vec::new());
+        }
+        let request = request!["CLUSTER", "NODES"];
+        let reply = self.execute(&request, Plan::read_only(&request), false).await?;
+        let shards = Shard::parse_all(&reply.into_bytes().context("cannot list the shards")?);
+        Shard::check_coverage(&shards)?;
+        Ok(shards)
+    }
+
+    /// Another caller with the same credentials and database, which fails over only within `shard`.
+    pub(in crate::cmd) async fn connect_shard(&self, shard: &Shard) -> Result<Caller, Unreachable> {
+        let caller = Caller {
+            addresses: shard.addresses.clone(),
+            affinity: self.affinity.for_shard(shard.slots),
+            ..self.unconnected()
+        };
+        caller.dial().await
     }
 
     /// Drops the connection, and dials the address with index `at` next.
@@ -98,9 +130,10 @@ impl Caller {
         self.at = at;
     }
 
-    /// If only one address was given, adds those of the other members to fail over to.
+    /// If only one address was given, adds those of the other members to fail over to. A shard always adds its own,
+    /// because the given addresses may be those of other shards.
     pub(in crate::cmd) async fn discover_members(&mut self) {
-        if self.addresses.len() > 1 {
+        if self.addresses.len() > 1 && self.affinity.slots().is_none() {
             return;
         }
         let request = request!["CLUSTER", "NODES"];
@@ -115,19 +148,17 @@ impl Caller {
         let nodes = reply
             .and_then(|reply| reply.into_bytes().ok())
             .unwrap_or_default();
-        self.addresses
-            .extend(String::from_utf8_lossy(&nodes).lines().filter_map(other_member));
+        add_new(
+            &mut self.addresses,
+            &other_members(&String::from_utf8_lossy(&nodes)),
+        );
     }
 }
 
-/// Parses `id host:port@peer-port flags …`.
-fn other_member(line: &str) -> Option<String> {
-    let mut fields = line.split(' ').skip(1);
-    let (host, port) = fields.next()?.split('@').next()?.rsplit_once(':')?;
-    let address = if host.contains(':') {
-        format!("[{host}]:{port}")
-    } else {
-        format!("{host}:{port}")
-    };
-    (!fields.next()?.contains("myself")).then_some(address)
+pub(super) fn add_new(addresses: &mut Vec<String>, more: &[String]) {
+    for address in more {
+        if !addresses.contains(address) {
+            addresses.push(address.clone());
+        }
+    }
 }

@@ -118,17 +118,23 @@ impl Caller {
             attempt_limit: REPLY_TIMEOUT,
             is_verbose,
         };
+        caller.dial().await
+    }
+
+    /// Opens the first connection.
+    async fn dial(self) -> Result<Caller, Unreachable> {
+        let limit = self.limit;
         let (start, mut failures, mut dials) = (Instant::now(), Vec::new(), Overdue::default());
-        let share = limit / u32::try_from(caller.address_count()).unwrap_or(u32::MAX);
-        for (at, address) in caller.addresses.iter().enumerate() {
+        let share = limit / u32::try_from(self.address_count()).unwrap_or(u32::MAX);
+        for (at, address) in self.addresses.iter().enumerate() {
             let silence = after(share.min(CONNECT_TIMEOUT));
-            match dials.race(caller.open(at, true, limit), silence).await {
-                Ok(opened) => return Ok(caller.begin(opened)),
+            match dials.race(self.open(at, true, limit), silence).await {
+                Ok(opened) => return Ok(self.begin(opened)),
                 Err(error) => failures.push((address.clone(), error.to_string())),
             }
         }
         match timeout(limit.saturating_sub(start.elapsed()), dials.first()).await {
-            Ok(Some(opened)) => Ok(caller.begin(opened)),
+            Ok(Some(opened)) => Ok(self.begin(opened)),
             Ok(None) | Err(_) => Err(Unreachable { failures }),
         }
     }
@@ -496,6 +502,8 @@ impl Caller {
                 }
             }
             let info = link.receive(Some(limit)).await?;
+            let anchored = affinity.check_anchor(&mut link, &address, &info, limit).await;
+            anchored.map_err(io::Error::other)?;
             affinity.admit(&address, &info).map_err(io::Error::other)?;
             Ok(Completed {
                 at,
