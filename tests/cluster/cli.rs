@@ -566,3 +566,20 @@ fn no_part_of_a_broken_transaction_is_committed() {
     let script = "\u{feff}# setup\r\nMULTI\r\n  # it's empty\r\nEXISTS a b\r\nEXEC\r\n";
     cli(&address, &[], script.as_bytes()).assert(0, "OK\nQUEUED\n0\n", "");
 }
+
+#[test]
+fn an_administrative_command_skips_a_removed_node() {
+    let cluster = Cluster::start(3);
+    cluster.make_leader(3);
+    let all = [1, 2, 3]
+        .map(|id| cluster.client_address(id).to_string())
+        .join(",");
+    cli(&all, &["RAFT", "REMOVE", "1"], b"").assert(0, "OK\n", "");
+    wait_for("node 1 to learn of its removal", SOON, || {
+        format!("{:?}", cluster.call(1, "GET k"))
+            .contains("was removed")
+            .then_some(())
+    });
+    cli(&all, &["RAFT", "REMOVE", "2"], b"").assert(0, "OK\n", "");
+    assert_eq!(cluster.voters(3), [3]);
+}

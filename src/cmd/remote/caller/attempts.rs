@@ -6,7 +6,8 @@
 //! - An error code that means "not executed, try again" also moves on to the next address.
 //! - If the connection is lost after the request was sent, or the reply is `UNKNOWNRESULT`, the command may have been
 //!   executed. It is retried only if that is safe: a read, or a write with a ONCE token.
-//! - A command that depends on this connection, or is meant for this node, is never sent elsewhere.
+//! - A command that depends on this connection, or is meant for this node, is never sent elsewhere, unless the node
+//!   rejects it because it has left the cluster.
 
 use std::time::Duration;
 
@@ -26,7 +27,9 @@ pub(super) enum Safety {
     Retryable,
     /// Only if it was certainly not executed.
     Once,
-    /// Never: it is meaningful only on this connection or node.
+    /// Only if the node has left the cluster, because it may be meant for this node.
+    Member,
+    /// Never: it is meaningful only on this connection.
     Bound,
 }
 
@@ -41,14 +44,17 @@ pub(super) enum Outcome<'a> {
     Error(&'a [u8]),
     /// An import owns the cluster, so every node rejects the write.
     Importing,
+    /// The node has left the cluster, and executed nothing.
+    Removed,
 }
 
 impl Outcome<'_> {
     /// The outcome of an error reply.
     pub(super) fn of(reply: &Reply) -> Outcome<'_> {
-        match reply.is_import_rejection() {
-            true => Outcome::Importing,
-            false => Outcome::Error(reply.code().unwrap_or_default()),
+        match reply {
+            _ if reply.is_import_rejection() => Outcome::Importing,
+            Reply::Error(text) if text.starts_with(b"CLUSTERDOWN this node was removed") => Outcome::Removed,
+            _ => Outcome::Error(reply.code().unwrap_or_default()),
         }
     }
 
@@ -111,17 +117,15 @@ impl Attempts {
     pub(super) fn next(&mut self, outcome: Outcome<'_>, elapsed: Duration) -> Next {
         self.failures += 1;
         let round_is_over = self.failures.is_multiple_of(self.addresses);
+        let may_move = matches!(self.safety, Safety::Retryable | Safety::Once);
         let may_go_on = match outcome {
             Outcome::NotConnected => self.reached || !round_is_over,
             outcome if outcome.is_unknown() => self.safety == Safety::Retryable,
-            Outcome::Error(b"CLUSTERDOWN" | b"TRYAGAIN" | b"LOADING" | b"BUSY") => {
-                self.safety != Safety::Bound
-            }
+            Outcome::Error(b"CLUSTERDOWN" | b"TRYAGAIN" | b"LOADING" | b"BUSY") => may_move,
+            Outcome::Removed => may_move || self.safety == Safety::Member && !round_is_over,
             // One node may be shutting down; if all reject the write, their disks are full. Likewise, a restarted node
             // has less feed history than the others.
-            Outcome::Error(b"READONLY" | b"COMPACTED") => {
-                self.safety != Safety::Bound && self.failures < self.addresses
-            }
+            Outcome::Error(b"READONLY" | b"COMPACTED") => may_move && self.failures < self.addresses,
             Outcome::Lost | Outcome::Error(_) | Outcome::Importing => false,
         };
         self.reached |= outcome != Outcome::NotConnected;
@@ -176,6 +180,17 @@ mod tests {
             assert!(!goes_on(Safety::Retryable, Outcome::Error(code)));
         }
         assert!(goes_on(Safety::Bound, Outcome::NotConnected));
+    }
+
+    #[test]
+    fn an_administrative_command_leaves_only_a_removed_node() {
+        let mut attempts = attempts(Safety::Member, 2);
+        assert_eq!(attempts.next(Outcome::Removed, Duration::ZERO), NOW);
+        assert_eq!(attempts.next(Outcome::Removed, Duration::ZERO), Next::Stop);
+        assert!(!goes_on(Safety::Bound, Outcome::Removed));
+        for outcome in [Outcome::Lost, Outcome::Error(b"CLUSTERDOWN")] {
+            assert!(!goes_on(Safety::Member, outcome));
+        }
     }
 
     #[test]

@@ -120,6 +120,9 @@ impl Commands {
                 },
                 _ => plan(Safety::Bound, true, false),
             },
+            (_, Some(Effect::Administers)) if !session.is_bound() => {
+                plan(Safety::Member, true, takes_long(&name, args))
+            }
             (_, Some(Effect::Administers)) => plan(Safety::Bound, true, takes_long(&name, args)),
             (_, Some(Effect::Blocks)) if session.is_bound() => {
                 plan(Safety::Bound, true, !session.in_transaction())
@@ -295,7 +298,7 @@ mod tests {
             ("GET a".into(), Safety::Retryable, false)
         );
         assert_eq!(plan(&all, "PING", false).1, Safety::Retryable);
-        assert_eq!(plan(&all, "RAFT REMOVE 1", false).1, Safety::Bound);
+        assert_eq!(plan(&all, "RAFT REMOVE 1", false).1, Safety::Member);
         assert_eq!(plan(&all, "EXEC", true).1, Safety::Bound);
         assert_eq!(plan(&all, "NEW thing", false).1, Safety::Once);
         let nothing = Commands::read(&Reply::Nil);
