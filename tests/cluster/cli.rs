@@ -583,3 +583,21 @@ fn an_administrative_command_skips_a_removed_node() {
     cli(&all, &["RAFT", "REMOVE", "2"], b"").assert(0, "OK\n", "");
     assert_eq!(cluster.voters(3), [3]);
 }
+
+#[test]
+fn a_script_may_run_for_longer_than_the_default_timeout() {
+    let cluster = Cluster::builder(3).steady().start();
+    wait_for("execution budgets", SOON, || {
+        let status = cli(
+            &cluster.client_address(cluster.leader()).to_string(),
+            &["RAFT", "STATUS"],
+            b"",
+        );
+        let status: serde_json::Value = serde_json::from_str(&status.out).ok()?;
+        (status["feature_level"].as_u64()? >= 4).then_some(())
+    });
+    let all = [cluster.follower(), cluster.leader()].map(|id| cluster.client_address(id).to_string());
+    let script =
+        "local start = os.clock() while os.clock() - start < 11 do end return redis.call('INCR', 'runs')";
+    cli(&all.join(","), &["EVAL", script, "0"], b"").assert(0, "1\n", "");
+}

@@ -30,6 +30,10 @@ use print::Style;
 /// The maximum size of a line, and of standard input with `-x`.
 const INPUT_MAX_BYTES: u64 = REPLY_MAX_BYTES as u64;
 
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// A script is run, replicated and applied, and each may take the default `limits.max_execution_time`.
+const SCRIPT_TIME: Duration = Duration::from_secs(90);
+
 /// Arguments of `raftline cli`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -53,9 +57,9 @@ pub(super) struct Arguments {
     nodes: NodeArguments,
     #[command(flatten)]
     database: DatabaseArgument,
-    /// Time limit for each command, including retries
-    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = positive_duration)]
-    timeout: Duration,
+    /// Time limit for each command, including retries [default: 10s; 100s for a running script or transaction]
+    #[arg(long, value_name = "TIME", value_parser = positive_duration)]
+    timeout: Option<Duration>,
     /// Print each reply as one line of JSON; invalid UTF-8 becomes {"base64":"…"}
     #[arg(long, conflicts_with_all = ["raw", "no_raw"])]
     json: bool,
@@ -129,14 +133,15 @@ pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
         _ if is_terminal => Style::Terminal,
         _ => Style::Raw,
     };
-    let caller = runtime.block_on(Caller::connect(
+    let mut caller = runtime.block_on(Caller::connect(
         arguments.nodes.addr,
         tls,
         login,
         arguments.database.or_zero(),
-        arguments.timeout,
+        arguments.timeout.unwrap_or(TIMEOUT),
         is_interactive,
     ))?;
+    caller.await_scripts(arguments.timeout.map_or(SCRIPT_TIME, |_| Duration::ZERO));
     let shell = Shell {
         runtime,
         caller,

@@ -74,6 +74,17 @@ impl Plan {
         })
     }
 
+    /// Whether it is a script or a transaction, which may run for `limits.max_execution_time`.
+    pub(super) fn may_run_long(&self) -> bool {
+        let at = match self.request.get(..1).map(name).as_deref() {
+            Some(b"ONCE") => 2,
+            Some(b"SEQ") => 3,
+            _ => 0,
+        };
+        let name = name(self.request.get(at..).unwrap_or_default());
+        name == b"EXEC" || name.starts_with(b"EVAL") || name.starts_with(b"FCALL")
+    }
+
     /// Whether the server rejected the token because the command is not a write. The command was not executed.
     pub(super) fn is_not_a_write(&self, reply: &Reply) -> bool {
         self.has_token && matches!(reply, Reply::Error(text) if text.starts_with(b"ERR ONCE is for writes"))

@@ -16,7 +16,6 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures::FutureExt;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -57,6 +56,8 @@ pub(in crate::cmd) struct Caller {
     limit: Duration,
     /// How long one node may be silent before a retryable command goes to the next.
     attempt_limit: Duration,
+    /// See [`Caller::await_scripts`].
+    script_time: Option<Duration>,
     /// Whether to report failed attempts.
     is_verbose: bool,
 }
@@ -116,6 +117,7 @@ impl Caller {
             tokens: Tokens::new(),
             limit,
             attempt_limit: REPLY_TIMEOUT,
+            script_time: None,
             is_verbose,
         };
         caller.dial().await
@@ -155,6 +157,12 @@ impl Caller {
     /// Tries the next node beside a silent one sooner than by default.
     pub(in crate::cmd) fn limit_attempts(&mut self, limit: Duration) {
         self.attempt_limit = limit.min(REPLY_TIMEOUT);
+    }
+
+    /// Waits this much beyond the time limit for a script or a transaction, and does not resend it while its node
+    /// responds. A second copy would run if the first is killed or exceeds a limit.
+    pub(in crate::cmd) fn await_scripts(&mut self, extra: Duration) {
+        self.script_time = Some(extra);
     }
 
     /// The cluster that all connections must lead to.
@@ -440,10 +448,11 @@ impl Caller {
             return Err(Failed::NotConnected(io::ErrorKind::NotConnected.into()));
         };
         let is_silent = CancellationToken::new();
-        if plan.safety == Safety::Retryable {
+        let extra = self.script_time.filter(|_| plan.may_run_long());
+        if plan.safety == Safety::Retryable || extra.is_some() {
             link.watch_silence(patience, is_silent.clone());
         }
-        let limit = (!plan.is_slow).then_some(left);
+        let limit = (!plan.is_slow).then_some(left.saturating_add(extra.unwrap_or_default()));
         let before = if again { plan.before.clone() } else { Vec::new() };
         let (at, speaks_resp2, request) = (self.at, self.speaks_resp2, plan.request.clone());
         let sending = async move {
@@ -455,7 +464,13 @@ impl Caller {
                 reply,
             })
         };
-        let silence = is_silent.cancelled().map(|()| patience);
+        let silence = async {
+            is_silent.cancelled().await;
+            while extra.is_some() && self.open(at, false, left.min(CONNECT_TIMEOUT)).await.is_ok() {
+                sleep(CONNECT_TIMEOUT).await;
+            }
+            patience
+        };
         let completed = in_flight.requests.race(sending, silence).await;
         Ok(self.adopt(completed.map_err(Failed::Lost)?))
     }
