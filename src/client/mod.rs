@@ -32,6 +32,7 @@ pub use acl::auth::User;
 pub use acl::password::PasswordHash;
 pub use acl::rule::Rule;
 pub(crate) use census::{STANDALONE_NODE_ID_MAX, serve_census};
+pub(crate) use commands::first_key;
 pub(crate) use commands::login::DEFAULT_USER;
 pub(crate) use commands::secrets::has_secret;
 pub use connection::{Ends, serve_connection};

@@ -154,6 +154,14 @@ fn keys(argv: &Argv, with_flags: bool) -> Result<Reply, Error> {
     Ok(Reply::List(keys.into_iter().map(describe).collect()))
 }
 
+/// The first key or shard channel of a command that is not wrapped, by which a tool routes it.
+pub(crate) fn first_key(args: &[Bytes]) -> Option<&Bytes> {
+    let argv: Argv = args.iter().cloned().collect();
+    let own = Entry::of(find(args.first()?)?, &argv).own();
+    let keys = own.takes(argv.len()).then(|| own.find_keys(&argv))??;
+    args.get(keys.first()?.0)
+}
+
 /// Redis's ten fields: name, arity, flags, first key, last key, step, categories, tips, key specs, subcommands.
 fn info(entry: Entry) -> Reply {
     let (own, keys) = (entry.own(), entry.keys());

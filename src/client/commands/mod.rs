@@ -38,6 +38,7 @@ pub(crate) use action::{
     Action, ConnectionAction, Kind, LibraryField, Local, Page, RetryId, Selection, TopicChange,
     TransactionAction, ViewRead,
 };
+pub(crate) use command::first_key;
 pub(crate) use entry::Entry;
 
 pub(crate) type CommandSpec = kv::CommandSpec<Action>;

@@ -3,6 +3,7 @@
 //! `remote` talks to the nodes, and `feed` resumes change feeds. `print` formats replies; `prompt`, `syntax` and
 //! `history` make up the interactive mode.
 
+mod all_shards;
 mod feed;
 mod history;
 mod input;
@@ -49,6 +50,7 @@ Examples:
   raftline cli --json RAFT MEMBERS            print the reply as JSON
   raftline cli --addr a:7238,b:7238 HELP SET  use the first node that responds
   raftline cli --user app GET app/a           authenticate with the password in RAFTLINE_PASSWORD
+  raftline cli --all-shards DBSIZE            run a command without keys in each shard
   raftline cli < commands                     run a script
 
 Exit codes: 0 success; 1 error reply, connection failure or unfinished transaction; 2 invalid arguments.")]
@@ -72,6 +74,9 @@ pub(super) struct Arguments {
     /// Read the command's last argument from standard input
     #[arg(short = 'x', requires = "command")]
     x: bool,
+    /// Run the command once in each shard
+    #[arg(long, requires = "command")]
+    all_shards: bool,
     /// The command and its arguments
     #[arg(value_name = "COMMAND", trailing_var_arg = true, allow_hyphen_values = true)]
     command: Vec<OsString>,
@@ -142,6 +147,7 @@ pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
         is_interactive,
     ))?;
     caller.await_scripts(arguments.timeout.map_or(SCRIPT_TIME, |_| Duration::ZERO));
+    runtime.block_on(caller.follow_slots());
     let shell = Shell {
         runtime,
         caller,
@@ -152,6 +158,8 @@ pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
         prompt::run(shell)
     } else if args.is_empty() {
         script::run(shell, io::stdin().lock())
+    } else if arguments.all_shards {
+        all_shards::run(shell, &args)
     } else {
         shell.one(&args)
     }

@@ -45,6 +45,7 @@ impl Lock {
         wait: Option<Duration>,
     ) -> anyhow::Result<Option<(i64, Validity)>> {
         self.caller.discover_members().await;
+        self.caller.follow_slots().await;
         let (start, name) = (now(), excerpt(&self.key, 80));
         loop {
             let reply = self.caller.call(&request!["GET", self.key.clone()]).await;
@@ -82,7 +83,10 @@ impl Lock {
     }
 
     async fn try_acquire(&mut self) -> anyhow::Result<Option<(i64, Validity)>> {
-        let grant = request!["LEASE", "GRANT", self.ttl.as_millis().to_string()];
+        let mut grant = request!["LEASE", "GRANT", self.ttl.as_millis().to_string()];
+        if self.caller.affinity().slots().is_some() {
+            grant.extend(request!["KEY", self.key.clone()]);
+        }
         let reply = self.caller.call(&grant).await;
         let Some(lease) = self.unless_unavailable(reply)? else {
             return Ok(None);

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::TryFutureExt;
 
 use super::commands::{Commands, Plan};
-use super::{Caller, Tokens, Unreachable};
+use super::{Caller, Routes, Tokens, Unreachable};
 use crate::cmd::remote::shards::other_members;
 use crate::cmd::remote::{Link, Reply, Request, Shard, request};
 
@@ -96,6 +96,7 @@ impl Caller {
             speaks_resp2: false,
             commands: Commands::default(),
             session: self.session.clone(),
+            routes: Routes::default(),
             tokens: Tokens::new(),
             ..*self
         }
@@ -104,11 +105,15 @@ impl Caller {
     /// The shards in the order of their slots, or none if the cluster is not sharded. Fails unless each slot has one
     /// owner.
     pub(in crate::cmd) async fn shards(&mut self) -> anyhow::Result<Vec<Shard>> {
-        if self.affinity.slots().is_none() {
+        if self.affinity.slots().is_none() && !self.affinity.is_pending() {
             return Ok(Vec::new());
         }
         let request = request!["CLUSTER", "NODES"];
         let reply = self.execute(&request, Plan::read_only(&request), false).await?;
+        // A node that was still starting has identified itself by now.
+        if self.affinity.slots().is_none() && !reply.is_temporary() {
+            return Ok(Vec::new());
+        }
         let shards = Shard::parse_all(&reply.into_bytes().context("cannot list the shards")?);
         Shard::check_coverage(&shards)?;
         Ok(shards)
@@ -121,7 +126,7 @@ impl Caller {
             affinity: self.affinity.for_shard(shard.slots),
             ..self.unconnected()
         };
-        caller.dial().await
+        caller.begin().await
     }
 
     /// Drops the connection, and dials the address with index `at` next.

@@ -8,6 +8,7 @@ mod attempts;
 mod batches;
 mod commands;
 mod overdue;
+mod routes;
 mod session;
 
 use std::fmt;
@@ -22,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 use self::attempts::{Attempts, Next, Outcome, Safety};
 use self::commands::{Commands, Plan};
 use self::overdue::{Completed, Overdue};
+use self::routes::Routes;
 pub(in crate::cmd) use self::session::name;
 use self::session::{Session, database_of};
 use super::{Affinity, Link, REQUIRES_TLS, Reply, Request, request};
@@ -51,6 +53,7 @@ pub(in crate::cmd) struct Caller {
     speaks_resp2: bool,
     commands: Commands,
     session: Session,
+    routes: Routes,
     tokens: Tokens,
     /// How long a command may take with all its attempts.
     limit: Duration,
@@ -114,37 +117,39 @@ impl Caller {
             speaks_resp2: false,
             commands: Commands::default(),
             session: Session::new(auth, database),
+            routes: Routes::default(),
             tokens: Tokens::new(),
             limit,
             attempt_limit: REPLY_TIMEOUT,
             script_time: None,
             is_verbose,
         };
-        caller.dial().await
+        caller.begin().await
     }
 
-    /// Opens the first connection.
-    async fn dial(self) -> Result<Caller, Unreachable> {
+    /// Opens a connection to the first address that accepts it.
+    async fn dial(&self, with_table: bool) -> Result<Completed, Unreachable> {
         let limit = self.limit;
         let (start, mut failures, mut dials) = (Instant::now(), Vec::new(), Overdue::default());
         let share = limit / u32::try_from(self.address_count()).unwrap_or(u32::MAX);
         for (at, address) in self.addresses.iter().enumerate() {
             let silence = after(share.min(CONNECT_TIMEOUT));
-            match dials.race(self.open(at, true, limit), silence).await {
-                Ok(opened) => return Ok(self.begin(opened)),
+            match dials.race(self.open(at, with_table, limit), silence).await {
+                Ok(opened) => return Ok(opened),
                 Err(error) => failures.push((address.clone(), error.to_string())),
             }
         }
         match timeout(limit.saturating_sub(start.elapsed()), dials.first()).await {
-            Ok(Some(opened)) => Ok(self.begin(opened)),
+            Ok(Some(opened)) => Ok(opened),
             Ok(None) | Err(_) => Err(Unreachable { failures }),
         }
     }
 
-    /// Takes the first connection, and its command table.
-    fn begin(mut self, opened: Completed) -> Caller {
+    /// Opens the first connection, and reads the command table.
+    async fn begin(mut self) -> Result<Caller, Unreachable> {
+        let opened = self.dial(true).await?;
         self.commands = Commands::read(&self.adopt(opened));
-        self
+        Ok(self)
     }
 
     /// Continues on the connection of a completed attempt, and returns its reply.
@@ -247,7 +252,7 @@ impl Caller {
         };
         let (result, was_sent) = match rejection {
             Some(reply) => (Ok(reply), false),
-            None => (self.send(args).await, true),
+            None => (self.route(args).await, true),
         };
         let has_failed = matches!(result, Ok(Reply::Error(_)) | Err(_));
         if has_failed && (!was_open || matches!(name(args).as_slice(), b"SELECT" | b"RESET")) {
@@ -496,11 +501,7 @@ impl Caller {
     ) -> impl Future<Output = io::Result<Completed>> + use<> {
         let address = self.addresses.get(at).cloned().unwrap_or_default();
         let (tls, affinity) = (self.tls.clone(), self.affinity.clone());
-        let mut setup = Vec::new();
-        setup.extend(self.session.auth().cloned());
-        setup.push(request!["HELLO", "3"]);
-        setup.extend(self.session.read().cloned());
-        setup.extend((database != 0).then(|| request!["SELECT", database.to_string()]));
+        let mut setup = self.session.setup(database);
         setup.extend(with_table.then(|| request!["COMMAND"]));
         async move {
             let mut link = Link::connect(&address, tls.as_ref(), limit.min(CONNECT_TIMEOUT)).await?;

@@ -14,7 +14,7 @@
 
 use bytes::Bytes;
 
-use crate::cmd::remote::{Reply, Request};
+use crate::cmd::remote::{Reply, Request, request};
 use crate::kv::parse_integer;
 
 /// The commands that are still sent after a failed SELECT. None of them reaches a key: no transaction can start, and
@@ -113,6 +113,18 @@ impl Session {
     /// The READ that a new connection sends next.
     pub(super) fn read(&self) -> Option<&Request> {
         self.read.as_ref()
+    }
+
+    /// The requests that give a new connection this session's state, in the given database.
+    pub(super) fn setup(&self, database: u32) -> Vec<Request> {
+        let select = (database != 0).then(|| request!["SELECT", database.to_string()]);
+        let setup = [
+            self.auth().cloned(),
+            Some(request!["HELLO", "3"]),
+            self.read().cloned(),
+            select,
+        ];
+        setup.into_iter().flatten().collect()
     }
 
     /// The database that a new connection selects. An EXEC that is retried starts there too.
