@@ -2,16 +2,19 @@
 
 mod addresses;
 mod resources;
+mod shards;
 mod table;
 
 use std::fmt;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
+use bytes::Bytes;
 use clap::Args;
 use indicatif::HumanBytes;
 use serde::Serialize;
 
+use self::shards::ShardReport;
 use self::table::{cell, write_table};
 use super::remote::{Affinity, Link, Request, request};
 use super::{Failure, NodeArguments, positive_duration, runtime, tell};
@@ -26,7 +29,8 @@ const COLUMNS: [&str; 9] = [
 /// Arguments of `raftline status`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Any node reports on all members. The next address is tried if a node is down or has no quorum.
+Any node reports on all members, and names the other shards.
+The next address is tried if a node is down or has no quorum.
 
 Exit codes: 0 healthy; 1 a problem, or no member replied; 2 invalid arguments.")]
 pub(super) struct Arguments {
@@ -43,10 +47,19 @@ pub(super) struct Arguments {
 pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let (login, tls) = arguments.nodes.credentials("status")?;
     let runtime = runtime()?;
-    let view = runtime.block_on(best_view(arguments, tls.as_ref(), login.as_ref()));
-    let report = view.map(|view| {
-        let checking = addresses::check(&view, tls.as_ref(), login.is_some(), arguments.timeout);
-        Report::new(&view, runtime.block_on(checking))
+    let nodes = Nodes {
+        addresses: &arguments.nodes.addr,
+        tls: tls.as_ref(),
+        login: login.as_ref(),
+        limit: arguments.timeout,
+    };
+    let report = runtime.block_on(async {
+        let affinity = Affinity::default();
+        let report = nodes.report(&affinity).await?;
+        anyhow::Ok(match affinity.slots() {
+            Some(slots) => shards::report(nodes, &affinity, slots, report).await,
+            None => report,
+        })
     });
     // A name lookup that hangs must not delay the exit.
     runtime.shutdown_background();
@@ -59,25 +72,51 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     report.problems.is_empty().then_some(()).ok_or(Failure::Exit(1))
 }
 
-/// Prefers the majority's side of a partition.
-async fn best_view(
-    arguments: &Arguments,
-    tls: Option<&TlsClient>,
-    login: Option<&Request>,
-) -> Result<ClusterView, Failure> {
-    let (affinity, limit) = (Affinity::default(), arguments.timeout);
-    let (mut minority, mut errors) = (None, String::new());
-    for address in &arguments.nodes.addr {
-        match fetch(address, tls, login, &affinity, limit).await {
-            Ok(view) if view.health == ClusterHealth::NoQuorum => match outsider(&view) {
-                Some(reason) => errors += &format!("\n  {address}: {reason}"),
-                None => minority = minority.or(Some(view)),
-            },
-            Ok(view) => return Ok(view),
-            Err(error) => errors += &format!("\n  {address}: {error:#}"),
-        }
+/// The nodes to ask, and how.
+#[derive(Clone, Copy)]
+struct Nodes<'a> {
+    addresses: &'a [String],
+    tls: Option<&'a TlsClient>,
+    login: Option<&'a Request>,
+    limit: Duration,
+}
+
+impl Nodes<'_> {
+    async fn report(self, affinity: &Affinity) -> anyhow::Result<Report> {
+        let view = self.best_view(affinity).await?;
+        let warnings = addresses::check(&view, self.tls, self.login.is_some(), self.limit).await;
+        Ok(Report::new(&view, warnings))
     }
-    minority.ok_or_else(|| Failure::Work(anyhow!("no node reported the cluster's status{errors}")))
+
+    /// Prefers the majority's side of a partition.
+    async fn best_view(self, affinity: &Affinity) -> anyhow::Result<ClusterView> {
+        let (mut minority, mut errors) = (None, String::new());
+        for address in self.addresses {
+            let json = self.fetch(address, affinity, request!["RAFT", "CLUSTER"]).await;
+            let parse = |json: Bytes| serde_json::from_slice::<ClusterView>(&json);
+            match json.and_then(|json| parse(json).context("unexpected reply to RAFT CLUSTER")) {
+                Ok(view) if view.health == ClusterHealth::NoQuorum => match outsider(&view) {
+                    Some(reason) => errors += &format!("\n  {address}: {reason}"),
+                    None => minority = minority.or(Some(view)),
+                },
+                Ok(view) => return Ok(view),
+                Err(error) => errors += &format!("\n  {address}: {error:#}"),
+            }
+        }
+        minority.ok_or_else(|| anyhow!("no node reported the cluster's status{errors}"))
+    }
+
+    async fn fetch(self, address: &str, affinity: &Affinity, request: Request) -> anyhow::Result<Bytes> {
+        let limit = self.limit;
+        let endpoint = Resolver::default().resolve_within(address, limit).await?;
+        let exchange = tokio::time::timeout(limit, async {
+            let link = Link::connect_to(&endpoint, self.tls, limit).await?;
+            let mut link = link.log_in(self.login).await?;
+            affinity.verify(&mut link, address, limit).await?;
+            link.call(&request, None).await?.into_bytes()
+        });
+        exchange.await.map_err(|_| anyhow!("no reply within {limit:?}"))?
+    }
 }
 
 /// Says why the observer is not a member. Members reject such a node, so its view of them means nothing.
@@ -89,30 +128,7 @@ fn outsider(cluster: &ClusterView) -> Option<String> {
     (!is_member).then(|| format!("node {} is not a member{}", own.id, problem.unwrap_or_default()))
 }
 
-async fn fetch(
-    address: &str,
-    tls: Option<&TlsClient>,
-    login: Option<&Request>,
-    affinity: &Affinity,
-    limit: Duration,
-) -> anyhow::Result<ClusterView> {
-    let endpoint = Resolver::default().resolve_within(address, limit).await?;
-    let exchange = tokio::time::timeout(limit, async {
-        let mut link = Link::connect_to(&endpoint, tls, limit)
-            .await?
-            .log_in(login)
-            .await?;
-        affinity.verify(&mut link, address, limit).await?;
-        anyhow::Ok(link.call(&request!["RAFT", "CLUSTER"], None).await?)
-    });
-    let json = exchange
-        .await
-        .map_err(|_| anyhow!("no reply within {limit:?}"))??
-        .into_bytes()?;
-    serde_json::from_slice(&json).context("unexpected reply to RAFT CLUSTER")
-}
-
-#[derive(Serialize)]
+#[derive(Clone, Serialize)]
 struct Report {
     cluster: String,
     health: ClusterHealth,
@@ -122,9 +138,11 @@ struct Report {
     problems: Vec<String>,
     /// They do not affect the exit code.
     warnings: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    shards: Vec<ShardReport>,
 }
 
-#[derive(Serialize)]
+#[derive(Clone, Serialize)]
 struct Row {
     id: u64,
     address: String,
@@ -149,7 +167,23 @@ impl Report {
             members: view.members.iter().map(Row::new).collect(),
             problems: problems(view),
             warnings,
+            shards: Vec::new(),
         }
+    }
+
+    fn verdict(&self) -> &'static str {
+        match self.health {
+            ClusterHealth::Healthy => "healthy",
+            ClusterHealth::Degraded => "degraded",
+            ClusterHealth::Leaderless | ClusterHealth::NoQuorum => "unavailable",
+        }
+    }
+
+    fn write_members(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write_table(out, COLUMNS, self.members.iter().map(Row::cells))?;
+        let members = self.members.iter();
+        let resources = members.filter_map(|row| Some((row.id, row.resources.as_ref()?)));
+        resources::write_tables(out, &resources.collect::<Vec<_>>())
     }
 }
 
@@ -220,18 +254,14 @@ impl Row {
 
 impl fmt::Display for Report {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write_table(out, COLUMNS, self.members.iter().map(Row::cells))?;
-        let members = self.members.iter();
-        let resources = members.filter_map(|row| Some((row.id, row.resources.as_ref()?)));
-        resources::write_tables(out, &resources.collect::<Vec<_>>())?;
+        if self.shards.is_empty() {
+            self.write_members(out)?;
+        }
+        self.shards.iter().try_for_each(|shard| shard.fmt(out))?;
         for text in &self.warnings {
             writeln!(out, "WARNING: {}", printable(text))?;
         }
-        let health = match self.health {
-            ClusterHealth::Healthy => "healthy",
-            ClusterHealth::Degraded => "degraded",
-            ClusterHealth::Leaderless | ClusterHealth::NoQuorum => "unavailable",
-        };
+        let health = self.verdict();
         write!(out, "cluster {} is {health}", printable(&self.cluster))?;
         self.problems
             .iter()

@@ -1,0 +1,87 @@
+//! The status of all shards.
+
+use std::fmt;
+
+use futures::future::join_all;
+use serde::Serialize;
+
+use super::{Nodes, Report};
+use crate::base::slot::SlotRange;
+use crate::cmd::remote::{Affinity, Shard, request};
+use crate::node::ClusterHealth;
+
+#[derive(Clone, Serialize)]
+pub(super) struct ShardReport {
+    slots: String,
+    #[serde(flatten)]
+    report: Report,
+}
+
+/// Extends the report of the shard that replied to all shards.
+pub(super) async fn report(nodes: Nodes<'_>, affinity: &Affinity, slots: SlotRange, own: Report) -> Report {
+    let mut all = own.clone();
+    let listed = list(nodes, affinity).await;
+    let problem = match &listed {
+        Ok(shards) => Shard::check_coverage(shards).err().map(|error| error.to_string()),
+        Err(error) => Some(format!("cannot list the shards: {error:#}")),
+    };
+    (all.problems, all.warnings) = (Vec::from_iter(problem), Vec::new());
+    let others = listed.iter().flatten().filter(|shard| !shard.is_own);
+    let others = others.map(async |shard| {
+        let addresses = &shard.addresses;
+        let report = Nodes { addresses, ..nodes }
+            .report(&affinity.for_shard(shard.slots))
+            .await;
+        (
+            shard.slots,
+            report.unwrap_or_else(|error| unreachable(&own.cluster, &error)),
+        )
+    });
+    let mut reports = join_all(others).await;
+    reports.push((slots, own));
+    reports.sort_by_key(|(slots, _)| slots.first);
+    let is_down =
+        |report: &Report| matches!(report.health, ClusterHealth::Leaderless | ClusterHealth::NoQuorum);
+    for (slots, report) in reports {
+        let labelled = |text| format!("shard {slots}: {text}");
+        all.problems.extend(report.problems.iter().map(labelled));
+        all.warnings.extend(report.warnings.iter().map(labelled));
+        let slots = slots.to_string();
+        all.shards.push(ShardReport { slots, report });
+    }
+    if !all.problems.is_empty() && !all.shards.iter().all(|shard| is_down(&shard.report)) {
+        all.health = ClusterHealth::Degraded;
+    }
+    all
+}
+
+async fn list(nodes: Nodes<'_>, affinity: &Affinity) -> anyhow::Result<Vec<Shard>> {
+    let mut listed = Ok(Vec::new());
+    for address in nodes.addresses {
+        match nodes.fetch(address, affinity, request!["CLUSTER", "NODES"]).await {
+            Ok(text) => return Ok(Shard::parse_all(&text)),
+            Err(error) => listed = listed.and(Err(error)),
+        }
+    }
+    listed
+}
+
+fn unreachable(cluster: &str, error: &anyhow::Error) -> Report {
+    Report {
+        cluster: cluster.into(),
+        health: ClusterHealth::NoQuorum,
+        leader: None,
+        term: 0,
+        members: Vec::new(),
+        problems: vec![error.to_string().replace("\n ", ";")],
+        warnings: Vec::new(),
+        shards: Vec::new(),
+    }
+}
+
+impl fmt::Display for ShardReport {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(out, "SHARD {}: {}\n", self.slots, self.report.verdict())?;
+        self.report.write_members(out)
+    }
+}
