@@ -10,6 +10,7 @@ use bytes::BytesMut;
 use super::record::Outcome;
 use super::requests::Requests;
 use super::socket::{Server, Socket};
+use crate::base::slot::SlotRange;
 use crate::cmd::remote::{ReplyKind, Request, encode_requests, skip_reply};
 
 /// The size of one read.
@@ -28,6 +29,7 @@ struct Pending {
 pub(super) struct Connection {
     pub(super) server: String,
     pub(super) stream: Socket,
+    slots: Option<SlotRange>,
     in_flight: VecDeque<Pending>,
     output: BytesMut,
     /// How much of `output` is written.
@@ -53,6 +55,7 @@ impl Connection {
         Ok(Connection {
             server: server.to_string(),
             stream,
+            slots: server.slots,
             in_flight: VecDeque::new(),
             setup_replies: setup.clone().count(),
             output: encode_requests(setup),
@@ -74,7 +77,7 @@ impl Connection {
 
     /// Queues a request whose latency counts from `started`.
     pub(super) fn enqueue(&mut self, started: Instant, requests: &mut Requests) {
-        let is_read = requests.put(&mut self.output);
+        let is_read = requests.put(self.slots, &mut self.output);
         self.in_flight.push_back(Pending { started, is_read });
     }
 

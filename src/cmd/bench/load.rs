@@ -65,7 +65,7 @@ pub(super) fn run(plan: &Plan, runtime: Runtime) -> anyhow::Result<Outcome> {
         load.run_until(next, &bar)?;
         load.outcome.end_second();
         if plan.affinity.is_pending() {
-            plan.servers.iter().try_for_each(Server::identify)?;
+            plan.servers.iter().flatten().try_for_each(Server::identify)?;
         }
         let last = load.outcome.seconds.last();
         let (done, p50) = last.map_or((0, 0), |second| (second.done, second.p50_us));
@@ -114,7 +114,7 @@ impl<'a> Load<'a> {
         };
         for n in 0..plan.connections {
             let connection = load
-                .connect(n, n, Server::connect)
+                .connect(n, n / plan.servers.len().max(1), Server::connect)
                 .with_context(|| format!("opened only {n} of {} connections", plan.connections))?;
             load.connections.push(Some(connection));
         }
@@ -134,14 +134,15 @@ impl<'a> Load<'a> {
         self.interrupted.load(Ordering::Relaxed)
     }
 
-    /// Opens connection `n`. `server` is an index into the servers, and wraps around.
+    /// Opens connection `n`. `server` is an index into the servers of the connection's shard, and wraps around.
     fn connect(
         &self,
         n: usize,
         server: usize,
         dial: fn(&Server) -> anyhow::Result<Socket>,
     ) -> anyhow::Result<Connection> {
-        let servers = &self.plan.servers;
+        let shards = &self.plan.servers;
+        let servers = shards.get(n % shards.len().max(1)).context("no server given")?;
         let server = servers
             .get(server % servers.len().max(1))
             .context("no server given")?;

@@ -28,7 +28,7 @@ use anyhow::{Context, anyhow, ensure};
 use clap::{Args, ValueEnum};
 use serde::Deserialize;
 
-use super::remote::{Affinity, Request, request};
+use super::remote::{Affinity, Request, Shard, request};
 use super::{DatabaseArgument, Failure, NodeArguments, duration, runtime, tell};
 use crate::base::limits::VALUE_MAX_BYTES;
 use crate::base::units::{SIZE_SYNTAX, parse_size};
@@ -104,7 +104,7 @@ Examples:
 /// Which servers receive the load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Target {
-    /// The servers given in --addr.
+    /// The servers given in --addr, and the leader of each shard that has none there.
     Named,
     /// All voters of the cluster.
     All,
@@ -123,8 +123,9 @@ enum ReadMode {
 /// The run to perform, with all host names resolved.
 #[derive(Debug)]
 struct Plan {
-    servers: Vec<Server>,
-    /// The cluster of all servers.
+    /// One list for each shard, or a single list.
+    servers: Vec<Vec<Server>>,
+    /// The cluster of the first server.
     affinity: Affinity,
     /// The servers to query for stage timings, with `--stages`.
     watched: Option<Vec<Server>>,
@@ -193,40 +194,75 @@ pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
 fn plan(arguments: &Arguments, login: Option<Request>, tls: Option<&TlsClient>) -> anyhow::Result<Plan> {
     let read_mode = arguments.read_mode.map(|mode| format!("{mode:?}").to_lowercase());
     let affinity = Affinity::default();
-    let resolve = |names: &[String]| of_one_cluster(resolve(names, tls, login.as_ref(), &affinity)?);
-    let named = resolve(&arguments.nodes.addr)?;
-    let servers = match arguments.to {
-        Target::Named => named,
-        Target::All => resolve(&cluster(&named)?.all)?,
-        Target::Leader => resolve(&[cluster(&named)?.leader])?,
+    let workload = Workload {
+        command: arguments.command,
+        reads_percent: arguments.reads,
+        value_bytes: arguments.value_size,
+        keys: arguments.keys,
+        seed: arguments.seed,
     };
-    // Most stages of a write run on the leader, whichever server receives it.
-    let watched = match arguments.stages {
-        true => Some(resolve(&cluster(&servers)?.all)?),
-        false => None,
+    let resolve = |names: &[String], affinity: &Affinity| {
+        of_one_cluster(resolve(names, tls, login.as_ref(), affinity)?)
     };
+    let named = resolve(&arguments.nodes.addr, &affinity)?;
+    let (mut servers, mut watched) = (Vec::new(), Vec::new());
+    let mut add = |named: Vec<Server>, affinity: &Affinity| {
+        let loaded = match arguments.to {
+            Target::Named => named,
+            Target::All => resolve(&cluster(&named)?.all, affinity)?,
+            Target::Leader => resolve(&[cluster(&named)?.leader], affinity)?,
+        };
+        // Most stages of a write run on the leader, whichever server receives it.
+        if arguments.stages {
+            watched.extend(resolve(&cluster(&loaded)?.all, affinity)?);
+        }
+        servers.push(loaded);
+        anyhow::Ok(())
+    };
+    if affinity.slots().is_none() {
+        add(named, &affinity)?;
+    } else {
+        for shard in shards(&named, &arguments.nodes.addr, &workload)? {
+            let affinity = affinity.for_shard(shard.slots);
+            let servers = resolve(&shard.addresses, &affinity)?;
+            ensure!(affinity.is_bound(), "cannot reach shard {}", shard.slots);
+            add(servers, &affinity)?;
+        }
+    }
     let pace = match arguments.rate {
         Some(rate) => Pace::Open(rate),
         None => Pace::Closed(arguments.pipeline as usize),
     };
     Ok(Plan {
+        connections: servers.len().max(arguments.connections as usize),
         servers,
         affinity,
-        watched,
-        connections: arguments.connections as usize,
+        watched: arguments.stages.then_some(watched),
         database: arguments.database.or_zero(),
-        workload: Workload {
-            command: arguments.command,
-            reads_percent: arguments.reads,
-            value_bytes: arguments.value_size,
-            keys: arguments.keys,
-            seed: arguments.seed,
-        },
+        workload,
         pace,
         read_mode: read_mode.map(|mode| request!["READ", mode]),
         warmup: arguments.warmup,
         duration: arguments.duration,
     })
+}
+
+/// The shards that have keys of the workload, each with those of its addresses that are `given`, or else its leader's.
+fn shards(servers: &[Server], given: &[String], workload: &Workload) -> anyhow::Result<Vec<Shard>> {
+    let mut nodes = Err(anyhow!("no server given"));
+    for server in servers {
+        nodes = nodes.or_else(|_| server.call(&request!["CLUSTER", "NODES"]));
+    }
+    let mut shards = Shard::parse_all(&nodes.context("cannot list the shards")?);
+    Shard::check_coverage(&shards)?;
+    shards.retain(|shard| workload.has_key_in(shard.slots));
+    for Shard { addresses, .. } in &mut shards {
+        match addresses.iter().any(|address| given.contains(address)) {
+            true => addresses.retain(|address| given.contains(address)),
+            false => addresses.truncate(1),
+        }
+    }
+    Ok(shards)
 }
 
 fn resolve(

@@ -12,7 +12,7 @@ use crate::base::units::{duration, size};
 
 /// Describes the run in one line.
 pub(super) fn headline(plan: &Plan) -> String {
-    let servers: Vec<String> = plan.servers.iter().map(ToString::to_string).collect();
+    let servers: Vec<String> = plan.servers.iter().flatten().map(ToString::to_string).collect();
     let pace = match plan.pace {
         Pace::Closed(depth) => format!("closed loop, {depth} deep"),
         Pace::Open(rate) => format!("open loop, {rate} requests/s"),
@@ -117,7 +117,7 @@ pub(super) fn json(plan: &Plan, outcome: &Outcome) -> String {
         .map(|second| json!({"done": second.done, "p50": second.p50_us, "p99": second.p99_us, "max": second.max_us}))
         .collect();
     json!({
-        "servers": plan.servers.iter().map(ToString::to_string).collect::<Vec<_>>(),
+        "servers": plan.servers.iter().flatten().map(ToString::to_string).collect::<Vec<_>>(),
         "connections": plan.connections,
         "pipeline": depth,
         "target_rate": rate,

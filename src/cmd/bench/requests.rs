@@ -4,6 +4,7 @@ use bytes::BytesMut;
 use clap::ValueEnum;
 
 use crate::base::rng::Rng;
+use crate::base::slot::{SlotRange, key_slot};
 use crate::cmd::remote::encode_request;
 
 /// The command for requests that are not reads.
@@ -26,6 +27,16 @@ pub(super) struct Workload {
     /// How many keys there are.
     pub(super) keys: u64,
     pub(super) seed: u64,
+}
+
+impl Workload {
+    pub(super) fn has_key_in(&self, slots: SlotRange) -> bool {
+        (0..self.keys).any(|number| slots.contains(key_slot(key(number).as_bytes())))
+    }
+}
+
+fn key(number: u64) -> String {
+    format!("key:{number:012}")
 }
 
 /// Generates requests.
@@ -53,18 +64,24 @@ impl Requests {
         }
     }
 
-    /// Appends the next request to `out`, and returns whether it is a read.
-    pub(super) fn put(&mut self, out: &mut BytesMut) -> bool {
+    /// Appends the next request to `out`, and returns whether it is a read. The workload must have a key in `slots`.
+    pub(super) fn put(&mut self, slots: Option<SlotRange>, out: &mut BytesMut) -> bool {
         let is_read = self.rng.below(100) < u64::from(self.workload.reads_percent);
         if !is_read && self.workload.command == Command::Ping {
             encode_request(&["PING"], out);
             return false;
         }
-        let key = format!("key:{:012}", self.rng.below(self.workload.keys));
+        let key = loop {
+            let key = key(self.rng.below(self.workload.keys));
+            if slots.is_none_or(|slots| slots.contains(key_slot(key.as_bytes()))) {
+                break key;
+            }
+        };
         match self.workload.command {
             _ if is_read => encode_request(&["GET", &key], out),
             Command::Set => encode_request(&[b"SET".as_slice(), key.as_bytes(), &self.value], out),
-            // The values that SET writes are not numbers, so INCR uses other keys.
+            // The values that SET writes are not numbers, so INCR uses other keys. A hash tag keeps their slot.
+            Command::Incr if slots.is_some() => encode_request(&["INCR", &format!("count:{{{key}}}")], out),
             Command::Incr | Command::Ping => encode_request(&["INCR", &format!("count:{key}")], out),
         }
         is_read
@@ -94,7 +111,7 @@ mod tests {
         let (mut reads, mut out) = (0, BytesMut::new());
         for _ in 0..1000 {
             out.clear();
-            let is_read = requests.put(&mut out);
+            let is_read = requests.put(None, &mut out);
             reads += usize::from(is_read);
             let text = String::from_utf8_lossy(&out).into_owned();
             let head = if is_read {

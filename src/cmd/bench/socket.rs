@@ -10,6 +10,7 @@ use anyhow::{Context, ensure};
 use bytes::{Bytes, BytesMut};
 use tokio_rustls::rustls::ClientConnection;
 
+use crate::base::slot::SlotRange;
 use crate::cmd::remote::{
     Affinity, Decoder, REQUIRES_TLS, Reply, Request, Skipped, encode_requests, request,
 };
@@ -29,6 +30,8 @@ pub(super) struct Server {
     /// The AUTH request that starts each connection.
     login: Option<Request>,
     affinity: Affinity,
+    /// The slots of the keys that it gets; `None` without shards.
+    pub(super) slots: Option<SlotRange>,
 }
 
 /// Works in blocking and non-blocking mode. Unlike `rustls::Stream`, it reads while writes are pending: a server
@@ -53,6 +56,7 @@ impl Server {
             tls: tls.cloned(),
             login: login.cloned(),
             affinity: affinity.clone(),
+            slots: affinity.slots(),
         }
     }
 
