@@ -389,3 +389,38 @@ fn the_console_shows_elections_and_log_repair_in_a_browser() {
     let text = [output.stdout, output.stderr].concat();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&text));
 }
+
+#[test]
+fn shards_run_on_consecutive_ports_and_their_directory_is_not_reused_for_others() {
+    let directory = tempfile::tempdir().unwrap();
+    // Above the ranges of the other tests, and below the ephemeral ports.
+    let is_free = |port: &u16| (0..24).all(|n| TcpListener::bind(("127.0.0.1", port + n)).is_ok());
+    let port = (30_100..32_000).step_by(30).find(is_free).unwrap();
+    let arguments = [
+        "--dir",
+        directory.path().to_str().unwrap(),
+        "--nodes",
+        "1",
+        "--shards",
+        "3",
+    ];
+    let mut dev = Dev::start(port, &arguments);
+    dev.read_until("ready: node ");
+    assert!(dev.said.contains("Console of shard 5461-10921: "), "{}", dev.said);
+    assert_eq!(ask(port, 0, "SET hello world"), "+OK");
+    assert_eq!(
+        ask(port, 1, "GET a"),
+        format!("-MOVED 15495 127.0.0.1:{}", port + 20)
+    );
+    kill_process(Pid::from_raw(dev.pids[2]).unwrap(), Signal::KILL).unwrap();
+    dev.read_until("0 of 1 nodes of shard 10922-16383 are running");
+    dev.signal(Signal::TERM);
+    dev.read_until("stopped");
+    dev.process.wait().unwrap();
+    let mut unsharded = Command::new(env!("CARGO_BIN_EXE_raftline"));
+    unsharded
+        .args(["dev", "--base-port", &port.to_string()])
+        .args(&arguments[..4]);
+    let error = String::from_utf8(unsharded.output().unwrap().stderr).unwrap();
+    assert!(error.contains("use --shards 3 --nodes 1"), "{error}");
+}

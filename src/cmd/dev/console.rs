@@ -1,5 +1,5 @@
 //! The console of a `dev` cluster. It queries each node's admin port, so it sees both sides of a partition and
-//! outlives any node.
+//! outlives any node. Each shard has its own.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -50,8 +50,8 @@ struct DevView {
     dev: Vec<Condition>,
 }
 
-/// Serves the console on the port after node 1's admin port, or on any free port if that one is taken.
-pub(super) async fn start(plans: &[Plan]) -> io::Result<(SocketAddr, mpsc::Receiver<Call>)> {
+/// Serves the console on the port after the first node's admin port, or on any free port if that one is taken.
+pub(super) async fn start(plans: &[Plan], calls: mpsc::Sender<Call>) -> io::Result<SocketAddr> {
     let preferred = plans
         .first()
         .and_then(|plan| plan.admin.checked_add(1))
@@ -61,7 +61,6 @@ pub(super) async fn start(plans: &[Plan]) -> io::Result<(SocketAddr, mpsc::Recei
     let listener = TcpListener::bind(addresses.as_slice()).await?;
     let address = listener.local_addr()?;
     let options = Options::default();
-    let (calls, receiver) = mpsc::channel(options.connections_max);
     let console = Console {
         plans: plans.to_vec(),
         calls,
@@ -73,7 +72,7 @@ pub(super) async fn start(plans: &[Plan]) -> io::Result<(SocketAddr, mpsc::Recei
         },
     };
     tokio::spawn(serve_routes(listener, console, options, CancellationToken::new()));
-    Ok((address, receiver))
+    Ok(address)
 }
 
 impl Routes for Console {
@@ -114,7 +113,8 @@ impl Console {
     }
 
     async fn view(&self, cursors: Option<&mut Cursors>) -> anyhow::Result<Bytes> {
-        let dev = self.call(Call::Conditions).await?;
+        let mut dev = self.call(Call::Conditions).await?;
+        dev.retain(|condition| self.plans.iter().any(|plan| u64::from(plan.id) == condition.id));
         let mut requests = Vec::new();
         for (plan, condition) in self.plans.iter().zip(&dev) {
             if !condition.paused {

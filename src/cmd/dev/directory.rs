@@ -10,8 +10,9 @@ use anyhow::{Context, anyhow};
 
 use super::super::Failure;
 use super::nodes::Plan;
+use crate::base::slot::SLOTS;
 use crate::base::units;
-use crate::config::Config;
+use crate::config::Settings;
 use crate::storage::is_in_use;
 
 /// `DIR/node-k/{raftline.toml,data,log}`. A temporary directory is removed on drop.
@@ -61,18 +62,22 @@ impl Directory {
         let Ok(text) = fs::read_to_string(&file) else {
             return Ok(());
         };
-        let parse = |text: &str| Config::parse("raftline.toml", text, []).map_err(Failure::usage);
-        let before = parse(&text)?.cluster.members;
-        let wanted = match plans.first() {
-            Some(plan) => parse(&self.text(plan, plans, 1.0))?.cluster.members,
-            None => Vec::new(),
+        let parse = |text: &str| {
+            let settings = Settings::parse("raftline.toml", text, []).map_err(Failure::usage);
+            settings.map(|settings| (settings.config.cluster.members, settings.extensions.slots))
         };
-        if before == wanted {
+        let found = parse(&text)?;
+        let wanted = plans.first().map(|plan| parse(&self.text(plan, plans, 1.0)));
+        if wanted.transpose()?.as_ref() == Some(&found) {
             return Ok(());
         }
+        let (before, slots) = found;
+        let shards = slots.map_or(String::new(), |slots| {
+            format!("--shards {} ", SLOTS / (slots.last + 1))
+        });
         let port = before.first().and_then(|member| member.client.rsplit_once(':'));
         Err(Failure::Usage(anyhow!(
-            "--dir: {} holds another cluster: use --nodes {} --base-port {}, or another directory",
+            "--dir: {} holds another cluster: use {shards}--nodes {} --base-port {}, or another directory",
             self.path.display(),
             before.len(),
             port.map_or("7238", |(_, port)| port),
@@ -98,18 +103,26 @@ impl Directory {
         let data_dir = toml::Value::String(self.node(plan.id).join("data").to_string_lossy().into_owned());
         let members: String = plans
             .iter()
+            .filter(|other| other.slots == plan.slots)
             .map(|plan| {
                 let Plan { id, peer, client, .. } = plan;
                 format!("  {{ id = {id}, peer = \"127.0.0.1:{peer}\", client = \"127.0.0.1:{client}\" }},\n")
             })
             .collect();
+        let seeds: Vec<_> = plans
+            .iter()
+            .map(|plan| format!("127.0.0.1:{}", plan.peer))
+            .collect();
+        let shard = plan.slots.map_or(String::new(), |slots| {
+            format!("[shard]\nslots = \"{slots}\"\nseeds = {seeds:?}\n\n")
+        });
         let bind = plan.bind;
         let time = |ms: u64, factor: f64| units::duration(Duration::from_millis(ms).mul_f64(factor));
         format!(
             "# Written by `raftline dev` whenever it starts.\n\
              [node]\nid = {}\ndata_dir = {data_dir}\n\n\
              [listen]\nclient = \"{bind}:{}\"\npeer = \"127.0.0.1:{}\"\nadmin = \"{bind}:{}\"\n\n\
-             [cluster]\nname = \"dev\"\nmembers = [\n{members}]\n\n\
+             [cluster]\nname = \"dev\"\nmembers = [\n{members}]\n\n{shard}\
              [raft]\nheartbeat_interval = \"{}\"\nelection_timeout = \"{}\"\ndisk_stall_timeout = \"{}\"\n\n\
              [limits]\nrequest_timeout = \"{}\"\n",
             plan.id,

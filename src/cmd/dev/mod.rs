@@ -20,11 +20,13 @@ use rustix::process::Signal;
 use tokio::sync::mpsc;
 
 use super::{Failure, runtime, say};
+use crate::admin::Options;
+use crate::base::slot::SlotRange;
 use crate::base::words::counted;
 use crate::server::Signals;
 use console::Call;
 use directory::Directory;
-use nodes::{Nodes, Plan};
+use nodes::{Nodes, Plan, shards};
 
 /// Arguments of `raftline dev`.
 #[derive(Debug, Args)]
@@ -32,11 +34,15 @@ use nodes::{Nodes, Plan};
 Examples:
   raftline dev                              three nodes in a temporary directory
   raftline dev --nodes 5 --dir ./cluster    five nodes; ./cluster is kept for the next run
+  raftline dev --shards 3                   three shards of three nodes each, for Redis Cluster clients
   raftline dev --slow 10                    make Raft timers ten times longer, to watch elections")]
 pub(super) struct Arguments {
-    /// Number of nodes
+    /// Number of nodes, in each shard if there are shards
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     nodes: u16,
+    /// Divide the hash slots among this many shards
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=16))]
+    shards: Option<u16>,
     /// Directory for configuration files, data and logs; kept for the next run
     /// [default: a temporary directory that is removed on exit]
     #[arg(long, value_name = "DIR")]
@@ -78,12 +84,12 @@ pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
 /// Assigns the ports of each node.
 fn plan(arguments: &Arguments) -> Result<Vec<Plan>, Failure> {
     let base = arguments.base_port;
-    let last = 10 * (arguments.nodes - 1) + 2;
+    let count = arguments.nodes * arguments.shards.unwrap_or(1);
+    let last = 10 * (count - 1) + 2;
     if base == 0 || base.checked_add(last).is_none() {
         let highest = u16::MAX - last;
         return Err(Failure::Usage(anyhow!(
-            "--base-port: found {base}, expected 1 to {highest} for {} nodes",
-            arguments.nodes
+            "--base-port: found {base}, expected 1 to {highest} for {count} nodes"
         )));
     }
     let plan = |id: u16| {
@@ -94,9 +100,12 @@ fn plan(arguments: &Arguments) -> Result<Vec<Plan>, Failure> {
             client: port,
             peer: port + 1,
             admin: port + 2,
+            slots: arguments
+                .shards
+                .map(|shards| SlotRange::share(((id - 1) / arguments.nodes).into(), shards.into())),
         }
     };
-    Ok((1..=arguments.nodes).map(plan).collect())
+    Ok((1..=count).map(plan).collect())
 }
 
 /// Binds each port briefly, so that a port in use is reported here instead of in three logs.
@@ -122,9 +131,16 @@ fn ports_are_free(plans: &[Plan]) -> Result<(), Failure> {
 async fn cluster(plans: &[Plan], directory: &Directory) -> Result<(), Failure> {
     // SIGCHLD means that a node may have exited. The other signals stop the cluster.
     let mut signals = Signals::listen(&[Signal::INT, Signal::TERM, Signal::HUP, Signal::CHILD])?;
-    let (address, calls) = console::start(plans).await.context("cannot start the console")?;
+    let (sender, calls) = mpsc::channel(Options::default().connections_max);
+    let mut consoles = Vec::new();
+    for shard in shards(plans) {
+        let address = console::start(shard, sender.clone())
+            .await
+            .context("cannot start the console")?;
+        consoles.extend(shard.first().map(|plan| (plan.of_shard(), address)));
+    }
     let mut nodes = Nodes::start(plans, directory)?;
-    greet(&nodes, directory, address);
+    greet(&nodes, directory, &consoles);
     let ran = run_until_signal(&mut nodes, plans, &mut signals, calls).await;
     say(format_args!(
         "{}stopping {}",
@@ -144,7 +160,7 @@ async fn run_until_signal(
 ) -> Result<(), Failure> {
     let mut since = Instant::now();
     let mut is_ready = false;
-    let mut leader = Box::pin(watch::leader(plans));
+    let mut leader = Box::pin(watch::leaders(plans.to_vec()));
     let mut is_watching = true;
     loop {
         tokio::select! {
@@ -152,17 +168,19 @@ async fn run_until_signal(
                 if signal != Signal::CHILD {
                     return Ok(());
                 }
-                let dead = nodes.reap();
+                let mut dead = nodes.reap();
                 for death in &dead {
                     say(death);
                 }
                 if !is_ready && dead.iter().any(|death| death.is_failure()) {
                     return Err(Failure::Work(anyhow!("a node could not start")));
                 }
-                if !dead.is_empty() {
-                    say(nodes.availability());
+                dead.dedup_by_key(|death| death.plan.slots);
+                for death in &dead {
+                    say(nodes.availability(&death.plan));
                     since = Instant::now();
-                    leader = Box::pin(watch::leader(plans));
+                    let affected = plans.iter().filter(|plan| !is_ready || plan.slots == death.plan.slots);
+                    leader = Box::pin(watch::leaders(affected.copied().collect()));
                     is_watching = true;
                 }
             }
@@ -175,7 +193,7 @@ async fn run_until_signal(
                 let word = if is_ready { "again" } else { "ready" };
                 is_ready = true;
                 let seconds = since.elapsed().as_secs_f64();
-                say(format_args!("{word}: node {} leads in term {} ({seconds:.1} s)", found.id, found.term));
+                say(format_args!("{word}: {found} ({seconds:.1} s)"));
             }
         }
     }
@@ -210,16 +228,21 @@ async fn stop(nodes: &mut Nodes, signals: &mut Signals) -> Result<(), Failure> {
     }
 }
 
-fn greet(nodes: &Nodes, directory: &Directory, console: SocketAddr) {
+fn greet(nodes: &Nodes, directory: &Directory, consoles: &[(String, SocketAddr)]) {
     say(format_args!("{directory}\n"));
     say(nodes);
     if cfg!(debug_assertions) {
         say("This is a debug build. For speed, use `cargo run --release -- dev`.\n");
     }
-    if console.ip().is_unspecified() {
+    if consoles.iter().any(|(_, console)| console.ip().is_unspecified()) {
         say("Listening on all interfaces: any host that can connect has full access.\n");
     }
-    say(format_args!("Console: http://127.0.0.1:{}/\n", console.port()));
+    for (shard, console) in consoles {
+        say(format_args!(
+            "Console{shard}: http://127.0.0.1:{}/\n",
+            console.port()
+        ));
+    }
     say(format_args!(
         "In another terminal:\n\n  {}\n\nCtrl-C stops all nodes.\n",
         nodes.line_to_paste()

@@ -14,6 +14,7 @@ use serde::Serialize;
 
 use super::control::{Action, Control};
 use super::directory::Directory;
+use crate::base::slot::SlotRange;
 use crate::cmd::say;
 use crate::node::Faults;
 use crate::storage::is_in_use;
@@ -27,6 +28,20 @@ pub(super) struct Plan {
     pub client: u16,
     pub peer: u16,
     pub admin: u16,
+    pub slots: Option<SlotRange>,
+}
+
+impl Plan {
+    /// The text that names the node's shard after a noun, if there are shards.
+    pub(super) fn of_shard(&self) -> String {
+        self.slots
+            .map_or(String::new(), |slots| format!(" of shard {slots}"))
+    }
+}
+
+/// The nodes of each shard, or all nodes if there are no shards.
+pub(super) fn shards(plans: &[Plan]) -> impl Iterator<Item = &[Plan]> {
+    plans.chunk_by(|a, b| a.slots == b.slots)
 }
 
 /// All nodes that were started. Those still running are killed on drop.
@@ -58,6 +73,7 @@ pub(super) struct Condition {
 
 /// How a node exited, with a description for the user.
 pub(super) struct Death {
+    pub plan: Plan,
     status: ExitStatus,
     text: String,
 }
@@ -141,24 +157,32 @@ impl Nodes {
             if let Ok(Some(status)) = process.try_wait() {
                 node.process = None;
                 let text = node.describe_exit(status, &self.program);
-                deaths.push(Death { status, text });
+                deaths.push(Death {
+                    plan: node.plan,
+                    status,
+                    text,
+                });
             }
         }
         deaths
     }
 
-    /// Says whether the remaining nodes form a majority.
-    pub(super) fn availability(&self) -> String {
-        let (alive, all) = (self.alive(), self.nodes.len());
+    /// Says whether the remaining nodes of this node's cluster form a majority.
+    pub(super) fn availability(&self, plan: &Plan) -> String {
+        let members = self.nodes.iter().filter(|node| node.plan.slots == plan.slots);
+        let (all, alive) = (
+            members.clone().count(),
+            members.filter(|node| node.process.is_some()).count(),
+        );
         let verdict = match alive * 2 > all {
             true => "a majority: reads and writes continue",
             false => "no majority: reads and writes fail until more nodes are started",
         };
-        format!("{alive} of {all} nodes are running, {verdict}")
+        format!("{alive} of {all} nodes{} are running, {verdict}", plan.of_shard())
     }
 
     /// A shell command that writes and reads a key. It ends with QUIT, because some netcat variants do not half-close
-    /// the connection at the end of their input.
+    /// the connection at the end of their input. The key is in the first of up to 18 shards.
     pub(super) fn line_to_paste(&self) -> String {
         let port = self.nodes.first().map_or(0, |node| node.plan.client);
         format!("printf 'SET hello world\\nGET hello\\nQUIT\\n' | nc 127.0.0.1 {port}")
@@ -206,9 +230,13 @@ impl fmt::Display for Nodes {
                 admin,
                 ..
             } = node.plan;
+            let slots = node
+                .plan
+                .slots
+                .map_or(String::new(), |slots| format!("   slots {slots}"));
             writeln!(
                 f,
-                "  node {id}   clients 127.0.0.1:{client}   peers 127.0.0.1:{peer}   \
+                "  node {id}{slots}   clients 127.0.0.1:{client}   peers 127.0.0.1:{peer}   \
                  page http://127.0.0.1:{admin}/   pid {}   log {}",
                 node.pid,
                 node.log.display()
@@ -293,9 +321,14 @@ fn spawn(program: &Path, config: &Path, log: &Path) -> anyhow::Result<Child> {
     // Variables that are meant for this process only, or that would give all nodes the same identity.
     let is_ours = |name: &str| {
         ["NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID"].contains(&name)
-            || ["RAFTLINE_NODE__", "RAFTLINE_LISTEN__", "RAFTLINE_CLUSTER__"]
-                .iter()
-                .any(|prefix| name.starts_with(prefix))
+            || [
+                "RAFTLINE_NODE__",
+                "RAFTLINE_LISTEN__",
+                "RAFTLINE_CLUSTER__",
+                "RAFTLINE_SHARD__",
+            ]
+            .iter()
+            .any(|prefix| name.starts_with(prefix))
     };
     for (name, _) in env::vars_os() {
         if name.to_str().is_some_and(is_ours) {

@@ -1,4 +1,4 @@
-//! Queries the nodes of a `dev` cluster through their admin ports.
+//! Queries the nodes of a `dev` cluster, mostly through their admin ports.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -8,20 +8,45 @@ use futures::future::join_all;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
-use super::nodes::Plan;
-use crate::cmd::remote::http;
+use super::nodes::{Plan, shards};
+use crate::cmd::remote::{Link, Shard, http};
 use crate::node::{Browse, Cursor, MemberView};
+
+const PAUSE: Duration = Duration::from_millis(100);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A node that reports itself as leader, confirmed by a quorum.
 #[derive(Debug)]
-pub(super) struct Leader {
-    pub id: u64,
-    pub term: u64,
+struct Leader {
+    id: u64,
+    term: u64,
+}
+
+/// Waits until each shard of these nodes has a leader, and describes the leaders.
+pub(super) async fn leaders(plans: Vec<Plan>) -> String {
+    let leaders = join_all(shards(&plans).map(leader)).await;
+    for plan in plans.iter().filter(|_| leaders.len() > 1) {
+        while misses_a_shard(plan).await {
+            sleep(PAUSE).await;
+        }
+    }
+    let describe = |Leader { id, term }| format!("node {id} leads in term {term}");
+    leaders.into_iter().map(describe).collect::<Vec<_>>().join(", ")
+}
+
+/// Whether a running node does not know the owner of every slot yet. A cluster client would fail to start there.
+async fn misses_a_shard(plan: &Plan) -> bool {
+    let Ok(mut link) = Link::connect(&format!("127.0.0.1:{}", plan.client), None, TIMEOUT).await else {
+        return false;
+    };
+    let shards = Shard::list(&mut link, TIMEOUT).await;
+    shards
+        .and_then(|shards| Shard::check_coverage(&shards))
+        .is_err_and(|error| !error.to_string().starts_with("NOAUTH"))
 }
 
 /// Waits until there is a leader that can serve. Polls all nodes, including those restarted by hand.
-pub(super) async fn leader(plans: &[Plan]) -> Leader {
-    const PAUSE: Duration = Duration::from_millis(100);
+async fn leader(plans: &[Plan]) -> Leader {
     loop {
         let responses = join_all(plans.iter().map(|plan| leads(plan.admin))).await;
         let latest = responses.into_iter().flatten().max_by_key(|leader| leader.term);
@@ -79,7 +104,6 @@ async fn get(port: u16, path: &str, headers: &[String]) -> Option<String> {
 
 /// Returns the status and the body of the response.
 async fn send(port: u16, target: &str, headers: &[String], body: &str) -> Option<(u16, String)> {
-    const TIMEOUT: Duration = Duration::from_secs(2);
     let exchange = async {
         let socket = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
         http::exchange(socket, target, headers, body).await
