@@ -472,3 +472,31 @@ fn errors_go_where_the_caller_expects_them() {
     let lines: Vec<serde_json::Value> = log.lines().map(|line| line.parse().expect(line)).collect();
     assert_eq!(lines.last().unwrap()["level"], "ERROR");
 }
+
+#[test]
+fn init_writes_secured_shards_that_can_grow() {
+    let mut it = Deployment::new();
+    it.sh(2, "raftline init --dir prod --shards 2 $N1 $N2 $N3");
+    it.sh(0, "raftline init --dir prod --shards 2 $N1 $N2");
+    it.start(1);
+    it.start(2);
+    it.wait_for(&format!("{CLI} SET a 1"), "OK");
+    it.wait_for(&format!("{CLI} --all-shards DBSIZE"), "0\n1");
+    for slots in ["", "--slots 8000-9000"] {
+        let error = it.sh(1, &format!("raftline init --dir prod --add $N3 {slots}"));
+        assert!(error.contains("0-8191, 8192-16383"), "{error}");
+    }
+    let instructions = it.sh(0, "raftline init --dir prod --add $N3 --slots 8192-16383");
+    it.start(3);
+    let (_, steps) = instructions.split_once("on this machine:").unwrap();
+    assert_eq!(it.sh(0, steps.split_once("\n\n").unwrap().0), "OK");
+    it.wait_for(&format!("{CLI} --addr $N3 DBSIZE | sed s/^/keys=/"), "keys=1");
+
+    let instructions = it.sh(0, "raftline init --dir prod --add $N3 --slots 0-99");
+    assert!(instructions.contains("restore --slots 0-99"), "{instructions}");
+    it.sh(0, "raftline check-config prod/node-4/raftline.toml");
+    assert_eq!(
+        it.sh(0, "grep -o '{ id = .' prod/node-4/raftline.toml"),
+        "{ id = 4"
+    );
+}

@@ -1,11 +1,12 @@
 //! What `init` remembers about a cluster, and the bundles that it generates from that.
 
 use anyhow::{Context, ensure};
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer, de};
 
 use super::authority::{Authority, CERTIFICATE_FILE};
 use super::files::Files;
 use super::host::{ExtraName, Host};
+use crate::base::slot::SlotRange;
 use crate::client::PasswordHash;
 use crate::config::{Settings, is_name};
 
@@ -58,6 +59,14 @@ struct Extra {
 pub(super) struct Node {
     pub(super) id: u64,
     pub(super) host: Host,
+    #[serde(default, deserialize_with = "slots")]
+    pub(super) slots: Option<SlotRange>,
+}
+
+fn slots<'de, D: Deserializer<'de>>(text: D) -> Result<Option<SlotRange>, D::Error> {
+    super::slots(&String::deserialize(text)?)
+        .map(Some)
+        .map_err(de::Error::custom)
 }
 
 impl Node {
@@ -67,8 +76,11 @@ impl Node {
     }
 
     fn record(&self) -> String {
+        let slots = self
+            .slots
+            .map_or(String::new(), |slots| format!("slots = \"{slots}\"\n"));
         format!(
-            "\n[[nodes]]\nid = {}\nhost = \"{}\"\n",
+            "\n[[nodes]]\nid = {}\nhost = \"{}\"\n{slots}",
             self.id,
             self.host.client()
         )
@@ -77,16 +89,27 @@ impl Node {
 
 impl Cluster {
     /// Generates the users and passwords of a new cluster.
-    pub(super) fn create(files: &mut Files, name: &str, hosts: &[Host]) -> anyhow::Result<Cluster> {
+    pub(super) fn create(
+        files: &mut Files,
+        name: &str,
+        hosts: &[Host],
+        shards: Option<u16>,
+    ) -> anyhow::Result<Cluster> {
         let (admin_password, backup_password) = (random_password()?, random_password()?);
+        let size = (hosts.len() / usize::from(shards.unwrap_or(1))).max(1);
+        let mut nodes = Vec::new();
+        for (index, hosts) in (0..).zip(hosts.chunks(size)) {
+            let slots = shards.map(|shards| SlotRange::share(index, shards.into()));
+            nodes.extend(numbered(nodes.len() as u64 + 1, hosts, slots));
+        }
         let cluster = Cluster {
             name: name.into(),
             users: user("admin", &admin_password, "+all")?
                 + "\n"
                 + &user("backup", &backup_password, "+raft")?,
             backup_password,
-            auto_join: hosts.len() >= AUTO_JOIN_NODES_MIN,
-            nodes: numbered(1, hosts),
+            auto_join: size >= AUTO_JOIN_NODES_MIN,
+            nodes,
             forgotten: Vec::new(),
             extra_names: Vec::new(),
         };
@@ -146,8 +169,42 @@ impl Cluster {
         &self.nodes
     }
 
+    /// The nodes of one shard, or with `None` those of a cluster without shards.
+    pub(super) fn members(&self, slots: Option<SlotRange>) -> impl Iterator<Item = &Node> {
+        self.nodes.iter().filter(move |node| node.slots == slots)
+    }
+
+    /// Whether new nodes with these slots take over a part of a shard. Fails unless they do that or join one.
+    pub(super) fn is_split(&self, slots: Option<SlotRange>) -> anyhow::Result<bool> {
+        let mut known: Vec<_> = self.nodes.iter().filter_map(|node| node.slots).collect();
+        if slots.map_or(known.is_empty(), |slots| known.contains(&slots)) {
+            return Ok(false);
+        }
+        known.sort();
+        known.dedup();
+        let has = |whole: &SlotRange| {
+            slots.is_some_and(|part| whole.contains(part.first) && whole.contains(part.last))
+        };
+        ensure!(
+            known.iter().any(has) || slots.is_some() && self.members(None).next().is_some(),
+            "--add needs --slots with the slots of one shard, or a part of them; the shards are {}",
+            known
+                .iter()
+                .map(ToString::to_string)
+                .collect::<Vec<_>>()
+                .join(", ")
+        );
+        Ok(true)
+    }
+
+    /// Makes new nodes the initial members of their shard.
+    pub(super) fn add_founders(&mut self, nodes: &[Node]) {
+        self.auto_join &= nodes.len() >= AUTO_JOIN_NODES_MIN;
+        self.nodes.extend_from_slice(nodes);
+    }
+
     /// Records more nodes, under IDs that follow the highest one so far.
-    pub(super) fn add(&self, files: &mut Files, hosts: &[Host]) -> Vec<Node> {
+    pub(super) fn add(&self, files: &mut Files, hosts: &[Host], slots: Option<SlotRange>) -> Vec<Node> {
         let forgotten = self.forgotten.iter().map(|node| node.id);
         let last = self
             .nodes
@@ -156,16 +213,17 @@ impl Cluster {
             .chain(forgotten)
             .max()
             .unwrap_or(0);
-        let nodes = numbered(last.saturating_add(1), hosts);
+        let nodes = numbered(last.saturating_add(1), hosts, slots);
         files.append(CLUSTER_FILE, &nodes.iter().map(Node::record).collect::<String>());
         nodes
     }
 
     /// The founder, if it is the only node that was ever recorded.
-    pub(super) fn only_node(&self) -> Option<&Node> {
-        self.nodes
-            .first()
-            .filter(|_| self.nodes.len() == 1 && self.forgotten.is_empty())
+    pub(super) fn only_node(&self, slots: Option<SlotRange>) -> Option<&Node> {
+        let mut members = self.members(slots);
+        members
+            .next()
+            .filter(|_| members.next().is_none() && self.forgotten.is_empty())
     }
 
     /// Records that a node has left the cluster, and returns it.
@@ -238,7 +296,7 @@ impl Cluster {
     }
 
     fn configuration(&self, node: &Node) -> String {
-        let member = |Node { id, host }: &Node| {
+        let member = |Node { id, host, .. }: &Node| {
             format!(
                 "  {{ id = {id}, peer = {:?}, client = {:?} }},\n",
                 host.peer(),
@@ -246,13 +304,17 @@ impl Cluster {
             )
         };
         let added = Some(node).filter(|_| self.nodes.iter().all(|known| known.id != node.id));
-        let members: String = self.nodes.iter().chain(added).map(member).collect();
+        let members: String = self.members(node.slots).chain(added).map(member).collect();
         let membership = match (self.auto_join, added) {
             // An added node founds nothing, because no other node has the same list.
             (true, _) => format!("auto_join = true\nmembers = [\n{members}]"),
             (false, None) => format!("members = [\n{members}]"),
             (false, Some(_)) => "join = true".into(),
         };
+        let seeds: Vec<_> = self.nodes.iter().map(|node| node.host.peer()).collect();
+        let shard = node.slots.map_or(String::new(), |slots| {
+            format!("\n[shard]\nslots = \"{slots}\"\nseeds = {seeds:?}\n")
+        });
         let [client, peer, admin] = node.host.listeners();
         let (id, name, users) = (node.id, &self.name, &self.users);
         format!(
@@ -271,7 +333,7 @@ admin = "{admin}"
 [cluster]
 name = {name:?}
 {membership}
-
+{shard}
 [tls]
 client = {{ cert = "client.pem", key = "client.key" }}
 peer = {{ cert = "peer.pem", key = "peer.key", ca = "{CERTIFICATE_FILE}" }}
@@ -281,10 +343,10 @@ peer = {{ cert = "peer.pem", key = "peer.key", ca = "{CERTIFICATE_FILE}" }}
     }
 }
 
-fn numbered(first: u64, hosts: &[Host]) -> Vec<Node> {
+fn numbered(first: u64, hosts: &[Host], slots: Option<SlotRange>) -> Vec<Node> {
     (first..=u64::MAX)
         .zip(hosts.iter().cloned())
-        .map(|(id, host)| Node { id, host })
+        .map(|(id, host)| Node { id, host, slots })
         .collect()
 }
 

@@ -1,8 +1,9 @@
 //! The next steps that `init` prints.
 
 use super::authority::CERTIFICATE_FILE;
-use super::cluster::{ADMIN_FILE, Node};
+use super::cluster::{ADMIN_FILE, Cluster, Node};
 use super::files::Files;
+use crate::base::slot::SlotRange;
 
 pub(super) fn created(files: &Files, nodes: &[Node]) -> String {
     let mut text = format!(
@@ -12,16 +13,27 @@ pub(super) fn created(files: &Files, nodes: &[Node]) -> String {
         start(files, nodes),
         files.quoted(ADMIN_FILE)
     );
-    if nodes.len().is_multiple_of(2) {
+    if nodes
+        .chunk_by(|a, b| a.slots == b.slots)
+        .any(|shard| shard.len().is_multiple_of(2))
+    {
         text += "\nwarning: an even number of nodes tolerates no more failures than one node fewer.";
     }
     text
 }
 
-pub(super) fn added(files: &Files, only_node: Option<&Node>, nodes: &[Node], has_new_names: bool) -> String {
-    let add = |Node { id, host }: &Node| {
+pub(super) fn added(
+    files: &Files,
+    cluster: &Cluster,
+    slots: Option<SlotRange>,
+    nodes: &[Node],
+    has_new_names: bool,
+) -> String {
+    let members: Vec<_> = cluster.members(slots).map(|node| node.host.client()).collect();
+    let shard = slots.map_or(String::new(), |_| format!(" --addr '{}'", members.join(",")));
+    let add = |Node { id, host, .. }: &Node| {
         format!(
-            "\n  raftline cli --timeout 10m RAFT ADD {id} '{}' '{}' VOTER",
+            "\n  raftline cli{shard} --timeout 10m RAFT ADD {id} '{}' '{}' VOTER",
             host.peer(),
             host.client()
         )
@@ -35,7 +47,7 @@ pub(super) fn added(files: &Files, only_node: Option<&Node>, nodes: &[Node], has
     if has_new_names {
         text += "\nwarning: the existing nodes get the new extra names only with --renew.";
     }
-    if let Some(Node { id, .. }) = only_node {
+    if let Some(Node { id, .. }) = cluster.only_node(slots) {
         text += &format!(
             "\nwarning: node {id} started alone, so without its data it creates a second cluster if no other \
              node reaches it.\n\
@@ -45,10 +57,23 @@ pub(super) fn added(files: &Files, only_node: Option<&Node>, nodes: &[Node], has
     text
 }
 
+pub(super) fn split(files: &Files, nodes: &[Node], slots: SlotRange) -> String {
+    format!(
+        "These hosts form a new shard. Before they start, fence and back up the shard that has slots {slots} now,\n\
+         and run `raftline restore --slots {slots}` on each of them.\n\n{}\n\
+         Update RAFTLINE_ADDR in {ADMIN_FILE}. For the old shard's nodes, update the slots in cluster.toml, or use\n\
+         --forget.",
+        start(files, nodes)
+    )
+}
+
 pub(super) fn forgotten(files: &Files, nodes: &[Node]) -> String {
     let steps = |node: &Node| {
+        let shard = node
+            .slots
+            .map_or(String::new(), |slots| format!(" in shard {slots}"));
         format!(
-            "Node {id} gets no more certificates. If it is still a member, run RAFT REMOVE {id}.\n\
+            "Node {id} gets no more certificates. If it is still a member, run RAFT REMOVE {id}{shard}.\n\
              Delete {}, and remove {} from RAFTLINE_ADDR in {ADMIN_FILE}.\n",
             files.quoted(&node.directory()),
             node.host.client(),

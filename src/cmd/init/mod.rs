@@ -13,6 +13,7 @@ use anyhow::{Context, anyhow, ensure};
 use clap::Args;
 
 use super::{Failure, tell};
+use crate::base::slot::SlotRange;
 use crate::base::units::parse_duration;
 use crate::config::{MEMBERS_MAX, is_name};
 use authority::Authority;
@@ -28,6 +29,7 @@ Prints what to copy where. Never overwrites a file, and never contacts the hosts
 
 Examples:
   raftline init --dir prod 10.0.0.1 10.0.0.2 10.0.0.3     prepare a new cluster
+  raftline init --dir prod --shards 2 a1 a2 a3 b1 b2 b3   prepare two shards of three nodes each
   raftline init --dir prod --add 10.0.0.4                 prepare another node
   raftline init --dir prod --renew                        issue new certificates for all nodes
   raftline init --dir prod --renew --extra-name kv.lan    also make them valid for a shared name
@@ -46,6 +48,14 @@ pub(super) struct Arguments {
     /// The name of the new cluster
     #[arg(long, default_value = "raftline", value_parser = name, conflicts_with_all = ["add", "renew"])]
     name: String,
+    /// Divide the hosts, in the given order, and the hash slots among this many shards
+    #[arg(long, value_name = "N", conflicts_with_all = ["add", "renew", "forget"])]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=256))]
+    shards: Option<u16>,
+    /// With --add, the slots of the shard that the hosts join, or the part of a shard's slots that they take over
+    #[arg(long, value_name = "FIRST-LAST", requires = "add", value_parser = slots)]
+    #[arg(conflicts_with_all = ["shards", "name", "renew", "forget"])]
+    slots: Option<SlotRange>,
     /// Write bundles for hosts that will join the cluster in DIR
     #[arg(long)]
     add: bool,
@@ -69,7 +79,7 @@ pub(super) struct Arguments {
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
-    check_hosts(&arguments.hosts).map_err(Failure::Usage)?;
+    check_hosts(&arguments.hosts, arguments.shards.unwrap_or(1).into()).map_err(Failure::Usage)?;
     let mut files = Files::new(&arguments.dir).map_err(Failure::usage)?;
     let instructions = match (arguments.add, arguments.renew) {
         (true, _) => add(&mut files, arguments),
@@ -82,7 +92,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
 }
 
 fn create(files: &mut Files, arguments: &Arguments) -> anyhow::Result<String> {
-    let mut cluster = Cluster::create(files, &arguments.name, &arguments.hosts)?;
+    let mut cluster = Cluster::create(files, &arguments.name, &arguments.hosts, arguments.shards)?;
     cluster.add_names(files, &arguments.extra_name)?;
     let authority = Authority::create(files, &arguments.name, arguments.valid_for)?;
     for node in cluster.nodes() {
@@ -100,13 +110,21 @@ fn add(files: &mut Files, arguments: &Arguments) -> anyhow::Result<String> {
             .map_err(|error| anyhow!("{error}. If a node has moved, update its host in cluster.toml"))?;
     }
     let has_new_names = cluster.add_names(files, &arguments.extra_name)?;
-    let nodes = cluster.add(files, &arguments.hosts);
+    let is_split = cluster.is_split(arguments.slots)?;
+    let nodes = cluster.add(files, &arguments.hosts, arguments.slots);
+    if is_split {
+        cluster.add_founders(&nodes);
+    }
     for node in &nodes {
         cluster.bundle(files, &authority, node)?;
     }
+    if let Some(slots) = arguments.slots.filter(|_| is_split) {
+        return Ok(instructions::split(files, &nodes, slots));
+    }
     Ok(instructions::added(
         files,
-        cluster.only_node(),
+        &cluster,
+        arguments.slots,
         &nodes,
         has_new_names,
     ))
@@ -133,9 +151,14 @@ fn forget(files: &mut Files, ids: &[u64]) -> anyhow::Result<String> {
     Ok(instructions::forgotten(files, &nodes))
 }
 
-fn check_hosts(hosts: &[Host]) -> anyhow::Result<()> {
+fn check_hosts(hosts: &[Host], shards: usize) -> anyhow::Result<()> {
     ensure!(
-        hosts.len() <= MEMBERS_MAX,
+        hosts.len().is_multiple_of(shards),
+        "--shards {shards} needs the same number of hosts for each shard, but found {} in all",
+        hosts.len()
+    );
+    ensure!(
+        hosts.len() / shards <= MEMBERS_MAX,
         "a cluster can have at most {MEMBERS_MAX} nodes"
     );
     for (at, host) in hosts.iter().enumerate() {
@@ -166,6 +189,10 @@ fn name(text: &str) -> Result<String, &'static str> {
     is_name(text)
         .then(|| text.into())
         .ok_or("expected 1 to 64 letters, digits, '.', '_' or '-'")
+}
+
+fn slots(text: &str) -> Result<SlotRange, String> {
+    SlotRange::parse(text).ok_or_else(|| format!("expected {}", SlotRange::SYNTAX))
 }
 
 fn lifetime(text: &str) -> Result<Duration, &'static str> {
