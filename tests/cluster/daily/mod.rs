@@ -7,6 +7,7 @@ mod lock;
 mod monitoring;
 mod moving;
 mod sharding;
+mod slots;
 mod status;
 mod transfer;
 
