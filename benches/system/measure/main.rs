@@ -22,6 +22,7 @@
 //! cargo run --release --example measure -- growth       # rates, times and memory as all of it grows, and growth.svg
 //! cargo run --release --example measure -- distance     # catch-up rates at round trips of 0 and 20 ms
 //! cargo run --release --example measure -- import       # a million keys: `raftline import` beside a pipeline
+//! cargo run --release --example measure -- shards       # three shards beside one cluster: CPU, memory, directory
 //! cargo run --release --example measure -- amplification amplification-4gb    # disk bytes per stored byte
 //! ```
 //!
@@ -66,6 +67,7 @@ mod members;
 mod overload;
 mod pauses;
 mod scale;
+mod shards;
 mod snapshots;
 mod tails;
 
@@ -96,6 +98,7 @@ fn main() {
         ("amplification", snapshots::amplification),
         ("amplification-4gb", snapshots::amplification_4gb),
         ("import", import::import),
+        ("shards", shards::shards),
         ("distance", snapshots::distance),
     ];
     let wanted: Vec<String> = std::env::args().skip(1).collect();
