@@ -35,12 +35,13 @@ A file is validated completely before anything is written. Each key is written a
 can be run again. Skipped keys are reported on standard error.
 
 Keys keep their database number, except that the database named in a URL goes to database 0. With --db N, only
-database N is written: it receives the source's only database, or else the source's database N. Of a backup, it
-always receives database N.
+database N is written: it receives the source's only database, or else the source's database N.
+--source-db names another.
 
 Examples:
   raftline import keys.jsonl
   raftline import --prefix users/ monday.raftline        the keys of a backup that the cluster lacks
+  raftline import --source-db 0 --db 9 monday.raftline   into a spare database, beside the current keys
   raftline import redis://10.0.0.9:6379                  all databases; the password is read from REDISCLI_AUTH
   raftline import --db 1 redis://10.0.0.9:6379/2         from database 2 to database 1
   raftline import --follow redis://10.0.0.9:6379         all databases and their changes, until Ctrl-C
@@ -54,6 +55,9 @@ pub(in crate::cmd) struct Arguments {
     database: DatabaseArgument,
     /// A file, - for standard input, or a URL such as redis://USER@HOST:PORT/DB [default: standard input]
     source: Option<PathBuf>,
+    /// The database of the source that goes into --db
+    #[arg(long, value_name = "N", requires = "db")]
+    source_db: Option<u32>,
     /// The file's format [default: detected from its content]
     #[arg(long)]
     format: Option<Format>,
@@ -304,7 +308,11 @@ fn open(arguments: &Arguments) -> Result<(Source, Routes), Failure> {
 
 fn connect(url: &Url, arguments: &Arguments) -> anyhow::Result<(Source, Routes)> {
     let mut redis = Box::new(Redis::connect(url, arguments.source_ca.as_deref(), runtime()?)?);
-    let named = url.database().or(arguments.database.db);
+    ensure!(
+        url.database().is_none() || arguments.source_db.is_none(),
+        "name its database either in the URL or with --source-db"
+    );
+    let named = url.database().or(arguments.source_db).or(arguments.database.db);
     let routes = match named {
         Some(from) => {
             redis.select(from)?;
@@ -355,11 +363,10 @@ fn validate(path: &Path, arguments: &Arguments) -> anyhow::Result<(Source, Route
             (Input::Other(file), libraries)
         }
     };
-    let routes = match (arguments.database.db, &input) {
+    let routes = match (arguments.database.db, arguments.source_db) {
         (None, _) => routes(matching, None),
-        // A backup has all databases, including the empty ones.
-        (Some(only), Input::Backup(_)) => Routes::from([(only, only)]),
-        (only, Input::Other(_)) => routes(databases, only),
+        (Some(to), Some(from)) => Routes::from([(from, to)]),
+        (only, None) => routes(databases, only),
     };
     let source = Source::File {
         input,
@@ -443,7 +450,7 @@ fn copy_file(
         bar.inc(1);
         match (routes.get(&record.database), arguments.database.db) {
             (Some(&database), _) => return loader.load(Record { database, ..record }),
-            (None, Some(_)) => loader.omit(&record, "in another database; see --db"),
+            (None, Some(_)) => loader.omit(&record, "in another database; see --db and --source-db"),
             (None, None) => loader.omit(&record, "its database is unavailable"),
         }
         Ok(())

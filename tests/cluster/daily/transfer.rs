@@ -148,6 +148,15 @@ fn a_backup_is_loaded_in_part_and_keeps_later_writes() {
             "raftline import --overwrite b; raftline cli --db 1 GET a/1",
             ["imported 5 keys", "\none"],
         ),
+        (
+            "raftline import --source-db 1 --db 9 b; raftline cli --db 9 GET a/1",
+            ["imported 1 key", "\none"],
+        ),
+        (
+            "raftline cli FLUSHALL; raftline cli SET k only; raftline backup single
+            raftline import --db 5 single; raftline cli --db 5 GET k",
+            ["imported 1 key", "\nonly"],
+        ),
     ] {
         expect(&cluster, script, 0, &messages);
     }
