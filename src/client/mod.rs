@@ -34,6 +34,7 @@ pub use acl::rule::Rule;
 pub(crate) use census::{STANDALONE_NODE_ID_MAX, serve_census};
 pub(crate) use commands::first_key;
 pub(crate) use commands::login::DEFAULT_USER;
+pub(crate) use commands::request_keys;
 pub(crate) use commands::secrets::has_secret;
 pub use connection::{Ends, serve_connection};
 pub use listener::serve;

@@ -128,6 +128,17 @@ pub(crate) fn find(name: &[u8]) -> Option<&'static CommandSpec> {
     lookup(name).and_then(at)
 }
 
+/// The keys of a request; none if its command is unknown.
+pub(crate) fn request_keys(request: &[bytes::Bytes]) -> Vec<&bytes::Bytes> {
+    let argv: Argv = request.iter().cloned().collect();
+    let spec = argv.get(0).and_then(find);
+    let keys = spec.and_then(|spec| entry::Entry::of(spec, &argv).own().find_keys(&argv));
+    keys.into_iter()
+        .flatten()
+        .filter_map(|(at, _)| request.get(at))
+        .collect()
+}
+
 /// Looks up a command that a script calls but the node does not serve. This includes those that Redis forbids there.
 pub(crate) fn find_for_script(name: &[u8]) -> Option<&'static CommandInfo> {
     match find(name) {

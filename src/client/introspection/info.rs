@@ -131,6 +131,10 @@ fn memory(status: &Status, service: &Service) -> Vec<String> {
         format!("maxmemory:{}", service.options().max_memory_bytes),
         format!("maxmemory_human:{}", human(service.options().max_memory_bytes)),
         "maxmemory_policy:noeviction".into(),
+        format!(
+            "max_resident_memory:{}",
+            service.node.resources().memory_limit_bytes.unwrap_or(0)
+        ),
         format!("lazyfree_pending_objects:{}", pending_discards()),
     ];
     if let Some(counts) = service.node.script_counts() {

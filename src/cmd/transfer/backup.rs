@@ -20,7 +20,7 @@ use super::record::Record;
 use crate::base::words::counted;
 use crate::cmd::file_kind::FileKind;
 use crate::cmd::{backup_error, warn};
-use crate::kv::{Content, Import, Item, Restore, Store, StreamId};
+use crate::kv::{Content, Import, Item, Restore, Shard, Store, StreamId};
 use crate::storage::fs::FrozenFs;
 use crate::storage::{SnapshotReader, open_backup};
 
@@ -30,6 +30,7 @@ pub(super) struct Summary {
     pub libraries: Vec<Library>,
     /// Descriptions of what neither a record nor a library can carry.
     pub left_behind: Vec<String>,
+    pub shard: Option<Shard>,
     is_importing: bool,
 }
 
@@ -53,7 +54,16 @@ impl Summary {
         Summary {
             libraries: libraries.collect(),
             left_behind: tables.chain(settings).collect(),
+            shard: store.shard(),
             is_importing: store.import().is_some(),
+        }
+    }
+
+    pub(super) fn report_other_shards(&self) {
+        if let Some(Shard { slots, .. }) = self.shard {
+            warn(format_args!(
+                "these are only the keys of the shard {slots}; repeat this for each other shard"
+            ));
         }
     }
 

@@ -39,7 +39,7 @@ type Sink<'a> = &'a mut dyn FnMut(Record) -> Result<()>;
 #[command(after_help = "\
 The export has every key's database, type, value and expiry, and the function libraries. Writes continue while it
 runs. An RDB file and a copy in Redis are point-in-time copies if the user may run RAFT BACKUP; JSON Lines are not.
-A file is replaced only once the export is complete.
+A file is replaced only once the export is complete. Shards are read one after the other.
 
 With --stale, the export needs no quorum. It reads the same state as `raftline backup --stale`, so the user must be
 allowed to run RAFT BACKUP.
@@ -124,22 +124,26 @@ impl Arguments {
 
 /// Where the keys come from.
 enum Origin {
+    /// An unsharded cluster, or one shard.
     Cluster(Box<Cluster>),
     /// One node's state, for `--stale`.
     Survivor(Box<Download>, Runtime),
 }
 
 impl Origin {
-    fn open(arguments: &Arguments) -> Result<Origin, Failure> {
+    fn open(arguments: &Arguments) -> Result<Vec<Origin>, Failure> {
         if arguments.stale {
             let runtime = runtime()?;
             let download = runtime.block_on(survivor::download(&arguments.nodes, "export"))?;
-            return Ok(Origin::Survivor(Box::new(download), runtime));
+            return Ok(vec![Origin::Survivor(Box::new(download), runtime)]);
         }
-        let mut cluster = Cluster::connect_within(&arguments.nodes, "export", arguments.timeout)?;
-        cluster.call(&request!["READ", "quorum"])?;
-        is_empty(&mut cluster).context("nothing was exported")?;
-        Ok(Origin::Cluster(Box::new(cluster)))
+        let mut origins = Vec::new();
+        for mut cluster in Cluster::connect_within(&arguments.nodes, "export", arguments.timeout)? {
+            cluster.call(&request!["READ", "quorum"])?;
+            is_empty(&mut cluster).context("nothing was exported")?;
+            origins.push(Origin::Cluster(Box::new(cluster)));
+        }
+        Ok(origins)
     }
 
     /// Without a quorum there is no cluster time, so this machine's clock applies.
@@ -153,7 +157,7 @@ impl Origin {
 
 /// The keys to export.
 struct Source<'a> {
-    origin: Origin,
+    origins: Vec<Origin>,
     prefix: &'a [u8],
     /// `None` for all.
     database: Option<u32>,
@@ -164,7 +168,7 @@ struct Source<'a> {
 pub(in crate::cmd) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let url = arguments.url().context("export").map_err(Failure::Usage)?;
     let source = Source {
-        origin: Origin::open(arguments)?,
+        origins: Origin::open(arguments)?,
         prefix: arguments.prefix.as_deref().unwrap_or_default().as_bytes(),
         database: arguments.database.db,
         leased_ttl: arguments.leased_ttl,
@@ -237,7 +241,7 @@ fn to_file(mut source: Source<'_>, format: Option<Format>, out: impl Write + IsT
 
 /// Returns the number of libraries.
 fn write_lines(source: &mut Source<'_>, mut out: impl Write, counter: &ProgressBar) -> Result<usize> {
-    let libraries = source.scan(&mut |record| {
+    let libraries = source.read_each(Source::scan, &mut |record| {
         counter.inc(u64::from(!record.more));
         let chunks = record.into_chunks();
         Ok(chunks
@@ -254,7 +258,7 @@ fn write_lines(source: &mut Source<'_>, mut out: impl Write, counter: &ProgressB
 /// Returns the number of libraries.
 fn write_rdb(source: &mut Source<'_>, out: impl Write, counter: &ProgressBar) -> Result<usize> {
     let (mut writer, mut last_database, mut has_field_ttls) = (FileWriter::new(out)?, 0, false);
-    let libraries = source.read_for_redis(&mut |record| {
+    let libraries = source.read_each(Source::read_for_redis, &mut |record| {
         counter.inc(u64::from(!record.more));
         last_database = record.database.max(last_database);
         has_field_ttls |= !record.field_expiries.is_empty();
@@ -280,13 +284,17 @@ fn to_server(mut source: Source<'_>, url: &Url, arguments: &Arguments) -> Result
     let mut writer = open_server(&mut source, url, arguments)
         .with_context(|| format!("Redis at {}", url.address()))
         .context("nothing was exported")?;
-    let clocks = writer.clock_offset_ms.zip(source.origin.clock_offset_ms()?);
+    let ours = source
+        .origins
+        .first_mut()
+        .map_or(Ok(None), Origin::clock_offset_ms)?;
+    let clocks = writer.clock_offset_ms.zip(ours);
     let skew_ms = significant_skew_ms(
         clocks.map_or(0, |(theirs, ours)| theirs.saturating_sub(ours)),
         warn,
     );
     let counter = progress::key_counter("exporting");
-    let result = source.read_for_redis(&mut |mut record| {
+    let result = source.read_each(Source::read_for_redis, &mut |mut record| {
         counter.inc(u64::from(!record.more));
         record.shift_expiries(skew_ms);
         let database = url.database().unwrap_or(record.database);
@@ -305,22 +313,38 @@ fn to_server(mut source: Source<'_>, url: &Url, arguments: &Arguments) -> Result
 fn open_server(source: &mut Source<'_>, url: &Url, arguments: &Arguments) -> Result<RedisWriter> {
     let redis = Redis::connect(url, arguments.target_ca.as_deref(), runtime()?)?;
     let mut writer = RedisWriter::new(redis, arguments.overwrite)?;
-    let last = match (url.database().or(source.database), &mut source.origin) {
+    let named = url.database().or(source.database);
+    let mut last = named;
+    for origin in &mut source.origins {
         // A prefix may have no keys in the last database.
-        (None, Origin::Cluster(cluster)) if source.prefix.is_empty() => {
+        if let (None, [], Origin::Cluster(cluster)) = (named, source.prefix, origin) {
             let info = cluster.read(request!["INFO", "keyspace"])?;
-            info.as_string()
-                .and_then(|info| databases_with_keys(info).into_iter().max())
+            last = last.max(
+                info.as_string()
+                    .and_then(|info| databases_with_keys(info).into_iter().max()),
+            );
         }
-        (named, _) => named,
-    };
+    }
     writer.select(last.unwrap_or(0)).map(|()| writer)
 }
 
 impl Source<'_> {
+    /// Reads one shard after the other. Returns the libraries of all.
+    fn read_each(
+        &mut self,
+        read: impl Fn(&mut Self, &mut Origin, Sink<'_>) -> Result<Vec<Library>>,
+        sink: Sink<'_>,
+    ) -> Result<Vec<Library>> {
+        let mut libraries = Vec::new();
+        for mut origin in std::mem::take(&mut self.origins) {
+            library::merge(&mut libraries, read(self, &mut origin, sink)?);
+        }
+        Ok(self.keep_if_whole(libraries))
+    }
+
     /// Passes on what Redis can hold, from one revision if the user may take a backup. Returns the libraries.
-    fn read_for_redis(&mut self, sink: Sink<'_>) -> Result<Vec<Library>> {
-        let now_ms = unix_ms().saturating_add_signed(self.origin.clock_offset_ms()?.unwrap_or(0));
+    fn read_for_redis(&mut self, origin: &mut Origin, sink: Sink<'_>) -> Result<Vec<Library>> {
+        let now_ms = unix_ms().saturating_add_signed(origin.clock_offset_ms()?.unwrap_or(0));
         let lease_end = self
             .leased_ttl
             .map(|ttl| now_ms.saturating_add(ttl.as_millis() as u64));
@@ -336,12 +360,12 @@ impl Source<'_> {
             }
             Ok(())
         };
-        let libraries = match self.read_revision(&mut convert)? {
+        let libraries = match self.read_revision(origin, &mut convert)? {
             Some(libraries) => libraries,
             None => {
                 let note = "this is not a point-in-time copy, because the user may not run RAFT BACKUP";
                 self.tally.note(note.into());
-                self.scan(&mut convert)?
+                self.scan(origin, &mut convert)?
             }
         };
         leased.report();
@@ -349,32 +373,44 @@ impl Source<'_> {
     }
 
     /// Passes on the keys of one revision. Returns the libraries, or `None` if the user may not take a backup.
-    fn read_revision(&mut self, sink: Sink<'_>) -> Result<Option<Vec<Library>>> {
+    fn read_revision(&mut self, origin: &mut Origin, sink: Sink<'_>) -> Result<Option<Vec<Library>>> {
         let (prefix, only) = (self.prefix, self.database);
         let mut select = |record: Record| {
             let is_wanted = record.key.starts_with(prefix) && only.is_none_or(|only| only == record.database);
             if is_wanted { sink(record) } else { Ok(()) }
         };
-        let summary = match &mut self.origin {
+        let summary = match origin {
             Origin::Cluster(cluster) => {
                 only.map_or(Ok(()), |database| cluster.select(database))?;
                 let Some((mut download, runtime)) = cluster.back_up()? else {
                     return Ok(None);
                 };
-                backup::read(|| runtime.block_on(download.next_chunk()), &mut select)?
+                let summary = backup::read(|| runtime.block_on(download.next_chunk()), &mut select)?;
+                let owned = summary
+                    .shard
+                    .filter(|shard| !shard.is_fenced)
+                    .map(|shard| shard.slots);
+                ensure!(
+                    owned == cluster.slots(),
+                    "the slots have changed{}",
+                    cluster.location()
+                );
+                summary
             }
             Origin::Survivor(download, runtime) => {
-                backup::read(|| runtime.block_on(download.next_chunk()), &mut select)?
+                let summary = backup::read(|| runtime.block_on(download.next_chunk()), &mut select)?;
+                summary.report_other_shards();
+                summary
             }
         };
         summary.report_left_behind();
-        Ok(Some(self.keep_if_whole(summary.libraries)))
+        Ok(Some(summary.libraries))
     }
 
     /// Passes on the keys that the user may read, each as it is when its turn comes. Returns the libraries.
-    fn scan(&mut self, sink: Sink<'_>) -> Result<Vec<Library>> {
-        let Origin::Cluster(cluster) = &mut self.origin else {
-            return self.read_revision(sink).map(Option::unwrap_or_default);
+    fn scan(&mut self, origin: &mut Origin, sink: Sink<'_>) -> Result<Vec<Library>> {
+        let Origin::Cluster(cluster) = origin else {
+            return self.read_revision(origin, sink).map(Option::unwrap_or_default);
         };
         let (prefix, tally) = (self.prefix, &mut self.tally);
         let is_importing = held::is_importing(&mut **cluster)?;
@@ -400,8 +436,7 @@ impl Source<'_> {
                 sink(record)
             })
         })?;
-        let libraries = library::read_all(&mut **cluster)?;
-        Ok(self.keep_if_whole(libraries))
+        library::read_all(&mut **cluster)
     }
 
     fn keep_if_whole(&self, mut libraries: Vec<Library>) -> Vec<Library> {

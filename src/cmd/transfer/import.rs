@@ -8,7 +8,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use clap::Args;
 
 use super::backup;
@@ -16,14 +16,15 @@ use super::file::{self, Format};
 use super::follow;
 use super::library::{self, Library, and_libraries};
 use super::loader::{Loader, OBSTACLES, Policy};
+use super::loaders::Loaders;
+use super::masters::Master;
 use super::record::Record;
-use super::redis::{Redis, Url};
+use super::redis::Url;
 use super::scan::scan;
 use super::server::{Cluster, Server, Unavailable, significant_skew_ms};
+use super::settings::Settings;
 use super::tally::{Tally, keys};
-use crate::cmd::{
-    DatabaseArgument, Failure, NodeArguments, positive_duration, progress, runtime, tell, warn,
-};
+use crate::cmd::{DatabaseArgument, Failure, NodeArguments, positive_duration, progress, tell, warn};
 use crate::kv::SizeLimits;
 use crate::storage::SnapshotReader;
 use crate::storage::fs::FrozenFs;
@@ -37,6 +38,8 @@ can be run again. Skipped keys are reported on standard error.
 Keys keep their database number, except that the database named in a URL goes to database 0. With --db N, only
 database N is written: it receives the source's only database, or else the source's database N.
 --source-db names another.
+
+One address of a Redis Cluster stands for all its masters, and one of a sharded raftline for all its shards.
 
 Examples:
   raftline import keys.jsonl
@@ -76,6 +79,9 @@ pub(in crate::cmd) struct Arguments {
     /// CA certificates for a rediss:// source (PEM) [default: the system's]
     #[arg(long, value_name = "FILE")]
     source_ca: Option<PathBuf>,
+    /// Of a Redis Cluster, import only the server in the URL instead of all masters
+    #[arg(long, conflicts_with_all = ["follow", "finish", "abort"])]
+    single_server: bool,
     /// Attach to Redis as a replica, and apply its changes until stopped; the cluster must be empty, and rejects other
     /// writers meanwhile
     #[arg(long, conflicts_with_all = ["format", "prefix", "overwrite", "dry_run", "leased_ttl"])]
@@ -108,11 +114,9 @@ enum Source {
         largest: usize,
     },
     Redis {
-        redis: Box<Redis>,
+        masters: Vec<Master>,
         /// Whether the user named no database.
         is_whole: bool,
-        /// How far the cluster's clock is ahead of this server's.
-        clock_offset_ms: i64,
     },
 }
 
@@ -139,19 +143,24 @@ impl Source {
                 ..
             } if arguments.prefix.is_none() => Some("; the input has none".into()),
             Source::File { .. } => None,
-            Source::Redis { redis, .. } => redis
-                .shortfall()?
-                .map(|reason| format!("; this server {reason}: import from each master in turn")),
+            Source::Redis { masters, .. } => match masters.as_mut_slice() {
+                [only] => match only.redis.shortfall()? {
+                    Some(reason) if !arguments.single_server => bail!("the source {reason}; import again"),
+                    reason => reason
+                        .map(|reason| format!("; this server {reason}: import from each master in turn")),
+                },
+                all => Some(format!(" from {} masters", all.len())),
+            },
         })
     }
 
     /// Checks that a file's requests fit into the cluster's limit, or compares the clocks of Redis and the cluster.
     fn prepare(
         &mut self,
-        mut cluster: Cluster,
+        mut shards: Vec<Cluster>,
         routes: &Routes,
         arguments: &Arguments,
-    ) -> anyhow::Result<Loader> {
+    ) -> anyhow::Result<Loaders> {
         let policy = Policy {
             overwrite: arguments.overwrite,
             dry_run: arguments.dry_run,
@@ -159,8 +168,10 @@ impl Source {
         };
         match self {
             // In a dry run, the loader lists every such key.
-            Source::File { input, largest, .. } if !policy.dry_run && !cluster.accepts_request(*largest) => {
-                let mut loader = Loader::new(cluster, policy)?;
+            Source::File { input, largest, .. }
+                if !policy.dry_run && !shards.iter().all(|shard| shard.accepts_request(*largest)) =>
+            {
+                let mut loader = Loaders::new(shards, policy)?;
                 if let Err(error) = check_sizes(input, routes, arguments, &mut loader) {
                     loader.close();
                     return Err(error);
@@ -168,17 +179,29 @@ impl Source {
                 return Ok(loader);
             }
             Source::File { .. } => {}
-            Source::Redis {
-                redis,
-                clock_offset_ms,
-                ..
-            } => {
-                let clocks = cluster.clock_offset_ms()?.zip(redis.clock_offset_ms()?);
-                let offset_ms = clocks.map_or(0, |(ours, theirs)| ours.saturating_sub(theirs));
-                *clock_offset_ms = significant_skew_ms(offset_ms, warn);
+            Source::Redis { masters, .. } => {
+                let ours = shards.first_mut().map_or(Ok(None), Server::clock_offset_ms)?;
+                for master in masters {
+                    let clocks = ours.zip(master.redis.clock_offset_ms()?);
+                    let offset_ms = clocks.map_or(0, |(ours, theirs)| ours.saturating_sub(theirs));
+                    master.skew_ms = significant_skew_ms(offset_ms, warn);
+                }
             }
         }
-        Loader::new(cluster, policy)
+        Loaders::new(shards, policy)
+    }
+
+    /// A failure is only a warning, because a proxy may disconnect at a command that it lacks.
+    fn report_settings(&mut self, routes: &Routes, arguments: &Arguments, loaders: &mut Loaders) {
+        let Source::Redis { masters, .. } = self else {
+            return;
+        };
+        let ca = arguments.source_ca.as_deref();
+        let connected = masters.iter_mut().try_for_each(|master| master.reconnect(ca));
+        match connected.and_then(|()| Settings::read(masters, routes.values().copied().collect())) {
+            Ok(settings) => settings.report(loaders.0.iter_mut().map(Loader::cluster)),
+            Err(error) => warn(format_args!("cannot read the settings of Redis: {error:#}")),
+        }
     }
 
     /// Fails if the cluster rejects a destination. Of a whole Redis server, such a database is left out instead.
@@ -186,13 +209,13 @@ impl Source {
     fn check_routes(
         &self,
         routes: &Routes,
-        cluster: &mut Cluster,
+        shards: &mut [Cluster],
         is_dry_run: bool,
     ) -> anyhow::Result<Routes> {
         let may_skip = matches!(self, Source::Redis { is_whole: true, .. });
         let mut accepted = Routes::new();
         for (&from, &to) in routes {
-            match cluster.select(to) {
+            match shards.iter_mut().try_for_each(|shard| shard.select(to)) {
                 Err(error) if may_skip && error.is::<Unavailable>() => {
                     warn(format_args!("skipped database {from}: {error:#}"));
                     continue;
@@ -243,13 +266,13 @@ pub(in crate::cmd) fn run(arguments: &Arguments) -> Result<(), Failure> {
 fn import_once(arguments: &Arguments) -> Result<(), Failure> {
     let (mut source, wanted) = open(arguments)?;
     let mut note = source.caveat(arguments)?;
-    let mut cluster = Cluster::connect(&arguments.nodes, "import")?;
+    let mut shards = Cluster::connect(&arguments.nodes, "import")?;
     let routes = source
-        .check_routes(&wanted, &mut cluster, arguments.dry_run)
+        .check_routes(&wanted, &mut shards, arguments.dry_run)
         .context("nothing was imported")?;
     let lacks_databases = routes != wanted && !matches!(source, Source::Redis { is_whole: true, .. });
     let mut loader = source
-        .prepare(cluster, &routes, arguments)
+        .prepare(shards, &routes, arguments)
         .context("nothing was imported")?;
     let mut tally = Tally::new(arguments.dry_run);
     let result = copy(&mut source, &routes, arguments, &mut loader, &mut tally).and_then(|mut libraries| {
@@ -262,7 +285,8 @@ fn import_once(arguments: &Arguments) -> Result<(), Failure> {
         }
         let count = loader.load_libraries(&libraries)?;
         if arguments.dry_run {
-            loader.check_obstacles()?;
+            source.report_settings(&routes, arguments, &mut loader);
+            loader.0.iter_mut().try_for_each(Loader::check_obstacles)?;
             ensure!(!lacks_databases && !tally.has_obstacles(), OBSTACLES);
         }
         Ok(count)
@@ -307,7 +331,14 @@ fn open(arguments: &Arguments) -> Result<(Source, Routes), Failure> {
 }
 
 fn connect(url: &Url, arguments: &Arguments) -> anyhow::Result<(Source, Routes)> {
-    let mut redis = Box::new(Redis::connect(url, arguments.source_ca.as_deref(), runtime()?)?);
+    let ca = arguments.source_ca.as_deref();
+    let first = Master::connect(url.clone(), ca, None)?;
+    let mut masters = match arguments.single_server {
+        true => vec![first],
+        false => first
+            .with_others(ca)
+            .map_err(|error| anyhow!("{error:#}; --single-server imports only this server's keys"))?,
+    };
     ensure!(
         url.database().is_none() || arguments.source_db.is_none(),
         "name its database either in the URL or with --source-db"
@@ -315,21 +346,22 @@ fn connect(url: &Url, arguments: &Arguments) -> anyhow::Result<(Source, Routes)>
     let named = url.database().or(arguments.source_db).or(arguments.database.db);
     let routes = match named {
         Some(from) => {
-            redis.select(from)?;
-            redis.warn_of_others(from);
+            for Master { redis, .. } in &mut masters {
+                redis.select(from)?;
+                redis.warn_of_others(from);
+            }
             Routes::from([(from, arguments.database.or_zero())])
         }
-        None => routes(redis.databases(), None),
+        None => routes(
+            masters
+                .iter()
+                .flat_map(|master| master.redis.databases())
+                .collect(),
+            None,
+        ),
     };
     let is_whole = named.is_none();
-    Ok((
-        Source::Redis {
-            redis,
-            is_whole,
-            clock_offset_ms: 0,
-        },
-        routes,
-    ))
+    Ok((Source::Redis { masters, is_whole }, routes))
 }
 
 fn validate(path: &Path, arguments: &Arguments) -> anyhow::Result<(Source, Routes)> {
@@ -382,11 +414,11 @@ fn check_sizes(
     input: &mut Input,
     routes: &Routes,
     arguments: &Arguments,
-    loader: &mut Loader,
+    loader: &mut Loaders,
 ) -> anyhow::Result<()> {
     let mut check = |record: Record| -> anyhow::Result<()> {
         match record.key.starts_with(arguments.prefix()) && routes.contains_key(&record.database) {
-            true => loader.check_size(record),
+            true => loader.owner(&record.key)?.check_size(record),
             false => Ok(()),
         }
     };
@@ -401,37 +433,47 @@ fn copy(
     source: &mut Source,
     routes: &Routes,
     arguments: &Arguments,
-    loader: &mut Loader,
+    loader: &mut Loaders,
     tally: &mut Tally,
 ) -> anyhow::Result<Vec<Library>> {
     let libraries = match source {
         Source::File { input, records, .. } => copy_file(input, *records, routes, arguments, loader, tally)?,
-        Source::Redis {
-            redis,
-            clock_offset_ms,
-            ..
-        } => {
-            let (before, counter) = (redis.check_state()?, progress::key_counter("importing"));
-            for (&from, &database) in routes {
-                redis.select(from)?;
-                scan(
-                    redis.as_mut(),
-                    arguments.prefix(),
-                    tally,
-                    &mut |mut record: Record| {
-                        counter.inc(u64::from(!record.more));
-                        record.shift_expiries(*clock_offset_ms);
-                        loader.load(Record { database, ..record })
-                    },
-                )?;
+        Source::Redis { masters, .. } => {
+            let mut libraries = Vec::new();
+            for master in masters {
+                library::merge(
+                    &mut libraries,
+                    copy_master(master, routes, arguments, loader, tally)?,
+                );
             }
-            let libraries = library::read_all(redis.as_mut())?;
-            counter.finish_and_clear();
-            redis.report_changes(&before)?;
             libraries
         }
     };
     loader.flush().map(|()| libraries)
+}
+
+fn copy_master(
+    master: &mut Master,
+    routes: &Routes,
+    arguments: &Arguments,
+    loader: &mut Loaders,
+    tally: &mut Tally,
+) -> anyhow::Result<Vec<Library>> {
+    master.reconnect(arguments.source_ca.as_deref())?;
+    let (redis, skew_ms) = (&mut master.redis, master.skew_ms);
+    let (before, counter) = (redis.check_state()?, progress::key_counter("importing"));
+    for (&from, &database) in routes {
+        redis.select(from)?;
+        scan(redis, arguments.prefix(), tally, &mut |mut record: Record| {
+            counter.inc(u64::from(!record.more));
+            record.shift_expiries(skew_ms);
+            loader.load(Record { database, ..record })
+        })?;
+    }
+    let libraries = library::read_all(redis)?;
+    counter.finish_and_clear();
+    redis.report_changes(&before)?;
+    master.check_slots().map(|()| libraries)
 }
 
 fn copy_file(
@@ -439,7 +481,7 @@ fn copy_file(
     records: u64,
     routes: &Routes,
     arguments: &Arguments,
-    loader: &mut Loader,
+    loader: &mut Loaders,
     tally: &mut Tally,
 ) -> anyhow::Result<Vec<Library>> {
     let bar = progress::bar("importing", records);
@@ -450,8 +492,12 @@ fn copy_file(
         bar.inc(1);
         match (routes.get(&record.database), arguments.database.db) {
             (Some(&database), _) => return loader.load(Record { database, ..record }),
-            (None, Some(_)) => loader.omit(&record, "in another database; see --db and --source-db"),
-            (None, None) => loader.omit(&record, "its database is unavailable"),
+            (None, Some(_)) => loader
+                .owner(&record.key)?
+                .omit(&record, "in another database; see --db and --source-db"),
+            (None, None) => loader
+                .owner(&record.key)?
+                .omit(&record, "its database is unavailable"),
         }
         Ok(())
     };
@@ -460,6 +506,7 @@ fn copy_file(
         Input::Backup(reader) => {
             let summary = backup::read_file(reader, &mut load)?;
             bar.finish_and_clear();
+            summary.report_other_shards();
             summary.report_left_behind();
             Ok(summary.libraries)
         }

@@ -49,6 +49,25 @@ pub(super) fn read_all(server: &mut dyn Server) -> Result<Vec<Library>> {
     libraries.context("cannot list the function libraries")
 }
 
+/// Adds the libraries of another master or shard. Returns whether none was skipped.
+pub(super) fn merge(all: &mut Vec<Library>, others: Vec<Library>) -> bool {
+    let mut is_complete = true;
+    for other in others {
+        match all.iter().find(|library| library.name == other.name) {
+            Some(library) if *library == other => {}
+            Some(_) => {
+                report_skipped(
+                    &other,
+                    "the servers have different versions; one of them is copied",
+                );
+                is_complete = false;
+            }
+            None => all.push(other),
+        }
+    }
+    is_complete
+}
+
 pub(super) fn names(server: &mut dyn Server) -> Result<Vec<Bytes>> {
     let libraries = server.read(request!["FUNCTION", "LIST"])?.into_list()?;
     let name = |library| Fields::new(library)?.take("library_name").into_bytes();

@@ -10,16 +10,17 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use indicatif::HumanBytes;
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::capacity::{self, Need};
 use super::library::{self, Library};
 use super::record::{Record, quoted, unix_ms, weight};
 use super::senders::{Outcome, Senders, Transaction};
-use super::server::{Cluster, Server, info_field};
+use super::server::{Cluster, Server};
 use super::session::Session;
-use super::staging::{Staging, has_expired};
+use super::staging::{PADDING, Staging, has_expired};
 use super::tally::Tally;
+use crate::base::slot::key_slot;
 use crate::cmd::remote::{Reply, Request, request};
 use crate::kv::{FeatureLevel, SizeLimits, ValueType};
 
@@ -80,9 +81,9 @@ pub(super) struct Loader {
     /// Started by the first full batch.
     senders: Option<Senders>,
     in_flight: VecDeque<(Steps, Outcome)>,
-    /// In a dry run, the bytes of the current key, and of all keys that the cluster lacks.
+    /// In a dry run, the bytes of the current key, and the memory for all keys that the cluster lacks.
     key_bytes: u64,
-    new_bytes: u64,
+    need: Need,
     current: Current,
     /// A staging key that outlives its transaction.
     staged: Option<Staging>,
@@ -102,13 +103,14 @@ impl Loader {
     }
 
     pub(super) fn in_session(mut cluster: Cluster, session: Session, policy: Policy) -> Result<Loader> {
+        let padding = cluster.slots().map_or("", |_| PADDING);
         Ok(Loader {
             level: cluster.read_level().unwrap_or(FeatureLevel::LATEST),
             clock_offset_ms: cluster.clock_offset_ms()?.unwrap_or(0),
             cluster,
             policy,
             database: None,
-            suffix: format!(".raftline-import-{}", session.id),
+            suffix: format!(".raftline-import-{}{padding}", session.id),
             session,
             commands: Vec::new(),
             steps: Vec::new(),
@@ -117,13 +119,17 @@ impl Loader {
             senders: None,
             in_flight: VecDeque::new(),
             key_bytes: 0,
-            new_bytes: 0,
+            need: Need::default(),
             current: Current::Empty,
             staged: None,
             has_placeholder: false,
             imported: 0,
             tally: Tally::new(policy.dry_run),
         })
+    }
+
+    pub(super) fn cluster(&mut self) -> &mut Cluster {
+        &mut self.cluster
     }
 
     /// The time on the cluster's clock, which decides when keys expire.
@@ -242,7 +248,7 @@ impl Loader {
     }
 
     fn probe(&mut self, chunk: &Record) {
-        self.key_bytes += chunk.items.iter().map(|item| item.len() as u64).sum::<u64>();
+        self.key_bytes += capacity::data_bytes(chunk);
         if !chunk.more {
             let step = Step::Probe(self.key_bytes + chunk.key.len() as u64);
             self.queue(chunk, step, request!["EXISTS", chunk.key.clone()]);
@@ -274,7 +280,10 @@ impl Loader {
     }
 
     fn stage(&mut self, chunk: &Record) -> Result<()> {
-        let staging = Staging(self.staging_key(&chunk.key));
+        let mut staging = Staging(self.staging_key(&chunk.key));
+        if self.cluster.slots().is_some() {
+            staging.move_to_slot(key_slot(&chunk.key));
+        }
         if self.staged.is_some() {
             self.queue(chunk, Step::Refresh, staging.refresh());
         }
@@ -297,7 +306,8 @@ impl Loader {
     }
 
     fn publish(&mut self, last: &Record, staging: Staging) -> Result<()> {
-        if self.staged.is_some() {
+        let (was_staged, is_shard) = (self.staged.is_some(), self.cluster.slots().is_some());
+        if was_staged {
             // A failed command does not abort its transaction, so confirm every chunk before the rename.
             self.flush()?;
             self.queue(last, Step::Refresh, staging.command("PERSIST"));
@@ -309,10 +319,17 @@ impl Loader {
             Step::Publish,
             staging.rename(&last.key, self.policy.overwrite),
         );
-        if !self.policy.overwrite {
-            self.leftovers.push(staging.0);
+        match (self.policy.overwrite, is_shard) {
+            (true, _) => {}
+            (false, true) => self.prepare(last, [staging.command("DEL")]),
+            (false, false) => self.leftovers.push(staging.0),
         }
-        Ok(())
+        // The staging key could expire before this shard's batch is full.
+        if was_staged && is_shard {
+            self.send()
+        } else {
+            Ok(())
+        }
     }
 
     fn prepare(&mut self, record: &Record, commands: impl IntoIterator<Item = Request>) {
@@ -413,7 +430,7 @@ impl Loader {
             Step::Publish if is_zero => self.tally.skip(key, EXISTS),
             Step::Probe(_) if !is_zero && !self.policy.overwrite => self.tally.skip(key, EXISTS),
             Step::Probe(bytes) if is_zero => {
-                self.new_bytes += bytes;
+                self.need.add_key(bytes);
                 self.imported += 1;
             }
             Step::Publish | Step::Probe(_) => self.imported += 1,
@@ -423,16 +440,7 @@ impl Loader {
 
     /// At the end of a dry run, fails if the import would.
     pub(super) fn check_obstacles(&mut self) -> Result<()> {
-        let info = self.cluster.read(request!["INFO", "memory"])?;
-        let bytes = |name| info_field(&info, name)?.parse::<u64>().ok();
-        if let (Some(limit @ 1..), Some(used)) = (bytes("maxmemory"), bytes("used_memory_dataset")) {
-            ensure!(
-                self.new_bytes <= limit.saturating_sub(used),
-                "the new keys need over {}, and limits.max_memory leaves {}",
-                HumanBytes(self.new_bytes),
-                HumanBytes(limit.saturating_sub(used))
-            );
-        }
+        self.need.check(&mut self.cluster)?;
         ensure!(!self.tally.has_obstacles(), OBSTACLES);
         Ok(())
     }

@@ -3,8 +3,11 @@
 //! Both pass a stream of `record`s from a source to a sink. The sources are `scan`, which reads a cluster or a Redis
 //! server, `backup`, and `file`, which reads `jsonl` and the `foreign` formats. The sinks are `jsonl` and the `loader`.
 //! A `library` of functions is not a key, and travels beside the records. `follow` replicates a Redis server.
+//!
+//! A source has one or more `masters`, and a cluster one or more shards. `settings` and `capacity` check a move.
 
 mod backup;
+mod capacity;
 mod chunker;
 pub(super) mod export;
 pub(super) mod file;
@@ -15,6 +18,8 @@ pub(super) mod import;
 mod jsonl;
 mod library;
 mod loader;
+mod loaders;
+mod masters;
 mod page_size;
 mod rdb_reader;
 #[cfg(test)]
@@ -27,6 +32,7 @@ mod scan;
 mod senders;
 mod server;
 mod session;
+mod settings;
 mod slots;
 mod spool;
 mod staging;

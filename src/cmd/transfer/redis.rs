@@ -20,6 +20,7 @@ use crate::net::TlsClient;
 const SYNTAX: &str = "expected redis://[USER[:PASSWORD]@]HOST[:PORT][/DB], or rediss:// for TLS";
 const SYSTEM_CA: &str = "/etc/ssl/certs/ca-certificates.crt";
 
+#[derive(Clone)]
 pub(super) struct Url {
     address: String,
     tls: bool,
@@ -54,6 +55,14 @@ impl Url {
 
     pub(super) fn address(&self) -> &str {
         &self.address
+    }
+
+    /// The same login at another server; `None` for this one.
+    pub(super) fn at(&self, address: Option<String>) -> Url {
+        Url {
+            address: address.unwrap_or_else(|| self.address.clone()),
+            ..self.clone()
+        }
     }
 
     pub(super) fn is_tls(&self) -> bool {

@@ -45,8 +45,10 @@ impl Senders {
             thread::Builder::new().spawn(move || serve(cluster, jobs)).ok()?;
             Some(queue)
         };
+        // The shards share the connections.
+        let share = cluster.share(CONNECTIONS_MAX as u64).max(2);
         Senders {
-            queues: (0..CONNECTIONS_MAX).map_while(start_one).collect(),
+            queues: (0..share).map_while(start_one).collect(),
             sent: 0,
         }
     }

@@ -8,7 +8,8 @@ use bytes::Bytes;
 use tokio::runtime::Runtime;
 
 use super::record::{quoted, unix_ms};
-use crate::cmd::remote::{BackupDenied, Caller, Download, Reply, Request, request};
+use crate::base::slot::{SLOTS, SlotRange};
+use crate::cmd::remote::{BackupDenied, Caller, Download, Reply, Request, Shard, request};
 use crate::cmd::{Failure, NodeArguments, runtime};
 use crate::kv::FeatureLevel;
 
@@ -94,6 +95,10 @@ pub(super) fn info_field<'a>(info: &'a Reply, name: &str) -> Option<&'a str> {
     str::from_utf8(value.trim_ascii_end()).ok()
 }
 
+pub(super) fn info_number(info: &Reply, name: &str) -> Option<u64> {
+    info_field(info, name)?.parse().ok()
+}
+
 /// The databases that have keys, according to the text of `INFO`.
 pub(super) fn databases_with_keys(info: &[u8]) -> Vec<u32> {
     String::from_utf8_lossy(info)
@@ -113,7 +118,9 @@ pub(super) enum Unavailable {
     Denied(String),
 }
 
+/// An unsharded cluster, or one shard.
 pub(super) struct Cluster {
+    slots: Option<SlotRange>,
     caller: Caller,
     runtime: Runtime,
     /// Unknown if the user may not run `CONFIG GET`.
@@ -121,7 +128,8 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    pub(super) fn connect(nodes: &NodeArguments, tool: &str) -> Result<Cluster, Failure> {
+    /// Connects to every shard, or to the unsharded cluster. Fails unless each slot has one owner.
+    pub(super) fn connect(nodes: &NodeArguments, tool: &str) -> Result<Vec<Cluster>, Failure> {
         Cluster::connect_within(nodes, tool, REQUEST_LIMIT)
     }
 
@@ -130,17 +138,50 @@ impl Cluster {
         nodes: &NodeArguments,
         tool: &str,
         limit: Duration,
-    ) -> Result<Cluster, Failure> {
-        let runtime = runtime()?;
-        let mut caller = runtime.block_on(nodes.connect(tool, 0, limit))?;
-        runtime.block_on(caller.discover_members());
+    ) -> Result<Vec<Cluster>, Failure> {
+        let first = runtime()?;
+        let mut caller = first.block_on(nodes.connect(tool, 0, limit))?;
+        first.block_on(caller.discover_members());
+        let shards = first.block_on(caller.shards())?;
+        if shards.is_empty() {
+            let mut cluster = Cluster::new(caller, first, None);
+            cluster.check_unsharded()?;
+            return Ok(vec![cluster]);
+        }
+        let connect = |shard: &Shard| {
+            let runtime = runtime()?;
+            let connected = runtime.block_on(caller.connect_shard(shard));
+            let caller = connected.with_context(|| format!("the shard {}", shard.slots))?;
+            Ok(Cluster::new(caller, runtime, Some(shard.slots)))
+        };
+        shards.iter().map(connect).collect()
+    }
+
+    fn new(caller: Caller, runtime: Runtime, slots: Option<SlotRange>) -> Cluster {
         let mut cluster = Cluster {
+            slots,
             caller,
             runtime,
             max_request: None,
         };
         cluster.max_request = cluster.read_max_request().ok();
-        Ok(cluster)
+        cluster
+    }
+
+    /// One shard must not pass for the whole cluster because `INFO` has not shown its slots.
+    fn check_unsharded(&mut self) -> Result<()> {
+        let nodes = self
+            .read(request!["CLUSTER", "NODES"])?
+            .into_bytes()
+            .unwrap_or_default();
+        ensure!(
+            Shard::parse_all(&nodes)
+                .iter()
+                .all(|shard| shard.slots == SlotRange::ALL),
+            "--addr has only a part of the slots, but does not say which; it must be a raftline node that is ready, \
+             and the user needs INFO"
+        );
+        Ok(())
     }
 
     /// Opens another connection, which a thread can use independently.
@@ -149,8 +190,33 @@ impl Cluster {
         Ok(Cluster {
             caller: runtime.block_on(self.caller.connect_again())?,
             runtime,
+            slots: self.slots,
             max_request: self.max_request,
         })
+    }
+
+    /// `None` unless this is a shard.
+    pub(super) fn slots(&self) -> Option<SlotRange> {
+        self.slots
+    }
+
+    pub(super) fn owns(&self, slot: u16) -> bool {
+        self.slots.is_none_or(|slots| slots.contains(slot))
+    }
+
+    /// The part of `total` that corresponds to its slots.
+    pub(super) fn share(&self, total: u64) -> u64 {
+        let count = |slots: SlotRange| u64::from(slots.last - slots.first) + 1;
+        self.slots.map_or(total, |slots| {
+            total.saturating_mul(count(slots)) / u64::from(SLOTS)
+        })
+    }
+
+    /// The end of a message that names the shard, if this is one.
+    pub(super) fn location(&self) -> String {
+        self.slots
+            .map(|slots| format!(" on the shard {slots}"))
+            .unwrap_or_default()
     }
 
     fn read_max_request(&mut self) -> Result<usize> {

@@ -8,6 +8,9 @@ use anyhow::Result;
 use super::server::Cluster;
 use crate::cmd::remote::{Reply, Request, request};
 
+/// A shard may get no key for as long as the import of all others takes.
+const SHARD_TTL_MS: &str = "86400000";
+
 /// Clones share the sequence numbers.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Session {
@@ -17,7 +20,9 @@ pub(super) struct Session {
 
 impl Session {
     pub(super) fn open(cluster: &mut Cluster) -> Result<Session> {
-        match cluster.call(&request!["SESSION", "OPEN"]) {
+        let mut open = request!["SESSION", "OPEN"];
+        open.extend(cluster.slots().map(|_| SHARD_TTL_MS.into()));
+        match cluster.call(&open) {
             Err(error) if error.to_string().starts_with("ERR unknown command") => Err(error.context(
                 "--addr is not a raftline node; `raftline export redis://HOST` copies keys to Redis",
             )),

@@ -3,20 +3,52 @@
 //! Clients thus never see a part of the value, and an existing key is never merged with it. The staging key has a TTL
 //! in case the transfer dies.
 
+use std::collections::HashMap;
+use std::sync::LazyLock;
+
 use bytes::Bytes;
 
 use super::record::{FIELD_EXPIRY_MAX_MS, Record};
 use super::stream::Part;
+use crate::base::slot::{SLOTS, key_slot};
 use crate::cmd::remote::{Reply, Request, request};
 use crate::kv::ValueType;
 
 const TTL_MS: &str = "600000";
+
+/// The end of a name that [`Staging::move_to_slot`] replaces.
+pub(super) const PADDING: &str = "\0\0\0\0";
+
+/// Letters for each slot that hash to it.
+static PADDINGS: LazyLock<HashMap<u16, [u8; PADDING.len()]>> = LazyLock::new(|| {
+    let mut paddings = HashMap::new();
+    for number in 0..26_u32.pow(4) {
+        let padding = [0, 1, 2, 3].map(|digit| b'a' + (number / 26_u32.pow(digit) % 26) as u8);
+        paddings.insert(key_slot(&padding), padding);
+        if paddings.len() == usize::from(SLOTS) {
+            break;
+        }
+    }
+    paddings
+});
 
 /// A staging key. It starts like the final key, so that the same permissions apply.
 #[derive(Clone)]
 pub(super) struct Staging(pub Bytes);
 
 impl Staging {
+    /// Replaces the end of the name so that it hashes to `slot`, unless it has a hash tag.
+    ///
+    /// Adding a tag would not work for a name that contains `{`. The checksum is linear, so letters in place of zeros
+    /// change the slot by their own.
+    pub(super) fn move_to_slot(&mut self, slot: u16) {
+        let start = self.0.slice(..self.0.len().saturating_sub(PADDING.len()));
+        let with_zeros = key_slot(&[start.as_ref(), PADDING.as_bytes()].concat());
+        if let Some(letters) = PADDINGS.get(&(with_zeros ^ slot)) {
+            self.0 = [start.as_ref(), letters.as_slice()].concat().into();
+        }
+    }
+
     /// A command whose only argument is this key.
     pub(super) fn command(&self, name: &'static str) -> Request {
         request![name, self.0.clone()]
@@ -90,4 +122,19 @@ impl Staging {
 /// Whether the final expiry passed while the commands were in flight, so that there was nothing to rename.
 pub(super) fn has_expired(renamed: &Reply) -> bool {
     matches!(renamed, Reply::Error(text) if text.starts_with(b"ERR no such key"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_staging_key_can_have_the_slot_of_any_key() {
+        assert_eq!(PADDINGS.len(), usize::from(SLOTS));
+        for key in ["", "plain", "{tag}a", "open{", "a{}b{c}", "}"] {
+            let (mut name, slot) = (Staging(format!("{key}.suffix").into()), key_slot(key.as_bytes()));
+            name.move_to_slot(slot);
+            assert_eq!(key_slot(&name.0), slot, "{key}");
+        }
+    }
 }

@@ -174,6 +174,14 @@ impl Part {
         weight(&self.command(&Bytes::new()))
     }
 
+    /// The length of an entry's values. Entries share the names of their fields.
+    pub(super) fn value_bytes(&self) -> usize {
+        match self {
+            Part::Entry(entry) => entry.fields.iter().map(|(_, value)| value.0.len()).sum(),
+            _ => 0,
+        }
+    }
+
     /// The length of its longest string.
     pub(super) fn longest(&self) -> usize {
         self.command(&Bytes::new())

@@ -13,6 +13,8 @@ use support::process::KillOnDrop;
 use support::resp::{Connection, Reply};
 use support::wait::{SOON, let_pass, wait_for};
 
+mod migration;
+
 use super::{exit_code, expect, spawn, wait_for_output};
 use crate::clocks::FakeClock;
 
@@ -527,9 +529,15 @@ fn a_source_that_lacks_slots_is_never_safe_to_switch() {
     let third = "has only 5461 of the 16384 slots";
     expect(
         &cluster,
-        &command.replace("--follow", ""),
+        &command.replace("--follow", "--single-server"),
         0,
         &["imported 1 key;", third],
+    );
+    expect(
+        &cluster,
+        &command.replace("--follow", ""),
+        1,
+        &[third, "--single-server"],
     );
     expect(&cluster, &command, 1, &["nothing was imported", third]);
 

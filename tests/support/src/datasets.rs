@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use crate::cluster::Host;
 use crate::process::KillOnDrop;
 use crate::resp::{Connection, Reply};
-use crate::tools::skip;
+use crate::tools::{require_tool, skip};
 use crate::wait::{SOON, wait_for, wait_until};
 
 /// The databases that [`fill`] writes.
@@ -62,7 +62,7 @@ end
 
 const LIBRARY: &str = "#!lua name=lib\nredis.register_function('one', function() return 1 end)";
 
-/// The servers that `tests/compat/install.sh` installs.
+/// The servers that `tests/compat/install.sh` installs, and the system's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Product {
     /// Redis 7.4, the version that raftline reports.
@@ -71,6 +71,8 @@ pub enum Product {
     Redis8,
     /// Valkey 9.1.
     Valkey,
+    /// The `redis-server` in `PATH`, which is 7.0 on Debian 12.
+    System,
 }
 
 impl Product {
@@ -80,6 +82,7 @@ impl Product {
             Product::Redis7 => "redis7/bin/redis-server",
             Product::Redis8 => "redis8/bin/redis-server",
             Product::Valkey => "valkey/bin/valkey-server",
+            Product::System => return require_tool("redis-server").then(|| "redis-server".into()),
         };
         let program = env::var_os("RAFTLINE_COMPAT").map(|directory| Path::new(&directory).join(path));
         let program = program.filter(|program| program.is_file());

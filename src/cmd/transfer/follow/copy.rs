@@ -1,4 +1,4 @@
-//! Loads the copy that a full synchronization sends, in place of the cluster's data.
+//! Loads the copy that a full synchronization sends, in place of the data that the cluster has from that server.
 
 use std::io::{self, BufReader, Read};
 
@@ -6,15 +6,17 @@ use anyhow::{Result, bail, ensure};
 use bytes::{Buf, Bytes};
 use indicatif::HumanBytes;
 
-use super::queue::Message;
+use super::queue::{Message, Queue};
 use super::shared::Shared;
+use super::source::Source;
+use super::writer::Writer;
 use super::{Follower, POLL};
 use crate::cmd::transfer::held::hold;
 use crate::cmd::transfer::library::and_libraries;
 use crate::cmd::transfer::loader::{Loader, Policy};
+use crate::cmd::transfer::loaders::Loaders;
 use crate::cmd::transfer::rdb_reader::{self, Contents};
 use crate::cmd::transfer::tally::{Tally, keys};
-use crate::kv::parse_integer;
 
 const POLICY: Policy = Policy {
     overwrite: true,
@@ -25,6 +27,7 @@ const POLICY: Policy = Policy {
 /// Reads the chunks of one file from the queue.
 struct Download<'a> {
     shared: &'a Shared,
+    queue: &'a Queue,
     /// Whether the cluster has had no complete copy. A stop then does not wait for this one.
     is_first: bool,
     chunk: Bytes,
@@ -39,13 +42,10 @@ impl Read for Download<'_> {
             if self.shared.is_aborted() || (self.is_first && self.shared.stop_requested().is_some()) {
                 return Err(io::Error::other("the import was stopped"));
             }
-            let (read, queued) = (
-                HumanBytes(self.read),
-                HumanBytes(self.shared.queue.unread_bytes()),
-            );
+            let (read, queued) = (HumanBytes(self.read), HumanBytes(self.queue.unread_bytes()));
             self.shared
                 .show_status(format!("loading the copy: {read} done, {queued} queued"));
-            match self.shared.queue.pop(POLL).map_err(io::Error::other)? {
+            match self.queue.pop(POLL).map_err(io::Error::other)? {
                 Some(Message::Chunk(chunk)) => self.chunk = chunk,
                 other => self.end = other,
             }
@@ -59,38 +59,44 @@ impl Read for Download<'_> {
 
 impl Follower {
     /// Loads the copy that has begun. Returns the start of the next one if the link broke meanwhile.
-    pub(super) fn load_copy(&mut self, new_history_keys: Option<u64>) -> Result<Option<Message>> {
-        if let Some(left) = new_history_keys.filter(|_| self.is_whole) {
-            let copied = self.writer.count_keys()?;
+    pub(super) fn load_copy(
+        &mut self,
+        source: &mut Source,
+        new_history_keys: Option<u64>,
+    ) -> Result<Option<Message>> {
+        let (shared, feed, name) = (self.shared.clone(), source.feed.clone(), source.feed.name());
+        if let Some(left) = new_history_keys.filter(|_| source.is_whole) {
+            let copied = self.writers.count_keys(feed.slots.as_ref())?;
             ensure!(
                 copied == 0 || left > copied / 2,
-                "Redis has a new replication ID and only {left} of {}, as after a restart that lost its data",
+                "{name} has a new replication ID and only {left} of {}, as after a restart that lost its data",
                 keys(copied)
             );
         }
-        let shared = self.shared.clone();
-        (self.copies, self.is_caught_up) = (self.copies + 1, false);
-        shared.say(match self.copies {
-            1 => "loading a copy from Redis",
-            _ => "Redis cannot resume where the link broke; loading a new copy",
+        (source.copies, self.is_caught_up) = (source.copies + 1, false);
+        shared.say(match source.copies {
+            1 => format!("loading a copy from {name}"),
+            _ => format!("{name} cannot resume where the link broke; loading a new copy"),
         });
-        let is_first = !self.is_whole;
         let mut download = Download {
             shared: &shared,
-            is_first,
+            queue: &feed.queue,
+            is_first: !self.is_whole(),
             chunk: Bytes::new(),
             read: 0,
             end: None,
         };
-        let cluster = self.writer.cluster().connect_again()?;
-        let mut loader = Loader::in_session(cluster, self.writer.session(), POLICY)?;
+        let open = |writer: &mut Writer| {
+            Loader::in_session(writer.cluster().connect_again()?, writer.session(), POLICY)
+        };
+        let mut loader = Loaders(self.writers.0.iter_mut().map(open).collect::<Result<_>>()?);
         let mut tally = Tally::default();
-        let loaded = self.load_file(&mut download, &mut loader, &mut tally);
+        let loaded = self.load_file(source, &mut download, &mut loader, &mut tally);
         // No batch may still be in flight when the next copy clears the cluster.
         let flushed = loader.flush();
         let imported = shared.without_status(|| {
             tally.report();
-            loader.finish()
+            loader.0.iter_mut().map(Loader::finish).sum::<u64>()
         });
         if matches!(download.end, Some(Message::Copy { .. })) {
             return flushed.map(|()| download.end);
@@ -104,28 +110,22 @@ impl Follower {
             imported == count && !tally.has_skipped(),
             "--follow needs every key; delete the skipped ones from Redis, or import without --follow"
         );
-        let database = contents
-            .aux
-            .get(b"repl-stream-db".as_slice())
-            .and_then(|number| parse_integer(number));
-        self.database = database.and_then(|number| number.try_into().ok()).unwrap_or(0);
-        self.writer.complete_copy()?;
-        (self.offset, self.verified) = (offset, None);
-        (self.is_whole, self.has_new_writes) = (true, true);
-        self.has_omissions = !tally.is_empty();
-        shared.say(format_args!(
-            "loaded {}{}",
-            keys(count),
-            and_libraries(contents.libraries.len())
-        ));
+        let libraries = and_libraries(contents.libraries.len());
+        if self.missing_copies == 1 {
+            self.writers.each(Writer::complete_copy)?;
+        }
+        self.missing_copies -= 1;
+        source.on_copy(contents, offset, !tally.is_empty());
+        shared.say(format_args!("loaded {}{libraries}", keys(count)));
         Ok(None)
     }
 
     /// Returns the number of keys in the file.
     fn load_file(
         &mut self,
+        source: &mut Source,
         download: &mut Download<'_>,
-        loader: &mut Loader,
+        loader: &mut Loaders,
         tally: &mut Tally,
     ) -> Result<(u64, Contents)> {
         let (mut input, mut count, mut is_cleared) = (BufReader::new(download), 0, false);
@@ -135,11 +135,13 @@ impl Follower {
                 return Ok(());
             }
             if !std::mem::replace(&mut is_cleared, true) {
-                self.clear()?;
+                self.clear(source)?;
             }
-            self.writer.require_database(record.database)?;
+            source.feed.check_key(&record.key)?;
+            self.writers
+                .each(|writer| writer.require_database(record.database))?;
             count += u64::from(!record.more);
-            self.has_field_expiries |= !record.field_expiries.is_empty();
+            source.has_field_expiries |= !record.field_expiries.is_empty();
             record.map_expiries(hold);
             loader.load(record)
         })?;
@@ -148,7 +150,7 @@ impl Follower {
             "the copy has bytes after its end"
         );
         if !is_cleared {
-            self.clear()?;
+            self.clear(source)?;
         }
         loader.flush()?;
         let libraries = loader.load_libraries(&contents.libraries)?;
@@ -160,11 +162,15 @@ impl Follower {
     }
 
     /// Deletes the previous copy.
-    fn clear(&mut self) -> Result<()> {
-        self.is_whole = false;
-        if self.copies > 1 {
-            self.writer.delete_copy()?;
+    fn clear(&mut self, source: &mut Source) -> Result<()> {
+        self.missing_copies += usize::from(std::mem::take(&mut source.is_whole));
+        match &source.feed.slots {
+            _ if source.copies == 1 => Ok(()),
+            None => self.writers.each(Writer::delete_copy),
+            Some(slots) => {
+                self.writers.each(Writer::reopen_copy)?;
+                self.writers.delete_keys(slots, None)
+            }
         }
-        Ok(())
     }
 }

@@ -15,34 +15,54 @@ const PAGE: &str = "1000";
 /// The number of hashes that are scanned at a time.
 const HASHES_MAX: usize = 64;
 
-/// Gives keys, and fields if `with_fields`, their expiries. The cluster's clock is `skew_ms` ahead of the source's.
-pub(super) fn release(writer: &mut Writer, skew_ms: i64, with_fields: bool, shared: &Shared) -> Result<()> {
+/// How far the cluster's clock is ahead of that of a key's source.
+type Skew<'a> = &'a dyn Fn(&[u8]) -> i64;
+
+/// Gives keys, and fields if `with_fields`, their expiries.
+pub(super) fn release(
+    writer: &mut Writer,
+    skew_ms: Skew<'_>,
+    with_fields: bool,
+    shared: &Shared,
+) -> Result<()> {
     let mut scanned = 0;
+    for_each_page(writer, |writer, database, names| {
+        if with_fields {
+            release_fields(writer, database, &names, skew_ms)?;
+        }
+        for (key, time) in names.iter().zip(read_each(writer, "PEXPIRETIME", &names)?) {
+            if let Some(time) = released(time.into_integer()?, skew_ms(key)) {
+                writer.add(
+                    database,
+                    vec![request!["PEXPIREAT", key.clone(), time.to_string()]],
+                )?;
+            }
+        }
+        scanned += names.len() as u64;
+        shared.show_status(format!("setting TTLs: {} done", keys(scanned)));
+        Ok(())
+    })
+}
+
+/// Visits all keys with their database, and commits what `visit` has added.
+pub(super) fn for_each_page(
+    writer: &mut Writer,
+    mut visit: impl FnMut(&mut Writer, u32, Vec<Bytes>) -> Result<()>,
+) -> Result<()> {
+    writer.flush()?;
     for database in 0..writer.count_databases()? {
         writer.select(database)?;
         let mut cursor = Some(Bytes::from("0"));
         while let Some(from) = cursor {
             let names;
             (cursor, names) = page(writer.cluster().read(request!["SCAN", from, "COUNT", PAGE])?)?;
-            if with_fields {
-                release_fields(writer, database, &names, skew_ms)?;
-            }
-            for (key, time) in names.iter().zip(read_each(writer, "PEXPIRETIME", &names)?) {
-                if let Some(time) = released(time.into_integer()?, skew_ms) {
-                    writer.add(
-                        database,
-                        vec![request!["PEXPIREAT", key.clone(), time.to_string()]],
-                    )?;
-                }
-            }
-            scanned += names.len() as u64;
-            shared.show_status(format!("setting TTLs: {} done", keys(scanned)));
+            visit(writer, database, names)?;
         }
     }
     writer.flush()
 }
 
-fn release_fields(writer: &mut Writer, database: u32, names: &[Bytes], skew_ms: i64) -> Result<()> {
+fn release_fields(writer: &mut Writer, database: u32, names: &[Bytes], skew_ms: Skew<'_>) -> Result<()> {
     let mut hashes = Vec::new();
     for (key, kind) in names.iter().zip(read_each(writer, "TYPE", names)?) {
         if kind.into_bytes()? == "hash" {
@@ -67,7 +87,7 @@ fn release_fields(writer: &mut Writer, database: u32, names: &[Bytes], skew_ms: 
             times.extend(reply.into_list()?);
         }
         for ((key, field), time) in fields.into_iter().zip(times) {
-            if let Some(time) = released(time.into_integer()?, skew_ms) {
+            if let Some(time) = released(time.into_integer()?, skew_ms(&key)) {
                 writer.add(
                     database,
                     for_fields(&request!["HPEXPIREAT", key, time.to_string()], &[field]),

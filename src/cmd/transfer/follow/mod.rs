@@ -1,8 +1,8 @@
-//! `raftline import --follow`: replicates a Redis server into a cluster until it is stopped.
+//! `raftline import --follow`: replicates a Redis server, or all masters of a Redis Cluster, until it is stopped.
 //!
-//! One thread is the `replica`, which fills the `queue`. The main thread empties it: it loads each `copy`, and passes
-//! the changes through `rewrite` to the `writer`. Meanwhile, `ownership` keeps other writers out, and no key expires
-//! until `expiry` releases them.
+//! Each server has a `replica` thread, which fills a `queue`. The main thread empties them in turn: it loads each
+//! `copy`, and passes the changes of each `source` through `rewrite` to the `writers`, one `writer` for each shard.
+//! Meanwhile, `ownership` keeps other writers out, and no key expires until `expiry` releases them.
 
 mod copy;
 mod expiry;
@@ -11,10 +11,11 @@ mod queue;
 mod replica;
 mod rewrite;
 mod shared;
+mod source;
 mod split;
 mod writer;
+mod writers;
 
-use std::mem::take;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -22,19 +23,22 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use bytes::{Bytes, BytesMut};
 use indicatif::{HumanBytes, HumanCount};
 
 use self::queue::Message;
 use self::replica::Replica;
-use self::rewrite::rewrite;
-use self::shared::Shared;
-use self::writer::{Superseded, Writer, describe};
+use self::shared::{Feed, Shared};
+use self::source::Source;
+use self::writer::{Superseded, Writer};
+use self::writers::Writers;
+use super::capacity::Need;
 use super::library;
-use super::redis::Url;
-use super::server::{Cluster, Server, significant_skew_ms};
+use super::masters::Master;
+use super::redis::{Redis, Url};
+use super::server::{Cluster, Server, databases_with_keys, info_number, significant_skew_ms};
+use super::settings::Settings;
 use super::tally::keys;
-use crate::cmd::remote::{Decoder, Request};
+use crate::cmd::remote::request;
 use crate::cmd::{Failure, NodeArguments, runtime, tell};
 
 pub(super) use self::ownership::{abort, finish};
@@ -45,190 +49,201 @@ const POLL: Duration = Duration::from_millis(100);
 const CAUGHT_UP: Duration = Duration::from_secs(1);
 /// It has fallen behind once its lag is above this.
 const BEHIND: Duration = Duration::from_secs(10);
-/// The writers count as stopped after this long without a write.
-const QUIET: Duration = Duration::from_secs(1);
+/// The number of messages that are taken from one queue before the next.
+const MESSAGES_MAX: usize = 256;
 /// How long the source may be unreachable after the expiries have been released.
 const CONFIRM_LIMIT: Duration = Duration::from_secs(30);
 
 pub(super) fn run(nodes: &NodeArguments, url: Url, ca: Option<&Path>) -> Result<(), Failure> {
-    let (tls, mut cluster) = (url.tls_client(ca)?, Cluster::connect(nodes, "import")?);
-    let shared = Arc::new(Shared::new()?);
-    let (mut replica, runtime) = (Replica::new(url, tls, shared.clone()), runtime()?);
-    runtime
-        .block_on(replica.check_source())
-        .context("nothing was imported")?;
+    let (tls, mut shards) = (url.tls_client(ca)?, Cluster::connect(nodes, "import")?);
+    let (feeds, settings) = examine(&url, ca, &mut shards).context("nothing was imported")?;
+    let shared = Shared::new();
     shared.clone().handle_signals()?;
-    let session = ownership::begin(&mut cluster).context("nothing was imported")?;
-    let mut follower = Follower::new(Writer::new(cluster, session, shared.clone()), shared.clone());
-    let started = thread::Builder::new()
-        .name("replica".into())
-        .spawn(move || runtime.block_on(replica.run()));
+    let mut follower = Follower {
+        writers: ownership::begin(shards, &shared).context("nothing was imported")?,
+        shared: shared.clone(),
+        missing_copies: feeds.len(),
+        changes: 0,
+        is_caught_up: false,
+        is_stopping: false,
+    };
+    let started = feeds.iter().try_for_each(|feed| {
+        let replica = Replica::new(feed.clone(), feeds.clone(), tls.clone(), shared.clone());
+        let (runtime, thread) = (runtime()?, thread::Builder::new().name("replica".into()));
+        thread.spawn(move || runtime.block_on(replica.run())).map(drop)
+    });
+    let mut sources: Vec<_> = feeds.iter().cloned().map(Source::new).collect();
     let followed = started
         .context("cannot start a thread")
-        .and_then(|_| follower.follow());
+        .and_then(|()| follower.follow(&mut sources))
+        .and_then(|()| follower.merge_libraries(&mut sources, ca));
     let result = follower
-        .conclude(followed)
+        .conclude(&mut sources, followed)
         .map_err(|error| follower.abandon(error));
-    follower.writer.close();
+    follower.writers.close();
     shared.clear_status();
-    let except = if follower.has_omissions {
+    let count = result?;
+    settings.report(follower.writers.0.iter_mut().map(Writer::cluster));
+    let except = if sources.iter().any(|source| source.has_omissions) {
         ", except as reported above"
     } else {
         ""
     };
     tell(format_args!(
         "safe to switch: the cluster has all data of Redis{except}: {}",
-        keys(result?)
+        keys(count)
     ))
 }
 
-/// Times are measured from the start of the import.
+/// Finds the servers to follow, and reports the settings that the cluster lacks and whether the data may not fit.
+fn examine(url: &Url, ca: Option<&Path>, shards: &mut [Cluster]) -> Result<(Arc<[Arc<Feed>]>, Settings)> {
+    let mut masters = Master::connect(url.clone(), ca, None)
+        .and_then(|first| first.with_others(ca))
+        .with_context(|| format!("Redis at {}", url.address()))?;
+    let (mut bytes, mut databases) = (0_u64, Vec::new());
+    for master in &mut masters {
+        let info = master.redis.read(request!["INFO"])?;
+        bytes = bytes.saturating_add(info_number(&info, "used_memory_dataset").unwrap_or(0));
+        databases.extend(
+            info.as_string()
+                .into_iter()
+                .flat_map(|info| databases_with_keys(info)),
+        );
+    }
+    let settings = Settings::read(&mut masters, databases.into_iter().chain([0]).collect())?;
+    settings.report(shards.iter_mut());
+    for shard in shards {
+        Need::like_redis(shard.share(bytes)).check(shard)?;
+    }
+    let count = masters.len();
+    let feed = |master: Master| Feed::new(master.url, master.slots, count).map(Arc::new);
+    Ok((masters.into_iter().map(feed).collect::<Result<_>>()?, settings))
+}
+
+/// The time up to which the cluster has the changes of all sources.
+fn verified(sources: &[Source]) -> Option<Duration> {
+    sources.iter().map(|source| source.verified).min().flatten()
+}
+
 struct Follower {
     shared: Arc<Shared>,
-    writer: Writer,
-    /// The number of copies that have started.
-    copies: u64,
-    /// Whether the cluster has a complete copy, however old.
-    is_whole: bool,
-    /// Whether that copy had data beside its keys, such as a module's, that was left out with a warning.
-    has_omissions: bool,
-    /// The source's selected database and replication offset, after the last change that the writer has.
-    database: u32,
-    offset: u64,
+    writers: Writers,
+    /// The number of sources that are not whole.
+    missing_copies: usize,
     changes: u64,
-    has_field_expiries: bool,
-    /// The time of the last mark: the cluster has every change from before it.
-    verified: Option<Duration>,
-    /// The time of the first mark after the last write. Deletions do not count, because expiries arrive as such.
-    quiet_since: Duration,
-    has_new_writes: bool,
     is_caught_up: bool,
     is_stopping: bool,
 }
 
 impl Follower {
-    fn new(writer: Writer, shared: Arc<Shared>) -> Follower {
-        Follower {
-            writer,
-            shared,
-            copies: 0,
-            is_whole: false,
-            has_omissions: false,
-            database: 0,
-            offset: 0,
-            changes: 0,
-            has_field_expiries: false,
-            verified: None,
-            quiet_since: Duration::ZERO,
-            has_new_writes: false,
-            is_caught_up: false,
-            is_stopping: false,
+    /// Whether the cluster has a complete copy of every source, however old.
+    fn is_whole(&self) -> bool {
+        self.missing_copies == 0
+    }
+
+    /// Returns once a stop has been requested, the sources are quiet, and the cluster has all their changes.
+    fn follow(&mut self, sources: &mut [Source]) -> Result<()> {
+        loop {
+            self.supervise(sources)?;
+            for source in sources.iter_mut() {
+                self.drain(source)?;
+            }
+            self.writers.each(Writer::flush)?;
+            sources.iter_mut().for_each(Source::on_commit);
+            let are_quiet = |stop| sources.iter().all(|source| source.is_quiet(stop));
+            if self.shared.stop_requested().is_some_and(are_quiet) {
+                return Ok(());
+            }
+            if sources.iter().all(|source| source.feed.queue.unread_bytes() == 0) {
+                thread::park_timeout(POLL);
+            }
         }
     }
 
-    /// Returns once a stop has been requested, the source is quiet, and the cluster has all its changes.
-    fn follow(&mut self) -> Result<()> {
-        let mut next = None;
-        loop {
-            self.supervise()?;
-            if next.is_none() {
-                next = self.shared.queue.pop(Duration::ZERO)?;
-            }
-            let Some(message) = next.take() else {
-                self.commit()?;
-                next = self.shared.queue.pop(POLL)?;
-                continue;
-            };
-            match message {
-                Message::Copy { new_history_keys } => {
-                    self.commit()?;
-                    next = self.load_copy(new_history_keys)?;
+    /// Handles the queued messages of a source, at most up to its next mark.
+    fn drain(&mut self, source: &mut Source) -> Result<()> {
+        for _ in 0..MESSAGES_MAX {
+            match source.feed.queue.pop(Duration::ZERO)? {
+                mut next @ Some(Message::Copy { .. }) => {
+                    self.writers.each(Writer::flush)?;
+                    while let Some(Message::Copy { new_history_keys }) = next {
+                        next = self.load_copy(source, new_history_keys)?;
+                    }
                 }
-                Message::Changes {
+                Some(Message::Changes {
                     offset,
                     time_ms,
                     commands,
-                } => {
-                    for change in self.parse(commands, time_ms)? {
+                }) => {
+                    for change in source.parse(commands, time_ms)? {
                         self.changes += change.len() as u64;
-                        self.writer.add_atomic(change)?;
+                        source.apply(change, &mut self.writers)?;
                     }
-                    self.offset = offset;
+                    source.offset = offset;
                 }
-                Message::Mark(at) => {
-                    self.commit()?;
-                    self.verified = Some(at);
-                    if take(&mut self.has_new_writes) {
-                        self.quiet_since = at;
-                    }
-                    let is_after_stop = self.shared.stop_requested().is_some_and(|stop| at >= stop);
-                    if is_after_stop && at >= self.quiet_since + QUIET {
-                        return Ok(());
-                    }
-                }
-                Message::Chunk(_) | Message::CopyEnd { .. } => {
+                Some(Message::Mark(at)) => source.mark = Some(at),
+                Some(Message::Chunk(_) | Message::CopyEnd { .. }) => {
                     bail!("a part of a copy arrived without its start")
                 }
+                None => break,
             }
-        }
-    }
-
-    /// Completes the batch, and lets the replica acknowledge it.
-    fn commit(&mut self) -> Result<()> {
-        self.writer.flush()?;
-        let position = (self.copies, self.offset);
-        if self.is_whole && *self.shared.applied.borrow() != position {
-            self.shared.applied.send_replace(position);
+            if source.mark.is_some() || self.shared.is_aborted() {
+                break;
+            }
         }
         Ok(())
     }
 
-    /// Returns each transaction, and each command outside one, as commands for the cluster with their databases.
-    fn parse(&mut self, commands: Bytes, time_ms: u64) -> Result<Vec<Vec<(u32, Request)>>> {
-        let (mut input, mut decoder) = (BytesMut::from(commands), Decoder::default());
-        let (mut changes, mut change, mut in_transaction) = (Vec::new(), Vec::new(), false);
-        while let Some(command) = decoder.decode(&mut input)? {
-            let command = command.into_strings()?;
-            let (name, arguments) = command.split_first().context("Redis sent an empty command")?;
-            let context = || format!("cannot apply {}", describe(&command));
-            match (name.to_ascii_uppercase().as_slice(), arguments) {
-                (b"MULTI", _) => in_transaction = true,
-                (b"EXEC", _) => in_transaction = false,
-                (b"SELECT", [number]) => {
-                    self.database = String::from_utf8_lossy(number).parse().with_context(context)?;
-                }
-                (name, _) => {
-                    let rewritten = rewrite(name, arguments, time_ms).with_context(context)?;
-                    self.has_new_writes |=
-                        !rewritten.is_empty() && !matches!(name, b"DEL" | b"UNLINK" | b"HDEL");
-                    self.has_field_expiries |= rewritten.iter().any(|command| {
-                        command
-                            .first()
-                            .is_some_and(|name| name == "HPEXPIREAT" || name == "HSETEX")
-                    });
-                    change.extend(rewritten.into_iter().map(|command| (self.database, command)));
-                }
-            }
-            if !in_transaction && !change.is_empty() {
-                changes.push(take(&mut change));
-            }
+    /// If the libraries of a Redis Cluster differed or have changed, replaces those of the cluster with their union.
+    fn merge_libraries(&mut self, sources: &mut [Source], ca: Option<&Path>) -> Result<()> {
+        let first = sources.first().and_then(|source| source.libraries.as_ref());
+        let is_current = |source: &Source| {
+            source.feed.slots.is_none() || (first.is_some() && source.libraries.as_ref() == first)
+        };
+        if sources.iter().all(is_current) {
+            return Ok(());
         }
-        Ok(changes)
+        let mut libraries = Vec::new();
+        for source in sources {
+            let read = || {
+                let mut redis = Redis::connect(&source.feed.url(), ca, runtime()?)?;
+                let reply = redis.read(request!["FUNCTION", "LIST"])?;
+                ensure!(
+                    reply.code() != Some(b"NOPERM"),
+                    "the user may not run FUNCTION LIST"
+                );
+                library::read_all(&mut redis)
+            };
+            let own =
+                read().with_context(|| format!("cannot copy the functions of {}", source.feed.name()))?;
+            source.has_omissions |= !self.shared.without_status(|| library::merge(&mut libraries, own));
+        }
+        let mut commands = vec![request!["FUNCTION", "FLUSH"]];
+        commands.extend(libraries.iter().map(|library| library.load(true)));
+        commands
+            .into_iter()
+            .try_for_each(|command| self.writers.add_atomic(vec![(0, command)]))
     }
 
     /// Reports the progress, and fails if the import must stop at once.
-    fn supervise(&mut self) -> Result<()> {
+    fn supervise(&mut self, sources: &[Source]) -> Result<()> {
         let (shared, is_stopping) = (&self.shared, self.shared.stop_requested().is_some());
         ensure!(
-            !shared.is_aborted() && (self.is_whole || !is_stopping),
+            !shared.is_aborted() && (self.is_whole() || !is_stopping),
             "the import was stopped"
         );
         if is_stopping && !std::mem::replace(&mut self.is_stopping, true) {
             shared.say("stopping once Redis has no more writes; press Ctrl-C again to stop without them");
         }
-        let (changes, queued) = (HumanCount(self.changes), HumanBytes(shared.queue.unread_bytes()));
-        let Some(verified) = self.verified else {
-            shared.show_status(match self.is_whole {
+        let queued = HumanBytes(
+            sources
+                .iter()
+                .map(|source| source.feed.queue.unread_bytes())
+                .sum(),
+        );
+        let changes = HumanCount(self.changes);
+        let Some(verified) = verified(sources) else {
+            shared.show_status(match self.is_whole() {
                 true => format!("catching up: {changes} changes applied, {queued} queued"),
                 false => "waiting for Redis to send a copy".into(),
             });
@@ -242,9 +257,10 @@ impl Follower {
             self.is_caught_up = false;
             shared.say("fallen behind; do not switch yet");
         }
+        let quiet_since = sources.iter().map(|source| source.quiet_since).max();
         let (lag, quiet) = (
             lag.as_secs_f64(),
-            verified.saturating_sub(self.quiet_since).as_secs(),
+            verified.saturating_sub(quiet_since.unwrap_or_default()).as_secs(),
         );
         shared.show_status(format!(
             "lag {lag:.1} s, {changes} changes applied, {queued} queued, last write {quiet} s ago"
@@ -253,32 +269,39 @@ impl Follower {
     }
 
     /// Releases the expiries of a complete copy. If it has every change, ends the import and returns its size in keys.
-    fn conclude(&mut self, followed: Result<()>) -> Result<u64> {
-        if self.copies == 0 {
+    fn conclude(&mut self, sources: &mut [Source], followed: Result<()>) -> Result<u64> {
+        if sources.iter().all(|source| source.copies == 0) {
             return followed.map(|()| 0).context("nothing was imported");
         }
-        if !self.is_whole {
+        if !self.is_whole() {
             return followed.map(|()| 0).context("the copy is incomplete");
         }
         if followed.as_ref().is_err_and(anyhow::Error::is::<Superseded>) {
             return followed.map(|()| 0).context("not safe to switch");
         }
-        let released = self.writer.flush().and(self.release());
+        let released = self.writers.each(Writer::flush).and(self.release(sources));
         if let (Err(error), Err(_)) = (&released, &followed) {
             self.shared.say(format_args!("{error:#}"));
         }
-        followed.with_context(|| match self.verified {
+        followed.with_context(|| match verified(sources) {
             Some(at) => {
                 let age = self.shared.elapsed().saturating_sub(at).as_secs() + 1;
                 format!("not safe to switch: the cluster may lack the changes of the last {age} s")
             }
             None => "not safe to switch: the cluster lacks changes since the copy".into(),
         })?;
+        let now = self.shared.elapsed();
         released
-            .and_then(|()| self.confirm())
+            .and_then(|()| {
+                sources
+                    .iter_mut()
+                    .try_for_each(|source| self.confirm(source, now))
+            })
             .context("not safe to switch")?;
-        let count = self.writer.count_keys()?;
-        self.writer.end_import().context("not safe to switch")?;
+        let count = self.writers.count_keys(None)?;
+        self.writers
+            .each(Writer::end_import)
+            .context("not safe to switch")?;
         Ok(count)
     }
 
@@ -287,51 +310,61 @@ impl Follower {
         if error.is::<Superseded>() {
             return error;
         }
-        let is_empty = self.writer.count_keys().is_ok_and(|count| count == 0)
-            && library::names(self.writer.cluster()).is_ok_and(|names| names.is_empty());
-        let remedy = match is_empty.then(|| self.writer.end_import()) {
+        let has_no_library =
+            |writer: &mut Writer| library::names(writer.cluster()).is_ok_and(|names| names.is_empty());
+        let is_empty = self.writers.count_keys(None).is_ok_and(|count| count == 0)
+            && self.writers.0.iter_mut().all(has_no_library);
+        let remedy = match is_empty.then(|| self.writers.each(Writer::end_import)) {
             Some(Ok(())) => return error,
             Some(Err(cause)) if cause.is::<Superseded>() => return error,
-            _ if self.is_whole => "--finish to keep its data, or --abort to delete it",
+            _ if self.is_whole() => "--finish to keep its data, or --abort to delete it",
             _ => "--abort",
         };
         anyhow!("{error:#}; the cluster rejects writes until you run raftline import {remedy}")
     }
 
-    fn release(&mut self) -> Result<()> {
+    fn release(&mut self, sources: &[Source]) -> Result<()> {
         self.shared.say("setting the TTLs");
-        let mut release = || {
+        let with_fields = sources.iter().any(|source| source.has_field_expiries);
+        let release = |writer: &mut Writer| {
             // The first request may include a failover, which would count as skew.
-            self.writer.cluster().clock_offset_ms()?;
-            let cluster_ms = self.writer.cluster().clock_offset_ms()?.unwrap_or(0);
-            let skew_ms = cluster_ms.saturating_sub(self.shared.clock_offset_ms.load(Ordering::Relaxed));
-            let skew_ms = significant_skew_ms(skew_ms, |line| self.shared.say(line));
-            expiry::release(&mut self.writer, skew_ms, self.has_field_expiries, &self.shared)
+            writer.cluster().clock_offset_ms()?;
+            let cluster_ms = writer.cluster().clock_offset_ms()?.unwrap_or(0);
+            let skews = Vec::from_iter(sources.iter().map(|Source { feed, .. }| {
+                let skew_ms = cluster_ms.saturating_sub(feed.clock_offset_ms.load(Ordering::Relaxed));
+                (feed, significant_skew_ms(skew_ms, |line| self.shared.say(line)))
+            }));
+            let skew_ms = |key: &[u8]| {
+                let own = skews
+                    .iter()
+                    .find(|(feed, skew_ms)| *skew_ms != 0 && feed.has_key(key));
+                own.map_or(0, |(_, skew_ms)| *skew_ms)
+            };
+            expiry::release(writer, &skew_ms, with_fields, &self.shared)
         };
-        release().context("cannot set the TTLs")
+        self.writers.each(release).context("cannot set the TTLs")
     }
 
     /// Confirms that the source had no writes while the expiries were released, and applies its deletions since.
-    fn confirm(&mut self) -> Result<()> {
-        let released = self.shared.elapsed();
+    fn confirm(&mut self, source: &mut Source, released: Duration) -> Result<()> {
         loop {
-            let Some(message) = self.shared.queue.pop(CONFIRM_LIMIT)? else {
+            let Some(message) = source.feed.queue.pop(CONFIRM_LIMIT)? else {
                 bail!("Redis has not confirmed that it had no writes while the TTLs were set")
             };
             match message {
                 Message::Changes {
                     time_ms, commands, ..
                 } => {
-                    let deletions = self.parse(commands, time_ms)?;
+                    let deletions = source.parse(commands, time_ms)?;
                     ensure!(
-                        !self.has_new_writes,
+                        !source.has_new_writes,
                         "Redis was written to while the TTLs were set"
                     );
                     for deletion in deletions {
-                        self.writer.add_atomic(deletion)?;
+                        source.apply(deletion, &mut self.writers)?;
                     }
                 }
-                Message::Mark(at) if at >= released => return self.writer.flush(),
+                Message::Mark(at) if at >= released => return self.writers.each(Writer::flush),
                 Message::Mark(_) => {}
                 _ => bail!("changes were missed while the TTLs were set, because the link to Redis broke"),
             }

@@ -114,11 +114,11 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    /// A queue that may use half of the free space in the temporary directory.
-    pub(super) fn new() -> Result<Queue> {
+    /// One of `count` queues that together may use half of the free space in the temporary directory.
+    pub(super) fn new(count: usize) -> Result<Queue> {
         let space = rustix::fs::fstatvfs(temporary()?)?;
         Ok(Queue::with_capacity(
-            space.f_bavail.saturating_mul(space.f_frsize) / 2,
+            space.f_bavail.saturating_mul(space.f_frsize) / 2 / count.max(1) as u64,
         ))
     }
 

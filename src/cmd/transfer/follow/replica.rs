@@ -11,7 +11,8 @@ use bytes::{Bytes, BytesMut};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use super::queue::Message;
-use super::shared::Shared;
+use super::shared::{Feed, Shared};
+use crate::base::lock;
 use crate::cmd::remote::{Decoder, Link, REPLY_MAX_BYTES, Reply, encode_request, request};
 use crate::cmd::transfer::record::{quoted, unix_ms};
 use crate::cmd::transfer::redis::Url;
@@ -33,16 +34,19 @@ const VALKEY_VERSION: &str = "9.0.0";
 const NO_REPLICATION: &str =
     "it does not allow replication; to copy it with the writers stopped, omit --follow";
 
-const NEEDS_ALL_SLOTS: &str =
-    "--follow needs one server with all keys: stop the writers, and import each master without --follow";
-
 /// Marks an error that a new link would meet again.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot replicate")]
 struct Fatal;
 
+#[derive(Debug, thiserror::Error)]
+#[error("it has become a replica")]
+struct Demoted;
+
 pub(super) struct Replica {
-    url: Url,
+    feed: Arc<Feed>,
+    /// The feeds of all masters, whose servers know which replica has replaced this one.
+    peers: Arc<[Arc<Feed>]>,
     tls: Option<TlsClient>,
     shared: Arc<Shared>,
     /// The replication ID of the last complete copy and its changes.
@@ -58,9 +62,15 @@ pub(super) struct Replica {
 }
 
 impl Replica {
-    pub(super) fn new(url: Url, tls: Option<TlsClient>, shared: Arc<Shared>) -> Replica {
+    pub(super) fn new(
+        feed: Arc<Feed>,
+        peers: Arc<[Arc<Feed>]>,
+        tls: Option<TlsClient>,
+        shared: Arc<Shared>,
+    ) -> Replica {
         Replica {
-            url,
+            feed,
+            peers,
             tls,
             shared,
             history: String::new(),
@@ -73,17 +83,23 @@ impl Replica {
 
     /// Returns only after it has closed the queue with an error.
     pub(super) async fn run(mut self) {
-        loop {
+        let error = loop {
             let Err(error) = self.replicate().await;
             if self.copies == 0 || error.is::<Fatal>() {
-                return self
-                    .shared
-                    .queue
-                    .close(error.context(format!("Redis at {}", self.url.address())));
+                break error;
             }
-            self.report(format!("no link to Redis: {error:#}; reconnecting"));
+            self.report(format!(
+                "no link to {}: {error:#}; reconnecting",
+                self.feed.name()
+            ));
             sleep(RECONNECT_PAUSE).await;
-        }
+            if let Err(error) = self.relocate().await {
+                break error;
+            }
+        };
+        self.feed
+            .queue
+            .close(error.context(format!("Redis at {}", self.feed.url().address())));
     }
 
     fn report(&mut self, problem: String) {
@@ -94,28 +110,41 @@ impl Replica {
     }
 
     fn push(&self, message: Message) -> Result<()> {
-        self.shared.queue.push(message).context(Fatal)
+        self.feed.queue.push(message).context(Fatal)?;
+        self.shared.main.unpark();
+        Ok(())
     }
 
-    async fn open(&self, limit: Duration) -> Result<Link> {
-        Link::open(
-            self.url.address(),
-            self.tls.as_ref(),
-            self.url.login().as_ref(),
-            limit,
-        )
-        .await
+    async fn open(&self, url: Url, limit: Duration) -> Result<Link> {
+        Link::open(url.address(), self.tls.as_ref(), url.login().as_ref(), limit).await
     }
 
-    /// Fails if the source is unreachable or has only a part of the keys.
-    pub(super) async fn check_source(&mut self) -> Result<()> {
-        let connected = self.connect().await.map(drop);
-        connected.with_context(|| format!("Redis at {}", self.url.address()))
+    /// Turns to the master that now has the slots, according to the first other master that replies.
+    async fn relocate(&self) -> Result<()> {
+        for peer in self.peers.iter().filter(|peer| !Arc::ptr_eq(peer, &self.feed)) {
+            let list = async {
+                let mut link = self.open(peer.url(), PROBE_LIMIT).await?;
+                slots::masters(
+                    link.call(&request!["CLUSTER", "NODES"], Some(PROBE_LIMIT))
+                        .await?,
+                )
+            };
+            let Ok(masters) = list.await else { continue };
+            match masters
+                .into_iter()
+                .find(|(_, slots)| Some(slots) == self.feed.slots.as_ref())
+            {
+                Some((address, _)) => *lock(&self.feed.url) = peer.url().at(address),
+                None => bail!("its slots have changed; import again once the resharding is complete"),
+            }
+            break;
+        }
+        Ok(())
     }
 
     /// Returns a link, and the reply to `INFO`.
     async fn connect(&mut self) -> Result<(Link, Reply)> {
-        let mut link = self.open(REQUEST_LIMIT).await?;
+        let mut link = self.open(self.feed.url(), REQUEST_LIMIT).await?;
         let info = self.read_info(&mut link, "default", REQUEST_LIMIT).await?;
         ensure!(
             info.code() != Some(b"NOAUTH"),
@@ -128,15 +157,19 @@ impl Replica {
 
     /// A key that moves to another master arrives as a deletion, so only the slots show that the source is partial.
     async fn check_slots(&self, link: &mut Link, limit: Duration) -> Result<()> {
-        if !self.is_clustered {
+        if !self.is_clustered && self.feed.slots.is_none() {
             return Ok(());
         }
         let nodes = link.call(&request!["CLUSTER", "NODES"], Some(limit)).await?;
         if nodes.is_temporary() {
             return nodes.into_result().map(drop);
         }
+        if let Some(expected) = &self.feed.slots {
+            ensure!(slots::is_master_of(nodes, expected).context(Fatal)?, Demoted);
+            return Ok(());
+        }
         slots::shortfall(nodes).map_or(Ok(()), |reason| {
-            Err(anyhow!("it {reason}; {NEEDS_ALL_SLOTS}").context(Fatal))
+            Err(anyhow!("it {reason}; import again once the resharding is complete").context(Fatal))
         })
     }
 
@@ -151,7 +184,10 @@ impl Replica {
                 if let Some(history) = history.first() {
                     self.history = (*history).into();
                 }
-                self.shared.say("reconnected to Redis; no change was missed");
+                self.shared.say(format_args!(
+                    "reconnected to {}; no change was missed",
+                    self.feed.name()
+                ));
             }
             (["+FULLRESYNC", history, offset], _) => {
                 let offset = offset.parse().context("invalid replication offset")?;
@@ -175,7 +211,7 @@ impl Replica {
             let offset_ms = source_ms
                 .wrapping_sub(before_ms.midpoint(unix_ms()))
                 .cast_signed();
-            self.shared.clock_offset_ms.store(offset_ms, Ordering::Relaxed);
+            self.feed.clock_offset_ms.store(offset_ms, Ordering::Relaxed);
         }
         Ok(link.receive(Some(limit)).await?)
     }
@@ -235,7 +271,7 @@ impl Replica {
     }
 
     async fn receive_changes(&mut self, link: &mut Link) -> Result<Infallible> {
-        let (mut framer, mut applied) = (Framer::default(), self.shared.applied.subscribe());
+        let (mut framer, mut applied) = (Framer::default(), self.feed.applied.subscribe());
         let mut ticks = interval(PROBE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut offset, mut heard) = (self.offset.unwrap_or(0), Instant::now());
@@ -246,7 +282,7 @@ impl Replica {
             if length > 0 {
                 offset = offset.saturating_add(length);
                 let time_ms =
-                    unix_ms().saturating_add_signed(self.shared.clock_offset_ms.load(Ordering::Relaxed));
+                    unix_ms().saturating_add_signed(self.feed.clock_offset_ms.load(Ordering::Relaxed));
                 self.push(Message::Changes {
                     offset,
                     time_ms,
@@ -291,9 +327,17 @@ impl Replica {
                 self.problem.clear();
                 Ok(Some(offset))
             }
-            Err(error) if error.is::<Fatal>() => Err(error),
+            Err(error) if error.is::<Fatal>() || error.is::<Demoted>() => Err(error),
             Err(error) => {
                 self.report(format!("cannot measure the lag: {error:#}"));
+                // The link to a master whose machine has failed stays open.
+                let before = self.feed.url();
+                self.relocate().await.context(Fatal)?;
+                ensure!(
+                    self.feed.url().address() == before.address(),
+                    "it has replaced {}",
+                    before.address()
+                );
                 Ok(None)
             }
         }
@@ -302,7 +346,7 @@ impl Replica {
     async fn read_position(&self, probe: &mut Option<Link>) -> Result<(String, u64)> {
         let mut link = match probe.take() {
             Some(link) => link,
-            None => self.open(PROBE_LIMIT).await?,
+            None => self.open(self.feed.url(), PROBE_LIMIT).await?,
         };
         let info = self
             .read_info(&mut link, "replication", PROBE_LIMIT)

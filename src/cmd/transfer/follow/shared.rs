@@ -1,12 +1,12 @@
-//! What the threads of a following import share: the queue, the requests to stop, and the terminal.
+//! What the threads of a following import share: the queues, the requests to stop, and the terminal.
 
 use std::fmt::Display;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
-use std::thread;
+use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use indicatif::ProgressBar;
 use rustix::process::Signal;
 use tokio::sync::watch;
@@ -14,18 +14,71 @@ use tokio::sync::watch;
 use super::queue::Queue;
 use crate::base::lock;
 use crate::base::platform::is_ignored;
+use crate::cmd::transfer::record::quoted;
+use crate::cmd::transfer::redis::Url;
+use crate::cmd::transfer::slots::Slots;
 use crate::cmd::{progress, runtime, warn};
 use crate::server::Signals;
 
 /// How often the status is printed if standard error is not a terminal.
 const STATUS_INTERVAL: Duration = Duration::from_secs(10);
 
-pub(super) struct Shared {
+/// What the replica of one server shares with the main thread.
+pub(super) struct Feed {
+    /// Changes if another master takes over the slots.
+    pub url: Mutex<Url>,
+    /// `None` if the server has all keys.
+    pub slots: Option<Slots>,
     pub queue: Queue,
     /// The number of the copy that the cluster has, and the offset up to which it has committed the changes.
     pub applied: watch::Sender<(u64, u64)>,
     /// How far the source's clock is ahead of this machine's.
     pub clock_offset_ms: AtomicI64,
+}
+
+impl Feed {
+    /// For one of `count` servers.
+    pub(super) fn new(url: Url, slots: Option<Slots>, count: usize) -> Result<Feed> {
+        Ok(Feed {
+            url: Mutex::new(url),
+            slots,
+            queue: Queue::new(count)?,
+            applied: watch::Sender::new((0, 0)),
+            clock_offset_ms: AtomicI64::new(0),
+        })
+    }
+
+    pub(super) fn url(&self) -> Url {
+        lock(&self.url).clone()
+    }
+
+    /// The server, for a message.
+    pub(super) fn name(&self) -> String {
+        match self.slots {
+            Some(_) => format!("Redis at {}", self.url().address()),
+            None => "Redis".into(),
+        }
+    }
+
+    pub(super) fn has_key(&self, key: &[u8]) -> bool {
+        self.slots.as_ref().is_none_or(|slots| slots.has_key(key))
+    }
+
+    /// The changes of two masters have no common order, so each key must come from one.
+    pub(super) fn check_key(&self, key: &[u8]) -> Result<()> {
+        ensure!(
+            self.has_key(key),
+            "{} has {}, which is outside its slots, as during a resharding",
+            self.name(),
+            quoted(key)
+        );
+        Ok(())
+    }
+}
+
+pub(super) struct Shared {
+    /// Parks while all queues are empty.
+    pub main: Thread,
     started: Instant,
     stop_requested: OnceLock<Duration>,
     is_aborted: AtomicBool,
@@ -34,11 +87,9 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    pub(super) fn new() -> Result<Shared> {
-        Ok(Shared {
-            queue: Queue::new()?,
-            applied: watch::Sender::new((0, 0)),
-            clock_offset_ms: AtomicI64::new(0),
+    pub(super) fn new() -> Arc<Shared> {
+        Arc::new(Shared {
+            main: thread::current(),
             started: Instant::now(),
             stop_requested: OnceLock::new(),
             is_aborted: AtomicBool::new(false),

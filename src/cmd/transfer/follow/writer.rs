@@ -286,6 +286,11 @@ impl Writer {
         ])
     }
 
+    /// Records that a part of the copy is about to be replaced.
+    pub(super) fn reopen_copy(&mut self) -> Result<()> {
+        self.run(vec![request!["IMPORT", "COPYING"]])
+    }
+
     /// Records that the copy is complete, which `--finish` requires.
     pub(super) fn complete_copy(&mut self) -> Result<()> {
         self.run(vec![request!["IMPORT", "COPIED"]])
