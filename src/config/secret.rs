@@ -11,11 +11,35 @@ use crate::base::units;
 /// The longest password in a file or on standard input.
 pub(crate) const PASSWORD_MAX_BYTES: usize = 1024;
 
-/// Reads a file that holds only a password.
+/// Reads the password that a client sends: the first in the file, which it may share with a node.
 pub(crate) fn read_password(path: &Path) -> anyhow::Result<Vec<u8>> {
-    let input = read_bounded(path, 2 * PASSWORD_MAX_BYTES as u64)?;
-    let password = password_in(&input).with_context(|| path.display().to_string())?;
-    Ok(password.to_vec())
+    Ok(read_passwords(path)?.0)
+}
+
+/// Reads a file that holds a password and, while that is being replaced, a second one.
+pub(super) fn read_passwords(path: &Path) -> anyhow::Result<(Vec<u8>, Option<Vec<u8>>)> {
+    let input = read_bounded(path, 4 * PASSWORD_MAX_BYTES as u64)?;
+    let (first, second) = passwords_in(&input).with_context(|| path.display().to_string())?;
+    Ok((first.to_vec(), second.map(<[u8]>::to_vec)))
+}
+
+/// Is strict about further lines, because any stray text would become a password with all rights.
+fn passwords_in(input: &[u8]) -> anyhow::Result<(&[u8], Option<&[u8]>)> {
+    let mut lines = trim(input).split(|byte| *byte == b'\n');
+    let first = password_in(lines.next().unwrap_or_default())?;
+    let Some(second) = lines.next() else {
+        return Ok((first, None));
+    };
+    ensure!(
+        lines.next().is_none(),
+        "the file has more than two lines; expected a password, or the old and the new one"
+    );
+    let second = password_in(second).context("line 2")?;
+    ensure!(
+        !first.trim_ascii().is_empty() && !second.trim_ascii().is_empty(),
+        "one of the two lines has only spaces"
+    );
+    Ok((first, Some(second)))
 }
 
 /// Reads a whole file. The error omits a path that cannot be read, which may be the secret itself, given by mistake.
@@ -33,11 +57,17 @@ pub(super) fn read_bounded(path: &Path, max_bytes: u64) -> anyhow::Result<Vec<u8
 }
 
 /// Strips the byte order mark and the line endings that editors add.
-pub(crate) fn password_in(input: &[u8]) -> anyhow::Result<&[u8]> {
-    let mut password = input.strip_prefix("\u{feff}".as_bytes()).unwrap_or(input);
-    while let [rest @ .., b'\r' | b'\n'] = password {
-        password = rest;
+fn trim(input: &[u8]) -> &[u8] {
+    let mut text = input.strip_prefix("\u{feff}".as_bytes()).unwrap_or(input);
+    while let [rest @ .., b'\r' | b'\n'] = text {
+        text = rest;
     }
+    text
+}
+
+/// The password in an input of one line.
+pub(crate) fn password_in(input: &[u8]) -> anyhow::Result<&[u8]> {
+    let password = trim(input);
     ensure!(!password.is_empty(), "the password is empty");
     ensure!(
         password.len() <= PASSWORD_MAX_BYTES,

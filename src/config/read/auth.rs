@@ -12,7 +12,7 @@ use super::{DAY, MIB, each, elements, span, string_if};
 use crate::client::{DEFAULT_USER, PasswordHash, Rule, User};
 use crate::config::Extensions;
 use crate::config::extensions::LOGIN_TIMEOUT;
-use crate::config::secret::{read_bounded, read_password};
+use crate::config::secret::{read_bounded, read_passwords};
 use crate::config::source::{Item, Source, Table};
 use crate::kv::{DATABASES_MAX, DbIndex};
 
@@ -54,7 +54,9 @@ impl UserSources {
             .user_limits
             .retain(|name, _| found.keys.contains_key(name));
         if let Some(path) = &self.password_file {
-            found.add_default(path).context("auth.password_file")?;
+            found
+                .add_default(path, extensions)
+                .context("auth.password_file")?;
         }
         found.users.extend_from_slice(&self.listed);
         if let Some(path) = &self.users_file {
@@ -92,7 +94,7 @@ pub(in crate::config) fn auth(source: &mut Source, extensions: &mut Extensions) 
     let has_file = users_file.is_some() || password_file.is_some();
     let mut found = Found::default();
     let password_file =
-        password_file.and_then(|item| with_file(source, &item, |path| found.add_default(path)));
+        password_file.and_then(|item| with_file(source, &item, |path| found.add_default(path, extensions)));
     let unlisted = found.users.len();
     match &list {
         Some(item) => {
@@ -145,12 +147,17 @@ fn reject_special(path: &Path) -> anyhow::Result<()> {
 }
 
 impl Found {
-    /// Adds the user `default`, with all rights and the password in a file.
-    fn add_default(&mut self, path: &Path) -> anyhow::Result<()> {
+    /// Adds the user `default`, with all rights and the passwords in a file.
+    fn add_default(&mut self, path: &Path, extensions: &mut Extensions) -> anyhow::Result<()> {
         reject_special(path)?;
+        let (first, second) = read_passwords(path)?;
+        if let Some(second) = second {
+            let limits = extensions.user_limits.entry(DEFAULT_USER.into()).or_default();
+            limits.more_passwords = vec![PasswordHash::of(&second)];
+        }
         self.users.push(User {
             name: DEFAULT_USER.into(),
-            password: PasswordHash::of(&read_password(path)?),
+            password: PasswordHash::of(&first),
             keys: vec!["*".into()],
             commands: Rule::parse("+all").into_iter().collect(),
         });
@@ -328,6 +335,18 @@ mod tests {
     }
 
     #[test]
+    fn a_second_line_is_a_second_password() {
+        let hashes = format!("['{SECRET}', '{ROOT}']");
+        let inline = table("default", &hashes) + "keys = ['*']\ncommands = ['+all']";
+        let expected = parse(&inline, "").unwrap();
+        for content in ["secret\nroot", "\u{feff}secret\r\nroot\r\n\r\n"] {
+            let from_file = parse("password_file = 'f'", content).unwrap();
+            assert_eq!(from_file.config, expected.config);
+            assert_eq!(from_file.extensions.user_limits, expected.extensions.user_limits);
+        }
+    }
+
+    #[test]
     fn a_users_file_adds_to_the_users_of_the_configuration() {
         let own = table("a", &format!("'{ROOT}'"));
         let more = table("b", &format!("'{SECRET}'")) + "databases = [1]\n";
@@ -422,7 +441,9 @@ mod tests {
             ("password_file = '.'", "", "is not a regular file"),
             ("password_file = 7", "", "expected the path of a file"),
             (password, "\n", "f: the password is empty"),
-            (password, "hunter2\nhunter2", "more than one line"),
+            (password, "hunter2\nhunter2\nhunter2", "more than two lines"),
+            (password, "hunter2\n \n", "has only spaces"),
+            (password, "\nhunter2", "the password is empty"),
             (password, &"hunter2".repeat(999), "f is larger than"),
             (
                 &format!("{password}\n{good}"),
