@@ -161,6 +161,7 @@ impl<E: Into<anyhow::Error>> From<E> for Failure {
 
 /// Runs the subcommand that the command line names.
 pub fn run() -> ExitCode {
+    crate::base::platform::exit_on_signals_as_init();
     let result = match Arguments::parse().command {
         Command::Serve(arguments) => serve::run(&arguments, false),
         Command::DevNode(arguments) => serve::run(&arguments, true),

@@ -21,7 +21,7 @@ use linux as system;
 #[cfg(not(target_os = "linux"))]
 use portable as system;
 
-pub(crate) use posix::{ProcessStats, Ready, Watched, host_name, is_ignored};
+pub(crate) use posix::{ProcessStats, Ready, Watched, exit_on_signals_as_init, host_name, is_ignored};
 pub use system::disable_huge_pages;
 pub(crate) use system::{
     Descendants, Poller, ResidentMemory, abstract_socket_address, allocate_from_file, available_memory_bytes,

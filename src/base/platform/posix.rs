@@ -43,13 +43,38 @@ pub(crate) fn host_name() -> String {
 }
 
 /// Whether this process ignores the signal, as it does SIGHUP under `nohup`.
-#[allow(unsafe_code)]
 pub(crate) fn is_ignored(signal: Signal) -> bool {
+    handler(signal.as_raw()) == Some(libc::SIG_IGN)
+}
+
+#[allow(unsafe_code)]
+fn handler(signal: libc::c_int) -> Option<libc::sighandler_t> {
     let mut action = MaybeUninit::<libc::sigaction>::zeroed();
     // SAFETY: without a new action, the call only writes the current one. All zeroes are a valid value too.
     unsafe {
-        libc::sigaction(signal.as_raw(), ptr::null(), action.as_mut_ptr()) == 0
-            && action.assume_init().sa_sigaction == libc::SIG_IGN
+        (libc::sigaction(signal, ptr::null(), action.as_mut_ptr()) == 0)
+            .then(|| action.assume_init().sa_sigaction)
+    }
+}
+
+/// Lets SIGINT and SIGTERM end the first process of a container, to which the kernel applies no default action. Like
+/// that action, this holds until the process installs a handler of its own.
+#[allow(unsafe_code)]
+pub(crate) fn exit_on_signals_as_init() {
+    // A function can have several addresses, but a static has one value.
+    static EXIT: extern "C" fn(libc::c_int) = exit;
+    extern "C" fn exit(signal: libc::c_int) {
+        // Tokio's handler also calls the one that it has replaced.
+        if handler(signal) == Some(EXIT as libc::sighandler_t) {
+            // SAFETY: ends the process without running any of its code.
+            unsafe { libc::_exit(128 + signal) }
+        }
+    }
+    if getpid().is_init() {
+        for signal in [libc::SIGINT, libc::SIGTERM] {
+            // SAFETY: the handler calls only `sigaction` and `_exit`, which are async-signal-safe.
+            unsafe { libc::signal(signal, EXIT as libc::sighandler_t) };
+        }
     }
 }
 
