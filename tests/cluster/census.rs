@@ -62,6 +62,17 @@ fn id_of(client: &mut Client) -> i64 {
 }
 
 #[test]
+fn the_id_of_another_nodes_client_matches_nothing_in_the_default_mode() {
+    let cluster = Cluster::builder(2).start();
+    let (mut here, mut there) = (cluster.client(1), cluster.client(2));
+    let (own, foreign) = (id_of(&mut here), id_of(&mut there));
+    assert_eq!([own, foreign].map(|id| id / 10_i64.pow(13)), [1, 2]);
+    let mut redirect = |id| here.call(&format!("CLIENT TRACKING ON REDIRECT {id}")).unwrap();
+    assert_eq!(redirect(foreign).code(), Some("ERR"));
+    assert_eq!(redirect(own), Reply::ok());
+}
+
+#[test]
 fn counts_cover_all_members_that_respond() {
     let mut cluster = standalone().start();
     connected(&cluster, |id| cluster.client(id));

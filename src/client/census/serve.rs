@@ -19,8 +19,11 @@ use crate::client::service::{Service, mode::RedisMode, quantum::Quantum};
 use crate::node::{CensusCall, TopicKind};
 use crate::raft::NodeId;
 
-/// In standalone mode, a node's client IDs begin at its ID times this.
+/// A node's client IDs begin at its ID times this.
 const CLIENT_IDS_PER_NODE: u64 = 10_000_000_000_000;
+
+/// The ranges of client IDs below 2^53, which JavaScript holds exactly.
+const EXACT_RANGES: u64 = 900;
 
 /// The highest node ID whose client IDs fit in a RESP integer.
 pub(crate) const STANDALONE_NODE_ID_MAX: u64 = 900_000;
@@ -34,13 +37,15 @@ pub(crate) fn serve_census(
     node: NodeId,
     stop: CancellationToken,
 ) -> impl Future<Output = ()> + Send {
-    if service.redis_mode() == RedisMode::Standalone {
-        // Another node's list may outlive this process, so the time keeps a restart from reusing the IDs in it.
-        let now = unix_time();
-        let first = node.0.saturating_mul(CLIENT_IDS_PER_NODE);
-        let offset = now.as_millis() as u64 % CLIENT_IDS_PER_NODE;
-        service.clients.continue_after(first.saturating_add(offset));
-    }
+    // Distinct ranges keep REDIRECT and CLIENT KILL from taking the ID of another node's client for a local one.
+    let range = match service.redis_mode() {
+        RedisMode::Standalone => node.0,
+        _ => node.0 % EXACT_RANGES,
+    };
+    let first = range.saturating_mul(CLIENT_IDS_PER_NODE);
+    // Another node's list may outlive this process, so the time keeps a restart from reusing the IDs in it.
+    let offset = unix_time().as_millis() as u64 % CLIENT_IDS_PER_NODE;
+    service.clients.continue_after(first.saturating_add(offset));
     let mut calls = service.node.census_calls();
     async move {
         // Bounded like `calls`: the node counts each call until it is dropped.
