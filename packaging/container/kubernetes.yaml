@@ -1,5 +1,43 @@
 # Three nodes. docs/installation.md#containers explains how to build the image and create the Secret.
-
+# make-manifest generates this file from config/helm. Set the image and the replicas in a copy of your own.
+---
+# Without tls.peer, any host that reaches the peer port can act as a member.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: raftline
+spec:
+  podSelector:
+    matchLabels: {app.kubernetes.io/name: raftline}
+  policyTypes: [Ingress]
+  ingress:
+    - ports: [{port: 7238}, {port: 7240}]
+    - ports: [{port: 7239}]
+      from:
+        - podSelector:
+            matchLabels: {app.kubernetes.io/name: raftline}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: raftline
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app.kubernetes.io/name: raftline}
+---
+# The hash slots of each StatefulSet. One that is not listed cannot start, so it never serves in place of the data.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: raftline-slots
+  labels: {app.kubernetes.io/name: raftline}
+  # It describes the volumes, which outlive the release too.
+  annotations: {helm.sh/resource-policy: keep}
+immutable: true
+data:
+  raftline: "0-16383"
+---
 # Gives each pod a stable name.
 apiVersion: v1
 kind: Service
@@ -62,8 +100,15 @@ spec:
                   matchLabels: {app.kubernetes.io/name: raftline}
       containers:
         - name: raftline
-          # Replace this with the name in your registry.
-          image: raftline:local
+          image: "raftline:local"
+          # Writes that add data get OOM at 80% of the memory limit. A CPU limit would delay heartbeats.
+          resources:
+            requests: {cpu: 500m, memory: 1Gi}
+            limits: {memory: 1Gi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
           args: [serve]
           env:
             - name: NAMESPACE
@@ -71,7 +116,14 @@ spec:
                 fieldRef: {fieldPath: metadata.namespace}
             - name: DOMAIN
               value: raftline-nodes.$(NAMESPACE).svc
-            # The initial members. Leave the list as it is when you change `replicas`.
+            # For the tools.
+            - name: RAFTLINE_PASSWORD_FILE
+              value: /etc/raftline/password
+            # For an import from a Redis that has a password.
+            - name: REDISCLI_AUTH
+              valueFrom:
+                secretKeyRef: {name: "raftline", key: redis-password, optional: true}
+            # The initial members. The list does not grow beyond three.
             - name: RAFTLINE_CLUSTER__MEMBERS
               value: raftline-0.$(DOMAIN),raftline-1.$(DOMAIN),raftline-2.$(DOMAIN)
             - name: RAFTLINE_CLUSTER__AUTO_JOIN
@@ -80,9 +132,9 @@ spec:
               value: /etc/raftline/join
             - name: RAFTLINE_AUTH__PASSWORD_FILE
               value: /etc/raftline/password
-            # For the tools that `kubectl exec` runs.
-            - name: RAFTLINE_PASSWORD_FILE
-              value: /etc/raftline/password
+            - name: SLOTS
+              valueFrom:
+                configMapKeyRef: {name: raftline-slots, key: raftline}
           ports:
             - {name: client, containerPort: 7238}
             - {name: peer, containerPort: 7239}
@@ -98,20 +150,12 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 5
             failureThreshold: 2
-          # Writes that add data get OOM at 80% of the memory limit. A CPU limit would delay heartbeats.
-          resources:
-            requests: {cpu: 500m, memory: 1Gi}
-            limits: {memory: 1Gi}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: data, mountPath: /var/lib/raftline}
             - {name: secrets, mountPath: /etc/raftline, readOnly: true}
       volumes:
         - name: secrets
-          secret: {secretName: raftline}
+          secret: {secretName: "raftline"}
   volumeClaimTemplates:
     - metadata:
         name: data
@@ -119,28 +163,3 @@ spec:
         accessModes: [ReadWriteOnce]
         resources:
           requests: {storage: 10Gi}
----
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: raftline
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels: {app.kubernetes.io/name: raftline}
----
-# Without tls.peer, any host that reaches the peer port can act as a member.
-apiVersion: networking.k8s.io/v1
-kind: NetworkPolicy
-metadata:
-  name: raftline
-spec:
-  podSelector:
-    matchLabels: {app.kubernetes.io/name: raftline}
-  policyTypes: [Ingress]
-  ingress:
-    - ports: [{port: 7238}, {port: 7240}]
-    - ports: [{port: 7239}]
-      from:
-        - podSelector:
-            matchLabels: {app.kubernetes.io/name: raftline}

@@ -1,0 +1,42 @@
+{{- if not .Values.restore }}
+# Gives each pod a stable name.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name }}-nodes
+spec:
+  clusterIP: None
+  # A pod becomes ready only after it has reached the others by name.
+  publishNotReadyAddresses: true
+  selector: {app.kubernetes.io/name: {{ .Release.Name }}}
+  ports:
+    - {name: client, port: 7238}
+    - {name: peer, port: 7239}
+    - {name: admin, port: 7240}
+---
+# For clients: leads to the nodes that are ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name }}
+spec:
+  selector: {app.kubernetes.io/name: {{ .Release.Name }}}
+  ports:
+    - {name: client, port: 7238}
+---
+# Without tls.peer, any host that reaches the peer port can act as a member.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ .Release.Name }}
+spec:
+  podSelector:
+    matchLabels: {app.kubernetes.io/name: {{ .Release.Name }}}
+  policyTypes: [Ingress]
+  ingress:
+    - ports: [{port: 7238}, {port: 7240}]
+    - ports: [{port: 7239}]
+      from:
+        - podSelector:
+            matchLabels: {app.kubernetes.io/name: {{ .Release.Name }}}
+{{- end }}

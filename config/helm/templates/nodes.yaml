@@ -1,0 +1,137 @@
+{{- if not .Values.restore }}
+{{- $shards := include "raftline.shards" . | fromYamlArray }}
+{{- $isSharded := gt (len $shards) 1 }}
+{{- $seeds := list }}
+{{- range $shards }}
+  {{- range .members }}
+    {{- $seeds = append $seeds (print . ":7239") }}
+  {{- end }}
+{{- end }}
+# The hash slots of each StatefulSet. One that is not listed cannot start, so it never serves in place of the data.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ .Release.Name }}-slots
+  labels: {app.kubernetes.io/name: {{ .Release.Name }}}
+  # It describes the volumes, which outlive the release too.
+  annotations: {helm.sh/resource-policy: keep}
+immutable: true
+data:
+  {{- range $shards }}
+  {{ .name }}: {{ quote .slots }}
+  {{- end }}
+{{- range $shards }}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ .name }}
+spec:
+  replicas: {{ $.Values.replicas }}
+  serviceName: {{ $.Release.Name }}-nodes
+  # No pod is ready before the others have started, so the default, OrderedReady, would wait for ever.
+  podManagementPolicy: Parallel
+  minReadySeconds: 10
+  selector:
+    matchLabels: {{ .labels }}
+  template:
+    metadata:
+      labels: {{ .labels }}
+    spec:
+      {{- include "raftline.pod" $ | nindent 6 }}
+      {{- include "raftline.affinity" .labels | nindent 6 }}
+      containers:
+        - name: raftline
+          {{- include "raftline.container" $ | nindent 10 }}
+          args: [serve]
+          env:
+            {{- include "raftline.env" $ | nindent 12 }}
+            # For an import from a Redis that has a password.
+            - name: REDISCLI_AUTH
+              valueFrom:
+                secretKeyRef: {name: {{ quote $.Values.secret }}, key: redis-password, optional: true}
+            # The initial members. The list does not grow beyond three.
+            - name: RAFTLINE_CLUSTER__MEMBERS
+              value: {{ join "," .members }}
+            - name: RAFTLINE_CLUSTER__AUTO_JOIN
+              value: "true"
+            - name: RAFTLINE_CLUSTER__SECRET_FILE
+              value: /etc/raftline/join
+            - name: RAFTLINE_AUTH__PASSWORD_FILE
+              value: /etc/raftline/password
+            - name: {{ $isSharded | ternary "RAFTLINE_SHARD__SLOTS" "SLOTS" }}
+              valueFrom:
+                configMapKeyRef: {name: {{ $.Release.Name }}-slots, key: {{ .name }}}
+            {{- if $isSharded }}
+            - name: RAFTLINE_SHARD__SEEDS
+              value: {{ join "," $seeds }}
+            {{- end }}
+            {{- if $.Values.tls.clientSecret }}
+            - name: RAFTLINE_TLS__CLIENT
+              value: '{ cert = "/tls/client/tls.crt", key = "/tls/client/tls.key" }'
+            # The tools need a name that the certificate has.
+            - name: POD
+              valueFrom:
+                fieldRef: {fieldPath: metadata.name}
+            - name: RAFTLINE_ADDR
+              value: $(POD).$(DOMAIN)
+            {{- end }}
+            {{- if $.Values.tls.peerSecret }}
+            - name: RAFTLINE_TLS__PEER
+              value: '{ cert = "/tls/peer/tls.crt", key = "/tls/peer/tls.key", ca = "/tls/peer/ca.crt" }'
+            {{- end }}
+            {{- range $name, $value := $.Values.env }}
+            - name: {{ quote $name }}
+              value: {{ quote $value }}
+            {{- end }}
+          ports:
+            - {name: client, containerPort: 7238}
+            - {name: peer, containerPort: 7239}
+            - {name: admin, containerPort: 7240}
+          # Does not depend on a quorum, which a restart would not bring back. Passes while the data is loading.
+          livenessProbe:
+            httpGet: {path: /healthz, port: admin}
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /readyz, port: admin}
+            periodSeconds: 5
+            timeoutSeconds: 5
+            failureThreshold: 2
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/raftline}
+            - {name: secrets, mountPath: /etc/raftline, readOnly: true}
+            {{- if $.Values.tls.clientSecret }}
+            - {name: client-tls, mountPath: /tls/client, readOnly: true}
+            {{- end }}
+            {{- if $.Values.tls.peerSecret }}
+            - {name: peer-tls, mountPath: /tls/peer, readOnly: true}
+            {{- end }}
+      volumes:
+        - name: secrets
+          secret: {secretName: {{ quote $.Values.secret }}}
+        {{- with $.Values.tls.clientSecret }}
+        - name: client-tls
+          secret: {secretName: {{ quote . }}}
+        {{- end }}
+        {{- with $.Values.tls.peerSecret }}
+        - name: peer-tls
+          secret: {secretName: {{ quote . }}}
+        {{- end }}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        {{- include "raftline.claim" $.Values | nindent 8 }}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ .name }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {{ .labels }}
+{{- end }}
+{{- end }}
