@@ -1,12 +1,16 @@
 //! Runs the image with the arguments, variables, mounts and probes of the files in `packaging/container`.
 
+mod chart;
 mod engine;
+mod pod;
+mod procedures;
 
 use std::fs::{self, File};
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use support::client::{Client, Reply, http_get};
 use support::wait::{SOON, let_pass, wait_until};
 
@@ -17,10 +21,10 @@ const NAMESPACE: &str = "shop";
 const CLIENT_PORT: u16 = 7238;
 
 /// The documents of a YAML file.
-fn yaml(name: &str) -> Vec<Value> {
+fn yaml(path: &Path) -> Vec<Value> {
     const CONVERT: &str =
         "import json, sys, yaml; json.dump(list(yaml.safe_load_all(sys.stdin)), sys.stdout)";
-    let file = File::open(packaged(name)).unwrap();
+    let file = File::open(path).unwrap();
     let output = Command::new(PYTHON)
         .args(["-c", CONVERT])
         .stdin(file)
@@ -78,19 +82,20 @@ fn wait_for_voters(node: &Container, count: usize) {
     });
 }
 
-/// The `spec` of the StatefulSet in `kubernetes.yaml`, and its name.
+/// The `spec` of a StatefulSet, its name, and the objects of its manifest.
 struct StatefulSet {
     name: String,
     spec: Value,
+    objects: Vec<Value>,
 }
 
 impl StatefulSet {
     fn read() -> StatefulSet {
-        let objects = yaml("kubernetes.yaml");
-        let set = objects
-            .iter()
-            .find(|object| object["kind"] == "StatefulSet")
-            .unwrap();
+        StatefulSet::find(&yaml(&packaged("kubernetes.yaml")), "raftline")
+    }
+
+    fn find(objects: &[Value], name: &str) -> StatefulSet {
+        let set = pod::object(objects, "StatefulSet", name);
         let spec = &set["spec"];
         // The test starts pods together, and gives them names before they are ready.
         assert_eq!(spec["podManagementPolicy"], "Parallel");
@@ -98,13 +103,13 @@ impl StatefulSet {
         let service = objects.iter().find(is_headless).unwrap();
         assert_eq!(service["metadata"]["name"], spec["serviceName"]);
         assert_eq!(service["spec"]["publishNotReadyAddresses"], true);
-        assert_eq!(
-            service["spec"]["selector"],
-            spec["template"]["metadata"]["labels"]
-        );
+        for (label, value) in service["spec"]["selector"].as_object().unwrap() {
+            assert_eq!(spec["template"]["metadata"]["labels"][label], *value);
+        }
         StatefulSet {
-            name: text(&set["metadata"]["name"]).into(),
+            name: name.into(),
             spec: spec.clone(),
+            objects: objects.into(),
         }
     }
 
@@ -113,46 +118,16 @@ impl StatefulSet {
     }
 
     fn start(&self, engine: &mut Engine, ordinal: usize) -> Container {
-        let (pod, container) = (&self.spec["template"]["spec"], self.container());
-        let security = &pod["securityContext"];
-        let mut spec = engine.image.clone();
-        spec.host_name = format!("{}-{ordinal}", self.name);
-        spec.dns_name = format!(
-            "{}.{}.{NAMESPACE}.svc",
-            spec.host_name,
-            text(&self.spec["serviceName"])
-        );
-        spec.user = format!("{}:{}", security["runAsUser"], security["runAsGroup"]);
-        spec.arguments = list(&container["args"])
-            .iter()
-            .map(|argument| text(argument).into())
-            .collect();
-        for variable in list(&container["env"]) {
-            let mut value = match variable["valueFrom"]["fieldRef"]["fieldPath"].as_str() {
-                Some("metadata.namespace") => NAMESPACE.to_string(),
-                _ => text(&variable["value"]).to_string(),
-            };
-            for (name, earlier) in &spec.variables {
-                value = value.replace(&format!("$({name})"), earlier);
-            }
-            spec.variables.insert(text(&variable["name"]).into(), value);
+        let name = format!("{}-{ordinal}", self.name);
+        let mut pod = self.spec["template"]["spec"].clone();
+        for claim in list(&self.spec["volumeClaimTemplates"]) {
+            let volume = text(&claim["metadata"]["name"]);
+            let claim = json!({"claimName": format!("{volume}-{name}")});
+            let volumes = pod["volumes"].as_array_mut().unwrap();
+            volumes.push(json!({"name": volume, "persistentVolumeClaim": claim}));
         }
-        for mount in list(&container["volumeMounts"]) {
-            let mut source = engine.path("secrets");
-            if named(&pod["volumes"], &mount["name"]).is_none() {
-                assert_eq!(
-                    self.spec["volumeClaimTemplates"][0]["metadata"]["name"],
-                    mount["name"]
-                );
-                // A new file system belongs to root, and `fsGroup` opens it to the pod.
-                source = engine.path(&format!("volume-{ordinal}"));
-                let (path, group) = (quote(&source), &security["fsGroup"]);
-                sh(&format!(
-                    "mkdir -p {path}/lost+found; chgrp {group} {path}; chmod 2775 {path}"
-                ));
-            }
-            spec.mounts.push((source, text(&mount["mountPath"]).into()));
-        }
+        let mut spec = pod::spec(engine, &self.objects, &name, &pod);
+        spec.dns_name = format!("{name}.{}.{NAMESPACE}.svc", text(&self.spec["serviceName"]));
         engine.start(spec)
     }
 
@@ -198,7 +173,7 @@ fn the_stateful_set_grows_replaces_a_volume_and_restarts() {
         write(&pods[4]);
 
         drop(pods.remove(0));
-        fs::remove_dir_all(engine.path("volume-0")).unwrap();
+        fs::remove_dir_all(engine.path("data-raftline-0")).unwrap();
         write(&pods[0]);
         pods.insert(0, set.start(engine, 0));
         set.wait_until_ready(&pods[0]);
@@ -218,7 +193,7 @@ fn the_stateful_set_grows_replaces_a_volume_and_restarts() {
 
 /// The containers of `compose.yaml`, with new volumes.
 fn services(engine: &Engine) -> Vec<Spec> {
-    let file = yaml("compose.yaml").remove(0);
+    let file = yaml(&packaged("compose.yaml")).remove(0);
     let service = |(name, service): (&String, &Value)| {
         let mut spec = engine.image.clone();
         spec.dns_name = name.clone();

@@ -75,7 +75,7 @@ pub fn with_engine(test: impl FnOnce(&mut Engine) + Send) {
     thread::scope(|scope| {
         scope.spawn(|| {
             move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
-            sh("ip link add name hub up type bridge; ip address add 192.0.2.254/24 dev hub");
+            sh("ip link set lo up; ip link add name hub up type bridge; ip address add 192.0.2.254/24 dev hub");
             test(&mut Engine::build());
         });
     });
@@ -105,7 +105,7 @@ impl Engine {
         }
         let root = quote(engine.path("root"));
         sh(&format!(
-            "cd {root}; mkdir proc dev; touch etc/hosts dev/null dev/urandom"
+            "cd {root}; mkdir proc dev; touch etc/hosts dev/null dev/urandom; ln -s /proc/self/fd dev/fd"
         ));
         engine
     }
@@ -226,6 +226,15 @@ impl Container {
 
     /// Runs a command inside, as `docker exec` does. Returns its standard output, or all output if it fails.
     pub fn exec(&self, arguments: &[impl AsRef<str>]) -> Result<Vec<u8>, String> {
+        let output = self.command(arguments).output().unwrap();
+        match output.status.success() {
+            true => Ok(output.stdout),
+            false => Err(String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into()),
+        }
+    }
+
+    /// The command that [`Container::exec`] runs.
+    pub fn command(&self, arguments: &[impl AsRef<str>]) -> Command {
         let (user, group) = self.spec.user.split_once(':').unwrap();
         let mut command = Command::new(which("nsenter").unwrap());
         command.args([
@@ -240,11 +249,8 @@ impl Container {
         ]);
         command.args(["-S", user, "-G", group]);
         command.args(arguments.iter().map(|argument| -> &str { argument.as_ref() }));
-        let output = command.env_clear().envs(&self.spec.variables).output().unwrap();
-        match output.status.success() {
-            true => Ok(output.stdout),
-            false => Err(String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into()),
-        }
+        command.env_clear().envs(&self.spec.variables);
+        command
     }
 
     pub fn check_health(&self) -> Result<Vec<u8>, String> {
@@ -253,16 +259,24 @@ impl Container {
 
     /// Sends SIGTERM, and expects a clean exit.
     pub fn stop(self) {
-        kill_process(self.pid, Signal::TERM).unwrap();
+        self.signal(Signal::TERM);
         self.wait();
     }
 
+    pub fn signal(&self, signal: Signal) {
+        kill_process(self.pid, signal).unwrap();
+    }
+
     /// Expects the exit code 0.
-    pub fn wait(mut self) {
+    pub fn wait(self) {
+        self.wait_for_code(0);
+    }
+
+    pub fn wait_for_code(mut self, code: i32) {
         let status = wait_for("the container to exit", SOON, || {
             self.parent.0.try_wait().unwrap()
         });
-        assert!(status.success(), "{}: {status}", self.spec.host_name);
+        assert_eq!(status.code(), Some(code), "{}: {status}", self.spec.host_name);
     }
 }
 
