@@ -17,7 +17,7 @@ use crate::tools::raftline;
 /// The configuration of a cluster that has not started yet.
 #[derive(Clone)]
 pub struct Builder {
-    nodes: u64,
+    pub(super) nodes: u64,
     proxied: bool,
     alone: bool,
     documented: bool,
@@ -112,18 +112,31 @@ impl Builder {
     }
 
     /// Starts all nodes and waits for a leader that a majority follows.
-    pub fn start(mut self) -> Cluster {
+    pub fn start(self) -> Cluster {
         let slot = Slot::shared();
-        if self.proxied {
-            // Several proxies together can exceed the usual soft limit of 1024.
-            raise_file_limit();
-        }
-        let folder = TempDir::with_prefix("raftline-test-").unwrap();
         let host = if self.documented {
             Host::localhost()
         } else {
             Host::reserve()
         };
+        let mut cluster = self.launch(host, Some(slot));
+        cluster.leader();
+        if cluster.builder.alone {
+            // Only now, so that other tests run during the first election.
+            drop(cluster.slot.take());
+            cluster.slot = Some(Slot::exclusive());
+            cluster.leader();
+        }
+        cluster
+    }
+
+    /// Starts all nodes without waiting for them.
+    pub(super) fn launch(mut self, host: Host, slot: Option<Slot>) -> Cluster {
+        if self.proxied {
+            // Several proxies together can exceed the usual soft limit of 1024.
+            raise_file_limit();
+        }
+        let folder = TempDir::with_prefix("raftline-test-").unwrap();
         let mut nodes: Vec<Node> = (1..=self.nodes)
             .map(|id| Node::new(id, &host, folder.path(), self.memory_cap))
             .collect();
@@ -151,22 +164,19 @@ impl Builder {
             node.program.clone_from(&self.program);
             node.spawn(self.files);
         }
-        let mut cluster = Cluster {
+        Cluster {
             nodes,
             proxy,
             host,
             builder: self,
             folder,
-            slot: Some(slot),
-        };
-        cluster.leader();
-        if cluster.builder.alone {
-            // Only now, so that other tests run during the first election.
-            drop(cluster.slot.take());
-            cluster.slot = Some(Slot::exclusive());
-            cluster.leader();
+            slot,
         }
-        cluster
+    }
+
+    pub(super) fn has_client_tls(&self) -> bool {
+        let mut lines = self.settings.get("tls").into_iter().flatten();
+        lines.any(|line| line.starts_with("client"))
     }
 
     pub(super) fn config(&self, node: &Node, members: &str) -> String {

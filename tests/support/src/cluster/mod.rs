@@ -6,6 +6,7 @@ mod builder;
 mod host;
 mod memory;
 mod node;
+mod shards;
 mod slots;
 
 use std::fs;
@@ -23,6 +24,7 @@ use tempfile::TempDir;
 pub use self::builder::Builder;
 pub use self::host::Host;
 use self::node::{FileLimit, Node};
+pub use self::shards::Shards;
 use self::slots::Slot;
 pub use self::slots::concurrency;
 use crate::client::{Client, Reply, http_get};
@@ -56,6 +58,8 @@ pub struct Status {
     pub snapshot_index: u64,
     pub keys: u64,
     pub state_hash: String,
+    #[serde(default)]
+    pub problems: Vec<String>,
 }
 
 impl Cluster {
@@ -159,6 +163,10 @@ impl Cluster {
             return None;
         }
         node.assert_runs();
+        if self.builder.has_client_tls() {
+            let response = http_get(node.admin, "/status", "HTTP/1.1").ok()?;
+            return serde_json::from_str(response.split_once("\r\n\r\n")?.1).ok();
+        }
         let mut client = self.log_in(id, Duration::from_secs(2)).ok()?;
         match client.call("RAFT STATUS").ok()? {
             Reply::Text(json) => Some(serde_json::from_str(&json).unwrap_or_else(|e| panic!("{e}: {json}"))),
