@@ -190,6 +190,14 @@ pub(crate) const CALLBACK_DEPTH_MAX: usize = 32;
 /// The recursion limit of the pattern matcher and the codecs. Lua has the same limit for nested C calls.
 pub(crate) const RECURSION_MAX: usize = 200;
 
+// Shards
+
+/// The shards that a node keeps in its directory.
+pub(crate) const SHARDS_MAX: usize = 256;
+
+/// The published messages that wait to be relayed to other shards. The longest one fits.
+pub(crate) const RELAY_MAX_BYTES: usize = VALUE_MAX_BYTES + (16 << 20);
+
 // Pub/sub and client-side caching
 
 /// The maximum length of a channel or a pattern. The notification channel of the longest key fits.

@@ -81,7 +81,7 @@ pub(crate) use commands::generic::expiry::ExpireDue;
 pub(crate) use commands::generic::metadata::Revisions;
 pub(crate) use commands::key_spec::{Begin, Find, Key, KeyRange, KeySpec};
 pub(crate) use commands::leases::{Lease, RenewLease, RenewLeases};
-pub(crate) use commands::pubsub::GetEventFilter;
+pub(crate) use commands::pubsub::{GetEventFilter, RelayMessages};
 pub(crate) use commands::redelivery::{GetRedeliverKeys, ReturnOverdue, SetRedeliverKeys, SettleReceipts};
 pub(crate) use commands::shard::{AssignSlots, Fence};
 pub(crate) use commands::spec::{CommandInfo, CommandSpec, Parsed, spec, subcommand};
@@ -89,7 +89,7 @@ pub(crate) use commands::strings::{Slice, slice};
 pub(crate) use commands::users::{DeleteUsers, SetUser, SetUserV4};
 pub(crate) use commands::waiters::{AcceptOffer, Arrival, UpdateWaiters, WaiterChanges};
 pub(crate) use commands::{KeyListing, RangeRead, ScanStep, flag, specs};
-pub(crate) use keyspace::notify::{EventFilter, Message};
+pub(crate) use keyspace::notify::{EventFilter, Message, RelayStamp};
 pub(crate) use keyspace::number::{DATABASES_DEFAULT, DATABASES_MAX, DbIndex, DbSet};
 pub(crate) use ops::Cost;
 pub(crate) use ops::Expansion;
@@ -109,6 +109,7 @@ pub(crate) use state::cache::CacheCounts;
 pub(crate) use state::databases::DatabaseSize;
 pub(crate) use state::db::{Db, DbMut};
 pub(crate) use state::defragment::Defragmentation;
+pub(crate) use state::digests::UsersDigest;
 pub(crate) use state::garbage::BulkDeletion;
 pub(crate) use state::import::Import;
 pub(crate) use state::libraries::{LoadPolicy, check_library_capacity};
@@ -138,7 +139,7 @@ pub const LOOKUP_BATCH_SIZE: usize = 32;
 pub const COPIED_MAX_BYTES: usize = 512;
 
 #[cfg(test)]
-pub(crate) use commands::generic::keys::DeletePrefix;
+pub(crate) use commands::{generic::keys::DeletePrefix, pubsub::Publish};
 #[cfg(test)]
 pub(crate) use tests::{serialization::compressed_string, waiters::text as reply_text};
 #[cfg(test)]

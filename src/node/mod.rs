@@ -29,7 +29,7 @@ pub use api::{
 pub use api::{AnyBatch, AnyOperation};
 pub(crate) use api::{Browse, CommandCalls, Cursor, Cursors, Inspection, Permit, Rescue, Resources};
 pub(crate) use api::{InFlight, Task, Tasks, TrackedReads, pending_discards, scan_cursor};
-pub(crate) use cluster::{Replication, SWITCH_MASTER};
+pub(crate) use cluster::{Replication, SWITCH_MASTER, ShardMap, uncovered};
 pub use context::{
     APPLY_WRITTEN_BYTES, Host, Now, Options as MachineOptions, Received, Settings, SnapshotEvent,
 };
@@ -44,7 +44,7 @@ pub(crate) use feeds::{
 #[doc(hidden)]
 pub use membership::{JoinAction, Joining};
 pub use replica::{Replica, Replica as Machine, UnreadableEntry};
-pub(crate) use runtime::{CensusCall, Faults, is_stopping};
+pub(crate) use runtime::{CensusCall, Faults, is_stopping, link_shards};
 pub use runtime::{
     Loaded, Node, NodeError, Options, Pulse, Queue, open, persist_batch, run, run_with, stopping,
     yield_to_requests,

@@ -85,11 +85,8 @@ pub(super) fn assemble(parts: Parts) -> Running {
     let health = Health::install(&node, &config, tls.clone(), &service, &transport);
 
     let (stop_clients, stop_node) = (CancellationToken::new(), CancellationToken::new());
-    tokio::spawn(client::serve_census(
-        Arc::clone(&service),
-        config.node.id,
-        stop_node.clone(),
-    ));
+    let census = client::serve_census(Arc::clone(&service), config.node.id, stop_node.clone());
+    tokio::spawn(census);
     let clients = tokio::spawn(client::serve_bounded(
         client,
         Arc::clone(&service),
@@ -99,11 +96,12 @@ pub(super) fn assemble(parts: Parts) -> Running {
     let options = node_options(&config, &extensions, watchdog, tls.peer);
     let loading = founding::announce_data(&peer, &options);
     let (dir, stopping) = (config.node.data_dir.clone(), stop_node.clone());
+    let link_shards = shard_linker(&node, &extensions, stop_node.clone());
     let started = move |made: Arc<Transport>| {
         drop(loading);
         founding::remember_cluster(&made, dir, stopping);
         made.limit_descriptors(budget.peers);
-        drop(transport.set(made));
+        link_shards(Arc::clone(transport.get_or_init(|| made)));
     };
     // A separate task, because waking the future that the runtime blocks on costs an eventfd write and an epoll call,
     // even from its own thread.
@@ -123,6 +121,19 @@ pub(super) fn assemble(parts: Parts) -> Running {
         metrics,
         health,
         ended: Box::pin(ended),
+    }
+}
+
+/// Returns the function that starts the contact with other shards.
+fn shard_linker(
+    node: &Node,
+    extensions: &Extensions,
+    stop: CancellationToken,
+) -> impl FnOnce(Arc<Transport>) + use<> {
+    let (seeds, secret) = (extensions.shard_seeds.clone(), extensions.join_secret.clone());
+    let node = node.clone();
+    move |transport| {
+        tokio::spawn(stop.run_until_cancelled_owned(node::link_shards(node, transport, seeds, secret)));
     }
 }
 

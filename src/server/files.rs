@@ -9,6 +9,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::base::platform;
 use crate::config::Config;
+use crate::transport::SHARD_LINKS_MAX;
 
 /// The lock, two segments, a spare, the end mark, two snapshots being written, and directories being synced.
 const STORAGE: usize = 16;
@@ -50,10 +51,11 @@ impl Budget {
     ///
     /// # Errors
     /// The limit is too low to run a node.
-    pub(super) fn acquire(config: &Config) -> io::Result<Budget> {
+    pub(super) fn acquire(config: &Config, is_shard: bool) -> io::Result<Budget> {
         let demand = Demand {
             fixed: already_open() + STORAGE + TRANSIENT + PER_THREAD * config.limits.client_threads,
             members: config.cluster.members.len(),
+            shard_links: if is_shard { SHARD_LINKS_MAX } else { 0 },
             clients: config.limits.max_connections,
         };
         let (clients, needed) = (demand.clients, demand.preferred());
@@ -82,6 +84,7 @@ struct Demand {
     /// Descriptors that are not connections.
     fixed: usize,
     members: usize,
+    shard_links: usize,
     clients: usize,
 }
 
@@ -95,7 +98,7 @@ impl Demand {
     }
 
     fn overhead_max(&self) -> usize {
-        OVERHEAD.max(self.overhead_min() + OVERHEAD / 2)
+        OVERHEAD.max(self.overhead_min() + OVERHEAD / 2) + self.shard_links
     }
 
     fn preferred(&self) -> usize {
@@ -164,6 +167,7 @@ mod tests {
             let demand = Demand {
                 fixed,
                 members,
+                shard_links: 0,
                 clients,
             };
             assert!(demand.divide(demand.minimum() - 1).is_none());
@@ -185,6 +189,7 @@ mod tests {
         let demand = Demand {
             fixed: 34,
             members: 3,
+            shard_links: 0,
             clients: 10_000,
         };
         for (files, clients) in [

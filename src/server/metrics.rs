@@ -48,6 +48,10 @@ pub(super) fn metrics(
     register! { metrics, node;
         /// The cluster feature level that this node has applied
         gauge feature_level = node.versions().level.0.into();
+        /// Bytes of polls between shards and of their responses, sent and received
+        counter shard_directory_bytes = node.directory().bytes.load();
+        /// Published messages that another shard has not confirmed, counted once for each such shard
+        counter shard_relay_dropped = node.broker().relay().dropped.load();
     }
     let help = "Scripts and function libraries compiled from source";
     metrics.counter("script_compilations", help, script::compilations);

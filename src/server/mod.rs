@@ -149,7 +149,7 @@ async fn serve(
         "starting {}",
         config.summary()
     );
-    let budget = Budget::acquire(config).map_err(ServerError::Start)?;
+    let budget = Budget::acquire(config, settings.extensions.slots.is_some()).map_err(ServerError::Start)?;
     let tls = Ports::open(config)?;
     let (client, peer, admin) = bind(&config.listen).await?;
     let address = |listener: &TcpListener| listener.local_addr().map_err(ServerError::Start);

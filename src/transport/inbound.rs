@@ -18,8 +18,8 @@ use super::Shared;
 use super::connection::{Connection, Link, Side};
 use super::event::Permit;
 use super::handshake::{self, Established, HandshakeError};
-use super::join;
 use super::members::Refusal;
+use super::{join, shards};
 use crate::base::platform;
 use crate::base::words::nonzero;
 use crate::net::{Accepted, Acceptor, Stream};
@@ -95,6 +95,9 @@ async fn greet(
             None => Stream::Plain(stream),
         };
         match handshake::read_packet(&mut stream).await? {
+            (Packet::Join(opening), _) if opening.is_shard => {
+                shards::respond(shared, stream, &opening).await.map(|()| None)
+            }
             (Packet::Join(opening), _) => join::respond(shared, stream, &opening).await.map(|()| None),
             (first, unread) => handshake::accept(&shared.identity(), stream, first, unread)
                 .await

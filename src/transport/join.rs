@@ -94,14 +94,14 @@ impl Transport {
 }
 
 /// Authenticates the profiles of one exchange.
-struct Session {
+pub(super) struct Session {
     secret: Option<JoinSecret>,
     /// The requester's nonce, then the responder's.
     nonces: Vec<u8>,
 }
 
 impl Session {
-    fn new(
+    pub(super) fn new(
         secret: Option<JoinSecret>,
         requester: &Join,
         responder: &Join,
@@ -120,31 +120,51 @@ impl Session {
     }
 
     fn seal(&self, role: &[u8], profile: &Profile) -> Join {
-        let profile = profile.encode();
+        self.sign(role, profile.encode())
+    }
+
+    pub(super) fn sign(&self, role: &[u8], profile: Bytes) -> Join {
         let mac = self.secret.as_ref().map_or_else(Bytes::new, |secret| {
             Bytes::copy_from_slice(hmac::sign(&secret.key(), &self.message(role, &profile)).as_ref())
         });
         Join {
-            nonce: Bytes::new(),
             profile,
             mac,
+            ..Join::default()
         }
     }
 
-    /// Verifies the MAC in constant time, and then the cluster's name.
-    fn open(&self, role: &[u8], join: Join, cluster_name: &str) -> Result<Profile, String> {
+    /// The start of the MAC of each message that follows the exchange.
+    pub(super) fn mac(&self, role: &[u8]) -> hmac::Context {
+        let secret = self.secret.clone().unwrap_or_else(|| JoinSecret(Arc::new([])));
+        let mut mac = hmac::Context::with_key(&secret.key());
+        mac.update(&self.message(&[b"after ", role].concat(), &[]));
+        mac
+    }
+
+    /// Verifies the MAC in constant time.
+    pub(super) fn verify(&self, role: &[u8], join: Join) -> Result<Bytes, String> {
         if let Some(secret) = &self.secret
             && hmac::verify(&secret.key(), &self.message(role, &join.profile), &join.mac).is_err()
         {
             return Err("the shared secrets differ: give all nodes the same cluster.secret_file".into());
         }
-        let profile = Profile::decode(join.profile).map_err(|error| error.to_string())?;
-        if profile.cluster_name != cluster_name {
-            return Err(format!(
-                "only one of the nodes belongs to cluster {cluster_name:?}: check cluster.name"
-            ));
-        }
-        Ok(profile)
+        Ok(join.profile)
+    }
+
+    /// Verifies the MAC, and then the cluster's name.
+    fn open(&self, role: &[u8], join: Join, cluster_name: &str) -> Result<Profile, String> {
+        let profile = Profile::decode(self.verify(role, join)?).map_err(|error| error.to_string())?;
+        check_name(&profile.cluster_name, cluster_name).map(|()| profile)
+    }
+}
+
+pub(super) fn check_name(theirs: &str, own: &str) -> Result<(), String> {
+    match theirs == own {
+        true => Ok(()),
+        false => Err(format!(
+            "only one of the nodes belongs to cluster {own:?}: check cluster.name"
+        )),
     }
 }
 
@@ -172,14 +192,18 @@ pub(super) async fn respond(
 ) -> Result<(), HandshakeError> {
     let result = serve(shared, &mut stream, opening).await;
     if let Err(HandshakeError::Join(reason)) = &result {
-        let refused = Frame::Refused {
-            reason: reason.clone(),
-            is_stranger: false,
-        };
-        let _ = write_frame(&mut stream, refused.into()).await;
+        reject(&mut stream, reason).await;
     }
     let _ = stream.shutdown().await;
     result
+}
+
+pub(super) async fn reject(stream: &mut Stream, reason: &str) {
+    let refused = Frame::Refused {
+        reason: reason.into(),
+        is_stranger: false,
+    };
+    let _ = write_frame(stream, refused.into()).await;
 }
 
 async fn serve(shared: &Shared, stream: &mut Stream, opening: &Join) -> Result<(), HandshakeError> {
@@ -221,7 +245,7 @@ fn check_certificate(stream: &Stream, profile: &Profile, has_secret: bool) -> Re
     })
 }
 
-fn challenge() -> io::Result<Join> {
+pub(super) fn challenge() -> io::Result<Join> {
     let mut nonce = [0; NONCE_BYTES];
     getrandom::fill(&mut nonce).map_err(|_| io::Error::other("failed to get random bytes"))?;
     Ok(Join {
@@ -230,12 +254,12 @@ fn challenge() -> io::Result<Join> {
     })
 }
 
-async fn send(stream: &mut Stream, join: Join) -> Result<(), HandshakeError> {
+pub(super) async fn send(stream: &mut Stream, join: Join) -> Result<(), HandshakeError> {
     write_frame(stream, Packet::Join(Box::new(join))).await
 }
 
 /// The sides take turns, so nothing follows the frame.
-async fn receive(stream: &mut Stream) -> Result<Join, HandshakeError> {
+pub(super) async fn receive(stream: &mut Stream) -> Result<Join, HandshakeError> {
     match read_packet(stream).await?.0 {
         Packet::Join(join) => Ok(*join),
         Packet::Frame(Frame::Refused { reason, is_stranger }) => {

@@ -9,6 +9,15 @@ const PER_CONNECTION: usize = 2;
 /// The connection that we dial, and the file of a snapshot that is being sent over it.
 const PER_MEMBER: usize = PER_CONNECTION + 1;
 
+/// The links with other shards, in both directions. Each takes one descriptor.
+pub(crate) const SHARD_LINKS_MAX: usize = 2048;
+
+/// The part of the descriptors that a shard uses for those links. The members and some handshakes come first.
+pub(super) fn shard_links(descriptors: usize, members: usize) -> usize {
+    let reserved = (PER_MEMBER + PER_CONNECTION) * members + HANDSHAKES_MAX;
+    (descriptors.saturating_sub(reserved) / 8 * 7).min(SHARD_LINKS_MAX)
+}
+
 /// How many inbound connections may be open.
 pub(super) struct InboundLimits {
     pub(super) connections: usize,

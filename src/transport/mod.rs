@@ -17,7 +17,7 @@
 //! frame closes the connection.
 //!
 //! Reading order: `event`, `connection`, `outbox`, `shortcut`, `parts`, `slow_frames`, `calls`, `members`, `handshake`,
-//! `peer`, `inbound`, `existence`, `join`.
+//! `peer`, `inbound`, `existence`, `join`, `shards`.
 //!
 //! Memory: `events_max_bytes` for queued events. Each connection has two lanes of `queue_max_bytes` (four times that
 //! for replies), `calls_max` calls, and buffers for about four frames of the maximum size plus 320 KiB. `inbound` and
@@ -41,6 +41,7 @@ mod outbox;
 mod parts;
 mod peer;
 mod restored;
+mod shards;
 mod shortcut;
 mod slow_frames;
 
@@ -63,9 +64,11 @@ pub(crate) use self::existence::respond_while_loading;
 use self::handshake::Identity;
 pub(crate) use self::join::{JoinRequest, JoinSecret};
 use self::limits::InboundLimits;
+pub(crate) use self::limits::SHARD_LINKS_MAX;
 pub use self::members::{Claim, Members, Refusal};
 use self::peer::{Dialer, Member};
 pub(crate) use self::restored::Restored;
+pub(crate) use self::shards::ShardLink;
 use crate::base::words::nonzero;
 use crate::base::{counter::Counter, lock};
 use crate::net::{LogLimit, Resolver, SocketOptions, Tls};
@@ -267,6 +270,8 @@ struct State {
     resolver: Resolver,
     /// Set with `cluster.auto_join`.
     joins: Option<join::Joins>,
+    /// Set once the cluster is a shard.
+    shards: Option<Arc<shards::ShardPort>>,
 }
 
 impl Transport {

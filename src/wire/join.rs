@@ -15,16 +15,39 @@ pub(crate) struct Join {
     pub(crate) nonce: Bytes,
     pub(crate) profile: Bytes,
     pub(crate) mac: Bytes,
+    /// In the first frame: the exchange opens a link between shards.
+    pub(crate) is_shard: bool,
 }
 
 impl Join {
     pub(super) fn to_proto(&self) -> proto::Join {
-        let Join { nonce, profile, mac } = self.clone();
-        proto::Join { nonce, profile, mac }
+        let Join {
+            nonce,
+            profile,
+            mac,
+            is_shard,
+        } = self.clone();
+        proto::Join {
+            nonce,
+            profile,
+            mac,
+            is_shard,
+        }
     }
 
-    pub(super) fn from_proto(proto::Join { nonce, profile, mac }: proto::Join) -> Join {
-        Join { nonce, profile, mac }
+    pub(super) fn from_proto(join: proto::Join) -> Join {
+        let proto::Join {
+            nonce,
+            profile,
+            mac,
+            is_shard,
+        } = join;
+        Join {
+            nonce,
+            profile,
+            mac,
+            is_shard,
+        }
     }
 }
 

@@ -8,6 +8,7 @@ mod limits;
 pub(crate) mod member;
 pub(crate) mod packet;
 pub mod peer;
+pub(crate) mod shards;
 pub(crate) mod split;
 
 #[allow(missing_docs, clippy::all)]

@@ -4,6 +4,7 @@
 mod caching;
 mod matrix;
 mod peers;
+mod shards;
 mod tooling;
 
 use std::time::Duration;

@@ -34,6 +34,7 @@ const ASSETS: &[(&str, &str)] = embed![
     "recording.js",
     "requests.js",
     "resources.js",
+    "shards.js",
     "theme.css",
     "timeline.js",
     "topology.js",

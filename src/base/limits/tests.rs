@@ -23,6 +23,8 @@ const PHRASES: &[(&str, &[u64])] = &phrases! {
     ("token | 1 to # bytes", TOKEN_MAX_BYTES),
     ("`SEQ` reply | $", REMEMBERED_MAX_BYTES),
     ("Cached replies | $", ANSWERS_MAX_BYTES),
+    ("Shards that a node knows | # |", SHARDS_MAX),
+    ("relayed to other shards | $", RELAY_MAX_BYTES),
     ("Sessions | # |", SESSIONS_MAX),
     ("Leases | #, with # keys", LEASES_MAX, LEASE_KEYS_MAX),
     ("| # events or $, plus $ for", EVENTS_MAX, HISTORY_MAX_BYTES, OVERSIZE_MAX_BYTES),

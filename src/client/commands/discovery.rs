@@ -48,7 +48,7 @@ pub(super) const SPECS: &[CommandSpec] = &[
         .otherwise(|args| Err(unsupported(args))),
     spec("CLUSTER", -2, ADMIN, &[])
         .syntax("SLOTS|SHARDS|NODES|REPLICAS|SLAVES|INFO|MYID|KEYSLOT|HELP")
-        .summary("describes the members to Redis Cluster clients, as one shard with all slots")
+        .summary("describes the shards and their members to Redis Cluster clients")
         .subcommands(CLUSTER)
         .otherwise(|args| Err(unsupported(args))),
 ];
@@ -89,10 +89,10 @@ const SENTINEL: &[CommandSpec] = &[
 
 const CLUSTER: &[CommandSpec] = &[
     subcommand("SLOTS", 2)
-        .summary("returns one slot range with the leader and the other running members")
+        .summary("returns each slot range with its leader and the other running members")
         .parser(|_| discover(Discovery::Slots)),
     subcommand("SHARDS", 2)
-        .summary("returns one shard with all members")
+        .summary("returns each shard with all its members")
         .parser(|_| discover(Discovery::Shards)),
     subcommand("NODES", 2)
         .summary("returns one line for each member")

@@ -110,9 +110,9 @@ impl Session {
     /// Executes a connection command. For QUIT, the caller closes the connection.
     pub(crate) fn perform(&mut self, action: ConnectionAction, service: &Service) -> Response {
         let reply = match action {
-            ConnectionAction::Hello { resp3, login, name } => {
-                self.hello(resp3, login, name).unwrap_or_else(Reply::Error)
-            }
+            ConnectionAction::Hello { resp3, login, name } => self
+                .hello(resp3, login, name, service)
+                .unwrap_or_else(Reply::Error),
             ConnectionAction::Login(login) => self.log_in(&login).map_or_else(Reply::Error, |()| Reply::Ok),
             ConnectionAction::WhoAmI => value(self.access.user().to_owned()),
             ConnectionAction::Info => return Response::Lines(vec![self.client.line()]),
@@ -266,6 +266,7 @@ impl Session {
         resp3: Option<bool>,
         login: Option<Login>,
         name: Option<String>,
+        service: &Service,
     ) -> Result<Reply, Error> {
         if let Some(login) = login {
             self.log_in(&login)?;
@@ -286,7 +287,7 @@ impl Session {
             ("version", value(REDIS_VERSION)),
             ("proto", Reply::Integer(if self.resp3 { 3 } else { 2 })),
             ("id", Reply::Integer(self.client.id as i64)),
-            ("mode", value("standalone")),
+            ("mode", value(service.mode_name())),
             // Every node takes writes.
             ("role", value("master")),
             ("modules", Reply::List(vec![])),

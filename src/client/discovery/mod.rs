@@ -1,9 +1,10 @@
 //! Presents the members to Redis Sentinel and Redis Cluster clients: the leader is the master, the others are its
 //! replicas, and every member is a sentinel.
 //!
-//! Every node serves every request, so a client with an outdated topology gets correct replies and no redirection.
+//! Every node serves every key of its cluster, so a client is redirected only if it asks the wrong shard.
 
 mod cluster;
+mod layout;
 mod sentinel;
 #[cfg(test)]
 mod tests;
@@ -11,18 +12,21 @@ mod topology;
 
 use crate::client::commands::discovery::Discovery;
 use crate::client::protocol::reply::{Response, value};
+pub(super) use layout::Layout;
 pub(super) use topology::Topology;
 
-pub(super) fn render(query: &Discovery, topology: &Topology<'_>) -> Response {
+pub(super) fn render(query: &Discovery, topology: &Topology<'_>, shards: Option<Layout>) -> Response {
+    let layout = shards.unwrap_or_else(|| Layout::unsharded(topology));
     let result = match query {
         Discovery::Masters => Ok(sentinel::masters(topology).into()),
         Discovery::Service(query, name) => sentinel::service(topology, *query, name).map(Response::from),
-        Discovery::Slots => cluster::slots(topology),
-        Discovery::Shards => cluster::shards(topology),
-        Discovery::Nodes => cluster::nodes(topology),
-        Discovery::Replicas(name) => cluster::replicas(topology, name),
-        Discovery::Info => Ok(cluster::info(topology)),
-        Discovery::MyId | Discovery::SentinelId => Ok(value(topology.own_name()).into()),
+        Discovery::Slots => cluster::slots(&layout),
+        Discovery::Shards => cluster::shards(&layout),
+        Discovery::Nodes => cluster::nodes(&layout),
+        Discovery::Replicas(name) => cluster::replicas(&layout, name),
+        Discovery::Info => Ok(cluster::info(&layout)),
+        Discovery::MyId => cluster::my_id(&layout),
+        Discovery::SentinelId => Ok(value(topology.own_name()).into()),
     };
     result.unwrap_or_else(Response::from)
 }

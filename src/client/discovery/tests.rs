@@ -42,7 +42,7 @@ fn ask(topology: &Topology<'_>, request: &str) -> String {
         .split(' ')
         .map(|word| Bytes::from(word.replace('#', &padding)));
     let response = match parse(&words.collect()).unwrap() {
-        Action::Local(Local::Page(Page::Discovery(query))) => render(&query, topology),
+        Action::Local(Local::Page(Page::Discovery(query))) => render(&query, topology, None),
         Action::Respond(response) => response,
         other => panic!("{other:?}"),
     };

@@ -14,6 +14,7 @@ pub(crate) struct Topology<'a> {
     members: Vec<Endpoint>,
 }
 
+#[derive(Clone)]
 pub(super) struct Endpoint {
     /// The node id in Redis's format.
     pub(super) name: String,
@@ -22,7 +23,7 @@ pub(super) struct Endpoint {
     pub(super) is_myself: bool,
     pub(super) is_master: bool,
     pub(super) is_up: bool,
-    is_voter: bool,
+    pub(super) is_voter: bool,
     /// Its match index if this node knows it, otherwise the commit index.
     pub(super) offset: u64,
 }

@@ -32,11 +32,7 @@ const SECTIONS: [Section; 13] = [
     ("commandstats", "Commandstats", Lines::Common(commandstats)),
     ("errorstats", "Errorstats", Lines::Common(errorstats)),
     (STAGES, "Stages", Lines::Common(stages)),
-    (
-        "cluster",
-        "Cluster",
-        Lines::Common(|_, _| vec!["cluster_enabled:0".into()]),
-    ),
+    ("cluster", "Cluster", Lines::Common(cluster)),
     ("keyspace", "Keyspace", Lines::Common(keyspace)),
 ];
 
@@ -88,7 +84,7 @@ fn server(status: &Status, service: &Service, persona: Persona) -> Vec<String> {
     let mode = if persona.has(Trait::Sentinel) {
         "sentinel"
     } else {
-        "standalone"
+        service.mode_name()
     };
     let uptime = service.uptime().as_secs();
     vec![
@@ -106,6 +102,11 @@ fn server(status: &Status, service: &Service, persona: Persona) -> Vec<String> {
         format!("uptime_in_seconds:{uptime}"),
         format!("uptime_in_days:{}", uptime / 86400),
     ]
+}
+
+fn cluster(_: &Status, service: &Service) -> Vec<String> {
+    let is_shard = u8::from(service.node.shard().is_some());
+    vec![format!("cluster_enabled:{is_shard}")]
 }
 
 fn clients(status: &Status, service: &Service) -> Vec<String> {

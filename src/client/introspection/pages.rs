@@ -14,7 +14,7 @@ use crate::base::address::split_address;
 use crate::base::units::timestamp;
 use crate::client::commands::discovery::Discovery;
 use crate::client::commands::{Page, err};
-use crate::client::discovery::{self, Topology};
+use crate::client::discovery::{self, Layout, Topology};
 use crate::client::protocol::reply::{Response, map, strings, value};
 use crate::client::service::mode::RedisMode;
 use crate::client::service::persona::{Persona, Trait};
@@ -35,7 +35,9 @@ pub(crate) fn render(page: &Page, status: &Status, service: &Service, client: &C
                 return error.into();
             }
             let silent = service.node.versions().silent;
-            discovery::render(query, &Topology::new(status, &silent, &client.local_address))
+            let topology = Topology::new(status, &silent, &client.local_address);
+            let layout = |_| Layout::sharded(&service.node.directory().map(), status.node);
+            discovery::render(query, &topology, service.node.shard().map(layout))
         }
         Page::Wait { is_synced, .. } => wait_reply(replicas(status, *is_synced), *is_synced, service),
         Page::LastSave => Reply::Integer(last_save(status, service) as i64).into(),

@@ -17,6 +17,8 @@ use crate::node::{Node, Operation, Outcome, Replication, Status, Task};
 use crate::raft::Index;
 
 const PAUSE_MAX: Duration = Duration::from_millis(50);
+/// How long CLUSTER waits for other shards. It is short, because the client may not need them.
+const SHARDS_WAIT: Duration = Duration::from_secs(1);
 
 /// Renders a page, after waiting for what it needs.
 pub(crate) async fn settle(
@@ -47,6 +49,9 @@ pub(crate) async fn settle(
                 && rejection(query, service, client).is_none() =>
         {
             let _ = timeout(limit, await_leader(node, &mut status)).await;
+            if node.shard().is_some() && !query.is_sentinel() {
+                let _ = timeout(SHARDS_WAIT.min(limit), await_shards(node)).await;
+            }
         }
         _ => {}
     }
@@ -81,6 +86,12 @@ async fn await_leader(node: &Node, status: &mut Box<Status>) {
             return;
         };
         *status = current;
+    }
+}
+
+async fn await_shards(node: &Node) {
+    while node.directory().map().is_unsettled() {
+        sleep(PAUSE_MAX).await;
     }
 }
 

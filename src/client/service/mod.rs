@@ -167,14 +167,24 @@ impl Service {
         self.redis_mode.get_or_init(|| mode);
     }
 
+    /// A shard cannot be used as a plain primary.
     pub(super) fn redis_mode(&self) -> RedisMode {
-        self.redis_mode.get().copied().unwrap_or_default()
+        match self.redis_mode.get().copied().unwrap_or_default() {
+            RedisMode::Standalone if self.node.shard().is_some() => RedisMode::Auto,
+            mode => mode,
+        }
+    }
+
+    /// The mode that INFO and HELLO report.
+    pub(super) fn mode_name(&self) -> &'static str {
+        self.node.shard().map_or("standalone", |_| "cluster")
     }
 
     /// How this node presents itself to `client`.
     pub(super) fn persona(&self, client: &registry::Client) -> Persona {
         let recognized = client.details().persona;
-        recognized.unwrap_or_else(|| Persona::of_mode(self.redis_mode()))
+        let persona = recognized.unwrap_or_else(|| Persona::of_mode(self.redis_mode()));
+        self.node.shard().map_or(persona, |_| persona.on_shard())
     }
 
     pub(crate) fn failed_logins(&self) -> &audit::FailedLogins {

@@ -143,6 +143,15 @@ impl Persona {
         RULES.iter().find(applies).map(|rule| Persona(rule.traits))
     }
 
+    /// Keeps only the traits that are meant for Cluster clients.
+    pub(crate) fn on_shard(self) -> Persona {
+        match self.0 {
+            [FreshReads] => self,
+            _ if self.has(FailsPingInOutage) => Persona(&[FailsPingInOutage]),
+            _ => Persona(&[]),
+        }
+    }
+
     /// `None` if the number of the client's addresses does not matter.
     pub(crate) fn for_several_addresses(self) -> Option<Persona> {
         self.0.iter().find_map(|one| match *one {

@@ -4,7 +4,7 @@ use super::prelude::*;
 use crate::base::escape;
 use crate::base::limits::{CHANNEL_MAX_BYTES, VALUE_MAX_BYTES};
 use crate::kv::ops::reserved::is_sentinel_channel;
-use crate::kv::{EventFilter, Message};
+use crate::kv::{EventFilter, Message, RelayStamp};
 
 impl<A: Parsed> CommandSpec<A> {
     pub(super) const PUBSUB: &'static [Self] = &[
@@ -26,6 +26,9 @@ operations! {
         85 => V2("PUBLISH") Publish { channel: Bytes, payload: Bytes, is_sharded: bool }
             in Scope::Channel { name: channel, payload, is_sharded: *is_sharded }, BOUND_BY_ARGUMENTS;
         86 => V2("notify-keyspace-events") SetEventFilter { filter: EventFilter } in Scope::Keys(&[]);
+        // The channels and payloads of another shard's PUBLISH commands.
+        225 => V4("relayed messages") RelayMessages { stamp: RelayStamp, messages: Vec<(Bytes, Bytes)> }
+            in Scope::Keys(&[]);
     }
     reads {
         85 => V2("notify-keyspace-events") GetEventFilter {} in Scope::Keys(&[]), UNMETERED;
@@ -81,6 +84,25 @@ impl WriteOp for Publish {
     fn describe(&self, line: &mut Line) {
         let name = if self.is_sharded { "SPUBLISH" } else { "PUBLISH" };
         line.word(name).strings([&self.channel, &self.payload]);
+    }
+}
+
+impl WriteOp for RelayMessages {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
+        Cost::new(0, self.messages.iter().map(|(_, payload)| payload.len()).sum())
+    }
+
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
+        for (channel, payload) in self.messages.iter().cloned() {
+            let message = Message {
+                channel,
+                payload,
+                is_sharded: false,
+                key: None,
+            };
+            db.store_mut().publish_relayed(message, self.stamp);
+        }
+        Ok(Reply::Ok)
     }
 }
 

@@ -96,12 +96,17 @@ pub(crate) struct Message {
     pub(crate) key: Option<Bytes>,
 }
 
+/// Where a relayed message was published: the ID of the shard, the index of the entry, and its number in that entry.
+pub(crate) type RelayStamp = ([u8; 16], (u64, u64));
+
 /// The messages of the current entry, in order. Bounded by what one entry can do.
 #[derive(Clone, Debug, Default)]
 pub(in crate::kv) struct Outbox {
     /// A copy of the replicated setting, because the keyspace reports `new` and `expired` itself.
     filter: EventFilter,
     messages: Vec<Message>,
+    /// That of the first message, if they come from another shard.
+    pub(in crate::kv) stamp: Option<RelayStamp>,
 }
 
 impl Outbox {
@@ -110,7 +115,7 @@ impl Outbox {
     pub(in crate::kv) fn reset(&mut self, filter: EventFilter) {
         self.filter = filter;
         if !self.messages.is_empty() {
-            self.messages = Vec::new();
+            (self.messages, self.stamp) = (Vec::new(), None);
         }
     }
 

@@ -19,7 +19,9 @@ use crate::kv::state::script_cache::Scripts;
 use crate::kv::state::stored_users::StoredUsers;
 use crate::kv::state::unconfirmed::Unconfirmed;
 use crate::kv::state::waiters::Waiters;
-use crate::kv::{DatabaseSize, DbIndex, Garbage, LOOKUP_BATCH_SIZE, Message, Reply, SizeLimits, View};
+use crate::kv::{
+    DatabaseSize, DbIndex, Garbage, LOOKUP_BATCH_SIZE, Message, RelayStamp, Reply, SizeLimits, View,
+};
 
 /// The replicated state. A clone shares its memory, so cloning does not take longer for more keys.
 #[derive(Clone, Default)]
@@ -225,6 +227,16 @@ impl Store {
     #[inline]
     pub(crate) fn messages(&self) -> &[Message] {
         self.journal.outbox.messages()
+    }
+
+    /// Set if those messages come from another shard.
+    pub(crate) fn relay_stamp(&self) -> Option<RelayStamp> {
+        self.journal.outbox.stamp
+    }
+
+    pub(in crate::kv) fn publish_relayed(&mut self, message: Message, stamp: RelayStamp) {
+        self.journal.outbox.publish(message);
+        self.journal.outbox.stamp = Some(stamp);
     }
 
     /// The key changes of the current entry so far.

@@ -1,10 +1,11 @@
 //! Lets the process that runs a node add its own problems to the node's status, its users to its reports, and its
-//! resources to its view.
+//! resources and the other shards to its view.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
+use super::directory::Directory;
 use crate::base::lock;
 use crate::node::api::Resources;
 use crate::raft::Membership;
@@ -18,6 +19,7 @@ pub struct HostCheck {
     check: Arc<Mutex<Option<Check>>>,
     users_digest: Arc<AtomicU64>,
     meter: Arc<Mutex<Option<Meter>>>,
+    pub(in crate::node) directory: Arc<Directory>,
 }
 
 impl HostCheck {
@@ -36,7 +38,9 @@ impl HostCheck {
 
     pub fn run(&self, membership: &Membership) -> Vec<String> {
         let check = lock(&self.check);
-        check.as_ref().map(|check| check(membership)).unwrap_or_default()
+        let mut problems = check.as_ref().map(|check| check(membership)).unwrap_or_default();
+        problems.extend(self.directory.map().problems());
+        problems
     }
 
     pub fn set_meter(&self, meter: Meter) {

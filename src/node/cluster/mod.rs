@@ -2,6 +2,7 @@
 
 mod backlog;
 mod clocks;
+mod directory;
 mod expiry;
 mod failover;
 mod gating;
@@ -18,6 +19,7 @@ mod slots;
 mod space;
 
 pub use clocks::{ClockSync, learn_time_from, wall_clock_error_ms};
+pub(crate) use directory::{Directory, ShardMap, ShardView, uncovered};
 pub use expiry::Expiry;
 pub use failover::FailoverAnnouncer;
 pub(crate) use failover::SWITCH_MASTER;

@@ -7,7 +7,7 @@ use super::links::{LinkView, Links};
 use super::samples::Sample;
 use super::trace::Traced;
 use crate::node::api::{Cursor, Member, Resources, Status};
-use crate::node::cluster::versions;
+use crate::node::cluster::{ShardView, versions};
 use crate::node::context::Context;
 use crate::raft::{Index, NodeId};
 
@@ -43,6 +43,9 @@ pub struct MemberView {
     /// The latest membership, including this member.
     pub peers: Vec<PeerView>,
     pub history: History,
+    /// All shards that this member knows; none unless its cluster is one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shards: Vec<ShardView>,
 }
 
 /// What has happened since the viewer's previous cursor.
@@ -127,6 +130,7 @@ impl MemberView {
             resources: Some(resources),
             peers: status.members.into_iter().map(peer).collect(),
             history,
+            shards: Vec::new(),
         }
     }
 }

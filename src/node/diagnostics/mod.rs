@@ -164,7 +164,8 @@ impl Diagnostics {
     ) -> MemberView {
         self.links.review_if_due(cx, &mut self.recorder);
         self.host_check.measure(&mut resources);
-        let view = MemberView::new(cx, status, resources, &self.links, self.history(cursor));
+        let mut view = MemberView::new(cx, status, resources, &self.links, self.history(cursor));
+        view.shards = self.host_check.directory.map().views();
         if cursor.is_some() {
             self.trace.keep_on(cx.now.ticks);
             self.links.ping_if_due(cx, host);

@@ -17,6 +17,7 @@ use tokio::sync::Notify;
 use super::allowance::Allowance;
 use super::mailbox::{Delivery, Mailbox, Published};
 use super::patterns::Pattern;
+use super::relay::Relay;
 use super::router::{Count, Holding, JOURNAL_MAX_BYTES, Router, ended};
 use super::topics::{TopicKind, Topics};
 use crate::base::glob::Steps;
@@ -55,6 +56,7 @@ struct Shared {
     /// The size of the messages that are queued or being written.
     total_bytes: Arc<AtomicUsize>,
     dispatched: Notify,
+    relay: Relay,
 }
 
 /// Counts the deliveries that a message would cause on this node.
@@ -80,6 +82,10 @@ impl Broker {
             mailbox,
             allowance,
         }
+    }
+
+    pub(crate) fn relay(&self) -> &Relay {
+        &self.0.relay
     }
 
     pub(crate) fn subscribers(&self) -> usize {

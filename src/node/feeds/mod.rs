@@ -17,6 +17,7 @@ mod mailbox;
 mod patterns;
 mod prefixes;
 mod query;
+mod relay;
 mod router;
 mod topics;
 mod tracking;
@@ -134,7 +135,10 @@ impl Feeds {
 
     /// Records what the last entry has changed, and delivers its messages.
     pub fn record(&self, store: &mut Store) {
-        self.broker.publish(store.messages());
+        if !store.messages().is_empty() && (store.shard().is_none() || self.broker.relay().on_applied(store))
+        {
+            self.broker.publish(store.messages());
+        }
         self.change_history(|history| store.record_changes(history));
     }
 

@@ -162,7 +162,7 @@ impl<C> Replica<C> {
     ) -> Result<(), UnreadableEntry> {
         let index = entry.id.index;
         if self.cx.enter_applied_term(entry.id.term) {
-            self.expiry.served_at(self.cx.store.time_ms());
+            self.on_applied_term();
         }
         self.release_before(entry.id, host);
         let own = self.own_writes.recognize(entry.id, entry.tag);
@@ -211,6 +211,14 @@ impl<C> Replica<C> {
         }
         self.wake_readers(host);
         Ok(())
+    }
+
+    /// Call before applying the first entry of a term.
+    #[cold]
+    fn on_applied_term(&mut self) {
+        self.expiry.served_at(self.cx.store.time_ms());
+        let is_proposer = self.cx.raft.is_leader() && self.cx.has_applied_in_term();
+        self.reads.feeds().broker().relay().set_proposer(is_proposer);
     }
 
     #[inline]

@@ -20,6 +20,7 @@ use super::joining::{JoinInput, JoinIo};
 use super::memory::MemoryGauge;
 use super::persist::{Done, Job};
 use super::pressure::ThreadShare;
+use super::shards::OwnRecord;
 use super::{NodeError, Pulse};
 use crate::base::lock;
 use crate::kv::{Shard, StoredUsers};
@@ -51,6 +52,7 @@ pub struct Driver {
     commit_mark: CommitSchedule,
     /// The users that were last published.
     users: Arc<StoredUsers>,
+    own_record: OwnRecord,
     /// Fires at the next deadline, or earlier.
     timer: Pin<Box<Sleep>>,
 }
@@ -76,6 +78,7 @@ impl Driver {
             joins: None,
             commit_mark: CommitSchedule::default(),
             users: Arc::default(),
+            own_record: OwnRecord::default(),
             replica,
             io,
             share: ThreadShare::new(Arc::clone(&queue.shared.pressure)),
@@ -309,6 +312,10 @@ impl Driver {
         if !Arc::ptr_eq(&self.users, store.users()) {
             self.users = Arc::clone(store.users());
             shared.users.publish(store);
+        }
+        if let Some(shard) = store.shard() {
+            self.own_record
+                .publish(replica.context(), shard, &shared.health_check.directory);
         }
         shared.availability.publish(replica.outlook());
         shared.clock_error_ms.store(error_ms, Ordering::Relaxed);

@@ -21,7 +21,7 @@ use crate::node::api::{
     Answer, AnyBatch, Inspection, Operation, Outcome, Resources, Stages, Stamp, Submission, Task, Tasks,
     Versions,
 };
-use crate::node::cluster::HostCheck;
+use crate::node::cluster::{Directory, HostCheck};
 use crate::node::feeds::{Broker, ClientCommands, Feeds, Tracker};
 use crate::raft::Membership;
 use crate::storage::HistoryExtent;
@@ -231,9 +231,16 @@ impl Node {
         Shard::from_bits(self.shared.shard.load(Ordering::Relaxed))
     }
 
-    /// The client address of the leader of the other shard that owns a slot.
-    pub(crate) fn slot_owner(&self, _slot: u16) -> Option<String> {
-        None
+    /// The client address of the leader of the other shard that owns a slot, or of a voter during an election.
+    pub(crate) fn slot_owner(&self, slot: u16) -> Option<String> {
+        self.directory()
+            .map()
+            .owner(slot)
+            .map(|member| member.client.clone())
+    }
+
+    pub(crate) fn directory(&self) -> &Directory {
+        &self.shared.health_check.directory
     }
 
     pub(crate) fn stream_node_entries(&self) -> u8 {

@@ -222,13 +222,14 @@ pub fn info(store: &Store, requested: &[String]) -> Reply {
             size.db, size.keys, size.expiring_keys
         )
     });
+    let (mode, is_shard) = store.shard().map_or(("standalone", 0), |_| ("cluster", 1));
     let sections = [
         (
             "Server",
             vec![
                 format!("redis_version:{REDIS_VERSION}"),
                 format!("raftline_version:{version}"),
-                "redis_mode:standalone".into(),
+                format!("redis_mode:{mode}"),
             ],
         ),
         (
@@ -239,7 +240,7 @@ pub fn info(store: &Store, requested: &[String]) -> Reply {
             ],
         ),
         ("Replication", vec!["role:master".into()]),
-        ("Cluster", vec!["cluster_enabled:0".into()]),
+        ("Cluster", vec![format!("cluster_enabled:{is_shard}")]),
         ("Keyspace", keyspace.collect()),
     ];
     let is_named = |name: &str| requested.iter().any(|given| given.eq_ignore_ascii_case(name));

@@ -419,6 +419,9 @@ pub struct Join {
     /// HMAC-SHA256 with the shared secret over the sender's role, both nonces and `profile`. Empty without a secret.
     #[prost(bytes = "bytes", tag = "3")]
     pub mac: ::prost::bytes::Bytes,
+    /// In the first frame: the exchange opens a link between shards, and `profile` is a `ShardHello`.
+    #[prost(bool, tag = "4")]
+    pub is_shard: bool,
 }
 /// What a node with `cluster.auto_join` states about itself.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -462,4 +465,71 @@ pub struct Profile {
     /// In a request: the sender's log has named its incarnation as a member.
     #[prost(bool, tag = "15")]
     pub was_bound: bool,
+}
+/// Takes the place of the `Profile` in an exchange that opens a link between shards.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ShardHello {
+    #[prost(string, tag = "1")]
+    pub cluster_name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub peer_address: ::prost::alloc::string::String,
+}
+/// A poll on a link between shards, or its response.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ShardPoll {
+    /// The encoded `ShardRecord` of the sender's shard. Empty if the sender is not a working member.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub own: ::prost::bytes::Bytes,
+    /// A hash of the IDs of the unfenced shards that the sender knows.
+    #[prost(fixed64, tag = "2")]
+    pub known: u64,
+    /// In a response whose `known` differs from the poll's: the encoded records of the other shards.
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub others: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
+/// A shard as one node sees it.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ShardRecord {
+    /// 16 bytes.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub cluster_id: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "2")]
+    pub first_slot: u32,
+    #[prost(uint32, tag = "3")]
+    pub last_slot: u32,
+    #[prost(bool, tag = "4")]
+    pub is_fenced: bool,
+    #[prost(uint64, tag = "5")]
+    pub term: u64,
+    /// 0 if none is known.
+    #[prost(uint64, tag = "6")]
+    pub leader: u64,
+    #[prost(message, repeated, tag = "7")]
+    pub members: ::prost::alloc::vec::Vec<ShardMember>,
+    #[prost(uint64, tag = "8")]
+    pub applied: u64,
+    #[prost(uint64, tag = "9")]
+    pub keys: u64,
+    #[prost(uint64, tag = "10")]
+    pub data_bytes: u64,
+    /// Hashes of what all shards should have in common.
+    #[prost(fixed64, tag = "11")]
+    pub functions: u64,
+    #[prost(fixed64, tag = "12")]
+    pub users: u64,
+    #[prost(fixed64, tag = "13")]
+    pub settings: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ShardMember {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(string, tag = "2")]
+    pub peer_address: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub client_address: ::prost::alloc::string::String,
+    #[prost(bool, tag = "4")]
+    pub is_voter: bool,
+    #[prost(bool, tag = "5")]
+    pub is_up: bool,
 }

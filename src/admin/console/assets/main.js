@@ -13,6 +13,7 @@ import { renderMembers } from "./members.js";
 import { freezePackets, launchPackets } from "./packets.js";
 import { Recording } from "./recording.js";
 import { renderResources } from "./resources.js";
+import { renderShards } from "./shards.js";
 import { Timeline } from "./timeline.js";
 import { renderTopology } from "./topology.js";
 
@@ -55,6 +56,7 @@ function render() {
   renderTopology(frame, controls.selected);
   renderCharts(frame, recording.samples, recording.events);
   renderMembers(frame);
+  renderShards(frame);
   renderResources(frame, recording.frames);
   keys.render(latest, controls.selected);
   timeline.render();

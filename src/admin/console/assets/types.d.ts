@@ -45,8 +45,21 @@ interface MemberView {
   bytes: number;
   problems: string[];
   resources?: Resources;
+  shards?: ShardView[];
   peers: { id: number; link: Link | null; progress: Progress | null }[];
   history: { cursor: Cursor; events: RaftEvent[]; samples: Sample[]; messages: Traced[] };
+}
+
+interface ShardView {
+  slots: string;
+  state: "up" | "electing" | "failed" | "fenced";
+  is_own: boolean;
+  term: number;
+  leader: string | null;
+  members: string[];
+  members_up: number;
+  keys: number;
+  bytes: number;
 }
 
 interface Resources {

@@ -1,0 +1,401 @@
+//! Fills the directory of shards, and relays published messages to them.
+//!
+//! A node polls one member of each other shard, and stays with it for as long as it names a leader. Nodes start with
+//! different members, which spreads the load. Messages have a link of their own, because they wait for a commit.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::handle::Node;
+use crate::base::slot::SlotRange;
+use crate::kv::{RelayMessages, Reply, Shard, UsersDigest, Write};
+use crate::node::api::Outcome;
+use crate::node::cluster::{Directory, uncovered};
+use crate::node::context::Context;
+use crate::raft::{NodeId, Ticks};
+use crate::transport::{ClusterId, FRAME_TARGET_BYTES, JoinSecret, ShardLink, Transport};
+use crate::wire::shards::{ShardMember, ShardPoll, ShardRecord};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const POLL_TIMEOUT: Duration = Duration::from_secs(2);
+/// For this long after a shard has lost its leader, it is polled at the short interval.
+const ELECTION: Duration = Duration::from_secs(3);
+const SHORT_INTERVAL: Duration = Duration::from_millis(100);
+/// The limit on a batch of messages, and on how long its link may be idle.
+const RELAY_TIMEOUT: Duration = Duration::from_secs(15);
+/// How many seeds are tried in each interval while slots are not served.
+const SEEDS_AT_ONCE: usize = 4;
+/// Otherwise one is tried in this many intervals, which finds a shard that overlaps.
+const SEED_INTERVALS: u64 = 20;
+
+/// The first byte of a request.
+const POLL: u8 = 0;
+const RELAY: u8 = 1;
+
+/// Keeps the directory's record of this node's shard current.
+#[derive(Default)]
+pub(super) struct OwnRecord {
+    published: Option<(Shard, Option<NodeId>)>,
+    at: Ticks,
+    users: UsersDigest,
+}
+
+impl OwnRecord {
+    pub(super) fn publish(&mut self, cx: &Context, shard: Shard, directory: &Directory) {
+        const REFRESH_MS: u64 = 50;
+        let is_up = |id: &NodeId| *id == cx.raft.id() || !cx.peers.is_silent(*id);
+        let (membership, current) = (
+            cx.raft.membership(),
+            Some((shard, cx.raft.leader().filter(is_up))),
+        );
+        let is_due = current != self.published || cx.now.ticks.since(self.at) >= REFRESH_MS;
+        let Some(id) = cx
+            .store
+            .cluster_id()
+            .filter(|_| is_due && !membership.addresses.is_empty())
+        else {
+            return;
+        };
+        (self.published, self.at) = (current, cx.now.ticks);
+        let members = membership.addresses.iter().map(|(id, addresses)| ShardMember {
+            id: *id,
+            peer: addresses.peer.clone(),
+            client: addresses.client.clone(),
+            is_voter: membership.is_voter(*id),
+            is_up: is_up(id),
+        });
+        directory.set_own(ShardRecord {
+            id,
+            slots: shard.slots,
+            is_fenced: shard.is_fenced,
+            term: cx.raft.term().0,
+            leader: cx.raft.leader(),
+            members: members.collect(),
+            applied: cx.store.applied(),
+            keys: cx.store.len() as u64,
+            bytes: cx.store.bytes(),
+            digests: cx.store.common_digests(&mut self.users),
+        });
+    }
+}
+
+struct Links {
+    node: Node,
+    transport: Arc<Transport>,
+    /// Limits the copies of long messages that are being sent.
+    long_batches: Semaphore,
+}
+
+/// A link, and the address to which it leads.
+type Dialed = Option<(String, ShardLink)>;
+
+/// Waits until the cluster is a shard, and then stays in contact with the others until it is dropped.
+pub(crate) async fn link_shards(
+    node: Node,
+    transport: Arc<Transport>,
+    seeds: Vec<String>,
+    secret: Option<JoinSecret>,
+) {
+    let directory = node.directory();
+    directory.grown.notified().await;
+    let mut accepted = transport.accept_shards(secret);
+    let links = Arc::new(Links {
+        node: node.clone(),
+        transport,
+        long_batches: Semaphore::new(2),
+    });
+    let (mut tasks, mut followers, mut followed) = (JoinSet::new(), JoinSet::new(), BTreeSet::new());
+    tasks.spawn(Arc::clone(&links).probe(seeds));
+    loop {
+        tokio::select! {
+            Some(link) = accepted.recv() => drop(tasks.spawn(Arc::clone(&links).serve(link))),
+            Some(_) = tasks.join_next() => {}
+            Some(Ok(id)) = followers.join_next() => followed.retain(|other| *other != id),
+            () = directory.grown.notified() => {}
+        }
+        for shard in directory.map().others().filter(|shard| followed.insert(shard.id)) {
+            followers.spawn(Arc::clone(&links).follow(shard.id));
+        }
+    }
+}
+
+fn random_turn() -> usize {
+    getrandom::u32().unwrap_or(0) as usize >> 16
+}
+
+async fn within<T>(limit: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    timeout(limit, work)
+        .await
+        .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+}
+
+impl Links {
+    /// Polls the seeds that belong to no known shard, and the members of this one, which may know more shards.
+    async fn probe(self: Arc<Self>, seeds: Vec<String>) {
+        let (directory, started, mut turn) = (self.node.directory(), Instant::now(), random_turn());
+        for round in 0_u64.. {
+            let own_address = self.transport.own_address();
+            let chosen: Vec<String> = {
+                let mut map = directory.map();
+                map.is_starting &= started.elapsed() < ELECTION;
+                let is_complete = uncovered(SlotRange::ALL, map.serving()).is_empty();
+                let count = if is_complete {
+                    usize::from(round % SEED_INTERVALS == 0)
+                } else {
+                    SEEDS_AT_ONCE
+                };
+                let known: BTreeSet<_> = map
+                    .all()
+                    .flat_map(|shard| &shard.members)
+                    .map(|member| &member.peer)
+                    .collect();
+                let members = map
+                    .own()
+                    .into_iter()
+                    .flat_map(|own| &own.members)
+                    .map(|member| &member.peer);
+                let members = members.filter(|peer| Some(*peer) != own_address.as_ref());
+                let all: Vec<_> = seeds
+                    .iter()
+                    .filter(|seed| !known.contains(seed))
+                    .chain(members)
+                    .collect();
+                turn = (turn + count) % all.len().max(1);
+                all.iter()
+                    .cycle()
+                    .skip(turn)
+                    .take(count.min(all.len()))
+                    .map(|seed| (*seed).clone())
+                    .collect()
+            };
+            join_all(chosen.into_iter().map(|seed| self.probe_one(seed))).await;
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn probe_one(&self, seed: String) {
+        let (result, prefix) = (self.poll(&mut None, &seed).await, format!("{seed}: "));
+        let last = &mut self.node.directory().map().seed_error;
+        match result {
+            Ok(_) => drop(last.take_if(|error| error.starts_with(&prefix))),
+            Err(error) => *last = Some(format!("{prefix}{error}")),
+        }
+    }
+
+    /// Returns once the directory has forgotten the shard.
+    async fn follow(self: Arc<Self>, id: ClusterId) -> ClusterId {
+        let relay = self.node.broker().relay();
+        relay.attach(id);
+        tokio::select! {
+            _ = self.keep_polling(id) => {}
+            () = self.keep_relaying(id) => {}
+        }
+        relay.detach(id);
+        id
+    }
+
+    async fn keep_polling(&self, id: ClusterId) -> Option<()> {
+        let directory = self.node.directory();
+        let (mut link, mut turn, mut led_at) = (None, random_turn(), Instant::now());
+        loop {
+            let began = Instant::now();
+            let peer = directory.map().get(id).and_then(|shard| {
+                // Members that are reported as down would only delay the news.
+                let is_down = shard.master().is_none();
+                let members = shard
+                    .members
+                    .iter()
+                    .enumerate()
+                    .cycle()
+                    .skip(turn % shard.members.len().max(1));
+                let (at, member) = members
+                    .take(shard.members.len())
+                    .find(|(_, member)| is_down || member.is_up)?;
+                turn = at;
+                Some(member.peer.clone())
+            })?;
+            let result = match self.poll(&mut link, &peer).await {
+                Ok(Some(record)) if record.id == id && record.master().is_some() => Ok(record),
+                Ok(Some(record)) if record.id == id => Err("it is in contact with no quorum".into()),
+                Ok(_) => Err("it is no longer a member".into()),
+                Err(error) => Err(error.to_string()),
+            };
+            let has_leader = result
+                .as_ref()
+                .is_ok_and(|record| record.running_leader().is_some());
+            if has_leader {
+                led_at = Instant::now();
+            }
+            let is_urgent = !has_leader && led_at.elapsed() < ELECTION;
+            turn += usize::from(result.is_err() || !has_leader && !is_urgent);
+            let pause = {
+                let mut map = directory.map();
+                let has_failed = result.is_err();
+                match result {
+                    Ok(record) => map.put(record, true),
+                    Err(error) => map.on_failure(id, &peer, &error),
+                }
+                map.forget_if_replaced(id);
+                let is_serving = map.get(id)?.is_serving();
+                map.set_electing(id, is_urgent && is_serving);
+                match is_urgent {
+                    // Each failure marks a member as down, so this ends.
+                    _ if has_failed && is_serving => Duration::ZERO,
+                    true => SHORT_INTERVAL,
+                    false => POLL_INTERVAL,
+                }
+            };
+            sleep_until(began + pause).await;
+        }
+    }
+
+    /// Takes the link if it leads to this address, and dials otherwise.
+    async fn connect(&self, dialed: &mut Dialed, address: &str) -> io::Result<(String, ShardLink)> {
+        match dialed.take().filter(|(to, _)| to == address) {
+            Some(open) => Ok(open),
+            None => Ok((address.into(), self.transport.dial_shard(address).await?)),
+        }
+    }
+
+    /// Returns what the node says about its own shard.
+    async fn poll(&self, dialed: &mut Dialed, address: &str) -> io::Result<Option<ShardRecord>> {
+        let (address, mut link) = self.connect(dialed, address).await?;
+        let request = [vec![POLL], self.encode_poll(None)].concat();
+        let (response, _permit) = within(POLL_TIMEOUT, async {
+            link.send(&request).await?;
+            link.receive().await
+        })
+        .await?;
+        self.count(&request, &response);
+        let response = ShardPoll::decode(response).map_err(io::Error::other)?;
+        *dialed = Some((address, link));
+        let record = response.own.clone();
+        self.node.directory().learn(response);
+        Ok(record)
+    }
+
+    fn encode_poll(&self, theirs: Option<u64>) -> Vec<u8> {
+        let mut poll = self.node.directory().map().poll(theirs);
+        // A node that was removed no longer hears about its shard.
+        poll.own.take_if(|_| self.node.availability().rejects_all());
+        poll.encode()
+    }
+
+    fn count(&self, request: &[u8], response: &[u8]) {
+        let bytes = request.len() + response.len() + 2 * ShardLink::FRAMING_BYTES;
+        self.node.directory().bytes.add(bytes as u64);
+    }
+
+    async fn keep_relaying(&self, id: ClusterId) {
+        let (relay, mut link) = (self.node.broker().relay(), None);
+        loop {
+            let Ok(batch) = timeout(RELAY_TIMEOUT, relay.next(id)).await else {
+                link = None;
+                continue;
+            };
+            let count = batch.messages.len() as u64;
+            if let Err(error) = within(RELAY_TIMEOUT, self.relay(&mut link, id, batch)).await {
+                tracing::debug!(%error, count, "published messages may not have reached another shard");
+                relay.dropped.add(count);
+            }
+        }
+    }
+
+    async fn relay(&self, dialed: &mut Dialed, id: ClusterId, batch: RelayMessages) -> io::Result<()> {
+        let is_long = batch
+            .messages
+            .iter()
+            .any(|(_, payload)| payload.len() > FRAME_TARGET_BYTES);
+        let member = |wanted: &dyn Fn(&ShardRecord) -> Option<&ShardMember>| {
+            let map = self.node.directory().map();
+            map.get(id)
+                .filter(|shard| shard.is_serving())
+                .and_then(wanted)
+                .map(|member| member.peer.clone())
+        };
+        dialed.take_if(|(_, link)| link.is_closed());
+        // Nothing has been sent yet, so the batch can wait for the next leader.
+        let (address, mut link) = loop {
+            let master = member(&ShardRecord::master).ok_or(io::ErrorKind::NotConnected)?;
+            match self.connect(dialed, &master).await {
+                Ok(open) => break open,
+                Err(_) => sleep(SHORT_INTERVAL).await,
+            }
+        };
+        let exchange = async {
+            let _permit = self.long_batches.acquire_many(is_long.into()).await;
+            let mut request = [&[RELAY][..], &id].concat();
+            Write::new(batch.into(), None).encode(&mut request);
+            link.send(&request).await?;
+            link.receive().await
+        };
+        // A leader that hangs must not hold up the messages for its successor.
+        let lost = async {
+            while member(&|shard| shard.members.iter().find(|one| one.is_up && one.peer == address)).is_some()
+            {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        let (response, _) = tokio::select! {
+            response = exchange => response?,
+            () = lost => return Err(io::ErrorKind::NotConnected.into()),
+        };
+        *dialed = Some((address, link));
+        (*response == [1])
+            .then_some(())
+            .ok_or_else(|| io::Error::other("the shard did not commit them"))
+    }
+
+    async fn serve(self: Arc<Self>, mut link: ShardLink) {
+        loop {
+            let exchange = async {
+                let (request, _permit) = link.receive().await?;
+                link.send(&self.respond(request).await?).await
+            };
+            if let Err(error) = within(2 * RELAY_TIMEOUT, exchange).await {
+                return tracing::debug!(%error, "a link from another shard has ended");
+            }
+        }
+    }
+
+    async fn respond(&self, request: Bytes) -> io::Result<Vec<u8>> {
+        let own = self
+            .node
+            .directory()
+            .map()
+            .own()
+            .map(|own| own.id)
+            .unwrap_or_default();
+        match request.split_first() {
+            Some((&POLL, _)) => {
+                let poll = ShardPoll::decode(request.slice(1..)).map_err(io::Error::other)?;
+                let known = poll.known;
+                self.node.directory().learn(poll);
+                let response = self.encode_poll(Some(known));
+                self.count(&request, &response);
+                Ok(response)
+            }
+            // The address may have passed to another shard, which gets its own copy.
+            Some((&RELAY, rest)) if rest.starts_with(&own) => {
+                let write = Write::decode(request.slice(1 + own.len()..)).map_err(io::Error::other)?;
+                if !write.mutation().is::<RelayMessages>() {
+                    return Err(io::Error::other("a write other than relayed messages"));
+                }
+                let outcome = self
+                    .node
+                    .perform(Write::new(write.mutation().clone(), None).into())
+                    .await;
+                Ok(vec![matches!(outcome, Some(Outcome::Reply(Reply::Ok))).into()])
+            }
+            _ => Err(io::Error::other("an unknown request, or one for another shard")),
+        }
+    }
+}
