@@ -18,9 +18,9 @@ use crate::kv::ops::budget::WorkLimit;
 use crate::kv::ops::flags::CREATES_NO_KEY;
 use crate::kv::ops::{Cost, Source};
 use crate::kv::{
-    Budget, Code, Db, DbMut, Error, ExecutionBudget, FeatureLevel, LEASE_KEYS_MAX, Mutation, REMEMBERED_MAX_BYTES, Reply,
-    Scope,
-    Shape, SizeLimits, Slice, Statement, Store, User, Watch, Write, answer_too_long,
+    Budget, Code, Db, DbMut, Error, ExecutionBudget, FeatureLevel, LEASE_KEYS_MAX, Mutation,
+    REMEMBERED_MAX_BYTES, Reply, Scope, Shape, SizeLimits, Slice, Statement, Store, User, Watch, Write,
+    answer_too_long,
 };
 
 /// The maximum encoded length of the reply to a [`Command`](crate::kv::Command) below feature level 3.

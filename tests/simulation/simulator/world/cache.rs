@@ -15,10 +15,10 @@ const DB: u16 = 6;
 const MAX_MEMORY_BYTES: u64 = 24_000;
 const VALUE_BYTES: u64 = 1000;
 
-const EXECUTION_BYTES: u64 = 1 << 20;
+const EXECUTION_BYTES: u64 = 8 << 20;
 
 /// Its string is too large for a slice of the event loop, and for the budget.
-const OVER_BUDGET: &str = "redis.call('SET', 'over-budget', 1) return #string.rep('x', 3e6)";
+const OVER_BUDGET: &str = "redis.call('SET', 'over-budget', 1) return #string.rep('x', 1e7)";
 
 /// Lower seeds have no cache, so that those in the mutation table stay valid.
 const FIRST_SEED: u64 = 1000;
