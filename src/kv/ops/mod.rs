@@ -11,6 +11,7 @@ pub(super) mod options;
 pub(super) mod reserved;
 pub(super) mod scope;
 pub(super) mod script;
+mod slots;
 pub(super) mod statement;
 
 use std::any::Any;

@@ -5,11 +5,10 @@
 //! The ID of a lease or a session is congruent to a slot. No two shards therefore issue the same one, and the commands
 //! of a lease can be redirected although they name no key.
 
-use crate::base::slot::{SLOTS, SlotRange, key_slot};
+use crate::base::slot::{SLOTS, SlotRange};
 use crate::kv::codec::fields::{Malformed, Reader};
 use crate::kv::codec::{Field, struct_field};
-use crate::kv::state::ownership::Access;
-use crate::kv::{Code, Error, Scope, Store, err};
+use crate::kv::{Code, Error, Store};
 
 /// The ownership of a cluster that has a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,25 +55,6 @@ impl Shard {
             }
             slot => Ok(slot),
         }
-    }
-
-    /// [`Shard::check_slots`] for all that one command names.
-    pub(crate) fn check(self, scope: Scope<'_>) -> Result<Option<u16>, Error> {
-        let other = match scope {
-            Scope::Key(key) => return self.check_slots([key_slot(key)].into_iter()),
-            Scope::Channel {
-                name,
-                is_sharded: true,
-                ..
-            } => Some(key_slot(name)),
-            Scope::LeasedKey(_, id) | Scope::Owned(Access::UseLease(id) | Access::ControlLease(id)) => {
-                Some(id_slot(id))
-            }
-            Scope::Prefix(_) | Scope::AllKeys if self.is_fenced => return Err(Shard::fenced()),
-            Scope::Databases(..) => return Err(err("SWAPDB is not allowed in cluster mode")),
-            _ => None,
-        };
-        self.check_slots(scope.keys().map(|key| key_slot(key)).chain(other))
     }
 
     /// The error for a request without keys.
