@@ -58,6 +58,7 @@ mod scripts;
 mod sizes;
 mod slow_readers;
 mod snapshots;
+mod split;
 mod stalls;
 mod telnet;
 mod tls;

@@ -76,6 +76,7 @@ fn the_leader_applies_the_acl_of_a_user_that_only_the_follower_knows() {
     let mut client = cluster.client(follower);
     let mut call = |line: &str| client.call(line).unwrap();
     assert_eq!(call("AUTH app secret"), Reply::ok());
+    assert_eq!(call("RAFT FENCE 0-16383").code(), Some("NOPERM"));
 
     let allowed = eval("return redis.call('SET', 'app/k', 1)");
     let revoke = format!("'LEASE', 'REVOKE', {lease}");

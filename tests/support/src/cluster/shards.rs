@@ -54,7 +54,7 @@ impl Shards {
                         Some(status) if status.problems.iter().all(is_fine) => Ok(()),
                         other => {
                             let_pass(std::time::Duration::from_millis(20));
-                            Err(other)
+                            Err(other.map(|status| status.problems))
                         }
                     }
                 });
