@@ -10,9 +10,9 @@ use crate::kv::ops::budget::WorkLimit;
 use crate::kv::ops::script::Effects;
 use crate::kv::state::sha::Sha;
 use crate::kv::{
-    Budget, Code, DbIndex, Error, ExecutionBudget, LEASE_KEYS_MAX, Mutation, REMEMBERED_MAX_BYTES, Reply,
-    STEPS_MAX, Select, Statement, Store, TRANSACTION_MAX_BYTES, Write, answer_too_long, decode_reply,
-    encode_reply, err,
+    Budget, Code, DbIndex, Error, ExecutionBudget, FeatureLevel, LEASE_KEYS_MAX, Mutation,
+    REMEMBERED_MAX_BYTES, Reply, STEPS_MAX, Select, Statement, Store, TRANSACTION_MAX_BYTES, Write,
+    answer_too_long, decode_reply, encode_reply, err,
 };
 
 /// The maximum number of items in a reply that another node can decode, unless it is in an entry of level 4.
