@@ -75,7 +75,7 @@ const VALUE_BYTES: usize = 128;
 
 fn main() {
     build();
-    let measurements: [(&str, fn()); 23] = [
+    let measurements: [(&str, fn()); 24] = [
         ("failover", failover),
         ("latency", latency),
         ("throughput", throughput),
