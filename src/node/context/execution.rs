@@ -96,6 +96,7 @@ impl Context {
         let has_quorum =
             |bytes: &u64| raft.has_quorum(|id| id == own || raft.is_active(id) && reported(id) >= *bytes);
         all()
+            .chain([u64::MAX])
             .filter(has_quorum)
             .max()
             .or_else(|| all().min())
