@@ -17,6 +17,7 @@ use tokio::time::timeout;
 use super::handshake::HandshakeError;
 use super::join::{JoinSecret, Session, challenge, check_name, receive, reject, send};
 use super::{FRAME_TARGET_BYTES, Shared, Transport, limits};
+use crate::base::limits::RELAY_MAX_BYTES;
 use crate::base::platform;
 use crate::net::{Endpoint, Stream};
 use crate::wire::join::Join;
@@ -178,7 +179,7 @@ impl ShardPort {
             stream: BufStream::with_capacity(2048, 2048, stream),
             macs,
             messages: 0,
-            max_bytes: shared.options.frame_max_bytes,
+            max_bytes: shared.options.frame_max_bytes.min(RELAY_MAX_BYTES as u32),
             long_messages: Arc::clone(&self.long_messages),
             _descriptor: permit,
         }

@@ -84,18 +84,21 @@ impl Relay {
             return std::mem::replace(latest, position.max(*latest)) < position;
         }
         if state.is_proposer && !state.positions.is_empty() {
-            // A short slice of a log entry would keep all of it alive.
-            let own = |bytes: &Bytes| {
-                if bytes.len() < BATCH_BYTES {
-                    Bytes::copy_from_slice(bytes)
-                } else {
-                    bytes.clone()
-                }
-            };
+            // A slice of a log entry would keep all of it alive.
+            let own = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
             let published = store
                 .messages()
                 .iter()
                 .filter(|message| !message.is_sharded && message.key.is_none());
+            let sizes = published
+                .clone()
+                .map(|message| size_of::<Queued>() + message.channel.len() + message.payload.len());
+            if sizes.sum::<usize>() > RELAY_MAX_BYTES {
+                // They do not fit, and copying them would stall the event loop.
+                self.dropped
+                    .add((published.count() * state.positions.len()) as u64);
+                return true;
+            }
             for (number, message) in (0..).zip(published) {
                 let queued = Queued {
                     stamp: (store.cluster_id().unwrap_or_default(), (store.applied(), number)),
