@@ -210,8 +210,10 @@ impl Blocking for BlockingPop {
 
     fn runs_at_once(&self, db: Db<'_>) -> bool {
         let mut records = self.sources().iter().filter_map(|key| db.get(key));
+        let is_too_long = |key: &Bytes| key.len() > db.store().size_limits().key_max_bytes;
         db.store().level() < FeatureLevel::V2
             || db.store().import().is_some()
+            || self.keys.iter().skip(self.sources().len()).any(is_too_long)
             || records.any(|record| record.kind() != self.kind())
     }
 
