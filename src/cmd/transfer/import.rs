@@ -398,6 +398,10 @@ fn validate(path: &Path, arguments: &Arguments) -> anyhow::Result<(Source, Route
     let routes = match (arguments.database.db, arguments.source_db) {
         (None, _) => routes(matching, None),
         (Some(to), Some(from)) => Routes::from([(from, to)]),
+        // A script that restores each database in turn must not overwrite one that was empty with the keys of another.
+        (Some(only), None) if arguments.overwrite && matches!(input, Input::Backup(_)) => {
+            Routes::from([(only, only)])
+        }
         (only, None) => routes(databases, only),
     };
     let source = Source::File {
