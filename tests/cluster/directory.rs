@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use support::client::{Client, Reply};
 use support::cluster::{Cluster, Shards};
 use support::wait::{SOON, wait_until};
-use support::workload::put;
 
 /// A key of each of three shards.
 const KEYS: [&str; 3] = ["b", "c", "a"];
@@ -14,6 +13,11 @@ fn single_nodes(count: usize) -> Shards {
     Cluster::builder(1)
         .set("redis", "mode = \"standalone\"")
         .start_shards(count)
+}
+
+fn run(client: &mut Client, request: &str) {
+    let reply = client.call(request).unwrap();
+    assert_eq!(reply.code(), None, "{request}: {reply:?}");
 }
 
 /// Waits until the reply contains the text, and returns all of it.
@@ -63,7 +67,7 @@ fn every_client_sees_all_shards_whatever_its_library_and_the_mode() {
     assert_eq!(names.len(), 3);
     for (shard, library) in shards.iter().zip(["SE.Redis", "rueidis", "other"]) {
         let mut client = shard.client(1);
-        put(&mut client, &format!("CLIENT SETINFO LIB-NAME {library}"));
+        run(&mut client, &format!("CLIENT SETINFO LIB-NAME {library}"));
         let slots = client.call("CLUSTER SLOTS").unwrap();
         assert_eq!(slots, shards[0].call(1, "CLUSTER SLOTS"));
         assert!(matches!(slots, Reply::List(ranges) if ranges.len() == 3));
@@ -92,7 +96,7 @@ fn redirections_and_messages_follow_a_leader_that_dies_or_hangs() {
         (1..=3).for_each(|id| await_redirection(&shards[0], id, KEYS[2], &shards[1]));
         for (from, to) in [(&shards[0], &shards[1]), (&shards[1], &shards[0])] {
             let mut subscriber = subscriber(to, to.leader());
-            put(&mut from.client(from.leader()), "PUBLISH news hello");
+            run(&mut from.client(from.leader()), "PUBLISH news hello");
             assert_eq!(next_message(&mut subscriber), Reply::text("hello"));
         }
     };
@@ -122,7 +126,7 @@ fn a_failed_shard_affects_only_its_keys_and_stays_listed_until_it_is_replaced() 
         assert!(await_reply(shard, 1, "CLUSTER INFO", "slots_fail:5462").contains("cluster_state:ok"));
         let slots = await_reply(shard, 1, "CLUSTER SLOTS", "Integer(10922), Integer(16383)");
         assert!(!slots.contains(&format!("Integer({})", dead.port())), "{slots}");
-        put(&mut shard.client(1), &format!("SET {key} 1"));
+        run(&mut shard.client(1), &format!("SET {key} 1"));
         assert_eq!(shard.call(1, "GET a").code(), Some("CLUSTERDOWN"));
         assert!(shard.readyz(1).starts_with("HTTP/1.1 200"));
     }
@@ -137,7 +141,7 @@ fn a_failed_shard_affects_only_its_keys_and_stays_listed_until_it_is_replaced() 
 #[test]
 fn differences_overlaps_and_gaps_are_problems() {
     let mut shards = single_nodes(2);
-    put(&mut shards[0].client(1), "SET b 1");
+    run(&mut shards[0].client(1), "SET b 1");
     for (change, what) in [
         ("ACL SETUSER app on >secret ~* +get", "stored users differ"),
         (
@@ -149,14 +153,14 @@ fn differences_overlaps_and_gaps_are_problems() {
             "functions differ",
         ),
     ] {
-        put(&mut shards[0].client(1), change);
+        run(&mut shards[0].client(1), change);
         await_reply(&shards[1], 1, "STATUS", what);
-        put(&mut shards[1].client(1), change);
+        run(&mut shards[1].client(1), change);
         shards.settled();
     }
     shards.add("9000-16383");
     await_reply(&shards[1], 1, "STATUS", "overlap");
-    put(&mut shards[1].client(1), "RAFT FENCE 8192-16383");
+    run(&mut shards[1].client(1), "RAFT FENCE 8192-16383");
     assert!(!await_reply(&shards[0], 1, "STATUS", "no known shard owns slots 8192-8999").contains("overlap"));
     await_redirection(&shards[1], 1, KEYS[2], &shards[2]);
 }
@@ -185,7 +189,7 @@ fn only_published_messages_are_relayed_once_and_in_order() {
             .for_each(|message| assert_eq!(next_message(subscriber), Reply::text(message)));
     }
     // A message that was relayed again would come before this one.
-    put(&mut shards[1].client(1), "PUBLISH news last");
+    run(&mut shards[1].client(1), "PUBLISH news last");
     subscribers
         .iter_mut()
         .for_each(|subscriber| assert_eq!(next_message(subscriber), Reply::text("last")));

@@ -27,7 +27,7 @@ const CLIENTS: [&str; 7] = [
     "bullmq",
 ];
 const PASSWORD: &str = "root";
-const USERS: &str = "[[auth.users]]\nname = 'default'\n\
+const USERS: &str = "[[auth.users]]\nname = 'default'\nkeys = ['*']\nchannels = ['*']\ncommands = ['+all']\n\
                      password_hash = '4813494d137e1631bba301d5acab6e7bb7aa74ce1185d456565ef51d737677b2'\n";
 
 fn secured_shards(ca: &Path) -> Shards {
