@@ -163,9 +163,12 @@ mod tests {
             .lines()
             .filter_map(|line| line.trim().strip_prefix("repeated "));
         let names: Vec<_> = fields.filter_map(|field| field.split(' ').nth(1)).collect();
+        // The size limits in `shards` bound `others` and `members`.
         assert_eq!(
             names,
-            ["entries", "founders", "voters", "outgoing", "learners", "servers"]
+            [
+                "entries", "founders", "others", "members", "voters", "outgoing", "learners", "servers"
+            ]
         );
     }
 }
