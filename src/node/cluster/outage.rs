@@ -73,9 +73,10 @@ impl Outages {
         let is_late = waited_ms >= APPLY_MAX_MS
             && (backlog.committed_age_ms(cx) >= APPLY_MAX_MS
                 || waited_ms >= cx.raft.election_timeout_ms() / 2);
+        // A stall delays every write. Waiting for one of them would prolong the outage through the next script.
         let write = self
             .delayed_write
-            .filter(|_| now.since(self.ended) >= APPLY_MAX_MS);
+            .filter(|_| !cx.is_stalled() && now.since(self.ended) >= APPLY_MAX_MS);
         (is_late || write.is_some() || self.term != cx.raft.term() || is_blocked(cx)).then(|| Outage {
             since: Ticks(now.0 - waited_ms),
             until: cx.raft.log().last().index,
