@@ -28,12 +28,11 @@ async function repeat(name, client, heard, { script, transaction, pop }) {
         assert.equal(await pop(`${key}:queue`), "job");
       }
       await client.publish("news", "hello");
-      await sleep(100);
       if (TAGS.every((tag) => heard.has(tag))) console.log(name);
     } catch (error) {
       if (error instanceof assert.AssertionError) throw error;
       console.error(`${name}: ${error}`);
-      await sleep(100);
+      await sleep(100); // An application's backoff.
     }
   }
 }
@@ -72,7 +71,7 @@ async function bullmq() {
       () => added.push(number),
       (error) => console.error(`bullmq: ${error}`),
     );
-    await sleep(100);
+    await sleep(100); // Sets the rate of jobs.
   }
   while (!added.every((number) => ran.has(number))) await sleep(20);
   console.error(`bullmq: all ${added.length} jobs ran`);

@@ -11,31 +11,51 @@ $connect = fn () => new RedisCluster(null, $seeds, 5, 5, false, getenv('PASSWORD
 $reply = fn (mixed $value) => $value ?: throw new RedisClusterException('an error reply');
 $expect = fn (mixed $value, mixed $wanted) => $reply($value) === $wanted || throw new LogicException("got $value");
 
-for ($number = 1;; $number++) {
+$attempt = function (callable $work) {
     try {
-        // As in a web application, each round has a new client. Only an exception ends its subscription.
-        $client = $connect();
-        foreach ($tags as $tag) {
-            $key = "{$tag}phpredis";
-            $reply($client->set($key, "$number"));
-            $expect($client->get($key), "$number");
-            $expect($client->eval("return redis.call('GET', KEYS[1])", [$key], 1), "$number");
-            $client->multi();
-            $client->incr("$key:1");
-            $client->incr("$key:2");
-            $expect(...array_map($reply, $reply($client->exec())));
-            $client->del("$key:queue");
-            $expect($reply($client->blPop(["$key:queue"], 0))[1], 'job');
-        }
-        $client->publish('news', 'hello');
-        $awaited = $tags;
-        $client->subscribe(['news'], function ($client, $channel, $message) use (&$awaited) {
-            $awaited = array_diff($awaited, [$message]) ?: throw new UnderflowException();
-        });
-    } catch (UnderflowException) {
-        echo "phpredis\n";
+        $work();
     } catch (RedisClusterException | RedisException $error) {
         fwrite(STDERR, "phpredis: {$error->getMessage()}\n");
+        usleep(100_000); // An application's backoff: phpredis has none.
+    } catch (LogicException $error) {
+        // An exception would not end the subscription.
+        fwrite(STDERR, "$error\n");
+        exit(1);
     }
-    usleep(100_000);
+};
+
+$round = function () use ($tags, $connect, $reply, $expect) {
+    // As in a web application, each round has a new client.
+    $client = $connect();
+    $value = uniqid();
+    foreach ($tags as $tag) {
+        $key = "{$tag}phpredis";
+        $reply($client->set($key, $value));
+        $expect($client->get($key), $value);
+        $expect($client->eval("return redis.call('GET', KEYS[1])", [$key], 1), $value);
+        $client->multi();
+        $client->incr("$key:1");
+        $client->incr("$key:2");
+        $expect(...array_map($reply, $reply($client->exec())));
+        $client->del("$key:queue");
+        $expect($reply($client->blPop(["$key:queue"], 0))[1], 'job');
+    }
+    $client->publish('news', 'hello');
+    echo "phpredis\n";
+};
+
+// Only a failed read ends a subscription, so the callback runs the rounds.
+$listen = function () use ($tags, $connect, $attempt, $round) {
+    $awaited = $tags;
+    $connect()->subscribe(['news'], function ($client, $channel, $message) use (&$awaited, $tags, $attempt, $round) {
+        $awaited = array_diff($awaited, [$message]);
+        if ($awaited === []) {
+            $awaited = $tags;
+            $attempt($round);
+        }
+    });
+};
+
+while (true) {
+    $attempt($listen);
 }

@@ -36,7 +36,7 @@ def repeat(name, one_round):
             os.write(1, f"{name}\n".encode())
         except (redis.RedisError, redis.exceptions.RedisClusterException) as error:
             print(f"{name}: {error!r}", file=sys.stderr)
-        time.sleep(0.1)
+        time.sleep(0.1)  # Sets the rate of jobs and messages, which the other clients wait for.
 
 
 def feed(client, _):
@@ -95,7 +95,7 @@ async def repeat_glide():
             os.write(1, b"glide\n")
         except glide.RequestError as error:
             print(f"glide: {error!r}", file=sys.stderr)
-        await asyncio.sleep(0.1)
+            await asyncio.sleep(0.1)  # An application's backoff.
 
 
 threading.excepthook = lambda failure: (threading.__excepthook__(failure), os._exit(1))

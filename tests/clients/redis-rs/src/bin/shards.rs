@@ -1,7 +1,6 @@
 //! The Cluster client of redis-rs on three shards. `tests/compat/shards.rs` describes a round.
 
-use std::time::Duration;
-use std::{env, fs, thread};
+use std::{env, fs};
 
 use redis::cluster::{ClusterClient, ClusterConnection};
 use redis::{Client, Commands, ConnectionLike, RedisResult, Script, TlsCertificates};
@@ -62,7 +61,6 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             Ok(()) => println!("redis-rs"),
             Err(error) => eprintln!("redis-rs: {error}"),
         }
-        thread::sleep(Duration::from_millis(100));
     }
     Ok(())
 }
