@@ -48,6 +48,11 @@ impl SlotRange {
         SlotRange::new(first.parse().ok()?, last.parse().ok()?)
     }
 
+    /// Like [`SlotRange::parse`], with an error for the user.
+    pub(crate) fn from_argument(text: &str) -> Result<SlotRange, String> {
+        SlotRange::parse(text).ok_or_else(|| format!("expected {}", SlotRange::SYNTAX))
+    }
+
     /// One of `count` equal parts, numbered from 0. There are at most [`SLOTS`].
     pub(crate) fn share(number: usize, count: usize) -> SlotRange {
         let start = |number: usize| (usize::from(SLOTS) * number / count) as u16;

@@ -46,15 +46,11 @@ pub(super) struct Arguments {
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     generation: u32,
     /// Makes the new cluster a shard with only these hash slots; required for the backup of a shard
-    #[arg(long, value_name = "FIRST-LAST", value_parser = parse_slots)]
+    #[arg(long, value_name = "FIRST-LAST", value_parser = SlotRange::from_argument)]
     slots: Option<SlotRange>,
     /// Takes part of the slots although the backup precedes RAFT FENCE; only to replace a shard that is lost
     #[arg(long, requires = "slots")]
     unfenced: bool,
-}
-
-fn parse_slots(text: &str) -> Result<SlotRange, String> {
-    SlotRange::parse(text).ok_or_else(|| format!("expected {}", SlotRange::SYNTAX))
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {

@@ -64,10 +64,10 @@ fn with_engine<T>(work: impl FnOnce(&mut Engine) -> Result<T, Error>) -> Result<
     result
 }
 
-#[cfg(test)]
-mod tests;
-
 /// Whether a script was aborted for the size of its heap or of its reply.
 pub(crate) fn is_size_limit(error: &Error) -> bool {
     is_memory_limit(error) || *error == Limit::Reply.error()
 }
+
+#[cfg(test)]
+mod tests;

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use support::client::{Client, Reply};
 use support::cluster::Cluster;
-use support::wait::{SOON, wait_until};
 use support::workload::put;
 
 /// With a client of a follower.
@@ -17,12 +16,8 @@ fn start(memory: &str) -> (Cluster, Client) {
         Duration::from_secs(120),
     )
     .unwrap();
-    wait_until("feature level 4", SOON, || {
-        match client.call("CONFIG SET cache-databases 9").unwrap() {
-            reply if reply == Reply::ok() => Ok(()),
-            reply => Err(reply),
-        }
-    });
+    // This waits for feature level 4.
+    put(&mut client, "CONFIG SET cache-databases 9");
     assert_eq!(client.call("DBSIZE").unwrap(), Reply::Integer(0));
     (cluster, client)
 }

@@ -6,11 +6,13 @@ use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
+use raftline::kv::FeatureLevel;
 use support::client::Reply;
 use support::cluster::Cluster;
 use support::tools::raftline;
 use support::wait::{SOON, wait_for};
 
+use crate::membership::wait_for_page;
 use crate::terminal::Person;
 
 /// An address where nobody listens: port 1 of a host that is no cluster's.
@@ -587,15 +589,11 @@ fn an_administrative_command_skips_a_removed_node() {
 #[test]
 fn a_script_may_run_for_longer_than_the_default_timeout() {
     let cluster = Cluster::builder(3).steady().start();
-    wait_for("execution budgets", SOON, || {
-        let status = cli(
-            &cluster.client_address(cluster.leader()).to_string(),
-            &["RAFT", "STATUS"],
-            b"",
-        );
-        let status: serde_json::Value = serde_json::from_str(&status.out).ok()?;
-        (status["feature_level"].as_u64()? >= 4).then_some(())
-    });
+    wait_for_page(
+        &cluster,
+        cluster.leader(),
+        &format!("feature level: {}", FeatureLevel::LATEST),
+    );
     let all = [cluster.follower(), cluster.leader()].map(|id| cluster.client_address(id).to_string());
     let script =
         "local start = os.clock() while os.clock() - start < 11 do end return redis.call('INCR', 'runs')";

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use support::client::Reply;
-use support::cluster::Cluster;
+use support::cluster::{Cgroup, Cluster};
 use support::datasets::{call, connect};
 use support::tools::raftline;
 use support::wait::{SOON, wait_until};
@@ -138,37 +138,9 @@ fn a_node_starts_with_a_corrupt_history_and_removes_it_when_it_is_turned_off() {
     });
 }
 
-/// A child of this process's cgroup with a limit on memory.
-struct MemoryCap(PathBuf);
-
-impl MemoryCap {
-    /// Needs root and version 1, in which a group with processes may have limited children.
-    fn new(bytes: u64) -> Option<MemoryCap> {
-        let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
-        let (_, own) = groups.lines().find_map(|line| line.split_once(":memory:"))?;
-        let dir = format!("/sys/fs/cgroup/memory{own}/raftline-undo-{}", std::process::id());
-        let cap = fs::create_dir(&dir).map(|()| MemoryCap(dir.into())).ok()?;
-        fs::write(cap.0.join("memory.limit_in_bytes"), bytes.to_string()).unwrap();
-        Some(cap)
-    }
-
-    fn raftline(&self) -> Command {
-        let mut command = Command::new("sh");
-        command.args(["-ec", r#"echo $$ > "$0/cgroup.procs"; exec "$@""#]);
-        command.arg(&self.0).arg(raftline());
-        command
-    }
-}
-
-impl Drop for MemoryCap {
-    fn drop(&mut self) {
-        fs::remove_dir(&self.0).ok();
-    }
-}
-
 #[test]
 fn a_state_that_exceeds_the_memory_is_rebuilt_on_disk_or_rejected() {
-    let Some(cap) = MemoryCap::new(96 << 20) else {
+    let Ok(cap) = Cgroup::create(96 << 20) else {
         return eprintln!("skipped: cannot create a memory cgroup");
     };
     let cluster = Cluster::start(1);
@@ -181,7 +153,7 @@ fn a_state_that_exceeds_the_memory_is_rebuilt_on_disk_or_rejected() {
     let revision = revision_of(&cluster, "127");
     assert_eq!(back_up_until(&cluster, 1, &revision).0, Some(0));
     let back_up = |temporary: &str, code, text: &str| {
-        let mut command = cap.raftline();
+        let mut command = cap.wrap(&Command::new(raftline()));
         command.args(["backup", "-", "--until", &revision, "--data-dir"]);
         let output = command
             .arg(cluster.data_folder(1))

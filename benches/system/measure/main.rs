@@ -479,6 +479,14 @@ fn ready_again_after(cluster: &mut Cluster, node: u64) -> Duration {
     start.elapsed()
 }
 
+/// The value of a metric on a page of `/metrics`.
+fn metric(page: &str, name: &str) -> f64 {
+    let value = page
+        .lines()
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    value.expect(name).parse().unwrap()
+}
+
 /// The name of a key, as `raftline bench` has it.
 fn key(n: u64) -> String {
     format!("key:{n:012}")

@@ -43,7 +43,7 @@ pub fn shards() {
 /// All keys, and then those of each shard.
 fn divide(cluster: &Cluster, count: usize) -> Vec<Vec<String>> {
     let mut client = cluster.client(cluster.leader());
-    let all: Vec<_> = (0..count).map(|number| format!("key:{number:012}")).collect();
+    let all: Vec<_> = (0..count as u64).map(crate::key).collect();
     let mut keys = vec![Vec::new(); SHARDS];
     for chunk in all.chunks(FILL_BATCH) {
         for (key, slot) in chunk.iter().zip(exchange(&mut client, "CLUSTER KEYSLOT", chunk)) {
@@ -202,9 +202,5 @@ fn print_directory_traffic(shards: &[Cluster]) {
 }
 
 fn metric(cluster: &Cluster, id: u64, name: &str) -> f64 {
-    let page = cluster.http(id, "/metrics");
-    let value = page
-        .lines()
-        .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    value.expect(name).parse().unwrap()
+    crate::metric(&cluster.http(id, "/metrics"), name)
 }

@@ -98,8 +98,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
 ];
 
 fn fence(args: &Args<'_>) -> Result<Action, Error> {
-    let slots =
-        SlotRange::parse(&args.text(2)).ok_or_else(|| err(format!("expected {}", SlotRange::SYNTAX)))?;
+    let slots = SlotRange::from_argument(&args.text(2)).map_err(err)?;
     Ok(Action::Operate(Write::new(Fence { slots }.into(), None).into()))
 }
 

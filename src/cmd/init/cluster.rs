@@ -64,7 +64,7 @@ pub(super) struct Node {
 }
 
 fn slots<'de, D: Deserializer<'de>>(text: D) -> Result<Option<SlotRange>, D::Error> {
-    super::slots(&String::deserialize(text)?)
+    SlotRange::from_argument(&String::deserialize(text)?)
         .map(Some)
         .map_err(de::Error::custom)
 }

@@ -53,7 +53,7 @@ pub(super) struct Arguments {
     #[arg(value_parser = clap::value_parser!(u16).range(1..=256))]
     shards: Option<u16>,
     /// With --add, the slots of the shard that the hosts join, or the part of a shard's slots that they take over
-    #[arg(long, value_name = "FIRST-LAST", requires = "add", value_parser = slots)]
+    #[arg(long, value_name = "FIRST-LAST", requires = "add", value_parser = SlotRange::from_argument)]
     #[arg(conflicts_with_all = ["shards", "name", "renew", "forget"])]
     slots: Option<SlotRange>,
     /// Write bundles for hosts that will join the cluster in DIR
@@ -189,10 +189,6 @@ fn name(text: &str) -> Result<String, &'static str> {
     is_name(text)
         .then(|| text.into())
         .ok_or("expected 1 to 64 letters, digits, '.', '_' or '-'")
-}
-
-fn slots(text: &str) -> Result<SlotRange, String> {
-    SlotRange::parse(text).ok_or_else(|| format!("expected {}", SlotRange::SYNTAX))
 }
 
 fn lifetime(text: &str) -> Result<Duration, &'static str> {

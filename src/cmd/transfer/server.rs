@@ -206,9 +206,8 @@ impl Cluster {
 
     /// The part of `total` that corresponds to its slots.
     pub(super) fn share(&self, total: u64) -> u64 {
-        let count = |slots: SlotRange| u64::from(slots.last - slots.first) + 1;
         self.slots.map_or(total, |slots| {
-            total.saturating_mul(count(slots)) / u64::from(SLOTS)
+            total.saturating_mul(slots.len() as u64) / u64::from(SLOTS)
         })
     }
 

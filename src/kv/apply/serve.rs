@@ -133,15 +133,11 @@ impl Round {
         let sources: BTreeSet<&[u8]> = sources.iter().map(|key| &**key).collect();
         let mut awaited = BTreeSet::new();
         for change in changes {
-            let key = match change {
-                Change::Set(key, _) | Change::SetLarge(key, _) | Change::SetRope(key, ..) => Some(key),
-                Change::Collection(key) | Change::Delete(key) | Change::Expire(key) => Some(key),
-                Change::Clear(_) | Change::Fill(_) => None,
-                Change::Database(db) => {
-                    self.db = *db;
-                    continue;
-                }
-            };
+            if let Change::Database(db) = change {
+                self.db = *db;
+                continue;
+            }
+            let key = change.key();
             let is_source = key.is_some_and(|key| sources.contains(key.as_slice()));
             if !is_source && store.waiters.queues(self.db, key).next().is_some() {
                 awaited.insert((self.db, key));

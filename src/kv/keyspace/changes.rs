@@ -46,6 +46,18 @@ pub(in crate::kv) enum Change {
     Database(DbIndex),
 }
 
+impl Change {
+    /// `None` if it concerns a whole database.
+    #[inline]
+    pub(in crate::kv) fn key(&self) -> Option<&Key> {
+        match self {
+            Change::Set(key, _) | Change::SetLarge(key, _) | Change::SetRope(key, ..) => Some(key),
+            Change::Collection(key) | Change::Delete(key) | Change::Expire(key) => Some(key),
+            Change::Clear(_) | Change::Fill(_) | Change::Database(_) => None,
+        }
+    }
+}
+
 impl Changes {
     pub(in crate::kv) fn rope(&mut self, key: Key, rope: Arc<Rope>, new_bytes: usize) {
         self.list.push(Change::SetRope(key, rope, new_bytes));
@@ -91,11 +103,7 @@ impl Changes {
         else {
             return;
         };
-        let is_unrelated = |change: &Change| match change {
-            Change::Set(other, _) | Change::SetLarge(other, _) | Change::SetRope(other, ..) => other != key,
-            Change::Collection(other) | Change::Delete(other) | Change::Expire(other) => other != key,
-            Change::Clear(_) | Change::Fill(_) | Change::Database(_) => false,
-        };
+        let is_unrelated = |change: &Change| change.key().is_some_and(|other| other != key);
         let mut recent = earlier.iter().enumerate().rev().take(MERGED_MAX_DISTANCE);
         let (at, unshared) = match recent.find(|(_, change)| !is_unrelated(change)) {
             Some((at, Change::Set(_, length))) => {
@@ -150,11 +158,7 @@ impl Changes {
     /// Whether copying them into the feed history would stall the event loop.
     #[inline]
     pub(in crate::kv) fn are_oversized(&self) -> bool {
-        let key_bytes = |change: &Change| match change {
-            Change::Set(key, _) | Change::SetLarge(key, _) | Change::SetRope(key, ..) => key.as_slice().len(),
-            Change::Collection(key) | Change::Delete(key) | Change::Expire(key) => key.as_slice().len(),
-            Change::Clear(_) | Change::Fill(_) | Change::Database(_) => 0,
-        };
+        let key_bytes = |change: &Change| change.key().map_or(0, |key| key.as_slice().len());
         self.list.len() > KEPT_CAPACITY
             && (self.list.len() > 2 * ARGUMENTS_MAX
                 || self.values.len() + self.list.iter().map(key_bytes).sum::<usize>() > PROCESSED_MAX_BYTES)

@@ -12,8 +12,7 @@ use super::primitives::{Feed, Reader};
 use super::read::{self, counted};
 use super::trailer::{CRC, VALKEY_VERSION, is_known};
 use super::{Item, Sink, bad, encoding, ensure, opcode};
-use crate::base::limits::KEY_MAX_BYTES;
-use crate::base::limits::VALUE_MAX_BYTES;
+use crate::base::limits::{KEY_MAX_BYTES, VALUE_MAX_BYTES};
 use crate::kv::{Budget, Code, Error};
 
 /// Older files end without a checksum.

@@ -1,9 +1,10 @@
 //! The slots of a shard. `b` is in slot 3300, `c` in 7365 and `a` in 15495.
 
+use super::collections::restored;
 use crate::base::slot::SlotRange;
 use crate::kv::{
-    AssignSlots, Dedup, Draft, Fence, LogEntry, Mutation, Reply, Restore, SetRedeliverKeys, Statement, Store,
-    User, Write,
+    AssignSlots, Dedup, Draft, Fence, LogEntry, Mutation, Reply, SetRedeliverKeys, Statement, Store, User,
+    Write,
 };
 
 const LOW: SlotRange = SlotRange { first: 0, last: 8191 };
@@ -36,12 +37,7 @@ fn shard(slots: SlotRange) -> Store {
 }
 
 fn reloaded(store: &Store) -> Store {
-    let mut restore = Restore::new();
-    store
-        .view()
-        .chunks()
-        .for_each(|chunk| restore.push(chunk).unwrap());
-    restore.finish().unwrap()
+    restored(store, 1 << 20)
 }
 
 fn once() -> Option<Dedup> {

@@ -21,12 +21,12 @@ pub struct BufferBudget {
 }
 
 impl BufferBudget {
-    /// A sixth of the limit. Near the limit, where writes are about to be rejected, it shrinks to a quarter of that.
-    pub fn new(limit_bytes: u64, is_near_limit: bool) -> BufferBudget {
-        BufferBudget::beside(if is_near_limit { limit_bytes } else { 0 }, limit_bytes)
+    /// The full budget: a sixth of the limit.
+    pub fn new(limit_bytes: u64) -> BufferBudget {
+        BufferBudget::beside(0, limit_bytes)
     }
 
-    /// The budget also shrinks as the state grows, and is at its minimum before a cache has to give way.
+    /// The budget shrinks to a quarter as the state grows, and gets there before a cache has to give way.
     fn beside(state_bytes: u64, limit_bytes: u64) -> BufferBudget {
         let spare = (limit_bytes / 3 * 2).saturating_sub(state_bytes);
         let total = usize::try_from(spare.clamp(limit_bytes / 24, limit_bytes / 6)).unwrap_or(usize::MAX);

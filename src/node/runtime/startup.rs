@@ -140,7 +140,7 @@ async fn load(
         let joining = joining.transpose().map_err(storage::OpenError::from)?;
         let mut history = archive.load(&loaded.store);
         if let Some(limit) = memory_limit.get() {
-            history.set_budget(BufferBudget::new(limit.bytes, false).history_bytes);
+            history.set_budget(BufferBudget::new(limit.bytes).history_bytes);
         }
         let replayed = Replayed::apply(&loaded.storage, &mut loaded.store, &mut history)?;
         Ok((loaded, history, replayed, joining))

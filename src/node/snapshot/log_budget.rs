@@ -56,7 +56,7 @@ pub fn crowds_disk(cx: &Context, log_bytes: u64, free_bytes: u64) -> bool {
 fn limit_log_for_followers(cx: &mut Context) -> Option<u64> {
     cx.raft.limit_log_for_followers(None);
     let limit = cx.memory.limit_bytes().filter(|_| cx.memory.is_near_limit())?;
-    let (share, held) = (BufferBudget::new(limit, false).log_bytes, cx.raft.log_bytes());
+    let (share, held) = (BufferBudget::new(limit).log_bytes, cx.raft.log_bytes());
     let (is_needed, free) = (cx.raft.has_follower_catching_up(), cx.memory.free_bytes());
     if !is_needed || free == 0 {
         cx.raft.limit_log_for_followers(Some(share));

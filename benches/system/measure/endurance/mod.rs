@@ -81,12 +81,7 @@ fn start_filled(records: u64) -> Cluster {
         cluster.folder().display()
     );
     let mut client = cluster.client(cluster.leader());
-    wait_until("the settings", DEADLINE, || {
-        let reply = client
-            .call("CONFIG SET redeliver-keys queue:* cache-databases 1")
-            .unwrap();
-        (reply == Reply::ok()).then_some(()).ok_or(reply)
-    });
+    put(&mut client, "CONFIG SET redeliver-keys queue:* cache-databases 1");
     put(&mut client, "SELECT 2");
     // Values repeat only beyond the window of the snapshots' compression.
     let text: String = (0..(1000 * RECORD_BYTES / VALUE_BYTES) as u64)

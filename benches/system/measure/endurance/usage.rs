@@ -23,12 +23,7 @@ pub struct Usage {
 impl Usage {
     pub fn of(cluster: &Cluster, id: u64) -> Usage {
         let metrics = cluster.http(id, "/metrics");
-        let metric = |name: &str| -> u64 {
-            let value = metrics
-                .lines()
-                .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-            value.expect(name).parse::<f64>().unwrap() as u64
-        };
+        let metric = |name| crate::metric(&metrics, name) as u64;
         let cache = metric("raftline_cache_bytes");
         Usage {
             resident: resident_bytes(cluster.pid(id)) >> 20,

@@ -39,13 +39,15 @@ enum Version {
 }
 
 /// Removed on drop, by which time its processes must have exited.
-pub(super) struct Cgroup {
+#[derive(Debug)]
+pub struct Cgroup {
     directory: PathBuf,
     version: Version,
 }
 
 impl Cgroup {
-    fn create(bytes: u64) -> io::Result<Cgroup> {
+    /// Fails where this process may not limit the memory of a child group.
+    pub fn create(bytes: u64) -> io::Result<Cgroup> {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let pid = process::id().to_string();
         let groups = fs::read_to_string("/proc/self/cgroup")?;

@@ -23,6 +23,7 @@ use tempfile::TempDir;
 
 pub use self::builder::Builder;
 pub use self::host::Host;
+pub use self::memory::Cgroup;
 use self::node::{FileLimit, Node};
 pub use self::shards::Shards;
 use self::slots::Slot;

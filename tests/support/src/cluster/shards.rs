@@ -53,6 +53,7 @@ impl Shards {
                     match shard.status(node.id) {
                         Some(status) if status.problems.iter().all(is_fine) => Ok(()),
                         other => {
+                            // Each poll opens a connection, and finding all shards can take seconds.
                             let_pass(std::time::Duration::from_millis(20));
                             Err(other.map(|status| status.problems))
                         }
