@@ -130,12 +130,20 @@ fn a_failed_shard_affects_only_its_keys_and_stays_listed_until_it_is_replaced() 
         assert_eq!(shard.call(1, "GET a").code(), Some("CLUSTERDOWN"));
         assert!(shard.readyz(1).starts_with("HTTP/1.1 200"));
     }
+    for command in ["SCAN 0", "KEYS *", "FLUSHDB", "FLUSHALL"] {
+        await_reply(&shards[0], 1, command, "covers slots 10922-16383");
+        run(&mut shards[1].client(1), command);
+    }
     shards.add("10922-12000");
     await_reply(&shards[1], 1, "CLUSTER NODES", "disconnected 12001-16383");
     let last = shards.add("12001-16383");
     shards.settled();
     await_reply(&shards[1], 1, "CLUSTER INFO", "cluster_known_nodes:4");
     await_redirection(&shards[1], 1, KEYS[2], &shards[last]);
+    assert_eq!(
+        shards[0].call(1, "KEYS *"),
+        Reply::List(vec![Reply::text(KEYS[0])])
+    );
 }
 
 #[test]

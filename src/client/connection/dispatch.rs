@@ -353,7 +353,7 @@ impl<'a> Dispatcher<'a> {
                     }
                     (arguments, command) = (argv.len(), commands::lookup_request(&argv));
                     let mut action = self.session.access().parse(command, &argv);
-                    slots::check(&mut action, &self.service.node);
+                    slots::check(&mut action, command, &self.session, &self.service.node);
                     match action {
                         Ok(Action::Write(_) | Action::Read(_)) if !self.service.monitors.is_active() => {}
                         Ok(_) => {

@@ -3,16 +3,42 @@
 //! The state machine has the check that counts. This one spares the log such requests, covers those that never reach
 //! it, and rejects a transaction's commands when they are queued, as Cluster clients expect.
 
+use super::session::Session;
 use crate::base::slot::key_slot;
-use crate::client::commands::{Action, Local};
+use crate::client::commands::{Action, CommandId, Local, sorted};
 use crate::kv::{Code, Error, Shard};
 use crate::node::{Node, TopicKind};
 
+/// Cluster clients send these to every master, and take the replies for the whole keyspace.
+const FOR_ALL_MASTERS: [&str; 4] = ["FLUSHALL", "FLUSHDB", "KEYS", "SCAN"];
+
 /// Replaces the action with an error unless this shard serves it.
 #[inline]
-pub(super) fn check(action: &mut Result<Action, Error>, node: &Node) {
+pub(super) fn check(
+    action: &mut Result<Action, Error>,
+    command: Option<CommandId>,
+    session: &Session,
+    node: &Node,
+) {
     if let Some(shard) = node.shard() {
         check_in(shard, action, node);
+        let spec = command.and_then(|id| sorted().get(id.index()));
+        // The tools address each shard by its slots, so they notice a failed one.
+        if action.is_ok()
+            && spec.is_some_and(|spec| FOR_ALL_MASTERS.contains(&spec.name))
+            && !session.is_tool()
+        {
+            check_coverage(action, node);
+        }
+    }
+}
+
+/// CLUSTER SLOTS lists a failed shard's slots under a working one, whose success would hide the missing keys.
+#[cold]
+fn check_coverage(action: &mut Result<Action, Error>, node: &Node) {
+    if let Some(slots) = node.directory().map().stands_in_for() {
+        let text = format!("this command covers slots {slots}, whose shard is down; nothing was done");
+        *action = Err(Error::new(Code::ClusterDown, text));
     }
 }
 

@@ -185,6 +185,15 @@ impl ShardMap {
         uncovered(SlotRange::ALL, self.all().filter(|record| !record.is_fenced))
     }
 
+    /// If this is the first working shard: some slots of a failed or fenced one that no other has taken over.
+    pub(crate) fn stands_in_for(&self) -> Option<SlotRange> {
+        let first = self.serving().min_by_key(|record| record.slots)?;
+        let mut lost = self
+            .others()
+            .filter(|record| Some(first.id) == self.own && !record.is_serving());
+        lost.find_map(|record| uncovered(record.slots, self.serving()).pop())
+    }
+
     /// Whether the map will probably be better in a moment.
     pub(crate) fn is_unsettled(&self) -> bool {
         self.own.is_none()
