@@ -51,6 +51,8 @@ def redis_py_round(client, number):
         assert client.get(key) == client.eval(READ, 1, key) == number
         one, other = client.pipeline(transaction=True).incr(f"{key}:1").incr(f"{key}:2").execute()
         assert one == other
+        once = ("ONCE", f"{key}{number}", "INCR", f"{key}:once")
+        assert client.execute_command(*once) == client.execute_command(*once)
         client.delete(f"{key}:queue")
         assert client.blpop(f"{key}:queue")[1] == "job"
     client.publish("news", "hello")

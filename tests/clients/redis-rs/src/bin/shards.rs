@@ -59,7 +59,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             number,
         ) {
             Ok(()) => println!("redis-rs"),
-            Err(error) => eprintln!("redis-rs: {error}"),
+            Err(error) => {
+                eprintln!("redis-rs: {error}");
+                // The blocking client does not reload the slots when a node refuses connections.
+                cluster = client.get_connection().unwrap_or(cluster);
+            }
         }
     }
     Ok(())
