@@ -44,6 +44,10 @@ fn the_cli_follows_keys_and_keeps_other_commands_in_the_first_shard() {
         ),
         ("WATCH a;INCR a;MULTI;INCR a;EXEC", "OK 4 OK QUEUED null"),
         (
+            "WATCH b;WATCH a;MULTI;INCR b;EXEC;GET b",
+            "OK MOVED OK QUEUED EXECABORT 1",
+        ),
+        (
             "MULTI;INCR a;SEQ 1 1 EXEC;SEQ 1 1 INCR a;GET a",
             "OK QUEUED ERR MOVED 4",
         ),
