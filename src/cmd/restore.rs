@@ -107,6 +107,11 @@ fn select_slots(store: Store, arguments: &Arguments) -> anyhow::Result<Store> {
         wanted == held || store.is_fenced() || arguments.unfenced,
         "the cluster of this backup may still serve slots {wanted}: run RAFT FENCE {held} on it, and take a new backup"
     );
+    if store.shard().is_some_and(|shard| !shard.is_fenced) {
+        warn(format_args!(
+            "the backup's shard was not fenced: before you start this one, check that no other serves slots {wanted}"
+        ));
+    }
     Ok(store.into_shard(wanted))
 }
 

@@ -49,6 +49,11 @@ fn a_split_keeps_every_key_once_with_rising_fencing_tokens() {
         assert_eq!(code, Some(0), "{said}");
     };
     succeed(&["backup", "--addr", &address, &path("early")]);
+    let grant = |shard: &Cluster| match shard.call(1, "LEASE GRANT 600000 KEY a") {
+        Reply::Integer(id) => id,
+        other => panic!("{other:?}"),
+    };
+    let lease = grant(&shards[1]);
     let mut waiter = shards[1].client(1);
     waiter.send("BLPOP a 0").unwrap();
     succeed(&["cli", "--addr", &address, "RAFT", "FENCE", "8192-16383"]);
@@ -63,8 +68,29 @@ fn a_split_keeps_every_key_once_with_rising_fencing_tokens() {
         let (code, said) = tool(&["restore", &path(file), option, "--data-dir", &path("unused")]);
         assert!(code == Some(1) && said.contains(error), "{said}");
     }
+    let (code, said) = tool(&[
+        "restore",
+        &path("early"),
+        "--slots=8192-9000",
+        "--unfenced",
+        "--data-dir",
+        &path("lost"),
+    ]);
+    assert!(
+        code == Some(0) && said.contains("no other serves slots 8192-9000"),
+        "{said}"
+    );
+    let await_problem = |old: &Cluster, is_expected| {
+        wait_until("the fenced shard's view of its parts", SOON, || {
+            let status = format!("{:?}", old.call(1, "STATUS"));
+            (status.contains("was not restored") == is_expected)
+                .then_some(())
+                .ok_or(status)
+        });
+    };
     for slots in ["8192-12000", "12001-16383"] {
         let index = shards.add(slots);
+        await_problem(&shards[1], true);
         let part = &mut shards[index];
         part.kill_9(1);
         part.wipe(1);
@@ -77,6 +103,7 @@ fn a_split_keeps_every_key_once_with_rising_fencing_tokens() {
             part.data_folder(1).to_str().unwrap(),
         ]);
         part.restart(1);
+        await_problem(&shards[1], false);
     }
     assert_eq!(from_owners(&shards, "ONCE t# INCR #"), [1; KEYS]);
     assert_eq!(from_owners(&shards, "INCR #"), [2; KEYS]);
@@ -88,4 +115,12 @@ fn a_split_keeps_every_key_once_with_rising_fencing_tokens() {
     );
     let sizes = [0, 2, 3].map(|index| shards[index].answering(1).keys);
     assert_eq!(sizes.iter().sum::<u64>(), KEYS as u64);
+    assert!(grant(&shards[3]) > lease);
+    assert_eq!(
+        shards[3].call(1, &format!("LEASE KEEPALIVE {lease}")),
+        Reply::Integer(600_000)
+    );
+    let (code, said) = tool(&["export", "--addr", &address, &path("old.rdb")]);
+    assert!(code == Some(1) && said.contains("--stale"), "{said}");
+    succeed(&["export", "--stale", "--addr", &address, &path("old.rdb")]);
 }

@@ -148,6 +148,11 @@ impl Cluster {
             cluster.check_unsharded()?;
             return Ok(vec![cluster]);
         }
+        if !shards.iter().any(|shard| shard.is_own) {
+            let text =
+                "--addr is in a shard that owns no slots; name another, or export its own keys with --stale";
+            return Err(anyhow::Error::msg(text).into());
+        }
         let connect = |shard: &Shard| {
             let runtime = runtime()?;
             let connected = runtime.block_on(caller.connect_shard(shard));

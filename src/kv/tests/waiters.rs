@@ -1,6 +1,7 @@
 //! The table of waiters: who is served, and how an offer is accepted or undone.
 
 use super::collections::{restored, run, store_at, store_with};
+use crate::base::slot::SlotRange;
 use crate::kv::{
     AcceptOffer, DbIndex, Dedup, DeleteUsers, FeatureLevel, LogEntry, Mutation, Reply, ReturnOverdue,
     SetRedeliverKeys, Shape, Store, UpdateWaiters, Waiter, WaiterId, Write,
@@ -299,4 +300,15 @@ fn an_import_waits_for_held_elements_and_serves_no_waiter() {
         .replay(store.applied() + 1, LogEntry::Write(push).encode(0))
         .unwrap();
     assert_eq!(read(&mut store, "LLEN imported"), "1");
+}
+
+#[test]
+fn a_split_returns_the_offered_elements() {
+    let mut store = Store::at_latest_level();
+    block(&mut store, &["BLPOP q 0", "BLMOVE q {q}taken LEFT LEFT 0"]);
+    write(&mut store, "RPUSH q a b c");
+    assert_eq!(read(&mut store, "LLEN q"), "1");
+    let part = &mut store.into_shard(SlotRange::ALL);
+    assert_eq!(read(part, "LRANGE q 0 -1"), "a b c");
+    assert!(part.len() == 1 && part.waiters.is_empty());
 }

@@ -299,6 +299,19 @@ impl ShardMap {
             let (one, next) = (one.title(), next.title());
             format!("{one} and {next} overlap, so a key can have two values: stop or fence one of them")
         }));
+        // A restore starts above every index of the old shard.
+        let lacks_keys =
+            |new: &&&ShardRecord| own.slots.contains(new.slots.first) && new.applied < own.applied;
+        let unrestored = serving
+            .iter()
+            .find(lacks_keys)
+            .filter(|_| own.is_fenced && own.keys > 0);
+        problems.extend(unrestored.map(|new| {
+            format!(
+                "{} was not restored from this one, and lacks its keys: stop it, and restore it",
+                new.title()
+            )
+        }));
         for (at, what) in ["functions", "stored users", "replicated settings"]
             .iter()
             .enumerate()
