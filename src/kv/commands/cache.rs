@@ -140,6 +140,16 @@ mod tests {
     }
 
     #[test]
+    fn one_key_with_a_ttl_does_not_hold_up_the_others() {
+        let permanent = (1000..2000).map(|n| format!("1 SET {n} v"));
+        let victims = numbers(&eviction(
+            &store_with(permanent.chain(["1 SET 0 v EX 9".into()])),
+            500,
+        ));
+        assert!(victims[0] == 0 && victims.len() > 50, "{victims:?}");
+    }
+
+    #[test]
     fn a_key_is_evicted_with_an_event_unless_an_entry_in_between_protects_it() {
         for (between, is_evicted) in [
             (Mutation::parse("SET k w"), true),

@@ -61,19 +61,21 @@ impl Store {
     }
 
     /// The next keys to evict in order to free `bytes`. One call may not free all of them.
-    pub(crate) fn victims(&self, mut bytes: u64) -> Vec<(DbIndex, Bytes)> {
-        let mut expiring = self.by_expiry().peekable();
-        let candidates: &mut dyn Iterator<Item = Candidate<'_>> = match expiring.peek() {
-            Some(_) => &mut expiring,
-            None => &mut self.oldest_samples(bytes),
-        };
+    pub(crate) fn victims(&self, bytes: u64) -> Vec<(DbIndex, Bytes)> {
         let mut victims = Vec::new();
-        while bytes > 0
-            && victims.len() < VICTIMS_MAX
-            && let Some((db, key, record)) = candidates.next()
-        {
-            bytes = bytes.saturating_sub((key.as_slice().len() + record.bytes()) as u64);
-            victims.push((db, Bytes::copy_from_slice(key.as_slice())));
+        let mut take = |candidates: &mut dyn Iterator<Item = Candidate<'_>>, mut bytes: u64| {
+            while bytes > 0
+                && victims.len() < VICTIMS_MAX
+                && let Some((db, key, record)) = candidates.next()
+            {
+                bytes = bytes.saturating_sub((key.as_slice().len() + record.bytes()) as u64);
+                victims.push((db, Bytes::copy_from_slice(key.as_slice())));
+            }
+            Some(bytes).filter(|bytes| *bytes > 0 && victims.len() < VICTIMS_MAX)
+        };
+        // A busy key with a TTL is spared or soon back, so the others cannot wait until there is none.
+        if let Some(bytes) = take(&mut self.by_expiry(), bytes) {
+            take(&mut self.oldest_samples(bytes), bytes);
         }
         victims
     }
