@@ -12,8 +12,9 @@ use super::{Event, MS, World};
 
 /// No other workload uses this database.
 const DB: u16 = 6;
-const MAX_MEMORY_BYTES: u64 = 24_000;
-const VALUE_BYTES: u64 = 1000;
+/// The other workloads must fit, although a queue can back up.
+const MAX_MEMORY_BYTES: u64 = 96_000;
+const VALUE_BYTES: u64 = 4000;
 
 const EXECUTION_BYTES: u64 = 8 << 20;
 
