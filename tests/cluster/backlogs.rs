@@ -63,7 +63,8 @@ fn a_script_moves_and_returns_more_than_76_mib_and_its_entry_survives_a_restart(
 
 #[test]
 fn commands_and_their_work_have_no_fixed_limit() {
-    let (_cluster, mut client) = start("4GiB");
+    let (cluster, mut client) = start("4GiB");
+    let term = cluster.answering(1).term;
     assert_eq!(len(exec(&mut client, "INCR n", 140_000)), 140_000);
     let script = "for n = 1, 140000 do redis.call('DEL', 'a', 'b') end return redis.call('INCR', 'n')";
     assert_eq!(eval(&mut client, script), Reply::Integer(140_001));
@@ -76,6 +77,7 @@ fn commands_and_their_work_have_no_fixed_limit() {
         len(exec(&mut client, &format!("SET k {}", "v".repeat(1 << 19)), 160)),
         160
     );
+    assert_eq!(cluster.answering(1).term, term);
 }
 
 #[test]

@@ -59,6 +59,92 @@ fn results_that_do_not_fit_are_rejected_and_do_not_prevent_a_restart() {
     assert_all_fit(&cluster);
 }
 
+/// Repeats `line` until it no longer fails, as the process may need a moment to shrink.
+fn retry(client: &mut Client, line: &str) -> Reply {
+    wait_until("a request to succeed", SOON, || {
+        match client.call(line).unwrap() {
+            reply if reply.code().is_none() => Ok(reply),
+            reply => Err(reply),
+        }
+    })
+}
+
+#[track_caller]
+fn assert_lacks_memory(client: &mut Client, line: &str) {
+    let reply = format!("{:?}", client.call(line).unwrap());
+    assert!(
+        reply.contains("limits.max_resident_memory"),
+        "{line:.40}: {reply:.200}"
+    );
+}
+
+/// Runs `HSET` or `ZADD` on the key `k`, with a number and a string of 100 bytes for each element.
+fn fill_table(client: &mut Client, command: &str, len: usize) {
+    for first in (0..len).step_by(1000) {
+        let pairs: String = (first..first + 1000).map(|n| format!(" {n} {n:0100}")).collect();
+        retry(client, &format!("{command} k{pairs}"));
+    }
+}
+
+#[test]
+fn copies_of_a_sorted_set_fit_when_they_are_loaded() {
+    let mut cluster = start(1);
+    let mut client = cluster.client(1);
+    fill_table(&mut client, "ZADD", 50_000);
+    let copies = (0..)
+        .take_while(|n| client.call(&format!("COPY k {n}")).unwrap().code().is_none())
+        .count();
+    assert!(copies > 10, "{copies}");
+    put(&mut client, "RAFT SNAPSHOT");
+    cluster.kill_9(1);
+    cluster.restart(1);
+    assert_all_fit(&cluster);
+    assert_eq!(cluster.call(1, "DBSIZE"), Reply::Integer(copies as i64 + 1));
+}
+
+#[test]
+fn requests_that_would_copy_a_large_hash_are_rejected() {
+    let cluster = start(1);
+    let mut client = cluster.client(1);
+    fill_table(&mut client, "HSET", 1_000_000);
+    let fields: String = (0..300_000).map(|n| format!(" {n}")).collect();
+    assert_lacks_memory(&mut client, &format!("HDEL k{fields}"));
+    let script = "EVAL \"for n = 1, 3e5, 4 do redis.call('HDEL', 'k', n, n + 1, n + 2, n + 3) end\" 0";
+    assert_lacks_memory(&mut client, script);
+    assert_eq!(retry(&mut client, "HDEL k 1 2 3"), Reply::Integer(3));
+    assert_all_fit(&cluster);
+}
+
+#[test]
+fn many_short_elements_and_a_transaction_with_large_replies_count_against_the_free_memory() {
+    let cluster = start(1);
+    let mut client = cluster.client(1);
+    retry(&mut client, &format!("HSET h f {}", "v".repeat(1 << 20)));
+    fill(&mut client, 13_000, 'a');
+    for step in ["MULTI", "DEL x", &format!("HMGET h{}", " f".repeat(60))] {
+        assert_eq!(client.call(step).unwrap().code(), None);
+    }
+    assert_lacks_memory(&mut client, "EXEC");
+    let members: String = (0..500_000).map(|n| format!(" {n}")).collect();
+    assert_lacks_memory(&mut client, &format!("SADD s{members}"));
+    assert_all_fit(&cluster);
+}
+
+#[test]
+fn a_cache_gives_way_to_a_script_that_exceeds_the_budget() {
+    let cluster = start(3);
+    let mut client = cluster.client(cluster.follower());
+    put(&mut client, "CONFIG SET cache-databases 1");
+    put(&mut client, "SELECT 1");
+    fill(&mut client, 18_000, 'a');
+    put(&mut client, "SELECT 0");
+    let script =
+        "EVAL \"local job = string.rep('j', 1e4) for _ = 1, 2200 do redis.call('RPUSH', 'l', job) end\" 0";
+    assert_lacks_memory(&mut client, script);
+    retry(&mut client, script);
+    assert_all_fit(&cluster);
+}
+
 #[test]
 fn overwritten_values_do_not_fill_the_memory() {
     let mut cluster = start(1);

@@ -43,3 +43,14 @@ $job = $queue->pop();
 $expect('the job', [$job->getName(), $job->payload()['data']], ['SendInvoice', ['order' => 7]]);
 $job->delete();
 $expect('the final queue size', $queue->size(), 0);
+
+// One script moves and returns all due jobs. phpredis turns its failure into an empty queue.
+$queue->later(0, 'Report', str_repeat('j', 1000));
+$connection = $redis->connection()->client();
+$payload = $connection->zRange('queues:default:delayed', 0, 0)[0];
+foreach (array_chunk(range(1, 42_000), 1000) as $numbers) {
+    $jobs = array_map(fn (int $number) => [1, str_replace('"jjjjj', "\"$number", $payload)], $numbers);
+    $connection->zAdd('queues:default:delayed', ...array_merge(...$jobs));
+}
+$expect('the first job of a backlog', $queue->pop()?->getName(), 'Report');
+$expect('the size of the backlog', $queue->size(), 42_001);

@@ -2,6 +2,7 @@
 
 mod authorize;
 pub(super) mod control;
+mod copying;
 pub(super) mod dedup;
 mod describe;
 pub(super) mod encoding;

@@ -82,7 +82,12 @@ impl Mutation {
     /// A script's effects count too, because their growth is exact.
     #[inline]
     pub(crate) fn amplifies(&self) -> bool {
-        self.has(AMPLIFIES) || self.effects().is_some()
+        self.has(AMPLIFIES) || self.is_effects()
+    }
+
+    #[inline]
+    pub(crate) fn is_effects(&self) -> bool {
+        self.effects().is_some()
     }
 
     #[inline]

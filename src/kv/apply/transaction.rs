@@ -11,7 +11,7 @@ use std::num::NonZeroU64;
 
 use bytes::Bytes;
 
-use crate::base::limits::{CACHED_READS_WORK, STEP_REPLIES_BYTES};
+use crate::base::limits::{CACHED_READS_WORK, EXECUTION_MIN_BYTES, STEP_REPLIES_BYTES};
 pub use crate::base::limits::{STEPS_MAX, TRANSACTION_MAX_BYTES};
 use crate::kv::commands::leases::RevokeLease;
 use crate::kv::ops::budget::WorkLimit;
@@ -151,6 +151,12 @@ impl Exec<'_> {
             },
             collection_reads: Budget::for_reads(budget.limit()),
         };
+        if budget.extension().is_some() {
+            // Every node copies these replies, and a small one lacks the memory for the fixed limit.
+            allowance
+                .collection_reads
+                .limit_reply(extended.max(EXECUTION_MIN_BYTES).saturating_mul(2));
+        }
         allowance.collection_reads.extend(budget.extension());
         let reply = self.run_steps(db, &mut allowance, budget, user);
         db.count_work(allowance.collection_reads.work_done());

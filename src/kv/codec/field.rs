@@ -19,6 +19,11 @@ pub(in crate::kv) trait Field: Debug + Sized {
         0
     }
 
+    /// Its length, if it is a list.
+    fn items(&self) -> usize {
+        0
+    }
+
     /// The length of the longest string in it, apart from options.
     fn longest_string(&self) -> usize {
         0
@@ -151,6 +156,10 @@ impl<T: Field> Field for Vec<T> {
 
     fn size_hint(&self) -> usize {
         self.iter().map(T::size_hint).sum()
+    }
+
+    fn items(&self) -> usize {
+        self.len()
     }
 
     fn longest_string(&self) -> usize {

@@ -41,6 +41,7 @@ impl KeyspaceMut<'_> {
     pub(super) fn insert_structured(&mut self, key: &[u8], record: Record) {
         self.keys.sum = self.keys.sum.wrapping_add(record.weight(key));
         self.keys.structured += 1;
+        self.keys.index_bytes += record.value().index_bytes();
         let key = Key::new(key);
         self.take(&key);
         self.keys.insert(key, record);
@@ -62,7 +63,9 @@ impl KeyspaceMut<'_> {
         let Stored::Collection(collection) = record.value_mut() else {
             return None;
         };
+        self.keys.index_bytes -= collection.index_bytes() as u64;
         let changes = edit(collection);
+        self.keys.index_bytes += collection.index_bytes() as u64;
         if changes == 0 {
             return Some((0, false));
         }

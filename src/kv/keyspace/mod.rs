@@ -57,6 +57,8 @@ pub(super) struct Keyspace {
     expiring: usize,
     leased: OrdMap<NonZeroU64, OrdSet<Key>>,
     bytes: u64,
+    /// The sum of `Collection::index_bytes`.
+    index_bytes: u64,
     sum: u64,
     structured: usize,
     /// The index of the last `SWAPDB`, or 0. It counts as a write of every key, so no key has a lower revision.
@@ -140,6 +142,10 @@ impl Keyspace {
 
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    pub(super) fn index_bytes(&self) -> u64 {
+        self.index_bytes
     }
 
     pub(super) fn sum(&self) -> u64 {
@@ -239,6 +245,7 @@ impl KeyspaceMut<'_> {
             let old = std::mem::replace(stored, Stored::string(value, digest, own));
             if old.is_structured() {
                 self.keys.structured -= 1;
+                self.keys.index_bytes -= old.index_bytes();
                 self.journal.retire(&old);
             }
         }
@@ -313,6 +320,7 @@ impl KeyspaceMut<'_> {
         self.keys.bytes -= (key.as_slice().len() + old.bytes()) as u64;
         if old.value().is_structured() {
             self.keys.structured -= 1;
+            self.keys.index_bytes -= old.value().index_bytes();
             self.journal.retire(old.value());
         }
         self.journal.written_bytes += REMOVED_AS_BYTES;
@@ -368,7 +376,7 @@ impl Keyspace {
                 record.lifetime(),
             );
         }
-        assert_eq!(self.bytes, again.bytes);
+        assert_eq!((self.bytes, self.index_bytes), (again.bytes, again.index_bytes));
         assert_eq!((self.sum, self.structured), (again.sum, again.structured));
         assert_eq!(self.expiring, again.expiring);
         self.map.check_deadlines(Record::deadline);

@@ -117,6 +117,13 @@ impl Stored {
         }
     }
 
+    pub(super) fn index_bytes(&self) -> u64 {
+        match self {
+            Stored::Collection(collection) => collection.index_bytes() as u64,
+            _ => 0,
+        }
+    }
+
     pub(super) fn to_value(&self) -> Value {
         match self {
             Stored::Rope(rope) => Value::Rope(rope.clone()),

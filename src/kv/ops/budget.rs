@@ -226,6 +226,10 @@ impl Budget {
         self.is_exceeded |= other.is_exceeded;
     }
 
+    pub(in crate::kv) fn limit_reply(&mut self, bytes: usize) {
+        self.reply = self.reply.min(bytes);
+    }
+
     pub(in crate::kv) fn limit_memory(&mut self, limit: Option<NonZeroU64>) {
         self.memory_limit = limit;
     }
@@ -234,6 +238,10 @@ impl Budget {
     /// the state before it keep the old values.
     pub(in crate::kv) fn limit_allocation(&mut self, bytes: u64) {
         self.allocation_left = Some(bytes);
+    }
+
+    pub(in crate::kv) fn allocation_left(&self) -> Option<u64> {
+        self.allocation_left
     }
 
     /// Whether even a small command can exceed it.

@@ -80,6 +80,10 @@ macro_rules! operations {
                 }
             }
 
+            fn items(&self) -> usize {
+                0 $(+ <$type as $crate::kv::codec::Field>::items(&self.$field))*
+            }
+
             fn longest_string(&self) -> usize {
                 0_usize $(.max(<$type as $crate::kv::codec::Field>::longest_string(&self.$field)))*
             }

@@ -47,6 +47,11 @@ pub(crate) trait Operation: Debug + Send + Sync + RefUnwindSafe {
     /// The approximate encoded length of its strings and lists, to allocate once.
     fn size_hint(&self) -> usize;
 
+    /// The total length of its lists.
+    fn items(&self) -> usize {
+        0
+    }
+
     /// The length of the longest string that it may store or publish.
     fn longest_string(&self) -> usize {
         0

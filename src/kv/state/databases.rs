@@ -26,6 +26,7 @@ pub(super) struct Databases {
 pub(super) struct Totals {
     pub(super) keys: u64,
     pub(super) bytes: u64,
+    pub(super) index_bytes: u64,
     /// The contribution to the state hash.
     pub(super) weight: u64,
 }
@@ -44,6 +45,7 @@ impl Totals {
         Totals {
             keys: keys.len() as u64,
             bytes: keys.bytes(),
+            index_bytes: keys.index_bytes(),
             weight: weight(db, keys.sum(), keys.swapped_at),
         }
     }
@@ -53,6 +55,7 @@ impl Totals {
         Totals {
             keys: operator(self.keys, other.keys),
             bytes: operator(self.bytes, other.bytes),
+            index_bytes: operator(self.index_bytes, other.index_bytes),
             weight: operator(self.weight, other.weight),
         }
     }

@@ -187,6 +187,14 @@ impl Store {
         self.databases.totals().bytes
     }
 
+    /// Roughly the memory that the keys and values take once they are loaded from a snapshot.
+    pub(crate) fn footprint(&self) -> u64 {
+        /// What a key takes besides its name and value.
+        const KEY_OVERHEAD_BYTES: u64 = 128;
+        let totals = self.databases.totals();
+        totals.bytes + totals.index_bytes + totals.keys * KEY_OVERHEAD_BYTES
+    }
+
     /// The value bytes written since this store was created, plus a fixed amount per removed key. It approximates the
     /// time spent applying entries.
     pub fn written_bytes(&self) -> u64 {

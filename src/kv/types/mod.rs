@@ -140,6 +140,14 @@ impl Collection {
         }
     }
 
+    /// The memory that it takes beyond [`Collection::bytes`]: a sorted set holds each member twice.
+    pub(super) fn index_bytes(&self) -> usize {
+        match self {
+            Collection::SortedSet(set) => set.table().bytes(),
+            _ => 0,
+        }
+    }
+
     /// A hash of the key, the type and the elements, in O(1).
     pub(super) fn digest(&self, key: &[u8]) -> u64 {
         let elements = match self {

@@ -10,9 +10,6 @@
 use crate::base::units;
 use crate::kv::Store;
 
-/// Roughly what a key takes in memory besides its name and value.
-const KEY_OVERHEAD_BYTES: u64 = 128;
-
 /// The memory for what a node could do without: the applied log and the feed history.
 #[derive(Clone, Copy, Debug)]
 pub struct BufferBudget {
@@ -64,7 +61,7 @@ struct Peak {
 
 impl ResidentMemory {
     pub fn record(&mut self, resident_bytes: u64, limit_bytes: u64, store: &Store) {
-        let state_bytes = footprint(store);
+        let state_bytes = store.footprint();
         let resident_bytes = resident_bytes.max(state_bytes);
         (self.resident_bytes, self.limit_bytes) = (resident_bytes, Some(limit_bytes));
         self.state_bytes = state_bytes;
@@ -150,6 +147,13 @@ impl ResidentMemory {
             .is_some_and(|limit| self.resident_bytes >= ceiling(limit))
     }
 
+    /// The resident memory at which a script that starts now is stopped. It is above the ceiling, because the smallest
+    /// execution budget may reach that, and below the size of the container.
+    pub fn script_cutoff(&self) -> Option<u64> {
+        self.limit_bytes
+            .map(|limit| (limit + limit / 6).max(self.resident_bytes + limit / 32))
+    }
+
     /// Whether the process has reached nine tenths of its limit.
     pub fn is_near_limit(&self) -> bool {
         self.peak.is_some()
@@ -160,7 +164,7 @@ impl ResidentMemory {
         self.is_near_limit()
             && self
                 .limit_bytes
-                .is_some_and(|limit| footprint(store) > limit / 16)
+                .is_some_and(|limit| store.footprint() > limit / 16)
     }
 
     pub fn set_followers_full(&mut self, are_full: bool) {
@@ -186,9 +190,9 @@ impl ResidentMemory {
     pub fn shortfall(&self, store: &Store, bytes: u64) -> u64 {
         let Some(limit) = self.limit_bytes else { return 0 };
         let beyond = |used: u64, most: u64| used.saturating_add(bytes).saturating_sub(most);
-        match beyond(self.resident_bytes.max(footprint(store)), limit) {
+        match beyond(self.resident_bytes.max(store.footprint()), limit) {
             0 => 0,
-            lacking => lacking.min(beyond(footprint(store), self.reusable_bytes(ceiling(limit)))),
+            lacking => lacking.min(beyond(store.footprint(), self.reusable_bytes(ceiling(limit)))),
         }
     }
 
@@ -198,7 +202,7 @@ impl ResidentMemory {
         self.state_at_threshold
             .zip(self.limit_bytes)
             .map_or(0, |(state_bytes, limit)| {
-                (footprint(store) + self.resident_bytes - cache_threshold(limit)).saturating_sub(state_bytes)
+                (store.footprint() + self.resident_bytes - cache_threshold(limit)).saturating_sub(state_bytes)
             })
     }
 
@@ -227,10 +231,6 @@ fn ceiling(limit_bytes: u64) -> u64 {
 /// The resident memory from which a cache stops growing. A full cache is normal, so this is below the warning.
 fn cache_threshold(limit_bytes: u64) -> u64 {
     limit_bytes / 5 * 4
-}
-
-fn footprint(store: &Store) -> u64 {
-    store.bytes() + store.len() as u64 * KEY_OVERHEAD_BYTES
 }
 
 #[cfg(test)]

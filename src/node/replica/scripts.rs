@@ -73,7 +73,10 @@ impl<C> Replica<C> {
                     // Freeing a million commands takes as long as parsing them.
                     host.run_script(Box::new(move || drop(effects)));
                 }
-                Verdict::Reject(error) => self.reject(proposal.proposer, Reply::Error(error), host),
+                Verdict::Reject(error) => {
+                    self.admission.on_script_failed(&self.cx, &error);
+                    self.reject(proposal.proposer, Reply::Error(error), host);
+                }
             }
             // An entry in place of a rejected script's would hide that the speculative state holds its effects.
             self.scripts.discard_unlogged(&self.cx, host);

@@ -56,6 +56,8 @@ pub(super) struct MemoryGauge {
     resident: ResidentMemory,
     due: Ticks,
     bursts: Bursts,
+    /// The largest state since one that had shrunk caused a purge.
+    peak_state_bytes: u64,
     defragmentation: Option<Defragmentation>,
     /// The newest snapshot when the last pass started.
     defragmented_after: Index,
@@ -75,6 +77,7 @@ impl MemoryGauge {
             resident: ResidentMemory::open().inspect_err(warn).ok()?,
             due: Ticks(0),
             bursts: Bursts::default(),
+            peak_state_bytes: 0,
             defragmentation: None,
             defragmented_after: Index(0),
             pass_start: (Ticks(0), 0),
@@ -94,6 +97,15 @@ impl MemoryGauge {
             (self.limit.purge)();
         }
         Some(bytes)
+    }
+
+    /// Memory that deletions have freed raises the execution budget only once it is returned.
+    pub(super) fn purge_if_shrunk(&mut self, state_bytes: u64) {
+        self.peak_state_bytes = self.peak_state_bytes.max(state_bytes);
+        if self.peak_state_bytes - state_bytes > self.limit.bytes / 32 {
+            self.peak_state_bytes = state_bytes;
+            (self.limit.purge)();
+        }
     }
 
     /// Starts one pass after each snapshot, so that the passes cost a fraction of what the snapshots do. It waits until

@@ -29,6 +29,8 @@ pub struct Job<T> {
     /// Starts the error at the deadline.
     timeout_prefix: &'static str,
     deadline: Ticks,
+    /// No budget counts the parts of the state that a script copies by changing them.
+    cutoff_bytes: Option<u64>,
     progress: Arc<Progress>,
     /// When it was last polled, and the command that was running.
     seen: (Ticks, Option<u64>),
@@ -53,6 +55,7 @@ impl<T: Send + 'static> Job<T> {
                 _ => "",
             },
             deadline: cx.now.ticks.after(time_limit_ms(cx)),
+            cutoff_bytes: cx.memory.script_cutoff(),
             progress: Arc::default(),
             seen: (cx.now.ticks, None),
             result: Arc::default(),
@@ -75,6 +78,10 @@ impl<T: Send + 'static> Job<T> {
     pub fn poll(&mut self, cx: &Context) -> Option<Result<T, Error>> {
         if let Some(result) = self.result.try_lock().ok().and_then(|mut result| result.take()) {
             return Some(result);
+        }
+        if self.cutoff_bytes.is_some() && cx.memory.used_bytes() > self.cutoff_bytes {
+            let text = "the script took the process beyond limits.max_resident_memory; nothing was written";
+            return Some(Err(Error::new(Code::Oom, text)));
         }
         if cx.stall_max_ms() == 0 {
             self.excuse_slow_command(cx.now.ticks);
@@ -173,6 +180,7 @@ mod tests {
             started: Ticks(0),
             timeout_prefix: "",
             deadline: Ticks(1000),
+            cutoff_bytes: None,
             progress: Arc::default(),
             seen: (Ticks(0), None),
             result: Arc::default(),

@@ -22,6 +22,9 @@ const REPLY_MAX_ITEMS: usize = 1 << 20;
 const COMMAND_MEMORY_BYTES: usize = 128;
 const KEY_MEMORY_BYTES: usize = 64;
 
+/// A shorter command names too few elements to copy more than a few megabytes.
+const SHORT_COMMAND_BYTES: usize = 4 << 10;
+
 /// The maximum number of keys in all write commands, without an execution budget.
 const WRITTEN_KEYS_MAX: usize = 2 * STEPS_MAX;
 
@@ -223,10 +226,17 @@ impl<'a> Draft<'a> {
         self.budget.check_slice(revoked + written + flushed)?;
         self.revoked_keys += revoked;
         self.written_keys += written;
-        self.entry_bytes += write.size_hint();
-        self.processed_bytes = self
-            .processed_bytes
-            .saturating_add(write.cost(self.store.db(self.db), false).processed);
+        let (db, bytes) = (self.store.db(self.db), write.size_hint());
+        let cost = write.cost(db, false);
+        self.entry_bytes += bytes;
+        self.processed_bytes = self.processed_bytes.saturating_add(cost.processed);
+        // The node stops a script that takes too much memory, but only between two commands.
+        if self.execution.is_some()
+            && (cost.reach > 1 || bytes > SHORT_COMMAND_BYTES)
+            && let Some(allocation_bytes) = self.budget.allocation_left()
+        {
+            db.check_copying(write, allocation_bytes)?;
+        }
         if self.execution.is_none() {
             check(self.writes.len() + 1, STEPS_MAX, "write commands")?;
             check(self.written_keys, WRITTEN_KEYS_MAX, "keys in write commands")?;

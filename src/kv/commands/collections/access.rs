@@ -62,7 +62,7 @@ family!(Streams, Stream, Stream);
 
 impl<'a> Db<'a> {
     /// The [`WriteOp::reach_in`] of removing this many elements of a key. They may hold nearly all of its bytes.
-    pub(in crate::kv::commands) fn removal_reach(self, key: &[u8], elements: usize) -> u64 {
+    pub(in crate::kv) fn removal_reach(self, key: &[u8], elements: usize) -> u64 {
         const BYTES_PER_ELEMENT: usize = 2048;
         (elements + self.size(key) / BYTES_PER_ELEMENT) as u64
     }

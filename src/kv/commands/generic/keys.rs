@@ -177,12 +177,16 @@ fn copy_key(
     let Some((value, lifetime)) = contents(db, from) else {
         return Ok(Reply::Integer(0));
     };
+    let index_bytes = match &value {
+        Value::Collection(collection) => collection.index_bytes(),
+        _ => 0,
+    };
     let target = &mut db.other(target)?;
     let copies = replace || target.get_for_write(to).is_none();
     if copies {
         budget.check_memory(target.read(), to, value.bytes())?;
         // The copy stops sharing memory when a snapshot is loaded.
-        budget.allocate(value.bytes() as u64)?;
+        budget.allocate((value.bytes() + index_bytes) as u64)?;
         notify_if_replaced(target, to);
         target.put_value(to, value, Lifetime::until(lifetime.expiry));
         target.notify(EventClass::Generic, "copy_to", to);

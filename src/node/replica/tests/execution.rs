@@ -2,6 +2,7 @@
 
 use super::scripts::{call, cluster, command, eval, run_worker, submit};
 use super::*;
+use crate::node::AnyOperation;
 
 const SLOW: &str = "for _ = 1, 1e6 do end return redis.call('INCR', 'n')";
 
@@ -157,4 +158,17 @@ fn writes_stay_out_of_the_log_behind_any_slow_entry() {
         [Some(Code::Busy); 2]
     );
     assert_eq!(answer(&mut slow), None);
+}
+
+#[test]
+fn writes_to_a_cache_that_are_still_in_flight_do_not_make_another_write_fail() {
+    let mut world = cluster(|options| options.max_memory_bytes = 10_000);
+    call(&mut world, 1, AnyOperation::set_cache_database(1));
+    let set = || command(&["SET", "k", &"v".repeat(6000)]);
+    let writes = [set().in_database(1).unwrap(), set()].map(|write| submit(&mut world, 1, write));
+    world.pass(500);
+    assert_eq!(
+        writes.map(|mut inbox| answer(&mut inbox)),
+        [const { Some(Reply::Ok) }; 2]
+    );
 }

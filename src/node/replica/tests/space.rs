@@ -437,12 +437,19 @@ fn copies_count_in_full_although_they_share_memory() {
         .collect();
     world.pass(100);
     let replies: Vec<_> = inboxes.iter_mut().map(|inbox| answer(inbox).unwrap()).collect();
-    assert_eq!(replies[..9], [const { Reply::Integer(1) }; 9]);
+    // A pipeline shares one allocation limit.
+    assert_eq!(replies[..5], [const { Reply::Integer(1) }; 5]);
     assert!(
-        replies[9..]
+        replies[5..]
             .iter()
             .all(|reply| code(Some(reply.clone())) == Some(Code::Oom))
     );
+    for n in 5..9 {
+        assert_eq!(
+            call(&mut world, 1, &format!("COPY big copy{n}")),
+            Reply::Integer(1)
+        );
+    }
     assert_rejected(
         &call(&mut world, 1, "COPY big late"),
         "limits.max_resident_memory",
@@ -550,7 +557,7 @@ fn a_rough_estimate_evicts_nothing() {
     let mut world = with_jobs();
     super::scripts::submit(&mut world, 1, AnyOperation::set_cache_database(0));
     assert_eq!(
-        call(&mut world, 1, &format!("ZADD due 2 {}", "m".repeat(500_000))),
+        call(&mut world, 1, &format!("ZADD due 2 {}", "m".repeat(340_000))),
         Reply::Integer(1)
     );
     limit_memory(&mut world, 1 << 30);

@@ -19,6 +19,9 @@ const NO_MARGIN: u64 = u64::MAX;
 const FOLLOWER_INTERVAL_MS: u64 = 100;
 const FOLLOWER_SHARE: u64 = 64;
 
+/// How long the cache stays small for a script. The process takes time to shrink, and workers pause after an error.
+const SCRIPT_RETRY_MS: u64 = 60_000;
+
 /// The last eviction that this node has proposed.
 #[derive(Debug, Default)]
 pub struct Eviction {
@@ -28,14 +31,16 @@ pub struct Eviction {
     rejected_bytes: u64,
     /// After this, no retry is expected.
     retry_deadline: Ticks,
+    /// The size that the cache may have, and until when.
+    cap: (u64, Ticks),
 }
 
 impl Eviction {
     /// Replaces an `OOM` with `BUSY` if a retry can succeed, and then evicts for that retry.
     #[cold]
-    pub fn on_rejected(&mut self, cx: &Context, growth: u64, error: Reply) -> Reply {
+    pub fn on_rejected(&mut self, cx: &Context, growth: u64, reserved: u64, error: Reply) -> Reply {
         let is_oom = matches!(&error, Reply::Error(error) if error.code == Code::Oom);
-        if !is_oom || !fits_after_eviction(cx, growth, 0) {
+        if !is_oom || !cx.store.has_cache() || !fits_after_eviction(cx, growth, reserved) {
             return error;
         }
         self.rejected_bytes = self.rejected_bytes.max(growth);
@@ -44,6 +49,19 @@ impl Eviction {
             Code::Busy,
             "the leader is still evicting keys of cache-databases; nothing was written, try again",
         )
+    }
+
+    /// Halves the cache if that can raise the execution budget noticeably. How much a failed script lacks is unknown.
+    #[cold]
+    pub fn on_over_budget(&mut self, cx: &Context) {
+        let (Some(budget), Some((max_bytes, _))) = (cx.execution_budget(), cx.settings.execution_limits)
+        else {
+            return;
+        };
+        let (budget_bytes, cache_bytes) = (budget.bytes() as u64, cx.store.cache_bytes());
+        if budget_bytes < max_bytes && cache_bytes > budget_bytes / 2 {
+            self.cap = (cache_bytes / 2, cx.now.ticks.after(SCRIPT_RETRY_MS));
+        }
     }
 
     /// Proposes an eviction if one is needed and none is in flight. `reserved` is the growth from the writes in flight,
@@ -61,6 +79,11 @@ impl Eviction {
         let mut bytes = shortfall(cx, growth, reserved, TARGET_MARGIN).max(cx.memory.cache_excess(&cx.store));
         if cx.memory.are_followers_full() && cx.now.ticks.since(self.proposed_at) >= FOLLOWER_INTERVAL_MS {
             bytes = bytes.max(cx.store.cache_bytes().div_ceil(FOLLOWER_SHARE));
+        }
+        if let (cap_bytes, until) = self.cap
+            && cx.now.ticks < until
+        {
+            bytes = bytes.max(cx.store.cache_bytes().saturating_sub(cap_bytes));
         }
         if bytes == 0 || cx.store.cache_bytes() == 0 {
             self.rejected_bytes = 0;
@@ -92,23 +115,22 @@ pub fn awaited_growth<C>(cx: &Context, reserved: u64, proposal: &Proposal<C>) ->
         }
         cost => cost.growth,
     } as u64;
-    // A pipeline can fill an empty cache before its first write is applied.
-    let incoming = if cx.store.may_evict_from(write.database()) {
-        reserved
+    let margin = if cx.store.cache_bytes() > 0 {
+        WAITING_MARGIN
     } else {
-        0
+        NO_MARGIN
     };
     let waits = growth > 0
-        && shortfall(cx, growth, reserved, WAITING_MARGIN) > 0
-        && fits_after_eviction(cx, growth, incoming)
+        && shortfall(cx, growth, reserved, margin) > 0
+        && fits_after_eviction(cx, growth, reserved)
         && cx.raft.is_leader()
         && proposal.deadline > cx.now.ticks.after(cx.options.request_timeout_ms / 2);
     waits.then_some(growth)
 }
 
-/// `incoming` is what the writes in flight may add to the cache.
-fn fits_after_eviction(cx: &Context, growth: u64, incoming: u64) -> bool {
-    shortfall(cx, growth, 0, NO_MARGIN) < cx.store.cache_bytes() + incoming
+/// An empty cache counts while writes are in flight, because a pipeline can fill it before its first write is applied.
+fn fits_after_eviction(cx: &Context, growth: u64, reserved: u64) -> bool {
+    shortfall(cx, growth, 0, NO_MARGIN) < cx.store.cache_bytes() + u64::from(reserved > 0)
 }
 
 /// What must be freed for this growth to leave the fraction 1/`margin` of both limits.

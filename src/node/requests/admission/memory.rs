@@ -46,9 +46,13 @@ impl ReservedMemory {
     /// The error that rejects a write that may add up to `growth` bytes.
     #[inline]
     pub fn error(&mut self, cx: &Context, write: &Write, growth: u64) -> Option<Reply> {
-        let (error, why) = match cx.store.revocation_error(write) {
+        let (error, why) = match cx
+            .store
+            .revocation_error(write)
+            .or_else(|| copying_error(cx, write))
+        {
             Some(error) if !cx.store.is_retry(write, cx.time_ms()) => {
-                (error, "this write revokes too many keys at once")
+                (error, "this write changes too much at once")
             }
             _ => (
                 self.capacity_error(cx, write, growth)?,
@@ -137,6 +141,32 @@ impl ReservedMemory {
         let retry_id = write.retry_id();
         let is_proposed = || self.writes.iter().any(|(_, _, proposed)| *proposed == retry_id);
         retry_id.is_some() && (!cx.has_applied_in_term() || is_proposed())
+    }
+}
+
+#[inline]
+fn copying_error(cx: &Context, write: &Write) -> Option<Reply> {
+    let mutation = Some(write.mutation()).filter(|mutation| !matches!(mutation, Mutation::Set(_)))?;
+    let checked = write
+        .db(&cx.store)
+        .check_copying(mutation, cx.allocation_bytes()?);
+    checked.err().map(Reply::Error)
+}
+
+/// Whether only applying the write shows how much memory it takes. A script's effects were checked when it ran.
+#[inline]
+pub fn builds_result(mutation: &Mutation, cost: Option<Cost>) -> bool {
+    /// Short elements take many times their length.
+    const LARGE_BYTES: usize = 256 << 10;
+    let is_estimate = cost.is_some_and(Cost::is_estimate);
+    match mutation {
+        Mutation::Set(_) => false,
+        _ if mutation.has_amplifying_step() => true,
+        _ if mutation.is_base() => is_estimate && mutation.amplifies(),
+        _ => {
+            !mutation.is_effects()
+                && (is_estimate || mutation.amplifies() || mutation.size_hint() > LARGE_BYTES)
+        }
     }
 }
 

@@ -22,7 +22,7 @@ use bytes::Bytes;
 
 use super::errors::too_many_parked;
 use super::writes::{ParkedWrites, Proposal};
-use crate::kv::{Code, Cost, OriginTag, Reply, Write};
+use crate::kv::{Code, Cost, Error, OriginTag, Reply, Write};
 use crate::node::cluster::{Space, check_size, lower, unassigned_error};
 use crate::node::context::Context;
 use crate::raft::{EntryId, Index, ProposeError, Ticks};
@@ -32,7 +32,7 @@ pub use disk::disk_error;
 use eviction::{Eviction, awaited_growth};
 pub use load::{capacity_error, overload_error};
 pub use memory::needs_full_followers;
-use memory::{ReservedMemory, limited_cost, with_limits};
+use memory::{ReservedMemory, builds_result, limited_cost, with_limits};
 
 /// What becomes of a write.
 #[derive(Debug)]
@@ -132,14 +132,13 @@ impl<C> Admission<C> {
         let cost = limited_cost(cx, write);
         let growth = cost.map_or(0, |cost| cost.growth as u64);
         if let Some(error) = self.memory.error(cx, write, growth) {
-            return Verdict::Reject(self.eviction.on_rejected(cx, growth, error));
+            return Verdict::Reject(self.eviction.on_rejected(cx, growth, self.memory.bytes(), error));
         }
         let mutation = write.mutation();
-        // For a single `COPY`, the reservation is exact.
         let estimate = (!mutation.is_base())
             .then(|| cost.unwrap_or_else(|| write.kind_of_cost(&cx.store)))
             .filter(|cost| cost.is_estimate());
-        let builds_result = estimate.is_some() && !mutation.amplifies() || mutation.has_amplifying_step();
+        let builds_result = builds_result(mutation, estimate.or(cost));
         let limited = with_limits(cx, write, cost, builds_result);
         let entry =
             encoded.unwrap_or_else(|| cx.encode_write(limited.as_ref().unwrap_or(write), time_ms, tag));
@@ -167,6 +166,13 @@ impl<C> Admission<C> {
             }
         };
         Verdict::Reject(Reply::error(Code::Busy, text))
+    }
+
+    /// Makes room for the retry of a script that has failed for lack of memory.
+    pub fn on_script_failed(&mut self, cx: &Context, error: &Error) {
+        if error.text.contains("limits.max_resident_memory") {
+            self.eviction.on_over_budget(cx);
+        }
     }
 
     /// Releases what was reserved for the entries up to this index.
