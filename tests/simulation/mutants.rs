@@ -61,6 +61,9 @@ struct Arguments {
 /// The rows of the table, by bug.
 type Rows = BTreeMap<String, String>;
 
+/// Runs a seed, with or without a trace.
+type Scenario = fn(u64, bool) -> Result<world::Report, String>;
+
 const TABLE: &str = "tests/mutants/mutation-table.md";
 
 thread_local! {
@@ -90,8 +93,9 @@ fn main() -> ExitCode {
 fn check(arguments: &Arguments) -> bool {
     std::panic::set_hook(Box::new(|info| LAST_PANIC.set(text_of(info.payload()))));
     for seed in 0..arguments.baseline {
-        require_pass_without_bug(seed, false);
-        require_pass_without_bug(seed, true);
+        for scenario in [run_mixed, world::run_joining, world::run_shard] {
+            require_pass_without_bug(seed, scenario);
+        }
     }
     let rows = read_rows();
     let is_wanted = |mutant: &Bug| {
@@ -112,9 +116,9 @@ fn check(arguments: &Arguments) -> bool {
 }
 
 /// A seed that fails on its own proves nothing about a mutant.
-fn require_pass_without_bug(seed: u64, joining: bool) {
+fn require_pass_without_bug(seed: u64, scenario: Scenario) {
     mutant::choose(None);
-    if let Some(property) = run(seed, joining) {
+    if let Some(property) = run(seed, scenario) {
         eprintln!("seed {seed} fails without a bug: {property}");
         std::process::exit(1);
     }
@@ -175,11 +179,16 @@ fn find(mutant: Bug, recorded: Option<u64>, arguments: &Arguments) -> Result<(St
     let others = (0..arguments.seeds)
         .filter(|seed| Some(*seed) != recorded)
         .take_while(|_| start.elapsed().as_secs() < arguments.seconds);
-    let (mut runs, joining) = (0, mutant.area == "node/membership/joining");
+    let scenario = match mutant.area {
+        "node/membership/joining" => world::run_joining,
+        _ if mutant.name.starts_with("Shard") => world::run_shard,
+        _ => run_mixed,
+    };
+    let mut runs = 0;
     for seed in recorded.into_iter().chain(others) {
-        if let Some(property) = run(seed, joining) {
+        if let Some(property) = run(seed, scenario) {
             if seed >= arguments.baseline {
-                require_pass_without_bug(seed, joining);
+                require_pass_without_bug(seed, scenario);
             }
             return Ok((property, seed));
         }
@@ -189,13 +198,14 @@ fn find(mutant: Bug, recorded: Option<u64>, arguments: &Arguments) -> Result<(St
 }
 
 /// Runs one simulation and returns the check that failed, if any.
-fn run(seed: u64, joining: bool) -> Option<String> {
-    let nodes = [3, 5, 7][(seed % 3) as usize];
-    let result = match joining {
-        true => world::run_joining(seed, false),
-        false => world::run_named(seed, nodes, false),
-    };
-    result.is_err().then(|| property(&LAST_PANIC.take()))
+fn run(seed: u64, scenario: Scenario) -> Option<String> {
+    scenario(seed, false)
+        .is_err()
+        .then(|| property(&LAST_PANIC.take()))
+}
+
+fn run_mixed(seed: u64, trace: bool) -> Result<world::Report, String> {
+    world::run_named(seed, [3, 5, 7][(seed % 3) as usize], trace)
 }
 
 /// Extracts the name of the failed check, or the text of a node's own assertion, from a panic message.
