@@ -62,6 +62,14 @@ impl Context {
         (bytes < u64::MAX).then_some(bytes)
     }
 
+    /// The resident memory at which a script that starts now is stopped. It may take what this node and a quorum have
+    /// free, and a little more, which the smallest budget needs in a full store.
+    pub fn script_cutoff(&self) -> Option<u64> {
+        let half_of_free = self.allocation_bytes()?;
+        let margin = half_of_free.min(self.memory.limit_bytes()? / MIN_ONE_IN);
+        Some((self.memory.used_bytes()? + margin).saturating_add(half_of_free.saturating_mul(2)))
+    }
+
     #[inline]
     pub fn own_allowance(&self) -> Allowance {
         let limits = self.memory.limit_bytes().zip(self.memory.allocation_bytes());

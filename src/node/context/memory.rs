@@ -147,13 +147,6 @@ impl ResidentMemory {
             .is_some_and(|limit| self.resident_bytes >= ceiling(limit))
     }
 
-    /// The resident memory at which a script that starts now is stopped. It is above the ceiling, because the smallest
-    /// execution budget may reach that, and below the size of the container.
-    pub fn script_cutoff(&self) -> Option<u64> {
-        self.limit_bytes
-            .map(|limit| (limit + limit / 6).max(self.resident_bytes + limit / 32))
-    }
-
     /// Whether the process has reached nine tenths of its limit.
     pub fn is_near_limit(&self) -> bool {
         self.peak.is_some()

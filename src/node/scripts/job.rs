@@ -55,7 +55,7 @@ impl<T: Send + 'static> Job<T> {
                 _ => "",
             },
             deadline: cx.now.ticks.after(time_limit_ms(cx)),
-            cutoff_bytes: cx.memory.script_cutoff(),
+            cutoff_bytes: cx.script_cutoff(),
             progress: Arc::default(),
             seen: (cx.now.ticks, None),
             result: Arc::default(),
@@ -80,7 +80,8 @@ impl<T: Send + 'static> Job<T> {
             return Some(result);
         }
         if self.cutoff_bytes.is_some() && cx.memory.used_bytes() > self.cutoff_bytes {
-            let text = "the script took the process beyond limits.max_resident_memory; nothing was written";
+            let text =
+                "the script needs more than is free of limits.max_resident_memory; nothing was written";
             return Some(Err(Error::new(Code::Oom, text)));
         }
         if cx.stall_max_ms() == 0 {

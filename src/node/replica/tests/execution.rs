@@ -172,3 +172,18 @@ fn writes_to_a_cache_that_are_still_in_flight_do_not_make_another_write_fail() {
         [const { Some(Reply::Ok) }; 2]
     );
 }
+
+#[test]
+fn a_script_is_stopped_once_it_takes_more_than_the_followers_have_free() {
+    let mut world = with_budget();
+    for (id, mebibytes) in [(1, 100), (2, 900), (3, 900)] {
+        world.machine(id).on_resident_memory(mebibytes << 20, 1 << 30);
+    }
+    world.pass(2000);
+    let mut script = submit(&mut world, 1, eval(SLOW));
+    for (mebibytes, expected) in [(100, None), (350, None), (400, Some(Code::Oom))] {
+        world.machine(1).on_resident_memory(mebibytes << 20, 1 << 30);
+        world.pass(100);
+        assert_eq!(code(answer(&mut script)), expected);
+    }
+}

@@ -3,7 +3,7 @@
 //! The leader keeps a margin free. A write that outruns it waits for the eviction, or else gets `BUSY`.
 
 use super::memory::threatens_resident_limit;
-use crate::kv::{Code, EvictKeys, Reply};
+use crate::kv::{Code, Error, EvictKeys, Reply};
 use crate::node::context::Context;
 use crate::node::requests::writes::Proposal;
 use crate::raft::{EntryId, Ticks};
@@ -39,6 +39,9 @@ impl Eviction {
     /// Replaces an `OOM` with `BUSY` if a retry can succeed, and then evicts for that retry.
     #[cold]
     pub fn on_rejected(&mut self, cx: &Context, growth: u64, reserved: u64, error: Reply) -> Reply {
+        if let Reply::Error(error @ Error { code: Code::Err, .. }) = &error {
+            self.on_failed(cx, error);
+        }
         let is_oom = matches!(&error, Reply::Error(error) if error.code == Code::Oom);
         if !is_oom || !cx.store.has_cache() || !fits_after_eviction(cx, growth, reserved) {
             return error;
@@ -51,15 +54,16 @@ impl Eviction {
         )
     }
 
-    /// Halves the cache if that can raise the execution budget noticeably. How much a failed script lacks is unknown.
+    /// Halves the cache if a request has lacked an unknown amount of memory, and that raises the budget noticeably.
     #[cold]
-    pub fn on_over_budget(&mut self, cx: &Context) {
+    pub fn on_failed(&mut self, cx: &Context, error: &Error) {
         let (Some(budget), Some((max_bytes, _))) = (cx.execution_budget(), cx.settings.execution_limits)
         else {
             return;
         };
         let (budget_bytes, cache_bytes) = (budget.bytes() as u64, cx.store.cache_bytes());
-        if budget_bytes < max_bytes && cache_bytes > budget_bytes / 2 {
+        let lacks_memory = error.text.contains("limits.max_resident_memory");
+        if lacks_memory && budget_bytes < max_bytes && cache_bytes > budget_bytes / 2 {
             self.cap = (cache_bytes / 2, cx.now.ticks.after(SCRIPT_RETRY_MS));
         }
     }

@@ -170,9 +170,7 @@ impl<C> Admission<C> {
 
     /// Makes room for the retry of a script that has failed for lack of memory.
     pub fn on_script_failed(&mut self, cx: &Context, error: &Error) {
-        if error.text.contains("limits.max_resident_memory") {
-            self.eviction.on_over_budget(cx);
-        }
+        self.eviction.on_failed(cx, error);
     }
 
     /// Releases what was reserved for the entries up to this index.
