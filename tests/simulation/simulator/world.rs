@@ -288,6 +288,8 @@ impl World {
             ..Setup::any(theme, &mut rng)
         };
         setup.max_pending = setup.max_pending.max(readiness.min_pending());
+        let cache = Cache::new(seed);
+        setup.chunk_bytes = setup.chunk_bytes.max(cache.min_chunk_bytes());
         let groups = Groups::new(seed, setup.max_feature_level != Some(2));
         let jobs = Jobs::new(seed, setup.max_feature_level != Some(2));
         let faults = theme.some_faults(&mut rng);
@@ -315,7 +317,7 @@ impl World {
             jobs,
             groups,
             fields: Fields::new(seed),
-            cache: Cache::new(seed),
+            cache,
             readiness,
             forwarding: Forwarding::new(theme, &mut rng),
             joins: Joins::default(),

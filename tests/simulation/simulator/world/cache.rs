@@ -42,6 +42,15 @@ impl Cache {
             writes: Vec::new(),
         }
     }
+
+    /// A simulated disk drops a transfer at one chunk in fifty, so a snapshot must have fewer.
+    pub fn min_chunk_bytes(&self) -> usize {
+        if self.is_used {
+            MAX_MEMORY_BYTES as usize / 12
+        } else {
+            0
+        }
+    }
 }
 
 fn has_succeeded(inbox: &mut UnboundedReceiver<Answer>) -> bool {
