@@ -2,12 +2,12 @@
 
 use std::fmt;
 
-use crc::{CRC_16_XMODEM, Crc};
+use crc::{CRC_16_XMODEM, Crc, Table};
 
 /// The number of slots.
 pub(crate) const SLOTS: u16 = 16384;
 
-static CRC: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
+static CRC: Crc<u16, Table<16>> = Crc::<u16, Table<16>>::new(&CRC_16_XMODEM);
 
 /// The checksum of the key's hash tag or of the whole key, modulo the number of slots.
 pub(crate) fn key_slot(key: &[u8]) -> u16 {

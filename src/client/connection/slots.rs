@@ -21,29 +21,18 @@ pub(super) fn check(
     node: &Node,
 ) {
     if let Some(shard) = node.shard() {
-        check_in(shard, action, node);
-        let spec = command.and_then(|id| sorted().get(id.index()));
-        // The tools address each shard by its slots, so they notice a failed one.
-        if action.is_ok()
-            && spec.is_some_and(|spec| FOR_ALL_MASTERS.contains(&spec.name))
-            && !session.is_tool()
-        {
-            check_coverage(action, node);
-        }
-    }
-}
-
-/// CLUSTER SLOTS lists a failed shard's slots under a working one, whose success would hide the missing keys.
-#[cold]
-fn check_coverage(action: &mut Result<Action, Error>, node: &Node) {
-    if let Some(slots) = node.directory().map().stands_in_for() {
-        let text = format!("this command covers slots {slots}, whose shard is down; nothing was done");
-        *action = Err(Error::new(Code::ClusterDown, text));
+        check_in(shard, action, command, session, node);
     }
 }
 
 #[inline(never)]
-fn check_in(shard: Shard, action: &mut Result<Action, Error>, node: &Node) {
+fn check_in(
+    shard: Shard,
+    action: &mut Result<Action, Error>,
+    command: Option<CommandId>,
+    session: &Session,
+    node: &Node,
+) {
     let checked = match action {
         Ok(Action::Local(Local::Subscription(change)))
             if change.subscribes && change.kind == TopicKind::Shard =>
@@ -53,9 +42,25 @@ fn check_in(shard: Shard, action: &mut Result<Action, Error>, node: &Node) {
         Ok(action) => action.scope().map_or(Ok(None), |scope| shard.check(scope)),
         Err(_) => return,
     };
-    if let Err(mut error) = checked {
-        add_owner(&mut error, node);
-        *action = Err(error);
+    match checked {
+        // The tools address each shard by its slots, so they notice a failed one.
+        Ok(None) if !session.is_tool() => check_coverage(action, command, node),
+        Ok(_) => {}
+        Err(mut error) => {
+            add_owner(&mut error, node);
+            *action = Err(error);
+        }
+    }
+}
+
+/// CLUSTER SLOTS lists a failed shard's slots under a working one, whose success would hide the missing keys.
+fn check_coverage(action: &mut Result<Action, Error>, command: Option<CommandId>, node: &Node) {
+    if let Some(spec) = command.and_then(|id| sorted().get(id.index()))
+        && FOR_ALL_MASTERS.contains(&spec.name)
+        && let Some(slots) = node.directory().map().stands_in_for()
+    {
+        let text = format!("this command covers slots {slots}, whose shard is down; nothing was done");
+        *action = Err(Error::new(Code::ClusterDown, text));
     }
 }
 

@@ -7,9 +7,17 @@ use crate::kv::{Code, Error, Scope, Shard};
 
 impl Shard {
     /// [`Shard::check_slots`] for all that one command names.
+    #[inline]
     pub(crate) fn check(self, scope: Scope<'_>) -> Result<Option<u16>, Error> {
+        match scope {
+            Scope::Key(key) => self.check_slots([key_slot(key)].into_iter()),
+            scope => self.check_any(scope),
+        }
+    }
+
+    #[inline(never)]
+    fn check_any(self, scope: Scope<'_>) -> Result<Option<u16>, Error> {
         let other = match scope {
-            Scope::Key(key) => return self.check_slots([key_slot(key)].into_iter()),
             Scope::Channel {
                 name,
                 is_sharded: true,

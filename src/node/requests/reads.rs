@@ -129,15 +129,20 @@ impl Reads {
         self.freshness.on_applied(Index(cx.store.applied()), cx.now.ticks);
         let mut reads = self.queue.take_ready(Index(cx.store.applied()), writes);
         let shard = cx.store.shard();
-        let owns =
-            |shard: Shard, read: &Read| read.key().is_some_and(|key| shard.check(Scope::Key(key)).is_ok());
+        // A shard stores only its own keys, so only a miss needs the slot.
+        let owns = |shard: Shard, read: &Read, value: &Reply| {
+            !shard.is_fenced && !matches!(value, Reply::Nil)
+                || read.key().is_some_and(|key| shard.check(Scope::Key(key)).is_ok())
+        };
         while !reads.is_empty() {
             let batch = ..reads.len().min(LOOKUP_BATCH_SIZE);
             let mut values = cx.store.get_many_shared(reads.range(batch).filter_map(Read::key));
             let mut values = values.drain(..);
             for read in reads.drain(batch) {
                 match read.key().and_then(|_| values.next().flatten()) {
-                    Some(value) if shard.is_none_or(|shard| owns(shard, &read)) => read.local.reply(value),
+                    Some(value) if shard.is_none_or(|shard| owns(shard, &read, &value)) => {
+                        read.local.reply(value)
+                    }
                     _ => self.serve(cx, is_diverged, read),
                 }
             }
