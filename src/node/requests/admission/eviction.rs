@@ -84,9 +84,8 @@ impl Eviction {
         if cx.memory.are_followers_full() && cx.now.ticks.since(self.proposed_at) >= FOLLOWER_INTERVAL_MS {
             bytes = bytes.max(cx.store.cache_bytes().div_ceil(FOLLOWER_SHARE));
         }
-        if let (cap_bytes, until) = self.cap
-            && cx.now.ticks < until
-        {
+        let (cap_bytes, until) = self.cap;
+        if cx.now.ticks < until {
             bytes = bytes.max(cx.store.cache_bytes().saturating_sub(cap_bytes));
         }
         if bytes == 0 || cx.store.cache_bytes() == 0 {
