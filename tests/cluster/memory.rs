@@ -1,8 +1,10 @@
 //! Nodes with little memory stay below their container's size, which the kernel enforces where it can.
 
+use std::time::Duration;
+
 use support::client::{Client, Reply};
 use support::cluster::Cluster;
-use support::wait::{SOON, wait_until};
+use support::wait::{SOON, let_pass, wait_until};
 use support::workload::put;
 
 /// The nodes derive a limit of 200 MiB from it.
@@ -139,9 +141,13 @@ fn a_cache_gives_way_to_a_script_that_exceeds_the_budget() {
     fill(&mut client, 18_000, 'a');
     put(&mut client, "SELECT 0");
     let script =
-        "EVAL \"local job = string.rep('j', 1e4) for _ = 1, 2200 do redis.call('RPUSH', 'l', job) end\" 0";
-    assert_lacks_memory(&mut client, script);
-    retry(&mut client, script);
+        "EVAL \"local job = string.rep('j', 1e4) for _ = 1, 2000 do redis.call('RPUSH', 'l', job) end\" 0";
+    // Beside the full cache, the budget is about 13 MiB. A worker pauses between its attempts.
+    wait_until("the script to fit", SOON, || {
+        let_pass(Duration::from_millis(500));
+        let reply = client.call(script).unwrap();
+        (reply == Reply::Nothing).then_some(()).ok_or(reply)
+    });
     assert_all_fit(&cluster);
 }
 

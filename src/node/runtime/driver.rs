@@ -281,7 +281,7 @@ impl Driver {
         };
         let cx = self.replica.context();
         if let Some(bytes) = gauge.measure_if_due(cx.now.ticks, cx.store.applied()) {
-            gauge.purge_if_shrunk(cx.store.footprint());
+            gauge.purge_surplus(cx.now.ticks, bytes, cx.store.footprint());
             gauge.defragment_if_due(cx.now.ticks, cx.raft.snapshot().last.index, bytes);
             self.replica.on_resident_memory(bytes, gauge.limit.bytes);
             let cx = self.replica.context();

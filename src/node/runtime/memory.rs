@@ -18,6 +18,9 @@ const BURST_ENTRIES: u64 = 1000;
 /// look empty to it.
 const PASS_GROWTH_MAX_BYTES: u64 = 4 << 20;
 
+/// The time between two purges of a process that is much larger than its state.
+const SURPLUS_PURGE_MS: u64 = 1000;
+
 /// The time until a partial pass is repeated.
 const PASS_RETRY_MS: u64 = 60_000;
 
@@ -56,8 +59,7 @@ pub(super) struct MemoryGauge {
     resident: ResidentMemory,
     due: Ticks,
     bursts: Bursts,
-    /// The largest state since one that had shrunk caused a purge.
-    peak_state_bytes: u64,
+    surplus_purge_due: Ticks,
     defragmentation: Option<Defragmentation>,
     /// The newest snapshot when the last pass started.
     defragmented_after: Index,
@@ -77,7 +79,7 @@ impl MemoryGauge {
             resident: ResidentMemory::open().inspect_err(warn).ok()?,
             due: Ticks(0),
             bursts: Bursts::default(),
-            peak_state_bytes: 0,
+            surplus_purge_due: Ticks(0),
             defragmentation: None,
             defragmented_after: Index(0),
             pass_start: (Ticks(0), 0),
@@ -99,11 +101,11 @@ impl MemoryGauge {
         Some(bytes)
     }
 
-    /// Memory that deletions have freed raises the execution budget only once it is returned.
-    pub(super) fn purge_if_shrunk(&mut self, state_bytes: u64) {
-        self.peak_state_bytes = self.peak_state_bytes.max(state_bytes);
-        if self.peak_state_bytes - state_bytes > self.limit.bytes / 32 {
-            self.peak_state_bytes = state_bytes;
+    /// Freed memory raises the execution budget only once it is returned. Buffers explain up to a sixth of the limit.
+    pub(super) fn purge_surplus(&mut self, now: Ticks, resident_bytes: u64, state_bytes: u64) {
+        if now >= self.surplus_purge_due && resident_bytes.saturating_sub(state_bytes) > self.limit.bytes / 4
+        {
+            self.surplus_purge_due = now.after(SURPLUS_PURGE_MS);
             (self.limit.purge)();
         }
     }
