@@ -134,10 +134,6 @@ impl Caller {
                 return self.send(args).await;
             }
         }
-        // After MOVED, the server expects the client to watch the key in its shard, and would let EXEC succeed.
-        if reply.code() == Some(b"MOVED") && begins_with(args, &["WATCH"]) {
-            self.session.not_executed(b"WATCH");
-        }
         Ok(reply)
     }
 
