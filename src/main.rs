@@ -12,6 +12,11 @@ use mimalloc::MiMalloc;
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
 
+// See build.rs. Only the binary links it, so an embedder keeps its own build of mimalloc.
+#[allow(unsafe_code)]
+#[link(name = "mimalloc_patched", kind = "static", modifiers = "+whole-archive")]
+unsafe extern "C" {}
+
 /// mimalloc, without its aligned allocation where every block is aligned anyway. That pads a size that is not a power
 /// of two, often into the next size class, so that a value of 48 bytes would take 64.
 struct Allocator;
@@ -93,4 +98,26 @@ fn give_memory_back_in_time() {
 /// If the call fails, the node is at worst slower.
 fn use_small_pages() {
     raftline::base::platform::disable_huge_pages();
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn scattered_blocks_that_another_thread_frees_are_reused() {
+        let allocate = |count| (0..count).map(|_| vec![1_u8; 480]).collect::<Vec<_>>();
+        let mut values = allocate(100_000);
+        let freed: Vec<_> = values.iter_mut().step_by(20).map(std::mem::take).collect();
+        let gaps: BTreeSet<_> = freed.iter().map(Vec::as_ptr).collect();
+        // mimalloc ignores a thread that has never allocated.
+        std::thread::spawn(move || drop((std::hint::black_box(allocate(1)), freed)))
+            .join()
+            .unwrap();
+        let reused = allocate(5000)
+            .iter()
+            .filter(|value| gaps.contains(&value.as_ptr()))
+            .count();
+        assert!(reused > 4500, "{reused}");
+    }
 }

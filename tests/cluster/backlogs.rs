@@ -62,6 +62,19 @@ fn a_script_moves_and_returns_more_than_76_mib_and_its_entry_survives_a_restart(
 }
 
 #[test]
+fn a_script_takes_220_000_similar_jobs_as_huey_does() {
+    let (cluster, mut client) = start("4GiB");
+    let term = cluster.answering(1).term;
+    let fill = "local padding = string.rep('x', 294) \
+                for n = 100001, 320000 do redis.call('ZADD', 'due', 1, n .. padding) end";
+    assert_eq!(eval(&mut client, fill), Reply::Nothing);
+    let take = "local jobs = redis.call('ZRANGEBYSCORE', 'due', 0, 1) redis.call('ZREMRANGEBYSCORE', 'due', 0, 1) \
+                return jobs";
+    assert_eq!(len(eval(&mut client, take)), 220_000);
+    assert_eq!(cluster.answering(1).term, term);
+}
+
+#[test]
 fn commands_and_their_work_have_no_fixed_limit() {
     let (cluster, mut client) = start("4GiB");
     let term = cluster.answering(1).term;

@@ -27,10 +27,11 @@ const DEFINITIONS: &[&str] = &[
     include_str!("../mutants/requests.txt"),
     include_str!("../mutants/connection.txt"),
 ];
-const COPIED: [&str; 10] = [
+const COPIED: [&str; 11] = [
     "Cargo.toml",
     "Cargo.lock",
     "benches",
+    "build.rs",
     "config",
     "examples",
     "fuzz/cases",

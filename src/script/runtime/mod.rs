@@ -6,6 +6,7 @@ mod compiler;
 mod context;
 mod convert;
 mod fault;
+mod hash;
 
 pub(super) use call::{Buffer, Call, Module, c_string, c_text, number_of, type_name};
 pub(super) use compiler::{Chunk, Compiler};

@@ -161,3 +161,28 @@ fn another_thread_needs_no_source_and_reports_the_same_line() {
     assert!(matches!(first, Outcome::Failed(_)));
     assert_eq!(second.join().unwrap(), first);
 }
+
+#[test]
+fn keys_of_up_to_256_bytes_have_the_order_of_redis() {
+    assert_true(
+        "local t, order = {}, '' for n = 1, 9 do t[n .. string.rep('x', 28 * n)] = n end
+         for _, n in pairs(t) do order = order .. n end return order == '768952314'",
+    );
+}
+
+#[test]
+fn every_byte_of_a_string_affects_its_hash() {
+    // Colliding keys have an order that depends only on when they were inserted.
+    assert_true(
+        "local function order(before, after, first)
+             local t, all = {}, ''
+             for n = 1, 16 do t[before .. string.char(first * n) .. after] = n end
+             for _, n in pairs(t) do all = all .. n end
+             return all
+         end
+         for _, len in ipairs({40, 300}) do for at = 1, len do
+             local before, after = string.rep('x', at - 1), string.rep('x', len - at)
+             assert(order(before, after, 7) ~= order(before, after, 13), at)
+         end end return true",
+    );
+}

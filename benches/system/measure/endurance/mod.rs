@@ -47,7 +47,7 @@ const FINISHING: Order = Order { rate: 0, ..WORKING };
 pub fn endurance() {
     let option = |name, default: &str| env::var(name).unwrap_or(default.into());
     let duration = parse_duration(&option("DURATION", "30m")).expect("DURATION is such as 30m or 90s");
-    let percent: u64 = option("FULL", "64")
+    let percent: u64 = option("FULL", "70")
         .parse()
         .expect("FULL is a percentage, such as 70");
     let records = CAP_BYTES / 5 * 4 * percent / 100 / RECORD_RESIDENT_BYTES;
