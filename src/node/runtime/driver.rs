@@ -280,8 +280,7 @@ impl Driver {
             return false;
         };
         let cx = self.replica.context();
-        if let Some(bytes) = gauge.measure_if_due(cx.now.ticks, cx.store.applied()) {
-            gauge.purge_surplus(cx.now.ticks, bytes, cx.store.footprint());
+        if let Some(bytes) = gauge.measure_if_due(cx.now.ticks, cx.store.applied(), cx.store.footprint()) {
             gauge.defragment_if_due(cx.now.ticks, cx.raft.snapshot().last.index, bytes);
             self.replica.on_resident_memory(bytes, gauge.limit.bytes);
             let cx = self.replica.context();

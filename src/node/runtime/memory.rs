@@ -88,26 +88,21 @@ impl MemoryGauge {
     }
 
     /// Returns the resident bytes if a measurement is due.
-    pub(super) fn measure_if_due(&mut self, now: Ticks, applied: u64) -> Option<u64> {
+    pub(super) fn measure_if_due(&mut self, now: Ticks, applied: u64, state_bytes: u64) -> Option<u64> {
         if now < self.due {
             return None;
         }
         self.due = now.after(MEASURE_INTERVAL_MS);
         let bytes = self.resident.bytes().ok()?;
+        // Freed memory raises the execution budget only once it is returned. Buffers explain a sixth of the limit.
+        let has_surplus =
+            now >= self.surplus_purge_due && bytes.saturating_sub(state_bytes) > self.limit.bytes / 4;
         // Early enough that memory which is merely cached does not count as a problem.
-        if self.bursts.has_ended(now, applied) || bytes > self.limit.bytes / 4 * 3 {
-            (self.limit.purge)();
-        }
-        Some(bytes)
-    }
-
-    /// Freed memory raises the execution budget only once it is returned. Buffers explain up to a sixth of the limit.
-    pub(super) fn purge_surplus(&mut self, now: Ticks, resident_bytes: u64, state_bytes: u64) {
-        if now >= self.surplus_purge_due && resident_bytes.saturating_sub(state_bytes) > self.limit.bytes / 4
-        {
+        if self.bursts.has_ended(now, applied) || has_surplus || bytes > self.limit.bytes / 4 * 3 {
             self.surplus_purge_due = now.after(SURPLUS_PURGE_MS);
             (self.limit.purge)();
         }
+        Some(bytes)
     }
 
     /// Starts one pass after each snapshot, so that the passes cost a fraction of what the snapshots do. It waits until
@@ -159,7 +154,7 @@ mod tests {
         };
         let (mut gauge, mut store) = (MemoryGauge::open(limit).unwrap(), crate::kv::Store::new());
         let mut runs_at = |second: u64, applied: u64, snapshot: u64| {
-            gauge.measure_if_due(Ticks(second * 1000), applied).unwrap();
+            gauge.measure_if_due(Ticks(second * 1000), applied, 0).unwrap();
             gauge.defragment_if_due(Ticks(second * 1000), Index(snapshot), 0);
             let runs = gauge.defragmentation.is_some();
             assert!(!gauge.advance(|pass| pass.step(&mut store)));
