@@ -3,8 +3,8 @@
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
+use super::Running;
 use crate::base::{lock, platform};
-use crate::node::Node;
 
 /// Whether a purge was requested. Like the allocator, it belongs to the process and not to a node.
 static PURGE: (Mutex<bool>, Condvar) = (Mutex::new(false), Condvar::new());
@@ -27,14 +27,15 @@ fn request_purge() {
 }
 
 /// Applies `limits.max_resident_memory`; `None` stands for `"auto"`.
-pub(super) fn limit(node: &Node, configured: Option<u64>) {
+pub(super) fn limit(running: &Running, configured: Option<u64>) {
     let available = platform::available_memory_bytes();
     // The rest is for requests in flight, snapshots and the kernel's own share.
     match configured.or(available.map(|bytes| bytes / 5 * 4)) {
         Some(0) => {}
         Some(bytes) => {
             tracing::info!(bytes, available_bytes = available, "limits.max_resident_memory");
-            node.limit_resident_memory(bytes, request_purge);
+            running.service.fit_into(bytes);
+            running.node.limit_resident_memory(bytes, request_purge);
         }
         None => {
             tracing::warn!("cannot tell how much memory there is; limits.max_resident_memory has no default")

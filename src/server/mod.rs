@@ -171,7 +171,7 @@ async fn serve(
         budget,
     };
     let running = assemble(parts);
-    memory::limit(&running.node, settings.extensions.max_resident_memory);
+    memory::limit(&running, settings.extensions.max_resident_memory);
     let announcer = Arc::clone(&systemd);
     let node = running.node.clone();
     let reporter = tokio::spawn(async move { announcer.report(&node).await });

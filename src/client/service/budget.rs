@@ -12,7 +12,7 @@ pub(crate) use crate::base::limits::ALLOWANCE_BYTES;
 
 #[derive(Debug)]
 pub(crate) struct Budget {
-    max_bytes: usize,
+    max_bytes: AtomicUsize,
     used: AtomicUsize,
     /// Notified when the total falls below the limit.
     freed: Notify,
@@ -28,7 +28,7 @@ pub(crate) struct Share<'a> {
 impl Budget {
     pub(crate) fn new(max_bytes: usize) -> Budget {
         Budget {
-            max_bytes,
+            max_bytes: AtomicUsize::new(max_bytes),
             used: AtomicUsize::new(0),
             freed: Notify::new(),
         }
@@ -40,11 +40,15 @@ impl Budget {
     }
 
     pub(crate) fn max_bytes(&self) -> usize {
-        self.max_bytes
+        self.max_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn lower_to(&self, bytes: usize) {
+        self.max_bytes.fetch_min(bytes, Ordering::Relaxed);
     }
 
     pub(crate) fn is_over(&self) -> bool {
-        self.used() > self.max_bytes
+        self.used() > self.max_bytes()
     }
 
     pub(crate) fn share(&self) -> Share<'_> {
@@ -81,7 +85,7 @@ impl Share<'_> {
             return;
         }
         let sum = used.fetch_sub(before - now, Ordering::Relaxed);
-        let max = self.budget.max_bytes;
+        let max = self.budget.max_bytes();
         if sum > max && sum - (before - now) <= max {
             self.budget.freed.notify_waiters();
         }

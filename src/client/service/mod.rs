@@ -95,6 +95,13 @@ impl Service {
         })
     }
 
+    /// Limits large requests to half of what a full node has free, given its limit on resident memory.
+    pub(crate) fn fit_into(&self, limit_bytes: u64) {
+        self.large
+            .budget
+            .lower_to(usize::try_from(limit_bytes / 16).unwrap_or(usize::MAX));
+    }
+
     /// The counters for INFO and metrics.
     pub fn counters(&self) -> &Counters {
         &self.counters
