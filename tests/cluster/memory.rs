@@ -1,5 +1,6 @@
 //! Nodes with little memory stay below their container's size, which the kernel enforces where it can.
 
+use std::thread;
 use std::time::Duration;
 
 use support::client::{Client, Reply};
@@ -22,10 +23,7 @@ fn start(nodes: u64) -> Cluster {
 }
 
 fn succeed_soon(client: &mut Client, line: &str) {
-    wait_until("a write to succeed", SOON, || match client.call(line).unwrap() {
-        reply if reply == Reply::ok() => Ok(()),
-        reply => Err(reply),
-    });
+    assert_eq!(retry(client, line), Reply::ok());
 }
 
 fn assert_all_fit(cluster: &Cluster) {
@@ -129,6 +127,136 @@ fn many_short_elements_and_a_transaction_with_large_replies_count_against_the_fr
     assert_lacks_memory(&mut client, "EXEC");
     let members: String = (0..500_000).map(|n| format!(" {n}")).collect();
     assert_lacks_memory(&mut client, &format!("SADD s{members}"));
+    assert_all_fit(&cluster);
+}
+
+/// Runs a Lua statement for each `n` from 1 to `count`, in batches. It can call `v` for a string of some length.
+fn fill_with(client: &mut Client, count: usize, statement: &str) {
+    for first in (1..=count).step_by(count / 200) {
+        let (last, v) = (
+            first + count / 200 - 1,
+            "local function v(len) return string.rep('v', len) end",
+        );
+        retry(
+            client,
+            &format!("EVAL \"{v} for n = {first}, {last} do {statement} end\" 0"),
+        );
+    }
+}
+
+/// Starts a transaction with one step for each number, which replaces `#`.
+fn queue(client: &mut Client, step: &str, numbers: impl Iterator<Item = usize>) {
+    let steps: Vec<_> = numbers.map(|n| step.replace('#', &n.to_string())).collect();
+    put(client, "MULTI");
+    client.send(&steps.join("\n")).unwrap();
+    steps
+        .iter()
+        .for_each(|_| assert_eq!(client.receive().unwrap(), Reply::text("QUEUED")));
+}
+
+#[test]
+fn requests_that_would_copy_a_large_list_are_rejected() {
+    let cluster = start(1);
+    let mut client = cluster.client(1);
+    fill_with(&mut client, 120_000, "redis.call('RPUSH', 'k', v(950), 'x')");
+    for line in ["LREM k 0 x", "LPOP k 100000", "LRANGE k 0 -1", "DUMP k"] {
+        assert_lacks_memory(&mut client, line);
+    }
+    queue(&mut client, "LSET k # y", (1..240_000).step_by(4));
+    assert_lacks_memory(&mut client, "EXEC");
+    assert_eq!(retry(&mut client, "RPUSH k job"), Reply::Integer(240_001));
+    assert_eq!(client.call("LREM k 0 job").unwrap(), Reply::Integer(1));
+    assert_all_fit(&cluster);
+}
+
+#[test]
+fn a_consumer_without_a_count_drains_a_stream_that_cannot_be_copied() {
+    let cluster = start(1);
+    let mut client = cluster.client(1);
+    fill_with(&mut client, 120_000, "redis.call('XADD', 'k', n, 'f', v(950))");
+    let ids: String = (1..120_000).step_by(3).map(|n| format!(" {n}")).collect();
+    assert_lacks_memory(&mut client, &format!("XDEL k{ids}"));
+    succeed_soon(&mut client, "XGROUP CREATE k g 0");
+    let mut left = 120_000;
+    while left > 0 {
+        let reply = client
+            .call("XREADGROUP GROUP g c BLOCK 1 NOACK STREAMS k >")
+            .unwrap();
+        let entries = format!("{reply:?}").matches("-0").count();
+        assert!((1..30_000).contains(&entries), "{entries}");
+        left -= entries;
+    }
+    assert_all_fit(&cluster);
+}
+
+#[test]
+fn a_transaction_that_would_rewrite_all_strings_is_discarded() {
+    let cluster = start(1);
+    let mut client = cluster.client(1);
+    fill_with(&mut client, 16_000, "redis.call('SET', n, v(7000))");
+    for step in ["APPEND # x", "RENAME # x#"] {
+        queue(&mut client, step, 1..=16_000);
+        assert_lacks_memory(&mut client, "EXEC");
+    }
+    assert_eq!(client.call("STRLEN 1").unwrap(), Reply::Integer(7000));
+    assert_all_fit(&cluster);
+}
+
+#[test]
+fn a_value_whose_copies_do_not_fit_is_rejected() {
+    let cluster = start(3);
+    let mut client = cluster.client(cluster.follower());
+    assert_lacks_memory(&mut client, &format!("SET k {}", "v".repeat(45 << 20)));
+    assert_all_fit(&cluster);
+}
+
+#[test]
+fn many_large_requests_wait_for_each_other() {
+    let cluster = start(1);
+    fill(&mut cluster.client(1), 7000, 'a');
+    let line = &format!("SET k {}", "v".repeat(7 << 20));
+    thread::scope(|scope| {
+        for mut client in (0..25).map(|_| cluster.client(1)) {
+            scope.spawn(move || succeed_soon(&mut client, line));
+        }
+    });
+    assert_all_fit(&cluster);
+}
+
+#[test]
+fn transactions_that_read_one_value_share_it() {
+    let (cluster, value) = (start(1), "v".repeat(8 << 20));
+    retry(&mut cluster.client(1), &format!("HSET h f {value}"));
+    let mut clients: Vec<_> = (0..30).map(|_| cluster.client(1)).collect();
+    for client in &mut clients {
+        queue(client, "HGET h f", 0..1);
+        client.send("EXEC").unwrap();
+        assert_eq!(client.receive_count().unwrap(), 1);
+    }
+    let value = Reply::text(value);
+    assert!(
+        clients
+            .iter_mut()
+            .all(|client| client.receive().unwrap() == value)
+    );
+    assert_all_fit(&cluster);
+}
+
+#[test]
+fn a_worker_takes_and_finishes_jobs_at_the_resident_limit() {
+    let cluster = start(1);
+    let (mut client, push) = (
+        cluster.client(1),
+        format!("RPUSH wait{}", format!(" {}", "j".repeat(10_000)).repeat(20)),
+    );
+    let error = (0..2000).find_map(|_| client.call(&push).unwrap().code().map(String::from));
+    assert_eq!(error.as_deref(), Some("OOM"));
+    for script in [
+        "redis.call('RPOPLPUSH', 'wait', 'active') return redis.call('SET', 'lock', 'me', 'PX', 9000)",
+        "redis.call('DEL', 'active', 'lock') return redis.call('SET', 'result', 'done')",
+    ] {
+        put(&mut client, &format!("EVAL \"{script}\" 0"));
+    }
     assert_all_fit(&cluster);
 }
 

@@ -31,6 +31,7 @@ mod receivers;
 mod request;
 mod select;
 mod session;
+mod sharing;
 mod slots;
 mod subscriber;
 mod tracking;

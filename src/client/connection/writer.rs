@@ -14,7 +14,7 @@ use tokio_util::codec::Encoder;
 
 use super::output::{Output, WRITE_BYTES};
 use super::request::{Slice, State};
-use super::{Connection, Phase, large_read, timed_out};
+use super::{Connection, Phase, large_read, sharing, timed_out};
 use crate::base::limits::{LARGE_BYTES, READ_AHEAD_MAX_BYTES};
 use crate::client::commands::{ScanStep, ViewRead, err};
 use crate::client::protocol::codec::Protocol;
@@ -24,7 +24,7 @@ use crate::client::scan::range::{RangeEncoder, random, random_key};
 use crate::client::scan::{self, Cursor};
 use crate::client::service::pins::{Held, PinGuard};
 use crate::kv::{Code, Error, Event, Read, Reply, Shard};
-use crate::node::HeldView;
+use crate::node::{HeldView, Stamp};
 
 const SECOND_FEED: &str =
     "a change feed is active; nothing was done: send UNFEED first, or use another connection";
@@ -72,6 +72,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                         count -= 1;
                         break;
                     }
+                }
+                // Unlike a read, a transaction or script returns copies.
+                State::Ready(Response::Reply(mut reply))
+                    if slot.done_at != Stamp::default() && sharing::has_large_value(&reply) =>
+                {
+                    Box::pin(sharing::share_values(&mut reply)).await;
+                    self.put(encoding, &reply.into()).await?;
                 }
                 State::Ready(response) => self.put(encoding, &response).await?,
                 State::Slice(slice) => self.put_slice(encoding, &slice).await?,
@@ -203,7 +210,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
 
     async fn put_large_read(&mut self, encoding: Encoding, view: HeldView, read: Read) -> io::Result<()> {
         let view_pin = self.pin_view(&view);
-        let encoded = large_read::run(view, read, encoding).await?;
+        let encoded = large_read::run(&self.service.node, view, read, encoding).await?;
         drop(view_pin);
         let _pin = self.pinning.pin_value(&encoded);
         for chunk in encoded.chunks(WRITE_BYTES) {

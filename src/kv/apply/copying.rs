@@ -1,91 +1,250 @@
-//! Estimates the memory that a write takes by copying what it changes.
+//! Estimates the memory that a write takes while it is applied: copies of its request, and of what it changes.
 //!
 //! A script or a slow entry runs on a copy of the state, which shares its blocks with the original until it changes
 //! them. Scattered changes, even deletions, can therefore double a large table. Only the leader uses the estimate, so
 //! it needs no feature level.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::kv::ops::flags::ONLY_REMOVES;
+use crate::base::limits::EXECUTION_MIN_BYTES;
+use crate::kv::commands::database::SwapDatabases;
+use crate::kv::keyspace::SHARE_FROM_BYTES;
+use crate::kv::ops::budget::{BLOCK_BYTES, PREPAID_BLOCKS};
+use crate::kv::ops::flags::{EDITS_MIDDLE, EDITS_PENDING, ONLY_REMOVES, RETURNS_VALUES, UNKNOWN_MEMORY};
+use crate::kv::ops::{Source, WriteOp};
 use crate::kv::types::Collection;
-use crate::kv::{Db, Error, Mutation, Scope, Statement, err};
+use crate::kv::types::stream::{DELIVERY_BYTES, NODE_MAX_BYTES};
+use crate::kv::{Db, Error, Mutation, SizeLimits, Statement, err};
 
-/// The size of a collection's block, and about that of a leaf of the keyspace.
-const BLOCK_BYTES: u64 = 2048;
-
-/// A key's share of a leaf.
+/// A key's share of a leaf, which is about as large as a block.
 const KEY_BYTES: u64 = 80;
 
-impl<'a> Db<'a> {
-    /// Fails if applying the write to a copy of the state may take more than the free memory, which is twice the
-    /// allocation limit.
+/// A shorter command names too few elements to copy more than a few megabytes.
+const SHORT_COMMAND_BYTES: usize = 4 << 10;
+
+/// A request is in the buffers of the client, of a peer and of the disk, in the log and in the state.
+const REQUEST_COPIES: u64 = 5;
+
+/// A short string is also in the entry's changes, whose buffer doubles, and in the feed history.
+const FEED_COPIES: u64 = 3;
+
+/// A reply is built, and encoded for a peer and for the client.
+const REPLY_COPIES: u64 = 3;
+
+/// The least for each key that a request names, with the record of its change.
+const NAMED_KEY_BYTES: u64 = 384;
+
+/// What a command copies of one part of a collection, and the most that any number of commands can.
+type Copied = (u64, u64);
+
+impl Db<'_> {
+    /// Fails if replicating and applying the write may take more than the free memory, which is twice the allocation
+    /// limit. Its buffers can replace up to `reusable_bytes` of those that earlier requests have left.
     #[inline]
-    pub(crate) fn check_copying(self, write: &Mutation, allocation_bytes: u64) -> Result<(), Error> {
-        let free_bytes = allocation_bytes.saturating_mul(2);
-        let fits = self.store().footprint() <= free_bytes || self.copied_bytes(write) <= free_bytes;
-        let text = "changing this many keys or elements at once would exceed limits.max_resident_memory; nothing was \
-                    written; use smaller batches or ranges";
-        fits.then_some(()).ok_or_else(|| err(text))
+    pub(crate) fn check_applying(
+        self,
+        write: &Mutation,
+        allocation_bytes: u64,
+        reusable_bytes: u64,
+    ) -> Result<(), Error> {
+        if write.is_effects() {
+            // The script's budget has covered it.
+            return Ok(());
+        }
+        let request = if write.size_hint() > SHORT_COMMAND_BYTES {
+            write.request_bytes()
+        } else {
+            0
+        };
+        let needed = request
+            .saturating_sub(reusable_bytes)
+            .max(request / REQUEST_COPIES);
+        self.check_memory(write, needed, allocation_bytes)
+    }
+
+    /// The same for one command of a script.
+    #[inline]
+    pub(super) fn check_copying(self, write: &Mutation, allocation_bytes: u64) -> Result<(), Error> {
+        self.check_memory(write, 0, allocation_bytes)
+    }
+
+    /// Whether the write needs an allocation limit, because the estimate does not cover one of its commands.
+    #[inline]
+    pub(crate) fn may_exceed(self, write: &Mutation, allocation_bytes: u64) -> bool {
+        allocation_bytes < self.most_copied() && commands(write).any(|command| command.has(UNKNOWN_MEMORY))
+    }
+
+    #[inline]
+    fn check_memory(self, write: &Mutation, request_bytes: u64, allocation_bytes: u64) -> Result<(), Error> {
+        let is_short = || {
+            let stays_at_arguments =
+                |command: &Mutation| command.is_base() || command.cost(self, false).reach <= 1;
+            write.size_hint() <= SHORT_COMMAND_BYTES && commands(write).all(stays_at_arguments)
+        };
+        let free_bytes = allocation_bytes.saturating_mul(2).max(EXECUTION_MIN_BYTES as u64);
+        let text = match free_bytes.checked_sub(request_bytes) {
+            Some(left) if self.most_copied() <= left || is_short() || self.copied_bytes(write) <= left => {
+                return Ok(());
+            }
+            Some(_) => {
+                "changing this many keys or elements at once would exceed limits.max_resident_memory; nothing was \
+                 written; use smaller batches or ranges"
+            }
+            None => {
+                "replicating a request of this size would exceed limits.max_resident_memory; nothing was written"
+            }
+        };
+        Err(err(text))
+    }
+
+    fn most_copied(self) -> u64 {
+        self.store().footprint() + REPLY_COPIES * SizeLimits::LATEST.returned_bytes as u64
     }
 
     #[inline(never)]
     fn copied_bytes(self, write: &Mutation) -> u64 {
-        let steps = write.steps().iter().filter_map(Statement::mutation);
-        let (mut keys, mut tables) = (Vec::new(), BTreeMap::new());
-        for (db, write) in self.locate(steps.chain(write.steps().is_empty().then_some(write))) {
+        let (mut keys, mut collections) = (Vec::new(), BTreeMap::new());
+        // Where each swapped database is now.
+        let mut origins = BTreeMap::new();
+        // Any key of an earlier `RENAME` or `MOVE` may name all that has moved.
+        let (mut moved_keys, mut moved_bytes, mut later_changes) = (BTreeSet::new(), 0, 0);
+        for (db, write) in self.locate(commands(write)) {
+            let origin = |index| origins.get(&index).copied().unwrap_or(index);
+            let db = self.store().db(origin(db.index()));
             keys.extend(write.scope().keys().map(|key| (xxh3_64(key), db.index())));
-            if let Some((key, table, bytes)) = db.copied_of_table(write) {
-                let sum = tables.entry((db.index(), key)).or_insert(0);
-                *sum = (*sum + bytes).min((table.bytes() + table.index_bytes()) as u64);
+            let Mutation::Op(op) = write else { continue };
+            let cost = op.cost(db, false);
+            if let Some(&SwapDatabases { first, second }) = write.as_op() {
+                origins.extend([(first, origin(second)), (second, origin(first))]);
+            } else if cost.source == Source::Moved && !op.has(RETURNS_VALUES) {
+                moved_keys.extend(op.scope().keys());
+                // A sorted set has its index too.
+                moved_bytes += 2 * cost.source_bytes as u64;
+            } else if !write.is_base() && !cost.copies() {
+                for key in op.scope().keys() {
+                    if moved_keys.contains(key) {
+                        later_changes = cost.reach.max(named(&**op)).saturating_add(later_changes);
+                    }
+                    let Some(parts) = db.copied_of(key, &**op, cost.reach) else {
+                        continue;
+                    };
+                    let sums = collections.entry((db.index(), key)).or_insert([0; 4]);
+                    for (sum, (bytes, most)) in sums.iter_mut().zip(parts) {
+                        *sum = bytes.saturating_add(*sum).min(most);
+                    }
+                }
             }
         }
         keys.sort_unstable();
         keys.dedup();
-        tables.values().sum::<u64>() + blocks(keys.len() as u64, self.store().len() as u64 * KEY_BYTES)
+        collections.values().flatten().sum::<u64>()
+            + blocks(later_changes).saturating_mul(2).min(moved_bytes)
+            + blocks(keys.len() as u64).min(self.store().len() as u64 * KEY_BYTES)
     }
 
-    /// The hash, set or sorted set that a command edits, and how much of it. Lists and streams change mostly at their
-    /// ends.
-    fn copied_of_table<'w>(self, write: &'w Mutation) -> Option<(&'w Bytes, &'a Collection, u64)> {
-        let Mutation::Op(op) = write else { return None };
-        let reach = if op.has(ONLY_REMOVES) {
-            op.cost(self, false).reach
-        } else {
-            0
+    /// For a collection: its ends, its other elements, its index or pending lists, and the reply.
+    fn copied_of(self, key: &[u8], op: &dyn WriteOp, reach: u64) -> Option<[Copied; 4]> {
+        const NONE: Copied = (0, 0);
+        let collection = self.get(key)?.collection()?;
+        let (bytes, len, named) = (
+            collection.bytes() as u64,
+            collection.len().max(1) as u64,
+            named(op),
+        );
+        let when = |flags, count: u64| if op.has(flags) { count } else { 0 };
+        let removed = when(ONLY_REMOVES, reach).min(len);
+        let element_bytes = bytes / len + u64::from(SizeLimits::LATEST.reply_element_bytes);
+        let reply_bytes = |elements: u64| {
+            REPLY_COPIES * (elements * element_bytes).min(SizeLimits::LATEST.returned_bytes as u64)
         };
-        if write.is_base() || reach == 0 && !matches!(op.scope(), Scope::Key(_)) {
-            return None;
-        }
-        let (key, table) = op
-            .scope()
-            .keys()
-            .find_map(|key| Some((key, self.get(key)?.collection()?)))?;
-        let (bytes, len, named) = (table.bytes() as u64, table.len() as u64, op.items().max(1) as u64);
-        let by_reach = match table {
-            Collection::List(_) | Collection::Stream(_) => return None,
-            Collection::Hash(_) | Collection::Set(_) => blocks(reach, bytes),
+        let reply = (reply_bytes(when(RETURNS_VALUES, removed)), reply_bytes(len));
+        let ends = |block_bytes: u64| (block_bytes, bytes.min(2 * block_bytes));
+        Some(match collection {
+            Collection::Hash(_) | Collection::Set(_) => [NONE, (blocks(named + removed), bytes), NONE, reply],
+            Collection::List(_) => [
+                ends(BLOCK_BYTES),
+                (
+                    blocks(when(EDITS_MIDDLE, named) + when(UNKNOWN_MEMORY, PREPAID_BLOCKS)),
+                    bytes,
+                ),
+                NONE,
+                reply,
+            ],
             // It removes a long range by copying the other members, and the range is contiguous in its index.
             Collection::SortedSet(_) => {
                 let in_state = op.reach_in(self, true);
                 let removed =
-                    in_state.map_or(reach, |reach| reach.saturating_sub(self.removal_reach(key, 0)));
-                blocks(removed, bytes / len.max(1) * len.saturating_sub(removed))
+                    in_state.map_or(removed, |reach| reach.saturating_sub(self.removal_reach(key, 0)));
+                let range = blocks(removed).min(bytes / len * len.saturating_sub(removed));
+                [
+                    NONE,
+                    (range + blocks(named), bytes),
+                    (blocks(named), collection.index_bytes() as u64),
+                    reply,
+                ]
             }
-        };
-        Some((
-            key,
-            table,
-            by_reach + blocks(named, bytes) + blocks(named, table.index_bytes() as u64),
-        ))
+            Collection::Stream(stream) => {
+                let reach = op
+                    .reach_in(self, true)
+                    .map_or(reach, |in_state| in_state.min(reach));
+                // A command that returns pending entries passes adjacent ones.
+                let per_block = when(RETURNS_VALUES, BLOCK_BYTES / (2 * DELIVERY_BYTES as u64)).max(1);
+                let pending = (
+                    blocks(when(EDITS_PENDING, (reach / per_block).max(named))),
+                    stream.pending_bytes() as u64,
+                );
+                let node_bytes = NODE_MAX_BYTES as u64;
+                [
+                    ends(node_bytes),
+                    (when(EDITS_MIDDLE, named) * node_bytes, bytes),
+                    pending,
+                    NONE,
+                ]
+            }
+        })
     }
 }
 
-/// How much of `bytes` this many scattered changes copy.
-fn blocks(changes: u64, bytes: u64) -> u64 {
-    changes.saturating_mul(BLOCK_BYTES).min(bytes)
+/// The write itself, or the writes of a transaction.
+fn commands(write: &Mutation) -> impl Iterator<Item = &Mutation> {
+    let steps = write.steps().iter().filter_map(Statement::mutation);
+    steps.chain(write.steps().is_empty().then_some(write))
+}
+
+impl Mutation {
+    /// The memory of all copies of the request.
+    pub(crate) fn request_bytes(&self) -> u64 {
+        let (mut keys, mut short_bytes) = (0, 0);
+        for command in commands(self) {
+            let (count, bytes) = (command.scope().keys().count(), command.size_hint());
+            keys += count as u64;
+            if command.carries_all() {
+                short_bytes += bytes.min(count * SHARE_FROM_BYTES) as u64;
+            }
+        }
+        (REQUEST_COPIES * self.size_hint() as u64 + FEED_COPIES * short_bytes).max(NAMED_KEY_BYTES * keys)
+    }
+
+    /// The memory of the new version of a string that it edits or moves, given its `Cost::processed`.
+    pub(super) fn rewritten_bytes(&self, processed: usize) -> usize {
+        match processed {
+            _ if self.carries_all() => 0,
+            ..SHARE_FROM_BYTES => (1 + FEED_COPIES as usize) * processed,
+            _ => processed,
+        }
+    }
+}
+
+/// The number of elements that a command names.
+fn named(op: &dyn WriteOp) -> u64 {
+    op.items().max(1) as u64
+}
+
+/// What this many scattered changes copy.
+fn blocks(changes: u64) -> u64 {
+    changes.saturating_mul(BLOCK_BYTES)
 }
 
 #[cfg(test)]
@@ -101,26 +260,71 @@ mod tests {
                 .collect::<String>()
         };
         let mut store = Store::at_latest_level();
-        let data = each("HSET h # v; ZADD z # #; RPUSH l #; SET # v; ", 5000) + "SADD small a";
+        let data = each(
+            "HSET h # v; ZADD z # #; RPUSH l #; SET # v; SADD s #; XADD x 1-* f #; RPUSH l# # # # #; ",
+            5000,
+        ) + "SADD small a; XGROUP CREATE x g 0; XREADGROUP GROUP g few COUNT 9 STREAMS x >; \
+               XREADGROUP GROUP g many STREAMS x >";
         store.apply_write(1, 0, &Write::new(Mutation::parse(&data), None));
         for (line, fits) in [
             (format!("HDEL h{}", each(" #", 90)), true),
             (format!("HDEL h{}", each(" #", 110)), false),
+            (format!("RENAME h i; HDEL i{}", each(" #", 110)), false),
+            (format!("SWAPDB 0 1; HDEL h{}", each(" #", 110)), true),
+            (
+                format!("SWAPDB 0 1; SWAPDB 1 2; SWAPDB 0 2; HDEL h{}", each(" #", 110)),
+                false,
+            ),
+            (
+                "RENAME h i; HDEL i a; LTRIM l 0 9; SWAPDB 0 1; LTRIM l 0 9".into(),
+                true,
+            ),
             (format!("ZREM z{}", each(" #", 90)), false),
             (each("HINCRBY h # 1; ", 110) + "DEL a", false),
-            (each("SADD small #; LPOP l; ", 1000) + "DEL h z", true),
+            (each("SMOVE small s #; ", 110) + "DEL a", false),
+            (
+                each("SADD small #; LPOP l; XADD x * f v; ", 300) + "DEL h z",
+                true,
+            ),
             ("ZREMRANGEBYSCORE z 0 10".into(), true),
             ("ZREMRANGEBYSCORE z 0 1000".into(), false),
             ("ZREMRANGEBYSCORE z 0 4000".into(), true),
             (["ZPOPMIN z 1000"; 5].join("; "), false),
             ("ZMPOP 2 absent z MIN COUNT 1000".into(), false),
             (format!("DEL{}", each(" #", 110)), false),
-            ("ZPOPMIN z 10; LTRIM l 1000 -1".into(), true),
+            (
+                "ZPOPMIN z 10; LTRIM l 1000 -1; LREM l 0 a; XTRIM x MAXLEN 9".into(),
+                true,
+            ),
+            ("LPOP l 1000".into(), false),
+            (each("LSET l 9 #; ", 110) + "DEL a", false),
+            (each("RPUSH l# a; ", 95) + "DEL a", false),
+            (format!("XDEL x{}", " 1".repeat(40)), true),
+            (format!("XDEL x{}", " 1".repeat(60)), false),
+            (format!("XACK x g{}", " 1".repeat(110)), false),
+            ("XAUTOCLAIM x g c 0 0 COUNT 1000".into(), false),
+            ("XGROUP DELCONSUMER x g many".into(), false),
+            (
+                "XGROUP DELCONSUMER x g few; XREADGROUP GROUP g c STREAMS x >; XGROUP DESTROY x g".into(),
+                true,
+            ),
         ] {
+            let bytes = store.db(DbIndex::ZERO).copied_bytes(&Mutation::parse(&line));
+            assert_eq!(bytes <= blocks(100), fits, "{line:.30}: {bytes}");
+        }
+    }
+
+    #[test]
+    fn a_large_request_needs_five_times_its_size_of_which_one_must_be_free() {
+        let (store, set) = (
+            Store::at_latest_level(),
+            Mutation::parse(&format!("SET k {}", "v".repeat(5 << 20))),
+        );
+        for (free, reusable, fits) in [(26, 0, true), (24, 0, false), (6, 20, true), (4, 99, false)] {
             let result = store
                 .db(DbIndex::ZERO)
-                .check_copying(&Mutation::parse(&line), 50 * BLOCK_BYTES);
-            assert_eq!(result.is_ok(), fits, "{line:.30}");
+                .check_applying(&set, (free << 20) / 2, reusable << 20);
+            assert_eq!(result.is_ok(), fits, "{free}, {reusable}");
         }
     }
 }

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
+use crate::base::limits::EXECUTION_MIN_BYTES;
 use crate::kv::keyspace::changes::Change;
 use crate::kv::keyspace::key::Key;
 use crate::kv::ops::budget::WorkLimit;
@@ -39,6 +40,8 @@ impl Store {
             noticed: 0,
             db: DbIndex::ZERO,
         };
+        // The entry has no allocation limit for this, and even a full node must have the memory.
+        round.budget.shorten_deliveries(2 * EXECUTION_MIN_BYTES as u64);
         let added = mutation
             .as_op::<UpdateWaiters>()
             .map_or(&[][..], |update| &update.added);

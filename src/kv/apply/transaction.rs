@@ -11,7 +11,7 @@ use std::num::NonZeroU64;
 
 use bytes::Bytes;
 
-use crate::base::limits::{CACHED_READS_WORK, EXECUTION_MIN_BYTES, STEP_REPLIES_BYTES};
+use crate::base::limits::{CACHED_READS_WORK, STEP_REPLIES_BYTES};
 pub use crate::base::limits::{STEPS_MAX, TRANSACTION_MAX_BYTES};
 use crate::kv::commands::leases::RevokeLease;
 use crate::kv::ops::budget::WorkLimit;
@@ -144,6 +144,7 @@ impl Exec<'_> {
         let extended = budget.extension().map_or(0, ExecutionBudget::bytes);
         let mut allowance = Allowance {
             processed: limits.processed_bytes.max(extended),
+            rewritten: budget.extension().map_or(usize::MAX, ExecutionBudget::free_bytes),
             read: if budget.is_cached() {
                 0
             } else {
@@ -151,11 +152,9 @@ impl Exec<'_> {
             },
             collection_reads: Budget::for_reads(budget.limit()),
         };
-        if budget.extension().is_some() {
+        if let Some(extension) = budget.extension() {
             // Every node copies these replies, and a small one lacks the memory for the fixed limit.
-            allowance
-                .collection_reads
-                .limit_reply(extended.max(EXECUTION_MIN_BYTES).saturating_mul(2));
+            allowance.collection_reads.limit_reply(extension.read_bytes());
         }
         allowance.collection_reads.extend(budget.extension());
         let reply = self.run_steps(db, &mut allowance, budget, user);
@@ -200,16 +199,23 @@ fn discarded(error: Error, step: &Statement) -> Reply {
 /// The bytes left for the remaining steps, besides those of the entry's [`Budget`].
 struct Allowance {
     processed: usize,
+    /// See [`Mutation::rewritten_bytes`].
+    rewritten: usize,
     /// See [`read_max_bytes`].
     read: usize,
     collection_reads: Budget,
 }
 
 impl Allowance {
-    fn take(&mut self, processed: usize, returned: usize, budget: &mut Budget) -> bool {
-        let fits = processed <= self.processed && budget.take_reply(returned);
+    fn take(&mut self, db: Db<'_>, write: &Mutation, budget: &mut Budget) -> bool {
+        let processed = write.cost(db, false).processed;
+        let rewritten = write.rewritten_bytes(processed);
+        let fits = processed <= self.processed
+            && rewritten <= self.rewritten
+            && budget.take_reply(write.reply_bytes(db));
         if fits {
             self.processed -= processed;
+            self.rewritten -= rewritten;
         }
         fits
     }
@@ -231,11 +237,7 @@ impl DbMut<'_> {
     ) -> Reply {
         match step {
             Statement::Write(mutation) => {
-                if allowance.take(
-                    mutation.cost(self.read(), false).processed,
-                    mutation.reply_bytes(self.read()),
-                    budget,
-                ) {
+                if allowance.take(self.read(), mutation, budget) {
                     return mutation
                         .validation_error(self.read().store().size_limits())
                         .unwrap_or_else(|| mutation.execute(self, budget, user));

@@ -273,7 +273,9 @@ impl Store {
             return import.rejection().into();
         }
         if let Some(limit) = write.allocation_limit {
-            budget.limit_allocation(limit.get().saturating_sub(self.bytes()).max(ALLOCATION_MIN_BYTES));
+            let bytes = limit.get().saturating_sub(self.bytes()).max(ALLOCATION_MIN_BYTES);
+            budget.limit_allocation(bytes);
+            budget.shorten_deliveries(bytes);
         }
         match write.dedup() {
             None => self.execute_write(write, budget),

@@ -8,7 +8,10 @@ use std::num::NonZeroU64;
 
 use bytes::Bytes;
 
-use crate::base::limits::{BASE_WORK_BYTES, STORED_MAX_BYTES, WRITE_WORK_BYTES};
+use crate::base::limits::{
+    BASE_WORK_BYTES, EXECUTION_MIN_BYTES, LARGE_BYTES, READ_REPLY_MAX_BYTES, READ_WORK_MAX, STORED_MAX_BYTES,
+    WRITE_WORK_BYTES,
+};
 use crate::base::rng::Rng;
 use crate::kv::reply::double::{format_17_digits, format_double};
 use crate::kv::types::Score;
@@ -33,6 +36,13 @@ const OUT_OF_RESIDENT_MEMORY: &str =
 
 /// The memory of a stored element besides its content. It covers both indexes of a sorted set.
 const ELEMENT_MEMORY_BYTES: u64 = 96;
+
+/// The size of a collection's block, which a change copies while another state shares it.
+pub(in crate::kv) const BLOCK_BYTES: u64 = 2048;
+
+/// The blocks that [`Budget::copy_blocks`] leaves to the leader's estimate. That counts a list only once, however many
+/// commands change it.
+pub(in crate::kv) const PREPAID_BLOCKS: u64 = 4;
 
 /// How much work the commands of an entry may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -168,6 +178,16 @@ impl Budget {
         }
     }
 
+    /// For a read outside a transaction or script, on a node that has this budget.
+    pub(crate) fn for_single_read(execution: Option<ExecutionBudget>, seed: u64) -> Budget {
+        let extension = execution.filter(|budget| budget.read_bytes() < READ_REPLY_MAX_BYTES);
+        let reply = extension.map_or(READ_REPLY_MAX_BYTES, ExecutionBudget::read_bytes);
+        Budget {
+            extension,
+            ..Budget::new(READ_WORK_MAX, reply, seed)
+        }
+    }
+
     /// Lets the following commands use up this budget, where it is above the fixed limits. A slice gets no more work,
     /// and a cached reply no more bytes. [`Budget::reply_left`] stays, because it decides where `XREADGROUP` stops.
     #[inline]
@@ -238,6 +258,16 @@ impl Budget {
     /// the state before it keep the old values.
     pub(in crate::kv) fn limit_allocation(&mut self, bytes: u64) {
         self.allocation_left = Some(bytes);
+    }
+
+    /// Ends the replies of `XREADGROUP` and `XAUTOCLAIM` where their copies fit into twice this allocation limit. Other
+    /// replies may be as long as before.
+    pub(in crate::kv) fn shorten_deliveries(&mut self, allocation_bytes: u64) {
+        let bytes = usize::try_from(allocation_bytes / 2)
+            .unwrap_or(usize::MAX)
+            .max(LARGE_BYTES);
+        self.extra_bytes += self.reply.saturating_sub(bytes);
+        self.limit_reply(bytes);
     }
 
     pub(in crate::kv) fn allocation_left(&self) -> Option<u64> {
@@ -365,6 +395,25 @@ impl Budget {
         Ok(())
     }
 
+    /// Fails if the free memory cannot hold a temporary list of `len` items. Growing and sorting one takes three times
+    /// its size. The item sizes are part of feature level 4.
+    #[inline]
+    pub(in crate::kv) fn check_temporary(&self, len: usize, item_bytes: u64) -> Result<(), Error> {
+        let of_entry = self.allocation_left.map(|left| left.saturating_mul(2));
+        let bytes = (len as u64).saturating_mul(3 * item_bytes);
+        match of_entry.or(self.extension.map(|budget| budget.free_bytes() as u64)) {
+            Some(free_bytes) if bytes > free_bytes.max(EXECUTION_MIN_BYTES as u64) => {
+                Err(Error::new(Code::Oom, OUT_OF_RESIDENT_MEMORY))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Counts the memory for scattered changes to a collection of this size.
+    pub(in crate::kv) fn copy_blocks(&mut self, changes: usize, bytes: usize) -> Result<(), Error> {
+        self.allocate(((changes as u64).saturating_sub(PREPAID_BLOCKS) * BLOCK_BYTES).min(bytes as u64))
+    }
+
     /// Runs `pay` for elements that cost as much work as storing them, but take no memory.
     pub(in crate::kv) fn without_allocation<T>(&mut self, pay: impl FnOnce(&mut Budget) -> T) -> T {
         let left = self.allocation_left.take();
@@ -423,7 +472,8 @@ impl Budget {
 
     #[cold]
     fn too_much_work(&mut self) -> Error {
-        self.exceeded(self.extension.map_or(TOO_MUCH_WORK, |_| TOO_MUCH_TIME))
+        let is_extended = self.extension.is_some() && self.limit == WorkLimit::Level3;
+        self.exceeded(if is_extended { TOO_MUCH_TIME } else { TOO_MUCH_WORK })
     }
 
     #[cold]
@@ -454,6 +504,22 @@ mod tests {
             budget.insert(&member, &[]).unwrap();
         }
         assert!(budget.lookups(5_000_000).is_err());
+    }
+
+    #[test]
+    fn temporary_lists_must_fit_into_the_free_memory() {
+        use crate::kv::{Mutation, Write};
+        let mut store = Store::at_latest_level();
+        let members: String = (0..50_000).map(|n| format!(" {n}")).collect();
+        let data = format!("SADD s{members}; RPUSH l{}", " 1".repeat(200_000));
+        store.apply_write(1, 0, &Write::new(Mutation::parse(&data), None));
+        for line in ["SORT s LIMIT 0 1 STORE t", "LREM l 0 1"] {
+            for (bytes, fits) in [(2 << 20, false), (4 << 20, true)] {
+                let write = Write::new(Mutation::parse(line), None).with_allocation_limit(&store, bytes);
+                let reply = store.clone().apply_write(2, 0, &write);
+                assert_eq!(matches!(reply, Reply::Integer(_)), fits, "{line}: {reply:?}");
+            }
+        }
     }
 
     #[test]

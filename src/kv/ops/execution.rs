@@ -2,6 +2,7 @@
 
 use std::num::NonZeroU16;
 
+use crate::base::limits::EXECUTION_MIN_BYTES;
 use crate::kv::codec::fields::{Malformed, Reader, put_number};
 use crate::kv::{Code, Error};
 
@@ -32,6 +33,16 @@ impl ExecutionBudget {
 
     pub(crate) fn bytes(self) -> usize {
         usize::from(self.mebibytes).saturating_mul(1 << 20)
+    }
+
+    /// What reads may copy out of collections. Their replies exist in fewer copies than writes do.
+    pub(in crate::kv) fn read_bytes(self) -> usize {
+        self.bytes().max(EXECUTION_MIN_BYTES).saturating_mul(2)
+    }
+
+    /// The memory that every node has for one use. The budget is a fifth of all that is free.
+    pub(in crate::kv) fn free_bytes(self) -> usize {
+        self.read_bytes().saturating_mul(2)
     }
 
     /// The time in the unit of [`Budget`](crate::kv::Budget), because applying an entry must not depend on a clock.

@@ -44,6 +44,13 @@ pub(in crate::kv) const BOUND_BY_FIELDS: OpFlags = 1 << 15;
 pub(in crate::kv) const BOUND_BY_KEYS: OpFlags = 1 << 16;
 pub(in crate::kv) const BOUNDS: OpFlags = BOUND_BY_ARGUMENTS | BOUND_BY_FIELDS | BOUND_BY_KEYS;
 
+/// It may change a list, or the entries of a stream, elsewhere than at the ends. See `Db::check_copying`.
+pub(in crate::kv) const EDITS_MIDDLE: OpFlags = 1 << 17;
+/// The same for the pending lists of a stream.
+pub(in crate::kv) const EDITS_PENDING: OpFlags = 1 << 18;
+/// Only running it shows how much it copies or returns, so it keeps to the entry's allocation limit by itself.
+pub(in crate::kv) const UNKNOWN_MEMORY: OpFlags = 1 << 19;
+
 /// It creates no key, so the keys of its scope may be too long to exist.
 pub(in crate::kv) const CREATES_NO_KEY: OpFlags = 1 << 24;
 /// The same, except for the first key of its scope.

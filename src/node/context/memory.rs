@@ -129,6 +129,12 @@ impl ResidentMemory {
         Some((ceiling(limit).saturating_sub(self.resident_bytes) / 2).max(limit / 64))
     }
 
+    /// What the state and the buffer budget do not explain: requests in flight, and the memory that they have freed.
+    pub fn transient_bytes(&self) -> u64 {
+        let lasting = self.state_bytes + self.state_bytes / 4 + self.limit_bytes.unwrap_or(0) / 6;
+        self.resident_bytes.saturating_sub(lasting)
+    }
+
     /// Near the limit, what a leader may still use while it writes a snapshot: up to half way to the ceiling, so that a
     /// full store can drain meanwhile. The minimum is for lease renewals.
     pub fn snapshot_headroom(&self) -> Option<u64> {

@@ -22,9 +22,6 @@ const REPLY_MAX_ITEMS: usize = 1 << 20;
 const COMMAND_MEMORY_BYTES: usize = 128;
 const KEY_MEMORY_BYTES: usize = 64;
 
-/// A shorter command names too few elements to copy more than a few megabytes.
-const SHORT_COMMAND_BYTES: usize = 4 << 10;
-
 /// The maximum number of keys in all write commands, without an execution budget.
 const WRITTEN_KEYS_MAX: usize = 2 * STEPS_MAX;
 
@@ -232,7 +229,6 @@ impl<'a> Draft<'a> {
         self.processed_bytes = self.processed_bytes.saturating_add(cost.processed);
         // The node stops a script that takes too much memory, but only between two commands.
         if self.execution.is_some()
-            && (cost.reach > 1 || bytes > SHORT_COMMAND_BYTES)
             && let Some(allocation_bytes) = self.budget.allocation_left()
         {
             db.check_copying(write, allocation_bytes)?;

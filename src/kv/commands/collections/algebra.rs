@@ -71,6 +71,9 @@ pub(in crate::kv::commands) struct Operands<'a> {
     aggregate: Aggregate,
 }
 
+/// A member with its score and its hash.
+const MEMBER_BYTES: u64 = 32;
+
 impl<'a> Operands<'a> {
     pub(in crate::kv::commands) fn sets(db: Db<'a>, keys: &[Bytes]) -> Result<Self, Error> {
         Operands::new(keys.iter().map(|key| db.collection::<Sets>(key)))
@@ -129,6 +132,7 @@ impl<'a> Operands<'a> {
         let mut members = Vec::new();
         for (member, score) in self.operands.iter().flat_map(Operand::members) {
             budget.lookup(member)?;
+            budget.check_temporary(members.len(), MEMBER_BYTES)?;
             members.push((member, score));
         }
         if members.len() <= SORTED_UNION_MAX {
@@ -159,6 +163,7 @@ impl<'a> Operands<'a> {
                     _ => continue 'members,
                 }
             }
+            budget.check_temporary(members.len(), MEMBER_BYTES)?;
             members.push((member, score));
             if members.len() as u64 == limit {
                 break;

@@ -270,7 +270,10 @@ impl TableSample {
         let mut rng = budget.rng(time_ms ^ db.store().applied.rotate_left(32));
         let (count, len) = (self.count.unwrap_or(1), live::len(table, time_ms));
         let (wanted, repeats) = (to_usize(count.unsigned_abs()), count < 0 && len > 0);
-        budget.lookups(if repeats { wanted } else { wanted.min(len) })?;
+        const ENTRY_BYTES: u64 = 32;
+        let picks = if repeats { wanted } else { wanted.min(len) };
+        budget.lookups(picks)?;
+        budget.check_temporary(picks, ENTRY_BYTES)?;
         let ranks = if repeats {
             (0..wanted).map(|_| rng.below(len as u64) as usize).collect()
         } else if wanted < len {

@@ -129,6 +129,7 @@ impl Options {
             Collection::SortedSet(set) => Box::new(set.range(0..set.len()).map(|(member, _)| member)),
         };
         budget.lookups(collection.len())?;
+        budget.check_temporary(collection.len(), ROW_BYTES)?;
         let rows = elements.map(|element| Ok((self.sort_key(db, element, budget)?, element)));
         let mut rows = rows.collect::<Result<Vec<_>, Error>>()?;
         // A set has no order of its own to keep.
@@ -145,6 +146,7 @@ impl Options {
             .skip(to_usize(offset.max(0)))
             .take(to_usize(count))
         {
+            budget.check_temporary(results.len(), ROW_BYTES)?;
             if self.gets.is_empty() {
                 results.push(Some(element.into()));
             }
@@ -178,6 +180,9 @@ impl Options {
         }
     }
 }
+
+/// A [`SortKey`] with its element.
+const ROW_BYTES: u64 = 40;
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum SortKey<'a> {

@@ -63,10 +63,13 @@ impl<A: Parsed> CommandSpec<A> {
 
 operations! {
     writes {
-        150 => V2("LSET") ListSet { key: Bytes, index: i64, element: Bytes } in Scope::Key(key);
-        151 => V2("LINSERT") ListInsert { key: Bytes, side: End, pivot: Bytes, element: Bytes } in Scope::Key(key);
+        150 => V2("LSET") ListSet { key: Bytes, index: i64, element: Bytes }
+            in Scope::Key(key), EDITS_MIDDLE;
+        151 => V2("LINSERT") ListInsert { key: Bytes, side: End, pivot: Bytes, element: Bytes }
+            in Scope::Key(key), EDITS_MIDDLE;
         152 => V2("LREM") ListRemove { key: Bytes, count: i64, element: Bytes }
-            in Scope::Key(key), ONLY_REMOVES | BOUND_BY_KEYS;
+            in Scope::Key(key),
+            ONLY_REMOVES | BOUND_BY_KEYS | EDITS_MIDDLE | when(count.unsigned_abs() != 1, UNKNOWN_MEMORY);
         153 => V2("LTRIM") ListTrim { key: Bytes, start: i64, stop: i64 }
             in Scope::Key(key), ONLY_REMOVES | BOUND_BY_KEYS;
     }
@@ -146,6 +149,7 @@ fn matches<'a>(
     count: usize,
     budget: &mut Budget,
 ) -> Result<Vec<usize>, Error> {
+    const INDEX_BYTES: u64 = 8;
     let mut indexes = Vec::new();
     for (index, element) in elements {
         if indexes.len() == count {
@@ -158,6 +162,7 @@ fn matches<'a>(
             &[]
         })?;
         if element == wanted {
+            budget.check_temporary(indexes.len(), INDEX_BYTES)?;
             indexes.push(index);
         }
     }
@@ -244,6 +249,8 @@ impl WriteOp for ListRemove {
         let mut indexes = matches(indexed(list, self.count), &self.element, count, budget)?;
         budget.lookups(indexes.len())?;
         indexes.sort_unstable();
+        let runs = indexes.chunk_by(|index, next| index + 1 == *next).count();
+        budget.copy_blocks(runs, db.read().size(&self.key))?;
         Ok(integer(db.edit::<Lists>(&self.key, "lrem", |list| {
             indexes
                 .iter()

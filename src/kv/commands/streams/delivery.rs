@@ -25,7 +25,7 @@ operations! {
             keys: Vec<Bytes>, starts: Vec<Option<StreamId>>, group: Bytes, consumer: Bytes, count: u64,
             skips_pending: bool, timeout_ms: Option<u64>
         } in Scope::Keys(keys),
-            KEEPS_DATA | RETURNS_VALUES | when(!skips_pending && starts.contains(&None), ADDS_RECORDS);
+            UNKNOWN_MEMORY | KEEPS_DATA | RETURNS_VALUES | when(!skips_pending && starts.contains(&None), ADDS_RECORDS);
     }
     reads {}
 }

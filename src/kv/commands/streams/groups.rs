@@ -58,7 +58,7 @@ operations! {
         199 => V3("XGROUP") GroupDestroy { key: Bytes, group: Bytes } in Scope::Key(key), ONLY_REMOVES;
         200 => V3("XGROUP") ConsumerCreate { key: Bytes, group: Bytes, consumer: Bytes } in Scope::Key(key);
         201 => V3("XGROUP") ConsumerDelete { key: Bytes, group: Bytes, consumer: Bytes }
-            in Scope::Key(key), ONLY_REMOVES;
+            in Scope::Key(key), ONLY_REMOVES | EDITS_PENDING;
     }
     reads {}
 }
@@ -212,6 +212,13 @@ impl WriteOp for ConsumerCreate {
 impl WriteOp for ConsumerDelete {
     fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         Cost::NONE.with_reach(u64::MAX)
+    }
+
+    fn reach_in(&self, db: Db<'_>, is_first: bool) -> Option<u64> {
+        let consumer = find(db, &self.key, &self.group)
+            .ok()
+            .and_then(|group| group.consumer(&self.consumer));
+        is_first.then(|| consumer.map_or(0, Consumer::pending_len) as u64)
     }
 
     fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {

@@ -69,6 +69,11 @@ impl Stream {
         self.len
     }
 
+    /// The approximate memory of the groups.
+    pub(in crate::kv) fn pending_bytes(&self) -> usize {
+        self.group_elements * DELIVERY_BYTES
+    }
+
     pub(in crate::kv) fn nodes_len(&self) -> usize {
         self.nodes.len()
     }

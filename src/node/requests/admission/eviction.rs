@@ -3,7 +3,7 @@
 //! The leader keeps a margin free. A write that outruns it waits for the eviction, or else gets `BUSY`.
 
 use super::memory::threatens_resident_limit;
-use crate::kv::{Code, Error, EvictKeys, Reply};
+use crate::kv::{Code, Error, EvictKeys, Reply, Write};
 use crate::node::context::Context;
 use crate::node::requests::writes::Proposal;
 use crate::raft::{EntryId, Ticks};
@@ -38,8 +38,24 @@ pub struct Eviction {
 impl Eviction {
     /// Replaces an `OOM` with `BUSY` if a retry can succeed, and then evicts for that retry.
     #[cold]
-    pub fn on_rejected(&mut self, cx: &Context, growth: u64, reserved: u64, error: Reply) -> Reply {
-        if let Reply::Error(error @ Error { code: Code::Err, .. }) = &error {
+    pub fn on_rejected(
+        &mut self,
+        cx: &Context,
+        write: &Write,
+        growth: u64,
+        reserved: u64,
+        error: Reply,
+    ) -> Reply {
+        if let Reply::Error(error @ Error { code: Code::Err, .. }) = &error
+            && cx.allocation_bytes()
+                >= Some(
+                    write
+                        .mutation()
+                        .request_bytes()
+                        .saturating_sub(cx.store.cache_bytes())
+                        / 2,
+                )
+        {
             self.on_failed(cx, error);
         }
         let is_oom = matches!(&error, Reply::Error(error) if error.code == Code::Oom);
@@ -62,8 +78,7 @@ impl Eviction {
             return;
         };
         let (budget_bytes, cache_bytes) = (budget.bytes() as u64, cx.store.cache_bytes());
-        let lacks_memory = error.text.contains("limits.max_resident_memory");
-        if lacks_memory && budget_bytes < max_bytes && cache_bytes > budget_bytes / 2 {
+        if error.lacks_resident_memory() && budget_bytes < max_bytes && cache_bytes > budget_bytes / 2 {
             self.cap = (cache_bytes / 2, cx.now.ticks.after(SCRIPT_RETRY_MS));
         }
     }

@@ -46,13 +46,9 @@ impl ReservedMemory {
     /// The error that rejects a write that may add up to `growth` bytes.
     #[inline]
     pub fn error(&mut self, cx: &Context, write: &Write, growth: u64) -> Option<Reply> {
-        let (error, why) = match cx
-            .store
-            .revocation_error(write)
-            .or_else(|| copying_error(cx, write))
-        {
+        let (error, why) = match cx.store.revocation_error(write) {
             Some(error) if !cx.store.is_retry(write, cx.time_ms()) => {
-                (error, "this write changes too much at once")
+                (error, "this write revokes too many keys at once")
             }
             _ => (
                 self.capacity_error(cx, write, growth)?,
@@ -72,7 +68,10 @@ impl ReservedMemory {
         let exceeded = (growth > 0)
             .then(|| self.exceeded_limit(cx, write, growth))
             .flatten();
-        let too_long = cx.store.caching_error(write, &mut self.read_work);
+        let too_long = cx
+            .store
+            .caching_error(write, &mut self.read_work)
+            .or_else(|| applying_error(cx, write));
         if exceeded.is_none() && too_long.is_none() || cx.store.is_retry(write, cx.time_ms()) {
             return None;
         }
@@ -145,11 +144,17 @@ impl ReservedMemory {
 }
 
 #[inline]
-fn copying_error(cx: &Context, write: &Write) -> Option<Reply> {
-    let mutation = Some(write.mutation()).filter(|mutation| !matches!(mutation, Mutation::Set(_)))?;
+fn applying_error(cx: &Context, write: &Write) -> Option<Reply> {
+    let allocation_bytes = cx.allocation_bytes()?;
+    // The followers have received the same requests, but smaller ones have kept less of them.
+    let advantage = cx
+        .memory
+        .allocation_bytes()
+        .map_or(0, |own| 2 * (own - allocation_bytes));
+    let reusable_bytes = cx.memory.transient_bytes().saturating_sub(advantage);
     let checked = write
         .db(&cx.store)
-        .check_copying(mutation, cx.allocation_bytes()?);
+        .check_applying(write.mutation(), allocation_bytes, reusable_bytes);
     checked.err().map(Reply::Error)
 }
 
@@ -184,9 +189,10 @@ pub fn limited_cost(cx: &Context, write: &Write) -> Option<Cost> {
 pub fn with_limits(cx: &Context, write: &Write, cost: Option<Cost>, builds_result: bool) -> Option<Write> {
     let max_bytes = cx.options.max_memory_bytes;
     let limited = cost.and_then(|cost| write.with_memory_limit(max_bytes, cost, cx.log_level()));
-    if builds_result
+    if (builds_result || !write.mutation().is_base())
         && cx.log_level() >= FeatureLevel::V4
         && let Some(bytes) = cx.allocation_bytes()
+        && (builds_result || write.db(&cx.store).may_exceed(write.mutation(), bytes))
     {
         return Some(
             limited

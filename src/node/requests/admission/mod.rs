@@ -132,7 +132,10 @@ impl<C> Admission<C> {
         let cost = limited_cost(cx, write);
         let growth = cost.map_or(0, |cost| cost.growth as u64);
         if let Some(error) = self.memory.error(cx, write, growth) {
-            return Verdict::Reject(self.eviction.on_rejected(cx, growth, self.memory.bytes(), error));
+            return Verdict::Reject(
+                self.eviction
+                    .on_rejected(cx, write, growth, self.memory.bytes(), error),
+            );
         }
         let mutation = write.mutation();
         let estimate = (!mutation.is_base())
