@@ -31,6 +31,7 @@ use super::outbox::{BATCH_BYTES, Outbox};
 use super::parts::{Fragments, is_long};
 use super::shortcut::BUFFER_KEPT_BYTES;
 use super::slow_frames::SlowFrames;
+use super::yielding::Yielding;
 use super::{Counters, Shared};
 use crate::base::limits::REPLY_MAX_BYTES;
 use crate::base::lock;
@@ -298,7 +299,7 @@ impl Connection {
     // ---- Writing
 
     async fn write(&self, stream: &mut (impl AsyncWrite + Unpin)) -> End {
-        let Err(error) = self.write_loop(stream).await;
+        let Err(error) = self.write_loop(&mut Yielding::new(stream)).await;
         // The reader may not yet have seen the peer's last frames, or the end of the stream.
         sleep(FINAL_READ_TIMEOUT).await;
         error.into()
@@ -435,7 +436,7 @@ impl Connection {
 
     async fn read(&self, stream: impl AsyncRead + Unpin) -> End {
         // Any bytes count as a sign of life, because a long frame may take longer than the ping timeout.
-        let stream = InspectReader::new(stream, |bytes| self.on_bytes(bytes.len()));
+        let stream = InspectReader::new(Yielding::new(stream), |bytes| self.on_bytes(bytes.len()));
         let mut decoder = FrameDecoder::new(
             self.link.peer.version,
             self.shared.options.frame_max_bytes as usize,

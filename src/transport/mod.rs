@@ -44,6 +44,7 @@ mod restored;
 mod shards;
 mod shortcut;
 mod slow_frames;
+mod yielding;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
