@@ -1,8 +1,8 @@
 //! Compiles one object file of Lua and one of mimalloc again, each with one line changed. Neither library has an option
 //! for it.
 //!
-//! The code that needs a patch links it with `+whole-archive`, ahead of the dependency. It defines the same symbols as
-//! the original object, so the linker never loads that one.
+//! Each patched object is linked with `+whole-archive`, ahead of the dependency. It defines the same symbols as the
+//! original, so the linker never loads that one.
 
 use std::error::Error;
 use std::path::Path;
@@ -14,6 +14,8 @@ fn main() -> Result<()> {
     let out_dir = env::var("OUT_DIR")?;
     println!("cargo::rerun-if-changed=build.rs");
     println!("cargo::rustc-link-search=native={out_dir}");
+    // `main.rs` links the other patch.
+    println!("cargo::rustc-link-lib=static:+whole-archive=lua_patched");
     patch_mimalloc(out_dir.as_ref())?;
     patch_lua(out_dir.as_ref())
 }

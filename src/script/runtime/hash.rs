@@ -5,9 +5,6 @@ use std::ffi::c_uint;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-#[link(name = "lua_patched", kind = "static", modifiers = "+whole-archive")]
-unsafe extern "C" {}
-
 /// Costs about as much as copying the string, whereas Lua's own loop takes several cycles per byte.
 ///
 /// # Safety
