@@ -359,13 +359,20 @@ fn without_disk_space_writes_are_rejected_and_the_rest_continues() {
     cluster.whole();
 }
 
+/// The removal fails if the node creates a file meanwhile.
+fn remove_while_running(cluster: &Cluster, id: u64) {
+    wait_for("the removal of the data directory", SOON, || {
+        fs::remove_dir_all(cluster.data_folder(id)).ok()
+    });
+}
+
 /// What it acknowledged from then on nobody could read again.
 #[test]
 fn a_node_whose_directory_was_removed_acknowledges_nothing_and_rejoins() {
     let mut cluster = Cluster::start(3);
     write_one_by_one(&cluster, 20);
     let (leader, victim) = (cluster.leader(), cluster.follower());
-    fs::remove_dir_all(cluster.data_folder(victim)).unwrap();
+    remove_while_running(&cluster, victim);
     wait_for("a node that misses its folder", SOON, || {
         put(&mut cluster.client(leader), "SET written 1");
         let page = cluster.page(victim);

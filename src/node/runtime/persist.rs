@@ -280,6 +280,35 @@ mod tests {
     }
 
     #[test]
+    fn a_write_that_finds_the_directory_removed_is_not_fatal() {
+        let parent = tempfile::tempdir().unwrap();
+        let options = Options {
+            dir: parent.path().join("data"),
+            node_id: NodeId(1),
+            segment_size_bytes: 8192,
+            fsync: true,
+        };
+        let (mut storage, _) = Storage::open(crate::storage::fs::RealFs, &options, 1).unwrap();
+        drop(storage.take_preparer());
+        std::fs::remove_dir_all(options.dir).unwrap();
+        let (disk, mut results) = Disk::start(storage, drop).unwrap();
+        for job in [
+            Job::SetClusterId([1; 16]),
+            Job::Persist(batch(1)),
+            Job::SetClusterId([2; 16]),
+        ] {
+            disk.submit(job);
+        }
+        disk.stop();
+        let results: Vec<_> = std::iter::from_fn(|| results.try_recv().ok()).collect();
+        let is_wrong = |done| matches!(done, &Done::Failed(_) | &Done::Persisted { .. });
+        assert!(
+            results.contains(&Done::DirectoryGone) && !results.iter().any(is_wrong),
+            "{results:?}"
+        );
+    }
+
+    #[test]
     fn each_snapshot_is_adopted_though_another_comes_while_the_head_is_dropped() {
         let (storage, [newer, older]) = with_snapshots(&SimFs::new());
         let (jobs, queue) = mpsc::channel();

@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc::UnboundedSender;
@@ -15,6 +16,9 @@ use crate::storage::fs::Fs;
 use crate::storage::{Committed, ObsoleteFiles, PersistError, Storage};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How long `rm -r` may take from a file of the log to the identity file, whose absence shows the removal.
+const REMOVAL_TIME: Duration = Duration::from_secs(2);
 
 /// A job that needs disk space.
 enum Write {
@@ -70,20 +74,41 @@ impl<F: Fs, R: Fn(ObsoleteFiles<F>)> Worker<F, R> {
         self.storage.open_history();
         self.trim_history();
         loop {
-            match self.next_job(queue) {
-                Ok(job) => self.accept(job)?,
-                Err(RecvTimeoutError::Timeout) => {}
+            let job = match self.next_job(queue) {
                 Err(RecvTimeoutError::Disconnected) => break,
-            }
-            self.write_pending()?;
-            self.drop_one_segment()?;
-            self.read_one_history_file();
-            if self.mark.write_if_due(&mut self.storage) {
-                self.report_free_space();
+                job => job.ok(),
+            };
+            match self.step(job) {
+                Err(error) if !self.is_caused_by_removal(&error) => return Err(error),
+                Err(_) => (self.writes, self.dropping, self.retry_at) = Default::default(),
+                Ok(()) => {}
             }
         }
         self.mark.flush(&mut self.storage);
         Ok(())
+    }
+
+    fn step(&mut self, job: Option<Job>) -> Result<(), PersistError> {
+        job.map_or(Ok(()), |job| self.accept(job))?;
+        self.write_pending()?;
+        self.drop_one_segment()?;
+        self.read_one_history_file();
+        if self.mark.write_if_due(&mut self.storage) {
+            self.report_free_space();
+        }
+        Ok(())
+    }
+
+    /// Whether the data directory was removed. The process must then not exit: it may hold the last copy of the state.
+    fn is_caused_by_removal(&mut self, error: &PersistError) -> bool {
+        if matches!(error, PersistError::Disk(error) if error.is_missing()) {
+            let deadline = Instant::now() + REMOVAL_TIME;
+            while self.storage.free_space_bytes().is_ok() && Instant::now() < deadline {
+                sleep(REMOVAL_TIME / 100);
+            }
+            self.report_free_space();
+        }
+        self.is_gone
     }
 
     fn next_job(&self, queue: &Receiver<Job>) -> Result<Job, RecvTimeoutError> {
