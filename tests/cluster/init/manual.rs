@@ -4,6 +4,7 @@ use std::path::Path;
 use std::{env, fs};
 
 use raftline::kv::FeatureLevel;
+use support::cluster::corrected_ms;
 use support::tools::{require_tool, skip};
 
 use super::{CLI, Deployment};
@@ -13,7 +14,7 @@ const WRITES: &str = r#"
 SET "text\xff" "two\nlines" PXAT 4102444800001
 SET empty ""
 HSET hash a 1 "\xfe" 2
-PEXPIREAT hash 4102444800002
+PEXPIREAT hash 4102531200002
 SADD set member
 ZADD zset 1.5 low inf high
 "#;
@@ -22,7 +23,7 @@ ZADD zset 1.5 low inf high
 const RECORDS: [&str; 5] = [
     r#"{"key":{"base64":"dGV4dP8="},"type":"string","value":"two\nlines","expires_at_ms":4102444800001}"#,
     r#"{"key":"empty","type":"string","value":""}"#,
-    r#"{"key":"hash","type":"hash","value":[["a","1"],[{"base64":"/g=="},"2"]],"expires_at_ms":4102444800002}"#,
+    r#"{"key":"hash","type":"hash","value":[["a","1"],[{"base64":"/g=="},"2"]],"expires_at_ms":4102531200002}"#,
     r#"{"key":"set","type":"set","value":["member"]}"#,
     r#"{"key":"zset","type":"zset","value":[["low","1.5"],["high","inf"]]}"#,
 ];
@@ -71,7 +72,8 @@ impl Deployment {
         self.sh(0, &format!("{CLI} < writes; {CLI} RPUSH list $(seq 2500)"));
         // A linearizable read proves that the node has applied every write.
         assert_eq!(self.sh(0, &format!("{CLI} --addr $N1 DBSIZE")), "6");
-        self.sh(0, "rm -r data-1");
+        // `rm` fails if the node creates or renames a file meanwhile.
+        self.wait_for("rm -rf data-1 && echo deleted", "deleted");
         // The node notices at its next disk write.
         self.wait_for(
             ". prod/admin.env; raftline cli --timeout 1s DEL absent || true; raftline cli --addr $N1 STATUS",
@@ -85,8 +87,21 @@ impl Deployment {
         self.spawn("RAFTLINE_NODE__DATA_DIR=new raftline serve --config prod/node-1/raftline.toml");
     }
 
+    /// On a busy machine, delayed reports make log time lag. The leader corrects that, which shifts expiry times.
+    fn without_clock_corrections(&self, export: String) -> String {
+        let log = fs::read_to_string(self.directory.path().join("log")).unwrap();
+        (1..=corrected_ms(log.lines())).fold(export, |export, ms| {
+            let undo =
+                |export: String, time: i64| export.replace(&(time + ms).to_string(), &time.to_string());
+            [4_102_444_800_001, 4_102_531_200_002]
+                .into_iter()
+                .fold(export, undo)
+        })
+    }
+
     fn assert_has_every_key(&self) {
         let export = self.sh(0, ". prod/admin.env; raftline export");
+        let export = self.without_clock_corrections(export);
         let records = export.lines().filter(|line| !line.contains(r#""key":"list""#));
         let (mut records, mut expected) = (records.collect::<Vec<_>>(), RECORDS);
         records.sort_unstable();

@@ -221,7 +221,10 @@ impl State {
     /// Revokes the lease, so it can be called once per copy of the state.
     pub fn check(&self, cluster: &Cluster) {
         for (line, expected) in self.transient.iter().chain(&self.lasting) {
-            assert_eq!(&cluster.call(1, line), expected, "{line}");
+            let reply = cluster.call(1, line);
+            if !(line.contains("EXPIRETIME") && is_shifted(&reply, expected, cluster.corrected_ms())) {
+                assert_eq!(&reply, expected, "{line}");
+            }
         }
         assert_eq!(
             cluster.call(1, &format!("LEASE REVOKE {}", self.lease)),
@@ -231,5 +234,17 @@ impl State {
             cluster.call(1, &format!("GET {}leased", self.prefix)),
             Reply::Nothing
         );
+    }
+}
+
+/// Whether the expiry times are at most `ms` later than expected.
+fn is_shifted(reply: &Reply, expected: &Reply, ms: i64) -> bool {
+    match (reply, expected) {
+        (Reply::Integer(time), Reply::Integer(expected @ 0..)) => (0..=ms).contains(&(time - expected)),
+        (Reply::List(all), Reply::List(expected)) if all.len() == expected.len() => all
+            .iter()
+            .zip(expected)
+            .all(|(reply, expected)| is_shifted(reply, expected, ms)),
+        _ => reply == expected,
     }
 }

@@ -143,6 +143,21 @@ impl Cluster {
         self.logged(id, texts).len()
     }
 
+    /// See [`corrected_ms`]. It is 0 unless the machine is so busy that reports take over 100 ms.
+    pub fn corrected_ms(&self) -> i64 {
+        let lines: Vec<_> = self
+            .ids()
+            .into_iter()
+            .flat_map(|id| self.logged(id, &[]))
+            .collect();
+        corrected_ms(lines.iter().map(String::as_str))
+    }
+
+    /// What enforces the memory cap of node `id`, if the kernel can.
+    pub fn cgroup(&self, id: u64) -> Option<&Cgroup> {
+        self.node(id).cgroup()
+    }
+
     /// A new connection to node `id`.
     pub fn client(&self, id: u64) -> Client {
         wait_for("a client connection", SOON, || {
@@ -465,4 +480,19 @@ impl Drop for Cluster {
             }
         }
     }
+}
+
+/// By how much the leaders have set cluster time forward, and with it all absolute expiry times, according to a log.
+pub fn corrected_ms<'a>(log: impl Iterator<Item = &'a str>) -> i64 {
+    let amount = |line: &str| {
+        line.split_once("by_ms=")?
+            .1
+            .split(' ')
+            .next()?
+            .parse::<i64>()
+            .ok()
+    };
+    log.filter(|line| line.contains("setting cluster time"))
+        .map(|line| amount(line).expect(line).max(0))
+        .sum()
 }
