@@ -15,9 +15,6 @@ use crate::storage::Committed;
 /// The pause after a failure before the next automatic snapshot.
 const RETRY_MS: u64 = 10_000;
 
-/// The pause before retrying to drop entries that a follower needs. Heartbeats wake the leader often enough.
-const DROP_RETRY_MS: u64 = 1000;
-
 /// The entries dropped from memory per iteration: less than a millisecond of work.
 const DROP_MAX: u64 = 4096;
 
@@ -62,7 +59,8 @@ impl Summary {
 pub struct Compaction {
     /// The snapshot that is being written or registered.
     in_flight: Option<InFlight>,
-    truncation: Option<Truncation>,
+    /// The log in memory is to be dropped up to here, once it is written and no follower needs it.
+    truncation: Option<Index>,
     budget: LogBudget,
     /// The cumulative size of the log when it last grew by `QUIET_BYTES`, and when it is quiet unless it does so again.
     busy_end: u64,
@@ -96,14 +94,6 @@ struct InFlight {
     scarce_bytes: u64,
     state_bytes: u64,
     work: u64,
-}
-
-/// A pending truncation of the front of the log in memory.
-#[derive(Debug)]
-struct Truncation {
-    upto: Index,
-    /// Delayed while a follower needs the entries.
-    not_before: Ticks,
 }
 
 /// A RAFT SNAPSHOT request, which needs a snapshot that covers `upto`.
@@ -380,23 +370,15 @@ impl Compaction {
         }
         // Drop a little extra, so that truncation is infrequent.
         let upto = cx.raft.index_before_last_bytes(limit - limit / 16);
-        self.truncation = Some(Truncation {
-            upto: upto.min(may_drop_upto),
-            not_before: cx.now.ticks,
-        });
+        self.truncation = Some(upto.min(may_drop_upto));
         true
     }
 
     /// Returns whether more entries can be dropped immediately.
     fn truncate_step(&mut self, cx: &mut Context, host: &mut impl Host) -> bool {
-        let Some(truncation) = &mut self.truncation else {
-            return false;
-        };
-        if truncation.not_before > cx.now.ticks {
-            return false;
-        }
+        let Some(upto) = self.truncation else { return false };
         let first = cx.raft.log().first_index();
-        let step_end = Index(first.0 + DROP_MAX - 1).min(truncation.upto);
+        let step_end = Index(first.0 + DROP_MAX - 1).min(upto);
         cx.raft.drop_log(step_end);
         let base = cx.raft.log().base();
         // A node that does not know its cluster yet must start from its snapshot: see `Founding`.
@@ -404,9 +386,7 @@ impl Compaction {
             host.mark_applied(base);
         }
         let is_dropped = cx.raft.log().first_index() > step_end;
-        if !is_dropped {
-            truncation.not_before = cx.now.ticks.after(DROP_RETRY_MS);
-        } else if step_end == truncation.upto {
+        if is_dropped && step_end == upto {
             self.truncation = None;
             return false;
         }
@@ -471,10 +451,7 @@ impl Compaction {
             self.prefer_smaller_snapshot(cx, in_flight.state_bytes);
             self.state_bytes = in_flight.state_bytes;
             self.work = in_flight.work;
-            self.truncation = Some(Truncation {
-                upto: in_flight.keep_after.index,
-                not_before: cx.now.ticks,
-            });
+            self.truncation = Some(in_flight.keep_after.index);
             self.truncate_step(cx, host);
         }
         self.on_available(last.index);
