@@ -44,7 +44,7 @@ pub(crate) use feeds::{
 #[doc(hidden)]
 pub use membership::{JoinAction, Joining};
 pub use replica::{Replica, Replica as Machine, UnreadableEntry};
-pub(crate) use runtime::{CensusCall, Faults, is_stopping, link_shards};
+pub(crate) use runtime::{CensusCall, Faults, Headroom, is_stopping, link_shards};
 pub use runtime::{
     Loaded, Node, NodeError, Options, Pulse, Queue, open, persist_batch, run, run_with, stopping,
     yield_to_requests,

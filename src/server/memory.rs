@@ -34,7 +34,6 @@ pub(super) fn limit(running: &Running, configured: Option<u64>) {
         Some(0) => {}
         Some(bytes) => {
             tracing::info!(bytes, available_bytes = available, "limits.max_resident_memory");
-            running.service.fit_into(bytes);
             running.node.limit_resident_memory(bytes, request_purge);
         }
         None => {

@@ -422,6 +422,19 @@ impl<'a> Dispatcher<'a> {
                 .is_some_and(|login| self.service.users.needs_preparation(login))
     }
 
+    /// Adds a step to the open transaction.
+    fn queue(&mut self, action: Action, bytes: usize, arguments: usize, trace: &mut Trace) -> Response {
+        let (action, node) = (self.database.queue(action), &self.service.node);
+        let (max_bytes, budget) = (node.headroom().request_bytes(), || node.execution_budget());
+        let response = self
+            .transaction
+            .queue(action, bytes, arguments, trace, max_bytes, budget);
+        if response.error().is_some_and(Error::lacks_resident_memory) {
+            self.database.on_temporary_error();
+        }
+        response
+    }
+
     /// Appends a request to the pipeline, either complete or with a task for the node. Returns whether the
     /// connection must yield before it starts another.
     #[inline]
@@ -446,9 +459,7 @@ impl<'a> Dispatcher<'a> {
                 Err(feed_is_active().into())
             }
             Ok(action) if self.transaction.queues(&action) => {
-                let action = self.database.queue(action);
-                let (transaction, budget) = (&mut self.transaction, || self.service.node.execution_budget());
-                Err(transaction.queue(action, request.bytes, arguments, &mut trace, budget))
+                Err(self.queue(action, request.bytes, arguments, &mut trace))
             }
             Ok(action) => self.route(action, request.protocol, input, pipeline),
         };

@@ -110,6 +110,13 @@ impl Input {
         (self.buffer, self.read_bytes) = (BytesMut::new(), READ_MIN_BYTES);
     }
 
+    /// Frees the spare capacity behind the start of a request, because thousands of connections may wait with one.
+    pub(super) fn compact(&mut self) {
+        if self.buffer.len() <= READ_MAX_BYTES {
+            self.buffer = BytesMut::from(self.buffer.as_ref());
+        }
+    }
+
     pub(super) fn defer(&mut self, request: Request) {
         self.deferred = Some(Box::new(request));
     }

@@ -10,35 +10,56 @@ use super::sharing::share;
 use crate::base::limits::READ_REPLY_MAX_BYTES;
 use crate::client::protocol::reply::Encoding;
 use crate::client::scan::range::random;
+use crate::client::service::Service;
+use crate::client::service::budget::Share;
 use crate::kv::{Budget, Read, Reply, err};
-use crate::node::{HeldView, Node};
+use crate::node::HeldView;
 
 /// The most that RESP adds to a string.
 const FRAMING_BYTES: usize = 16;
 
-/// Bounds the threads and the memory of the replies that are being built.
+/// Bounds the threads and the memory of the replies that are being built. If memory is short, a read runs alone.
 static RUNNING: Semaphore = Semaphore::const_new(2);
 
-/// Returns the encoded reply. Even encoding and freeing millions of elements would stall the connection's thread.
-pub(super) async fn run(node: &Node, view: HeldView, read: Read, encoding: Encoding) -> io::Result<Bytes> {
-    let permit = RUNNING.acquire().await;
-    let mut budget = Budget::for_single_read(node.execution_budget(), random());
+/// Returns the encoded reply, and its share of the budget, which the caller holds until it has sent the reply. Even
+/// encoding and freeing millions of elements would stall the connection's thread.
+pub(super) async fn run(
+    service: &Service,
+    view: HeldView,
+    read: Read,
+    encoding: Encoding,
+) -> io::Result<(Bytes, Share<'_>)> {
+    let permits = 1 + u32::from(service.node.headroom().is_short());
+    let replies = &service.large_replies;
+    let (mut held, mut permit) = (replies.share(), RUNNING.acquire_many(permits).await);
+    if replies.is_tight() {
+        drop(permit);
+        // `pins` disconnects the slow readers if they take too much.
+        held.overdraft = Some(replies.overdraft(|| false).await);
+        permit = RUNNING.acquire_many(permits).await;
+    }
+    let mut budget = Budget::for_single_read(service.node.execution_budget(), random());
+    let max_bytes = READ_REPLY_MAX_BYTES.min(service.node.headroom().request_bytes());
     let encoded = spawn_blocking(move || {
-        let (_permit, mut out) = (permit, BytesMut::new());
+        let mut out = BytesMut::new();
         let reply = view.read_keys(&read, &mut budget);
-        if reply.size(0, value_bytes) > READ_REPLY_MAX_BYTES {
-            encoding.put(
-                &err("reply too large; request fewer keys at once").into(),
-                &mut out,
-            );
-        } else {
-            // A buffer that grows would take twice the memory.
-            out.reserve(FRAMING_BYTES + reply.size(FRAMING_BYTES, Reply::text_bytes));
-            encoding.put(&reply, &mut out);
-        }
-        share(out.freeze())
+        let reply = match reply.size(0, value_bytes) {
+            bytes if bytes <= max_bytes => reply,
+            ..=READ_REPLY_MAX_BYTES => {
+                err("this reply would exceed limits.max_resident_memory; request fewer keys at once").into()
+            }
+            _ => err("reply too large; request fewer keys at once").into(),
+        };
+        // A buffer that grows would take twice the memory.
+        out.reserve(FRAMING_BYTES + reply.size(FRAMING_BYTES, Reply::text_bytes));
+        encoding.put(&reply, &mut out);
+        let address = out.as_ptr();
+        let encoded = share(out.freeze());
+        (encoded.as_ptr() == address, encoded, permit)
     });
-    Ok(encoded.await?)
+    let (is_first_copy, encoded, _permit) = encoded.await?;
+    held.set(if is_first_copy { encoded.len() } else { 0 });
+    Ok((encoded, held))
 }
 
 /// The budget does not count the strings that a reply shares with the state, but encoding copies them.

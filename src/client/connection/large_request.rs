@@ -2,25 +2,20 @@
 
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::SemaphorePermit;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::Connection;
 use super::request::{Request, Trace};
 use crate::base::limits::REQUEST_MAX_BYTES;
 use crate::client::commands::{self, Action, TransactionAction};
 use crate::client::service::Service;
-use crate::client::service::budget::Share;
+use crate::client::service::budget::{ALLOWANCE_BYTES, Overdraft, TURN};
 use crate::client::service::large::LARGE_BYTES;
+use crate::kv::{Error, err};
 
-/// A connection that holds a large request is closed after this many stall timeouts without input, because other large
-/// requests wait for its memory.
+/// A connection that holds a large request or an overdraft is closed after this many stall timeouts without input,
+/// because other requests wait for its memory.
 pub(super) const ABANDONED_STALLS: u32 = 10;
-
-/// Held from the time that a request becomes large until the connection has released its memory.
-pub(super) struct LargeShare<'a> {
-    share: Share<'a>,
-    overdraft: Option<SemaphorePermit<'a>>,
-}
 
 /// The permission to submit a large write, which is then alone in the pipeline.
 pub(super) struct Admission<'a> {
@@ -30,15 +25,20 @@ pub(super) struct Admission<'a> {
 }
 
 /// Waits until a starved connection may read again. Returns the overdraft if it was granted.
-pub(super) async fn capacity(
-    service: &Service,
-    is_large: bool,
-    is_idle: bool,
-) -> Option<SemaphorePermit<'_>> {
-    if is_large {
-        return service.large.available(is_idle).await;
+pub(super) async fn capacity(service: &Service, is_large: bool, is_idle: bool) -> Option<Overdraft> {
+    let budget = if is_large {
+        &service.large.budget
+    } else {
+        &service.budget
+    };
+    if !is_large && budget.is_over() {
+        budget.available().await;
+    } else if is_idle {
+        let must_wait = || budget.is_over() || service.node.headroom().is_critical();
+        return Some(budget.overdraft(must_wait).await);
+    } else {
+        sleep(TURN).await;
     }
-    service.budget.available().await;
     None
 }
 
@@ -46,44 +46,54 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
     /// Divides the memory that this connection holds between the two budgets.
     #[cold]
     pub(super) fn update_large_budget(&mut self, held: usize) {
-        let budget = &self.service.large.budget;
         if held <= LARGE_BYTES {
             self.large = None;
         } else if self.large.is_none()
             && (self.input.buffered_bytes() > LARGE_BYTES
                 || self.dispatcher.open_transaction_bytes() > Some(REQUEST_MAX_BYTES))
         {
-            let (share, overdraft) = (budget.share(), None);
-            self.large = Some(Box::new(LargeShare { share, overdraft }));
+            self.large = Some(Box::new(self.service.large.budget.share()));
         }
         let Some(large) = &mut self.large else {
             return self.share.set(held);
         };
         self.share.set(LARGE_BYTES);
-        large.share.set(held - LARGE_BYTES);
-        large.overdraft.take_if(|_| !budget.is_over());
+        large.set(held - LARGE_BYTES);
     }
 
     /// Caps a read of `wanted` bytes to what the budgets allow.
     #[inline]
     pub(super) fn may_read(&self, wanted: usize) -> usize {
+        // The overdraft is for one request.
+        let is_idle = self.pipeline.is_empty();
         match &self.large {
-            None => self.share.may_read(wanted),
-            // The overdraft is for one request.
-            Some(large) if large.overdraft.is_some() && self.pipeline.is_empty() => wanted,
-            Some(large) => large.share.may_read(wanted),
+            None if self.share.overdraft.is_none() => self.share.may_read(wanted, false),
+            // What arrives of the next request has to fit into the allowance.
+            None => self.share.may_read(
+                wanted.min(ALLOWANCE_BYTES),
+                is_idle && !self.service.budget.is_over(),
+            ),
+            Some(large) => large.may_read(wanted, is_idle),
         }
     }
 
-    pub(super) fn set_overdraft(&mut self, overdraft: Option<SemaphorePermit<'a>>) {
-        if let Some(large) = &mut self.large {
-            large.overdraft = overdraft;
+    pub(super) fn set_overdraft(&mut self, overdraft: Option<Overdraft>) {
+        if overdraft.is_some() {
+            self.large.as_deref_mut().unwrap_or(&mut self.share).overdraft = overdraft;
         }
     }
 
-    /// Rejects the request that has waited too long for memory. A large one is skipped; otherwise input stops.
-    pub(super) fn reject_starved(&mut self) {
-        let (error, now) = (self.on_over_budget(), self.dispatcher.now());
+    /// Whether the request that is arriving has outgrown the free memory.
+    #[inline]
+    pub(super) fn receives_too_much(&self) -> bool {
+        self.large.is_some()
+            && self.blocked.is_none()
+            && self.input.buffered_bytes() > self.service.node.headroom().request_bytes()
+    }
+
+    /// Rejects the request that is arriving. A large one is skipped; otherwise input stops.
+    pub(super) fn reject_incomplete(&mut self, error: Error) {
+        let now = self.dispatcher.now();
         self.input.set_starved(false);
         let is_large = self.blocked.is_none() && self.input.buffered_bytes() > LARGE_BYTES;
         let request = match is_large.then(|| self.input.skip_incomplete()).flatten() {
@@ -140,6 +150,11 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             admission.is_used && (pipeline.is_empty() || pipeline.ready(pipeline.first_ticket()).is_some())
         });
     }
+}
+
+#[cold]
+pub(super) fn exceeds_free_memory() -> Error {
+    err("receiving a request of this size would exceed limits.max_resident_memory; nothing was done")
 }
 
 /// The size of the write that a request submits to the node, given the size of the open transaction.

@@ -7,6 +7,7 @@
 
 mod absent;
 mod blocking;
+mod buffers;
 mod deferred;
 mod dispatch;
 mod handshake;
@@ -51,17 +52,16 @@ use tokio_util::sync::CancellationToken;
 
 use crate::client::acl::auth::Access;
 use crate::client::commands::tracking::TrackingAction;
-use crate::client::commands::{Action, ConnectionAction, Local, ViewRead};
+use crate::client::commands::{Action, ConnectionAction};
 use crate::client::protocol::reply::Encoding;
 use crate::client::service::Service;
-use crate::client::service::budget::{ALLOWANCE_BYTES, Share};
+use crate::client::service::budget::Share;
 use crate::client::service::large::LARGE_BYTES;
-use crate::kv::{Code, Error};
 use crate::net::SendQueue;
 use blocking::Wait;
 use dispatch::Dispatcher;
 use input::{Input, Phase};
-use large_request::{Admission, LargeShare};
+use large_request::{Admission, exceeds_free_memory};
 use monitor::Monitor;
 use output::Output;
 use pinning::Pinning;
@@ -147,7 +147,8 @@ struct Connection<'a, S> {
     wait_end: u64,
     pinning: Pinning<'a>,
     share: Share<'a>,
-    large: Option<Box<LargeShare<'a>>>,
+    /// Held from the time that a request becomes large until the connection has released its memory.
+    large: Option<Box<Share<'a>>>,
     admission: Option<Box<Admission<'a>>>,
     /// Whether the buffers have outgrown the connection's allowance.
     has_grown: bool,
@@ -206,6 +207,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             if self.input.has_deferred() && (self.prepare_deferred().await || self.admit_deferred().await) {
                 continue;
             }
+            if self.receives_too_much() && self.accepts_input() {
+                self.reject_incomplete(exceeds_free_memory());
+                continue;
+            }
             if self.is_done() {
                 self.put_subscriber_error();
                 self.write_feed_error().await?;
@@ -236,7 +241,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
     fn idle_timeout(&self, is_monitor: bool, is_starved: bool) -> Option<Duration> {
         let is_listening = is_monitor || self.push.is_active() || self.subscriber.is_some();
         let configured = Some(self.service.settings.idle_timeout()).filter(|timeout| !timeout.is_zero());
-        let abandoned = (self.large.is_some() && !is_starved).then(|| {
+        let delays_others = self.large.is_some() || self.share.overdraft.is_some();
+        let abandoned = (delays_others && !is_starved).then(|| {
             self.service
                 .options
                 .stall_timeout
@@ -249,19 +255,22 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             .filter(|_| !is_listening)
     }
 
+    #[inline]
+    fn accepts_input(&self) -> bool {
+        self.input.phase() == Phase::Open
+            && (self.pipeline.has_capacity() && !self.input.has_deferred() || self.reads_while_blocked())
+    }
+
     /// Waits for the next event and handles it.
     async fn wait(&mut self, cancelled: Pin<&mut impl Future>, last_active: &mut Instant) -> io::Result<()> {
         let (service, phase, is_idle) = (self.service, self.input.phase(), self.pipeline.is_empty());
         let is_monitor = self.dispatcher.monitor().is_some();
-        let may_read = phase == Phase::Open
-            && (self.pipeline.has_capacity() && !self.input.has_deferred() || self.reads_while_blocked());
-        let wanted = may_read.then(|| self.input.read_size(service.node.piece_bytes()));
-        let read_bytes = wanted.map_or(0, |wanted| self.may_read(wanted));
-        self.input.reserve(read_bytes, is_idle);
-        self.has_grown |= self.buffers_bytes() > ALLOWANCE_BYTES;
-        let may_shrink = self.has_grown && is_idle && self.input.buffered_bytes() == 0;
-        let is_starved = may_read && read_bytes == 0;
-        let starved_since = self.input.set_starved(is_starved);
+        let may_read = self.accepts_input();
+        let read_bytes = self.prepare_read(may_read);
+        let (is_starved, may_shrink) = (may_read && read_bytes == 0, self.may_shrink());
+        // A paced connection waits for its own replies first, however long they take.
+        let may_time_out = is_starved && (is_idle || service.budget.is_over());
+        let starved_since = self.input.set_starved(may_time_out);
         let idle_timeout = self.idle_timeout(is_monitor, is_starved).filter(|_| is_idle);
         let mut stream = (&mut self.stream).take(read_bytes as u64);
         let subscriber = self
@@ -288,7 +297,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             overdraft = large_request::capacity(service, self.large.is_some(), is_idle), if is_starved => {
                 self.set_overdraft(overdraft);
             }
-            () = elapsed(starved_since, service.options.stall_timeout), if is_starved => self.reject_starved(),
+            () = elapsed(starved_since, service.options.stall_timeout), if may_time_out => {
+                self.reject_incomplete(self.on_over_budget());
+            }
             _ = cancelled, if matches!(phase, Phase::Open | Phase::HalfClosed) => self.input.drain(),
             () = self.push.due(), if self.push.is_active() && phase != Phase::Closing => self.write_events().await?,
             () = Subscriber::ready(subscriber), if subscriber.is_some() => {}
@@ -299,31 +310,13 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 return Err(timed_out("idle for too long"));
             }
             () = elapsed(poll_at, Duration::ZERO), if poll_at.is_some() => {}
-            () = elapsed(None, SHRINK_AFTER), if may_shrink => {
-                self.input.shrink();
-                self.pipeline.shrink();
-                (self.output, self.has_grown) = (Output::default(), false);
-            }
+            () = elapsed(None, SHRINK_AFTER), if may_shrink => self.shrink(),
             () = elapsed(None, DRAIN_MAX), if phase == Phase::Draining => {
                 return Err(timed_out("the connection ended before the reply arrived"));
             }
             else => return Err(io::Error::other("internal error: the connection has nothing to wait for")),
         }
         Ok(())
-    }
-
-    fn buffers_bytes(&self) -> usize {
-        self.input.allocated_bytes() + self.pipeline.allocated_bytes() + self.output.allocated_bytes()
-    }
-
-    /// Reports the memory that this connection holds to the shared budget.
-    fn update_budget(&mut self) {
-        let requests = self.input.memory_bytes() + self.dispatcher.memory_bytes();
-        let replies = self.pipeline.memory_bytes() + self.output.unsent().len();
-        match requests + replies {
-            held if held <= LARGE_BYTES && self.large.is_none() => self.share.set(held),
-            held => self.update_large_budget(held),
-        }
     }
 
     /// Starts buffered requests while the pipeline and the quantum allow, and submits them to the node as one batch.
@@ -426,33 +419,6 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             subscriber.set_user(self.dispatcher.session().access());
         }
         must_yield
-    }
-
-    fn check_budget(&self, request: &mut Request) {
-        let is_rejected = match request.action {
-            // EXEC needs no more memory, and a client takes a rejected EXEC as the end of its MULTI.
-            Ok(Action::Transaction(_)) | Err(_) => false,
-            Ok(Action::Local(Local::Subscription(ref change))) if !change.subscribes => false,
-            // A view pins data that is being overwritten, which may include large values.
-            Ok(Action::View(ref read)) if !matches!(**read, ViewRead::RandomKey) => {
-                self.service.budget.is_over()
-            }
-            // A large request was received within its own budget.
-            Ok(_) => !self.share.is_within_budget() && self.large.is_none(),
-        };
-        if is_rejected {
-            request.action = Err(self.on_over_budget());
-        }
-    }
-
-    fn on_over_budget(&self) -> Error {
-        self.service.counters.on_over_budget();
-        let text = format!(
-            "the connections of this node hold more than {} bytes of requests and replies; nothing was done, try \
-             again later",
-            self.service.budget.max_bytes()
-        );
-        Error::new(Code::Busy, text)
     }
 }
 

@@ -5,7 +5,7 @@ use bytes::{Buf, BytesMut};
 use crate::client::service::budget::Budget;
 use crate::node::{Node, Stage, Stamp};
 
-/// The size at which the buffer is flushed even if more replies are ready, normally and while over budget.
+/// The size at which the buffer is flushed even if more replies are ready, normally and with a tight budget.
 pub(super) const WRITE_BYTES: usize = 128 << 10;
 const WRITE_SHORT_BYTES: usize = 8 << 10;
 
@@ -33,7 +33,7 @@ impl Output {
 
     #[inline]
     pub(super) fn is_full(&self, budget: &Budget) -> bool {
-        self.buffer.len() >= WRITE_SHORT_BYTES && (self.buffer.len() >= WRITE_BYTES || budget.is_over())
+        self.buffer.len() >= WRITE_SHORT_BYTES && (self.buffer.len() >= WRITE_BYTES || budget.is_tight())
     }
 
     /// Includes the next reply in the latency statistics, if it belongs to an executed write.

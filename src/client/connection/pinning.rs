@@ -35,6 +35,15 @@ impl<'a> Pinning<'a> {
         }
     }
 
+    /// Registers the memory of the reply that is about to be encoded, unless that happened while it was queued.
+    #[inline]
+    pub(super) fn pin_current(&mut self, ticket: u64, bytes: usize) {
+        if bytes > CHUNK_BYTES && ticket >= self.next_ticket {
+            self.queued.push_front((ticket, self.pin(Held::Copy(bytes))));
+            self.next_ticket = ticket + 1;
+        }
+    }
+
     /// Ends the registration of a reply that has been encoded.
     #[inline]
     pub(super) fn release(&mut self, ticket: u64) {
@@ -84,8 +93,9 @@ fn held_by(slot: &Slot) -> Option<Held> {
     match &slot.state {
         State::LargeRead(view, _) | State::View(view, _) => Some(Held::View(view.share())),
         State::Slice(slice) => Some(Held::values([&slice.value])),
-        // The budget counts the reply to a write in full.
-        State::Ready(_) if slot.done_at != Stamp::default() => None,
+        State::Ready(_) if slot.done_at != Stamp::default() => {
+            (slot.bytes > CHUNK_BYTES).then_some(Held::Copy(slot.bytes))
+        }
         State::Ready(Response::Reply(Reply::Value(value))) if value.len() > COPIED_MAX_BYTES => {
             Some(Held::values([value]))
         }

@@ -3,7 +3,8 @@
 //! Many clients, such as redis-py, send a whole pipeline before they read a reply. Once the socket is full in both
 //! directions, they would deadlock with the server.
 //!
-//! Buffers up to [`READ_AHEAD_MAX_BYTES`], but nothing before AUTH or while half of the shared budget is in use.
+//! Buffers up to [`READ_AHEAD_MAX_BYTES`], but nothing before AUTH or while half of the shared budget is in use,
+//! or all that the free memory allows.
 //! Further input waits in the socket, and `stall_timeout` applies.
 
 use std::collections::VecDeque;
@@ -69,7 +70,9 @@ impl<'a, S: AsyncRead + Unpin> ReadAhead<'a, S> {
     fn may_fill(&self) -> bool {
         let has_capacity = self.chunks.len() * CHUNK_BYTES < READ_AHEAD_MAX_BYTES;
         let has_budget = self.budget.used() < self.budget.max_bytes() / 2;
-        self.is_enabled && !self.has_ended && has_capacity && has_budget
+        // The writer has to see that input is waiting.
+        let has_memory = self.chunks.is_empty() || !self.budget.is_exhausted();
+        self.is_enabled && !self.has_ended && has_capacity && has_budget && has_memory
     }
 
     /// Buffers the available input, and wakes the task when more arrives.
@@ -189,10 +192,16 @@ mod tests {
 
     #[tokio::test]
     async fn input_is_read_ahead_within_the_budget_while_output_is_blocked() {
-        assert_eq!(sent(&Budget::new(1 << 20), true).await, 100_000);
-        assert_eq!(sent(&Budget::new(1 << 20), false).await, 1000);
+        assert_eq!(
+            sent(&Budget::new(1 << 20, &Default::default()), true).await,
+            100_000
+        );
+        assert_eq!(
+            sent(&Budget::new(1 << 20, &Default::default()), false).await,
+            1000
+        );
         assert!(
-            sent(&Budget::new(100_000), true).await < 100_000,
+            sent(&Budget::new(100_000, &Default::default()), true).await < 100_000,
             "half of it is left to others"
         );
     }

@@ -22,7 +22,8 @@ use proptest::prelude::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 use tokio::time::timeout;
 
-use super::{ALLOWANCE_BYTES, Access, Connection, SHRINK_AFTER, Session};
+use super::{Access, Connection, SHRINK_AFTER, Session};
+use crate::base::limits::ALLOWANCE_BYTES;
 use crate::client::testing::fake::Fake;
 use crate::client::{Counters, Ends, Options, PasswordHash, Rule, Service, User, serve_connection};
 use crate::node::{Node, ReadMode, Stage, reply_loading};

@@ -25,6 +25,7 @@ use crate::kv::{
 };
 
 use super::absent::AbsentKeys;
+use super::large_request::exceeds_free_memory;
 use super::receivers::{Counter, Receivers};
 use super::request::Trace;
 use super::session;
@@ -272,13 +273,14 @@ impl Transaction {
         self.queue.is_some() && !is_done_now
     }
 
-    /// Queues an action, given its request's size and number of arguments.
+    /// Queues an action, given its request's size and number of arguments, and the memory that all steps may take.
     pub(super) fn queue(
         &mut self,
         action: Action,
         bytes: usize,
         arguments: usize,
         trace: &mut Trace,
+        max_memory_bytes: usize,
         budget: impl FnOnce() -> Option<ExecutionBudget>,
     ) -> Response {
         let bytes = match &action {
@@ -307,6 +309,12 @@ impl Transaction {
                 queue.has_failed = true;
                 return error.into();
             }
+        }
+        if self.memory_bytes + memory_bytes > max_memory_bytes {
+            // EXEC fails, so the steps are freed now.
+            self.reset();
+            self.queue.insert(Queue::default()).has_failed = true;
+            return exceeds_free_memory().into();
         }
         self.bytes = bytes;
         self.memory_bytes += memory_bytes;
@@ -575,7 +583,11 @@ mod tests {
         match commands::parse(&arguments).unwrap() {
             action if transaction.queues(&action) => {
                 let trace = &mut Trace::new(None, Bytes::new(), tokio::time::Instant::now());
-                Err(transaction.queue(action, line.len() + 1, arguments.len(), trace, || None))
+                Err(
+                    transaction.queue(action, line.len() + 1, arguments.len(), trace, usize::MAX, || {
+                        None
+                    }),
+                )
             }
             Action::Transaction(action) => transaction.perform(action),
             other => panic!("{other:?}"),

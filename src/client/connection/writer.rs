@@ -4,12 +4,13 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
 use std::task::Poll;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::poll;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::task::{spawn_blocking, yield_now};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::codec::Encoder;
 
 use super::output::{Output, WRITE_BYTES};
@@ -25,6 +26,9 @@ use crate::client::scan::{self, Cursor};
 use crate::client::service::pins::{Held, PinGuard};
 use crate::kv::{Code, Error, Event, Read, Reply, Shard};
 use crate::node::{HeldView, Stamp};
+
+/// Nothing tells a blocked stream that the budget lets it read ahead again.
+const READ_AHEAD_RETRY: Duration = Duration::from_millis(500);
 
 const SECOND_FEED: &str =
     "a change feed is active; nothing was done: send UNFEED first, or use another connection";
@@ -43,7 +47,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         }
         let mut count = 0;
         while let Some(slot) = self.pipeline.pop_ready() {
-            let encoding = slot.encoding;
+            let (encoding, ticket) = (slot.encoding, self.pipeline.first_ticket() - 1);
             count += 1;
             if slot.ends_feed {
                 self.push.stop();
@@ -51,6 +55,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             if !slot.is_silent {
                 self.output.track_latency(slot.done_at);
             }
+            self.pinning.pin_current(ticket, slot.bytes);
             match slot.state {
                 State::Waiting(_) => {}
                 State::Feed(feed, access) if !self.push.is_active() => {
@@ -85,13 +90,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 State::LargeRead(view, read) => self.put_large_read(encoding, view, *read).await?,
                 State::View(view, read) => self.put_view(encoding, view, read).await?,
             }
-            self.pinning.release(self.pipeline.first_ticket() - 1);
+            self.pinning.release(ticket);
             if is_tracking {
                 self.put_invalidations();
             }
         }
-        self.flush().await?;
-        Ok(count)
+        self.flush().await.map(|()| count)
     }
 
     pub(super) async fn put(&mut self, encoding: Encoding, response: &Response) -> io::Result<()> {
@@ -210,7 +214,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
 
     async fn put_large_read(&mut self, encoding: Encoding, view: HeldView, read: Read) -> io::Result<()> {
         let view_pin = self.pin_view(&view);
-        let encoded = large_read::run(&self.service.node, view, read, encoding).await?;
+        let (encoded, _share) = large_read::run(self.service, view, read, encoding).await?;
         drop(view_pin);
         let _pin = self.pinning.pin_value(&encoded);
         for chunk in encoded.chunks(WRITE_BYTES) {
@@ -375,6 +379,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 1.. = self.pipeline.receive_many() => {
                     self.pipeline.drain_received(|pipeline, answer| self.dispatcher.complete(pipeline, answer));
                 }
+                () = sleep(READ_AHEAD_RETRY) => {}
                 written = timeout_at(deadline, write) => match written {
                     Ok(written) => return written,
                     Err(_) => break,

@@ -3,19 +3,48 @@
 //! Ten thousand connections at their individual limits would take tens of gigabytes, so all that a connection holds
 //! beyond a small allowance counts here. While the total is over the limit, connections that exceed their allowance get
 //! BUSY or are not read from. Values that replies share with the store are bounded by `pins` instead.
+//!
+//! A node with little free memory paces connections before that, without errors. Once the budget is *tight*, only the
+//! connection with the *overdraft* reads beyond its allowance, because incomplete requests would wait for each other.
+//! The next connection takes the overdraft from a slow one, but much later if the budget is *exhausted*.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
-use tokio::sync::Notify;
+use tokio::sync::{Mutex, Notify};
+use tokio::time::{Instant, timeout};
+use tokio_util::sync::CancellationToken;
 
 pub(crate) use crate::base::limits::ALLOWANCE_BYTES;
+use crate::node::Headroom;
+
+/// How long a connection keeps the overdraft while another waits for it, normally and with an exhausted budget.
+pub(crate) const TURN: Duration = Duration::from_millis(100);
+const LONG_TURN: Duration = Duration::from_secs(1);
+
+/// The leader holds the requests of every node, and their entries.
+const COPIES: usize = 4;
 
 #[derive(Debug)]
 pub(crate) struct Budget {
-    max_bytes: AtomicUsize,
+    max_bytes: usize,
+    headroom: Arc<Headroom>,
     used: AtomicUsize,
     /// Notified when the total falls below the limit.
     freed: Notify,
+    /// The last one granted. The lock keeps the waiting connections in order.
+    overdraft: Mutex<Option<(Overdraft, Instant)>>,
+}
+
+/// The permission to exceed a tight budget. It ends when the connection or the budget drops its copy.
+#[derive(Debug)]
+pub(crate) struct Overdraft(CancellationToken);
+
+impl Drop for Overdraft {
+    fn drop(&mut self) {
+        self.0.cancel();
+    }
 }
 
 /// One connection's part of the budget.
@@ -23,14 +52,17 @@ pub(crate) struct Budget {
 pub(crate) struct Share<'a> {
     budget: &'a Budget,
     held: usize,
+    pub(crate) overdraft: Option<Overdraft>,
 }
 
 impl Budget {
-    pub(crate) fn new(max_bytes: usize) -> Budget {
+    pub(crate) fn new(max_bytes: usize, headroom: &Arc<Headroom>) -> Budget {
         Budget {
-            max_bytes: AtomicUsize::new(max_bytes),
+            max_bytes,
+            headroom: Arc::clone(headroom),
             used: AtomicUsize::new(0),
             freed: Notify::new(),
+            overdraft: Mutex::default(),
         }
     }
 
@@ -40,21 +72,44 @@ impl Budget {
     }
 
     pub(crate) fn max_bytes(&self) -> usize {
-        self.max_bytes.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn lower_to(&self, bytes: usize) {
-        self.max_bytes.fetch_min(bytes, Ordering::Relaxed);
+        self.max_bytes
     }
 
     pub(crate) fn is_over(&self) -> bool {
         self.used() > self.max_bytes()
     }
 
+    pub(crate) fn is_tight(&self) -> bool {
+        self.used() > self.unpaced_bytes()
+    }
+
+    pub(super) fn unpaced_bytes(&self) -> usize {
+        self.max_bytes.min(self.headroom.buffer_bytes() / COPIES)
+    }
+
+    pub(crate) fn is_exhausted(&self) -> bool {
+        self.used() > self.max_bytes.min(self.headroom.buffer_bytes())
+    }
+
+    /// Waits for the overdraft. If the budget is exhausted, nobody loses it while `must_wait` holds.
+    pub(crate) async fn overdraft(&self, must_wait: impl Fn() -> bool) -> Overdraft {
+        let mut last = self.overdraft.lock().await;
+        if let Some((Overdraft(held), since)) = &*last {
+            let may_keep = || {
+                since.elapsed() < TURN || self.is_exhausted() && (since.elapsed() < LONG_TURN || must_wait())
+            };
+            while may_keep() && timeout(TURN, held.cancelled()).await.is_err() {}
+        }
+        let token = CancellationToken::new();
+        *last = Some((Overdraft(token.clone()), Instant::now()));
+        Overdraft(token)
+    }
+
     pub(crate) fn share(&self) -> Share<'_> {
         Share {
             budget: self,
             held: 0,
+            overdraft: None,
         }
     }
 
@@ -75,6 +130,9 @@ impl Share<'_> {
     pub(crate) fn set(&mut self, held: usize) {
         let counted = |held: usize| held.saturating_sub(ALLOWANCE_BYTES);
         let (before, now) = (counted(self.held), counted(held));
+        // An overdraft is for one request, and the start of the next may have arrived with it.
+        self.overdraft
+            .take_if(|_| held < ALLOWANCE_BYTES.max(self.held / 2) || !self.budget.is_tight());
         self.held = held;
         if now == before {
             return;
@@ -96,9 +154,11 @@ impl Share<'_> {
         self.held <= ALLOWANCE_BYTES || !self.budget.is_over()
     }
 
-    /// Caps a read of `wanted` bytes to the remaining allowance while the total is over the limit.
-    pub(crate) fn may_read(&self, wanted: usize) -> usize {
-        if self.budget.is_over() {
+    /// Caps a read of `wanted` bytes to the remaining allowance while the budget is tight.
+    #[inline]
+    pub(crate) fn may_read(&self, wanted: usize, may_overdraw: bool) -> usize {
+        let is_valid = |Overdraft(token): &Overdraft| may_overdraw && !token.is_cancelled();
+        if self.budget.is_tight() && !self.overdraft.as_ref().is_some_and(is_valid) {
             wanted.min(ALLOWANCE_BYTES.saturating_sub(self.held))
         } else {
             wanted
@@ -118,7 +178,7 @@ mod tests {
 
     #[tokio::test]
     async fn usage_beyond_the_allowance_counts_until_it_is_released() {
-        let budget = Budget::new(100);
+        let budget = Budget::new(100, &Arc::default());
         let (mut first, mut second) = (budget.share(), budget.share());
         first.set(ALLOWANCE_BYTES);
         assert_eq!(budget.used(), 0);
@@ -126,14 +186,42 @@ mod tests {
         assert!(!budget.is_over() && first.is_within_budget());
         second.set(ALLOWANCE_BYTES + 1);
         assert!(budget.is_over() && !first.is_within_budget() && !second.is_within_budget());
-        assert_eq!(second.may_read(5), 0);
+        assert_eq!(second.may_read(5, true), 0);
         second.set(ALLOWANCE_BYTES - 3);
         budget.available().await;
         first.set(ALLOWANCE_BYTES + 200);
         assert!(second.is_within_budget(), "the allowance is everybody's");
-        assert_eq!((second.may_read(5), first.may_read(5)), (3, 0));
+        assert_eq!((second.may_read(5, true), first.may_read(5, true)), (3, 0));
         let (room, ()) = tokio::join!(budget.available(), async { drop(first) });
         assert_eq!((room, budget.used()), ((), 0));
-        assert_eq!(second.may_read(5), 5);
+        assert_eq!(second.may_read(5, true), 5);
+    }
+
+    #[tokio::test]
+    async fn the_overdraft_passes_on_when_its_holder_is_done_or_slow() {
+        let headroom = Arc::<Headroom>::default();
+        let budget = Budget::new(usize::MAX, &headroom);
+        let (mut first, mut second) = (budget.share(), budget.share());
+        first.set(500_000);
+        second.set(500_000);
+        assert_eq!(first.may_read(5, true), 5);
+
+        headroom.record(1_000_000, 0);
+        let start = Instant::now();
+        first.overdraft = Some(budget.overdraft(|| true).await);
+        assert_eq!((first.may_read(5, true), second.may_read(5, true)), (5, 0));
+        second.overdraft = Some(budget.overdraft(|| true).await);
+        assert_eq!((first.may_read(5, true), second.may_read(5, true)), (0, 5));
+        assert!(start.elapsed() >= TURN);
+
+        second.set(600_000);
+        assert!(
+            timeout(LONG_TURN + 3 * TURN, budget.overdraft(|| true))
+                .await
+                .is_err()
+        );
+        second.overdraft = Some(budget.overdraft(|| false).await);
+        second.set(60_000);
+        assert!(timeout(TURN / 2, budget.overdraft(|| true)).await.is_ok());
     }
 }

@@ -49,6 +49,8 @@ pub struct Service {
     pub(super) snapshots: saves::BackgroundSaves,
     pub(super) budget: budget::Budget,
     pub(super) large: large::LargeRequests,
+    /// Paces large reads. `pins` bounds and reports their replies.
+    pub(super) large_replies: budget::Budget,
     pub(super) contenders: quantum::Contenders,
     pub(super) users: Arc<Users>,
     failed_logins: audit::FailedLogins,
@@ -73,10 +75,11 @@ impl Service {
             users: Arc::new(Users::new(options.users.take())),
             pins: pins::Pins::new(node.clone(), options.buffered_max_bytes / 2),
             receipts: receipts::Receipts::new(node.clone()),
-            node,
             settings: settings::Settings::new(&options),
-            budget: budget::Budget::new(options.buffered_max_bytes),
-            large: large::LargeRequests::new(options.buffered_max_bytes / 2),
+            budget: budget::Budget::new(options.buffered_max_bytes, node.headroom()),
+            large: large::LargeRequests::new(options.buffered_max_bytes / 2, node.headroom()),
+            large_replies: budget::Budget::new(usize::MAX, node.headroom()),
+            node,
             contenders: quantum::Contenders::default(),
             options,
             counters: Counters::default(),
@@ -93,13 +96,6 @@ impl Service {
             started: Instant::now(),
             gives_all_reasons: false,
         })
-    }
-
-    /// Limits large requests to half of what a full node has free, given its limit on resident memory.
-    pub(crate) fn fit_into(&self, limit_bytes: u64) {
-        self.large
-            .budget
-            .lower_to(usize::try_from(limit_bytes / 16).unwrap_or(usize::MAX));
     }
 
     /// The counters for INFO and metrics.

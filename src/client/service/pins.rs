@@ -29,12 +29,17 @@ const AUDIT_INTERVAL: Duration = Duration::from_millis(50);
 /// The pause is at least this multiple of the last audit's duration.
 const PAUSE_FACTOR: u32 = 4;
 
+/// A lack of memory disconnects only readers that have taken this long: their values may still be in the store.
+const SLOW_AFTER: Duration = Duration::from_millis(500);
+
 /// Memory that a reply shares with the store, or did when it was made.
 #[derive(Debug)]
 pub(crate) enum Held {
     View(HeldView),
     /// The address and length of each value.
     Values(Vec<(usize, usize)>),
+    /// The size of a reply that has its own memory, as that to a write does. It counts only when the node lacks memory.
+    Copy(usize),
 }
 
 impl Held {
@@ -52,6 +57,7 @@ impl Held {
 struct Entry {
     reader: Arc<Client>,
     held: Held,
+    since: Instant,
 }
 
 /// What the connections of a node hold.
@@ -113,7 +119,14 @@ impl Pins {
         let mut table = lock(&self.table);
         let id = table.next_id;
         table.next_id += 1;
-        table.entries.insert(id, Arc::new(Entry { reader, held }));
+        table.entries.insert(
+            id,
+            Arc::new(Entry {
+                reader,
+                held,
+                since: Instant::now(),
+            }),
+        );
         if table.auditor.as_ref().is_none_or(JoinHandle::is_finished) {
             table.auditor = Some(tokio::spawn(Arc::clone(self).audit_until_empty()));
         }
@@ -160,14 +173,40 @@ impl Pins {
 
     fn enforce(&self, entries: &[Arc<Entry>], current: Option<HeldView>, data_bytes: usize) {
         let mut audit = Audit::new(entries, current.as_deref());
-        // One copy is always allowed. Otherwise no backup of a large, busy store would ever finish.
+        // One copy is allowed while it fits. Otherwise no backup of a large, busy store would ever finish.
         let limit_bytes = self
             .allowance_bytes
             .saturating_add(data_bytes.max(audit.largest_bytes()));
+        self.evict(entries, &mut audit, limit_bytes, |audit, held| match held {
+            Held::Copy(_) => 0,
+            Held::View(_) | Held::Values(_) => audit.bytes(),
+        });
+        self.bytes.store(audit.bytes(), Ordering::Relaxed);
+        if let Some(limit_bytes) = self.node.headroom().pinned_bytes() {
+            let (slow, _) =
+                entries.split_at(entries.partition_point(|entry| entry.since.elapsed() >= SLOW_AFTER));
+            // By kind, so that a read that only waits with its view is not blamed for the replies ahead of it.
+            self.evict(
+                slow,
+                &mut Audit::new(slow, current.as_deref()),
+                limit_bytes,
+                Audit::bytes_like,
+            );
+        }
+    }
+
+    /// Evicts the oldest readers for as long as the total that `measure` returns for them exceeds the limit.
+    fn evict(
+        &self,
+        entries: &[Arc<Entry>],
+        audit: &mut Audit,
+        limit_bytes: usize,
+        measure: fn(&Audit, &Held) -> usize,
+    ) {
         // A reply that was sent during the audit is no longer in the table, which held the other reference.
         for entry in entries.iter().filter(|entry| Arc::strong_count(entry) > 1) {
-            let (reader, pinned_bytes) = (&entry.reader, audit.bytes());
-            if pinned_bytes > limit_bytes && audit.release(reader.id) {
+            let (reader, pinned_bytes) = (&entry.reader, measure(audit, &entry.held));
+            if pinned_bytes > limit_bytes && audit.release(reader.id) && !reader.is_evicted() {
                 tracing::warn!(
                     client = reader.id,
                     address = reader.address,
@@ -179,6 +218,5 @@ impl Pins {
                 reader.evict();
             }
         }
-        self.bytes.store(audit.bytes(), Ordering::Relaxed);
     }
 }

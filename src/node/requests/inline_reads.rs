@@ -19,14 +19,16 @@ const KEYS_MAX: usize = 128 << 10;
 
 #[derive(Debug, Default)]
 pub(super) struct InlineReads {
+    /// What remains for this iteration.
     work: usize,
     /// Seeds the random picks.
     count: u64,
 }
 
 impl InlineReads {
-    pub(super) fn begin_iteration(&mut self) {
-        self.work = 0;
+    /// The work includes the size of the replies, so it is also limited to a quarter of the free memory.
+    pub(super) fn begin_iteration(&mut self, allocation_bytes: u64) {
+        self.work = (allocation_bytes / 2).min(ITERATION_WORK as u64) as usize;
     }
 
     /// Returns `None` if the read is too large.
@@ -34,15 +36,11 @@ impl InlineReads {
         if read.unmetered_keys() > KEYS_MAX {
             return None;
         }
-        let work = if self.work < ITERATION_WORK {
-            READ_WORK
-        } else {
-            READ_MIN_WORK
-        };
+        let work = if self.work > 0 { READ_WORK } else { READ_MIN_WORK };
         self.count += 1;
         let mut budget = Budget::new(work, REPLY_BYTES, self.count);
         let reply = db.read_within(read, user, now_ms, &mut budget);
-        self.work += budget.work_done() as usize;
+        self.work = self.work.saturating_sub(budget.work_done() as usize);
         (!budget.is_exceeded()).then_some(reply)
     }
 }

@@ -125,7 +125,7 @@ impl Reads {
 
     /// Serves the confirmed reads whose read index is applied.
     pub fn serve_ready(&mut self, cx: &Context, is_diverged: bool, writes: WriteProgress) {
-        self.inline.begin_iteration();
+        self.inline.begin_iteration(cx.own_allowance().allocation_bytes);
         self.freshness.on_applied(Index(cx.store.applied()), cx.now.ticks);
         let mut reads = self.queue.take_ready(Index(cx.store.applied()), writes);
         let shard = cx.store.shard();

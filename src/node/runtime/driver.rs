@@ -284,6 +284,8 @@ impl Driver {
             gauge.defragment_if_due(cx.now.ticks, cx.raft.snapshot().last.index, bytes);
             self.replica.on_resident_memory(bytes, gauge.limit.bytes);
             let cx = self.replica.context();
+            let headroom = &self.queue.shared.headroom;
+            headroom.record(cx.own_allowance().allocation_bytes, gauge.limit.bytes);
             self.io
                 .snapshots
                 .receive_to_disk(cx.memory.fits_only_one(&cx.store));

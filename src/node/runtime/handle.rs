@@ -8,6 +8,7 @@ use tokio::sync::mpsc;
 
 use super::availability::Availability;
 use super::census::{CensusCall, CensusQueue};
+use super::headroom::Headroom;
 use super::memory::MemoryLimit;
 use super::pressure::Pressure;
 use super::users::AppliedUsers;
@@ -46,6 +47,7 @@ pub(crate) struct Shared {
     pub(super) health_check: HostCheck,
     pub(super) is_stopping: Arc<AtomicBool>,
     pub(super) memory_limit: Arc<OnceLock<MemoryLimit>>,
+    pub(super) headroom: Arc<Headroom>,
     pub(crate) broker: Broker,
     commands: ClientCommands,
     pub(super) census: CensusQueue,
@@ -220,6 +222,11 @@ impl Node {
         *lock(&self.shared.blocking_keys)
     }
 
+    #[inline]
+    pub(crate) fn headroom(&self) -> &Arc<Headroom> {
+        &self.shared.headroom
+    }
+
     /// What this node's memory allows a transaction now; `None` if only the fixed limits apply.
     pub(crate) fn execution_budget(&self) -> Option<ExecutionBudget> {
         *lock(&self.shared.execution_budget)
@@ -322,6 +329,7 @@ impl Node {
     /// Limits the resident memory of the process; call it once, before the node runs. The node calls `purge`, which
     /// must not block, to have free memory returned to the system.
     pub(crate) fn limit_resident_memory(&self, bytes: u64, purge: fn()) {
+        self.shared.headroom.assume_full(bytes);
         self.shared
             .memory_limit
             .get_or_init(|| MemoryLimit { bytes, purge });

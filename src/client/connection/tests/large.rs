@@ -142,3 +142,23 @@ async fn an_abandoned_upload_is_closed_and_releases_its_memory() {
     assert!(closed);
     assert_eq!(fake.service.budgeted_bytes(), 0);
 }
+
+#[tokio::test]
+async fn a_request_or_transaction_beyond_the_free_memory_is_rejected_while_it_arrives() {
+    const ERROR: &str = "-ERR receiving a request of this size would exceed limits.max_resident_memory";
+    let fake = Fake::start(Options::default(), Duration::ZERO);
+    fake.service.node.headroom().record(1 << 20, 64 << 20);
+    let steps = set(500_000).repeat(20);
+    for (input, end) in [
+        (set(9 << 20), "nothing was done\r\n:0\r\n"),
+        (format!("MULTI\n{steps}EXEC\n"), "previous errors.\r\n:0\r\n"),
+        // The client may believe that it has changed the database.
+        (format!("MULTI\nSELECT 1\n{steps}EXEC\n"), "previous errors.\r\n"),
+    ] {
+        let output = fake.talk(input + "EXISTS k\n").await;
+        assert!(
+            output.matches(ERROR).count() == 1 && output.ends_with(end),
+            "{output}"
+        );
+    }
+}

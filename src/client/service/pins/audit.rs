@@ -15,6 +15,25 @@ use crate::kv::View;
 enum Item {
     View { applied: u64 },
     Value { address: usize },
+    Copy { entry: usize },
+}
+
+/// Bytes by the kind of item.
+#[derive(Default)]
+struct Totals {
+    views: usize,
+    values: usize,
+    copies: usize,
+}
+
+impl Totals {
+    fn of(&mut self, item: Item) -> &mut usize {
+        match item {
+            Item::View { .. } => &mut self.views,
+            Item::Value { .. } => &mut self.values,
+            Item::Copy { .. } => &mut self.copies,
+        }
+    }
 }
 
 struct Usage {
@@ -27,7 +46,7 @@ struct Usage {
 pub(super) struct Audit {
     items: HashMap<Item, Usage>,
     by_reader: HashMap<u64, Vec<Item>>,
-    bytes: usize,
+    totals: Totals,
     largest_bytes: usize,
 }
 
@@ -36,12 +55,12 @@ impl Audit {
     pub(super) fn new(entries: &[Arc<Entry>], current: Option<&View>) -> Audit {
         let held = entries.iter().filter_map(|entry| match &entry.held {
             Held::View(view) => Some(&**view),
-            Held::Values(_) => None,
+            Held::Values(_) | Held::Copy(_) => None,
         });
         let views: BTreeMap<u64, &View> = held.chain(current).map(|view| (view.applied(), view)).collect();
         let mut audit = Audit::default();
-        for entry in entries {
-            let before = audit.bytes;
+        for (n, entry) in entries.iter().enumerate() {
+            let before = audit.bytes();
             match &entry.held {
                 Held::View(view) => {
                     let applied = view.applied();
@@ -49,13 +68,14 @@ impl Audit {
                     let measure = || newer.map_or(0, |(_, newer)| view.unshared_bytes(newer));
                     audit.add(entry.reader.id, Item::View { applied }, measure);
                 }
+                Held::Copy(bytes) => audit.add(entry.reader.id, Item::Copy { entry: n }, || *bytes),
                 Held::Values(values) => {
                     for &(address, length) in values {
                         audit.add(entry.reader.id, Item::Value { address }, || length);
                     }
                 }
             }
-            audit.largest_bytes = audit.largest_bytes.max(audit.bytes - before);
+            audit.largest_bytes = audit.largest_bytes.max(audit.bytes() - before);
         }
         audit
     }
@@ -63,7 +83,7 @@ impl Audit {
     fn add(&mut self, reader: u64, item: Item, measure: impl FnOnce() -> usize) {
         let usage = self.items.entry(item).or_insert_with(|| {
             let bytes = measure();
-            self.bytes += bytes;
+            *self.totals.of(item) += bytes;
             Usage { bytes, references: 0 }
         });
         usage.references += 1;
@@ -71,7 +91,16 @@ impl Audit {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.bytes
+        self.totals.views + self.totals.values
+    }
+
+    /// The total of this kind.
+    pub(super) fn bytes_like(&self, held: &Held) -> usize {
+        match held {
+            Held::View(_) => self.totals.views,
+            Held::Values(_) => self.totals.values,
+            Held::Copy(_) => self.totals.copies,
+        }
     }
 
     /// The most that a single view or reply pins.
@@ -89,7 +118,7 @@ impl Audit {
             if let Some(usage) = self.items.get_mut(&item) {
                 usage.references -= 1;
                 if usage.references == 0 {
-                    self.bytes -= usage.bytes;
+                    *self.totals.of(item) -= usage.bytes;
                 }
             }
         }
