@@ -1,10 +1,13 @@
 //! Nodes with little memory stay below their container's size, which the kernel enforces where it can.
 
-use std::thread;
+mod clients;
+
+use std::process::Command;
 use std::time::Duration;
 
 use support::client::{Client, Reply};
 use support::cluster::Cluster;
+use support::tools::raftline;
 use support::wait::{SOON, let_pass, wait_until};
 use support::workload::put;
 
@@ -211,19 +214,6 @@ fn a_value_whose_copies_do_not_fit_is_rejected() {
 }
 
 #[test]
-fn many_large_requests_wait_for_each_other() {
-    let cluster = start(1);
-    fill(&mut cluster.client(1), 7000, 'a');
-    let line = &format!("SET k {}", "v".repeat(7 << 20));
-    thread::scope(|scope| {
-        for mut client in (0..25).map(|_| cluster.client(1)) {
-            scope.spawn(move || succeed_soon(&mut client, line));
-        }
-    });
-    assert_all_fit(&cluster);
-}
-
-#[test]
 fn transactions_that_read_one_value_share_it() {
     let (cluster, value) = (start(1), "v".repeat(8 << 20));
     retry(&mut cluster.client(1), &format!("HSET h f {value}"));
@@ -384,4 +374,35 @@ fn a_cache_gives_way_to_a_queue_also_under_a_new_leader() {
         info.contains("evicted_keys:3000").then_some(()).ok_or(info)
     });
     cluster.whole();
+}
+
+#[test]
+fn a_deletion_is_undone_in_the_container_of_a_node_that_fills_most_of_it() {
+    let cluster = start(1);
+    let mut client = cluster.client(1);
+    fill(&mut client, 14_000, 'a');
+    succeed_soon(&mut client, "SET lost found");
+    let Reply::Integer(revision) = retry(&mut client, "REV lost") else {
+        panic!("no revision")
+    };
+    assert_eq!(retry(&mut client, "DEL lost"), Reply::Integer(1));
+    let (data, address) = (cluster.data_folder(1), cluster.client_address(1).to_string());
+    for arguments in [
+        [
+            "backup",
+            "--until",
+            &revision.to_string(),
+            "--data-dir",
+            data.to_str().unwrap(),
+        ],
+        ["import", "--prefix", "lost", "--addr", &address],
+    ] {
+        let tool = Command::new(raftline());
+        let mut tool = cluster.cgroup(1).map(|group| group.wrap(&tool)).unwrap_or(tool);
+        tool.args(arguments).arg(cluster.folder().join("before.raftline"));
+        let output = tool.env("TMPDIR", env!("CARGO_TARGET_TMPDIR")).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+    assert_eq!(retry(&mut client, "GET lost"), Reply::text("found"));
+    assert_all_fit(&cluster);
 }

@@ -11,9 +11,11 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::base::limits::EXECUTION_MIN_BYTES;
 use crate::kv::commands::database::SwapDatabases;
 use crate::kv::keyspace::SHARE_FROM_BYTES;
+use crate::kv::ops::WriteOp;
 use crate::kv::ops::budget::{BLOCK_BYTES, PREPAID_BLOCKS};
-use crate::kv::ops::flags::{EDITS_MIDDLE, EDITS_PENDING, ONLY_REMOVES, RETURNS_VALUES, UNKNOWN_MEMORY};
-use crate::kv::ops::{Source, WriteOp};
+use crate::kv::ops::flags::{
+    EDITS_MIDDLE, EDITS_PENDING, ONLY_REMOVES, RENAMES, RETURNS_VALUES, UNKNOWN_MEMORY,
+};
 use crate::kv::types::Collection;
 use crate::kv::types::stream::{DELIVERY_BYTES, NODE_MAX_BYTES};
 use crate::kv::{Db, Error, Mutation, SizeLimits, Statement, err};
@@ -36,8 +38,15 @@ const REPLY_COPIES: u64 = 3;
 /// The least for each key that a request names, with the record of its change.
 const NAMED_KEY_BYTES: u64 = 384;
 
-/// What a command copies of one part of a collection, and the most that any number of commands can.
-type Copied = (u64, u64);
+/// For each part of a collection, the bytes that a command copies and the most that any number of commands can.
+#[derive(Default)]
+struct Copied {
+    ends: (u64, u64),
+    elements: (u64, u64),
+    /// A stream's pending lists count here.
+    index: (u64, u64),
+    reply: (u64, u64),
+}
 
 impl Db<'_> {
     /// Fails if replicating and applying the write may take more than the free memory, which is twice the allocation
@@ -76,16 +85,39 @@ impl Db<'_> {
         allocation_bytes < self.most_copied() && commands(write).any(|command| command.has(UNKNOWN_MEMORY))
     }
 
+    /// Whether the write needs no estimate, however large its collections are.
+    pub(crate) fn copies_little(self, write: &Mutation) -> bool {
+        let stays_at_arguments =
+            |command: &Mutation| command.is_base() || command.cost(self, false).reach <= 1;
+        write.size_hint() <= SHORT_COMMAND_BYTES && commands(write).all(stays_at_arguments)
+    }
+
+    /// The size of the values that the write gives another key or database, up to `max_bytes`. Each counts at least
+    /// as a block, which bounds the lookups.
+    #[inline]
+    pub(crate) fn renamed_bytes(self, write: &Mutation, max_bytes: u64) -> u64 {
+        let effects = write.effects().map_or(&[][..], |effects| &effects.writes);
+        let all = || commands(write).chain(effects);
+        if !all().any(|command| command.has(RENAMES)) {
+            return 0;
+        }
+        let mut renames = self.locate(all()).filter(|(_, command)| command.has(RENAMES));
+        let sum = renames.try_fold(0, |sum, (db, command)| {
+            Some(sum + BLOCK_BYTES.max(command.cost(db, false).source_bytes as u64))
+                .filter(|sum| *sum < max_bytes)
+        });
+        sum.unwrap_or(max_bytes)
+    }
+
     #[inline]
     fn check_memory(self, write: &Mutation, request_bytes: u64, allocation_bytes: u64) -> Result<(), Error> {
-        let is_short = || {
-            let stays_at_arguments =
-                |command: &Mutation| command.is_base() || command.cost(self, false).reach <= 1;
-            write.size_hint() <= SHORT_COMMAND_BYTES && commands(write).all(stays_at_arguments)
-        };
         let free_bytes = allocation_bytes.saturating_mul(2).max(EXECUTION_MIN_BYTES as u64);
         let text = match free_bytes.checked_sub(request_bytes) {
-            Some(left) if self.most_copied() <= left || is_short() || self.copied_bytes(write) <= left => {
+            Some(left)
+                if self.most_copied() <= left
+                    || self.copies_little(write)
+                    || self.copied_bytes(write) <= left =>
+            {
                 return Ok(());
             }
             Some(_) => {
@@ -99,7 +131,8 @@ impl Db<'_> {
         Err(err(text))
     }
 
-    fn most_copied(self) -> u64 {
+    /// The most that any write copies.
+    pub(crate) fn most_copied(self) -> u64 {
         self.store().footprint() + REPLY_COPIES * SizeLimits::LATEST.returned_bytes as u64
     }
 
@@ -118,7 +151,7 @@ impl Db<'_> {
             let cost = op.cost(db, false);
             if let Some(&SwapDatabases { first, second }) = write.as_op() {
                 origins.extend([(first, origin(second)), (second, origin(first))]);
-            } else if cost.source == Source::Moved && !op.has(RETURNS_VALUES) {
+            } else if op.has(RENAMES) {
                 moved_keys.extend(op.scope().keys());
                 // A sorted set has its index too.
                 moved_bytes += 2 * cost.source_bytes as u64;
@@ -127,9 +160,10 @@ impl Db<'_> {
                     if moved_keys.contains(key) {
                         later_changes = cost.reach.max(named(&**op)).saturating_add(later_changes);
                     }
-                    let Some(parts) = db.copied_of(key, &**op, cost.reach) else {
+                    let Some(copied) = db.copied_of(key, &**op, cost.reach) else {
                         continue;
                     };
+                    let parts = [copied.ends, copied.elements, copied.index, copied.reply];
                     let sums = collections.entry((db.index(), key)).or_insert([0; 4]);
                     for (sum, (bytes, most)) in sums.iter_mut().zip(parts) {
                         *sum = bytes.saturating_add(*sum).min(most);
@@ -144,9 +178,7 @@ impl Db<'_> {
             + blocks(keys.len() as u64).min(self.store().len() as u64 * KEY_BYTES)
     }
 
-    /// For a collection: its ends, its other elements, its index or pending lists, and the reply.
-    fn copied_of(self, key: &[u8], op: &dyn WriteOp, reach: u64) -> Option<[Copied; 4]> {
-        const NONE: Copied = (0, 0);
+    fn copied_of(self, key: &[u8], op: &dyn WriteOp, reach: u64) -> Option<Copied> {
         let collection = self.get(key)?.collection()?;
         let (bytes, len, named) = (
             collection.bytes() as u64,
@@ -159,31 +191,26 @@ impl Db<'_> {
         let reply_bytes = |elements: u64| {
             REPLY_COPIES * (elements * element_bytes).min(SizeLimits::LATEST.returned_bytes as u64)
         };
-        let reply = (reply_bytes(when(RETURNS_VALUES, removed)), reply_bytes(len));
+        let mut copied = Copied {
+            reply: (reply_bytes(when(RETURNS_VALUES, removed)), reply_bytes(len)),
+            ..Copied::default()
+        };
         let ends = |block_bytes: u64| (block_bytes, bytes.min(2 * block_bytes));
-        Some(match collection {
-            Collection::Hash(_) | Collection::Set(_) => [NONE, (blocks(named + removed), bytes), NONE, reply],
-            Collection::List(_) => [
-                ends(BLOCK_BYTES),
-                (
-                    blocks(when(EDITS_MIDDLE, named) + when(UNKNOWN_MEMORY, PREPAID_BLOCKS)),
-                    bytes,
-                ),
-                NONE,
-                reply,
-            ],
+        match collection {
+            Collection::Hash(_) | Collection::Set(_) => copied.elements = (blocks(named + removed), bytes),
+            Collection::List(_) => {
+                let changes = when(EDITS_MIDDLE, named) + when(UNKNOWN_MEMORY, PREPAID_BLOCKS);
+                copied.ends = ends(BLOCK_BYTES);
+                copied.elements = (blocks(changes), bytes);
+            }
             // It removes a long range by copying the other members, and the range is contiguous in its index.
             Collection::SortedSet(_) => {
                 let in_state = op.reach_in(self, true);
                 let removed =
                     in_state.map_or(removed, |reach| reach.saturating_sub(self.removal_reach(key, 0)));
                 let range = blocks(removed).min(bytes / len * len.saturating_sub(removed));
-                [
-                    NONE,
-                    (range + blocks(named), bytes),
-                    (blocks(named), collection.index_bytes() as u64),
-                    reply,
-                ]
+                copied.elements = (range + blocks(named), bytes);
+                copied.index = (blocks(named), collection.index_bytes() as u64);
             }
             Collection::Stream(stream) => {
                 let reach = op
@@ -191,19 +218,16 @@ impl Db<'_> {
                     .map_or(reach, |in_state| in_state.min(reach));
                 // A command that returns pending entries passes adjacent ones.
                 let per_block = when(RETURNS_VALUES, BLOCK_BYTES / (2 * DELIVERY_BYTES as u64)).max(1);
-                let pending = (
-                    blocks(when(EDITS_PENDING, (reach / per_block).max(named))),
-                    stream.pending_bytes() as u64,
-                );
-                let node_bytes = NODE_MAX_BYTES as u64;
-                [
-                    ends(node_bytes),
-                    (when(EDITS_MIDDLE, named) * node_bytes, bytes),
-                    pending,
-                    NONE,
-                ]
+                let changes = when(EDITS_PENDING, (reach / per_block).max(named));
+                copied = Copied {
+                    ends: ends(NODE_MAX_BYTES as u64),
+                    elements: (when(EDITS_MIDDLE, named) * NODE_MAX_BYTES as u64, bytes),
+                    index: (blocks(changes), stream.pending_bytes() as u64),
+                    reply: (0, 0),
+                };
             }
-        })
+        }
+        Some(copied)
     }
 }
 

@@ -50,6 +50,8 @@ pub(in crate::kv) const EDITS_MIDDLE: OpFlags = 1 << 17;
 pub(in crate::kv) const EDITS_PENDING: OpFlags = 1 << 18;
 /// Only running it shows how much it copies or returns, so it keeps to the entry's allocation limit by itself.
 pub(in crate::kv) const UNKNOWN_MEMORY: OpFlags = 1 << 19;
+/// It gives whole values another key or database.
+pub(in crate::kv) const RENAMES: OpFlags = 1 << 20;
 
 /// It creates no key, so the keys of its scope may be too long to exist.
 pub(in crate::kv) const CREATES_NO_KEY: OpFlags = 1 << 24;

@@ -18,6 +18,7 @@ mod skew;
 mod slots;
 mod space;
 
+pub use backlog::Backlog;
 pub use clocks::{ClockSync, learn_time_from, wall_clock_error_ms};
 pub(crate) use directory::{Directory, ShardMap, ShardView, uncovered};
 pub use expiry::Expiry;

@@ -5,7 +5,7 @@
 //! therefore a series of outages, between which leases still end and pops still return.
 //!
 //! Renewals also wait behind a large write that a follower is still sending. The follower reports that, because the
-//! leader's log does not show it.
+//! leader's log does not show it. Neither does it show the writes that the leader itself holds back for lack of memory.
 
 use super::backlog::Backlog;
 use crate::node::context::Context;
@@ -27,6 +27,8 @@ pub struct Outages {
     grace_ms: u64,
     /// One of the writes that followers report as delayed.
     delayed_write: Option<(NodeId, u64)>,
+    /// When the oldest write that this leader holds back has arrived.
+    held_since: Option<Ticks>,
 }
 
 #[derive(Debug)]
@@ -36,11 +38,14 @@ struct Outage {
     until: Index,
     /// And once this member no longer reports this write as delayed.
     write: Option<(NodeId, u64)>,
+    /// And once the leader holds back no write that had arrived by this time.
+    detected_at: Ticks,
 }
 
 impl Outages {
-    /// Call it when the members' reports have changed.
-    pub fn review(&mut self, cx: &Context) {
+    /// Call it when the members' reports have changed, with the deadline of the oldest write that is held back.
+    pub fn review(&mut self, cx: &Context, held_deadline: Option<Ticks>) {
+        self.held_since = held_deadline.map(|at| Ticks(at.0.saturating_sub(cx.options.request_timeout_ms)));
         self.delayed_write = delayed_writes(cx).next();
     }
 
@@ -53,7 +58,8 @@ impl Outages {
         let is_over = |outage: &mut Outage| {
             // A new leader may have truncated the log.
             let until = outage.until.min(cx.raft.log().last().index);
-            let is_delayed = delayed_writes(cx).any(|write| Some(write) == outage.write);
+            let is_delayed = delayed_writes(cx).any(|write| Some(write) == outage.write)
+                || self.held_since.is_some_and(|since| since <= outage.detected_at);
             cx.store.applied() >= until.0 && cx.has_applied_in_term() && !is_blocked(cx) && !is_delayed
         };
         if let Some(outage) = self.ongoing.take_if(is_over) {
@@ -77,8 +83,17 @@ impl Outages {
         let write = self
             .delayed_write
             .filter(|_| !cx.is_stalled() && now.since(self.ended) >= APPLY_MAX_MS);
-        (is_late || write.is_some() || self.term != cx.raft.term() || is_blocked(cx)).then(|| Outage {
-            since: Ticks(now.0 - waited_ms),
+        let held_ms = self
+            .held_since
+            .map_or(0, |since| now.since(since.max(self.ended)));
+        (is_late
+            || held_ms >= APPLY_MAX_MS
+            || write.is_some()
+            || self.term != cx.raft.term()
+            || is_blocked(cx))
+        .then(|| Outage {
+            since: Ticks(now.0 - waited_ms.max(held_ms)),
+            detected_at: now,
             until: cx.raft.log().last().index,
             write,
         })

@@ -10,6 +10,9 @@
 use crate::base::units;
 use crate::kv::Store;
 
+/// The share of the limit that the buffers have at most.
+const BUFFERS_ONE_IN: u64 = 6;
+
 /// The memory for what a node could do without: the applied log and the feed history.
 #[derive(Clone, Copy, Debug)]
 pub struct BufferBudget {
@@ -26,7 +29,8 @@ impl BufferBudget {
     /// The budget shrinks to a quarter as the state grows, and gets there before a cache has to give way.
     fn beside(state_bytes: u64, limit_bytes: u64) -> BufferBudget {
         let spare = (limit_bytes / 3 * 2).saturating_sub(state_bytes);
-        let total = usize::try_from(spare.clamp(limit_bytes / 24, limit_bytes / 6)).unwrap_or(usize::MAX);
+        let total = usize::try_from(spare.clamp(limit_bytes / 24, limit_bytes / BUFFERS_ONE_IN))
+            .unwrap_or(usize::MAX);
         BufferBudget {
             log_bytes: total - total / 4,
             history_bytes: total / 4,
@@ -131,7 +135,8 @@ impl ResidentMemory {
 
     /// What the state and the buffer budget do not explain: requests in flight, and the memory that they have freed.
     pub fn transient_bytes(&self) -> u64 {
-        let lasting = self.state_bytes + self.state_bytes / 4 + self.limit_bytes.unwrap_or(0) / 6;
+        let lasting =
+            self.state_bytes + self.state_bytes / 4 + self.limit_bytes.unwrap_or(0) / BUFFERS_ONE_IN;
         self.resident_bytes.saturating_sub(lasting)
     }
 

@@ -10,6 +10,7 @@ mod options;
 mod origin;
 mod peer_request;
 mod peers;
+mod renames;
 
 use bytes::Bytes;
 
@@ -28,6 +29,7 @@ pub use origin::{Local, Origin};
 pub use peer_request::{CENSUS, PROBE, PeerRequest, is_for_any_member, is_write};
 pub use peers::list;
 use peers::{Peers, TimedReport};
+use renames::Renames;
 
 /// The state that the replica lends to each of its parts.
 #[derive(Debug)]
@@ -48,6 +50,7 @@ pub struct Context {
     /// Set when this node is elected.
     log_end: Option<LogEnd>,
     execution: Execution,
+    renames: Renames,
     entries: EntryEncoder,
     /// The term of the last applied entry.
     applied_term: Term,
@@ -70,6 +73,7 @@ impl Context {
             writes_paused_until: Ticks(0),
             log_end: None,
             execution: Execution::default(),
+            renames: Renames::default(),
             entries: EntryEncoder::default(),
             applied_term: Term(0),
             sequence: 0,

@@ -100,7 +100,9 @@ impl<C> Replica<C> {
     }
 
     fn may_apply(&self, limit_bytes: u64) -> bool {
-        self.cx.store.written_bytes() < limit_bytes && !self.slow_entry.is_started()
+        self.cx.store.written_bytes() < limit_bytes
+            && !self.slow_entry.is_started()
+            && self.reply_pace.paused_until(&self.cx).is_none()
     }
 
     /// Completes the first entry if it was applied in the background.
@@ -201,7 +203,11 @@ impl<C> Replica<C> {
         self.admission.on_applied(index);
         let own = own.and_then(|position| self.own_writes.on_applied(&self.cx, &self.stages, position));
         let caller = self.router.on_applied(entry.id, host);
-        match (own.map(Origin::Local).or(caller), reply) {
+        let origin = own.map(Origin::Local).or(caller);
+        if let (Some(_), Some(reply)) = (&origin, &reply) {
+            self.reply_pace.charge(&self.cx, &self.lag.backlog, reply);
+        }
+        match (origin, reply) {
             (Some(Origin::Local(local)), Some(reply)) => self.done.push((local, reply)),
             (Some(Origin::Remote(call)), Some(reply)) if entry.tag.is_some() => {
                 host.answer(call, StreamResponse::for_entry(index, reply).encode());

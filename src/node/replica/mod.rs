@@ -9,6 +9,7 @@ mod dispatch;
 mod events;
 mod founding;
 mod readiness;
+mod reply_pace;
 mod rescue;
 mod scripts;
 mod slow_entry;
@@ -38,6 +39,7 @@ use crate::node::requests::{
 use crate::node::scripts::{LocalScripts, Scripts, Services, Unlogged};
 use crate::node::snapshot::{Compaction, Conditions, Skip};
 use crate::raft::{Entry, Envelope, Index, Raft, ReadReady, Ready, Ticks};
+use reply_pace::ReplyPace;
 use slow_entry::SlowEntry;
 pub(super) use status::Outlook;
 
@@ -67,6 +69,7 @@ pub struct Replica<C> {
     local_scripts: LocalScripts,
     services: Services,
     slow_entry: SlowEntry,
+    reply_pace: ReplyPace,
     reads: Reads,
     blocked: Blocked,
     registrar: Registrar,
@@ -124,6 +127,7 @@ impl<C> Replica<C> {
             local_scripts: LocalScripts::default(),
             services: Services::new(&feeds),
             slow_entry: SlowEntry::default(),
+            reply_pace: ReplyPace::default(),
             tracked: TrackedRequests::new(feeds.tracker().clone()),
             reads: Reads::new(&cx, feeds),
             transfers: Transfers::new(),
@@ -210,6 +214,7 @@ impl<C> Replica<C> {
             self.compaction.deadline(cx, self.conditions()),
             self.transfers.deadline(),
             self.slow_entry.deadline(cx),
+            self.reply_pace.paused_until(cx),
             Some(self.space.deadline(cx)),
             Some(self.health.deadline()),
         ];
@@ -226,6 +231,7 @@ impl<C> Replica<C> {
         self.run_timers(host);
         let (committed, confirmed) = self.flush_ready(host);
         self.apply_all(committed, host)?;
+        self.reply_pace.poll(&mut self.cx, self.slow_entry.is_started());
         self.slow_entry.poll(&mut self.cx);
         self.reads.feeds().tell();
         let more_reads = self.advance_requests(confirmed, host);

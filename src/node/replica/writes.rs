@@ -155,7 +155,10 @@ impl<C> Replica<C> {
     /// Every client write passes through here on the leader, in the order in which it must take effect.
     pub(super) fn propose(&mut self, proposal: Proposal<C>, host: &mut impl Host<CallId = C>) {
         self.log_waiters();
-        if proposal.write.mutation().needs_evaluation() || self.scripts.has_backlog() || self.cx.is_stalled()
+        if proposal.write.mutation().needs_evaluation()
+            || self.scripts.has_backlog()
+            || self.cx.is_stalled()
+            || self.cx.awaits_renames(&proposal.write)
         {
             return self.schedule(proposal, host);
         }

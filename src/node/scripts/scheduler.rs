@@ -3,8 +3,8 @@
 //! A script gets a short slice of the event loop. If it needs more, it starts again on the worker thread, while
 //! heartbeats and reads continue. Its result is valid only if the log has not grown, so other writes wait here.
 //!
-//! They also wait until a long entry is applied. One that times out here gets `BUSY`, whereas in the
-//! log its outcome would be unknown.
+//! They also wait until a long entry is applied, or a rename that their memory estimate depends on. One that times out
+//! here gets `BUSY`, whereas in the log its outcome would be unknown.
 
 use std::sync::Arc;
 
@@ -84,6 +84,10 @@ impl<C> Scripts<C> {
         self.queue.len()
     }
 
+    pub fn front(&self) -> Option<&Proposal<C>> {
+        self.queue.front()
+    }
+
     /// Whether a new write must wait behind earlier ones.
     #[inline]
     pub fn has_backlog(&self) -> bool {
@@ -99,7 +103,8 @@ impl<C> Scripts<C> {
 
     /// Whether no further write may start.
     fn is_held(&self, cx: &Context) -> bool {
-        self.before_long_entry.is_some() || cx.is_stalled() && !self.queue.is_empty()
+        let waits = |first: &Proposal<C>| cx.is_stalled() || cx.awaits_renames(&first.write);
+        self.before_long_entry.is_some() || self.queue.front().is_some_and(waits)
     }
 
     /// Whether a new log entry would force the worker to start its script again.

@@ -79,6 +79,14 @@ fn limit_growth_during_snapshot(cx: &mut Context) -> Option<u64> {
     None
 }
 
+/// Overwrites add no data, but each node needs time to free their copies. Near the memory limit, returns the bytes by
+/// which a leader paces writes: twice the free memory per second.
+#[inline]
+fn limit_turnover(cx: &Context) -> Option<u64> {
+    let half_of_free = (cx.memory.is_scarce() && cx.raft.is_leader()).then(|| cx.allocation_bytes())??;
+    Some(half_of_free.saturating_mul(cx.options.request_timeout_ms) / 250)
+}
+
 /// Keeps Raft's log limit above the snapshot interval, and slows writers down before they reach it.
 #[derive(Debug, Default)]
 pub struct LogBudget {
@@ -125,6 +133,7 @@ impl LogBudget {
             .into_iter()
             .chain(in_memory)
             .chain(limit_log_for_followers(cx))
+            .chain(limit_turnover(cx))
             .min()
         {
             None => self.paid_at_us = 0,

@@ -57,10 +57,12 @@ impl<A: Parsed> CommandSpec<A> {
 
 operations! {
     writes {
-        24 => BASE("RENAME") Rename { from: Bytes, to: Bytes, if_absent: bool } in Scope::TwoKeys(from, to), MOVES;
+        24 => BASE("RENAME") Rename { from: Bytes, to: Bytes, if_absent: bool }
+            in Scope::TwoKeys(from, to), MOVES | RENAMES;
         25 => BASE("COPY") Copy { from: Bytes, to: Bytes, replace: bool }
             in Scope::TwoKeys(from, to), AMPLIFIES | CREATES_SECOND_KEY;
-        36 => V3("MOVE") Move { key: Bytes, db: DbIndex } in Scope::KeysAcross(key, key, *db), ADDS_NO_DATA | AMPLIFIES;
+        36 => V3("MOVE") Move { key: Bytes, db: DbIndex }
+            in Scope::KeysAcross(key, key, *db), ADDS_NO_DATA | AMPLIFIES | RENAMES;
         37 => V3("COPY to another database") CopyAcross { from: Bytes, to: Bytes, db: DbIndex, replace: bool }
             in Scope::KeysAcross(from, to, *db), AMPLIFIES | CREATES_SECOND_KEY;
         49 => V2("DELPREFIX") DeletePrefix { prefix: Bytes, limit: Option<u64> }

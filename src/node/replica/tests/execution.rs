@@ -9,7 +9,7 @@ const SLOW: &str = "for _ = 1, 1e6 do end return redis.call('INCR', 'n')";
 /// Its entry is large enough for the worker to encode it.
 const LARGE: &str = "for _ = 1, 1e6 do end return redis.call('SET', 'k', string.rep('v', 1.1e6))";
 
-fn with_budget() -> World {
+pub(super) fn with_budget() -> World {
     let mut world = cluster(|_| {});
     for id in 1..=3 {
         world.machine(id).cx.settings.execution_limits = Some((1 << 30, 30_000));

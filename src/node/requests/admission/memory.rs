@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use crate::base::limits::{NEW_NAMES_MAX_BYTES, RECORDS_MAX_BYTES};
+use crate::base::limits::{LARGE_BYTES, NEW_NAMES_MAX_BYTES, RECORDS_MAX_BYTES};
 use crate::kv::{Code, Cost, FeatureLevel, Impact, Mutation, Reply, Write};
 use crate::node::context::Context;
 use crate::raft::Index;
@@ -78,14 +78,15 @@ impl ReservedMemory {
         exceeded.map(|text| Reply::error(Code::Oom, text)).or(too_long)
     }
 
-    /// Whether to leave further writes to the next iteration: the checks have done as much work as applying may.
+    /// Whether to leave further writes to the next iteration: the checks have done as much work as applying may, or
+    /// memory is scarce and the write is large, so that the next is paced behind it.
     #[inline]
-    pub fn should_yield(&mut self, cx: &Context) -> bool {
+    pub fn should_yield(&mut self, cx: &Context, write: &Write) -> bool {
         let is_due = self.read_work > cx.options.apply_written_bytes;
         if is_due {
             self.read_work = 0;
         }
-        is_due
+        is_due || cx.memory.is_scarce() && write.mutation().size_hint() > LARGE_BYTES
     }
 
     /// The error text for the limit that rejects a write that may add up to `growth` bytes, if any does.
@@ -162,7 +163,7 @@ fn applying_error(cx: &Context, write: &Write) -> Option<Reply> {
 #[inline]
 pub fn builds_result(mutation: &Mutation, cost: Option<Cost>) -> bool {
     /// Short elements take many times their length.
-    const LARGE_BYTES: usize = 256 << 10;
+    const UNLIMITED_MAX_BYTES: usize = 256 << 10;
     let is_estimate = cost.is_some_and(Cost::is_estimate);
     match mutation {
         Mutation::Set(_) => false,
@@ -170,7 +171,7 @@ pub fn builds_result(mutation: &Mutation, cost: Option<Cost>) -> bool {
         _ if mutation.is_base() => is_estimate && mutation.amplifies(),
         _ => {
             !mutation.is_effects()
-                && (is_estimate || mutation.amplifies() || mutation.size_hint() > LARGE_BYTES)
+                && (is_estimate || mutation.amplifies() || mutation.size_hint() > UNLIMITED_MAX_BYTES)
         }
     }
 }

@@ -7,6 +7,7 @@
 //! | Memory that a cache holds | The write and later ones wait | `eviction` |
 //! | Memory | `OOM` | `memory` |
 //! | Memory for results that do not exist yet | Later writes wait | `copies` |
+//! | Memory that overwrites have yet to free | Later writes wait | `snapshot::log_budget` |
 //! | Log | Later writes wait while a snapshot is written; `BUSY` once it is full | `snapshot::log_budget` |
 //!
 //! A write waits only in [`Admission::pace`], before its scripts run, because their effects are valid only at the
@@ -125,9 +126,8 @@ impl<C> Admission<C> {
         if let Some(error) = disk_error(cx, space, write).or_else(|| unassigned_error(cx)) {
             return Verdict::Reject(error);
         }
-        if self.memory.should_yield(cx) {
-            let until = cx.now.ticks.after(1);
-            pause(cx, until);
+        if self.memory.should_yield(cx, write) {
+            pause(cx, cx.now.ticks.after(1));
         }
         let cost = limited_cost(cx, write);
         let growth = cost.map_or(0, |cost| cost.growth as u64);
@@ -153,6 +153,7 @@ impl<C> Admission<C> {
         let text = match cx.raft.propose(entry) {
             Ok(id) => {
                 self.memory.proposed(id.index, growth, write.retry_id());
+                cx.record_renames(id, write);
                 if estimate.is_some_and(Cost::copies) || builds_result && mutation.has_amplifying_step() {
                     self.copies.proposed(cx, id.index, write);
                     let until = self.copies.review(cx);

@@ -1,0 +1,76 @@
+//! What clients send and request at once may exceed the free memory.
+
+use std::sync::Barrier;
+use std::thread;
+use std::time::Duration;
+
+use support::client::Client;
+use support::cluster::Cluster;
+use support::wait::let_pass;
+
+use super::{assert_all_fit, assert_lacks_memory, fill, fill_with, start, succeed_soon};
+
+/// Runs `act` on this many connections to node 1, with the number of each.
+fn at_once(cluster: &Cluster, clients: usize, act: impl Fn(&mut Client, usize) + Sync) {
+    let (barrier, act) = (&Barrier::new(clients), &act);
+    thread::scope(|scope| {
+        for (n, mut client) in (0..clients).map(|n| (n, cluster.client(1))) {
+            scope.spawn(move || {
+                barrier.wait();
+                act(&mut client, n);
+            });
+        }
+    });
+}
+
+#[test]
+fn concurrent_requests_wait_for_each_other() {
+    let cluster = start(1);
+    fill(&mut cluster.client(1), 11_000, 'a');
+    for (clients, len) in [(25, 7 << 20), (200, 900_000)] {
+        let line = format!("SET k {}", "v".repeat(len));
+        at_once(&cluster, clients, |client, _| succeed_soon(client, &line));
+    }
+    assert_all_fit(&cluster);
+}
+
+#[test]
+fn concurrent_large_reads_wait_for_each_other() {
+    let cluster = start(1);
+    fill_with(
+        &mut cluster.client(1),
+        12_000,
+        "redis.call('RPUSH', 'k', v(10000))",
+    );
+    at_once(&cluster, 40, |client, n| {
+        client.send(&format!("LRANGE k 1 {}", 700 + n)).unwrap();
+        // Replies accumulate only while the clients are slower than the node.
+        let_pass(Duration::from_secs(1));
+        assert_eq!(client.receive().unwrap().into_texts().len(), 700 + n);
+    });
+    assert_all_fit(&cluster);
+}
+
+#[test]
+fn a_stalled_reader_is_disconnected_before_its_copy_exhausts_the_memory() {
+    let cluster = start(1);
+    let (mut client, mut stalled) = (cluster.client(1), cluster.client(1));
+    fill(&mut client, 13_000, 'a');
+    stalled.send("RAFT BACKUP").unwrap();
+    assert!(stalled.receive_count().unwrap() > 0);
+    fill(&mut client, 13_000, 'b');
+    cluster.told(1, &["disconnecting the oldest slow reader"]);
+    assert_all_fit(&cluster);
+}
+
+#[test]
+fn a_read_that_would_copy_shared_strings_is_rejected() {
+    let cluster = start(1);
+    let mut client = cluster.client(1);
+    fill(&mut client, 50, 'a');
+    assert_lacks_memory(
+        &mut client,
+        &format!("MGET{}{}", " key:1".repeat(26_000), " k".repeat(120_000)),
+    );
+    assert_all_fit(&cluster);
+}
