@@ -37,11 +37,7 @@ fn concurrent_requests_wait_for_each_other() {
 #[test]
 fn concurrent_large_reads_wait_for_each_other() {
     let cluster = start(1);
-    fill_with(
-        &mut cluster.client(1),
-        12_000,
-        "redis.call('RPUSH', 'k', v(10000))",
-    );
+    fill_with(&mut cluster.client(1), 3000, "redis.call('RPUSH', 'k', v(10000))");
     at_once(&cluster, 40, |client, n| {
         client.send(&format!("LRANGE k 1 {}", 700 + n)).unwrap();
         // Replies accumulate only while the clients are slower than the node.
