@@ -96,12 +96,12 @@ impl Db<'_> {
     /// as a block, which bounds the lookups.
     #[inline]
     pub(crate) fn renamed_bytes(self, write: &Mutation, max_bytes: u64) -> u64 {
-        let effects = write.effects().map_or(&[][..], |effects| &effects.writes);
-        let all = || commands(write).chain(effects);
-        if !all().any(|command| command.has(RENAMES)) {
+        if !write.parts().any(|command| command.has(RENAMES)) {
             return 0;
         }
-        let mut renames = self.locate(all()).filter(|(_, command)| command.has(RENAMES));
+        let mut renames = self
+            .locate(write.parts())
+            .filter(|(_, command)| command.has(RENAMES));
         let sum = renames.try_fold(0, |sum, (db, command)| {
             Some(sum + BLOCK_BYTES.max(command.cost(db, false).source_bytes as u64))
                 .filter(|sum| *sum < max_bytes)

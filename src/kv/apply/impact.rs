@@ -54,7 +54,7 @@ impl TrialBudget {
 impl Mutation {
     /// Whether any of its commands may add pending entries to a stream or expiries to a hash.
     pub(crate) fn adds_records(&self) -> bool {
-        self.parts().iter().any(|part| part.has(ADDS_RECORDS))
+        self.parts().any(|part| part.has(ADDS_RECORDS))
     }
 
     /// Whether it only deletes data or schedules its deletion. Such writes are admitted on a full disk.
@@ -62,18 +62,17 @@ impl Mutation {
         // The script that releases a lock may also count down or wake a waiter, so its net effect is enough.
         self.effects()
             .is_some_and(|effects| effects.growth < 0 && effects.size_hint() <= RELEASE_MAX_BYTES)
-            || self.parts().iter().all(|part| part.has(ONLY_REMOVES))
+            || self.parts().all(|part| part.has(ONLY_REMOVES))
     }
 
     /// The write commands of a transaction or a script's effects; otherwise the mutation itself.
-    pub(super) fn parts(&self) -> Vec<&Mutation> {
-        match (self, self.effects()) {
-            (Mutation::Transaction { steps, .. }, _) => {
-                steps.iter().filter_map(Statement::mutation).collect()
-            }
-            (_, Some(effects)) => effects.writes.iter().collect(),
-            _ => vec![self],
-        }
+    pub(super) fn parts(&self) -> impl Iterator<Item = &Mutation> {
+        let writes = match (self, self.effects()) {
+            (Mutation::Transaction { .. }, _) => &[],
+            (_, Some(effects)) => effects.writes.as_slice(),
+            _ => std::slice::from_ref(self),
+        };
+        self.steps().iter().filter_map(Statement::mutation).chain(writes)
     }
 }
 

@@ -109,8 +109,8 @@ impl Mutation {
     }
 
     pub(super) fn conflicts_with_import(&self) -> bool {
-        let conflicts = |part: &&Mutation| part.has(CONFLICTS_WITH_IMPORT) || part.scope().uses_database();
-        self.parts().iter().any(conflicts)
+        let conflicts = |part: &Mutation| part.has(CONFLICTS_WITH_IMPORT) || part.scope().uses_database();
+        self.parts().any(conflicts)
     }
 
     /// Whether it or one of its steps finds keys to delete. A script is judged later, by its effects.

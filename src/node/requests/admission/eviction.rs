@@ -46,12 +46,15 @@ impl Eviction {
         reserved: u64,
         error: Reply,
     ) -> Reply {
-        let needed_bytes = write
-            .mutation()
-            .request_bytes()
-            .saturating_sub(cx.store.cache_bytes());
-        let fits_without_cache = cx.allocation_bytes() >= Some(needed_bytes / 2);
-        if fits_without_cache && let Reply::Error(error @ Error { code: Code::Err, .. }) = &error {
+        let needed_bytes = || {
+            write
+                .mutation()
+                .request_bytes()
+                .saturating_sub(cx.store.cache_bytes())
+        };
+        if let Reply::Error(error @ Error { code: Code::Err, .. }) = &error
+            && cx.allocation_bytes() >= Some(needed_bytes() / 2)
+        {
             self.on_failed(cx, error);
         }
         let is_oom = matches!(&error, Reply::Error(error) if error.code == Code::Oom);
