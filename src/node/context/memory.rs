@@ -7,11 +7,15 @@
 //! A copy shares memory with its source until either changes or the state is loaded again. The process therefore counts
 //! as at least as large as its state.
 
+use crate::base::limits::ALLOCATION_MIN_ONE_IN;
 use crate::base::units;
 use crate::kv::Store;
 
 /// The share of the limit that the buffers have at most.
 const BUFFERS_ONE_IN: u64 = 6;
+
+/// Near the limit, new entries or replies may take half of the free memory in this time.
+pub const TURNOVER_MS: u64 = 250;
 
 /// The memory for what a node could do without: the applied log and the feed history.
 #[derive(Clone, Copy, Debug)]
@@ -130,7 +134,10 @@ impl ResidentMemory {
     /// size. The minimum lets small writes drain a full store.
     pub fn allocation_bytes(&self) -> Option<u64> {
         let limit = self.limit_bytes?;
-        Some((ceiling(limit).saturating_sub(self.resident_bytes) / 2).max(limit / 64))
+        Some(
+            (ceiling(limit).saturating_sub(self.resident_bytes) / 2)
+                .max(limit / ALLOCATION_MIN_ONE_IN as u64),
+        )
     }
 
     /// What the state and the buffer budget do not explain: requests in flight, and the memory that they have freed.

@@ -11,6 +11,7 @@ mod origin;
 mod peer_request;
 mod peers;
 mod renames;
+mod reply_rate;
 
 use bytes::Bytes;
 
@@ -22,14 +23,15 @@ pub use founding::Founding;
 pub use host::{Host, Now, Received, SnapshotEvent};
 use log_end::LogEnd;
 use log_time::LogClock;
-pub use memory::BufferBudget;
 use memory::ResidentMemory;
+pub use memory::{BufferBudget, TURNOVER_MS};
 pub use options::{APPLY_WRITTEN_BYTES, Options, Settings};
 pub use origin::{Local, Origin};
 pub use peer_request::{CENSUS, PROBE, PeerRequest, is_for_any_member, is_write};
 pub use peers::list;
 use peers::{Peers, TimedReport};
 use renames::Renames;
+pub use reply_rate::ReplyRate;
 
 /// The state that the replica lends to each of its parts.
 #[derive(Debug)]

@@ -102,7 +102,7 @@ impl<C> Replica<C> {
     fn may_apply(&self, limit_bytes: u64) -> bool {
         self.cx.store.written_bytes() < limit_bytes
             && !self.slow_entry.is_started()
-            && self.reply_pace.paused_until(&self.cx).is_none()
+            && !self.reply_pace.rate.is_paused(&self.cx)
     }
 
     /// Completes the first entry if it was applied in the background.

@@ -198,7 +198,8 @@ impl<C> Replica<C> {
     pub(super) fn watch_stall(&mut self) {
         let cx = &self.cx;
         let is_applying = self.slow_entry.has_run_for(cx, cx.timely_ms())
-            || self.reply_pace.is_limiting(cx) && self.lag.backlog.committed_age_ms(cx) >= cx.timely_ms();
+            || self.reply_pace.rate.is_limiting(cx)
+                && self.lag.backlog.committed_age_ms(cx) >= cx.timely_ms();
         let is_stalled = match cx.raft.leader() {
             None => false,
             Some(leader) if leader == cx.raft.id() => is_applying || self.scripts.stalls(cx),
@@ -245,17 +246,16 @@ impl<C> Replica<C> {
             };
             self.health.yield_leadership(&mut self.cx, defect);
         } else if self.lag.is_overdue(&self.cx, self.reads.freshness())
-            && !self.reply_pace.is_limiting(&self.cx)
+            && !self.reply_pace.rate.is_limiting(&self.cx)
         {
             self.health
                 .yield_leadership(&mut self.cx, "is behind in applying the log");
         }
         self.priorities.review(&mut self.cx, self.changes.is_waiting());
-        let behind_rename = self
+        let held = self
             .scripts
-            .front()
-            .filter(|first| self.cx.awaits_renames(&first.write));
-        let held = behind_rename.or(self.admission.waiting.front());
+            .delayed_for_memory()
+            .or(self.admission.waiting.front());
         self.outages.review(&self.cx, held.map(|first| first.deadline));
         let report = self.cx.raft.leader().and_then(|id| self.cx.peers.report(id));
         let hears_all_voters = report.is_some_and(|report| report.hears_all_voters);

@@ -214,7 +214,7 @@ impl<C> Replica<C> {
             self.compaction.deadline(cx, self.conditions()),
             self.transfers.deadline(),
             self.slow_entry.deadline(cx),
-            self.reply_pace.paused_until(cx),
+            self.reply_pace.rate.paused_until(cx),
             Some(self.space.deadline(cx)),
             Some(self.health.deadline()),
         ];
@@ -261,7 +261,6 @@ impl<C> Replica<C> {
         if !self.scripts.is_running() {
             self.admission.evict(cx);
         }
-        let more_scripts = self.scripts.end_iteration(cx, host);
         self.failovers.advance(cx, feeds.broker());
         self.space.measure_if_due(cx, host);
         self.divergence.advance(cx, feeds, host);
@@ -269,6 +268,7 @@ impl<C> Replica<C> {
         let more_to_drop = self.compaction.advance(&mut self.cx, conditions, feeds, host);
         self.admission
             .end_iteration(&mut self.cx, self.compaction.paces_until());
+        let more_scripts = self.scripts.end_iteration(&self.cx, host);
         self.diagnostics.observe(&mut self.cx, &self.stages);
         let has_submitted = self.advance_blocked(host);
         self.release_tracked(self.cx.overdue());

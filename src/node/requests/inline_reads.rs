@@ -2,6 +2,7 @@
 //!
 //! A read that exceeds its small budget gets a view instead of a reply, and its connection runs it on another thread.
 
+use crate::base::limits::INLINE_REPLY_MAX_BYTES;
 use crate::kv::{Budget, Db, Read, Reply, User};
 
 /// The work of one read, as [`Budget`] measures it: about 250 lookups.
@@ -10,9 +11,6 @@ const READ_WORK: usize = 256 << 10;
 /// The work of all reads in one iteration of the event loop. After that, each gets [`READ_MIN_WORK`].
 const ITERATION_WORK: usize = 32 << 20;
 const READ_MIN_WORK: usize = 4 << 10;
-
-/// This bounds the memory of a pipeline's replies, since larger ones are built one at a time.
-const REPLY_BYTES: usize = 32 << 10;
 
 /// The most keys of `MGET` or `EXISTS`, whose lookups no budget counts.
 const KEYS_MAX: usize = 128 << 10;
@@ -38,7 +36,7 @@ impl InlineReads {
         }
         let work = if self.work > 0 { READ_WORK } else { READ_MIN_WORK };
         self.count += 1;
-        let mut budget = Budget::new(work, REPLY_BYTES, self.count);
+        let mut budget = Budget::new(work, INLINE_REPLY_MAX_BYTES, self.count);
         let reply = db.read_within(read, user, now_ms, &mut budget);
         self.work = self.work.saturating_sub(budget.work_done() as usize);
         (!budget.is_exceeded()).then_some(reply)

@@ -11,7 +11,7 @@ use super::job::{Job, busy, count_rerun, killed};
 use super::timer::{Timer, Usage};
 use crate::base::backoff::Backoff;
 use crate::kv::{Error, Evaluation, Reply, Store, Write};
-use crate::node::context::{Context, Host};
+use crate::node::context::{Context, Host, ReplyRate};
 use crate::node::requests::ScriptRead;
 use crate::raft::Ticks;
 
@@ -28,6 +28,7 @@ pub struct LocalScripts {
     job: Option<Job<Reply>>,
     usage: Usage,
     slices: Backoff,
+    replies: ReplyRate,
 }
 
 impl LocalScripts {
@@ -35,12 +36,12 @@ impl LocalScripts {
         self.new.len() + self.slow.len()
     }
 
-    /// The replica polls for the worker's result.
+    /// The replica polls for the worker's result, and for the end of a pause.
     pub fn deadline(&self, cx: &Context) -> Option<Ticks> {
-        self.slow.front().map(|_| cx.now.ticks.after(1))
+        (self.len() > 0).then(|| cx.now.ticks.after(1))
     }
 
-    /// Adds the scripts that are ready, and runs as many as fit in this iteration. Returns whether others wait.
+    /// Adds the scripts that are ready, and runs as many as fit in this iteration. Returns whether more can run.
     #[inline]
     pub fn advance(
         &mut self,
@@ -51,19 +52,27 @@ impl LocalScripts {
     ) -> bool {
         if ready.len() + self.len() > 0 {
             self.new.extend(ready.drain(..));
+            if self.job.is_none() {
+                // Otherwise quick scripts could take the whole rate.
+                self.advance_slow(cx, services, host);
+            }
             self.advance_new(cx, services, host);
             self.advance_slow(cx, services, host);
         }
         self.usage = Usage::default();
-        !self.new.is_empty()
+        !self.new.is_empty() && !self.replies.is_paused(cx)
     }
 
     fn advance_new(&mut self, cx: &Context, services: &Services, host: &mut impl Host) {
         while self.usage.is_below(1)
             && let Some(script) = self.new.pop_front()
         {
-            if script.deadline <= cx.now.ticks {
-                finish(script, Err(busy("this node")), cx, host);
+            let is_paused = self.replies.is_paused(cx);
+            if is_paused && !cannot_wait(&script, cx) {
+                return self.new.push_front(script);
+            }
+            if is_paused || script.deadline <= cx.now.ticks {
+                self.finish(script, Err(busy("this node")), cx, host);
                 continue;
             }
             // Behind a long queue, a call that would have been quick could time out.
@@ -77,7 +86,7 @@ impl LocalScripts {
             let result = self.run_slice(&script.store, &script.write, services, timer);
             self.slices.record(code, result.is_some());
             match result {
-                Some(evaluation) => finish(script, Ok(evaluation.into_reply()), cx, host),
+                Some(evaluation) => self.finish(script, Ok(evaluation.into_reply()), cx, host),
                 None => {
                     count_rerun();
                     self.slow.push_back(script);
@@ -87,20 +96,16 @@ impl LocalScripts {
     }
 
     fn advance_slow(&mut self, cx: &Context, services: &Services, host: &mut impl Host) {
-        // Each script that waits for the worker may keep a different old state alive.
-        let must_end = |next: &ScriptRead| {
-            next.deadline <= cx.now.ticks
-                || cx.memory.free_bytes() == 0 && next.store.applied() != cx.store.applied()
-        };
-        while self.slow.get(1).is_some_and(must_end)
+        while self.slow.get(1).is_some_and(|next| cannot_wait(next, cx))
             && let Some(script) = self.slow.remove(1)
         {
-            finish(script, Err(busy("this node")), cx, host);
+            self.finish(script, Err(busy("this node")), cx, host);
         }
         while let Some(first) = self.slow.front() {
             let result = match &mut self.job {
                 Some(job) if first.deadline.after(cx.stall_max_ms()) > cx.now.ticks => job.poll(cx),
                 _ if first.deadline <= cx.now.ticks => Some(Err(busy("this node"))),
+                _ if self.replies.is_paused(cx) => None,
                 _ => {
                     let (store, write) = (Store::clone(&first.store), Arc::clone(&first.write));
                     let timer = services.read_timer(cx, &store, first.time_ms, host);
@@ -119,7 +124,7 @@ impl LocalScripts {
     fn end_first_slow(&mut self, result: Result<Reply, Error>, cx: &Context, host: &mut impl Host) -> bool {
         self.job = None;
         let first = self.slow.pop_front();
-        first.map(|first| finish(first, result, cx, host)).is_some()
+        first.map(|first| self.finish(first, result, cx, host)).is_some()
     }
 
     fn run_slice(
@@ -154,7 +159,11 @@ impl LocalScripts {
 
     /// Interrupts the script on the worker. Returns whether there was one.
     pub fn kill(&mut self, cx: &Context, host: &mut impl Host) -> bool {
-        let error = self.slow.front().map(|first| killed(&first.write));
+        let error = self
+            .slow
+            .front()
+            .filter(|_| self.job.is_some())
+            .map(|first| killed(&first.write));
         error.is_some_and(|error| self.end_first_slow(Err(error), cx, host))
     }
 
@@ -164,14 +173,29 @@ impl LocalScripts {
             script.local.reply(error.clone());
         }
     }
+
+    /// The only possible effect of a read-only script is to cache its source again after an eviction. That is dropped.
+    fn finish(
+        &mut self,
+        script: ScriptRead,
+        result: Result<Reply, Error>,
+        cx: &Context,
+        host: &mut impl Host,
+    ) {
+        let reply = result.unwrap_or_else(Reply::Error);
+        self.replies.charge(cx, &reply);
+        script.local.reply(reply);
+        // An old state may be the last owner of deleted data.
+        if let Some(store) =
+            Arc::into_inner(script.store).filter(|store| store.applied() != cx.store.applied())
+        {
+            host.discard(store.into());
+        }
+    }
 }
 
-/// The only possible effect of a read-only script is to cache its source again after an eviction. That is dropped.
-fn finish(script: ScriptRead, result: Result<Reply, Error>, cx: &Context, host: &mut impl Host) {
-    let reply = result.unwrap_or_else(Reply::Error);
-    script.local.reply(reply);
-    // An old state may be the last owner of deleted data.
-    if let Some(store) = Arc::into_inner(script.store).filter(|store| store.applied() != cx.store.applied()) {
-        host.discard(store.into());
-    }
+/// Each script that waits may keep a different old state alive.
+fn cannot_wait(script: &ScriptRead, cx: &Context) -> bool {
+    script.deadline <= cx.now.ticks
+        || cx.memory.free_bytes() == 0 && script.store.applied() != cx.store.applied()
 }

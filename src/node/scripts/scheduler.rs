@@ -3,8 +3,8 @@
 //! A script gets a short slice of the event loop. If it needs more, it starts again on the worker thread, while
 //! heartbeats and reads continue. Its result is valid only if the log has not grown, so other writes wait here.
 //!
-//! They also wait until a long entry is applied, or a rename that their memory estimate depends on. One that times out
-//! here gets `BUSY`, whereas in the log its outcome would be unknown.
+//! They also wait until a long entry is applied, or a rename that their memory estimate depends on, and while the
+//! leader paces writes or replies. One that times out here gets `BUSY`, whereas in the log its outcome is unknown.
 
 use std::sync::Arc;
 
@@ -16,8 +16,8 @@ use super::speculation::Speculation;
 use super::timer::Usage;
 use crate::base::backoff::Backoff;
 use crate::base::limits::{LARGE_BYTES, TRANSACTION_MAX_BYTES};
-use crate::kv::{EntryEncoder, Error, Evaluation, OriginTag, Reply, ScriptRequest, Write};
-use crate::node::context::{Context, Host};
+use crate::kv::{Code, EntryEncoder, Error, Evaluation, OriginTag, Reply, ScriptRequest, Write};
+use crate::node::context::{Context, Host, ReplyRate};
 use crate::node::requests::{ParkedWrites, Proposal, Proposer};
 use crate::raft::{EntryId, Ticks};
 
@@ -31,6 +31,10 @@ pub struct Scripts<C> {
     speculation: Speculation,
     usage: Usage,
     slices: Backoff,
+    /// Of the scripts that change nothing, whose replies the pacing of the log does not see.
+    replies: ReplyRate,
+    /// Whether a write has waited for memory since the queue was empty. Pauses have gaps.
+    was_delayed: bool,
 }
 
 #[derive(Debug)]
@@ -77,6 +81,8 @@ impl<C> Scripts<C> {
             speculation: Speculation::default(),
             usage: Usage::default(),
             slices: Backoff::default(),
+            replies: ReplyRate::default(),
+            was_delayed: false,
         }
     }
 
@@ -84,8 +90,9 @@ impl<C> Scripts<C> {
         self.queue.len()
     }
 
-    pub fn front(&self) -> Option<&Proposal<C>> {
-        self.queue.front()
+    /// The first write, if pacing or a memory estimate has held back the queue.
+    pub fn delayed_for_memory(&self) -> Option<&Proposal<C>> {
+        self.queue.front().filter(|_| self.was_delayed)
     }
 
     /// Whether a new write must wait behind earlier ones.
@@ -103,8 +110,21 @@ impl<C> Scripts<C> {
 
     /// Whether no further write may start.
     fn is_held(&self, cx: &Context) -> bool {
-        let waits = |first: &Proposal<C>| cx.is_stalled() || cx.awaits_renames(&first.write);
-        self.before_long_entry.is_some() || self.queue.front().is_some_and(waits)
+        self.before_long_entry.is_some()
+            || !self.queue.is_empty() && (cx.is_stalled() || self.awaits_memory(cx))
+    }
+
+    fn awaits_memory(&self, cx: &Context) -> bool {
+        self.queue.front().is_some_and(|first| {
+            cx.pauses_writes() || cx.awaits_renames(&first.write) || self.awaits_rate(cx, first)
+        })
+    }
+
+    /// The writes behind a script wait too, so it soon runs regardless, and is rejected if its reply is large.
+    fn awaits_rate(&self, cx: &Context, first: &Proposal<C>) -> bool {
+        self.replies.is_paused(cx)
+            && first.write.mutation().needs_evaluation()
+            && cx.request_deadline().since(first.deadline) < cx.timely_ms()
     }
 
     /// Whether a new log entry would force the worker to start its script again.
@@ -174,7 +194,7 @@ impl<C> Scripts<C> {
         if is_held {
             let is_late = |waiting: &Proposal<C>| waiting.deadline <= cx.now.ticks;
             if let Some(late) = self.queue.remove_if(usize::from(has_started), is_late) {
-                return Some((late, Verdict::Reject(busy("the leader"))));
+                return Some((late, Verdict::Reject(held_too_long(cx))));
             }
         }
         let first = self.queue.front().filter(|_| has_started || !is_held)?;
@@ -185,6 +205,14 @@ impl<C> Scripts<C> {
             Phase::Running(..) => self.poll_job(cx)?,
             Phase::Killed => Verdict::Reject(killed(&first.write)),
         };
+        if let Verdict::Replace(Evaluation::Read(reply), _) = &verdict {
+            if !self.replies.admits(cx, reply) {
+                let text = "too many large replies for the leader's free memory; nothing was written, \
+                            try again later";
+                return Some((self.pop()?, Verdict::Reject(Error::new(Code::Busy, text))));
+            }
+            self.replies.charge(cx, reply);
+        }
         Some((self.pop()?, verdict))
     }
 
@@ -268,6 +296,7 @@ impl<C> Scripts<C> {
     #[inline]
     pub fn end_iteration(&mut self, cx: &Context, host: &mut impl Host) -> bool {
         self.usage = Usage::default();
+        self.was_delayed = !self.queue.is_empty() && (self.was_delayed || self.awaits_memory(cx));
         self.speculation.discard_if_old(cx, host);
         self.before_long_entry.take_if(|before| {
             let is_rejected = cx.raft.log().last() == *before;
@@ -275,4 +304,17 @@ impl<C> Scripts<C> {
         });
         self.has_backlog() && self.deadline(cx).is_none() && !self.speculation.is_waiting(cx)
     }
+}
+
+/// The error for a write that times out in the queue. A stall outlasts the default timeouts of some libraries, which
+/// then resend the request that causes it.
+fn held_too_long(cx: &Context) -> Error {
+    let text = match cx.is_stalled() {
+        true => {
+            "the leader is busy with a long script or transaction; this attempt wrote nothing, but an earlier one \
+                 that timed out in the client can still take effect"
+        }
+        false => "the leader is still holding back earlier writes; nothing was written, try again later",
+    };
+    Error::new(Code::Busy, text)
 }

@@ -5,7 +5,7 @@
 //! take long to apply, so their work has a limit too.
 
 use crate::base::limits::{EXECUTION_MAX_BYTES, REPLY_MAX_BYTES};
-use crate::node::context::{BufferBudget, Context};
+use crate::node::context::{BufferBudget, Context, TURNOVER_MS};
 use crate::raft::{AppendPolicy, Ticks};
 
 /// Parked writes are retried at this granularity, so a pause may end this much late. The next one is shorter for it.
@@ -84,7 +84,7 @@ fn limit_growth_during_snapshot(cx: &mut Context) -> Option<u64> {
 #[inline]
 fn limit_turnover(cx: &Context) -> Option<u64> {
     let half_of_free = (cx.memory.is_scarce() && cx.raft.is_leader()).then(|| cx.allocation_bytes())??;
-    Some(half_of_free.saturating_mul(cx.options.request_timeout_ms) / 250)
+    Some(half_of_free.saturating_mul(cx.options.request_timeout_ms) / TURNOVER_MS)
 }
 
 /// Keeps Raft's log limit above the snapshot interval, and slows writers down before they reach it.

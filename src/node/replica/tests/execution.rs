@@ -25,10 +25,15 @@ fn a_script_outlasts_the_request_timeout_and_writes_that_time_out_behind_it_have
         world.pass(5000);
         let early = [1, 2, 3].map(|id| submit(&mut world, id, command(&["INCR", "n"])));
         world.pass(4100);
-        assert_eq!(
-            early.map(|mut inbox| code(answer(&mut inbox))),
-            [Some(Code::Busy); 3]
-        );
+        for mut inbox in early {
+            let Some(Reply::Error(error)) = answer(&mut inbox) else {
+                panic!("no error")
+            };
+            assert!(
+                error.code == Code::Busy && error.text.ends_with("can still take effect"),
+                "{error}"
+            );
+        }
         let mut late = submit(&mut world, 3, command(&["INCR", "n"]));
         world.pass(3500);
         run_worker(&mut world, 1);

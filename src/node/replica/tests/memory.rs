@@ -104,3 +104,84 @@ fn a_lease_outlasts_the_paced_writes_before_its_renewal() {
     world.pass(3000);
     assert_eq!(world.machine(1).status().leases, 0);
 }
+
+const LARGE_REPLY: &str = "return string.rep('v', 2^18)";
+
+/// The leader has 1 MiB for each quarter of a second.
+fn with_full_leader() -> World {
+    let mut world = with_budget();
+    call(&mut world, 1, command(&["SCRIPT", "LOAD", LARGE_REPLY]));
+    world.machine(1).on_resident_memory(LIMIT / 8 * 9, LIMIT);
+    world
+}
+
+#[test]
+fn large_replies_without_an_entry_are_paced() {
+    for (id, name) in [(1, "EVAL"), (2, "EVAL"), (1, "EVAL_RO")] {
+        let mut world = with_full_leader();
+        let mut inboxes = [(); 16].map(|()| submit(&mut world, id, command(&[name, LARGE_REPLY, "0"])));
+        world.pass(500);
+        assert_eq!((inboxes[8].len(), inboxes[12].len()), (1, 0), "{name} on {id}");
+        world.pass(1200);
+        assert!(
+            inboxes
+                .iter_mut()
+                .all(|inbox| matches!(answer(inbox), Some(Reply::Value(_))))
+        );
+    }
+}
+
+#[test]
+fn paced_scripts_keep_no_old_state_on_a_full_node() {
+    let mut world = with_full_leader();
+    let mut inboxes = [(); 24].map(|()| submit(&mut world, 1, command(&["EVAL_RO", LARGE_REPLY, "0"])));
+    world.pass(100);
+    call(&mut world, 1, command(&["DEL", "k"]));
+    assert_eq!(code(answer(&mut inboxes[23])), Some(Code::Busy));
+}
+
+#[test]
+fn large_replies_delay_other_writes_for_a_second_at_most() {
+    let mut world = with_full_leader();
+    call(&mut world, 1, eval("return 0"));
+    let mut large = [(); 60].map(|()| submit(&mut world, 1, eval(LARGE_REPLY)));
+    let others = [eval("return 0"), command(&["DEL", "n"])].map(|write| submit(&mut world, 1, write));
+    world.pass(1100);
+    assert_eq!(code(answer(&mut large[59])), Some(Code::Busy));
+    assert!(
+        others
+            .into_iter()
+            .all(|mut inbox| answer(&mut inbox) == Some(Reply::Integer(0)))
+    );
+}
+
+#[test]
+fn queued_scripts_are_paced_and_a_lease_outlasts_them() {
+    let mut world = with_budget();
+    let Reply::Integer(lease) = world.reply(1, Operation::Write(Command::GrantLease { ttl_ms: 700 })) else {
+        panic!("no lease")
+    };
+    world.machine(1).on_resident_memory(LIMIT / 8 * 9, LIMIT);
+    let source = "for _ = 1, 1e6 do end return redis.call('PUBLISH', 'c', string.rep('v', 2^19))";
+    let _inboxes = [(); 13].map(|()| submit(&mut world, 1, eval(source)));
+    let mut renewal = world.write(
+        1,
+        Command::RenewLease {
+            id: lease.cast_unsigned(),
+        },
+    );
+    for expected in [None, Some(Reply::Integer(700))] {
+        for _ in 0..120 {
+            world.pass(10);
+            world
+                .nodes
+                .get_mut(&1)
+                .unwrap()
+                .1
+                .scripts
+                .drain(..)
+                .for_each(|job| job());
+        }
+        assert_eq!(answer(&mut renewal), expected);
+    }
+}

@@ -392,7 +392,7 @@ fn near_its_memory_limit_a_leader_slows_writes_for_a_transfer_before_it_drops_th
     for (resident_bytes, is_retained) in [(380_000, true), (400_000, false)] {
         world.machine(leader).on_resident_memory(resident_bytes, 400_000);
         // A busy log would exhaust the memory within a second.
-        world.pass(10);
+        world.pass(if is_retained { 1500 } else { 10 });
         assert_eq!(world.machine(leader).raft().log_bytes() > 100_000, is_retained);
     }
     world.nodes.get_mut(&behind).unwrap().1.holds_snapshots = false;

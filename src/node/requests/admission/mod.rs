@@ -10,8 +10,9 @@
 //! | Memory that overwrites have yet to free | Later writes wait | `snapshot::log_budget` |
 //! | Log | Later writes wait while a snapshot is written; `BUSY` once it is full | `snapshot::log_budget` |
 //!
-//! A write waits only in [`Admission::pace`], before its scripts run, because their effects are valid only at the
-//! current end of the log. [`Admission::append`] then checks everything that depends on the write's content.
+//! A write waits in [`Admission::pace`] or in the queue of scripts, but only before its scripts run, because their
+//! effects are valid only at the current end of the log. [`Admission::append`] then checks everything that depends on
+//! the write's content.
 
 mod copies;
 mod disk;

@@ -1,0 +1,54 @@
+//! The rate at which a node near its memory limit produces large replies. It gives prompt clients the time to read, and
+//! the node the time to disconnect slow ones.
+
+use super::Context;
+use super::memory::TURNOVER_MS;
+use crate::kv::Reply;
+use crate::raft::Ticks;
+
+/// How far replies may run ahead of the rate.
+const BURST_MS: u64 = TURNOVER_MS / 2;
+
+#[derive(Debug, Default)]
+pub struct ReplyRate {
+    /// When the rate allows for all replies so far.
+    settled_at: Ticks,
+}
+
+impl ReplyRate {
+    #[inline]
+    pub fn charge(&mut self, cx: &Context, reply: &Reply) {
+        self.settled_at = self.settled_at.max(cx.now.ticks).after(cost_ms(cx, reply));
+    }
+
+    /// Whether the reply is free, or there is no pause.
+    #[inline]
+    pub fn admits(&self, cx: &Context, reply: &Reply) -> bool {
+        !self.is_paused(cx) || cost_ms(cx, reply) == 0
+    }
+
+    /// Whether replies have used up the rate, also between two pauses.
+    #[inline]
+    pub fn is_limiting(&self, cx: &Context) -> bool {
+        self.settled_at > cx.now.ticks
+    }
+
+    #[inline]
+    pub fn paused_until(&self, cx: &Context) -> Option<Ticks> {
+        Some(Ticks(self.settled_at.0.saturating_sub(BURST_MS))).filter(|until| *until > cx.now.ticks)
+    }
+
+    #[inline]
+    pub fn is_paused(&self, cx: &Context) -> bool {
+        self.paused_until(cx).is_some()
+    }
+}
+
+/// A reply that takes less than a millisecond at the rate is free.
+#[inline]
+fn cost_ms(cx: &Context, reply: &Reply) -> u64 {
+    if !cx.memory.is_near_limit() {
+        return 0;
+    }
+    (reply.memory_bytes() as u64 * TURNOVER_MS / cx.own_allowance().allocation_bytes.max(1)).min(TURNOVER_MS)
+}
