@@ -30,6 +30,8 @@ const PHRASES: &[(&str, &[u64])] = &phrases! {
     ("| # events or $, plus $ for", EVENTS_MAX, HISTORY_MAX_BYTES, OVERSIZE_MAX_BYTES),
     ("part of values beyond $", ORDINARY_VALUE_BYTES),
     ("up to # requests, or about $", PIPELINE_REQUESTS_MAX, PIPELINE_MAX_BYTES),
+    ("A read reserves $", INLINE_REPLY_MAX_BYTES),
+    ("reserves $ at first", ASSUMED_REPLY_BYTES),
     ("buffers up to $ more", READ_AHEAD_MAX_BYTES),
     ("the request exceeds $", SKIPPED_MAX_BYTES),
     ("| $, and $ of stored elements", WRITE_WORK_BYTES, STORED_MAX_BYTES),

@@ -75,10 +75,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         let text = format!(
             "the connections of this node hold more than {} bytes of requests and replies; nothing was done, try \
              again later",
-            self.service
-                .budget
-                .max_bytes()
-                .min(self.service.node.headroom().buffer_bytes())
+            self.service.budget.capacity_bytes()
         );
         Error::new(Code::Busy, text)
     }

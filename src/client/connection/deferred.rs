@@ -25,6 +25,15 @@ pub(super) enum Deferred {
     Exec(Vec<Reply>, Vec<(usize, Part)>),
 }
 
+impl Deferred {
+    pub(super) fn memory_bytes(&self) -> usize {
+        match self {
+            Deferred::Exec(replies, _) => replies.iter().map(Reply::memory_bytes).sum(),
+            Deferred::Local(_) | Deferred::Publish(_) => 0,
+        }
+    }
+}
+
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     pub(super) async fn put_deferred(
         &mut self,

@@ -23,6 +23,7 @@ use super::tracking::{self, Tracking};
 use super::transaction::{
     NodeRequest, QueuedCommands, Transaction, count_receivers, not_allowed, with_parts,
 };
+use super::window::ReplySize;
 use crate::client::census::Rounds;
 use crate::client::commands::administration::{Administration, UserChange};
 use crate::client::commands::tracking::TrackingAction;
@@ -489,6 +490,7 @@ impl<'a> Dispatcher<'a> {
             encoding: Encoding::of(request.protocol, self.session.resp3()),
             is_silent: self.session.is_silent(),
             bytes,
+            reply_size: ReplySize::of(&state),
             state,
             begins_feed,
             ends_feed,

@@ -5,6 +5,7 @@ use std::io;
 use bytes::{Bytes, BytesMut};
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
+use tokio::time::timeout;
 
 use super::sharing::share;
 use crate::base::limits::READ_REPLY_MAX_BYTES;
@@ -12,7 +13,7 @@ use crate::client::protocol::reply::Encoding;
 use crate::client::scan::range::random;
 use crate::client::service::Service;
 use crate::client::service::budget::Share;
-use crate::kv::{Budget, Read, Reply, err};
+use crate::kv::{Budget, Code, Read, Reply, err};
 use crate::node::HeldView;
 
 /// The most that RESP adds to a string.
@@ -35,7 +36,15 @@ pub(super) async fn run(
     if replies.is_tight() {
         drop(permit);
         // `pins` disconnects the slow readers if they take too much.
-        held.overdraft = Some(replies.overdraft(|| false).await);
+        held.overdraft = timeout(service.options.stall_timeout, replies.overdraft(|| false))
+            .await
+            .ok();
+        if held.overdraft.is_none() {
+            let text = "the unread replies of other clients fill this node's free memory; nothing was read, try again";
+            let mut out = BytesMut::new();
+            encoding.put(&Reply::error(Code::Busy, text), &mut out);
+            return Ok((out.freeze(), held));
+        }
         permit = RUNNING.acquire_many(permits).await;
     }
     let mut budget = Budget::for_single_read(service.node.execution_budget(), random());

@@ -146,8 +146,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
     #[inline]
     pub(super) fn release_admission(&mut self) {
         let pipeline = &mut self.pipeline;
-        self.admission.take_if(|admission| {
-            admission.is_used && (pipeline.is_empty() || pipeline.ready(pipeline.first_ticket()).is_some())
+        self.admission.take_if(|admission| match admission.is_used {
+            true => pipeline.is_empty() || pipeline.ready(pipeline.first_ticket()).is_some(),
+            // The request was rejected after it had waited.
+            false => !self.input.has_deferred(),
         });
     }
 }

@@ -37,6 +37,7 @@ mod slots;
 mod subscriber;
 mod tracking;
 mod transaction;
+mod window;
 mod writer;
 
 use std::io;
@@ -147,6 +148,7 @@ struct Connection<'a, S> {
     wait_end: u64,
     pinning: Pinning<'a>,
     share: Share<'a>,
+    reservation: Share<'a>,
     /// Held from the time that a request becomes large until the connection has released its memory.
     large: Option<Box<Share<'a>>>,
     admission: Option<Box<Admission<'a>>>,
@@ -172,6 +174,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             blocked: None,
             wait_end: 0,
             share: service.budget.share(),
+            reservation: service.reserved_replies.share(),
             large: None,
             admission: None,
             has_grown: false,
@@ -188,6 +191,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 self.dispatcher.on_written();
             }
             self.start_requests();
+            self.reservation.set(self.pipeline.reserved_bytes());
             self.supervise_wait()?;
             if self.input.phase() == Phase::HalfClosed && self.input.is_empty() {
                 // No EXEC can follow, but a feed may keep the connection open for a long time.
@@ -328,7 +332,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             return;
         }
         self.dispatcher.refresh_access(&mut self.input);
-        self.pipeline.begin_batch(self.service.node.orders_pipelines());
+        self.pipeline.begin_batch(
+            self.service.node.orders_pipelines(),
+            self.reservation.available_bytes(),
+        );
         // Subscribing and turning tracking on are exclusive, so no request follows them in the same batch.
         let is_listening = self.subscriber.is_some() || self.dispatcher.tracking().is_some();
         while self.pipeline.has_capacity()

@@ -11,7 +11,6 @@ use crate::client::protocol::reply::{CHUNK_BYTES, Encoding, Response};
 use crate::client::service::pins::{Held, PinGuard, Pins};
 use crate::client::service::registry::Client;
 use crate::kv::{COPIED_MAX_BYTES, Reply};
-use crate::node::Stamp;
 
 pub(super) struct Pinning<'a> {
     pins: &'a Arc<Pins>,
@@ -78,6 +77,10 @@ impl<'a> Pinning<'a> {
         (bytes > CHUNK_BYTES).then(|| self.pin(Held::values(values(replies))))
     }
 
+    pub(super) fn has_copies(&self) -> bool {
+        self.queued.iter().any(|(_, guard)| guard.is_copy())
+    }
+
     pub(super) fn pin_queued(&mut self, pipeline: &Pipeline) {
         self.next_ticket = self.next_ticket.max(pipeline.first_ticket());
         while let Some(slot) = pipeline.ready(self.next_ticket) {
@@ -93,7 +96,7 @@ fn held_by(slot: &Slot) -> Option<Held> {
     match &slot.state {
         State::LargeRead(view, _) | State::View(view, _) => Some(Held::View(view.share())),
         State::Slice(slice) => Some(Held::values([&slice.value])),
-        State::Ready(_) if slot.done_at != Stamp::default() => {
+        State::Ready(_) | State::Deferred(_) if slot.is_copy() => {
             (slot.bytes > CHUNK_BYTES).then_some(Held::Copy(slot.bytes))
         }
         State::Ready(Response::Reply(Reply::Value(value))) if value.len() > COPIED_MAX_BYTES => {
@@ -201,6 +204,20 @@ mod tests {
             assert!(rest(oldest).await.len() < rest(newest).await.len(), "{request}");
             drop(readers);
             until(&request, || fake.service.buffered_bytes() == 0).await;
+        }
+    }
+
+    #[tokio::test]
+    async fn without_free_memory_stalled_readers_are_evicted_without_an_audit_but_no_prompt_one() {
+        let read = format!("MGET{}\n", for_each_key(" k#").repeat(9));
+        for steps in [read.clone(), read + "PUBSUB NUMPAT\n"] {
+            let (fake, request) = (node().await, format!("MULTI\n{steps}EXEC\n"));
+            fake.service.pins.disable_audits();
+            fake.service.node.headroom().record(1 << 20, 64 << 20);
+            assert!(fake.talk(&request).await.len() > 9 * DATA_BYTES as usize);
+            assert_eq!(fake.service.evicted_readers(), 0);
+            let _reader = stalled_reader(&fake, &request).await;
+            until("an eviction", || fake.service.evicted_readers() == 1).await;
         }
     }
 

@@ -6,6 +6,7 @@ use tokio::sync::mpsc;
 
 use super::overlap::Overlap;
 use super::request::{Continuation, State, Trace};
+use super::window::{ReplySize, Window};
 use crate::base::limits::{PIPELINE_MAX_BYTES, PIPELINE_REQUESTS_MAX};
 use crate::client::commands::{Action, ConnectionAction, Kind, Local};
 use crate::client::protocol::reply::{Encoding, Response};
@@ -20,12 +21,20 @@ pub(super) struct Slot {
     /// Whether CLIENT REPLY suppresses the reply.
     pub(super) is_silent: bool,
     pub(super) bytes: usize,
+    pub(super) reply_size: ReplySize,
     pub(super) state: State,
     pub(super) begins_feed: bool,
     pub(super) ends_feed: bool,
     /// Set for an executed write; see [`Answer::at`].
     pub(super) done_at: Stamp,
     pub(super) trace: Trace,
+}
+
+impl Slot {
+    /// Whether the reply has its own memory, unlike that to a read.
+    pub(super) fn is_copy(&self) -> bool {
+        self.reply_size == ReplySize::Unbounded || self.done_at != Stamp::default()
+    }
 }
 
 pub(super) struct Pipeline {
@@ -36,6 +45,7 @@ pub(super) struct Pipeline {
     bytes: usize,
     pending: Pending,
     overlap: Overlap,
+    window: Window,
     batch: Vec<(u64, Task)>,
     /// The length of the last batch, which predicts the next.
     batch_len: usize,
@@ -66,6 +76,7 @@ impl Pipeline {
             bytes: 0,
             pending: Pending::default(),
             overlap: Overlap::default(),
+            window: Window::default(),
             batch: Vec::new(),
             batch_len: 0,
             sender,
@@ -86,6 +97,10 @@ impl Pipeline {
         self.bytes
     }
 
+    pub(super) fn reserved_bytes(&self) -> usize {
+        self.window.reserved_bytes()
+    }
+
     pub(super) fn allocated_bytes(&self) -> usize {
         self.slots.capacity() * size_of::<Slot>() + self.received.capacity() * size_of::<Answer>()
     }
@@ -98,7 +113,7 @@ impl Pipeline {
     /// Drops all requests and replies, and accepts no more replies.
     pub(super) fn abort(&mut self) {
         self.slots.clear();
-        self.bytes = 0;
+        (self.bytes, self.window) = (0, Window::default());
         self.inbox.close();
         while self.try_receive().is_some() {}
     }
@@ -147,13 +162,17 @@ impl Pipeline {
         };
         match action.kind() {
             _ if is_exclusive => self.pending.reads + self.pending.writes > 0,
+            Kind::Write if action.returns_values() && self.window.is_full() => true,
+            Kind::Read if self.window.is_full() => true,
             Kind::Write => self.pending.reads > 0 && !self.overlap.admits(action),
             Kind::Read => self.pending.writes > 0 && !self.overlap.admits(action),
             Kind::Independent => false,
         }
     }
 
-    pub(super) fn begin_batch(&mut self, may_overlap: bool) {
+    /// `free_bytes` is the memory for replies that other connections have not reserved.
+    pub(super) fn begin_batch(&mut self, may_overlap: bool, free_bytes: usize) {
+        self.window.resize(free_bytes);
         let pending = InFlight {
             reads: self.pending.reads > 0,
             writes: self.pending.writes > 0,
@@ -178,6 +197,7 @@ impl Pipeline {
     #[inline]
     pub(super) fn push(&mut self, slot: Slot) {
         self.bytes += slot.bytes;
+        self.window.add(slot.reply_size);
         self.slots.push_back(slot);
     }
 
@@ -233,6 +253,7 @@ impl Pipeline {
         let (response, bytes) = match &slot.state {
             State::Ready(response) if is_write => (Some(response), response.bytes()),
             State::Ready(response) => (Some(response), response.overhead_bytes()),
+            State::Deferred(deferred) => (None, deferred.memory_bytes()),
             _ => (None, 0),
         };
         self.bytes -= slot.bytes;
@@ -261,7 +282,15 @@ impl Pipeline {
     #[inline]
     pub(super) fn pop_ready(&mut self) -> Option<Slot> {
         let slot = self.ready(self.first_ticket)?;
-        (self.bytes, self.pending.feed) = (self.bytes - slot.bytes, self.pending.feed && !slot.begins_feed);
+        let &Slot {
+            bytes,
+            reply_size,
+            begins_feed,
+            ..
+        } = slot;
+        self.bytes -= bytes;
+        self.pending.feed &= !begins_feed;
+        self.window.remove(reply_size, bytes);
         self.first_ticket += 1;
         self.slots.pop_front()
     }
@@ -270,6 +299,7 @@ impl Pipeline {
     pub(super) fn put_back(&mut self, slot: Slot) {
         self.bytes += slot.bytes;
         self.first_ticket -= 1;
+        self.window.add(slot.reply_size);
         self.slots.push_front(slot);
     }
 }

@@ -25,10 +25,13 @@ use crate::client::scan::range::{RangeEncoder, random, random_key};
 use crate::client::scan::{self, Cursor};
 use crate::client::service::pins::{Held, PinGuard};
 use crate::kv::{Code, Error, Event, Read, Reply, Shard};
-use crate::node::{HeldView, Stamp};
+use crate::node::HeldView;
 
 /// Nothing tells a blocked stream that the budget lets it read ahead again.
 const READ_AHEAD_RETRY: Duration = Duration::from_millis(500);
+
+/// A client that is reading makes room in its socket within this time.
+const PROMPT: Duration = Duration::from_millis(50);
 
 const SECOND_FEED: &str =
     "a change feed is active; nothing was done: send UNFEED first, or use another connection";
@@ -80,7 +83,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 }
                 // Unlike a read, a transaction or script returns copies.
                 State::Ready(Response::Reply(mut reply))
-                    if slot.done_at != Stamp::default() && sharing::has_large_value(&reply) =>
+                    if slot.is_copy() && sharing::has_large_value(&reply) =>
                 {
                     Box::pin(sharing::share_values(&mut reply)).await;
                     self.put(encoding, &reply.into()).await?;
@@ -359,12 +362,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     /// Returns `None` if more of a large transaction has arrived instead. Its client may read nothing before EXEC, and
     /// the replies take less memory than the input would.
     async fn write_stalled(&mut self) -> io::Result<Option<usize>> {
-        let deadline = Instant::now() + self.service.options.stall_timeout;
+        let since = Instant::now();
+        let deadline = since + self.service.options.stall_timeout;
         let prefers_input = self.dispatcher.open_transaction_bytes() > Some(LARGE_BYTES)
             && self.input.phase() == Phase::Open
             && self.output.unsent().len() < READ_AHEAD_MAX_BYTES;
         loop {
             self.pin_queued();
+            let has_copies = self.pinning.has_copies();
+            if has_copies && since.elapsed() >= PROMPT {
+                self.service.pins.on_stalled(self.dispatcher.session().client());
+            }
             let write = poll_fn(|context| {
                 let written = match (Pin::new(&mut self.stream), self.output.unsent()) {
                     (stream, []) => stream.poll_flush(context).map_ok(|()| 0),
@@ -376,14 +384,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 }
             });
             tokio::select! {
-                1.. = self.pipeline.receive_many() => {
-                    self.pipeline.drain_received(|pipeline, answer| self.dispatcher.complete(pipeline, answer));
-                }
-                () = sleep(READ_AHEAD_RETRY) => {}
+                biased;
                 written = timeout_at(deadline, write) => match written {
                     Ok(written) => return written,
                     Err(_) => break,
                 },
+                1.. = self.pipeline.receive_many() => {
+                    self.pipeline.drain_received(|pipeline, answer| self.dispatcher.complete(pipeline, answer));
+                }
+                () = sleep(if has_copies { PROMPT } else { READ_AHEAD_RETRY }) => {}
             }
         }
         self.service.counters.on_stalled();
@@ -411,6 +420,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         const REASON: &str = "slow readers pin too much memory on this node and this is the oldest one; the reply is \
                               incomplete and the connection closes: read faster or request fewer keys";
         self.pipeline.abort();
+        self.reservation.set(0);
         self.push.stop();
         self.update_budget();
         if let Some(encoding) = self.pinning.on_evicted() {

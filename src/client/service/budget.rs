@@ -88,7 +88,12 @@ impl Budget {
     }
 
     pub(crate) fn is_exhausted(&self) -> bool {
-        self.used() > self.max_bytes.min(self.headroom.buffer_bytes())
+        self.used() > self.capacity_bytes()
+    }
+
+    /// The limit, or less if the node has little free memory.
+    pub(crate) fn capacity_bytes(&self) -> usize {
+        self.max_bytes.min(self.headroom.buffer_bytes())
     }
 
     /// Waits for the overdraft. If the budget is exhausted, nobody loses it while `must_wait` holds.
@@ -147,6 +152,15 @@ impl Share<'_> {
         if sum > max && sum - (before - now) <= max {
             self.budget.freed.notify_waiters();
         }
+    }
+
+    /// What the other shares leave of the capacity.
+    pub(crate) fn available_bytes(&self) -> usize {
+        let others = self
+            .budget
+            .used()
+            .saturating_sub(self.held.saturating_sub(ALLOWANCE_BYTES));
+        self.budget.capacity_bytes().saturating_sub(others)
     }
 
     /// Whether the total is within the limit, or this share within the allowance.

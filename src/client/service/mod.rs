@@ -51,6 +51,8 @@ pub struct Service {
     pub(super) large: large::LargeRequests,
     /// Paces large reads. `pins` bounds and reports their replies.
     pub(super) large_replies: budget::Budget,
+    /// What pipelines have reserved for the replies to their requests in flight.
+    pub(super) reserved_replies: budget::Budget,
     pub(super) contenders: quantum::Contenders,
     pub(super) users: Arc<Users>,
     failed_logins: audit::FailedLogins,
@@ -78,6 +80,7 @@ impl Service {
             settings: settings::Settings::new(&options),
             budget: budget::Budget::new(options.buffered_max_bytes, node.headroom()),
             large: large::LargeRequests::new(options.buffered_max_bytes / 2, node.headroom()),
+            reserved_replies: budget::Budget::new(usize::MAX, node.headroom()),
             large_replies: budget::Budget::new(usize::MAX, node.headroom()),
             node,
             contenders: quantum::Contenders::default(),

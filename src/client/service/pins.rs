@@ -29,7 +29,7 @@ const AUDIT_INTERVAL: Duration = Duration::from_millis(50);
 /// The pause is at least this multiple of the last audit's duration.
 const PAUSE_FACTOR: u32 = 4;
 
-/// A lack of memory disconnects only readers that have taken this long: their values may still be in the store.
+/// For lack of memory, an audit evicts only readers that have taken this long: their values may still be in the store.
 const SLOW_AFTER: Duration = Duration::from_millis(500);
 
 /// Memory that a reply shares with the store, or did when it was made.
@@ -68,6 +68,8 @@ pub(crate) struct Pins {
     allowance_bytes: usize,
     table: Mutex<Table>,
     bytes: AtomicUsize,
+    /// The sum of all [`Held::Copy`], which needs no audit.
+    copied_bytes: AtomicUsize,
     evictions: AtomicU64,
 }
 
@@ -85,10 +87,20 @@ struct Table {
 pub(crate) struct PinGuard {
     pins: Arc<Pins>,
     id: u64,
+    copied_bytes: usize,
+}
+
+impl PinGuard {
+    pub(crate) fn is_copy(&self) -> bool {
+        self.copied_bytes > 0
+    }
 }
 
 impl Drop for PinGuard {
     fn drop(&mut self) {
+        self.pins
+            .copied_bytes
+            .fetch_sub(self.copied_bytes, Ordering::Relaxed);
         // Dropped after the lock is released.
         let _entry = lock(&self.pins.table).entries.remove(&self.id);
     }
@@ -101,6 +113,7 @@ impl Pins {
             allowance_bytes,
             table: Mutex::default(),
             bytes: AtomicUsize::new(0),
+            copied_bytes: AtomicUsize::new(0),
             evictions: AtomicU64::new(0),
         })
     }
@@ -116,6 +129,8 @@ impl Pins {
     }
 
     pub(crate) fn register(self: &Arc<Pins>, reader: Arc<Client>, held: Held) -> PinGuard {
+        let copied_bytes = if let Held::Copy(bytes) = held { bytes } else { 0 };
+        self.copied_bytes.fetch_add(copied_bytes, Ordering::Relaxed);
         let mut table = lock(&self.table);
         let id = table.next_id;
         table.next_id += 1;
@@ -133,7 +148,28 @@ impl Pins {
         PinGuard {
             pins: Arc::clone(self),
             id,
+            copied_bytes,
         }
+    }
+
+    /// Evicts a stalled reader of copies if the node cannot wait for an audit. A follower receives replies at whatever
+    /// rate the leader can afford.
+    pub(crate) fn on_stalled(&self, reader: &Client) {
+        let (headroom, bytes) = (self.node.headroom(), self.copied_bytes.load(Ordering::Relaxed));
+        if headroom.is_exhausted() && bytes > headroom.request_bytes() && !reader.is_evicted() {
+            tracing::warn!(
+                client = reader.id,
+                address = reader.address,
+                "disconnecting a reader: unread replies would exhaust the memory",
+            );
+            self.evictions.fetch_add(1, Ordering::Relaxed);
+            reader.evict();
+        }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn disable_audits(&self) {
+        lock(&self.table).auditor = Some(tokio::spawn(std::future::pending()));
     }
 
     async fn audit_until_empty(self: Arc<Pins>) {

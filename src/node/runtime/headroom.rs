@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::base::limits::EXECUTION_MIN_BYTES;
+use crate::base::limits::{ALLOCATION_MIN_ONE_IN, EXECUTION_MIN_BYTES};
 
 /// The latest measurement. Without a limit on resident memory, nothing is short.
 #[derive(Debug)]
@@ -65,6 +65,11 @@ impl Headroom {
     /// Whether the process exceeds its limit by a sixteenth.
     pub(crate) fn is_critical(&self) -> bool {
         self.buffer_bytes() < self.limit_bytes() / FULL_ONE_IN / 2
+    }
+
+    /// Whether the process exceeds its limit by 3/32, from where the free memory counts as its minimum.
+    pub(crate) fn is_exhausted(&self) -> bool {
+        self.buffer_bytes() <= self.limit_bytes() / ALLOCATION_MIN_ONE_IN
     }
 
     /// What slow readers may pin, if memory is critical: as much as the largest reply.

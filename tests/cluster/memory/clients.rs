@@ -1,6 +1,7 @@
 //! What clients send and request at once may exceed the free memory.
 
 use std::sync::Barrier;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::thread;
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use support::client::Client;
 use support::cluster::Cluster;
 use support::wait::let_pass;
 
-use super::{assert_all_fit, assert_lacks_memory, fill, fill_with, start, succeed_soon};
+use super::{assert_all_fit, assert_lacks_memory, fill, fill_with, retry, start, succeed_soon};
 
 /// Runs `act` on this many connections to node 1, with the number of each.
 fn at_once(cluster: &Cluster, clients: usize, act: impl Fn(&mut Client, usize) + Sync) {
@@ -68,5 +69,44 @@ fn a_read_that_would_copy_shared_strings_is_rejected() {
         &mut client,
         &format!("MGET{}{}", " key:1".repeat(26_000), " k".repeat(120_000)),
     );
+    assert_all_fit(&cluster);
+}
+
+/// Each client sends the request this many times before it reads. Returns how many clients got all their replies.
+fn pipeline_at_once(cluster: &Cluster, clients: usize, request: &str, depth: usize) -> usize {
+    let (pipeline, served) = (vec![request; depth].join("\r\n"), AtomicUsize::new(0));
+    at_once(cluster, clients, |client, _| {
+        client.send(&pipeline).unwrap();
+        let_pass(Duration::from_secs(2));
+        let is_served = pipeline
+            .lines()
+            .all(|_| client.receive().is_ok_and(|reply| reply.code().is_none()));
+        served.fetch_add(is_served.into(), Relaxed);
+    });
+    served.into_inner()
+}
+
+#[test]
+fn pipelines_wait_for_the_memory_of_their_replies() {
+    let cluster = start(1);
+    let mut client = cluster.client(1);
+    fill(&mut client, 6000, 'a');
+    retry(&mut client, &format!("HSET h f {}", "v".repeat(30_000)));
+    for request in [
+        "EVAL \"return string.rep(redis.call('HGET', 'h', 'f'), 15)\" 0",
+        "EVAL_RO \"return string.rep(redis.call('HGET', 'h', 'f'), 15)\" 0",
+    ] {
+        assert_eq!(pipeline_at_once(&cluster, 10, request, 64), 10, "{request}");
+    }
+    assert_all_fit(&cluster);
+}
+
+#[test]
+fn a_follower_survives_unread_replies_from_the_leader() {
+    let cluster = start(3);
+    cluster.make_leader(2);
+    fill(&mut cluster.client(2), 11_000, 'a');
+    let script = "local t, v = {}, string.rep('v', 200) for n = 1, 2000 do t[n] = v end return t";
+    pipeline_at_once(&cluster, 8, &format!("EVAL \"{script}\" 0"), 64);
     assert_all_fit(&cluster);
 }

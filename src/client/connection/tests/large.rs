@@ -8,7 +8,11 @@ use tokio::time::timeout;
 
 use super::read_line;
 use crate::client::Options;
+use crate::client::connection::large_read;
+use crate::client::protocol::reply::Encoding;
 use crate::client::testing::fake::Fake;
+use crate::kv::Read;
+use crate::node::{Operation, Outcome, ReadMode};
 
 const SOON: Duration = Duration::from_secs(20);
 
@@ -161,4 +165,55 @@ async fn a_request_or_transaction_beyond_the_free_memory_is_rejected_while_it_ar
             "{output}"
         );
     }
+}
+
+#[tokio::test]
+async fn with_little_memory_a_pipeline_starts_only_the_requests_whose_replies_fit() {
+    for (request, depth) in [
+        ("HGET h f\n", 33),
+        ("LPOP q\n", 3),
+        ("MULTI\nGET k\nEXEC\n", 3),
+        ("DEL k\n", 40),
+    ] {
+        let mut fake = Fake::start(Options::default(), Duration::ZERO);
+        let expected = fake.talk(request).await.repeat(40);
+        fake.batches.recv().await;
+        fake.service.node.headroom().record(4 << 20, 64 << 20);
+        assert_eq!(fake.talk(request.repeat(40)).await, expected);
+        assert_eq!(fake.batches.recv().await, Some(depth), "{request}");
+        assert_eq!(fake.service.reserved_replies.used(), 0);
+    }
+}
+
+#[tokio::test]
+async fn a_large_read_gets_busy_if_its_turn_does_not_come() {
+    let options = Options {
+        stall_timeout: Duration::from_millis(20),
+        ..Options::default()
+    };
+    let fake = Fake::start(options, Duration::ZERO);
+    let (node, replies) = (&fake.service.node, &fake.service.large_replies);
+    node.headroom().record(1 << 20, 64 << 20);
+    let mut unread = replies.share();
+    unread.set(2 << 20);
+    let Some(Outcome::View(view)) = node.ask(Operation::View(ReadMode::Stale)).await else {
+        panic!("no view")
+    };
+    let _turn = replies.overdraft(|| false).await;
+    let reply = large_read::run(&fake.service, view, Read::Barrier, Encoding::Resp2).await;
+    assert!(reply.unwrap().0.starts_with(b"-BUSY the unread replies"));
+}
+
+#[tokio::test]
+async fn a_transaction_that_is_rejected_after_its_wait_releases_its_admission() {
+    let fake = Fake::start(Options::default(), Duration::ZERO);
+    assert_eq!(fake.talk("ACL SETUSER app on nopass ~* +@all\n").await, "+OK\r\n");
+    let (all, mut client) = (fake.service.large.admit(usize::MAX).await, fake.connect());
+    let input = format!("AUTH app x\nMULTI\n{}EXEC\n", set(2 << 20));
+    client.write_all(input.as_bytes()).await.unwrap();
+    while !read_line(&mut client).await.starts_with("+QUEUED") {}
+    assert_eq!(fake.talk("ACL SETUSER app -exec\n").await, "+OK\r\n");
+    drop(all);
+    assert!(read_line(&mut client).await.starts_with('-'));
+    assert!(timeout(SOON, fake.service.large.admit(usize::MAX)).await.is_ok());
 }
