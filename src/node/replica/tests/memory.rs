@@ -110,7 +110,9 @@ const LARGE_REPLY: &str = "return string.rep('v', 2^18)";
 /// The leader has 1 MiB for each quarter of a second.
 fn with_full_leader() -> World {
     let mut world = with_budget();
-    call(&mut world, 1, command(&["SCRIPT", "LOAD", LARGE_REPLY]));
+    for source in [LARGE_REPLY, "return 0"] {
+        call(&mut world, 1, command(&["SCRIPT", "LOAD", source]));
+    }
     world.machine(1).on_resident_memory(LIMIT / 8 * 9, LIMIT);
     world
 }
@@ -143,16 +145,13 @@ fn paced_scripts_keep_no_old_state_on_a_full_node() {
 #[test]
 fn large_replies_delay_other_writes_for_a_second_at_most() {
     let mut world = with_full_leader();
-    call(&mut world, 1, eval("return 0"));
-    let mut large = [(); 60].map(|()| submit(&mut world, 1, eval(LARGE_REPLY)));
+    let mut large = [(); 40].map(|()| submit(&mut world, 1, eval(LARGE_REPLY)));
     let others = [eval("return 0"), command(&["DEL", "n"])].map(|write| submit(&mut world, 1, write));
     world.pass(1100);
-    assert_eq!(code(answer(&mut large[59])), Some(Code::Busy));
-    assert!(
-        others
-            .into_iter()
-            .all(|mut inbox| answer(&mut inbox) == Some(Reply::Integer(0)))
-    );
+    assert_eq!(code(answer(&mut large[39])), Some(Code::Busy));
+    for mut inbox in others {
+        assert_eq!(answer(&mut inbox), Some(Reply::Integer(0)));
+    }
 }
 
 #[test]
