@@ -151,6 +151,14 @@ impl Failure {
     fn usage(error: impl Into<anyhow::Error>) -> Failure {
         Failure::Usage(error.into())
     }
+
+    /// Adds context to a failed operation.
+    fn context(self, context: &'static str) -> Failure {
+        match self {
+            Failure::Work(error) => Failure::Work(error.context(context)),
+            other => other,
+        }
+    }
 }
 
 impl<E: Into<anyhow::Error>> From<E> for Failure {

@@ -140,7 +140,7 @@ impl Origin {
         let mut origins = Vec::new();
         for mut cluster in Cluster::connect_within(&arguments.nodes, "export", arguments.timeout)? {
             cluster.call(&request!["READ", "quorum"])?;
-            is_empty(&mut cluster).context("nothing was exported")?;
+            is_empty(&mut cluster)?;
             origins.push(Origin::Cluster(Box::new(cluster)));
         }
         Ok(origins)
@@ -168,7 +168,7 @@ struct Source<'a> {
 pub(in crate::cmd) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let url = arguments.url().context("export").map_err(Failure::Usage)?;
     let source = Source {
-        origins: Origin::open(arguments)?,
+        origins: Origin::open(arguments).map_err(|failure| failure.context("nothing was exported"))?,
         prefix: arguments.prefix.as_deref().unwrap_or_default().as_bytes(),
         database: arguments.database.db,
         leased_ttl: arguments.leased_ttl,

@@ -184,16 +184,21 @@ fn an_export_to_redis_selects_keys_and_reports_what_it_cannot_copy() {
 #[test]
 fn an_export_without_a_quorum_fails_at_its_first_read() {
     let mut cluster = Cluster::start(3);
-    cluster.leader();
+    cluster.whole();
+    // This node does not know its cluster, so the export fails while it looks for shards.
+    let joining = cluster.join();
+    cluster.answering(joining);
     for id in [2, 3] {
         cluster.kill_9(id);
     }
-    let (code, text) = run(&cluster, 1, "raftline export --timeout 1s keys");
-    assert!(
-        code == 1 && text.contains("nothing was exported") && !text.contains("lease"),
-        "{text}"
-    );
-    assert!(!cluster.folder().join("keys").exists());
+    for id in [1, joining] {
+        let (code, text) = run(&cluster, id, "raftline export --timeout 1s keys");
+        assert!(
+            code == 1 && text.contains("nothing was exported") && !text.contains("lease"),
+            "{text}"
+        );
+        assert!(!cluster.folder().join("keys").exists());
+    }
 }
 
 #[test]
