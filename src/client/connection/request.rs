@@ -12,6 +12,7 @@ use super::local;
 use super::receivers::Receivers;
 use super::session::Session;
 use super::transaction::{Part, QueuedCommands, Transaction, with_parts};
+use crate::base::limits::INLINE_REPLY_MAX_BYTES;
 use crate::client::acl::auth::Access;
 use crate::client::census::Rounds;
 use crate::client::commands::{self, Action, Local, ViewRead, err};
@@ -322,14 +323,12 @@ fn large_read(view: HeldView) -> State {
 
 /// GETRANGE on a string that is too long to be copied whole.
 fn sliced_view(service: &Service, view: HeldView, start: i64, end: i64) -> State {
-    /// What is copied at once instead of in the background.
-    const SHORT_BYTES: usize = 32 << 10;
     let Some(Read::Get(Get { key })) = view.read().cloned() else {
         return State::Ready(wrong_outcome());
     };
     service.counters.on_lookup(true);
     let read = Read::from(crate::kv::Slice { key, start, end });
-    let mut budget = Budget::new(usize::MAX, SHORT_BYTES, 0);
+    let mut budget = Budget::new(usize::MAX, INLINE_REPLY_MAX_BYTES, 0);
     let reply = view.read_keys(&read, &mut budget);
     match budget.is_exceeded() {
         true => State::LargeRead(view, Box::new(read)),

@@ -130,10 +130,14 @@ impl Budget {
     }
 }
 
+/// The part of a share that counts towards the total.
+fn counted(held: usize) -> usize {
+    held.saturating_sub(ALLOWANCE_BYTES)
+}
+
 impl Share<'_> {
     /// Sets the number of bytes that the connection holds.
     pub(crate) fn set(&mut self, held: usize) {
-        let counted = |held: usize| held.saturating_sub(ALLOWANCE_BYTES);
         let (before, now) = (counted(self.held), counted(held));
         // An overdraft is for one request, and the start of the next may have arrived with it.
         self.overdraft
@@ -156,10 +160,7 @@ impl Share<'_> {
 
     /// What the other shares leave of the capacity.
     pub(crate) fn available_bytes(&self) -> usize {
-        let others = self
-            .budget
-            .used()
-            .saturating_sub(self.held.saturating_sub(ALLOWANCE_BYTES));
+        let others = self.budget.used().saturating_sub(counted(self.held));
         self.budget.capacity_bytes().saturating_sub(others)
     }
 

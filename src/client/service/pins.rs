@@ -162,9 +162,13 @@ impl Pins {
                 address = reader.address,
                 "disconnecting a reader: unread replies would exhaust the memory",
             );
-            self.evictions.fetch_add(1, Ordering::Relaxed);
-            reader.evict();
+            self.disconnect(reader);
         }
+    }
+
+    fn disconnect(&self, reader: &Client) {
+        self.evictions.fetch_add(1, Ordering::Relaxed);
+        reader.evict();
     }
 
     #[cfg(test)]
@@ -250,8 +254,7 @@ impl Pins {
                     limit_bytes,
                     "disconnecting the oldest slow reader: unread replies pin too much memory",
                 );
-                self.evictions.fetch_add(1, Ordering::Relaxed);
-                reader.evict();
+                self.disconnect(reader);
             }
         }
     }
