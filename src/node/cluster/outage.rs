@@ -43,9 +43,9 @@ struct Outage {
 }
 
 impl Outages {
-    /// Call it when the members' reports have changed, with the deadline of the oldest write that is held back.
-    pub fn review(&mut self, cx: &Context, held_deadline: Option<Ticks>) {
-        self.held_since = held_deadline.map(|at| Ticks(at.0.saturating_sub(cx.options.request_timeout_ms)));
+    /// Call it when the members' reports have changed, with the arrival time of the oldest write that is held back.
+    pub fn review(&mut self, cx: &Context, held_since: Option<Ticks>) {
+        self.held_since = held_since;
         self.delayed_write = delayed_writes(cx).next();
     }
 

@@ -328,9 +328,10 @@ impl<C> Replica<C> {
         host: &mut impl Host<CallId = C>,
     ) {
         match request {
-            PeerRequest::Write(write) => {
-                self.propose(Proposal::new(write, deadline, Proposer::Direct(origin)), host)
-            }
+            PeerRequest::Write(write) => self.propose(
+                Proposal::new(&self.cx, write, deadline, Proposer::Direct(origin)),
+                host,
+            ),
             PeerRequest::Transfer(target) => {
                 let (health, cx) = (self.own_report(), &mut self.cx);
                 self.transfers.start(cx, &health, target, deadline, origin, host);

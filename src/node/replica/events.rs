@@ -256,7 +256,7 @@ impl<C> Replica<C> {
             .scripts
             .delayed_for_memory()
             .or(self.admission.waiting.front());
-        self.outages.review(&self.cx, held.map(|first| first.deadline));
+        self.outages.review(&self.cx, held.map(|first| first.received_at));
         let report = self.cx.raft.leader().and_then(|id| self.cx.peers.report(id));
         let hears_all_voters = report.is_some_and(|report| report.hears_all_voters);
         self.roster.on_leader_report(hears_all_voters, self.cx.now.ticks);

@@ -49,7 +49,10 @@ impl<C> Replica<C> {
         let origin = Origin::Local(local);
         let may_lead = self.cx.raft.is_leader() && !self.cx.holds_requests();
         if may_lead && !self.router.has_backlog(&self.cx) {
-            self.propose(Proposal::new(write, deadline, Proposer::Direct(origin)), host);
+            self.propose(
+                Proposal::new(&self.cx, write, deadline, Proposer::Direct(origin)),
+                host,
+            );
         } else {
             let request = PeerRequest::Write(Arc::unwrap_or_clone(write));
             self.route(request.encode(), deadline, origin, host);
@@ -139,7 +142,7 @@ impl<C> Replica<C> {
         }
         let deadline = self.cx.request_deadline();
         match Write::decode_or_defer(write) {
-            Ok(write) => self.pace(Proposal::new(write, deadline, proposer), host),
+            Ok(write) => self.pace(Proposal::new(&self.cx, write, deadline, proposer), host),
             Err(reason) => self.reject(proposer, undecodable(&reason), host),
         }
     }

@@ -165,12 +165,6 @@ pub fn killed(write: &Write) -> Error {
     ))
 }
 
-/// `node` is the subject of the message.
-pub fn busy(node: &str) -> Error {
-    let text = format!("{node} is busy with slow scripts; nothing was written, try again later");
-    Error::new(Code::Busy, text)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,16 +1,17 @@
 //! Runs scripts that do not write on this node's applied state.
 //!
 //! The read path decides which state a script must see. The script runs on a copy of that state, so later entries do
-//! not wait for it. One that exceeds its slice starts again on a worker thread, without delaying quicker ones.
+//! not wait for it. One that exceeds its slice starts again on a worker thread, without delaying quicker ones. So does
+//! one whose large reply must wait for memory.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::evaluate::{Services, evaluate};
-use super::job::{Job, busy, count_rerun, killed};
+use super::job::{Job, count_rerun, killed};
 use super::timer::{Timer, Usage};
 use crate::base::backoff::Backoff;
-use crate::kv::{Error, Evaluation, Reply, Store, Write};
+use crate::kv::{Code, Error, Evaluation, Reply, Store, Write};
 use crate::node::context::{Context, Host, ReplyRate};
 use crate::node::requests::ScriptRead;
 use crate::raft::Ticks;
@@ -60,19 +61,15 @@ impl LocalScripts {
             self.advance_slow(cx, services, host);
         }
         self.usage = Usage::default();
-        !self.new.is_empty() && !self.replies.is_paused(cx)
+        !self.new.is_empty()
     }
 
     fn advance_new(&mut self, cx: &Context, services: &Services, host: &mut impl Host) {
         while self.usage.is_below(1)
             && let Some(script) = self.new.pop_front()
         {
-            let is_paused = self.replies.is_paused(cx);
-            if is_paused && !cannot_wait(&script, cx) {
-                return self.new.push_front(script);
-            }
-            if is_paused || script.deadline <= cx.now.ticks {
-                self.finish(script, Err(busy("this node")), cx, host);
+            if script.deadline <= cx.now.ticks {
+                self.finish(script, Err(busy()), cx, host);
                 continue;
             }
             // Behind a long queue, a call that would have been quick could time out.
@@ -85,9 +82,9 @@ impl LocalScripts {
             let timer = services.read_timer(cx, &script.store, script.time_ms, host);
             let result = self.run_slice(&script.store, &script.write, services, timer);
             self.slices.record(code, result.is_some());
-            match result {
-                Some(evaluation) => self.finish(script, Ok(evaluation.into_reply()), cx, host),
-                None => {
+            match result.map(Evaluation::into_reply) {
+                Some(reply) if self.replies.admits(cx, &reply) => self.finish(script, Ok(reply), cx, host),
+                _ => {
                     count_rerun();
                     self.slow.push_back(script);
                 }
@@ -99,12 +96,12 @@ impl LocalScripts {
         while self.slow.get(1).is_some_and(|next| cannot_wait(next, cx))
             && let Some(script) = self.slow.remove(1)
         {
-            self.finish(script, Err(busy("this node")), cx, host);
+            self.finish(script, Err(busy()), cx, host);
         }
         while let Some(first) = self.slow.front() {
             let result = match &mut self.job {
                 Some(job) if first.deadline.after(cx.stall_max_ms()) > cx.now.ticks => job.poll(cx),
-                _ if first.deadline <= cx.now.ticks => Some(Err(busy("this node"))),
+                _ if first.deadline <= cx.now.ticks => Some(Err(busy())),
                 _ if self.replies.is_paused(cx) => None,
                 _ => {
                     let (store, write) = (Store::clone(&first.store), Arc::clone(&first.write));
@@ -198,4 +195,11 @@ impl LocalScripts {
 fn cannot_wait(script: &ScriptRead, cx: &Context) -> bool {
     script.deadline <= cx.now.ticks
         || cx.memory.free_bytes() == 0 && script.store.applied() != cx.store.applied()
+}
+
+fn busy() -> Error {
+    Error::new(
+        Code::Busy,
+        "this node is busy with slow scripts; nothing was written, try again later",
+    )
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::evaluate::{Services, evaluate, not_busy};
-use super::job::{Job, busy, count_rerun, killed};
+use super::job::{Job, count_rerun, killed};
 use super::speculation::Speculation;
 use super::timer::Usage;
 use crate::base::backoff::Backoff;
@@ -20,6 +20,8 @@ use crate::kv::{Code, EntryEncoder, Error, Evaluation, OriginTag, Reply, ScriptR
 use crate::node::context::{Context, Host, ReplyRate};
 use crate::node::requests::{ParkedWrites, Proposal, Proposer};
 use crate::raft::{EntryId, Ticks};
+
+const SLOW_SCRIPTS: &str = "the leader is busy with slow scripts";
 
 #[derive(Debug)]
 pub struct Scripts<C> {
@@ -33,8 +35,8 @@ pub struct Scripts<C> {
     slices: Backoff,
     /// Of the scripts that change nothing, whose replies the pacing of the log does not see.
     replies: ReplyRate,
-    /// Whether a write has waited for memory since the queue was empty. Pauses have gaps.
-    was_delayed: bool,
+    /// When the queue last waited for memory. Pauses have gaps.
+    delayed_at: Option<Ticks>,
 }
 
 #[derive(Debug)]
@@ -82,7 +84,7 @@ impl<C> Scripts<C> {
             usage: Usage::default(),
             slices: Backoff::default(),
             replies: ReplyRate::default(),
-            was_delayed: false,
+            delayed_at: None,
         }
     }
 
@@ -90,9 +92,10 @@ impl<C> Scripts<C> {
         self.queue.len()
     }
 
-    /// The first write, if pacing or a memory estimate has held back the queue.
+    /// The first write, if pacing or a memory estimate has held it back.
     pub fn delayed_for_memory(&self) -> Option<&Proposal<C>> {
-        self.queue.front().filter(|_| self.was_delayed)
+        let first = self.queue.front()?;
+        (first.received_at <= self.delayed_at?).then_some(first)
     }
 
     /// Whether a new write must wait behind earlier ones.
@@ -124,7 +127,7 @@ impl<C> Scripts<C> {
     fn awaits_rate(&self, cx: &Context, first: &Proposal<C>) -> bool {
         self.replies.is_paused(cx)
             && first.write.mutation().needs_evaluation()
-            && cx.request_deadline().since(first.deadline) < cx.timely_ms()
+            && cx.now.ticks.since(first.received_at) < cx.timely_ms()
     }
 
     /// Whether a new log entry would force the worker to start its script again.
@@ -149,7 +152,7 @@ impl<C> Scripts<C> {
             return Some((queued.proposer, cx.store.function_stats(Some(running))));
         }
         if !self.queue.has_capacity() {
-            return Some((queued.proposer, Reply::Error(busy("the leader"))));
+            return Some((queued.proposer, Reply::Error(rejection(cx, SLOW_SCRIPTS))));
         }
         if cx.is_stalled() || !matches!(self.phase, Phase::New) {
             // It may have inherited the deadline of a large write, long before which its client would resend it.
@@ -194,12 +197,16 @@ impl<C> Scripts<C> {
         if is_held {
             let is_late = |waiting: &Proposal<C>| waiting.deadline <= cx.now.ticks;
             if let Some(late) = self.queue.remove_if(usize::from(has_started), is_late) {
-                return Some((late, Verdict::Reject(held_too_long(cx))));
+                let cause = match cx.is_stalled() {
+                    true => "the leader is busy with a long script or transaction",
+                    false => "the leader is still holding back earlier writes",
+                };
+                return Some((late, Verdict::Reject(rejection(cx, cause))));
             }
         }
         let first = self.queue.front().filter(|_| has_started || !is_held)?;
         let verdict = match self.phase {
-            _ if first.deadline <= cx.overdue() => Verdict::Reject(busy("the leader")),
+            _ if first.deadline <= cx.overdue() => Verdict::Reject(rejection(cx, SLOW_SCRIPTS)),
             Phase::New if !first.write.mutation().needs_evaluation() => Verdict::Append,
             Phase::New | Phase::Slow => self.start(cx, services, host)?,
             Phase::Running(..) => self.poll_job(cx)?,
@@ -207,9 +214,8 @@ impl<C> Scripts<C> {
         };
         if let Verdict::Replace(Evaluation::Read(reply), _) = &verdict {
             if !self.replies.admits(cx, reply) {
-                let text = "too many large replies for the leader's free memory; nothing was written, \
-                            try again later";
-                return Some((self.pop()?, Verdict::Reject(Error::new(Code::Busy, text))));
+                let cause = "too many large replies for the leader's free memory";
+                return Some((self.pop()?, Verdict::Reject(rejection(cx, cause))));
             }
             self.replies.charge(cx, reply);
         }
@@ -231,7 +237,7 @@ impl<C> Scripts<C> {
         let has_worker_time = has_time(cx.timely_ms());
         // Alone in the queue, a short script delays nothing. It may be late because it waited for an election.
         if (is_slow && !has_worker_time) || (self.queue.len() > 1 && !has_time(0)) {
-            return Some(Verdict::Reject(busy("the leader")));
+            return Some(Verdict::Reject(rejection(cx, SLOW_SCRIPTS)));
         }
         let mut timer = services.timer(cx, cx.time_ms(), host);
         let store = self.speculation.catch_up(cx, &mut timer, host);
@@ -296,7 +302,9 @@ impl<C> Scripts<C> {
     #[inline]
     pub fn end_iteration(&mut self, cx: &Context, host: &mut impl Host) -> bool {
         self.usage = Usage::default();
-        self.was_delayed = !self.queue.is_empty() && (self.was_delayed || self.awaits_memory(cx));
+        if self.awaits_memory(cx) {
+            self.delayed_at = Some(cx.now.ticks);
+        }
         self.speculation.discard_if_old(cx, host);
         self.before_long_entry.take_if(|before| {
             let is_rejected = cx.raft.log().last() == *before;
@@ -306,15 +314,13 @@ impl<C> Scripts<C> {
     }
 }
 
-/// The error for a write that times out in the queue. A stall outlasts the default timeouts of some libraries, which
-/// then resend the request that causes it.
-fn held_too_long(cx: &Context) -> Error {
-    let text = match cx.is_stalled() {
+/// A stall outlasts the default timeouts of some libraries, which then resend the request that causes it.
+fn rejection(cx: &Context, cause: &str) -> Error {
+    let effect = match cx.was_stalled() {
         true => {
-            "the leader is busy with a long script or transaction; this attempt wrote nothing, but an earlier one \
-                 that timed out in the client can still take effect"
+            "this attempt wrote nothing, but an earlier one that timed out in the client can still take effect"
         }
-        false => "the leader is still holding back earlier writes; nothing was written, try again later",
+        false => "nothing was written, try again later",
     };
-    Error::new(Code::Busy, text)
+    Error::new(Code::Busy, format!("{cause}; {effect}"))
 }

@@ -4,7 +4,7 @@ use super::scripts::{call, cluster, command, eval, run_worker, submit};
 use super::*;
 use crate::node::AnyOperation;
 
-const SLOW: &str = "for _ = 1, 1e6 do end return redis.call('INCR', 'n')";
+pub(super) const SLOW: &str = "for _ = 1, 1e6 do end return redis.call('INCR', 'n')";
 
 /// Its entry is large enough for the worker to encode it.
 const LARGE: &str = "for _ = 1, 1e6 do end return redis.call('SET', 'k', string.rep('v', 1.1e6))";

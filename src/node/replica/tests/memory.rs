@@ -1,7 +1,7 @@
 //! What a leader holds back when it has little memory.
 
-use super::execution::with_budget;
-use super::scripts::{call, cluster, command, eval, submit};
+use super::execution::{SLOW, with_budget};
+use super::scripts::{call, cluster, command, eval, run_worker, submit};
 use super::*;
 
 const LIMIT: u64 = 64 << 20;
@@ -83,28 +83,41 @@ fn large_overwrites_are_paced_only_near_the_limit() {
     }
 }
 
-#[test]
-fn a_lease_outlasts_the_paced_writes_before_its_renewal() {
-    let (mut world, value) = (with_budget(), "v".repeat(1_100_000));
-    let Reply::Integer(lease) = world.reply(1, Operation::Write(Command::GrantLease { ttl_ms: 1000 })) else {
-        panic!("no lease")
-    };
-    world.machine(1).on_resident_memory(LIMIT / 8 * 9, LIMIT);
-    let _inboxes = [(); 8].map(|()| submit(&mut world, 1, command(&["DELIFEQ", "k", &value])));
-    let mut renewal = world.write(
-        1,
-        Command::RenewLease {
-            id: lease.cast_unsigned(),
-        },
-    );
-    world.pass(1500);
-    assert_eq!(answer(&mut renewal), None);
-    world.pass(1000);
-    assert_eq!(answer(&mut renewal), Some(Reply::Integer(1000)));
-    world.pass(3000);
-    assert_eq!(world.machine(1).status().leases, 0);
+/// Has the effect of a large write on the leader, whose later deadline the next writes inherit.
+fn extend_deadlines(world: &mut World, extra_ms: u64) {
+    world.machine(1).cx.options.request_timeout_ms += extra_ms;
+    call(world, 1, command(&["DEL", "n"]));
+    world.machine(1).cx.options.request_timeout_ms -= extra_ms;
 }
 
+#[test]
+fn a_lease_outlasts_the_paced_writes_before_its_renewal() {
+    for extra_ms in [0, 3000] {
+        let (mut world, value) = (with_budget(), "v".repeat(1_100_000));
+        extend_deadlines(&mut world, extra_ms);
+        let Reply::Integer(lease) = world.reply(1, Operation::Write(Command::GrantLease { ttl_ms: 1000 }))
+        else {
+            panic!("no lease")
+        };
+        world.machine(1).on_resident_memory(LIMIT / 8 * 9, LIMIT);
+        let _inboxes = [(); 8].map(|()| submit(&mut world, 1, command(&["DELIFEQ", "k", &value])));
+        let mut renewal = world.write(
+            1,
+            Command::RenewLease {
+                id: lease.cast_unsigned(),
+            },
+        );
+        world.pass(1500);
+        assert_eq!(answer(&mut renewal), None);
+        world.pass(1000);
+        assert_eq!(answer(&mut renewal), Some(Reply::Integer(1000)));
+        world.pass(3000);
+        assert_eq!(world.machine(1).status().leases, 0);
+    }
+}
+
+const SLOW_LARGE_WRITE: &str =
+    "for _ = 1, 1e6 do end return redis.call('PUBLISH', 'c', string.rep('v', 2^19))";
 const LARGE_REPLY: &str = "return string.rep('v', 2^18)";
 
 /// The leader has 1 MiB for each quarter of a second.
@@ -117,14 +130,23 @@ fn with_full_leader() -> World {
     world
 }
 
+/// Lets time pass while the leader's workers finish each script at once.
+fn pass_with_workers(world: &mut World, ms: u64) {
+    for _ in 0..ms / 10 {
+        world.pass(10);
+        let (_, host) = world.nodes.get_mut(&1).unwrap();
+        host.scripts.drain(..).for_each(|job| job());
+    }
+}
+
 #[test]
 fn large_replies_without_an_entry_are_paced() {
     for (id, name) in [(1, "EVAL"), (2, "EVAL"), (1, "EVAL_RO")] {
         let mut world = with_full_leader();
         let mut inboxes = [(); 16].map(|()| submit(&mut world, id, command(&[name, LARGE_REPLY, "0"])));
-        world.pass(500);
+        pass_with_workers(&mut world, 500);
         assert_eq!((inboxes[8].len(), inboxes[12].len()), (1, 0), "{name} on {id}");
-        world.pass(1200);
+        pass_with_workers(&mut world, 1200);
         assert!(
             inboxes
                 .iter_mut()
@@ -144,13 +166,16 @@ fn paced_scripts_keep_no_old_state_on_a_full_node() {
 
 #[test]
 fn large_replies_delay_other_writes_for_a_second_at_most() {
-    let mut world = with_full_leader();
-    let mut large = [(); 40].map(|()| submit(&mut world, 1, eval(LARGE_REPLY)));
-    let others = [eval("return 0"), command(&["DEL", "n"])].map(|write| submit(&mut world, 1, write));
-    world.pass(1100);
-    assert_eq!(code(answer(&mut large[39])), Some(Code::Busy));
-    for mut inbox in others {
-        assert_eq!(answer(&mut inbox), Some(Reply::Integer(0)));
+    for extra_ms in [0, 3000] {
+        let mut world = with_full_leader();
+        extend_deadlines(&mut world, extra_ms);
+        let mut large = [(); 40].map(|()| submit(&mut world, 1, eval(LARGE_REPLY)));
+        let others = [eval("return 0"), command(&["DEL", "n"])].map(|write| submit(&mut world, 1, write));
+        world.pass(1100);
+        assert_eq!(code(answer(&mut large[39])), Some(Code::Busy));
+        for mut inbox in others {
+            assert_eq!(answer(&mut inbox), Some(Reply::Integer(0)));
+        }
     }
 }
 
@@ -161,8 +186,7 @@ fn queued_scripts_are_paced_and_a_lease_outlasts_them() {
         panic!("no lease")
     };
     world.machine(1).on_resident_memory(LIMIT / 8 * 9, LIMIT);
-    let source = "for _ = 1, 1e6 do end return redis.call('PUBLISH', 'c', string.rep('v', 2^19))";
-    let _inboxes = [(); 13].map(|()| submit(&mut world, 1, eval(source)));
+    let _inboxes = [(); 13].map(|()| submit(&mut world, 1, eval(SLOW_LARGE_WRITE)));
     let mut renewal = world.write(
         1,
         Command::RenewLease {
@@ -170,17 +194,57 @@ fn queued_scripts_are_paced_and_a_lease_outlasts_them() {
         },
     );
     for expected in [None, Some(Reply::Integer(700))] {
-        for _ in 0..120 {
-            world.pass(10);
-            world
-                .nodes
-                .get_mut(&1)
-                .unwrap()
-                .1
-                .scripts
-                .drain(..)
-                .for_each(|job| job());
-        }
+        pass_with_workers(&mut world, 1200);
         assert_eq!(answer(&mut renewal), expected);
     }
+}
+
+#[test]
+fn large_replies_do_not_delay_a_read_only_script_with_a_small_one() {
+    let mut world = with_budget();
+    for source in [LARGE_REPLY, "return 0"] {
+        call(&mut world, 1, command(&["SCRIPT", "LOAD", source]));
+    }
+    world.machine(1).on_resident_memory(LIMIT / 8 * 9, LIMIT);
+    let large = [(); 24].map(|()| submit(&mut world, 1, command(&["EVAL_RO", LARGE_REPLY, "0"])));
+    let mut small = submit(&mut world, 1, command(&["EVAL_RO", "return 0", "0"]));
+    world.pass(20);
+    assert_eq!(
+        (answer(&mut small), large[23].len()),
+        (Some(Reply::Integer(0)), 0)
+    );
+}
+
+#[test]
+fn a_pause_excuses_only_the_writes_that_it_held() {
+    let mut world = with_full_leader();
+    let _inboxes = [SLOW_LARGE_WRITE, SLOW].map(|source| submit(&mut world, 1, eval(source)));
+    run_worker(&mut world, 1);
+    world.pass(200);
+    let _later = submit(&mut world, 1, eval(SLOW));
+    assert!(world.machine(1).scripts.delayed_for_memory().is_some());
+    run_worker(&mut world, 1);
+    let scripts = &world.machine(1).scripts;
+    assert_eq!(scripts.len(), 1);
+    assert!(scripts.delayed_for_memory().is_none());
+}
+
+#[test]
+fn a_resent_script_that_is_rejected_after_a_stall_is_told_of_its_first_attempt() {
+    let mut world = with_budget();
+    let mut first = submit(&mut world, 1, eval(SLOW_LARGE_WRITE));
+    world.pass(5000);
+    let mut second = submit(&mut world, 1, eval(SLOW_LARGE_WRITE));
+    world.pass(3920);
+    world.machine(1).on_resident_memory(LIMIT / 8 * 9, LIMIT);
+    run_worker(&mut world, 1);
+    assert_eq!(answer(&mut first), Some(Reply::Integer(0)));
+    let leader = world.machine(1);
+    assert!(leader.scripts.deadline(&leader.cx).unwrap() <= leader.cx.writes_paused_until);
+    world.pass(100);
+    let reply = answer(&mut second);
+    assert!(
+        matches!(&reply, Some(Reply::Error(error)) if error.text.ends_with("can still take effect")),
+        "{reply:?}"
+    );
 }

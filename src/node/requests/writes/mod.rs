@@ -22,21 +22,24 @@ pub use parked::ParkedWrites;
 use std::sync::Arc;
 
 use crate::kv::{OriginTag, Write};
-use crate::node::context::Origin;
+use crate::node::context::{Context, Origin};
 use crate::raft::{Term, Ticks};
 
 /// A write that has reached the leader.
 #[derive(Debug)]
 pub struct Proposal<C> {
     pub write: Arc<Write>,
+    /// When it began to wait. The deadline does not show that if a large write has extended it.
+    pub received_at: Ticks,
     pub deadline: Ticks,
     pub proposer: Proposer<C>,
 }
 
 impl<C> Proposal<C> {
-    pub fn new(write: impl Into<Arc<Write>>, deadline: Ticks, proposer: Proposer<C>) -> Self {
+    pub fn new(cx: &Context, write: impl Into<Arc<Write>>, deadline: Ticks, proposer: Proposer<C>) -> Self {
         Proposal {
             write: write.into(),
+            received_at: Ticks(deadline.0.saturating_sub(cx.options.request_timeout_ms)).min(cx.now.ticks),
             deadline,
             proposer,
         }

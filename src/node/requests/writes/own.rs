@@ -219,6 +219,7 @@ impl OwnWrites {
         let is_sent = match &mut self.stream {
             Some(stream) if cx.raft.is_leader() => {
                 let proposal = Proposal::new(
+                    cx,
                     Arc::clone(&pending.write),
                     pending.deadline,
                     Proposer::Own(attempt),
