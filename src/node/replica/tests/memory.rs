@@ -201,11 +201,7 @@ fn queued_scripts_are_paced_and_a_lease_outlasts_them() {
 
 #[test]
 fn large_replies_do_not_delay_a_read_only_script_with_a_small_one() {
-    let mut world = with_budget();
-    for source in [LARGE_REPLY, "return 0"] {
-        call(&mut world, 1, command(&["SCRIPT", "LOAD", source]));
-    }
-    world.machine(1).on_resident_memory(LIMIT / 8 * 9, LIMIT);
+    let mut world = with_full_leader();
     let large = [(); 24].map(|()| submit(&mut world, 1, command(&["EVAL_RO", LARGE_REPLY, "0"])));
     let mut small = submit(&mut world, 1, command(&["EVAL_RO", "return 0", "0"]));
     world.pass(20);
