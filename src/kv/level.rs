@@ -19,11 +19,14 @@ impl FeatureLevel {
     /// Release 0.1.2. Adds databases, streams, functions, field TTLs, stored users, redelivery and larger values.
     pub const V3: FeatureLevel = FeatureLevel(3);
 
-    /// Release 0.1.3. The lower levels are frozen, so every new or changed effect of an entry requires this one.
+    /// Release 0.1.3. Adds waiters, cache databases, shards and longer keys.
     pub const V4: FeatureLevel = FeatureLevel(4);
 
+    /// Release 0.1.4. The lower levels are frozen, so every new or changed effect of an entry requires this one.
+    pub const V5: FeatureLevel = FeatureLevel(5);
+
     /// The highest level that this release supports.
-    pub const LATEST: FeatureLevel = FeatureLevel::V4;
+    pub const LATEST: FeatureLevel = FeatureLevel::V5;
 }
 
 impl Default for FeatureLevel {
