@@ -1,4 +1,4 @@
-# docs/installation.md#kubernetes explains how to install the chart and how to change a release.
+# docs/operations/kubernetes.md explains how to install the chart and how to change a release.
 
 # The image's name in your registry.
 image: raftline:local

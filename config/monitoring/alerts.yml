@@ -25,7 +25,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} reports a problem. Run raftline status and follow the runbook."
+          summary: "{{ $labels.instance }} reports a problem. Run raftline status, and see docs/reference/problems.md."
       - alert: RaftlineFrequentElections
         expr: max by (job) (changes(raftline_term[15m])) > 5
         labels: {severity: warning}

@@ -1,4 +1,4 @@
-# Spreads keys over two raftline clusters, which it reaches through haproxy.cfg. See docs/sharding.md#proxies.
+# Spreads keys over two raftline clusters, which it reaches through haproxy.cfg. See README.md.
 raftline:
   listen: 127.0.0.1:7300
   redis: true

@@ -1,4 +1,4 @@
-# Three nodes on one machine. docs/installation.md#containers explains how to build the image and create the secrets.
+# Three nodes on one machine. docs/operations/docker.md explains how to build the image and create the secrets.
 name: raftline
 
 x-node: &node

@@ -1,4 +1,4 @@
-# Three nodes. docs/installation.md#containers explains how to build the image and create the Secret.
+# Three nodes. docs/operations/kubernetes.md explains how to build the image and create the Secret.
 # make-manifest generates this file from config/helm. Set the image and the replicas in a copy of your own.
 ---
 # Without tls.peer, any host that reaches the peer port can act as a member.

@@ -23,7 +23,7 @@ fn the_manual_leads_from_the_package_to_a_secured_cluster_and_back() {
     connect(&machines);
     install(&machines);
 
-    let [init, start, check] = manual("installation", "Create a cluster");
+    let [init, start, check] = manual("install", "Create a cluster");
     machines[0].sh(&init);
     deploy(&machines, "prod", &start);
     machines[0].wait_for(&check, "is healthy");
@@ -53,9 +53,9 @@ fn the_manual_leads_from_the_package_to_a_secured_cluster_and_back() {
         .arg(last.path("var/lib/raftline")));
 }
 
-/// The first shell blocks under a heading of the manual.
+/// The first shell blocks under a heading of an operations page.
 fn manual<const N: usize>(page: &str, heading: &str) -> [String; N] {
-    let text = fs::read_to_string(source(&format!("docs/{page}.md"))).unwrap();
+    let text = fs::read_to_string(source(&format!("docs/operations/{page}.md"))).unwrap();
     let (_, rest) = text.split_once(&format!("# {heading}\n")).expect(heading);
     let mut blocks = rest.split("\n##").next().unwrap().split("```sh\n").skip(1);
     [(); N].map(|()| blocks.next().expect(heading).split("```").next().unwrap().into())
@@ -100,7 +100,7 @@ fn install(machines: &[Machine]) {
     run(build.args(["--fast", "--compress-type", "gzip", "--compress-system"]));
     // The containers have the host's /usr, and thus its packages.
     let status = run(Command::new("dpkg-query").args(["--status", "libc6", "libgcc-s1", "systemd"]));
-    let [_, install] = manual("installation", "Install the Debian package");
+    let [_, install] = manual("install", "Install the Debian package");
     for machine in machines {
         copy(&built.path().join("debian"), &machine.path("root"));
         machine.sh("mkdir -p /var/lib/dpkg/{info,updates}");
@@ -149,7 +149,7 @@ fn renew_under_load(machines: &[Machine]) -> usize {
     machines[0].wait_for(". prod/admin.env; test $(raftline cli DBSIZE) -gt 200", "");
     meanwhile(machines.len(), write, || {
         more_writes();
-        let [renew, reload] = manual("security", "Renew certificates");
+        let [renew, reload] = manual("tls", "Renew certificates");
         machines[0].sh(&renew);
         deploy(machines, "prod/renewal-1", &reload);
         for machine in machines {

@@ -1,4 +1,4 @@
-//! The export format: one JSON object per line. `docs/import-export.md` specifies it.
+//! The export format: one JSON object per line. `docs/reference/import.md` specifies it.
 
 use std::io::{self, Write};
 use std::ops::Not;

@@ -9,6 +9,11 @@
 //! - The leader slews away a small difference.
 //! - The leader removes a larger difference by changing the offset, which preserves remaining TTLs. If cluster time is
 //!   behind, it does so at once: after a restart, any lag that the offset does not cover would count as downtime.
+//!
+//! Slewing is 1% forward and 10% back (see `context/log_time.rs`), and covers a lag of up to [`LAG_MAX_MS`]. So a TTL
+//! ends at most 1% early, and a restart takes at most that lag from it. Cluster time that is over two seconds ahead
+//! is set back only after [`CORRECT_AFTER_MS`], because delayed reports make clocks look slow. A lone voter only
+//! undoes its own forward corrections. A paused node's log time keeps running, and late reports do not set it back.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

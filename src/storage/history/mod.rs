@@ -3,6 +3,10 @@
 //! The files keep their names and move to `history/`. Recovery never looks there, and a file never moves back, so no
 //! failure here is fatal. The history is one unbroken range. It starts at a *base*, which is a snapshot or the empty
 //! state, and its segments lead from there to the live log. It shrinks by dropping its oldest base.
+//!
+//! It uses only spare space: what is free beyond `storage.min_free_space` and a second copy of the log and the
+//! snapshots. It is given up before a write is rejected for lack of space, and when a snapshot does not fit. Segments
+//! that it holds cannot be reused, so each new one is zero-filled, which doubles the bytes written for the log.
 
 pub(super) mod reader;
 

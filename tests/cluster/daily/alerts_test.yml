@@ -52,7 +52,7 @@ tests:
         alertname: RaftlineProblem
         exp_alerts:
           - exp_labels: {severity: warning, job: raftline, instance: a}
-            exp_annotations: {summary: "a reports a problem. Run raftline status and follow the runbook."}
+            exp_annotations: {summary: "a reports a problem. Run raftline status, and see docs/reference/problems.md."}
   - interval: 1m
     input_series:
       - series: 'raftline_term{job="raftline",instance="a"}'

@@ -68,7 +68,7 @@ fn start_source(product: Product, arguments: &[&str]) -> Option<Server> {
 
 /// The command of the manual's procedure, for this server.
 fn procedure(source: &Server) -> String {
-    let page = include_str!("../../../docs/import-export.md");
+    let page = include_str!("../../../docs/operations/import.md");
     let (_, section) = page.split_once("## Move an application from Redis").unwrap();
     let (_, block) = section.split_once("```sh").unwrap();
     let command = block.split("```").next().unwrap().trim();

@@ -43,7 +43,7 @@ impl Deployment {
     /// Three running nodes, initialized with the command of the installation page.
     fn installed() -> Deployment {
         let mut it = Deployment::new();
-        let init = example("docs/installation.md", "raftline init");
+        let init = example("docs/operations/install.md", "raftline init");
         it.sh(0, &init.replace("10.0.0.", "$N"));
         for id in 1..=3 {
             it.start(id);
@@ -114,9 +114,9 @@ impl Deployment {
     }
 }
 
-/// Runs the command of the runbook, and restores its file.
+/// Runs the rescue command of the manual, and restores its file.
 fn rescue(it: &mut Deployment) {
-    let command = example("docs/runbook.md", "raftline backup --stale");
+    let command = example("docs/operations/lost-majority.md", "raftline backup --stale");
     it.sh(0, &format!(". prod/admin.env; {command}"));
     it.sh(0, "raftline restore rescued.raftline --data-dir new");
     it.start_new_cluster();
