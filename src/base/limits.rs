@@ -1,4 +1,4 @@
-//! The limits that users can reach, at the latest feature level. A test compares `docs/limits.md` with them.
+//! The limits that users can reach, at the latest feature level. A test compares `docs/reference/limits.md` with them.
 //!
 //! A limit that decides the result of a log entry is part of a feature level, and a change to it needs a new level.
 

@@ -1,4 +1,4 @@
-//! Random conversations, from a seed. What `docs/differences.md` lists is not generated.
+//! Random conversations, from a seed. What `docs/reference/differences.md` lists is not generated.
 
 use raftline::base::rng::Rng;
 

@@ -1,5 +1,6 @@
 //! The same random conversations with a node and with a real Redis: the commands that both have are answered alike, but
-//! for what `docs/differences.md` lists. A difference is shown with the shortest conversation found to make it.
+//! for what `docs/reference/differences.md` lists. A difference is shown with the shortest conversation found to
+//! make it.
 //!
 //! `SEED=7 cargo test --test redis` replays a run; `CONVERSATIONS=100000` makes it longer.
 //!

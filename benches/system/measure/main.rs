@@ -1,4 +1,4 @@
-//! The measurements in `docs/performance.md`, each on three real `raftline serve` processes with default timers:
+//! The measurements in `benches/README.md`, each on three real `raftline serve` processes with default timers:
 //!
 //! ```sh
 //! cargo run --release --example measure -- failover     # the longest gap between two acknowledged writes

@@ -10,7 +10,7 @@ macro_rules! phrases {
 
 /// Phrases of the manual, in which `#` stands for a count and `$` for a size.
 const PHRASES: &[(&str, &[u64])] = &phrases! {
-    ("Request size, including framing | `limits.max_request`; $ before", LOGIN_MAX_BYTES),
+    ("Request, including framing | `limits.max_request`; $ before", LOGIN_MAX_BYTES),
     ("Arguments per request | # |", ARGUMENTS_MAX),
     ("Key | 0 to # bytes", KEY_MAX_BYTES),
     ("element of a collection | $ |", VALUE_MAX_BYTES),
@@ -26,50 +26,52 @@ const PHRASES: &[(&str, &[u64])] = &phrases! {
     ("Shards that a node knows | # |", SHARDS_MAX),
     ("relayed to other shards | $", RELAY_MAX_BYTES),
     ("Sessions | # |", SESSIONS_MAX),
-    ("Leases | #, with # keys", LEASES_MAX, LEASE_KEYS_MAX),
+    ("| Leases | # |", LEASES_MAX),
+    ("Keys per lease | # |", LEASE_KEYS_MAX),
     ("| # events or $, plus $ for", EVENTS_MAX, HISTORY_MAX_BYTES, OVERSIZE_MAX_BYTES),
     ("part of values beyond $", ORDINARY_VALUE_BYTES),
-    ("up to # requests, or about $", PIPELINE_REQUESTS_MAX, PIPELINE_MAX_BYTES),
-    ("A read reserves $", INLINE_REPLY_MAX_BYTES),
-    ("reserves $ at first", ASSUMED_REPLY_BYTES),
-    ("buffers up to $ more", READ_AHEAD_MAX_BYTES),
+    ("in flight per connection | #, or about $", PIPELINE_REQUESTS_MAX, PIPELINE_MAX_BYTES),
+    ("any reply is read | $ more", READ_AHEAD_MAX_BYTES),
     ("the request exceeds $", SKIPPED_MAX_BYTES),
-    ("| $, and $ of stored elements", WRITE_WORK_BYTES, STORED_MAX_BYTES),
-    ("stored elements | $; $ under", REQUEST_MAX_BYTES, REMEMBERED_MAX_BYTES),
+    ("all writes of a transaction or script | $ |", WRITE_WORK_BYTES),
+    ("those writes store | $ |", STORED_MAX_BYTES),
+    ("those writes return | $; $ under", REQUEST_MAX_BYTES, REMEMBERED_MAX_BYTES),
     ("or script | $; $ under", BASE_WORK_BYTES, CACHED_READS_WORK),
-    ("`SEQ` | $ | | A single read", REPLY_MAX_BYTES),
-    ("A single read | $ | $", READ_WORK_MAX as u64 + 1, READ_REPLY_MAX_BYTES),
-    ("`OOM` from $ beyond", RECORDS_MAX_BYTES),
-    ("fails if that exceeds $", LCS_TABLE_MAX_BYTES),
-    ("may expand to $", STORED_MAX_BYTES),
-    ("An entry | $", STREAM_ENTRY_MAX_BYTES),
+    ("those reads return | $ |", REPLY_MAX_BYTES),
+    ("Work of a single read | $ |", READ_WORK_MAX as u64 + 1),
+    ("a single read returns | $,", READ_REPLY_MAX_BYTES),
+    ("TTLs of fields | $ |", RECORDS_MAX_BYTES),
+    ("Table of `LCS` | $", LCS_TABLE_MAX_BYTES),
+    ("once expanded | $", STORED_MAX_BYTES),
+    ("each name and value | $", STREAM_ENTRY_MAX_BYTES),
     ("a consumer | # bytes", GROUP_NAME_MAX_BYTES),
     ("or `XREADGROUP` | # |", STREAMS_MAX),
     ("`XAUTOCLAIM` | $", REQUEST_MAX_BYTES),
-    ("taken the state $ beyond", RECORDS_MAX_BYTES),
-    ("up to # pops or $", POPS_MAX, POPS_MAX_BYTES),
-    ("`redeliver-keys` can have # bytes", PATTERNS_MAX_BYTES),
-    ("wait for up to # keys", BLOCKED_KEYS_MAX),
+    ("| # pops or $", POPS_MAX, POPS_MAX_BYTES),
+    ("Length of `redeliver-keys` | # bytes", PATTERNS_MAX_BYTES),
+    ("one blocking command | # |", BLOCKED_KEYS_MAX),
     ("script or library | $", SOURCE_MAX_BYTES),
     ("| # functions and $", FUNCTIONS_MAX, LIBRARIES_MAX_BYTES),
-    ("one library has at most $", LIBRARY_MAX_BYTES),
-    ("A name has at most # bytes", FUNCTION_NAME_MAX_BYTES),
+    ("names and descriptions | $", LIBRARY_MAX_BYTES),
+    ("library or function | # bytes", FUNCTION_NAME_MAX_BYTES),
     ("| # scripts and $", CACHE_MAX_SCRIPTS, SCRIPT_CACHE_MAX_BYTES),
-    ("limit or $, and at most $", EXECUTION_MIN_BYTES, EXECUTION_MAX_BYTES),
+    ("at least $ and at most $", EXECUTION_MIN_BYTES, EXECUTION_MAX_BYTES),
     ("# commands in $, write $", STEPS_MAX, REQUEST_MAX_BYTES, PROCESSED_MAX_BYTES),
     ("the larger of $ and", TRANSACTION_MAX_BYTES),
     ("of the reply | # levels", REPLY_DEPTH_MAX),
     ("callbacks | # |", CALLBACK_DEPTH_MAX),
     ("`cmsgpack.unpack` | # levels", RECURSION_MAX),
-    ("can have # bytes, and a message $", CHANNEL_MAX_BYTES, VALUE_MAX_BYTES),
-    ("One connection | $", CONNECTION_TOPICS_MAX_BYTES),
-    ("to one node | $", USER_TOPICS_MAX_BYTES),
+    ("Channel or pattern | # bytes", CHANNEL_MAX_BYTES),
+    ("| Message | $ |", VALUE_MAX_BYTES),
+    ("of one connection | $", CONNECTION_TOPICS_MAX_BYTES),
+    ("on one node | $", USER_TOPICS_MAX_BYTES),
     ("| #; in a script also $", TRACKED_REQUEST_KEYS_MAX, REPORT_MAX_BYTES),
     ("| $ per connection; $", INVALIDATIONS_MAX_BYTES, INVALIDATIONS_SHORT_BYTES),
     ("per connection | #, with $", PREFIXES_MAX, PREFIXES_MAX_BYTES),
-    ("store # users in $", USERS_MAX, USERS_MAX_BYTES),
-    ("# passwords and # patterns", PASSWORDS_MAX, USER_RULES_MAX),
-    ("command rules, in $", USER_MAX_BYTES),
+    ("Stored users | # in $", USERS_MAX, USERS_MAX_BYTES),
+    ("Passwords per user | # |", PASSWORDS_MAX),
+    ("command rules per user | # |", USER_RULES_MAX),
+    ("Size of one user | $", USER_MAX_BYTES),
 };
 
 fn count(figure: u64) -> String {
@@ -87,7 +89,8 @@ fn size(bytes: u64) -> String {
 
 #[test]
 fn the_manual_states_the_limits() {
-    let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/limits.md")).unwrap();
+    let manual =
+        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/limits.md")).unwrap();
     let manual = manual.split_whitespace().collect::<Vec<_>>().join(" ");
     let phrases = PHRASES.iter().map(|(text, figures)| {
         let mut figures = figures.iter().copied();
@@ -99,5 +102,8 @@ fn the_manual_states_the_limits() {
         parts.collect::<String>()
     });
     let missing: Vec<_> = phrases.filter(|phrase| !manual.contains(phrase)).collect();
-    assert!(missing.is_empty(), "docs/limits.md does not say: {missing:#?}");
+    assert!(
+        missing.is_empty(),
+        "docs/reference/limits.md does not say: {missing:#?}"
+    );
 }
