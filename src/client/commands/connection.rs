@@ -45,7 +45,7 @@ pub(super) const SPECS: &[CommandSpec] = &[
         .summary("resets this connection's read mode to raft.read_mode")
         .parser(|_| connection(ConnectionAction::DefaultReadMode)),
     spec("ASKING", 1, CONNECTION | FAST, &[])
-        .summary("returns +OK: every node serves all slots")
+        .summary("returns +OK and has no effect")
         .parser(|_| reply_with(Reply::Ok)),
     super::client::SPEC,
     super::command::SPEC,

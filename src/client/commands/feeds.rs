@@ -12,7 +12,7 @@ pub(super) const SPECS: &[CommandSpec] = &[
     spec("FEED", -1, READ, &[])
         .syntax("[PREFIX p] [FROM revision]")
         .summary(
-            "returns +OK, then streams events: revision, set|del|expire|mark, key, value; FROM \
+            "returns +OK, then streams events: revision, set|change|del|expire|mark, key, value; FROM \
              resumes after a revision",
         )
         .parser(feed),

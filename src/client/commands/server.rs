@@ -116,7 +116,7 @@ const CONFIG: &[CommandSpec] = &[
         }),
     subcommand("SET", -4)
         .syntax("name value …")
-        .summary("changes settings until the node stops: maxclients, timeout, slowlog-…")
+        .summary("changes settings of this node until it stops, or of the whole cluster")
         .parser(config_set),
     subcommand("RESETSTAT", 2)
         .summary("resets the INFO statistics")
@@ -158,7 +158,7 @@ const LATENCY: &[CommandSpec] = &[
         .parser(|_| reply_with(Reply::List(vec![]))),
     subcommand("RESET", -2)
         .syntax("[event …]")
-        .summary("0")
+        .summary("returns 0: latency events are not tracked")
         .parser(|_| reply_with(Reply::Integer(0))),
     subcommand("DOCTOR", 2)
         .summary("suggests diagnostic commands")

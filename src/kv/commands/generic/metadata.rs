@@ -10,7 +10,7 @@ impl<A: Parsed> CommandSpec<A> {
             .parser(|args| read(Exists { keys: args.rest(1) })),
         spec("TYPE", 2, READ | FAST, &[Key::Inspect.at(1)])
             .syntax("key")
-            .summary("returns string, hash, list, set or zset; none if there is no such key")
+            .summary("returns string, hash, list, set, zset or stream; none if there is no such key")
             .parser(|args| read(Type { key: args.owned(1) })),
         spec("REV", 2, READ | FAST, &[Key::Read.at(1)])
             .syntax("key")
