@@ -1,8 +1,20 @@
 //! The client port: the line protocol and RESP. It knows the cluster only through [`Node`](crate::node::Node).
 //!
-//! Each subdirectory imports only those before it: `protocol` (bytes to arguments, replies to bytes), `commands`
-//! (arguments to actions), `acl`, `scan`, `discovery`, `service` (shared state), `census`, `introspection`,
-//! `connection` and `listener`.
+//! Each subdirectory imports only those before it.
+//!
+//! | Directory | Responsibility |
+//! | --- | --- |
+//! | `protocol` | The line protocol and RESP: bytes to arguments, replies to bytes |
+//! | `commands` | The command table: arguments to an `Action` |
+//! | `acl` | Authentication and permissions |
+//! | `scan` | Iterating over a view in chunks; SCAN cursors |
+//! | `service` | State shared by all connections: options, memory budget, client registry, statistics |
+//! | `discovery` | The members in the formats of Redis Sentinel and Redis Cluster |
+//! | `census` | The clients and subscriptions of all members |
+//! | `introspection` | INFO, STATUS, CONFIG, CLIENT and SLOWLOG |
+//! | `connection` | The event loop of one client |
+//! | `listener` | Accepting connections, TLS, client threads |
+//! | `testing` | A fake node, and entry points for fuzzing and benchmarks |
 //!
 //! **Order.** A connection sees the effects of its requests in order, on any node. Writes are pipelined, and reach the
 //! leader in order. A read waits for earlier writes, and a write for earlier reads. MULTI queues commands locally, and

@@ -24,9 +24,21 @@
 //! take or return a Unix time convert it with [`Store::clock_offset_ms`]. [`Command`] and [`Query`] are the closed sets
 //! of release 0.1.0. `compat` converts them to [`Write`] and `Read`, with which a node works.
 //!
-//! **Modules.** Each uses only those before it: `reply`, `codec`, `types`, `keyspace`, `state`, `ops`, `rdb`,
-//! `commands`, `apply`, `snapshot`, `compat`. `docs/internals/architecture.md` describes them, and `commands` explains
-//! how to add a command.
+//! **Modules.** Each uses only those before it. `commands` explains how to add a command.
+//!
+//! | Module | Responsibility |
+//! | --- | --- |
+//! | `reply` | Replies, errors and their RESP3 shapes |
+//! | `codec` | The encodings of numbers, strings, lists and replies; bounded lines of text for the console |
+//! | `types` | Strings, hashes, lists, sets, sorted sets and streams, with their sizes and digests |
+//! | `keyspace` | One database: the ordered map, its records and indexes; an entry's changes and messages |
+//! | `state` | [`Store`]: the databases and the other replicated tables; the handles; views; the feed history |
+//! | `ops` | The `WriteOp`, `ReadOp` and `Blocking` traits, parsed statements, scopes, flags, grants and budgets |
+//! | `rdb` | Redis's serialization format, for `DUMP`, `RESTORE` and RDB files |
+//! | `commands` | One file or directory per Redis group: spec, parser, log fields, ACL scope, cost and execution |
+//! | `apply` | Encodes, decodes and runs entries: transactions, `ONCE` and `SEQ`, and the effects of scripts |
+//! | `snapshot` | The state as a stream of chunks |
+//! | `compat` | The released API. Outside tests, only it names the variants of [`Command`] and [`Query`]. |
 
 mod apply;
 mod codec;

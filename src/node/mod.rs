@@ -1,10 +1,22 @@
 //! A node: connects Raft, the state machine, the disk and the peers.
 //!
 //! [`run`] runs a node, and callers submit requests through its [`Node`] handle. The [`Replica`] makes all decisions.
-//! It uses no sockets, files or clocks, so the simulator runs it unchanged. Each directory uses only earlier ones:
-//! `feeds`, `api`, `context`, `snapshot`, `cluster`, `integrity`, `requests`, `scripts`,
-//! `membership`, `diagnostics`,
-//! `replica`, `runtime`.
+//! It uses no sockets, files or clocks, so the simulator runs it unchanged. Each directory uses only earlier ones.
+//!
+//! | Directory | Responsibility |
+//! | --- | --- |
+//! | `feeds` | The change history and its readers; the pub/sub broker; client tracking |
+//! | `api` | Requests, outcomes, status, views and latency metrics |
+//! | `context` | What the parts share: the Raft core, the state, log time, peer reports and the `Host` trait |
+//! | `snapshot` | When to compact the log, and streaming snapshots |
+//! | `cluster` | Health, lag, disk space, clock correction, the feature level and expiry |
+//! | `integrity` | State hash comparison, `RAFT VERIFY` and `RAFT REBUILD` |
+//! | `requests` | Admission, forwarding to the leader, reads and leadership transfers |
+//! | `scripts` | The speculative state, and running scripts |
+//! | `membership` | Connection state, membership changes and bootstrap |
+//! | `diagnostics` | The flight recorder, message tracing, the cluster view, the census; keys and entries for `dev` |
+//! | `replica` | Dispatches requests and events to the parts, and applies entries |
+//! | `runtime` | Startup, the driver, the production `Host`, threads and backpressure |
 
 mod api;
 mod cluster;

@@ -9,6 +9,11 @@
 //!
 //! Round and request IDs are never reused, so an old response cannot confirm a newer read. Reads have no side effects,
 //! so they are retried, across leaders, until the caller cancels them.
+//!
+//! The interval is 1 ms, plus 1 ms for every eight in flight. If a server's last request took less than 2 ms, its next
+//! one waits 3 ms longer, because overlapping them would mainly shrink the batches.
+//! `src/node/replica/tests/round_trips.rs` asserts the resulting round trips: among 16 concurrent clients, a read
+//! takes at most 1.3 at the leader and 2.4 at a follower.
 
 use std::collections::{BTreeMap, VecDeque};
 

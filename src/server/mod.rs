@@ -1,7 +1,24 @@
 //! One node as a process: listeners, wiring, signals, and the graceful stop.
 //!
-//! Everything runs on one current-thread runtime (see `docs/internals/architecture.md`), except for these threads:
-//! the disk, and clients where `limits.client_threads` says so.
+//! Everything runs on one current-thread runtime, except for the work of these threads:
+//!
+//! | Thread | Work |
+//! | --- | --- |
+//! | Disk | Writes the log, so that a stalled disk cannot block the event loop |
+//! | Preallocation | Prepares the next log segment |
+//! | Snapshots (two, at nice 10) | One transfers chunks; the other writes snapshots and deletes old files |
+//! | Scripts (two) | Run scripts that are too slow for the event loop; one takes the `_RO` forms |
+//! | Entries | Applies an entry that is too slow for the event loop |
+//! | Logging | Writes log lines, because standard error can block |
+//! | Cleanup (two) | One frees replaced states and large collections; the other returns memory to the system |
+//! | Clients (optional) | Serve client connections if `limits.client_threads` is set |
+//! | Password hashing (on demand) | Verifies one Argon2id hash at a time |
+//! | Large reads (up to two, on demand) | Build and encode large replies from collections |
+//! | Measuring (up to two, on demand) | Find the size of a large `RESTORE` before it is submitted |
+//! | Memory audit (on demand) | Measures the old data that slow readers keep alive |
+//! | Metrics (on demand) | Renders `/metrics`, which counts the open files |
+//! | Reloading (on demand) | Polls and reads the configuration, TLS and user files |
+//! | Name lookups (on demand) | Resolve host names, because the system's resolver blocks |
 
 mod assemble;
 mod files;

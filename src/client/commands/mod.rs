@@ -2,6 +2,10 @@
 //!
 //! The commands on data come from `kv::commands`, and the others that scripts can call from `node::scripts`. The files
 //! here add those that need a connection.
+//!
+//! The service registers the table with the node, so that a script's error can tell a connection's command from an
+//! unknown one. `RANGE` and `PREFIX` are parsed in `kv` too, but only connections can call them, because their replies
+//! are streamed from a view.
 
 pub(super) mod absent;
 mod acl;

@@ -1,4 +1,7 @@
 //! Writes invalidations between replies: the connection's own, and those that others redirect to it.
+//!
+//! An invalidation carries the number of replies that must precede it: those to the requests that had seen the older
+//! state.
 
 use std::future::poll_fn;
 use std::io;

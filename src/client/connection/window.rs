@@ -2,6 +2,11 @@
 //!
 //! A short request can have a long reply, and the node cannot take back one that it has executed. So each request that
 //! returns data counts with an assumed size while it is in the pipeline, and the next waits if they fill the window.
+//!
+//! All pipelines together reserve half of the free memory, and each a quarter of what the others leave. A read
+//! reserves 32 KiB. A script, a transaction or a write that returns values reserves 512 KiB at first, and then the
+//! size of its connection's recent replies, at least 64 KiB. Larger replies are paced where they are built, and their
+//! readers are disconnected as the last resort.
 
 use super::request::State;
 use crate::base::limits::{ASSUMED_REPLY_BYTES, INLINE_REPLY_MAX_BYTES};

@@ -7,6 +7,10 @@
 //! A node with little free memory paces connections before that, without errors. Once the budget is *tight*, only the
 //! connection with the *overdraft* reads beyond its allowance, because incomplete requests would wait for each other.
 //! The next connection takes the overdraft from a slow one, but much later if the budget is *exhausted*.
+//!
+//! The budget is tight at an eighth of the free memory, and exhausted at half of it. A connection that has waited 30
+//! seconds for the overdraft gets `BUSY`. One that stays silent while it holds the overdraft is closed after 5
+//! minutes. The replies to reads of over 32 KiB take turns in the same way, within another eighth.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

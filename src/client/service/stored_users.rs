@@ -3,6 +3,9 @@
 //! Every login of a stored user makes a linearizable read, so it sees all acknowledged changes. For connections that
 //! are already logged in, one task adopts each change that the node applies, and repeats that read. If none succeeds
 //! for [`CONFIRMED_FOR`], the node may have missed a change, and suspends those connections until one does.
+//!
+//! The connection hashes the passwords of an `ACL SETUSER` and logs its rules. To `kv`, hashes and command rules are
+//! opaque text. A stored user is compiled into the same permissions as a configured one, when it is first needed.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -3,6 +3,11 @@
 //! A script or a slow entry runs on a copy of the state, which shares its blocks with the original until it changes
 //! them. Scattered changes, even deletions, can therefore double a large table. Only the leader uses the estimate, so
 //! it needs no feature level.
+//!
+//! The request counts five times its length, or eight times for strings below 4 KiB. Each key, field, member or
+//! pending entry that it changes counts up to one block, as does each change in the middle of a list, and each ID of
+//! `XDEL` counts one stream node. That is capped at the size of those collections and of the map. Popped elements
+//! count three times.
 
 use std::collections::{BTreeMap, BTreeSet};
 

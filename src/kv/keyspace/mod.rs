@@ -4,6 +4,10 @@
 //! - `map` knows the earliest [`Record::deadline`] below each of its nodes, and `expiring` keys have an expiry.
 //! - `leased` has exactly the keys attached to each lease, and no empty sets.
 //! - `sum` is the wrapping sum of all [`Record::weight`]s, so it is updated in O(1) and independent of order.
+//!
+//! A key takes 72 bytes in a leaf of the map. That includes the key and a string of up to 22 bytes each, or the
+//! pointers to longer ones. A full leaf passes entries to a sibling before it splits, so leaves are more than four
+//! fifths full. A hash indexes the expiries of its own fields, and its key is due at the first of them.
 
 pub(super) mod changes;
 mod collections;

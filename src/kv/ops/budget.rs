@@ -3,6 +3,14 @@
 //! A command pays before it changes anything. Work is measured in bytes, with fixed equivalents for visiting and for
 //! looking up an element. Every node must reject the same commands, so the prices and the limits of an entry are part
 //! of the feature level. Rejected commands pay for the work that they did.
+//!
+//! A returned element counts its length plus 80 bytes, or 24 in a single read and under `ONCE` or `SEQ`. A stored
+//! element counts its length plus 96 bytes against the allocation limit, even if it overwrites another. Sorting,
+//! combining or picking takes about 100 bytes for each element. Trims are counted apart from other work, and one range
+//! has no limit.
+//!
+//! If a read exceeds the event loop's small budget, the node returns a view, and the connection runs the read on it in
+//! the background.
 
 use std::num::NonZeroU64;
 

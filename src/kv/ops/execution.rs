@@ -1,4 +1,8 @@
 //! The bytes and the time that one script or transaction may take, from feature level 4.
+//!
+//! Every node runs a transaction and must reach the same result, so its time counts as work, at 1 GiB a second. A
+//! queued command counts about 200 bytes more than its length, and so does a script's write beyond the first 131,072.
+//! A transaction is discarded once the strings that it edits or moves take four times the budget's bytes.
 
 use std::num::NonZeroU16;
 

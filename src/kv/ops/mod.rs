@@ -1,5 +1,7 @@
 //! The traits that commands implement, and the types in which parsed commands travel.
 //! No concrete command is named here.
+//!
+//! `SET` and `GET` are stored inline in a `Mutation` or a `Read`. Any other operation takes one allocation.
 
 pub(super) mod blocking;
 pub(super) mod budget;

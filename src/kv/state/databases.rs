@@ -2,6 +2,11 @@
 //!
 //! Only a database that has keys, or has been swapped, takes memory or contributes to the hash. Database 0 contributes
 //! what the single keyspace of the lower feature levels does.
+//!
+//! A write names the database in which it starts, in a prefix that is omitted for database 0. Within a transaction or
+//! a script's effects, `SELECT` is a step that switches the handle. `SWAPDB` exchanges two keyspaces in O(1), and
+//! records its index in each as the lowest revision of its keys. Below feature level 3, `FLUSHALL` is logged as
+//! `FLUSHDB`.
 
 use std::collections::BTreeMap;
 use std::iter::once;

@@ -2,6 +2,9 @@
 //!
 //! The reply to an entry with such pops carries a *receipt*: the entry's index. The client's node settles the receipt
 //! in a later entry. If it does not, the leader returns the elements after their deadline.
+//!
+//! The log does not say which node a pop was for. A receipt that is lost in any way is not renewed, so its elements
+//! return. Settling an unknown receipt has no effect, so a node retries those writes after any error.
 
 use std::sync::Arc;
 

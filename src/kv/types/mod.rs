@@ -2,6 +2,15 @@
 //!
 //! All but streams are built on `base::sequence`. Replies, sizes and digests depend only on the items and their order,
 //! never on the shape of the tree, which differs on a node that was restored from a snapshot.
+//!
+//! | Data | Structure |
+//! | --- | --- |
+//! | A hash or set of up to eight short elements | One allocation (`table::packed`) |
+//! | A stream | Nodes with the field names stored once and the IDs as deltas (`stream`) |
+//! | Other collections | A B+ tree with leaves of about 2 KiB (`base::sequence`) |
+//! | From level 3, an edited string over 8 KiB | Blocks of 4 KiB (`base::rope`), copied by a read |
+//!
+//! A change copies a leaf or block only while a view or the change history holds the old version.
 
 mod blocks;
 pub(super) mod decimal;

@@ -1,6 +1,10 @@
 //! Exchanges health reports between members, and moves leadership away from a node that cannot serve.
 //!
 //! Every member reports to every other one, so a new leader knows the state of the cluster when it is elected.
+//!
+//! Problems that the replica cannot see, such as expiring certificates and rejected connections, come from
+//! `server::health`. The replica asks for them whenever it builds a status, so all displays of health agree. A report
+//! also carries a digest of the users in `[auth]`, and a difference is a problem.
 
 use super::host_check::HostCheck;
 use crate::kv::{Code, FeatureLevel, Reply};

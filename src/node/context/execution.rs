@@ -1,4 +1,7 @@
 //! The execution budget of scripts and transactions, and the time that the requests behind a long one may wait.
+//!
+//! The bytes are a fifth of what the leader and a quorum have free below 112.5% of their limits, but at least 1/24 of
+//! the limit.
 
 use super::Context;
 use crate::base::limits::EXECUTION_MIN_BYTES;

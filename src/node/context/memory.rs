@@ -6,6 +6,21 @@
 //!
 //! A copy shares memory with its source until either changes or the state is loaded again. The process therefore counts
 //! as at least as large as its state.
+//!
+//! **Free memory** is what remains below the *ceiling*, 112.5% of the limit, and counts as at least 1/32 of the limit.
+//!
+//! | Resident memory | Effect |
+//! | --- | --- |
+//! | 80% of the limit | A cache stops growing. |
+//! | 90% | The log and large replies grow by at most twice the free memory per second. A snapshot slows writes. |
+//! | 100% | Writes that add data get `OOM`. |
+//! | 106.25% | Readers that take half a second are disconnected while they hold over 1/12 of the limit and 8 MiB. |
+//! | 109.4% | So is a client that reads nothing of a copied reply for 50 ms. |
+//! | 112.5% | A follower stops appending until its snapshot is written. |
+//!
+//! The applied log and the feed history share a sixth of the limit, of which the log gets three quarters, or 8 MiB if
+//! that is more. Both shrink to a quarter as the state grows from 50% to 62.5% of the limit, or when the process
+//! reaches 90%.
 
 use crate::base::limits::ALLOCATION_MIN_ONE_IN;
 use crate::base::units;

@@ -1,5 +1,8 @@
 //! The rate at which a node near its memory limit produces large replies. It gives prompt clients the time to read, and
 //! the node the time to disconnect slow ones.
+//!
+//! Later entries and reads wait behind the reply to a write. A script that changes nothing waits for up to a quarter
+//! of the request timeout, with the writes behind it, and a large reply then becomes `BUSY`.
 
 use super::Context;
 use super::memory::TURNOVER_MS;

@@ -2,6 +2,9 @@
 //!
 //! The driver passes in events, then calls [`work`](Replica::work) until nothing is left to do. All I/O goes through
 //! the [`Host`]. The same inputs give the same effects, so the simulator runs this code unchanged.
+//!
+//! A replica is made of parts that keep their state private. It lends each a `Context`, and runs them in a fixed
+//! order.
 
 mod apply;
 mod blocking;

@@ -1,6 +1,10 @@
 //! Applies an entry that would stall the event loop to a copy of the state, in the background.
 //!
 //! The node meanwhile sends heartbeats, votes, appends to its log and serves the previous state. Later entries wait.
+//!
+//! `kv::apply::pace` estimates an entry's work. If that depends on a large collection, the node first tries the entry
+//! on a copy, with a budget of a few milliseconds. An entry that needs more, or is longer than 1 MiB, runs in the
+//! entry thread. After a minute on one entry, the node stops notifying systemd's watchdog.
 
 use std::sync::{Arc, Mutex};
 

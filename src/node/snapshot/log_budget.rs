@@ -3,6 +3,14 @@
 //! A snapshot is due once the log is larger than the state (Diss. 5.1.2). Snapshots then write no more bytes than the
 //! log does, however large the state is, and a restart replays a log of about the state's size. Short entries can
 //! take long to apply, so their work has a limit too.
+//!
+//! On a small volume, a snapshot is due when the log has used half of the space above the reserve, provided that it
+//! fits there too.
+//!
+//! If the log nears its limit before the snapshot is finished, the leader admits writes at the rate that would fill
+//! the rest in one request timeout. They get `BUSY` only if the log still fills up. From 90% of its memory limit, the
+//! leader slows writes down to 1/1024 of that limit per request timeout while it writes a snapshot, and to 1/64 while
+//! it sends one.
 
 use crate::base::limits::{EXECUTION_MAX_BYTES, REPLY_MAX_BYTES};
 use crate::node::context::{BufferBudget, Context, TURNOVER_MS};

@@ -3,6 +3,11 @@
 //! Raft provides the header, a thread writes a view of the state, storage registers the file and compacts its log, and
 //! Raft then truncates the log in memory, in steps. A failure changes nothing and is retried later. If the log in
 //! memory grows large relative to the state, it is truncated earlier.
+//!
+//! With enough memory, a node keeps a sixteenth of the data size for lagging followers, but between a quarter and all
+//! of `storage.snapshot_log_bytes`, and at least 32 MiB while writes are heavy. While it sends a snapshot, it keeps up
+//! to twice that setting plus the data size. At its memory limit, that shrinks to an eighth of the limit, and the
+//! follower may need another snapshot.
 
 use super::log_budget::{LogBudget, crowds_disk, snapshot_interval, work_interval};
 use crate::base::words::plain_error;

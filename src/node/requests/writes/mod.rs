@@ -7,6 +7,24 @@
 //! A stream ends at a known place in the log: at the first entry of a later term, or where the leader closed it on
 //! request. Once the sender has applied the log that far, a write that it has not seen can never be committed, so it
 //! sends the write again in a new stream.
+//!
+//! | Event | The stream ends |
+//! | --- | --- |
+//! | The leader changes | At the first entry of a later term |
+//! | The connection is lost | At the index that the leader reports when the sender asks it to close the stream |
+//! | The leader returns all remaining writes, as in a leadership transfer | At once |
+//!
+//! The sender requests a read index, so it usually learns before the next heartbeat that the end is committed. Two
+//! kinds of write are not sent again:
+//!
+//! - A write that an installed snapshot may contain gets `UNKNOWNRESULT`.
+//! - A write whose rejection was lost gets `TRYAGAIN` if a later write has taken effect.
+//!
+//! A node numbers its clients' writes by arrival, and they take effect in the order of these *positions* or not at
+//! all. The sender and the position in an entry do not affect the state. A leader remembers 4,096 senders.
+//!
+//! A node uses streams from its start, before it has replayed its log. It stops only if the cluster turns out not to
+//! support them, and then sends the parked writes in order without one.
 
 mod inbound;
 mod message;
