@@ -48,18 +48,22 @@ fn links_and_anchors_resolve() {
 
 #[test]
 fn broken_links_are_detected() {
-    assert!(resolves("docs/commands.md", "../README.md#when-to-choose-it"));
-    assert!(!resolves("docs/commands.md", "../README.md#missing"));
-    assert!(!resolves("docs/commands.md", "#missing"));
-    assert!(!resolves("docs/commands.md", "missing.md"));
+    assert!(resolves("docs/README.md", "../README.md#guarantees"));
+    assert!(!resolves("docs/README.md", "../README.md#missing"));
+    assert!(!resolves("docs/README.md", "#missing"));
+    assert!(!resolves("docs/README.md", "missing.md"));
 }
 
 #[test]
-fn readme_lists_every_page() {
-    let listed: BTreeSet<String> = links("README.md").into_iter().collect();
+fn an_index_lists_every_page() {
+    let mut listed = BTreeSet::from(["docs/README.md".to_owned()]);
+    for directory in ["docs", "docs/reference/commands"] {
+        let links = links(&format!("{directory}/README.md"));
+        listed.extend(links.iter().map(|link| format!("{directory}/{link}")));
+    }
     let mut missing = files("docs", ".md");
     missing.retain(|page| !listed.contains(page));
-    assert!(missing.is_empty(), "README.md does not link to {missing:?}");
+    assert!(missing.is_empty(), "docs/README.md does not link to {missing:?}");
 }
 
 #[test]

@@ -24,6 +24,7 @@
     clippy::indexing_slicing
 )]
 
+mod generated;
 mod links;
 mod page;
 mod programs;

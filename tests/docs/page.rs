@@ -34,6 +34,8 @@ pub fn pages() -> Vec<String> {
         "README.md",
         "CONTRIBUTING.md",
         "SECURITY.md",
+        "benches/README.md",
+        "config/sharding/README.md",
         "tests/mutants/mutation-table.md",
     ];
     let outside = outside.into_iter().map(String::from);

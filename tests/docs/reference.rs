@@ -1,13 +1,12 @@
-//! Compares the reference tables with the server's commands, error codes, configuration, metrics and problems.
+//! Compares the written tables of the reference with the server's error codes, settings and messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftline::config::{ConfigError, Settings};
-use support::cluster::Cluster;
 
 use crate::page::{code_spans, files, read, report, rows};
 
-const CONFIGURATION: &str = "docs/configuration.md";
+const CONFIGURATION: &str = "docs/reference/settings.md";
 
 /// The code spans in the first column of the tables with this heading.
 fn documented(page: &str, heading: &str) -> BTreeSet<String> {
@@ -27,38 +26,6 @@ fn assert_same(documented: &BTreeSet<String>, actual: &BTreeSet<String>) {
         .difference(actual)
         .map(|item| format!("not in the code: {item}"));
     report(&missing.chain(stale).collect::<Vec<_>>());
-}
-
-/// Reduces a command's syntax to its keywords: `SET key value [NX|XX]` becomes `SET NX XX`.
-fn keywords(syntax: &str) -> String {
-    let words = syntax.split([' ', '[', ']', '|']);
-    let keywords = words.filter(|word| word.starts_with(|c: char| c.is_ascii_uppercase()));
-    keywords.collect::<Vec<_>>().join(" ")
-}
-
-#[test]
-fn commands_and_their_options_match_help() {
-    let cluster = Cluster::builder(1).like_the_manual().start().flushed();
-    let mut actual = BTreeSet::new();
-    let names = cluster.call(1, "COMMAND LIST").into_texts();
-    for name in names.iter().filter(|name| !name.contains('|')) {
-        let help = cluster.call(1, &format!("HELP {name}")).into_texts();
-        let forms = help
-            .iter()
-            .map(|line| keywords(line.split(" - ").next().unwrap()));
-        let mut forms: Vec<String> = forms.collect();
-        let summary = forms.remove(0);
-        forms.retain(|subcommand| !subcommand.ends_with(" HELP"));
-        if forms.is_empty() {
-            forms.push(summary);
-        }
-        actual.extend(forms);
-    }
-    let documented = documented("docs/commands.md", "Command");
-    assert_same(
-        &documented.iter().map(|syntax| keywords(syntax)).collect(),
-        &actual,
-    );
 }
 
 /// The codes that have no variant in `Code`, because the server writes them as text.
@@ -88,7 +55,7 @@ fn error_codes_match_the_source() {
         .into_iter()
         .filter(|code| source.contains(&format!("\"{code} ")));
     assert_same(
-        &documented("docs/protocol.md", "Code"),
+        &documented("docs/reference/errors.md", "Code"),
         &variants.chain(as_text).map(str::to_uppercase).collect(),
     );
 }
@@ -155,21 +122,9 @@ fn configuration_defaults_and_ranges_match_the_parser() {
     report(&problems);
 }
 
+/// Catches a reworded message that an operator could no longer find in the manual.
 #[test]
-fn metrics_and_their_types_match_the_endpoint() {
-    let cluster = Cluster::builder(1).like_the_manual().start().flushed();
-    let response = cluster.http(1, "/metrics");
-    let actual = response.lines().filter_map(|line| line.strip_prefix("# TYPE "));
-    let rows = rows("docs/monitoring.md", "Metric");
-    let documented = rows
-        .iter()
-        .map(|row| format!("{} {}", row[0].trim_matches('`'), row[1]));
-    assert_same(&documented.collect(), &actual.map(String::from).collect());
-}
-
-/// Catches a reworded message that an operator could no longer find in the runbook.
-#[test]
-fn runbook_phrases_occur_in_the_source() {
+fn quoted_messages_occur_in_the_source() {
     let mut source = String::new();
     let paths = files("src", ".rs");
     for file in paths.iter().filter(|file| !file.contains("tests")) {
@@ -184,10 +139,11 @@ fn runbook_phrases_occur_in_the_source() {
                 .map(|line| line.trim_end_matches('\\')),
         );
     }
-    let mut stale = documented("docs/runbook.md", "Message contains");
+    let mut stale = documented("docs/reference/problems.md", "Message contains");
+    stale.extend(documented("docs/reference/errors.md", "The message says"));
     stale.retain(|phrase| !source.contains(phrase));
     assert!(
         stale.is_empty(),
-        "no message contains {stale:?}; update docs/runbook.md"
+        "no message contains {stale:?}; update docs/reference/"
     );
 }
