@@ -140,10 +140,10 @@ fn quoted_messages_occur_in_the_source() {
         );
     }
     let mut stale = documented("docs/reference/problems.md", "Message contains");
-    stale.extend(documented("docs/reference/errors.md", "The message says"));
-    stale.retain(|phrase| !source.contains(phrase));
+    stale.extend(documented("docs/concepts/memory.md", "The error says"));
+    stale.retain(|phrase| !source.contains(phrase.trim_end_matches(" …")));
     assert!(
         stale.is_empty(),
-        "no message contains {stale:?}; update docs/reference/"
+        "no message contains {stale:?}; update the manual"
     );
 }
