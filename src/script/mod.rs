@@ -1,4 +1,4 @@
-//! Runs Lua scripts in a sandbox that provides the environment of Redis 7 (see `docs/scripts.md`).
+//! Runs Lua scripts in a sandbox that provides the environment of Redis 7 (see `docs/reference/scripting.md`).
 //!
 //! Each thread keeps one interpreter. It is only a cache: a script cannot change what later scripts see, so callers
 //! own no engine state. The caller's [`Host`] executes commands and watches the clock.

@@ -1,6 +1,6 @@
 //! Checks the manual: runs its examples, follows its links, and compares its reference tables with the code.
 //!
-//! Each page's examples run in order against a node of their own.
+//! Each page's examples run in order against a node of their own. The tutorial starts its own cluster (`tutorial`).
 //!
 //! | Code block | How it is tested |
 //! | --- | --- |
@@ -29,6 +29,7 @@ mod links;
 mod page;
 mod programs;
 mod reference;
+mod tutorial;
 
 use std::cell::LazyCell;
 use std::net::TcpStream;
@@ -42,7 +43,8 @@ use programs::Shell;
 
 #[test]
 fn examples_work() {
-    let played: usize = pages().iter().map(|page| play(&blocks(page))).sum();
+    let pages = pages().into_iter().filter(|page| page != tutorial::PAGE);
+    let played: usize = pages.map(|page| play(&blocks(&page))).sum();
     assert!(played > 0, "no examples found");
 }
 
@@ -58,7 +60,7 @@ fn play(blocks: &[Block]) -> usize {
             .start()
             .flushed()
     });
-    let shell = LazyCell::new(|| Shell::new(cluster.client_address(1), cluster.data_folder(1)));
+    let shell = LazyCell::new(|| Shell::new(vec![cluster.client_address(1)], cluster.data_folder(1)));
     let mut played = 0;
     for block in blocks {
         match block.kind.as_str() {

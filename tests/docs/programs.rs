@@ -26,10 +26,15 @@ const MARK: &str = "@@ next @@";
 /// Programs that may not be installed.
 const OPTIONAL_TOOLS: [&str; 3] = ["nc", "telnet", "redis-cli"];
 
+/// The client ports that the manual gives its first three nodes.
+const PORTS: [&str; 3] = ["7238", "7248", "7258"];
+
 /// Where the blocks of one page are played.
 pub struct Shell {
-    node: SocketAddr,
+    nodes: Vec<SocketAddr>,
     data_dir: PathBuf,
+    /// The directories that precede those of `PATH`.
+    path: Vec<PathBuf>,
     folder: TempDir,
 }
 
@@ -37,21 +42,33 @@ pub struct Shell {
 struct Programs(Mutex<Vec<Child>>);
 
 impl Shell {
-    /// Talks to this node.
-    pub fn new(node: SocketAddr, data_dir: PathBuf) -> Shell {
+    /// Talks to these nodes, by default to the first.
+    pub fn new(nodes: Vec<SocketAddr>, data_dir: PathBuf) -> Shell {
         let folder = TempDir::with_prefix("raftline-docs-").unwrap();
+        let raftline = PathBuf::from(env!("CARGO_BIN_EXE_raftline"));
         Shell {
-            node,
+            nodes,
             data_dir,
+            path: vec![raftline.parent().unwrap().to_owned()],
             folder,
         }
     }
 
-    /// Writes a file.
+    /// Prefers the programs in this directory to those in `PATH`.
+    pub fn with_programs(mut self, directory: PathBuf) -> Shell {
+        self.path.push(directory);
+        self
+    }
+
+    /// Writes a file, under the name that starts its first comment.
     pub fn keep(&self, block: &Block) {
-        let name = block.lines.get(1).and_then(|line| line.strip_prefix("# "));
+        let name = block
+            .lines
+            .iter()
+            .take(2)
+            .find_map(|line| line.strip_prefix("# "));
         let name = name.and_then(|name| name.split(':').next());
-        let name = name.unwrap_or_else(|| panic!("{}: its second line has no name", block.place()));
+        let name = name.unwrap_or_else(|| panic!("{}: its first two lines have no name", block.place()));
         fs::write(self.folder.path().join(name), self.here(&block.lines.join("\n"))).unwrap();
     }
 
@@ -73,7 +90,7 @@ impl Shell {
             // The examples that follow build on it.
             true if program == "nc" => {
                 transcript::play(&block.page, &block.dialog(), || {
-                    TcpStream::connect(self.node).unwrap()
+                    TcpStream::connect(self.nodes[0]).unwrap()
                 });
             }
             false if missing.is_empty() => self.type_in(block),
@@ -87,7 +104,8 @@ impl Shell {
         for file in fs::read_dir(self.folder.path()).unwrap() {
             let file = file.unwrap();
             if text.contains(&*file.file_name().to_string_lossy()) {
-                text.push_str(&fs::read_to_string(file.path()).unwrap());
+                // A directory or a binary file is not a script.
+                text.push_str(&fs::read_to_string(file.path()).unwrap_or_default());
             }
         }
         let words: Vec<&str> = text
@@ -101,13 +119,16 @@ impl Shell {
             .collect()
     }
 
-    /// A text of the page with this node's address and data directory in it.
-    fn here(&self, text: &str) -> String {
-        let port = self.node.port().to_string();
+    /// A text of the page with the addresses of these nodes and the data directory in it.
+    pub fn here(&self, text: &str) -> String {
         let text = ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
             .iter()
             .fold(text.to_owned(), |text, host| text.replace(host, "127.0.0.1"));
-        text.replace("7238", &port)
+        let ports = PORTS.iter().zip(&self.nodes);
+        ports
+            .fold(text, |text, (port, node)| {
+                text.replace(port, &node.port().to_string())
+            })
             .replace("/var/lib/raftline", self.data_dir.to_str().unwrap())
     }
 
@@ -168,27 +189,30 @@ impl Shell {
     /// What this script prints, errors included.
     fn bash(&self, script: &str, place: &str) -> String {
         let output = self.folder.path().join("output");
-        let file = fs::File::create(&output).unwrap();
-        let raftline = PathBuf::from(env!("CARGO_BIN_EXE_raftline"));
-        let mut folders = vec![raftline.parent().unwrap().to_owned()];
+        let child = self.spawn(script, fs::File::create(&output).unwrap());
+        let programs = Programs(Mutex::new(vec![child]));
+        wait_for(&format!("the end of {place}"), BLOCK_MAX, || {
+            programs.0.lock().unwrap()[0].try_wait().unwrap()
+        });
+        fs::read_to_string(output).unwrap()
+    }
+
+    /// Starts a script that writes its output and its errors to this file.
+    pub fn spawn(&self, script: &str, file: fs::File) -> Child {
+        let mut folders = self.path.clone();
         folders.extend(env::split_paths(&env::var_os("PATH").unwrap_or_default()));
-        let child = Command::new("bash")
+        Command::new("bash")
             .args(["-c", script])
             .current_dir(self.folder.path())
             .env("PATH", env::join_paths(folders).unwrap())
-            .env("RAFTLINE_ADDR", self.node.to_string())
+            .env("RAFTLINE_ADDR", self.nodes[0].to_string())
             // It prints what a person sees.
             .env("FAKETTY", "1")
             .stdin(Stdio::null())
             .stdout(file.try_clone().unwrap())
             .stderr(file)
             .spawn()
-            .expect("bash is there");
-        let programs = Programs(Mutex::new(vec![child]));
-        wait_for(&format!("the end of {place}"), BLOCK_MAX, || {
-            programs.0.lock().unwrap()[0].try_wait().unwrap()
-        });
-        fs::read_to_string(output).unwrap()
+            .expect("bash is there")
     }
 }
 
@@ -249,9 +273,14 @@ impl Drop for Programs {
 }
 
 /// Whether a line is the expected one, in which `…` stands for anything.
-fn matches(expected: &str, line: &str) -> bool {
-    match expected.split_once('…') {
-        Some((start, end)) => line.strip_prefix(start).is_some_and(|rest| rest.ends_with(end)),
-        None => expected == line,
-    }
+pub fn matches(expected: &str, line: &str) -> bool {
+    let Some((start, end)) = expected.split_once('…') else {
+        return expected == line;
+    };
+    let ends_like = |rest: &str| {
+        (0..=rest.len())
+            .filter_map(|at| rest.get(at..))
+            .any(|tail| matches(end, tail))
+    };
+    line.strip_prefix(start).is_some_and(ends_like)
 }

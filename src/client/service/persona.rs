@@ -1,7 +1,9 @@
 //! How a node presents itself to one connection: by `redis.mode`, and by the library that the client uses.
 //!
-//! [`RULES`] holds every rule for a particular library. `docs/clients.md` has the same table. A client can claim any
-//! name, so no rule may grant access or weaken a guarantee.
+//! [`RULES`] holds every rule for a particular library, and how the library is recognized. `docs/reference/clients.md`
+//! lists their effects. A client can claim any name, so no rule may grant access or weaken a guarantee.
+//!
+//! The rules for StackExchange.Redis and rueidis follow the sources of those libraries, which the tests do not run.
 
 use super::mode::RedisMode::{self, Auto, Cluster, Standalone};
 use Trait::{

@@ -42,8 +42,13 @@ fn example(page: &str, start: &str) -> String {
 impl Deployment {
     /// Three running nodes, initialized with the command of the installation page.
     fn installed() -> Deployment {
+        Deployment::initialized_as_in("docs/operations/install.md")
+    }
+
+    /// Three running nodes, initialized with the first `raftline init` of a page.
+    fn initialized_as_in(page: &str) -> Deployment {
         let mut it = Deployment::new();
-        let init = example("docs/operations/install.md", "raftline init");
+        let init = example(page, "raftline init");
         it.sh(0, &init.replace("10.0.0.", "$N"));
         for id in 1..=3 {
             it.start(id);
@@ -166,12 +171,18 @@ fn the_client_examples_connect_with_tls_and_a_password() {
         (go, "// ", "sentinel.go"),
     ];
     let mut commands = Vec::from(examples.map(|(interpreter, comment, name)| {
-        it.save(name, &example("docs/clients.md", &format!("{comment}{name}")));
+        it.save(
+            name,
+            &example("docs/guides/connect.md", &format!("{comment}{name}")),
+        );
         format!(". prod/admin.env; {interpreter} {name}")
     }));
     // The Rust example is compiled in advance, from a copy.
     let copy = include_str!("../../clients/redis-rs/src/bin/cluster.rs");
-    assert_eq!(example("docs/clients.md", "// cluster.rs"), copy.trim_end());
+    assert_eq!(
+        example("docs/guides/connect.md", "// cluster.rs"),
+        copy.trim_end()
+    );
     commands.push(format!(". prod/admin.env; '{clients}/redis-rs/debug/cluster'"));
     for (visits, command) in (1..).zip(&commands) {
         assert_eq!(it.sh(0, command), format!("{visits}"));
@@ -182,4 +193,27 @@ fn the_client_examples_connect_with_tls_and_a_password() {
     for command in &commands {
         it.wait_for(&format!("{command} && echo connected"), "\nconnected");
     }
+}
+
+#[test]
+fn the_sentinel_guide_keeps_the_service_name_and_logs_in_to_the_sentinels() {
+    const PAGE: &str = "docs/guides/sentinel.md";
+    let Ok(libraries) = env::var("RAFTLINE_COMPAT") else {
+        return skip("RAFTLINE_COMPAT does not name a directory that .ci/run has filled");
+    };
+    let it = Deployment::initialized_as_in(PAGE);
+    let program = (1..=3).fold(example(PAGE, "# moved.py"), |program, id| {
+        let address = it.sh(0, &format!("echo $N{id}"));
+        let (host, port) = address.split_once(':').unwrap();
+        program.replace(&format!("\"10.0.0.{id}\", 7238"), &format!("\"{host}\", {port}"))
+    });
+    assert!(!program.contains("10.0.0."), "{program}");
+    it.save("moved.py", &program);
+
+    let create_user = example(PAGE, ". prod/admin.env");
+    let output = it.sh(
+        0,
+        &format!("{create_user}\n'{libraries}/venv/bin/python' moved.py"),
+    );
+    assert_eq!(output, "OK\nTrue");
 }

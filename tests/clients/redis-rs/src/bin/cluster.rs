@@ -1,4 +1,5 @@
 // cluster.rs: redis-rs with its features "cluster" and "tls-rustls", and rustls with "ring"
+use std::time::Duration;
 use std::{env, fs};
 
 use redis::cluster::ClusterClient;
@@ -14,6 +15,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             client_tls: None,
             root_cert: Some(fs::read(env::var("RAFTLINE_CA")?)?),
         })
+        .connection_timeout(Duration::from_secs(1))
+        .response_timeout(Duration::from_secs(5))
         .build()?;
     let visits: u64 = client.get_connection()?.incr("app/visits", 1)?;
     println!("{visits}");
