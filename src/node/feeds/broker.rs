@@ -5,7 +5,12 @@
 //!
 //! Dispatching costs the product of messages, subscriptions and the cost of one match, so it is spread out. A message
 //! is dispatched when it is published, as long as the event loop iteration's slice lasts. The rest waits in a journal
-//! for later iterations. The lock is held for one chunk of work at a time.
+//! for later iterations. The lock is held for one chunk of work at a time. A slice is about a millisecond.
+//!
+//! The reply to PUBLISH waits until the patterns of all users on the node have been tried. If that takes more than some
+//! tens of microseconds, the receivers are counted after the commit. In a script, counting is subject to the time limit.
+//!
+//! Subscriptions are not replicated. They start after a linearizable read, so replaying the log delivers nothing.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};

@@ -5,6 +5,7 @@
 //! queued for a reader: a slow one loses its position, gets an error, and blocks nothing.
 //!
 //! The lock is held for at most one batch of events. Each feed (at most one per connection) adds two table entries.
+//! Together, feeds get at most an eighth of the main thread's time.
 
 mod allowance;
 mod archive;
