@@ -85,6 +85,8 @@ struct Sum {
     installed: u64,
     recoveries: u64,
     replays: usize,
+    checked_waits: usize,
+    due_reads: usize,
     expired_fields: usize,
     evicted_keys: usize,
     probes: usize,
@@ -184,6 +186,8 @@ impl Sum {
         self.installed += report.installed;
         self.recoveries += report.recoveries;
         self.replays += report.replays;
+        self.checked_waits += report.checked_waits;
+        self.due_reads += report.due_reads;
         self.expired_fields += report.expired_fields;
         self.evicted_keys += report.evicted_keys;
         self.probes += report.probes;
@@ -196,7 +200,7 @@ impl Sum {
             "{} seeds in {real:.0} s, {violations} violations; {:.0} simulated seconds per second; {} requests done, \
              {} failed, {} of unknown outcome; {} entries, {} terms, {} changes of the membership, {} snapshots \
              installed, {} recoveries, {} replays, {} expired fields, {} evicted keys, {} probes of ready nodes, \
-             {} takeovers by priority; {} histories not judged",
+             {} takeovers by priority, {} checked waits, {} reads of due keys; {} histories not judged",
             self.seeds + violations as u64,
             simulated / real,
             self.done,
@@ -212,6 +216,8 @@ impl Sum {
             self.evicted_keys,
             self.probes,
             self.takeovers,
+            self.checked_waits,
+            self.due_reads,
             self.undecided
         );
     }

@@ -6,6 +6,7 @@
 //! replies that clients received.
 
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 use std::ops::RangeInclusive;
 
 use raftline::kv::{self, Command, SetExpiry, Step};
@@ -17,7 +18,7 @@ use crate::simulator::authority::Authority;
 use crate::simulator::disk::Durable;
 use crate::simulator::elections::Elections;
 use crate::simulator::node::Node;
-use support::linearizable::{Action, Operation, Outcome, by_key, describe, linearizable_within};
+use support::linearizable::{Action, Model, Operation, Outcome, Register, Verdict, by_key, describe, search};
 
 #[derive(Default)]
 pub struct Checker {
@@ -363,17 +364,17 @@ impl Checker {
     pub fn check_history(&self, history: Vec<Operation>) -> usize {
         let mut undecided = 0;
         for (key, operations) in by_key(history) {
-            let is_linearizable = linearizable_within(operations.clone(), SEARCH_STEPS_MAX).or_else(|| {
-                let narrowed = operations.iter().map(|operation| self.narrowed(operation));
-                // A history that fails with narrowed intervals may still be linearizable.
-                linearizable_within(narrowed.collect(), SEARCH_STEPS_MAX)
-                    .filter(|is_linearizable| *is_linearizable)
-                    .or_else(|| linearizable_within(operations.clone(), SEARCH_STEPS_LAST))
-            });
-            match is_linearizable {
-                Some(true) => {}
-                Some(false) => panic!("linearizability: {}", describe(&key, &operations)),
-                None => undecided += 1,
+            let passes =
+                |history: &[Operation]| search(&Register, history, SEARCH_STEPS_MAX) == Verdict::Linearizable;
+            let narrowed = || -> Vec<_> {
+                operations
+                    .iter()
+                    .map(|operation| self.narrowed(operation))
+                    .collect()
+            };
+            // A history that fails with narrowed intervals may still be linearizable.
+            if !passes(&operations) && !passes(&narrowed()) {
+                undecided += check_linearizable("linearizability", &Register, &key, &operations);
             }
         }
         undecided
@@ -397,6 +398,23 @@ impl Checker {
             _ => {}
         }
         narrowed
+    }
+}
+
+/// Checks the history of one object. Returns 1 if that stays undecided, and otherwise 0.
+pub fn check_linearizable<M>(
+    property: &str,
+    model: &M,
+    key: &str,
+    history: &[Operation<M::Action, M::Output>],
+) -> usize
+where
+    M: Model<Action: Debug, Output: Debug>,
+{
+    match search(model, history, SEARCH_STEPS_LAST) {
+        Verdict::Linearizable => 0,
+        Verdict::Violated(at) => panic!("{property}: by {at} µs, {}", describe(key, history)),
+        Verdict::Undecided => 1,
     }
 }
 

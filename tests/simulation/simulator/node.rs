@@ -235,8 +235,8 @@ pub struct Effects {
     now_us: u64,
     /// How long the next slow entry takes, unless that is random.
     entry_us: Option<u64>,
-    /// How long the next script on the worker takes.
-    script_us: u64,
+    /// How long the next scripts on the worker take, last first.
+    scripts_us: Vec<u64>,
 }
 
 impl Effects {
@@ -277,7 +277,7 @@ impl Host for Effects {
         self.list.push(Effect::Disk(Job::MeasureFreeSpace));
     }
     fn run_script(&mut self, job: Box<dyn FnOnce() + Send>) {
-        match std::mem::take(&mut self.script_us) {
+        match self.scripts_us.pop().unwrap_or(0) {
             0 => job(),
             us => self.entries.push((self.now_us + us, job)),
         }
@@ -631,9 +631,9 @@ impl Node {
         };
     }
 
-    pub fn delay_next_script(&mut self, us: u64) {
+    pub fn delay_next_scripts(&mut self, count: usize, us: u64) {
         if let Some(process) = &mut self.process {
-            process.effects.script_us = us;
+            process.effects.scripts_us = vec![us; count];
         }
     }
 
@@ -703,6 +703,12 @@ impl Node {
     pub fn take_effects(&mut self) -> Vec<Effect> {
         let process = self.process.as_mut();
         process.map_or(Vec::new(), |process| std::mem::take(&mut process.effects.list))
+    }
+
+    /// The total time for which it has been paused so far.
+    pub fn paused_by(&self, now_us: u64) -> u64 {
+        self.paused_us
+            .saturating_sub(self.paused_until.saturating_sub(now_us))
     }
 
     /// Shuts down gracefully, replying to all pending requests.

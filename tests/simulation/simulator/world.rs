@@ -5,7 +5,8 @@
 //! every reply that it has sent.
 //!
 //! `faults` injects the faults, `operator` changes the membership meanwhile, and `twists` adds rare scenarios.
-//! `readiness` adds a last phase on a stable network. `joining` is a shorter kind of run, for `cluster.auto_join`.
+//! `deadlines` and `readiness` add last phases on a stable network.
+//! `joining` is a shorter kind of run, for `cluster.auto_join`.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::OccupiedEntry;
@@ -25,11 +26,13 @@ use crate::simulator::node::{self, CallId, Effect, Input, Node, Requests, Setup,
 use support::linearizable::Outcome;
 
 mod cache;
+mod deadlines;
 mod faults;
 mod feeds;
 mod fields;
 mod forwarding;
 mod groups;
+mod histories;
 mod jobs;
 mod joining;
 mod operator;
@@ -47,6 +50,7 @@ use feeds::Readers;
 use fields::Fields;
 use forwarding::Forwarding;
 use groups::Groups;
+use histories::Histories;
 use jobs::Jobs;
 use joining::Joins;
 use operator::Operator;
@@ -111,6 +115,10 @@ enum Event {
     Job,
     /// A client of the consumer group sends a request.
     GroupRequest,
+    /// A client of `histories` sends its next request.
+    Call(usize),
+    /// That client closes its connection, unless the call with this number has ended.
+    HangUp(usize, usize),
     /// A client sets hash fields with TTLs.
     SetFields,
     /// A client writes to a cache database.
@@ -126,6 +134,8 @@ enum Event {
     Meddle,
     /// A member's clock, free space or release changes.
     Uneven,
+    /// A node restarts without its `cluster.max_feature_level`.
+    Unpin(u64),
     /// All followers are paused, and later the leader.
     PauseFollowers,
     /// A node is paused for this long.
@@ -179,6 +189,10 @@ pub struct Report {
     pub jobs: usize,
     /// Stream entries that the consumers of a group received.
     pub deliveries: usize,
+    /// Elements that blocking commands returned in a history that was checked for linearizability.
+    pub checked_waits: usize,
+    /// Reads of a key that was due while writes were held up.
+    pub due_reads: usize,
     /// Hash fields that expired.
     pub expired_fields: usize,
     pub evicted_keys: usize,
@@ -188,13 +202,14 @@ pub struct Report {
     pub probes: usize,
     /// Restarted voters that became the leader by their priority.
     pub takeovers: usize,
-    /// Keys for which the linearizability search reached its step limit.
+    /// Objects for which the linearizability search reached its step limit.
     pub undecided: usize,
     /// A hash of all events and their times.
     pub digest: u64,
 }
 
 struct World {
+    seed: u64,
     theme: Theme,
     setup: Setup,
     now: u64,
@@ -214,6 +229,7 @@ struct World {
     readers: Readers,
     jobs: Jobs,
     groups: Groups,
+    histories: Histories,
     fields: Fields,
     cache: Cache,
     readiness: Readiness,
@@ -268,6 +284,16 @@ fn run(seed: u64, nodes: u64, trace: bool) -> Report {
     world.wind_up()
 }
 
+/// The `cluster.max_feature_level` of a run, as during an upgrade that keeps a rollback possible.
+fn pinned_level(seed: u64) -> Option<u32> {
+    match (seed % 4, seed % 5, seed % 7) {
+        (0, _, _) => Some(2),
+        (_, 0, _) => Some(3),
+        (_, _, 0 | 1) => Some(4),
+        _ => None,
+    }
+}
+
 impl World {
     fn new(seed: u64, nodes: u64, trace: bool) -> World {
         // Mix the seed, because adjacent seeds would otherwise start similarly.
@@ -280,18 +306,13 @@ impl World {
             apply_written_bytes: readiness
                 .apply_written_bytes()
                 .unwrap_or(twists.apply_written_bytes()),
-            // As during an upgrade that keeps a rollback possible.
-            max_feature_level: seed
-                .is_multiple_of(4)
-                .then_some(2)
-                .or(seed.is_multiple_of(5).then_some(3)),
+            max_feature_level: pinned_level(seed),
             ..Setup::any(theme, &mut rng)
         };
         setup.max_pending = setup.max_pending.max(readiness.min_pending());
         let cache = Cache::new(seed);
         setup.chunk_bytes = setup.chunk_bytes.max(cache.min_chunk_bytes());
-        let groups = Groups::new(seed, setup.max_feature_level != Some(2));
-        let jobs = Jobs::new(seed, setup.max_feature_level != Some(2));
+        let has_level_3 = setup.max_feature_level != Some(2);
         let faults = theme.some_faults(&mut rng);
         let fault_pause_us = theme.pause_us(setup.election_timeout_ms, &mut rng);
         let list: BTreeMap<u64, Node> = (1..=nodes)
@@ -299,6 +320,7 @@ impl World {
             .collect();
         let elections = Elections::new(setup.drift_max_ppm);
         World {
+            seed,
             theme,
             setup,
             now: 0,
@@ -314,8 +336,9 @@ impl World {
             time: Timekeeping::new(seed, nodes),
             checker: Checker::new(node::first_membership(nodes), elections),
             readers: Readers::new(seed),
-            jobs,
-            groups,
+            jobs: Jobs::new(seed, has_level_3),
+            groups: Groups::new(seed, has_level_3),
+            histories: Histories::new(seed, has_level_3),
             fields: Fields::new(seed),
             cache,
             readiness,
@@ -456,24 +479,16 @@ impl World {
             Event::Disk { node, boot, lane } => self.on_disk(node, boot, lane),
             Event::Arrive(packet) => self.on_arrive(*packet),
             Event::Dial { from, boot, to } => self.on_dial(from, boot, to),
-            Event::Break { from, to, number, by } => {
-                if self.network.dialed(from, to) == Some(number) {
-                    self.break_connection(from, to, by);
-                }
+            Event::Break { from, to, number, by } if self.network.dialed(from, to) == Some(number) => {
+                self.break_connection(from, to, by);
             }
+            Event::Break { .. } => {}
             Event::CallDeadline {
                 from,
                 boot,
                 sequence,
                 connection,
-            } => {
-                if self.is_running(from, boot)
-                    && let Some(written) = self.network.end_call(from, sequence, connection)
-                {
-                    let error = CallError::DeadlineExceeded { written };
-                    self.input(from, Input::Answer(sequence, Err(error)));
-                }
-            }
+            } => self.on_call_deadline(from, boot, sequence, connection),
             Event::Client(n) => self.on_client(n),
             Event::Submit {
                 node,
@@ -500,6 +515,8 @@ impl World {
             Event::Fault => self.on_fault(),
             Event::Job => self.on_job(),
             Event::GroupRequest => self.on_group_request(),
+            Event::Call(n) => self.on_call(n),
+            Event::HangUp(n, call) => self.on_hang_up(n, call),
             Event::SetFields => self.on_set_fields(),
             Event::FillCache => self.on_fill_cache(),
             Event::Strike(fault, id) => self.strike(fault, id, id),
@@ -507,6 +524,7 @@ impl World {
             Event::Folders => self.on_folders(),
             Event::Meddle => self.on_meddle(),
             Event::Uneven => self.on_uneven(),
+            Event::Unpin(id) => self.on_unpin(id),
             Event::PauseFollowers => self.on_pause_followers(),
             Event::Pause(id, pause) if !self.is_calm => self.pause(id, pause),
             Event::Pause(..) => {}
@@ -563,6 +581,7 @@ impl World {
                 self.checker
                     .on_committed(committed.clone(), node, &self.nodes, now);
                 self.readers.on_committed(committed.clone(), node);
+                self.histories.on_committed(committed.clone(), node);
                 self.checker.check_followers(node, &self.nodes);
                 self.checker.elections.observe(node, &self.nodes, now);
                 self.checker
@@ -859,6 +878,15 @@ impl World {
         );
     }
 
+    fn on_call_deadline(&mut self, from: u64, boot: u64, sequence: u64, connection: u64) {
+        if self.is_running(from, boot)
+            && let Some(written) = self.network.end_call(from, sequence, connection)
+        {
+            let error = CallError::DeadlineExceeded { written };
+            self.input(from, Input::Answer(sequence, Err(error)));
+        }
+    }
+
     fn on_arrive(&mut self, packet: Packet) {
         let Packet {
             from,
@@ -1137,11 +1165,7 @@ impl World {
         let committed = self.checker.invariants.commit_index();
         self.clients.has_level_2 |= self.nodes[&id].required_level > 1;
         let submission = self.clients.ask(n, &nodes, now, committed, &mut self.rng);
-        let node = &self.nodes[&id];
-        // Exclude the part of the current pause that has not elapsed yet.
-        let paused_us = node
-            .paused_us
-            .saturating_sub(node.paused_until.saturating_sub(now));
+        let paused_us = self.nodes[&id].paused_by(now);
         if let Some(waiting) = &mut self.clients.list[n].waiting {
             (waiting.boot, waiting.paused_us) = (boot, paused_us);
         }
@@ -1242,6 +1266,7 @@ impl World {
     fn tell_clients(&mut self, id: u64) {
         let boot = self.boot(id);
         self.judge(id);
+        self.collect_calls(id);
         let process = self.nodes[&id].process.as_ref();
         let applied = process.map(|process| process.machine.applied().0);
         for n in 0..self.clients.list.len() {
@@ -1311,16 +1336,12 @@ impl World {
             checker::check_leader_is_heard(node, self.setup.election_timeout_ms);
         }
         self.check_operator();
-        let stall_ms = self.setup.execution_limits.map_or(0, |(_, ms)| 3 * ms);
-        let timeout_us = (self.setup.request_timeout_ms + stall_ms) * MS;
+        self.check_calls();
         for client in &self.clients.list {
             let Some(waiting) = &client.waiting else {
                 continue;
             };
-            let node = &self.nodes[&waiting.node];
-            let paused = node.paused_us.saturating_sub(waiting.paused_us);
-            let timeout_us = node::slowest_us(timeout_us, self.setup.drift_max_ppm);
-            let longest = timeout_us * 11 / 10 + 500 * MS + paused;
+            let longest = self.longest_request_us(waiting.node, waiting.paused_us, 0);
             assert!(
                 self.now.saturating_sub(waiting.all_sent) <= longest,
                 "answers in time: node {} has not answered for {} ms, and a request may take {}: {}",
@@ -1330,6 +1351,15 @@ impl World {
                 waiting.describe()
             );
         }
+    }
+
+    /// How long a request may take that began when the node had been paused for `paused_us`. It may spend `wait_ms` of
+    /// the node's time in addition to the request timeout.
+    fn longest_request_us(&self, id: u64, paused_us: u64, wait_ms: u64) -> u64 {
+        let stall_ms = self.setup.execution_limits.map_or(0, |(_, ms)| 3 * ms);
+        let timeout_us = (self.setup.request_timeout_ms + stall_ms + wait_ms) * MS;
+        let timeout_us = node::slowest_us(timeout_us, self.setup.drift_max_ppm);
+        timeout_us * 11 / 10 + 500 * MS + self.nodes[&id].paused_us.saturating_sub(paused_us)
     }
 
     // --- the end
@@ -1549,6 +1579,8 @@ impl World {
         let members = self.members();
         self.readers.check(&mut self.nodes, &members);
         let (jobs, deliveries) = (self.check_jobs(), self.check_groups());
+        let (checked_waits, undecided) = self.check_histories();
+        let due_reads = self.check_deadlines();
         self.check_readiness();
         self.clients.give_up(self.now);
         let mut history = std::mem::take(&mut self.clients.history);
@@ -1565,7 +1597,9 @@ impl World {
             changes: self.checker.memberships.len() - 1,
             installed: self.nodes.values().map(|node| node.disk.installed).sum(),
             recoveries: self.nodes.values().map(|node| node.disk.recoveries).sum(),
-            undecided: 0,
+            undecided,
+            checked_waits,
+            due_reads,
             jobs,
             deliveries,
             expired_fields,
@@ -1577,7 +1611,7 @@ impl World {
         };
         self.operator.check_changes(&self.checker.memberships);
         self.checker.check_log(&mut history);
-        let undecided = self.checker.check_history(history);
+        let undecided = undecided + self.checker.check_history(history);
         Report { undecided, ..report }
     }
 }

@@ -38,6 +38,11 @@ fn run_seeds(nodes: u64, seeds: Range<u64>) {
     assert!(has(|report| report.replays), "no start replayed its log");
     assert!(has(|report| report.probes), "no ready node was probed");
     assert!(has(|report| report.takeovers), "no preferred voter took over");
+    assert!(
+        has(|report| report.checked_waits),
+        "no served wait was checked for linearizability"
+    );
+    assert!(has(|report| report.due_reads), "no key was read after its TTL");
     for report in &reports {
         done += report.done;
         jobs += report.jobs;

@@ -1,13 +1,38 @@
-//! A linearizability checker for histories of register operations.
+//! A linearizability checker, with models of a register and of a [`queue`].
 //!
 //! A history is linearizable if each operation can be assigned an instant between its start and end such that, in that
-//! order, the results match those of a single register. Keys are independent, so each is checked separately. The search
-//! is Wing and Gong's, with Lowe's memoization of refuted configurations. It is small, exact, and fast for up to about
-//! eight concurrent clients per key.
+//! order, the results match those of a sequential [`Model`]. Objects are independent, so each is checked separately.
+//! The search is Wing and Gong's, with Lowe's memoization of refuted configurations. It is small, exact, and fast for
+//! up to about eight concurrent clients per object.
+
+pub mod queue;
 
 use std::collections::{BTreeMap, HashSet};
+use std::fmt::Debug;
+use std::hash::Hash;
 
-/// An operation on one key, which holds a number or is absent.
+/// The sequential specification of an object.
+pub trait Model {
+    /// The default is the initial state.
+    type State: Clone + Default + Eq + Hash;
+    /// A request.
+    type Action: PartialEq;
+    /// What a request returns.
+    type Output;
+
+    /// The state after `action`, or `None` if it cannot return `seen` in `state`. An unknown outcome has no `seen`.
+    fn step(
+        &self,
+        state: &Self::State,
+        action: &Self::Action,
+        seen: Option<&Self::Output>,
+    ) -> Option<Self::State>;
+}
+
+/// One key, which holds a number or is absent.
+pub struct Register;
+
+/// An operation on a [`Register`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Action {
     /// `SET key value`: returns nothing.
@@ -35,9 +60,9 @@ pub enum Action {
 
 /// An operation's outcome, as the client sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum Outcome<R = Option<u64>> {
     /// It took effect and returned this value.
-    Done(Option<u64>),
+    Done(R),
     /// It definitely had no effect.
     Failed,
     /// It may have taken effect, may do so later, or may never.
@@ -46,13 +71,13 @@ pub enum Outcome {
 
 /// One operation of a history. Times count from the start of the history, in any unit.
 #[derive(Clone, Debug)]
-pub struct Operation {
-    /// The key.
+pub struct Operation<A = Action, R = Option<u64>> {
+    /// The name of the object.
     pub key: String,
     /// The requested action.
-    pub action: Action,
+    pub action: A,
     /// How it ended.
-    pub outcome: Outcome,
+    pub outcome: Outcome<R>,
     /// Before the request was sent.
     pub start: u64,
     /// After the reply was read.
@@ -81,6 +106,27 @@ impl Action {
     }
 }
 
+impl Model for Register {
+    type State = Option<u64>;
+    type Action = Action;
+    type Output = Option<u64>;
+
+    fn step(&self, state: &Option<u64>, action: &Action, seen: Option<&Option<u64>>) -> Option<Option<u64>> {
+        let (returned, next) = action.apply(*state);
+        seen.is_none_or(|seen| *seen == returned).then_some(next)
+    }
+}
+
+impl<R> Outcome<R> {
+    /// The returned value, if there is one.
+    pub fn output(&self) -> Option<&R> {
+        match self {
+            Outcome::Done(output) => Some(output),
+            Outcome::Failed | Outcome::Unknown => None,
+        }
+    }
+}
+
 /// Panics with the operations on the first key whose history is not linearizable. Every key starts empty.
 pub fn assert_linearizable(operations: Vec<Operation>) {
     for (key, operations) in by_key(operations) {
@@ -93,8 +139,8 @@ pub fn assert_linearizable(operations: Vec<Operation>) {
 }
 
 /// The history of each key.
-pub fn by_key(operations: Vec<Operation>) -> BTreeMap<String, Vec<Operation>> {
-    let mut keys: BTreeMap<String, Vec<Operation>> = BTreeMap::new();
+pub fn by_key<A, R>(operations: Vec<Operation<A, R>>) -> BTreeMap<String, Vec<Operation<A, R>>> {
+    let mut keys: BTreeMap<String, Vec<_>> = BTreeMap::new();
     for operation in operations {
         keys.entry(operation.key.clone()).or_default().push(operation);
     }
@@ -102,7 +148,7 @@ pub fn by_key(operations: Vec<Operation>) -> BTreeMap<String, Vec<Operation>> {
 }
 
 /// Formats a history that is not linearizable for a failure message.
-pub fn describe(key: &str, operations: &[Operation]) -> String {
+pub fn describe<A: Debug, R: Debug>(key: &str, operations: &[Operation<A, R>]) -> String {
     let mut lines: Vec<String> = operations
         .iter()
         .map(|o| format!("{:>12} {:>12} {:?} {:?}", o.start, o.end, o.action, o.outcome))
@@ -116,28 +162,44 @@ pub fn describe(key: &str, operations: &[Operation]) -> String {
 
 /// Whether the history of one key, empty at first, is linearizable.
 pub fn linearizable(operations: Vec<Operation>) -> bool {
-    linearizable_within(operations, u64::MAX).expect("no search takes so many steps")
+    search(&Register, &operations, u64::MAX) == Verdict::Linearizable
 }
 
-/// Whether the history of one initially empty key is linearizable, or `None` if undecided after `steps_max` steps.
-pub fn linearizable_within(operations: Vec<Operation>, steps_max: u64) -> Option<bool> {
-    let mut search = Search::new(operations);
+/// The result of a [`search`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// Some order explains all results.
+    Linearizable,
+    /// No order explains the results of the operations that had ended by this time.
+    Violated(u64),
+    /// The search reached its step limit.
+    Undecided,
+}
+
+/// Searches for a linearization of one object's history, for at most `steps_max` steps.
+pub fn search<M: Model>(
+    model: &M,
+    operations: &[Operation<M::Action, M::Output>],
+    steps_max: u64,
+) -> Verdict {
+    let mut search = Search::new(model, operations);
     for _ in 0..steps_max {
         if search.complete() {
-            return Some(true);
+            return Verdict::Linearizable;
         }
         if !search.forward() && !search.back() {
-            return Some(false);
+            return Verdict::Violated(search.reached);
         }
     }
-    None
+    Verdict::Undecided
 }
 
 /// A depth-first search for a linearization.
-struct Search {
+struct Search<'a, M: Model> {
+    model: &'a M,
     /// Operations with a known outcome, then those with an unknown one, each sorted by start time. Failed operations
-    /// and reads with an unknown outcome are omitted.
-    operations: Vec<Operation>,
+    /// are omitted.
+    operations: Vec<&'a Operation<M::Action, M::Output>>,
     /// How many have a known outcome.
     known: usize,
     /// Which operations are in `order`.
@@ -145,39 +207,37 @@ struct Search {
     /// The first unplaced operation with a known outcome, or `known` if there is none.
     low: usize,
     /// The order so far: the operation, and the state before it.
-    order: Vec<(usize, Option<u64>)>,
-    /// The register's state after `order`.
-    state: Option<u64>,
+    order: Vec<(usize, M::State)>,
+    /// The object's state after `order`.
+    state: M::State,
+    /// The latest `first_end` of any order so far.
+    reached: u64,
     /// Where `forward` looks for the next operation to place.
     next: usize,
     /// Visited configurations, which are either on the current path or dead ends.
-    seen: HashSet<Configuration>,
+    seen: HashSet<Configuration<M::State>>,
 }
 
 /// Which operations are placed, as `low` and those placed beyond it, and the state that they led to.
-type Configuration = (usize, Vec<usize>, Option<u64>);
+type Configuration<S> = (usize, Vec<usize>, S);
 
-impl Search {
-    fn new(mut operations: Vec<Operation>) -> Search {
-        operations.retain(|o| match o.outcome {
-            Outcome::Failed => false,
-            Outcome::Unknown => o.action != Action::Get,
-            Outcome::Done(_) => true,
-        });
-        operations.sort_by_key(|o| (o.outcome == Outcome::Unknown, o.start));
-        let known = operations
-            .iter()
-            .filter(|o| o.outcome != Outcome::Unknown)
-            .count();
+impl<'a, M: Model> Search<'a, M> {
+    fn new(model: &'a M, history: &'a [Operation<M::Action, M::Output>]) -> Self {
+        let mut operations: Vec<_> = history.iter().collect();
+        operations.retain(|o| !matches!(o.outcome, Outcome::Failed));
+        operations.sort_by_key(|o| (o.outcome.output().is_none(), o.start));
+        let known = operations.partition_point(|o| o.outcome.output().is_some());
         let placed = vec![false; operations.len()];
         let (order, seen) = (vec![], HashSet::new());
         Search {
+            model,
             operations,
             known,
             placed,
             low: 0,
             order,
-            state: None,
+            state: M::State::default(),
+            reached: 0,
             next: 0,
             seen,
         }
@@ -190,6 +250,7 @@ impl Search {
     /// Places one more operation, the first possible one from `next` on.
     fn forward(&mut self) -> bool {
         let first_end = self.first_end();
+        self.reached = self.reached.max(first_end);
         self.next = self.next.max(self.low);
         while self.next < self.operations.len() {
             let chosen = self.next;
@@ -222,10 +283,15 @@ impl Search {
     }
 
     fn try_place(&mut self, chosen: usize, first_end: u64) -> bool {
-        let operation = &self.operations[chosen];
-        let (returned, state) = operation.action.apply(self.state);
-        let contradicts = matches!(operation.outcome, Outcome::Done(seen) if seen != returned);
-        if contradicts || self.has_earlier_twin(chosen) {
+        let operation = self.operations[chosen];
+        let Some(state) = self
+            .model
+            .step(&self.state, &operation.action, operation.outcome.output())
+        else {
+            return false;
+        };
+        // An operation with an unknown outcome need not be placed, so it is useful only where it changes the state.
+        if chosen >= self.known && (state == self.state || self.has_earlier_twin(chosen)) {
             return false;
         }
         let low = self.low;
@@ -233,13 +299,13 @@ impl Search {
         while self.low < self.known && self.placed[self.low] {
             self.low += 1;
         }
-        if !self.seen.insert(self.configuration(state, first_end)) {
+        if !self.seen.insert(self.configuration(state.clone(), first_end)) {
             self.placed[chosen] = false;
             self.low = low;
             return false;
         }
-        self.order.push((chosen, self.state));
-        self.state = state;
+        self.order
+            .push((chosen, std::mem::replace(&mut self.state, state)));
         true
     }
 
@@ -265,7 +331,7 @@ impl Search {
     }
 
     /// The current configuration. No placed operation started after `first_end`, so the scan stops there.
-    fn configuration(&self, state: Option<u64>, first_end: u64) -> Configuration {
+    fn configuration(&self, state: M::State, first_end: u64) -> Configuration<M::State> {
         let near = (self.low..self.known).take_while(|i| self.operations[*i].start <= first_end);
         let unknown = self.known..self.operations.len();
         (
@@ -278,9 +344,8 @@ impl Search {
     /// Identical operations with an unknown outcome are interchangeable, so the earliest is placed first. Otherwise
     /// twenty lost INCRs would produce a million sets to search.
     fn has_earlier_twin(&self, chosen: usize) -> bool {
-        let action = self.operations[chosen].action;
-        chosen >= self.known
-            && (self.known..chosen).any(|i| !self.placed[i] && self.operations[i].action == action)
+        let action = &self.operations[chosen].action;
+        (self.known..chosen).any(|i| !self.placed[i] && self.operations[i].action == *action)
     }
 }
 

@@ -106,7 +106,7 @@ impl World {
     fn submit_long_script(&mut self, id: u64) {
         let us = self.cache.rng.below(self.setup.request_timeout_ms * MS * 5 / 4);
         for node in self.nodes.values_mut().filter(|node| node.is_leader()) {
-            node.delay_next_script(us);
+            node.delay_next_scripts(1, us);
         }
         let script = AnyOperation::parse(&["EVAL", OVER_BUDGET, "0"], ReadMode::Quorum);
         self.submit(id, script.expect("a valid command"));

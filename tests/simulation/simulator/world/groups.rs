@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use raftline::base::rng::Rng;
-use raftline::kv::{Code, Reply};
+use raftline::kv::{Code, FeatureLevel, Reply};
 use raftline::node::{Answer, AnyOperation, Outcome, ReadMode};
 use tokio::sync::mpsc::{UnboundedReceiver, error::TryRecvError};
 
@@ -366,7 +366,7 @@ impl World {
         if !self.groups.exists {
             return 0;
         }
-        let has_offers = self.setup.max_feature_level.is_none();
+        let has_offers = self.readers.store().level() >= FeatureLevel::V4;
         let mut read = |command| words(&self.read_settled(command, 0, 0));
         let group = read("XINFO GROUPS q/stream");
         let field = group.iter().position(|word| word == "last-delivered-id");

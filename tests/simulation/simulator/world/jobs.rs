@@ -96,6 +96,7 @@ impl World {
                 Event::Job
             };
             self.at(100 * MS, first);
+            self.begin_histories();
         }
     }
 
@@ -146,7 +147,7 @@ impl World {
     }
 
     /// Sends commands that the node reads together.
-    fn submit_pipeline(
+    pub(super) fn submit_pipeline(
         &mut self,
         node: u64,
         operations: impl IntoIterator<Item = AnyOperation>,

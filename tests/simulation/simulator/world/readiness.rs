@@ -170,13 +170,18 @@ impl World {
 
     fn send_large_write(&mut self) {
         let crossing_ms = self.setup.request_timeout_ms * self.readiness.pick(&[1, 3, 8]) / 4;
+        self.start_large_write(crossing_ms);
+        self.probe_members(2 * crossing_ms * MS, SlowWork::Arrives);
+        self.network.lift_bandwidth_limit();
+    }
+
+    /// Slows the links, and sends a write that needs this long for each.
+    pub(super) fn start_large_write(&mut self, crossing_ms: u64) {
         self.say(Mark::Fault, |_| {
             format!("a large value takes {crossing_ms} ms on each link")
         });
         self.network.bytes_per_second = Some(LARGE_VALUE_BYTES as u64 * 1000 / crossing_ms);
         self.write_value(LARGE_VALUE_BYTES);
-        self.probe_members(2 * crossing_ms * MS, SlowWork::Arrives);
-        self.network.lift_bandwidth_limit();
     }
 
     fn write_value(&mut self, bytes: usize) {

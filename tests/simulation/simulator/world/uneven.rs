@@ -4,7 +4,7 @@ use raftline::base::rng::Rng;
 use raftline::kv::{self, FeatureLevel, Store};
 use raftline::raft::{Envelope, Message, NodeId, Payload};
 
-use super::{Event, MS, Mark, Theme, World};
+use super::{Event, Fault, MS, Mark, Theme, World};
 use crate::simulator::disk::End;
 use crate::simulator::node::{EPOCH_MS, MIN_FREE_BYTES, Version};
 
@@ -65,6 +65,24 @@ impl World {
             }
         }
         self.at(500 * MS, Event::Uneven);
+        if self.setup.max_feature_level == Some(4) && !self.uneven.rng.one_in(3) {
+            let at = (1500 + self.uneven.rng.below(1000)) * MS;
+            self.at(at, Event::Unpin(1));
+        }
+    }
+
+    /// One step of the rolling restart that lets the level rise, while clients wait on the other nodes.
+    pub(super) fn on_unpin(&mut self, id: u64) {
+        if self.is_calm || !self.nodes.contains_key(&id) {
+            return;
+        }
+        self.say(Mark::Fault, |_| {
+            format!("node {id} restarts without cluster.max_feature_level")
+        });
+        self.setup.max_feature_level = None;
+        self.strike(Fault::Stop, id, id);
+        self.at(self.now + 10 * MS, Event::Start(id));
+        self.at(self.now + 300 * MS, Event::Unpin(id + 1));
     }
 
     pub(super) fn on_uneven(&mut self) {

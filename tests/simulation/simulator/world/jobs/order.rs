@@ -81,7 +81,7 @@ impl World {
         inbox
     }
 
-    fn any_member(&mut self) -> u64 {
+    pub(in crate::simulator::world) fn any_member(&mut self) -> u64 {
         let members = self.members();
         members[self.jobs.rng.below(members.len() as u64) as usize]
     }
@@ -95,7 +95,11 @@ impl World {
     }
 
     /// Also confirms the delivery through this node, in a run with `redeliver-keys`.
-    fn await_job_reply(&mut self, node: u64, inbox: &mut UnboundedReceiver<Answer>) -> Option<Reply> {
+    pub(in crate::simulator::world) fn await_job_reply(
+        &mut self,
+        node: u64,
+        inbox: &mut UnboundedReceiver<Answer>,
+    ) -> Option<Reply> {
         let end = self.now + 2 * self.setup.request_timeout_ms * MS;
         while self.now < end && inbox.is_empty() {
             self.run_until(self.now + 10 * MS);

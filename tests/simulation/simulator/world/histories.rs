@@ -1,0 +1,425 @@
+//! Clients that use a queue (`queue`), leases (`leases`) and expiring keys (`tokens`) while the faults last.
+//!
+//! There are only a few, and each waits for its reply, so that the search for a linearization stays small. A client
+//! stays with its node until it gets an error, loses its connection or hangs up, and then continues on any node.
+//!
+//! Every call must end in time. It may end with `UNKNOWNRESULT` only for a documented reason, which a change of leader
+//! is not.
+
+mod leases;
+mod queue;
+mod tokens;
+
+use std::ops::RangeInclusive;
+
+use raftline::base::rng::Rng;
+use raftline::kv::{self, Code, FeatureLevel, Reply};
+use raftline::node::{self, Answer, AnyOperation, ReadMode};
+use raftline::raft::{Index, Payload};
+use support::linearizable::Outcome;
+use tokio::sync::mpsc::UnboundedReceiver;
+
+use super::{Event, Fault, MS, Mark, World};
+use crate::simulator::node::Node;
+use leases::Leases;
+use queue::Queue;
+use tokens::Tokens;
+pub(super) use tokens::{any_read, finds_key};
+
+const CALLS_MAX: usize = 1200;
+
+/// Above the client IDs of the other workloads.
+const FIRST_CONNECTION: usize = 10_000;
+
+/// Longer than a run, including clock jumps.
+const FOREVER_MS: u64 = 30 * 24 * 3600 * 1000;
+
+pub(super) struct Histories {
+    rng: Rng,
+    clients: Vec<Client>,
+    calls: usize,
+    /// Whether consumers close their connections while they wait. Each such wait may lose an element.
+    has_hang_ups: bool,
+    /// Whether additional faults strike the nodes of waiting consumers.
+    has_faults: bool,
+    queue: Queue,
+    leases: Leases,
+    tokens: Tokens,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    /// It pushes, reads and pops without waiting.
+    Producer,
+    Consumer,
+    LeaseHolder,
+    TokenReader,
+}
+
+struct Client {
+    role: Role,
+    /// Its node and its client ID there.
+    connection: Option<(u64, usize)>,
+    call: Option<Call>,
+}
+
+/// What a workload knows when it chooses a client's next requests.
+struct Turn<'a> {
+    client: usize,
+    /// It differs for each call.
+    number: u64,
+    now: u64,
+    level: FeatureLevel,
+    rng: &'a mut Rng,
+}
+
+/// The requests that a client sends together.
+struct Requests {
+    operations: Vec<AnyOperation>,
+    /// The timeout of a blocking command. 0 is none.
+    wait_ms: Option<u64>,
+    description: String,
+}
+
+/// Requests that are in flight.
+struct Call {
+    number: usize,
+    node: u64,
+    boot: u64,
+    sent_at: u64,
+    /// The start of the time that it may take, and how long its node had been paused by then.
+    since: (u64, u64),
+    wait_ms: Option<u64>,
+    /// Below level 2, a forwarded write does not survive the loss of its connection.
+    survives_failover: bool,
+    inbox: UnboundedReceiver<Answer>,
+    outcomes: Vec<Option<Outcome<Reply>>>,
+}
+
+impl Histories {
+    pub(super) fn new(seed: u64, has_streams: bool) -> Histories {
+        let mut rng = Rng::new(seed ^ u64::from_le_bytes(*b"recorded"));
+        Histories {
+            clients: Vec::new(),
+            calls: 0,
+            queue: Queue::new(has_streams, &mut rng),
+            has_hang_ups: rng.one_in(3),
+            has_faults: rng.one_in(2),
+            leases: Leases::default(),
+            tokens: Tokens::default(),
+            rng,
+        }
+    }
+
+    /// Notes the entries that this node is the first to see committed.
+    pub(super) fn on_committed(&mut self, indexes: RangeInclusive<Index>, node: &Node) {
+        let Some(process) = node.process.as_ref().filter(|_| !self.clients.is_empty()) else {
+            return;
+        };
+        let log = process.machine.raft().log();
+        for entry in (indexes.start().0..=indexes.end().0).filter_map(|index| log.entry(Index(index))) {
+            if let Payload::Command(bytes) = &entry.payload {
+                self.queue.on_committed(bytes);
+            }
+        }
+    }
+
+    /// Passes the outcomes of client `n`'s call to its workload. Those that are missing are unknown.
+    fn end_call(&mut self, n: usize, now: u64) -> Vec<Outcome<Reply>> {
+        let client = &mut self.clients[n];
+        let outcomes = client.call.take().expect("it has a call").outcomes.into_iter();
+        let outcomes: Vec<_> = outcomes
+            .map(|outcome| outcome.unwrap_or(Outcome::Unknown))
+            .collect();
+        if outcomes.iter().any(|outcome| outcome.output().is_none()) {
+            client.connection = None;
+        }
+        match client.role {
+            Role::Producer | Role::Consumer => self.queue.on_outcomes(n, &outcomes, now),
+            Role::LeaseHolder => self.leases.on_outcome(n, &outcomes[0], now),
+            Role::TokenReader => self.tokens.on_outcome(&outcomes[0], now),
+        }
+        outcomes
+    }
+}
+
+impl Requests {
+    fn single(command: String, rng: &mut Rng) -> Requests {
+        Requests {
+            operations: vec![parse(&command, rng)],
+            wait_ms: None,
+            description: command,
+        }
+    }
+}
+
+impl World {
+    pub(super) fn begin_histories(&mut self) {
+        let rng = &mut self.histories.rng;
+        let mut roles = vec![Role::Producer; 2];
+        roles.extend((0..=rng.below(3)).map(|_| Role::Consumer));
+        if rng.one_in(3) {
+            roles.extend([Role::LeaseHolder; 2]);
+        }
+        if self.time.is_synchronized && self.uneven.wrong_clock.is_none() {
+            self.histories.tokens.drift_max_ppm = self.setup.drift_max_ppm;
+            roles.push(Role::TokenReader);
+        }
+        for (n, role) in roles.into_iter().enumerate() {
+            let (connection, call) = (None, None);
+            self.histories.clients.push(Client {
+                role,
+                connection,
+                call,
+            });
+            self.at(100 * MS, Event::Call(n));
+        }
+    }
+
+    pub(super) fn on_call(&mut self, n: usize) {
+        let (ids, number, now) = (self.ids(), self.histories.calls, self.now);
+        if self.is_calm || number == CALLS_MAX {
+            return;
+        }
+        let (own, level) = (&mut self.histories, self.readers.store().level());
+        let (client, rng) = (&mut own.clients[n], &mut own.rng);
+        client.connection.take_if(|_| rng.one_in(10));
+        let any_node = ids[rng.below(ids.len() as u64) as usize];
+        let (id, connection) = *client
+            .connection
+            .get_or_insert((any_node, FIRST_CONNECTION + number));
+        let node = &self.nodes[&id];
+        let is_usable = level >= FeatureLevel::V2 && now >= self.lull_until;
+        let Some(process) = node.process.as_ref().filter(|_| is_usable) else {
+            client.connection = None;
+            return self.at(now + 20 * MS, Event::Call(n));
+        };
+        let turn = Turn {
+            client: n,
+            number: number as u64,
+            now,
+            level,
+            rng,
+        };
+        let requests = match client.role {
+            Role::Producer => own.queue.next_of_producer(turn),
+            Role::Consumer => own.queue.next_of_consumer(turn),
+            Role::LeaseHolder => own.leases.next(turn),
+            Role::TokenReader => own.tokens.next(turn),
+        };
+        own.calls += 1;
+        let (boot, since) = (node.boot, (now, node.paused_by(now)));
+        let survives_failover = process.machine.orders_pipelines();
+        self.say(Mark::Client, |_| {
+            format!("caller {n} asks node {id}: {}", requests.description)
+        });
+        self.histories.clients[n].call = Some(Call {
+            number,
+            node: id,
+            boot,
+            sent_at: now,
+            since,
+            wait_ms: requests.wait_ms,
+            survives_failover,
+            outcomes: vec![None; requests.operations.len()],
+            inbox: self.submit_pipeline(id, requests.operations, connection),
+        });
+        if requests.wait_ms.is_some() {
+            self.disturb_wait(n, number, id);
+        }
+    }
+
+    /// Sometimes makes the client hang up, or its node fail, during the wait that it has just begun.
+    fn disturb_wait(&mut self, n: usize, number: usize, id: u64) {
+        let own = &mut self.histories;
+        // Short delays hit the moments in which an offer is open.
+        let at = self.now + (own.rng.below(2000 * MS) >> (2 * own.rng.below(4)));
+        if own.has_hang_ups && own.rng.one_in(2) {
+            self.at(at, Event::HangUp(n, number));
+        } else if own.has_faults && own.rng.one_in(40) {
+            let faults = [
+                Fault::Isolate,
+                Fault::Isolate,
+                Fault::Pause,
+                Fault::PowerFailure,
+                Fault::Stop,
+            ];
+            let fault = faults[own.rng.below(faults.len() as u64) as usize];
+            let (at, lasts_us) = (self.now + own.rng.below(50 * MS), own.rng.below(5000 * MS));
+            self.say(Mark::Fault, |_| {
+                format!("{fault:?} while caller {n} waits on node {id}")
+            });
+            self.at(at, Event::Strike(fault, id));
+            if fault == Fault::Isolate {
+                self.at(at + lasts_us, Event::Strike(Fault::Heal, id));
+            }
+        }
+    }
+
+    pub(super) fn on_hang_up(&mut self, n: usize, number: usize) {
+        let call = self.histories.clients[n].call.as_ref();
+        if call.is_some_and(|call| call.number == number) && !self.is_calm {
+            self.finish_call(n);
+        }
+    }
+
+    /// Receives the replies that a node has sent, or notices that its process has ended.
+    pub(super) fn collect_calls(&mut self, id: u64) {
+        for n in 0..self.histories.clients.len() {
+            let Some(mut call) = self.histories.clients[n].call.take_if(|call| call.node == id) else {
+                continue;
+            };
+            let (node, is_running) = (&self.nodes[&id], self.is_running(id, call.boot));
+            while let Ok(Answer { ticket, outcome, .. }) = call.inbox.try_recv() {
+                let outcome = match outcome {
+                    node::Outcome::Reply(Reply::Error(error)) if error.code == Code::UnknownResult => {
+                        self.check_unknown(&call, &error);
+                        Outcome::Unknown
+                    }
+                    node::Outcome::Reply(Reply::Error(error)) if is_temporary(&error) => Outcome::Failed,
+                    node::Outcome::Reply(reply) => Outcome::Done(reply),
+                    other => panic!("fitting answers: call {} got {other:?}", call.number),
+                };
+                let earlier = call.outcomes[ticket as usize].replace(outcome);
+                assert!(
+                    earlier.is_none(),
+                    "one answer for each request: call {}",
+                    call.number
+                );
+            }
+            // A wait without a timeout has to end only if its node has no leader.
+            let process = node.process.as_ref().filter(|_| call.wait_ms == Some(0));
+            if process.is_some_and(|process| process.machine.raft().leader().is_some()) {
+                call.since = (self.now, node.paused_by(self.now));
+            }
+            let has_ended = !is_running || call.outcomes.iter().all(Option::is_some);
+            self.histories.clients[n].call = Some(call);
+            if has_ended {
+                self.finish_call(n);
+            }
+        }
+    }
+
+    fn finish_call(&mut self, n: usize) {
+        let outcomes = self.histories.end_call(n, self.now);
+        self.say(Mark::Client, |_| format!("caller {n} sees: {outcomes:?}"));
+        let client = &self.histories.clients[n];
+        let most_ms = match client.role {
+            Role::Consumer if client.connection.is_some() => 20,
+            _ => 150,
+        };
+        let next = self.now + 1 + self.histories.rng.below(most_ms * MS);
+        self.at(next, Event::Call(n));
+    }
+
+    /// Checks that the request has timed out, or that its node has stopped, was removed or has installed a snapshot.
+    fn check_unknown(&self, call: &Call, error: &kv::Error) {
+        let node = &self.nodes[&call.node];
+        let is_serving = node
+            .process
+            .as_ref()
+            .is_some_and(|process| !process.machine.raft().is_removed());
+        let elapsed_us =
+            (self.now - call.sent_at + 2 * MS) * (1_000_000 + self.setup.drift_max_ppm) / 1_000_000;
+        assert!(
+            !call.survives_failover
+                || !is_serving
+                || elapsed_us >= self.setup.request_timeout_ms * MS
+                || error.text.contains("snapshot"),
+            "a write survives a change of leader: node {} gives up call {} after {} ms: {error}",
+            call.node,
+            call.number,
+            (self.now - call.sent_at) / MS
+        );
+    }
+
+    /// Checks that no call hangs.
+    pub(super) fn check_calls(&self) {
+        for call in self
+            .histories
+            .clients
+            .iter()
+            .filter_map(|client| client.call.as_ref())
+        {
+            // A blocking command may need a read, an acceptance and a pop, each with its own timeout.
+            let wait_ms = call
+                .wait_ms
+                .map_or(0, |ms| ms + 2 * self.setup.request_timeout_ms);
+            let (since, paused_us) = call.since;
+            assert!(
+                self.now - since <= self.longest_request_us(call.node, paused_us, wait_ms),
+                "answers in time: node {} has not answered call {} for {} ms; its timeout is {:?}",
+                call.node,
+                call.number,
+                (self.now - since) / MS,
+                call.wait_ms
+            );
+        }
+    }
+
+    /// Runs when the cluster has settled. Returns the number of served waits, and of undecided histories.
+    pub(super) fn check_histories(&mut self) -> (usize, usize) {
+        let (members, contents) = (self.members(), self.read_queue());
+        let own = &mut self.histories;
+        for n in 0..own.clients.len() {
+            let Some(call) = &mut own.clients[n].call else {
+                continue;
+            };
+            if call.wait_ms.is_some() && members.contains(&call.node) {
+                own.queue.check_waiting(n, &contents);
+                call.outcomes.fill(Some(Outcome::Failed));
+            }
+            own.end_call(n, self.now);
+        }
+        let (served, undecided) = own.queue.check(contents, self.now + 1);
+        (served, undecided + own.leases.check())
+    }
+}
+
+/// Whether an error depends on the state of the cluster, and not on that of the keys.
+fn is_temporary(error: &kv::Error) -> bool {
+    matches!(
+        error.code,
+        Code::ClusterDown | Code::TryAgain | Code::Busy | Code::ReadOnly | Code::Oom
+    ) || error.text.contains("feature level")
+}
+
+/// Parses a command. A read gets one of the linearizable modes.
+pub(super) fn parse(command: &str, rng: &mut Rng) -> AnyOperation {
+    parse_arguments(&command.split(' ').collect::<Vec<_>>(), rng)
+}
+
+fn parse_arguments(arguments: &[&str], rng: &mut Rng) -> AnyOperation {
+    let mode = if rng.one_in(2) {
+        ReadMode::Quorum
+    } else {
+        ReadMode::Lease
+    };
+    AnyOperation::parse(arguments, mode).expect("a valid command")
+}
+
+fn transaction(commands: &[String]) -> AnyOperation {
+    let commands: Vec<Vec<&str>> = commands
+        .iter()
+        .map(|command| command.split(' ').collect())
+        .collect();
+    let commands: Vec<&[&str]> = commands.iter().map(Vec::as_slice).collect();
+    AnyOperation::transaction(&commands).expect("valid commands")
+}
+
+/// A script that runs the commands and returns their replies. It declares these keys.
+fn script(eval: &str, keys: &[&str], commands: &[String], rng: &mut Rng) -> AnyOperation {
+    const RUN: &str = "
+        local replies = {}
+        for n, command in ipairs(ARGV) do
+            local args = {}
+            for arg in command:gmatch('%S+') do args[#args + 1] = arg end
+            replies[n] = redis.pcall(unpack(args))
+        end
+        return replies";
+    let count = keys.len().to_string();
+    let mut arguments = vec![eval, RUN, &count];
+    arguments.extend(keys);
+    arguments.extend(commands.iter().map(String::as_str));
+    parse_arguments(&arguments, rng)
+}
