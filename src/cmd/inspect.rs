@@ -47,6 +47,11 @@ struct Summary {
     /// The time of the last entry in a backup, in RFC 3339.
     #[serde(skip_serializing_if = "Option::is_none")]
     time: Option<String>,
+    /// The hash slots of a shard, and whether it has given them up.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    slots: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    fenced: Option<bool>,
     /// The last entry of the newest snapshot; 0 without one.
     snapshot_index: u64,
     /// The log after the snapshot; both are 0 if it is empty.
@@ -200,6 +205,8 @@ fn interrupted_start() -> Summary {
 impl Summary {
     fn set_state(&mut self, store: &Store) {
         self.feature_level = Some(store.level().0);
+        self.slots = store.shard().map(|shard| shard.slots.to_string());
+        self.fenced = store.shard().map(|shard| shard.is_fenced);
         self.keys = store.len() as u64;
         self.keys_by_type = store.view().count_types();
         self.keys_by_database = store
@@ -223,10 +230,17 @@ impl Summary {
             None if self.snapshot_index == 0 => write!(f, "an uninitialized node")?,
             None => write!(f, "a backup")?,
         }
-        for (name, value) in [("cluster", &self.cluster_id), ("time", &self.time)] {
+        for (name, value) in [
+            ("cluster", &self.cluster_id),
+            ("time", &self.time),
+            ("slots", &self.slots),
+        ] {
             value
                 .iter()
                 .try_for_each(|value| write!(f, "\n  {name:<10}{value}"))?;
+        }
+        if self.fenced == Some(true) {
+            write!(f, ", fenced")?;
         }
         Ok(())
     }

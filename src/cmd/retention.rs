@@ -1,85 +1,208 @@
-//! Names backups by their time, and deletes old ones.
+//! Names the backups in a directory by their time and slots, and deletes old ones.
+//!
+//! The backups of one cluster form a *series*, and each shard is a cluster. A run deletes only from the series that it
+//! has just extended. It cannot tell a cluster that was replaced from one that shares the directory, so it only reports
+//! a series that seems to have ended. The contents of a file decide its series: release 0.1.3 put no slots in names.
+//!
+//! Several runs can use a directory at once. Each locks its new files until it exits, and deletes no locked file.
 
-use std::fs;
+use std::collections::BTreeMap;
+use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use indicatif::HumanCount;
+use rustix::fs::{FlockOperation, flock};
+use rustix::io::Errno;
 use time::OffsetDateTime;
 
 use super::warn;
-use crate::kv::Restore;
-use crate::storage::open_backup;
+use crate::base::slot::SlotRange;
+use crate::base::words::counted;
+use crate::kv::{Restore, Shard};
+use crate::raft::Index;
+use crate::storage::{BackupWriter, DiskError, OpenError, open_backup};
 
-/// The name of a backup with all digits replaced by zero. Files that do not start like this are never deleted.
-const PATTERN: &str = "backup-0000-00-00T000000.000Z.raftline";
+/// The start of a backup's name, with all digits replaced by zero. Files with other names are never deleted.
+const PATTERN: &str = "backup-0000-00-00T000000.000Z";
+/// Precedes the range in the name of a shard's backup.
+const SLOTS: &str = ".slots-";
+const EXTENSION: &str = ".raftline";
 
 const KEPT: &str = ".kept";
 /// Bounds the disk space of a cluster whose number of keys swings by itself.
 const KEPT_MAX: usize = 5;
 
-/// The path for a backup taken now. Names sort by time.
-pub(super) fn next_file(directory: &Path) -> PathBuf {
-    let now = OffsetDateTime::now_utc();
-    let (hour, minute, second, milli) = now.to_hms_milli();
-    directory.join(format!(
-        "backup-{}T{hour:02}{minute:02}{second:02}.{milli:03}Z.raftline",
-        now.date()
-    ))
+/// The directory of `--dir`, during one run.
+pub(super) struct Directory {
+    path: PathBuf,
+    /// The backups of all shards have this time in their names.
+    time: OffsetDateTime,
 }
 
-/// Deletes all but `keep` backups, and the remains of interrupted ones. `latest` stays even if the clock has gone back.
-/// The last backup before the cluster changed or lost over half of its keys gets the suffix [`KEPT`] instead.
-pub(super) fn prune(directory: &Path, latest: &Path, keep: usize) -> io::Result<()> {
-    let (mut others, mut kept) = (Vec::new(), Vec::new());
-    for entry in fs::read_dir(directory)? {
-        let entry = entry?;
-        let name = entry
-            .file_name()
-            .to_string_lossy()
-            .replace(|c: char| c.is_ascii_digit(), "0");
-        match (name.strip_prefix(PATTERN), entry.path()) {
-            (Some(""), path) if path != latest => others.push(path),
-            (Some(KEPT), path) => kept.push(path),
-            (Some(".tmp"), path) if path.as_path() < latest => fs::remove_file(path)?,
-            _ => {}
+/// A backup of this run.
+pub(super) struct NewBackup {
+    path: PathBuf,
+    _lock: File,
+}
+
+impl NewBackup {
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+}
+
+impl Directory {
+    pub(super) fn create(path: &Path) -> io::Result<Directory> {
+        fs::create_dir_all(path)?;
+        Ok(Directory {
+            path: path.into(),
+            time: OffsetDateTime::now_utc(),
+        })
+    }
+
+    /// Starts a backup under a name that no other has. Names sort by time.
+    pub(super) fn begin(
+        &self,
+        slots: Option<SlotRange>,
+        applied: Index,
+    ) -> Result<(BackupWriter, NewBackup), DiskError> {
+        let slots = slots.map(|slots| format!("{SLOTS}{slots}")).unwrap_or_default();
+        let mut time = self.time;
+        loop {
+            let (date, (hour, minute, second, milli)) = (time.date(), time.to_hms_milli());
+            let name = format!("backup-{date}T{hour:02}{minute:02}{second:02}.{milli:03}Z{slots}{EXTENSION}");
+            let path = self.path.join(name);
+            if let Some(writer) = BackupWriter::begin_new(path.clone(), applied)? {
+                let _lock = lock(BackupWriter::temporary_path(&path))?;
+                return Ok((writer, NewBackup { path, _lock }));
+            }
+            time += Duration::from_millis(1);
         }
     }
-    others.sort();
-    // Each backup is compared with the next one that can be read.
-    let mut next = Origin::of(latest);
-    for (path, newer) in others.iter().rev().zip(1usize..) {
-        let origin = Origin::of(path);
+
+    /// Deletes all but `keep` backups in the series of each new one, and the remains of interrupted backups.
+    pub(super) fn prune(&self, written: &[NewBackup], keep: usize) -> io::Result<()> {
+        let (mut others, mut kept) = (Vec::new(), Vec::new());
+        for entry in fs::read_dir(&self.path)? {
+            let path = entry?.path();
+            match parse_name(&path).map(|(_, suffix)| suffix) {
+                Some("") if !is_locked(&path) && written.iter().all(|new| new.path != path) => {
+                    others.push(Backup::read(path));
+                }
+                Some(KEPT) => kept.push(Backup::read(path)),
+                // An earlier release does not lock its file.
+                Some(".tmp") if !is_locked(&path) && written.iter().all(|new| path < new.path) => {
+                    remove(&path)?
+                }
+                _ => {}
+            }
+        }
+        others.sort_by(|a, b| b.path.cmp(&a.path));
+        let mut remaining = Vec::new();
+        for new in written {
+            let latest = Backup::read(new.path.clone());
+            let is_own = |backup: &mut Backup| backup.is_replaced_by(&latest);
+            let mut own_kept: Vec<_> = kept.extract_if(.., is_own).collect();
+            let own = others.extract_if(.., is_own).collect();
+            let oldest = prune_series(&latest, own, keep, &mut own_kept)?;
+            prune_kept(own_kept)?;
+            remaining.extend(latest.origin().map(|origin| (origin.series.slots, oldest)));
+        }
+        for ended in ended_series(&others, &remaining) {
+            warn(ended);
+        }
+        Ok(())
+    }
+}
+
+/// The slots in the name of a backup, and what follows [`EXTENSION`].
+fn parse_name(path: &Path) -> Option<(Option<SlotRange>, &str)> {
+    let (stem, suffix) = path.file_name()?.to_str()?.split_once(EXTENSION)?;
+    let (time, slots) = match stem.split_once(SLOTS) {
+        Some((time, slots)) => (time, Some(SlotRange::parse(slots)?)),
+        None => (stem, None),
+    };
+    (time.replace(|c: char| c.is_ascii_digit(), "0") == PATTERN).then_some((slots, suffix))
+}
+
+/// A file system without locks still takes backups.
+fn lock(path: PathBuf) -> Result<File, DiskError> {
+    let opened = File::options().write(true).open(&path);
+    let file = opened.map_err(|error| DiskError {
+        action: "lock",
+        path,
+        error,
+    })?;
+    flock(&file, FlockOperation::LockExclusive).ok();
+    Ok(file)
+}
+
+fn is_locked(path: &Path) -> bool {
+    File::open(path)
+        .is_ok_and(|file| flock(&file, FlockOperation::NonBlockingLockShared) == Err(Errno::WOULDBLOCK))
+}
+
+/// Another run may have been first.
+fn remove(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
+    }
+}
+
+/// Deletes from `others`, which start with the newest, and returns the oldest backup that stays. `latest` stays even if
+/// the clock has gone back. The last backup before a loss of over half of the keys moves to `kept` instead.
+fn prune_series(
+    latest: &Backup,
+    others: Vec<Backup>,
+    keep: usize,
+    kept: &mut Vec<Backup>,
+) -> io::Result<PathBuf> {
+    let (mut next, mut oldest, mut readable) = (latest.origin(), latest.path.clone(), 1);
+    for (backup, newer) in others.into_iter().zip(1usize..) {
+        let (origin, path) = (backup.origin(), &backup.path);
+        // A corrupt file must not displace a good one.
+        let is_surplus = origin.map_or(newer, |_| readable) >= keep;
+        if !is_surplus {
+            oldest = oldest.min(path.clone());
+        }
         match origin.zip(next).and_then(|(origin, next)| origin.loss_in(next)) {
-            Some(loss) if newer >= keep => {
+            Some(loss) if is_surplus => {
                 let renamed = path.with_extension(format!("raftline{KEPT}"));
                 fs::rename(path, &renamed)?;
                 warn(format_args!(
                     "kept {} beyond --keep, because the next backup {loss}; delete it once it is not needed",
                     renamed.display()
                 ));
-                kept.push(renamed);
+                kept.push(Backup {
+                    path: renamed,
+                    ..backup
+                });
             }
-            Some(loss) if newer == 1 => warn(format_args!(
+            Some(loss) if readable == 1 => warn(format_args!(
                 "compared with {}, this backup {loss}",
                 path.display()
             )),
-            None if newer >= keep => fs::remove_file(path)?,
+            None if is_surplus => remove(path)?,
             _ => {}
         }
+        // Each backup is compared with the next one that can be read.
         next = origin.or(next);
+        readable += usize::from(origin.is_some());
     }
-    prune_kept(kept)
+    Ok(oldest)
 }
 
 /// Beyond [`KEPT_MAX`], deletes those with the fewest keys, but never the newest.
-fn prune_kept(mut kept: Vec<PathBuf>) -> io::Result<()> {
+fn prune_kept(mut kept: Vec<Backup>) -> io::Result<()> {
     let excess = kept.len().saturating_sub(KEPT_MAX);
-    kept.sort();
+    kept.sort_by(|a, b| a.path.cmp(&b.path));
     kept.pop();
-    kept.sort_by_cached_key(|path| Origin::of(path).map(|origin| origin.keys));
-    for path in kept.iter().take(excess) {
-        fs::remove_file(path)?;
+    kept.sort_by_key(|backup| backup.origin().map(|origin| origin.keys));
+    for Backup { path, .. } in kept.iter().take(excess) {
+        remove(path)?;
         warn(format_args!(
             "deleted {}, because at most {KEPT_MAX} such backups are kept",
             path.display()
@@ -88,27 +211,103 @@ fn prune_kept(mut kept: Vec<PathBuf>) -> io::Result<()> {
     Ok(())
 }
 
+/// A warning for each series in `others` that ended before the oldest remaining backup of some of its slots.
+fn ended_series(others: &[Backup], remaining: &[(SlotRange, PathBuf)]) -> Vec<String> {
+    let mut all: BTreeMap<Series, (&Path, usize)> = BTreeMap::new();
+    for backup in others {
+        if let Some(origin) = backup.origin() {
+            all.entry(origin.series).or_insert((&backup.path, 0)).1 += 1;
+        }
+    }
+    all.retain(|Series { slots, .. }, (newest, _)| {
+        let overlaps = |own: &SlotRange| own.contains(slots.first) || slots.contains(own.first);
+        remaining
+            .iter()
+            .any(|(own, oldest)| overlaps(own) && *newest < oldest.as_path())
+    });
+    let warning = |(newest, count): (&Path, usize)| {
+        format!(
+            "kept {} of another cluster, up to {}; if that cluster is gone, delete what you no longer need",
+            counted(count, "backup"),
+            newest.display()
+        )
+    };
+    all.into_values().map(warning).collect()
+}
+
+/// A file with the name of a backup.
+struct Backup {
+    path: PathBuf,
+    contents: Contents,
+}
+
+#[derive(Clone, Copy)]
+enum Contents {
+    Known(Origin),
+    Corrupt,
+    /// It may be intact, and belong to another user or a later release.
+    Unknown,
+}
+
 /// What the start of a backup says about it.
 #[derive(Clone, Copy)]
 struct Origin {
-    cluster_id: Option<[u8; 16]>,
+    series: Series,
     keys: u64,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Series {
+    cluster_id: Option<[u8; 16]>,
+    /// All slots for an unsharded cluster, whose series therefore continues when it is fenced.
+    slots: SlotRange,
+}
+
+impl Backup {
+    fn read(path: PathBuf) -> Backup {
+        let contents = match Origin::read(&path) {
+            Ok(Some(origin)) => Contents::Known(origin),
+            Err(OpenError::Damage(_)) => Contents::Corrupt,
+            Ok(None) | Err(_) => Contents::Unknown,
+        };
+        Backup { path, contents }
+    }
+
+    fn origin(&self) -> Option<Origin> {
+        match self.contents {
+            Contents::Known(origin) => Some(origin),
+            Contents::Corrupt | Contents::Unknown => None,
+        }
+    }
+
+    /// Whether it is in the series of `latest`. Where the contents cannot tell, the slots in the names decide.
+    fn is_replaced_by(&self, latest: &Backup) -> bool {
+        let named_slots = |backup: &Backup| parse_name(&backup.path).map(|(slots, _)| slots);
+        match (self.contents, latest.contents) {
+            (Contents::Known(own), Contents::Known(latest)) => own.series == latest.series,
+            (Contents::Corrupt, _) | (Contents::Unknown, Contents::Unknown) => {
+                named_slots(self) == named_slots(latest)
+            }
+            _ => false,
+        }
+    }
+}
+
 impl Origin {
-    fn of(path: &Path) -> Option<Origin> {
-        let mut restore = Restore::new();
-        restore.push(open_backup(path).ok()?.next_chunk().ok()??).ok()?;
-        restore
-            .origin()
-            .map(|(cluster_id, keys)| Origin { cluster_id, keys })
+    fn read(path: &Path) -> Result<Option<Origin>, OpenError> {
+        let (mut reader, mut restore) = (open_backup(path)?, Restore::new());
+        let head = reader.next_chunk()?.and_then(|chunk| restore.push(chunk).ok());
+        let Some((cluster_id, keys)) = head.and_then(|()| restore.origin()) else {
+            return Ok(None);
+        };
+        let shard = reader.next_chunk()?.and_then(|chunk| Shard::in_chunk(&chunk));
+        let slots = shard.map_or(SlotRange::ALL, |shard| shard.slots);
+        let series = Series { cluster_id, slots };
+        Ok(Some(Origin { series, keys }))
     }
 
     /// Why the next backup does not replace this one.
     fn loss_in(self, next: Origin) -> Option<String> {
-        if next.cluster_id != self.cluster_id {
-            return Some("is of another cluster".into());
-        }
         let is_drastic = next.keys < self.keys.div_ceil(2);
         is_drastic.then(|| {
             format!(
@@ -124,65 +323,123 @@ impl Origin {
 mod tests {
     use super::*;
     use crate::kv::{Command, Store};
-    use crate::raft::Index;
-    use crate::storage::BackupWriter;
 
-    #[test]
-    fn the_last_backup_before_a_drastic_drop_or_of_another_cluster_stays() {
-        let directory = tempfile::tempdir().unwrap();
-        let of_year = |year: usize| {
-            directory
-                .path()
-                .join(PATTERN.replacen("0000", &year.to_string(), 1))
-        };
-        // The cluster and the number of keys of each backup, and the backups that remain after it.
-        let runs: [(u8, u8, &[usize]); 13] = [
-            (1, 10, &[0]),
-            (1, 5, &[1]),
-            (1, 0, &[1, 2]),
-            (1, 4, &[1, 3]),
-            (1, 4, &[1, 4]),
-            (2, 4, &[1, 4, 5]),
-            (2, 9, &[1, 4, 6]),
-            (2, 4, &[1, 4, 6, 7]),
-            (2, 1, &[1, 4, 6, 7, 8]),
-            (2, 0, &[1, 4, 6, 7, 8, 9]),
-            (2, 1, &[1, 4, 6, 7, 8, 10]),
-            (2, 0, &[1, 4, 6, 7, 10, 11]),
-            (3, 0, &[1, 4, 6, 7, 11, 12]),
-        ];
-        for (run, (cluster, keys, remaining)) in runs.into_iter().enumerate() {
-            let (mut store, cluster_id) = (Store::new(), [cluster; 16]);
-            store.apply(1, 1, &Command::Bootstrap { cluster_id });
-            let pairs = (0..keys).map(|key| (vec![key].into(), "v".into())).collect();
-            store.apply(2, 1, &Command::MultiSet { pairs });
-            let mut writer = BackupWriter::begin(of_year(2000 + run), Index(2)).unwrap();
-            store
-                .view()
-                .chunks()
-                .for_each(|chunk| writer.write_chunk(&chunk).unwrap());
-            let _ = writer.commit().unwrap();
-            prune(directory.path(), &of_year(2000 + run), 1).unwrap();
-            let exists = |path: PathBuf| path.exists() || path.with_extension("raftline.kept").exists();
-            let found: Vec<_> = (0..=run).filter(|run| exists(of_year(2000 + run))).collect();
-            assert_eq!(found, remaining, "after backup {run}");
+    /// The directory as a run sees it in this year.
+    fn in_year(path: &Path, year: usize) -> Directory {
+        Directory {
+            path: path.into(),
+            time: OffsetDateTime::UNIX_EPOCH.replace_year(year as i32).unwrap(),
+        }
+    }
+
+    fn back_up(directory: &Directory, cluster: u8, keys: u8) -> NewBackup {
+        let (mut store, cluster_id) = (Store::new(), [cluster; 16]);
+        store.apply(1, 1, &Command::Bootstrap { cluster_id });
+        let pairs = (0..keys).map(|key| (vec![key].into(), "v".into())).collect();
+        store.apply(2, 1, &Command::MultiSet { pairs });
+        let (mut writer, backup) = directory.begin(None, Index(2)).unwrap();
+        store
+            .view()
+            .chunks()
+            .for_each(|chunk| writer.write_chunk(&chunk).unwrap());
+        let _ = writer.commit().unwrap();
+        backup
+    }
+
+    /// Takes the cluster and the number of keys of each backup, and the backups that remain after it.
+    fn assert_runs(keep: usize, runs: &[(u8, u8, &[usize])]) {
+        let (path, mut files) = (tempfile::tempdir().unwrap(), Vec::new());
+        for (run, (cluster, keys, remaining)) in runs.iter().enumerate() {
+            let directory = in_year(path.path(), 2000 + run);
+            let backup = back_up(&directory, *cluster, *keys);
+            files.push(backup.path.clone());
+            directory.prune(&[backup], keep).unwrap();
+            let exists = |path: &PathBuf| path.exists() || path.with_extension("raftline.kept").exists();
+            let found: Vec<_> = (0..=run).filter(|run| exists(&files[*run])).collect();
+            assert_eq!(found, *remaining, "after backup {run}");
         }
     }
 
     #[test]
+    fn the_last_backup_before_a_drastic_drop_stays() {
+        assert_runs(
+            1,
+            &[
+                (1, 10, &[0]),
+                (1, 5, &[1]),
+                (1, 0, &[1, 2]),
+                (1, 4, &[1, 3]),
+                (1, 90, &[1, 4]),
+                (1, 40, &[1, 4, 5]),
+                (1, 10, &[1, 4, 5, 6]),
+                (1, 4, &[1, 4, 5, 6, 7]),
+                (1, 1, &[1, 4, 5, 6, 7, 8]),
+                (1, 0, &[1, 4, 5, 6, 8, 9]),
+                // The limit on such backups applies to each cluster.
+                (2, 9, &[1, 4, 5, 6, 8, 9, 10]),
+                (2, 0, &[1, 4, 5, 6, 8, 9, 10, 11]),
+            ],
+        );
+    }
+
+    #[test]
+    fn each_cluster_keeps_its_own_backups() {
+        assert_runs(
+            2,
+            &[
+                (1, 1, &[0]),
+                (1, 1, &[0, 1]),
+                (2, 9, &[0, 1, 2]),
+                (2, 9, &[0, 1, 2, 3]),
+                (2, 9, &[0, 1, 3, 4]),
+                (1, 1, &[1, 3, 4, 5]),
+            ],
+        );
+    }
+
+    #[test]
+    fn concurrent_runs_neither_replace_nor_delete_the_files_of_each_other() {
+        let path = tempfile::tempdir().unwrap();
+        let directory = in_year(path.path(), 2000);
+        let (writer, unfinished) = directory.begin(None, Index(2)).unwrap();
+        let runs = [[back_up(&directory, 1, 1)], [back_up(&directory, 1, 1)]];
+        runs.iter()
+            .for_each(|written| directory.prune(written, 1).unwrap());
+        let _ = writer.commit().unwrap();
+        assert!(
+            unfinished
+                .path
+                .ends_with("backup-2000-01-01T000000.000Z.raftline")
+        );
+        assert_eq!(fs::read_dir(path.path()).unwrap().count(), 3);
+    }
+
+    #[test]
     fn only_old_backups_are_deleted() {
-        let directory = tempfile::tempdir().unwrap();
-        let of_year = |year| directory.path().join(PATTERN.replacen("0000", year, 1));
-        let files = [
-            (of_year("2001"), true),
-            (of_year("2000").with_extension("raftline.tmp"), false),
-            (of_year("2000").with_extension("raftline.gz"), true),
-            (next_file(directory.path()), false),
-            (of_year("9999"), true),
-            (directory.path().join("monday.raftline"), true),
+        let path = tempfile::tempdir().unwrap();
+        let named = |year, end| path.path().join(PATTERN.replacen("0000", year, 1) + end);
+        let mut files = vec![
+            (named("2000", ".raftline"), false),
+            (named("2000", ".raftline.tmp"), false),
+            (named("2000", ".slots-0-9.raftline.tmp"), false),
+            (named("2000", ".raftline.gz"), true),
+            (named("2000", ".slots-0-9.raftline"), true),
+            (named("2000", ".slots-all.raftline"), true),
+            (named("9999", ".raftline"), true),
+            (path.path().join("monday.raftline"), true),
         ];
         files.iter().for_each(|(path, _)| fs::write(path, "").unwrap());
-        prune(directory.path(), &files[0].0, 2).unwrap();
+        // It cannot be read, like a backup of another user.
+        fs::create_dir(named("1999", ".raftline")).unwrap();
+        fs::write(named("1999", ".raftline").join("a file that gives it a size"), "").unwrap();
+        for (year, stays) in [(2002, false), (2003, true)] {
+            files.push((back_up(&in_year(path.path(), year), 1, 1).path, stays));
+        }
+        // The clock has gone back.
+        let directory = in_year(path.path(), 2001);
+        let latest = back_up(&directory, 1, 1);
+        files.extend([(latest.path.clone(), true), (named("1999", ".raftline"), true)]);
+        directory.prune(&[latest], 2).unwrap();
         for (path, stays) in files {
             assert_eq!(path.exists(), stays, "{path:?}");
         }

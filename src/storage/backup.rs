@@ -45,11 +45,28 @@ impl BackupWriter {
             let error = io::Error::new(io::ErrorKind::AlreadyExists, "not a file");
             return Err(DiskError::with("replace", &path)(error));
         }
-        let dir = parent_of(&path);
-        let mut tmp = path.clone().into_os_string();
+        let _ = RealFs.remove(&BackupWriter::temporary_path(&path));
+        BackupWriter::create(path, applied)
+    }
+
+    /// The name of a backup until it is committed.
+    pub(crate) fn temporary_path(path: &Path) -> PathBuf {
+        let mut tmp = path.as_os_str().to_owned();
         tmp.push(".tmp");
-        let tmp = PathBuf::from(tmp);
-        let _ = RealFs.remove(&tmp);
+        tmp.into()
+    }
+
+    /// Like [`BackupWriter::begin`], but returns `None` if a finished or unfinished backup has this name.
+    pub(crate) fn begin_new(path: PathBuf, applied: Index) -> Result<Option<BackupWriter>, DiskError> {
+        match BackupWriter::create(path, applied) {
+            Err(failed) if failed.error.kind() == io::ErrorKind::AlreadyExists => Ok(None),
+            // In this order, because another writer may commit at any moment.
+            created => Ok(Some(created?).filter(|writer| !writer.path.exists())),
+        }
+    }
+
+    fn create(path: PathBuf, applied: Index) -> Result<BackupWriter, DiskError> {
+        let (dir, tmp) = (parent_of(&path), BackupWriter::temporary_path(&path));
         let file = RealFs.create(&tmp).map_err(DiskError::with("create", &tmp))?;
         let snapshots = Snapshots::new(RealFs, dir.into(), true, None);
         let writer = snapshots.begin_in(file, tmp, &seed_header(applied));

@@ -482,6 +482,18 @@ fn init_writes_secured_shards_that_can_grow() {
     it.start(2);
     it.wait_for(&format!("{CLI} SET a 1"), "OK");
     it.wait_for(&format!("{CLI} --all-shards DBSIZE"), "0\n1");
+    let unit = include_str!("../../systemd/raftline-backup.service");
+    let timer = unit
+        .lines()
+        .find_map(|line| line.strip_prefix("ExecStart="))
+        .unwrap();
+    let timer = timer.replace("/var/lib/", "");
+    let environment = "set -a; KEEP=1; . prod/node-1/backup.env; RAFTLINE_CA=prod/node-1/ca.pem";
+    let saved = it.sh(0, &format!("{environment}; {timer}"));
+    assert!(
+        saved.contains("slots-0-8191") && saved.contains("slots-8192-16383"),
+        "{saved}"
+    );
     for slots in ["", "--slots 8000-9000"] {
         let error = it.sh(1, &format!("raftline init --dir prod --add $N3 {slots}"));
         assert!(error.contains("0-8191, 8192-16383"), "{error}");

@@ -87,15 +87,19 @@ impl Shard {
         shards
     }
 
-    /// Fails unless each slot has exactly one owner.
+    /// Fails unless each slot has exactly one owner. The error names every gap and overlap.
     pub(in crate::cmd) fn check_coverage(shards: &[Shard]) -> Result<()> {
-        let mut next = 0;
+        let (mut next, mut problems) = (0, Vec::new());
         let ranges = shards.iter().map(|shard| (shard.slots.first, shard.slots.last));
         for (first, last) in ranges.chain([(SLOTS, SLOTS)]) {
-            ensure!(first <= next, "no known shard owns slots {next}-{}", first - 1);
-            ensure!(first == next, "two shards own slot {first}");
-            next = last + 1;
+            if first > next {
+                problems.push(format!("no known shard owns slots {next}-{}", first - 1));
+            } else if first < next {
+                problems.push(format!("two shards own slot {first}"));
+            }
+            next = next.max(last + 1);
         }
+        ensure!(problems.is_empty(), "{}", problems.join("; "));
         Ok(())
     }
 }
@@ -150,6 +154,10 @@ mod tests {
             ("1-16383", None),
             ("3-16383", Some("no known shard owns slots 1-2")),
             ("1-9", Some("no known shard owns slots 10-16383")),
+            (
+                "3-9",
+                Some("no known shard owns slots 1-2; no known shard owns slots 10-16383"),
+            ),
             ("0-16383", Some("two shards own slot 0")),
         ] {
             let shards = Shard::parse_all(NODES.replace("1-16383", slots).as_bytes());

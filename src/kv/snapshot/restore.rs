@@ -29,7 +29,7 @@ use crate::kv::state::unconfirmed::{Pop, PopId, pop_id};
 use crate::kv::state::user::NAME_MAX_BYTES;
 use crate::kv::types::{Collection, ValueType};
 use crate::kv::{
-    DATABASES_DEFAULT, DATABASES_MAX, DbIndex, FeatureLevel, Import, Library, LoadPolicy, Store, User,
+    DATABASES_DEFAULT, DATABASES_MAX, DbIndex, FeatureLevel, Import, Library, LoadPolicy, Shard, Store, User,
     decode_reply,
 };
 
@@ -150,6 +150,14 @@ impl Import {
     /// The import that this chunk of a snapshot records.
     pub(crate) fn in_chunk(chunk: &[u8]) -> Option<Import> {
         let fields = chunk.strip_prefix(&[VERSION, IMPORT])?;
+        Reader::new(Bytes::copy_from_slice(fields)).field().ok()
+    }
+}
+
+impl Shard {
+    /// The slots that this chunk of a snapshot records. Only the second chunk can have them.
+    pub(crate) fn in_chunk(chunk: &[u8]) -> Option<Shard> {
+        let fields = chunk.strip_prefix(&[VERSION, SHARD])?;
         Reader::new(Bytes::copy_from_slice(fields)).field().ok()
     }
 }

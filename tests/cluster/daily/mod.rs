@@ -1,6 +1,7 @@
 //! An operator's daily tools: `status`, `lock`, `export`, `import`, and the monitoring and sharding configurations.
 
 mod affinity;
+mod backups;
 mod databases;
 mod following;
 mod lock;

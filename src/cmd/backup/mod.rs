@@ -3,21 +3,26 @@
 //! One node streams a point-in-time view of its state, and each chunk is written as it arrives. Neither side holds a
 //! second copy in memory, and writes continue. With `--data-dir`, the state is rebuilt from a data directory instead.
 
+mod all_shards;
+
 use std::io::{self, IsTerminal, Stdout};
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, ensure};
 use clap::Args;
 use indicatif::{HumanBytes, HumanCount};
+use tokio::runtime::Runtime;
 
 use super::offline::load_state;
 use super::remote::{Affinity, Download, Link, Request, request};
+use super::retention::{Directory, NewBackup};
 use super::rewind::{Until, state_until};
-use super::{Failure, NodeArguments, progress, retention, runtime, say, survivor, warn};
+use super::{Failure, NodeArguments, progress, runtime, say, survivor, warn};
+use crate::base::slot::SlotRange;
 use crate::base::words::counted;
-use crate::kv::Import;
+use crate::kv::{Import, Shard};
 use crate::net::TlsClient;
 use crate::raft::Index;
 use crate::storage::{BackupStream, BackupWriter, DiskError};
@@ -30,6 +35,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 The backup is a consistent, checksummed copy of all keys. It is written under a temporary name, and replaces FILE
 only once it is complete and synced to disk. If FILE is -, it goes to standard output; check the exit code.
 
+A backup holds one shard, that of the first address. With --all-shards, each shard gets a file in --dir, and the files
+have no common instant. If any slots get no backup, the exit code is 1 and --keep deletes nothing.
+
 With --stale, it needs no quorum. It holds the state after the whole log of the most up-to-date node in --addr, or of
 the stopped node in --data-dir. Writes that reached only other nodes are missing.
 
@@ -40,6 +48,7 @@ Examples:
   raftline backup --addr 10.0.0.1,10.0.0.2 monday.raftline
   raftline backup - | gzip > monday.raftline.gz
   raftline backup --dir backups --keep 7
+  raftline backup --dir backups --keep 7 --all-shards
   raftline backup --stale --addr 10.0.0.3 rescued.raftline
   raftline backup --data-dir /var/lib/raftline --until 10m before.raftline
   raftline inspect monday.raftline
@@ -48,14 +57,17 @@ pub(super) struct Arguments {
     #[command(flatten)]
     nodes: NodeArguments,
     /// The backup file to write, or - for standard output
-    #[arg(required_unless_present = "dir", conflicts_with_all = ["dir", "keep"])]
+    #[arg(required_unless_present = "dir", conflicts_with_all = ["dir", "keep", "all_shards"])]
     file: Option<PathBuf>,
-    /// Write a file named after the current time to this directory
+    /// Write a file named after the current time, and a shard's slots, to this directory
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// After a successful backup, delete all but the newest N that --dir has written; one from before a loss is kept
+    /// After a successful backup, delete all but the newest N of this cluster or shard; one from before a loss is kept
     #[arg(long, value_name = "N", requires = "dir")]
     keep: Option<NonZeroUsize>,
+    /// Back up each shard to --dir, or the whole of a cluster without shards
+    #[arg(long, requires = "dir")]
+    all_shards: bool,
     /// Save a node's own state, without a quorum
     #[arg(long, group = "point", conflicts_with = "dir")]
     stale: bool,
@@ -79,7 +91,7 @@ pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
         match arguments.data_dir {
             Some(data_dir) => back_up_directory(&data_dir, arguments.until, &file)?,
             None if arguments.stale => back_up_survivor(&arguments.nodes, &file)?,
-            None => back_up(&arguments.nodes, &file)?,
+            None => _ = back_up(&arguments.nodes, Target::File(&file))?,
         }
         if arguments.stale {
             warn(
@@ -89,19 +101,24 @@ pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
         }
         return Ok(());
     };
-    let failed =
-        |action| move |error| Failure::Work(anyhow!("cannot {action} {}: {error}", directory.display()));
-    std::fs::create_dir_all(directory).map_err(failed("create"))?;
-    let file = retention::next_file(directory);
-    back_up(&arguments.nodes, &file)?;
+    let failed = |action| format!("cannot {action} {}", directory.display());
+    let target = Directory::create(directory).with_context(|| failed("create"))?;
+    let written = match arguments.all_shards {
+        true => all_shards::back_up(&arguments.nodes, &target)?,
+        false => Vec::from_iter(back_up(&arguments.nodes, Target::Directory(&target))?),
+    };
     let keep = arguments.keep.map_or(usize::MAX, NonZeroUsize::get);
-    retention::prune(directory, &file, keep).map_err(failed("delete old backups in"))
+    Ok(target
+        .prune(&written, keep)
+        .with_context(|| failed("delete old backups in"))?)
 }
 
 fn back_up_survivor(nodes: &NodeArguments, file: &Path) -> Result<(), Failure> {
     runtime()?.block_on(async {
         let download = survivor::download(nodes, "backup").await?;
-        Ok(save(download, file).await.context("no backup was made")?)
+        let saved = save(download, Target::File(file), Wanted::AnyShard).await;
+        saved.context("no backup was made")?;
+        Ok(())
     })
 }
 
@@ -170,67 +187,132 @@ fn report(file: &Path, keys: u64, applied: u64, size_bytes: u64) {
     }
 }
 
-fn back_up(nodes: &NodeArguments, file: &Path) -> Result<(), Failure> {
-    let (login, tls) = nodes.credentials("backup")?;
-    let runtime = runtime()?;
-    let (affinity, mut problems) = (Affinity::anchored(&nodes.addr), Vec::new());
-    for address in &nodes.addr {
-        let mut has_begun = false;
-        let fetched = fetch(
-            address,
-            tls.as_ref(),
-            login.as_ref(),
-            &affinity,
-            file,
-            &mut has_begun,
-        );
-        match runtime.block_on(fetched) {
-            Ok(()) => return Ok(()),
-            // Another node would not help.
-            Err(error) if error.is::<DiskError>() => return Err(Failure::Work(error)),
-            Err(error) => problems.push(format!("{address}: {error:#}")),
-        }
-        // What went to standard output cannot be taken back.
-        if has_begun && is_stdout(file) {
-            break;
-        }
-    }
-    let error = anyhow!("{}", problems.join("\n")).context("no backup was made");
-    Err(Failure::Work(error))
+#[derive(Clone, Copy)]
+enum Target<'a> {
+    File(&'a Path),
+    /// The file's name depends on the slots in the backup.
+    Directory(&'a Directory),
 }
 
-/// Writes this node's state to the file. Sets `has_begun` before the first chunk.
-async fn fetch(
-    address: &str,
-    tls: Option<&TlsClient>,
-    login: Option<&Request>,
-    affinity: &Affinity,
-    file: &Path,
-    has_begun: &mut bool,
-) -> anyhow::Result<()> {
-    let waiting = progress::spinner("preparing the backup");
-    let mut link = Link::open(address, tls, login, CONNECT_TIMEOUT).await?;
-    affinity.verify(&mut link, address, Download::TIMEOUT).await?;
-    let download = Download::start(link, request!["RAFT", "BACKUP"]).await?;
-    *has_begun = true;
-    drop(waiting);
-    if let Some(slots) = affinity.slots() {
-        warn(format_args!(
-            "this backup holds only slots {slots}; back up each shard separately"
-        ));
-    }
-    save(download, file).await
+/// What a node's state must hold. Only the state is certain about that: a node can lag, or be fenced at any moment.
+#[derive(Clone, Copy)]
+enum Wanted {
+    AnyShard,
+    Unsharded,
+    Owner(SlotRange),
 }
 
-async fn save(mut download: Download, file: &Path) -> anyhow::Result<()> {
-    let mut writer = Output::begin(file, download.applied)?;
+impl Wanted {
+    fn check(self, found: Option<Shard>) -> anyhow::Result<()> {
+        match (self, found) {
+            (
+                Wanted::AnyShard,
+                Some(Shard {
+                    slots,
+                    is_fenced: true,
+                }),
+            ) => warn(format_args!(
+                "this shard is fenced: the backup lacks all that other shards write to slots {slots}"
+            )),
+            (Wanted::AnyShard, Some(Shard { slots, .. })) if slots != SlotRange::ALL => warn(format_args!(
+                "this backup holds only slots {slots}; --all-shards backs up every shard"
+            )),
+            (Wanted::AnyShard, _) => {}
+            (Wanted::Unsharded, _) => ensure!(found.is_none(), "it has just become a shard; try again"),
+            (Wanted::Owner(slots), _) => ensure!(
+                found == Some(Shard::owning(slots)),
+                "it no longer owns these slots"
+            ),
+        }
+        Ok(())
+    }
+}
+
+fn back_up(nodes: &NodeArguments, target: Target<'_>) -> Result<Option<NewBackup>, Failure> {
+    let affinity = Affinity::anchored(&nodes.addr);
+    Ok(Client::new(nodes)?.back_up(&nodes.addr, &affinity, target, Wanted::AnyShard)?)
+}
+
+/// Connects to nodes with the user's credentials.
+struct Client {
+    runtime: Runtime,
+    login: Option<Request>,
+    tls: Option<TlsClient>,
+}
+
+impl Client {
+    fn new(nodes: &NodeArguments) -> Result<Client, Failure> {
+        let (login, tls) = nodes.credentials("backup")?;
+        let runtime = runtime()?;
+        Ok(Client { runtime, login, tls })
+    }
+
+    async fn connect(&self, address: &str, affinity: &Affinity) -> anyhow::Result<Link> {
+        let mut link = Link::open(address, self.tls.as_ref(), self.login.as_ref(), CONNECT_TIMEOUT).await?;
+        affinity.verify(&mut link, address, Download::TIMEOUT).await?;
+        Ok(link)
+    }
+
+    /// Saves the state of the first node that delivers it. Returns the backup, if it is in a directory.
+    fn back_up(
+        &self,
+        addresses: &[String],
+        affinity: &Affinity,
+        target: Target<'_>,
+        wanted: Wanted,
+    ) -> anyhow::Result<Option<NewBackup>> {
+        let mut problems = Vec::new();
+        for address in addresses {
+            let mut has_begun = false;
+            let fetched = self.runtime.block_on(async {
+                let waiting = progress::spinner("preparing the backup");
+                let link = self.connect(address, affinity).await?;
+                let download = Download::start(link, request!["RAFT", "BACKUP"]).await?;
+                has_begun = true;
+                drop(waiting);
+                save(download, target, wanted).await
+            });
+            match fetched {
+                // Another node would not help with a disk error.
+                Err(error) if !error.is::<DiskError>() => problems.push(format!("{address}: {error:#}")),
+                result => return result,
+            }
+            // What went to standard output cannot be taken back.
+            if has_begun && matches!(target, Target::File(file) if is_stdout(file)) {
+                break;
+            }
+        }
+        Err(anyhow!("{}", problems.join("\n")).context("no backup was made"))
+    }
+}
+
+async fn save(
+    mut download: Download,
+    target: Target<'_>,
+    wanted: Wanted,
+) -> anyhow::Result<Option<NewBackup>> {
     let bar = progress::bar("backing up", download.chunks);
+    let start = [download.next_chunk().await?, download.next_chunk().await?];
+    let shard = start.iter().flatten().find_map(|chunk| Shard::in_chunk(chunk));
+    wanted.check(shard)?;
+    let (mut writer, file, backup) = match target {
+        Target::File(file) => (Output::begin(file, download.applied)?, file.to_owned(), None),
+        Target::Directory(directory) => {
+            let (writer, backup) =
+                directory.begin(shard.map(|shard| shard.slots), Index(download.applied))?;
+            (Output::File(writer), backup.path().to_owned(), Some(backup))
+        }
+    };
+    for chunk in start.iter().flatten() {
+        writer.write_chunk(chunk)?;
+        bar.inc(1);
+    }
     while let Some(chunk) = download.next_chunk().await? {
         writer.write_chunk(&chunk)?;
         bar.inc(1);
     }
     let size_bytes = writer.commit()?;
     drop(bar);
-    report(file, download.keys, download.applied, size_bytes);
-    Ok(())
+    report(&file, download.keys, download.applied, size_bytes);
+    Ok(backup)
 }
