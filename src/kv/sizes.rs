@@ -47,15 +47,19 @@ impl SizeLimits {
         entry_bytes: limits::REPLY_MAX_BYTES + (32 << 10),
     };
 
-    pub(crate) const LATEST: &'static SizeLimits = &SizeLimits {
+    /// Levels 4 and 5.
+    pub(crate) const LEVEL_4: &'static SizeLimits = &SizeLimits {
         key_max_bytes: limits::KEY_MAX_BYTES,
         ..*SizeLimits::LEVEL_3
     };
 
+    /// For tools and estimates. The result of an entry must not depend on it, because a later level may change it.
+    pub(crate) const LATEST: &'static SizeLimits = SizeLimits::at(FeatureLevel::LATEST);
+
     #[inline]
     pub(crate) const fn at(level: FeatureLevel) -> &'static SizeLimits {
         if level.0 >= FeatureLevel::V4.0 {
-            SizeLimits::LATEST
+            SizeLimits::LEVEL_4
         } else if level.0 >= FeatureLevel::V3.0 {
             SizeLimits::LEVEL_3
         } else {

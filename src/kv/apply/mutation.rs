@@ -212,7 +212,7 @@ impl Mutation {
     pub(in crate::kv) fn beyond_base_limits(&self) -> Option<&'static str> {
         let is_long = |write: &Mutation| {
             let longest = with_op!(write, op => op.longest_string());
-            longest > SizeLimits::BASE.value_bytes && longest <= SizeLimits::LATEST.value_bytes
+            longest > SizeLimits::BASE.value_bytes && longest <= SizeLimits::LEVEL_3.value_bytes
         };
         if is_long(self) || self.steps().iter().filter_map(Statement::mutation).any(is_long) {
             return Some("a value over 4 MiB");

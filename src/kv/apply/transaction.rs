@@ -111,7 +111,7 @@ impl Exec<'_> {
         // Only a collection can outgrow the limit on values.
         let only_strings = db.locate(self.writes()).all(|(_, step)| step.is_base());
         let largest = if only_strings {
-            longest.max(SizeLimits::LATEST.value_bytes)
+            longest.max(SizeLimits::LEVEL_4.value_bytes)
         } else {
             usize::MAX
         };

@@ -176,31 +176,8 @@ impl Write {
         if level >= FeatureLevel::LATEST {
             return Ok(None);
         }
-        // Not part of `Write::level`: such a write may be in the log of a lower level, where it fails in its own way.
-        if let Some(name) = self
-            .mutation
-            .beyond_base_limits()
-            .filter(|_| level < FeatureLevel::V3)
-        {
-            return Err(Unsupported::Needs(Feature {
-                level: FeatureLevel::V3,
-                name,
-            }));
-        }
-        if let Some(name) = self.mutation.long_name().filter(|_| level < FeatureLevel::V4) {
-            let level = FeatureLevel::V4;
-            return Err(Unsupported::Needs(Feature { level, name }));
-        }
-        // An older leader does not check the permission for `SELECT` in a script.
-        let grants = self
-            .mutation
-            .first_script()
-            .and_then(|script| script.grants.as_deref());
-        if level < FeatureLevel::V4 && grants.is_some_and(|grants| grants.denies_select()) {
-            return Err(Unsupported::Needs(Feature {
-                level: FeatureLevel::V4,
-                name: "a script of a user who may not run SELECT",
-            }));
+        if level < FeatureLevel::V4 {
+            self.check_older_limits(level).map_err(Unsupported::Needs)?;
         }
         if level >= self.level() {
             return Ok(None);
@@ -221,6 +198,29 @@ impl Write {
             user: User::ANONYMOUS,
             ..lowered
         }))
+    }
+
+    /// Fails if a `level` below 4 would reject the write's sizes or ignore its permissions. This is not part of
+    /// [`Write::level`]: such a write may be in the log of a lower level, where it fails in its own way.
+    fn check_older_limits(&self, level: FeatureLevel) -> Result<(), Feature> {
+        let needs = |level, name| Err(Feature { level, name });
+        if level < FeatureLevel::V3
+            && let Some(name) = self.mutation.beyond_base_limits()
+        {
+            return needs(FeatureLevel::V3, name);
+        }
+        if let Some(name) = self.mutation.long_name() {
+            return needs(FeatureLevel::V4, name);
+        }
+        // An older leader does not check the permission for `SELECT` in a script.
+        let grants = self
+            .mutation
+            .first_script()
+            .and_then(|script| script.grants.as_deref());
+        if grants.is_some_and(|grants| grants.denies_select()) {
+            return needs(FeatureLevel::V4, "a script of a user who may not run SELECT");
+        }
+        Ok(())
     }
 
     #[inline]

@@ -75,7 +75,7 @@ impl WorkLimit {
     const fn sizes(self) -> &'static SizeLimits {
         match self {
             WorkLimit::Level2 => SizeLimits::BASE,
-            WorkLimit::Level3 => SizeLimits::LATEST,
+            WorkLimit::Level3 => SizeLimits::LEVEL_4,
             WorkLimit::Slice(_, level) => SizeLimits::at(level),
         }
     }
@@ -342,7 +342,7 @@ impl Budget {
         if self.trimmed > WRITE_WORK_BYTES.max(self.work_max) {
             return Err(self.too_much_work());
         }
-        let mut unlimited = Budget::for_entry(false, WorkLimit::Slice(u64::MAX, FeatureLevel::LATEST));
+        let mut unlimited = Budget::for_entry(false, WorkLimit::Slice(u64::MAX, FeatureLevel::V4));
         pay(&mut unlimited)?;
         self.trimmed += unlimited.work;
         Ok(())

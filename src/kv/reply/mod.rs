@@ -202,8 +202,8 @@ impl Reply {
     /// take it from the log.
     #[inline]
     pub(crate) fn may_be_forwarded(&self) -> bool {
-        let element_bytes = SizeLimits::LATEST.reply_element_bytes.into();
-        self.size(element_bytes, Reply::text_bytes) <= SizeLimits::LATEST.reply_bytes()
+        let element_bytes = SizeLimits::LEVEL_4.reply_element_bytes.into();
+        self.size(element_bytes, Reply::text_bytes) <= SizeLimits::LEVEL_4.reply_bytes()
     }
 }
 

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::level::{level_error, may_rise_to, peer_level};
 use crate::base::limits::EXECUTION_MAX_BYTES;
 use crate::kv::{Code, FeatureLevel, Reply, SizeLimits, Unsupported, Write};
-use crate::node::context::{Context, PeerRequest};
+use crate::node::context::{Context, PeerRequest, is_write};
 use crate::raft::NodeId;
 
 /// [`Write::lowered_to`], with the error as a reply that names the members to upgrade.
@@ -60,7 +60,7 @@ pub fn lower_for(cx: &Context, leader: NodeId, write: &Write) -> Result<Forward<
 }
 
 /// Fails if an encoded write is too large for the frames of an older release: that of the `leader` to which it is
-/// forwarded, or else any that the log's level admits. Only level 4 has writes between 76 MiB and 1 GiB.
+/// forwarded, or else any that the log's level admits. Writes from 76 MiB to 1 GiB need level 4.
 #[inline]
 pub fn check_size(cx: &Context, bytes: usize, leader: Option<NodeId>) -> Result<(), Reply> {
     let level = || leader.map_or_else(|| cx.log_level(), |leader| peer_level(cx, leader));
@@ -81,7 +81,8 @@ pub fn check_size(cx: &Context, bytes: usize, leader: Option<NodeId>) -> Result<
 pub fn readable_by(cx: &Context, leader: NodeId, request: &Bytes) -> Result<Forward<Bytes>, Reply> {
     check_size(cx, request.len(), Some(leader))?;
     let level = peer_level(cx, leader);
-    if level >= FeatureLevel::LATEST {
+    // From level 2, only a write can need another form.
+    if level >= FeatureLevel::LATEST || level >= FeatureLevel::V2 && !is_write(request) {
         return Ok(Forward::Unchanged);
     }
     let encode = |write| PeerRequest::Write(write).encode();
