@@ -4,8 +4,9 @@
 //! that is unreachable or responds too late is left out. Requests and responses are small, and long lists take several.
 //! This node matches names and checks permissions itself, so a member does neither.
 //!
-//! The node does not wait at all for a member that it has no connection to, or has not heard from for about 2.5 seconds.
-//! A member can also miss the deadline because it is overloaded, or because its patterns take that long to match.
+//! The node does not wait at all for a member that it has no connection to, or has not heard from for about 2.5
+//! seconds. A member can also miss the deadline because it is overloaded, or because its patterns take that long to
+//! match.
 //!
 //! A node's client IDs begin at its ID times 10^13, plus its start time in Unix milliseconds. The ID of a connection to
 //! another member therefore matches nothing in CLIENT KILL.

@@ -6,8 +6,8 @@
 //! result, so that the siblings find this connection too, and a client that is created afterwards does not.
 //!
 //! A member that is down adds no delay, and a cluster of one node has none. On a node that knows no leader, GLIDE sees
-//! the real roles without a search. After [`CREATION_MAX`], CLUSTER works on any connection of rueidis, so that a client
-//! in Cluster mode can reload the topology.
+//! the real roles without a search. After [`CREATION_MAX`], CLUSTER works on any connection of rueidis, so that a
+//! client in Cluster mode can reload the topology.
 
 use std::time::Duration;
 

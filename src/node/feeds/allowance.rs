@@ -1,7 +1,7 @@
 //! Limits the memory of subscriptions, for each connection and for each user.
 //!
-//! A channel counts 320 bytes plus its name. A pattern is compiled, and counts about 1 KiB plus 17 to 50 bytes per byte.
-//! Subscriptions do not count as buffered bytes.
+//! A channel counts 320 bytes plus its name. A pattern is compiled, and counts about 1 KiB plus 17 to 50 bytes per
+//! byte. Subscriptions do not count as buffered bytes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};

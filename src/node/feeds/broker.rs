@@ -8,7 +8,8 @@
 //! for later iterations. The lock is held for one chunk of work at a time. A slice is about a millisecond.
 //!
 //! The reply to PUBLISH waits until the patterns of all users on the node have been tried. If that takes more than some
-//! tens of microseconds, the receivers are counted after the commit. In a script, counting is subject to the time limit.
+//! tens of microseconds, the receivers are counted after the commit. In a script, counting is subject to the time
+//! limit.
 //!
 //! Subscriptions are not replicated. They start after a linearizable read, so replaying the log delivers nothing.
 
