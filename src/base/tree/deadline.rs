@@ -85,6 +85,18 @@ impl<K: Headed, V: Clone> Tree<K, V> {
         }
     }
 
+    /// Visits, in order, the entries from this key on whose deadline is at most `until`, while `visit` returns `true`.
+    /// Returns whether it has visited all of them.
+    pub(crate) fn visit_due(
+        &self,
+        from: &K,
+        until: Deadline,
+        deadline: DeadlineOf<V>,
+        visit: &mut impl FnMut(&K, &V) -> bool,
+    ) -> bool {
+        self.root.visit_due(from, until, deadline, visit)
+    }
+
     /// Inserts a key that must be absent.
     pub(crate) fn insert_scheduled(&mut self, key: K, value: V, deadline: DeadlineOf<V>) {
         self.len += 1;
@@ -121,6 +133,25 @@ impl<K: Headed, V: Clone> Node<K, V> {
     pub(super) fn earliest(&self) -> Deadline {
         let (Node::Leaf(_, earliest) | Node::Branch(_, earliest)) = self;
         *earliest
+    }
+
+    fn visit_due(
+        &self,
+        from: &K,
+        until: Deadline,
+        deadline: DeadlineOf<V>,
+        visit: &mut impl FnMut(&K, &V) -> bool,
+    ) -> bool {
+        match self {
+            _ if self.earliest() > until => true,
+            Node::Leaf(leaf, _) => leaf
+                .iter_from(leaf.lower_bound(from))
+                .all(|(key, value)| deadline(value) > until || visit(key, value)),
+            Node::Branch(branch, _) => {
+                let mut children = branch.items.iter().skip(branch.child(from));
+                children.all(|child| child.visit_due(from, until, deadline, visit))
+            }
+        }
     }
 
     pub(super) fn set_earliest(&mut self, new: Deadline) {

@@ -578,10 +578,12 @@ impl<'a> Dispatcher<'a> {
                 (Continuation::Describe(Box::new(describe)), task)
             }
             Action::View(read) => {
-                let task = match *read {
-                    ViewRead::Backup { is_stale: true } => Task::Rescue(Rescue::State),
-                    ViewRead::Backup { .. } => Task::in_database(db, Operation::View(linearizable(mode))),
-                    _ => Task::in_database(db, Operation::View(mode)),
+                let task = match read.range() {
+                    Some(range) => Task::Listing(Box::new(range), db, mode),
+                    None if matches!(*read, ViewRead::Backup { is_stale: true }) => {
+                        Task::Rescue(Rescue::State)
+                    }
+                    None => Task::in_database(db, Operation::View(linearizable(mode))),
                 };
                 (Continuation::View(read), task)
             }

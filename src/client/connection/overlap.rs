@@ -34,6 +34,7 @@ impl Overlap {
         self.before_batch = InFlight {
             reads: pending.reads,
             writes: self.follows_write,
+            connection: pending.connection,
         };
         self.unordered.take_if(|ticket| *ticket < first_ticket);
         while self.switches.front().is_some_and(|ticket| *ticket < first_ticket) {
@@ -90,6 +91,7 @@ mod tests {
     const READS: InFlight = InFlight {
         reads: true,
         writes: false,
+        connection: 0,
     };
 
     /// Starts pairs of a write and a read.

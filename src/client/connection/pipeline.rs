@@ -1,6 +1,7 @@
 //! The requests of a connection that are in flight. They complete in any order and leave in request order.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 use tokio::sync::mpsc;
 
@@ -38,6 +39,8 @@ impl Slot {
 }
 
 pub(super) struct Pipeline {
+    /// See [`InFlight::connection`].
+    number: u32,
     /// Oldest first, with consecutive tickets from `first_ticket`.
     slots: VecDeque<Slot>,
     first_ticket: u64,
@@ -68,9 +71,11 @@ struct Pending {
 
 impl Pipeline {
     pub(super) fn new() -> Pipeline {
+        static NEXT_NUMBER: AtomicU32 = AtomicU32::new(1);
         // Bounded by PIPELINE_REQUESTS_MAX: each request in flight has one reply.
         let (sender, inbox) = mpsc::unbounded_channel();
         Pipeline {
+            number: NEXT_NUMBER.fetch_add(1, Relaxed),
             slots: VecDeque::new(),
             first_ticket: 0,
             bytes: 0,
@@ -176,6 +181,7 @@ impl Pipeline {
         let pending = InFlight {
             reads: self.pending.reads > 0,
             writes: self.pending.writes > 0,
+            connection: self.number,
         };
         self.overlap.begin_batch(may_overlap, self.first_ticket, pending);
         self.batch = Vec::with_capacity(self.batch_len);

@@ -117,6 +117,27 @@ impl Keyspace {
         self.map.by_deadline(Record::deadline)
     }
 
+    /// Visits the keys from this one on that are due at this time, or have a field that is, while `visit` returns
+    /// `true`. Each comes with its deadline. Returns whether it has visited all of them.
+    pub(super) fn visit_due(
+        &self,
+        from: &[u8],
+        time_ms: u64,
+        mut visit: impl FnMut(&[u8], u64) -> bool,
+    ) -> bool {
+        let mut visit = |key: &Key, record: &Record| {
+            visit(
+                key.as_slice(),
+                record.deadline().time().map_or(0, NonZeroU64::get),
+            )
+        };
+        let until = Deadline::new(NonZeroU64::new(time_ms));
+        time_ms == 0
+            || self
+                .map
+                .visit_due(&Key::new(from), until, Record::deadline, &mut visit)
+    }
+
     pub(super) fn map(&self) -> &Tree<Key, Record> {
         &self.map
     }

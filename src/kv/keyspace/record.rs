@@ -178,6 +178,11 @@ impl Record {
         self.is_key_due(time_ms) || self.hash().is_some_and(|hash| hash.is_all_due(time_ms))
     }
 
+    /// Whether the key or any of its fields is due.
+    pub(in crate::kv) fn has_due_part(&self, time_ms: u64) -> bool {
+        self.deadline().time().is_some_and(|at| at.get() <= time_ms)
+    }
+
     #[inline]
     pub(super) fn is_key_due(&self, time_ms: u64) -> bool {
         self.expiry.is_some_and(|at| at.get() <= time_ms)

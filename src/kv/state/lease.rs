@@ -12,6 +12,7 @@
 //! A lease's id is the index of the entry that granted it, so ids are unique and increasing. A shard adds an offset.
 
 use std::num::NonZeroU64;
+use std::ops::RangeInclusive;
 
 pub use crate::base::limits::{LEASE_KEYS_MAX, LEASES_MAX};
 use crate::kv::keyspace::key::Key;
@@ -85,6 +86,14 @@ impl Timed<NonZeroU64> for Lease {
 }
 
 impl Store {
+    /// Whether the deadline of any lease is in this period.
+    pub(crate) fn has_lease_due(&self, period_ms: RangeInclusive<u64>) -> bool {
+        let next = self
+            .leases
+            .next_deadline_from((*period_ms.start(), NonZeroU64::MIN));
+        next.is_some_and(|deadline_ms| period_ms.contains(&deadline_ms))
+    }
+
     /// Ends the first due lease by (deadline, id). Returns the number of deleted keys.
     pub(in crate::kv) fn end_first_due_lease(&mut self) -> Option<usize> {
         let id = self.leases.first_due(self.time_ms)?;

@@ -133,7 +133,7 @@ impl Store {
     /// The earliest deadline of any key, field, lease, session or token, in log time. It may have passed.
     pub fn next_expiry(&self) -> Option<u64> {
         let ends = [
-            self.databases.next_expiry().map(|(at, _)| at),
+            self.next_key_expiry(),
             self.leases.next_deadline(),
             self.sessions.next_deadline(),
             self.tokens.next_deadline(),

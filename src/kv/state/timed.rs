@@ -160,6 +160,11 @@ impl<K: Headed, V: Timed<K>> Table<K, V> {
         (*deadline <= time_ms).then(|| key.clone())
     }
 
+    /// The earliest deadline from this (deadline, key) on.
+    pub(in crate::kv) fn next_deadline_from(&self, from: (u64, K)) -> Option<u64> {
+        self.deadlines.range(from..).next().map(|(deadline, _)| *deadline)
+    }
+
     pub(in crate::kv) fn next_deadline(&self) -> Option<u64> {
         self.deadlines.get_min().map(|(deadline, _)| *deadline)
     }

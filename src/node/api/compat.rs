@@ -25,7 +25,9 @@ impl Task {
                 read.check_ownerless(&user).map_err(Reply::Error)?;
                 read.to_query().map(|query| Operation::Query(query, mode))
             }
+            Task::Listing(_, DbIndex::ZERO, mode) => Some(Operation::View(mode)),
             Task::Read(..)
+            | Task::Listing(..)
             | Task::Script(..)
             | Task::InDatabase(..)
             | Task::SyncTime

@@ -10,7 +10,7 @@ use super::log_tail::Rescue;
 use super::permit::Permit;
 use super::request::{Answers, Operation, ReadMode, Request, Submission};
 use super::stages::Stamp;
-use crate::kv::{Blocking, DbIndex, Error, Read, User, Write};
+use crate::kv::{Blocking, DbIndex, Error, Read, Scan, User, Write};
 use crate::raft::{Index, NodeId};
 
 /// What a node is asked to do. Large variants are behind a pointer, because every request is moved several times.
@@ -19,6 +19,8 @@ pub(crate) enum Task {
     /// Shared, because the node keeps it for a retry while it is proposed.
     Write(Arc<Write>),
     Read(Read, DbIndex, User, ReadMode),
+    /// A view from which the caller lists the keys of this range.
+    Listing(Box<Scan>, DbIndex, ReadMode),
     /// A script that may not write. The node serves it as a read, or as a write if its source is not cached yet.
     Script(Arc<Write>, ReadMode),
     /// A blocking command. `client` identifies the connection.
@@ -76,6 +78,8 @@ pub(crate) struct InFlight {
     pub(crate) reads: bool,
     /// Includes reads that wait for writes.
     pub(crate) writes: bool,
+    /// Identifies the caller. Callers that share a number may wait for each other's reads.
+    pub(crate) connection: u32,
 }
 
 impl Task {
@@ -104,7 +108,7 @@ impl Task {
             }
             Task::Inspect(_) | Task::Rescue(_) | Task::Census(..) => false,
             Task::Base(operation) | Task::InDatabase(_, operation) => operation.waits(),
-            Task::Block { .. } => true,
+            Task::Block { .. } | Task::Listing(..) => true,
             Task::Unblock { .. } => false,
         }
     }

@@ -1,7 +1,8 @@
 //! The leader's part in expiry: it proposes the removal of what is due, and first extends leases by the time in which
-//! their holders could not renew them.
+//! their holders could not renew them. An outage stops only the leases: keys expire whenever the log can take an entry.
 
-use super::outage::Outages;
+use super::backlog::Backlog;
+use super::outage::{APPLY_MAX_MS, Outages};
 use crate::kv::{Control, ExpireDue, FeatureLevel, RenewLeases};
 use crate::node::context::Context;
 use crate::raft::{EntryId, Term, Ticks};
@@ -48,14 +49,15 @@ impl Expiry {
         self.served_ms = self.served_ms.max(time_ms);
     }
 
-    pub fn advance(&mut self, cx: &mut Context, outages: &Outages) {
+    pub fn advance(&mut self, cx: &mut Context, outages: &Outages, backlog: &Backlog) {
         if !cx.raft.has_committed_in_term() {
             self.in_flight = None;
         } else if let Some(grace_ms) = outages.grace_ms() {
             self.extend_leases(cx, grace_ms);
-            self.expire_due(cx);
+            self.expire_due(cx, backlog);
         } else {
             self.extended_in = None;
+            self.expire_due(cx, backlog);
         }
         let is_serving =
             outages.grace_ms().is_some() && (!cx.raft.is_leader() || self.has_extended_leases(cx));
@@ -93,12 +95,19 @@ impl Expiry {
 
     /// When the leader next proposes [`ExpireDue`].
     pub fn deadline(&self, cx: &Context) -> Option<Ticks> {
-        if !cx.raft.has_committed_in_term() || !self.has_extended_leases(cx) || self.in_flight.is_some() {
+        let is_current = cx.raft.has_committed_in_term() && cx.has_applied_in_term();
+        // An entry would restart the script that causes a stall, or wait behind it.
+        if !is_current || self.in_flight.is_some() || cx.is_stalled() {
             return None;
         }
+        // The TTLs of keys keep running during an outage.
+        let due_ms = match self.has_extended_leases(cx) {
+            true => cx.store.next_expiry(),
+            false => cx.store.next_key_expiry(),
+        };
         // A fenced shard renews no leases, and keeps them for its backup.
-        let mut due_ms = cx.store.next_expiry().filter(|_| !cx.store.is_fenced())?;
-        if cx.store.leases_len() > 0 && cx.store.level() >= FeatureLevel::V2 {
+        let mut due_ms = due_ms.filter(|_| !cx.store.is_fenced())?;
+        if cx.store.leases_len() > 0 && cx.store.level() >= FeatureLevel::V2 && self.has_extended_leases(cx) {
             let last_ms = cx.store.time_ms().max(self.extended_ms);
             let interval_ms = (last_ms - self.extended_ms).clamp(CHECKPOINT_MIN_MS, CHECKPOINT_MAX_MS);
             due_ms = due_ms.min(last_ms.saturating_add(interval_ms));
@@ -108,13 +117,19 @@ impl Expiry {
     }
 
     /// Expiry is a log entry, so a deposed leader cannot remove anything.
-    fn expire_due(&mut self, cx: &mut Context) {
+    fn expire_due(&mut self, cx: &mut Context, backlog: &Backlog) {
         if self.deadline(cx).is_none_or(|at| at > cx.now.ticks) {
             return;
         }
         let due_since = cx.store.next_expiry().unwrap_or(u64::MAX);
         let more = EXPIRE_MORE_PER_MS.saturating_mul(cx.time_ms().saturating_sub(due_since));
-        let limit = more.saturating_add(EXPIRE_LIMIT).min(EXPIRE_LIMIT_MAX);
+        // An entry that is not applied yet may grant a lease, which could be due by now.
+        let ends_no_lease = !cx.store.has_lease_due(0..=cx.time_ms()) && backlog.age_ms(cx) < APPLY_MAX_MS;
+        let limit = match self.has_extended_leases(cx) || ends_no_lease {
+            true => more.saturating_add(EXPIRE_LIMIT).min(EXPIRE_LIMIT_MAX),
+            // This only advances the time, which hides the keys that are due.
+            false => 0,
+        };
         self.in_flight = cx.propose(ExpireDue { limit: limit as u32 }).ok();
         let pause_ms = self.in_flight.map_or(EXPIRE_RETRY_MS, |_| EXPIRE_INTERVAL_MS);
         self.not_before = cx.now.ticks.after(pause_ms);

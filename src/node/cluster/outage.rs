@@ -1,6 +1,6 @@
 //! Recognizes the periods in which clients cannot renew their leases or confirm their pops.
 //!
-//! Both follow one rule: the leader ends nothing during an outage, and afterwards gives what is due a grace period,
+//! Both follow one rule: the leader ends neither during an outage, and afterwards gives what is due a grace period,
 //! but only once. An outage ends when the entries that were waiting at its start are applied. Continuous load is
 //! therefore a series of outages, between which leases still end and pops still return.
 //!
@@ -12,7 +12,7 @@ use crate::node::context::Context;
 use crate::raft::{Index, NodeId, Term, Ticks};
 
 /// How long a committed entry may wait to be applied.
-const APPLY_MAX_MS: u64 = 250;
+pub(super) const APPLY_MAX_MS: u64 = 250;
 
 /// The time that clients and other nodes get to find a new leader, and the longest grace period.
 const GRACE_MAX_MS: u64 = 2000;

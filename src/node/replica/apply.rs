@@ -169,8 +169,12 @@ impl<C> Replica<C> {
         self.release_before(entry.id, host);
         let own = self.own_writes.recognize(entry.id, entry.tag);
         if let Some(position) = own {
-            self.recover_skipped(position, host);
-            self.reads.serve_before(&self.cx, self.is_diverged(), position);
+            let time_ms = match (&applied, &entry.content) {
+                (Some(applied), _) => applied.0.time_ms(),
+                (None, Content::Command(time_ms, _)) => *time_ms,
+                (None, _) => 0,
+            };
+            self.before_own_write(position, time_ms, host);
         }
         let keys = self.cx.store.len();
         let reply = match (applied, &entry.content) {
@@ -217,6 +221,14 @@ impl<C> Replica<C> {
         }
         self.wake_readers(host);
         Ok(())
+    }
+
+    /// Completes the reads that must not see this node's write at `position`, whose entry has this time.
+    #[inline]
+    fn before_own_write(&mut self, position: u64, time_ms: u64, host: &mut impl Host<CallId = C>) {
+        self.recover_skipped(position, time_ms, host);
+        self.reads
+            .serve_before(&self.cx, self.is_diverged(), position, time_ms);
     }
 
     /// Call before applying the first entry of a term.

@@ -98,6 +98,9 @@ impl<C> Replica<C> {
                 Task::Read(read, db, user, mode) => {
                     self.query(ReadKind::Read(read, db, user), mode, local, &mut in_flight)
                 }
+                Task::Listing(range, db, mode) => {
+                    self.query(ReadKind::Listing(range, db), mode, local, &mut in_flight)
+                }
                 Task::Replication(index) => {
                     self.submit_to_leader(&PeerRequest::Replication(index), local, host)
                 }
@@ -209,6 +212,8 @@ impl<C> Replica<C> {
             local,
             position: self.own_writes.next_position(),
             follows_writes: in_flight.writes,
+            connection: in_flight.connection,
+            is_stale: mode == ReadMode::Stale,
             follows_reads: std::mem::replace(&mut in_flight.reads, true),
         };
         self.reads.submit(&self.cx, self.is_diverged(), read, mode);

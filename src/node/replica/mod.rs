@@ -25,7 +25,7 @@ mod writes;
 use std::sync::Arc;
 
 use crate::base::copies::ByteArena;
-use crate::kv::{Reply, Store};
+use crate::kv::{Reply, Store, Write};
 use crate::node::api::{Stages, WriteTimings};
 use crate::node::cluster::{
     ClockSync, Expiry, FailoverAnnouncer, HealthMonitor, Lag, Outages, Priorities, Redelivery, Space,
@@ -236,6 +236,7 @@ impl<C> Replica<C> {
         self.apply_all(committed, host)?;
         self.reply_pace.poll(&mut self.cx, self.slow_entry.is_started());
         self.slow_entry.poll(&mut self.cx);
+        self.reads.feeds().tracker().follow_time(&self.cx);
         self.reads.feeds().tell();
         let more_reads = self.advance_requests(confirmed, host);
         self.watch_lag();
@@ -258,7 +259,7 @@ impl<C> Replica<C> {
         // A new entry would restart a running script. A stall is an outage, in which these propose none.
         if !self.scripts.is_running() || cx.is_stalled() {
             self.outages.advance(cx, &self.lag.backlog);
-            self.expiry.advance(cx, &self.outages);
+            self.expiry.advance(cx, &self.outages, &self.lag.backlog);
             self.redelivery.advance(cx, &self.outages);
         }
         if !self.scripts.is_running() {
@@ -286,8 +287,13 @@ impl<C> Replica<C> {
         self.advance_unlogged(host);
         self.advance_writes(host);
         let (cx, is_diverged) = (&self.cx, self.is_diverged());
+        let try_script = |write: &Write, due_ms| {
+            let scripts = &mut self.local_scripts;
+            let reply = scripts.try_now(write, &cx.store, due_ms, cx, &self.services, host)?;
+            scripts.admit(cx, reply)
+        };
         self.reads
-            .serve_ready(cx, is_diverged, self.own_writes.progress());
+            .serve_ready(cx, is_diverged, self.own_writes.progress(), try_script);
         let more_scripts = self
             .local_scripts
             .advance(self.reads.scripts(), cx, &self.services, host);

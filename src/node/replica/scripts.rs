@@ -155,16 +155,17 @@ impl<C> Replica<C> {
     }
 
     /// Runs the scripts that the leader skipped before this node's write at `position`, which is applied next. Their
-    /// replies are late or lost, and this is the last state that they may see.
+    /// replies are late or lost, and this is the last state that they may see. `time_ms` is the time of that write.
     #[inline]
-    pub(super) fn recover_skipped(&mut self, position: u64, host: &mut impl Host<CallId = C>) {
+    pub(super) fn recover_skipped(&mut self, position: u64, time_ms: u64, host: &mut impl Host<CallId = C>) {
         if !self.own_writes.has_pending_before(position) {
             return;
         }
         let run = |call, write: &Write| {
+            let store = self.cx.store.at_time(time_ms);
             let reply = self
                 .local_scripts
-                .try_now(write, &self.cx, &self.services, host)?;
+                .try_now(write, &store, 0, &self.cx, &self.services, host)?;
             host.cancel(call);
             Some(reply)
         };

@@ -3,6 +3,7 @@
 mod admission;
 mod blocked;
 mod errors;
+mod held_reads;
 mod inline_reads;
 mod read_queue;
 mod reads;

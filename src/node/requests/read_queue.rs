@@ -30,6 +30,10 @@ pub struct Read {
     pub follows_writes: bool,
     /// Whether its connection has earlier reads in flight.
     pub follows_reads: bool,
+    /// Identifies that connection.
+    pub connection: u32,
+    /// Whether its read mode is `stale`.
+    pub is_stale: bool,
 }
 
 impl Read {
@@ -48,7 +52,10 @@ pub enum ReadKind {
     Read(kv::Read, DbIndex, User),
     /// From the public API, whose caller expects a reply however large it is.
     Query(kv::Read, DbIndex),
+    /// A copy of the state as it is, with keys that may be overdue.
     View(DbIndex),
+    /// A view from which the caller lists the keys of this range.
+    Listing(Box<kv::Scan>, DbIndex),
     /// A script that may not write.
     Script(Arc<kv::Write>),
     /// A change feed for a prefix: from now on, or from a revision that this node has not reached.
@@ -268,6 +275,8 @@ mod tests {
             position,
             follows_writes,
             follows_reads: true,
+            connection: 0,
+            is_stale: false,
         }
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::errors::{read_stopped, unavailable};
+use super::held_reads::{HeldReads, has_overdue, omits_overdue};
 use super::inline_reads::InlineReads;
 use super::read_queue::{Read, ReadKind, ReadQueue, WriteProgress};
 use crate::kv::{Budget, Code, DbIndex, LOOKUP_BATCH_SIZE, Reply, Scope, Shard, Store, User, Write};
@@ -27,6 +28,7 @@ pub struct ScriptRead {
 #[derive(Debug)]
 pub struct Reads {
     queue: ReadQueue,
+    held: HeldReads,
     /// The position of the last write that followed a pending read of its connection.
     last_overlap: Option<u64>,
     inline: InlineReads,
@@ -41,6 +43,7 @@ impl Reads {
     pub fn new(cx: &Context, feeds: Feeds) -> Reads {
         Reads {
             queue: ReadQueue::default(),
+            held: HeldReads::default(),
             last_overlap: None,
             inline: InlineReads::default(),
             scripts: Vec::new(),
@@ -51,11 +54,17 @@ impl Reads {
     }
 
     pub fn len(&self) -> usize {
-        self.queue.len() + self.scripts.len()
+        self.queue.len() + self.held.len() + self.scripts.len()
     }
 
     pub fn deadline(&self, cx: &Context) -> Option<Ticks> {
-        let timeout = self.queue.deadline().map(|at| cx.postponed(at));
+        let timeout = self
+            .queue
+            .deadline()
+            .into_iter()
+            .chain(self.held.deadline())
+            .min();
+        let timeout = timeout.map(|at| cx.postponed(at));
         timeout.into_iter().chain(self.freshness.deadline()).min()
     }
 
@@ -82,6 +91,11 @@ impl Reads {
             }
             ReadMode::Stale if read.follows_writes => {
                 self.queue.push(read, Some(Index(0)), cx.request_deadline())
+            }
+            ReadMode::Stale if self.held.may_hold(cx) => {
+                if let Some(read) = self.held.admit(cx, read, cx.request_deadline()) {
+                    self.serve(cx, is_diverged, read);
+                }
             }
             ReadMode::Stale => self.serve(cx, is_diverged, read),
             ReadMode::Quorum => self.queue.push(read, None, cx.request_deadline()),
@@ -123,11 +137,25 @@ impl Reads {
         &mut self.scripts
     }
 
-    /// Serves the confirmed reads whose read index is applied.
-    pub fn serve_ready(&mut self, cx: &Context, is_diverged: bool, writes: WriteProgress) {
+    /// Serves the confirmed reads whose read index is applied. See [`HeldReads::release`] for `try_script`.
+    pub fn serve_ready(
+        &mut self,
+        cx: &Context,
+        is_diverged: bool,
+        writes: WriteProgress,
+        try_script: impl FnMut(&Write, u64) -> Option<Reply>,
+    ) {
         self.inline.begin_iteration(cx.own_allowance().allocation_bytes);
         self.freshness.on_applied(Index(cx.store.applied()), cx.now.ticks);
+        let deadline = self.queue.deadline();
         let mut reads = self.queue.take_ready(Index(cx.store.applied()), writes);
+        if let Some(deadline) = deadline.filter(|_| self.held.may_hold(cx)) {
+            let admit = |read| self.held.admit(cx, read, deadline);
+            reads = reads.into_iter().filter_map(admit).collect();
+        }
+        if !self.held.is_idle() {
+            reads.extend(self.held.release(cx, try_script));
+        }
         let shard = cx.store.shard();
         // A shard stores only its own keys, so only a miss needs the slot.
         let owns = |shard: Shard, read: &Read, value: &Reply| {
@@ -150,11 +178,26 @@ impl Reads {
     }
 
     /// Serves the reads that arrived before this node's write at `position`, which is applied next.
+    ///
+    /// They cannot wait for overdue keys, and need not: the write's entry is committed, and its time follows their
+    /// arrival.
     #[inline]
-    pub fn serve_before(&mut self, cx: &Context, is_diverged: bool, position: u64) {
-        while let Some(read) = self.queue.pop_before(position) {
-            self.serve(cx, is_diverged, read);
+    pub fn serve_before(&mut self, cx: &Context, is_diverged: bool, position: u64, entry_ms: u64) {
+        let mut later = None;
+        while let Some(read) = self.pop_before(position) {
+            let store = match has_overdue(cx) {
+                true => &**later.get_or_insert_with(|| Box::new(cx.store.at_time(entry_ms))),
+                false => &cx.store,
+            };
+            self.serve_from(store, cx, is_diverged, read);
         }
+    }
+
+    #[inline]
+    fn pop_before(&mut self, position: u64) -> Option<Read> {
+        self.held
+            .pop_before(position)
+            .or_else(|| self.queue.pop_before(position))
     }
 
     /// The connections for which [`Reads::serve_before`] would serve a read that follows a write.
@@ -178,43 +221,54 @@ impl Reads {
         let Some(position) = self.last_overlap.take() else {
             return;
         };
-        while let Some(read) = self.queue.pop_before(position) {
+        while let Some(read) = self.pop_before(position) {
             let text =
                 "a snapshot replaced the state before this read was served; nothing was read, try again";
             read.local.reply(Reply::error(Code::TryAgain, text));
         }
     }
 
+    #[inline]
     fn serve(&mut self, cx: &Context, is_diverged: bool, read: Read) {
+        self.serve_from(&cx.store, cx, is_diverged, read);
+    }
+
+    /// `store` is the applied state, perhaps at a later time.
+    fn serve_from(&mut self, store: &Store, cx: &Context, is_diverged: bool, read: Read) {
         match read.kind {
             ReadKind::Read(query, db, user) => {
-                match self.inline.read(cx.store.db(db), &query, &user, cx.time_ms()) {
+                match self.inline.read(store.db(db), &query, &user, cx.time_ms()) {
                     Some(reply) => read.local.reply(reply),
                     None => {
                         let view = self
                             .views
-                            .take_for(Some(query), cx.time_ms(), &cx.store, db, &self.feeds);
+                            .take_for(Some(query), cx.time_ms(), store, db, &self.feeds);
                         read.local.reply_with(Outcome::View(view));
                     }
                 }
             }
             ReadKind::Query(query, db) => {
-                let (db, budget) = (cx.store.db(db), &mut Budget::unlimited());
+                let (db, budget) = (store.db(db), &mut Budget::unlimited());
                 read.local
                     .reply(db.read_within(&query, &User::ANONYMOUS, cx.time_ms(), budget));
             }
-            ReadKind::Script(write) => self.capture_state(cx, write, read.local),
-            ReadKind::View(db) => read.local.reply_with(self.view(cx, db)),
+            ReadKind::Script(write) => self.capture_state(store, cx, write, read.local),
+            ReadKind::View(db) => read.local.reply_with(self.view(&cx.store, db)),
+            ReadKind::Listing(_, db) if omits_overdue(cx, &read) && has_overdue(cx) => {
+                read.local.reply_with(self.view(&store.at_time(cx.time_ms()), db))
+            }
+            ReadKind::Listing(_, db) => read.local.reply_with(self.view(store, db)),
             ReadKind::Feed(db, prefix, from) => {
                 self.start_feed(cx, is_diverged, db, prefix, from, read.local)
             }
         }
     }
 
-    fn capture_state(&mut self, cx: &Context, write: Arc<Write>, local: Local) {
+    fn capture_state(&mut self, store: &Store, cx: &Context, write: Arc<Write>, local: Local) {
         let last = self.scripts.last().map(|last| &last.store);
-        let shared = last.filter(|store| store.applied() == cx.store.applied());
-        let store = shared.map_or_else(|| Arc::new(cx.store.clone()), Arc::clone);
+        let shared =
+            last.filter(|last| (last.applied(), last.time_ms()) == (store.applied(), store.time_ms()));
+        let store = shared.map_or_else(|| Arc::new(store.clone()), Arc::clone);
         self.scripts.push(ScriptRead {
             write,
             store,
@@ -224,8 +278,8 @@ impl Reads {
         });
     }
 
-    fn view(&self, cx: &Context, db: DbIndex) -> Outcome {
-        Outcome::View(self.views.take(&cx.store, db, &self.feeds))
+    fn view(&self, store: &Store, db: DbIndex) -> Outcome {
+        Outcome::View(self.views.take(store, db, &self.feeds))
     }
 
     pub fn start_feed(
@@ -269,6 +323,13 @@ impl Reads {
     /// Fails the reads whose deadline has passed, or all of them on a removed node, which no leader would confirm.
     /// `keeps_tickets` says that others wait for a requested ticket.
     pub fn time_out(&mut self, cx: &mut Context, keeps_tickets: bool) {
+        if !self.held.is_idle() {
+            for read in self.held.take_late(cx.overdue()) {
+                let text = "a key is due to expire, and this node did not learn in time whether a write has extended \
+                     it; nothing was read";
+                read.local.reply(Reply::error(Code::ClusterDown, text));
+            }
+        }
         let is_removed = self.queue.len() > 0 && cx.raft.is_removed();
         let now = if is_removed { Ticks(u64::MAX) } else { cx.overdue() };
         if self.queue.deadline().is_some_and(|deadline| deadline <= now) {
@@ -294,7 +355,8 @@ impl Reads {
     }
 
     pub fn stop(&mut self) {
-        let reads = self.queue.take_all().into_iter().map(|read| read.local);
+        let reads = self.held.take_late(Ticks(u64::MAX)).into_iter();
+        let reads = reads.chain(self.queue.take_all()).map(|read| read.local);
         for local in reads.chain(self.scripts.drain(..).map(|script| script.local)) {
             local.reply(read_stopped());
         }

@@ -198,8 +198,9 @@ impl Calls<'_, '_> {
             return self.dispatch_server(argv);
         };
         let result = match self.parse(spec, argv) {
-            Ok(_) if spec.name == "SCAN" => {
+            Ok(statement) if spec.name == "SCAN" => {
                 let step = ScanStep::parse(&Args::new(spec, argv)?)?;
+                self.draft.check_due(statement.scope())?;
                 scan(
                     &self.draft.store().view().select(self.draft.selected()),
                     &step,

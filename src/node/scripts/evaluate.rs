@@ -90,6 +90,7 @@ fn run(
         run.draft.limit_allocation(bytes);
     }
     run.draft.extend(run.timer.execution);
+    run.draft.refuse_due(run.timer.due_ms);
     let reply = match request.mutation() {
         Mutation::Script(script) => match run.script(script) {
             Ok(reply) => reply,

@@ -16,8 +16,8 @@ use crate::node::context::{Context, Host, ReplyRate};
 use crate::node::requests::ScriptRead;
 use crate::raft::Ticks;
 
-/// The time in one iteration for scripts whose replies a failed leader did not send. It is longer than a slice, because
-/// they cannot wait for the next iteration.
+/// The time in one iteration for scripts whose replies a failed leader did not send, or that run while a key is
+/// overdue. It is longer than a slice, because they cannot wait for the next iteration.
 const RECOVERY_SLICES: u64 = 10;
 
 #[derive(Debug, Default)]
@@ -136,10 +136,13 @@ impl LocalScripts {
         result.ok()
     }
 
-    /// Runs a script on the current state at once. Returns its reply if it was quick and changed nothing.
+    /// Runs a script on this state at once. Returns its reply if it was quick, changed nothing, and read no key that is
+    /// due at `due_ms`.
     pub fn try_now(
         &mut self,
         write: &Write,
+        store: &Store,
+        due_ms: u64,
         cx: &Context,
         services: &Services,
         host: &mut impl Host,
@@ -147,11 +150,20 @@ impl LocalScripts {
         if !self.usage.is_below(RECOVERY_SLICES) {
             return None;
         }
-        let timer = services.read_timer(cx, &cx.store, cx.time_ms(), host);
-        match self.run_slice(&cx.store, write, services, timer)? {
+        let mut timer = services.read_timer(cx, store, cx.time_ms(), host);
+        timer.due_ms = due_ms;
+        match self.run_slice(store, write, services, timer)? {
             Evaluation::Read(reply) => Some(reply),
             Evaluation::Entry(_) => None,
         }
+    }
+
+    /// Counts a reply of [`LocalScripts::try_now`] towards the rate of replies, unless it would exceed that.
+    pub fn admit(&mut self, cx: &Context, reply: Reply) -> Option<Reply> {
+        self.replies.admits(cx, &reply).then(|| {
+            self.replies.charge(cx, &reply);
+            reply
+        })
     }
 
     /// Interrupts the script on the worker. Returns whether there was one.

@@ -104,6 +104,8 @@ pub struct Timer {
     pub allocation_bytes: Option<u64>,
     /// Only a run on the worker has it.
     pub execution: Option<ExecutionBudget>,
+    /// Unless it is 0, the run fails if it reads a key that is due at this log time.
+    pub due_ms: u64,
 }
 
 impl Timer {
@@ -122,6 +124,7 @@ impl Timer {
             has_all_memory: false,
             allocation_bytes: None,
             execution: None,
+            due_ms: 0,
         }
     }
 

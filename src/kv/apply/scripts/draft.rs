@@ -11,7 +11,7 @@ use crate::kv::ops::script::Effects;
 use crate::kv::state::sha::Sha;
 use crate::kv::{
     Budget, Code, DbIndex, Error, ExecutionBudget, FeatureLevel, LEASE_KEYS_MAX, Mutation,
-    REMEMBERED_MAX_BYTES, Reply, STEPS_MAX, Select, Statement, Store, TRANSACTION_MAX_BYTES, Write,
+    REMEMBERED_MAX_BYTES, Reply, STEPS_MAX, Scope, Select, Statement, Store, TRANSACTION_MAX_BYTES, Write,
     answer_too_long, decode_reply, encode_reply, err,
 };
 
@@ -71,6 +71,8 @@ pub(crate) struct Draft<'a> {
     processed_bytes: usize,
     written_keys: usize,
     revoked_keys: usize,
+    /// Reading a key that is due at this time ends the script.
+    due_ms: u64,
 }
 
 impl<'a> Draft<'a> {
@@ -101,6 +103,7 @@ impl<'a> Draft<'a> {
             processed_bytes: 0,
             written_keys: 0,
             revoked_keys: 0,
+            due_ms: 0,
         })
     }
 
@@ -112,6 +115,20 @@ impl<'a> Draft<'a> {
     /// Replaces the fixed limits. Each command gets the budget's whole work, so the caller must limit the time.
     pub(crate) fn extend(&mut self, budget: Option<ExecutionBudget>) {
         self.execution = budget;
+    }
+
+    /// Ends the script if it reads a key that is due at this time, which is after that of the entry.
+    pub(crate) fn refuse_due(&mut self, time_ms: u64) {
+        self.due_ms = time_ms;
+    }
+
+    /// Fails if a read with this scope may find what [`Draft::refuse_due`] forbids.
+    #[inline]
+    pub(crate) fn check_due(&self, scope: Scope<'_>) -> Result<(), Error> {
+        match self.due_ms > 0 && self.store.db(self.db).has_overdue_in(scope, self.due_ms) {
+            true => Err(err("the script has read a key that is due to expire")),
+            false => Ok(()),
+        }
     }
 
     pub(crate) fn store(&self) -> &Store {
@@ -141,6 +158,7 @@ impl<'a> Draft<'a> {
         }
         let mut write = match statement {
             Statement::Read(read) => {
+                self.check_due(read.scope())?;
                 let (user, now_ms) = (&self.request.user, self.store.time_ms);
                 self.reads.extend(self.execution);
                 let reply = self

@@ -18,6 +18,7 @@ use bytes::Bytes;
 use crate::base::limits::TRACKED_REQUEST_KEYS_MAX;
 use crate::base::lock;
 use crate::kv::{DbIndex, History};
+use crate::node::context::Context;
 use broadcasts::Broadcasts;
 use queue::Memory;
 pub(crate) use queue::{Invalidation, Invalidations};
@@ -32,6 +33,14 @@ const SEARCH_EVENTS_MAX: u64 = 16 << 10;
 /// How many keys are evicted or freed at once: enough to make space for the longest key, and in each iteration.
 const EVICTIONS_PER_KEY: usize = 64;
 const SLICE_KEYS: usize = 4096;
+
+/// A key that is still there this long after its deadline is invalidated without waiting for its removal. Redis, too,
+/// looks for expired keys ten times a second.
+const OVERDUE_MS: u64 = 100;
+
+/// The time between two searches for such keys, and the most keys that one visits.
+const OVERDUE_INTERVAL_MS: u64 = 25;
+const OVERDUE_KEYS_MAX: usize = 4096;
 
 /// The tracking clients of a node. Clones are handles to the same ones.
 #[derive(Clone, Debug, Default)]
@@ -56,6 +65,8 @@ struct State {
     steps: usize,
     /// Whether this iteration ends by invalidating everything.
     is_lost: bool,
+    /// The keys that are due up to this log time have been invalidated.
+    overdue_ms: u64,
 }
 
 #[derive(Debug)]
@@ -185,6 +196,14 @@ impl Tracker {
         }
     }
 
+    /// Invalidates the keys whose TTL has ended while something holds up the log.
+    #[inline]
+    pub(in crate::node) fn follow_time(&self, cx: &Context) {
+        if self.is_active() {
+            self.lock().invalidate_overdue(cx);
+        }
+    }
+
     /// Sends the broadcasts, or invalidates everything if that is due.
     #[cold]
     pub(super) fn end_iteration(&self) {
@@ -237,6 +256,25 @@ impl State {
         }
         self.steps += readers.len();
         self.invalidate(key, &readers);
+    }
+
+    #[cold]
+    fn invalidate_overdue(&mut self, cx: &Context) {
+        let (since_ms, until_ms) = (self.overdue_ms, cx.time_ms().saturating_sub(OVERDUE_MS));
+        if until_ms.abs_diff(since_ms) < OVERDUE_INTERVAL_MS {
+            return;
+        }
+        self.overdue_ms = until_ms;
+        let mut count = 0;
+        let is_complete = cx.store.visit_due(until_ms, |db, key, at_ms| {
+            if at_ms > since_ms {
+                self.on_changed(db, key, None);
+            }
+            count += 1;
+            count < OVERDUE_KEYS_MAX
+        });
+        // If the log advances, this is a mass expiry, and the removals follow.
+        self.is_lost |= !is_complete && cx.store.time_ms() < until_ms;
     }
 
     fn evict(&mut self, max_keys: usize) {

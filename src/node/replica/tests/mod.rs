@@ -12,6 +12,7 @@ mod levels;
 mod log_budget;
 mod memory;
 mod once;
+mod overdue;
 mod priority;
 mod readiness;
 mod reads;

@@ -1,0 +1,69 @@
+//! Finds the keys that are due by a clock, but not yet by the time of the state, which only entries advance.
+
+use bytes::Bytes;
+
+use crate::kv::commands::database::Size;
+use crate::kv::{Db, DbIndex, Read, Scan, Scope, Store, prefix_end};
+
+impl Store {
+    /// The earliest deadline of any key or field. It may have passed.
+    #[inline]
+    pub(crate) fn next_key_expiry(&self) -> Option<u64> {
+        self.databases.next_expiry().map(|(at, _)| at)
+    }
+
+    /// Whether a read may find a key or a field that is due at this time.
+    #[inline]
+    pub(crate) fn has_overdue(&self, time_ms: u64) -> bool {
+        self.time_ms < time_ms && self.next_key_expiry().is_some_and(|at| at <= time_ms)
+    }
+
+    /// A copy for reads, in which everything has expired that is due at this time.
+    pub(crate) fn at_time(&self, time_ms: u64) -> Store {
+        Store {
+            time_ms: self.time_ms.max(time_ms),
+            ..self.clone()
+        }
+    }
+
+    /// Visits the keys that are due at this time, or have a field that is, while `visit` returns `true`. Each comes
+    /// with its deadline. Returns whether it has visited all of them.
+    pub(crate) fn visit_due(&self, time_ms: u64, mut visit: impl FnMut(DbIndex, &[u8], u64) -> bool) -> bool {
+        self.databases
+            .iter()
+            .all(|(db, keys)| keys.visit_due(b"", time_ms, |key, at_ms| visit(db, key, at_ms)))
+    }
+}
+
+impl Db<'_> {
+    /// Whether this read may find a key or a field that is due at this time.
+    pub(crate) fn reads_overdue(self, read: &Read, time_ms: u64) -> bool {
+        // As in Redis, expired keys count until they are removed.
+        !matches!(read, Read::Barrier) && !read.is::<Size>() && self.has_overdue_in(read.scope(), time_ms)
+    }
+
+    /// The same for any read with this scope.
+    pub(crate) fn has_overdue_in(self, scope: Scope<'_>, time_ms: u64) -> bool {
+        let prefix = match scope {
+            _ if time_ms <= self.time_ms() => return false,
+            Scope::AllKeys => Bytes::new(),
+            Scope::Prefix(prefix) => prefix.clone(),
+            scope => {
+                let mut records = scope.keys().filter_map(|key| self.get(key));
+                return records.any(|record| record.has_due_part(time_ms));
+            }
+        };
+        let end = prefix_end(&prefix);
+        self.lists_overdue(&Scan::new(prefix, end), time_ms)
+    }
+
+    /// The same for a listing of this range.
+    pub(crate) fn lists_overdue(self, range: &Scan, time_ms: u64) -> bool {
+        let mut is_in_range = false;
+        self.keys.visit_due(&range.from, time_ms, |first, _| {
+            is_in_range = range.to.as_ref().is_none_or(|to| first < &to[..]);
+            false
+        });
+        is_in_range && self.time_ms() < time_ms
+    }
+}

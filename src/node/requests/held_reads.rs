@@ -1,0 +1,178 @@
+//! Reads that are confirmed, but must not see the current state, because they would find a key that is overdue.
+//!
+//! Only an entry advances the time by which keys expire, and a script or a slow entry can hold up the log for seconds.
+//! A read cannot treat such a key as absent either: an entry with an earlier time may still extend its TTL. So the read
+//! waits until the log has decided. The later reads of its connection wait behind it, and all others are served.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use super::read_queue::{Read, ReadKind};
+use crate::kv::{Reply, Write};
+use crate::node::context::Context;
+use crate::raft::Ticks;
+
+/// How long after its deadline a read may still find a key. A healthy cluster removes it within this time.
+const OVERDUE_MS: u64 = 10;
+
+/// No read may find a key whose deadline is at or before this log time.
+#[inline]
+fn due_ms(cx: &Context) -> u64 {
+    cx.time_ms().saturating_sub(OVERDUE_MS)
+}
+
+/// Whether the state shows any such key. Nothing expires in a fenced shard, which rejects reads of keys.
+#[inline]
+pub(super) fn has_overdue(cx: &Context) -> bool {
+    cx.store.has_overdue(due_ms(cx)) && !cx.store.is_fenced()
+}
+
+/// Whether it is a listing that omits overdue keys instead of waiting. Otherwise one key with a TTL would make a node
+/// without a leader unable to list any, which the read mode `stale` exists for.
+pub(super) fn omits_overdue(cx: &Context, read: &Read) -> bool {
+    matches!(read.kind, ReadKind::Listing(..)) && read.is_stale && cx.raft.leader().is_none()
+}
+
+/// Whether the read may find a key that is due at this time. A script can read keys that it has not declared.
+fn must_wait(cx: &Context, read: &Read, due_ms: u64) -> bool {
+    if !cx.store.has_overdue(due_ms) || cx.store.is_fenced() {
+        return false;
+    }
+    match &read.kind {
+        ReadKind::Read(query, db, _) | ReadKind::Query(query, db) => {
+            cx.store.db(*db).reads_overdue(query, due_ms)
+        }
+        ReadKind::Listing(range, db) => {
+            cx.store.db(*db).lists_overdue(range, due_ms) && !omits_overdue(cx, read)
+        }
+        ReadKind::Script(_) => true,
+        ReadKind::View(_) | ReadKind::Feed(..) => false,
+    }
+}
+
+/// The caller bounds them by `max_pending`.
+#[derive(Debug, Default)]
+pub(super) struct HeldReads {
+    /// Sorted by position, and within a connection by arrival.
+    reads: VecDeque<Held>,
+    /// Includes the connections of all these reads.
+    connections: BTreeSet<u32>,
+    /// The applied index at which all were last examined, and whether a leader was known.
+    examined_at: Option<(u64, bool)>,
+}
+
+#[derive(Debug)]
+struct Held {
+    read: Read,
+    deadline: Ticks,
+    /// Fixed when the read is first examined, so that it does not go on to wait for keys that fall due later.
+    due_ms: Option<u64>,
+}
+
+impl HeldReads {
+    pub(super) fn len(&self) -> usize {
+        self.reads.len()
+    }
+
+    /// Whether reads must pass through [`HeldReads::admit`].
+    #[inline]
+    pub(super) fn may_hold(&self, cx: &Context) -> bool {
+        !self.is_idle() || has_overdue(cx)
+    }
+
+    /// Whether [`HeldReads::release`] has nothing to do.
+    #[inline]
+    pub(super) fn is_idle(&self) -> bool {
+        self.connections.is_empty()
+    }
+
+    pub(super) fn deadline(&self) -> Option<Ticks> {
+        self.reads.iter().map(|held| held.deadline).min()
+    }
+
+    fn is_behind_another(&self, read: &Read) -> bool {
+        read.follows_reads && self.connections.contains(&read.connection)
+    }
+
+    /// Returns the read if it may be served now, and keeps it otherwise.
+    #[cold]
+    pub(super) fn admit(&mut self, cx: &Context, read: Read, deadline: Ticks) -> Option<Read> {
+        let is_first = !self.is_behind_another(&read);
+        if is_first && !must_wait(cx, &read, due_ms(cx)) {
+            return Some(read);
+        }
+        let is_script = matches!(read.kind, ReadKind::Script(_));
+        if is_first && is_script {
+            self.examined_at = None;
+        }
+        let due_ms = (is_first && !is_script).then(|| due_ms(cx));
+        self.connections.insert(read.connection);
+        let at = self
+            .reads
+            .partition_point(|held| held.read.position <= read.position);
+        self.reads.insert(
+            at,
+            Held {
+                read,
+                deadline,
+                due_ms,
+            },
+        );
+        None
+    }
+
+    /// Removes the reads that may be served now. Each script gets one run by `try_script`, which returns its reply
+    /// unless it reads a key that is due at the given time.
+    #[cold]
+    pub(super) fn release(
+        &mut self,
+        cx: &Context,
+        mut try_script: impl FnMut(&Write, u64) -> Option<Reply>,
+    ) -> Vec<Read> {
+        let mut ready = Vec::new();
+        let state = (cx.store.applied(), cx.raft.leader().is_some());
+        if self.examined_at.replace(state) == Some(state) {
+            return ready;
+        }
+        self.connections.clear();
+        for mut held in std::mem::take(&mut self.reads) {
+            if !self.is_behind_another(&held.read) {
+                let is_new = held.due_ms.is_none();
+                let due_ms = *held.due_ms.get_or_insert(due_ms(cx));
+                if !must_wait(cx, &held.read, due_ms) {
+                    ready.push(held.read);
+                    continue;
+                }
+                if is_new
+                    && let ReadKind::Script(write) = &held.read.kind
+                    && let Some(reply) = try_script(write, due_ms)
+                {
+                    held.read.local.reply(reply);
+                    continue;
+                }
+            }
+            self.connections.insert(held.read.connection);
+            self.reads.push_back(held);
+        }
+        ready
+    }
+
+    /// Removes the oldest read, if it arrived before the write at this position.
+    #[inline]
+    pub(super) fn pop_before(&mut self, position: u64) -> Option<Read> {
+        self.reads
+            .front()
+            .filter(|first| first.read.position <= position)?;
+        self.examined_at = None;
+        self.reads.pop_front().map(|held| held.read)
+    }
+
+    /// Removes the reads that have timed out.
+    pub(super) fn take_late(&mut self, now: Ticks) -> Vec<Read> {
+        if self.deadline().is_none_or(|deadline| deadline > now) {
+            return Vec::new();
+        }
+        let (late, timely): (VecDeque<_>, _) = self.reads.drain(..).partition(|held| held.deadline <= now);
+        (self.reads, self.examined_at) = (timely, None);
+        late.into_iter().map(|held| held.read).collect()
+    }
+}
