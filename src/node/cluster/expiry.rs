@@ -36,6 +36,9 @@ pub struct Expiry {
     extended_ms: u64,
     /// The latest log time at which a leader is known to have been serving.
     served_ms: u64,
+    /// The same for the script that is running. Its time counts as served unless it causes a stall, so that a series
+    /// of short scripts does not keep a lease alive.
+    script_ms: u64,
 }
 
 impl Expiry {
@@ -49,24 +52,44 @@ impl Expiry {
         self.served_ms = self.served_ms.max(time_ms);
     }
 
+    /// Call it instead of [`Expiry::advance`] while a script runs that has not caused a stall.
+    pub fn on_script_running(&mut self, cx: &Context, outages: &Outages) {
+        self.script_ms = self.serving_ms(cx, outages);
+    }
+
     pub fn advance(&mut self, cx: &mut Context, outages: &Outages, backlog: &Backlog) {
+        let script_ms = std::mem::take(&mut self.script_ms);
+        if !cx.is_stalled() {
+            self.served_at(script_ms);
+        }
         if !cx.raft.has_committed_in_term() {
             self.in_flight = None;
         } else if let Some(grace_ms) = outages.grace_ms() {
+            // An extension covers every write that is still held, because those have arrived during the outage.
+            let is_covered = !self.has_extended_leases(cx);
             self.extend_leases(cx, grace_ms);
-            self.expire_due(cx, backlog);
+            let may_end_leases =
+                self.has_extended_leases(cx) && (is_covered || !outages.may_hold_renewal(cx));
+            self.expire_due(cx, backlog, may_end_leases);
         } else {
             self.extended_in = None;
-            self.expire_due(cx, backlog);
+            self.expire_due(cx, backlog, false);
         }
+        self.served_at(self.serving_ms(cx, outages));
+    }
+
+    /// The log time up to which the holders of leases could renew them; 0 if they cannot, or there are none.
+    #[inline]
+    fn serving_ms(&self, cx: &Context, outages: &Outages) -> u64 {
         let is_serving =
             outages.grace_ms().is_some() && (!cx.raft.is_leader() || self.has_extended_leases(cx));
         if cx.store.leases_len() > 0
             && is_serving
             && let (Some(time_ms), Some(contact)) = (cx.established_time_ms(), cx.raft.last_contact())
         {
-            self.served_at(time_ms.saturating_sub(cx.now.ticks.since(contact)));
+            return time_ms.saturating_sub(cx.now.ticks.since(contact));
         }
+        0
     }
 
     fn has_extended_leases(&self, cx: &Context) -> bool {
@@ -117,7 +140,7 @@ impl Expiry {
     }
 
     /// Expiry is a log entry, so a deposed leader cannot remove anything.
-    fn expire_due(&mut self, cx: &mut Context, backlog: &Backlog) {
+    fn expire_due(&mut self, cx: &mut Context, backlog: &Backlog, may_end_leases: bool) {
         if self.deadline(cx).is_none_or(|at| at > cx.now.ticks) {
             return;
         }
@@ -125,7 +148,7 @@ impl Expiry {
         let more = EXPIRE_MORE_PER_MS.saturating_mul(cx.time_ms().saturating_sub(due_since));
         // An entry that is not applied yet may grant a lease, which could be due by now.
         let ends_no_lease = !cx.store.has_lease_due(0..=cx.time_ms()) && backlog.age_ms(cx) < APPLY_MAX_MS;
-        let limit = match self.has_extended_leases(cx) || ends_no_lease {
+        let limit = match may_end_leases || ends_no_lease {
             true => more.saturating_add(EXPIRE_LIMIT).min(EXPIRE_LIMIT_MAX),
             // This only advances the time, which hides the keys that are due.
             false => 0,

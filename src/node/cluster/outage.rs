@@ -4,8 +4,9 @@
 //! but only once. An outage ends when the entries that were waiting at its start are applied. Continuous load is
 //! therefore a series of outages, between which leases still end and pops still return.
 //!
-//! Renewals also wait behind a large write that a follower is still sending. The follower reports that, because the
-//! leader's log does not show it. Neither does it show the writes that the leader itself holds back for lack of memory.
+//! The leader's log does not show two other places where a renewal can wait. One is the leader's own queues, for which
+//! only the age of the oldest write counts, not what it waits for. The other is a follower that is still sending a
+//! large write, and reports that.
 
 use super::backlog::Backlog;
 use crate::node::context::Context;
@@ -43,14 +44,15 @@ struct Outage {
 }
 
 impl Outages {
-    /// Call it when the members' reports have changed, with the arrival time of the oldest write that is held back.
-    pub fn review(&mut self, cx: &Context, held_since: Option<Ticks>) {
-        self.held_since = held_since;
+    /// Call it when the members' reports have changed.
+    pub fn review(&mut self, cx: &Context) {
         self.delayed_write = delayed_writes(cx).next();
     }
 
+    /// `held_since` is the arrival of the oldest write that this leader has not appended yet.
     #[inline]
-    pub fn advance(&mut self, cx: &Context, backlog: &Backlog) {
+    pub fn advance(&mut self, cx: &Context, backlog: &Backlog, held_since: Option<Ticks>) {
+        self.held_since = held_since;
         let now = cx.now.ticks;
         if self.ongoing.is_none() {
             self.ongoing = self.detect(cx, backlog);
@@ -88,6 +90,7 @@ impl Outages {
             .map_or(0, |since| now.since(since.max(self.ended)));
         (is_late
             || held_ms >= APPLY_MAX_MS
+            || self.may_hold_renewal(cx) && self.has_deferred_leases(cx)
             || write.is_some()
             || self.term != cx.raft.term()
             || is_blocked(cx))
@@ -97,6 +100,21 @@ impl Outages {
             until: cx.raft.log().last().index,
             write,
         })
+    }
+
+    /// Whether a lease has fallen due since the oldest held write arrived, so that its renewal may be among them.
+    #[inline]
+    pub(super) fn may_hold_renewal(&self, cx: &Context) -> bool {
+        self.held_since.is_some_and(|since| {
+            let since_ms = cx.time_ms().saturating_sub(cx.now.ticks.since(since));
+            cx.store.has_lease_due(since_ms + 1..=cx.time_ms())
+        })
+    }
+
+    /// Whether [`Outages::may_hold_renewal`] has kept leases from ending for too long. The end of an outage ends them.
+    fn has_deferred_leases(&self, cx: &Context) -> bool {
+        cx.store
+            .has_lease_due(0..=cx.time_ms().saturating_sub(APPLY_MAX_MS))
     }
 
     /// The grace period after the last outage, or `None` during one.

@@ -123,6 +123,11 @@ impl Context {
         self.now.ticks.after(self.options.request_timeout_ms)
     }
 
+    /// When a request with this deadline has arrived, at the latest.
+    pub fn arrival(&self, deadline: Ticks) -> Ticks {
+        Ticks(deadline.0.saturating_sub(self.options.request_timeout_ms)).min(self.now.ticks)
+    }
+
     /// Log time now.
     pub fn time_ms(&self) -> u64 {
         self.clock.now_ms().max(self.store.time_ms())

@@ -252,11 +252,7 @@ impl<C> Replica<C> {
                 .yield_leadership(&mut self.cx, "is behind in applying the log");
         }
         self.priorities.review(&mut self.cx, self.changes.is_waiting());
-        let held = self
-            .scripts
-            .delayed_for_memory()
-            .or(self.admission.waiting.front());
-        self.outages.review(&self.cx, held.map(|first| first.received_at));
+        self.outages.review(&self.cx);
         let report = self.cx.raft.leader().and_then(|id| self.cx.peers.report(id));
         let hears_all_voters = report.is_some_and(|report| report.hears_all_voters);
         self.roster.on_leader_report(hears_all_voters, self.cx.now.ticks);

@@ -256,12 +256,8 @@ impl<C> Replica<C> {
             self.leader_tasks.advance(cx, self.changes.is_waiting(), host);
             self.divergence.start_if_due(cx, feeds);
         }
-        // A new entry would restart a running script. A stall is an outage, in which these propose none.
-        if !self.scripts.is_running() || cx.is_stalled() {
-            self.outages.advance(cx, &self.lag.backlog);
-            self.expiry.advance(cx, &self.outages, &self.lag.backlog);
-            self.redelivery.advance(cx, &self.outages);
-        }
+        self.advance_expiry();
+        let (cx, feeds) = (&mut self.cx, self.reads.feeds());
         if !self.scripts.is_running() {
             self.admission.evict(cx);
         }
@@ -279,6 +275,19 @@ impl<C> Replica<C> {
         let more_messages = self.reads.feeds().broker().is_behind();
         let more_requests = has_submitted || more_scripts || more_reads;
         Ok(more_to_drop || more_requests || more_messages || self.cx.raft.has_more())
+    }
+
+    /// Ends what is due: keys, leases and the pops that no node has confirmed.
+    #[inline]
+    fn advance_expiry(&mut self) {
+        // A new entry would restart a running script. A stall is an outage, in which these propose none.
+        if self.scripts.is_running() && !self.cx.is_stalled() {
+            return self.expiry.on_script_running(&self.cx, &self.outages);
+        }
+        let (held_since, cx) = (self.held_since(), &mut self.cx);
+        self.outages.advance(cx, &self.lag.backlog, held_since);
+        self.expiry.advance(cx, &self.outages, &self.lag.backlog);
+        self.redelivery.advance(cx, &self.outages);
     }
 
     /// Advances the writes and reads that waited for entries or for a quorum. Returns whether there is more to do.

@@ -83,6 +83,22 @@ impl<C> Replica<C> {
         }
     }
 
+    /// On a leader, the arrival of the oldest write that is not in the log yet, whatever it waits for.
+    #[inline]
+    pub(super) fn held_since(&self) -> Option<Ticks> {
+        let queued = [self.scripts.first(), self.admission.waiting.front()];
+        let parked = [
+            self.own_writes.first_parked_deadline(),
+            self.router.waiters().first_parked_deadline(),
+        ];
+        let queued = queued.into_iter().flatten().map(|first| first.received_at);
+        let parked = parked
+            .into_iter()
+            .flatten()
+            .map(|deadline| self.cx.arrival(deadline));
+        queued.chain(parked).min().filter(|_| self.cx.raft.is_leader())
+    }
+
     pub(super) fn stop_writes(&mut self, host: &mut impl Host<CallId = C>) {
         self.stop_scripts(host);
         self.abandon_unlogged(Ticks(u64::MAX), host);

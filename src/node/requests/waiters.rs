@@ -117,6 +117,11 @@ impl<C> Waiters<C> {
         !self.parked.is_empty()
     }
 
+    /// The earliest deadline of a parked request.
+    pub fn first_parked_deadline(&self) -> Option<Ticks> {
+        self.parked_until.first().map(|(deadline, _)| *deadline)
+    }
+
     /// Whether a client of this node waits for a write.
     pub fn has_local_write(&self) -> bool {
         let parked = self.parked.values().filter(|parked| is_write(&parked.request));
@@ -284,8 +289,7 @@ impl<C> Waiters<C> {
 
     pub fn deadline(&self) -> Option<Ticks> {
         let waiting = self.deadlines.front().map(|(deadline, _)| *deadline);
-        let parked = self.parked_until.first().map(|(deadline, _)| *deadline);
-        waiting.into_iter().chain(parked).min()
+        waiting.into_iter().chain(self.first_parked_deadline()).min()
     }
 
     pub fn take_overdue(&mut self, now: Ticks) -> Option<Overdue<C>> {

@@ -35,8 +35,6 @@ pub struct Scripts<C> {
     slices: Backoff,
     /// Of the scripts that change nothing, whose replies the pacing of the log does not see.
     replies: ReplyRate,
-    /// When the queue last waited for memory. Pauses have gaps.
-    delayed_at: Option<Ticks>,
 }
 
 #[derive(Debug)]
@@ -84,7 +82,6 @@ impl<C> Scripts<C> {
             usage: Usage::default(),
             slices: Backoff::default(),
             replies: ReplyRate::default(),
-            delayed_at: None,
         }
     }
 
@@ -92,10 +89,9 @@ impl<C> Scripts<C> {
         self.queue.len()
     }
 
-    /// The first write, if pacing or a memory estimate has held it back.
-    pub fn delayed_for_memory(&self) -> Option<&Proposal<C>> {
-        let first = self.queue.front()?;
-        (first.received_at <= self.delayed_at?).then_some(first)
+    /// The oldest write, which may be running.
+    pub fn first(&self) -> Option<&Proposal<C>> {
+        self.queue.front()
     }
 
     /// Whether a new write must wait behind earlier ones.
@@ -302,9 +298,6 @@ impl<C> Scripts<C> {
     #[inline]
     pub fn end_iteration(&mut self, cx: &Context, host: &mut impl Host) -> bool {
         self.usage = Usage::default();
-        if self.awaits_memory(cx) {
-            self.delayed_at = Some(cx.now.ticks);
-        }
         self.speculation.discard_if_old(cx, host);
         self.before_long_entry.take_if(|before| {
             let is_rejected = cx.raft.log().last() == *before;

@@ -1,5 +1,7 @@
 //! Lease expiry: only the current leader may end a lease.
 
+use super::execution::{SLOW, with_budget};
+use super::scripts::{eval, run_worker, submit};
 use super::*;
 
 fn on_lease(key: &'static str, id: u64) -> Operation {
@@ -180,4 +182,49 @@ fn a_lease_outlasts_a_disk_stall_of_the_only_voter() {
     }
     world.pass(1000);
     assert_eq!(keep_alive(&mut world, 1, id), Reply::Integer(5000));
+}
+
+/// Completes the script that node 1 runs after this time.
+fn finish_script(world: &mut World, run_ms: u64) {
+    world.pass(run_ms - 20);
+    run_worker(world, 1);
+}
+
+#[test]
+fn a_lease_outlasts_the_scripts_before_its_renewal() {
+    for (run_ms, count, spare_ms) in [(800, 3, 1300), (100, 2, 50), (40, 3, 20), (200, 6, 300)] {
+        let mut world = with_budget();
+        world.pass(1000);
+        let id = grant(&mut world, 1, 2000);
+        let deadline_ms = world.machine(1).cx.store.next_expiry().unwrap();
+        let left_ms = deadline_ms - world.machine(1).cx.time_ms();
+        world.pass(left_ms - spare_ms);
+        let _scripts: Vec<_> = (0..count).map(|_| submit(&mut world, 1, eval(SLOW))).collect();
+        let mut renewal = world.write(1, Command::RenewLease { id });
+        (0..count).for_each(|_| finish_script(&mut world, run_ms));
+        assert_eq!(answer(&mut renewal), Some(Reply::Integer(2000)), "{run_ms} ms");
+    }
+}
+
+#[test]
+fn only_a_renewed_lease_outlasts_a_steady_series_of_scripts() {
+    for (node, run_ms) in [(1, 800), (2, 800), (1, 200), (1, 40)] {
+        let mut world = with_budget();
+        let [id, _] = [(); 2].map(|()| grant(&mut world, 1, 2000));
+        let mut renewal = world.write(1, Command::RenewLease { id });
+        submit(&mut world, node, eval(SLOW));
+        for _ in 0..12_000 / run_ms {
+            submit(&mut world, node, eval(SLOW));
+            finish_script(&mut world, run_ms);
+            if let Some(reply) = answer(&mut renewal) {
+                assert_eq!(reply, Reply::Integer(2000), "{run_ms} ms through node {node}");
+                renewal = world.write(1, Command::RenewLease { id });
+            }
+        }
+        assert_eq!(
+            world.machine(1).status().leases,
+            1,
+            "{run_ms} ms through node {node}"
+        );
+    }
 }

@@ -57,7 +57,7 @@ impl<C> Proposal<C> {
     pub fn new(cx: &Context, write: impl Into<Arc<Write>>, deadline: Ticks, proposer: Proposer<C>) -> Self {
         Proposal {
             write: write.into(),
-            received_at: Ticks(deadline.0.saturating_sub(cx.options.request_timeout_ms)).min(cx.now.ticks),
+            received_at: cx.arrival(deadline),
             deadline,
             proposer,
         }

@@ -133,6 +133,11 @@ impl OwnWrites {
             .first_sent_at()
     }
 
+    /// The deadline of the oldest write that waits for an open stream.
+    pub fn first_parked_deadline(&self) -> Option<Ticks> {
+        self.parked.front().map(|first| first.deadline)
+    }
+
     pub fn is_forwarded_to(&self, id: NodeId) -> bool {
         self.stream.as_ref().is_some_and(|stream| stream.target().1 == id)
     }
