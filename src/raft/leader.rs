@@ -173,27 +173,59 @@ impl Raft {
             return;
         };
         leader.heartbeat_due = self.now.after(self.options.heartbeat_interval_ms);
-        let (log, commit_index) = (&self.log, self.commit_index);
-        let read_round = leader.rounds.latest();
-        let heartbeats: Vec<(NodeId, Heartbeat)> = leader
+        self.send_heartbeats(|_| true);
+        self.confirm_reads();
+    }
+
+    #[inline]
+    fn send_heartbeats(&mut self, is_due: impl Fn(&Progress) -> bool) {
+        let Role::Leader(leader) = &mut self.role else {
+            return;
+        };
+        let (read_round, mut heartbeats) = (leader.rounds.latest(), Vec::new());
+        for (id, progress) in leader
             .progress
-            .iter()
-            .map(|(id, progress)| {
-                let index = commit_index.min(progress.match_index);
-                let term = log.term_at(index).unwrap_or_default();
-                let heartbeat = Heartbeat {
-                    session: progress.session,
-                    read_round,
-                    leader_commit: EntryId { term, index },
-                };
-                (*id, heartbeat)
-            })
-            .collect();
+            .iter_mut()
+            .filter(|(_, progress)| is_due(progress))
+        {
+            let index = self.commit_index.min(progress.match_index);
+            let term = self.log.term_at(index).unwrap_or_default();
+            progress.sent_commit = progress.sent_commit.max(index);
+            let heartbeat = Heartbeat {
+                session: progress.session,
+                read_round,
+                leader_commit: EntryId { term, index },
+            };
+            heartbeats.push((*id, heartbeat));
+        }
         for (peer, heartbeat) in heartbeats {
             let envelope = self.envelope(peer, 0, Message::Heartbeat(heartbeat));
             self.durability.send(envelope);
         }
-        self.confirm_reads();
+    }
+
+    /// Selects the followers that are told of each commit at once.
+    pub(crate) fn set_commit_listeners(&mut self, listens: impl Fn(NodeId) -> bool) {
+        if let Role::Leader(leader) = &mut self.role {
+            for (id, progress) in &mut leader.progress {
+                progress.is_commit_listener = listens(*id);
+            }
+        }
+    }
+
+    /// Tells every follower that this index is committed, as soon as that is so and the follower has the entry.
+    pub(crate) fn hasten_commit(&mut self, index: Index) {
+        if let Role::Leader(leader) = &mut self.role {
+            for progress in leader.progress.values_mut() {
+                progress.awaited_commit = progress.awaited_commit.max(index);
+            }
+        }
+    }
+
+    /// Sends the commit index to the followers that wait for it, unless an entry has just carried it.
+    pub(super) fn send_awaited_commits(&mut self) {
+        let commit_index = self.commit_index;
+        self.send_heartbeats(|progress| progress.awaits_commit(commit_index));
     }
 
     /// Sends each follower what it lacks, as far as its window allows.
@@ -236,6 +268,7 @@ impl Raft {
             && let Some(progress) = leader.progress.get_mut(&peer)
         {
             progress.sent(sent);
+            progress.sent_commit = request.leader_commit;
         }
         let envelope = self.envelope(peer, 0, Message::AppendEntries(request));
         self.durability.send(envelope);

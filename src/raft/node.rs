@@ -435,6 +435,7 @@ impl Raft {
         self.continue_change();
         self.flush_reads();
         self.replicate();
+        self.send_awaited_commits();
         let committed = self.take_committed();
         let batch = self
             .durability

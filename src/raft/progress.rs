@@ -34,6 +34,12 @@ pub struct Progress {
     pub throttle: CatchUpThrottle,
     /// Whether it has installed a snapshot and is still catching up on later entries.
     pub follows_snapshot: bool,
+    /// Whether it is told of each commit at once, instead of with the next entry or heartbeat.
+    pub(super) is_commit_listener: bool,
+    /// The same for the commits up to this index.
+    pub(super) awaited_commit: Index,
+    /// The highest commit index that it was sent.
+    pub(super) sent_commit: Index,
 }
 
 /// How entries are sent to a follower.
@@ -154,7 +160,17 @@ impl Progress {
             promises_lease: false,
             throttle: CatchUpThrottle::default(),
             follows_snapshot: false,
+            is_commit_listener: false,
+            awaited_commit: Index(0),
+            sent_commit: Index(0),
         }
+    }
+
+    /// Whether the follower is waiting to learn of this commit index.
+    #[inline]
+    pub(super) fn awaits_commit(&self, commit_index: Index) -> bool {
+        (self.is_commit_listener || self.sent_commit < self.awaited_commit)
+            && self.sent_commit < commit_index.min(self.match_index)
     }
 
     /// Returns to probing after a rejection, timeout or reconnect.

@@ -75,6 +75,8 @@ pub struct Report {
     pub(crate) delayed_write: u64,
     /// The member is the leader, and a long script or transaction holds up its log.
     pub(crate) executing: bool,
+    /// The member serves stale reads, and asks the leader to send it each commit index at once.
+    pub(crate) wants_commits: bool,
     pub(crate) allowance: Allowance,
 }
 
@@ -113,6 +115,7 @@ impl Report {
             hears_all_voters: self.hears_all_voters,
             delayed_write: self.delayed_write,
             executing: self.executing,
+            wants_commits: self.wants_commits,
             allocation_bytes: limited(self.allowance.allocation_bytes),
             execution_bytes: limited(self.allowance.execution_bytes),
         }
@@ -135,6 +138,7 @@ impl Report {
             hears_all_voters: report.hears_all_voters,
             delayed_write: report.delayed_write,
             executing: report.executing,
+            wants_commits: report.wants_commits,
             allowance: Allowance {
                 allocation_bytes: report.allocation_bytes.unwrap_or(u64::MAX),
                 execution_bytes: report.execution_bytes.unwrap_or(u64::MAX),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::kv::{Code, Error, Reply};
-use crate::node::ReadMode;
+use crate::node::{ReadMode, StaleReader};
 
 use super::handshake::Probe;
 use super::monitor::Monitor;
@@ -30,8 +30,8 @@ pub(crate) struct Session {
     replies: Replies,
     /// Whether the client has sent READ.
     is_mode_explicit: bool,
-    /// Whether it reads stale data because it sent READ or READONLY.
-    has_chosen_stale: bool,
+    /// Set if it reads stale data because it sent READ or READONLY.
+    stale_reader: Option<StaleReader>,
     /// Whether its first request after the login was SENTINEL MASTERS.
     began_with_masters: bool,
     monitor: Option<Box<Monitor>>,
@@ -59,7 +59,7 @@ impl Session {
             resp3: false,
             replies: Replies::On,
             is_mode_explicit: false,
-            has_chosen_stale: false,
+            stale_reader: None,
             began_with_masters: false,
             monitor: None,
             is_tool: false,
@@ -138,11 +138,11 @@ impl Session {
             ConnectionAction::ReadMode(mode) => {
                 self.is_mode_explicit = true;
                 self.read_as(mode);
-                self.has_chosen_stale = mode == ReadMode::Stale;
+                self.stale_reader = (mode == ReadMode::Stale).then(|| service.node.register_stale_reader());
             }
             ConnectionAction::ReadOnly if !service.persona(&self.client).has(Trait::FreshReads) => {
                 self.read_as(ReadMode::Stale);
-                self.has_chosen_stale = true;
+                self.stale_reader = Some(service.node.register_stale_reader());
             }
             ConnectionAction::Monitor if self.monitor.is_none() => {
                 self.monitor = Some(Box::new(Monitor::new(
@@ -213,7 +213,7 @@ impl Session {
     /// Stale reads still work, and a pool sends PING before it lends a connection for them.
     pub(super) fn ping_failure(&self, request: &[u8], service: &Service) -> Option<Error> {
         let fails = request == b"*1\r\n$4\r\nPING\r\n"
-            && !self.has_chosen_stale
+            && self.stale_reader.is_none()
             && service.node.availability().is_out_of_service()
             && service.persona(&self.client).has(Trait::FailsPingInOutage);
         fails.then(|| Error::new(Code::ClusterDown, "this node cannot serve; ask another node"))
@@ -234,7 +234,7 @@ impl Session {
     }
 
     fn read_as(&mut self, mode: ReadMode) {
-        (self.mode, self.has_chosen_stale) = (mode, false);
+        (self.mode, self.stale_reader) = (mode, None);
         self.client.details().mode = mode;
     }
 

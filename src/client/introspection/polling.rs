@@ -39,8 +39,13 @@ pub(crate) async fn settle(
                 0 => limit,
                 ms => limit.min(Duration::from_millis(*ms)),
             };
-            let mut known = replicas(&status, *is_synced);
-            let _ = timeout(limit, await_replicas(node, i64::from(*count), &mut known)).await;
+            // A majority has synced every acknowledged write, but only the leader is certain to have applied it.
+            let mut known = if *is_synced { replicas(&status, true) } else { 0 };
+            let _ = timeout(
+                limit,
+                await_replicas(node, i64::from(*count), *is_synced, &mut known),
+            )
+            .await;
             return wait_reply(known, *is_synced, service);
         }
         // Clients ask just after they lost the leader, and some give up if no node names another.
@@ -95,15 +100,28 @@ async fn await_shards(node: &Node) {
     }
 }
 
-/// Updates `known` until `wanted` followers, or all responsive ones, have what was committed at the start.
-async fn await_replicas(node: &Node, wanted: i64, known: &mut i64) {
+/// Updates `known` until `wanted` followers, or all responsive ones, have stored what was committed at the start, and
+/// have applied it unless only `is_synced` counts.
+async fn await_replicas(node: &Node, wanted: i64, is_synced: bool, known: &mut i64) -> Option<()> {
+    let ask = async |task| match node.perform(task).await? {
+        Outcome::Reply(reply) => Replication::from_reply(&reply),
+        _ => None,
+    };
     let (mut index, mut pause) = (Index(0), Duration::from_millis(1));
-    while let Some(Outcome::Reply(reply)) = node.perform(Task::Replication(index)).await
-        && let Some(replication) = Replication::from_reply(&reply)
-    {
-        (index, *known) = (replication.index, replication.complete.max(*known));
-        if *known >= wanted || replication.catching_up == 0 {
-            return;
+    loop {
+        let stored = ask(Task::Replication(index)).await?;
+        index = stored.index;
+        let (mut complete, mut catching_up) = (stored.complete, stored.catching_up);
+        if !is_synced {
+            let applied = ask(Task::Applied(index)).await?;
+            (complete, catching_up) = (
+                complete.min(applied.complete),
+                catching_up.max(applied.catching_up),
+            );
+        }
+        *known = complete.max(*known);
+        if *known >= wanted || catching_up == 0 {
+            return Some(());
         }
         sleep(pause).await;
         pause = PAUSE_MAX.min(pause * 2);

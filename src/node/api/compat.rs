@@ -33,6 +33,7 @@ impl Task {
             | Task::SyncTime
             | Task::Rescue(_)
             | Task::Replication(_)
+            | Task::Applied(_)
             | Task::Census(..)
             | Task::Inspect(_) => None,
         };

@@ -39,6 +39,8 @@ pub(crate) enum Task {
     SyncTime,
     /// For `WAIT`: how many followers have this index. Forwarded to the leader.
     Replication(Index),
+    /// For `WAIT`: how many followers this node knows to have applied this index.
+    Applied(Index),
     Inspect(Inspection),
     Rescue(Rescue),
     /// Sends a request to the client layer of one other member, or of all. Replies with a list of an ID and a response
@@ -106,7 +108,7 @@ impl Task {
             Task::Write(_) | Task::Read(..) | Task::Script(..) | Task::SyncTime | Task::Replication(_) => {
                 true
             }
-            Task::Inspect(_) | Task::Rescue(_) | Task::Census(..) => false,
+            Task::Applied(_) | Task::Inspect(_) | Task::Rescue(_) | Task::Census(..) => false,
             Task::Base(operation) | Task::InDatabase(_, operation) => operation.waits(),
             Task::Block { .. } | Task::Listing(..) => true,
             Task::Unblock { .. } => false,

@@ -36,6 +36,8 @@ pub struct HealthMonitor {
     /// The level that the host requires of peers.
     enforced_level: FeatureLevel,
     host_check: HostCheck,
+    /// Until when this node asks to be told of each commit at once.
+    wants_commits_until: Ticks,
 }
 
 impl HealthMonitor {
@@ -62,6 +64,14 @@ impl HealthMonitor {
         self.sent.apply_stalled
     }
 
+    /// Asks the leader for prompt commits. The request lasts for a while, so that short connections add no reports.
+    pub fn ask_for_commits(&mut self, now: Ticks) {
+        self.wants_commits_until = now.after(REPORT_INTERVAL_MS);
+        if !self.sent.wants_commits {
+            self.report_now();
+        }
+    }
+
     pub fn review_now(&mut self) {
         self.review_at = Ticks(0);
     }
@@ -74,6 +84,7 @@ impl HealthMonitor {
     pub fn send_report(&mut self, cx: &Context, mut report: Report, host: &mut impl Host) {
         let now = cx.now.ticks;
         report.users_digest = self.host_check.users_digest();
+        report.wants_commits = now < self.wants_commits_until;
         if report == self.sent && now < self.report_at {
             return;
         }
@@ -110,6 +121,8 @@ impl HealthMonitor {
             .filter(|(_, received)| received.report.priority > 0 && !received.report.memory_full)
             .map(|(id, received)| (id, received.report.priority));
         cx.raft.set_peer_priorities(priorities.collect());
+        cx.raft
+            .set_commit_listeners(|id| cx.peers.report(id).is_some_and(|report| report.wants_commits));
     }
 
     /// A leader with a defect transfers leadership to a member that has none.

@@ -34,6 +34,7 @@ pub use level::{allowed_level, is_held_below, level_problem, raise_level, versio
 pub use outage::{Outages, delayed_write};
 pub(crate) use priority::Priorities;
 pub use redelivery::Redelivery;
+pub use replication::AppliedBy;
 pub(crate) use replication::Replication;
 pub use slots::{assign_slots, slots_problem, unassigned_error, unassigned_problem};
 pub use space::Space;

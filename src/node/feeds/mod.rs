@@ -20,6 +20,7 @@ mod prefixes;
 mod query;
 mod relay;
 mod router;
+mod stale_readers;
 mod topics;
 mod tracking;
 
@@ -41,6 +42,7 @@ pub use freshness::Freshness;
 pub(crate) use mailbox::Delivery;
 use prefixes::matching;
 pub(crate) use query::TopicQuery;
+pub(crate) use stale_readers::{StaleReader, StaleReaders};
 pub(crate) use topics::TopicKind;
 pub(crate) use tracking::{Invalidation, Invalidations, Registration, Tracker};
 
@@ -61,6 +63,7 @@ pub(crate) struct Feeds {
     broker: Broker,
     tracker: Tracker,
     commands: ClientCommands,
+    stale_readers: StaleReaders,
     shared: Arc<Mutex<Shared>>,
 }
 
@@ -93,6 +96,7 @@ impl Feeds {
             Broker::default(),
             Tracker::default(),
             ClientCommands::default(),
+            StaleReaders::default(),
         )
     }
 
@@ -102,11 +106,13 @@ impl Feeds {
         broker: Broker,
         tracker: Tracker,
         commands: ClientCommands,
+        stale_readers: StaleReaders,
     ) -> Feeds {
         Feeds {
             broker,
             tracker,
             commands,
+            stale_readers,
             shared: Arc::new(Mutex::new(Shared {
                 unnotified: history.end(),
                 history,
@@ -123,6 +129,10 @@ impl Feeds {
 
     pub fn tracker(&self) -> &Tracker {
         &self.tracker
+    }
+
+    pub fn stale_readers(&self) -> &StaleReaders {
+        &self.stale_readers
     }
 
     pub fn commands(&self) -> &ClientCommands {

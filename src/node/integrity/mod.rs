@@ -7,4 +7,4 @@ mod verify;
 
 pub use divergence::Divergence;
 pub use rebuild::{Rebuilds, is_being_rebuilt};
-pub use verify::Verifications;
+pub use verify::{HASH_FORGOTTEN, Verifications};

@@ -10,6 +10,9 @@ use crate::node::context::{Context, Host, Origin, PeerRequest, list};
 use crate::raft::{Index, NodeId, Ticks};
 use crate::transport::CallError;
 
+/// A member's response if it has applied an index long ago. Other members recognize the text.
+pub const HASH_FORGOTTEN: &str = "it no longer has the hash for that index";
+
 /// The comparisons in flight, and peers' queries for an index that is not applied yet. Bounded by `max_pending`.
 #[derive(Debug)]
 pub struct Verifications<C> {
@@ -132,7 +135,7 @@ impl<C> Verifications<C> {
             let reply = if query.index <= applied {
                 match hashes.hash_at(query.index) {
                     Some(hash) => Reply::Integer(hash as i64),
-                    None => Reply::error(Code::Err, "it no longer has the hash for that index"),
+                    None => Reply::error(Code::Err, HASH_FORGOTTEN),
                 }
             } else if query.deadline <= cx.now.ticks {
                 let text = format!("it has only applied up to index {applied}");

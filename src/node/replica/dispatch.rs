@@ -104,6 +104,7 @@ impl<C> Replica<C> {
                 Task::Replication(index) => {
                     self.submit_to_leader(&PeerRequest::Replication(index), local, host)
                 }
+                Task::Applied(index) => local.reply(self.applied_by.report(&mut self.cx, index, host)),
                 Task::SyncTime => self.submit_to_leader(&PeerRequest::SyncTime, local, host),
                 Task::Rescue(request) => local.reply_with(self.rescue(request)),
                 Task::Census(request, only) => {
@@ -306,6 +307,7 @@ impl<C> Replica<C> {
                 .diagnostics
                 .on_response(&self.cx, sequence, result.as_ref().ok())
             && !self.rebuilds.on_response(&self.cx, sequence, &result)
+            && !self.applied_by.on_response(sequence, &result)
         {
             self.router.on_response(&self.cx, &self.stages, sequence, result);
         }
@@ -350,7 +352,7 @@ impl<C> Replica<C> {
                 Ok(id) => self.router.on_proposed(id, deadline, origin),
                 Err(error) => origin.reply(error, host),
             },
-            PeerRequest::Replication(index) => origin.reply(Replication::report(&self.cx, index), host),
+            PeerRequest::Replication(index) => origin.reply(Replication::report(&mut self.cx, index), host),
             PeerRequest::Waiters(changes) => {
                 let is_script_running = self.scripts.is_running();
                 origin.reply(

@@ -43,6 +43,7 @@ impl<C> Replica<C> {
     /// Records a new connection to a peer with this incarnation.
     pub fn on_connected(&mut self, peer: NodeId, incarnation: u64) {
         self.roster.connected(peer);
+        self.applied_by.forget(peer);
         self.diagnostics.on_connected(&self.cx, peer);
         self.cx.peers.connected(peer);
         self.health.report_now();
@@ -185,6 +186,9 @@ impl<C> Replica<C> {
 
     /// Acts on the reports of the other members and sends this node's own, when either is due.
     pub(super) fn watch_health(&mut self, host: &mut impl Host<CallId = C>) {
+        if self.reads.wants_commits() {
+            self.health.ask_for_commits(self.cx.now.ticks);
+        }
         if self.health.is_due(self.cx.now.ticks) {
             self.review();
             self.review_founding(host);

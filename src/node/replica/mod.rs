@@ -28,7 +28,8 @@ use crate::base::copies::ByteArena;
 use crate::kv::{Reply, Store, Write};
 use crate::node::api::{Stages, WriteTimings};
 use crate::node::cluster::{
-    ClockSync, Expiry, FailoverAnnouncer, HealthMonitor, Lag, Outages, Priorities, Redelivery, Space,
+    AppliedBy, ClockSync, Expiry, FailoverAnnouncer, HealthMonitor, Lag, Outages, Priorities, Redelivery,
+    Space,
 };
 use crate::node::context::{Context, Host, Local, Now, Options, Settings};
 use crate::node::diagnostics::Diagnostics;
@@ -88,6 +89,7 @@ pub struct Replica<C> {
     rebuilds: Rebuilds,
     health: HealthMonitor,
     lag: Lag,
+    applied_by: AppliedBy,
     outages: Outages,
     priorities: Priorities,
     space: Space,
@@ -144,6 +146,7 @@ impl<C> Replica<C> {
             rebuilds: Rebuilds::default(),
             health: HealthMonitor::default(),
             lag: Lag::new(&cx),
+            applied_by: AppliedBy::default(),
             outages: Outages::default(),
             priorities: Priorities::default(),
             space: Space::new(now.ticks),

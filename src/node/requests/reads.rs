@@ -76,6 +76,12 @@ impl Reads {
         &self.freshness
     }
 
+    /// Whether any read depends on how soon this node learns of a commit. A linearizable one asks for the index.
+    #[inline]
+    pub fn wants_commits(&self) -> bool {
+        !self.feeds.stale_readers().is_empty() || !self.held.is_idle()
+    }
+
     pub fn views(&self) -> &Views {
         &self.views
     }

@@ -23,7 +23,7 @@ use crate::node::api::{
     Versions,
 };
 use crate::node::cluster::{Directory, HostCheck};
-use crate::node::feeds::{Broker, ClientCommands, Feeds, Tracker};
+use crate::node::feeds::{Broker, ClientCommands, Feeds, StaleReader, StaleReaders, Tracker};
 use crate::raft::Membership;
 use crate::storage::HistoryExtent;
 
@@ -54,6 +54,7 @@ pub(crate) struct Shared {
     /// Set once the state is loaded.
     feeds: Arc<OnceLock<Feeds>>,
     pub(crate) tracker: Tracker,
+    stale_readers: StaleReaders,
     pub(super) pressure: Arc<Pressure>,
     pub(super) stages: Arc<Stages>,
     pub(super) availability: Arc<Availability>,
@@ -86,9 +87,10 @@ impl Queue {
             broker,
             tracker,
             commands,
+            stale_readers,
             ..
-        } = &self.shared;
-        let create = || Feeds::from_history(history, broker.clone(), tracker.clone(), commands.clone());
+        } = self.shared.clone();
+        let create = || Feeds::from_history(history, broker, tracker, commands, stale_readers);
         self.shared.feeds.get_or_init(create).clone()
     }
 
@@ -360,6 +362,11 @@ impl Node {
     /// The other members' requests about this node's clients and subscriptions. Call it once.
     pub(crate) fn census_calls(&self) -> mpsc::UnboundedReceiver<CensusCall> {
         self.shared.census.open()
+    }
+
+    /// Keeps this node's state as current as possible, until the result is dropped.
+    pub(crate) fn register_stale_reader(&self) -> StaleReader {
+        self.shared.stale_readers.register()
     }
 
     /// This node's tracking clients.

@@ -397,6 +397,9 @@ pub struct Report {
     /// The execution budget that its memory allows, if it has a limit.
     #[prost(uint64, optional, tag = "17")]
     pub execution_bytes: ::core::option::Option<u64>,
+    /// The sender serves stale reads, and asks the leader to send it each commit index at once.
+    #[prost(bool, tag = "18")]
+    pub wants_commits: bool,
 }
 /// The sender has learned its cluster's id since the handshake. It may travel in either direction and gets no response.
 /// Since version 3.
