@@ -114,6 +114,10 @@ impl Expiry {
             cx.propose_control(&extend).is_ok()
         };
         self.extended_in = is_done.then_some(cx.raft.term());
+        if is_done {
+            // The next outage may begin before there is another chance to end leases.
+            (self.in_flight, self.not_before) = (None, cx.now.ticks);
+        }
     }
 
     /// When the leader next proposes [`ExpireDue`].

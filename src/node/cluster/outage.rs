@@ -113,8 +113,10 @@ impl Outages {
 
     /// Whether [`Outages::may_hold_renewal`] has kept leases from ending for too long. The end of an outage ends them.
     fn has_deferred_leases(&self, cx: &Context) -> bool {
-        cx.store
-            .has_lease_due(0..=cx.time_ms().saturating_sub(APPLY_MAX_MS))
+        cx.now.ticks.since(self.ended) >= APPLY_MAX_MS
+            && cx
+                .store
+                .has_lease_due(0..=cx.time_ms().saturating_sub(APPLY_MAX_MS))
     }
 
     /// The grace period after the last outage, or `None` during one.

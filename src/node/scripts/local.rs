@@ -3,6 +3,8 @@
 //! The read path decides which state a script must see. The script runs on a copy of that state, so later entries do
 //! not wait for it. One that exceeds its slice starts again on a worker thread, without delaying quicker ones. So does
 //! one whose large reply must wait for memory.
+//!
+//! Waiting scripts keep old data alive, so they get `BUSY` if memory is full and the state has changed since.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -5,6 +5,8 @@
 //! script saw, so scripts need no validation and pipeline like other writes. The reply is part of the entry. A script
 //! that changes nothing takes no entry, and its reply waits for a quorum like a read (`unlogged`).
 //!
+//! No Lua runs when an entry is applied: it is not deterministic, and a script that hangs would hang every node.
+//!
 //! The `scheduler` tries each script on the event loop, and moves it to a worker thread (`job`) if its `timer` expires.
 //! A script that may not write runs on its client's own node instead (`local`).
 

@@ -1,7 +1,8 @@
 //! Decides when and on which thread a script runs, and keeps later writes behind it.
 //!
 //! A script gets a short slice of the event loop. If it needs more, it starts again on the worker thread, while
-//! heartbeats and reads continue. Its result is valid only if the log has not grown, so other writes wait here.
+//! heartbeats and reads continue. Its result is valid only if the log has not grown, so other writes wait here. A
+//! script that exceeds its slice every time usually starts on the worker.
 //!
 //! They also wait until a long entry is applied, or a rename that their memory estimate depends on, and while the
 //! leader paces writes or replies. One that times out here gets `BUSY`, whereas in the log its outcome is unknown.

@@ -3,6 +3,14 @@
 //! Such a script is a read of the state at the end of the leader's log. Its reply waits until that end is committed,
 //! and until a quorum has confirmed, after the script arrived, that this node still leads. The confirmation is a
 //! ReadIndex round, or the commit of a later entry of the same term.
+//!
+//! A script still takes an entry under `ONCE` or `SEQ`, and if its source is not cached yet. So it does if a key is
+//! due, because only an entry advances the time by which keys expire, and if its connection has reads in flight,
+//! because `read_queue` needs an entry to order them.
+//!
+//! Without an entry, the log cannot replace a lost reply. The sender resends the script, even after writes of other
+//! connections. If a later request of the same connection is about to take effect, the sender runs the script itself
+//! first. If the script is then slow or would write, the client gets `TRYAGAIN`.
 
 use std::collections::VecDeque;
 

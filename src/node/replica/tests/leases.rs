@@ -1,6 +1,6 @@
 //! Lease expiry: only the current leader may end a lease.
 
-use super::execution::{SLOW, with_budget};
+use super::execution::with_budget;
 use super::scripts::{eval, run_worker, submit};
 use super::*;
 
@@ -184,6 +184,9 @@ fn a_lease_outlasts_a_disk_stall_of_the_only_voter() {
     assert_eq!(keep_alive(&mut world, 1, id), Reply::Integer(5000));
 }
 
+/// It takes too much memory for the event loop, and so runs on the worker.
+const SLOW: &str = "redis.call('INCR', 'n') return #string.rep('v', 3e6)";
+
 /// Completes the script that node 1 runs after this time.
 fn finish_script(world: &mut World, run_ms: u64) {
     world.pass(run_ms - 20);
@@ -208,7 +211,7 @@ fn a_lease_outlasts_the_scripts_before_its_renewal() {
 
 #[test]
 fn only_a_renewed_lease_outlasts_a_steady_series_of_scripts() {
-    for (node, run_ms) in [(1, 800), (2, 800), (1, 200), (1, 40)] {
+    for (node, run_ms) in [(1, 800), (2, 800), (1, 200), (1, 100)] {
         let mut world = with_budget();
         let [id, _] = [(); 2].map(|()| grant(&mut world, 1, 2000));
         let mut renewal = world.write(1, Command::RenewLease { id });

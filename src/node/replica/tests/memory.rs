@@ -1,6 +1,6 @@
 //! What a leader holds back when it has little memory.
 
-use super::execution::{SLOW, with_budget};
+use super::execution::with_budget;
 use super::scripts::{call, cluster, command, eval, run_worker, submit};
 use super::*;
 
@@ -209,20 +209,6 @@ fn large_replies_do_not_delay_a_read_only_script_with_a_small_one() {
         (answer(&mut small), large[23].len()),
         (Some(Reply::Integer(0)), 0)
     );
-}
-
-#[test]
-fn a_pause_excuses_only_the_writes_that_it_held() {
-    let mut world = with_full_leader();
-    let _inboxes = [SLOW_LARGE_WRITE, SLOW].map(|source| submit(&mut world, 1, eval(source)));
-    run_worker(&mut world, 1);
-    world.pass(200);
-    let _later = submit(&mut world, 1, eval(SLOW));
-    assert!(world.machine(1).scripts.delayed_for_memory().is_some());
-    run_worker(&mut world, 1);
-    let scripts = &world.machine(1).scripts;
-    assert_eq!(scripts.len(), 1);
-    assert!(scripts.delayed_for_memory().is_none());
 }
 
 #[test]

@@ -126,7 +126,7 @@ fn keys_expire_while_the_write_of_a_follower_is_delayed() {
         for id in 1..=3 {
             assert_eq!(call(&mut world, id, command(&["GET", "token"])), Reply::Nil);
         }
-        assert_eq!(world.machine(1).status().leases, has_lease.into());
+        assert_eq!(world.machine(1).status().leases, u64::from(has_lease));
     }
 }
 

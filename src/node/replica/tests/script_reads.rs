@@ -236,9 +236,11 @@ fn a_key_that_a_script_found_expired_stays_expired() {
     let renew = "for _ = 1, 1e6 do end return redis.call('PEXPIRE', 'n', 600)";
     let mut renewal = submit(&mut world, 1, eval(renew));
     world.pass(400);
-    assert_eq!(call(&mut world, 2, eval_ro(GET)), value("1"));
+    let mut read = submit(&mut world, 2, eval_ro(GET));
+    world.pass(50);
     run_worker(&mut world, 1);
     assert_eq!(answer(&mut renewal), Some(Reply::Integer(1)));
+    assert_eq!(answer(&mut read), Some(value("1")));
 
     (world.now.ticks, world.now.wall_ms) = (world.now.ticks.after(200), world.now.wall_ms + 200);
     let now = world.now;

@@ -1,4 +1,10 @@
 //! Decides whether the leader has the memory for a write.
+//!
+//! A write whose size shows only when it runs gets an *allocation limit* in its entry, beyond which it fails with
+//! `OOM`. These are scripts, commands that store a result or edit a bitmap or a HyperLogLog, `COPY`, `RESTORE`, `LREM`
+//! of several elements, requests of over 256 KiB on collections, and transactions with such a command or with `MOVE`,
+//! `SETRANGE`, `XREADGROUP` or `XAUTOCLAIM`. The limit is half of the free memory, or 1/64 of the memory limit if that
+//! is more. The growth from writes in flight can lower it to 32 KiB. `kv::apply::copying` estimates all other writes.
 
 use std::collections::VecDeque;
 
