@@ -128,6 +128,13 @@ impl Raft {
         silence_ms.is_some_and(|ms| ms < self.options.election_timeout_ms)
     }
 
+    /// On the leader, whether this follower or learner has not responded for an election timeout.
+    pub(crate) fn is_silent(&self, peer: NodeId) -> bool {
+        self.progress_of(peer).is_some_and(|progress| {
+            self.now.since(progress.last_response) >= self.options.election_timeout_ms
+        })
+    }
+
     /// On the leader, whether this follower counts toward a quorum and has the log up to `index`.
     pub(crate) fn has_replicated(&self, peer: NodeId, index: Index) -> bool {
         let Role::Leader(leader) = &self.role else {

@@ -222,6 +222,17 @@ impl Raft {
         }
     }
 
+    /// The same for one follower.
+    pub(crate) fn announce_commit(&mut self, peer: NodeId, index: Index) {
+        if let Role::Leader(leader) = &mut self.role
+            && let Some(progress) = leader.progress.get_mut(&peer)
+            && progress.awaited_commit < index
+        {
+            progress.awaited_commit = index;
+            self.send_awaited_commits();
+        }
+    }
+
     /// Sends the commit index to the followers that wait for it, unless an entry has just carried it.
     pub(super) fn send_awaited_commits(&mut self) {
         let commit_index = self.commit_index;

@@ -127,18 +127,6 @@ impl Rounds {
 }
 
 impl Raft {
-    /// Sends the next heartbeat at once, because a follower waits to learn that `index` is committed. Returns `false`,
-    /// and does nothing, until the follower has that entry.
-    pub(crate) fn announce_commit(&mut self, peer: NodeId, index: Index) -> bool {
-        let has_entry = self
-            .progress_of(peer)
-            .is_some_and(|progress| progress.match_index >= index);
-        if has_entry {
-            self.broadcast_heartbeat();
-        }
-        has_entry
-    }
-
     /// Requests a read index. [`ready`](Raft::ready) delivers it with this ticket, even across leader changes, unless
     /// [`forget_reads_below`](Raft::forget_reads_below) cancels it.
     pub fn read(&mut self, ticket: u64) {

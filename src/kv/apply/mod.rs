@@ -14,5 +14,6 @@ pub(super) mod read;
 mod rollback;
 pub(super) mod scripts;
 mod serve;
+mod targets;
 pub(super) mod transaction;
 pub(super) mod write;

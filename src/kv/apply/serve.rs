@@ -2,24 +2,22 @@
 //!
 //! The waiter with the lowest rank among all ready queues goes first, and takes from the first of its own keys that is
 //! ready. A move can make further queues ready.
+//!
+//! That describes feature level 4. From level 5, the entry only reserves the elements (`commands::reservations`).
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use crate::base::limits::EXECUTION_MIN_BYTES;
+use crate::kv::commands::waiters::serving_budget;
 use crate::kv::keyspace::changes::Change;
 use crate::kv::keyspace::key::Key;
-use crate::kv::ops::budget::WorkLimit;
-use crate::kv::state::waiters::{Offer, Position, Queue};
+use crate::kv::state::waiter::{Position, Queue};
+use crate::kv::state::waiters::Offer;
 use crate::kv::{
-    Blocking, Budget, DbIndex, Error, Mutation, Reply, Statement, Store, UpdateWaiters, User, Waiter,
-    encode_reply,
+    Blocking, Budget, DbIndex, Error, FeatureLevel, Mutation, Reply, Statement, Store, UpdateWaiters, User,
+    Waiter, encode_reply,
 };
-
-/// The work that one entry does for waiters: as much as a quick entry may do for itself, or about 10,000 pops. It is
-/// part of feature level 4. The nodes serve the remaining waiters with ordinary writes.
-const WORK_MAX_BYTES: u64 = 32 << 20;
 
 impl Store {
     /// Must end every entry that may have changed a key. `mutation` is that of the entry.
@@ -32,16 +30,16 @@ impl Store {
 
     #[inline(never)]
     fn serve_ready_waiters(&mut self, mutation: &Mutation) {
-        let limit = WorkLimit::Slice(WORK_MAX_BYTES, self.level());
+        if self.level() >= FeatureLevel::V5 {
+            return self.reserve_changed();
+        }
         let mut round = Round {
-            budget: Budget::for_entry(false, limit),
+            budget: serving_budget(self),
             heads: BTreeSet::new(),
             executed: 0,
             noticed: 0,
             db: DbIndex::ZERO,
         };
-        // The entry has no allocation limit for this, and even a full node must have the memory.
-        round.budget.shorten_deliveries(2 * EXECUTION_MIN_BYTES as u64);
         let added = mutation
             .as_op::<UpdateWaiters>()
             .map_or(&[][..], |update| &update.added);

@@ -31,6 +31,7 @@ mod permissions;
 mod prelude;
 pub(super) mod pubsub;
 pub(super) mod redelivery;
+pub(super) mod reservations;
 pub(super) mod scripts;
 pub(super) mod sessions;
 mod sets;
@@ -116,7 +117,7 @@ families! {
     "scripting": SCRIPTS in scripts,
     "scripting": FUNCTIONS in functions,
     "pubsub": PUBSUB in pubsub,
-    ; cache, collections::tables, generic::describe, redelivery, shard, users, waiters
+    ; cache, collections::tables, generic::describe, redelivery, reservations, shard, users, waiters
 }
 
 impl Statement {

@@ -4,9 +4,13 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use super::collections::prelude::*;
-use crate::kv::ops::budget::LOOKUP_BYTES;
+use crate::base::limits::EXECUTION_MIN_BYTES;
+use crate::kv::ops::budget::{LOOKUP_BYTES, WorkLimit};
 use crate::kv::state::waiters::{Offer, Row};
-use crate::kv::{Blocking, REDELIVER_AFTER_MS, Store, WAITER_BYTES, Waiter, WaiterId, decode_reply};
+use crate::kv::{
+    Blocking, FeatureLevel, REDELIVER_AFTER_MS, ReservationId, Store, WAITER_BYTES, Waiter, WaiterId,
+    decode_reply,
+};
 
 operations! {
     writes {
@@ -21,9 +25,21 @@ operations! {
     reads {}
 }
 
-/// The minimum TTL of a key that an undone offer creates again. A lock library signals a release through a list that
-/// expires soon, and a waiter whose node was paused must still find it.
-const RETURNED_MIN_TTL_MS: u64 = 2 * REDELIVER_AFTER_MS;
+/// The TTL of a key that would expire during an offer, or that an undone offer creates again. A lock library signals a
+/// release through a list that expires soon, and a waiter whose node was paused must still find it.
+pub(super) const RETURNED_MIN_TTL_MS: u64 = 2 * REDELIVER_AFTER_MS;
+
+/// The work that one entry does for waiters: as much as a quick entry may do for itself, or about 10,000 pops. It is
+/// part of feature level 4. The nodes serve the remaining waiters with ordinary writes.
+pub(super) const SERVING_MAX_BYTES: u64 = 32 << 20;
+
+/// The budget of the commands that one entry runs for waiters.
+pub(in crate::kv) fn serving_budget(store: &Store) -> Budget {
+    let mut budget = Budget::for_entry(false, WorkLimit::Slice(SERVING_MAX_BYTES, store.level()));
+    // The entry has no allocation limit for this, and even a full node must have the memory.
+    budget.shorten_deliveries(2 * EXECUTION_MIN_BYTES as u64);
+    budget
+}
 
 /// What a node tells the leader about its blocked clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -33,6 +49,8 @@ pub(crate) struct WaiterChanges {
     /// They leave their queues, but keep an offer that was already made.
     pub(crate) withdrawn: Vec<WaiterId>,
     pub(crate) arrived: Vec<Arrival>,
+    /// Encoded only if there are any, because a leader at feature level 4 may not know this field.
+    pub(crate) accepted: Vec<ReservationId>,
 }
 
 /// A waiter that has no rank yet.
@@ -44,18 +62,31 @@ pub(crate) struct Arrival {
     pub(crate) max_delay_ms: Option<u64>,
 }
 
-struct_field!(WaiterChanges: cancelled, withdrawn, arrived);
 struct_field!(Arrival: waiter, waited_ms, max_delay_ms);
 
 impl WaiterChanges {
     pub(crate) fn write_to(&self, out: &mut Vec<u8>) {
-        self.encode(out);
+        self.cancelled.encode(out);
+        self.withdrawn.encode(out);
+        self.arrived.encode(out);
+        if !self.accepted.is_empty() {
+            self.accepted.encode(out);
+        }
     }
 
     pub(crate) fn from_bytes(bytes: &[u8]) -> Result<WaiterChanges, Malformed> {
         // A slice would keep the connection's buffer alive for the whole wait.
         let mut reader = Reader::bounded(Bytes::copy_from_slice(bytes));
-        let changes = reader.field()?;
+        let changes = WaiterChanges {
+            cancelled: reader.field()?,
+            withdrawn: reader.field()?,
+            arrived: reader.field()?,
+            accepted: if reader.is_empty() {
+                Vec::new()
+            } else {
+                reader.field()?
+            },
+        };
         reader.end().map(|()| changes)
     }
 
@@ -127,9 +158,12 @@ impl Row {
 }
 
 impl Store {
-    /// Removes the waiting moves, so that their nodes check their rights and register them again. Unlike a pop, a move
+    /// Removes the waiting moves, so that their nodes check their rights and register them again. At level 4, a move
     /// shows its element to other clients before its offer is accepted.
     pub(super) fn evict_waiting_moves(&mut self) {
+        if self.level() >= FeatureLevel::V5 {
+            return;
+        }
         let is_move = |op: Arc<dyn Blocking>| op.scope().keys().count() > op.sources().len();
         let moves = self
             .waiters
@@ -143,15 +177,17 @@ impl Store {
 }
 
 impl UpdateWaiters {
-    fn remove(&self, store: &mut Store, budget: &mut Budget) -> Result<(), Error> {
+    /// Returns the removed rows that had a reservation.
+    fn remove(&self, store: &mut Store, budget: &mut Budget) -> Result<Vec<Arc<Row>>, Error> {
         let waiters = &mut store.waiters;
         waiters.counts.evictions += self.evicted.len() as u64;
         let withdrawn = self.withdrawn.iter().filter(|id| !waiters.has_offer(**id));
         let evicted = self.evicted.iter().flat_map(|node| waiters.of_node(*node));
         let ids: Vec<WaiterId> = withdrawn.chain(&self.cancelled).copied().chain(evicted).collect();
-        let mut offered = Vec::new();
+        let (mut offered, mut reserved) = (Vec::new(), Vec::new());
         for row in ids.into_iter().filter_map(|id| waiters.remove(id)) {
             budget.check_slice(row.lookups())?;
+            reserved.extend(row.reservation.is_some().then(|| Arc::clone(&row)));
             let ran_at = row.offer.as_ref().map(|offer| (offer.index, offer.position));
             offered.extend(ran_at.map(|at| (at, row)));
         }
@@ -160,7 +196,8 @@ impl UpdateWaiters {
         offered
             .iter()
             .rev()
-            .try_for_each(|(_, row)| row.undo(store, budget))
+            .try_for_each(|(_, row)| row.undo(store, budget))?;
+        Ok(reserved)
     }
 }
 
@@ -174,7 +211,7 @@ impl WriteOp for UpdateWaiters {
         let store = db.store_mut();
         let work = self.added.iter().map(Waiter::lookups).sum();
         budget.check_slice(work)?;
-        self.remove(store, budget)?;
+        let reserved = self.remove(store, budget)?;
         for waiter in &self.added {
             store.waiters.counts.rejections += u64::from(store.waiters.is_full());
             let has_capacity = !store.waiters.is_full() && store.check_database(waiter.db).is_ok();
@@ -185,6 +222,11 @@ impl WriteOp for UpdateWaiters {
                 op.on_arrival(&mut store.db_mut(waiter.db));
                 store.waiters.put(waiter, None);
             }
+        }
+        if store.level() >= FeatureLevel::V5 && !store.is_fenced() {
+            // The waiter of an evicted node may only be paused, and then still needs the key.
+            let is_cancelled = |row: &Row| !self.evicted.contains(&row.waiter.id.node);
+            store.reserve_after(&self.added, &reserved, is_cancelled);
         }
         Ok(Reply::Ok)
     }
@@ -208,7 +250,7 @@ impl WriteOp for UpdateWaiters {
     }
 }
 
-/// Replies with a null if the offer was undone in the meantime.
+/// Accepts an offer of level 4. Replies with a null if the offer was undone in the meantime.
 impl WriteOp for AcceptOffer {
     fn finds_keys(&self, db: Db<'_>) -> bool {
         db.store().waiters.has_offer(self.id)
@@ -223,7 +265,9 @@ impl WriteOp for AcceptOffer {
             reply = offer.decoded_reply();
             op.on_accepted(&mut store.db_mut(row.waiter.db), &reply, budget)?;
         }
-        store.waiters.remove(self.id);
+        if store.waiters.reservation_of(self.id).is_none() {
+            store.waiters.remove(self.id);
+        }
         Ok(reply)
     }
 }

@@ -52,6 +52,8 @@ pub(in crate::kv) const EDITS_PENDING: OpFlags = 1 << 18;
 pub(in crate::kv) const UNKNOWN_MEMORY: OpFlags = 1 << 19;
 /// It gives whole values another key or database.
 pub(in crate::kv) const RENAMES: OpFlags = 1 << 20;
+/// It leaves a key's waiters their elements, so it need not wait until they have taken those that are reserved.
+pub(in crate::kv) const SPARES_RESERVED: OpFlags = 1 << 21;
 
 /// It creates no key, so the keys of its scope may be too long to exist.
 pub(in crate::kv) const CREATES_NO_KEY: OpFlags = 1 << 24;

@@ -1,8 +1,10 @@
-//! The blocked clients of all nodes, in one order, and the results that they have not collected yet.
+//! The blocked clients of all nodes, in one order, and what they have been offered.
 //!
-//! The entry that brings an element runs the command of the first waiter, and keeps the result as an *offer*. The
-//! waiter's node accepts the offer in a later entry, and only that entry's reply reaches the client. An offer that is
-//! not accepted can therefore be undone without delivering anything twice.
+//! The entry that brings an element offers it to the first waiter, and the waiter's node accepts in a later entry. Only
+//! that entry's reply reaches the client, so a waiter whose node has failed takes nothing.
+//!
+//! From feature level 5, an offer is a [`Reservation`], and the command runs in the second entry. At level 4 it runs in
+//! the first, and is undone if the node does not accept its [`Offer`]. Other commands can observe that.
 
 use std::sync::Arc;
 
@@ -13,47 +15,12 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::kv::codec::fields::Reader;
 use crate::kv::codec::{Field, struct_field};
 use crate::kv::keyspace::key::Key;
+use crate::kv::state::reservations::{Reservation, ReservationId, Reservations, Target};
 use crate::kv::state::unconfirmed::POPS_MAX_BYTES;
+use crate::kv::state::waiter::{Position, Queue, Waiter, WaiterId};
 use crate::kv::{DbIndex, Malformed, Store};
 
-/// The memory overhead of a waiter, and of each of its keys.
-pub(crate) const WAITER_BYTES: usize = 128;
-
-/// Identifies one wait in the cluster.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct WaiterId {
-    pub(crate) node: u64,
-    /// Differs between the starts of a node.
-    pub(crate) process: u64,
-    pub(crate) number: u64,
-}
-
-impl WaiterId {
-    /// The lowest ID of a node.
-    pub(crate) fn first_of(node: u64) -> WaiterId {
-        WaiterId {
-            node,
-            ..WaiterId::default()
-        }
-    }
-}
-
-/// A blocked command.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Waiter {
-    pub(crate) id: WaiterId,
-    /// The lowest rank is served first. The leader derives it from the time of arrival.
-    pub(crate) rank: u64,
-    pub(in crate::kv) db: DbIndex,
-    /// See [`Queue::pool`].
-    pub(in crate::kv) pool: Bytes,
-    /// The keys that it waits for, in the client's order.
-    pub(in crate::kv) sources: Vec<Bytes>,
-    /// The encoded operation.
-    pub(in crate::kv) command: Bytes,
-}
-
-/// The result of a waiter's command.
+/// The result of a waiter's command at level 4.
 #[derive(Debug)]
 pub(in crate::kv) struct Offer {
     /// The entry that ran the command.
@@ -66,50 +33,47 @@ pub(in crate::kv) struct Offer {
     pub(in crate::kv) expiry: Option<(Bytes, u64)>,
 }
 
-struct_field!(WaiterId: node, process, number);
-struct_field!(Waiter: id, rank, db, pool, sources, command);
 struct_field!(Offer: index, position, reply, expiry);
-
-impl Waiter {
-    /// Its approximate size in memory. This decides when the table is full, so it is frozen once released.
-    pub(crate) fn bytes(&self) -> usize {
-        let of_key = |key: &Bytes| WAITER_BYTES + 2 * key.len() + self.pool.len();
-        WAITER_BYTES + self.command.len() + self.sources.iter().map(of_key).sum::<usize>()
-    }
-
-    fn positions(&self) -> impl Iterator<Item = (Queue, Position)> {
-        let queue = |key: &Bytes| Queue {
-            db: self.db,
-            key: Key::new(key),
-            pool: Key::new(&self.pool),
-        };
-        self.sources
-            .iter()
-            .map(move |key| (queue(key), (self.rank, self.id)))
-    }
-}
-
-/// The waiters that compete for the same elements.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::kv) struct Queue {
-    pub(in crate::kv) db: DbIndex,
-    pub(in crate::kv) key: Key,
-    /// Separates the waiters of a key by the type that they pop from, and by consumer group.
-    pool: Key,
-}
-
-/// Orders the waiters of all queues.
-pub(in crate::kv) type Position = (u64, WaiterId);
 
 /// A row of the table. Its fields are slices of its encoding, which snapshots store and the state hash covers.
 #[derive(Debug)]
 pub(in crate::kv) struct Row {
     pub(in crate::kv) waiter: Waiter,
     pub(in crate::kv) offer: Option<Offer>,
+    pub(in crate::kv) reservation: Option<Reservation>,
     encoded: Bytes,
 }
 
 impl Row {
+    /// Whether it has not been offered anything.
+    pub(in crate::kv) fn is_queued(&self) -> bool {
+        self.offered_at().is_none()
+    }
+
+    pub(in crate::kv) fn reserved_queue(&self) -> Option<Queue> {
+        Some(self.waiter.queue(&self.reservation.as_ref()?.key))
+    }
+
+    fn reservation_id(&self) -> Option<ReservationId> {
+        Some(ReservationId {
+            index: self.reservation.as_ref()?.index,
+            rank: self.waiter.rank,
+            waiter: self.waiter.id,
+        })
+    }
+
+    /// Its item in [`Reservations`].
+    fn reserved(&self) -> Option<(Queue, ReservationId, u32)> {
+        let elements = self.reservation.as_ref()?.elements;
+        Some((self.reserved_queue()?, self.reservation_id()?, elements))
+    }
+
+    /// The index of the entry that made its offer or its reservation.
+    fn offered_at(&self) -> Option<u64> {
+        let reserved_at = self.reservation.as_ref().map(|reservation| reservation.index);
+        reserved_at.or(self.offer.as_ref().map(|offer| offer.index))
+    }
+
     fn bytes(&self) -> u64 {
         (self.waiter.bytes() + self.offer.as_ref().map_or(0, |offer| offer.reply.len())) as u64
     }
@@ -118,10 +82,11 @@ impl Row {
 #[derive(Clone, Default)]
 pub(crate) struct Waiters {
     rows: OrdMap<WaiterId, Arc<Row>>,
-    /// The rows without an offer, once for each of their keys.
+    /// The rows without an offer or a reservation, once for each of their keys.
     queues: OrdSet<(Queue, Position)>,
-    /// The rows with an offer, by node and then by age.
+    /// The other rows, by node and then by age.
     offers: OrdSet<(u64, u64, WaiterId)>,
+    reservations: Reservations,
     bytes: u64,
     sum: u64,
     pub(in crate::kv) counts: WaiterCounts,
@@ -158,7 +123,34 @@ impl Waiters {
     }
 
     pub(crate) fn has_offer(&self, id: WaiterId) -> bool {
-        self.get(id).is_some_and(|row| row.offer.is_some())
+        self.get(id).is_some_and(|row| !row.is_queued())
+    }
+
+    #[inline]
+    pub(crate) fn reservations(&self) -> &Reservations {
+        &self.reservations
+    }
+
+    pub(crate) fn reservation_of(&self, id: WaiterId) -> Option<ReservationId> {
+        self.get(id)?.reservation_id()
+    }
+
+    pub(crate) fn is_reserved(&self, id: ReservationId) -> bool {
+        self.reservation_of(id.waiter) == Some(id)
+    }
+
+    /// The reservation that precedes this waiter's in its queue.
+    pub(crate) fn reservation_before(&self, id: WaiterId) -> Option<ReservationId> {
+        let (queue, id, _) = self.get(id)?.reserved()?;
+        self.reservations.before(queue, id)
+    }
+
+    /// Whether the target has a waiter, with or without a reservation.
+    pub(crate) fn awaits(&self, target: &Target<'_>) -> bool {
+        let Target::Key(db, key, _) = target else {
+            return !self.is_empty();
+        };
+        self.all_queues(*db, Some(&Key::new(key))).next().is_some()
     }
 
     pub(crate) fn offers_len(&self) -> usize {
@@ -192,7 +184,7 @@ impl Waiters {
     pub(in crate::kv) fn queued(&self) -> impl Iterator<Item = &Waiter> {
         self.rows
             .values()
-            .filter(|row| row.offer.is_none())
+            .filter(|row| row.is_queued())
             .map(|row| &row.waiter)
     }
 
@@ -228,11 +220,34 @@ impl Waiters {
         })
     }
 
+    /// The same, and those that have a reservation. A queue may appear twice.
+    pub(in crate::kv) fn all_queues<'a>(
+        &'a self,
+        db: DbIndex,
+        key: Option<&'a Key>,
+    ) -> impl Iterator<Item = &'a Queue> {
+        self.queues(db, key)
+            .chain(self.reservations.queues(db, key.cloned()))
+    }
+
     /// Adds or replaces a row. It copies the fields, which may be slices of a large buffer.
     pub(in crate::kv) fn put(&mut self, waiter: &Waiter, offer: Option<Offer>) {
         let mut encoded = Vec::new();
         waiter.encode(&mut encoded);
         offer.encode(&mut encoded);
+        self.put_valid(encoded);
+    }
+
+    /// The same for a row with a reservation.
+    pub(in crate::kv) fn put_reserved(&mut self, waiter: &Waiter, reservation: &Reservation) {
+        let mut encoded = Vec::new();
+        waiter.encode(&mut encoded);
+        None::<Offer>.encode(&mut encoded);
+        reservation.encode(&mut encoded);
+        self.put_valid(encoded);
+    }
+
+    fn put_valid(&mut self, encoded: Vec<u8>) {
         let result = self.put_encoded(encoded.into_boxed_slice().into());
         debug_assert!(result.is_ok(), "a row can be decoded");
     }
@@ -240,20 +255,32 @@ impl Waiters {
     /// The same for a row from [`Waiters::encoded`].
     pub(in crate::kv) fn put_encoded(&mut self, encoded: Bytes) -> Result<(), Malformed> {
         let mut reader = Reader::new(encoded.clone());
-        let (waiter, offer) = reader.field()?;
+        let (waiter, offer): (Waiter, Option<Offer>) = reader.field()?;
+        let has_more = offer.is_none() && !reader.is_empty();
+        let reservation: Option<Reservation> = has_more.then(|| reader.field()).transpose()?;
+        if reservation
+            .as_ref()
+            .is_some_and(|reservation| reservation.elements == 0)
+        {
+            return Err(reader.malformed("a reservation has no elements"));
+        }
         reader.end()?;
         let row = Row {
             waiter,
             offer,
+            reservation,
             encoded,
         };
         let id = row.waiter.id;
         self.remove(id);
-        match &row.offer {
-            Some(offer) => _ = self.offers.insert((id.node, offer.index, id)),
+        match row.offered_at() {
+            Some(index) => _ = self.offers.insert((id.node, index, id)),
             None => self.queues.extend(row.waiter.positions()),
         }
-        self.counts.offers += u64::from(row.offer.is_some());
+        if let Some((queue, id, elements)) = row.reserved() {
+            self.reservations.insert(queue, id, elements);
+        }
+        self.counts.offers += u64::from(!row.is_queued());
         self.bytes += row.bytes();
         self.sum = self.sum.wrapping_add(xxh3_64(&row.encoded));
         self.rows.insert(id, Arc::new(row));
@@ -262,8 +289,11 @@ impl Waiters {
 
     pub(in crate::kv) fn remove(&mut self, id: WaiterId) -> Option<Arc<Row>> {
         let row = self.rows.remove(&id)?;
-        match &row.offer {
-            Some(offer) => _ = self.offers.remove(&(id.node, offer.index, id)),
+        if let Some((queue, id, elements)) = row.reserved() {
+            self.reservations.remove(queue, id, elements);
+        }
+        match row.offered_at() {
+            Some(index) => _ = self.offers.remove(&(id.node, index, id)),
             None => row
                 .waiter
                 .positions()
@@ -275,6 +305,7 @@ impl Waiters {
     }
 
     /// Each row as `id │ rank │ database │ pool │ keys │ command │ 0, or 1 and an offer`, in the order of the IDs.
+    /// A reservation follows the 0.
     pub(in crate::kv) fn encoded(&self) -> impl Iterator<Item = &[u8]> + Send {
         self.rows.values().map(|row| &*row.encoded)
     }

@@ -9,6 +9,7 @@ mod import;
 mod long_keys;
 mod redelivery;
 pub(super) mod reference_model;
+mod reservations;
 mod ropes;
 pub(super) mod scripts;
 pub(super) mod serialization;

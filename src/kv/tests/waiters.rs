@@ -1,6 +1,6 @@
-//! The table of waiters: who is served, and how an offer is accepted or undone.
+//! The table of waiters at feature level 4: who is served, and how an offer is accepted or undone.
 
-use super::collections::{restored, run, store_at, store_with};
+use super::collections::{restored, run, store_at};
 use crate::base::slot::SlotRange;
 use crate::kv::{
     AcceptOffer, DbIndex, Dedup, DeleteUsers, FeatureLevel, LogEntry, Mutation, Reply, ReturnOverdue,
@@ -22,7 +22,7 @@ pub(crate) fn text(reply: &Reply) -> String {
 }
 
 /// Also passes the entry through its encoding, and the state through a snapshot.
-fn apply_at(store: &mut Store, time_ms: u64, mutation: impl Into<Mutation>) -> Reply {
+pub(super) fn apply_at(store: &mut Store, time_ms: u64, mutation: impl Into<Mutation>) -> Reply {
     let entry = LogEntry::Write(Write::new(mutation.into(), None)).encode(time_ms);
     let reply = store.replay(store.applied() + 1, entry).unwrap();
     assert_eq!(store.view().recompute_hash(), store.hash());
@@ -30,15 +30,15 @@ fn apply_at(store: &mut Store, time_ms: u64, mutation: impl Into<Mutation>) -> R
     reply
 }
 
-fn write(store: &mut Store, line: &str) -> String {
+pub(super) fn write(store: &mut Store, line: &str) -> String {
     text(&apply_at(store, 0, Mutation::parse(line)))
 }
 
-fn read(store: &mut Store, line: &str) -> String {
+pub(super) fn read(store: &mut Store, line: &str) -> String {
     text(&run(store, line))
 }
 
-fn update(evicted: Vec<u64>, added: Vec<Waiter>) -> UpdateWaiters {
+pub(super) fn update(evicted: Vec<u64>, added: Vec<Waiter>) -> UpdateWaiters {
     UpdateWaiters {
         evicted,
         cancelled: vec![],
@@ -48,7 +48,7 @@ fn update(evicted: Vec<u64>, added: Vec<Waiter>) -> UpdateWaiters {
 }
 
 /// The position of each line is its rank and its node.
-fn block(store: &mut Store, lines: &[&str]) {
+pub(super) fn block(store: &mut Store, lines: &[&str]) {
     let waiter = |(rank, line): (u64, &&str)| {
         let op = Mutation::parse(line).blocking().unwrap();
         Waiter {
@@ -59,7 +59,7 @@ fn block(store: &mut Store, lines: &[&str]) {
     apply_at(store, 0, update(vec![], (0..).zip(lines).map(waiter).collect()));
 }
 
-fn evict(store: &mut Store, nodes: &[u64]) {
+pub(super) fn evict(store: &mut Store, nodes: &[u64]) {
     apply_at(store, 0, update(nodes.to_vec(), vec![]));
 }
 
@@ -73,8 +73,8 @@ fn accept(store: &mut Store, node: u64) -> Reply {
     )
 }
 
-const GROUP: &str = "XGROUP CREATE s g 0 MKSTREAM";
-const CONSUMER: &str = "XREADGROUP GROUP g c COUNT 2 BLOCK 0 STREAMS s >";
+pub(super) const GROUP: &str = "XGROUP CREATE s g 0 MKSTREAM";
+pub(super) const CONSUMER: &str = "XREADGROUP GROUP g c COUNT 2 BLOCK 0 STREAMS s >";
 
 #[test]
 fn waiters_are_served_by_rank_and_try_their_keys_in_order() {
@@ -101,7 +101,7 @@ fn waiters_are_served_by_rank_and_try_their_keys_in_order() {
         (&["BLPOP q 0"], "RPUSH p a; COPY p q DB 1; SWAPDB 0 1", &["q a"]),
     ];
     for (waiters, line, expected) in cases {
-        let mut store = Store::at_latest_level();
+        let mut store = Store::at_level(FeatureLevel::V4);
         block(&mut store, waiters);
         write(&mut store, line);
         write(&mut store, "FLUSHALL");
@@ -120,7 +120,7 @@ fn an_error_ends_the_wait() {
         (CONSUMER, "SET s text", "WRONGTYPE"),
         ("BRPOPLPUSH q s 0", "RPUSH q a", "WRONGTYPE"),
     ] {
-        let mut store = store_with(GROUP);
+        let mut store = store_at(FeatureLevel::V4, GROUP);
         block(&mut store, &[wait; 2]);
         write(&mut store, line);
         assert!(
@@ -139,7 +139,10 @@ fn an_eviction_undoes_every_kind_of_offer_and_a_late_acceptance_gets_nothing() {
         "BZPOPMAX z 0",
         "BZMPOP 0 1 z MIN COUNT 2",
     ] {
-        let mut store = store_with("RPUSH q a b c; RPUSH d old; ZADD z -inf a 0.1 b 1e300 c");
+        let mut store = store_at(
+            FeatureLevel::V4,
+            "RPUSH q a b c; RPUSH d old; ZADD z -inf a 0.1 b 1e300 c",
+        );
         let contents = |store: &mut Store| {
             ["LRANGE q 0 -1", "LRANGE d 0 -1", "ZRANGE z 0 -1 WITHSCORES"].map(|line| read(store, line))
         };
@@ -154,7 +157,7 @@ fn an_eviction_undoes_every_kind_of_offer_and_a_late_acceptance_gets_nothing() {
 
 #[test]
 fn a_moved_element_that_another_client_has_taken_does_not_return() {
-    let mut store = store_with("RPUSH q a");
+    let mut store = store_at(FeatureLevel::V4, "RPUSH q a");
     block(&mut store, &["BRPOPLPUSH q d 0"]);
     assert_eq!(write(&mut store, "LPOP d"), "a");
     evict(&mut store, &[0]);
@@ -163,7 +166,10 @@ fn a_moved_element_that_another_client_has_taken_does_not_return() {
 
 #[test]
 fn a_returned_element_keeps_an_expiry_and_waits_for_a_key_of_another_type() {
-    let mut store = store_with("RPUSH short a; PEXPIRE short 5; RPUSH long a; PEXPIRE long 60000; RPUSH q a");
+    let mut store = store_at(
+        FeatureLevel::V4,
+        "RPUSH short a; PEXPIRE short 5; RPUSH long a; PEXPIRE long 60000; RPUSH q a",
+    );
     block(&mut store, &["BLPOP short 0", "BLPOP long 0", "BLPOP q 0"]);
     write(&mut store, "SET q text");
     evict(&mut store, &[0, 1, 2]);
@@ -181,7 +187,7 @@ fn the_entries_of_an_evicted_consumer_go_to_the_next_reader_unless_they_were_cla
         ("", "XDEL s 2", "s 1-0 f v 4-0 f v"),
         ("", "XREADGROUP GROUP g c STREAMS s 0", "s 4-0 f v"),
     ] {
-        let mut store = store_with(GROUP);
+        let mut store = store_at(FeatureLevel::V4, GROUP);
         block(
             &mut store,
             &[&CONSUMER.replace("BLOCK", &format!("{options}BLOCK")), CONSUMER],
@@ -198,7 +204,7 @@ fn the_entries_of_an_evicted_consumer_go_to_the_next_reader_unless_they_were_cla
 
 #[test]
 fn the_receipt_of_a_waiter_comes_with_its_own_reply() {
-    let mut store = Store::at_latest_level();
+    let mut store = Store::at_level(FeatureLevel::V4);
     apply_at(&mut store, 0, SetRedeliverKeys { patterns: "z".into() });
     block(&mut store, &["BZPOPMIN z 0"]);
     assert_eq!(
@@ -212,7 +218,7 @@ fn the_receipt_of_a_waiter_comes_with_its_own_reply() {
 
 #[test]
 fn a_result_that_is_too_large_stays_in_its_key_and_no_later_waiter_takes_it() {
-    let mut store = Store::at_latest_level();
+    let mut store = Store::at_level(FeatureLevel::V4);
     block(&mut store, &["BLPOP q 0"; 2]);
     run(&mut store, &format!("RPUSH q {}", "x".repeat(33 << 20)));
     assert_eq!(read(&mut store, "LLEN q"), "1");
@@ -239,7 +245,7 @@ fn returned_entries_are_delivered_once_after_a_cleanup_or_a_rewind() {
         "XGROUP DELCONSUMER s g __raftline__:returned",
         "XGROUP SETID s g 0",
     ] {
-        let mut store = store_with(&format!("{GROUP}; XADD s 1 f v"));
+        let mut store = store_at(FeatureLevel::V4, &format!("{GROUP}; XADD s 1 f v"));
         block(&mut store, &[CONSUMER]);
         evict(&mut store, &[0]);
         write(&mut store, line);
@@ -249,7 +255,7 @@ fn returned_entries_are_delivered_once_after_a_cleanup_or_a_rewind() {
 
 #[test]
 fn a_change_of_users_stops_a_move_until_its_node_registers_it_again() {
-    let mut store = Store::at_latest_level();
+    let mut store = Store::at_level(FeatureLevel::V4);
     block(&mut store, &["BRPOPLPUSH secret mine 0", "BLPOP mine 0"]);
     apply_at(
         &mut store,
@@ -265,7 +271,7 @@ fn a_change_of_users_stops_a_move_until_its_node_registers_it_again() {
 
 #[test]
 fn an_element_that_was_moved_and_then_popped_returns_to_its_first_key() {
-    let mut store = Store::at_latest_level();
+    let mut store = Store::at_level(FeatureLevel::V4);
     block(&mut store, &["BLPOP b 0", "BRPOPLPUSH a b 0"]);
     write(&mut store, "RPUSH a x");
     assert!(store.is_empty());
@@ -275,7 +281,7 @@ fn an_element_that_was_moved_and_then_popped_returns_to_its_first_key() {
 
 #[test]
 fn a_waiter_takes_nothing_that_cannot_get_a_receipt() {
-    let mut store = Store::at_latest_level();
+    let mut store = Store::at_level(FeatureLevel::V4);
     apply_at(&mut store, 0, SetRedeliverKeys { patterns: "q".into() });
     block(&mut store, &["BLPOP q 0", "BLPOP other 0"]);
     store.unconfirmed.fill();
@@ -287,7 +293,7 @@ fn a_waiter_takes_nothing_that_cannot_get_a_receipt() {
 
 #[test]
 fn an_import_waits_for_held_elements_and_serves_no_waiter() {
-    let mut store = store_with("RPUSH q x");
+    let mut store = store_at(FeatureLevel::V4, "RPUSH q x");
     block(&mut store, &["BLPOP q 0", "BLPOP imported 0"]);
     assert!(write(&mut store, "IMPORT BEGIN").contains("1 unconfirmed pop"));
     assert_eq!(text(&accept(&mut store, 0)), "q x");
@@ -304,7 +310,7 @@ fn an_import_waits_for_held_elements_and_serves_no_waiter() {
 
 #[test]
 fn a_split_returns_the_offered_elements() {
-    let mut store = Store::at_latest_level();
+    let mut store = Store::at_level(FeatureLevel::V4);
     block(&mut store, &["BLPOP q 0", "BLMOVE q {q}taken LEFT LEFT 0"]);
     write(&mut store, "RPUSH q a b c");
     assert_eq!(read(&mut store, "LLEN q"), "1");

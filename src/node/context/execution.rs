@@ -119,6 +119,11 @@ impl Context {
         self.options.request_timeout_ms / 4
     }
 
+    /// How long a command waits for the waiters of its keys to take the elements that are reserved for them.
+    pub fn precedence_ms(&self) -> u64 {
+        self.raft.election_timeout_ms() / 2
+    }
+
     /// The most that a stall adds to a request's timeout.
     #[inline]
     pub fn stall_max_ms(&self) -> u64 {

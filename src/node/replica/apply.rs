@@ -207,6 +207,7 @@ impl<C> Replica<C> {
         self.admission.on_applied(index);
         let own = own.and_then(|position| self.own_writes.on_applied(&self.cx, &self.stages, position));
         let caller = self.router.on_applied(entry.id, host);
+        let own = own.or_else(|| self.blocked_caller(entry.mutation()));
         let origin = own.map(Origin::Local).or(caller);
         if let (Some(_), Some(reply)) = (&origin, &reply) {
             self.reply_pace.charge(&self.cx, &self.lag.backlog, reply);
@@ -235,6 +236,7 @@ impl<C> Replica<C> {
     #[cold]
     fn on_applied_term(&mut self) {
         self.expiry.served_at(self.cx.store.time_ms());
+        self.blocked.on_applied_term();
         let is_proposer = self.cx.raft.is_leader() && self.cx.has_applied_in_term();
         self.reads.feeds().broker().relay().set_proposer(is_proposer);
     }
@@ -317,7 +319,7 @@ impl<C> Replica<C> {
         self.router.on_replaced(last, host);
         self.own_writes.on_snapshot_installed(last);
         self.reads.on_snapshot_installed();
-        self.blocked.reconcile_soon();
+        self.blocked.on_replaced(&self.cx.store);
         self.compaction.on_replaced(&self.cx, last);
         self.cx.founding.on_snapshot_installed(&self.cx.store);
         if let Some(cluster_id) = self.cx.store.cluster_id() {

@@ -2,9 +2,9 @@
 //! passes their registrations to the leader.
 
 use super::Replica;
-use crate::kv::{Code, Reply};
+use crate::kv::{Code, Mutation, Reply, TakeReserved};
 use crate::node::api::{Task, Tasks};
-use crate::node::context::{Host, PeerRequest};
+use crate::node::context::{Host, Local, PeerRequest};
 use crate::node::requests::unavailable;
 
 impl<C> Replica<C> {
@@ -38,6 +38,12 @@ impl<C> Replica<C> {
         self.blocked.follow(self.cx.leader_in_term());
         self.blocked
             .advance(&self.cx.store, self.reads.feeds(), self.cx.now.ticks);
+        for id in self.scripts.take_own_reservations(&self.cx) {
+            if self.blocked.accept_early(&self.cx.store, id) {
+                self.registrar.accept_early(id);
+            }
+        }
+        self.blocked.time_out_acceptances(&self.cx);
         let mut has_submitted = self.submit_for_blocked(host);
         if let Some((changes, local)) = self.blocked.take_changes(self.cx.now.ticks) {
             match self.capacity_error() {
@@ -51,6 +57,15 @@ impl<C> Replica<C> {
             self.registrar.advance(&mut self.cx, &self.space, is_connected);
         }
         has_submitted
+    }
+
+    /// The blocked client of this node that gets the reply to an entry.
+    #[inline]
+    pub(super) fn blocked_caller(&mut self, mutation: Option<&Mutation>) -> Option<Local> {
+        let taken = mutation
+            .filter(|_| self.blocked.accepting() > 0)?
+            .as_op::<TakeReserved>()?;
+        self.blocked.on_taken(taken.id)
     }
 
     /// Logs the waiters that arrived before the next write, unless that would restart a running script.

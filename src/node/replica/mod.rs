@@ -207,6 +207,7 @@ impl<C> Replica<C> {
             self.admission.deadline(cx),
             self.reads.deadline(cx),
             self.blocked.deadline(),
+            self.blocked.acceptance_deadline(cx),
             self.registrar.deadline().filter(|_| !self.scripts.is_running()),
             self.changes.deadline(),
             self.joining.as_ref().and_then(Joining::deadline),
@@ -426,7 +427,7 @@ impl<C> Replica<C> {
             self.transfers.len() + self.scripts.len() + self.changes.len() + self.verifications.len();
         let writes = self.router.waiters().len() + self.own_writes.len() + self.admission.waiting.len();
         let reads = self.reads.len() + self.local_scripts.len() + self.unlogged.len();
-        writes + reads + requests + self.compaction.waiting()
+        writes + reads + requests + self.compaction.waiting() + self.blocked.accepting()
     }
 
     /// Whether no request waits for its outcome.

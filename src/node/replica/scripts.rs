@@ -59,7 +59,9 @@ impl<C> Replica<C> {
         if !self.cx.raft.is_leader() || self.cx.raft.is_transferring() || self.is_diverged() {
             return self.stop_scripts(host);
         }
-        while let Some((proposal, verdict)) = self.scripts.next(&self.cx, &self.services, host) {
+        while let Some((proposal, verdict)) =
+            self.scripts.next(&self.cx, &self.services, &self.registrar, host)
+        {
             match verdict {
                 Verdict::Append => self.append(proposal, None, self.cx.time_ms(), host),
                 Verdict::Replace(Evaluation::Read(reply), time_ms) => {

@@ -178,6 +178,7 @@ impl<C> Replica<C> {
             || self.scripts.has_backlog()
             || self.cx.is_stalled()
             || self.cx.awaits_renames(&proposal.write)
+            || self.registrar.concerns(&self.cx, &proposal.write)
         {
             return self.schedule(proposal, host);
         }

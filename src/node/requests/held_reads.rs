@@ -3,11 +3,14 @@
 //! Only an entry advances the time by which keys expire, and a script or a slow entry can hold up the log for seconds.
 //! A read cannot treat such a key as absent either: an entry with an earlier time may still extend its TTL. So the read
 //! waits until the log has decided. The later reads of its connection wait behind it, and all others are served.
+//!
+//! A read of a key with reserved elements waits here too, for a short time, so that it finds what it would in Redis
+//! once the waiters have taken them. It is linearizable either way.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use super::read_queue::{Read, ReadKind};
-use crate::kv::{Reply, Write};
+use crate::kv::{Reply, Target, Write};
 use crate::node::context::Context;
 use crate::raft::Ticks;
 
@@ -49,6 +52,21 @@ fn must_wait(cx: &Context, read: &Read, due_ms: u64) -> bool {
     }
 }
 
+/// Whether the read would find elements that were reserved by the entries up to this index.
+fn finds_reserved(cx: &Context, read: &Read, index: u64) -> bool {
+    let reservations = cx.store.waiters().reservations();
+    match &read.kind {
+        ReadKind::Read(query, db, _) | ReadKind::Query(query, db)
+            if !read.is_stale && !reservations.is_empty() =>
+        {
+            let targets = query.scope().keys().map(|key| Target::Key(*db, key, None));
+            let mut oldest = reservations.on(targets).filter_map(|mut queue| queue.next());
+            oldest.any(|id| id.index <= index)
+        }
+        _ => false,
+    }
+}
+
 /// The caller bounds them by `max_pending`.
 #[derive(Debug, Default)]
 pub(super) struct HeldReads {
@@ -58,6 +76,8 @@ pub(super) struct HeldReads {
     connections: BTreeSet<u32>,
     /// The applied index at which all were last examined, and whether a leader was known.
     examined_at: Option<(u64, bool)>,
+    /// When the first read stops waiting for reserved elements.
+    examine_at: Option<Ticks>,
 }
 
 #[derive(Debug)]
@@ -66,6 +86,8 @@ struct Held {
     deadline: Ticks,
     /// Fixed when the read is first examined, so that it does not go on to wait for keys that fall due later.
     due_ms: Option<u64>,
+    /// It waits for the reservations up to this index, until that time.
+    reserved: (u64, Ticks),
 }
 
 impl HeldReads {
@@ -76,7 +98,7 @@ impl HeldReads {
     /// Whether reads must pass through [`HeldReads::admit`].
     #[inline]
     pub(super) fn may_hold(&self, cx: &Context) -> bool {
-        !self.is_idle() || has_overdue(cx)
+        !self.is_idle() || has_overdue(cx) || !cx.store.waiters().reservations().is_empty()
     }
 
     /// Whether [`HeldReads::release`] has nothing to do.
@@ -89,6 +111,11 @@ impl HeldReads {
         self.reads.iter().map(|held| held.deadline).min()
     }
 
+    /// When [`HeldReads::release`] is needed even if no entry is applied.
+    pub(super) fn examine_at(&self) -> Option<Ticks> {
+        self.examine_at
+    }
+
     fn is_behind_another(&self, read: &Read) -> bool {
         read.follows_reads && self.connections.contains(&read.connection)
     }
@@ -97,9 +124,11 @@ impl HeldReads {
     #[cold]
     pub(super) fn admit(&mut self, cx: &Context, read: Read, deadline: Ticks) -> Option<Read> {
         let is_first = !self.is_behind_another(&read);
-        if is_first && !must_wait(cx, &read, due_ms(cx)) {
+        let reserved = (cx.store.applied(), cx.now.ticks.after(cx.precedence_ms()));
+        if is_first && !must_wait(cx, &read, due_ms(cx)) && !finds_reserved(cx, &read, reserved.0) {
             return Some(read);
         }
+        self.examine_at.get_or_insert(reserved.1);
         let is_script = matches!(read.kind, ReadKind::Script(_));
         if is_first && is_script {
             self.examined_at = None;
@@ -115,6 +144,7 @@ impl HeldReads {
                 read,
                 deadline,
                 due_ms,
+                reserved,
             },
         );
         None
@@ -130,7 +160,8 @@ impl HeldReads {
     ) -> Vec<Read> {
         let mut ready = Vec::new();
         let state = (cx.store.applied(), cx.raft.leader().is_some());
-        if self.examined_at.replace(state) == Some(state) {
+        let is_due = self.examine_at.is_some_and(|at| at <= cx.now.ticks);
+        if self.examined_at.replace(state) == Some(state) && !is_due {
             return ready;
         }
         self.connections.clear();
@@ -138,7 +169,9 @@ impl HeldReads {
             if !self.is_behind_another(&held.read) {
                 let is_new = held.due_ms.is_none();
                 let due_ms = *held.due_ms.get_or_insert(due_ms(cx));
-                if !must_wait(cx, &held.read, due_ms) {
+                let (index, until) = held.reserved;
+                let awaits_waiters = cx.now.ticks < until && finds_reserved(cx, &held.read, index);
+                if !awaits_waiters && !must_wait(cx, &held.read, due_ms) {
                     ready.push(held.read);
                     continue;
                 }
@@ -153,6 +186,8 @@ impl HeldReads {
             self.connections.insert(held.read.connection);
             self.reads.push_back(held);
         }
+        let ends = self.reads.iter().map(|held| held.reserved.1);
+        self.examine_at = ends.filter(|until| cx.now.ticks < *until).min();
         ready
     }
 

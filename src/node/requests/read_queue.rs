@@ -9,6 +9,10 @@
 //! A connection's reads keep their order. A read that follows another of its connection waits until the read indexes of
 //! all earlier reads are known and applied, even if a lease has given it its own. It may overtake reads that wait only
 //! for writes, because the later reads of those connections wait for the writes too.
+//!
+//! A snapshot can skip the index at which a read must be served. If a write has followed a pending read on any
+//! connection, installing one fails the reads that arrived before that write with `TRYAGAIN`. Connections therefore
+//! wait at each switch between reading and writing until their node has applied an entry of the current term.
 
 use std::collections::VecDeque;
 use std::iter::repeat;

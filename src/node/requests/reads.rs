@@ -65,7 +65,8 @@ impl Reads {
             .chain(self.held.deadline())
             .min();
         let timeout = timeout.map(|at| cx.postponed(at));
-        timeout.into_iter().chain(self.freshness.deadline()).min()
+        let others = [self.freshness.deadline(), self.held.examine_at()];
+        timeout.into_iter().chain(others.into_iter().flatten()).min()
     }
 
     pub fn feeds(&self) -> &Feeds {

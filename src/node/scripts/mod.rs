@@ -15,6 +15,7 @@ mod evaluate;
 mod job;
 mod libraries;
 mod local;
+mod precedence;
 mod program;
 mod report;
 mod scan;

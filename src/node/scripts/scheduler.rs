@@ -5,7 +5,8 @@
 //! script that exceeds its slice every time usually starts on the worker.
 //!
 //! They also wait until a long entry is applied, or a rename that their memory estimate depends on, and while the
-//! leader paces writes or replies. One that times out here gets `BUSY`, whereas in the log its outcome is unknown.
+//! leader paces writes or replies, or gives [`Precedence`] to waiters.
+//! One that times out here gets `BUSY`, whereas in the log its outcome is unknown.
 
 use std::sync::Arc;
 
@@ -13,13 +14,16 @@ use bytes::Bytes;
 
 use super::evaluate::{Services, evaluate, not_busy};
 use super::job::{Job, count_rerun, killed};
+use super::precedence::Precedence;
 use super::speculation::Speculation;
 use super::timer::Usage;
 use crate::base::backoff::Backoff;
 use crate::base::limits::{LARGE_BYTES, TRANSACTION_MAX_BYTES};
-use crate::kv::{Code, EntryEncoder, Error, Evaluation, OriginTag, Reply, ScriptRequest, Write};
+use crate::kv::{
+    Code, EntryEncoder, Error, Evaluation, OriginTag, Reply, ReservationId, ScriptRequest, Target, Write,
+};
 use crate::node::context::{Context, Host, ReplyRate};
-use crate::node::requests::{ParkedWrites, Proposal, Proposer};
+use crate::node::requests::{ParkedWrites, Proposal, Proposer, Registrar};
 use crate::raft::{EntryId, Ticks};
 
 const SLOW_SCRIPTS: &str = "the leader is busy with slow scripts";
@@ -32,6 +36,7 @@ pub struct Scripts<C> {
     /// The end of the log before the entry of a long script, until that entry is applied.
     before_long_entry: Option<EntryId>,
     speculation: Speculation,
+    precedence: Precedence,
     usage: Usage,
     slices: Backoff,
     /// Of the scripts that change nothing, whose replies the pacing of the log does not see.
@@ -80,6 +85,7 @@ impl<C> Scripts<C> {
             phase: Phase::New,
             before_long_entry: None,
             speculation: Speculation::default(),
+            precedence: Precedence::default(),
             usage: Usage::default(),
             slices: Backoff::default(),
             replies: ReplyRate::default(),
@@ -134,7 +140,7 @@ impl<C> Scripts<C> {
 
     /// The replica polls for the worker's result.
     pub fn deadline(&self, cx: &Context) -> Option<Ticks> {
-        (self.is_running() || self.is_held(cx)).then(|| cx.now.ticks.after(1))
+        (self.is_running() || self.is_held(cx) || self.precedence.holds(cx)).then(|| cx.now.ticks.after(1))
     }
 
     /// Queues a write, or returns its proposer with an immediate reply.
@@ -179,7 +185,13 @@ impl<C> Scripts<C> {
     /// Removes the first write, and interrupts it if it is running.
     pub fn pop(&mut self) -> Option<Proposal<C>> {
         self.phase = Phase::New;
+        self.precedence.clear();
         self.queue.pop_front()
+    }
+
+    /// See [`Precedence::take_own`].
+    pub fn take_own_reservations(&mut self, cx: &Context) -> Vec<ReservationId> {
+        self.precedence.take_own(cx)
     }
 
     /// Removes the first write if it is ready. The leader must append or reject it at once, call
@@ -188,6 +200,7 @@ impl<C> Scripts<C> {
         &mut self,
         cx: &Context,
         services: &Services,
+        registrar: &Registrar,
         host: &mut impl Host,
     ) -> Option<(Proposal<C>, Verdict)> {
         let (is_held, has_started) = (self.is_held(cx), !matches!(self.phase, Phase::New));
@@ -204,7 +217,13 @@ impl<C> Scripts<C> {
         let first = self.queue.front().filter(|_| has_started || !is_held)?;
         let verdict = match self.phase {
             _ if first.deadline <= cx.overdue() => Verdict::Reject(rejection(cx, SLOW_SCRIPTS)),
-            Phase::New if !first.write.mutation().needs_evaluation() => Verdict::Append,
+            Phase::New | Phase::Slow if self.precedence.holds(cx) => return None,
+            Phase::New if !first.write.mutation().needs_evaluation() => {
+                match registrar.concerns(cx, &first.write) {
+                    true => self.follow_waiters(cx, services, host)?,
+                    false => Verdict::Append,
+                }
+            }
             Phase::New | Phase::Slow => self.start(cx, services, host)?,
             Phase::Running(..) => self.poll_job(cx)?,
             Phase::Killed => Verdict::Reject(killed(&first.write)),
@@ -222,6 +241,23 @@ impl<C> Scripts<C> {
     /// Discards the speculative state if it holds the effects of a script that did not get into the log.
     pub fn discard_unlogged(&mut self, cx: &Context, host: &mut impl Host) {
         self.speculation.discard_if_ahead(cx, host);
+    }
+
+    /// Returns `None` while the first write, which has no script, would overtake a waiter.
+    fn follow_waiters(&mut self, cx: &Context, services: &Services, host: &mut impl Host) -> Option<Verdict> {
+        let first = self.queue.front()?;
+        let store = match cx.store.applied() == cx.raft.log().last().index.0 {
+            true => &cx.store,
+            false => {
+                let mut timer = services.timer(cx, cx.time_ms(), host);
+                &*self.speculation.catch_up(cx, &mut timer, host)?
+            }
+        };
+        let (reservations, targets) = (store.waiters().reservations(), first.write.targets());
+        (!self
+            .precedence
+            .must_wait(cx, reservations, targets, first.received_at))
+        .then_some(Verdict::Append)
     }
 
     /// Runs the first write here, or starts it on the worker. Returns `None` if it has not finished.
@@ -244,7 +280,15 @@ impl<C> Scripts<C> {
             timer = services.timer(cx, cx.time_ms(), host);
         }
         let store = store?;
+        let (reserved, received_at) = (store.waiters().reservations().clone(), first.received_at);
         if is_slow {
+            // Its keys are known only when it has run.
+            if self
+                .precedence
+                .must_wait(cx, &reserved, [Target::All], received_at)
+            {
+                return None;
+            }
             let (time_ms, tag) = (timer.time_ms(), first.proposer.tag());
             let (job, work) = Job::new(
                 cx,
@@ -264,6 +308,14 @@ impl<C> Scripts<C> {
             self.slices.record(code, result.is_ok());
             if let Ok(evaluation) = result {
                 self.usage.add(&timer);
+                if let Evaluation::Entry(effects) = &evaluation
+                    && self
+                        .precedence
+                        .must_wait(cx, &reserved, effects.targets(), received_at)
+                {
+                    self.speculation.discard_if_ahead(cx, host);
+                    return None;
+                }
                 return Some(Verdict::Replace(evaluation, timer.time_ms()));
             }
             self.speculation.discard_if_ahead(cx, host);
@@ -299,6 +351,9 @@ impl<C> Scripts<C> {
     #[inline]
     pub fn end_iteration(&mut self, cx: &Context, host: &mut impl Host) -> bool {
         self.usage = Usage::default();
+        if self.is_running() || self.is_held(cx) || self.speculation.is_waiting(cx) {
+            self.precedence.postpone(cx.now.ticks);
+        }
         self.speculation.discard_if_old(cx, host);
         self.before_long_entry.take_if(|before| {
             let is_rejected = cx.raft.log().last() == *before;

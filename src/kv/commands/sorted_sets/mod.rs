@@ -71,9 +71,9 @@ impl<A: Parsed> CommandSpec<A> {
 operations! {
     writes {
         120 => V2("ZADD") SortedAdd { key: Bytes, only: Conditions, counts_updates: bool, members: Vec<(Bytes, Score)> }
-            in Scope::Key(key), BOUND_BY_ARGUMENTS;
+            in Scope::Key(key), BOUND_BY_ARGUMENTS | SPARES_RESERVED;
         121 => V2("ZINCRBY") SortedIncrement { key: Bytes, only: Conditions, member: Bytes, by: Score }
-            in Scope::Key(key), BOUND_BY_ARGUMENTS;
+            in Scope::Key(key), BOUND_BY_ARGUMENTS | SPARES_RESERVED;
         122 => V2("ZREM") SortedRemove { key: Bytes, members: Vec<Bytes> }
             in Scope::Key(key), ONLY_REMOVES | BOUND_BY_ARGUMENTS;
         123 => V2("ZPOPMIN or ZPOPMAX") SortedPop { key: Bytes, end: End, count: Option<u64> }

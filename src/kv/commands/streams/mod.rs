@@ -8,7 +8,7 @@ mod access;
 mod arguments;
 pub(super) mod claims;
 pub(super) mod deletion;
-pub(super) mod delivery;
+pub(in crate::kv) mod delivery;
 pub(in crate::kv) mod entries;
 pub(super) mod groups;
 pub(super) mod info;

@@ -262,3 +262,145 @@ fn a_waiter_whose_offer_was_undone_ignores_a_key_of_another_type() {
     world.pass(100);
     assert_eq!(client.text(), "q y");
 }
+
+/// Node 3 is cut off while its client waits. The client continues at node 1, at once or when its wait has ended.
+fn continue_elsewhere(wait: &str, ends_first: bool, push: &str) -> World {
+    let mut world = start();
+    world.text(1, "XGROUP CREATE s g $ MKSTREAM");
+    let mut first = world.block(3, wait);
+    world.pass(100);
+    world.cut = vec![3];
+    if ends_first {
+        world.pass(10_000);
+        assert!(first.text().starts_with("CLUSTERDOWN"), "{wait}");
+    }
+    world.text(1, push);
+    world
+}
+
+impl World {
+    /// The reply to a command that may have to wait for the eviction of a node.
+    fn soon(&mut self, node: u64, line: &str) -> String {
+        let mut client = self.block(node, line);
+        self.pass(300);
+        client.text()
+    }
+}
+
+#[test]
+fn the_only_consumer_gets_its_jobs_in_order_after_its_node_is_cut_off() {
+    for (wait, push, expected) in [
+        ("BLPOP q 0", "RPUSH q 1 2 3", "q #"),
+        ("BZPOPMIN q 0", "ZADD q 1 1 2 2 3 3", "q # #"),
+        ("BLMPOP 0 1 q LEFT", "RPUSH q 1 2 3", "q #"),
+    ] {
+        for ends_first in [false, true] {
+            let mut world = continue_elsewhere(wait, ends_first, push);
+            for job in ["1", "2", "3"] {
+                assert_eq!(world.soon(1, wait), expected.replace('#', job), "{wait}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_move_whose_node_is_cut_off_moves_nothing() {
+    let wait = "BLMOVE q running LEFT RIGHT 0";
+    for ends_first in [false, true] {
+        let mut world = continue_elsewhere(wait, ends_first, "RPUSH q 1 2 3");
+        assert_eq!(world.text(2, "LLEN running"), "0");
+        for job in ["1", "2", "3"] {
+            assert_eq!([world.soon(1, wait), world.text(1, "LPOP running")], [job; 2]);
+        }
+    }
+}
+
+#[test]
+fn a_group_read_whose_node_is_cut_off_delivers_nothing() {
+    let wait = "XREADGROUP GROUP g c COUNT 1 BLOCK 0 STREAMS s >";
+    let mut world = continue_elsewhere(wait, false, "XADD s 1 f a");
+    world.text(1, "XADD s 2 f b");
+    assert_eq!(
+        [world.soon(1, wait), world.soon(1, wait)],
+        ["s 1-0 f a", "s 2-0 f b"]
+    );
+}
+
+#[test]
+fn a_silent_waiter_delays_writes_only_if_one_needs_its_element_and_only_once() {
+    let mut world = continue_elsewhere("BLPOP q 0", false, "RPUSH q 1 2 3");
+    let mut replies = |lines: [&str; 2], ms| {
+        let inboxes = lines.map(|line| submit(&mut world, 1, parse(line)));
+        world.settle();
+        world.pass(ms);
+        inboxes.map(|inbox| Client(inbox).text())
+    };
+    assert_eq!(replies(["RPUSH q 4", "INCR n"], 0), ["4", "1"]);
+    assert_eq!(replies(["LPOP q", "INCR n"], 260), ["1", "2"]);
+    assert_eq!(replies(["LPOP q", "INCR n"], 0), ["2", "3"]);
+}
+
+#[test]
+fn a_write_behind_a_push_waits_for_no_commit_if_the_waiter_is_on_the_leader() {
+    let mut world = start();
+    let mut client = world.block(1, "BLPOP q 0");
+    world.pass(100);
+    let before = world.machine(1).raft().log().last().index.0;
+    world.cut = vec![2, 3];
+    world.burst(1, "RPUSH q x; DEL q");
+    assert_eq!(world.machine(1).raft().log().last().index.0, before + 3);
+    world.cut.clear();
+    world.pass(1500);
+    assert_eq!(client.text(), "q x");
+}
+
+#[test]
+fn a_wait_that_ends_while_its_acceptance_is_in_flight_has_an_unknown_result() {
+    let mut world = start();
+    let mut client = world.block(2, "BLPOP q 0");
+    world.pass(100);
+    world.holds_calls = true;
+    world.burst(1, "RPUSH q x");
+    assert!(!world.machine(2).is_idle());
+    world.cut = vec![2];
+    world.pass(12_000);
+    assert!(client.text().starts_with("UNKNOWNRESULT"));
+}
+
+#[test]
+fn an_acceptance_completes_once_across_a_change_of_leader() {
+    let mut world = start();
+    let mut client = world.block(3, "BLPOP q 0");
+    world.pass(100);
+    world.holds_calls = true;
+    world.burst(1, "RPUSH q a b");
+    world.cut = vec![1];
+    world.pass(2000);
+    world.holds_calls = false;
+    world.pass(1000);
+    assert_eq!([client.text(), world.text(2, "LRANGE q 0 -1")], ["q a", "b"]);
+}
+
+#[test]
+fn a_timeout_takes_an_element_that_a_silent_waiter_has_not() {
+    let mut world = continue_elsewhere("BLPOP q 0", false, "RPUSH q a");
+    assert_eq!(world.soon(2, "BLPOP q 0.01"), "q a");
+}
+
+#[test]
+fn a_read_behind_a_push_waits_for_the_waiter_but_not_for_a_silent_one() {
+    for (cut, expected) in [(vec![], "0"), (vec![3], "1")] {
+        let mut world = start();
+        let _client = world.block(3, "BLPOP q 0");
+        world.pass(100);
+        (world.cut, world.holds_calls) = (cut, true);
+        world.burst(1, "RPUSH q x");
+        let [mut length, mut other] =
+            ["LLEN q", "LLEN p"].map(|line| Client(submit(&mut world, 1, parse(line))));
+        world.pass(100);
+        assert_eq!([length.text(), other.text()], ["waits", "0"]);
+        world.holds_calls = false;
+        world.pass(160);
+        assert_eq!(length.text(), expected);
+    }
+}

@@ -1,7 +1,16 @@
 //! The clients of this node that wait in a blocking command.
 //!
 //! From feature level 4, a command that takes elements waits in the replicated state, which has one order for all nodes
-//! (`ordered`, and `registrar` on the leader).
+//! (`ordered`, and `registrar` on the leader). From level 5, a wait has these steps:
+//!
+//! 1. The node tells the leader, which ranks the waiter by its time of arrival, and logs it before the next write.
+//! 2. The entry that brings an element reserves it for the first waiter. The element stays in its key.
+//! 3. The waiter's node accepts, if the client still waits and may still run the command (`acceptances`).
+//! 4. The leader logs the command (`takings`), and the node passes the reply of that entry to the client.
+//!
+//! A wait that ends before step 3 has had no effect, and no timer affects safety. The leader *evicts* the waiters of a
+//! node that does not accept in time, which passes their elements to the next waiters. After an eviction, a failed call
+//! or a change of leader, a node registers its waiters again, with the time that they have waited.
 //!
 //! The node also watches the keys in its applied state (`queues`). If one shows an element, the longest-waiting client
 //! *claims* it and the node submits an ordinary pop; claims keep one element from waking several clients. This serves
@@ -10,11 +19,14 @@
 //!
 //! The local state may lag, so a client can time out only after a *sync*: a linearizable read. A timeout
 //! or an interruption takes effect only while no pop is in flight, so it never drops an element.
-//! If a command's arguments refer to the state at its arrival, its first sync is the read that resolves them.
+//! If a command's arguments refer to the state at its arrival, such as the `$` of `XREAD`, its first sync is the read
+//! that resolves them.
 
+mod acceptances;
 mod ordered;
 mod queues;
 mod registrar;
+mod takings;
 #[cfg(test)]
 mod tests;
 
@@ -28,6 +40,7 @@ use crate::node::api::{Answer, Answers, Outcome, ReadMode, Task};
 use crate::node::context::Local;
 use crate::node::feeds::Feeds;
 use crate::raft::{NodeId, Ticks};
+use acceptances::{Acceptances, unknown_outcome};
 use ordered::Registrations;
 pub use queues::Command;
 use queues::Queues;
@@ -48,6 +61,7 @@ pub struct Blocked {
     by_client: BTreeMap<u64, u64>,
     queues: Queues,
     registrations: Registrations,
+    acceptances: Acceptances,
     /// The number of waiters that only read.
     readers: usize,
     timeouts: BTreeSet<(Ticks, u64)>,
@@ -88,7 +102,7 @@ enum Phase {
     /// In the cluster's queues, or on its way there.
     Registered,
     Withdrawing,
-    /// The write that accepts its offer is in flight.
+    /// It has accepted an offer, and waits for the outcome.
     Accepting,
 }
 
@@ -103,6 +117,7 @@ impl Blocked {
             by_client: BTreeMap::new(),
             queues: Queues::default(),
             registrations: Registrations::new(node, process),
+            acceptances: Acceptances::default(),
             readers: 0,
             timeouts: BTreeSet::new(),
             retries: BTreeSet::new(),
@@ -281,8 +296,9 @@ impl Blocked {
             }
             Shape::Error(_) => self.finish(id, reply),
             _ if phase == Phase::Syncing => self.start_waiting(store, now, id, &reply),
-            Shape::Null | Shape::NullArray if phase == Phase::Accepting => {
-                let is_empty = !waiter.command.is_ready(store);
+            // The state machine has not run the command. `OK` says that it never will.
+            Shape::Null | Shape::NullArray | Shape::Status(_) if phase == Phase::Accepting => {
+                let is_empty = reply != Reply::Ok && !waiter.command.has_unreserved(store);
                 match waiter.interruption.clone() {
                     Some(error @ Reply::Error(_)) => self.finish(id, error),
                     None if is_empty && waiter.has_blocked => self.start_waiting(store, now, id, &reply),
@@ -406,7 +422,10 @@ impl Blocked {
         };
         waiter.phase = Phase::Popping;
         // A new request tries all its keys. A blocked one ignores those that have changed their type.
-        let attempt = waiter.command.op.attempt(waiter.has_blocked.then_some(&key));
+        let Command { db, op, .. } = &waiter.command;
+        let tries_all =
+            !waiter.has_blocked || waiter.command.is_ordered(store) && !op.runs_at_once(store.db(*db));
+        let attempt = op.attempt((!tries_all).then_some(&key));
         self.queues.claim(store, id, &waiter.command, key);
         let db = waiter.command.db;
         let task = match attempt {
@@ -445,6 +464,11 @@ impl Blocked {
     }
 
     fn finish(&mut self, id: u64, reply: Reply) {
+        let reply = if self.acceptances.remove(id) {
+            unknown_outcome()
+        } else {
+            reply
+        };
         self.remove(id, Outcome::Reply(reply));
         self.queues.release(id);
     }

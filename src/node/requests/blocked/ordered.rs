@@ -1,20 +1,21 @@
 //! Keeps this node's waiters in the cluster's table (`kv::state::waiters`), and accepts the offers that they get.
 //!
-//! Calls to the leader may be lost, late or repeated. That can disturb the order, but nothing else: only the reply to
-//! `AcceptOffer` delivers an element, and the node reconciles the applied table with its own waiters.
+//! Calls to the leader may be lost, late or repeated. That can disturb the order, but nothing else: only an acceptance
+//! delivers an element, and the node reconciles the applied table with its own waiters.
+//!
+//! A timeout first withdraws the waiter, and accepts an offer that was made before. It also needs one linearizable read
+//! since the wait began, which waiters share.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Blocked, Command, Phase, RETRY_MS, SWEEP_MS, barrier};
+use super::queues::CALL_BYTES;
+use super::{Blocked, Phase, RETRY_MS, SWEEP_MS, barrier};
 use crate::kv::{
     self, AcceptOffer, Arrival, FeatureLevel, Pool, Reply, Store, WAITER_BYTES, WaiterChanges, WaiterId,
     Write,
 };
-use crate::node::context::{APPLY_WRITTEN_BYTES, Local};
+use crate::node::context::Local;
 use crate::raft::{NodeId, Term, Ticks};
-
-/// The size at which a call to the leader is full: that of the longest quick entry. A longer command waits locally.
-const CALL_BYTES: usize = APPLY_WRITTEN_BYTES as usize / 8;
 
 /// How long a new waiter may stay out of the log and without a sync. On a busy queue, an element comes first.
 const SETTLE_MS: u64 = 20;
@@ -115,15 +116,6 @@ impl Registrations {
     }
 }
 
-impl Command {
-    /// Whether it waits in the cluster's table.
-    pub(super) fn is_ordered(&self, store: &Store) -> bool {
-        let fits =
-            |pool: Pool| self.op.size_hint() + pool.name().len() * self.op.sources().len() <= CALL_BYTES;
-        store.level() >= FeatureLevel::V4 && self.op.consumes().is_some_and(|taken| fits(taken.pool))
-    }
-}
-
 impl Blocked {
     /// A new leader does not know the waiters that its predecessor had deferred.
     pub fn follow(&mut self, leader: Option<(Term, NodeId)>) {
@@ -132,17 +124,18 @@ impl Blocked {
         }
     }
 
-    /// Call it when a snapshot has replaced the state.
-    pub fn reconcile_soon(&mut self) {
+    pub(super) fn reconcile_soon(&mut self) {
         self.registrations.reconcile_at = Some(Ticks(0));
     }
 
     /// The next call to the leader, and where its response must go.
     pub fn take_changes(&mut self, now: Ticks) -> Option<(WaiterChanges, Local)> {
         let own = &mut self.registrations;
-        if own.arrived.is_empty() && own.withdrawn.is_empty() && own.cancelled.is_empty() {
+        let is_unchanged = own.arrived.is_empty() && own.withdrawn.is_empty() && own.cancelled.is_empty();
+        if is_unchanged && !self.acceptances.has_unsent() {
             return None;
         }
+        let accepted = self.acceptances.take_unsent(CALL_BYTES / WAITER_BYTES);
         self.last_id += 1;
         let (ticket, waiters) = (self.last_id, std::mem::take(&mut own.withdrawn));
         let withdrawn = waiters.iter().map(|number| own.id(*number)).collect();
@@ -182,6 +175,7 @@ impl Blocked {
             cancelled,
             withdrawn,
             arrived,
+            accepted,
         };
         Some((
             changes,
@@ -273,24 +267,34 @@ impl Blocked {
         if self.registrations.offers_seen.replace(count) == Some(count) {
             return;
         }
-        for (_, id) in store
-            .waiters()
-            .offers_to(own.node)
-            .filter(|(_, id)| id.process == own.process)
-        {
-            let phase = self.waiters.get(&id.number).map(|waiter| waiter.phase);
-            if matches!(phase, Some(Phase::Registered | Phase::Withdrawing))
-                && self.may_take(store, id.number)
-                && let Some(waiter) = self.waiters.get_mut(&id.number)
-            {
-                waiter.phase = Phase::Accepting;
-                self.queues.leave(id.number, &waiter.command);
-                self.queues.release(id.number);
-                self.registrations.remove(id.number, false);
-                self.outgoing
-                    .push((id.number, Write::new(AcceptOffer { id }.into(), None).into()));
+        for (_, id) in store.waiters().offers_to(own.node) {
+            if !self.start_accepting(store, id) {
+                continue;
+            }
+            match store.waiters().reservation_of(id) {
+                Some(reservation) => self.acceptances.insert(reservation, false),
+                None => self
+                    .outgoing
+                    .push((id.number, Write::new(AcceptOffer { id }.into(), None).into())),
             }
         }
+    }
+
+    /// Returns `false` if no client of this process wants an offer to this waiter.
+    pub(super) fn start_accepting(&mut self, store: &Store, id: WaiterId) -> bool {
+        let phase = self.waiters.get(&id.number).map(|waiter| waiter.phase);
+        if id == self.registrations.id(id.number)
+            && matches!(phase, Some(Phase::Registered | Phase::Withdrawing))
+            && self.may_take(store, id.number)
+            && let Some(waiter) = self.waiters.get_mut(&id.number)
+        {
+            waiter.phase = Phase::Accepting;
+            self.queues.leave(id.number, &waiter.command);
+            self.queues.release(id.number);
+            self.registrations.remove(id.number, false);
+            return true;
+        }
+        false
     }
 
     /// Completes the withdrawals, and runs the timers. The offers in this state must have been handled.
@@ -343,6 +347,7 @@ impl Blocked {
 
     /// Registers the waiters that the table lacks, and cancels those that only the table has.
     fn reconcile(&mut self, store: &Store, now: Ticks) {
+        self.reconcile_acceptances(store, now);
         let (own, mut local) = (&mut self.registrations, Vec::new());
         for (number, waiter) in &self.waiters {
             match waiter.phase {

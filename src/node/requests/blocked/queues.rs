@@ -5,8 +5,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::kv::{Blocking, DbIndex, History, Pool, Store};
+use crate::kv::{Blocking, DbIndex, FeatureLevel, History, Pool, Store};
 use crate::node::api::Permit;
+use crate::node::context::APPLY_WRITTEN_BYTES;
+
+/// The size at which a call to the leader is full: that of the longest quick entry. A longer command waits locally.
+pub(super) const CALL_BYTES: usize = APPLY_WRITTEN_BYTES as usize / 8;
 
 /// A blocking command, and the database that it waits in.
 #[derive(Debug)]
@@ -17,10 +21,26 @@ pub struct Command {
 }
 
 impl Command {
+    /// Whether it waits in the cluster's table.
+    pub(super) fn is_ordered(&self, store: &Store) -> bool {
+        is_ordered(&*self.op, store)
+    }
+
     /// Whether one of its keys has an element for it.
     pub(super) fn is_ready(&self, store: &Store) -> bool {
         self.op.first_ready(store.db(self.db)).is_some()
     }
+
+    /// The same for an element that is not reserved for another waiter.
+    pub(super) fn has_unreserved(&self, store: &Store) -> bool {
+        store.db(self.db).first_unreserved(&*self.op).is_some()
+    }
+}
+
+/// Whether a command waits in the cluster's table.
+fn is_ordered(op: &dyn Blocking, store: &Store) -> bool {
+    let fits = |pool: Pool| op.size_hint() + pool.name().len() * op.sources().len() <= CALL_BYTES;
+    store.level() >= FeatureLevel::V4 && op.consumes().is_some_and(|taken| fits(taken.pool))
 }
 
 /// Identifies a queue.
@@ -139,12 +159,20 @@ impl Queues {
             .is_none_or(|claim| store.db(claim.source.db).revision(&claim.source.key) != claim.revision)
     }
 
-    /// The first waiter of a queue, if there is an unclaimed element for it.
+    /// The first waiter of a queue, if there is an element for it that is neither claimed nor reserved.
     pub(super) fn next_in_line(&self, store: &Store, source: &Source) -> Option<u64> {
         let queue = self.by_key.get(&source.db)?.get(&source.key)?.get(&source.line)?;
         let (id, command) = queue.waiting.first_key_value()?;
-        let available = command.available(store.db(source.db), &source.key, queue.claimed + 1);
-        (available > queue.claimed).then_some(*id)
+        let db = store.db(source.db);
+        let reserved = db.reserved(&**command, &source.key);
+        // A command that cannot get a reservation of its own might otherwise time out while its key has an element.
+        let taken = queue.claimed
+            + if reserved > 0 && is_ordered(&**command, store) {
+                reserved
+            } else {
+                0
+            };
+        (command.available(db, &source.key, taken + 1) > taken).then_some(*id)
     }
 
     /// The first key for which this waiter is next in line.

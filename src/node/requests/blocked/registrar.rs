@@ -2,21 +2,28 @@
 //! that is unreachable or does not accept its offers.
 //!
 //! A waiter has to be in the log only before the next write. Until then it is *deferred*, and if it leaves first, it
-//! never takes an entry. Workers that poll an idle cluster therefore cause no disk writes.
+//! never takes an entry. Workers that poll an idle cluster therefore cause no disk writes. Their nodes register them
+//! again after a change of leader. Only a group read is logged at once, because that resets its consumer's idle time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::kv::{Code, Reply, UpdateWaiters, WAITER_BYTES, Waiter, WaiterChanges, WaiterId, Write};
+use bytes::Bytes;
+
+use super::takings::{Takings, propose};
+use crate::kv::{
+    Code, DbIndex, FeatureLevel, Reply, ReservationId, Target, UpdateWaiters, WAITER_BYTES, Waiter,
+    WaiterChanges, WaiterId, Write,
+};
 use crate::node::cluster::Space;
 use crate::node::context::{APPLY_WRITTEN_BYTES, Context};
-use crate::node::requests::disk_error;
 use crate::raft::{Index, NodeId, Ticks};
 
 /// Deferred changes of this size are logged at once. At twice the size, the leader rejects further ones.
 const DEFERRED_BYTES: usize = APPLY_WRITTEN_BYTES as usize;
 
-/// How long a node has to accept an offer. The leader notices an overdue one within twice this time.
-const OFFER_MS: u64 = 2000;
+/// How long a node has to accept an offer at feature level 4, where undoing one can reorder a queue. From level 5 it
+/// has an election timeout. The leader notices an overdue offer within twice that time.
+const LEVEL_4_OFFER_MS: u64 = 2000;
 
 /// The pause after the log has rejected an update.
 const RETRY_MS: u64 = 20;
@@ -33,13 +40,14 @@ pub struct Registrar {
     evicted_at: Index,
     /// By node.
     offers: BTreeMap<u64, Offers>,
+    takings: Takings,
+    /// The keys of the waiters that are logged but not applied, each with the latest such entry.
+    unapplied: BTreeMap<DbIndex, BTreeMap<Bytes, Index>>,
 }
 
 /// What the leader expects of a node that has offers.
 #[derive(Debug, Default)]
 struct Offers {
-    /// The node was told that the log is committed up to here.
-    announced: u64,
     /// It must accept all offers up to this index by `due`.
     awaited: u64,
     due: Ticks,
@@ -97,7 +105,30 @@ impl Registrar {
     /// Whether [`Self::advance`] has nothing to do.
     #[inline]
     pub fn is_idle(&self, cx: &Context) -> bool {
-        self.deferred.is_none() && cx.store.waiters().is_empty()
+        self.deferred.is_none()
+            && cx.store.waiters().is_empty()
+            && self.unapplied.is_empty()
+            && self.takings.is_idle()
+    }
+
+    /// Whether the write may find elements that are reserved at the end of the log, because its keys have waiters.
+    #[inline]
+    pub fn concerns(&self, cx: &Context, write: &Write) -> bool {
+        !(cx.store.waiters().is_empty() && self.unapplied.is_empty()) && self.has_waiters_for(cx, write)
+    }
+
+    fn has_waiters_for(&self, cx: &Context, write: &Write) -> bool {
+        let is_unapplied = |target: &Target<'_>| match target {
+            Target::Key(db, key, _) => self.unapplied.get(db).is_some_and(|keys| keys.contains_key(*key)),
+            Target::All => !self.unapplied.is_empty(),
+        };
+        let is_awaited = |target| is_unapplied(&target) || cx.store.waiters().awaits(&target);
+        cx.log_level() >= FeatureLevel::V5 && write.targets().any(is_awaited)
+    }
+
+    /// See [`super::Blocked::accept_early`].
+    pub fn accept_early(&mut self, id: ReservationId) {
+        self.takings.accept_early(id);
     }
 
     #[inline]
@@ -113,6 +144,10 @@ impl Registrar {
     /// Replies with the end of the log. A waiter that has left gets no offer after that index. The reply is a
     /// null if that is not certain, as when a running script is logged first.
     pub fn on_changes(&mut self, cx: &Context, changes: WaiterChanges, is_script_running: bool) -> Reply {
+        changes
+            .accepted
+            .iter()
+            .for_each(|id| self.takings.accept(cx, *id));
         let deferred = deferred(&mut self.deferred, cx);
         if deferred.bytes() + changes.bytes() > 2 * DEFERRED_BYTES {
             return Reply::error(
@@ -163,7 +198,16 @@ impl Registrar {
             *self = Registrar::default();
             return;
         }
+        self.unapplied.retain(|_, keys| {
+            keys.retain(|_, index| index.0 > cx.store.applied());
+            !keys.is_empty()
+        });
         self.watch_nodes(cx, is_connected);
+        if let Some(deferred) = &self.deferred {
+            self.takings
+                .forget(|id| deferred.cancelled.contains(&id) || deferred.evicted.contains(&id.node));
+        }
+        self.takings.advance(cx, space);
         let Some(deferred) = &mut self.deferred else {
             return;
         };
@@ -201,18 +245,19 @@ impl Registrar {
                 .cloned()
                 .collect(),
         };
-        let write = Write::new(update.into(), None);
-        let has_space = disk_error(cx, space, &write).is_none();
-        let entry = has_space.then(|| cx.encode_write(&write, cx.time_ms(), None));
-        let Some(id) = entry.and_then(|entry| cx.raft.propose(entry).ok()) else {
+        let Some(index) = propose(cx, space, update.into()) else {
             self.not_before = cx.now.ticks.after(RETRY_MS);
             return;
         };
         if !deferred.evicted.is_empty() {
-            self.evicted_at = id.index;
+            self.evicted_at = index;
+        }
+        let added = deferred.added.values().take_while(|_| with_added);
+        for (db, key) in added.flat_map(Waiter::keys) {
+            self.unapplied.entry(db).or_default().insert(key.clone(), index);
         }
         deferred.withdrawn.clear();
-        deferred.after = id.index;
+        deferred.after = index;
         self.deferred.take_if(|_| with_added);
     }
 
@@ -258,19 +303,27 @@ impl Registrar {
     /// Tells a node of its new offers, and returns whether one is overdue. The time counts from when this leader has
     /// applied the offer, so that slow entries before it do not count.
     fn watch_offers(&mut self, cx: &mut Context, node: u64) -> bool {
-        let mut indexes = cx.store.waiters().offers_to(node).map(|(index, _)| index);
-        let Some(oldest) = indexes.next() else {
+        let mut made = cx.store.waiters().offers_to(node);
+        let Some((oldest, _)) = made.find(|(_, id)| !self.takings.is_accepted(cx, *id)) else {
             return false;
         };
-        let (newest, offers) = (
-            indexes.next_back().unwrap_or(oldest),
+        let newest = made.next_back().map_or(oldest, |(index, _)| index);
+        drop(made);
+        let (offers, has_reservations) = (
             self.offers.entry(node).or_default(),
+            cx.store.level() >= FeatureLevel::V5,
         );
-        if offers.announced < newest && cx.raft.announce_commit(NodeId(node), Index(newest)) {
-            offers.announced = newest;
+        if has_reservations && cx.raft.is_silent(NodeId(node)) {
+            return true;
         }
+        cx.raft.announce_commit(NodeId(node), Index(newest));
         if offers.awaited < oldest {
-            (offers.awaited, offers.due) = (newest, cx.now.ticks.after(OFFER_MS));
+            let offer_ms = if has_reservations {
+                cx.raft.election_timeout_ms()
+            } else {
+                LEVEL_4_OFFER_MS
+            };
+            (offers.awaited, offers.due) = (newest, cx.now.ticks.after(offer_ms));
         }
         if cx.now.ticks < offers.due {
             offers.log_end = cx.raft.log().last().index.0;

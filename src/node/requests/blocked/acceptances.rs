@@ -1,0 +1,164 @@
+//! Accepts the reservations of this node's waiters, and learns from the log what became of them.
+//!
+//! An acceptance goes to the leader in a call, not as a write: the writes of a node keep their order, and an earlier
+//! one may be waiting for it. It names its reservation, so it can be repeated. The outcome is in the applied log:
+//! either the entry that takes the reservation, whose reply goes to the client, or the end of the reservation without
+//! such an entry. A wait that has to end before then gets `UNKNOWNRESULT`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Blocked, Phase, RETRY_MS, take_due};
+use crate::kv::{Code, Reply, ReservationId, Store};
+use crate::node::context::{Context, Local};
+use crate::raft::Ticks;
+
+/// The acceptances whose outcome is not known yet. Waiters are named by their local numbers.
+#[derive(Debug, Default)]
+pub(super) struct Acceptances {
+    open: BTreeMap<u64, Acceptance>,
+    /// The leader has not been told of these.
+    unsent: BTreeSet<u64>,
+    /// These have no deadline yet.
+    new: Vec<u64>,
+    deadlines: BTreeSet<(Ticks, u64)>,
+}
+
+#[derive(Debug)]
+struct Acceptance {
+    reservation: ReservationId,
+    /// Whether this node, as the leader, found the reservation in entries of its term that it may not have applied.
+    is_early: bool,
+    deadline: Ticks,
+}
+
+impl Acceptances {
+    pub(super) fn has_unsent(&self) -> bool {
+        !self.unsent.is_empty()
+    }
+
+    pub(super) fn take_unsent(&mut self, limit: usize) -> Vec<ReservationId> {
+        let numbers = std::iter::from_fn(|| self.unsent.pop_first()).take(limit);
+        numbers
+            .filter_map(|number| Some(self.open.get(&number)?.reservation))
+            .collect()
+    }
+
+    /// Returns whether the waiter had an open acceptance.
+    pub(super) fn remove(&mut self, number: u64) -> bool {
+        self.unsent.remove(&number);
+        let removed = self.open.remove(&number);
+        removed
+            .inspect(|old| _ = self.deadlines.remove(&(old.deadline, number)))
+            .is_some()
+    }
+
+    pub(super) fn insert(&mut self, reservation: ReservationId, is_early: bool) {
+        let (number, deadline) = (reservation.waiter.number, Ticks(0));
+        let acceptance = Acceptance {
+            reservation,
+            is_early,
+            deadline,
+        };
+        self.open.insert(number, acceptance);
+        self.new.push(number);
+        self.unsent.extend((!is_early).then_some(number));
+    }
+
+    fn set_deadline(&mut self, number: u64, deadline: Ticks) {
+        if let Some(acceptance) = self.open.get_mut(&number) {
+            self.deadlines.remove(&(acceptance.deadline, number));
+            acceptance.deadline = deadline;
+            self.deadlines.insert((deadline, number));
+        }
+    }
+}
+
+pub(super) fn unknown_outcome() -> Reply {
+    let text = "this node had accepted an element for the command, but could not learn whether it was popped";
+    Reply::error(Code::UnknownResult, text)
+}
+
+impl Blocked {
+    /// The number of commands that may take effect at any moment. A node that shuts down waits for them.
+    pub fn accepting(&self) -> usize {
+        self.acceptances.open.len()
+    }
+
+    /// Accepts a reservation at the end of this leader's log. If it returns `true`, the caller must tell the registrar.
+    pub fn accept_early(&mut self, store: &Store, reservation: ReservationId) -> bool {
+        let is_accepted = self.start_accepting(store, reservation.waiter);
+        if is_accepted {
+            self.acceptances.insert(reservation, true);
+        }
+        is_accepted
+    }
+
+    /// Where the reply to the entry that takes this reservation must go, if a client of this node waits for it.
+    pub fn on_taken(&mut self, reservation: ReservationId) -> Option<Local> {
+        let ticket = reservation.waiter.number;
+        let is_awaited = self.acceptances.open.get(&ticket)?.reservation == reservation;
+        (is_awaited && self.acceptances.remove(ticket)).then(|| Local {
+            answers: self.answers(),
+            ticket,
+        })
+    }
+
+    /// Call it before the first entry of a term is applied. No entry of an earlier term can follow.
+    pub fn on_applied_term(&mut self) {
+        for acceptance in self.acceptances.open.values_mut() {
+            acceptance.is_early = false;
+        }
+        self.reconcile_soon();
+    }
+
+    /// Call it when a snapshot has replaced the state. It may contain the entries that took the reservations.
+    pub fn on_replaced(&mut self, store: &Store) {
+        let open = self.acceptances.open.iter();
+        let gone = open.filter(|(_, acceptance)| !store.waiters().is_reserved(acceptance.reservation));
+        for number in gone.map(|(number, _)| *number).collect::<Vec<_>>() {
+            self.finish(number, unknown_outcome());
+        }
+        self.reconcile_soon();
+    }
+
+    pub fn acceptance_deadline(&self, cx: &Context) -> Option<Ticks> {
+        let (at, _) = self.acceptances.deadlines.first()?;
+        Some(cx.postponed(*at))
+    }
+
+    /// Ends the waits that are interrupted, and whose acceptance has had no outcome for a request timeout.
+    pub fn time_out_acceptances(&mut self, cx: &Context) {
+        while let Some(number) = self.acceptances.new.pop() {
+            self.acceptances.set_deadline(number, cx.request_deadline());
+        }
+        while let Some(number) = take_due(&mut self.acceptances.deadlines, cx.overdue()) {
+            match self.waiters.get(&number) {
+                Some(waiter) if waiter.interruption.is_some() => self.finish(number, unknown_outcome()),
+                _ => self
+                    .acceptances
+                    .set_deadline(number, cx.overdue().after(RETRY_MS)),
+            }
+        }
+    }
+
+    /// Repeats the acceptances of the reservations that still exist. The waiters of the others have taken nothing.
+    pub(super) fn reconcile_acceptances(&mut self, store: &Store, now: Ticks) {
+        let (own, mut gone) = (&mut self.acceptances, Vec::new());
+        for (number, acceptance) in &own.open {
+            if store.waiters().is_reserved(acceptance.reservation) {
+                own.unsent.insert(*number);
+            } else if !acceptance.is_early || acceptance.reservation.index <= store.applied() {
+                gone.push(*number);
+            }
+        }
+        for number in gone {
+            debug_assert!(
+                self.waiters
+                    .get(&number)
+                    .is_some_and(|waiter| waiter.phase == Phase::Accepting)
+            );
+            self.acceptances.remove(number);
+            self.on_reply(store, now, number, Reply::null_array());
+        }
+    }
+}
