@@ -426,6 +426,34 @@ mod tests {
     }
 
     #[test]
+    fn denying_writes_denies_what_read_only_keys_deny() {
+        let (no_writes, only_writes) = (
+            permissions(&["+all", "-@write"], &["*"]),
+            permissions(&["+@write"], &["*"]),
+        );
+        let read_only = Rights {
+            partial_keys: vec![(KeyAccess::READ, "*".into())],
+            commands: vec![Rule::parse("+all").unwrap()],
+            ..Rights::default()
+        };
+        let read_only = Permissions::new("app", &read_only);
+        for line in [
+            "RAFT FENCE 0-16383",
+            "SCRIPT FLUSH",
+            "FUNCTION FLUSH",
+            "ACL DELUSER u",
+            "FLUSHALL",
+        ] {
+            assert_ne!(check(&read_only, line), "", "{line}");
+            assert_ne!(check(&no_writes, line), "", "{line}");
+        }
+        assert_eq!(check(&no_writes, "RAFT BACKUP"), "");
+        assert_ne!(check(&only_writes, "RAFT FENCE 0-16383"), "");
+        let named = permissions(&["+all", "-@write", "+raft|fence"], &["*"]);
+        assert_eq!(check(&named, "RAFT FENCE 0-16383"), "");
+    }
+
+    #[test]
     fn every_key_must_match_a_pattern_and_every_range_lie_within_one() {
         let app = permissions(&["+all"], &["app/*", "lock", "user:*:name"]);
         for line in [

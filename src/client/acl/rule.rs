@@ -71,11 +71,16 @@ impl Rule {
 
     fn applies_to(self, entry: Entry) -> bool {
         let is_in = |name| categories(entry).any(|own| own == name);
+        let is_denied_with = |category| {
+            let mut others = entry.own().denied_with.iter();
+            others.any(|other| other.strip_prefix('@') == Some(category))
+        };
         // What allows an open command does not allow its administrative subcommands.
         let is_withheld = self.allows && entry.has(flag::ADMIN) && is_open(Entry::command(entry.spec));
         match self.target {
             RuleTarget::All => self.allows || !is_open(entry),
             RuleTarget::Category(name @ "connection") => is_in(name) && !is_withheld,
+            RuleTarget::Category(name) if !self.allows && is_denied_with(name) => true,
             RuleTarget::Category(name) => is_in(name) && (self.allows || !is_open(entry)),
             RuleTarget::Command(_) if self.names(entry) => !is_withheld,
             RuleTarget::Command(id) => !self.allows && entry.spec.denied_with.contains(&name_of(id)),

@@ -91,6 +91,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         )
         .parser(|_| Ok(Action::Operate(Task::SyncTime))),
     subcommand("FENCE", 3)
+        .denied_with(&["@write"])
         .syntax("first-last")
         .summary("gives up this cluster's slots for good, before it is split; the range must name all of them")
         .parser(fence),

@@ -70,9 +70,10 @@ fn declarations_are_consistent() {
         assert_eq!(own.name, own.name.to_ascii_uppercase());
         assert!(!own.has(flag::DENY_OOM) || entry.spec.has(flag::WRITE), "{name}");
         assert!(
-            own.denied_with
-                .iter()
-                .all(|other| find(other.as_bytes()).is_some()),
+            own.denied_with.iter().all(|other| match other.strip_prefix('@') {
+                Some(category) => categories::names().any(|name| name == category),
+                None => find(other.as_bytes()).is_some(),
+            }),
             "{name}"
         );
         assert!(

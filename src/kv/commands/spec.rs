@@ -35,8 +35,8 @@ pub(crate) struct CommandInfo {
     key_finder: Option<KeyFinder>,
     /// The position of the command that this one wraps.
     pub(crate) wraps: Option<usize>,
-    /// An ACL rule that denies one of these commands also denies this one. Otherwise a rule that is older than this
-    /// command would gain a way to delete keys or to run Lua.
+    /// An ACL rule that denies one of these commands or `@categories` also denies this one, but the opposite rule does
+    /// not allow it. Otherwise a rule that is older than this command would gain a way to delete keys or to run Lua.
     pub(crate) denied_with: &'static [&'static str],
     /// The arguments after the name, as `HELP` shows them.
     pub(crate) syntax: &'static str,
