@@ -13,6 +13,24 @@
 {{- end }}
 {{- end }}
 
+{{/* The data of the installed ConfigMap, as JSON. `lookup` finds nothing under `helm template`. */}}
+{{- define "raftline.installed" }}
+{{- lookup "v1" "ConfigMap" .Release.Namespace (print .Release.Name "-slots") | dig "data" dict | toJson }}
+{{- end }}
+
+{{/*
+The `cluster.name` for the ConfigMap, if any. A new sharded release gets its own, because pods reuse addresses. An
+installed one keeps what it has, because nodes with different names reject each other.
+*/}}
+{{- define "raftline.clusterName" }}
+{{- $installed := include "raftline.installed" . | fromJson }}
+{{- if $installed }}
+{{- get $installed "cluster.name" }}
+{{- else if and (gt (int .Values.shards) 1) (not (hasKey .Values.env "RAFTLINE_CLUSTER__NAME")) }}
+{{- .Release.Name }}-{{ sha256sum .Release.Namespace | trunc 8 }}
+{{- end }}
+{{- end }}
+
 {{- define "raftline.pod" -}}
 automountServiceAccountToken: false
 # The variables of a Service would have raftline's own prefix.

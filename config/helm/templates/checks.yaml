@@ -8,7 +8,7 @@
   {{- fail "restore=true would stop all nodes; use it only with `helm template`" }}
 {{- end }}
 
-{{- $installed := lookup "v1" "ConfigMap" .Release.Namespace (print $name "-slots") | dig "data" dict | len }}
+{{- $installed := omit (include "raftline.installed" . | fromJson) "cluster.name" | len }}
 {{- if lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
   {{- $installed = 1 }}
 {{- end }}

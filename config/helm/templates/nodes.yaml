@@ -1,6 +1,7 @@
 {{- if not .Values.restore }}
 {{- $shards := include "raftline.shards" . | fromYamlArray }}
 {{- $isSharded := gt (len $shards) 1 }}
+{{- $clusterName := include "raftline.clusterName" . }}
 {{- $seeds := list }}
 {{- range $shards }}
   {{- range .members }}
@@ -17,6 +18,9 @@ metadata:
   annotations: {helm.sh/resource-policy: keep}
 immutable: true
 data:
+  {{- with $clusterName }}
+  cluster.name: {{ quote . }}
+  {{- end }}
   {{- range $shards }}
   {{ .name }}: {{ quote .slots }}
   {{- end }}
@@ -62,6 +66,12 @@ spec:
             - name: {{ $isSharded | ternary "RAFTLINE_SHARD__SLOTS" "SLOTS" }}
               valueFrom:
                 configMapKeyRef: {name: {{ $.Release.Name }}-slots, key: {{ .name }}}
+            {{- if and $clusterName (not (hasKey $.Values.env "RAFTLINE_CLUSTER__NAME")) }}
+            # Optional, so that the pods keep their name if this is applied over an earlier, immutable ConfigMap.
+            - name: RAFTLINE_CLUSTER__NAME
+              valueFrom:
+                configMapKeyRef: {name: {{ $.Release.Name }}-slots, key: cluster.name, optional: true}
+            {{- end }}
             {{- if $isSharded }}
             - name: RAFTLINE_SHARD__SEEDS
               value: {{ join "," $seeds }}
