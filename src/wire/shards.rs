@@ -44,9 +44,27 @@ pub(crate) struct ShardMember {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ShardPoll {
     pub(crate) own: Option<ShardRecord>,
-    /// A hash of the IDs of the shards that the sender knows.
+    /// A hash of the IDs of the shards that the sender has accepted.
     pub(crate) known: u64,
     pub(crate) others: Vec<ShardRecord>,
+    /// Whether the sender's shard belongs to a deployment that has had all slots. `None` from release 0.1.3.
+    pub(crate) is_established: Option<bool>,
+    /// Whether the sender counts the receiver's shard as part of its deployment.
+    pub(crate) knows_receiver: bool,
+}
+
+/// The log holds the other shards of a deployment in the format of a poll. The result is never empty.
+pub(crate) fn encode_roster(others: Vec<ShardRecord>) -> Bytes {
+    let poll = ShardPoll {
+        others,
+        is_established: Some(true),
+        ..ShardPoll::default()
+    };
+    poll.encode().into()
+}
+
+pub(crate) fn decode_roster(bytes: Bytes) -> Result<Vec<ShardRecord>, BadFrame> {
+    ShardPoll::decode(bytes).map(|poll| poll.others)
 }
 
 pub(crate) fn encode_hello(cluster_name: String, peer_address: String) -> Bytes {
@@ -81,17 +99,23 @@ impl ShardPoll {
             own: self.own.as_ref().map(ShardRecord::encode).unwrap_or_default(),
             known: self.known,
             others: others.collect(),
+            is_established: self.is_established,
+            knows_receiver: self.knows_receiver,
         };
         poll.encode_to_vec()
     }
 
     pub(crate) fn decode(bytes: Bytes) -> Result<ShardPoll, BadFrame> {
-        let proto::ShardPoll { own, known, others } = decode(bytes, POLL_MAX_BYTES)?;
-        let others = others.into_iter().take(SHARDS_MAX).map(ShardRecord::decode);
+        let poll: proto::ShardPoll = decode(bytes, POLL_MAX_BYTES)?;
+        let others = poll.others.into_iter().take(SHARDS_MAX).map(ShardRecord::decode);
         Ok(ShardPoll {
-            own: (!own.is_empty()).then(|| ShardRecord::decode(own)).transpose()?,
-            known,
+            own: (!poll.own.is_empty())
+                .then(|| ShardRecord::decode(poll.own))
+                .transpose()?,
+            known: poll.known,
             others: others.collect::<Result<_, _>>()?,
+            is_established: poll.is_established,
+            knows_receiver: poll.knows_receiver,
         })
     }
 }
@@ -191,6 +215,8 @@ mod tests {
             own: Some(ShardRecord::example(1, "0-9")),
             known: 5,
             others: vec![ShardRecord::example(2, "10-16383")],
+            is_established: Some(false),
+            knows_receiver: true,
         };
         assert_eq!(ShardPoll::decode(poll.encode().into()).unwrap(), poll);
         let faults: [fn(&mut ShardRecord); 4] = [

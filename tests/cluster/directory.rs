@@ -1,5 +1,11 @@
 //! How shards find each other, present each other to clients, and relay published messages.
 
+mod changes;
+mod release {
+    mod with_binary;
+}
+mod trust;
+
 use std::collections::BTreeSet;
 
 use support::client::{Client, Reply};

@@ -24,7 +24,7 @@ pub(super) const SUBCOMMANDS: &[CommandSpec] = &[
         .syntax("username")
         .summary("describes one user")
         .parser(|args| query(UserQuery::Get(args.owned(2)))),
-    spec("SETUSER", -3, ADMIN, &[])
+    spec("SETUSER", -3, ADMIN | CHANGES_ALL_SHARDS, &[])
         .syntax("username [rule …]")
         .summary("creates or changes a user on all nodes")
         .parser(|args| {
@@ -32,7 +32,7 @@ pub(super) const SUBCOMMANDS: &[CommandSpec] = &[
             let rules = args.argv.iter().skip(3).map(|rule| Password::new(&rule));
             change(UserChange::Set(args.owned(2), rules.collect()))
         }),
-    spec("DELUSER", -3, ADMIN, &[])
+    spec("DELUSER", -3, ADMIN | CHANGES_ALL_SHARDS, &[])
         .syntax("username [username …]")
         .summary("deletes users and closes their connections")
         .parser(|args| check_size(args).and_then(|()| change(UserChange::Delete(args.rest(2))))),

@@ -114,7 +114,7 @@ const CONFIG: &[CommandSpec] = &[
             let patterns = (2..args.len()).map(|at| args.bytes(at).to_ascii_lowercase());
             administer(Administration::ConfigGet(patterns.collect()))
         }),
-    subcommand("SET", -4)
+    spec("SET", -4, CHANGES_ALL_SHARDS, &[])
         .syntax("name value …")
         .summary("changes settings of this node until it stops, or of the whole cluster")
         .parser(config_set),

@@ -462,7 +462,13 @@ impl<'a> Dispatcher<'a> {
             Ok(action) if self.transaction.queues(&action) => {
                 Err(self.queue(action, request.bytes, arguments, &mut trace))
             }
-            Ok(action) => self.route(action, request.protocol, input, pipeline),
+            Ok(action) => {
+                let mut routed = self.route(action, request.protocol, input, pipeline);
+                if let Err(response) = &mut routed {
+                    slots::check_change(response, &trace, &self.session, &self.service.node);
+                }
+                routed
+            }
         };
         let begins_feed = matches!(started, Ok(Continuation::Feed(_)));
         let ends_feed = ends_feed && !matches!(started, Err(Response::Reply(Reply::Error(_))));
@@ -814,7 +820,7 @@ impl<'a> Dispatcher<'a> {
         }
         let mut was_blocked = false;
         let (ticket, at) = (answer.ticket, answer.at);
-        let resume = |next: Continuation| {
+        let resume = |next: Continuation, trace: &Trace| {
             was_blocked = matches!(next, Continuation::Block);
             if (was_blocked || next.is_exchange())
                 && let Outcome::Reply(reply) = &mut answer.outcome
@@ -830,7 +836,11 @@ impl<'a> Dispatcher<'a> {
             if let Continuation::Exec(_) = next {
                 self.database.on_exec_outcome(&answer.outcome);
             }
-            next.resume(answer.outcome, self.service, &self.session, &mut self.transaction)
+            let mut state = next.resume(answer.outcome, self.service, &self.session, &mut self.transaction);
+            if let State::Ready(response) = &mut state {
+                slots::check_change(response, trace, &self.session, &self.service.node);
+            }
+            state
         };
         if let Some((trace, response)) = pipeline.complete(ticket, at, resume) {
             let error = response.and_then(Response::error);

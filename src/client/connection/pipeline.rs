@@ -240,7 +240,7 @@ impl Pipeline {
         &mut self,
         ticket: u64,
         at: Stamp,
-        resume: impl FnOnce(Continuation) -> State,
+        resume: impl FnOnce(Continuation, &Trace) -> State,
     ) -> Option<(&mut Trace, Option<&Response>)> {
         let index = usize::try_from(ticket.wrapping_sub(self.first_ticket)).ok()?;
         let slot = self.slots.get_mut(index)?;
@@ -254,7 +254,7 @@ impl Pipeline {
         self.pending.writes = self.pending.writes.saturating_sub(is_write.into());
         self.pending.reads = self.pending.reads.saturating_sub(continuation.is_read().into());
         slot.done_at = at;
-        slot.state = resume(continuation);
+        slot.state = resume(continuation, &slot.trace);
         // A read shares its values with the store, but the reply to a write may be their only owner.
         let (response, bytes) = match &slot.state {
             State::Ready(response) if is_write => (Some(response), response.bytes()),

@@ -2,15 +2,23 @@
 //!
 //! The state machine has the check that counts. This one spares the log such requests, covers those that never reach
 //! it, and rejects a transaction's commands when they are queued, as Cluster clients expect.
+//!
+//! `CLUSTER SLOTS` lists a failed shard's slots under a working one, so a command that a client sends to every master
+//! misses them. One on the whole keyspace is therefore rejected there. A change to users, functions or settings is
+//! applied, so that an operator can still revoke a user, but every shard replies `UNKNOWNRESULT`, the only error that
+//! allows an effect. Transactions and raftline's tools address one shard, and get neither error.
 
+use super::request::Trace;
 use super::session::Session;
-use crate::base::slot::key_slot;
-use crate::client::commands::{Action, CommandId, Local, sorted};
+use crate::base::slot::{SlotRange, key_slot};
+use crate::client::commands::{self, Action, CommandId, Local, flag};
+use crate::client::protocol::codec::decode_arguments;
+use crate::client::protocol::reply::Response;
 use crate::kv::{Code, Error, Shard};
 use crate::node::{Node, TopicKind};
 
-/// Cluster clients send these to every master, and take the replies for the whole keyspace.
-const FOR_ALL_MASTERS: [&str; 4] = ["FLUSHALL", "FLUSHDB", "KEYS", "SCAN"];
+/// How many ranges of slots an error names.
+const RANGES_MAX: usize = 8;
 
 /// Replaces the action with an error unless this shard serves it.
 #[inline]
@@ -44,7 +52,7 @@ fn check_in(
     };
     match checked {
         // The tools address each shard by its slots, so they notice a failed one.
-        Ok(None) if !session.is_tool() => check_coverage(action, command, node),
+        Ok(None) if !session.is_tool() => check_coverage(action, command, shard, node),
         Ok(_) => {}
         Err(mut error) => {
             add_owner(&mut error, node);
@@ -53,15 +61,54 @@ fn check_in(
     }
 }
 
-/// CLUSTER SLOTS lists a failed shard's slots under a working one, whose success would hide the missing keys.
-fn check_coverage(action: &mut Result<Action, Error>, command: Option<CommandId>, node: &Node) {
-    if let Some(spec) = command.and_then(|id| sorted().get(id.index()))
-        && FOR_ALL_MASTERS.contains(&spec.name)
-        && let Some(slots) = node.directory().map().stands_in_for()
+fn check_coverage(action: &mut Result<Action, Error>, command: Option<CommandId>, shard: Shard, node: &Node) {
+    if command
+        .and_then(commands::at)
+        .is_some_and(|spec| spec.has(flag::WHOLE_KEYSPACE))
+        && node.directory().map().stands_in()
+        && let Some(slots) = unserved(shard, node)
     {
         let text = format!("this command covers slots {slots}, whose shard is down; nothing was done");
         *action = Err(Error::new(Code::ClusterDown, text));
     }
+}
+
+/// Replaces the reply to a successful change for all shards with an error if one of them is down.
+#[inline]
+pub(super) fn check_change(response: &mut Response, trace: &Trace, session: &Session, node: &Node) {
+    if let Some(shard) = node.shard()
+        && let Some(spec) = trace.command().filter(|spec| !spec.subcommands.is_empty())
+        && response.error().is_none()
+        && !session.is_tool()
+        && spec
+            .subcommands
+            .iter()
+            .any(|sub| sub.has(flag::CHANGES_ALL_SHARDS))
+        && let Some(slots) = unserved(shard, node)
+        && let Some(sub) = decode_arguments(trace.text())
+            .get(1)
+            .and_then(|name| spec.subcommand(name))
+        && sub.has(flag::CHANGES_ALL_SHARDS)
+    {
+        let text = format!(
+            "this shard applied the change, but the shard with slots {slots} is down: repeat the change there when \
+             it is back"
+        );
+        *response = Error::new(Code::UnknownResult, text).into();
+    }
+}
+
+/// Names the slots outside this shard that no working shard has, if there are any.
+fn unserved(shard: Shard, node: &Node) -> Option<String> {
+    let mut ranges = node.directory().map().unserved();
+    ranges.retain(|range| !(shard.slots.contains(range.first) && shard.slots.contains(range.last)));
+    let more = (ranges.len() > RANGES_MAX).then(|| "…".to_owned());
+    let names = ranges
+        .iter()
+        .take(RANGES_MAX)
+        .map(SlotRange::to_string)
+        .chain(more);
+    (!ranges.is_empty()).then(|| Vec::from_iter(names).join(", "))
 }
 
 /// Completes a `MOVED` from the state machine.

@@ -64,7 +64,7 @@ impl Layout {
         Layout {
             groups,
             missing: map.missing(),
-            unserved: uncovered(SlotRange::ALL, map.serving()),
+            unserved: map.unserved(),
             own_name,
             own_epoch: map.own().map_or(0, |own| own.term),
         }

@@ -7,20 +7,19 @@ use bytes::Bytes;
 
 use super::print::{self, Style};
 use super::{Shell, Stop, feed};
-use crate::cmd::remote::{Reply, name};
+use crate::cmd::remote::{Reply, Shard, name};
 use crate::cmd::{Failure, say, warn};
 
-/// A failure in one shard, or of the output, does not keep the command from the other shards.
+/// Neither missing slots nor a failure in one shard or of the output keep the command from the other shards.
 pub(super) fn run(mut shell: Shell, args: &[Bytes]) -> Result<(), Failure> {
     if feed::is_stream(args) || matches!(name(args).as_slice(), b"MULTI" | b"SEQ") {
         let text = "cli: --all-shards cannot run a subscription, a feed, MONITOR, MULTI or SEQ";
         return Err(Failure::Usage(anyhow!(text)));
     }
-    let shards = shell.runtime.block_on(shell.caller.shards())?;
-    if shards.is_empty() {
+    let Some(shards) = shell.runtime.block_on(shell.caller.listed_shards())? else {
         return shell.one(args);
-    }
-    let (mut failed, mut printed) = (0, Ok(()));
+    };
+    let (mut failed, mut printed) = (Vec::new(), Ok(()));
     for shard in &shards {
         let calling = async { shell.caller.connect_shard(shard).await?.call(args).await };
         let reply = shell.runtime.block_on(calling);
@@ -28,7 +27,7 @@ pub(super) fn run(mut shell: Shell, args: &[Bytes]) -> Result<(), Failure> {
             warn(format_args!("shard {}: {error}", shard.slots));
             Reply::error("CLUSTERDOWN cannot reach this shard; the command was not executed")
         });
-        failed += usize::from(reply.code().is_some());
+        failed.extend(reply.code().map(|_| shard.slots.to_string()));
         let text = |text: &str| Reply::Value(text.to_owned().into());
         match shell.style {
             Style::Json => {
@@ -49,11 +48,18 @@ pub(super) fn run(mut shell: Shell, args: &[Bytes]) -> Result<(), Failure> {
         );
     }
     printed.or_else(|error| Stop::from(error).result())?;
-    match failed {
-        0 => Ok(()),
-        _ => Err(Failure::Work(anyhow!(
-            "the command failed in {failed} of {} shards",
-            shards.len()
-        ))),
+    let mut problems = Vec::new();
+    if !failed.is_empty() {
+        let (count, all, slots) = (failed.len(), shards.len(), failed.join(", "));
+        problems.push(format!(
+            "the command failed in {count} of {all} shards, with slots {slots}"
+        ));
+    }
+    if let Err(error) = Shard::check_coverage(&shards) {
+        problems.push(format!("the command was sent only to the known shards: {error}"));
+    }
+    match problems.is_empty() {
+        true => Ok(()),
+        false => Err(Failure::Work(anyhow!(problems.join("; ")))),
     }
 }

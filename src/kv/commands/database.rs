@@ -12,11 +12,11 @@ impl<A: Parsed> CommandSpec<A> {
         spec("DBSIZE", 1, READ | FAST, &[])
             .summary("returns the number of keys in the current database")
             .parser(|_| read(Size {})),
-        spec("FLUSHALL", -1, WRITE | DANGEROUS, &[])
+        spec("FLUSHALL", -1, WRITE | DANGEROUS | WHOLE_KEYSPACE, &[])
             .syntax("[ASYNC|SYNC]")
             .summary("deletes every key of every database")
             .parser(|args| flush(args, FlushDatabases {}.into())),
-        spec("FLUSHDB", -1, WRITE | DANGEROUS, &[])
+        spec("FLUSHDB", -1, WRITE | DANGEROUS | WHOLE_KEYSPACE, &[])
             .syntax("[ASYNC|SYNC]")
             .summary("deletes every key of the current database")
             .parser(|args| flush(args, FlushAll {}.into())),

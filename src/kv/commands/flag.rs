@@ -31,3 +31,7 @@ pub(crate) const NO_MULTI: Flags = 1 << 13;
 pub(crate) const LOADING: Flags = 1 << 14;
 /// Has key specifications, but a request may name no key.
 pub(crate) const OPTIONAL_KEYS: Flags = 1 << 15;
+/// Cluster clients send it to every master, and take the replies for the whole keyspace.
+pub(crate) const WHOLE_KEYSPACE: Flags = 1 << 16;
+/// Changes something of which each shard has a copy, so Cluster clients send it to every master.
+pub(crate) const CHANGES_ALL_SHARDS: Flags = 1 << 17;

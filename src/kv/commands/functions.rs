@@ -58,18 +58,18 @@ impl<A: Parsed> CommandSpec<A> {
     ];
 
     const FUNCTION_SUBCOMMANDS: &'static [Self] = &[
-        spec("LOAD", -3, DENY_OOM, &[])
+        spec("LOAD", -3, DENY_OOM | CHANGES_ALL_SHARDS, &[])
             .syntax("[REPLACE] code")
             .summary("loads a library on all nodes and returns its name")
             .parser(load),
-        subcommand("DELETE", 3)
+        spec("DELETE", 3, CHANGES_ALL_SHARDS, &[])
             .syntax("library")
             .summary("deletes a library and its functions")
             .parser(|args| {
                 let name = name_at(args, 2);
                 write(DeleteLibrary { name })
             }),
-        subcommand("FLUSH", -2)
+        spec("FLUSH", -2, CHANGES_ALL_SHARDS, &[])
             .syntax("[ASYNC|SYNC]")
             .summary("deletes all libraries")
             .parser(flush),
@@ -86,7 +86,7 @@ impl<A: Parsed> CommandSpec<A> {
         subcommand("DUMP", 2)
             .summary("returns all libraries as a payload in Redis's format")
             .parser(|_| read(DumpLibraries {})),
-        spec("RESTORE", -3, DENY_OOM, &[])
+        spec("RESTORE", -3, DENY_OOM | CHANGES_ALL_SHARDS, &[])
             .syntax("payload [APPEND|REPLACE|FLUSH]")
             .summary("loads all libraries of a payload, or none")
             .parser(restore),

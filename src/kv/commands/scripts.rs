@@ -49,6 +49,7 @@ impl<A: Parsed> CommandSpec<A> {
     ];
 
     const SCRIPT_SUBCOMMANDS: &'static [Self] = &[
+        // Not `CHANGES_ALL_SHARDS`: clients need it to use the working shards, and repeat it after NOSCRIPT.
         subcommand("LOAD", 3)
             .syntax("script")
             .summary("caches a script on all nodes and returns its SHA-1")
@@ -57,7 +58,7 @@ impl<A: Parsed> CommandSpec<A> {
             .syntax("sha1 …")
             .summary("returns 1 for each script that is cached, otherwise 0")
             .parser(|args| read(ScriptsExist { ids: args.rest(2) })),
-        subcommand("FLUSH", -2)
+        spec("FLUSH", -2, CHANGES_ALL_SHARDS, &[])
             .syntax("[ASYNC|SYNC]")
             .summary("empties the cache")
             .parser(flush),

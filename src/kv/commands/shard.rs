@@ -11,6 +11,7 @@ operations! {
         216 => V4("shard.slots") AssignSlots { slots: SlotRange } in Scope::Internal, ONLY_REMOVES;
         // The range confirms that the operator has reached the intended cluster.
         217 => V4("RAFT FENCE") Fence { slots: SlotRange } in Scope::Internal, ONLY_REMOVES;
+        233 => V5("the list of shards") SetRoster { roster: Bytes } in Scope::Internal, ONLY_REMOVES;
     }
     reads {}
 }
@@ -55,6 +56,14 @@ impl WriteOp for Fence {
     }
 }
 
+impl WriteOp for SetRoster {
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
+        // A slice of a log entry would keep all of it alive.
+        db.store_mut().roster = Bytes::copy_from_slice(&self.roster);
+        Ok(Reply::Ok)
+    }
+}
+
 impl Store {
     /// The slots whose keys this state holds.
     pub(crate) fn splittable_slots(&self) -> Result<SlotRange, &'static str> {
@@ -88,6 +97,8 @@ impl Store {
                 self.unconfirmed.remove(*id);
             }
         }
+        // The new shard may be meant for another deployment.
+        self.roster = Bytes::new();
         let settings = &mut self.settings;
         settings.level = settings.level.max(FeatureLevel::V4);
         settings.shard = Some(Shard::owning(slots));

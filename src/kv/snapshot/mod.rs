@@ -53,7 +53,7 @@
 //! `count │ numbers`.
 //!
 //! **Shard.** From level 4, a chunk of kind 62 follows the head of a shard: `first slot │ last slot │ whether it is
-//! fenced │ skipped IDs`.
+//! fenced │ skipped IDs`. From level 5, its roster follows as one string in chunks of kind 63, unless it is empty.
 //!
 //! **Ropes.** A string that is held as a rope also makes all records of kind 8, and has the type byte 128.
 //!
@@ -93,6 +93,7 @@ const POPS: u8 = 51;
 const IMPORT: u8 = 60;
 const CACHE: u8 = 61;
 const SHARD: u8 = 62;
+const ROSTER: u8 = 63;
 const WAITERS: u8 = 70;
 
 /// The type byte of a string that is held as a rope. The other type bytes are those of `ValueType`.

@@ -9,8 +9,8 @@ use super::collections::PartialCollection;
 use super::listing::{Content, Listing};
 use super::{
     CACHE, CACHED_REPLIES, DATABASE, DATABASE_COUNT, HEAD, IMPORT, LEASES, LIBRARIES, POPS, RECORDS,
-    REDELIVER_KEYS, ROPE, SCRIPTS, SESSIONS, SHARD, STREAM_NODE_ENTRIES, TOKENS, TYPED_RECORDS, USERS,
-    VERSION, VERSION_WITH_LEVEL, WAITERS,
+    REDELIVER_KEYS, ROPE, ROSTER, SCRIPTS, SESSIONS, SHARD, STREAM_NODE_ENTRIES, TOKENS, TYPED_RECORDS,
+    USERS, VERSION, VERSION_WITH_LEVEL, WAITERS,
 };
 use crate::kv::apply::encoding::entry::level;
 use crate::kv::apply::encoding::write::read_user;
@@ -116,6 +116,7 @@ enum Start {
     Library,
     User,
     RedeliverKeys,
+    Roster,
     /// Without its content.
     Pop(PopId, Pop),
     Waiter,
@@ -138,6 +139,7 @@ impl Start {
             Start::Library => LIBRARIES,
             Start::User => USERS,
             Start::RedeliverKeys => REDELIVER_KEYS,
+            Start::Roster => ROSTER,
             Start::Pop(..) => POPS,
             Start::Waiter => WAITERS,
             Start::Record { kind, .. } => *kind,
@@ -275,6 +277,7 @@ impl Restore {
                 }
                 reader.end()
             }
+            (ROSTER, _) if self.store.level() >= FeatureLevel::V5 => self.read_items(&mut reader, ROSTER, 0),
             (LIBRARIES, _) if self.store.level() < FeatureLevel::V3 => {
                 Err(reader.malformed("libraries below feature level 3"))
             }
@@ -391,6 +394,7 @@ impl Restore {
                 LIBRARIES => Start::Library,
                 USERS => Start::User,
                 REDELIVER_KEYS => Start::RedeliverKeys,
+                ROSTER => Start::Roster,
                 POPS => self.start_of_pop(reader)?,
                 WAITERS => Start::Waiter,
                 _ if self.len() >= keys_max => {
@@ -624,6 +628,7 @@ impl Restore {
             Start::Script { rank } => self.store.put_script(&value, rank),
             Start::RedeliverKeys if self.store.unconfirmed.set_patterns(&value) => {}
             Start::RedeliverKeys => return Err(reader.malformed("redeliver-keys too long")),
+            Start::Roster => self.store.roster = owned(value),
             Start::Pop(id, pop) => {
                 let encoded = owned(value);
                 self.store.unconfirmed.insert(id, Pop { encoded, ..pop });

@@ -8,8 +8,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     CACHE, CACHED_REPLIES, CHUNK_BYTES, DATABASE, DATABASE_COUNT, HEAD, IMPORT, LEASES, LIBRARIES, POPS,
-    RECORD_HEAD_MAX_BYTES, RECORDS, RECORDS_AND_LEASES, REDELIVER_KEYS, ROPE, SCRIPTS, SESSIONS, SHARD,
-    STREAM_NODE_ENTRIES, TOKENS, TYPED_RECORDS, USERS, VERSION, VERSION_WITH_LEVEL, WAITERS,
+    RECORD_HEAD_MAX_BYTES, RECORDS, RECORDS_AND_LEASES, REDELIVER_KEYS, ROPE, ROSTER, SCRIPTS, SESSIONS,
+    SHARD, STREAM_NODE_ENTRIES, TOKENS, TYPED_RECORDS, USERS, VERSION, VERSION_WITH_LEVEL, WAITERS,
 };
 use crate::kv::apply::encoding::write::put_user;
 use crate::kv::codec::Field;
@@ -67,6 +67,7 @@ impl View {
             level: self.level(),
             items: shard
                 .into_iter()
+                .chain((!self.roster.is_empty()).then_some(Item::Roster(&self.roster)))
                 .chain(tables)
                 .chain(self.users().encoded().map(Item::User))
                 .chain(patterns.chain(pops))
@@ -146,6 +147,7 @@ enum Item<'a> {
     Import(Import),
     Cache(&'a DbSet),
     Shard((Shard, u64)),
+    Roster(&'a [u8]),
     DatabaseCount(u16),
     Database(&'a Database),
     /// With the kind of its chunk.
@@ -175,6 +177,7 @@ impl<'a> Item<'a> {
             Item::Import(_) => IMPORT,
             Item::Cache(_) => CACHE,
             Item::Shard(_) => SHARD,
+            Item::Roster(_) => ROSTER,
             Item::DatabaseCount(_) => DATABASE_COUNT,
             Item::Database(_) => DATABASE,
             Item::Record(kind, ..) => *kind,
@@ -246,7 +249,11 @@ impl<'a> Item<'a> {
                 &[]
             }
             Item::Block(block) => block,
-            Item::Element(bytes) | Item::User(bytes) | Item::RedeliverKeys(bytes) | Item::Waiter(bytes) => {
+            Item::Element(bytes)
+            | Item::Roster(bytes)
+            | Item::User(bytes)
+            | Item::RedeliverKeys(bytes)
+            | Item::Waiter(bytes) => {
                 put_number(out, bytes.len() as u64);
                 bytes
             }

@@ -5,9 +5,13 @@
 //! The ID of a lease or a session is congruent to a slot. No two shards therefore issue the same one, and the commands
 //! of a lease can be redirected although they name no key.
 
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
+
 use crate::base::slot::{SLOTS, SlotRange};
 use crate::kv::codec::fields::{Malformed, Reader};
 use crate::kv::codec::{Field, struct_field};
+use crate::kv::keyspace::hash_words;
 use crate::kv::{Code, Error, Store};
 
 /// The ownership of a cluster that has a range.
@@ -98,7 +102,20 @@ pub(in crate::kv) fn id_slot(id: u64) -> u16 {
     (id % u64::from(SLOTS)) as u16
 }
 
+/// The contribution of a roster to the state hash.
+pub(in crate::kv) fn roster_weight(roster: &[u8]) -> u64 {
+    match roster {
+        [] => 0,
+        _ => hash_words([u64::from_le_bytes(*b"a roster"), xxh3_64(roster)]),
+    }
+}
+
 impl Store {
+    /// The other shards of the deployment, as the node has encoded them. Empty until it has, which needs level 5.
+    pub(crate) fn roster(&self) -> &Bytes {
+        &self.roster
+    }
+
     /// `None` unless the cluster has a range.
     #[inline]
     pub(crate) fn shard(&self) -> Option<Shard> {

@@ -37,6 +37,7 @@ pub struct Store {
     pub(in crate::kv) unconfirmed: Unconfirmed,
     pub(in crate::kv) waiters: Waiters,
     pub(in crate::kv) settings: Settings,
+    pub(in crate::kv) roster: Bytes,
     /// Log time in milliseconds, as stamped by leaders. It never decreases, and is 0 before the first entry.
     pub(in crate::kv) time_ms: u64,
     /// `lastApplied` (Raft figure 2): 0 before the first entry.
@@ -307,6 +308,7 @@ impl Store {
             self.unconfirmed.sum(),
             self.waiters.sum(),
             self.settings.weight(),
+            super::shard::roster_weight(&self.roster),
         ];
         sums.into_iter()
             .fold(self.databases.totals().weight, u64::wrapping_add)

@@ -3,8 +3,8 @@
 use super::collections::restored;
 use crate::base::slot::SlotRange;
 use crate::kv::{
-    AssignSlots, Dedup, Draft, Fence, LogEntry, Mutation, Reply, SetRedeliverKeys, Statement, Store, User,
-    Write,
+    AssignSlots, Dedup, Draft, Fence, LogEntry, Mutation, Reply, SetRedeliverKeys, SetRoster, Statement,
+    Store, User, Write,
 };
 
 const LOW: SlotRange = SlotRange { first: 0, last: 8191 };
@@ -38,6 +38,17 @@ fn shard(slots: SlotRange) -> Store {
 
 fn reloaded(store: &Store) -> Store {
     restored(store, 1 << 20)
+}
+
+#[test]
+fn the_roster_is_part_of_the_state_until_a_restore() {
+    let mut store = shard(LOW);
+    let (before, roster) = (store.hash(), "other shards ".repeat(20).into());
+    assert_eq!(apply(&mut store, SetRoster { roster }, None), "Ok");
+    assert_ne!(store.hash(), before);
+    assert_eq!(store.view().recompute_hash(), store.hash());
+    assert_eq!(restored(&store, 100).roster(), store.roster());
+    assert!(store.into_shard(LOW).roster().is_empty());
 }
 
 fn once() -> Option<Dedup> {

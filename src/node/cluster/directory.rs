@@ -1,16 +1,22 @@
-//! The directory of shards: what this node has heard about all of them. It is kept in memory only.
+//! The directory of shards: what this node has heard about all of them.
 //!
 //! It routes clients and decides nothing: each shard checks keys against its own log. A shard that has failed or is
-//! fenced stays in it until working shards own all of its slots.
+//! fenced stays in it until working shards own all of its slots. [`trust`] decides which shards are accepted. The
+//! others are only polled and reported.
+
+#[cfg(test)]
+mod tests;
+mod trust;
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::base::limits::SHARDS_MAX;
+use self::trust::Standing;
 use crate::base::slot::{SLOTS, SlotRange};
 use crate::base::{counter::Counter, lock};
 use crate::transport::ClusterId;
@@ -33,6 +39,13 @@ pub(crate) struct ShardMap {
     own: Option<ClusterId>,
     /// Includes this node's shard.
     entries: BTreeMap<ClusterId, Entry>,
+    is_established: bool,
+    /// As in the log.
+    roster: Bytes,
+    /// Whether this node leads at a feature level that has a roster.
+    pub(in crate::node) writes_roster: bool,
+    /// `shard.seeds`, without those that have turned out to be in this shard.
+    pub(in crate::node) seeds: Vec<String>,
     /// Why the last seed that failed did so.
     pub(in crate::node) seed_error: Option<String>,
     /// The node has just started, so it may not have heard of all shards.
@@ -42,12 +55,32 @@ pub(crate) struct ShardMap {
 #[derive(Debug)]
 struct Entry {
     record: ShardRecord,
+    standing: Standing,
     /// Whether the record comes from a member of that shard.
     is_first_hand: bool,
     /// It lost its leader a moment ago.
     is_electing: bool,
     /// Why the last poll failed.
     error: Option<String>,
+    /// The number of polls that have failed in a row.
+    failures: usize,
+}
+
+impl Entry {
+    fn new(record: ShardRecord, standing: Standing, is_first_hand: bool) -> Entry {
+        Entry {
+            record,
+            standing,
+            is_first_hand,
+            is_electing: false,
+            error: None,
+            failures: 0,
+        }
+    }
+
+    fn is_accepted(&self) -> bool {
+        self.standing == Standing::Accepted
+    }
 }
 
 /// A row of the console's table.
@@ -132,30 +165,7 @@ impl Directory {
             map.is_starting = true;
             self.grown.notify_one();
         }
-        map.put(record, true);
-    }
-
-    /// Adds the shards that a poll or a response reveals. Only this node's own polls change the state of a known one.
-    pub(in crate::node) fn learn(&self, poll: ShardPoll) {
-        let mut map = self.map();
-        let (own, sender) = (map.own, poll.own.as_ref().map(|record| record.id));
-        for record in poll
-            .own
-            .into_iter()
-            .chain(poll.others)
-            .filter(|record| Some(record.id) != own)
-        {
-            let is_first_hand = Some(record.id) == sender;
-            if let Some(known) = map.entries.get_mut(&record.id) {
-                if known.record.master().is_none() && record.master().is_some() {
-                    // Its members may have moved.
-                    known.record.members = record.into_failed().members;
-                }
-            } else if map.entries.len() < SHARDS_MAX && !map.is_replaced(&record) {
-                map.put(record, is_first_hand);
-                self.grown.notify_one();
-            }
-        }
+        map.put(record, Standing::Accepted);
     }
 }
 
@@ -164,15 +174,38 @@ impl ShardMap {
         self.get(self.own?)
     }
 
+    /// An accepted shard.
     pub(in crate::node) fn get(&self, id: ClusterId) -> Option<&ShardRecord> {
+        let entry = self.entries.get(&id).filter(|entry| entry.is_accepted());
+        entry.map(|entry| &entry.record)
+    }
+
+    /// A shard, even if it is not accepted.
+    pub(in crate::node) fn heard_of(&self, id: ClusterId) -> Option<&ShardRecord> {
         self.entries.get(&id).map(|entry| &entry.record)
     }
 
-    pub(crate) fn all(&self) -> impl Iterator<Item = &ShardRecord> {
-        self.entries.values().map(|entry| &entry.record)
+    /// The shards that this node polls.
+    pub(in crate::node) fn followed(&self) -> impl Iterator<Item = ClusterId> {
+        self.entries.keys().copied().filter(|id| Some(*id) != self.own)
     }
 
-    pub(in crate::node) fn others(&self) -> impl Iterator<Item = &ShardRecord> {
+    fn accepted(&self) -> impl Iterator<Item = &Entry> + Clone {
+        self.entries.values().filter(|entry| entry.is_accepted())
+    }
+
+    /// The accepted shards.
+    pub(crate) fn all(&self) -> impl Iterator<Item = &ShardRecord> {
+        self.accepted().map(|entry| &entry.record)
+    }
+
+    /// Whether this shard has a member with this peer address.
+    pub(in crate::node) fn is_member(&self, peer: &str) -> bool {
+        self.own()
+            .is_some_and(|own| own.members.iter().any(|member| member.peer == peer))
+    }
+
+    fn others(&self) -> impl Iterator<Item = &ShardRecord> {
         self.all().filter(|record| Some(record.id) != self.own)
     }
 
@@ -185,20 +218,22 @@ impl ShardMap {
         uncovered(SlotRange::ALL, self.all().filter(|record| !record.is_fenced))
     }
 
-    /// If this is the first working shard: some slots of a failed or fenced one that no other has taken over.
-    pub(crate) fn stands_in_for(&self) -> Option<SlotRange> {
-        let first = self.serving().min_by_key(|record| record.slots)?;
-        let mut lost = self
-            .others()
-            .filter(|record| Some(first.id) == self.own && !record.is_serving());
-        lost.find_map(|record| uncovered(record.slots, self.serving()).pop())
+    /// The slots of no working shard.
+    pub(crate) fn unserved(&self) -> Vec<SlotRange> {
+        uncovered(SlotRange::ALL, self.serving())
+    }
+
+    /// Whether this is the first working shard, under which clients find the slots that are not served.
+    pub(crate) fn stands_in(&self) -> bool {
+        let first = self.serving().min_by_key(|record| record.slots);
+        first.is_some_and(|first| Some(first.id) == self.own)
     }
 
     /// Whether the map will probably be better in a moment.
     pub(crate) fn is_unsettled(&self) -> bool {
         self.own.is_none()
-            || self.is_starting && !uncovered(SlotRange::ALL, self.serving()).is_empty()
-            || self.entries.values().any(|entry| entry.is_electing)
+            || self.is_starting && !self.unserved().is_empty()
+            || self.accepted().any(|entry| entry.is_electing)
     }
 
     pub(in crate::node) fn owner(&self, slot: u16) -> Option<&ShardMember> {
@@ -208,9 +243,9 @@ impl ShardMap {
         owners.filter_map(ShardRecord::master).next()
     }
 
-    /// A poll, or the response to one with this hash.
-    pub(in crate::node) fn poll(&self, theirs: Option<u64>) -> ShardPoll {
-        let unfenced = self.entries.values().filter(|entry| !entry.record.is_fenced);
+    /// A poll for a shard, or the response to one with this hash.
+    pub(in crate::node) fn poll(&self, receiver: ClusterId, theirs: Option<u64>) -> ShardPoll {
+        let unfenced = self.accepted().filter(|entry| !entry.record.is_fenced);
         let known = unfenced
             .clone()
             .fold(0, |hash, entry| hash ^ xxh3_64(&entry.record.id));
@@ -225,21 +260,9 @@ impl ShardMap {
             own: self.own().cloned(),
             known,
             others: others.collect(),
+            is_established: Some(self.is_established),
+            knows_receiver: self.knows(receiver),
         }
-    }
-
-    pub(in crate::node) fn put(&mut self, mut record: ShardRecord, is_first_hand: bool) {
-        // A member that lags has not applied the fence yet.
-        record.is_fenced |= self.get(record.id).is_some_and(|known| known.is_fenced);
-        self.entries.insert(
-            record.id,
-            Entry {
-                record,
-                is_first_hand,
-                is_electing: false,
-                error: None,
-            },
-        );
     }
 
     pub(in crate::node) fn on_failure(&mut self, id: ClusterId, peer: &str, error: &str) {
@@ -250,6 +273,7 @@ impl ShardMap {
                 .iter_mut()
                 .for_each(|member| member.is_up &= member.peer != peer);
             entry.error = Some(format!("{peer}: {error}"));
+            entry.failures = entry.failures.saturating_add(1);
         }
     }
 
@@ -259,14 +283,39 @@ impl ShardMap {
             .and_modify(|entry| entry.is_electing = is_electing);
     }
 
-    pub(in crate::node) fn forget_if_replaced(&mut self, id: ClusterId) {
-        if self.get(id).is_some_and(|record| self.is_replaced(record)) {
+    /// Forgets a shard that has been replaced, or that stopped before it was accepted.
+    pub(in crate::node) fn forget_if_gone(&mut self, id: ClusterId) {
+        let is_gone = |entry: &Entry| {
+            self.is_replaced(&entry.record) || !entry.is_accepted() && self.is_lost(&entry.record)
+        };
+        if self.entries.get(&id).is_some_and(is_gone) {
             self.entries.remove(&id);
         }
     }
 
     fn is_replaced(&self, record: &ShardRecord) -> bool {
         !record.is_serving() && uncovered(record.slots, self.serving()).is_empty()
+    }
+
+    /// Describes the running shards that are not accepted because their slots have an owner.
+    fn overlaps(&self) -> impl Iterator<Item = String> {
+        let is_waiting =
+            |entry: &&Entry| !entry.is_accepted() && entry.is_first_hand && entry.record.is_serving();
+        self.entries.values().filter(is_waiting).filter_map(|entry| {
+            let owner = self.overlapping(&entry.record).max_by_key(|owner| self.is_working(owner))?;
+            let (first, second) = (owner.title(), entry.record.title());
+            match entry.standing {
+                _ if self.is_working(owner) => Some(format!(
+                    "{first} and {second} overlap, so a key can have two values: stop or fence one of them; this \
+                     node sends neither clients nor messages to the second"
+                )),
+                Standing::Rival => Some(format!(
+                    "{second} does not take over from {first}, because both have run at once: if that one is lost, \
+                     stop all nodes of the new one until this problem ends, and start them again"
+                )),
+                _ => None,
+            }
+        })
     }
 
     pub(in crate::node) fn problems(&self) -> Vec<String> {
@@ -286,19 +335,14 @@ impl ShardMap {
         let mut problems: Vec<String> = missing.take(PROBLEMS_MAX).collect();
         let has_failed =
             |record: &ShardRecord| record.id != own.id && !record.is_fenced && !record.is_serving();
-        let failed = self.entries.values().filter(|entry| has_failed(&entry.record));
+        let failed = self.accepted().filter(|entry| has_failed(&entry.record));
         problems.extend(failed.take(PROBLEMS_MAX).map(|entry| {
             let (title, cause) = (entry.record.title(), cause(&entry.error));
             format!("{title} is unreachable or has no quorum{cause}: check its nodes and the network")
         }));
         let mut serving: Vec<_> = self.serving().collect();
         serving.sort_by_key(|record| record.slots);
-        let neighbours = serving.iter().zip(serving.iter().skip(1));
-        let overlaps = neighbours.filter(|(one, next)| next.slots.first <= one.slots.last);
-        problems.extend(overlaps.take(PROBLEMS_MAX).map(|(one, next)| {
-            let (one, next) = (one.title(), next.title());
-            format!("{one} and {next} overlap, so a key can have two values: stop or fence one of them")
-        }));
+        problems.extend(self.overlaps().take(PROBLEMS_MAX));
         // A restore starts above every index of the old shard.
         let lacks_keys =
             |new: &&&ShardRecord| own.slots.contains(new.slots.first) && new.applied < own.applied;
@@ -352,65 +396,5 @@ impl ShardMap {
             bytes: record.bytes,
         };
         all.into_iter().map(view).collect()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn directory(number: u8, slots: &str) -> Directory {
-        let directory = Directory::default();
-        directory.set_own(ShardRecord::example(number, slots));
-        directory
-    }
-
-    fn exchange(from: &Directory, to: &Directory) {
-        let poll = from.map().poll(None);
-        let known = poll.known;
-        to.learn(poll);
-        from.learn(to.map().poll(Some(known)));
-    }
-
-    #[test]
-    fn a_dead_leader_is_not_named_and_a_failed_shard_stays_until_it_is_replaced() {
-        let own = directory(1, "0-99");
-        assert!(own.map().problems()[0].contains("owns slots 100-16383"));
-        exchange(&directory(2, "100-16383"), &own);
-        for node in 1..=2 {
-            assert!(own.map().problems().is_empty());
-            assert_eq!(own.map().owner(100).unwrap().id.0, node);
-            own.map().on_failure([2; 16], &format!("s2n{node}:2"), "refused");
-        }
-        assert_eq!(own.map().owner(100), None);
-        let stale = own.map().poll(Some(0));
-        for (number, slots) in [(3, "100-199"), (4, "200-16383")] {
-            assert!(own.map().problems()[0].contains("s2n2:2: refused"));
-            exchange(&directory(number, slots), &own);
-            own.map().forget_if_replaced([2; 16]);
-        }
-        own.learn(stale);
-        assert!(own.map().problems().is_empty());
-    }
-
-    #[test]
-    fn the_list_is_bounded_and_sent_only_to_a_node_that_knows_other_shards() {
-        let (seed, late) = (directory(0, "0-0"), directory(255, "255-16383"));
-        (1..255).for_each(|n| exchange(&directory(n, &format!("{n}-{n}")), &seed));
-        exchange(&late, &seed);
-        assert!(late.map().problems().is_empty());
-        assert!(
-            seed.map()
-                .poll(Some(late.map().poll(None).known))
-                .others
-                .is_empty()
-        );
-        let mut extra = ShardRecord::example(1, "0-0");
-        extra.id[0] = 0;
-        seed.learn(ShardPoll {
-            own: Some(extra),
-            ..ShardPoll::default()
-        });
-        assert_eq!(seed.map().all().count(), SHARDS_MAX);
     }
 }

@@ -2,6 +2,8 @@
 //!
 //! A node polls one member of each other shard, and stays with it for as long as it names a leader. Nodes start with
 //! different members, which spreads the load. Messages have a link of their own, because they wait for a commit.
+//!
+//! A link for polls begins with an empty one, so that a node tells nothing to a shard that it did not expect there.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -15,10 +17,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::handle::Node;
-use crate::base::slot::SlotRange;
-use crate::kv::{RelayMessages, Reply, Shard, UsersDigest, Write};
+use crate::kv::{FeatureLevel, RelayMessages, Reply, SetRoster, Shard, UsersDigest, Write};
 use crate::node::api::Outcome;
-use crate::node::cluster::{Directory, uncovered};
+use crate::node::cluster::Directory;
 use crate::node::context::Context;
 use crate::raft::{NodeId, Ticks};
 use crate::transport::{ClusterId, FRAME_TARGET_BYTES, JoinSecret, ShardLink, Transport};
@@ -40,7 +41,7 @@ const SEED_INTERVALS: u64 = 20;
 const POLL: u8 = 0;
 const RELAY: u8 = 1;
 
-/// Keeps the directory's record of this node's shard current.
+/// Keeps the directory's record of this node's shard, and its roster, current.
 #[derive(Default)]
 pub(super) struct OwnRecord {
     published: Option<(Shard, Option<NodeId>)>,
@@ -84,6 +85,9 @@ impl OwnRecord {
             bytes: cx.store.bytes(),
             digests: cx.store.common_digests(&mut self.users),
         });
+        directory.map().writes_roster =
+            cx.raft.leader() == Some(cx.raft.id()) && cx.store.level() >= FeatureLevel::V5;
+        directory.set_roster(cx.store.roster());
     }
 }
 
@@ -105,6 +109,7 @@ pub(crate) async fn link_shards(
     secret: Option<JoinSecret>,
 ) {
     let directory = node.directory();
+    directory.map().seeds = seeds;
     directory.grown.notified().await;
     let mut accepted = transport.accept_shards(secret);
     let links = Arc::new(Links {
@@ -113,22 +118,43 @@ pub(crate) async fn link_shards(
         long_batches: Semaphore::new(2),
     });
     let (mut tasks, mut followers, mut followed) = (JoinSet::new(), JoinSet::new(), BTreeSet::new());
-    tasks.spawn(Arc::clone(&links).probe(seeds));
+    tasks.spawn(Arc::clone(&links).probe());
+    tasks.spawn(keep_roster(node.clone()));
     loop {
+        for id in directory.map().followed().filter(|id| followed.insert(*id)) {
+            followers.spawn(Arc::clone(&links).follow(id));
+        }
         tokio::select! {
             Some(link) = accepted.recv() => drop(tasks.spawn(Arc::clone(&links).serve(link))),
             Some(_) = tasks.join_next() => {}
             Some(Ok(id)) = followers.join_next() => followed.retain(|other| *other != id),
             () = directory.grown.notified() => {}
         }
-        for shard in directory.map().others().filter(|shard| followed.insert(shard.id)) {
-            followers.spawn(Arc::clone(&links).follow(shard.id));
+    }
+}
+
+/// While this node leads, writes the accepted shards to the log whenever they change.
+async fn keep_roster(node: Node) {
+    loop {
+        let roster = {
+            let map = node.directory().map();
+            map.writes_roster.then(|| map.changed_roster()).flatten()
+        };
+        if let Some(roster) = roster {
+            // After a failure, the rosters still differ.
+            node.perform(Write::new(SetRoster { roster }.into(), None).into())
+                .await;
         }
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 fn random_turn() -> usize {
     getrandom::u32().unwrap_or(0) as usize >> 16
+}
+
+fn not_a_member() -> io::Error {
+    io::Error::other("it is no longer a member, or belongs to another deployment")
 }
 
 async fn within<T>(limit: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
@@ -138,22 +164,22 @@ async fn within<T>(limit: Duration, work: impl Future<Output = io::Result<T>>) -
 }
 
 impl Links {
-    /// Polls the seeds that belong to no known shard, and the members of this one, which may know more shards.
-    async fn probe(self: Arc<Self>, seeds: Vec<String>) {
+    /// Polls the seeds that belong to no working shard, and the members of this one, which may know more shards.
+    async fn probe(self: Arc<Self>) {
         let (directory, started, mut turn) = (self.node.directory(), Instant::now(), random_turn());
         for round in 0_u64.. {
             let own_address = self.transport.own_address();
             let chosen: Vec<String> = {
                 let mut map = directory.map();
                 map.is_starting &= started.elapsed() < ELECTION;
-                let is_complete = uncovered(SlotRange::ALL, map.serving()).is_empty();
+                let is_complete = map.unserved().is_empty();
                 let count = if is_complete {
                     usize::from(round % SEED_INTERVALS == 0)
                 } else {
                     SEEDS_AT_ONCE
                 };
                 let known: BTreeSet<_> = map
-                    .all()
+                    .serving()
                     .flat_map(|shard| &shard.members)
                     .map(|member| &member.peer)
                     .collect();
@@ -163,9 +189,10 @@ impl Links {
                     .flat_map(|own| &own.members)
                     .map(|member| &member.peer);
                 let members = members.filter(|peer| Some(*peer) != own_address.as_ref());
-                let all: Vec<_> = seeds
+                let all: Vec<_> = map
+                    .seeds
                     .iter()
-                    .filter(|seed| !known.contains(seed))
+                    .filter(|seed| !known.contains(seed) && !map.is_member(seed))
                     .chain(members)
                     .collect();
                 turn = (turn + count) % all.len().max(1);
@@ -182,11 +209,16 @@ impl Links {
     }
 
     async fn probe_one(&self, seed: String) {
-        let (result, prefix) = (self.poll(&mut None, &seed).await, format!("{seed}: "));
-        let last = &mut self.node.directory().map().seed_error;
+        let (result, prefix) = (self.poll(&mut None, &seed, None).await, format!("{seed}: "));
+        let mut map = self.node.directory().map();
         match result {
-            Ok(_) => drop(last.take_if(|error| error.starts_with(&prefix))),
-            Err(error) => *last = Some(format!("{prefix}{error}")),
+            Ok(record) => {
+                map.seed_error.take_if(|error| error.starts_with(&prefix));
+                if map.own().is_some_and(|own| own.id == record.id) {
+                    map.seeds.retain(|other| *other != seed);
+                }
+            }
+            Err(error) => map.seed_error = Some(format!("{prefix}{error}")),
         }
     }
 
@@ -207,7 +239,7 @@ impl Links {
         let (mut link, mut turn, mut led_at) = (None, random_turn(), Instant::now());
         loop {
             let began = Instant::now();
-            let peer = directory.map().get(id).and_then(|shard| {
+            let peer = directory.map().heard_of(id).and_then(|shard| {
                 // Members that are reported as down would only delay the news.
                 let is_down = shard.master().is_none();
                 let members = shard
@@ -222,10 +254,9 @@ impl Links {
                 turn = at;
                 Some(member.peer.clone())
             })?;
-            let result = match self.poll(&mut link, &peer).await {
-                Ok(Some(record)) if record.id == id && record.master().is_some() => Ok(record),
-                Ok(Some(record)) if record.id == id => Err("it is in contact with no quorum".into()),
-                Ok(_) => Err("it is no longer a member".into()),
+            let result = match self.poll(&mut link, &peer, Some(id)).await {
+                Ok(record) if record.master().is_some() => Ok(record),
+                Ok(_) => Err("it is in contact with no quorum".into()),
                 Err(error) => Err(error.to_string()),
             };
             let has_leader = result
@@ -239,12 +270,11 @@ impl Links {
             let pause = {
                 let mut map = directory.map();
                 let has_failed = result.is_err();
-                match result {
-                    Ok(record) => map.put(record, true),
-                    Err(error) => map.on_failure(id, &peer, &error),
+                if let Err(error) = result {
+                    map.on_failure(id, &peer, &error);
                 }
-                map.forget_if_replaced(id);
-                let is_serving = map.get(id)?.is_serving();
+                map.forget_if_gone(id);
+                let is_serving = map.heard_of(id)?.is_serving();
                 map.set_electing(id, is_urgent && is_serving);
                 match is_urgent {
                     // Each failure marks a member as down, so this ends.
@@ -265,28 +295,61 @@ impl Links {
         }
     }
 
-    /// Returns what the node says about its own shard.
-    async fn poll(&self, dialed: &mut Dialed, address: &str) -> io::Result<Option<ShardRecord>> {
+    /// Returns what the node says about its own shard, which must be the `expected` one unless the node is a seed.
+    async fn poll(
+        &self,
+        dialed: &mut Dialed,
+        address: &str,
+        expected: Option<ClusterId>,
+    ) -> io::Result<ShardRecord> {
+        let (directory, is_open) = (
+            self.node.directory(),
+            dialed.as_ref().is_some_and(|(to, _)| to == address),
+        );
         let (address, mut link) = self.connect(dialed, address).await?;
-        let request = [vec![POLL], self.encode_poll(None)].concat();
+        let id = match expected {
+            Some(id) if is_open => id,
+            _ => self.identify(&mut link, expected).await?,
+        };
+        let request = directory.map().poll(id, None);
+        let response = self.exchange(&mut link, request).await?;
+        let record = response.own.clone();
+        let record = record.filter(|record| record.id == id && directory.learn(response, true));
+        let record = record.ok_or_else(not_a_member)?;
+        *dialed = Some((address, link));
+        Ok(record)
+    }
+
+    /// Returns the shard to which a new link leads.
+    async fn identify(&self, link: &mut ShardLink, expected: Option<ClusterId>) -> io::Result<ClusterId> {
+        let identity = self.exchange(link, ShardPoll::default()).await?;
+        let id = identity.own.as_ref().ok_or_else(not_a_member)?.id;
+        if expected.is_some_and(|expected| expected != id) {
+            return Err(io::Error::other("the address has passed to another shard"));
+        }
+        let may_poll = self.node.directory().map().may_poll(&identity);
+        may_poll.then_some(id).ok_or_else(not_a_member)
+    }
+
+    async fn exchange(&self, link: &mut ShardLink, poll: ShardPoll) -> io::Result<ShardPoll> {
+        let request = [vec![POLL], self.encode(poll)].concat();
         let (response, _permit) = within(POLL_TIMEOUT, async {
             link.send(&request).await?;
             link.receive().await
         })
         .await?;
         self.count(&request, &response);
-        let response = ShardPoll::decode(response).map_err(io::Error::other)?;
-        *dialed = Some((address, link));
-        let record = response.own.clone();
-        self.node.directory().learn(response);
-        Ok(record)
+        ShardPoll::decode(response).map_err(io::Error::other)
     }
 
-    fn encode_poll(&self, theirs: Option<u64>) -> Vec<u8> {
-        let mut poll = self.node.directory().map().poll(theirs);
+    fn encode(&self, mut poll: ShardPoll) -> Vec<u8> {
         // A node that was removed no longer hears about its shard.
         poll.own.take_if(|_| self.node.availability().rejects_all());
         poll.encode()
+    }
+
+    fn is_accepted(&self, id: ClusterId) -> bool {
+        self.node.directory().map().get(id).is_some()
     }
 
     fn count(&self, request: &[u8], response: &[u8]) {
@@ -301,6 +364,9 @@ impl Links {
                 link = None;
                 continue;
             };
+            if !self.is_accepted(id) {
+                continue;
+            }
             let count = batch.messages.len() as u64;
             if let Err(error) = within(RELAY_TIMEOUT, self.relay(&mut link, id, batch)).await {
                 tracing::debug!(%error, count, "published messages may not have reached another shard");
@@ -377,17 +443,17 @@ impl Links {
         match request.split_first() {
             Some((&POLL, _)) => {
                 let poll = ShardPoll::decode(request.slice(1..)).map_err(io::Error::other)?;
-                let known = poll.known;
-                self.node.directory().learn(poll);
-                let response = self.encode_poll(Some(known));
+                let response = self.encode(self.node.directory().respond(poll));
                 self.count(&request, &response);
                 Ok(response)
             }
             // The address may have passed to another shard, which gets its own copy.
             Some((&RELAY, rest)) if rest.starts_with(&own) => {
                 let write = Write::decode(request.slice(1 + own.len()..)).map_err(io::Error::other)?;
-                if !write.mutation().is::<RelayMessages>() {
-                    return Err(io::Error::other("a write other than relayed messages"));
+                let batch = write.mutation().as_op::<RelayMessages>();
+                let batch = batch.ok_or_else(|| io::Error::other("a write other than relayed messages"))?;
+                if !self.is_accepted(batch.stamp.0) {
+                    return Ok(vec![false.into()]);
                 }
                 let outcome = self
                     .node

@@ -480,15 +480,22 @@ pub struct ShardHello {
 /// A poll on a link between shards, or its response.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ShardPoll {
-    /// The encoded `ShardRecord` of the sender's shard. Empty if the sender is not a working member.
+    /// The encoded `ShardRecord` of the sender's shard. Empty if the sender is not a working member, in the poll
+    /// that opens a link, and in the response to a shard of another deployment.
     #[prost(bytes = "bytes", tag = "1")]
     pub own: ::prost::bytes::Bytes,
-    /// A hash of the IDs of the unfenced shards that the sender knows.
+    /// A hash of the IDs of the unfenced shards that the sender has accepted.
     #[prost(fixed64, tag = "2")]
     pub known: u64,
     /// In a response whose `known` differs from the poll's: the encoded records of the other shards.
     #[prost(bytes = "bytes", repeated, tag = "3")]
     pub others: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// Whether the sender's shard belongs to a deployment that has had all slots. Absent from release 0.1.3.
+    #[prost(bool, optional, tag = "4")]
+    pub is_established: ::core::option::Option<bool>,
+    /// Whether the sender counts the receiver's shard as part of its deployment.
+    #[prost(bool, tag = "5")]
+    pub knows_receiver: bool,
 }
 /// A shard as one node sees it.
 #[derive(Clone, PartialEq, ::prost::Message)]

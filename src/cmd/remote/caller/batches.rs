@@ -105,18 +105,26 @@ impl Caller {
     /// The shards in the order of their slots, or none if the cluster is not sharded. Fails unless each slot has one
     /// owner.
     pub(in crate::cmd) async fn shards(&mut self) -> anyhow::Result<Vec<Shard>> {
-        if self.affinity.slots().is_none() && !self.affinity.is_pending() {
+        let Some(shards) = self.listed_shards().await? else {
             return Ok(Vec::new());
+        };
+        Shard::check_coverage(&shards)?;
+        Ok(shards)
+    }
+
+    /// The shards in the order of their slots, whether or not they have all. `None` if the cluster is not sharded.
+    pub(in crate::cmd) async fn listed_shards(&mut self) -> anyhow::Result<Option<Vec<Shard>>> {
+        if self.affinity.slots().is_none() && !self.affinity.is_pending() {
+            return Ok(None);
         }
         let request = request!["CLUSTER", "NODES"];
         let reply = self.execute(&request, Plan::read_only(&request), false).await?;
         // A node that was still starting has identified itself by now.
         if self.affinity.slots().is_none() && !reply.is_temporary() {
-            return Ok(Vec::new());
+            return Ok(None);
         }
-        let shards = Shard::parse_all(&reply.into_bytes().context("cannot list the shards")?);
-        Shard::check_coverage(&shards)?;
-        Ok(shards)
+        let nodes = reply.into_bytes().context("cannot list the shards")?;
+        Ok(Some(Shard::parse_all(&nodes)))
     }
 
     /// Another caller with the same credentials and database, which fails over only within `shard`.

@@ -23,14 +23,14 @@ impl<A: Parsed> CommandSpec<A> {
         .parser(|_| Ok(KeyListing::Random.into()))];
 
     pub(in crate::kv::commands) const KEY_LISTINGS: &'static [Self] = &[
-        spec("SCAN", -2, READ, &[])
+        spec("SCAN", -2, READ | WHOLE_KEYSPACE, &[])
             .syntax("cursor [MATCH pattern] [COUNT n] [TYPE type]")
             .summary(
                 "returns the next cursor and a batch of keys; a scan starts and ends at 0; a cursor \
                  works on any node",
             )
             .parser(|args| Ok(KeyListing::Scan(ScanStep::parse(args)?).into())),
-        spec("KEYS", 2, READ | DANGEROUS, &[])
+        spec("KEYS", 2, READ | DANGEROUS | WHOLE_KEYSPACE, &[])
             .syntax("pattern")
             .summary("returns all matching keys in byte order; pattern syntax: * ? [a-z] \\")
             .parser(|args| Ok(KeyListing::Matching(args.owned(1)).into())),

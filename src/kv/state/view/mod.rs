@@ -20,6 +20,7 @@ use crate::kv::state::lease::Lease;
 use crate::kv::state::libraries::Libraries;
 use crate::kv::state::script_cache::CachedScript;
 use crate::kv::state::settings::Settings;
+use crate::kv::state::shard::roster_weight;
 use crate::kv::state::store::state_hash;
 use crate::kv::state::stored_users::StoredUsers;
 use crate::kv::state::timed::{Timed, weigh};
@@ -46,6 +47,7 @@ pub struct View {
     pub(in crate::kv) pops: Tree<PopId, Pop>,
     pub(in crate::kv) waiters: Waiters,
     settings: Settings,
+    pub(in crate::kv) roster: Bytes,
     time_ms: u64,
     /// See [`View::read_at`].
     pub(in crate::kv) now_ms: u64,
@@ -120,6 +122,7 @@ impl View {
             pops: store.unconfirmed.pops().map().clone(),
             waiters: store.waiters.clone(),
             settings: store.settings,
+            roster: store.roster.clone(),
             time_ms: store.time_ms,
             now_ms: 0,
             applied: store.applied,
@@ -273,6 +276,7 @@ impl View {
             ));
         }
         sum = sum.wrapping_add(self.settings.weight());
+        sum = sum.wrapping_add(roster_weight(&self.roster));
         state_hash(sum, self.time_ms, self.cluster_id)
     }
 
