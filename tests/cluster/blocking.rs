@@ -109,6 +109,29 @@ fn a_waiter_on_a_paused_node_gets_an_expiring_element_and_one_on_a_killed_node_t
 }
 
 #[test]
+fn a_worker_that_leaves_a_paused_node_gets_every_job_in_order() {
+    let mut cluster = start(3);
+    for wait in ["BLPOP jobs 0", "BLMOVE jobs running LEFT RIGHT 0"] {
+        let (leader, follower) = (cluster.leader(), cluster.follower());
+        let abandoned = block(&cluster, follower, wait);
+        cluster.stop(follower);
+        drop(abandoned);
+        assert_eq!(cluster.call(leader, "RPUSH jobs 1 2 3"), Reply::Integer(3));
+        assert_eq!(cluster.call(leader, "LLEN running"), Reply::Integer(0));
+        for job in ["1", "2", "3"] {
+            assert!(flat(cluster.call(leader, wait)).ends_with(job), "{wait}: {job}");
+            let done = cluster.call(leader, "LPOP running");
+            assert!(
+                [Reply::Nothing, Reply::text(job)].contains(&done),
+                "{wait}: {done:?}"
+            );
+        }
+        cluster.cont(follower);
+        await_blocked(&cluster, follower, 0);
+    }
+}
+
+#[test]
 fn a_client_that_left_or_was_unblocked_takes_nothing() {
     let cluster = start(1);
     drop(block(&cluster, 1, "BLPOP jobs 0\nSET after 1"));

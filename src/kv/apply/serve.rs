@@ -15,8 +15,8 @@ use crate::kv::keyspace::key::Key;
 use crate::kv::state::waiter::{Position, Queue};
 use crate::kv::state::waiters::Offer;
 use crate::kv::{
-    Blocking, Budget, DbIndex, Error, FeatureLevel, Mutation, Reply, Statement, Store, UpdateWaiters, User,
-    Waiter, encode_reply,
+    Blocking, Budget, DbIndex, Error, FeatureLevel, Mutation, Reply, Statement, Store, TakeReserved,
+    UpdateWaiters, User, Waiter, encode_reply,
 };
 
 impl Store {
@@ -31,7 +31,10 @@ impl Store {
     #[inline(never)]
     fn serve_ready_waiters(&mut self, mutation: &Mutation) {
         if self.level() >= FeatureLevel::V5 {
-            return self.reserve_changed();
+            if !mutation.is::<TakeReserved>() {
+                self.reserve_changed();
+            }
+            return;
         }
         let mut round = Round {
             budget: serving_budget(self),

@@ -8,7 +8,7 @@ use std::num::NonZeroU64;
 
 use super::collections::prelude::*;
 use super::waiters::{RETURNED_MIN_TTL_MS, SERVING_MAX_BYTES, serving_budget};
-use crate::kv::keyspace::changes::Change;
+use crate::kv::keyspace::{self, changes::Change};
 use crate::kv::ops::budget::LOOKUP_BYTES;
 use crate::kv::state::reservations::{Extension, Reservation};
 use crate::kv::state::waiter::Queue;
@@ -66,6 +66,17 @@ impl Store {
         self.reserve(found.take(LOOKUPS_MAX).cloned().collect());
     }
 
+    /// The same after a waiter's command. Its sources have gained nothing, and a stream may have thousands of queues.
+    fn reserve_moved(&mut self, waiter: &Waiter) {
+        let op = waiter.op();
+        let destination = op
+            .as_ref()
+            .and_then(|op| op.scope().keys().nth(op.sources().len()));
+        if let Some(key) = destination.map(|key| keyspace::key::Key::new(key)) {
+            self.reserve(self.waiters.all_queues(waiter.db, Some(&key)).cloned().collect());
+        }
+    }
+
     /// Reserves elements for new waiters, and passes on those of the reservations that were removed.
     ///
     /// A key keeps its extended TTL unless `restores_expiry` holds for the removed row.
@@ -114,6 +125,8 @@ impl Store {
             heads.extend(head(self, queue));
         }
         queues.iter().for_each(|queue| self.extend_expiry(queue));
+        self.db_mut(DbIndex::ZERO)
+            .count_work((lookups + queues.len()) as u64 * LOOKUP_BYTES);
     }
 
     /// Returns `None` if this queue has nothing for the waiter.
@@ -147,7 +160,10 @@ impl Store {
         let Some((row, old)) = row.as_ref().and_then(|row| Some((row, row.reservation.clone()?))) else {
             return false;
         };
-        let extension = Some(extension);
+        // A key whose reservations overlap for long is extended repeatedly.
+        let earlier = old.extension.filter(|earlier| earlier.to_ms == extension.from_ms);
+        let from_ms = earlier.unwrap_or(extension).from_ms;
+        let extension = Some(Extension { from_ms, ..extension });
         self.waiters
             .put_reserved(&row.waiter, &Reservation { extension, ..old });
         true
@@ -188,6 +204,7 @@ impl WriteOp for TakeReserved {
             return Ok(Reply::null_array());
         };
         let reply = store.run_waiter(&row.waiter);
+        store.reserve_moved(&row.waiter);
         store.reserve_after(&[], &[row], |_| true);
         Ok(reply.unwrap_or_else(Reply::null_array))
     }

@@ -49,10 +49,20 @@ struct_field!(Extension: from_ms, to_ms);
 /// Elements that a command may take, delete or return.
 #[derive(Clone, Debug)]
 pub(crate) enum Target<'a> {
-    /// Those of a key. With the name of a pool, only that pool's waiters are affected.
-    Key(DbIndex, &'a [u8], Option<Bytes>),
+    /// Those of a key.
+    Key(DbIndex, &'a [u8], Extent),
     /// Those of any key in any database.
     All,
+}
+
+/// Which of a key's reservations a command affects.
+#[derive(Clone, Debug)]
+pub(crate) enum Extent {
+    Any,
+    /// Those of the pool with this name.
+    Pool(Bytes),
+    /// It trims the key to this many elements, so it affects only a queue with at least as many reservations.
+    Trim(usize),
 }
 
 /// An index of the reservations in the table of waiters.
@@ -69,18 +79,26 @@ impl Reservations {
         self.elements.is_empty()
     }
 
+    pub(in crate::kv) fn len(&self) -> usize {
+        self.ids.len()
+    }
+
     /// The reservations on these targets: those of each queue, oldest first.
     pub(crate) fn on<'a, 't>(
         &'a self,
         targets: impl IntoIterator<Item = Target<'t>>,
-    ) -> impl Iterator<Item = impl DoubleEndedIterator<Item = ReservationId> + 'a> {
+    ) -> impl Iterator<Item = impl Iterator<Item = ReservationId> + 'a> {
         let mut queues = BTreeSet::new();
         for target in targets {
-            let Target::Key(db, key, pool) = target else {
+            let Target::Key(db, key, extent) = target else {
                 queues.extend(self.elements.keys());
                 break;
             };
-            let is_affected = |queue: &&Queue| pool.as_ref().is_none_or(|pool| queue.pool.as_slice() == pool);
+            let is_affected = |queue: &&Queue| match &extent {
+                Extent::Any => true,
+                Extent::Pool(pool) => queue.pool.as_slice() == pool,
+                Extent::Trim(kept) => self.of(queue).take(*kept).count() == *kept,
+            };
             queues.extend(self.queues(db, Some(Key::new(key))).filter(is_affected));
         }
         queues.into_iter().map(|queue| self.of(queue))
@@ -94,10 +112,7 @@ impl Reservations {
     }
 
     /// The reservations of a queue, oldest first.
-    pub(in crate::kv) fn of(
-        &self,
-        queue: &Queue,
-    ) -> impl DoubleEndedIterator<Item = ReservationId> + use<'_> {
+    pub(in crate::kv) fn of(&self, queue: &Queue) -> impl Iterator<Item = ReservationId> + use<'_> {
         let bound = |index| {
             let id = ReservationId {
                 index,

@@ -189,9 +189,9 @@ impl Store {
         }
     }
 
-    /// The pops whose elements may still return to their keys, including those that are offered to waiters.
+    /// The pops whose elements may still return to their keys, including those that level 4 has offered to waiters.
     pub(crate) fn revocable_pops(&self) -> usize {
-        self.unconfirmed.pops.len() + self.waiters.offers_len()
+        self.unconfirmed.pops.len() + self.waiters.offers_len() - self.waiters.reservations().len()
     }
 
     pub(in crate::kv) fn count_redelivered(&mut self, elements: usize) {

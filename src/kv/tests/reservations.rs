@@ -232,6 +232,9 @@ fn only_commands_that_reach_a_reserved_element_overtake_its_waiter() {
         "FLUSHALL",
         "PEXPIRE q 0",
         "LTRIM q 1 0",
+        "LTRIM q 0 0",
+        "EXPIRE q 9 GT",
+        "XADD s MAXLEN 1 2 f v",
         "SET a b; LLEN q",
         &group("g"),
     ];
@@ -239,7 +242,7 @@ fn only_commands_that_reach_a_reserved_element_overtake_its_waiter() {
     let sparing = [
         "RPUSH q b; LTRIM q -9 -1; EXPIRE q 9",
         "DEL p",
-        "XADD s 2 f v; XACK s g 1",
+        "XADD s MAXLEN 2 2 f v; XACK s g 1",
         &group("h"),
     ];
     assert_eq!(sparing.into_iter().find(overtakes), None);
@@ -261,4 +264,25 @@ fn changes_without_acceptances_keep_the_encoding_of_level_4() {
             (length, Ok(changes))
         );
     }
+}
+
+#[test]
+fn the_work_of_a_group_read_does_not_grow_with_the_other_groups() {
+    let work = |groups: u64| {
+        let mut store = Store::at_latest_level();
+        let waits: Vec<String> = (0..groups)
+            .map(|n| CONSUMER.replace(" g ", &format!(" g{n} ")))
+            .collect();
+        (0..groups).for_each(|n| drop(run(&mut store, &format!("XGROUP CREATE s g{n} 0 MKSTREAM"))));
+        block(&mut store, &waits.iter().map(String::as_str).collect::<Vec<_>>());
+        run(&mut store, "XADD s 1 f v");
+        let (id, before) = (reservation(&store, 0).unwrap(), store.written_bytes());
+        store.apply_write(
+            store.applied() + 1,
+            0,
+            &Write::new(TakeReserved { id }.into(), None),
+        );
+        store.written_bytes() - before
+    };
+    assert_eq!(work(50), work(2));
 }

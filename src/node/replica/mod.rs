@@ -427,12 +427,12 @@ impl<C> Replica<C> {
             self.transfers.len() + self.scripts.len() + self.changes.len() + self.verifications.len();
         let writes = self.router.waiters().len() + self.own_writes.len() + self.admission.waiting.len();
         let reads = self.reads.len() + self.local_scripts.len() + self.unlogged.len();
-        writes + reads + requests + self.compaction.waiting() + self.blocked.accepting()
+        writes + reads + requests + self.compaction.waiting()
     }
 
     /// Whether no request waits for its outcome.
     pub fn is_idle(&self) -> bool {
-        self.pending() == 0
+        self.pending() == 0 && self.blocked.accepting() == 0
     }
 
     /// Replies to all pending requests, for shutdown.

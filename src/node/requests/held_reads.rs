@@ -10,7 +10,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use super::read_queue::{Read, ReadKind};
-use crate::kv::{Reply, Target, Write};
+use crate::kv::{Extent, Reply, Target, Write};
 use crate::node::context::Context;
 use crate::raft::Ticks;
 
@@ -59,7 +59,7 @@ fn finds_reserved(cx: &Context, read: &Read, index: u64) -> bool {
         ReadKind::Read(query, db, _) | ReadKind::Query(query, db)
             if !read.is_stale && !reservations.is_empty() =>
         {
-            let targets = query.scope().keys().map(|key| Target::Key(*db, key, None));
+            let targets = query.scope().keys().map(|key| Target::Key(*db, key, Extent::Any));
             let mut oldest = reservations.on(targets).filter_map(|mut queue| queue.next());
             oldest.any(|id| id.index <= index)
         }

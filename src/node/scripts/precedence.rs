@@ -5,11 +5,31 @@
 //! the log. The leader accepts for its own waiters at once; a follower needs the commit of the push and a round trip.
 //!
 //! Only fairness depends on this. The writes behind wait too, so the wait is short, and a write that has exhausted it
-//! proceeds: the waiter then finds nothing, and waits on.
+//! proceeds: the waiter then finds nothing, and waits on. For a request timeout, no other write waits for that node.
 
-use crate::kv::{ReservationId, Reservations, Target};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::kv::{ReservationId, Reservations, Store, Target};
 use crate::node::context::Context;
 use crate::raft::{EntryId, Ticks};
+
+/// The reservations in the state at the end of the log.
+pub struct Reserved {
+    reservations: Reservations,
+    /// The node checks a waiter's permissions in its applied state, so it accepts early only if they are the same.
+    has_applied_users: bool,
+}
+
+impl Reserved {
+    #[inline]
+    pub fn of(store: &Store, cx: &Context) -> Reserved {
+        Reserved {
+            reservations: store.waiters().reservations().clone(),
+            has_applied_users: Arc::ptr_eq(store.users(), cx.store.users()),
+        }
+    }
+}
 
 #[derive(Debug, Default)]
 pub struct Precedence {
@@ -17,8 +37,8 @@ pub struct Precedence {
     wait: Option<(EntryId, Ticks)>,
     /// When a script last held up the queue. A write's wait counts from then, or from its arrival.
     resumed_at: Ticks,
-    /// The reservations up to this index have delayed a write for the whole time, and delay no other.
-    passed: u64,
+    /// The nodes that have delayed a write for its whole wait, and until when they delay no other.
+    late: BTreeMap<u64, Ticks>,
     /// This node's reservations that are in the way, and have no other node's before them.
     own: Vec<ReservationId>,
 }
@@ -31,30 +51,38 @@ impl Precedence {
             .is_some_and(|(last, until)| last == cx.raft.log().last() && cx.now.ticks < until)
     }
 
-    /// Whether the first write has to wait for these reservations, which are those at the end of the log.
+    /// Whether the first write, which arrived at `received_at`, has to wait.
     pub fn must_wait<'a>(
         &mut self,
         cx: &Context,
-        reservations: &Reservations,
+        reserved: &Reserved,
         targets: impl IntoIterator<Item = Target<'a>>,
         received_at: Ticks,
     ) -> bool {
+        let has_waited = self.wait.is_some();
         self.clear();
-        if reservations.is_empty() {
+        if reserved.reservations.is_empty() {
             return false;
         }
-        let mut newest = 0;
-        for mut queue in reservations.on(targets) {
-            let is_own = |id: &ReservationId| id.waiter.node == cx.raft.id().0;
-            let ids = queue.by_ref().inspect(|id| newest = newest.max(id.index));
-            self.own.extend(ids.take_while(is_own));
-            newest = newest.max(queue.next_back().map_or(0, |last| last.index));
+        let (now, mut others) = (cx.now.ticks, Vec::new());
+        self.late.retain(|_, until| now < *until);
+        for queue in reserved.reservations.on(targets) {
+            let mut queue = queue.peekable();
+            let own = std::iter::from_fn(|| queue.next_if(|id| id.waiter.node == cx.raft.id().0));
+            self.own.extend(own);
+            let other = queue.next().map(|id| id.waiter.node);
+            others.extend(other.filter(|node| !self.late.contains_key(node)));
         }
         let until = received_at.max(self.resumed_at).after(cx.precedence_ms());
-        if until <= cx.now.ticks {
-            self.passed = self.passed.max(newest);
+        if now < until && !(self.own.is_empty() && others.is_empty()) {
+            self.wait = Some((cx.raft.log().last(), until));
+        } else if has_waited {
+            self.late
+                .extend(others.into_iter().map(|node| (node, cx.request_deadline())));
         }
-        self.wait = (newest > self.passed).then_some((cx.raft.log().last(), until));
+        if !reserved.has_applied_users {
+            self.own.clear();
+        }
         self.wait.is_some()
     }
 

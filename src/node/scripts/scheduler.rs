@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use super::evaluate::{Services, evaluate, not_busy};
 use super::job::{Job, count_rerun, killed};
-use super::precedence::Precedence;
+use super::precedence::{Precedence, Reserved};
 use super::speculation::Speculation;
 use super::timer::Usage;
 use crate::base::backoff::Backoff;
@@ -253,10 +253,10 @@ impl<C> Scripts<C> {
                 &*self.speculation.catch_up(cx, &mut timer, host)?
             }
         };
-        let (reservations, targets) = (store.waiters().reservations(), first.write.targets());
+        let (reserved, targets) = (Reserved::of(store, cx), first.write.targets());
         (!self
             .precedence
-            .must_wait(cx, reservations, targets, first.received_at))
+            .must_wait(cx, &reserved, targets, first.received_at))
         .then_some(Verdict::Append)
     }
 
@@ -280,7 +280,7 @@ impl<C> Scripts<C> {
             timer = services.timer(cx, cx.time_ms(), host);
         }
         let store = store?;
-        let (reserved, received_at) = (store.waiters().reservations().clone(), first.received_at);
+        let (reserved, received_at) = (Reserved::of(store, cx), first.received_at);
         if is_slow {
             // Its keys are known only when it has run.
             if self

@@ -71,8 +71,7 @@ operations! {
             in Scope::Key(key),
             ONLY_REMOVES | BOUND_BY_KEYS | EDITS_MIDDLE | when(count.unsigned_abs() != 1, UNKNOWN_MEMORY);
         153 => V2("LTRIM") ListTrim { key: Bytes, start: i64, stop: i64 }
-            in Scope::Key(key),
-            ONLY_REMOVES | BOUND_BY_KEYS | when(matches!((start, stop), (0, 0..) | (..0, -1)), SPARES_RESERVED);
+            in Scope::Key(key), ONLY_REMOVES | BOUND_BY_KEYS;
     }
     reads {
         150 => V2("LLEN") ListLength { key: Bytes } in Scope::Key(key), BOUND_BY_ARGUMENTS;

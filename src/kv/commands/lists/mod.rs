@@ -1,6 +1,6 @@
 //! Commands on the ends of lists: pushes, pops and moves.
 
-pub(super) mod elements;
+pub(in crate::kv) mod elements;
 
 use super::collections::prelude::*;
 

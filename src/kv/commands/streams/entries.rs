@@ -29,8 +29,8 @@ operations! {
     writes {
         190 => V3("XADD") StreamAdd {
             key: Bytes, id: NewId, fields: Vec<(Bytes, Bytes)>, creates_stream: bool, trim: Option<Trim>
-        } in Scope::Key(key), BOUND_BY_KEYS | SPARES_RESERVED;
-        191 => V3("XTRIM") StreamTrim { key: Bytes, trim: Trim } in Scope::Key(key), ONLY_REMOVES | SPARES_RESERVED;
+        } in Scope::Key(key), BOUND_BY_KEYS;
+        191 => V3("XTRIM") StreamTrim { key: Bytes, trim: Trim } in Scope::Key(key), ONLY_REMOVES;
         192 => V3("XSETID") StreamSetId {
             key: Bytes, last_id: StreamId, entries_added: Option<u64>, max_deleted_id: StreamId
         } in Scope::Key(key);

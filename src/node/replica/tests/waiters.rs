@@ -1,9 +1,15 @@
 //! The cluster's order of blocked clients, and what happens to it during faults. Node 1 leads.
 
+use std::sync::Arc;
+
 use super::scripts::{call, cluster, command, eval, run_worker, submit};
 use super::*;
 use crate::kv::reply_text as text;
+use crate::kv::{DbIndex, Error, Mutation, SetUser, Write};
 use crate::node::AnyOperation;
+use crate::node::api::{Permit, Task, Tasks};
+use crate::node::context::Local;
+use crate::node::requests::BlockedCommand;
 
 struct Client(mpsc::UnboundedReceiver<Answer>);
 
@@ -403,4 +409,67 @@ fn a_read_behind_a_push_waits_for_the_waiter_but_not_for_a_silent_one() {
         world.pass(160);
         assert_eq!(length.text(), expected);
     }
+}
+
+#[test]
+fn a_client_that_leaves_behind_a_silent_waiter_takes_nothing() {
+    let mut world = start();
+    let _silent = world.block(3, "BLPOP q 0");
+    let mut leaving = world.block_as(1, 2, "BLPOP q 0");
+    world.pass(100);
+    world.cut = vec![3];
+    world.text(1, "RPUSH q a b");
+    let error = Error::new(Code::Err, "left");
+    assert!(!world.machine(2).blocked.unblock(1, Some(error)));
+    world.pass(1200);
+    assert_eq!(
+        [leaving.text(), world.text(1, "LRANGE q 0 -1")],
+        ["ERR left", "a b"]
+    );
+}
+
+#[test]
+fn more_waiters_than_max_pending_accept_at_once() {
+    let mut world = cluster(|options| options.max_pending = 4);
+    let mut clients = [2; 8].map(|node| world.block(node, "BLPOP q 0"));
+    world.text(1, "RPUSH q x x x x x x x x");
+    assert_eq!(clients.each_mut().map(Client::text), ["q x"; 8]);
+}
+
+/// Denies a command as soon as the state has a stored user.
+#[derive(Debug)]
+struct WithoutUsers;
+
+impl Permit for WithoutUsers {
+    fn denial(&self, store: &Store) -> Option<Error> {
+        (!store.users().is_empty()).then(|| Error::new(Code::Err, "denied"))
+    }
+}
+
+#[test]
+fn a_waiter_on_the_leader_takes_nothing_behind_an_unapplied_revocation() {
+    let (mut world, (answers, inbox)) = (start(), mpsc::unbounded_channel());
+    let command = BlockedCommand {
+        db: DbIndex::ZERO,
+        op: Mutation::parse("BLPOP q 0").blocking().unwrap(),
+        permit: Some(Arc::new(WithoutUsers)),
+    };
+    let (now, leader) = (world.now.ticks, world.machine(1));
+    leader
+        .blocked
+        .admit(&leader.cx.store, now, 1, command, Local { answers, ticket: 0 });
+    world.pass(100);
+    let change = SetUser {
+        name: "app".into(),
+        rules: vec![],
+    };
+    let change = Task::from(Write::new(change.into(), None));
+    let (leader, effects) = world.nodes.get_mut(&1).unwrap();
+    leader.submit_tasks(
+        Tasks::new(vec![(0, change)], leader.blocked.answers(), leader.cx.now.at),
+        effects,
+    );
+    world.burst(1, "RPUSH q secret; DEL q");
+    world.pass(100);
+    assert_eq!(Client(inbox).text(), "ERR denied");
 }

@@ -4,6 +4,9 @@
 //! one may be waiting for it. It names its reservation, so it can be repeated. The outcome is in the applied log:
 //! either the entry that takes the reservation, whose reply goes to the client, or the end of the reservation without
 //! such an entry. A wait that has to end before then gets `UNKNOWNRESULT`.
+//!
+//! An acceptance can wait at the leader behind that of a failed node. If the client leaves meanwhile, the node cancels
+//! the waiter, and the log still decides which of the two comes first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -145,7 +148,16 @@ impl Blocked {
     pub(super) fn reconcile_acceptances(&mut self, store: &Store, now: Ticks) {
         let (own, mut gone) = (&mut self.acceptances, Vec::new());
         for (number, acceptance) in &own.open {
-            if store.waiters().is_reserved(acceptance.reservation) {
+            let is_reserved = store.waiters().is_reserved(acceptance.reservation);
+            let interruption = self
+                .waiters
+                .get(number)
+                .and_then(|waiter| waiter.interruption.as_ref());
+            if is_reserved && matches!(interruption, Some(Reply::Error(_))) {
+                own.unsent.remove(number);
+                self.registrations.remove(*number, true);
+                self.registrations.reconcile_by(now.after(RETRY_MS));
+            } else if is_reserved {
                 own.unsent.insert(*number);
             } else if !acceptance.is_early || acceptance.reservation.index <= store.applied() {
                 gone.push(*number);

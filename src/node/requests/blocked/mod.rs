@@ -451,8 +451,10 @@ impl Blocked {
         // withdrawal, so that the client's next push is not offered to it.
         let is_queued = matches!(waiter.phase, Phase::Registered | Phase::Withdrawing);
         if is_popping || is_timeout && (!waiter.has_blocked || is_queued) {
+            let is_new_error = waiter.interruption.is_none() && matches!(reply, Reply::Error(_));
             waiter.interruption.get_or_insert(reply);
             match waiter.phase {
+                Phase::Accepting if is_new_error => self.reconcile_soon(),
                 Phase::Registered if waiter.has_blocked => self.withdraw(id),
                 Phase::Registered => self.registrations.sync_by(Ticks(0)),
                 _ => {}

@@ -100,6 +100,10 @@ impl Registrations {
         (is_polling, (timeout_ms > 0).then_some(rounded.map_or(end, Ticks)))
     }
 
+    pub(super) fn reconcile_by(&mut self, at: Ticks) {
+        self.reconcile_at = Some(self.reconcile_at.map_or(at, |due| due.min(at)));
+    }
+
     pub(super) fn sync_by(&mut self, at: Ticks) {
         self.sync_at = Some(self.sync_at.map_or(at, |due| due.min(at)));
     }
