@@ -509,7 +509,9 @@ impl Caller {
             let mut last = Reply::Nil;
             for request in &setup {
                 last = link.receive(Some(limit)).await?;
-                if let Reply::Error(text) = &last {
+                // Without the table, each command is sent only once.
+                let is_optional = name(request) == b"COMMAND" && last.code() == Some(b"NOPERM");
+                if !is_optional && let Reply::Error(text) = &last {
                     let text = String::from_utf8_lossy(text);
                     return Err(io::Error::other(match name(request) == b"SELECT" {
                         true => format!("{CANNOT_SELECT} {database}: {text}"),
