@@ -1,10 +1,15 @@
 //! The replies to SENTINEL. As in Redis, all field values are strings.
 
+use std::sync::LazyLock;
+
 use super::topology::{Endpoint, Topology, no_leader};
+use crate::base::escape::excerpt;
+use crate::base::words::nonzero;
 use crate::client::commands::discovery::ServiceQuery;
 use crate::client::commands::err;
 use crate::client::protocol::reply::{map, strings, value};
 use crate::kv::{Error, Reply};
+use crate::net::LogLimit;
 
 /// Without a leader the list is empty, which makes clients ask the next sentinel. An error would not.
 pub(super) fn masters(topology: &Topology<'_>) -> Reply {
@@ -13,6 +18,9 @@ pub(super) fn masters(topology: &Topology<'_>) -> Reply {
 
 pub(super) fn service(topology: &Topology<'_>, query: ServiceQuery, name: &str) -> Result<Reply, Error> {
     let is_known = name == topology.service_name();
+    if !is_known {
+        log_unknown(name, topology.service_name());
+    }
     match query {
         ServiceQuery::Address => Ok(match topology.master().filter(|_| is_known) {
             Some(master) => strings([master.host.clone(), master.port.to_string()]),
@@ -42,6 +50,19 @@ pub(super) fn service(topology: &Topology<'_>, query: ServiceQuery, name: &str) 
                 false => Err(Error::custom(format!("NOQUORUM {text}"))),
             }
         }
+    }
+}
+
+/// Client libraries report only that they found no master.
+fn log_unknown(name: &str, known: &str) {
+    static LIMIT: LazyLock<LogLimit> = LazyLock::new(LogLimit::default);
+    if let Some(suppressed) = LIMIT.allow() {
+        tracing::warn!(
+            name = excerpt(name.as_bytes(), 128),
+            expected = known,
+            suppressed = nonzero(suppressed),
+            "a Sentinel client asked for an unknown master; give it the name in cluster.name"
+        );
     }
 }
 
