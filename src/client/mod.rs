@@ -41,6 +41,7 @@ mod testing;
 
 pub(crate) use acl::auth::LimitsByUser;
 pub use acl::auth::User;
+pub(crate) use acl::exact::exact_rules;
 pub use acl::password::PasswordHash;
 pub use acl::rule::Rule;
 pub(crate) use census::{STANDALONE_NODE_ID_MAX, serve_census};

@@ -3,6 +3,7 @@
 pub(super) mod auth;
 mod changes;
 pub(super) mod channels;
+pub(super) mod exact;
 mod inspect;
 mod key_patterns;
 pub(super) mod password;

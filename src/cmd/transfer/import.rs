@@ -21,6 +21,7 @@ use super::masters::Master;
 use super::record::Record;
 use super::redis::Url;
 use super::scan::scan;
+use super::sentinel::SentinelArguments;
 use super::server::{Cluster, Server, Unavailable, significant_skew_ms};
 use super::settings::Settings;
 use super::tally::{Tally, keys};
@@ -40,6 +41,7 @@ database N is written: it receives the source's only database, or else the sourc
 --source-db names another.
 
 One address of a Redis Cluster stands for all its masters, and one of a sharded raftline for all its shards.
+The address of a Sentinel stands for its current master.
 
 Examples:
   raftline import keys.jsonl
@@ -79,6 +81,8 @@ pub(in crate::cmd) struct Arguments {
     /// CA certificates for a rediss:// source (PEM) [default: the system's]
     #[arg(long, value_name = "FILE")]
     source_ca: Option<PathBuf>,
+    #[command(flatten)]
+    sentinel: SentinelArguments,
     /// Of a Redis Cluster, import only the server in the URL instead of all masters
     #[arg(long, conflicts_with_all = ["follow", "finish", "abort"])]
     single_server: bool,
@@ -121,7 +125,7 @@ enum Source {
 }
 
 /// The databases of the source that are imported, each with its destination.
-type Routes = BTreeMap<u32, u32>;
+pub(super) type Routes = BTreeMap<u32, u32>;
 
 /// `databases` are those of the source, and `only` is the value of `--db`.
 fn routes(databases: BTreeSet<u32>, only: Option<u32>) -> Routes {
@@ -198,8 +202,9 @@ impl Source {
         };
         let ca = arguments.source_ca.as_deref();
         let connected = masters.iter_mut().try_for_each(|master| master.reconnect(ca));
-        match connected.and_then(|()| Settings::read(masters, routes.values().copied().collect())) {
-            Ok(settings) => settings.report(loaders.0.iter_mut().map(Loader::cluster)),
+        let mut shards = Vec::from_iter(loaders.0.iter_mut().map(Loader::cluster));
+        match connected.and_then(|()| Settings::read(masters, routes, &shards, &arguments.nodes)) {
+            Ok(settings) => settings.report(&mut shards),
             Err(error) => warn(format_args!("cannot read the settings of Redis: {error:#}")),
         }
     }
@@ -259,7 +264,12 @@ pub(in crate::cmd) fn run(arguments: &Arguments) -> Result<(), Failure> {
         Url::parse(url.ok_or_else(|| usage("--follow needs a redis:// URL"))?).map_err(Failure::Usage)?;
     match url.database() {
         Some(_) => Err(one_database()),
-        None => follow::run(&arguments.nodes, url, arguments.source_ca.as_deref()),
+        None => follow::run(
+            &arguments.nodes,
+            url,
+            arguments.source_ca.as_deref(),
+            &arguments.sentinel,
+        ),
     }
 }
 
@@ -332,7 +342,7 @@ fn open(arguments: &Arguments) -> Result<(Source, Routes), Failure> {
 
 fn connect(url: &Url, arguments: &Arguments) -> anyhow::Result<(Source, Routes)> {
     let ca = arguments.source_ca.as_deref();
-    let first = Master::connect(url.clone(), ca, None)?;
+    let first = Master::find(url, ca, &arguments.sentinel)?;
     let mut masters = match arguments.single_server {
         true => vec![first],
         false => first
@@ -477,7 +487,7 @@ fn copy_master(
     let libraries = library::read_all(redis)?;
     counter.finish_and_clear();
     redis.report_changes(&before)?;
-    master.check_slots().map(|()| libraries)
+    master.check_role().map(|()| libraries)
 }
 
 fn copy_file(

@@ -4,11 +4,13 @@
 //! server, `backup`, and `file`, which reads `jsonl` and the `foreign` formats. The sinks are `jsonl` and the `loader`.
 //! A `library` of functions is not a key, and travels beside the records. `follow` replicates a Redis server.
 //!
-//! A source has one or more `masters`, and a cluster one or more shards. `settings` and `capacity` check a move.
+//! A source has one or more `masters`, which a `sentinel` may name, and a cluster one or more shards. `settings` and
+//! `capacity` check a move.
 
 mod backup;
 mod capacity;
 mod chunker;
+mod eviction;
 pub(super) mod export;
 pub(super) mod file;
 mod follow;
@@ -30,6 +32,7 @@ mod redis;
 mod redis_writer;
 mod scan;
 mod senders;
+mod sentinel;
 mod server;
 mod session;
 mod settings;
@@ -41,3 +44,4 @@ mod stream_reader;
 mod tally;
 #[cfg(test)]
 mod tests;
+mod users;

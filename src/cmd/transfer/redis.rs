@@ -37,6 +37,10 @@ impl Url {
         };
         let (login, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
         let (user, password) = login.split_once(':').unwrap_or((login, ""));
+        ensure!(
+            !rest.contains('?'),
+            "the URL cannot have a query; remove the ? and what follows it"
+        );
         let (host, database) = rest.split_once('/').unwrap_or((rest, ""));
         let mut addresses = [host.to_owned(), format!("{host}:6379")].into_iter();
         let decode = |text| percent_decode(text).context("write % as %25 in the URL");
@@ -111,6 +115,10 @@ pub(super) struct State {
     saved_at: Option<u64>,
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("it is a Sentinel; name its master instead")]
+pub(super) struct IsSentinel;
+
 pub(super) struct Redis {
     link: Link,
     runtime: Runtime,
@@ -154,6 +162,13 @@ impl Redis {
             !matches!(&info, Reply::Error(text) if String::from_utf8_lossy(text).contains(REQUIRES_TLS)),
             "{REQUIRES_TLS}; use a rediss:// URL"
         );
+        let is_sentinel = match info.code() {
+            Some(b"NOPERM") => redis.read(request!["ROLE"])?.into_array::<2>().is_ok(),
+            _ => ["redis_mode", "server_mode"]
+                .iter()
+                .any(|name| info_field(&info, name) == Some("sentinel")),
+        };
+        ensure!(!is_sentinel, IsSentinel);
         redis.databases = info.as_string().map(|info| databases_with_keys(info));
         redis.is_clustered = slots::is_clustered(&info);
         Ok(redis)

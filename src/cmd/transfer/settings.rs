@@ -1,17 +1,23 @@
 //! Reports what a Redis source has besides its keys, with the commands that give the same result in the cluster.
+//!
+//! Operators paste these commands, so none may lose a key that Redis keeps, grant what Redis denies, or replace a
+//! setting that the import could not read. `eviction` and `users` decide the first two.
 
 use std::collections::BTreeSet;
+use std::env;
 
-use anyhow::Result;
+use anyhow::{Context, Result, ensure};
 
+use super::eviction::{CACHES, Eviction};
+use super::import::Routes;
 use super::masters::Master;
-use super::server::{Cluster, Server, info_field};
+use super::server::{Cluster, Fields, Server, info_field};
+use super::users::{Commands, Users};
 use crate::base::words::printable;
 use crate::cmd::remote::{Reply, request};
-use crate::cmd::warn;
+use crate::cmd::{NodeArguments, warn};
 
 const EVENTS: &str = "notify-keyspace-events";
-const CACHES: &str = "cache-databases";
 /// The classes of notifications that `A` stands for, and the other letters that a node accepts.
 const ALL_EVENTS: &str = "g$lshzxetd";
 const OTHER_EVENTS: &str = "AKEnm";
@@ -20,36 +26,49 @@ const OTHER_EVENTS: &str = "AKEnm";
 #[derive(Default)]
 pub(super) struct Settings {
     events: BTreeSet<char>,
-    eviction: Option<String>,
-    /// The lines of `ACL LIST`.
-    users: BTreeSet<String>,
-    /// The databases of the cluster that receive keys.
-    databases: BTreeSet<u32>,
+    eviction: Option<Eviction>,
+    users: Users,
+    /// The master's name in its Sentinels.
+    service: Option<String>,
+    routes: Routes,
+    /// The start of a command for the cluster.
+    cli: String,
 }
 
 impl Settings {
     /// Warns of what the source does not reveal.
-    pub(super) fn read(masters: &mut [Master], databases: BTreeSet<u32>) -> Result<Settings> {
+    pub(super) fn read(
+        masters: &mut [Master],
+        routes: &Routes,
+        shards: &[&mut Cluster],
+        nodes: &NodeArguments,
+    ) -> Result<Settings> {
         let mut settings = Settings {
-            databases,
+            routes: routes.clone(),
+            cli: cli(nodes, shards.iter().any(|shard| shard.slots().is_some())),
             ..Settings::default()
         };
-        let mut unknown = BTreeSet::new();
-        for Master { redis, .. } in masters {
-            match info_field(&redis.read(request!["INFO", "memory"])?, "maxmemory_policy") {
-                Some("noeviction") => {}
-                Some(policy) => settings.eviction = Some(policy.into()),
-                None => unknown.extend(["eviction (INFO)"]),
+        let (mut unknown, mut infos) = (BTreeSet::new(), Vec::new());
+        for Master { redis, sentinel, .. } in &mut *masters {
+            let info = redis.read(request!["INFO"])?;
+            if info_field(&info, "maxmemory_policy").is_none() {
+                unknown.insert("eviction (INFO)");
             }
+            infos.push(info);
             match setting(redis, EVENTS)? {
                 Some(events) => settings.events.extend(events.chars()),
                 None => unknown.extend(["notifications (CONFIG GET)"]),
             }
             match texts(redis.read(request!["ACL", "LIST"])?) {
-                Some(users) => settings.users.extend(users),
+                Some(lines) => lines.iter().for_each(|line| settings.users.add(line)),
                 None => unknown.extend(["users (ACL LIST)"]),
             }
+            if settings.users.commands.is_none() && !settings.users.rules.is_empty() {
+                settings.users.commands = Commands::parse(redis.read(request!["COMMAND"])?).ok();
+            }
+            settings.service = sentinel.as_ref().map(|sentinel| sentinel.name().into());
         }
+        settings.eviction = Eviction::read(&infos, masters, routes, shards);
         if !unknown.is_empty() {
             let list = Vec::from_iter(unknown).join(", ");
             warn(format_args!(
@@ -59,30 +78,36 @@ impl Settings {
         Ok(settings)
     }
 
-    /// Prints what any shard lacks.
-    pub(super) fn report<'a>(&self, shards: impl Iterator<Item = &'a mut Cluster>) {
-        let lines = shards.flat_map(|shard| {
-            let lacking = self.lacking(shard);
-            lacking.unwrap_or_else(|error| vec![format!("the settings, which cannot be compared: {error:#}")])
-        });
-        for line in BTreeSet::from_iter(lines) {
-            warn(format_args!("not copied: {}", printable(&line)));
+    /// Prints what the cluster lacks.
+    pub(super) fn report(&self, shards: &mut [&mut Cluster]) {
+        let parts = [
+            ("keyspace notifications", self.lacking_events(shards)),
+            ("maxmemory-policy", self.lacking_eviction(shards)),
+            ("users", self.lacking_users(shards)),
+            ("the name for Sentinel clients", self.lacking_service(shards)),
+        ];
+        for (part, lines) in parts {
+            let lines =
+                lines.unwrap_or_else(|error| vec![format!("{part}, which cannot be compared: {error:#}")]);
+            for line in lines {
+                warn(format_args!("not copied: {}", printable(&line)));
+            }
         }
     }
 
-    fn lacking(&self, cluster: &mut Cluster) -> Result<Vec<String>> {
-        let cli = cluster
-            .slots()
-            .map_or("raftline cli", |_| "raftline cli --all-shards");
+    fn lacking_events(&self, shards: &mut [&mut Cluster]) -> Result<Vec<String>> {
         let mut lines = Vec::new();
+        if self.events.is_empty() {
+            return Ok(lines);
+        }
         let is_known = |letter: &char| ALL_EVENTS.contains(*letter) || OTHER_EVENTS.contains(*letter);
         let (known, unknown): (String, String) = self.events.iter().copied().partition(is_known);
-        let current = setting(cluster, EVENTS)?.unwrap_or_default();
+        let current = common_setting(shards, EVENTS)?;
         let is_on =
             |letter| current.contains(letter) || (current.contains('A') && ALL_EVENTS.contains(letter));
         let missing: String = known.chars().filter(|letter| !is_on(*letter)).collect();
         if !missing.is_empty() {
-            let value = shell_word(&(current + &missing));
+            let (cli, value) = (&self.cli, shell_word(&(current + &missing)));
             lines.push(format!(
                 "keyspace notifications; run: {cli} CONFIG SET {EVENTS} {value}"
             ));
@@ -92,30 +117,77 @@ impl Settings {
                 "the notification classes '{unknown}', which raftline lacks"
             ));
         }
-        let current = setting(cluster, CACHES)?.unwrap_or_default();
-        let current: BTreeSet<u32> = current
-            .split(' ')
-            .filter_map(|number| number.parse().ok())
-            .collect();
-        if let Some(policy) = self
-            .eviction
-            .as_ref()
-            .filter(|_| !self.databases.is_subset(&current))
-        {
-            let value = Vec::from_iter(current.union(&self.databases).map(u32::to_string)).join(" ");
-            lines.push(format!(
-                "maxmemory-policy {policy}; to let the cluster evict any key of these databases, even one without a \
-                 TTL, run: {cli} CONFIG SET {CACHES} '{value}'"
-            ));
-        }
-        let existing = texts(cluster.read(request!["ACL", "USERS"])?).unwrap_or_default();
-        lines.extend(
-            self.users
-                .iter()
-                .filter_map(|line| describe_user(line, &existing, cli)),
-        );
         Ok(lines)
     }
+
+    fn lacking_eviction(&self, shards: &mut [&mut Cluster]) -> Result<Vec<String>> {
+        match &self.eviction {
+            Some(eviction) => Ok(eviction.describe(&common_setting(shards, CACHES)?, &self.cli)),
+            None => Ok(Vec::new()),
+        }
+    }
+
+    fn lacking_users(&self, shards: &mut [&mut Cluster]) -> Result<Vec<String>> {
+        let mut lines = Vec::new();
+        if self.users.rules.contains_key("default") {
+            lines.push(
+                "the password and rules of the user default; see auth.password_file and auth.users".into(),
+            );
+        }
+        let names = Vec::from_iter(self.users.rules.keys().filter(|name| *name != "default"));
+        if names.is_empty() {
+            return Ok(lines);
+        }
+        let mut existing = Vec::new();
+        for shard in shards.iter_mut() {
+            existing.extend(shard.read(request!["ACL", "USERS"])?.into_strings()?);
+        }
+        // `ACL SETUSER` would add to the rights of an existing user.
+        for name in names {
+            match existing.iter().filter(|other| *other == name).count() {
+                0 => lines.push(self.users.describe(name, &self.routes, &self.cli)),
+                count if count < shards.len() => {
+                    lines.push(format!(
+                        "the user {}, which only some shards have",
+                        shell_word(name)
+                    ));
+                }
+                _ => {}
+            }
+        }
+        Ok(lines)
+    }
+
+    fn lacking_service(&self, shards: &mut [&mut Cluster]) -> Result<Vec<String>> {
+        let (Some(name), [cluster]) = (&self.service, shards) else {
+            return Ok(Vec::new());
+        };
+        let [master] = cluster.read(request!["SENTINEL", "MASTERS"])?.into_array()?;
+        let own = Fields::new(master)?.take("name").into_bytes()?;
+        let own = String::from_utf8_lossy(&own);
+        Ok(Vec::from_iter((own != **name).then(|| {
+            format!("the master's name '{name}'; Sentinel clients must ask the nodes for '{own}', the cluster's name")
+        })))
+    }
+}
+
+/// `raftline cli` with the import's connection flags, without which a command could reach another cluster.
+fn cli(nodes: &NodeArguments, is_sharded: bool) -> String {
+    let path = |path: &Option<std::path::PathBuf>| path.as_ref().map(|path| path.display().to_string());
+    let mut words = vec!["raftline cli".to_owned()];
+    for (flag, value) in [
+        ("addr", Some(nodes.addr.join(","))),
+        ("user", nodes.user.clone()),
+        ("ca", path(&nodes.ca)),
+        ("cert", path(&nodes.cert)),
+        ("key", path(&nodes.key)),
+    ] {
+        let inherited = env::var(format!("RAFTLINE_{}", flag.to_uppercase())).ok();
+        let value = value.filter(|value| Some(value) != inherited.as_ref());
+        words.extend(value.map(|value| format!("--{flag} {}", shell_word(&value))));
+    }
+    words.extend(is_sharded.then(|| "--all-shards".into()));
+    words.join(" ")
 }
 
 fn texts(reply: Reply) -> Option<Vec<String>> {
@@ -132,98 +204,23 @@ fn setting(server: &mut dyn Server, name: &'static str) -> Result<Option<String>
     Ok(texts(server.read(request!["CONFIG", "GET", name])?).and_then(|mut pair| pair.pop()))
 }
 
-/// Translates a line of `ACL LIST`. Omits the unsalted password hashes, because the output often ends up in logs.
-fn describe_user(line: &str, existing: &[String], cli: &str) -> Option<String> {
-    let mut words = line.split(' ').skip(1);
-    let name = words.next()?;
-    let mut rules: Vec<_> = words
-        .filter(|rule| !matches!(*rule, "sanitize-payload" | "skip-sanitize-payload" | "alldbs"))
-        .collect();
-    if name == "default" {
-        let is_open =
-            ["on", "nopass", "~*"].iter().all(|rule| rules.contains(rule)) && rules.last() == Some(&"+@all");
-        let text = "the password and rules of the user default; see auth.password_file and auth.users";
-        return (!is_open).then(|| text.into());
+/// Fails unless all shards have the same value, because one command replaces it on all.
+fn common_setting(shards: &mut [&mut Cluster], name: &'static str) -> Result<String> {
+    let mut values = BTreeSet::new();
+    for shard in shards {
+        let value = setting(&mut **shard, name)?;
+        values.insert(value.with_context(|| format!("the cluster does not show {name} to this user"))?);
     }
-    if existing.iter().any(|user| user == name) {
-        return None;
-    }
-    let name = shell_word(name);
-    if rules
-        .iter()
-        .any(|rule| rule.starts_with('(') || rule.starts_with("+select|"))
-    {
-        return Some(format!(
-            "the user {name}, whose selectors or rules for SELECT raftline lacks; rewrite them for ACL SETUSER, with \
-             db=N for its databases"
-        ));
-    }
-    let grants = |names: &[&str]| {
-        let is_named = |rule: &&&str| {
-            rule.strip_prefix(['+', '-'])
-                .is_some_and(|name| names.contains(&name))
-        };
-        rules
-            .iter()
-            .rfind(is_named)
-            .is_some_and(|rule| rule.starts_with('+'))
-    };
-    let may_select = grants(&["@all", "@connection", "@fast", "select"]);
-    let mut notes = String::new();
-    if grants(&["@all", "@admin", "@dangerous", "@slow"]) {
-        rules.push("-raft");
-        notes += "; -raft keeps it from removing members";
-    }
-    if !may_select && !rules.iter().any(|rule| rule.starts_with("db=")) {
-        rules.push("db=0");
-        notes += "; Redis denies it SELECT, but without db=0 it could use every database here";
-    }
-    let (hashes, rules): (Vec<_>, Vec<_>) = rules.into_iter().partition(|rule| rule.starts_with('#'));
-    let password = if hashes.is_empty() {
-        ""
-    } else {
-        r#" ">${PASSWORD:?}""#
-    };
-    let rules = Vec::from_iter(rules.into_iter().map(shell_word)).join(" ");
-    Some(format!(
-        "the user {name}{notes}; run: {cli} ACL SETUSER {name} {rules}{password}"
-    ))
+    ensure!(values.len() <= 1, "the shards differ in {name}");
+    Ok(values.pop_first().unwrap_or_default())
 }
 
-fn shell_word(text: &str) -> String {
+pub(super) fn shell_word(text: &str) -> String {
     match text
         .bytes()
-        .all(|byte| byte.is_ascii_alphanumeric() || b"+-@=_".contains(&byte))
+        .all(|byte| byte.is_ascii_alphanumeric() || b"+-@=_.,:/".contains(&byte))
     {
         true => text.into(),
         false => format!("'{}'", text.replace('\'', r"'\''")),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_user_gains_no_database_and_shows_no_hash() {
-        let describe = |rules| describe_user(&format!("user {rules}"), &["old".into()], "cli");
-        for (rules, end) in [
-            (
-                "a on sanitize-payload #12 ~* -@all +@read",
-                r#"a on '~*' -@all +@read db=0 ">${PASSWORD:?}""#,
-            ),
-            ("a on ~it's +@all", r"a on '~it'\''s' +@all -raft"),
-            (
-                "a on alldbs +@all -@connection",
-                "a on +@all -@connection -raft db=0",
-            ),
-            ("a on -@all +select", "a on -@all +select"),
-            ("a on -@all (~b +get)", "for its databases"),
-            ("default on #12 ~* &* +@all", "auth.users"),
-        ] {
-            assert!(describe(rules).unwrap().ends_with(end), "{:?}", describe(rules));
-        }
-        assert_eq!(describe("default on nopass ~* &* +@all"), None);
-        assert_eq!(describe("old on +@all"), None);
     }
 }

@@ -1,5 +1,7 @@
 //! Which server of a Redis Cluster has which keys, according to `CLUSTER NODES`.
 
+use std::collections::BTreeMap;
+
 use anyhow::{Context, Result, ensure};
 
 use super::server::info_field;
@@ -104,6 +106,16 @@ pub(super) fn masters(reply: Reply) -> Result<Vec<(Option<String>, Slots)>> {
         "its Redis Cluster has only {count} of the {SLOTS} slots"
     );
     Ok(masters)
+}
+
+/// The slots of each master that has any, by its ID.
+pub(super) fn owners(reply: Reply) -> Result<BTreeMap<String, Slots>> {
+    let text = text_of(reply)?;
+    let owners = text
+        .lines()
+        .filter_map(Node::parse)
+        .map(|node| (node.id.into(), node.owned()));
+    Ok(owners.filter(|(_, slots)| !slots.0.is_empty()).collect())
 }
 
 /// Whether the server that replied is a master. Fails if it is one, but may not have exactly the keys of `expected`.

@@ -13,6 +13,8 @@ use support::process::KillOnDrop;
 use support::resp::{Connection, Reply};
 use support::wait::{SOON, let_pass, wait_for};
 
+mod advice;
+mod failover;
 mod migration;
 
 use super::{exit_code, expect, spawn, wait_for_output};

@@ -103,9 +103,21 @@ pub struct Server {
 impl Server {
     /// Starts a server with these further arguments, and waits until it has loaded its data. See [`Product::program`].
     pub fn start(product: Product, arguments: &[&str]) -> Option<Server> {
+        Server::start_with(product, "", arguments)
+    }
+
+    /// Starts a Sentinel with this configuration.
+    pub fn sentinel(product: Product, config: &str) -> Option<Server> {
+        Server::start_with(product, config, &["--sentinel"])
+    }
+
+    fn start_with(product: Product, config: &str, arguments: &[&str]) -> Option<Server> {
         let (program, host) = (product.program()?, Host::reserve());
         let (address, directory) = (host.address(0), TempDir::with_prefix("raftline-redis-").unwrap());
+        let file = directory.path().join("server.conf");
+        std::fs::write(&file, config).unwrap();
         let process = Command::new(program)
+            .arg(file)
             .args([
                 "--bind",
                 &address.ip().to_string(),

@@ -108,7 +108,7 @@ impl Follower {
         };
         ensure!(
             imported == count && !tally.has_skipped(),
-            "--follow needs every key; delete the skipped ones from Redis, or import without --follow"
+            "--follow needs every key; to leave out the skipped ones, stop the writers and import without --follow"
         );
         let libraries = and_libraries(contents.libraries.len());
         if self.missing_copies == 1 {

@@ -2,10 +2,12 @@
 //!
 //! Each server has a `replica` thread, which fills a `queue`. The main thread empties them in turn: it loads each
 //! `copy`, and passes the changes of each `source` through `rewrite` to the `writers`, one `writer` for each shard.
-//! Meanwhile, `ownership` keeps other writers out, and no key expires until `expiry` releases them.
+//! Meanwhile, `ownership` keeps other writers out, and no key expires until `expiry` releases them. At the end,
+//! `failover` confirms that the sources are still the masters.
 
 mod copy;
 mod expiry;
+mod failover;
 mod ownership;
 mod queue;
 mod replica;
@@ -25,6 +27,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use indicatif::{HumanBytes, HumanCount};
 
+use self::failover::Inquiry;
 use self::queue::Message;
 use self::replica::Replica;
 use self::shared::{Feed, Shared};
@@ -32,14 +35,16 @@ use self::source::Source;
 use self::writer::{Superseded, Writer};
 use self::writers::Writers;
 use super::capacity::Need;
+use super::import::Routes;
 use super::library;
 use super::masters::Master;
 use super::redis::{Redis, Url};
-use super::server::{Cluster, Server, databases_with_keys, info_number, significant_skew_ms};
+use super::sentinel::SentinelArguments;
+use super::server::{Cluster, Server, databases_with_keys, info_field, info_number, significant_skew_ms};
 use super::settings::Settings;
 use super::tally::keys;
 use crate::cmd::remote::request;
-use crate::cmd::{Failure, NodeArguments, runtime, tell};
+use crate::cmd::{Failure, NodeArguments, runtime, tell, warn};
 
 pub(super) use self::ownership::{abort, finish};
 
@@ -54,14 +59,25 @@ const MESSAGES_MAX: usize = 256;
 /// How long the source may be unreachable after the expiries have been released.
 const CONFIRM_LIMIT: Duration = Duration::from_secs(30);
 
-pub(super) fn run(nodes: &NodeArguments, url: Url, ca: Option<&Path>) -> Result<(), Failure> {
+pub(super) fn run(
+    nodes: &NodeArguments,
+    url: Url,
+    ca: Option<&Path>,
+    sentinel: &SentinelArguments,
+) -> Result<(), Failure> {
     let (tls, mut shards) = (url.tls_client(ca)?, Cluster::connect(nodes, "import")?);
-    let (feeds, settings) = examine(&url, ca, &mut shards).context("nothing was imported")?;
+    let inquiry = Inquiry { tls: tls.clone() };
+    let (feeds, settings) = Master::find(&url, ca, sentinel)
+        .and_then(|first| first.with_others(ca))
+        .with_context(|| format!("Redis at {}", url.address()))
+        .and_then(|masters| examine(masters, &mut shards, nodes, &inquiry))
+        .context("nothing was imported")?;
     let shared = Shared::new();
     shared.clone().handle_signals()?;
     let mut follower = Follower {
         writers: ownership::begin(shards, &shared).context("nothing was imported")?,
         shared: shared.clone(),
+        inquiry,
         missing_copies: feeds.len(),
         changes: 0,
         is_caught_up: false,
@@ -83,7 +99,9 @@ pub(super) fn run(nodes: &NodeArguments, url: Url, ca: Option<&Path>) -> Result<
     follower.writers.close();
     shared.clear_status();
     let count = result?;
-    settings.report(follower.writers.0.iter_mut().map(Writer::cluster));
+    settings.report(&mut Vec::from_iter(
+        follower.writers.0.iter_mut().map(Writer::cluster),
+    ));
     let except = if sources.iter().any(|source| source.has_omissions) {
         ", except as reported above"
     } else {
@@ -95,29 +113,42 @@ pub(super) fn run(nodes: &NodeArguments, url: Url, ca: Option<&Path>) -> Result<
     ))
 }
 
-/// Finds the servers to follow, and reports the settings that the cluster lacks and whether the data may not fit.
-fn examine(url: &Url, ca: Option<&Path>, shards: &mut [Cluster]) -> Result<(Arc<[Arc<Feed>]>, Settings)> {
-    let mut masters = Master::connect(url.clone(), ca, None)
-        .and_then(|first| first.with_others(ca))
-        .with_context(|| format!("Redis at {}", url.address()))?;
-    let (mut bytes, mut databases) = (0_u64, Vec::new());
+/// Reports the settings that the cluster lacks, and whether the data may not fit or the switch cannot be confirmed.
+fn examine(
+    mut masters: Vec<Master>,
+    shards: &mut [Cluster],
+    nodes: &NodeArguments,
+    inquiry: &Inquiry,
+) -> Result<(Arc<[Arc<Feed>]>, Settings)> {
+    let (mut bytes, mut databases, mut is_replica) = (0_u64, vec![0], false);
     for master in &mut masters {
         let info = master.redis.read(request!["INFO"])?;
         bytes = bytes.saturating_add(info_number(&info, "used_memory_dataset").unwrap_or(0));
+        is_replica |= info_field(&info, "role") == Some("slave");
         databases.extend(
             info.as_string()
                 .into_iter()
                 .flat_map(|info| databases_with_keys(info)),
         );
     }
-    let settings = Settings::read(&mut masters, databases.into_iter().chain([0]).collect())?;
-    settings.report(shards.iter_mut());
+    let routes = Routes::from_iter(databases.into_iter().map(|number| (number, number)));
+    let mut shards = Vec::from_iter(shards);
+    let settings = Settings::read(&mut masters, &routes, &shards, nodes)?;
+    settings.report(&mut shards);
     for shard in shards {
         Need::like_redis(shard.share(bytes)).check(shard)?;
     }
     let count = masters.len();
-    let feed = |master: Master| Feed::new(master.url, master.slots, count).map(Arc::new);
-    Ok((masters.into_iter().map(feed).collect::<Result<_>>()?, settings))
+    let feed = |master: Master| Feed::new(master, count).map(Arc::new);
+    let feeds: Arc<[Arc<Feed>]> = masters.into_iter().map(feed).collect::<Result<_>>()?;
+    if let Some(feed) = feeds.first().filter(|_| is_replica)
+        && let Err(error) = runtime()?.block_on(inquiry.find_master(feed))
+    {
+        warn(format_args!(
+            "the source is a replica, and the switch cannot be confirmed while its master is unreachable: {error:#}"
+        ));
+    }
+    Ok((feeds, settings))
 }
 
 /// The time up to which the cluster has the changes of all sources.
@@ -128,6 +159,7 @@ fn verified(sources: &[Source]) -> Option<Duration> {
 struct Follower {
     shared: Arc<Shared>,
     writers: Writers,
+    inquiry: Inquiry,
     /// The number of sources that are not whole.
     missing_copies: usize,
     changes: u64,
@@ -290,9 +322,11 @@ impl Follower {
             }
             None => "not safe to switch: the cluster lacks changes since the copy".into(),
         })?;
-        let now = self.shared.elapsed();
         released
             .and_then(|()| {
+                let feeds = Vec::from_iter(sources.iter().map(|source| source.feed.clone()));
+                runtime()?.block_on(self.inquiry.confirm(&feeds, &self.shared))?;
+                let now = self.shared.elapsed();
                 sources
                     .iter_mut()
                     .try_for_each(|source| self.confirm(source, now))
@@ -317,8 +351,8 @@ impl Follower {
         let remedy = match is_empty.then(|| self.writers.each(Writer::end_import)) {
             Some(Ok(())) => return error,
             Some(Err(cause)) if cause.is::<Superseded>() => return error,
-            _ if self.is_whole() => "--finish to keep its data, or --abort to delete it",
-            _ => "--abort",
+            _ if self.is_whole() => "--finish to keep its data as it is, or --abort to delete it",
+            _ => "--abort, which deletes the incomplete copy",
         };
         anyhow!("{error:#}; the cluster rejects writes until you run raftline import {remedy}")
     }

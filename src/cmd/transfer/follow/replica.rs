@@ -10,6 +10,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use bytes::{Bytes, BytesMut};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
+use super::failover::hello;
 use super::queue::Message;
 use super::shared::{Feed, Shared};
 use crate::base::lock;
@@ -26,7 +27,7 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(250);
 /// How often the source is asked for its offset.
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 /// The link is not read during a probe, so a probe must not take long.
-const PROBE_LIMIT: Duration = Duration::from_secs(3);
+pub(super) const PROBE_LIMIT: Duration = Duration::from_secs(3);
 const LINE_MAX_BYTES: usize = 4096;
 /// Valkey sends field TTLs only to a replica that has at least this version.
 const VALKEY_VERSION: &str = "9.0.0";
@@ -119,8 +120,18 @@ impl Replica {
         Link::open(url.address(), self.tls.as_ref(), url.login().as_ref(), limit).await
     }
 
-    /// Turns to the master that now has the slots, according to the first other master that replies.
+    /// Turns to the master that the Sentinel names, or that now has the slots according to the first other master
+    /// that replies.
     async fn relocate(&self) -> Result<()> {
+        let url = self.feed.url();
+        if let Some(sentinel) = &self.feed.sentinel
+            && let Ok(address) = sentinel.master().await
+            && address != url.address()
+        {
+            self.shared
+                .say(format_args!("the Sentinel names a new master at {address}"));
+            *lock(&self.feed.url) = url.at(Some(address));
+        }
         for peer in self.peers.iter().filter(|peer| !Arc::ptr_eq(peer, &self.feed)) {
             let list = async {
                 let mut link = self.open(peer.url(), PROBE_LIMIT).await?;
@@ -150,6 +161,7 @@ impl Replica {
             info.code() != Some(b"NOAUTH"),
             "it requires a password; set REDISCLI_AUTH"
         );
+        lock(&self.feed.witnesses).on_info(&info);
         self.is_clustered = slots::is_clustered(&info);
         self.check_slots(&mut link, REQUEST_LIMIT).await?;
         Ok((link, info))
@@ -277,8 +289,12 @@ impl Replica {
         let (mut offset, mut heard) = (self.offset.unwrap_or(0), Instant::now());
         // An offset of the source that has not arrived yet, and when the source had it.
         let (mut awaited, mut probe) = (None::<(u64, Duration)>, None);
+        lock(&self.feed.witnesses).on_stream();
         loop {
             let (commands, length) = framer.split(link.input()).context(Fatal)?;
+            for message in framer.hellos.drain(..) {
+                lock(&self.feed.witnesses).on_hello(&message, Instant::now());
+            }
             if length > 0 {
                 offset = offset.saturating_add(length);
                 let time_ms =
@@ -325,22 +341,32 @@ impl Replica {
             Ok((history, offset)) => {
                 ensure!(history == self.history, "its replication ID has changed");
                 self.problem.clear();
+                // A former master keeps its links until it is demoted.
+                let is_other = |announced: &str| announced != self.feed.url().address();
+                if self.feed.sentinel.is_some() && lock(&self.feed.witnesses).master().is_some_and(is_other) {
+                    self.check_location().await?;
+                }
                 Ok(Some(offset))
             }
             Err(error) if error.is::<Fatal>() || error.is::<Demoted>() => Err(error),
             Err(error) => {
                 self.report(format!("cannot measure the lag: {error:#}"));
                 // The link to a master whose machine has failed stays open.
-                let before = self.feed.url();
-                self.relocate().await.context(Fatal)?;
-                ensure!(
-                    self.feed.url().address() == before.address(),
-                    "it has replaced {}",
-                    before.address()
-                );
-                Ok(None)
+                self.check_location().await.map(|()| None)
             }
         }
+    }
+
+    /// Fails if the feed has turned to another master.
+    async fn check_location(&self) -> Result<()> {
+        let before = self.feed.url();
+        self.relocate().await.context(Fatal)?;
+        ensure!(
+            self.feed.url().address() == before.address(),
+            "it has replaced {}",
+            before.address()
+        );
+        Ok(())
     }
 
     async fn read_position(&self, probe: &mut Option<Link>) -> Result<(String, u64)> {
@@ -355,6 +381,7 @@ impl Replica {
         // After the offset, so that the check covers all changes up to it.
         self.check_slots(&mut link, PROBE_LIMIT).await?;
         *probe = Some(link);
+        lock(&self.feed.witnesses).on_info(&info);
         let is_stale = info_field(&info, "master_link_status") == Some("down");
         ensure!(
             !is_stale,
@@ -433,6 +460,8 @@ struct Framer {
     /// The number of bytes on the link since the last complete command outside a transaction.
     held_length: usize,
     in_transaction: bool,
+    /// The announcements of Sentinels among the commands, until the caller removes them.
+    hellos: Vec<Bytes>,
 }
 
 impl Framer {
@@ -461,6 +490,7 @@ impl Framer {
                     .is_some_and(|first| first.eq_ignore_ascii_case(name))
             };
             self.in_transaction = is(b"MULTI") || (self.in_transaction && !is(b"EXEC"));
+            self.hellos.extend(hello(&command).cloned());
             encode_request(&command, &mut self.held);
             if !self.in_transaction {
                 end = self.held.len();

@@ -11,11 +11,14 @@ use indicatif::ProgressBar;
 use rustix::process::Signal;
 use tokio::sync::watch;
 
+use super::failover::Witnesses;
 use super::queue::Queue;
 use crate::base::lock;
 use crate::base::platform::is_ignored;
+use crate::cmd::transfer::masters::Master;
 use crate::cmd::transfer::record::quoted;
 use crate::cmd::transfer::redis::Url;
+use crate::cmd::transfer::sentinel::Sentinel;
 use crate::cmd::transfer::slots::Slots;
 use crate::cmd::{progress, runtime, warn};
 use crate::server::Signals;
@@ -25,10 +28,12 @@ const STATUS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// What the replica of one server shares with the main thread.
 pub(super) struct Feed {
-    /// Changes if another master takes over the slots.
+    /// Changes if another master takes over.
     pub url: Mutex<Url>,
     /// `None` if the server has all keys.
     pub slots: Option<Slots>,
+    pub sentinel: Option<Sentinel>,
+    pub witnesses: Mutex<Witnesses>,
     pub queue: Queue,
     /// The number of the copy that the cluster has, and the offset up to which it has committed the changes.
     pub applied: watch::Sender<(u64, u64)>,
@@ -38,10 +43,12 @@ pub(super) struct Feed {
 
 impl Feed {
     /// For one of `count` servers.
-    pub(super) fn new(url: Url, slots: Option<Slots>, count: usize) -> Result<Feed> {
+    pub(super) fn new(master: Master, count: usize) -> Result<Feed> {
         Ok(Feed {
-            url: Mutex::new(url),
-            slots,
+            url: Mutex::new(master.url),
+            slots: master.slots,
+            sentinel: master.sentinel,
+            witnesses: Mutex::default(),
             queue: Queue::new(count)?,
             applied: watch::Sender::new((0, 0)),
             clock_offset_ms: AtomicI64::new(0),

@@ -13,16 +13,16 @@ fn start_shards() -> Shards {
     builder.start_shards(3)
 }
 
-fn wait_for_reply(server: &Server, command: &str, part: &str) {
+pub(super) fn wait_for_reply(server: &Server, command: &str, part: &str) {
     wait_for(part, SOON, || {
         ask(server.address(), command).contains(part).then_some(())
     });
 }
 
 /// A master with the keys `b` and `c`, one with `a`, and a server without slots.
-fn start_redis_cluster() -> Option<[Server; 3]> {
+pub(super) fn start_redis_cluster(product: Product) -> Option<[Server; 3]> {
     let arguments = ["--cluster-enabled", "yes", "--enable-debug-command", "yes"];
-    let start = || start_source(Product::Redis7, &arguments);
+    let start = || start_source(product, &arguments);
     let servers = [start()?, start()?, start()?];
     ask(servers[0].address(), "CLUSTER ADDSLOTSRANGE 0 8000 16000 16383");
     ask(servers[1].address(), "CLUSTER ADDSLOTSRANGE 8001 15999");
@@ -148,7 +148,7 @@ fn the_writes_of_one_server_are_split_among_shards() {
 
 #[test]
 fn one_address_imports_and_follows_all_masters_until_a_slot_moves() {
-    let Some([first, second, spare]) = start_redis_cluster() else {
+    let Some([first, second, spare]) = start_redis_cluster(Product::Redis7) else {
         return;
     };
     let cluster = start_cluster(1);
@@ -184,7 +184,7 @@ fn one_address_imports_and_follows_all_masters_until_a_slot_moves() {
 
 #[test]
 fn a_redis_cluster_is_followed_into_shards_through_a_failover() {
-    let Some([first, second, spare]) = start_redis_cluster() else {
+    let Some([first, second, spare]) = start_redis_cluster(Product::Redis7) else {
         return;
     };
     let id = ask(second.address(), "CLUSTER MYID");
@@ -220,7 +220,7 @@ fn the_reported_commands_give_the_cluster_the_settings_of_the_source() {
     let cluster = start_cluster(1);
     ask(
         source.address(),
-        "CONFIG SET notify-keyspace-events Ex$ maxmemory-policy allkeys-lru; SELECT 2; SET k v; \
+        "CONFIG SET notify-keyspace-events Ex$ maxmemory-policy allkeys-lru maxmemory 1gb; SELECT 2; SET k v; \
          ACL SETUSER app on >secret ~* +@read +@write; ACL SETUSER ops on >secret ~* &* +@all -config -acl",
     );
     let mut import = follow(&cluster, &source, 1);
