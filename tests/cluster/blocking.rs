@@ -28,7 +28,7 @@ fn await_blocked(cluster: &Cluster, node: u64, count: usize) {
     });
 }
 
-fn block(cluster: &Cluster, node: u64, commands: &str) -> Client {
+pub fn block(cluster: &Cluster, node: u64, commands: &str) -> Client {
     let (mut client, before) = (cluster.client(node), blocked_clients(cluster, node));
     client.send(commands).unwrap();
     await_blocked(cluster, node, before + 1);

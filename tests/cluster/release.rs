@@ -4,8 +4,10 @@
 //! Without them, only the tests of [`stored`] data run.
 
 mod hidden_api;
+mod scenes;
 mod state;
 mod stored;
+mod workers;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -18,7 +20,8 @@ use support::tools::{raftline, skip};
 use support::wait::{SOON, wait_until};
 use support::workload::{Writers, meanwhile, put};
 
-use self::state::State;
+use self::state::{State, exceed_limit};
+use self::workers::{IdleWorkers, Queue};
 use crate::history::{back_up_until, wait_for_history};
 use crate::membership::{change, wait_for_page};
 use crate::snapshots::{churn, small_log};
@@ -38,7 +41,8 @@ macro_rules! releases {
         mod $module {
             use super::*;
 
-            const RELEASE: Release = Release { version: $version, level: FeatureLevel::$level, too_new: $too_new };
+            pub(super) const RELEASE: Release =
+                Release { version: $version, level: FeatureLevel::$level, too_new: $too_new };
 
             #[test]
             fn stored_data_opens_whole() {
@@ -73,6 +77,7 @@ releases! {
     v0_1_0: "0.1.0", BASE, "newer version";
     v0_1_1: "0.1.1", V2, "upgrade raftline";
     v0_1_2: "0.1.2", V3, "upgrade raftline";
+    v0_1_3: "0.1.3", V4, "upgrade raftline";
 }
 
 impl Release {
@@ -147,11 +152,7 @@ fn assert_level_held_back(cluster: &Cluster, id: u64, release: &Release, remedy:
         "the empty key at level {}: {reply:?}",
         release.level
     );
-    // Until level 4, a step over a limit does not discard its transaction.
-    let mut client = cluster.client(id);
-    for request in ["MULTI", "SETRANGE long 100000000 x", "INCR committed", "EXEC"] {
-        assert_eq!(client.call(request).unwrap().code(), None, "{request}");
-    }
+    exceed_limit(cluster, id, "held:", release.level);
 }
 
 fn assert_level_rises(cluster: &Cluster) {
@@ -167,24 +168,29 @@ fn assert_level_rises(cluster: &Cluster) {
 
 /// Runs `steps` while clients write, then checks that nothing acknowledged was lost. `steps` is given a function that
 /// waits until every kind of client has made progress.
-fn under_load(cluster: &mut Cluster, steps: impl FnOnce(&mut Cluster, &dyn Fn())) {
+fn under_load(cluster: &mut Cluster, release: &Release, steps: impl FnOnce(&mut Cluster, &dyn Fn())) {
     let writers = Writers::new(&cluster.addresses(), 3);
     let terminals = ["nc", "telnet"].map(|program| TerminalClient::new(program, cluster));
+    let queues = Queue::all(cluster, release.level);
     let progress = || {
+        queues.iter().for_each(Queue::wait_for_more);
         writers.wait_for_more(50);
         terminals.iter().for_each(|terminal| terminal.wait_for_more(10));
     };
-    let work = |n: usize| match terminals.get(n) {
-        Some(terminal) => terminal.work(),
-        None => writers.write(n - terminals.len()),
+    let work = |n: usize| match n {
+        0..2 => terminals[n].work(),
+        2..5 => writers.write(n - 2),
+        _ if n.is_multiple_of(2) => queues[(n - 5) / 2].produce(),
+        _ => queues[(n - 5) / 2].consume(),
     };
-    meanwhile(5, work, || {
+    meanwhile(5 + 2 * queues.len(), work, || {
         progress();
         steps(cluster, &progress);
         progress();
     });
     cluster.whole();
     writers.assert_all_there(cluster, 1);
+    queues.iter().for_each(|queue| queue.assert_all_there(cluster));
     terminals
         .iter()
         .for_each(|terminal| terminal.assert_all_there(cluster, 1));
@@ -225,7 +231,7 @@ fn a_rolling_upgrade_loses_nothing_and_then_excludes_the_old_release(release: &R
     run(Path::new("cp"), &["-a", dir.to_str().unwrap()], &copy);
     cluster.restart(3);
     cluster.whole();
-    under_load(&mut cluster, |cluster, progress| {
+    under_load(&mut cluster, release, |cluster, progress| {
         for id in [1, 2] {
             replace(cluster, id, &raftline());
             for leader in [id, 3] {
@@ -235,8 +241,10 @@ fn a_rolling_upgrade_loses_nothing_and_then_excludes_the_old_release(release: &R
                 assert_level_held_back(cluster, id, release, "upgrade node 3");
             }
         }
+        let idle = (release.level >= FeatureLevel::V4).then(|| IdleWorkers::block(cluster, &[1, 2]));
         replace(cluster, 3, &raftline());
         assert_level_rises(cluster);
+        idle.into_iter().for_each(|idle| idle.assert_served(cluster));
     });
     state.check(&cluster);
 
@@ -327,7 +335,7 @@ fn a_pinned_cluster_can_be_rolled_back(release: &Release, old: PathBuf) {
     churn(&cluster, 1, 300, 1000);
     put(&mut cluster.client(1), "RAFT SNAPSHOT");
     wait_for_history(&cluster, 1);
-    under_load(&mut cluster, |cluster, progress| {
+    under_load(&mut cluster, release, |cluster, progress| {
         assert_level_held_back(cluster, 1, release, "cluster.max_feature_level");
         for id in cluster.ids() {
             cluster.reconfigure(id, &pinned, unpinned);

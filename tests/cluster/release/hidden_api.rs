@@ -11,11 +11,12 @@ use bytes::Bytes;
 use raftline::client::{Options, Service};
 use raftline::kv::{Command, Error, LogEntry, Reply};
 use raftline::node::{
-    Answers, AnyBatch, AnyOperation, Host, JoinAction, Joining, Node, Operation, Queue, ReadMode, Replica,
+    Answers, AnyBatch, AnyOperation, Host, JoinAction, Joining, Loaded, Node, NodeError, Operation, Queue,
+    ReadMode, Replica, Settings,
 };
-use raftline::raft::{Membership, Recovered};
-use raftline::storage::JoinRecord;
+use raftline::raft::{self, EntryId, Membership, Raft, Recovered, Ticks};
 use raftline::storage::fs::{Fs, RealFs};
+use raftline::storage::{self, DiskError, JoinRecord, Storage};
 use raftline::transport::Profile;
 
 fn is_shareable<T: Debug + Send + Sync>() {}
@@ -76,4 +77,20 @@ fn release_0_1_2() {
     let _: fn(JoinRecord) -> JoinAction = JoinAction::Store;
     // The enum is exhaustive.
     let _ = |(JoinAction::Exchange(..) | JoinAction::Store(_)): JoinAction| {};
+}
+
+#[test]
+fn release_0_1_3() {
+    fn _storage<F: Fs>() {
+        type Resume = Box<dyn FnOnce(raft::Options, Recovered, Ticks) -> Raft>;
+        let _: fn(F, &storage::Options, u64, Membership) -> Result<(Loaded<F>, Resume), NodeError> =
+            Loaded::replay;
+        let _: fn(&mut Storage<F>, EntryId) -> Result<(), DiskError> = Storage::mark_applied;
+    }
+    let _: fn(&str) -> Option<AnyOperation> = AnyOperation::fence;
+    let _: fn(u16) -> AnyOperation = AnyOperation::set_cache_database;
+
+    let _: fn(&mut Settings, &str) = Settings::set_slots;
+    let _: fn(&mut Settings) -> &mut u32 = |settings| &mut settings.priority;
+    let _: fn(&mut Settings) -> &mut Option<(u64, u64)> = |settings| &mut settings.execution_limits;
 }

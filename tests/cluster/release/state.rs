@@ -5,6 +5,8 @@ use support::client::Reply;
 use support::cluster::Cluster;
 use support::wait::{SOON, wait_for};
 
+use crate::membership::wait_for_page;
+
 /// `@` stands for a key prefix. The TTLs outlast the data that is stored in the repository.
 const WRITES: &str = r#"SET @plain value
 SET @empty ""
@@ -85,11 +87,13 @@ SET @elsewhere 20
 MOVE @elsewhere 20
 SWAPDB 20 21
 COPY @hash @hash DB 31
-SWAPDB 20 21
-MULTI
-SETRANGE @over-limit 100000000 x
-INCR @beside-limit
-EXEC"##;
+SWAPDB 20 21"##;
+
+/// `{long}` stands for more than a key could have before.
+const WRITES_OF_LEVEL_4: &str = r#"SET @{long} long
+ACL SETUSER {name}-limited on nopass ~* allcommands -select -config|set
+CONFIG SET cache-databases "7 9"
+EVAL "redis.call('SELECT', 7) redis.call('SET', KEYS[1], 'cached')" 1 @cached"#;
 
 /// Cached by `SCRIPT LOAD`; `{script}` stands for its SHA-1.
 const SCRIPT: &str = r#""return {'@', redis.call('HGET', KEYS[1], 'a')}""#;
@@ -140,6 +144,12 @@ EVAL "redis.call('SELECT', 20) return redis.call('GET', KEYS[1])" 1 @elsewhere
 EVAL "redis.call('SELECT', 31) return redis.call('HGETALL', KEYS[1])" 1 @hash
 AUTH {name} secret"#;
 
+const PROBES_OF_LEVEL_4: &str = r#"EVAL "return redis.call('GET', '@' .. string.rep('k', 10000))" 0
+ACL DRYRUN {name}-limited SELECT 1
+ACL DRYRUN {name}-limited GET @a
+CONFIG GET cache-databases
+EVAL "redis.call('SELECT', 7) return redis.call('GET', KEYS[1])" 1 @cached"#;
+
 /// Requests whose replies hold until the lease, the session and the token expire. A retried ONCE or SEQ returns the
 /// stored reply.
 const TRANSIENT_PROBES: &str = r#"ONCE @token INCR @once
@@ -148,21 +158,20 @@ SEQ {session} 2 SET @seq 9 GET
 MGET @large @leased
 LEASE KEEPALIVE {lease}"#;
 
-pub struct State {
-    prefix: String,
-    lease: i64,
-    transient: Vec<(String, Reply)>,
-    /// Requests and their replies, which do not depend on the time.
-    pub lasting: Vec<(String, Reply)>,
+/// The requests for a feature level.
+struct Plan {
+    writes: Vec<&'static str>,
+    probes: Vec<&'static str>,
+    /// The SHA-1 of [`SCRIPT`].
+    script: String,
 }
 
-impl State {
-    /// Writes all that a cluster at `level` can store.
-    pub fn write(cluster: &Cluster, name: &str, level: FeatureLevel) -> State {
-        let prefix = format!("{name}:");
+impl Plan {
+    /// Waits until the cluster accepts them.
+    fn await_level(cluster: &Cluster, prefix: &str, level: FeatureLevel) -> Plan {
         let (mut writes, mut probes, mut script) = (vec![WRITES], vec![PROBES], String::new());
         if level >= FeatureLevel::V2 {
-            let load = format!("SCRIPT LOAD {}", SCRIPT.replace('@', &prefix));
+            let load = format!("SCRIPT LOAD {}", SCRIPT.replace('@', prefix));
             script = wait_for("feature level 2", SOON, || match cluster.call(1, &load) {
                 Reply::Text(sha) => Some(sha),
                 _ => None,
@@ -176,6 +185,51 @@ impl State {
             });
             writes.push(WRITES_OF_LEVEL_3);
             probes.push(PROBES_OF_LEVEL_3);
+        }
+        if level >= FeatureLevel::V4 {
+            wait_for_page(cluster, 1, &format!("feature level: {level}"));
+            writes.push(WRITES_OF_LEVEL_4);
+            // Before the probe that logs in.
+            probes.insert(0, PROBES_OF_LEVEL_4);
+        }
+        Plan {
+            writes,
+            probes,
+            script,
+        }
+    }
+}
+
+/// Runs a transaction with a step over a limit. From level 4, that discards the whole transaction.
+pub fn exceed_limit(cluster: &Cluster, id: u64, prefix: &str, level: FeatureLevel) {
+    let mut client = cluster.client(id);
+    for request in ["MULTI", "SETRANGE @over-limit 100000000 x", "INCR @beside-limit"] {
+        let reply = client.call(&request.replace('@', prefix)).unwrap();
+        assert_eq!(reply.code(), None, "{request}");
+    }
+    let reply = client.call("EXEC").unwrap();
+    assert_eq!(reply.code().is_some(), level >= FeatureLevel::V4, "{reply:?}");
+}
+
+pub struct State {
+    prefix: String,
+    lease: i64,
+    transient: Vec<(String, Reply)>,
+    /// Requests and their replies, which do not depend on the time.
+    pub lasting: Vec<(String, Reply)>,
+}
+
+impl State {
+    /// Writes all that a cluster at `level` can store.
+    pub fn write(cluster: &Cluster, name: &str, level: FeatureLevel) -> State {
+        let prefix = format!("{name}:");
+        let Plan {
+            writes,
+            probes,
+            script,
+        } = Plan::await_level(cluster, &prefix, level);
+        if level >= FeatureLevel::V3 {
+            exceed_limit(cluster, 1, &prefix, level);
         }
         let mut client = cluster.client(1);
         let mut call = |line: &str| {
@@ -197,6 +251,7 @@ impl State {
                     .replace("{lease}", &lease.to_string())
                     .replace("{session}", &session.to_string())
                     .replace("{script}", &script)
+                    .replace("{long}", &"k".repeat(10_000))
                     .replace("{many}", &many.join(" "));
                 let reply = call(&line);
                 (line, reply)

@@ -5,6 +5,7 @@
 //! | `data/` | The directory of a killed node, with every kind of state in its snapshot, log and any history |
 //! | `backup` | A backup of that node |
 //! | `expected.json` | What the release's `inspect` said of both, and the release's replies to some reads |
+//! | Other directories | The same for each of the [`scenes`](super::scenes) |
 //!
 //! The stored leases, sessions and tokens expire once a node starts, so only the state hash of `inspect` covers them.
 //! If a release has no directory yet, the test records one with that release's binary. Never record it again.
@@ -22,32 +23,42 @@ use crate::history::wait_for_history;
 use crate::snapshots::{churn, small_log};
 
 pub fn check(release: &Release) {
-    let stored = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("tests/releases")
-        .join(release.version);
-    if !stored.exists() {
+    let stored = directory_of(release);
+    if !stored.join("data").exists() {
         record(release, &stored);
         panic!(
             "recorded {}: commit it, and run this test again",
             stored.display()
         );
     }
-    let expected: Value = serde_json::from_slice(&fs::read(stored.join("expected.json")).unwrap()).unwrap();
     let mut cluster = Cluster::start(1);
-    cluster.kill_9(1);
-    cluster.wipe(1);
-    let (data, backup) = (cluster.data_folder(1), stored.join("backup"));
-    copy(&stored.join("data"), &data);
-    assert_reads_as(&data, &expected["data"]);
-    assert_reads_as(&backup, &expected["backup"]);
+    let expected = install(&stored, &mut cluster);
     if let Some(history) = expected.get("history") {
         let earlier = rebuild(&raftline(), &cluster, &history["revision"].to_string());
         assert_reads_as(&earlier, &history["backup"]);
     }
 
     assert_serves(&mut cluster, &expected["replies"]);
-    restore(&raftline(), &mut cluster, &backup);
+    restore(&raftline(), &mut cluster, &stored.join("backup"));
     assert_serves(&mut cluster, &expected["replies"]);
+}
+
+pub fn directory_of(release: &Release) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("tests/releases")
+        .join(release.version)
+}
+
+/// Gives node 1 the stored data directory, and checks that it and the backup read as they did. Returns `expected.json`.
+pub fn install(stored: &Path, cluster: &mut Cluster) -> Value {
+    let expected: Value = serde_json::from_slice(&fs::read(stored.join("expected.json")).unwrap()).unwrap();
+    cluster.kill_9(1);
+    cluster.wipe(1);
+    let data = cluster.data_folder(1);
+    copy(&stored.join("data"), &data);
+    assert_reads_as(&data, &expected["data"]);
+    assert_reads_as(&stored.join("backup"), &expected["backup"]);
+    expected
 }
 
 /// Starts node 1, checks its replies and kills it.
@@ -115,6 +126,6 @@ fn rebuild(program: &Path, cluster: &Cluster, revision: &str) -> PathBuf {
     file
 }
 
-fn copy(from: &Path, to: &Path) {
+pub fn copy(from: &Path, to: &Path) {
     run(Path::new("cp"), &["-R", from.to_str().unwrap()], to);
 }
