@@ -57,7 +57,13 @@ impl World {
         let mut reads = Vec::new();
         self.run_until(due_at + MARGIN_US);
         while self.now < end {
-            let (node, (operation, description)) = (self.any_member(), any_read("token", &mut rng));
+            // A follower reports a request that waits at the leader, and that alone would extend the lease.
+            let node = if holder == leader {
+                leader
+            } else {
+                self.any_member()
+            };
+            let (operation, description) = any_read("token", &mut rng);
             reads.push(Read {
                 node,
                 description,
