@@ -8,11 +8,9 @@ use super::administration::Administration;
 use super::discovery::Discovery;
 use super::login::Login;
 use super::tracking::TrackingAction;
-use crate::base::glob::Glob;
 use crate::client::protocol::reply::Response;
 use crate::kv::{
-    Blocking, DbIndex, Describe, Error, Expansion, KeyListing, Mutation, RangeRead, Read, Scan, ScanStep,
-    Scope, prefix_end,
+    Blocking, DbIndex, Describe, Error, Expansion, KeyListing, Mutation, RangeRead, Read, ScanStep, Scope,
 };
 use crate::node::{Operation, ReadMode, ServerRequest, Task, TopicKind, TopicQuery};
 
@@ -58,21 +56,6 @@ pub(crate) enum ViewRead {
     Backup {
         is_stale: bool,
     },
-}
-
-impl ViewRead {
-    /// The keys that it may list; `None` for a backup.
-    pub(crate) fn range(&self) -> Option<Scan> {
-        let pattern = match self {
-            ViewRead::Range(range) => return Some(range.scan.clone()),
-            ViewRead::Scan(step) => step.pattern.as_deref(),
-            ViewRead::RandomKey => None,
-            ViewRead::Backup { .. } => return None,
-        };
-        let prefix = Bytes::from(Glob::new(pattern.unwrap_or_default()).prefix());
-        let end = prefix_end(&prefix);
-        Some(Scan::new(prefix, end))
-    }
 }
 
 /// A command that this node executes outside the log, after at most one task. In a transaction, it follows the commit.

@@ -32,6 +32,7 @@ use crate::client::commands::{
 };
 use crate::client::protocol::codec::{Frame, Protocol, decode_arguments};
 use crate::client::protocol::reply::{Encoding, Response};
+use crate::client::scan;
 use crate::client::service::{
     Service, audit, denials::Denial, large::LARGE_BYTES, quantum::Quantum, registry::Client,
 };
@@ -584,7 +585,7 @@ impl<'a> Dispatcher<'a> {
                 (Continuation::Describe(Box::new(describe)), task)
             }
             Action::View(read) => {
-                let task = match read.range() {
+                let task = match scan::extent(&self.service.cursors, &read) {
                     Some(range) => Task::Listing(Box::new(range), db, mode),
                     None if matches!(*read, ViewRead::Backup { is_stale: true }) => {
                         Task::Rescue(Rescue::State)

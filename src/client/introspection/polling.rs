@@ -109,7 +109,14 @@ async fn await_replicas(node: &Node, wanted: i64, is_synced: bool, known: &mut i
     };
     let (mut index, mut pause) = (Index(0), Duration::from_millis(1));
     loop {
-        let stored = ask(Task::Replication(index)).await?;
+        let Some(stored) = ask(Task::Replication(index)).await else {
+            // A majority has stored the writes in any case, but it need not have applied them.
+            if is_synced || *known >= wanted {
+                return None;
+            }
+            sleep(PAUSE_MAX).await;
+            continue;
+        };
         index = stored.index;
         let (mut complete, mut catching_up) = (stored.complete, stored.catching_up);
         if !is_synced {

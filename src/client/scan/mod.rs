@@ -26,12 +26,47 @@ use bytes::Bytes;
 
 use crate::base::glob::Glob;
 use crate::base::lock;
-use crate::client::commands::{RangeRead, ScanStep};
+use crate::client::commands::{RangeRead, ScanStep, ViewRead};
 use crate::kv::{Scan, prefix_end};
 use crate::node::HeldView;
 pub(super) use crate::node::scan_cursor::{Cursor, Cursors};
 use range::{nth_key, random};
 use search::Search;
+
+/// The keys that a read may list, as far as that is known before its view is taken. `None` for a backup.
+pub(super) fn extent(cursors: &Mutex<Cursors>, read: &ViewRead) -> Option<Scan> {
+    match read {
+        // The limit does not count the keys that a filter omits.
+        ViewRead::Range(range) if range.pattern.is_some() || range.kind.is_some() => {
+            Some(Scan::new(range.scan.from.clone(), range.scan.to.clone()))
+        }
+        ViewRead::Range(range) => Some(range.scan.clone()),
+        ViewRead::Scan(step) => {
+            let mut scan = matching(step);
+            match Cursor::parse(step.cursor).map(|cursor| (cursor, lock(cursors).anchor(cursor))) {
+                None => scan.limit = Some(step.count),
+                Some((cursor, Some(anchor))) => {
+                    (scan.from, scan.limit) = (
+                        scan.from.clone().max(anchor),
+                        Some(cursor.progress().step_keys(step.count)),
+                    )
+                }
+                Some((_, None)) => {}
+            }
+            Some(scan)
+        }
+        ViewRead::RandomKey => Some(Scan::new(Bytes::new(), None)),
+        ViewRead::Backup { .. } => None,
+    }
+}
+
+/// The keys with the prefix of a step's pattern. Permissions are checked against this prefix, so cursors reveal nothing
+/// about keys that the user may not read.
+fn matching(step: &ScanStep) -> Scan {
+    let prefix = Bytes::from(Glob::new(step.pattern.as_deref().unwrap_or_default()).prefix());
+    let end = prefix_end(&prefix);
+    Scan::new(prefix, end)
+}
 
 /// Plans one step. Returns the next cursor, which is 0 at the end, and the keys to reply with.
 pub(super) async fn plan(
@@ -40,13 +75,8 @@ pub(super) async fn plan(
     cursor: Option<Cursor>,
     step: ScanStep,
 ) -> (u64, RangeRead) {
-    // Permissions are checked against this prefix, so cursors reveal nothing about keys that the user may not read.
-    let prefix = Bytes::from(Glob::new(step.pattern.as_deref().unwrap_or_default()).prefix());
-    let mut scan = Scan {
-        to: prefix_end(&prefix),
-        from: prefix,
-        limit: step.nothing.then_some(0),
-    };
+    let mut scan = matching(&step);
+    scan.limit = step.nothing.then_some(0);
     let progress = match cursor {
         None => lock(cursors).start(random()),
         Some(cursor) => match find_anchor(cursors, view, cursor, &scan.from).await {

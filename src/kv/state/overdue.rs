@@ -5,6 +5,9 @@ use bytes::Bytes;
 use crate::kv::commands::database::Size;
 use crate::kv::{Db, DbIndex, Read, Scan, Scope, Store, prefix_end};
 
+/// A listing with a higher limit counts as having none, because its keys are counted on the event loop.
+const COUNTED_MAX: usize = 4096;
+
 impl Store {
     /// The earliest deadline of any key or field. It may have passed.
     #[inline]
@@ -61,9 +64,46 @@ impl Db<'_> {
     pub(crate) fn lists_overdue(self, range: &Scan, time_ms: u64) -> bool {
         let mut is_in_range = false;
         self.keys.visit_due(&range.from, time_ms, |first, _| {
-            is_in_range = range.to.as_ref().is_none_or(|to| first < &to[..]);
+            let earlier = self
+                .with_prefix_from(b"", &range.from)
+                .take_while(|(key, _)| *key < first);
+            let mut listed = earlier
+                .take(COUNTED_MAX)
+                .filter(|(_, record)| !record.is_expired(self.time_ms()));
+            let last = range
+                .limit
+                .and_then(|limit| usize::try_from(limit.checked_sub(1)?).ok());
+            is_in_range = range.to.as_ref().is_none_or(|to| first < &to[..])
+                && last.is_none_or(|last| listed.nth(last).is_none());
             false
         });
         is_in_range && self.time_ms() < time_ms
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::{Mutation, Write};
+
+    #[test]
+    fn a_listing_that_ends_before_a_due_key_does_not_find_it() {
+        let mut store = Store::at_latest_level();
+        let write = Write::new(Mutation::parse("MSET a 1 b 1 d 1; SET c 1 PX 5"), None);
+        store.apply_write(1, 1000, &write);
+        let finds = |(from, limit): (&'static str, Option<u64>)| {
+            let (from, to) = (from.into(), None);
+            store
+                .db(DbIndex::ZERO)
+                .lists_overdue(&Scan { from, to, limit }, 2000)
+        };
+        let ranges = [
+            ("", None),
+            ("", Some(2)),
+            ("", Some(3)),
+            ("b", Some(2)),
+            ("d", None),
+        ];
+        assert_eq!(ranges.map(finds), [true, false, true, true, false]);
     }
 }

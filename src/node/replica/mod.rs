@@ -301,9 +301,8 @@ impl<C> Replica<C> {
         self.advance_writes(host);
         let (cx, is_diverged) = (&self.cx, self.is_diverged());
         let try_script = |write: &Write, due_ms| {
-            let scripts = &mut self.local_scripts;
-            let reply = scripts.try_now(write, &cx.store, due_ms, cx, &self.services, host)?;
-            scripts.admit(cx, reply)
+            self.local_scripts
+                .try_held(write, due_ms, cx, &self.services, host)
         };
         self.reads
             .serve_ready(cx, is_diverged, self.own_writes.progress(), try_script);

@@ -78,14 +78,18 @@ pub(super) struct HeldReads {
     examined_at: Option<(u64, bool)>,
     /// When the first read stops waiting for reserved elements.
     examine_at: Option<Ticks>,
+    /// No read times out before this.
+    deadline: Option<Ticks>,
 }
 
 #[derive(Debug)]
 struct Held {
     read: Read,
     deadline: Ticks,
-    /// Fixed when the read is first examined, so that it does not go on to wait for keys that fall due later.
-    due_ms: Option<u64>,
+    /// Fixed on admission, so that the read does not go on to wait for keys that fall due later.
+    due_ms: u64,
+    /// Whether it is a script that has had its run.
+    is_tried: bool,
     /// It waits for the reservations up to this index, until that time.
     reserved: (u64, Ticks),
 }
@@ -108,7 +112,7 @@ impl HeldReads {
     }
 
     pub(super) fn deadline(&self) -> Option<Ticks> {
-        self.reads.iter().map(|held| held.deadline).min()
+        self.deadline
     }
 
     /// When [`HeldReads::release`] is needed even if no entry is applied.
@@ -123,17 +127,16 @@ impl HeldReads {
     /// Returns the read if it may be served now, and keeps it otherwise.
     #[cold]
     pub(super) fn admit(&mut self, cx: &Context, read: Read, deadline: Ticks) -> Option<Read> {
-        let is_first = !self.is_behind_another(&read);
-        let reserved = (cx.store.applied(), cx.now.ticks.after(cx.precedence_ms()));
-        if is_first && !must_wait(cx, &read, due_ms(cx)) && !finds_reserved(cx, &read, reserved.0) {
+        let (is_first, due_ms, index) = (!self.is_behind_another(&read), due_ms(cx), cx.store.applied());
+        let until = finds_reserved(cx, &read, index).then(|| cx.now.ticks.after(cx.precedence_ms()));
+        if is_first && until.is_none() && !must_wait(cx, &read, due_ms) {
             return Some(read);
         }
-        self.examine_at.get_or_insert(reserved.1);
-        let is_script = matches!(read.kind, ReadKind::Script(_));
-        if is_first && is_script {
+        if is_first && matches!(read.kind, ReadKind::Script(_)) {
             self.examined_at = None;
         }
-        let due_ms = (is_first && !is_script).then(|| due_ms(cx));
+        self.examine_at = self.examine_at.or(until);
+        self.deadline = Some(self.deadline.map_or(deadline, |first| first.min(deadline)));
         self.connections.insert(read.connection);
         let at = self
             .reads
@@ -144,7 +147,8 @@ impl HeldReads {
                 read,
                 deadline,
                 due_ms,
-                reserved,
+                is_tried: false,
+                reserved: (index, until.unwrap_or_default()),
             },
         );
         None
@@ -167,16 +171,14 @@ impl HeldReads {
         self.connections.clear();
         for mut held in std::mem::take(&mut self.reads) {
             if !self.is_behind_another(&held.read) {
-                let is_new = held.due_ms.is_none();
-                let due_ms = *held.due_ms.get_or_insert(due_ms(cx));
-                let (index, until) = held.reserved;
+                let (due_ms, (index, until)) = (held.due_ms, held.reserved);
                 let awaits_waiters = cx.now.ticks < until && finds_reserved(cx, &held.read, index);
                 if !awaits_waiters && !must_wait(cx, &held.read, due_ms) {
                     ready.push(held.read);
                     continue;
                 }
-                if is_new
-                    && let ReadKind::Script(write) = &held.read.kind
+                if let ReadKind::Script(write) = &held.read.kind
+                    && !std::mem::replace(&mut held.is_tried, true)
                     && let Some(reply) = try_script(write, due_ms)
                 {
                     held.read.local.reply(reply);
@@ -188,6 +190,7 @@ impl HeldReads {
         }
         let ends = self.reads.iter().map(|held| held.reserved.1);
         self.examine_at = ends.filter(|until| cx.now.ticks < *until).min();
+        self.deadline = self.reads.iter().map(|held| held.deadline).min();
         ready
     }
 
@@ -203,11 +206,12 @@ impl HeldReads {
 
     /// Removes the reads that have timed out.
     pub(super) fn take_late(&mut self, now: Ticks) -> Vec<Read> {
-        if self.deadline().is_none_or(|deadline| deadline > now) {
+        if self.deadline.is_none_or(|deadline| deadline > now) {
             return Vec::new();
         }
         let (late, timely): (VecDeque<_>, _) = self.reads.drain(..).partition(|held| held.deadline <= now);
         (self.reads, self.examined_at) = (timely, None);
+        self.deadline = self.reads.iter().map(|held| held.deadline).min();
         late.into_iter().map(|held| held.read).collect()
     }
 }

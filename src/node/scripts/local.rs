@@ -160,8 +160,19 @@ impl LocalScripts {
         }
     }
 
-    /// Counts a reply of [`LocalScripts::try_now`] towards the rate of replies, unless it would exceed that.
-    pub fn admit(&mut self, cx: &Context, reply: Reply) -> Option<Reply> {
+    /// The same on the applied state, unless the script is known to be slow or its reply exceeds the rate of replies.
+    pub fn try_held(
+        &mut self,
+        write: &Write,
+        due_ms: u64,
+        cx: &Context,
+        services: &Services,
+        host: &mut impl Host,
+    ) -> Option<Reply> {
+        if self.slices.skips(write.mutation().code_hash()) {
+            return None;
+        }
+        let reply = self.try_now(write, &cx.store, due_ms, cx, services, host)?;
         self.replies.admits(cx, &reply).then(|| {
             self.replies.charge(cx, &reply);
             reply
