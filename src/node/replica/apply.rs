@@ -50,6 +50,14 @@ impl Decoded {
         }
     }
 
+    /// 0 unless it is a decoded command.
+    fn time_ms(&self) -> u64 {
+        match self.content {
+            Content::Command(time_ms, _) => time_ms,
+            Content::None | Content::Malformed(_) | Content::Long => 0,
+        }
+    }
+
     fn mutation(&self) -> Option<&Mutation> {
         match &self.content {
             Content::Command(_, entry) => entry.write().map(Write::mutation),
@@ -169,11 +177,9 @@ impl<C> Replica<C> {
         self.release_before(entry.id, host);
         let own = self.own_writes.recognize(entry.id, entry.tag);
         if let Some(position) = own {
-            let time_ms = match (&applied, &entry.content) {
-                (Some(applied), _) => applied.0.time_ms(),
-                (None, Content::Command(time_ms, _)) => *time_ms,
-                (None, _) => 0,
-            };
+            let time_ms = applied
+                .as_ref()
+                .map_or(entry.time_ms(), |after| after.0.time_ms());
             self.before_own_write(position, time_ms, host);
         }
         let keys = self.cx.store.len();

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use super::Replica;
 use crate::kv::{self, Code, DbIndex, Reply};
 use crate::node::api::{
-    Answers, AnyBatch, AnyOperation, InFlight, Operation, Outcome, ReadMode, Stage, Submission, Task, Tasks,
+    Answers, AnyBatch, AnyOperation, InFlight, Inspection, Operation, Outcome, ReadMode, Stage, Submission,
+    Task, Tasks,
 };
 use crate::node::cluster::Replication;
 use crate::node::context::{Host, Local, Origin, PeerRequest, is_for_any_member, is_write};
@@ -110,11 +111,7 @@ impl<C> Replica<C> {
                 Task::Census(request, only) => {
                     self.diagnostics.census(&mut self.cx, &request, only, local, host)
                 }
-                Task::Inspect(inspection) => {
-                    let facts = (self.status(), self.resources());
-                    self.diagnostics
-                        .inspect(&mut self.cx, facts, inspection, local, host);
-                }
+                Task::Inspect(inspection) => self.inspect(inspection, local, host),
                 Task::Block {
                     client,
                     db,
@@ -135,6 +132,12 @@ impl<C> Replica<C> {
             }
         }
         in_flight
+    }
+
+    fn inspect(&mut self, inspection: Inspection, local: Local, host: &mut impl Host<CallId = C>) {
+        let facts = (self.status(), self.resources());
+        self.diagnostics
+            .inspect(&mut self.cx, facts, inspection, local, host);
     }
 
     /// Records that the next write follows the requests of its connection.
