@@ -61,6 +61,7 @@ mod snapshots;
 mod split;
 mod stalls;
 mod telnet;
+mod time;
 mod tls;
 mod tracking;
 mod users;
