@@ -123,11 +123,8 @@ async fn drive(
                     Outcome::Reply(store.db(db).read_within(&read, &user, NOW_MS, budget))
                 }
                 Task::Census(request, _) => census(peer.get(), &request),
-                Task::Inspect(_)
-                | Task::Rescue(_)
-                | Task::Replication(_)
-                | Task::Applied(_)
-                | Task::SyncTime => Outcome::Reply(Reply::Ok),
+                Task::Inspect(_) | Task::Rescue(_) | Task::SyncTime => Outcome::Reply(Reply::Ok),
+                Task::Replication(_) | Task::Applied(_) => Outcome::Reply(Reply::Ok),
                 Task::Block { db, command, .. } => match command.attempt(None) {
                     Statement::Write(pop) => {
                         apply(&mut store, &feeds, &Write::new(pop, None).in_database(db))
