@@ -103,6 +103,11 @@ impl Sentinel {
         }))
     }
 
+    /// The number of Sentinels that monitor the master, including those that are down.
+    pub(super) fn count(&self) -> usize {
+        self.addresses.len()
+    }
+
     /// The name of the master.
     pub(super) fn name(&self) -> &str {
         &self.name

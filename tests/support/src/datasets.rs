@@ -115,6 +115,13 @@ impl Server {
         let (program, host) = (product.program()?, Host::reserve());
         let (address, directory) = (host.address(0), TempDir::with_prefix("raftline-redis-").unwrap());
         let file = directory.path().join("server.conf");
+        // Sentinels find each other at the address from which they connect.
+        let source = format!("bind-source-addr {}\n", address.ip());
+        let config = if config.is_empty() {
+            String::new()
+        } else {
+            source + config
+        };
         std::fs::write(&file, config).unwrap();
         let process = Command::new(program)
             .arg(file)

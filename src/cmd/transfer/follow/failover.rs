@@ -31,8 +31,6 @@ use crate::net::TlsClient;
 
 /// Every running Sentinel announces its master within this time.
 const HELLO_LIMIT: Duration = Duration::from_secs(5);
-/// A Sentinel demotes a former master that it can reach within this time: it waits for 8 s, and polls every 10 s.
-const DEMOTION_LIMIT: Duration = Duration::from_secs(25);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How long the check may be inconclusive before the operator is told why.
 const NOTICE_DELAY: Duration = Duration::from_secs(3);
@@ -54,7 +52,7 @@ pub(super) struct Witnesses {
     announced: Option<Announced>,
     /// When each Sentinel, by its ID, last announced that master.
     votes: HashMap<String, Instant>,
-    /// The most Sentinels that have run at one time.
+    /// The most Sentinels that have run at one time, or that the one in the URL has listed.
     sentinels: usize,
 }
 
@@ -63,7 +61,6 @@ pub(super) struct Witnesses {
 struct Announced {
     address: String,
     epoch: u64,
-    since: Instant,
     is_successor: bool,
 }
 
@@ -77,6 +74,14 @@ impl Witnesses {
         }
         self.replicas
             .drain(..self.replicas.len().saturating_sub(SERVERS_MAX));
+    }
+
+    /// For a source with this many Sentinels, some of which may be cut off from it.
+    pub(super) fn with_sentinels(sentinels: usize) -> Witnesses {
+        Witnesses {
+            sentinels,
+            ..Witnesses::default()
+        }
     }
 
     pub(super) fn on_stream(&mut self) {
@@ -100,7 +105,6 @@ impl Witnesses {
                 *known = Some(Announced {
                     address,
                     epoch,
-                    since: now,
                     is_successor: known.is_some(),
                 });
             }
@@ -123,6 +127,7 @@ impl Witnesses {
     fn elected(&self, start: Instant, has_subscribers: bool) -> Result<Option<Announced>> {
         let Some(announced) = &self.announced else {
             let has_listened = self.listening_since.is_some_and(|at| at.elapsed() > HELLO_LIMIT);
+            ensure!(self.sentinels == 0, "none of its Sentinels announces a master");
             ensure!(has_listened || !has_subscribers, "a Sentinel may monitor it");
             return Ok(None);
         };
@@ -132,7 +137,7 @@ impl Witnesses {
         );
         ensure!(
             2 * votes > all,
-            "only {votes} of its {all} Sentinels still announce a master"
+            "only {votes} of its {all} Sentinels announce a master; SENTINEL RESET forgets removed ones"
         );
         Ok(Some(announced.clone()))
     }
@@ -231,8 +236,15 @@ impl Inquiry {
             if other.is_successor {
                 return replaced(reason);
             }
-            // Behind a proxy or NAT, this is the same server. Otherwise the Sentinels are about to demote it.
-            ensure!(other.since.elapsed() > DEMOTION_LIMIT, reason);
+            // Behind a proxy or NAT, the server may know the announced address as its own.
+            let client = self.read(&master, request!["CLIENT", "INFO"]).await;
+            let client = client.and_then(Reply::into_bytes).unwrap_or_default();
+            let client = String::from_utf8_lossy(&client);
+            let local = client.split(' ').find_map(|field| field.strip_prefix("laddr="));
+            ensure!(
+                local.is_some_and(|local| is_same_server(&other.address, local)),
+                reason
+            );
         }
         if address != feed.url().address() {
             let own = self.read(&feed.url(), request!["INFO"]).await?;

@@ -44,11 +44,12 @@ pub(super) struct Feed {
 impl Feed {
     /// For one of `count` servers.
     pub(super) fn new(master: Master, count: usize) -> Result<Feed> {
+        let sentinels = master.sentinel.as_ref().map_or(0, Sentinel::count);
         Ok(Feed {
             url: Mutex::new(master.url),
             slots: master.slots,
             sentinel: master.sentinel,
-            witnesses: Mutex::default(),
+            witnesses: Mutex::new(Witnesses::with_sentinels(sentinels)),
             queue: Queue::new(count)?,
             applied: watch::Sender::new((0, 0)),
             clock_offset_ms: AtomicI64::new(0),

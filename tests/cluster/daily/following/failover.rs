@@ -193,6 +193,35 @@ fn a_master_whose_sentinels_are_unreachable_is_not_safe_to_switch() {
 }
 
 #[test]
+fn a_master_that_only_a_minority_of_its_sentinels_reaches_is_not_safe_to_switch() {
+    let Some(master) = start_source(Product::Redis7, &[]) else {
+        return;
+    };
+    let start = || Server::sentinel(Product::Redis7, &monitor("mymaster", &master)).unwrap();
+    let (sentinel, others) = (start(), [start(), start()]);
+    wait_for_reply(&sentinel, "SENTINEL MASTER mymaster", "num-other-sentinels, 2");
+    drop(others);
+    let cluster = start_cluster(1);
+    let import = follow(&cluster, &sentinel, 1);
+    wait_for_announcement(&master);
+    signal(&cluster, &import, "INT");
+    wait_for_output(&cluster, "; waiting", 1);
+    assert_stops(&cluster, import, 1, "only 1 of its 3 Sentinels");
+}
+
+#[test]
+fn a_master_that_was_replaced_before_the_import_is_never_safe_to_switch() {
+    let Some((master, replica)) = start_pair() else {
+        return;
+    };
+    let (sentinel, cluster) = (start_sentinel(&master), start_cluster(1));
+    ask(master.address(), "ACL SETUSER default -slaveof -replicaof");
+    fail_over(&sentinel, &replica);
+    let import = follow(&cluster, &master, 1);
+    assert_stops(&cluster, import, 1, "still the master: its Sentinels announce");
+}
+
+#[test]
 fn a_master_whose_replica_was_promoted_is_safe_only_once_it_replicates_that() {
     let Some((master, replica)) = start_pair() else {
         return;
