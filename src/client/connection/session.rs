@@ -37,6 +37,8 @@ pub(crate) struct Session {
     monitor: Option<Box<Monitor>>,
     /// Whether the client is one of raftline's own tools.
     is_tool: bool,
+    /// Whether it has identified itself as one. A library can resemble an older tool.
+    has_tool_handshake: bool,
 }
 
 /// CLIENT REPLY.
@@ -63,6 +65,7 @@ impl Session {
             began_with_masters: false,
             monitor: None,
             is_tool: false,
+            has_tool_handshake: false,
         }
     }
 
@@ -175,8 +178,12 @@ impl Session {
         self.is_tool
     }
 
+    pub(super) fn has_tool_handshake(&self) -> bool {
+        self.has_tool_handshake
+    }
+
     pub(super) fn on_tool_handshake(&mut self) {
-        self.is_tool = true;
+        (self.is_tool, self.has_tool_handshake) = (true, true);
     }
 
     /// The sources of redirected invalidations and of monitored commands.

@@ -79,7 +79,7 @@ pub(super) fn check_change(response: &mut Response, trace: &Trace, session: &Ses
     if let Some(shard) = node.shard()
         && let Some(spec) = trace.command().filter(|spec| !spec.subcommands.is_empty())
         && response.error().is_none()
-        && !session.is_tool()
+        && !session.has_tool_handshake()
         && spec
             .subcommands
             .iter()

@@ -40,6 +40,8 @@ pub(crate) struct ShardMap {
     /// Includes this node's shard.
     entries: BTreeMap<ClusterId, Entry>,
     is_established: bool,
+    /// The node has not applied the log that it started with, which may hold a roster.
+    pub(in crate::node) is_replaying: bool,
     /// As in the log.
     roster: Bytes,
     /// Whether this node leads at a feature level that has a roster.
@@ -260,7 +262,7 @@ impl ShardMap {
             own: self.own().cloned(),
             known,
             others: others.collect(),
-            is_established: Some(self.is_established),
+            is_established: Some(self.is_closed()),
             knows_receiver: self.knows(receiver),
         }
     }

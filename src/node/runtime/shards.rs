@@ -47,6 +47,8 @@ pub(super) struct OwnRecord {
     published: Option<(Shard, Option<NodeId>)>,
     at: Ticks,
     users: UsersDigest,
+    /// The end of the log when the record was first published.
+    first_log_end: Option<u64>,
 }
 
 impl OwnRecord {
@@ -73,6 +75,10 @@ impl OwnRecord {
             is_voter: membership.is_voter(*id),
             is_up: is_up(id),
         });
+        let log_end = cx.raft.log().last().index.0;
+        let is_replaying = cx.store.applied() < log_end.min(*self.first_log_end.get_or_insert(log_end));
+        // A poll must not see the record without the flag, nor the end of the replay without the roster.
+        directory.map().is_replaying |= is_replaying;
         directory.set_own(ShardRecord {
             id,
             slots: shard.slots,
@@ -88,6 +94,7 @@ impl OwnRecord {
         directory.map().writes_roster =
             cx.raft.leader() == Some(cx.raft.id()) && cx.store.level() >= FeatureLevel::V5;
         directory.set_roster(cx.store.roster());
+        directory.map().is_replaying = is_replaying;
     }
 }
 

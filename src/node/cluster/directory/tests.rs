@@ -1,3 +1,5 @@
+//! Which shards accept each other.
+
 use super::*;
 use crate::base::limits::SHARDS_MAX;
 
@@ -169,4 +171,33 @@ fn release_0_1_3_is_accepted_only_for_a_vacancy() {
     assert!(!own.map().may_poll(&foreign) && !own.learn(foreign, true));
     assert!(own.learn(old(3, "100-16383", &[ShardRecord::example(1, "0-99")]), true));
     assert_eq!(accepted(&own), [1, 2, 3]);
+}
+
+#[test]
+fn a_shard_that_has_not_replayed_its_roster_meets_no_other_deployment() {
+    let ([one, _], [_, other]) = (deployment(1), deployment(11));
+    lose(&other, 11);
+    let replaying = directory(1, "0-99");
+    replaying.map().is_replaying = true;
+    meet(&replaying, &other);
+    meet(&other, &replaying);
+    replaying.set_roster(&one.map().changed_roster().unwrap());
+    assert_eq!(
+        (accepted(&replaying), accepted(&other)),
+        (vec![1, 2], vec![11, 12])
+    );
+    assert_eq!(Vec::from_iter(replaying.map().followed()), [[2; 16]]);
+}
+
+#[test]
+fn a_replaced_shard_that_returns_does_not_take_over_in_an_outage() {
+    let ([own, old], new) = (deployment(1), directory(3, "100-16383"));
+    lose(&own, 2);
+    meet(&new, &own);
+    own.map().forget_if_gone([2; 16]);
+    meet(&old, &own);
+    poll(&own, &new);
+    lose(&own, 3);
+    meet(&old, &own);
+    assert_eq!(accepted(&own), [1, 3]);
 }

@@ -6,6 +6,7 @@
 //!
 //! 1. A shard is *established* once it has accepted others, and they own all slots together with it. From feature
 //!    level 5, its leader then keeps the accepted shards in the log as the *roster*. A restore drops the roster.
+//!    Until a node has applied the log that it started with, its shard counts as established.
 //! 2. A shard is *known* if the roster or an accepted shard lists it, or if it says that it knows this one.
 //! 3. Any other shard is at most a *candidate*. Shards first meet through `shard.seeds`: a poll for one shard learns
 //!    nothing from another that responds in its place. Two established shards never meet, so a whole deployment
@@ -13,8 +14,8 @@
 //! 4. A candidate is accepted if it is not established, and lists no shard that overlaps a working one. An established
 //!    candidate must first accept this shard, which makes it known.
 //! 5. A shard is accepted only if each accepted one that it overlaps is fenced, or has failed a poll of every member.
-//!    If a candidate has run beside such a shard, only a fence counts: an outage must not hand the slots to a shard
-//!    that was started by mistake.
+//!    If it has run beside such a shard, only a fence counts: an outage must not hand the slots to a shard that was
+//!    started by mistake, or to a replaced one that has returned with old data.
 //!
 //! So a new shard can take over the slots of a failed one without any further step. That holds even if it was meant for
 //! another deployment, as long as its seeds lead to this one and it has met none of its own.
@@ -31,7 +32,7 @@ use crate::wire::shards::{ShardPoll, ShardRecord, decode_roster, encode_roster};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Standing {
-    /// A candidate that has run beside a working shard with some of its slots.
+    /// It has run beside a working shard with some of its slots.
     Rival,
     Candidate,
     Known,
@@ -48,7 +49,7 @@ impl Directory {
             Some(caller) if is_admitted => map.poll(caller, Some(known)),
             _ => ShardPoll {
                 own: map.own().filter(|_| caller.is_none()).cloned(),
-                is_established: Some(map.is_established),
+                is_established: Some(map.is_closed()),
                 ..ShardPoll::default()
             },
         }
@@ -149,6 +150,11 @@ impl ShardMap {
         identity.is_established.is_some() || self.admit(identity, true).is_some()
     }
 
+    /// Whether this shard is established, or may turn out to be.
+    pub(super) fn is_closed(&self) -> bool {
+        self.is_established || self.is_replaying
+    }
+
     pub(super) fn knows(&self, id: ClusterId) -> bool {
         let entry = self.entries.get(&id);
         entry.is_some_and(|entry| entry.standing >= Standing::Known)
@@ -164,7 +170,7 @@ impl ShardMap {
             Some(false) => true,
             Some(true) => {
                 let is_expected = is_response || self.entries.contains_key(&sender.id);
-                !self.is_established && (is_expected || self.seeds.iter().all(|seed| self.is_member(seed)))
+                !self.is_closed() && (is_expected || self.seeds.iter().all(|seed| self.is_member(seed)))
             }
             None => !self.is_established || !self.overlaps_working(sender) && !self.conflicts_with(poll),
         };
@@ -188,7 +194,9 @@ impl ShardMap {
             }
             return is_new;
         };
-        if standing >= Standing::Known && entry.standing < Standing::Accepted {
+        // A rival's own word does not count, because a replaced shard still knows the others.
+        let is_rival = entry.standing == Standing::Rival && is_first_hand && standing < Standing::Accepted;
+        if standing >= Standing::Known && entry.standing < Standing::Accepted && !is_rival {
             entry.standing = standing;
             // The vacancy was found for this record, and the entry may have a working one.
             if standing == Standing::Accepted && !record.is_serving() {
@@ -228,7 +236,7 @@ impl ShardMap {
             .values_mut()
             .filter(|_| standing == Standing::Accepted)
         {
-            if entry.standing == Standing::Candidate && record.overlaps(&entry.record) {
+            if entry.standing < Standing::Accepted && record.overlaps(&entry.record) {
                 entry.standing = Standing::Rival;
             }
         }
