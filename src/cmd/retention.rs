@@ -280,14 +280,12 @@ impl Backup {
         }
     }
 
-    /// Whether it is in the series of `latest`. Where the contents cannot tell, the slots in the names decide.
+    /// Whether it is in the series of `latest`. For a corrupt file, the slots in the names decide.
     fn is_replaced_by(&self, latest: &Backup) -> bool {
         let named_slots = |backup: &Backup| parse_name(&backup.path).map(|(slots, _)| slots);
         match (self.contents, latest.contents) {
             (Contents::Known(own), Contents::Known(latest)) => own.series == latest.series,
-            (Contents::Corrupt, _) | (Contents::Unknown, Contents::Unknown) => {
-                named_slots(self) == named_slots(latest)
-            }
+            (Contents::Corrupt, _) => named_slots(self) == named_slots(latest),
             _ => false,
         }
     }
