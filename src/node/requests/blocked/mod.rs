@@ -421,10 +421,10 @@ impl Blocked {
             return;
         };
         waiter.phase = Phase::Popping;
-        // A new request tries all its keys. A blocked one ignores those that have changed their type.
+        // A key of higher priority may have an element by then. But a blocked request ignores a key that has changed
+        // its type, for which an attempt on all keys would fail.
         let Command { db, op, .. } = &waiter.command;
-        let tries_all =
-            !waiter.has_blocked || waiter.command.is_ordered(store) && !op.runs_at_once(store.db(*db));
+        let tries_all = !waiter.has_blocked || op.consumes().is_some() && !op.runs_at_once(store.db(*db));
         let attempt = op.attempt((!tries_all).then_some(&key));
         self.queues.claim(store, id, &waiter.command, key);
         let db = waiter.command.db;
