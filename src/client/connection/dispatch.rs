@@ -463,13 +463,7 @@ impl<'a> Dispatcher<'a> {
             Ok(action) if self.transaction.queues(&action) => {
                 Err(self.queue(action, request.bytes, arguments, &mut trace))
             }
-            Ok(action) => {
-                let mut routed = self.route(action, request.protocol, input, pipeline);
-                if let Err(response) = &mut routed {
-                    slots::check_change(response, &trace, &self.session, &self.service.node);
-                }
-                routed
-            }
+            Ok(action) => self.route_change(action, request.protocol, &trace, input, pipeline),
         };
         let begins_feed = matches!(started, Ok(Continuation::Feed(_)));
         let ends_feed = ends_feed && !matches!(started, Err(Response::Reply(Reply::Error(_))));
@@ -545,6 +539,23 @@ impl<'a> Dispatcher<'a> {
     fn record_denial(&self, denial: Denial) {
         let now = self.service.node.unix_time();
         self.service.denials.record(denial, self.session.client(), now);
+    }
+
+    /// [`Dispatcher::route`], with the check of a change for all shards that completes on this node.
+    #[inline]
+    fn route_change(
+        &mut self,
+        action: Action,
+        protocol: Protocol,
+        trace: &Trace,
+        input: &mut Input,
+        pipeline: &mut Pipeline,
+    ) -> Result<Continuation, Response> {
+        let mut routed = self.route(action, protocol, input, pipeline);
+        if let Err(response) = &mut routed {
+            slots::check_change(response, trace, &self.session, &self.service.node);
+        }
+        routed
     }
 
     /// Adds the action's task to the batch. `Err` is an immediate reply, which need not be an error.

@@ -1,11 +1,13 @@
 //! Dispatches a [`Read`] to its operation.
 
+use bytes::Bytes;
+
 use crate::kv::commands::database::Size;
 use crate::kv::commands::generic::metadata::Exists;
 use crate::kv::commands::strings::MultiGet;
 use crate::kv::ops::flags::UNMETERED;
 use crate::kv::ops::{Caller, Operation, ReadOp};
-use crate::kv::{Budget, Db, Read, Reply, Scope, User, View};
+use crate::kv::{Budget, Db, Read, Reply, Scan, Scope, User, View, prefix_end};
 
 impl Read {
     #[inline]
@@ -61,6 +63,27 @@ impl crate::kv::Store {
 }
 
 impl Db<'_> {
+    /// Whether this read may find a key or a field that is due at this time.
+    pub(crate) fn reads_overdue(self, read: &Read, time_ms: u64) -> bool {
+        // As in Redis, expired keys count until they are removed.
+        !matches!(read, Read::Barrier) && !read.is::<Size>() && self.has_overdue_in(read.scope(), time_ms)
+    }
+
+    /// The same for any read with this scope.
+    pub(crate) fn has_overdue_in(self, scope: Scope<'_>, time_ms: u64) -> bool {
+        let prefix = match scope {
+            _ if time_ms <= self.time_ms() => return false,
+            Scope::AllKeys => Bytes::new(),
+            Scope::Prefix(prefix) => prefix.clone(),
+            scope => {
+                let mut records = scope.keys().filter_map(|key| self.get(key));
+                return records.any(|record| record.has_due_part(time_ms));
+            }
+        };
+        let end = prefix_end(&prefix);
+        self.lists_overdue(&Scan::new(prefix, end), time_ms)
+    }
+
     /// Replies to a user's read. `now_ms` is the local clock. Several reads may share the budget.
     pub(crate) fn read_within(self, read: &Read, user: &User, now_ms: u64, budget: &mut Budget) -> Reply {
         if let Some(shard) = self.store().shard()
@@ -95,5 +118,32 @@ impl View {
         self.keys_only()
             .db(self.selected())
             .read_within(read, &User::ANONYMOUS, self.now_ms, budget)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::{DbIndex, Mutation, Store, Write};
+
+    #[test]
+    fn a_listing_that_ends_before_a_due_key_does_not_find_it() {
+        let mut store = Store::at_latest_level();
+        let write = Write::new(Mutation::parse("MSET a 1 b 1 d 1; SET c 1 PX 5"), None);
+        store.apply_write(1, 1000, &write);
+        let finds = |(from, limit): (&'static str, Option<u64>)| {
+            let (from, to) = (from.into(), None);
+            store
+                .db(DbIndex::ZERO)
+                .lists_overdue(&Scan { from, to, limit }, 2000)
+        };
+        let ranges = [
+            ("", None),
+            ("", Some(2)),
+            ("", Some(3)),
+            ("b", Some(2)),
+            ("d", None),
+        ];
+        assert_eq!(ranges.map(finds), [true, false, true, true, false]);
     }
 }

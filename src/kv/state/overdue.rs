@@ -1,9 +1,6 @@
 //! Finds the keys that are due by a clock, but not yet by the time of the state, which only entries advance.
 
-use bytes::Bytes;
-
-use crate::kv::commands::database::Size;
-use crate::kv::{Db, DbIndex, Read, Scan, Scope, Store, prefix_end};
+use crate::kv::{Db, DbIndex, Scan, Store};
 
 /// A listing with a higher limit counts as having none, because its keys are counted on the event loop.
 const COUNTED_MAX: usize = 4096;
@@ -39,28 +36,7 @@ impl Store {
 }
 
 impl Db<'_> {
-    /// Whether this read may find a key or a field that is due at this time.
-    pub(crate) fn reads_overdue(self, read: &Read, time_ms: u64) -> bool {
-        // As in Redis, expired keys count until they are removed.
-        !matches!(read, Read::Barrier) && !read.is::<Size>() && self.has_overdue_in(read.scope(), time_ms)
-    }
-
-    /// The same for any read with this scope.
-    pub(crate) fn has_overdue_in(self, scope: Scope<'_>, time_ms: u64) -> bool {
-        let prefix = match scope {
-            _ if time_ms <= self.time_ms() => return false,
-            Scope::AllKeys => Bytes::new(),
-            Scope::Prefix(prefix) => prefix.clone(),
-            scope => {
-                let mut records = scope.keys().filter_map(|key| self.get(key));
-                return records.any(|record| record.has_due_part(time_ms));
-            }
-        };
-        let end = prefix_end(&prefix);
-        self.lists_overdue(&Scan::new(prefix, end), time_ms)
-    }
-
-    /// The same for a listing of this range.
+    /// Whether a listing of this range may find a key or a field that is due at this time.
     pub(crate) fn lists_overdue(self, range: &Scan, time_ms: u64) -> bool {
         let mut is_in_range = false;
         self.keys.visit_due(&range.from, time_ms, |first, _| {
@@ -78,32 +54,5 @@ impl Db<'_> {
             false
         });
         is_in_range && self.time_ms() < time_ms
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::kv::{Mutation, Write};
-
-    #[test]
-    fn a_listing_that_ends_before_a_due_key_does_not_find_it() {
-        let mut store = Store::at_latest_level();
-        let write = Write::new(Mutation::parse("MSET a 1 b 1 d 1; SET c 1 PX 5"), None);
-        store.apply_write(1, 1000, &write);
-        let finds = |(from, limit): (&'static str, Option<u64>)| {
-            let (from, to) = (from.into(), None);
-            store
-                .db(DbIndex::ZERO)
-                .lists_overdue(&Scan { from, to, limit }, 2000)
-        };
-        let ranges = [
-            ("", None),
-            ("", Some(2)),
-            ("", Some(3)),
-            ("b", Some(2)),
-            ("d", None),
-        ];
-        assert_eq!(ranges.map(finds), [true, false, true, true, false]);
     }
 }

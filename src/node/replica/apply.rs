@@ -214,20 +214,29 @@ impl<C> Replica<C> {
         let own = own.and_then(|position| self.own_writes.on_applied(&self.cx, &self.stages, position));
         let caller = self.router.on_applied(entry.id, host);
         let own = own.or_else(|| self.blocked_caller(entry.mutation()));
-        let origin = own.map(Origin::Local).or(caller);
-        if let (Some(_), Some(reply)) = (&origin, &reply) {
-            self.reply_pace.charge(&self.cx, &self.lag.backlog, reply);
-        }
-        match (origin, reply) {
-            (Some(Origin::Local(local)), Some(reply)) => self.done.push((local, reply)),
-            (Some(Origin::Remote(call)), Some(reply)) if entry.tag.is_some() => {
-                host.answer(call, StreamResponse::for_entry(index, reply).encode());
-            }
-            (Some(origin), Some(reply)) => origin.reply(reply, host),
-            _ => {}
+        if let Some((origin, reply)) = own.map(Origin::Local).or(caller).zip(reply) {
+            self.send_reply(entry, origin, reply, host);
         }
         self.wake_readers(host);
         Ok(())
+    }
+
+    #[inline]
+    fn send_reply(
+        &mut self,
+        entry: &Decoded,
+        origin: Origin<C>,
+        reply: Reply,
+        host: &mut impl Host<CallId = C>,
+    ) {
+        self.reply_pace.charge(&self.cx, &self.lag.backlog, &reply);
+        match origin {
+            Origin::Local(local) => self.done.push((local, reply)),
+            Origin::Remote(call) if entry.tag.is_some() => {
+                host.answer(call, StreamResponse::for_entry(entry.id.index, reply).encode());
+            }
+            origin => origin.reply(reply, host),
+        }
     }
 
     /// Completes the reads that must not see this node's write at `position`, whose entry has this time.

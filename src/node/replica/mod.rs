@@ -240,7 +240,10 @@ impl<C> Replica<C> {
         self.apply_all(committed, host)?;
         self.reply_pace.poll(&mut self.cx, self.slow_entry.is_started());
         self.slow_entry.poll(&mut self.cx);
-        self.reads.feeds().tracker().follow_time(&self.cx);
+        self.reads
+            .feeds()
+            .tracker()
+            .follow_time(&self.cx.store, self.cx.time_ms());
         self.reads.feeds().tell();
         let more_reads = self.advance_requests(confirmed, host);
         self.watch_lag();

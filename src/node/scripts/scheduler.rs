@@ -16,11 +16,12 @@ use super::evaluate::{Services, evaluate, not_busy};
 use super::job::{Job, count_rerun, killed};
 use super::precedence::{Precedence, Reserved};
 use super::speculation::Speculation;
-use super::timer::Usage;
+use super::timer::{Timer, Usage};
 use crate::base::backoff::Backoff;
 use crate::base::limits::{LARGE_BYTES, TRANSACTION_MAX_BYTES};
 use crate::kv::{
-    Code, EntryEncoder, Error, Evaluation, OriginTag, Reply, ReservationId, ScriptRequest, Target, Write,
+    Code, EntryEncoder, Error, Evaluation, OriginTag, Reply, ReservationId, ScriptRequest, Store, Target,
+    Write,
 };
 use crate::node::context::{Context, Host, ReplyRate};
 use crate::node::requests::{ParkedWrites, Proposal, Proposer, Registrar};
@@ -282,24 +283,8 @@ impl<C> Scripts<C> {
         let store = store?;
         let (reserved, received_at) = (Reserved::of(store, cx), first.received_at);
         if is_slow {
-            // Its keys are known only when it has run.
-            if self
-                .precedence
-                .must_wait(cx, &reserved, [Target::All], received_at)
-            {
-                return None;
-            }
-            let (time_ms, tag) = (timer.time_ms(), first.proposer.tag());
-            let (job, work) = Job::new(
-                cx,
-                store.clone(),
-                Arc::clone(&first.write),
-                services.clone(),
-                timer,
-                move |evaluation| Verdict::of(evaluation, time_ms, tag),
-            );
-            self.phase = Phase::Running(job, cx.raft.log().last());
-            host.run_script(work);
+            let store = store.clone();
+            self.start_job(cx, store, &reserved, timer, services, host);
             return None;
         }
         let code = first.write.mutation().code_hash();
@@ -325,6 +310,29 @@ impl<C> Scripts<C> {
         self.phase = Phase::Slow;
         self.usage.add_slice();
         None
+    }
+
+    /// Starts the first write on the worker. Its keys are unknown, so it waits for the waiters of all.
+    fn start_job(
+        &mut self,
+        cx: &Context,
+        store: Store,
+        reserved: &Reserved,
+        timer: Timer,
+        services: &Services,
+        host: &mut impl Host,
+    ) {
+        if let Some(first) = self.queue.front()
+            && !self
+                .precedence
+                .must_wait(cx, reserved, [Target::All], first.received_at)
+        {
+            let (time_ms, tag, write) = (timer.time_ms(), first.proposer.tag(), Arc::clone(&first.write));
+            let verdict = move |evaluation| Verdict::of(evaluation, time_ms, tag);
+            let (job, work) = Job::new(cx, store, write, services.clone(), timer, verdict);
+            self.phase = Phase::Running(job, cx.raft.log().last());
+            host.run_script(work);
+        }
     }
 
     fn poll_job(&mut self, cx: &Context) -> Option<Verdict> {

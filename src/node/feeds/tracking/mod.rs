@@ -17,8 +17,7 @@ use bytes::Bytes;
 
 use crate::base::limits::TRACKED_REQUEST_KEYS_MAX;
 use crate::base::lock;
-use crate::kv::{DbIndex, History};
-use crate::node::context::Context;
+use crate::kv::{DbIndex, History, Store};
 use broadcasts::Broadcasts;
 use queue::Memory;
 pub(crate) use queue::{Invalidation, Invalidations};
@@ -198,9 +197,9 @@ impl Tracker {
 
     /// Invalidates the keys whose TTL has ended while something holds up the log.
     #[inline]
-    pub(in crate::node) fn follow_time(&self, cx: &Context) {
+    pub(in crate::node) fn follow_time(&self, store: &Store, time_ms: u64) {
         if self.is_active() {
-            self.lock().invalidate_overdue(cx);
+            self.lock().invalidate_overdue(store, time_ms);
         }
     }
 
@@ -259,14 +258,14 @@ impl State {
     }
 
     #[cold]
-    fn invalidate_overdue(&mut self, cx: &Context) {
-        let (since_ms, until_ms) = (self.overdue_ms, cx.time_ms().saturating_sub(OVERDUE_MS));
+    fn invalidate_overdue(&mut self, store: &Store, time_ms: u64) {
+        let (since_ms, until_ms) = (self.overdue_ms, time_ms.saturating_sub(OVERDUE_MS));
         if until_ms.abs_diff(since_ms) < OVERDUE_INTERVAL_MS {
             return;
         }
         self.overdue_ms = until_ms;
         let mut count = 0;
-        let is_complete = cx.store.visit_due(until_ms, |db, key, at_ms| {
+        let is_complete = store.visit_due(until_ms, |db, key, at_ms| {
             if at_ms > since_ms {
                 self.on_changed(db, key, None);
             }
@@ -274,7 +273,7 @@ impl State {
             count < OVERDUE_KEYS_MAX
         });
         // If the log advances, this is a mass expiry, and the removals follow.
-        self.is_lost |= !is_complete && cx.store.time_ms() < until_ms;
+        self.is_lost |= !is_complete && store.time_ms() < until_ms;
     }
 
     fn evict(&mut self, max_keys: usize) {
