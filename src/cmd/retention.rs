@@ -103,6 +103,13 @@ impl Directory {
         let mut remaining = Vec::new();
         for new in written {
             let latest = Backup::read(new.path.clone());
+            if latest.origin().is_none() {
+                warn(format_args!(
+                    "cannot tell the cluster of {}, so --keep deletes no older backup; use the cluster's release",
+                    new.path.display()
+                ));
+                continue;
+            }
             let is_own = |backup: &mut Backup| backup.is_replaced_by(&latest);
             let mut own_kept: Vec<_> = kept.extract_if(.., is_own).collect();
             let own = others.extract_if(.., is_own).collect();

@@ -5,8 +5,8 @@
 //! script that exceeds its slice every time usually starts on the worker.
 //!
 //! They also wait until a long entry is applied, or a rename that their memory estimate depends on, and while the
-//! leader paces writes or replies, or gives [`Precedence`] to waiters.
-//! One that times out here gets `BUSY`, whereas in the log its outcome is unknown.
+//! leader paces writes or replies, or gives [`Precedence`] to waiters. One that times out here gets `BUSY`, whereas in
+//! the log its outcome is unknown.
 
 use std::sync::Arc;
 
