@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Blocked, Phase, RETRY_MS, take_due};
 use crate::kv::{Code, Reply, ReservationId, Store};
 use crate::node::context::{Context, Local};
+use crate::node::requests::errors::covered_by_snapshot;
 use crate::raft::Ticks;
 
 /// The acceptances whose outcome is not known yet. Waiters are named by their local numbers.
@@ -119,7 +120,8 @@ impl Blocked {
         let open = self.acceptances.open.iter();
         let gone = open.filter(|(_, acceptance)| !store.waiters().is_reserved(acceptance.reservation));
         for number in gone.map(|(number, _)| *number).collect::<Vec<_>>() {
-            self.finish(number, unknown_outcome());
+            self.acceptances.remove(number);
+            self.finish(number, covered_by_snapshot());
         }
         self.reconcile_soon();
     }
