@@ -295,7 +295,9 @@ fn changed_secret_files_load_without_a_signal_and_members_compare_them() {
     let status = |password: &str, node: &str| {
         format!("RAFTLINE_PASSWORD_FILE={password} raftline cli --ca prod/ca.pem --addr {node} STATUS")
     };
-    it.wait_for(&status("old", "$N1"), "expires on");
+    for node in ["$N1", "$N2"] {
+        it.wait_for(&status("old", node), "expires on");
+    }
 
     // Node 1 gets a whole set. Node 2 gets a certificate without its key, and an unfinished configuration.
     it.sh(

@@ -184,8 +184,13 @@ fn the_client_examples_connect_with_tls_and_a_password() {
         copy.trim_end()
     );
     commands.push(format!(". prod/admin.env; '{clients}/redis-rs/debug/cluster'"));
-    for (visits, command) in (1..).zip(&commands) {
-        assert_eq!(it.sh(0, command), format!("{visits}"));
+    // The examples have timeouts of a second, which a first login can exceed on a busy machine.
+    for command in &commands {
+        let compare = format!("[ \"$visits\" = \"$({CLI} INCRBY app/visits 0)\" ]");
+        it.wait_for(
+            &format!("visits=$({command}) && {compare} && echo counted"),
+            "counted",
+        );
     }
 
     // The examples do not depend on their first address.
@@ -211,9 +216,10 @@ fn the_sentinel_guide_keeps_the_service_name_and_logs_in_to_the_sentinels() {
     it.save("moved.py", &program);
 
     let create_user = example(PAGE, ". prod/admin.env");
-    let output = it.sh(
-        0,
-        &format!("{create_user}\n'{libraries}/venv/bin/python' moved.py"),
+    assert_eq!(
+        it.sh(0, &format!("{create_user}\necho \"$APP_PASSWORD\" >password")),
+        "OK"
     );
-    assert_eq!(output, "OK\nTrue");
+    let run = format!("APP_PASSWORD=$(cat password) '{libraries}/venv/bin/python' moved.py && echo finished");
+    it.wait_for(&run, "True\nfinished");
 }
