@@ -113,7 +113,12 @@ fn automatic_joining_never_forms_two_clusters() {
 }
 
 /// Runs, as (seed, nodes), that once found a bug. The simulator has changed since, so they may no longer reach it.
-const KEPT: [(u64, u64); 37] = [
+const KEPT: [(u64, u64); 42] = [
+    (385, 5),
+    (420, 3),
+    (521, 7),
+    (816, 3),
+    (1068, 3),
     (351, 3),
     (455, 3),
     (469, 3),

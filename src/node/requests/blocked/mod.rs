@@ -232,7 +232,7 @@ impl Blocked {
         self.receive(store, now);
         self.serve(store);
         while let Some(id) = take_due(&mut self.timeouts, now) {
-            self.interrupt(id, Reply::null_array());
+            self.time_out(store, id);
         }
         while let Some(id) = take_due(&mut self.retries, now) {
             self.start_sync(id);
@@ -437,6 +437,19 @@ impl Blocked {
             Statement::Read(read) => Task::Read(read, db, User::ANONYMOUS, ReadMode::Quorum),
         };
         self.outgoing.push((id, task));
+    }
+
+    /// A null reply says that the keys were empty. If one has an element that others have claimed, only a pop can tell.
+    fn time_out(&mut self, store: &Store, id: u64) {
+        if let Some(waiter) = self.waiters.get_mut(&id)
+            && waiter.phase == Phase::Waiting
+            && waiter.command.op.consumes().is_some()
+            && waiter.command.is_ready(store)
+        {
+            waiter.interruption = Some(Reply::null_array());
+            return self.pop_now(store, id);
+        }
+        self.interrupt(id, Reply::null_array());
     }
 
     /// Ends a wait as soon as that is safe. Returns `false` if the client is gone or is already being served.

@@ -165,7 +165,7 @@ impl Queues {
         let (id, command) = queue.waiting.first_key_value()?;
         let db = store.db(source.db);
         let reserved = db.reserved(&**command, &source.key);
-        // A command that cannot get a reservation of its own might otherwise time out while its key has an element.
+        // A command that cannot get a reservation of its own would not learn that another has ended.
         let taken = queue.claimed
             + if reserved > 0 && is_ordered(&**command, store) {
                 reserved
