@@ -50,9 +50,9 @@ impl Lag {
         self.backlog.age_ms(cx).max(probe.unapplied_ms(cx.now.ticks))
     }
 
-    /// Why requests wait too long on this node, which knows a leader. `since` is when its oldest pending write began to
-    /// wait, which may not be an entry yet.
-    pub fn problem(&self, cx: &Context, probe: &Freshness, since: Option<Ticks>) -> Option<String> {
+    /// Why requests wait too long on this node, which knows a leader. `sent_at` is when it sent the leader its oldest
+    /// pending write, which may not be an entry yet.
+    pub fn problem(&self, cx: &Context, probe: &Freshness, sent_at: Option<Ticks>) -> Option<String> {
         if self.is_behind(cx, probe) {
             return Some(describe(cx, self.age_ms(cx, probe) / 1000));
         }
@@ -61,7 +61,7 @@ impl Lag {
                  connection to the leader in both directions";
             return Some(text.into());
         }
-        if since.is_some_and(|at| cx.now.ticks.since(at) >= lag_limit_ms(cx)) {
+        if sent_at.is_some_and(|at| cx.now.ticks.since(at) >= lag_limit_ms(cx)) {
             let text =
                 "writes wait for the leader to log them: check the bandwidth to it, and its slow scripts";
             return Some(text.into());

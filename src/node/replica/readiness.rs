@@ -92,16 +92,8 @@ impl<C> Replica<C> {
                 "the new cluster accepts no writes yet: after a restore, it first writes a snapshot".into(),
             );
         }
-        // A change of leader starts a write's transfer again, but not its client's wait.
-        let since = [
-            self.first_write_sent_at(),
-            self.own_writes.first_arrived_at(&self.cx),
-        ];
-        self.lag.problem(
-            &self.cx,
-            self.reads.freshness(),
-            since.into_iter().flatten().min(),
-        )
+        self.lag
+            .problem(&self.cx, self.reads.freshness(), self.first_write_sent_at())
     }
 
     /// When this node sent the leader its oldest pending write, in a stream or without one.

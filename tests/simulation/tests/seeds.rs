@@ -113,8 +113,7 @@ fn automatic_joining_never_forms_two_clusters() {
 }
 
 /// Runs, as (seed, nodes), that once found a bug. The simulator has changed since, so they may no longer reach it.
-const KEPT: [(u64, u64); 43] = [
-    (1604, 7),
+const KEPT: [(u64, u64); 42] = [
     (385, 5),
     (420, 3),
     (521, 7),

@@ -138,11 +138,6 @@ impl OwnWrites {
         self.parked.front().map(|first| first.deadline)
     }
 
-    /// When the oldest write in flight arrived. It may have been sent to an earlier leader first.
-    pub fn first_arrived_at(&self, cx: &Context) -> Option<Ticks> {
-        Some(cx.arrival(self.stream.as_ref()?.first()?.deadline))
-    }
-
     pub fn is_forwarded_to(&self, id: NodeId) -> bool {
         self.stream.as_ref().is_some_and(|stream| stream.target().1 == id)
     }
