@@ -10,6 +10,7 @@ use bytes::{Bytes, BytesMut};
 use prost::Message;
 
 use super::entries::put_entry;
+pub(crate) use super::entries::put_entry_head;
 use super::proto::disk as proto;
 use crate::raft::{
     Addresses, Entry, EntryId, HardState, Index, Membership, NodeId, Payload, SnapshotHeader, Term,

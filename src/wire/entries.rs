@@ -55,13 +55,21 @@ pub(super) fn entry_len(entry: &Entry) -> usize {
 
 /// Appends an entry's encoding.
 pub(super) fn put_entry(entry: &Entry, out: &mut BytesMut) {
+    if let Some(command) = put_entry_head(entry, out) {
+        out.put_slice(command);
+    }
+}
+
+/// Appends an entry's encoding up to its command. Returns that command, with which the encoding ends.
+pub(crate) fn put_entry_head<'a>(entry: &'a Entry, out: &mut BytesMut) -> Option<&'a Bytes> {
     let Some(command) = command(entry) else {
-        return entry_to_proto(entry).encode_raw(out);
+        entry_to_proto(entry).encode_raw(out);
+        return None;
     };
     put_number(TERM, entry.id.term.0, out);
     put_number(INDEX, entry.id.index.0, out);
     put_field(COMMAND, command.len(), out);
-    out.put_slice(command);
+    Some(command)
 }
 
 fn command(entry: &Entry) -> Option<&Bytes> {

@@ -40,6 +40,9 @@ const PAGE_BYTES: usize = 4096;
 /// A larger write is not copied.
 const DIRECT_MAX_BYTES: usize = 4 * 1024 * 1024;
 
+/// A larger buffer for an aligned copy is freed after the write.
+const DIRECT_KEPT_BYTES: usize = DIRECT_MAX_BYTES / 4 + MEMORY_ALIGN_BYTES;
+
 /// A locked file. The lock is released on drop, or when the process exits for any reason.
 #[derive(Debug)]
 pub struct RealLock(#[allow(dead_code)] fs::File);
@@ -145,7 +148,11 @@ impl RealFile {
         let Some(aligned) = page_aligned(bytes, buffer) else {
             return Ok(false);
         };
-        match file.write_at(aligned, offset) {
+        let written = file.write_at(aligned, offset);
+        if buffer.len() > DIRECT_KEPT_BYTES {
+            *buffer = Vec::new();
+        }
+        match written {
             Ok(written) => Ok(written == bytes.len()),
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
                 self.direct = Direct::Unavailable;

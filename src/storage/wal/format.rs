@@ -22,12 +22,16 @@
 //! Version 2 added the record of type 4, and a log that does not begin with segment 1; version 3 lines of the
 //! identity. Nothing that an earlier version wrote changed its meaning, so all are read.
 
+use std::collections::VecDeque;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::base::limits::EXECUTION_MAX_BYTES;
 use crate::raft::{Entry, EntryId, HardState, Index, NodeId, Term};
 use crate::storage::datadir::{VERSION, VERSION_MIN};
-use crate::wire::disk::{Malformed, decode_entry, decode_hard_state, encode_entry, encode_hard_state};
+use crate::wire::disk::{
+    Malformed, decode_entry, decode_hard_state, encode_entry, encode_hard_state, put_entry_head,
+};
 
 /// The unit that a disk writes atomically.
 pub(crate) const SECTOR_BYTES: usize = 512;
@@ -106,15 +110,87 @@ pub(crate) fn write_sectors(batch_bytes: &[u8], segment: u32, first: u32, batch:
     let count = sectors_for(batch_bytes.len());
     out.reserve(count as usize * SECTOR_BYTES);
     for (position, data) in (0..count).zip(batch_bytes.chunks(DATA_BYTES)) {
-        let start = out.len();
         out.extend_from_slice(data);
-        out.resize(start + DATA_BYTES, 0);
-        out.put_u64_le(batch);
-        out.put_u32_le(segment);
-        out.put_u32_le(count - position - 1);
-        let checked = out.get(start..).unwrap_or_default();
-        let crc = crc32c::crc32c_append(first.wrapping_add(position), checked);
-        out.put_u32_le(crc);
+        end_sector(
+            data.len(),
+            [segment, first.wrapping_add(position), count - position - 1],
+            batch,
+            out,
+        );
+    }
+}
+
+/// Completes the sector whose data ends `out`.
+#[inline]
+fn end_sector(data_bytes: usize, [segment, number, remaining]: [u32; 3], batch: u64, out: &mut Vec<u8>) {
+    let start = out.len() - data_bytes;
+    out.resize(start + DATA_BYTES, 0);
+    out.put_u64_le(batch);
+    out.put_u32_le(segment);
+    out.put_u32_le(remaining);
+    let crc = crc32c::crc32c_append(number, out.get(start..).unwrap_or_default());
+    out.put_u32_le(crc);
+}
+
+/// A batch that shares the commands of its entries, because two copies of them could exhaust the memory.
+pub(crate) struct LongBatch {
+    parts: VecDeque<Bytes>,
+    /// The sectors that have yet to be written.
+    pub(crate) sectors: u32,
+}
+
+impl LongBatch {
+    /// Has the bytes of [`begin_batch`], [`put_hard_state`], [`put_entry`] and [`finish_batch`].
+    pub(crate) fn new(hard_state: Option<&HardState>, entries: &[Entry]) -> LongBatch {
+        let (mut parts, mut out, mut head) = (VecDeque::new(), BytesMut::new(), BytesMut::new());
+        hard_state
+            .into_iter()
+            .for_each(|state| put_hard_state(state, &mut out));
+        for entry in entries {
+            head.clear();
+            let command = put_entry_head(entry, &mut head).cloned().unwrap_or_default();
+            out.put_u8(TYPE_ENTRY);
+            out.put_u32_le(u32::try_from(head.len() + command.len()).unwrap_or(u32::MAX));
+            out.put_slice(&head);
+            parts.extend([out.split().freeze(), command]);
+        }
+        parts.push_back(out.freeze());
+        let length = u32::try_from(parts.iter().map(Bytes::len).sum::<usize>()).unwrap_or(u32::MAX);
+        parts.push_front(Bytes::copy_from_slice(&length.to_le_bytes()));
+        let sectors = sectors_for(size_of::<u32>() + length as usize);
+        LongBatch { parts, sectors }
+    }
+
+    /// Like [`write_sectors`], for up to `most` of the remaining sectors.
+    pub(crate) fn write_sectors(
+        &mut self,
+        most: u32,
+        segment: u32,
+        first: u32,
+        batch: u64,
+        out: &mut Vec<u8>,
+    ) {
+        for position in 0..most.min(self.sectors) {
+            let mut data_bytes = 0;
+            while data_bytes < DATA_BYTES
+                && let Some(part) = self.parts.front_mut()
+            {
+                let len = part.len().min(DATA_BYTES - data_bytes);
+                out.extend_from_slice(part.get(..len).unwrap_or_default());
+                part.advance(len);
+                data_bytes += len;
+                if part.is_empty() {
+                    self.parts.pop_front();
+                }
+            }
+            self.sectors -= 1;
+            end_sector(
+                data_bytes,
+                [segment, first.wrapping_add(position), self.sectors],
+                batch,
+                out,
+            );
+        }
     }
 }
 
@@ -466,6 +542,41 @@ mod tests {
         fn any_bytes_are_some_kind_of_sector(bytes in proptest::collection::vec(any::<u8>(), SECTOR_BYTES)) {
             let sector: &[u8; SECTOR_BYTES] = bytes.as_slice().try_into().unwrap();
             let _ = Header::read(sector, 1);
+        }
+    }
+
+    #[test]
+    fn a_long_batch_has_the_sectors_of_a_copied_one() {
+        use crate::raft::Payload;
+        let state = HardState {
+            term: Term(3),
+            vote: Some(NodeId(2)),
+        };
+        for length in (0..1100).step_by(7) {
+            let payloads = [
+                Payload::Command(vec![7; length].into()),
+                Payload::Noop,
+                Payload::Command("c".into()),
+            ];
+            let entry = |(index, payload)| Entry {
+                id: EntryId {
+                    term: Term(3),
+                    index: Index(index),
+                },
+                payload,
+            };
+            let entries = Vec::from_iter((1..).zip(payloads).map(entry));
+            let (mut records, mut expected, mut found) = (BytesMut::new(), Vec::new(), Vec::new());
+            begin_batch(&mut records);
+            put_hard_state(&state, &mut records);
+            entries.iter().for_each(|entry| put_entry(entry, &mut records));
+            finish_batch(&mut records);
+            write_sectors(&records, 5, 9, 11, &mut expected);
+            let mut batch = LongBatch::new(Some(&state), &entries);
+            [9, 11]
+                .into_iter()
+                .for_each(|first| batch.write_sectors(2, 5, first, 11, &mut found));
+            assert_eq!((found, batch.sectors), (expected, 0), "{length}");
         }
     }
 }

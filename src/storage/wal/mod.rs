@@ -31,6 +31,12 @@ const FIRST_SEGMENT_MAX_BYTES: u64 = 4 * 1024 * 1024;
 const SHORT_BYTES: u64 = 1024 * 1024;
 /// The length of the first segment on a full disk.
 const FIRST_SEGMENT_MIN_BYTES: u64 = 128 * 1024;
+/// A longer batch is written without a copy of it. It would not be written directly anyway.
+const COPIED_MAX_BYTES: usize = 4 << 20;
+
+/// The most that each buffer keeps between two batches.
+const KEPT_BYTES: usize = 1 << 20;
+
 /// The upper bound of [`WalOptions::headroom_sectors`].
 const HEADROOM_MAX_BYTES: u64 = 64 * 1024;
 
@@ -163,8 +169,16 @@ impl<F: Fs> Wal<F> {
     /// Makes a batch durable. Nothing of it was written when it is [`PersistError::Refused`].
     pub(super) fn append(&mut self, batch: &Batch) -> Result<(), PersistError> {
         let end = check(self.end, &self.terms, batch).map_err(PersistError::Refused)?;
-        self.encode(batch)?;
-        self.write()?;
+        let bytes: usize = batch.entries.iter().map(|entry| entry.size_bytes()).sum();
+        if bytes > BATCH_MAX_BYTES {
+            let reason = format!("its {bytes} bytes exceed the limit of {BATCH_MAX_BYTES}");
+            return Err(PersistError::Refused(reason));
+        } else if bytes > COPIED_MAX_BYTES {
+            self.write_long(batch)?;
+        } else {
+            self.encode(batch);
+            self.write()?;
+        }
         // Update memory only after the write succeeds.
         self.end = end;
         for entry in &batch.entries {
@@ -367,15 +381,7 @@ impl<F: Fs> Wal<F> {
 
     /// Writes the encoded batch.
     fn write(&mut self) -> Result<(), DiskError> {
-        let count = format::sectors_for(self.records.len());
-        // A batch never spans segments, so that a torn one is looked for in one file only.
-        let wanted = count.saturating_add(self.options.headroom_sectors());
-        if !self.active.has_space(wanted) {
-            match self.begin_segment(wanted) {
-                Err(error) if error.is_retryable() && self.active.has_space(count) => {}
-                begun => begun?,
-            }
-        }
+        self.reserve(format::sectors_for(self.records.len()))?;
         self.sectors.clear();
         format::write_sectors(
             &self.records,
@@ -385,19 +391,42 @@ impl<F: Fs> Wal<F> {
             &mut self.sectors,
         );
         self.active.append(&mut self.sectors, self.options.fsync)?;
-        self.next_batch += 1;
-        self.pool.note_free_space(self.active.free_bytes());
-        self.release_space();
+        self.end_batch();
         Ok(())
     }
 
-    fn encode(&mut self, batch: &Batch) -> Result<(), PersistError> {
-        let bytes: usize = batch.entries.iter().map(|entry| entry.size_bytes()).sum();
-        if bytes > BATCH_MAX_BYTES {
-            return Err(PersistError::Refused(format!(
-                "its {bytes} bytes exceed the limit of {BATCH_MAX_BYTES}"
-            )));
+    fn write_long(&mut self, batch: &Batch) -> Result<(), DiskError> {
+        let batch = format::LongBatch::new(batch.hard_state.as_ref(), &batch.entries);
+        self.reserve(batch.sectors)?;
+        self.active
+            .append_long(batch, self.next_batch, &mut self.sectors, self.options.fsync)?;
+        self.end_batch();
+        Ok(())
+    }
+
+    /// A batch never spans segments, so that a torn one is looked for in one file only.
+    fn reserve(&mut self, sectors: u32) -> Result<(), DiskError> {
+        let wanted = sectors.saturating_add(self.options.headroom_sectors());
+        if self.active.has_space(wanted) {
+            return Ok(());
         }
+        match self.begin_segment(wanted) {
+            Err(error) if error.is_retryable() && self.active.has_space(sectors) => Ok(()),
+            begun => begun,
+        }
+    }
+
+    /// Also frees the buffers after a large batch.
+    fn end_batch(&mut self) {
+        self.next_batch += 1;
+        self.pool.note_free_space(self.active.free_bytes());
+        if self.sectors.capacity() > KEPT_BYTES {
+            self.sectors = Vec::new();
+            self.records = BytesMut::new();
+        }
+    }
+
+    fn encode(&mut self, batch: &Batch) {
         format::begin_batch(&mut self.records);
         // Before the entries: they may be of this term.
         if let Some(hard_state) = &batch.hard_state {
@@ -407,7 +436,6 @@ impl<F: Fs> Wal<F> {
             format::put_entry(entry, &mut self.records);
         }
         format::finish_batch(&mut self.records);
-        Ok(())
     }
 
     /// Rotates to a new segment that fits `sectors`. Recovery relies on the order: make the new segment durable, seal
@@ -441,15 +469,6 @@ impl<F: Fs> Wal<F> {
         let sizes = [needed_bytes.max(short_bytes), minimal_bytes]
             .map(|size| size.max(format::SEGMENT_MIN_BYTES).next_multiple_of(4096));
         allocate(&self.fs, &self.options, &self.pool, sizes)
-    }
-
-    /// Shrinks the buffers after an unusually large batch.
-    fn release_space(&mut self) {
-        const KEPT_BYTES: usize = 8 * 1024 * 1024;
-        if self.sectors.capacity() > KEPT_BYTES {
-            self.sectors = Vec::new();
-            self.records = BytesMut::new();
-        }
     }
 }
 

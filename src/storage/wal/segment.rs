@@ -4,6 +4,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use super::format::LongBatch;
 use super::format::{Header, HeaderError, PAGE_SECTORS, SECTOR_BYTES};
 use super::{applied_mark, end_mark};
 use crate::storage::datadir::{VERSION, sync, sync_dir};
@@ -188,6 +189,35 @@ impl<F: File> Segment<F> {
         write(&mut self.file, bytes, at, fsync).map_err(DiskError::with("write", &self.path))?;
         // Update memory only after the write succeeds.
         self.next = end;
+        Ok(())
+    }
+
+    /// The same in several writes, through `buffer`. Until the sync, any of them may be lost, like the sectors of one.
+    pub(crate) fn append_long(
+        &mut self,
+        mut batch: LongBatch,
+        number: u64,
+        buffer: &mut Vec<u8>,
+        fsync: bool,
+    ) -> Result<(), DiskError> {
+        /// A megabyte.
+        const WRITE_SECTORS: u32 = 2048;
+        let mut next = self.next;
+        while batch.sectors > 0 {
+            // Later writes start at a page, so that none is read first.
+            let count = (WRITE_SECTORS - next % PAGE_SECTORS).min(batch.sectors);
+            buffer.clear();
+            batch.write_sectors(count, self.id, next, number, buffer);
+            let written = self.file.write_at(buffer, offset(next));
+            written.map_err(DiskError::with("write", &self.path))?;
+            next = next.saturating_add(count);
+        }
+        if fsync {
+            self.file
+                .sync_data()
+                .map_err(DiskError::with("write", &self.path))?;
+        }
+        self.next = next;
         Ok(())
     }
 }
