@@ -66,6 +66,27 @@ impl Metrics {
             .register_collector(Box::new(Lazy(name, help, move || ConstGauge::new(read()))));
     }
 
+    /// Adds a gauge with one label. `read` returns each value of the label with its number.
+    pub(crate) fn gauges(
+        &mut self,
+        name: &'static str,
+        help: &'static str,
+        label: &'static str,
+        read: impl Fn() -> Vec<(String, u64)> + Send + Sync + 'static,
+    ) {
+        let build = move || {
+            let family = Family::<[(&str, String); 1], Gauge>::default();
+            for (value, number) in read() {
+                family
+                    .get_or_create(&[(label, value)])
+                    .set(i64::try_from(number).unwrap_or(i64::MAX));
+            }
+            family
+        };
+        self.registry
+            .register_collector(Box::new(Lazy(name, help, build)));
+    }
+
     /// Adds the write latencies, exposed as the histogram `raftline_write_stage_seconds` with the label `stage`.
     pub fn stages(&mut self, stages: Arc<Stages>) {
         self.registry.register_collector(Box::new(StageCollector(stages)));
@@ -147,8 +168,8 @@ impl Collector for StageCollector {
         let (name, help) = ("write_stage", "Duration of each stage of a write");
         let unit = Some(&Unit::Seconds);
         let mut family = encoder.encode_descriptor(name, help, unit, MetricType::Histogram)?;
-        for (stage, distribution) in self.0.read() {
-            let labels = [("stage", stage.name())];
+        for (stage, distribution) in self.0.read_all() {
+            let labels = [("stage", stage)];
             let (sum, count) = (distribution.sum() as f64 / 1e9, distribution.count());
             let buckets = seconds(&distribution);
             family

@@ -55,9 +55,6 @@ pub(crate) const INLINE_REPLY_MAX_BYTES: usize = 32 << 10;
 /// What a new connection reserves for a reply of unknown size.
 pub(crate) const ASSUMED_REPLY_BYTES: usize = LARGE_BYTES / 2;
 
-/// The share of its memory limit that a node may allocate however large it is.
-pub(crate) const ALLOCATION_MIN_ONE_IN: usize = 64;
-
 /// The input that is buffered for a client that sends a whole pipeline before it reads.
 pub(crate) const READ_AHEAD_MAX_BYTES: usize = 64 << 20;
 

@@ -5,6 +5,7 @@ pub(crate) mod backoff;
 pub mod blocks;
 pub mod copies;
 pub mod counter;
+pub(crate) mod defragment;
 pub mod escape;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;

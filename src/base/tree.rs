@@ -19,7 +19,6 @@ use triomphe::Arc;
 use super::rng::Rng;
 pub(crate) use deadline::Deadline;
 use deadline::DeadlineOf;
-pub(crate) use defragment::Defragmenter;
 
 /// The maximum number of entries in a node. A node of the state machine's map then takes 2 KiB, which is one of the
 /// allocator's size classes.

@@ -5,6 +5,7 @@
 //!
 //! | Directory | Responsibility |
 //! | --- | --- |
+//! | `memory` | The ledger of the node's memory, its limits, and the recency of keys |
 //! | `feeds` | The change history and its readers; the pub/sub broker; client tracking |
 //! | `api` | Requests, outcomes, status, views and latency metrics |
 //! | `context` | What the parts share: the Raft core, the state, log time, peer reports and the `Host` trait |
@@ -25,6 +26,7 @@ mod diagnostics;
 mod feeds;
 mod integrity;
 mod membership;
+mod memory;
 mod replica;
 mod requests;
 mod runtime;
@@ -55,8 +57,9 @@ pub(crate) use feeds::{
 };
 #[doc(hidden)]
 pub use membership::{JoinAction, Joining};
+pub(crate) use memory::{Account, Ledger, Limit, MemoryState, Reservation};
 pub use replica::{Replica, Replica as Machine, UnreadableEntry};
-pub(crate) use runtime::{CensusCall, Faults, Headroom, is_stopping, link_shards};
+pub(crate) use runtime::{CensusCall, Faults, is_stopping, link_shards};
 pub use runtime::{
     Loaded, Node, NodeError, Options, Pulse, Queue, open, persist_batch, run, run_with, stopping,
     yield_to_requests,

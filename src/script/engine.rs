@@ -26,7 +26,7 @@ const CHUNKS_MAX_BYTES: usize = 16 << 20;
 const FRAMES_MAX: usize = 16;
 /// The heap that an idle engine may keep besides its cache. It may keep as much as a larger cache takes, so that the
 /// cost of collections per script does not grow with the cache.
-const IDLE_BYTES_MAX: usize = 4 << 20;
+const IDLE_BYTES_MAX: usize = 1 << 20;
 const ARGUMENTS_PER_POLL: usize = 64;
 /// The size of the heap, in percent of its live data, at which a collection starts. Each marks all libraries and cached
 /// scripts. The memory limit and [`IDLE_BYTES_MAX`] may start one earlier.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::Running;
 use crate::base::{lock, platform};
+use crate::node::Limit;
 
 /// Whether a purge was requested. Like the allocator, it belongs to the process and not to a node.
 static PURGE: (Mutex<bool>, Condvar) = (Mutex::new(false), Condvar::new());
@@ -29,12 +30,15 @@ fn request_purge() {
 /// Applies `limits.max_resident_memory`; `None` stands for `"auto"`.
 pub(super) fn limit(running: &Running, configured: Option<u64>) {
     let available = platform::available_memory_bytes();
-    // The rest is for requests in flight, snapshots and the kernel's own share.
-    match configured.or(available.map(|bytes| bytes / 5 * 4)) {
-        Some(0) => {}
-        Some(bytes) => {
-            tracing::info!(bytes, available_bytes = available, "limits.max_resident_memory");
-            running.node.limit_resident_memory(bytes, request_purge);
+    match configured.map(Limit::new).or(available.map(Limit::within)) {
+        Some(limit) if limit == Limit::new(0) => {}
+        Some(limit) => {
+            tracing::info!(
+                bytes = limit.shown_bytes(),
+                available_bytes = available,
+                "limits.max_resident_memory"
+            );
+            running.node.limit_resident_memory(limit, request_purge);
         }
         None => {
             tracing::warn!("cannot tell how much memory there is; limits.max_resident_memory has no default")

@@ -8,7 +8,7 @@ use crate::base::platform::ProcessStats;
 use crate::client::Service;
 use crate::kv::Code;
 use crate::net::Tls;
-use crate::node::{Node, script_reruns};
+use crate::node::{MemoryState, Node, script_reruns};
 use crate::script;
 use crate::transport::{Counters, Transport};
 
@@ -74,11 +74,11 @@ fn register_resources(metrics: &mut Metrics, node: &Node, service: &Arc<Service>
         gauge memory_bytes = node.resources().memory_bytes.or_else(resident_bytes).unwrap_or(0);
         /// limits.max_resident_memory; 0 without a limit
         gauge memory_limit_bytes = node.resources().memory_limit_bytes.unwrap_or(0);
-        /// limits.max_memory, the limit on raftline_bytes; 0 without a limit
+        /// maxmemory or limits.max_memory, the limit on raftline_bytes; 0 without a limit
         gauge data_limit_bytes = node.resources().data_limit_bytes.unwrap_or(0);
         /// The part of raftline_bytes that may be evicted
         gauge cache_bytes = node.cache_counts().bytes;
-        /// Keys that were evicted from cache-databases
+        /// Keys that were evicted
         counter evicted_keys = node.cache_counts().evicted;
         /// Free space on the disk of the data directory
         gauge disk_free_bytes = node.resources().disk_free_bytes.unwrap_or(0);
@@ -87,6 +87,23 @@ fn register_resources(metrics: &mut Metrics, node: &Node, service: &Arc<Service>
         /// storage.min_free_space: with less free space, the node is low on space
         gauge disk_reserve_bytes = node.resources().disk_reserve_bytes;
     }
+    let (for_parts, for_state) = (node.clone(), node.clone());
+    let parts = move || for_parts.resources().memory.unwrap_or_default().parts;
+    metrics.gauges(
+        "memory_part_bytes",
+        "Memory by what it is used for",
+        "part",
+        parts,
+    );
+    metrics.gauges(
+        "memory_state",
+        "1 for the memory state that the node is in",
+        "state",
+        move || {
+            let current = for_state.resources().memory.unwrap_or_default().state;
+            Vec::from(MemoryState::ALL.map(|state| (state.name().into(), u64::from(state.name() == current))))
+        },
+    );
     register! { metrics, service;
         /// The limit on client connections that is in effect
         gauge client_connections_limit = service.max_connections() as u64;

@@ -77,7 +77,45 @@ pub struct Report {
     pub(crate) executing: bool,
     /// The member serves stale reads, and asks the leader to send it each commit index at once.
     pub(crate) wants_commits: bool,
+    /// The member is near its limit on resident memory.
+    pub(crate) memory_tight: bool,
+    /// A snapshot, or a member that catches up, keeps the member's memory from being freed.
+    pub(crate) memory_retained: bool,
+    /// The member is the leader, and has recently delayed writes.
+    pub(crate) write_delay: Option<WriteDelay>,
     pub(crate) allowance: Allowance,
+}
+
+/// Why a leader holds writes back. The numbers are those of the report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WriteDelay {
+    Memory = 1,
+    Snapshot = 2,
+    CatchUp = 3,
+    Log = 4,
+    Eviction = 5,
+}
+
+impl WriteDelay {
+    const ALL: [WriteDelay; 5] = [
+        Self::Memory,
+        Self::Snapshot,
+        Self::CatchUp,
+        Self::Log,
+        Self::Eviction,
+    ];
+
+    pub(crate) fn reason(self) -> &'static str {
+        match self {
+            WriteDelay::Memory => "earlier writes are using the little memory that is free",
+            WriteDelay::Snapshot => "the leader is writing a snapshot, and has little free memory",
+            WriteDelay::CatchUp => {
+                "a follower is catching up, and the leader has little free memory for its log"
+            }
+            WriteDelay::Log => "the leader's log is nearly full until its snapshot is written",
+            WriteDelay::Eviction => "the leader is evicting keys to make space for them",
+        }
+    }
 }
 
 /// What a member's memory allows one entry. `u64::MAX` is no limit.
@@ -85,6 +123,9 @@ pub struct Report {
 pub(crate) struct Allowance {
     pub(crate) allocation_bytes: u64,
     pub(crate) execution_bytes: u64,
+    /// `None` without a limit, and from release 0.1.3.
+    pub(crate) spare_bytes: Option<u64>,
+    pub(crate) cache_target_bytes: Option<u64>,
 }
 
 impl Default for Allowance {
@@ -92,6 +133,8 @@ impl Default for Allowance {
         Allowance {
             allocation_bytes: u64::MAX,
             execution_bytes: u64::MAX,
+            spare_bytes: None,
+            cache_target_bytes: None,
         }
     }
 }
@@ -118,6 +161,11 @@ impl Report {
             wants_commits: self.wants_commits,
             allocation_bytes: limited(self.allowance.allocation_bytes),
             execution_bytes: limited(self.allowance.execution_bytes),
+            spare_bytes: self.allowance.spare_bytes,
+            cache_target_bytes: self.allowance.cache_target_bytes,
+            memory_tight: self.memory_tight,
+            memory_retained: self.memory_retained,
+            write_delay: self.write_delay.map_or(0, |delay| delay as u32),
         }
     }
 
@@ -139,9 +187,16 @@ impl Report {
             delayed_write: report.delayed_write,
             executing: report.executing,
             wants_commits: report.wants_commits,
+            memory_tight: report.memory_tight,
+            memory_retained: report.memory_retained,
+            write_delay: WriteDelay::ALL
+                .into_iter()
+                .find(|delay| *delay as u32 == report.write_delay),
             allowance: Allowance {
                 allocation_bytes: report.allocation_bytes.unwrap_or(u64::MAX),
                 execution_bytes: report.execution_bytes.unwrap_or(u64::MAX),
+                spare_bytes: report.spare_bytes,
+                cache_target_bytes: report.cache_target_bytes,
             },
         }
     }

@@ -163,7 +163,7 @@ fn a_write_is_counted_in_each_of_its_stages() {
             });
         };
         grow(leader, &[(leader, &[AROUND.as_slice(), &AT_LEADER].concat())]);
-        assert_eq!(stages(&cluster, leader).len(), 9);
+        assert_eq!(stages(&cluster, leader).len(), 10);
         if nodes > 1 {
             let follower = cluster.follower();
             let passed_on = [AROUND.as_slice(), &["forward"]].concat();

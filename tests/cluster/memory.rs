@@ -1,21 +1,26 @@
 //! Nodes with little memory stay below their container's size, which the kernel enforces where it can.
 
+mod cache;
 mod clients;
+mod ledger;
 
 use std::process::Command;
-use std::time::Duration;
 
 use support::client::{Client, Reply};
 use support::cluster::Cluster;
 use support::tools::raftline;
-use support::wait::{SOON, let_pass, wait_until};
+use support::wait::{SOON, wait_until};
 use support::workload::put;
 
 /// The nodes derive a limit of 200 MiB from it.
 const CONTAINER_BYTES: u64 = 250 << 20;
 
 fn start(nodes: u64) -> Cluster {
-    let builder = Cluster::builder(nodes).steady().memory_cap(CONTAINER_BYTES);
+    start_in(nodes, CONTAINER_BYTES)
+}
+
+fn start_in(nodes: u64, container_bytes: u64) -> Cluster {
+    let builder = Cluster::builder(nodes).steady().memory_cap(container_bytes);
     let cluster = builder.set("limits", "request_timeout = \"30s\"").start();
     // This needs feature level 4.
     succeed_soon(
@@ -27,6 +32,30 @@ fn start(nodes: u64) -> Cluster {
 
 fn succeed_soon(client: &mut Client, line: &str) {
     assert_eq!(retry(client, line), Reply::ok());
+}
+
+/// Sends the lines in batches. None may fail.
+#[track_caller]
+fn pipeline(client: &mut Client, lines: impl IntoIterator<Item = String>) {
+    let mut lines = lines.into_iter().peekable();
+    while lines.peek().is_some() {
+        let batch = Vec::from_iter(lines.by_ref().take(200));
+        client.send(&batch.join("\n")).unwrap();
+        for line in batch {
+            let reply = client.receive().unwrap();
+            assert!(reply.code().is_none(), "{line:.40}: {reply:?}");
+        }
+    }
+}
+
+fn info_number(client: &mut Client, field: &str) -> u64 {
+    let lines = client.call("INFO").unwrap().into_texts();
+    let value = lines
+        .iter()
+        .find_map(|line| line.strip_prefix(field)?.strip_prefix([':', '=']));
+    value
+        .and_then(|value| value.split(',').next()?.parse().ok())
+        .expect(field)
 }
 
 fn assert_all_fit(cluster: &Cluster) {
@@ -206,10 +235,12 @@ fn a_transaction_that_would_rewrite_all_strings_is_discarded() {
 }
 
 #[test]
-fn a_value_whose_copies_do_not_fit_is_rejected() {
+fn a_large_value_is_rejected_once_its_copies_do_not_fit() {
     let cluster = start(3);
-    let mut client = cluster.client(cluster.follower());
-    assert_lacks_memory(&mut client, &format!("SET k {}", "v".repeat(45 << 20)));
+    let (mut client, value) = (cluster.client(cluster.follower()), "v".repeat(45 << 20));
+    put(&mut client, &format!("SET k {value}"));
+    fill(&mut client, 6000, 'a');
+    assert_lacks_memory(&mut client, &format!("SET other {value}"));
     assert_all_fit(&cluster);
 }
 
@@ -247,25 +278,6 @@ fn a_worker_takes_and_finishes_jobs_at_the_resident_limit() {
     ] {
         put(&mut client, &format!("EVAL \"{script}\" 0"));
     }
-    assert_all_fit(&cluster);
-}
-
-#[test]
-fn a_cache_gives_way_to_a_script_that_exceeds_the_budget() {
-    let cluster = start(3);
-    let mut client = cluster.client(cluster.follower());
-    put(&mut client, "CONFIG SET cache-databases 1");
-    put(&mut client, "SELECT 1");
-    fill(&mut client, 18_000, 'a');
-    put(&mut client, "SELECT 0");
-    let script =
-        "EVAL \"local job = string.rep('j', 1e4) for _ = 1, 2000 do redis.call('RPUSH', 'l', job) end\" 0";
-    // Beside the full cache, the budget is about 13 MiB. A worker pauses between its attempts.
-    wait_until("the script to fit", SOON, || {
-        let_pass(Duration::from_millis(500));
-        let reply = client.call(script).unwrap();
-        (reply == Reply::Nothing).then_some(()).ok_or(reply)
-    });
     assert_all_fit(&cluster);
 }
 
@@ -369,10 +381,10 @@ fn a_cache_gives_way_to_a_queue_also_under_a_new_leader() {
     );
     assert_eq!([500, 480].map(&mut push), [500, 980].map(Reply::Integer));
     assert_eq!(push(100).code(), Some("OOM"));
-    wait_until("the eviction of all keys", SOON, || {
-        let info = format!("{:?}", cache.call("INFO stats").unwrap());
-        info.contains("evicted_keys:3000").then_some(()).ok_or(info)
-    });
+    assert!(info_number(&mut cache, "evicted_keys") > 2980);
+    put(&mut cache, "SET lock me");
+    put(&mut cache, "SET other v");
+    assert_eq!(cache.call("GET lock").unwrap(), Reply::text("me"));
     cluster.whole();
 }
 

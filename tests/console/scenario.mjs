@@ -94,6 +94,7 @@ async function keysAreBrowsedWithTheirTtlsAndLeases() {
 async function everyMemberShowsItsResources() {
   await see("#resources tbody tr:nth-child(5)", /MiB.* free of /);
   await see("#resources .commands", "SET");
+  await see("#resources .commands", "overhead");
 }
 
 async function killingTheLeaderShowsTheElection() {

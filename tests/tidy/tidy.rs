@@ -386,6 +386,28 @@ fn only_compat_knows_the_variants_of_command_and_query() {
 }
 
 /// The type check for macOS finds the calls that do not exist there. These compile, but behave differently.
+/// `Limit` hides its number, except from the code that shows it.
+#[test]
+fn only_policy_computes_with_the_memory_limit() {
+    let mut problems = vec![];
+    for source in sources()
+        .iter()
+        .filter(|source| !source.path.ends_with("node/memory/policy.rs"))
+    {
+        for (number, line) in source.lines_without_tests() {
+            let computes = [" / ", " * ", " - ", " + ", " < ", " > ", "saturating_"]
+                .map(|sign| code(line).contains(sign));
+            if code(line).contains("shown_bytes") && computes.contains(&true) {
+                problems.push(format!(
+                    "{}:{number}: computes with the limit",
+                    source.path.display()
+                ));
+            }
+        }
+    }
+    report(problems);
+}
+
 #[test]
 fn only_platform_knows_the_operating_system() {
     let names = [

@@ -6,6 +6,7 @@
 //! Syncing needs no item here. On macOS, `fsync` leaves data in the drive's cache, but the standard library implements
 //! both `File::sync_data` and `File::sync_all` with `F_FULLFSYNC`.
 
+mod heap;
 #[cfg(target_os = "linux")]
 mod linux;
 #[cfg(any(test, not(target_os = "linux")))]
@@ -21,6 +22,7 @@ use linux as system;
 #[cfg(not(target_os = "linux"))]
 use portable as system;
 
+pub(crate) use heap::{next_job, release_empty_pages};
 pub(crate) use posix::{ProcessStats, Ready, Watched, exit_on_signals_as_init, host_name, is_ignored};
 pub use system::disable_huge_pages;
 pub(crate) use system::{

@@ -5,6 +5,7 @@
 
 use std::ops::Range;
 
+use crate::base::defragment::{Defragmenter, Relocate};
 use triomphe::{Arc, UniqueArc};
 
 /// The reference count that precedes the data.
@@ -278,5 +279,11 @@ impl Packer {
         let block = Block::new(&self.items, std::mem::take(&mut self.len));
         self.items.clear();
         (block.len > 0).then_some(block)
+    }
+}
+
+impl Relocate for Block {
+    fn relocate(&mut self, pass: &mut Defragmenter) {
+        self.buffer.iter_mut().for_each(|buffer| buffer.relocate(pass));
     }
 }

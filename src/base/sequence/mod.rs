@@ -14,6 +14,7 @@ mod node;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use crate::base::defragment::{Defragmenter, Relocate};
 use block::{Block, Item};
 pub(crate) use builder::Builder;
 use node::Node;
@@ -153,6 +154,12 @@ impl DoubleEndedIterator for Iter<'_> {
 }
 
 impl ExactSizeIterator for Iter<'_> {}
+
+impl Relocate for Sequence {
+    fn relocate(&mut self, pass: &mut Defragmenter) {
+        self.root.relocate(pass);
+    }
+}
 
 #[cfg(test)]
 mod tests {

@@ -3,6 +3,7 @@
 use triomphe::Arc;
 
 use super::block::{Block, Item};
+use crate::base::defragment::{Defragmenter, Relocate};
 
 const CHILDREN_MAX: usize = 32;
 
@@ -212,4 +213,17 @@ fn rebalance(children: &mut Vec<Node>, at: usize, added: Vec<Node>) -> Option<No
         children.shrink_to_fit();
         Node::branch(right)
     })
+}
+
+impl Relocate for Node {
+    fn relocate(&mut self, pass: &mut Defragmenter) {
+        match &mut self.body {
+            Body::Leaf(block) => block.relocate(pass),
+            Body::Branch(children) => pass
+                .visit(children)
+                .into_iter()
+                .flatten()
+                .for_each(|child| child.relocate(pass)),
+        }
+    }
 }

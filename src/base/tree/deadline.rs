@@ -9,6 +9,7 @@ use std::num::NonZeroU64;
 use triomphe::Arc;
 
 use super::{Entries, Headed, Node, Tree};
+use crate::base::rng::Rng;
 
 /// A point in time, or never, which is later than all of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -67,6 +68,34 @@ impl<K: Headed, V: Clone> Tree<K, V> {
                 }
             }
         })
+    }
+
+    /// Returns a random entry that has a deadline. Those below sparse nodes are more likely.
+    pub(crate) fn sample_scheduled(&self, rng: &mut Rng, deadline: DeadlineOf<V>) -> Option<(&K, &V)> {
+        fn pick<T>(rng: &mut Rng, mut items: impl Iterator<Item = T> + Clone) -> Option<T> {
+            items.nth(rng.below(items.clone().count().max(1) as u64) as usize)
+        }
+        let mut node = &self.root;
+        loop {
+            match node {
+                Node::Branch(branch, _) => {
+                    node = pick(
+                        rng,
+                        branch
+                            .items
+                            .iter()
+                            .filter(|child| child.earliest() != Deadline::NEVER),
+                    )?
+                }
+                Node::Leaf(leaf, _) => {
+                    return pick(
+                        rng,
+                        leaf.iter_from(0)
+                            .filter(|(_, value)| deadline(value) != Deadline::NEVER),
+                    );
+                }
+            }
+        }
     }
 
     /// Returns the first entry by (deadline, key), unless no value has a deadline.

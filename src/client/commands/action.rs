@@ -111,6 +111,7 @@ pub(crate) enum Page {
     LastSave,
     /// MEMORY STATS.
     MemoryStats,
+    MemoryDoctor,
 }
 
 /// Transaction control.

@@ -56,7 +56,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         .parser(ignore_switch),
     subcommand("NO-TOUCH", 3)
         .syntax("ON|OFF")
-        .summary("returns +OK: access times are not tracked")
+        .summary("returns +OK and has no effect")
         .parser(ignore_switch),
     spec("UNBLOCK", -3, ADMIN, &[])
         .syntax("id [TIMEOUT|ERROR]")

@@ -162,7 +162,7 @@ const LATENCY: &[CommandSpec] = &[
         .parser(|_| reply_with(Reply::Integer(0))),
     subcommand("DOCTOR", 2)
         .summary("suggests diagnostic commands")
-        .parser(|_| advise(LATENCY_ADVICE)),
+        .parser(|_| Ok(Action::Respond(Response::Lines(vec![LATENCY_ADVICE.into()])))),
     CommandSpec::HELP,
 ];
 
@@ -172,8 +172,8 @@ const MEMORY: &[CommandSpec] = &[
         .summary("returns this node's memory statistics")
         .parser(|_| Ok(Action::page(Page::MemoryStats))),
     subcommand("DOCTOR", 2)
-        .summary("suggests diagnostic commands")
-        .parser(|_| advise(MEMORY_ADVICE)),
+        .summary("describes this node's memory limits and what uses the memory")
+        .parser(|_| Ok(Action::page(Page::MemoryDoctor))),
     CommandSpec::HELP,
 ];
 
@@ -186,13 +186,6 @@ const MODULE: &[CommandSpec] = &[
 
 const LATENCY_ADVICE: &str = "Latency events are not tracked. Use LATENCY HISTOGRAM for per-command latency, SLOWLOG \
     GET for slow commands, and STATUS for problems with the node.";
-
-const MEMORY_ADVICE: &str = "Every node holds all keys and values in memory. INFO memory reports their size, and \
-    limits.max_memory limits it.";
-
-fn advise(text: &str) -> Result<Action, Error> {
-    Ok(Action::Respond(Response::Lines(vec![text.into()])))
-}
 
 fn config_set(args: &Args<'_>) -> Result<Action, Error> {
     if args.len() % 2 == 1 {

@@ -1,20 +1,25 @@
 //! Keeps a connection's buffers within the [shared budget](crate::client::service::budget).
 
+use std::io;
+
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::Instant;
 
 use super::Connection;
 use super::output::Output;
 use super::request::Request;
-use crate::base::limits::{ALLOWANCE_BYTES, LARGE_BYTES};
+use crate::base::limits::{ALLOWANCE_BYTES, LARGE_BYTES, READ_AHEAD_MAX_BYTES};
 use crate::client::commands::{Action, Local, ViewRead};
-use crate::kv::{Code, Error};
+use crate::client::service::budget::counted;
+use crate::kv::{Code, Error, err};
+use crate::node::MemoryState;
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     /// Sizes the buffers for the next read, and returns how many bytes it may take.
     #[inline]
     pub(super) fn prepare_read(&mut self, may_read: bool) -> usize {
         let (node, is_idle) = (&self.service.node, self.pipeline.is_empty());
-        if self.may_shrink() && node.headroom().is_short() {
+        if self.may_shrink() && node.ledger().state() >= MemoryState::Tight {
             self.shrink();
         }
         let bytes = may_read.then(|| self.may_read(self.input.read_size(node.piece_bytes())));
@@ -43,10 +48,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         self.input.allocated_bytes() + self.pipeline.allocated_bytes() + self.output.allocated_bytes()
     }
 
-    /// Reports the memory that this connection holds to the shared budget.
+    /// Reports the memory that this connection holds to the shared budget, and to the ledger.
     pub(super) fn update_budget(&mut self) {
         let requests = self.input.memory_bytes() + self.dispatcher.memory_bytes();
         let replies = self.pipeline.memory_bytes() + self.output.unsent().len();
+        // The pipeline holds requests in flight, until the client falls behind in reading.
+        let unread = if self.output.unsent().is_empty() {
+            0
+        } else {
+            counted(replies)
+        };
+        self.requests.set((counted(requests + replies) - unread) as u64);
+        self.replies.set(unread as u64);
         match requests + replies {
             held if held <= LARGE_BYTES && self.large.is_none() => self.share.set(held),
             held => self.update_large_budget(held),
@@ -68,6 +81,37 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         if is_rejected {
             request.action = Err(self.on_over_budget());
         }
+    }
+
+    /// Handles the result of a read, and returns the time of any input.
+    #[inline]
+    pub(super) fn on_read(&mut self, read: io::Result<usize>) -> io::Result<Option<Instant>> {
+        match read {
+            Ok(bytes) => {
+                let now = self.dispatcher.on_read(bytes);
+                self.input.on_read(bytes);
+                Ok(Some(now))
+            }
+            Err(_) if self.stream.take_overflow() => {
+                self.reject_overflow();
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Ends the input at the first request that was discarded.
+    #[cold]
+    fn reject_overflow(&mut self) {
+        let text = format!(
+            "the client sent a pipeline without reading its replies, and a node holds at most {} MiB of one, or what \
+             is free of limits.max_resident_memory; this and all later requests were not run, and the connection \
+             closes: send shorter pipelines",
+            READ_AHEAD_MAX_BYTES >> 20
+        );
+        tracing::warn!(client = self.dispatcher.session().client().id, "{text}");
+        let request = Request::invalid(self.input.abandon(), err(text), self.dispatcher.now());
+        self.start(request);
     }
 
     pub(super) fn on_over_budget(&self) -> Error {

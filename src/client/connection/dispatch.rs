@@ -24,6 +24,7 @@ use super::transaction::{
     NodeRequest, QueuedCommands, Transaction, count_receivers, not_allowed, with_parts,
 };
 use super::window::ReplySize;
+use crate::base::limits::LARGE_BYTES;
 use crate::client::census::Rounds;
 use crate::client::commands::administration::{Administration, UserChange};
 use crate::client::commands::tracking::TrackingAction;
@@ -33,9 +34,7 @@ use crate::client::commands::{
 use crate::client::protocol::codec::{Frame, Protocol, decode_arguments};
 use crate::client::protocol::reply::{Encoding, Response};
 use crate::client::scan;
-use crate::client::service::{
-    Service, audit, denials::Denial, large::LARGE_BYTES, quantum::Quantum, registry::Client,
-};
+use crate::client::service::{Service, audit, denials::Denial, quantum::Quantum, registry::Client};
 use crate::kv::{
     Argv, Blocking, Code, DbIndex, Dedup, Error, Get, Mutation, Read, Reply, Revisions, Slice,
     TRANSACTION_MAX_BYTES, User, Write,
@@ -427,14 +426,14 @@ impl<'a> Dispatcher<'a> {
     /// Adds a step to the open transaction.
     fn queue(&mut self, action: Action, bytes: usize, arguments: usize, trace: &mut Trace) -> Response {
         let (action, node) = (self.database.queue(action), &self.service.node);
-        let (max_bytes, budget) = (node.headroom().request_bytes(), || node.execution_budget());
-        let response = self
+        let (max_bytes, budget) = (node.ledger().request_max_bytes(), || node.execution_budget());
+        let queued = self
             .transaction
             .queue(action, bytes, arguments, trace, max_bytes, budget);
-        if response.error().is_some_and(Error::lacks_resident_memory) {
+        queued.unwrap_or_else(|error| {
             self.database.on_temporary_error();
-        }
-        response
+            error.into()
+        })
     }
 
     /// Appends a request to the pipeline, either complete or with a task for the node. Returns whether the

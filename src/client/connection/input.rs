@@ -10,11 +10,11 @@ use tokio_util::codec::Decoder;
 
 use super::read_ahead::ReadAhead;
 use super::request::Request;
+use crate::base::limits::LARGE_BYTES;
 use crate::base::limits::{ARGUMENTS_MAX, LOGIN_MAX_BYTES};
 use crate::client::Options;
 use crate::client::acl::auth::Access;
 use crate::client::protocol::codec::{Codec, Frame, Limits, Oversized, Protocol, ProtocolError};
-use crate::client::service::large::LARGE_BYTES;
 
 /// The bounds of one socket read. The size adapts to the traffic, so that ten thousand quiet clients cost little.
 const READ_MIN_BYTES: usize = 1 << 10;
@@ -146,18 +146,22 @@ impl Input {
         }
     }
 
-    /// Doubling would copy a large value several times, so most of its buffer is allocated at once.
+    /// Doubling would copy a large request several times, so most of its buffer is allocated at once. The part that it
+    /// does not fill takes no memory.
     fn grow(&mut self, bytes: usize) {
         let len = self.buffer.len();
-        match self.codec.announced_len() {
-            Some(announced) if len > LARGE_BYTES && announced > 2 * len => {
-                let mut buffer =
-                    BytesMut::with_capacity(announced.min(ALLOCATION_FACTOR * len) + READ_MAX_BYTES);
-                buffer.extend_from_slice(&self.buffer);
-                self.buffer = buffer;
-            }
-            _ => self.buffer.reserve(bytes),
+        if len <= LARGE_BYTES {
+            return self.buffer.reserve(bytes);
         }
+        // An argument that ends soon may be one of many.
+        let announced = self
+            .codec
+            .announced_len()
+            .filter(|announced| *announced > len + LARGE_BYTES);
+        let capacity = announced.unwrap_or(usize::MAX).min(ALLOCATION_FACTOR * len);
+        let mut buffer = BytesMut::with_capacity(capacity.max(2 * len) + READ_MAX_BYTES);
+        buffer.extend_from_slice(&self.buffer);
+        self.buffer = buffer;
     }
 
     /// Records whether the shared budget prevents reading, and returns since when it has.

@@ -14,7 +14,7 @@ use crate::client::scan::range::random;
 use crate::client::service::Service;
 use crate::client::service::budget::Share;
 use crate::kv::{Budget, Code, Read, Reply, err};
-use crate::node::HeldView;
+use crate::node::{HeldView, MemoryState};
 
 /// The most that RESP adds to a string.
 const FRAMING_BYTES: usize = 16;
@@ -30,7 +30,7 @@ pub(super) async fn run(
     read: Read,
     encoding: Encoding,
 ) -> io::Result<(Bytes, Share<'_>)> {
-    let permits = 1 + u32::from(service.node.headroom().is_short());
+    let permits = 1 + u32::from(service.node.ledger().state() >= MemoryState::Tight);
     let replies = &service.large_replies;
     let (mut held, mut permit) = (replies.share(), RUNNING.acquire_many(permits).await);
     if replies.is_tight() {
@@ -48,7 +48,7 @@ pub(super) async fn run(
         permit = RUNNING.acquire_many(permits).await;
     }
     let mut budget = Budget::for_single_read(service.node.execution_budget(), random());
-    let max_bytes = READ_REPLY_MAX_BYTES.min(service.node.headroom().request_bytes());
+    let max_bytes = READ_REPLY_MAX_BYTES.min(service.node.ledger().reply_max_bytes());
     let encoded = spawn_blocking(move || {
         let mut out = BytesMut::new();
         let reply = view.read_keys(&read, &mut budget);

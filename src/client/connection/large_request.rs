@@ -1,4 +1,4 @@
-//! A connection's part in the bounds on [large requests](crate::client::service::large).
+//! A connection's part in the bounds on requests of over [`LARGE_BYTES`]: their budget, and their admission.
 
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::SemaphorePermit;
@@ -6,12 +6,12 @@ use tokio::time::{sleep, timeout};
 
 use super::Connection;
 use super::request::{Request, Trace};
-use crate::base::limits::REQUEST_MAX_BYTES;
+use crate::base::limits::{LARGE_BYTES, REQUEST_MAX_BYTES};
 use crate::client::commands::{self, Action, TransactionAction};
 use crate::client::service::Service;
 use crate::client::service::budget::{ALLOWANCE_BYTES, Overdraft, TURN};
-use crate::client::service::large::LARGE_BYTES;
 use crate::kv::{Error, err};
+use crate::node::MemoryState;
 
 /// A connection that holds a large request or an overdraft is closed after this many stall timeouts without input,
 /// because other requests wait for its memory.
@@ -27,14 +27,14 @@ pub(super) struct Admission<'a> {
 /// Waits until a starved connection may read again. Returns the overdraft if it was granted.
 pub(super) async fn capacity(service: &Service, is_large: bool, is_idle: bool) -> Option<Overdraft> {
     let budget = if is_large {
-        &service.large.budget
+        &service.large_requests
     } else {
         &service.budget
     };
     if !is_large && budget.is_over() {
         budget.available().await;
     } else if is_idle {
-        let must_wait = || budget.is_over() || service.node.headroom().is_critical();
+        let must_wait = || budget.is_over() || service.node.ledger().state() == MemoryState::Critical;
         return Some(budget.overdraft(must_wait).await);
     } else {
         sleep(TURN).await;
@@ -52,7 +52,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             && (self.input.buffered_bytes() > LARGE_BYTES
                 || self.dispatcher.open_transaction_bytes() > Some(REQUEST_MAX_BYTES))
         {
-            self.large = Some(Box::new(self.service.large.budget.share()));
+            self.large = Some(Box::new(self.service.large_requests.share()));
         }
         let Some(large) = &mut self.large else {
             return self.share.set(held);
@@ -88,7 +88,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
     pub(super) fn receives_too_much(&self) -> bool {
         self.large.is_some()
             && self.blocked.is_none()
-            && self.input.buffered_bytes() > self.service.node.headroom().request_bytes()
+            && self.input.buffered_bytes() > self.service.node.ledger().request_max_bytes()
     }
 
     /// Rejects the request that is arriving. A large one is skipped; otherwise input stops.
@@ -132,7 +132,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         // Boxed, so that it does not enlarge the task of every connection.
         let admitted = Box::pin(timeout(
             service.options.request_timeout,
-            service.large.admit(bytes),
+            service.admit_large_write(bytes),
         ));
         self.admission = Some(Box::new(Admission {
             _permit: admitted.await.ok().flatten(),

@@ -29,8 +29,8 @@ pub(super) fn is_exclusive(command: &Local, service: &Service) -> bool {
     match command {
         Local::Subscription(_) | Local::Topics(_) | Local::Administer(Administration::Users(_)) => true,
         Local::Page(page) => matches!(page, Page::Wait { .. } | Page::Discovery(_)),
-        Local::Administer(Administration::ConfigGet(patterns)) => replicated::is_selected(patterns),
-        Local::Administer(Administration::ConfigSet(pairs)) => replicated::is_changed(pairs),
+        Local::Administer(Administration::ConfigGet(patterns)) => replicated::is_selected(service, patterns),
+        Local::Administer(Administration::ConfigSet(pairs)) => replicated::is_changed(service, pairs),
         Local::Administer(command) => lists_all_members(command, service),
     }
 }
@@ -50,11 +50,13 @@ pub(super) fn task(
         Local::Subscription(_) => dispatcher.barrier(),
         Local::Page(_) => Operation::Status.into(),
         Local::Administer(Administration::Users(_)) => Operation::View(mode).into(),
-        Local::Administer(Administration::ConfigGet(patterns)) if replicated::is_selected(patterns) => {
-            replicated::get_task(service, patterns, mode)
+        Local::Administer(Administration::ConfigGet(patterns))
+            if replicated::is_selected(service, patterns) =>
+        {
+            replicated::get_task(service, patterns, dispatcher.database(), mode)
         }
-        Local::Administer(Administration::ConfigSet(pairs)) if replicated::is_changed(pairs) => {
-            replicated::set_task(service, pairs)?
+        Local::Administer(Administration::ConfigSet(pairs)) if replicated::is_changed(service, pairs) => {
+            replicated::set_task(service, pairs, dispatcher.database())?
         }
         Local::Administer(_) | Local::Topics(_) => return Ok(None),
     }))

@@ -51,14 +51,15 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
+use crate::base::limits::LARGE_BYTES;
 use crate::client::acl::auth::Access;
 use crate::client::commands::tracking::TrackingAction;
 use crate::client::commands::{Action, ConnectionAction};
 use crate::client::protocol::reply::Encoding;
 use crate::client::service::Service;
 use crate::client::service::budget::Share;
-use crate::client::service::large::LARGE_BYTES;
 use crate::net::SendQueue;
+use crate::node::{Account, Reservation};
 use blocking::Wait;
 use dispatch::Dispatcher;
 use input::{Input, Phase};
@@ -149,6 +150,9 @@ struct Connection<'a, S> {
     pinning: Pinning<'a>,
     share: Share<'a>,
     reservation: Share<'a>,
+    /// What the ledger counts of the two budgets.
+    requests: Reservation,
+    replies: Reservation,
     /// Held from the time that a request becomes large until the connection has released its memory.
     large: Option<Box<Share<'a>>>,
     admission: Option<Box<Admission<'a>>>,
@@ -175,6 +179,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             wait_end: 0,
             share: service.budget.share(),
             reservation: service.reserved_replies.share(),
+            requests: service.node.ledger().open(Account::Requests),
+            replies: service.node.ledger().open(Account::Replies),
             large: None,
             admission: None,
             has_grown: false,
@@ -294,9 +300,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 self.pipeline.drain_received(|pipeline, answer| self.dispatcher.complete(pipeline, answer));
             }
             read = self.input.read(&mut stream), if read_bytes > 0 => {
-                let bytes = read?;
-                *last_active = self.dispatcher.on_read(bytes);
-                self.input.on_read(bytes);
+                *last_active = self.on_read(read)?.unwrap_or(*last_active);
             }
             overdraft = large_request::capacity(service, self.large.is_some(), is_idle), if is_starved => {
                 self.set_overdraft(overdraft);

@@ -213,7 +213,10 @@ mod tests {
         for steps in [read.clone(), read + "PUBSUB NUMPAT\n"] {
             let (fake, request) = (node().await, format!("MULTI\n{steps}EXEC\n"));
             fake.service.pins.disable_audits();
-            fake.service.node.headroom().record(1 << 20, 64 << 20);
+            fake.service
+                .node
+                .ledger()
+                .set_free(crate::node::MemoryState::Critical, 2 << 20);
             assert!(fake.talk(&request).await.len() > 9 * DATA_BYTES as usize);
             assert_eq!(fake.service.evicted_readers(), 0);
             let _reader = stalled_reader(&fake, &request).await;

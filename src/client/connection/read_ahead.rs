@@ -3,9 +3,9 @@
 //! Many clients, such as redis-py, send a whole pipeline before they read a reply. Once the socket is full in both
 //! directions, they would deadlock with the server.
 //!
-//! Buffers up to [`READ_AHEAD_MAX_BYTES`], but nothing before AUTH or while half of the shared budget is in use,
-//! or all that the free memory allows.
-//! Further input waits in the socket, and `stall_timeout` applies.
+//! Buffers up to [`READ_AHEAD_MAX_BYTES`] and all free memory, but nothing before AUTH or while half of the shared
+//! budget is in use. Further input waits in the socket. If the client still reads nothing, that input is discarded, so
+//! that the client gets to read its replies and an error.
 
 use std::collections::VecDeque;
 use std::io;
@@ -19,6 +19,7 @@ use tokio_util::io::poll_read_buf;
 
 use crate::base::limits::READ_AHEAD_MAX_BYTES;
 use crate::client::service::budget::{Budget, Share};
+use crate::node::{Account, Reservation};
 
 /// The unit in which memory is allocated and freed.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -28,9 +29,14 @@ pub(super) struct ReadAhead<'a, S> {
     stream: S,
     budget: &'a Budget,
     share: Share<'a>,
+    memory: Reservation,
     chunks: VecDeque<BytesMut>,
     /// Whether the input ends after the last chunk.
     has_ended: bool,
+    /// Whether input that does not fit is discarded, until the client reads again.
+    may_discard: bool,
+    /// Whether any has been. All later input is then discarded too.
+    has_overflowed: bool,
     is_enabled: bool,
 }
 
@@ -40,7 +46,10 @@ impl<'a, S: AsyncRead + Unpin> ReadAhead<'a, S> {
             stream,
             budget,
             share: budget.share(),
+            memory: budget.ledger().open(Account::Requests),
             chunks: VecDeque::new(),
+            may_discard: false,
+            has_overflowed: false,
             has_ended: false,
             is_enabled: false,
         }
@@ -65,18 +74,41 @@ impl<'a, S: AsyncRead + Unpin> ReadAhead<'a, S> {
 
     fn update_budget(&mut self) {
         self.share.set(self.chunks.len() * CHUNK_BYTES);
+        self.memory.set((self.chunks.len() * CHUNK_BYTES) as u64);
+    }
+
+    /// Call it once a write has been blocked for long. If input is then discarded, reading fails after the last chunk.
+    pub(super) fn permit_discarding(&mut self) {
+        self.may_discard = self.has_input() && self.is_enabled;
+    }
+
+    /// Whether a read has failed for that reason. Later ones do not.
+    pub(super) fn take_overflow(&mut self) -> bool {
+        std::mem::take(&mut self.has_overflowed)
+    }
+
+    /// Whether it holds the most that any connection may, or all free memory.
+    fn is_full(&self) -> bool {
+        // The writer has to see that input is waiting.
+        self.chunks.len() * CHUNK_BYTES >= READ_AHEAD_MAX_BYTES
+            || self.has_input() && self.budget.ledger().is_exhausted()
     }
 
     fn may_fill(&self) -> bool {
-        let has_capacity = self.chunks.len() * CHUNK_BYTES < READ_AHEAD_MAX_BYTES;
         let has_budget = self.budget.used() < self.budget.max_bytes() / 2;
-        // The writer has to see that input is waiting.
-        let has_memory = self.chunks.is_empty() || !self.budget.is_exhausted();
-        self.is_enabled && !self.has_ended && has_capacity && has_budget && has_memory
+        self.is_enabled && !self.has_ended && has_budget && !self.is_full()
     }
 
     /// Buffers the available input, and wakes the task when more arrives.
     fn fill(&mut self, context: &mut Context<'_>) {
+        while !self.has_ended && (self.has_overflowed || self.may_discard && self.is_full()) {
+            let mut discarded = BytesMut::with_capacity(CHUNK_BYTES);
+            match poll_read_buf(Pin::new(&mut self.stream), context, &mut discarded) {
+                Poll::Ready(Ok(1..)) => self.has_overflowed = true,
+                Poll::Ready(_) => self.has_ended = true,
+                Poll::Pending => return,
+            }
+        }
         while self.may_fill() {
             let mut chunk = match self.chunks.pop_back() {
                 Some(last) if last.len() < last.capacity() => last,
@@ -111,6 +143,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for ReadAhead<'_, S> {
         let ahead = &mut *self;
         let Some(chunk) = ahead.chunks.front_mut() else {
             return match ahead.has_ended {
+                _ if ahead.has_overflowed => Poll::Ready(Err(io::ErrorKind::OutOfMemory.into())),
                 true => Poll::Ready(Ok(())),
                 false => Pin::new(&mut ahead.stream).poll_read(context, buffer),
             };
@@ -133,8 +166,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for ReadAhead<'_, S> {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write(context, bytes);
-        if written.is_pending() {
-            self.fill(context);
+        match written {
+            Poll::Pending => self.fill(context),
+            Poll::Ready(_) => self.may_discard = false,
         }
         written
     }

@@ -274,6 +274,7 @@ impl Transaction {
     }
 
     /// Queues an action, given its request's size and number of arguments, and the memory that all steps may take.
+    /// `Err` is an error that more free memory would have prevented.
     pub(super) fn queue(
         &mut self,
         action: Action,
@@ -282,7 +283,7 @@ impl Transaction {
         trace: &mut Trace,
         max_memory_bytes: usize,
         budget: impl FnOnce() -> Option<ExecutionBudget>,
-    ) -> Response {
+    ) -> Result<Response, Error> {
         let bytes = match &action {
             // A list such as HELP's is much longer than its request.
             Action::Respond(response) if response.is_list() => bytes + response.bytes(),
@@ -291,7 +292,7 @@ impl Transaction {
         let memory_bytes = bytes + arguments * size_of::<Bytes>() + size_of::<Statement>();
         let bytes = self.bytes.saturating_add(bytes + arguments * STEP_BYTES);
         let Some(queue) = &mut self.queue else {
-            return err("internal error: cannot queue a command without MULTI").into();
+            return Ok(err("internal error: cannot queue a command without MULTI").into());
         };
         if queue.len >= STEPS_MAX || bytes > self.max_bytes {
             let error = match budget() {
@@ -299,7 +300,10 @@ impl Transaction {
                     Some(too_large(self.max_bytes))
                 }
                 Some(budget) if self.memory_bytes + memory_bytes <= budget.bytes() => None,
-                Some(budget) => Some(budget.exceeded("too many bytes for one transaction")),
+                Some(budget) => {
+                    queue.has_failed = true;
+                    return Err(budget.exceeded("too many bytes for one transaction"));
+                }
                 None if bytes > self.max_bytes => Some(too_large(self.max_bytes)),
                 None => Some(err(format!(
                     "a transaction can have at most {STEPS_MAX} commands"
@@ -307,22 +311,22 @@ impl Transaction {
             };
             if let Some(error) = error {
                 queue.has_failed = true;
-                return error.into();
+                return Ok(error.into());
             }
         }
         if self.memory_bytes + memory_bytes > max_memory_bytes {
             // EXEC fails, so the steps are freed now.
             self.reset();
             self.queue.insert(Queue::default()).has_failed = true;
-            return exceeds_free_memory().into();
+            return Err(exceeds_free_memory());
         }
         self.bytes = bytes;
         self.memory_bytes += memory_bytes;
         let result = queue.push(action, trace);
         queue.has_failed |= result.is_err();
-        result
+        Ok(result
             .map_or_else(Reply::Error, |()| Reply::Text("QUEUED".into()))
-            .into()
+            .into())
     }
 
     /// Call it before EXEC.
@@ -485,7 +489,7 @@ impl Transaction {
 fn replicated_step(command: &Local) -> Result<Option<Statement>, Error> {
     match command {
         Local::Administer(Administration::ConfigGet(patterns)) => Ok(replicated::get_step(patterns)),
-        Local::Administer(Administration::ConfigSet(pairs)) if replicated::is_changed(pairs) => {
+        Local::Administer(Administration::ConfigSet(pairs)) if replicated::is_step(pairs) => {
             replicated::set_step(pairs).map(Some)
         }
         _ => Ok(None),
@@ -583,11 +587,11 @@ mod tests {
         match commands::parse(&arguments).unwrap() {
             action if transaction.queues(&action) => {
                 let trace = &mut Trace::new(None, Bytes::new(), tokio::time::Instant::now());
-                Err(
-                    transaction.queue(action, line.len() + 1, arguments.len(), trace, usize::MAX, || {
+                Err(transaction
+                    .queue(action, line.len() + 1, arguments.len(), trace, usize::MAX, || {
                         None
-                    }),
-                )
+                    })
+                    .unwrap_or_else(Response::from))
             }
             Action::Transaction(action) => transaction.perform(action),
             other => panic!("{other:?}"),

@@ -373,6 +373,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             if has_copies && since.elapsed() >= PROMPT {
                 self.service.pins.on_stalled(self.dispatcher.session().client());
             }
+            if since.elapsed() >= self.service.options.request_timeout {
+                self.stream.permit_discarding();
+            }
             let write = poll_fn(|context| {
                 let written = match (Pin::new(&mut self.stream), self.output.unsent()) {
                     (stream, []) => stream.poll_flush(context).map_ok(|()| 0),

@@ -110,6 +110,7 @@ const SETTINGS: &[Setting] = &[
             store: |service, count| service.settings.set_max_connections(count as usize),
         }),
     },
+    // From feature level 5, `replicated` serves these two.
     fixed("maxmemory", |service| {
         service.options.max_memory_bytes.to_string()
     }),
@@ -231,7 +232,7 @@ fn parse(service: &Service, pairs: &[(String, String)]) -> Result<Vec<(Set, i64)
 }
 
 /// Whether a setting that cannot change already has this value.
-fn is_fixed_at(service: &Service, name: &str, text: &str) -> bool {
+pub(super) fn is_fixed_at(service: &Service, name: &str, text: &str) -> bool {
     let mut settings = SETTINGS.iter().filter(|setting| setting.set.is_none());
     settings.any(|setting| setting.name == name && (setting.get)(service).eq_ignore_ascii_case(text))
 }
@@ -241,12 +242,7 @@ fn changeable(name: &str) -> Result<Set, Error> {
         let text = format!("Unknown option or number of arguments for CONFIG SET - '{name}'");
         return Err(err(text));
     };
-    let why = match name {
-        "maxmemory-policy" => {
-            "keys are evicted only from the databases that CONFIG SET cache-databases names"
-        }
-        _ => "this setting cannot be changed at runtime: edit the configuration file and restart the node",
-    };
+    let why = "this setting cannot be changed at runtime: edit the configuration file and restart the node";
     setting.set.ok_or_else(|| failure(name, why))
 }
 

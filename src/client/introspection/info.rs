@@ -3,6 +3,7 @@
 use crate::kv::{DatabaseSize, DbIndex};
 use crate::node::{Status, TopicKind, pending_discards};
 
+use super::memory::{info_fields, max_memory_bytes};
 use super::pages::{last_save, leader_address, replicas_shown};
 use crate::base::address::split_address;
 use crate::base::platform::ProcessStats;
@@ -18,12 +19,14 @@ enum Lines {
     Common(fn(&Status, &Service) -> Vec<String>),
     /// They depend on how the node presents itself to the client.
     Personal(fn(&Status, &Service, Persona) -> Vec<String>),
+    /// They depend on the client's database.
+    InDatabase(fn(&Status, &Service, DbIndex) -> Vec<String>),
 }
 
 const SECTIONS: [Section; 13] = [
     ("server", "Server", Lines::Personal(server)),
     ("clients", "Clients", Lines::Common(clients)),
-    ("memory", "Memory", Lines::Common(memory)),
+    ("memory", "Memory", Lines::InDatabase(memory)),
     ("persistence", "Persistence", Lines::Common(persistence)),
     ("stats", "Stats", Lines::Common(stats)),
     ("replication", "Replication", Lines::Personal(replication)),
@@ -48,6 +51,7 @@ pub(crate) fn info(
     status: &Status,
     service: &Service,
     persona: Persona,
+    db: DbIndex,
 ) -> Vec<String> {
     let is_requested = |name: &str| {
         let by_default = !NOT_BY_DEFAULT.contains(&name);
@@ -69,6 +73,7 @@ pub(crate) fn info(
             page.extend(match fields {
                 Lines::Common(lines) => lines(status, service),
                 Lines::Personal(lines) => lines(status, service, persona),
+                Lines::InDatabase(lines) => lines(status, service, db),
             });
         }
     }
@@ -123,21 +128,27 @@ fn clients(status: &Status, service: &Service) -> Vec<String> {
     ]
 }
 
-fn memory(status: &Status, service: &Service) -> Vec<String> {
+fn memory(status: &Status, service: &Service, db: DbIndex) -> Vec<String> {
+    let resources = service.node.resources();
+    let resident_limit = resources.memory_limit_bytes.unwrap_or(0);
+    let limit = Some(max_memory_bytes(service))
+        .filter(|bytes| *bytes > 0)
+        .unwrap_or(resident_limit);
     let mut section = vec![
         format!("used_memory:{}", status.bytes),
         format!("used_memory_human:{}", human(status.bytes)),
         format!("used_memory_dataset:{}", status.bytes),
         format!("mem_clients_normal:{}", service.budgeted_bytes()),
-        format!("maxmemory:{}", service.options().max_memory_bytes),
-        format!("maxmemory_human:{}", human(service.options().max_memory_bytes)),
-        "maxmemory_policy:noeviction".into(),
+        format!("maxmemory:{limit}"),
+        format!("maxmemory_human:{}", human(limit)),
         format!(
-            "max_resident_memory:{}",
-            service.node.resources().memory_limit_bytes.unwrap_or(0)
+            "maxmemory_policy:{}",
+            service.node.cache_counts().policy_of(db).name()
         ),
+        format!("max_resident_memory:{resident_limit}"),
         format!("lazyfree_pending_objects:{}", pending_discards()),
     ];
+    section.extend(info_fields(&resources));
     if let Some(counts) = service.node.script_counts() {
         section.push(format!("number_of_cached_scripts:{}", counts.scripts));
         section.push(format!("number_of_functions:{}", counts.functions));
@@ -245,9 +256,9 @@ fn errorstats(_: &Status, service: &Service) -> Vec<String> {
 
 /// The latency of each write stage in nanoseconds, as a histogram from which programs can compute differences.
 fn stages(_: &Status, service: &Service) -> Vec<String> {
-    let stages = service.node.stages().read();
+    let stages = service.node.stages().read_all();
     stages
-        .map(|(stage, times)| format!("stage_{}:{times}", stage.name()))
+        .map(|(stage, times)| format!("stage_{stage}:{times}"))
         .collect()
 }
 

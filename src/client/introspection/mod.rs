@@ -3,6 +3,7 @@
 pub(super) mod administration;
 mod config;
 pub(super) mod info;
+mod memory;
 pub(super) mod pages;
 pub(super) mod polling;
 pub(super) mod pubsub;

@@ -10,6 +10,7 @@ use crate::raft::Index;
 use crate::storage::HistoryExtent;
 
 use super::info::{Memory, info};
+use super::memory::{delay_line, doctor};
 use crate::base::address::split_address;
 use crate::base::units::timestamp;
 use crate::client::commands::discovery::Discovery;
@@ -22,7 +23,10 @@ use crate::client::service::{Service, registry::Client};
 
 pub(crate) fn render(page: &Page, status: &Status, service: &Service, client: &Client) -> Response {
     match page {
-        Page::Info(sections) => Response::Page(info(sections, status, service, service.persona(client))),
+        Page::Info(sections) => {
+            let db = client.details().db;
+            Response::Page(info(sections, status, service, service.persona(client), db))
+        }
         Page::Status => strings(overview(status, service)).into(),
         Page::Json => value(status.to_json_with(Some(&service.node.versions()))).into(),
         Page::Members => {
@@ -42,6 +46,7 @@ pub(crate) fn render(page: &Page, status: &Status, service: &Service, client: &C
         Page::Wait { is_synced, .. } => wait_reply(replicas(status, *is_synced), *is_synced, service),
         Page::LastSave => Reply::Integer(last_save(status, service) as i64).into(),
         Page::MemoryStats => memory_stats(status, service),
+        Page::MemoryDoctor => Response::Lines(doctor(status, service)),
     }
 }
 
@@ -257,9 +262,8 @@ fn overview(status: &Status, service: &Service) -> Vec<String> {
     ];
     page.extend(status.members.iter().map(|member| member_line(status, member)));
     page.push(versions_line(status, &service.node.versions()));
-    if status.problems.is_empty() {
-        page.push("all is well".into());
-    }
+    let is_well = || status.problems.is_empty().then(|| "all is well".into());
+    page.extend(delay_line(&service.node.resources()).or_else(is_well));
     page.extend(
         status
             .problems

@@ -1,37 +1,61 @@
-//! CONFIG GET and SET with `notify-keyspace-events`, `redeliver-keys` or `cache-databases`, and CONFIG SET with
-//! `databases` or `stream-node-max-entries`. Unlike the other settings they are replicated, so the node serves them.
+//! CONFIG GET and SET with `notify-keyspace-events`, `redeliver-keys`, `cache-databases`, `maxmemory` or
+//! `maxmemory-policy`, and CONFIG SET with `databases` or `stream-node-max-entries`. Unlike the other settings they are
+//! replicated, so the node serves them.
 
 use super::config;
 use crate::base::glob::Glob;
+use crate::base::units::parse_size;
 use crate::client::protocol::reply::{Response, map};
 use crate::client::service::Service;
 use crate::kv::{
-    DbIndex, DbSet, Error, EventFilter, GetCacheDatabases, GetEventFilter, GetRedeliverKeys, Mutation, Read,
-    Reply, SetSettings, Shape, Statement, User, Write,
+    DbIndex, DbSet, Error, EventFilter, FeatureLevel, GetCacheDatabases, GetEventFilter, GetEviction,
+    GetRedeliverKeys, Mutation, Policy, Read, Reply, SetEviction, SetSettings, Shape, Statement, User, Write,
 };
 use crate::node::{ReadMode, Task};
 
 const NAME: &str = "notify-keyspace-events";
 const REDELIVER_KEYS: &str = "redeliver-keys";
 const CACHE: &str = "cache-databases";
+const MAX_MEMORY: &str = "maxmemory";
+const POLICY: &str = "maxmemory-policy";
 const DATABASES: &str = "databases";
 const NODE_ENTRIES: &str = "stream-node-max-entries";
 
 const INVALID: &str = "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.";
 
 /// Whether CONFIG GET with these patterns needs the node.
-pub(crate) fn is_selected(patterns: &[Vec<u8>]) -> bool {
+pub(crate) fn is_selected(service: &Service, patterns: &[Vec<u8>]) -> bool {
     [NAME, REDELIVER_KEYS, CACHE]
         .iter()
         .any(|name| selects(patterns, name))
+        || selects_eviction(service, patterns)
+}
+
+fn selects_eviction(service: &Service, patterns: &[Vec<u8>]) -> bool {
+    service.node.level() >= FeatureLevel::V5 && (selects(patterns, MAX_MEMORY) || selects(patterns, POLICY))
 }
 
 /// Whether CONFIG SET with these pairs needs the node.
-pub(crate) fn is_changed(pairs: &[(String, String)]) -> bool {
-    pairs.iter().any(|(name, _)| is_replicated(name))
+pub(crate) fn is_changed(service: &Service, pairs: &[(String, String)]) -> bool {
+    pairs.iter().any(|pair| needs_node(service, pair))
 }
 
-pub(crate) fn get_task(service: &Service, patterns: &[Vec<u8>], mode: ReadMode) -> Task {
+/// Below feature level 5, the settings for eviction can only be set to the values that they have.
+fn needs_node(service: &Service, (name, text): &(String, String)) -> bool {
+    is_replicated(name)
+        && (!is_for_eviction(name)
+            || service.node.level() >= FeatureLevel::V5
+            || !config::is_fixed_at(service, name, text))
+}
+
+/// Whether CONFIG SET with these pairs is part of a transaction's entry. Any other runs after the transaction.
+pub(crate) fn is_step(pairs: &[(String, String)]) -> bool {
+    pairs
+        .iter()
+        .any(|(name, _)| is_replicated(name) && !is_for_eviction(name))
+}
+
+pub(crate) fn get_task(service: &Service, patterns: &[Vec<u8>], db: DbIndex, mode: ReadMode) -> Task {
     // The local settings must be available without a quorum.
     let has_local = !config::matching(service, patterns).is_empty();
     let mode = if has_local { ReadMode::Stale } else { mode };
@@ -39,11 +63,17 @@ pub(crate) fn get_task(service: &Service, patterns: &[Vec<u8>], mode: ReadMode) 
     // A wildcard must also work at a feature level that has only one database, and no `redeliver-keys`.
     let is_supported = service.node.databases() > 1 || !with_event_filter;
     let read: Read = match is_supported && selects(patterns, REDELIVER_KEYS) {
+        _ if selects_eviction(service, patterns) => GetEviction {}.into(),
         _ if selects(patterns, CACHE) => GetCacheDatabases { with_others: true }.into(),
         true => GetRedeliverKeys { with_event_filter }.into(),
         false => GetEventFilter {}.into(),
     };
-    Task::Read(read, DbIndex::ZERO, User::ANONYMOUS, mode)
+    let db = if selects_eviction(service, patterns) {
+        db
+    } else {
+        DbIndex::ZERO
+    };
+    Task::Read(read, db, User::ANONYMOUS, mode)
 }
 
 /// Combines the node's reply to [`get_task`] with the local settings.
@@ -57,6 +87,7 @@ pub(crate) fn finish_get(service: &Service, patterns: &[Vec<u8>], reply: Reply) 
                     && let name = String::from_utf8_lossy(name).into_owned()
                     && selects(patterns, &name)
                 {
+                    all.retain(|(other, _)| *other != name);
                     let at = all.partition_point(|(other, _)| *other < name);
                     all.insert(at, (name, value.clone()));
                 }
@@ -68,12 +99,15 @@ pub(crate) fn finish_get(service: &Service, patterns: &[Vec<u8>], reply: Reply) 
 }
 
 /// Also validates the local settings, which [`finish_set`] changes.
-pub(crate) fn set_task(service: &Service, pairs: &[(String, String)]) -> Result<Task, Error> {
+pub(crate) fn set_task(service: &Service, pairs: &[(String, String)], db: DbIndex) -> Result<Task, Error> {
     let (replicated, local): (Vec<_>, Vec<_>) =
-        pairs.iter().cloned().partition(|(name, _)| is_replicated(name));
+        pairs.iter().cloned().partition(|pair| needs_node(service, pair));
     let write = parse(&replicated)?;
     config::check(service, &local)?;
-    Ok(Write::new(write, None).into())
+    let has_policy = replicated.iter().any(|(name, _)| name == POLICY);
+    Ok(Write::new(write, None)
+        .in_database(if has_policy { db } else { DbIndex::ZERO })
+        .into())
 }
 
 /// Changes the local settings, unless the node's reply to [`set_task`] is an error.
@@ -120,14 +154,18 @@ fn selects(patterns: &[Vec<u8>], name: &str) -> bool {
 }
 
 fn is_replicated(name: &str) -> bool {
-    matches!(name, NAME | REDELIVER_KEYS | CACHE | DATABASES | NODE_ENTRIES)
+    matches!(name, NAME | REDELIVER_KEYS | CACHE | DATABASES | NODE_ENTRIES) || is_for_eviction(name)
+}
+
+fn is_for_eviction(name: &str) -> bool {
+    matches!(name, MAX_MEMORY | POLICY)
 }
 
 /// One write that changes all of these replicated settings, or none.
 fn parse(pairs: &[(String, String)]) -> Result<Mutation, Error> {
-    let mut settings = SetSettings::default();
+    let (mut settings, mut policy, mut max_memory_bytes) = (SetSettings::default(), None, None);
     for (name, text) in pairs {
-        let failure = |why| config::failure(name, why);
+        let failure = |why: &str| config::failure(name, why);
         let count = || {
             text.parse::<u64>()
                 .map_err(|_| failure("argument couldn't be parsed into an integer"))
@@ -136,6 +174,18 @@ fn parse(pairs: &[(String, String)]) -> Result<Mutation, Error> {
             DATABASES => settings.databases.replace(count()?).is_some(),
             NODE_ENTRIES => settings.node_entries.replace(count()?).is_some(),
             REDELIVER_KEYS => settings.redeliver_keys.replace(text.clone().into()).is_some(),
+            MAX_MEMORY => {
+                let bytes = parse_size(&text.to_lowercase())
+                    .ok_or_else(|| failure("argument must be a memory value"))?;
+                max_memory_bytes.replace(bytes).is_some()
+            }
+            POLICY => {
+                let names = Policy::ALL.map(|(_, name)| name).join(", ");
+                let why = format!("argument(s) must be one of the following: {names}");
+                policy
+                    .replace(Policy::parse(text).ok_or_else(|| failure(&why))?)
+                    .is_some()
+            }
             CACHE => {
                 let why = "argument must be database numbers, separated by spaces";
                 let databases = DbSet::parse(text).ok_or_else(|| failure(why))?;
@@ -150,5 +200,13 @@ fn parse(pairs: &[(String, String)]) -> Result<Mutation, Error> {
             return Err(failure("duplicate parameter"));
         }
     }
-    Ok(settings.into_mutation())
+    Ok(match (policy, max_memory_bytes) {
+        (None, None) => settings.into_mutation(),
+        _ => SetEviction {
+            others: settings,
+            policy,
+            max_memory_bytes,
+        }
+        .into(),
+    })
 }

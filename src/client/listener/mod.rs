@@ -17,6 +17,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::net::{Accepted, Acceptor, SendQueue, SocketOptions, Stream};
 
+use crate::base::limits::ALLOWANCE_BYTES;
 use crate::client::connection::{Ends, serve_stream};
 use crate::client::protocol::codec::TLS;
 use crate::client::service::Service;
@@ -34,7 +35,8 @@ const REJECTED_MAX: usize = 64;
 const TOO_MANY_CLIENTS: &str = "max number of clients reached";
 
 /// Limits unsent data in the kernel. With more, writes to a slow reader could block for minutes and look like a stall.
-const UNSENT_MAX_BYTES: u32 = 256 << 10;
+/// A container is also charged for it, so it is what a connection may hold in the process without being counted.
+const UNSENT_MAX_BYTES: u32 = ALLOWANCE_BYTES as u32;
 
 /// Serves clients until `shutdown`, then completes the requests in flight. Returns when all connections are closed.
 pub async fn serve(listener: TcpListener, service: Arc<Service>, shutdown: CancellationToken) {

@@ -8,9 +8,10 @@
 //! connection with the *overdraft* reads beyond its allowance, because incomplete requests would wait for each other.
 //! The next connection takes the overdraft from a slow one, but much later if the budget is *exhausted*.
 //!
-//! The budget is tight at an eighth of the free memory, and exhausted at half of it. A connection that has waited 30
-//! seconds for the overdraft gets `BUSY`. One that stays silent while it holds the overdraft is closed after 5
-//! minutes. The replies to reads of over 32 KiB take turns in the same way, within another eighth.
+//! The ledger decides when the budget is tight or exhausted. A connection that has waited 30 seconds for the overdraft
+//! gets `BUSY`. One that stays silent while it holds the overdraft is closed after 5 minutes. The replies to reads of
+//! over 32 KiB take turns in the same way. So do requests of over 1 MiB, in a budget of their own that they cannot
+//! crowd others out of, and whose overdraft is valid even over the limit.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -21,19 +22,16 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use crate::base::limits::ALLOWANCE_BYTES;
-use crate::node::Headroom;
+use crate::node::Ledger;
 
 /// How long a connection keeps the overdraft while another waits for it, normally and with an exhausted budget.
 pub(crate) const TURN: Duration = Duration::from_millis(100);
 const LONG_TURN: Duration = Duration::from_secs(1);
 
-/// The leader holds the requests of every node, and their entries.
-const COPIES: usize = 4;
-
 #[derive(Debug)]
 pub(crate) struct Budget {
     max_bytes: usize,
-    headroom: Arc<Headroom>,
+    ledger: Arc<Ledger>,
     used: AtomicUsize,
     /// Notified when the total falls below the limit.
     freed: Notify,
@@ -60,10 +58,10 @@ pub(crate) struct Share<'a> {
 }
 
 impl Budget {
-    pub(crate) fn new(max_bytes: usize, headroom: &Arc<Headroom>) -> Budget {
+    pub(crate) fn new(max_bytes: usize, ledger: &Arc<Ledger>) -> Budget {
         Budget {
             max_bytes,
-            headroom: Arc::clone(headroom),
+            ledger: Arc::clone(ledger),
             used: AtomicUsize::new(0),
             freed: Notify::new(),
             overdraft: Mutex::default(),
@@ -88,7 +86,15 @@ impl Budget {
     }
 
     pub(super) fn unpaced_bytes(&self) -> usize {
-        self.max_bytes.min(self.headroom.buffer_bytes() / COPIES)
+        self.at_most(self.ledger.unpaced_share(self.used() as u64))
+    }
+
+    fn at_most(&self, bytes: u64) -> usize {
+        self.max_bytes.min(usize::try_from(bytes).unwrap_or(usize::MAX))
+    }
+
+    pub(crate) fn ledger(&self) -> &Arc<Ledger> {
+        &self.ledger
     }
 
     pub(crate) fn is_exhausted(&self) -> bool {
@@ -97,7 +103,7 @@ impl Budget {
 
     /// The limit, or less if the node has little free memory.
     pub(crate) fn capacity_bytes(&self) -> usize {
-        self.max_bytes.min(self.headroom.buffer_bytes())
+        self.at_most(self.ledger.share(self.used() as u64))
     }
 
     /// Waits for the overdraft. If the budget is exhausted, nobody loses it while `must_wait` holds.
@@ -135,7 +141,7 @@ impl Budget {
 }
 
 /// The part of a share that counts towards the total.
-fn counted(held: usize) -> usize {
+pub(crate) fn counted(held: usize) -> usize {
     held.saturating_sub(ALLOWANCE_BYTES)
 }
 
@@ -162,10 +168,12 @@ impl Share<'_> {
         }
     }
 
-    /// What the other shares leave of the capacity.
+    /// What the other shares leave, in a budget of memory that is not in use yet.
     pub(crate) fn available_bytes(&self) -> usize {
         let others = self.budget.used().saturating_sub(counted(self.held));
-        self.budget.capacity_bytes().saturating_sub(others)
+        self.budget
+            .at_most(self.budget.ledger.share(0))
+            .saturating_sub(others)
     }
 
     /// Whether the total is within the limit, or this share within the allowance.
@@ -218,14 +226,14 @@ mod tests {
 
     #[tokio::test]
     async fn the_overdraft_passes_on_when_its_holder_is_done_or_slow() {
-        let headroom = Arc::<Headroom>::default();
-        let budget = Budget::new(usize::MAX, &headroom);
+        let ledger = Arc::<Ledger>::default();
+        let budget = Budget::new(usize::MAX, &ledger);
         let (mut first, mut second) = (budget.share(), budget.share());
-        first.set(500_000);
-        second.set(500_000);
+        first.set(1_000_000);
+        second.set(1_000_000);
         assert_eq!(first.may_read(5, true), 5);
 
-        headroom.record(1_000_000, 0);
+        ledger.set_free(crate::node::MemoryState::Full, 2_100_000);
         let start = Instant::now();
         first.overdraft = Some(budget.overdraft(|| true).await);
         assert_eq!((first.may_read(5, true), second.may_read(5, true)), (5, 0));
@@ -233,7 +241,7 @@ mod tests {
         assert_eq!((first.may_read(5, true), second.may_read(5, true)), (0, 5));
         assert!(start.elapsed() >= TURN);
 
-        second.set(600_000);
+        second.set(1_200_000);
         assert!(
             timeout(LONG_TURN + 3 * TURN, budget.overdraft(|| true))
                 .await

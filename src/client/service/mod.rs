@@ -4,7 +4,6 @@ pub(super) mod audit;
 pub(super) mod budget;
 pub(super) mod counters;
 pub(super) mod denials;
-pub(super) mod large;
 pub(super) mod mode;
 mod monitors;
 pub(super) mod options;
@@ -24,6 +23,8 @@ use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
+use tokio::sync::{Semaphore, SemaphorePermit};
+
 use crate::base::lock;
 use crate::client::acl::auth::LimitsByUser;
 use crate::client::acl::auth::{User, Users};
@@ -34,6 +35,9 @@ use counters::Counters;
 use mode::RedisMode;
 use options::Options;
 use persona::Persona;
+
+/// The total size of the large writes that a node has in flight, unless a single one is larger.
+const LARGE_WRITES_MAX_BYTES: u32 = 16 << 20;
 
 /// The state that all connections of a node share.
 #[derive(Debug)]
@@ -48,7 +52,9 @@ pub struct Service {
     slowlog: Mutex<slowlog::Slowlog>,
     pub(super) snapshots: saves::BackgroundSaves,
     pub(super) budget: budget::Budget,
-    pub(super) large: large::LargeRequests,
+    /// What connections hold beyond [`LARGE_BYTES`](crate::base::limits::LARGE_BYTES).
+    pub(super) large_requests: budget::Budget,
+    large_writes: Semaphore,
     /// Paces large reads. `pins` bounds and reports their replies.
     pub(super) large_replies: budget::Budget,
     /// What pipelines have reserved for the replies to their requests in flight.
@@ -78,10 +84,11 @@ impl Service {
             pins: pins::Pins::new(node.clone(), options.buffered_max_bytes / 2),
             receipts: receipts::Receipts::new(node.clone()),
             settings: settings::Settings::new(&options),
-            budget: budget::Budget::new(options.buffered_max_bytes, node.headroom()),
-            large: large::LargeRequests::new(options.buffered_max_bytes / 2, node.headroom()),
-            reserved_replies: budget::Budget::new(usize::MAX, node.headroom()),
-            large_replies: budget::Budget::new(usize::MAX, node.headroom()),
+            budget: budget::Budget::new(options.buffered_max_bytes, node.ledger()),
+            large_requests: budget::Budget::new(options.buffered_max_bytes / 2, node.ledger()),
+            large_writes: Semaphore::new(LARGE_WRITES_MAX_BYTES as usize),
+            reserved_replies: budget::Budget::new(usize::MAX, node.ledger()),
+            large_replies: budget::Budget::new(usize::MAX, node.ledger()),
             node,
             contenders: quantum::Contenders::default(),
             options,
@@ -99,6 +106,19 @@ impl Service {
             started: Instant::now(),
             gives_all_reasons: false,
         })
+    }
+
+    /// Waits until a large write of this size may be submitted. Callers are served in order. They wait in their
+    /// connections, so that they do not queue ahead of small writes in the log or fill the leader's limit on
+    /// uncommitted entries.
+    pub(super) async fn admit_large_write(&self, bytes: usize) -> Option<SemaphorePermit<'_>> {
+        // With little free memory, each byte takes several permits.
+        let weight = (LARGE_WRITES_MAX_BYTES as usize).div_ceil(self.large_requests.unpaced_bytes().max(1));
+        let permits = u32::try_from(bytes.saturating_mul(weight)).unwrap_or(u32::MAX);
+        self.large_writes
+            .acquire_many(permits.min(LARGE_WRITES_MAX_BYTES))
+            .await
+            .ok()
     }
 
     /// The counters for INFO and metrics.
@@ -119,7 +139,7 @@ impl Service {
 
     /// Like [`Service::buffered_bytes`], without pinned memory.
     pub(super) fn budgeted_bytes(&self) -> u64 {
-        (self.budget.used() + self.large.budget.used() + self.node.tracker().stats().bytes) as u64
+        (self.budget.used() + self.large_requests.used() + self.node.tracker().stats().bytes) as u64
     }
 
     /// The bytes of old views and shared values that unread replies keep alive.

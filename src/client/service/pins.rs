@@ -20,7 +20,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::registry::Client;
 use crate::base::lock;
-use crate::node::{HeldView, Node, Operation, Outcome, ReadMode};
+use crate::node::{Account, HeldView, MemoryState, Node, Operation, Outcome, ReadMode, Reservation};
 use audit::Audit;
 
 /// The minimum pause between audits. The limit can be exceeded by what is overwritten during one pause.
@@ -67,7 +67,8 @@ pub(crate) struct Pins {
     /// What readers may pin beyond one copy of the data set.
     allowance_bytes: usize,
     table: Mutex<Table>,
-    bytes: AtomicUsize,
+    /// What the last audit has found.
+    pinned: Mutex<Reservation>,
     /// The sum of all [`Held::Copy`], which needs no audit.
     copied_bytes: AtomicUsize,
     evictions: AtomicU64,
@@ -87,12 +88,12 @@ struct Table {
 pub(crate) struct PinGuard {
     pins: Arc<Pins>,
     id: u64,
-    copied_bytes: usize,
+    copy: Reservation,
 }
 
 impl PinGuard {
     pub(crate) fn is_copy(&self) -> bool {
-        self.copied_bytes > 0
+        self.copy.bytes() > 0
     }
 }
 
@@ -100,7 +101,7 @@ impl Drop for PinGuard {
     fn drop(&mut self) {
         self.pins
             .copied_bytes
-            .fetch_sub(self.copied_bytes, Ordering::Relaxed);
+            .fetch_sub(self.copy.bytes() as usize, Ordering::Relaxed);
         // Dropped after the lock is released.
         let _entry = lock(&self.pins.table).entries.remove(&self.id);
     }
@@ -109,10 +110,10 @@ impl Drop for PinGuard {
 impl Pins {
     pub(crate) fn new(node: Node, allowance_bytes: usize) -> Arc<Pins> {
         Arc::new(Pins {
+            pinned: Mutex::new(node.ledger().open(Account::Replies)),
             node,
             allowance_bytes,
             table: Mutex::default(),
-            bytes: AtomicUsize::new(0),
             copied_bytes: AtomicUsize::new(0),
             evictions: AtomicU64::new(0),
         })
@@ -120,7 +121,7 @@ impl Pins {
 
     /// The pinned bytes after the last audit.
     pub(crate) fn bytes(&self) -> usize {
-        self.bytes.load(Ordering::Relaxed)
+        lock(&self.pinned).bytes() as usize
     }
 
     /// The number of readers evicted so far.
@@ -131,6 +132,8 @@ impl Pins {
     pub(crate) fn register(self: &Arc<Pins>, reader: Arc<Client>, held: Held) -> PinGuard {
         let copied_bytes = if let Held::Copy(bytes) = held { bytes } else { 0 };
         self.copied_bytes.fetch_add(copied_bytes, Ordering::Relaxed);
+        let mut copy = self.node.ledger().open(Account::Replies);
+        copy.set(copied_bytes as u64);
         let mut table = lock(&self.table);
         let id = table.next_id;
         table.next_id += 1;
@@ -148,15 +151,15 @@ impl Pins {
         PinGuard {
             pins: Arc::clone(self),
             id,
-            copied_bytes,
+            copy,
         }
     }
 
     /// Evicts a stalled reader of copies if the node cannot wait for an audit. A follower receives replies at whatever
     /// rate the leader can afford.
     pub(crate) fn on_stalled(&self, reader: &Client) {
-        let (headroom, bytes) = (self.node.headroom(), self.copied_bytes.load(Ordering::Relaxed));
-        if headroom.is_exhausted() && bytes > headroom.request_bytes() && !reader.is_evicted() {
+        let bytes = self.copied_bytes.load(Ordering::Relaxed);
+        if self.critical_limit_bytes().is_some_and(|limit| bytes > limit) && !reader.is_evicted() {
             tracing::warn!(
                 client = reader.id,
                 address = reader.address,
@@ -164,6 +167,12 @@ impl Pins {
             );
             self.disconnect(reader);
         }
+    }
+
+    /// What slow readers may hold, if the node is critical.
+    fn critical_limit_bytes(&self) -> Option<usize> {
+        let ledger = self.node.ledger();
+        (ledger.state() == MemoryState::Critical).then(|| ledger.queue_share(0))
     }
 
     fn disconnect(&self, reader: &Client) {
@@ -204,7 +213,7 @@ impl Pins {
         let mut table = lock(&self.table);
         if table.entries.is_empty() {
             table.auditor = None;
-            self.bytes.store(0, Ordering::Relaxed);
+            lock(&self.pinned).set(0);
             return None;
         }
         let entries = table.entries.values().filter(|entry| !entry.reader.is_evicted());
@@ -221,8 +230,8 @@ impl Pins {
             Held::Copy(_) => 0,
             Held::View(_) | Held::Values(_) => audit.bytes(),
         });
-        self.bytes.store(audit.bytes(), Ordering::Relaxed);
-        if let Some(limit_bytes) = self.node.headroom().pinned_bytes() {
+        lock(&self.pinned).set(audit.bytes() as u64);
+        if let Some(limit_bytes) = self.critical_limit_bytes() {
             let (slow, _) =
                 entries.split_at(entries.partition_point(|entry| entry.since.elapsed() >= SLOW_AFTER));
             // By kind, so that a read that only waits with its view is not blamed for the replies ahead of it.

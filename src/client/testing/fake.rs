@@ -49,6 +49,10 @@ impl Fake {
         // Bounded by what one test sends.
         let (seen, batches) = mpsc::unbounded_channel();
         queue.shared.databases.store(DATABASES_DEFAULT, Relaxed);
+        queue
+            .shared
+            .level
+            .store(crate::kv::FeatureLevel::LATEST.0, Relaxed);
         let peer = Arc::new(OnceLock::new());
         tokio::spawn(drive(queue, seen, delay, adjust, Arc::clone(&peer)));
         let service = Service::new(node, options);

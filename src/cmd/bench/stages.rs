@@ -9,10 +9,10 @@ use super::record::Latencies;
 use super::socket::Server;
 use crate::base::histogram::Distribution;
 use crate::cmd::remote::request;
-use crate::node::Stage;
+use crate::node::{Stage, Stages};
 
-/// One server's histograms, in the order of [`Stage::ALL`].
-type Counted = [Distribution; Stage::ALL.len()];
+/// One server's histograms, in the order of [`Stage::ALL`], and then that of the admission.
+type Counted = [Distribution; Stage::ALL.len() + 1];
 
 /// The servers' readings from the start of a measurement.
 pub(super) struct Watch {
@@ -26,7 +26,7 @@ pub(super) struct Watch {
 pub(super) struct StageTimes {
     /// The number of servers that contributed.
     servers: usize,
-    /// In nanoseconds, in the order of [`Stage::ALL`].
+    /// In nanoseconds.
     counted: Counted,
 }
 
@@ -81,6 +81,11 @@ fn parse_stages(page: &str) -> anyhow::Result<Counted> {
         let line = line.with_context(|| format!("missing field {name}"))?;
         *slot = line.parse().map_err(anyhow::Error::msg)?;
     }
+    // Release 0.1.3 lacks this stage.
+    let (name, [.., slot]) = (format!("stage_{}:", Stages::ADMISSION), &mut counted);
+    if let Some(line) = page.lines().find_map(|line| line.strip_prefix(&name)) {
+        *slot = line.parse().map_err(anyhow::Error::msg)?;
+    }
     Ok(counted)
 }
 
@@ -94,6 +99,23 @@ impl StageTimes {
 
     fn rows(&self) -> impl Iterator<Item = (Stage, &Distribution)> {
         Stage::ALL.into_iter().zip(&self.counted)
+    }
+
+    fn admission(&self) -> &Distribution {
+        let [.., admission] = &self.counted;
+        admission
+    }
+
+    /// The name of each stage, and whether it is part of the commit. The admission is shown if any write has waited.
+    fn named_rows(&self) -> Vec<(&'static str, bool, &Distribution)> {
+        let mut rows = Vec::new();
+        for (stage, times) in self.rows() {
+            if stage == Stage::Commit && self.admission().count() > 0 {
+                rows.push((Stages::ADMISSION, false, self.admission()));
+            }
+            rows.push((stage.name(), stage.is_within_commit(), times));
+        }
+        rows
     }
 
     fn mean_us(&self, wanted: Stage) -> f64 {
@@ -110,7 +132,8 @@ impl StageTimes {
     /// `forward` includes the leader's `commit` and `apply`.
     fn total_us(&self) -> f64 {
         let forwarded = self.count(Stage::Forward) as f64 / self.count(Stage::Queue).max(1) as f64;
-        let at_leader = self.mean_us(Stage::Commit) + self.mean_us(Stage::Apply);
+        let waited = us(self.admission().sum()) / self.count(Stage::Commit).max(1) as f64;
+        let at_leader = waited + self.mean_us(Stage::Commit) + self.mean_us(Stage::Apply);
         let executed = self.mean_us(Stage::Forward) * forwarded + at_leader * (1.0 - forwarded).max(0.0);
         let around = [Stage::Decode, Stage::Queue, Stage::Reply].map(|stage| self.mean_us(stage));
         around.iter().sum::<f64>() + executed
@@ -122,12 +145,16 @@ impl StageTimes {
             "{:<12} {:>10} {:>10} {:>10} {:>10} {:>10}   stages of a write at {} servers, in µs",
             "", "writes", "mean", "p50", "p90", "p99", self.servers
         )];
-        for (stage, times) in self.rows().filter(|(_, times)| times.count() > 0) {
-            let indent = if stage.is_within_commit() { "  " } else { "" };
+        for (name, is_within_commit, times) in self
+            .named_rows()
+            .into_iter()
+            .filter(|(.., times)| times.count() > 0)
+        {
+            let indent = if is_within_commit { "  " } else { "" };
             let [p50, p90, p99] = [50.0, 90.0, 99.0].map(|percent| us(times.percentile(percent)));
             lines.push(format!(
                 "{:<12} {:>10} {:>10.1} {p50:>10.1} {p90:>10.1} {p99:>10.1}",
-                format!("{indent}{}", stage.name()),
+                format!("{indent}{name}"),
                 times.count(),
                 times.mean() / 1000.0,
             ));
@@ -149,7 +176,7 @@ impl StageTimes {
 
     /// A JSON object with one field per stage. Times are in microseconds.
     pub(super) fn json(&self) -> serde_json::Value {
-        let stages = self.rows().map(|(stage, times)| {
+        let stages = self.named_rows().into_iter().map(|(name, _, times)| {
             let at = |percent| us(times.percentile(percent));
             let of = json!({
                 "count": times.count(),
@@ -158,7 +185,7 @@ impl StageTimes {
                 "p90": at(90.0),
                 "p99": at(99.0),
             });
-            (stage.name().to_owned(), of)
+            (name.to_owned(), of)
         });
         serde_json::Value::Object(stages.collect())
     }

@@ -66,7 +66,10 @@ impl Need {
                 self.resident,
             ),
         ] {
-            let Some(limit @ 1..) = info_number(&info, limit) else {
+            // Without a limit on the data, `maxmemory` repeats the one on resident memory.
+            let is_repeated = limit == "maxmemory"
+                && info_number(&info, limit) == info_number(&info, "max_resident_memory");
+            let Some(limit @ 1..) = info_number(&info, limit).filter(|_| !is_repeated) else {
                 continue;
             };
             let free = |used| HumanBytes(limit.saturating_sub(info_number(&info, used).unwrap_or(0)));

@@ -1,7 +1,7 @@
 //! Decides whether the cluster may evict what a Redis source evicts.
 //!
-//! A cache database can lose any key. It is therefore suggested only if Redis can lose any key too, and the database
-//! has no other keys. A `volatile` policy never qualifies, even if every key has a TTL: a queue may be empty just now.
+//! The source's own policy is suggested, but only for the databases that have no other keys, and only if that changes
+//! nothing for the caches that the cluster has.
 
 use std::collections::BTreeSet;
 
@@ -11,8 +11,11 @@ use super::import::Routes;
 use super::masters::Master;
 use super::server::{Cluster, Server, databases_with_keys, info_field, info_number};
 use crate::cmd::remote::{Reply, request};
+use crate::kv::Policy;
 
 pub(super) const CACHES: &str = "cache-databases";
+
+pub(super) const POLICY: &str = "maxmemory-policy";
 
 const REJECTS: &str = "A full cluster evicts nothing, and rejects writes with OOM";
 
@@ -41,19 +44,17 @@ impl Eviction {
         routes: &Routes,
         shards: &[&mut Cluster],
     ) -> Option<Eviction> {
-        let is_volatile = |info: &Reply| policy(info).is_some_and(|name| !name.starts_with("allkeys-"));
         let is_limited = |info: &Reply| policy(info).is_some() && info_number(info, "maxmemory").is_some();
         let policies = BTreeSet::from_iter(infos.iter().filter_map(policy));
-        let objection = if policies.is_empty() {
-            return None;
-        } else if infos.iter().any(is_volatile) {
-            Some(
-                "Redis evicts only keys with a TTL, but a cache database would also lose the others, such as queues",
-            )
+        let first = policies.first()?;
+        let objection = if !policies.iter().all(|other| evicts_same_keys(first, other)) {
+            Some("Some masters evict only keys with a TTL, but a cluster has one policy")
         } else if infos.iter().any(|info| info_field(info, "role") == Some("slave")) {
             Some("The source is a replica, whose master may keep all keys")
         } else if !infos.iter().all(is_limited) {
             Some("Not every master shows a maxmemory and a policy that evicts")
+        } else if Policy::parse(first).is_none() {
+            Some("raftline lacks this policy")
         } else {
             None
         };
@@ -66,17 +67,28 @@ impl Eviction {
             };
         }
         Some(Eviction {
-            policy: Vec::from_iter(policies).join(", "),
+            policy: (*first).to_owned(),
             objection,
             exclusive,
             shared,
         })
     }
 
-    /// Describes what the cluster lacks. `current` is the value of [`CACHES`].
-    pub(super) fn describe(&self, current: &str, cli: &str) -> Vec<String> {
+    /// Describes what the cluster lacks. `current` is the value of [`CACHES`], and `in_use` the policy of those
+    /// databases, or of all if there are none.
+    pub(super) fn describe(&self, current: &str, in_use: &str, cli: &str) -> Vec<String> {
         let current = BTreeSet::from_iter(current.split(' ').filter_map(|number| number.parse::<u32>().ok()));
         let (policy, mut lines) = (&self.policy, Vec::new());
+        match evicts_same_keys(policy, in_use) {
+            true if current.is_empty() => return lines,
+            false if in_use != "noeviction" || !current.is_empty() => {
+                return vec![format!(
+                    "maxmemory-policy {policy}. The cluster has the policy {in_use}, and one policy applies to all its \
+                     caches"
+                )];
+            }
+            _ => {}
+        }
         if !self.shared.is_subset(&current) {
             let databases = list(self.shared.difference(&current));
             lines.push(match self.objection {
@@ -95,14 +107,28 @@ impl Eviction {
                 list(self.exclusive.difference(&current)),
                 list(self.exclusive.union(&current)),
             );
+            let keys = if policy.starts_with("volatile-") {
+                "keys with a TTL"
+            } else {
+                "keys"
+            };
+            let policy_pair = if current.is_empty() {
+                format!(" {POLICY} {policy}")
+            } else {
+                String::new()
+            };
             lines.push(format!(
-                "maxmemory-policy {policy}. With the following command, a full cluster deletes any key of the \
-                 databases '{added}', even one that is read often. If they hold only a cache, run: {cli} CONFIG SET \
-                 {CACHES} '{all}'"
+                "maxmemory-policy {policy}. With the following command, a full cluster evicts {keys} from the \
+                 databases '{added}', as Redis does; run: {cli} CONFIG SET {CACHES} '{all}'{policy_pair}"
             ));
         }
         lines
     }
+}
+
+/// Whether both evict any key, or both only keys with a TTL.
+fn evicts_same_keys(policy: &str, other: &str) -> bool {
+    policy.split('-').next() == other.split('-').next()
 }
 
 fn list<'a>(databases: impl Iterator<Item = &'a u32>) -> String {

@@ -8,7 +8,7 @@ use std::env;
 
 use anyhow::{Context, Result, ensure};
 
-use super::eviction::{CACHES, Eviction};
+use super::eviction::{CACHES, Eviction, POLICY};
 use super::import::Routes;
 use super::masters::Master;
 use super::server::{Cluster, Fields, Server, info_field};
@@ -121,10 +121,22 @@ impl Settings {
     }
 
     fn lacking_eviction(&self, shards: &mut [&mut Cluster]) -> Result<Vec<String>> {
-        match &self.eviction {
-            Some(eviction) => Ok(eviction.describe(&common_setting(shards, CACHES)?, &self.cli)),
-            None => Ok(Vec::new()),
+        let Some(eviction) = &self.eviction else {
+            return Ok(Vec::new());
+        };
+        let caches = common_setting(shards, CACHES)?;
+        let first = caches
+            .split(' ')
+            .find_map(|number| number.parse().ok())
+            .unwrap_or(0);
+        let mut connections = Vec::new();
+        for shard in shards {
+            let mut connection = shard.connect_again()?;
+            connection.select(first)?;
+            connections.push(connection);
         }
+        let policy = common_setting(&mut Vec::from_iter(&mut connections), POLICY)?;
+        Ok(eviction.describe(&caches, &policy, &self.cli))
     }
 
     fn lacking_users(&self, shards: &mut [&mut Cluster]) -> Result<Vec<String>> {

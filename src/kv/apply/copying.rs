@@ -4,16 +4,16 @@
 //! them. Scattered changes, even deletions, can therefore double a large table. Only the leader uses the estimate, so
 //! it needs no feature level.
 //!
-//! The request counts five times its length, or eight times for strings below 4 KiB. Each key, field, member or
-//! pending entry that it changes counts up to one block, as does each change in the middle of a list, and each ID of
-//! `XDEL` counts one stream node. That is capped at the size of those collections and of the map. Popped elements
-//! count three times.
+//! The request counts four times its length, but less for large strings and more for short ones. Each key, field,
+//! member or pending entry that it changes counts up to one block, as does each change in the middle of a list, and
+//! each ID of `XDEL` counts one stream node. That is capped at the size of those collections and of the map. Popped
+//! elements count three times.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::base::limits::EXECUTION_MIN_BYTES;
+use crate::base::limits::{EXECUTION_MIN_BYTES, LARGE_BYTES};
 use crate::kv::commands::database::SwapDatabases;
 use crate::kv::keyspace::SHARE_FROM_BYTES;
 use crate::kv::ops::WriteOp;
@@ -23,7 +23,7 @@ use crate::kv::ops::flags::{
 };
 use crate::kv::types::Collection;
 use crate::kv::types::stream::{DELIVERY_BYTES, NODE_MAX_BYTES};
-use crate::kv::{Db, Error, Mutation, SizeLimits, Statement, err};
+use crate::kv::{COPIED_MAX_BYTES, Db, Error, Mutation, SizeLimits, Statement, err};
 
 /// A key's share of a leaf, which is about as large as a block.
 const KEY_BYTES: u64 = 80;
@@ -31,8 +31,11 @@ const KEY_BYTES: u64 = 80;
 /// A shorter command names too few elements to copy more than a few megabytes.
 const SHORT_COMMAND_BYTES: usize = 4 << 10;
 
-/// A request is in the buffers of the client, of a peer and of the disk, in the log and in the state.
-const REQUEST_COPIES: u64 = 5;
+/// A request is in the buffers of the client and of a peer, in the log and in the state.
+const REQUEST_COPIES: u64 = 4;
+
+/// The state shares a large string with the log. The peer's buffer is freed before the entry arrives, and counts half.
+const LARGE_STRING_HALF_COPIES: u64 = 5;
 
 /// A short string is also in the entry's changes, whose buffer doubles, and in the feed history.
 const FEED_COPIES: u64 = 3;
@@ -54,34 +57,22 @@ struct Copied {
 }
 
 impl Db<'_> {
-    /// Fails if replicating and applying the write may take more than the free memory, which is twice the allocation
-    /// limit. Its buffers can replace up to `reusable_bytes` of those that earlier requests have left.
+    /// The most memory that replicating and applying the write takes. Fails if that exceeds `free_bytes`. What it
+    /// copies is left out if no write could copy that much.
     #[inline]
-    pub(crate) fn check_applying(
-        self,
-        write: &Mutation,
-        allocation_bytes: u64,
-        reusable_bytes: u64,
-    ) -> Result<(), Error> {
+    pub(crate) fn peak_bytes(self, write: &Mutation, free_bytes: u64) -> Result<u64, Error> {
         if write.is_effects() {
             // The script's budget has covered it.
-            return Ok(());
+            return Ok(0);
         }
-        let request = if write.size_hint() > SHORT_COMMAND_BYTES {
-            write.request_bytes()
-        } else {
-            0
-        };
-        let needed = request
-            .saturating_sub(reusable_bytes)
-            .max(request / REQUEST_COPIES);
-        self.check_memory(write, needed, allocation_bytes)
+        self.check_memory(write, write.request_bytes(), free_bytes)
     }
 
-    /// The same for one command of a script.
+    /// The same for one command of a script, whose allocation limit is half of the free memory.
     #[inline]
     pub(super) fn check_copying(self, write: &Mutation, allocation_bytes: u64) -> Result<(), Error> {
-        self.check_memory(write, 0, allocation_bytes)
+        self.check_memory(write, 0, allocation_bytes.saturating_mul(2))
+            .map(drop)
     }
 
     /// Whether the write needs an allocation limit, because the estimate does not cover one of its commands.
@@ -115,25 +106,25 @@ impl Db<'_> {
     }
 
     #[inline]
-    fn check_memory(self, write: &Mutation, request_bytes: u64, allocation_bytes: u64) -> Result<(), Error> {
-        let free_bytes = allocation_bytes.saturating_mul(2).max(EXECUTION_MIN_BYTES as u64);
-        let text = match free_bytes.checked_sub(request_bytes) {
-            Some(left)
-                if self.most_copied() <= left
-                    || self.copies_little(write)
-                    || self.copied_bytes(write) <= left =>
-            {
-                return Ok(());
-            }
-            Some(_) => {
-                "changing this many keys or elements at once would exceed limits.max_resident_memory; nothing was \
-                 written; use smaller batches or ranges"
-            }
-            None => {
-                "replicating a request of this size would exceed limits.max_resident_memory; nothing was written"
-            }
+    fn check_memory(self, write: &Mutation, request_bytes: u64, free_bytes: u64) -> Result<u64, Error> {
+        let Some(left) = free_bytes
+            .max(EXECUTION_MIN_BYTES as u64)
+            .checked_sub(request_bytes)
+        else {
+            return Err(err(
+                "replicating a request of this size would exceed limits.max_resident_memory; nothing was written",
+            ));
         };
-        Err(err(text))
+        if self.most_copied() <= left || self.copies_little(write) {
+            return Ok(request_bytes);
+        }
+        match self.copied_bytes(write) {
+            copied if copied <= left => Ok(request_bytes + copied),
+            _ => Err(err(
+                "changing this many keys or elements at once would exceed limits.max_resident_memory; nothing was \
+                 written; use smaller batches or ranges",
+            )),
+        }
     }
 
     /// The most that any write copies.
@@ -243,17 +234,24 @@ fn commands(write: &Mutation) -> impl Iterator<Item = &Mutation> {
 }
 
 impl Mutation {
-    /// The memory of all copies of the request.
+    /// The memory of all copies of the request; 0 for a short one.
+    #[inline]
     pub(crate) fn request_bytes(&self) -> u64 {
-        let (mut keys, mut short_bytes) = (0, 0);
-        for command in commands(self) {
-            let (count, bytes) = (command.scope().keys().count(), command.size_hint());
-            keys += count as u64;
-            if command.carries_all() {
-                short_bytes += bytes.min(count * SHARE_FROM_BYTES) as u64;
-            }
+        if self.size_hint() <= SHORT_COMMAND_BYTES {
+            return 0;
         }
-        (REQUEST_COPIES * self.size_hint() as u64 + FEED_COPIES * short_bytes).max(NAMED_KEY_BYTES * keys)
+        let (mut keys, mut total) = (0, 0);
+        for command in commands(self) {
+            let (count, bytes) = (command.scope().keys().count() as u64, command.size_hint() as u64);
+            keys += count;
+            total += match command.carries_all() {
+                true if count == 1 && bytes > LARGE_BYTES as u64 => LARGE_STRING_HALF_COPIES * bytes / 2,
+                true if bytes > 3 * count * COPIED_MAX_BYTES as u64 / 2 => REQUEST_COPIES * bytes,
+                true => REQUEST_COPIES * bytes + FEED_COPIES * bytes.min(count * COPIED_MAX_BYTES as u64),
+                false => REQUEST_COPIES * bytes,
+            };
+        }
+        total.max(NAMED_KEY_BYTES * keys)
     }
 
     /// The memory of the new version of a string that it edits or moves, given its `Cost::processed`.
@@ -344,16 +342,23 @@ mod tests {
     }
 
     #[test]
-    fn a_large_request_needs_five_times_its_size_of_which_one_must_be_free() {
-        let (store, set) = (
-            Store::at_latest_level(),
-            Mutation::parse(&format!("SET k {}", "v".repeat(5 << 20))),
-        );
-        for (free, reusable, fits) in [(26, 0, true), (24, 0, false), (6, 20, true), (4, 99, false)] {
-            let result = store
-                .db(DbIndex::ZERO)
-                .check_applying(&set, (free << 20) / 2, reusable << 20);
-            assert_eq!(result.is_ok(), fits, "{free}, {reusable}");
+    fn a_request_counts_the_copies_that_its_strings_need() {
+        let store = Store::at_latest_level();
+        let sets = |count, len| vec![format!("SET k {}", "v".repeat(len)); count].join("; ");
+        for (line, megabytes) in [
+            (sets(1, 6_000_000), 15),
+            (sets(5000, 1000), 20),
+            (sets(10_000, 400), 28),
+        ] {
+            let peak = |free: u64| {
+                store
+                    .db(DbIndex::ZERO)
+                    .peak_bytes(&Mutation::parse(&line), free * 1_000_000)
+            };
+            assert!(
+                peak(megabytes).is_err() && peak(megabytes + megabytes / 8).is_ok(),
+                "{megabytes}"
+            );
         }
     }
 }

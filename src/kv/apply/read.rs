@@ -5,11 +5,18 @@ use bytes::Bytes;
 use crate::kv::commands::database::Size;
 use crate::kv::commands::generic::metadata::Exists;
 use crate::kv::commands::strings::MultiGet;
+use crate::kv::ops::flags::ONLY_INSPECTS;
 use crate::kv::ops::flags::UNMETERED;
 use crate::kv::ops::{Caller, Operation, ReadOp};
 use crate::kv::{Budget, Db, Read, Reply, Scan, Scope, User, View, prefix_end};
 
 impl Read {
+    /// The keys that it protects from eviction.
+    pub(crate) fn used_keys(&self) -> impl Iterator<Item = &Bytes> {
+        let is_use = !self.op().has(ONLY_INSPECTS);
+        self.scope().keys().filter(move |_| is_use)
+    }
+
     #[inline]
     pub(in crate::kv) fn op(&self) -> &dyn ReadOp {
         match self {

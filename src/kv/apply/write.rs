@@ -7,11 +7,12 @@ use bytes::Bytes;
 use crate::kv::apply::control::level_too_low;
 use crate::kv::keyspace::hash_words;
 use crate::kv::ops::budget::WorkLimit;
+use crate::kv::ops::flags::ONLY_REMOVES;
 use crate::kv::ops::{Cost, Feature};
 use crate::kv::state::user::NAME_MAX_BYTES;
 use crate::kv::{
-    Budget, Code, Db, DbIndex, Error, ExecutionBudget, FeatureLevel, Mutation, Reply, SizeLimits, Store,
-    TOKEN_MAX_BYTES, User,
+    Budget, Code, Db, DbIndex, Error, ExecutionBudget, FeatureLevel, Mutation, Reply, STEPS_MAX, SizeLimits,
+    Statement, Store, TOKEN_MAX_BYTES, User,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -139,6 +140,28 @@ impl Write {
 
     pub(crate) fn mutation(&self) -> &Mutation {
         &self.mutation
+    }
+
+    /// Visits the keys that it protects from eviction even if it changes nothing. Of a script, only those that it
+    /// declares are known.
+    pub(crate) fn visit_used_keys(&self, visit: &mut impl FnMut(DbIndex, &Bytes)) {
+        let mut db = self.db;
+        let visit_write = |write: &Mutation, db: DbIndex, visit: &mut dyn FnMut(DbIndex, &Bytes)| match write
+        {
+            Mutation::Script(script) => script.keys.iter().for_each(|key| visit(db, key)),
+            _ if write.carries_all() || write.has(ONLY_REMOVES) => {}
+            _ => write.scope().keys().for_each(|key| visit(db, key)),
+        };
+        visit_write(&self.mutation, db, visit);
+        for step in self.mutation.steps().iter().take(STEPS_MAX) {
+            match step {
+                Statement::Read(read) => read.used_keys().for_each(|key| visit(db, key)),
+                Statement::Write(write) => {
+                    visit_write(write, db, visit);
+                    db = write.selects().unwrap_or(db);
+                }
+            }
+        }
     }
 
     pub(in crate::kv) fn dedup(&self) -> Option<&Dedup> {

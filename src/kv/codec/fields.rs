@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 
-/// A shorter value is copied out of its entry when it is stored. A slice would keep a whole frame of entries alive, so
-/// small values could retain hundreds of times their size.
-pub(in crate::kv) const COPY_BELOW_BYTES: usize = 64 << 10;
+/// Whatever stores a shorter value copies it. A slice would keep a whole frame of entries alive, so small values could
+/// retain hundreds of times their size.
+const COPY_BELOW_BYTES: usize = 64 << 10;
 
 /// A decoding error: the input is truncated, unknown or not canonical.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

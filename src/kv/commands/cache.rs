@@ -1,8 +1,9 @@
-//! The setting `cache-databases`, and the entry with which the leader evicts their keys. See `state::cache`.
+//! The settings for eviction, and the entry with which the leader evicts keys. See `state::cache`.
 
+use super::database::SetSettings;
 use super::prelude::*;
 use super::redelivery::{event_setting, redelivery_setting, settings_reply};
-use crate::kv::{DbSet, FeatureLevel};
+use crate::kv::{DbSet, FeatureLevel, Policy, Store};
 
 operations! {
     writes {
@@ -10,9 +11,14 @@ operations! {
         // `chosen_at` is the index of the state in which the leader chose the keys.
         211 => V4("an eviction") EvictKeys { chosen_at: u64, keys: Vec<(DbIndex, Bytes)> }
             in Scope::Internal, ONLY_REMOVES;
+        223 => V5("CONFIG SET maxmemory or maxmemory-policy") SetEviction {
+            others: SetSettings, policy: Option<Policy>, max_memory_bytes: Option<u64>
+        } in Scope::Everything;
     }
     reads {
         210 => V4("CONFIG GET cache-databases") GetCacheDatabases { with_others: bool } in Scope::Keys(&[]), UNMETERED;
+        // Returns all replicated settings, with the policy of the current database.
+        211 => V5("CONFIG GET maxmemory-policy") GetEviction {} in Scope::Keys(&[]), UNMETERED;
     }
 }
 
@@ -31,17 +37,50 @@ impl WriteOp for SetCacheDatabases {
     }
 }
 
+impl WriteOp for SetEviction {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
+        Cost::NONE
+    }
+
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, user: &User) -> Result<Reply, Error> {
+        self.others.run(db, budget, user)?;
+        let (index, store) = (db.read().index(), db.store_mut());
+        if let Some(policy) = self.policy {
+            store.set_policy(policy, Some(index).filter(|_| self.others.cache.is_none()));
+        }
+        if let Some(bytes) = self.max_memory_bytes {
+            store.settings.eviction.max_memory_bytes = bytes;
+        }
+        Ok(Reply::Ok)
+    }
+}
+
+fn level_4_settings(store: &Store, with_others: bool) -> [Option<(&'static str, Bytes)>; 3] {
+    let own = (
+        "cache-databases",
+        store.settings.cache.unwrap_or_default().to_string().into(),
+    );
+    let events = with_others.then(|| event_setting(store));
+    let patterns = (with_others && store.level() >= FeatureLevel::V3).then(|| redelivery_setting(store));
+    [Some(own), events, patterns]
+}
+
 impl ReadOp for GetCacheDatabases {
     fn run(&self, db: Db<'_>, _: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
-        let store = db.store();
-        let own = (
-            "cache-databases",
-            store.settings.cache.unwrap_or_default().to_string().into(),
-        );
-        let events = self.with_others.then(|| event_setting(store));
-        let patterns =
-            (self.with_others && store.level() >= FeatureLevel::V3).then(|| redelivery_setting(store));
-        Ok(settings_reply([Some(own), events, patterns]))
+        Ok(settings_reply(level_4_settings(db.store(), self.with_others)))
+    }
+}
+
+impl ReadOp for GetEviction {
+    fn run(&self, db: Db<'_>, _: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
+        let (store, bytes) = (db.store(), db.store().eviction().max_memory_bytes);
+        let own = [
+            (bytes > 0).then(|| ("maxmemory", bytes.to_string().into())),
+            Some(("maxmemory-policy", store.policy_of(db.index()).name().into())),
+        ];
+        Ok(settings_reply(
+            own.into_iter().chain(level_4_settings(store, true)),
+        ))
     }
 }
 
@@ -53,6 +92,10 @@ impl WriteOp for EvictKeys {
                 && let Ok(mut db) = db.other(*index)
                 && db.get_for_write(key).is_some()
                 && db.read().revision(key) <= self.chosen_at
+                && db
+                    .read()
+                    .stored(key)
+                    .is_some_and(|record| db.read().store().may_evict(*index, record))
             {
                 db.evict(key);
             }
@@ -64,7 +107,7 @@ impl WriteOp for EvictKeys {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::{EventFilter, Restore, Store, Write};
+    use crate::kv::{EventFilter, Excess, Restore, Write};
 
     fn apply(store: &mut Store, mutation: impl Into<Mutation>) -> Reply {
         store.apply_write(store.applied() + 1, 1000, &Write::new(mutation.into(), None))
@@ -97,9 +140,21 @@ mod tests {
     }
 
     fn eviction(store: &Store, bytes: u64) -> EvictKeys {
+        let excess = Excess {
+            data_bytes: bytes,
+            memory_bytes: 0,
+        };
         EvictKeys {
             chosen_at: store.applied(),
-            keys: store.victims(bytes),
+            keys: store.victims(excess, |_, _| 0),
+        }
+    }
+
+    fn policy(name: &str) -> SetEviction {
+        SetEviction {
+            others: SetSettings::default(),
+            policy: Policy::parse(name),
+            max_memory_bytes: None,
         }
     }
 
@@ -112,15 +167,16 @@ mod tests {
     }
 
     #[test]
-    fn the_earliest_expiries_of_all_caches_go_first() {
+    fn under_volatile_ttl_the_earliest_expiries_of_all_caches_go_first() {
         let expiring = (1000..4000).map(|n| format!("{} SET {n} v EX {}", n % 3, 5000 - n));
-        let store = store_with(["1 SET 0 v".to_owned()].into_iter().chain(expiring));
+        let mut store = store_with(["1 SET 0 v".to_owned()].into_iter().chain(expiring));
+        apply(&mut store, policy("volatile-ttl"));
         let expected: Vec<u64> = (1000..4000).rev().filter(|n| n % 3 > 0).take(100).collect();
         assert_eq!(numbers(&eviction(&store, 500)), expected);
     }
 
     #[test]
-    fn old_writes_go_next_until_only_the_other_databases_remain() {
+    fn old_writes_go_first_until_only_the_other_databases_remain() {
         let mut store = store_with((1000..4000).rev().map(|n| format!("{} SET {n} v", n % 3)));
         let first = numbers(&eviction(&store, 500));
         assert!(first.len() > 50 && first.iter().all(|n| *n > 3000), "{first:?}");
@@ -140,13 +196,74 @@ mod tests {
     }
 
     #[test]
-    fn one_key_with_a_ttl_does_not_hold_up_the_others() {
-        let permanent = (1000..2000).map(|n| format!("1 SET {n} v"));
-        let victims = numbers(&eviction(
-            &store_with(permanent.chain(["1 SET 0 v EX 9".into()])),
-            500,
-        ));
-        assert!(victims[0] == 0 && victims.len() > 50, "{victims:?}");
+    fn a_key_that_was_just_written_or_read_stays_whatever_its_ttl() {
+        let pages = (1000..2000).map(|n| format!("1 SET {n} v EX 3600"));
+        let store = store_with(pages.chain(["1 SET 0 lock EX 9".into()]));
+        let excess = Excess {
+            data_bytes: 500,
+            memory_bytes: 0,
+        };
+        let keys = store.victims(
+            excess,
+            |_, key| if key < &b"1100"[..] { store.applied() } else { 0 },
+        );
+        let victims = numbers(&EvictKeys { chosen_at: 0, keys });
+        assert!(
+            victims.len() > 50 && victims.iter().all(|n| (1100..1400).contains(n)),
+            "{victims:?}"
+        );
+    }
+
+    #[test]
+    fn a_volatile_policy_finds_a_few_keys_with_a_ttl_and_evicts_no_other() {
+        for name in ["volatile-lru", "volatile-lfu", "volatile-random", "volatile-ttl"] {
+            let ttl = |n: u64| if n.is_multiple_of(500) { " EX 60" } else { "" };
+            let keys = (1..=5000).map(|n| format!("1 SET {n} v{}", ttl(n)));
+            let mut store =
+                store_with(keys.chain(["1 HSET 0 f v", "1 HEXPIRE 0 9 FIELDS 1 f"].map(String::from)));
+            apply(&mut store, policy(name));
+            assert!(store.cache_bytes() < store.bytes() / 100);
+            for _ in 0..20 {
+                let entry = eviction(&store, u64::MAX);
+                apply(&mut store, entry);
+            }
+            assert_eq!(
+                (store.len(), store.expiring_len(), store.cache_bytes()),
+                (4991, 0, 0),
+                "{name}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_policy_applies_to_the_cache_databases_or_else_to_all() {
+        let mut store = Store::at_latest_level();
+        for (change, expected) in [
+            (Mutation::from(policy("noeviction")), ["noeviction", "noeviction"]),
+            (policy("Volatile-LRU").into(), ["volatile-lru", "volatile-lru"]),
+            (setting("1").into(), ["noeviction", "volatile-lru"]),
+            // An application's own database already has this policy.
+            (policy("noeviction").into(), ["noeviction", "volatile-lru"]),
+            (
+                Mutation::from(policy("noeviction")).in_db("1"),
+                ["noeviction", "noeviction"],
+            ),
+            (setting("1").into(), ["noeviction", "allkeys-lru"]),
+            (policy("allkeys-lfu").into(), ["noeviction", "allkeys-lfu"]),
+            (setting("").into(), ["noeviction", "noeviction"]),
+        ] {
+            apply(&mut store, change);
+            let mut restore = Restore::new();
+            store
+                .view()
+                .chunks()
+                .for_each(|chunk| restore.push(chunk).unwrap());
+            let restored = restore.finish().unwrap();
+            assert_eq!(
+                [0_u16, 1].map(|db| restored.policy_of(DbIndex::new(db).unwrap()).name()),
+                expected
+            );
+        }
     }
 
     #[test]
@@ -156,6 +273,7 @@ mod tests {
             (Mutation::parse("SET k w").in_db("1"), false),
             (Mutation::parse("SWAPDB 0 1"), false),
             (setting("2").into(), false),
+            (policy("volatile-lru").into(), false),
         ] {
             let mut store = store_with(["0 SET k v", "1 SET k v"].map(String::from));
             store.set_event_filter(EventFilter::parse(b"Ee").unwrap());

@@ -169,6 +169,8 @@ impl WriteOp for SetDatabases {
     }
 }
 
+struct_field!(SetSettings: databases, events, redeliver_keys, node_entries, cache);
+
 impl SetSettings {
     /// A single setting has an operation of its own, which needs a lower feature level.
     pub(crate) fn into_mutation(self) -> Mutation {

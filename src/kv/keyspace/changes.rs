@@ -72,6 +72,12 @@ impl Changes {
         }
     }
 
+    /// Whether the entry's further values should be shared, because all copies exist until its end.
+    #[inline]
+    pub(in crate::kv) fn has_copied_enough(&self) -> bool {
+        self.values.len() >= KEPT_VALUE_BYTES
+    }
+
     /// Records a new value, by sharing it with the map or else by copying it.
     pub(in crate::kv) fn set(&mut self, key: Key, value: &Bytes, is_shared: bool) {
         let change = if is_shared {

@@ -76,6 +76,9 @@ impl KeyspaceMut<'_> {
             .wrapping_sub(old_weight)
             .wrapping_add(record.weight(name));
         self.keys.bytes = self.keys.bytes - old_bytes as u64 + record.bytes() as u64;
+        if record.lifetime().expiry.is_some() {
+            self.keys.expiring_bytes = self.keys.expiring_bytes - old_bytes as u64 + record.bytes() as u64;
+        }
         let is_empty = record.elements() == 0;
         let deadline = record.deadline();
         self.keys.reschedule(&key, old_deadline, deadline);

@@ -7,6 +7,7 @@ use std::fmt;
 
 use triomphe::Arc;
 
+use crate::base::defragment::{Defragmenter, Relocate};
 use crate::base::tree::Headed;
 
 /// The longest key held inline: with its length and the enum's tag it fills three machine words.
@@ -133,6 +134,14 @@ impl Ord for Key {
 impl fmt::Debug for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "\"{}\"", self.as_slice().escape_ascii())
+    }
+}
+
+impl Relocate for Key {
+    fn relocate(&mut self, pass: &mut Defragmenter) {
+        if let Repr::Shared(bytes) = &mut self.0 {
+            bytes.relocate(pass);
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! - `bytes` is the sum of the lengths of all keys and of [`Record::bytes`].
 //! - `map` knows the earliest [`Record::deadline`] below each of its nodes, and `expiring` keys have an expiry.
+//!   `expiring_bytes` is their part of `bytes`.
 //! - `leased` has exactly the keys attached to each lease, and no empty sets.
 //! - `sum` is the wrapping sum of all [`Record::weight`]s, so it is updated in O(1) and independent of order.
 //!
@@ -27,9 +28,11 @@ use bytes::Bytes;
 use imbl::{OrdMap, OrdSet};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::LOOKUP_BATCH_SIZE;
-use crate::base::tree::{Deadline, Defragmenter, Tree, fetch};
-use crate::kv::codec::fields::COPY_BELOW_BYTES;
+use super::{COPIED_MAX_BYTES, LOOKUP_BATCH_SIZE};
+use crate::base::defragment::Defragmenter;
+use crate::base::limits::LARGE_BYTES;
+use crate::base::rng::Rng;
+use crate::base::tree::{Deadline, Tree, fetch};
 use crate::kv::types::value::{Text, string_digest};
 use journal::Journal;
 use key::Key;
@@ -54,11 +57,21 @@ pub(super) const COLD_FROM: usize = 1000;
 /// The cost of removing a key, as an equivalent number of written bytes.
 const REMOVED_AS_BYTES: u64 = 2048;
 
+/// The size of a key if it has an expiry, and otherwise 0.
+#[inline]
+fn expiring_bytes(name: &[u8], record: &Record) -> u64 {
+    record
+        .lifetime()
+        .expiry
+        .map_or(0, |_| (name.len() + record.bytes()) as u64)
+}
+
 /// The map and its counters.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Keyspace {
     map: Tree<Key, Record>,
     expiring: usize,
+    expiring_bytes: u64,
     leased: OrdMap<NonZeroU64, OrdSet<Key>>,
     bytes: u64,
     /// The sum of `Collection::index_bytes`.
@@ -142,14 +155,17 @@ impl Keyspace {
         &self.map
     }
 
-    /// See [`Defragmenter::visit`].
-    pub(super) fn defragment(
-        &mut self,
-        pass: &mut Defragmenter<Key, Record>,
-        from: &mut Option<Key>,
-        budget: &mut usize,
-    ) -> bool {
-        pass.visit(&mut self.map, from, budget)
+    /// A random key, which with `is_expiring` has a TTL or a field with one.
+    pub(super) fn sample(&self, rng: &mut Rng, is_expiring: bool) -> Option<(&Key, &Record)> {
+        match is_expiring {
+            true => self.map.sample_scheduled(rng, Record::deadline),
+            false => self.map.sample(rng),
+        }
+    }
+
+    /// See [`Tree::relocate`].
+    pub(super) fn defragment(&mut self, pass: &mut Defragmenter, from: &mut Option<Key>) -> bool {
+        self.map.relocate(pass, from)
     }
 
     pub(super) fn len(&self) -> usize {
@@ -163,6 +179,10 @@ impl Keyspace {
 
     pub(super) fn expiring_len(&self) -> usize {
         self.expiring
+    }
+
+    pub(super) fn expiring_bytes(&self) -> u64 {
+        self.expiring_bytes
     }
 
     pub(super) fn bytes(&self) -> u64 {
@@ -187,6 +207,7 @@ impl Keyspace {
     /// Inserts a key that is absent. The caller accounts for its weight.
     fn insert(&mut self, key: Key, record: Record) {
         self.bytes += (key.as_slice().len() + record.bytes()) as u64;
+        self.expiring_bytes += expiring_bytes(key.as_slice(), &record);
         self.index_lifetime(&key, Lifetime::default(), record.lifetime());
         self.map.insert_scheduled(key, record, Record::deadline);
     }
@@ -220,7 +241,8 @@ impl KeyspaceMut<'_> {
     /// Inserts or overwrites a key.
     pub(super) fn put(&mut self, key: &[u8], value: &Bytes, revision: u64, lifetime: Lifetime) {
         let key = Key::new(key);
-        let shared = (value.len() >= SHARE_FROM_BYTES).then(|| compact(value));
+        let is_long = |len| len >= SHARE_FROM_BYTES || self.journal.changes.has_copied_enough();
+        let shared = (value.len() > COPIED_MAX_BYTES && is_long(value.len())).then(|| compact(value));
         let recorded = shared.as_ref().unwrap_or(value);
         self.journal.changes.set(key.clone(), recorded, shared.is_some());
         let own = |value: &Bytes| shared.unwrap_or_else(|| compact(value));
@@ -230,7 +252,7 @@ impl KeyspaceMut<'_> {
     /// Inserts a key from a snapshot, without recording a change or retaining the chunk's buffer.
     pub(super) fn restore(&mut self, key: &[u8], value: &Bytes, revision: u64, lifetime: Lifetime) {
         let own = |value: &Bytes| {
-            if value.len() >= COPY_BELOW_BYTES && value.is_unique() {
+            if value.len() >= LARGE_BYTES && value.is_unique() {
                 value.clone()
             } else {
                 Bytes::copy_from_slice(value)
@@ -259,6 +281,7 @@ impl KeyspaceMut<'_> {
         };
         self.keys.sum = self.keys.sum.wrapping_sub(record.weight(name));
         let (old_lifetime, old_deadline) = (record.lifetime(), record.deadline());
+        let old_expiring_bytes = expiring_bytes(name, record);
         record.revision = revision;
         let stored = record.value_mut();
         if stored.overwrite(value, digest) {
@@ -275,6 +298,8 @@ impl KeyspaceMut<'_> {
             }
         }
         record.set_lifetime(lifetime);
+        self.keys.expiring_bytes =
+            self.keys.expiring_bytes - old_expiring_bytes + expiring_bytes(name, record);
         self.keys
             .reschedule(&key, old_deadline, Deadline::new(lifetime.expiry));
         self.keys.index_lifetime(&key, old_lifetime, lifetime);
@@ -297,7 +322,9 @@ impl KeyspaceMut<'_> {
             .sum
             .wrapping_sub(weight(digest, record.revision, old_lifetime));
         self.keys.sum = self.keys.sum.wrapping_add(weight(digest, revision, lifetime));
+        self.keys.expiring_bytes -= expiring_bytes(name, record);
         record.set_lifetime(lifetime);
+        self.keys.expiring_bytes += expiring_bytes(name, record);
         record.revision = revision;
         match record.string() {
             Some(Text::Flat(value)) => self.journal.changes.keep(key.clone(), value),
@@ -343,6 +370,7 @@ impl KeyspaceMut<'_> {
         let old = self.keys.map.remove_scheduled(key, Record::deadline)?;
         self.keys.sum = self.keys.sum.wrapping_sub(old.weight(key.as_slice()));
         self.keys.bytes -= (key.as_slice().len() + old.bytes()) as u64;
+        self.keys.expiring_bytes -= expiring_bytes(key.as_slice(), &old);
         if old.value().is_structured() {
             self.keys.structured -= 1;
             self.keys.index_bytes -= old.value().index_bytes();
@@ -371,8 +399,10 @@ impl KeyspaceMut<'_> {
     }
 }
 
+/// A large value arrives in a frame of its own. On a follower, any other is a part of a receive buffer, and would keep
+/// all of it alive.
 fn compact(value: &Bytes) -> Bytes {
-    if value.len() < COPY_BELOW_BYTES {
+    if value.len() < LARGE_BYTES {
         Bytes::copy_from_slice(value)
     } else {
         value.clone()
@@ -403,7 +433,10 @@ impl Keyspace {
         }
         assert_eq!((self.bytes, self.index_bytes), (again.bytes, again.index_bytes));
         assert_eq!((self.sum, self.structured), (again.sum, again.structured));
-        assert_eq!(self.expiring, again.expiring);
+        assert_eq!(
+            (self.expiring, self.expiring_bytes),
+            (again.expiring, again.expiring_bytes)
+        );
         self.map.check_deadlines(Record::deadline);
         assert_eq!(self.leased, again.leased);
     }
@@ -423,13 +456,18 @@ mod tests {
 
     #[test]
     fn a_small_value_does_not_keep_its_entry_alive() {
-        let entry = Bytes::from(vec![7; 1 << 20]);
+        let entry = Bytes::from(vec![7; 2 << 20]);
         let mut keys = Keyspace::default();
-        writer(&mut keys, &mut Journal::default()).put(b"small", &entry.slice(..100), 1, Lifetime::default());
+        writer(&mut keys, &mut Journal::default()).put(
+            b"small",
+            &entry.slice(..70_000),
+            1,
+            Lifetime::default(),
+        );
         assert!(entry.is_unique());
         writer(&mut keys, &mut Journal::default()).put(
             b"large",
-            &entry.slice(..100_000),
+            &entry.slice(..1 << 20),
             2,
             Lifetime::default(),
         );

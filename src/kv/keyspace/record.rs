@@ -7,6 +7,7 @@ use triomphe::Arc;
 
 use super::hash_words;
 use super::stored::Stored;
+use crate::base::defragment::{Defragmenter, Relocate};
 use crate::base::tree::Deadline;
 use crate::kv::reply::wrong_type;
 use crate::kv::types::value::{Flat, Text, Value};
@@ -242,5 +243,13 @@ pub(in crate::kv) fn copy_or_nil(record: Option<&Record>) -> Reply {
     match record.and_then(|record| record.value().flat()) {
         Some(Flat::Long(_)) | None => value_or_nil(record),
         Some(value) => Reply::Value(Bytes::copy_from_slice(&value)),
+    }
+}
+
+impl Relocate for Record {
+    fn relocate(&mut self, pass: &mut Defragmenter) {
+        if let Body::Plain(value) = &mut self.body {
+            value.relocate(pass);
+        }
     }
 }

@@ -28,7 +28,9 @@ impl KeyspaceMut<'_> {
             return self.put_rope(name, rope, revision, Lifetime::default());
         };
         self.keys.sum = self.keys.sum.wrapping_sub(record.weight(name));
-        self.keys.bytes += (rope.len() - record.bytes()) as u64;
+        let growth = (rope.len() - record.bytes()) as u64;
+        self.keys.bytes += growth;
+        self.keys.expiring_bytes += record.lifetime().expiry.map_or(0, |_| growth);
         self.keys.structured += usize::from(!record.value().is_structured());
         record.revision = revision;
         *record.value_mut() = Stored::Rope(rope.clone());

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use triomphe::Arc;
 
 use super::SHARE_FROM_BYTES;
+use crate::base::defragment::{Defragmenter, Relocate};
 use crate::base::rope::Rope;
 use crate::kv::COPIED_MAX_BYTES;
 use crate::kv::types::Collection;
@@ -181,6 +182,30 @@ fn overwrite_bytes(old: &mut Bytes, string: &[u8]) -> bool {
         Err(shared) => {
             *old = shared;
             false
+        }
+    }
+}
+
+impl Relocate for Stored {
+    fn relocate(&mut self, pass: &mut Defragmenter) {
+        match self {
+            Stored::Short(string) => string.relocate(pass),
+            Stored::Medium(string) => {
+                let bytes = size_of::<usize>() + size_of_val(&**string);
+                if string.is_unique() && pass.wants(string.slice.as_ptr().addr(), bytes) {
+                    *string = Arc::from_header_and_slice(string.header, &string.slice);
+                }
+            }
+            Stored::Long(string, _) => {
+                if let Some(string) = pass.visit(string)
+                    && string.is_unique()
+                    && pass.wants(string.as_ptr().addr(), string.len())
+                {
+                    *string = Bytes::copy_from_slice(string);
+                }
+            }
+            Stored::Collection(collection) => collection.relocate(pass),
+            Stored::Inline(..) | Stored::Rope(_) => {}
         }
     }
 }

@@ -54,6 +54,8 @@ pub(in crate::kv) const UNKNOWN_MEMORY: OpFlags = 1 << 19;
 pub(in crate::kv) const RENAMES: OpFlags = 1 << 20;
 /// It leaves a key's waiters their elements, so it need not wait until they have taken those that are reserved.
 pub(in crate::kv) const SPARES_RESERVED: OpFlags = 1 << 21;
+/// This read returns no value, so it does not protect its keys from eviction.
+pub(in crate::kv) const ONLY_INSPECTS: OpFlags = 1 << 22;
 
 /// It creates no key, so the keys of its scope may be too long to exist.
 pub(in crate::kv) const CREATES_NO_KEY: OpFlags = 1 << 24;

@@ -42,11 +42,6 @@ const PREFIXES: &[&str] = &[
 ];
 
 impl Error {
-    /// Whether more free memory would have prevented it. Every such error names the setting.
-    pub(crate) fn lacks_resident_memory(&self) -> bool {
-        self.text.contains("limits.max_resident_memory")
-    }
-
     /// Whether a command failed because of a limit that Redis does not have.
     #[cold]
     pub(in crate::kv) fn is_own_limit(&self) -> bool {

@@ -50,7 +50,8 @@
 //! whether its copy is complete`.
 //!
 //! **Cache.** From level 4, a chunk of kind 61 precedes the records unless `cache-databases` is empty:
-//! `count │ numbers`.
+//! `count │ numbers`. From level 5, a chunk of kind 64 follows it once `maxmemory-policy` or `maxmemory` is set:
+//! `0, or 1 and the policy │ bytes`.
 //!
 //! **Shard.** From level 4, a chunk of kind 62 follows the head of a shard: `first slot │ last slot │ whether it is
 //! fenced │ skipped IDs`. From level 5, its roster follows as one string in chunks of kind 63, unless it is empty.
@@ -94,6 +95,7 @@ const IMPORT: u8 = 60;
 const CACHE: u8 = 61;
 const SHARD: u8 = 62;
 const ROSTER: u8 = 63;
+const EVICTION: u8 = 64;
 const WAITERS: u8 = 70;
 
 /// The type byte of a string that is held as a rope. The other type bytes are those of `ValueType`.

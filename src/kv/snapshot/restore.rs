@@ -8,9 +8,9 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::collections::PartialCollection;
 use super::listing::{Content, Listing};
 use super::{
-    CACHE, CACHED_REPLIES, DATABASE, DATABASE_COUNT, HEAD, IMPORT, LEASES, LIBRARIES, POPS, RECORDS,
-    REDELIVER_KEYS, ROPE, ROSTER, SCRIPTS, SESSIONS, SHARD, STREAM_NODE_ENTRIES, TOKENS, TYPED_RECORDS,
-    USERS, VERSION, VERSION_WITH_LEVEL, WAITERS,
+    CACHE, CACHED_REPLIES, DATABASE, DATABASE_COUNT, EVICTION, HEAD, IMPORT, LEASES, LIBRARIES, POPS,
+    RECORDS, REDELIVER_KEYS, ROPE, ROSTER, SCRIPTS, SESSIONS, SHARD, STREAM_NODE_ENTRIES, TOKENS,
+    TYPED_RECORDS, USERS, VERSION, VERSION_WITH_LEVEL, WAITERS,
 };
 use crate::kv::apply::encoding::entry::level;
 use crate::kv::apply::encoding::write::read_user;
@@ -245,6 +245,17 @@ impl Restore {
         Ok(self.store)
     }
 
+    fn read_setting(&mut self, kind: u8, reader: &mut Reader) -> Result<(), Malformed> {
+        let settings = &mut self.store.settings;
+        match kind {
+            IMPORT => settings.import = Some(reader.field()?),
+            SHARD => (settings.shard, settings.id_offset) = (Some(reader.field()?), reader.field()?),
+            EVICTION => settings.eviction = reader.field()?,
+            _ => self.store.set_cache(reader.field()?),
+        }
+        reader.end()
+    }
+
     fn read(&mut self, chunk: Bytes) -> Result<(), Malformed> {
         let mut reader = Reader::new(chunk.clone());
         let has_level = chunk.starts_with(&[VERSION_WITH_LEVEL, HEAD]);
@@ -269,13 +280,10 @@ impl Restore {
                 }
             }
             (kind @ (IMPORT | CACHE | SHARD), _) if self.store.level() >= FeatureLevel::V4 => {
-                let settings = &mut self.store.settings;
-                match kind {
-                    IMPORT => settings.import = Some(reader.field()?),
-                    SHARD => (settings.shard, settings.id_offset) = (Some(reader.field()?), reader.field()?),
-                    _ => self.store.set_cache(reader.field()?),
-                }
-                reader.end()
+                self.read_setting(kind, &mut reader)
+            }
+            (EVICTION, _) if self.store.level() >= FeatureLevel::V5 => {
+                self.read_setting(EVICTION, &mut reader)
             }
             (ROSTER, _) if self.store.level() >= FeatureLevel::V5 => self.read_items(&mut reader, ROSTER, 0),
             (LIBRARIES, _) if self.store.level() < FeatureLevel::V3 => {

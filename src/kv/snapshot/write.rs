@@ -7,15 +7,16 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
-    CACHE, CACHED_REPLIES, CHUNK_BYTES, DATABASE, DATABASE_COUNT, HEAD, IMPORT, LEASES, LIBRARIES, POPS,
-    RECORD_HEAD_MAX_BYTES, RECORDS, RECORDS_AND_LEASES, REDELIVER_KEYS, ROPE, ROSTER, SCRIPTS, SESSIONS,
-    SHARD, STREAM_NODE_ENTRIES, TOKENS, TYPED_RECORDS, USERS, VERSION, VERSION_WITH_LEVEL, WAITERS,
+    CACHE, CACHED_REPLIES, CHUNK_BYTES, DATABASE, DATABASE_COUNT, EVICTION, HEAD, IMPORT, LEASES, LIBRARIES,
+    POPS, RECORD_HEAD_MAX_BYTES, RECORDS, RECORDS_AND_LEASES, REDELIVER_KEYS, ROPE, ROSTER, SCRIPTS,
+    SESSIONS, SHARD, STREAM_NODE_ENTRIES, TOKENS, TYPED_RECORDS, USERS, VERSION, VERSION_WITH_LEVEL, WAITERS,
 };
 use crate::kv::apply::encoding::write::put_user;
 use crate::kv::codec::Field;
 use crate::kv::codec::fields::{put_bytes, put_number, put_signed};
 use crate::kv::keyspace::Record;
 use crate::kv::keyspace::key::Key;
+use crate::kv::state::cache::Eviction;
 use crate::kv::state::dedup::cached_reply::CachedReply;
 use crate::kv::state::dedup::once::{Token, TokenId};
 use crate::kv::state::dedup::session::Session;
@@ -75,6 +76,7 @@ impl View {
                 .chain(self.stream_node_entries().map(Item::StreamNodeEntries))
                 .chain(self.import().map(Item::Import))
                 .chain(self.cache().map(Item::Cache))
+                .chain(self.eviction().map(Item::Eviction))
                 .chain(count)
                 .chain(records)
                 .peekable(),
@@ -146,6 +148,7 @@ enum Item<'a> {
     StreamNodeEntries(u8),
     Import(Import),
     Cache(&'a DbSet),
+    Eviction(Eviction),
     Shard((Shard, u64)),
     Roster(&'a [u8]),
     DatabaseCount(u16),
@@ -176,6 +179,7 @@ impl<'a> Item<'a> {
             Item::StreamNodeEntries(_) => STREAM_NODE_ENTRIES,
             Item::Import(_) => IMPORT,
             Item::Cache(_) => CACHE,
+            Item::Eviction(_) => EVICTION,
             Item::Shard(_) => SHARD,
             Item::Roster(_) => ROSTER,
             Item::DatabaseCount(_) => DATABASE_COUNT,
@@ -241,6 +245,7 @@ impl<'a> Item<'a> {
             Item::Record(kind, key, record) => put_record(out, *kind, key, record),
             Item::StreamNodeEntries(count) => put_setting(out, &u64::from(*count)),
             Item::Cache(databases) => put_setting(out, *databases),
+            Item::Eviction(eviction) => put_setting(out, eviction),
             Item::Shard(shard) => put_setting(out, shard),
             Item::Import(import) => put_setting(out, import),
             Item::DatabaseCount(added) => put_setting(out, &u64::from(*added)),

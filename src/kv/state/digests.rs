@@ -33,7 +33,11 @@ impl Store {
             self.databases().into(),
             self.stream_node_entries().into(),
         ]);
-        [self.libraries.sum(), users.digest, settings]
+        [
+            self.libraries.sum(),
+            users.digest,
+            self.settings.eviction.mix_into(settings),
+        ]
     }
 }
 

@@ -46,6 +46,10 @@ impl Libraries {
         self.functions.len()
     }
 
+    pub(in crate::kv) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     pub(in crate::kv) fn sum(&self) -> u64 {
         self.sum
     }

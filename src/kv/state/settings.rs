@@ -1,6 +1,7 @@
 //! The replicated settings of the cluster.
 
 use crate::kv::keyspace::hash_words;
+use crate::kv::state::cache::Eviction;
 use crate::kv::{
     DATABASES_DEFAULT, DbIndex, DbSet, Error, EventFilter, FeatureLevel, Import, NODE_MAX_ENTRIES, Shard,
     Store,
@@ -21,6 +22,7 @@ pub(in crate::kv) struct Settings {
     pub(in crate::kv) import: Option<Import>,
     /// `cache-databases`, unless it is empty.
     pub(in crate::kv) cache: Option<DbSet>,
+    pub(in crate::kv) eviction: Eviction,
     pub(in crate::kv) shard: Option<Shard>,
     /// The IDs of leases and sessions that a shard has skipped.
     pub(in crate::kv) id_offset: u64,
@@ -44,6 +46,7 @@ impl Settings {
             .cache
             .as_ref()
             .map_or(weight, |cache| hash_words([weight, hash_words(cache.0)]));
+        let weight = self.eviction.mix_into(weight);
         let weight = self.shard.map_or(weight, |shard| {
             hash_words([weight, shard.to_bits(), self.id_offset])
         });
@@ -79,7 +82,12 @@ impl Store {
                 self.settings.events != EventFilter::default(),
             ),
             ("redeliver-keys", self.unconfirmed.patterns().is_some()),
-            ("cache-databases", self.has_cache()),
+            ("cache-databases", self.settings.cache.is_some()),
+            (
+                "maxmemory-policy",
+                self.has_cache() && self.settings.eviction.policy.is_some(),
+            ),
+            ("maxmemory", self.settings.eviction.max_memory_bytes > 0),
             ("databases", self.settings.added_databases > 0),
             (
                 "stream-node-max-entries",

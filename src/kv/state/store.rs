@@ -188,12 +188,27 @@ impl Store {
         self.databases.totals().bytes
     }
 
-    /// Roughly the memory that the keys and values take once they are loaded from a snapshot.
+    /// Roughly the memory that the whole state takes once it is loaded from a snapshot.
+    #[inline]
     pub(crate) fn footprint(&self) -> u64 {
-        /// What a key takes besides its name and value.
-        const KEY_OVERHEAD_BYTES: u64 = 128;
-        let totals = self.databases.totals();
-        totals.bytes + totals.index_bytes + totals.keys * KEY_OVERHEAD_BYTES
+        /// What a lease, a session, a token or a pop takes in the indexes of its table.
+        const ROW_BYTES: u64 = 128;
+        let (totals, pops) = (self.databases.totals(), self.redelivery_counts());
+        let rows =
+            self.leases.len() + self.sessions.len() + self.tokens.len() + pops.unconfirmed_pops as usize;
+        footprint(totals.keys, totals.bytes + totals.index_bytes)
+            + rows as u64 * ROW_BYTES
+            + self.cached_reply_bytes()
+            + pops.unconfirmed_bytes
+            + self.waiters.bytes()
+            + self.scripts.bytes()
+            + (self.libraries.bytes() + self.users.bytes()) as u64
+    }
+
+    /// The size of the replies that are cached for `ONCE` and `SEQ`.
+    #[inline]
+    pub(crate) fn cached_reply_bytes(&self) -> u64 {
+        self.tokens.bytes() + self.sessions.bytes()
     }
 
     /// The value bytes written since this store was created, plus a fixed amount per removed key. It approximates the
@@ -323,6 +338,15 @@ impl fmt::Debug for Store {
             .field("len", &self.len())
             .finish_non_exhaustive()
     }
+}
+
+/// Roughly the memory of this many keys, whose names and values have this size.
+#[inline]
+pub(super) fn footprint(keys: u64, bytes: u64) -> u64 {
+    /// A key's share of a leaf, and the part of its name or value that is stored there.
+    const KEY_BYTES: u64 = 96;
+    const INLINE_BYTES: u64 = 22;
+    keys * KEY_BYTES + bytes.saturating_sub(keys * INLINE_BYTES)
 }
 
 /// The hash of a state in which everything else contributes `sum`.

@@ -148,6 +148,10 @@ fn weight(encoded: &[u8]) -> u64 {
 }
 
 impl StoredUsers {
+    pub(in crate::kv) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     pub(crate) fn get(&self, name: &[u8]) -> Option<&Arc<StoredUser>> {
         self.by_name.get(name).map(|row| &row.user)
     }

@@ -109,6 +109,10 @@ impl Store {
 }
 
 impl Waiters {
+    pub(in crate::kv) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.rows.is_empty()

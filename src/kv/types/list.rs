@@ -8,6 +8,7 @@ use std::ops::Range;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::summary::Summary;
+use crate::base::defragment::{Defragmenter, Relocate};
 use crate::base::sequence::{Builder, Iter, Sequence};
 
 /// A link covers this many bytes of both elements, so that a large neighbour does not slow down a change.
@@ -74,4 +75,10 @@ fn link(previous: Option<&[u8]>, next: &[u8]) -> Summary {
     let hash = |element: &[u8], seed| xxh3_64_with_seed(element.get(..LINK_BYTES).unwrap_or(element), seed);
     let digest = hash(next, previous.map_or(1, |previous| hash(previous, 0)));
     Summary { bytes: 0, digest }
+}
+
+impl Relocate for List {
+    fn relocate(&mut self, pass: &mut Defragmenter) {
+        self.items.relocate(pass);
+    }
 }

@@ -29,6 +29,7 @@ pub(super) mod value;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::base::defragment::{Defragmenter, Relocate};
 use crate::base::limits::VALUE_MAX_BYTES;
 use shared::Shared;
 use stream::Stream;
@@ -246,6 +247,22 @@ impl Collection {
                 old.unshared_bytes(new, Stream::unshared_bytes)
             }
             _ => self.bytes(),
+        }
+    }
+}
+
+impl Relocate for Collection {
+    fn relocate(&mut self, pass: &mut Defragmenter) {
+        /// A step cannot end within a collection. Larger ones and streams mostly free their blocks in order.
+        const VISITED_MAX_BYTES: usize = 4 << 20;
+        if self.bytes() > VISITED_MAX_BYTES {
+            return;
+        }
+        match self {
+            Collection::Hash(table) | Collection::Set(table) => table.relocate(pass),
+            Collection::List(list) => list.relocate(pass),
+            Collection::SortedSet(set) => set.relocate(pass),
+            Collection::Stream(_) => {}
         }
     }
 }

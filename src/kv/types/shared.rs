@@ -2,6 +2,7 @@
 
 use std::ops::{Deref, DerefMut};
 
+use crate::base::defragment::{Defragmenter, Relocate};
 use triomphe::Arc;
 
 /// Clones share the value. Mutable access copies it first if it is shared.
@@ -36,5 +37,13 @@ impl<T> Deref for Shared<T> {
 impl<T: Clone> DerefMut for Shared<T> {
     fn deref_mut(&mut self) -> &mut T {
         Arc::make_mut(&mut self.0)
+    }
+}
+
+impl<T: Default + Relocate> Relocate for Shared<T> {
+    fn relocate(&mut self, pass: &mut Defragmenter) {
+        pass.visit(&mut self.0)
+            .into_iter()
+            .for_each(|value| value.relocate(pass));
     }
 }

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use super::score::Score;
 use super::table::Table;
+use crate::base::defragment::{Defragmenter, Relocate};
 use crate::base::sequence::{Builder, Sequence};
 
 /// Removing one member by its name costs about as much as passing this many.
@@ -115,6 +116,13 @@ fn item(member: &[u8], score: Score) -> Vec<u8> {
 fn scored(item: &[u8]) -> Option<Scored<'_>> {
     let (score, member) = item.split_at_checked(Score::BYTES)?;
     Some((member, Score::from_bytes(score)?))
+}
+
+impl Relocate for SortedSet {
+    fn relocate(&mut self, pass: &mut Defragmenter) {
+        self.scores.relocate(pass);
+        self.order.relocate(pass);
+    }
 }
 
 #[cfg(test)]

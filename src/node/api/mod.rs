@@ -18,7 +18,7 @@ pub(crate) use inspection::{Browse, Cursor, Cursors, Inspection};
 pub(crate) use log_tail::{LogTail, Rescue};
 pub(crate) use permit::Permit;
 pub use request::{Answer, Answers, MembershipChange, Operation, Outcome, ReadMode, Request, Submission};
-pub(crate) use resources::{CommandCalls, Resources};
+pub(crate) use resources::{CommandCalls, MemoryReport, Resources};
 pub use stages::{Stage, Stages, Stamp, WriteTimings};
 pub use status::{Member, MemberProgress, Role, Status, Versions};
 pub(crate) use task::{InFlight, Task, Tasks, TrackedReads};

@@ -9,6 +9,7 @@ pub struct Resources {
     /// What counts against `limits.max_resident_memory`.
     pub memory_bytes: Option<u64>,
     pub memory_limit_bytes: Option<u64>,
+    pub memory: Option<MemoryReport>,
     /// What counts against `limits.max_memory`.
     pub data_bytes: u64,
     pub data_limit_bytes: Option<u64>,
@@ -34,6 +35,17 @@ pub struct Resources {
     pub read_p99_us: Option<u64>,
     /// The most frequent first.
     pub busiest: Vec<CommandCalls>,
+}
+
+/// What the memory is used for.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MemoryReport {
+    pub state: String,
+    /// The name and size of each account, of the overhead and of the gaps.
+    pub parts: Vec<(String, u64)>,
+    /// Why the leader has recently delayed writes.
+    pub write_delay: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

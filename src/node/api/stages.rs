@@ -10,7 +10,8 @@
 //! On the leader, five consecutive stages make up the whole latency. Within `commit`, the local disk (`append`, then
 //! `fsync`) and the followers (`replicate`) work in parallel. A follower records `forward` in place of `commit` and
 //! `apply`. Internal entries (expiry, membership) are not measured, and a parked or rejected write counts only in the
-//! stages that it has completed.
+//! stages that it has completed. A write that the leader holds back, or whose script runs on a worker, also has the
+//! stage `admission` before `commit`. [`Stage`] lacks it, because embedders may match that enum exhaustively.
 //!
 //! The clock is read once per socket read, submission, event loop iteration, disk batch and flush, not per write.
 
@@ -111,9 +112,28 @@ impl Stage {
 pub struct Stages {
     /// In the order of [`Stage::ALL`].
     histograms: [Histogram; Stage::ALL.len()],
+    admission: Histogram,
 }
 
 impl Stages {
+    pub(crate) const ADMISSION: &str = "admission";
+
+    /// Records the wait of a write that the leader did not propose in the iteration in which it arrived.
+    #[inline]
+    pub(in crate::node) fn record_admission(&self, from: Stamp, to: Stamp) {
+        if from != to
+            && let Some(took) = from.until(to)
+        {
+            self.admission.record_n(took, 1);
+        }
+    }
+
+    /// Like [`Stages::read`], by name and with the admission.
+    pub(crate) fn read_all(&self) -> impl Iterator<Item = (&'static str, Distribution)> {
+        let named = self.read().map(|(stage, times)| (stage.name(), times));
+        named.chain([(Stages::ADMISSION, self.admission.read())])
+    }
+
     /// Records that `n` writes spent this interval in a stage.
     pub fn record_n(&self, stage: Stage, from: Stamp, to: Stamp, n: u64) {
         if let (Some(histogram), Some(took)) = (self.histograms.get(stage as usize), from.until(to)) {

@@ -12,6 +12,7 @@ use std::{fmt, thread};
 
 use super::log_tail::LogTail;
 use crate::base::lock;
+use crate::base::platform::next_job;
 use crate::kv::{DbIndex, Error, History, Read, Store, View};
 use crate::node::feeds::Feeds;
 
@@ -180,7 +181,7 @@ pub fn discard(garbage: Box<dyn Send>) {
     static DISCARDED: LazyLock<Sender<Counted>> = LazyLock::new(|| {
         // Bounded by what was already in memory.
         let (sender, discarded) = channel();
-        let drop_all = move || discarded.into_iter().for_each(drop);
+        let drop_all = move || std::iter::from_fn(|| next_job(&discarded)).for_each(drop);
         // If the thread cannot start, sending fails and the sender drops the value.
         let _ = thread::Builder::new().name("discard".into()).spawn(drop_all);
         sender

@@ -49,6 +49,11 @@ impl Outages {
         self.delayed_write = delayed_writes(cx).next();
     }
 
+    /// Whether a follower is still sending a large write.
+    pub fn has_delayed_write(&self) -> bool {
+        self.delayed_write.is_some()
+    }
+
     /// `held_since` is the arrival of the oldest write that this leader has not appended yet.
     #[inline]
     pub fn advance(&mut self, cx: &Context, backlog: &Backlog, held_since: Option<Ticks>) {

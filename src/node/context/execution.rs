@@ -1,29 +1,18 @@
 //! The execution budget of scripts and transactions, and the time that the requests behind a long one may wait.
 //!
-//! The bytes are a fifth of what the leader and a quorum have free below 112.5% of their limits, but at least 1/24 of
-//! the limit.
+//! The bytes follow the memory that the leader and a quorum have available: see `memory::policy`.
 
 use super::Context;
 use crate::base::limits::EXECUTION_MIN_BYTES;
 use crate::kv::{ExecutionBudget, FeatureLevel};
-use crate::raft::{NodeId, Ticks};
-use crate::wire::member::Allowance;
-
-/// At its peak, a script's data is in Lua's heap, the write commands, the entry, the state and the feed.
-const COPIES: u64 = 5;
-
-/// The share of the memory limit that the budget has even in a full store. Its copies fit in what the default limit
-/// leaves of a container.
-const MIN_ONE_IN: u64 = 24;
+use crate::raft::Ticks;
 
 /// A long request is run, replicated and applied, and each may take the time of the budget.
 const PHASES: u64 = 3;
 
-/// What the budget depends on, and the stall that a long request causes.
+/// The stall that a long request causes.
 #[derive(Debug, Default)]
 pub struct Execution {
-    /// According to the latest reports.
-    quorum: Allowance,
     /// The start of the time that does not count towards timeouts, and the last time at which the stall lasted.
     stall: Option<(Ticks, Ticks)>,
     is_stalled: bool,
@@ -43,75 +32,12 @@ impl Context {
     #[inline]
     pub fn execution_budget(&self) -> Option<ExecutionBudget> {
         let (time_ms, (max_bytes, _)) = (self.execution_time_ms()?, self.settings.execution_limits?);
-        let bytes = self
-            .execution
-            .quorum
-            .execution_bytes
-            .min(self.own_allowance().execution_bytes);
+        let own_bytes = self.memory.execution_bytes().unwrap_or(u64::MAX);
+        let bytes = own_bytes.min(self.quorum_memory.execution_bytes);
         Some(ExecutionBudget::new(
             bytes.max(EXECUTION_MIN_BYTES as u64).min(max_bytes),
             time_ms,
         ))
-    }
-
-    /// What one entry may store, so that this node and a quorum can apply it.
-    #[inline]
-    pub fn allocation_bytes(&self) -> Option<u64> {
-        let bytes = self
-            .execution
-            .quorum
-            .allocation_bytes
-            .min(self.own_allowance().allocation_bytes);
-        (bytes < u64::MAX).then_some(bytes)
-    }
-
-    /// The resident memory at which a script that starts now is stopped. It may take what this node and a quorum have
-    /// free, and a little more, which the smallest budget needs in a full store.
-    pub fn script_cutoff(&self) -> Option<u64> {
-        let half_of_free = self.allocation_bytes()?;
-        let margin = half_of_free.min(self.memory.limit_bytes()? / MIN_ONE_IN);
-        Some((self.memory.used_bytes()? + margin).saturating_add(half_of_free.saturating_mul(2)))
-    }
-
-    #[inline]
-    pub fn own_allowance(&self) -> Allowance {
-        let limits = self.memory.limit_bytes().zip(self.memory.allocation_bytes());
-        limits.map_or_else(Allowance::default, |(limit, half_of_free)| Allowance {
-            allocation_bytes: half_of_free,
-            execution_bytes: (half_of_free / COPIES * 2).max(limit / MIN_ONE_IN),
-        })
-    }
-
-    /// Call it when the members' reports may have changed.
-    pub fn review_quorum_memory(&mut self) {
-        self.execution.quorum = Allowance {
-            allocation_bytes: self.quorum_bytes(|allowance| allowance.allocation_bytes),
-            execution_bytes: self.quorum_bytes(|allowance| allowance.execution_bytes),
-        };
-    }
-
-    /// On a leader, the most that the active members of a quorum all report, or the least of any without one.
-    fn quorum_bytes(&self, figure: fn(Allowance) -> u64) -> u64 {
-        let (raft, own) = (&self.raft, self.raft.id());
-        let reported = |id: NodeId| {
-            self.peers
-                .report(id)
-                .map_or(u64::MAX, |report| figure(report.allowance))
-        };
-        let all = || {
-            raft.membership()
-                .others(own)
-                .filter(|_| raft.is_leader())
-                .map(reported)
-        };
-        let has_quorum =
-            |bytes: &u64| raft.has_quorum(|id| id == own || raft.is_active(id) && reported(id) >= *bytes);
-        all()
-            .chain([u64::MAX])
-            .filter(has_quorum)
-            .max()
-            .or_else(|| all().min())
-            .unwrap_or(u64::MAX)
     }
 
     /// The running time that a request timeout leaves to a script. One that takes longer causes a stall.

@@ -1,279 +1,200 @@
-//! The process's resident memory against `limits.max_resident_memory`.
+//! What the memory of this node and of its quorum allows the next write.
 //!
-//! Deleting keys seldom shrinks the process at once: the allocator keeps the gaps, and fills them with later writes. So
-//! at the limit, the data may still grow back to the largest size that this memory has held. If the process grows all
-//! the same, that allowance shrinks, and it is gone an eighth above the limit.
-//!
-//! A copy shares memory with its source until either changes or the state is loaded again. The process therefore counts
-//! as at least as large as its state.
-//!
-//! **Free memory** is what remains below the *ceiling*, 112.5% of the limit, and counts as at least 1/32 of the limit.
-//!
-//! | Resident memory | Effect |
-//! | --- | --- |
-//! | 80% of the limit | A cache stops growing. |
-//! | 90% | The log and large replies grow by at most twice the free memory per second. A snapshot slows writes. |
-//! | 100% | Writes that add data get `OOM`. |
-//! | 106.25% | Readers that take half a second are disconnected while they hold over 1/12 of the limit and 8 MiB. |
-//! | 109.4% | So is a client that reads nothing of a copied reply for 50 ms. |
-//! | 112.5% | A follower stops appending until its snapshot is written. |
-//!
-//! The applied log and the feed history share a sixth of the limit, of which the log gets three quarters, or 8 MiB if
-//! that is more. Both shrink to a quarter as the state grows from 50% to 62.5% of the limit, or when the process
-//! reaches 90%.
+//! A leader goes by its own ledger and by the reports of the followers. A write must fit on a quorum. A cache must fit
+//! on every voter, because a voter that is killed for its size cannot replace another.
 
-use crate::base::limits::ALLOCATION_MIN_ONE_IN;
-use crate::base::units;
-use crate::kv::Store;
+use super::Context;
+use crate::base::limits::EXECUTION_MIN_BYTES;
+use crate::node::memory::Account;
+use crate::raft::NodeId;
+use crate::transport::Report;
+use crate::wire::member::Allowance;
 
-/// The share of the limit that the buffers have at most.
-const BUFFERS_ONE_IN: u64 = 6;
+/// Near the limit, new entries or replies may take all free memory in this time.
+pub const TURNOVER_MS: u64 = 500;
 
-/// Near the limit, new entries or replies may take half of the free memory in this time.
-pub const TURNOVER_MS: u64 = 250;
+/// The part of the cache that is evicted after each review while the quorum needs a full follower that reports no
+/// target.
+const LEGACY_EVICTION_ONE_IN: u64 = 128;
 
-/// The memory for what a node could do without: the applied log and the feed history.
+/// What the followers' latest reports allow a leader. `u64::MAX` is no limit, as on any other node.
 #[derive(Clone, Copy, Debug)]
-pub struct BufferBudget {
-    pub log_bytes: usize,
-    pub history_bytes: usize,
+pub struct QuorumMemory {
+    free_bytes: u64,
+    /// The same, but unlimited for a follower that is not tight.
+    paced_bytes: u64,
+    available_bytes: u64,
+    spare_bytes: u64,
+    pub(super) execution_bytes: u64,
+    cache_target_bytes: u64,
+    /// Whether every quorum includes a follower that is full.
+    is_full: bool,
 }
 
-impl BufferBudget {
-    /// The full budget: a sixth of the limit.
-    pub fn new(limit_bytes: u64) -> BufferBudget {
-        BufferBudget::beside(0, limit_bytes)
-    }
-
-    /// The budget shrinks to a quarter as the state grows, and gets there before a cache has to give way.
-    fn beside(state_bytes: u64, limit_bytes: u64) -> BufferBudget {
-        let spare = (limit_bytes / 3 * 2).saturating_sub(state_bytes);
-        let total = usize::try_from(spare.clamp(limit_bytes / 24, limit_bytes / BUFFERS_ONE_IN))
-            .unwrap_or(usize::MAX);
-        BufferBudget {
-            log_bytes: total - total / 4,
-            history_bytes: total / 4,
+impl Default for QuorumMemory {
+    fn default() -> QuorumMemory {
+        QuorumMemory {
+            free_bytes: u64::MAX,
+            paced_bytes: u64::MAX,
+            available_bytes: u64::MAX,
+            spare_bytes: u64::MAX,
+            execution_bytes: u64::MAX,
+            cache_target_bytes: u64::MAX,
+            is_full: false,
         }
     }
 }
 
-/// The latest measurement. Without one there is no limit.
-#[derive(Debug, Default)]
-pub struct ResidentMemory {
-    limit_bytes: Option<u64>,
-    resident_bytes: u64,
-    state_bytes: u64,
-    /// Set from the warning until the process is below [`cache_threshold`], so that hovering does not repeat it.
-    has_warned: bool,
-    /// Set while the process is near its limit.
-    peak: Option<Peak>,
-    /// The size of the state when the process passed [`cache_threshold`], while it is above it.
-    state_at_threshold: Option<u64>,
-    /// Whether this node leads, and every quorum includes a follower that has reached its own limit.
-    are_followers_full: bool,
-    /// Whether the process is near its limit or the followers are full. Every write checks it.
-    is_scarce: bool,
+#[inline]
+fn least(own: Option<u64>, reported: u64) -> Option<u64> {
+    Some(own.unwrap_or(u64::MAX).min(reported)).filter(|bytes| *bytes < u64::MAX)
 }
 
-/// The largest state since the process came near its limit, and the resident memory at that time.
-#[derive(Clone, Copy, Debug)]
-struct Peak {
-    state_bytes: u64,
-    resident_bytes: u64,
+fn free_bytes(report: &Report) -> u64 {
+    report.allowance.allocation_bytes.saturating_mul(2)
 }
 
-impl ResidentMemory {
-    pub fn record(&mut self, resident_bytes: u64, limit_bytes: u64, store: &Store) {
-        let state_bytes = store.footprint();
-        let resident_bytes = resident_bytes.max(state_bytes);
-        (self.resident_bytes, self.limit_bytes) = (resident_bytes, Some(limit_bytes));
-        self.state_bytes = state_bytes;
-        let is_above = resident_bytes > cache_threshold(limit_bytes);
-        self.state_at_threshold = is_above.then_some(self.state_at_threshold.unwrap_or(state_bytes));
-        if resident_bytes < limit_bytes - limit_bytes / 10 {
-            self.peak = None;
-        } else if self.peak.is_none_or(|peak| {
-            // A state that did not fit below the ceiling proves nothing.
-            state_bytes > peak.state_bytes || peak.resident_bytes >= ceiling(limit_bytes)
-        }) {
-            self.peak = Some(Peak {
-                state_bytes,
-                resident_bytes,
-            });
-        }
-        self.is_scarce = self.is_near_limit() || self.are_followers_full;
-        self.has_warned &= is_above;
-        if self.is_near_limit() && !self.has_warned {
-            self.has_warned = true;
-            tracing::warn!(
-                resident_bytes,
-                limit_bytes,
-                "memory use is near limits.max_resident_memory"
-            );
+/// Release 0.1.3 reports only what is free.
+fn spare_bytes(report: &Report) -> u64 {
+    report.allowance.spare_bytes.unwrap_or(0).max(free_bytes(report))
+}
+
+impl Context {
+    /// The limit on the size of keys and values; 0 is none.
+    #[inline]
+    pub fn max_memory_bytes(&self) -> u64 {
+        match self.store.eviction().max_memory_bytes {
+            0 => self.options.max_memory_bytes,
+            bytes => bytes,
         }
     }
 
-    /// Forgets the size of a state that a snapshot has replaced.
-    pub fn on_replaced(&mut self) {
-        self.state_at_threshold = None;
-    }
-
-    pub fn limit_bytes(&self) -> Option<u64> {
-        self.limit_bytes
-    }
-
-    /// What counts against the limit; `None` without one.
-    pub fn used_bytes(&self) -> Option<u64> {
-        self.limit_bytes.map(|_| self.resident_bytes)
-    }
-
-    /// The memory that remains below the limit.
-    pub fn free_bytes(&self) -> u64 {
-        self.limit_bytes
-            .map_or(u64::MAX, |limit| limit.saturating_sub(self.resident_bytes))
-    }
-
-    pub fn buffers(&self) -> BufferBudget {
-        let limit = self.limit_bytes.unwrap_or(u64::MAX);
-        BufferBudget::beside(
-            if self.is_near_limit() {
-                limit
-            } else {
-                self.state_bytes
-            },
-            limit,
-        )
-    }
-
-    /// What one entry may store: half of the memory below the ceiling, because building a result can take twice its
-    /// size. The minimum lets small writes drain a full store.
+    /// What one entry may store: half of the free memory, because building a result can take twice its size. The entry
+    /// itself subtracts what the entries before it store.
+    #[inline]
     pub fn allocation_bytes(&self) -> Option<u64> {
-        let limit = self.limit_bytes?;
-        Some(
-            (ceiling(limit).saturating_sub(self.resident_bytes) / 2)
-                .max(limit / ALLOCATION_MIN_ONE_IN as u64),
+        let ledger = self.memory.ledger();
+        let own = self
+            .memory
+            .limit()
+            .map(|_| 2 * ledger.share(ledger.held(Account::Entries)));
+        least(own, self.quorum_memory.free_bytes).map(|bytes| bytes / 2)
+    }
+
+    /// See [`Usage::available_bytes`](crate::node::memory::Usage::available_bytes).
+    #[inline]
+    pub fn available_bytes(&self, own_bytes: u64) -> Option<u64> {
+        least(
+            self.memory.available_bytes(own_bytes),
+            self.quorum_memory.available_bytes,
         )
     }
 
-    /// What the state and the buffer budget do not explain: requests in flight, and the memory that they have freed.
-    pub fn transient_bytes(&self) -> u64 {
-        let lasting =
-            self.state_bytes + self.state_bytes / 4 + self.limit_bytes.unwrap_or(0) / BUFFERS_ONE_IN;
-        self.resident_bytes.saturating_sub(lasting)
+    /// What one request could get if it were alone.
+    pub fn spare_bytes(&self) -> Option<u64> {
+        least(self.memory.spare_bytes(), self.quorum_memory.spare_bytes)
     }
 
-    /// Near the limit, what a leader may still use while it writes a snapshot: up to half way to the ceiling, so that a
-    /// full store can drain meanwhile. The minimum is for lease renewals.
-    pub fn snapshot_headroom(&self) -> Option<u64> {
-        let limit = self.limit_bytes.filter(|_| self.is_near_limit())?;
-        Some(
-            limit
-                .midpoint(ceiling(limit))
-                .saturating_sub(self.resident_bytes)
-                .max(limit / 1024),
+    /// The free memory of the members that are tight.
+    #[inline]
+    pub fn paced_bytes(&self) -> Option<u64> {
+        let own = self.memory.is_tight().then(|| self.memory.free_bytes());
+        least(own.flatten(), self.quorum_memory.paced_bytes)
+    }
+
+    /// The size at which eviction keeps the state.
+    #[inline]
+    pub fn cache_target_bytes(&self) -> Option<u64> {
+        least(
+            self.memory.cache_target_bytes(),
+            self.quorum_memory.cache_target_bytes,
         )
     }
 
-    /// Whether the process is an eighth above its limit.
-    pub fn is_at_ceiling(&self) -> bool {
-        self.limit_bytes
-            .is_some_and(|limit| self.resident_bytes >= ceiling(limit))
-    }
-
-    /// Whether the process has reached nine tenths of its limit.
-    pub fn is_near_limit(&self) -> bool {
-        self.peak.is_some()
-    }
-
-    /// Whether the state has to be freed before another is built. Freeing a small one would gain nothing.
-    pub fn fits_only_one(&self, store: &Store) -> bool {
-        self.is_near_limit()
-            && self
-                .limit_bytes
-                .is_some_and(|limit| store.footprint() > limit / 16)
-    }
-
-    pub fn set_followers_full(&mut self, are_full: bool) {
-        self.are_followers_full = are_full;
-        self.is_scarce = self.is_near_limit() || are_full;
-    }
-
+    #[inline]
     pub fn are_followers_full(&self) -> bool {
-        self.are_followers_full
+        self.quorum_memory.is_full
     }
 
-    /// Whether the process is near its limit, or the followers are full.
-    pub fn is_scarce(&self) -> bool {
-        self.is_scarce
+    /// Whether this node is tight, or the followers are full.
+    #[inline]
+    pub fn is_memory_scarce(&self) -> bool {
+        self.memory.is_tight() || self.quorum_memory.is_full
     }
 
-    /// Whether the state may grow by this much.
-    pub fn has_capacity(&self, store: &Store, bytes: u64) -> bool {
-        self.shortfall(store, bytes) == 0
+    /// The use of memory at which a script that starts now is stopped. It may take what this node has free and a quorum
+    /// has available, and a little more.
+    pub fn script_cutoff(&self) -> Option<u64> {
+        let available = least(self.memory.free_bytes(), self.quorum_memory.available_bytes)?
+            .max(EXECUTION_MIN_BYTES as u64);
+        let margin = self.memory.execution_min_bytes().min(available / 2);
+        Some((self.memory.used_bytes()? + margin).saturating_add(available))
     }
 
-    /// By how much the state would have to shrink in order to grow by `bytes`.
-    pub fn shortfall(&self, store: &Store, bytes: u64) -> u64 {
-        let Some(limit) = self.limit_bytes else { return 0 };
-        let beyond = |used: u64, most: u64| used.saturating_add(bytes).saturating_sub(most);
-        match beyond(self.resident_bytes.max(store.footprint()), limit) {
-            0 => 0,
-            lacking => lacking.min(beyond(store.footprint(), self.reusable_bytes(ceiling(limit)))),
+    pub fn own_allowance(&self) -> Allowance {
+        Allowance {
+            allocation_bytes: self.memory.free_bytes().map_or(u64::MAX, |bytes| bytes / 2),
+            execution_bytes: self.memory.execution_bytes().unwrap_or(u64::MAX),
+            spare_bytes: self.memory.spare_bytes(),
+            cache_target_bytes: self.memory.cache_target_bytes(),
         }
     }
 
-    /// How much a cache should shrink. Eviction seldom lowers resident memory at once, so the target is a size of the
-    /// state: the one that reached the threshold, less what the process has grown since.
-    pub fn cache_excess(&self, store: &Store) -> u64 {
-        self.state_at_threshold
-            .zip(self.limit_bytes)
-            .map_or(0, |(state_bytes, limit)| {
-                (store.footprint() + self.resident_bytes - cache_threshold(limit)).saturating_sub(state_bytes)
-            })
-    }
-
-    /// The size of a state that is expected to fit in the memory that the process already has.
-    fn reusable_bytes(&self, ceiling: u64) -> u64 {
-        let Some(peak) = self.peak else { return 0 };
-        let left_then = ceiling.saturating_sub(peak.resident_bytes);
-        let left_now = ceiling.saturating_sub(self.resident_bytes).min(left_then);
-        (u128::from(peak.state_bytes) * u128::from(left_now) / u128::from(left_then.max(1))) as u64
-    }
-
-    pub fn problem(&self) -> Option<String> {
-        let limit = self.limit_bytes.filter(|_| self.is_near_limit())?;
-        let [resident, limit] = [self.resident_bytes, limit].map(|bytes| units::size(bytes >> 20 << 20));
-        Some(format!(
-            "this process needs {resident} of memory, and limits.max_resident_memory allows {limit}: at the \
-             limit, writes that add data can fail with OOM; delete keys, or give all nodes more memory"
-        ))
-    }
-}
-
-fn ceiling(limit_bytes: u64) -> u64 {
-    limit_bytes + limit_bytes / 8
-}
-
-/// The resident memory from which a cache stops growing. A full cache is normal, so this is below the warning.
-fn cache_threshold(limit_bytes: u64) -> u64 {
-    limit_bytes / 5 * 4
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::kv::{LogEntry, Mutation, Write};
-
-    #[test]
-    fn buffers_shrink_before_a_cache_does() {
-        let (mut memory, mut store) = (ResidentMemory::default(), Store::at_latest_level());
-        for (index, state_bytes, buffer_bytes) in [(1, 110_000, 40_000), (2, 170_000, 10_000)] {
-            let write = Write::new(Mutation::parse(&format!("SETRANGE k {state_bytes} v")), None);
-            store.apply_entry(index, 1000, &LogEntry::Write(write));
-            memory.record((state_bytes + buffer_bytes) as u64, 240_000, &store);
-            let buffers = memory.buffers();
-            assert_eq!(buffers.log_bytes + buffers.history_bytes, buffer_bytes);
-            assert_eq!(memory.cache_excess(&store), 0);
+    /// Call it when the members' reports may have changed.
+    pub fn review_quorum_memory(&mut self) {
+        if !self.raft.is_leader() {
+            self.quorum_memory = QuorumMemory::default();
+            return;
         }
+        let is_active = |id| id == self.raft.id() || self.raft.is_active(id);
+        let is_full = |id| self.peers.report(id).is_some_and(|report| report.memory_full);
+        let is_full =
+            !self.raft.has_quorum(|id| is_active(id) && !is_full(id)) && self.raft.has_quorum(is_active);
+        self.quorum_memory = QuorumMemory {
+            free_bytes: self.quorum_bytes(free_bytes),
+            paced_bytes: self.quorum_bytes(|report| match report.memory_tight || report.memory_full {
+                true => free_bytes(report),
+                false => u64::MAX,
+            }),
+            available_bytes: self.quorum_bytes(|report| match report.memory_retained {
+                true => free_bytes(report),
+                false => spare_bytes(report),
+            }),
+            spare_bytes: self.quorum_bytes(spare_bytes),
+            execution_bytes: self.quorum_bytes(|report| report.allowance.execution_bytes),
+            cache_target_bytes: self.least_cache_target(is_full).unwrap_or(u64::MAX),
+            is_full,
+        };
+    }
+
+    fn least_cache_target(&self, is_quorum_full: bool) -> Option<u64> {
+        let voters = self
+            .member_reports()
+            .filter(|(id, _)| self.raft.membership().is_voter(*id));
+        let targets = voters.filter_map(|(_, received)| {
+            let smaller = || {
+                let evicted = self.store.cache_bytes().div_ceil(LEGACY_EVICTION_ONE_IN);
+                self.store.footprint().saturating_sub(evicted)
+            };
+            let report = &received.report;
+            (report.allowance.cache_target_bytes)
+                .or_else(|| (is_quorum_full && report.memory_full).then(smaller))
+        });
+        targets.min()
+    }
+
+    /// The most that the active followers of a quorum all report, or the least of any without one.
+    fn quorum_bytes(&self, figure: fn(&Report) -> u64) -> u64 {
+        let (raft, own) = (&self.raft, self.raft.id());
+        let reported = |id: NodeId| self.peers.report(id).map_or(u64::MAX, figure);
+        let all = || raft.membership().others(own).map(reported);
+        let has_quorum =
+            |bytes: &u64| raft.has_quorum(|id| id == own || raft.is_active(id) && reported(id) >= *bytes);
+        all()
+            .chain([u64::MAX])
+            .filter(has_quorum)
+            .max()
+            .or_else(|| all().min())
+            .unwrap_or(u64::MAX)
     }
 }

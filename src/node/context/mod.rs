@@ -13,18 +13,21 @@ mod peers;
 mod renames;
 mod reply_rate;
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use crate::base::slot::SlotRange;
 use crate::kv::{self, EntryEncoder, Mutation, OriginTag, Store, TrialBudget, Write};
+use crate::node::memory::Usage;
 use crate::raft::{EntryId, Index, NodeId, Payload, ProposeError, Raft, Term, Ticks};
 use execution::Execution;
 pub use founding::Founding;
 pub use host::{Host, Now, Received, SnapshotEvent};
 use log_end::LogEnd;
 use log_time::LogClock;
-use memory::ResidentMemory;
-pub use memory::{BufferBudget, TURNOVER_MS};
+use memory::QuorumMemory;
+pub use memory::TURNOVER_MS;
 pub use options::{APPLY_WRITTEN_BYTES, Options, Settings};
 pub use origin::{Local, Origin};
 pub use peer_request::{CENSUS, PROBE, PeerRequest, is_for_any_member, is_write};
@@ -43,7 +46,7 @@ pub struct Context {
     pub store: Store,
     pub clock: LogClock,
     pub peers: Peers,
-    pub memory: ResidentMemory,
+    pub memory: Usage,
     /// Renewed in each iteration, so that a pipeline of rejected writes cannot delay heartbeats.
     pub trials: TrialBudget,
     pub founding: Founding,
@@ -51,6 +54,7 @@ pub struct Context {
     pub writes_paused_until: Ticks,
     /// Set when this node is elected.
     log_end: Option<LogEnd>,
+    quorum_memory: QuorumMemory,
     execution: Execution,
     renames: Renames,
     entries: EntryEncoder,
@@ -70,7 +74,8 @@ impl Context {
             raft,
             store,
             peers: Peers::default(),
-            memory: ResidentMemory::default(),
+            memory: Usage::new(Arc::default()),
+            quorum_memory: QuorumMemory::default(),
             trials: TrialBudget::default(),
             writes_paused_until: Ticks(0),
             log_end: None,

@@ -25,6 +25,8 @@ pub enum PeerRequest {
     Replication(Index),
     /// Add and remove a node's blocked clients. Needs feature level 4.
     Waiters(WaiterChanges),
+    /// Record the hashes of the cached keys that a member has read. Any member serves it. Needs feature level 5.
+    Reads(Bytes),
 }
 
 const WRITE: u8 = 1;
@@ -38,6 +40,7 @@ const SPARE: u8 = 8;
 const SYNC_TIME: u8 = 9;
 const REPLICATION: u8 = 20;
 const WAITERS: u8 = 21;
+const READS: u8 = 22;
 /// A diagnostic call, which `diagnostics` decodes and serves even under overload.
 pub const PROBE: u8 = 32;
 /// A request about clients and subscriptions, which the driver passes to the client layer.
@@ -67,6 +70,10 @@ impl PeerRequest {
                 bytes.put_u8(WAITERS);
                 changes.write_to(&mut bytes);
             }
+            PeerRequest::Reads(hashes) => {
+                bytes.put_u8(READS);
+                bytes.put_slice(hashes);
+            }
             PeerRequest::Verify => bytes.put_u8(VERIFY),
             PeerRequest::SyncTime => bytes.put_u8(SYNC_TIME),
             PeerRequest::Replication(index) => put_head(&mut bytes, REPLICATION, index.0),
@@ -90,6 +97,7 @@ impl PeerRequest {
             Some(&WAITERS) => WaiterChanges::from_bytes(&bytes.slice(1..))
                 .map(PeerRequest::Waiters)
                 .map_err(|error| error.to_string()),
+            Some(&READS) => Ok(PeerRequest::Reads(bytes.slice(1..))),
             Some(&VERIFY) => Ok(PeerRequest::Verify),
             Some(&SYNC_TIME) => Ok(PeerRequest::SyncTime),
             Some(&REPLICATION) => Ok(PeerRequest::Replication(Index(number(bytes)?))),
@@ -107,7 +115,7 @@ pub fn is_write(request: &Bytes) -> bool {
 
 /// Whether any member serves the request, not only the leader.
 pub fn is_for_any_member(request: &Bytes) -> bool {
-    request.first() == Some(&HASH_AT)
+    matches!(request.first(), Some(&(HASH_AT | READS)))
 }
 
 /// Appends the kind and the first argument.
@@ -183,6 +191,7 @@ mod tests {
             PeerRequest::Replication(Index(9)),
             PeerRequest::Spare(NodeId(3)),
             PeerRequest::Waiters(WaiterChanges::default()),
+            PeerRequest::Reads(Bytes::from_static(&[7; 16])),
         ];
         for request in requests {
             assert_eq!(PeerRequest::decode(&request.encode()), Ok(request));

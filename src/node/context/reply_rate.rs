@@ -1,5 +1,8 @@
-//! The rate at which a node near its memory limit produces large replies. It gives prompt clients the time to read, and
-//! the node the time to disconnect slow ones.
+//! The rate at which a node produces large replies while unread ones exceed their share of its memory. It gives prompt
+//! clients the time to read, and the node the time to disconnect slow ones.
+//!
+//! A pause until those replies are read could not replace it: the ledger does not see the replies on their way to a
+//! follower, nor those that a connection's thread has yet to receive.
 //!
 //! Later entries and reads wait behind the reply to a write. A script that changes nothing waits for up to a quarter
 //! of the request timeout, with the writes behind it, and a large reply then becomes `BUSY`.
@@ -10,7 +13,7 @@ use crate::kv::Reply;
 use crate::raft::Ticks;
 
 /// How far replies may run ahead of the rate.
-const BURST_MS: u64 = TURNOVER_MS / 2;
+const BURST_MS: u64 = TURNOVER_MS / 4;
 
 #[derive(Debug, Default)]
 pub struct ReplyRate {
@@ -50,8 +53,9 @@ impl ReplyRate {
 /// A reply that takes less than a millisecond at the rate is free.
 #[inline]
 fn cost_ms(cx: &Context, reply: &Reply) -> u64 {
-    if !cx.memory.is_near_limit() {
+    let ledger = cx.memory.ledger();
+    if !ledger.has_unread_replies() {
         return 0;
     }
-    (reply.memory_bytes() as u64 * TURNOVER_MS / cx.own_allowance().allocation_bytes.max(1)).min(TURNOVER_MS)
+    (reply.memory_bytes() as u64 * TURNOVER_MS / ledger.free_bytes().max(1)).min(TURNOVER_MS / 2)
 }

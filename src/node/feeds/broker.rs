@@ -24,7 +24,7 @@ use super::allowance::Allowance;
 use super::mailbox::{Delivery, Mailbox, Published};
 use super::patterns::Pattern;
 use super::relay::Relay;
-use super::router::{Count, Holding, JOURNAL_MAX_BYTES, Router, ended};
+use super::router::{Count, Holding, Router, ended};
 use super::topics::{TopicKind, Topics};
 use crate::base::glob::Steps;
 use crate::base::limits::{ARGUMENTS_MAX, PROCESSED_MAX_BYTES};
@@ -98,6 +98,25 @@ impl Broker {
         self.0.subscribers.load(Relaxed)
     }
 
+    /// The memory of all topics, and of the messages for subscribers and other shards.
+    pub(super) fn bytes(&self) -> (usize, usize) {
+        let topic_bytes = self.lock().allowance.used_bytes();
+        (
+            topic_bytes,
+            self.0.total_bytes.load(Relaxed) + self.0.relay.bytes(),
+        )
+    }
+
+    /// Limits the topics, and separately the messages for subscribers and those for other shards.
+    pub(super) fn limit_memory(&self, topic_bytes: usize, message_bytes: usize) {
+        self.0.relay.limit_memory(message_bytes);
+        let mut router = self.lock();
+        router.messages_max_bytes = Some(message_bytes);
+        // That share is half of what the topics have left free.
+        let max_bytes = topic_bytes.saturating_add(router.allowance.used_bytes() / 2);
+        router.allowance.set_max_bytes(max_bytes);
+    }
+
     /// Calls `read` with the broker locked. It must return quickly.
     pub(crate) fn with_topics<T>(&self, read: impl FnOnce(&Topics) -> T) -> T {
         read(&self.lock().topics)
@@ -146,7 +165,7 @@ impl Broker {
         let mut router = self.lock();
         router.append(published);
         self.0.is_behind.store(true, Relaxed);
-        let is_half_full = router.journal.bytes() > JOURNAL_MAX_BYTES / 2;
+        let is_half_full = router.journal.bytes() > router.journal_max_bytes() / 2;
         drop(router);
         let left = SLICE_STEPS.saturating_sub(self.0.used_steps.load(Relaxed));
         let extra = if is_half_full {

@@ -50,14 +50,14 @@ struct Fanout {
 }
 
 impl Lane {
-    pub(super) fn new(id: u64, user: &str, filter: Filter) -> Lane {
+    pub(super) fn new(id: u64, user: &str, filter: Filter, node: &Arc<Allowance>) -> Lane {
         Lane {
             id,
             user: user.into(),
             filter,
             unfiltered: BTreeSet::new(),
             patterns: Patterns::default(),
-            allowance: Allowance::for_user(),
+            allowance: Allowance::for_user(node),
             subscribers: 0,
             position: 0,
             search: None,

@@ -34,6 +34,7 @@ use tokio::sync::Notify;
 
 use crate::base::lock;
 use crate::kv::{Code, Cursor, DbIndex, Error, Event, History, Store};
+use crate::node::memory::Ledger;
 
 pub use archive::Archive;
 pub(crate) use broker::{Broker, Subscription};
@@ -169,6 +170,19 @@ impl Feeds {
         if is_urgent {
             history.release();
         }
+    }
+
+    /// The memory of topics and tracked keys, and of the messages and invalidations that wait.
+    pub fn subscription_bytes(&self) -> (usize, usize) {
+        let ((topics, messages), (keys, invalidations)) = (self.broker.bytes(), self.tracker.bytes());
+        (topics + keys, messages + invalidations)
+    }
+
+    /// Limits all of those to their share of the node's memory.
+    pub(super) fn limit_subscriptions(&self, ledger: &Ledger) {
+        self.broker
+            .limit_memory(ledger.table_max_bytes(), ledger.request_max_bytes());
+        self.tracker.limit_memory(ledger.table_max_bytes());
     }
 
     /// A snapshot has replaced the state.

@@ -32,6 +32,8 @@ struct State {
     is_proposer: bool,
     queue: VecDeque<Queued>,
     bytes: usize,
+    /// What the node's memory allows, if it has a limit.
+    max_bytes: Option<usize>,
     /// The position of the front of the queue.
     first: u64,
     positions: BTreeMap<ClusterId, u64>,
@@ -73,6 +75,14 @@ impl Relay {
         lock(&self.state).is_proposer = is_proposer;
     }
 
+    pub(super) fn bytes(&self) -> usize {
+        lock(&self.state).bytes
+    }
+
+    pub(super) fn limit_memory(&self, bytes: usize) {
+        lock(&self.state).max_bytes = Some(bytes);
+    }
+
     /// Takes the messages of a shard's last entry. Returns whether the local subscribers should get them.
     pub(super) fn on_applied(&self, store: &Store) -> bool {
         let mut state = lock(&self.state);
@@ -93,7 +103,8 @@ impl Relay {
             let sizes = published
                 .clone()
                 .map(|message| size_of::<Queued>() + message.channel.len() + message.payload.len());
-            if sizes.sum::<usize>() > RELAY_MAX_BYTES {
+            let max_bytes = state.max_bytes.unwrap_or(usize::MAX).min(RELAY_MAX_BYTES);
+            if sizes.sum::<usize>() > max_bytes {
                 // They do not fit, and copying them would stall the event loop.
                 self.dropped
                     .add((published.count() * state.positions.len()) as u64);
@@ -106,7 +117,7 @@ impl Relay {
                 };
                 state.bytes += queued.bytes();
                 state.queue.push_back(queued);
-                while state.bytes > RELAY_MAX_BYTES {
+                while state.bytes > max_bytes {
                     state.pop();
                 }
                 self.queued.notify_waiters();

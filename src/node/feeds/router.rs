@@ -22,7 +22,7 @@ use crate::kv::{Code, Error};
 const TOTAL_MAX_BYTES: usize = 256 << 20;
 
 /// How far a lane may be behind when further messages are published.
-pub(super) const JOURNAL_MAX_BYTES: usize = 128 << 20;
+const JOURNAL_MAX_BYTES: usize = 128 << 20;
 
 /// The cost of freeing a message or a delivery.
 const DROP_STEPS: usize = 8;
@@ -31,6 +31,10 @@ const DROP_STEPS: usize = 8;
 pub(super) struct Router {
     pub(super) topics: Topics,
     pub(super) journal: Journal,
+    /// The memory of all topics.
+    pub(super) allowance: Arc<Allowance>,
+    /// What the node's memory allows the messages, if it has a limit.
+    pub(super) messages_max_bytes: Option<usize>,
     lanes: BTreeMap<u64, Lane>,
     members: BTreeMap<u64, Member>,
     /// Former members, whose topics have yet to be removed. Bounded by the allowances, which still count them.
@@ -84,7 +88,10 @@ impl Router {
                 lane.filter = filter;
                 lane
             }
-            None => self.lanes.entry(id).or_insert(Lane::new(id, user, filter)),
+            None => self
+                .lanes
+                .entry(id)
+                .or_insert(Lane::new(id, user, filter, &self.allowance)),
         };
         lane.join(&self.journal);
         let mailbox = Mailbox::new(id, lane.id);
@@ -221,9 +228,15 @@ impl Router {
         Poll::Ready(count.found + self.topics.subscribers(TopicKind::direct(is_sharded), channel))
     }
 
+    pub(super) fn journal_max_bytes(&self) -> usize {
+        self.messages_max_bytes
+            .unwrap_or(usize::MAX)
+            .min(JOURNAL_MAX_BYTES)
+    }
+
     /// Adds the messages of an entry, however many. First disconnects the lanes that are too far behind.
     pub(super) fn append(&mut self, messages: Vec<Arc<Published>>) {
-        while self.journal.bytes() > JOURNAL_MAX_BYTES {
+        while self.journal.bytes() > self.journal_max_bytes() {
             self.journal.pop();
         }
         let start = self.journal.start();
@@ -257,7 +270,7 @@ impl Router {
         ready!(self.trim(steps));
         while !steps.is_spent() {
             ready!(self.clean_up(steps));
-            if total_bytes.load(Relaxed) > TOTAL_MAX_BYTES
+            if total_bytes.load(Relaxed) > self.messages_max_bytes.unwrap_or(usize::MAX).min(TOTAL_MAX_BYTES)
                 && let Some(slowest) = self.slowest(steps)
             {
                 self.evict(slowest, steps);

@@ -324,7 +324,6 @@ impl<C> Replica<C> {
         tracing::info!(%last, keys = store.len(), "replacing the local state with the leader's snapshot");
         self.slow_entry.cancel(&mut self.cx, host);
         let old = std::mem::replace(&mut self.cx.store, store);
-        self.cx.memory.on_replaced();
         self.reads.views().on_replaced();
         host.discard(old.into());
         self.tracked

@@ -15,7 +15,8 @@ use crate::node::context::{Host, Local, Origin, PeerRequest, is_for_any_member, 
 use crate::node::diagnostics::Probe;
 use crate::node::membership::deadline_for;
 use crate::node::requests::{
-    BlockedCommand, Proposal, Proposer, Read, ReadKind, StreamRequest, not_leader, unavailable, undecodable,
+    BlockedCommand, Proposal, Proposer, Read, ReadKind, StreamRequest, WriteKind, not_leader, unavailable,
+    undecodable,
 };
 use crate::raft::{Term, Ticks};
 use crate::transport::CallError;
@@ -87,51 +88,62 @@ impl<C> Replica<C> {
                 local.reply(error);
                 continue;
             }
-            if task.is_write() {
-                self.order_write(&mut in_flight);
-            }
-            match task {
-                Task::Write(write) if write.mutation().has_script() => {
-                    self.write_script(write, local, in_flight, host)
-                }
-                Task::Write(write) => self.write(write, false, local, host),
-                Task::Script(write, mode) => self.read_script(write, mode, local, &mut in_flight, host),
-                Task::Read(read, db, user, mode) => {
-                    self.query(ReadKind::Read(read, db, user), mode, local, &mut in_flight)
-                }
-                Task::Listing(range, db, mode) => {
-                    self.query(ReadKind::Listing(range, db), mode, local, &mut in_flight)
-                }
-                Task::Replication(index) => {
-                    self.submit_to_leader(&PeerRequest::Replication(index), local, host)
-                }
-                Task::Applied(index) => local.reply(self.applied_by.report(&mut self.cx, index, host)),
-                Task::SyncTime => self.submit_to_leader(&PeerRequest::SyncTime, local, host),
-                Task::Rescue(request) => local.reply_with(self.rescue(request)),
-                Task::Census(request, only) => {
-                    self.diagnostics.census(&mut self.cx, &request, only, local, host)
-                }
-                Task::Inspect(inspection) => self.inspect(inspection, local, host),
-                Task::Block {
-                    client,
-                    db,
-                    command: op,
-                    permit,
-                } => {
-                    let command = BlockedCommand { db, op, permit };
-                    self.blocked
-                        .admit(&self.cx.store, self.cx.now.ticks, client, command, local);
-                    // At once, so that a write that arrives later does not precede what `$` refers to.
-                    self.submit_for_blocked(host);
-                }
-                Task::Unblock { client, error } => {
-                    local.reply(Reply::Integer(self.blocked.unblock(client, error).into()))
-                }
-                Task::Base(operation) => self.operate(*operation, DbIndex::ZERO, local, &mut in_flight, host),
-                Task::InDatabase(db, operation) => self.operate(*operation, db, local, &mut in_flight, host),
-            }
+            self.start_task(task, local, &mut in_flight, host);
         }
         in_flight
+    }
+
+    #[inline]
+    fn start_task(
+        &mut self,
+        task: Task,
+        local: Local,
+        in_flight: &mut InFlight,
+        host: &mut impl Host<CallId = C>,
+    ) {
+        if self.cx.store.has_cache() {
+            self.touch_keys(&task);
+        }
+        let earlier = *in_flight;
+        if task.is_write() {
+            self.order_write(in_flight);
+        }
+        match task {
+            Task::Write(write) if write.mutation().has_script() => {
+                self.write_script(write, local, earlier, host)
+            }
+            Task::Write(write) => self.write(write, WriteKind::Logged, local, host),
+            Task::Script(write, mode) => self.read_script(write, mode, local, in_flight, host),
+            Task::Read(read, db, user, mode) => {
+                self.query(ReadKind::Read(read, db, user), mode, local, in_flight)
+            }
+            Task::Listing(range, db, mode) => {
+                self.query(ReadKind::Listing(range, db), mode, local, in_flight)
+            }
+            Task::Replication(index) => self.submit_to_leader(&PeerRequest::Replication(index), local, host),
+            Task::Applied(index) => local.reply(self.applied_by.report(&mut self.cx, index, host)),
+            Task::SyncTime => self.submit_to_leader(&PeerRequest::SyncTime, local, host),
+            Task::Rescue(request) => local.reply_with(self.rescue(request)),
+            Task::Census(request, only) => self.diagnostics.census(&mut self.cx, &request, only, local, host),
+            Task::Inspect(inspection) => self.inspect(inspection, local, host),
+            Task::Block {
+                client,
+                db,
+                command: op,
+                permit,
+            } => {
+                let command = BlockedCommand { db, op, permit };
+                self.blocked
+                    .admit(&self.cx.store, self.cx.now.ticks, client, command, local);
+                // At once, so that a write that arrives later does not precede what `$` refers to.
+                self.submit_for_blocked(host);
+            }
+            Task::Unblock { client, error } => {
+                local.reply(Reply::Integer(self.blocked.unblock(client, error).into()))
+            }
+            Task::Base(operation) => self.operate(*operation, DbIndex::ZERO, local, in_flight, host),
+            Task::InDatabase(db, operation) => self.operate(*operation, db, local, in_flight, host),
+        }
     }
 
     fn inspect(&mut self, inspection: Inspection, local: Local, host: &mut impl Host<CallId = C>) {
@@ -160,7 +172,7 @@ impl<C> Replica<C> {
         match operation {
             Operation::Write(command) => self.write(
                 Arc::new(kv::Write::from(command).in_database(db)),
-                false,
+                WriteKind::Logged,
                 local,
                 host,
             ),
@@ -362,6 +374,10 @@ impl<C> Replica<C> {
                     self.registrar.on_changes(&self.cx, changes, is_script_running),
                     host,
                 );
+            }
+            PeerRequest::Reads(hashes) => {
+                self.on_reads(&hashes);
+                origin.reply(Reply::Ok, host);
             }
             PeerRequest::Verify => self.verifications.start(&mut self.cx, deadline, origin, host),
             PeerRequest::Spare(id) => origin.reply(self.rebuilds.grant(&mut self.cx, id), host),

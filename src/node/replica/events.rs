@@ -1,11 +1,9 @@
 //! Events from the transport and the disk, and the health review that some of them trigger.
 
 use super::Replica;
-use crate::kv::Defragmentation;
 use crate::node::api::Stamp;
 use crate::node::cluster::{allowed_level, assign_slots, delayed_write, learn_time_from, raise_level};
 use crate::node::context::{Host, SnapshotEvent};
-use crate::node::requests::needs_full_followers;
 use crate::raft::{Envelope, Index, Message, NodeId, Payload};
 use crate::transport::{Refusal, Release, Report};
 
@@ -66,6 +64,10 @@ impl<C> Replica<C> {
         self.roster.unreachable(peer, self.cx.now.ticks);
         self.diagnostics.on_unreachable(&self.cx, peer);
         self.cx.follow_leader_time();
+        if let Some(envelope) = self.timeout_now.take_if(|envelope| envelope.from == peer) {
+            // A leader that shuts down closes its connections right after it.
+            self.cx.raft.step(envelope);
+        }
         self.cx.peers.forget_report(peer);
         self.health.review_now();
     }
@@ -118,20 +120,6 @@ impl<C> Replica<C> {
             self.health.review_now();
             self.watch_health(host);
         }
-    }
-
-    /// Records a measurement of the process's resident memory, and its limit.
-    pub(in crate::node) fn on_resident_memory(&mut self, bytes: u64, limit_bytes: u64) {
-        let memory = &mut self.cx.memory;
-        memory.record(bytes, limit_bytes, &self.cx.store);
-        self.reads
-            .feeds()
-            .limit_history(memory.buffers().history_bytes, memory.is_near_limit());
-    }
-
-    /// Runs one step of the pass. Returns whether more remain.
-    pub(in crate::node) fn defragment(&mut self, pass: &mut Defragmentation) -> bool {
-        pass.step(&mut self.cx.store)
     }
 
     /// The data directory was removed. The process keeps running, because it may hold the last copy of the state.
@@ -234,8 +222,7 @@ impl<C> Replica<C> {
         self.clocks.review(&mut self.cx);
         let needs_space = self.needs_space();
         self.space.review(&mut self.cx, needs_space);
-        let are_full = needs_full_followers(&self.cx);
-        self.cx.memory.set_followers_full(are_full);
+        self.review_recency();
         self.cx.review_quorum_memory();
         self.compaction.shortcut_backlogs(&self.cx);
         if raise_level(&mut self.cx) {
@@ -255,8 +242,10 @@ impl<C> Replica<C> {
             self.health
                 .yield_leadership(&mut self.cx, "is behind in applying the log");
         }
-        self.priorities.review(&mut self.cx, self.changes.is_waiting());
         self.outages.review(&self.cx);
+        // A transfer would make a follower send its large write again.
+        let is_busy = self.changes.is_waiting() || self.outages.has_delayed_write();
+        self.priorities.review(&mut self.cx, is_busy);
         let report = self.cx.raft.leader().and_then(|id| self.cx.peers.report(id));
         let hears_all_voters = report.is_some_and(|report| report.hears_all_voters);
         self.roster.on_leader_report(hears_all_voters, self.cx.now.ticks);
@@ -271,7 +260,10 @@ impl<C> Replica<C> {
             diverged: self.is_diverged(),
             read_only: self.space.is_read_only(&self.cx),
             reserve_depleted: self.space.has_used_half_of_reserve(),
-            memory_full: !self.cx.memory.has_capacity(&self.cx.store, 1),
+            memory_full: !self.cx.memory.fits(self.cx.store.footprint() + 1),
+            memory_tight: self.cx.memory.is_tight(),
+            memory_retained: self.cx.memory.is_retaining(),
+            write_delay: self.admission.delay(&self.cx),
             priority: self.priorities.own(&self.cx),
             hears_all_voters: self.hears_all_voters(),
             delayed_write: delayed_write(&self.cx, self.first_write_sent_at()),

@@ -11,6 +11,7 @@ mod blocking;
 mod dispatch;
 mod events;
 mod founding;
+mod memory;
 mod readiness;
 mod reply_pace;
 mod rescue;
@@ -36,6 +37,7 @@ use crate::node::diagnostics::Diagnostics;
 use crate::node::feeds::Feeds;
 use crate::node::integrity::{Divergence, Rebuilds, Verifications};
 use crate::node::membership::{Changes, Joining, LeaderTasks, Roster};
+use crate::node::memory::Recency;
 use crate::node::requests::{
     Admission, Blocked, InboundStreams, OwnWrites, Reads, Registrar, Router, TrackedRequests, Transfers,
     read_stopped,
@@ -68,6 +70,7 @@ pub struct Replica<C> {
     own_writes: OwnWrites,
     inbound: InboundStreams,
     admission: Admission<C>,
+    recency: Recency,
     scripts: Scripts<C>,
     unlogged: Unlogged<C>,
     local_scripts: LocalScripts,
@@ -126,7 +129,8 @@ impl<C> Replica<C> {
             registrar: Registrar::default(),
             own_writes,
             inbound: InboundStreams::default(),
-            admission: Admission::new(),
+            admission: Admission::new(cx.memory.ledger()),
+            recency: Recency::default(),
             scripts: Scripts::new(),
             unlogged: Unlogged::new(),
             local_scripts: LocalScripts::default(),
@@ -205,6 +209,7 @@ impl<C> Replica<C> {
             self.router.deadline(cx),
             self.own_writes.deadline(cx),
             self.admission.deadline(cx),
+            self.recency.deadline(),
             self.reads.deadline(cx),
             self.blocked.deadline(),
             self.blocked.acceptance_deadline(cx),
@@ -266,7 +271,7 @@ impl<C> Replica<C> {
         self.advance_expiry();
         let (cx, feeds) = (&mut self.cx, self.reads.feeds());
         if !self.scripts.is_running() {
-            self.admission.evict(cx);
+            self.admission.evict(cx, &self.recency);
         }
         self.failovers.advance(cx, feeds.broker());
         self.space.measure_if_due(cx, host);
@@ -274,7 +279,7 @@ impl<C> Replica<C> {
         let conditions = self.conditions();
         let more_to_drop = self.compaction.advance(&mut self.cx, conditions, feeds, host);
         self.admission
-            .end_iteration(&mut self.cx, self.compaction.paces_until());
+            .end_iteration(&mut self.cx, self.compaction.pause(), self.scripts.first());
         let more_scripts = self.scripts.end_iteration(&self.cx, host);
         self.diagnostics.observe(&mut self.cx, &self.stages);
         let has_submitted = self.advance_blocked(host);
@@ -316,7 +321,10 @@ impl<C> Replica<C> {
     }
 
     fn run_timers(&mut self, host: &mut impl Host<CallId = C>) {
-        if let Some(envelope) = self.timeout_now.take() {
+        // Without the leader's log time, this node's own could be ahead, and end TTLs early.
+        let knows_time = |id| self.cx.peers.report(id).is_some() || self.cx.peers.is_legacy(id);
+        if let Some(envelope) = self.timeout_now.take_if(|envelope| knows_time(envelope.from)) {
+            self.cx.follow_leader_time();
             self.cx.raft.step(envelope);
         }
         self.cx.raft.tick(self.cx.now.ticks);
@@ -325,6 +333,7 @@ impl<C> Replica<C> {
             self.cx.follow_leader_time();
         }
         self.watch_health(host);
+        self.share_reads(host);
         self.router.time_out(&self.cx, host);
         self.reads.time_out(&mut self.cx, self.unlogged.len() > 0);
         if self.scripts.has_backlog() {

@@ -16,7 +16,7 @@ impl ReplyPace {
     /// Replies are free while a longer pause would make writes time out.
     #[inline]
     pub(super) fn charge(&mut self, cx: &Context, backlog: &Backlog, reply: &Reply) {
-        if cx.memory.is_near_limit() && backlog.committed_age_ms(cx) < cx.stall_max_ms().max(cx.timely_ms()) {
+        if cx.memory.is_tight() && backlog.committed_age_ms(cx) < cx.stall_max_ms().max(cx.timely_ms()) {
             self.rate.charge(cx, reply);
         }
     }

@@ -8,25 +8,29 @@ use crate::kv::{Evaluation, FeatureLevel, Reply, Write};
 use crate::node::api::{InFlight, ReadMode};
 use crate::node::cluster::lower;
 use crate::node::context::{Host, Local};
-use crate::node::requests::{Proposal, Proposer, ReadKind, StreamResponse, not_leader};
+use crate::node::requests::{Proposal, Proposer, ReadKind, StreamResponse, WriteKind, not_leader};
 use crate::node::scripts::{Caller, Held, Verdict};
 use crate::raft::{EntryId, Ticks};
 
 impl<C> Replica<C> {
-    /// Accepts a write with scripts from a client of this node.
+    /// Accepts a write with scripts from a client of this node, which has the `earlier` requests in flight.
     pub(super) fn write_script(
         &mut self,
         write: Arc<Write>,
         local: Local,
-        in_flight: InFlight,
+        earlier: InFlight,
         host: &mut impl Host<CallId = C>,
     ) {
         if write.mutation().kills_script() && self.local_scripts.kill(&self.cx, host) {
             return local.reply(Reply::Ok);
         }
-        // Only an entry tells this node when to serve the connection's earlier reads.
-        let may_skip_log = !in_flight.reads && self.cx.store.level() >= FeatureLevel::V3;
-        self.write(write, may_skip_log, local, host);
+        let kind = match self.cx.store.level() {
+            // Only an entry tells this node when to serve the connection's earlier reads.
+            level if earlier.reads || level < FeatureLevel::V3 => WriteKind::Logged,
+            level if earlier.writes || level < FeatureLevel::V5 => WriteKind::Script,
+            _ => WriteKind::LoneScript,
+        };
+        self.write(write, kind, local, host);
     }
 
     /// Accepts a script that may not write. It is a read, unless the leader has to cache its source.
@@ -41,8 +45,9 @@ impl<C> Replica<C> {
         if self.cx.store.runs_without_entry(&write) {
             return self.query(ReadKind::Script(write), mode, local, in_flight);
         }
+        let earlier = *in_flight;
         self.order_write(in_flight);
-        self.write_script(write, local, *in_flight, host);
+        self.write_script(write, local, earlier, host);
     }
 
     pub(super) fn schedule(&mut self, proposal: Proposal<C>, host: &mut impl Host<CallId = C>) {
@@ -75,10 +80,7 @@ impl<C> Replica<C> {
                     // Freeing a million commands takes as long as parsing them.
                     host.run_script(Box::new(move || drop(effects)));
                 }
-                Verdict::Reject(error) => {
-                    self.admission.on_script_failed(&self.cx, &error);
-                    self.reject(proposal.proposer, Reply::Error(error), host);
-                }
+                Verdict::Reject(error) => self.reject(proposal.proposer, Reply::Error(error), host),
             }
             // An entry in place of a rejected script's would hide that the speculative state holds its effects.
             self.scripts.discard_unlogged(&self.cx, host);
@@ -100,7 +102,7 @@ impl<C> Replica<C> {
                 self.own_writes.on_unlogged(attempt);
                 Caller::Own(attempt)
             }
-            Proposer::Peer(call, _, header) if may_hold && header.may_skip_log => Caller::Peer(call),
+            Proposer::Peer(call, _, header) if may_hold && header.kind.may_skip_log() => Caller::Peer(call),
             _ => {
                 let effects = proposal.write.with_reply(&reply);
                 return self.append(proposal, Some((&effects, None)), time_ms, host);

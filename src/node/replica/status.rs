@@ -8,6 +8,7 @@ use crate::base::words::plain_error;
 use crate::kv::ANSWERS_MAX_BYTES;
 use crate::node::api::{Member, MemberProgress, Resources, Role, Status, Versions};
 use crate::node::cluster::{HostCheck, health_problems, level_problem, slots_problem, versions};
+use crate::node::memory::Limit;
 use crate::node::requests::unavailable;
 use crate::raft::{Index, RoleName};
 
@@ -55,9 +56,10 @@ impl<C> Replica<C> {
         let (memory, options) = (&self.cx.memory, &self.cx.options);
         Resources {
             memory_bytes: memory.used_bytes(),
-            memory_limit_bytes: memory.limit_bytes(),
+            memory_limit_bytes: memory.limit().map(Limit::shown_bytes),
+            memory: Some(self.memory_report()),
             data_bytes: self.cx.store.bytes(),
-            data_limit_bytes: Some(options.max_memory_bytes).filter(|bytes| *bytes > 0),
+            data_limit_bytes: Some(self.cx.max_memory_bytes()).filter(|bytes| *bytes > 0),
             disk_free_bytes: Some(self.space.free_bytes()).filter(|bytes| *bytes < u64::MAX),
             disk_total_bytes: self.space.size_bytes(),
             disk_reserve_bytes: options.min_free_space_bytes,
@@ -156,14 +158,25 @@ impl<C> Replica<C> {
                 .filter_map(|joining| joining.outgrown_problem(&self.cx)),
         );
         self.disk_problems(&mut problems);
-        let (bytes, limit) = (self.cx.store.bytes(), self.cx.options.max_memory_bytes);
+        let (bytes, limit) = (self.cx.store.bytes(), self.cx.max_memory_bytes());
         if limit > 0 && bytes >= limit - limit / 20 {
+            let (setting, remedy) = match self.cx.store.eviction().max_memory_bytes {
+                0 => ("limits.max_memory", "on all nodes"),
+                _ => ("maxmemory", "with CONFIG SET"),
+            };
             problems.push(format!(
-                "keys and values use {bytes} bytes, and limits.max_memory allows {limit}: above the limit, \
-                 writes that add data fail with OOM; delete keys, or raise the limit on all nodes"
+                "keys and values use {bytes} bytes, and {setting} allows {limit}: above the limit, \
+                 writes that add data fail with OOM; delete keys, or raise the limit {remedy}"
             ));
         }
-        problems.extend(self.cx.memory.problem());
+        problems.extend(self.cx.memory.problem(self.cx.store.cache_footprint()));
+        if self.cx.are_followers_full() {
+            problems.push(
+                "a follower that the quorum needs has reached limits.max_resident_memory: writes that add data fail \
+                 with OOM; delete keys, or give all nodes more memory"
+                    .into(),
+            );
+        }
         problems.extend(self.cx.store.table_problems());
         problems.extend(self.cx.store.import().map(|import| import.problem()));
         if let Some(what) = self.cx.store.unremembered() {

@@ -8,8 +8,8 @@ use super::Replica;
 use crate::kv::{Code, FeatureLevel, Reply, Write};
 use crate::node::context::{Host, Local, Origin, PeerRequest};
 use crate::node::requests::{
-    Header, Proposal, Proposer, StreamRequest, StreamResponse, Verdict, capacity_error, disk_error,
-    overload_error, undecodable,
+    Header, Proposal, Proposer, StreamRequest, StreamResponse, Verdict, WriteKind, capacity_error,
+    disk_error, overload_error, undecodable,
 };
 use crate::raft::{Term, Ticks};
 
@@ -18,7 +18,7 @@ impl<C> Replica<C> {
     pub(super) fn write(
         &mut self,
         write: Arc<Write>,
-        may_skip_log: bool,
+        kind: WriteKind,
         local: Local,
         host: &mut impl Host<CallId = C>,
     ) {
@@ -27,10 +27,7 @@ impl<C> Replica<C> {
             return local.reply(error);
         }
         if self.own_writes.accepts(&self.cx) {
-            if let Some(proposal) = self
-                .own_writes
-                .submit(&mut self.cx, write, may_skip_log, local, host)
-            {
+            if let Some(proposal) = self.own_writes.submit(&mut self.cx, write, kind, local, host) {
                 self.pace(proposal, host);
             }
             return;
@@ -158,7 +155,10 @@ impl<C> Replica<C> {
         }
         let deadline = self.cx.request_deadline();
         match Write::decode_or_defer(write) {
-            Ok(write) => self.pace(Proposal::new(&self.cx, write, deadline, proposer), host),
+            Ok(write) => self.pace(
+                Proposal::new(&self.cx, write, deadline, proposer).of_kind(header.kind),
+                host,
+            ),
             Err(reason) => self.reject(proposer, undecodable(&reason), host),
         }
     }
@@ -198,12 +198,12 @@ impl<C> Replica<C> {
         if !self.is_current(&proposal.proposer) {
             return self.return_for_retry(proposal, host);
         }
-        let tag = proposal.proposer.tag();
         match self
             .admission
-            .append(&mut self.cx, &self.space, write, encoded, time_ms, tag)
+            .append(&mut self.cx, &self.space, write, encoded, time_ms, &proposal)
         {
             Verdict::Append(id) => {
+                self.stages.record_admission(proposal.since, self.cx.now.at);
                 self.timings.proposed(id, self.cx.now.at);
                 match proposal.proposer {
                     Proposer::Own(attempt) => self.own_writes.on_appended(attempt, id.index),

@@ -26,7 +26,7 @@ pub(super) struct InlineReads {
 impl InlineReads {
     /// The work includes the size of the replies, so it is also limited to a quarter of the free memory.
     pub(super) fn begin_iteration(&mut self, allocation_bytes: u64) {
-        self.work = (allocation_bytes / 2).min(ITERATION_WORK as u64) as usize;
+        self.work = (allocation_bytes / 2).clamp(READ_WORK as u64, ITERATION_WORK as u64) as usize;
     }
 
     /// Returns `None` if the read is too large.

@@ -13,7 +13,7 @@ mod transfers;
 mod waiters;
 mod writes;
 
-pub use admission::{Admission, Verdict, capacity_error, disk_error, needs_full_followers, overload_error};
+pub use admission::{Admission, Verdict, capacity_error, disk_error, overload_error};
 pub use blocked::{Blocked, Command as BlockedCommand, Registrar};
 pub use errors::{not_leader, read_stopped, unavailable, undecodable};
 pub use read_queue::{Read, ReadKind};
@@ -23,4 +23,5 @@ pub use tracked::TrackedRequests;
 pub use transfers::Transfers;
 pub use writes::{
     Header, InboundStreams, OwnWrites, ParkedWrites, Proposal, Proposer, StreamRequest, StreamResponse,
+    WriteKind,
 };

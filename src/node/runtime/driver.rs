@@ -249,6 +249,7 @@ impl Driver {
             arrived += submission.requests.len();
             self.queue.shared.pressure.taken(submission.requests.len());
             if submission.asks_for_status() {
+                self.replica.count_memory();
                 self.queue.publish(self.replica.versions());
                 self.queue.publish_sizes(&self.replica.context().store);
                 self.queue.publish_resources(self.replica.resources());
@@ -280,17 +281,17 @@ impl Driver {
             return false;
         };
         let cx = self.replica.context();
-        if let Some(bytes) = gauge.measure_if_due(cx.now.ticks, cx.store.applied(), cx.store.footprint()) {
-            gauge.defragment_if_due(cx.now.ticks, cx.raft.snapshot().last.index, bytes);
-            self.replica.on_resident_memory(bytes, gauge.limit.bytes);
+        if let Some(bytes) = gauge.measure_if_due(cx.now.ticks, cx.store.applied(), &cx.memory) {
+            self.replica.record_memory(bytes, gauge.memory.limit);
             let cx = self.replica.context();
-            let headroom = &self.queue.shared.headroom;
-            headroom.record(cx.own_allowance().allocation_bytes, gauge.limit.bytes);
-            self.io
-                .snapshots
-                .receive_to_disk(cx.memory.fits_only_one(&cx.store));
+            if !self.replica.is_writing_snapshot() {
+                gauge.defragment_if_due(cx.now.ticks, cx.raft.snapshot().last.index, &cx.memory);
+            }
+            // Freeing a small state before another is built would gain nothing.
+            let fits_only_one = cx.memory.is_tight() && cx.memory.is_significant(cx.store.footprint());
+            self.io.snapshots.receive_to_disk(fits_only_one);
         }
-        gauge.advance(|pass| self.replica.defragment(pass))
+        gauge.advance(|pass| self.replica.defragment(pass, &mut self.io))
     }
 
     /// Stores what connections read without a request.
@@ -305,6 +306,7 @@ impl Driver {
         let node_entries = replica.context().store.stream_node_entries();
         shared.stream_node_entries.store(node_entries, Ordering::Relaxed);
         let store = &replica.context().store;
+        shared.level.store(store.level().0, Ordering::Relaxed);
         let shard = store
             .shard()
             .or_else(|| replica.context().awaited_slots().map(Shard::owning));

@@ -1,6 +1,6 @@
 //! The handle through which callers submit requests, and the queue that the driver reads.
 
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU16, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU16, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -8,15 +8,14 @@ use tokio::sync::mpsc;
 
 use super::availability::Availability;
 use super::census::{CensusCall, CensusQueue};
-use super::headroom::Headroom;
 use super::memory::MemoryLimit;
 use super::pressure::Pressure;
 use super::users::AppliedUsers;
 use crate::base::lock;
 use crate::base::platform::unix_time;
 use crate::kv::{
-    CacheCounts, Code, DatabaseSize, Error, ExecutionBudget, History, NODE_MAX_ENTRIES, RedeliveryCounts,
-    Reply, ScriptCounts, Shard, Store,
+    CacheCounts, Code, DatabaseSize, Error, ExecutionBudget, FeatureLevel, History, NODE_MAX_ENTRIES,
+    RedeliveryCounts, Reply, ScriptCounts, Shard, Store,
 };
 use crate::node::api::{
     Answer, AnyBatch, Inspection, Operation, Outcome, Resources, Stages, Stamp, Submission, Task, Tasks,
@@ -24,6 +23,7 @@ use crate::node::api::{
 };
 use crate::node::cluster::{Directory, HostCheck};
 use crate::node::feeds::{Broker, ClientCommands, Feeds, StaleReader, StaleReaders, Tracker};
+use crate::node::memory::{Ledger, Limit};
 use crate::raft::Membership;
 use crate::storage::HistoryExtent;
 
@@ -47,7 +47,9 @@ pub(crate) struct Shared {
     pub(super) health_check: HostCheck,
     pub(super) is_stopping: Arc<AtomicBool>,
     pub(super) memory_limit: Arc<OnceLock<MemoryLimit>>,
-    pub(super) headroom: Arc<Headroom>,
+    pub(super) ledger: Arc<Ledger>,
+    /// The feature level of the applied state; 0 until it is loaded.
+    pub(crate) level: Arc<AtomicU32>,
     pub(crate) broker: Broker,
     commands: ClientCommands,
     pub(super) census: CensusQueue,
@@ -225,8 +227,13 @@ impl Node {
     }
 
     #[inline]
-    pub(crate) fn headroom(&self) -> &Arc<Headroom> {
-        &self.shared.headroom
+    pub(crate) fn ledger(&self) -> &Arc<Ledger> {
+        &self.shared.ledger
+    }
+
+    /// The cluster may have a higher level by now, but never a lower one.
+    pub(crate) fn level(&self) -> FeatureLevel {
+        FeatureLevel(self.shared.level.load(Ordering::Relaxed))
     }
 
     /// What this node's memory allows a transaction now; `None` if only the fixed limits apply.
@@ -330,11 +337,11 @@ impl Node {
 
     /// Limits the resident memory of the process; call it once, before the node runs. The node calls `purge`, which
     /// must not block, to have free memory returned to the system.
-    pub(crate) fn limit_resident_memory(&self, bytes: u64, purge: fn()) {
-        self.shared.headroom.assume_full(bytes);
+    pub(crate) fn limit_resident_memory(&self, limit: Limit, purge: fn()) {
+        self.shared.ledger.assume_full(limit);
         self.shared
             .memory_limit
-            .get_or_init(|| MemoryLimit { bytes, purge });
+            .get_or_init(|| MemoryLimit { limit, purge });
     }
 
     /// Withdraws this node's priority, so that no leader prefers it as a successor.

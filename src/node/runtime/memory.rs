@@ -3,8 +3,9 @@
 
 use std::io;
 
-use crate::base::platform::ResidentMemory;
+use crate::base::platform::{ResidentMemory, release_empty_pages};
 use crate::kv::Defragmentation;
+use crate::node::memory::{Limit, Usage};
 use crate::raft::{Index, Ticks};
 
 /// The time between two measurements on a busy node. One takes a few microseconds and never blocks.
@@ -14,15 +15,12 @@ const MEASURE_INTERVAL_MS: u64 = 10;
 const QUIET_MS: u64 = 5000;
 const BURST_ENTRIES: u64 = 1000;
 
-/// A pass that raises resident memory by this much is cancelled. Other blocks of a leaf's size can fill the pages that
-/// look empty to it.
-const PASS_GROWTH_MAX_BYTES: u64 = 4 << 20;
+/// How often the event loop releases its empty pages in a process that is much larger than its accounts.
+const RELEASE_MS: u64 = 1000;
 
-/// The time between two purges of a process that is much larger than its state.
-const SURPLUS_PURGE_MS: u64 = 1000;
-
-/// The time until a partial pass is repeated.
+/// The time until a partial pass is repeated, normally and on a tight node.
 const PASS_RETRY_MS: u64 = 60_000;
+const TIGHT_RETRY_MS: u64 = 1000;
 
 /// Detects the end of a burst of writes, which leaves freed log entries and snapshot copies behind.
 #[derive(Debug, Default)]
@@ -48,75 +46,77 @@ impl Bursts {
 /// A limit on resident memory.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct MemoryLimit {
-    pub(super) bytes: u64,
+    pub(super) limit: Limit,
     /// Asks the allocator to return free memory to the system. Must not block.
     pub(super) purge: fn(),
 }
 
 #[derive(Debug)]
 pub(super) struct MemoryGauge {
-    pub(super) limit: MemoryLimit,
+    pub(super) memory: MemoryLimit,
     resident: ResidentMemory,
     due: Ticks,
     bursts: Bursts,
-    surplus_purge_due: Ticks,
+    release_due: Ticks,
     defragmentation: Option<Defragmentation>,
     /// The newest snapshot when the last pass started.
     defragmented_after: Index,
-    /// The time and the resident bytes at that start.
-    pass_start: (Ticks, u64),
+    started_at: Ticks,
+    /// The least overhead and gaps since that start.
+    least_waste_bytes: u64,
     was_partial: bool,
 }
 
 impl MemoryGauge {
     /// Returns `None`, after a warning, if the system does not report resident memory.
-    pub(super) fn open(limit: MemoryLimit) -> Option<MemoryGauge> {
+    pub(super) fn open(memory: MemoryLimit) -> Option<MemoryGauge> {
         let warn = |error: &io::Error| {
             tracing::warn!(%error, "cannot measure resident memory; limits.max_resident_memory has no effect");
         };
         Some(MemoryGauge {
-            limit,
+            memory,
             resident: ResidentMemory::open().inspect_err(warn).ok()?,
             due: Ticks(0),
             bursts: Bursts::default(),
-            surplus_purge_due: Ticks(0),
+            release_due: Ticks(0),
             defragmentation: None,
             defragmented_after: Index(0),
-            pass_start: (Ticks(0), 0),
+            started_at: Ticks(0),
+            least_waste_bytes: 0,
             was_partial: false,
         })
     }
 
     /// Returns the resident bytes if a measurement is due.
-    pub(super) fn measure_if_due(&mut self, now: Ticks, applied: u64, state_bytes: u64) -> Option<u64> {
+    pub(super) fn measure_if_due(&mut self, now: Ticks, applied: u64, usage: &Usage) -> Option<u64> {
         if now < self.due {
             return None;
         }
         self.due = now.after(MEASURE_INTERVAL_MS);
         let bytes = self.resident.bytes().ok()?;
-        // Freed memory raises the execution budget only once it is returned. Buffers explain a sixth of the limit.
-        let has_surplus =
-            now >= self.surplus_purge_due && bytes.saturating_sub(state_bytes) > self.limit.bytes / 4;
-        // Early enough that memory which is merely cached does not count as a problem.
-        if self.bursts.has_ended(now, applied) || has_surplus || bytes > self.limit.bytes / 4 * 3 {
-            self.surplus_purge_due = now.after(SURPLUS_PURGE_MS);
-            (self.limit.purge)();
+        let (always, sometimes) = usage.needs_purge();
+        if self.bursts.has_ended(now, applied) || (always || sometimes) && now >= self.release_due {
+            self.release_due = now.after(if always { RELEASE_MS / 4 } else { RELEASE_MS });
+            release_empty_pages();
+            (self.memory.purge)();
+        } else if always {
+            (self.memory.purge)();
         }
         Some(bytes)
     }
 
-    /// Starts one pass after each snapshot, so that the passes cost a fraction of what the snapshots do. It waits until
-    /// the node is quiet, because the next snapshot of a busy node needs the gaps again.
-    pub(super) fn defragment_if_due(&mut self, now: Ticks, snapshot: Index, resident_bytes: u64) {
-        let (started_at, start_bytes) = self.pass_start;
-        let is_due =
-            snapshot != self.defragmented_after || self.was_partial && now >= started_at.after(PASS_RETRY_MS);
-        if let Some(pass) = &mut self.defragmentation {
-            if resident_bytes > start_bytes + PASS_GROWTH_MAX_BYTES {
-                pass.cancel();
-            }
-        } else if is_due && !self.bursts.is_busy {
-            (self.defragmented_after, self.pass_start) = (snapshot, (now, resident_bytes));
+    /// A tight node starts a pass whenever the memory that no account explains has grown. Any other starts one after
+    /// each snapshot, so that the passes cost a fraction of what the snapshots do. It waits until it is quiet, because
+    /// the next snapshot of a busy node needs the gaps again.
+    pub(super) fn defragment_if_due(&mut self, now: Ticks, snapshot: Index, usage: &Usage) {
+        let waste_bytes = usage.overhead_bytes() + usage.gap_bytes();
+        self.least_waste_bytes = self.least_waste_bytes.min(waste_bytes);
+        let may_retry = |ms| self.was_partial && now >= self.started_at.after(ms);
+        let is_urgent = usage.is_tight()
+            && (usage.is_significant(waste_bytes - self.least_waste_bytes) || may_retry(TIGHT_RETRY_MS));
+        let is_due = snapshot != self.defragmented_after || may_retry(PASS_RETRY_MS);
+        if self.defragmentation.is_none() && (is_urgent || is_due && !self.bursts.is_busy) {
+            (self.defragmented_after, self.started_at, self.least_waste_bytes) = (snapshot, now, waste_bytes);
             self.defragmentation = Some(Defragmentation::new());
         }
     }
@@ -126,7 +126,8 @@ impl MemoryGauge {
         if let Some(pass) = self.defragmentation.take_if(|pass| !step(pass)) {
             self.was_partial = pass.is_partial();
             drop(pass);
-            (self.limit.purge)();
+            release_empty_pages();
+            (self.memory.purge)();
         }
         self.defragmentation.is_some()
     }
@@ -146,44 +147,63 @@ mod tests {
         assert_eq!(ends.collect::<Vec<_>>(), [34]);
     }
 
+    fn gauge() -> MemoryGauge {
+        let (limit, purge) = (Limit::new(1000), || {});
+        MemoryGauge::open(MemoryLimit { limit, purge }).unwrap()
+    }
+
+    fn runs_pass(gauge: &mut MemoryGauge, second: u64, applied: u64, snapshot: u64, usage: &Usage) -> bool {
+        gauge
+            .measure_if_due(Ticks(second * 1000), applied, usage)
+            .unwrap();
+        gauge.defragment_if_due(Ticks(second * 1000), Index(snapshot), usage);
+        let runs = gauge.defragmentation.is_some();
+        if runs {
+            assert!(!gauge.advance(|pass| pass.step(&mut crate::kv::Store::new())));
+        }
+        runs
+    }
+
     #[test]
     fn a_quiet_node_defragments_once_after_a_snapshot() {
-        let limit = MemoryLimit {
-            bytes: 1,
-            purge: || {},
-        };
-        let (mut gauge, mut store) = (MemoryGauge::open(limit).unwrap(), crate::kv::Store::new());
-        let mut runs_at = |second: u64, applied: u64, snapshot: u64| {
-            gauge.measure_if_due(Ticks(second * 1000), applied, 0).unwrap();
-            gauge.defragment_if_due(Ticks(second * 1000), Index(snapshot), 0);
-            let runs = gauge.defragmentation.is_some();
-            assert!(!gauge.advance(|pass| pass.step(&mut store)));
-            runs
-        };
+        let (mut gauge, usage) = (gauge(), Usage::new(Default::default()));
+        let mut runs_at =
+            |second, applied, snapshot| runs_pass(&mut gauge, second, applied, snapshot, &usage);
         assert!(!runs_at(0, 0, 0));
         assert!(!runs_at(1, 5000, 4000), "it is busy");
         assert!(runs_at(6, 5000, 4000));
         assert!(!runs_at(20, 5000, 4000));
         assert!(runs_at(21, 5000, 5000));
         gauge.was_partial = true;
-        for (second, runs) in [(80, false), (81, true)] {
-            gauge.defragment_if_due(Ticks(second * 1000), Index(5000), 0);
-            assert_eq!(gauge.defragmentation.is_some(), runs);
-        }
+        assert_eq!(
+            [80, 81].map(|second| runs_pass(&mut gauge, second, 5000, 5000, &usage)),
+            [false, true]
+        );
     }
 
     #[test]
-    fn a_pass_that_raises_resident_memory_is_cancelled() {
-        let mut store = crate::kv::Store::at_latest_level();
-        let keys: String = (0..20_000).map(|n| format!(" {n} v")).collect();
-        let write = crate::kv::Write::new(crate::kv::Mutation::parse(&format!("MSET{keys}")), None);
-        store.apply_entry(1, 1000, &crate::kv::LogEntry::Write(write));
-        for (growth, continues) in [(PASS_GROWTH_MAX_BYTES, true), (PASS_GROWTH_MAX_BYTES + 1, false)] {
-            let (bytes, purge) = (1, || {});
-            let mut gauge = MemoryGauge::open(MemoryLimit { bytes, purge }).unwrap();
-            gauge.defragment_if_due(Ticks(0), Index(1), 100);
-            gauge.defragment_if_due(Ticks(10), Index(1), 100 + growth);
-            assert_eq!(gauge.advance(|pass| pass.step(&mut store)), continues);
+    fn a_busy_node_defragments_when_it_is_tight_and_its_gaps_have_grown() {
+        let (mut gauge, mut usage) = (gauge(), Usage::new(Default::default()));
+        let steps = [
+            (800, 700, false),
+            (950, 850, true),
+            (950, 840, false),
+            (950, 500, true),
+            (950, 500, false),
+        ];
+        for (second, (resident_bytes, state_bytes, runs)) in (1..).zip(steps) {
+            let sample = crate::node::memory::Sample {
+                resident_bytes,
+                state_bytes,
+                ..Default::default()
+            };
+            usage.forget_samples();
+            usage.record(Ticks(second * 1000), Limit::new(1000), sample);
+            assert_eq!(
+                runs_pass(&mut gauge, second, second * 5000, 0, &usage),
+                runs,
+                "{second}"
+            );
         }
     }
 }

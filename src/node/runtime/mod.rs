@@ -7,7 +7,6 @@ mod commit_schedule;
 mod driver;
 mod faults;
 mod handle;
-mod headroom;
 mod io;
 mod joining;
 mod memory;
@@ -35,7 +34,6 @@ pub(crate) use handle::is_stopping;
 #[cfg(test)]
 pub(crate) use handle::reply_loading;
 pub use handle::{Node, Queue, stopping};
-pub(crate) use headroom::Headroom;
 pub use persist::persist_batch;
 pub(crate) use shards::link_shards;
 pub use snapshot_workers::yield_to_requests;

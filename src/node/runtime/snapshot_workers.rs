@@ -303,7 +303,7 @@ fn run_file_jobs(
     stopping: &AtomicBool,
     shortage: &Shortage,
 ) {
-    while let Ok(job) = jobs.recv() {
+    while let Some(job) = platform::next_job(jobs) {
         match job {
             FileJob::RemoveHistory => archive.remove_except(None),
             FileJob::Take(header, view, history) => {

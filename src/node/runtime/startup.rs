@@ -17,7 +17,7 @@ use super::snapshot_workers::SnapshotThreads;
 use super::worker::Worker;
 use super::{NodeError, Options};
 use crate::kv::{History, Store};
-use crate::node::context::{BufferBudget, Founding, Settings};
+use crate::node::context::{Founding, Settings};
 use crate::node::feeds::Archive;
 use crate::node::membership::Joining;
 use crate::node::replica::Replica;
@@ -81,6 +81,7 @@ pub async fn run_with(
     let replica = Replica::new(options.machine, raft, loaded.store, clock.now())
         .with_snapshot(replayed.snapshot)
         .with_feeds(queue.feeds(history))
+        .with_ledger(Arc::clone(&queue.shared.ledger))
         .with_settings(settings)
         .with_joining(joining)
         .with_host_check(queue.shared.health_check.clone())
@@ -139,8 +140,8 @@ async fn load(
         let joining = auto_join.then(|| resume_joining(&storage.dir, membership, &mut loaded));
         let joining = joining.transpose().map_err(storage::OpenError::from)?;
         let mut history = archive.load(&loaded.store);
-        if let Some(limit) = memory_limit.get() {
-            history.set_budget(BufferBudget::new(limit.bytes).history_bytes);
+        if let Some(memory) = memory_limit.get() {
+            history.set_budget(memory.limit.history_max_bytes());
         }
         let replayed = Replayed::apply(&loaded.storage, &mut loaded.store, &mut history)?;
         Ok((loaded, history, replayed, joining))

@@ -167,7 +167,7 @@ impl Calls<'_, '_> {
             // A script's writes reach the log only when it ends, so they have no copies yet.
             Request::Wait { is_synced: false, .. } => Reply::Integer(0),
             Request::Wait { is_synced: true, .. } => Reply::List(vec![Reply::Integer(0); 2]),
-            Request::Info(sections) => server::info(self.draft.store(), &sections),
+            Request::Info(sections) => server::info(self.draft.store(), self.draft.selected(), &sections),
             Request::Describe(describe) => describe.finish(self.execute(describe.to_read().into())?),
             Request::Topics(query) => {
                 let grants = self.grants;

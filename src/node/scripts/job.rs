@@ -8,6 +8,7 @@ use super::timer::{Progress, Timer};
 use crate::base::lock;
 use crate::kv::{Code, Error, Evaluation, ScriptAction, Store, Write, err};
 use crate::node::context::Context;
+use crate::node::memory::{Account, Reservation};
 use crate::raft::Ticks;
 use crate::script;
 
@@ -31,6 +32,8 @@ pub struct Job<T> {
     deadline: Ticks,
     /// No budget counts the parts of the state that a script copies by changing them.
     cutoff_bytes: Option<u64>,
+    /// For its heap.
+    _memory: Reservation,
     progress: Arc<Progress>,
     /// When it was last polled, and the command that was running.
     seen: (Ticks, Option<u64>),
@@ -48,6 +51,12 @@ impl<T: Send + 'static> Job<T> {
         finish: impl FnOnce(Evaluation) -> T + Send + 'static,
     ) -> (Job<T>, Box<dyn FnOnce() + Send>) {
         timer.execution = cx.execution_budget();
+        let (cutoff_bytes, mut memory) = (cx.script_cutoff(), cx.memory.ledger().open(Account::Scripts));
+        memory.set(
+            cutoff_bytes
+                .and(timer.execution)
+                .map_or(0, |budget| budget.bytes() as u64),
+        );
         let job = Job {
             started: cx.now.ticks,
             timeout_prefix: match write.mutation().first_script().map(|script| script.action) {
@@ -55,7 +64,8 @@ impl<T: Send + 'static> Job<T> {
                 _ => "",
             },
             deadline: cx.now.ticks.after(time_limit_ms(cx)),
-            cutoff_bytes: cx.script_cutoff(),
+            cutoff_bytes,
+            _memory: memory,
             progress: Arc::default(),
             seen: (cx.now.ticks, None),
             result: Arc::default(),
@@ -176,6 +186,7 @@ mod tests {
             timeout_prefix: "",
             deadline: Ticks(1000),
             cutoff_bytes: None,
+            _memory: Arc::<crate::node::Ledger>::default().open(Account::Scripts),
             progress: Arc::default(),
             seen: (Ticks(0), None),
             result: Arc::default(),

@@ -15,6 +15,7 @@ use super::timer::{Timer, Usage};
 use crate::base::backoff::Backoff;
 use crate::kv::{Code, Error, Evaluation, Reply, Store, Write};
 use crate::node::context::{Context, Host, ReplyRate};
+use crate::node::memory::MemoryState;
 use crate::node::requests::ScriptRead;
 use crate::raft::Ticks;
 
@@ -219,7 +220,7 @@ impl LocalScripts {
 /// Each script that waits may keep a different old state alive.
 fn cannot_wait(script: &ScriptRead, cx: &Context) -> bool {
     script.deadline <= cx.now.ticks
-        || cx.memory.free_bytes() == 0 && script.store.applied() != cx.store.applied()
+        || cx.memory.state() >= MemoryState::Full && script.store.applied() != cx.store.applied()
 }
 
 fn busy() -> Error {

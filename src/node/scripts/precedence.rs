@@ -4,6 +4,9 @@
 //! a write that would take, delete or return such an element waits in the scheduler until the waiters' commands are in
 //! the log. The leader accepts for its own waiters at once; a follower needs the commit of the push and a round trip.
 //!
+//! A script that is not pipelined waits only for committed reservations. Its client cannot know of a later push, and
+//! workers that poll with a script would otherwise wait for every push, and run the script twice.
+//!
 //! Only fairness depends on this. The writes behind wait too, so the wait is short, and a write that has exhausted it
 //! proceeds: the waiter then finds nothing, and waits on. For a request timeout, no other write waits for that node.
 
@@ -12,6 +15,7 @@ use std::sync::Arc;
 
 use crate::kv::{ReservationId, Reservations, Store, Target};
 use crate::node::context::Context;
+use crate::node::requests::{Proposal, WriteKind};
 use crate::raft::{EntryId, Ticks};
 
 /// The reservations in the state at the end of the log.
@@ -51,13 +55,13 @@ impl Precedence {
             .is_some_and(|(last, until)| last == cx.raft.log().last() && cx.now.ticks < until)
     }
 
-    /// Whether the first write, which arrived at `received_at`, has to wait.
-    pub fn must_wait<'a>(
+    /// Whether the first write has to wait.
+    pub fn must_wait<'a, C>(
         &mut self,
         cx: &Context,
         reserved: &Reserved,
         targets: impl IntoIterator<Item = Target<'a>>,
-        received_at: Ticks,
+        first: &Proposal<C>,
     ) -> bool {
         let has_waited = self.wait.is_some();
         self.clear();
@@ -67,13 +71,16 @@ impl Precedence {
         let (now, mut others) = (cx.now.ticks, Vec::new());
         self.late.retain(|_, until| now < *until);
         for queue in reserved.reservations.on(targets) {
-            let mut queue = queue.peekable();
+            let is_known = |id: &ReservationId| {
+                first.kind != WriteKind::LoneScript || id.index <= cx.raft.commit_index().0
+            };
+            let mut queue = queue.take_while(is_known).peekable();
             let own = std::iter::from_fn(|| queue.next_if(|id| id.waiter.node == cx.raft.id().0));
             self.own.extend(own);
             let other = queue.next().map(|id| id.waiter.node);
             others.extend(other.filter(|node| !self.late.contains_key(node)));
         }
-        let until = received_at.max(self.resumed_at).after(cx.precedence_ms());
+        let until = first.received_at.max(self.resumed_at).after(cx.precedence_ms());
         if now < until && !(self.own.is_empty() && others.is_empty()) {
             self.wait = Some((cx.raft.log().last(), until));
         } else if has_waited {

@@ -97,6 +97,16 @@ impl<C> Scripts<C> {
         self.queue.len()
     }
 
+    /// The size of the writes in the queue.
+    pub fn bytes(&self) -> usize {
+        self.queue.bytes()
+    }
+
+    /// Drops the speculative state, which the next script builds again.
+    pub fn drop_speculation(&mut self, host: &mut impl Host) {
+        self.speculation.discard(host);
+    }
+
     /// The oldest write, which may be running.
     pub fn first(&self) -> Option<&Proposal<C>> {
         self.queue.front()
@@ -155,7 +165,7 @@ impl<C> Scripts<C> {
         {
             return Some((queued.proposer, cx.store.function_stats(Some(running))));
         }
-        if !self.queue.has_capacity() {
+        if !self.queue.has_capacity(cx) {
             return Some((queued.proposer, Reply::Error(rejection(cx, SLOW_SCRIPTS))));
         }
         if cx.is_stalled() || !matches!(self.phase, Phase::New) {
@@ -255,10 +265,7 @@ impl<C> Scripts<C> {
             }
         };
         let (reserved, targets) = (Reserved::of(store, cx), first.write.targets());
-        (!self
-            .precedence
-            .must_wait(cx, &reserved, targets, first.received_at))
-        .then_some(Verdict::Append)
+        (!self.precedence.must_wait(cx, &reserved, targets, first)).then_some(Verdict::Append)
     }
 
     /// Runs the first write here, or starts it on the worker. Returns `None` if it has not finished.
@@ -281,7 +288,7 @@ impl<C> Scripts<C> {
             timer = services.timer(cx, cx.time_ms(), host);
         }
         let store = store?;
-        let (reserved, received_at) = (Reserved::of(store, cx), first.received_at);
+        let reserved = Reserved::of(store, cx);
         if is_slow {
             let store = store.clone();
             self.start_job(cx, store, &reserved, timer, services, host);
@@ -294,9 +301,7 @@ impl<C> Scripts<C> {
             if let Ok(evaluation) = result {
                 self.usage.add(&timer);
                 if let Evaluation::Entry(effects) = &evaluation
-                    && self
-                        .precedence
-                        .must_wait(cx, &reserved, effects.targets(), received_at)
+                    && self.precedence.must_wait(cx, &reserved, effects.targets(), first)
                 {
                     self.speculation.discard_if_ahead(cx, host);
                     return None;
@@ -323,9 +328,7 @@ impl<C> Scripts<C> {
         host: &mut impl Host,
     ) {
         if let Some(first) = self.queue.front()
-            && !self
-                .precedence
-                .must_wait(cx, reserved, [Target::All], first.received_at)
+            && !self.precedence.must_wait(cx, reserved, [Target::All], first)
         {
             let (time_ms, tag, write) = (timer.time_ms(), first.proposer.tag(), Arc::clone(&first.write));
             let verdict = move |evaluation| Verdict::of(evaluation, time_ms, tag);

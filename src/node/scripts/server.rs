@@ -213,7 +213,7 @@ fn subscribers<A: From<Request>>(args: &Args<'_>, kind: TopicKind) -> Result<A, 
 
 /// The part of `INFO` that does not depend on the node, which the caller does not choose. A script sees the current
 /// data wherever it runs, so its role is always `master`.
-pub fn info(store: &Store, requested: &[String]) -> Reply {
+pub fn info(store: &Store, db: DbIndex, requested: &[String]) -> Reply {
     let version = env!("CARGO_PKG_VERSION");
     let sizes = store.database_sizes().into_iter();
     let keyspace = sizes.map(|size| {
@@ -236,7 +236,7 @@ pub fn info(store: &Store, requested: &[String]) -> Reply {
             "Memory",
             vec![
                 format!("used_memory:{}", store.bytes()),
-                "maxmemory_policy:noeviction".into(),
+                format!("maxmemory_policy:{}", store.policy_of(db).name()),
             ],
         ),
         ("Replication", vec!["role:master".into()]),

@@ -91,7 +91,7 @@ impl Speculation {
         }
     }
 
-    fn discard(&mut self, host: &mut impl Host) {
+    pub fn discard(&mut self, host: &mut impl Host) {
         if let Some(store) = self.store.take() {
             host.discard(store.into());
         }

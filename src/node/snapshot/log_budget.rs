@@ -8,13 +8,16 @@
 //! fits there too.
 //!
 //! If the log nears its limit before the snapshot is finished, the leader admits writes at the rate that would fill
-//! the rest in one request timeout. They get `BUSY` only if the log still fills up. From 90% of its memory limit, the
-//! leader slows writes down to 1/1024 of that limit per request timeout while it writes a snapshot, and to 1/64 while
-//! it sends one.
+//! the rest in one request timeout. They get `BUSY` only if the log still fills up.
+//!
+//! Followers report their memory only once a second, so the same rate limiter keeps writes within the memory of a
+//! tight leader or quorum.
 
 use crate::base::limits::{EXECUTION_MAX_BYTES, REPLY_MAX_BYTES};
-use crate::node::context::{BufferBudget, Context, TURNOVER_MS};
+use crate::node::context::{Context, TURNOVER_MS};
+use crate::node::memory::MemoryState;
 use crate::raft::{AppendPolicy, Ticks};
+use crate::wire::member::WriteDelay;
 
 /// Parked writes are retried at this granularity, so a pause may end this much late. The next one is shorter for it.
 const PAUSE_CREDIT_MS: u64 = 20;
@@ -58,41 +61,38 @@ pub fn crowds_disk(cx: &Context, log_bytes: u64, free_bytes: u64) -> bool {
     left.is_some_and(|left| log_bytes + entries * PADDING_MAX_BYTES > left)
 }
 
-/// Near the memory limit, bounds the log that is retained for followers that need a snapshot. Returns the bytes by
-/// which to pace writes while one is catching up, because it needs another snapshot if that log is dropped.
+/// Keeps the log from exhausting the memory of a tight node.
+///
+/// It is retained for a follower that catches up, which needs another snapshot otherwise, until the node is critical. A
+/// critical follower stops appending while it writes a snapshot, because it cannot truncate its log until then.
 #[inline]
-fn limit_log_for_followers(cx: &mut Context) -> Option<u64> {
-    cx.raft.limit_log_for_followers(None);
-    let limit = cx.memory.limit_bytes().filter(|_| cx.memory.is_near_limit())?;
-    let (share, held) = (BufferBudget::new(limit).log_bytes, cx.raft.log_bytes());
-    let (is_needed, free) = (cx.raft.has_follower_catching_up(), cx.memory.free_bytes());
-    if !is_needed || free == 0 {
-        cx.raft.limit_log_for_followers(Some(share));
-    }
-    // The minimum keeps a follower that never catches up from stopping the writes.
-    is_needed.then(|| free.max(share.saturating_sub(held) as u64).max(limit / 64))
-}
-
-/// While a snapshot is written, its view keeps replaced data alive and the log cannot be truncated, so even a write
-/// that adds no data takes memory. A follower that has none left stops appending, and the leader gets the bytes by
-/// which to pace writes.
-fn limit_growth_during_snapshot(cx: &mut Context) -> Option<u64> {
-    if cx.raft.is_leader() {
-        return cx.memory.snapshot_headroom();
-    }
-    if cx.memory.is_at_ceiling() {
+fn bound_log(cx: &mut Context, is_writing_snapshot: bool) {
+    let is_critical = cx.memory.state() == MemoryState::Critical;
+    let is_bounded = is_critical || cx.memory.is_tight() && !cx.raft.has_follower_catching_up();
+    cx.raft
+        .limit_log_for_followers(is_bounded.then(|| cx.memory.buffer_bytes().0));
+    if is_critical && is_writing_snapshot && !cx.raft.is_leader() {
         // `Space::review` resets the policy periodically, earlier in the iteration.
         cx.raft.set_append_policy(AppendPolicy::Paused);
     }
-    None
 }
 
-/// Overwrites add no data, but each node needs time to free their copies. Near the memory limit, returns the bytes by
-/// which a leader paces writes: twice the free memory per second.
+/// What the memory allows a leader to append in one request timeout.
+///
+/// Even a write that adds no data takes memory until its copies are freed. That takes a moment, or as long as a
+/// snapshot's view keeps replaced data alive, or a follower needs the log.
 #[inline]
-fn limit_turnover(cx: &Context) -> Option<u64> {
-    let half_of_free = (cx.memory.is_scarce() && cx.raft.is_leader()).then(|| cx.allocation_bytes())??;
-    Some(half_of_free.saturating_mul(cx.options.request_timeout_ms) / TURNOVER_MS)
+fn memory_rate(cx: &Context, is_writing_snapshot: bool) -> Option<(u64, WriteDelay)> {
+    let paced_bytes = cx.paced_bytes().filter(|_| cx.raft.is_leader())?;
+    let turnover = paced_bytes.saturating_mul(cx.options.request_timeout_ms) / TURNOVER_MS;
+    let retained = match cx.memory.is_tight() {
+        true if is_writing_snapshot => cx.memory.snapshot_headroom().zip(Some(WriteDelay::Snapshot)),
+        true if cx.raft.has_follower_catching_up() => cx.memory.free_bytes().zip(Some(WriteDelay::CatchUp)),
+        _ => None,
+    };
+    retained
+        .filter(|(bytes, _)| *bytes < turnover)
+        .or(Some((turnover, WriteDelay::Memory)))
 }
 
 /// Keeps Raft's log limit above the snapshot interval, and slows writers down before they reach it.
@@ -104,6 +104,8 @@ pub struct LogBudget {
     used_bytes: u64,
     /// When the bytes appended so far are paid for at the permitted rate.
     paid_at_us: u64,
+    /// What limits that rate, if anything does.
+    cause: Option<WriteDelay>,
 }
 
 impl LogBudget {
@@ -114,6 +116,7 @@ impl LogBudget {
             extra_bytes: used_bytes.saturating_sub(cx.raft.log_limit() / 2),
             used_bytes,
             paid_at_us: 0,
+            cause: None,
         }
     }
 
@@ -133,25 +136,22 @@ impl LogBudget {
         cx.raft.extend_log_limit(self.extra_bytes);
         let left = cx.raft.log_limit().saturating_sub(used_bytes);
         let is_tight = left < cx.raft.log_limit().saturating_sub(interval) / 2;
-        let in_log = (is_writing_snapshot && is_tight && cx.raft.is_leader()).then_some(left);
-        let in_memory = is_writing_snapshot
-            .then(|| limit_growth_during_snapshot(cx))
-            .flatten();
-        match in_log
-            .into_iter()
-            .chain(in_memory)
-            .chain(limit_log_for_followers(cx))
-            .chain(limit_turnover(cx))
-            .min()
-        {
-            None => self.paid_at_us = 0,
-            Some(left) if appended > 0 => self.charge(cx, appended, left),
+        let in_log =
+            (is_writing_snapshot && is_tight && cx.raft.is_leader()).then_some((left, WriteDelay::Log));
+        bound_log(cx, is_writing_snapshot);
+        let rates = in_log.into_iter().chain(memory_rate(cx, is_writing_snapshot));
+        match rates.min_by_key(|(bytes, _)| *bytes) {
+            None => (self.paid_at_us, self.cause) = (0, None),
+            Some((left, cause)) if appended > 0 => {
+                self.cause = Some(cause);
+                self.charge(cx, appended, left);
+            }
             Some(_) => {}
         }
     }
 
-    pub fn paces_until(&self) -> Ticks {
-        Ticks(self.paid_at_us / 1000)
+    pub fn pause(&self) -> Option<(Ticks, WriteDelay)> {
+        self.cause.map(|cause| (Ticks(self.paid_at_us / 1000), cause))
     }
 
     /// Permits the rate that would use up the `left` bytes in one request timeout. The rate falls as they do, but no

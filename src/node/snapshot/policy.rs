@@ -6,8 +6,8 @@
 //!
 //! With enough memory, a node keeps a sixteenth of the data size for lagging followers, but between a quarter and all
 //! of `storage.snapshot_log_bytes`, and at least 32 MiB while writes are heavy. While it sends a snapshot, it keeps up
-//! to twice that setting plus the data size. At its memory limit, that shrinks to an eighth of the limit, and the
-//! follower may need another snapshot.
+//! to twice that setting plus the data size. If that makes its memory critical, it drops the log, and the
+//! follower needs another snapshot.
 
 use super::log_budget::{LogBudget, crowds_disk, snapshot_interval, work_interval};
 use crate::base::words::plain_error;
@@ -16,6 +16,7 @@ use crate::node::context::{Context, Host, Local};
 use crate::node::feeds::Feeds;
 use crate::raft::{EntryId, Index, NodeId, SnapshotHeader, Ticks};
 use crate::storage::Committed;
+use crate::wire::member::WriteDelay;
 
 /// The pause after a failure before the next automatic snapshot.
 const RETRY_MS: u64 = 10_000;
@@ -283,9 +284,13 @@ impl Compaction {
         retry.into_iter().chain(waiting).min()
     }
 
-    /// The time until which writes have to wait, so that the log does not fill up while a snapshot is written.
-    pub fn paces_until(&self) -> Ticks {
-        self.budget.paces_until()
+    /// The time until which writes have to wait, so that neither the log nor the memory fills up, and the cause.
+    pub fn pause(&self) -> Option<(Ticks, WriteDelay)> {
+        self.budget.pause()
+    }
+
+    pub fn is_writing(&self) -> bool {
+        self.in_flight.is_some()
     }
 
     /// Starts a snapshot if one is needed, and truncates the log. Returns whether there is more to do.
@@ -503,5 +508,25 @@ fn max_log_bytes_in_memory(cx: &Context, is_quiet: bool) -> usize {
         usize::MAX
     };
     let wanted = for_state.max(for_followers.min(4 * in_flight));
-    wanted.min(cx.memory.buffers().log_bytes.max(in_flight))
+    match cx.memory.buffer_bytes().0 {
+        bytes if bytes >= wanted.min(in_flight) => wanted.min(bytes),
+        bytes => wanted
+            .min(in_flight)
+            .min(bytes.max(unreplicated_bytes(cx).saturating_mul(2))),
+    }
+}
+
+/// The most of the log that an active follower lacks.
+fn unreplicated_bytes(cx: &Context) -> usize {
+    let (raft, log) = (&cx.raft, cx.raft.log());
+    let active = raft
+        .membership()
+        .others(raft.id())
+        .filter(|id| raft.is_active(*id));
+    let slowest = active
+        .filter_map(|id| Some(raft.progress_of(id)?.match_index))
+        .min();
+    slowest.map_or(0, |index| {
+        log.size_bytes(index.max(log.base().index), log.last().index)
+    })
 }

@@ -400,6 +400,21 @@ pub struct Report {
     /// The sender serves stale reads, and asks the leader to send it each commit index at once.
     #[prost(bool, tag = "18")]
     pub wants_commits: bool,
+    /// What the sender would have free without any work in flight, if it has a limit.
+    #[prost(uint64, optional, tag = "19")]
+    pub spare_bytes: ::core::option::Option<u64>,
+    /// The size of the state at which the sender needs keys to be evicted, if it has a limit.
+    #[prost(uint64, optional, tag = "20")]
+    pub cache_target_bytes: ::core::option::Option<u64>,
+    /// The sender is near its limit on resident memory.
+    #[prost(bool, tag = "21")]
+    pub memory_tight: bool,
+    /// A snapshot, or a member that catches up, keeps the sender's memory from being freed.
+    #[prost(bool, tag = "22")]
+    pub memory_retained: bool,
+    /// The sender is the leader, and has recently delayed writes for the reason with this number. 0 is none.
+    #[prost(uint32, tag = "23")]
+    pub write_delay: u32,
 }
 /// The sender has learned its cluster's id since the handshake. It may travel in either direction and gets no response.
 /// Since version 3.

@@ -10,6 +10,7 @@ mod clients;
 mod connection;
 mod disk;
 mod elections;
+mod memory;
 mod network;
 mod node;
 mod pipeline;

@@ -19,6 +19,7 @@ use raftline::storage::{Committed, JoinRecord};
 use raftline::transport::{CallError, Claim, Members, Profile, Refusal, Release, Report};
 
 use crate::simulator::disk::{Disk, Done, Job, Taking};
+use crate::simulator::memory::Memory;
 use crate::simulator::world::Theme;
 
 /// The node configuration of one run.
@@ -28,6 +29,8 @@ pub struct Setup {
     pub request_timeout_ms: u64,
     pub max_pending: usize,
     pub max_memory_bytes: u64,
+    /// The least `limits.max_resident_memory` of any node, or 0.
+    pub resident_limit_bytes: u64,
     /// `shard.slots`, or empty.
     pub slots: &'static str,
     /// The bytes and milliseconds of the execution budget.
@@ -77,6 +80,7 @@ impl Setup {
     pub fn any(theme: Theme, rng: &mut Rng) -> Setup {
         let mut setup = Setup {
             max_memory_bytes: 0,
+            resident_limit_bytes: 0,
             slots: "",
             execution_limits: None,
             election_timeout_ms: [200, 500, 1000][rng.below(3) as usize],
@@ -342,6 +346,7 @@ impl Host for Effects {
 pub struct Process {
     pub machine: Machine<CallId>,
     effects: Effects,
+    memory: Option<Memory>,
     pub done: Vec<Done>,
     pub inputs: Vec<Input>,
     pub submissions: Vec<Requests>,
@@ -530,6 +535,7 @@ impl Node {
                 .with_settings(self.settings(setup))
                 .with_joining(joining),
             effects,
+            memory: Memory::new(self.id, setup.resident_limit_bytes),
             done: vec![Done::FreeSpace(self.free_bytes_max)],
             inputs: Vec::new(),
             submissions: Vec::new(),
@@ -644,6 +650,10 @@ impl Node {
         let process = self.process.as_mut().expect("a process");
         let Process { machine, effects, .. } = process;
         machine.tick(now);
+        process
+            .memory
+            .iter_mut()
+            .for_each(|memory| memory.measure(machine, now_us));
         effects.advance_entries(now_us);
         let cost = |(after, us)| if machine.applied().0 >= after { us } else { 0 };
         effects.entry_us = self.entry_cost.map(cost);

@@ -113,7 +113,14 @@ fn automatic_joining_never_forms_two_clusters() {
 }
 
 /// Runs, as (seed, nodes), that once found a bug. The simulator has changed since, so they may no longer reach it.
-const KEPT: [(u64, u64); 42] = [
+const KEPT: [(u64, u64); 49] = [
+    (100_113, 3),
+    (1604, 7),
+    (2158, 5),
+    (2418, 3),
+    (1959, 3),
+    (2501, 7),
+    (2539, 5),
     (385, 5),
     (420, 3),
     (521, 7),

@@ -10,6 +10,7 @@ const DISK_WARNING = 0.9;
 const CRITICAL = 0.95;
 const CERTIFICATE_WARNING_MS = 30 * 86_400_000;
 const CPU_SPAN_MS = 5000;
+const PARTS_SHOWN = 3;
 
 /** @typedef {Resources & { id: number, at_ms: number, cpu: number | null }} Row */
 
@@ -66,10 +67,25 @@ function busiest({ busiest, window_ms }) {
   return items.length > 0 ? html("div", "commands", ...items) : null;
 }
 
+/** @param {Row} row */
+function memoryParts({ memory }) {
+  if (!memory) return null;
+  const parts = memory.parts.filter(([, bytes]) => bytes > 0).sort(([, a], [, b]) => b - a);
+  const items = parts.slice(0, PARTS_SHOWN).map(([name, bytes]) => {
+    return html("span", {}, name, html("small", {}, ` ${size(bytes)}`));
+  });
+  if (memory.state !== "normal") items.unshift(html("b", "warn toned", memory.state));
+  if (memory.write_delay) items.push(html("b", "warn toned", `Writes are delayed: ${memory.write_delay}`));
+  const element = html("div", "commands", ...items);
+  element.setAttribute("title", parts.map(([name, bytes]) => `${name} ${size(bytes)}`).join(", "));
+  return element;
+}
+
 /** @type {Record<string, (row: Row) => import("./dom.js").Child>} */
 const COLUMNS = {
   Node: ({ id }) => html("b", {}, id),
   Memory: (row) => usage(row.memory_bytes, row.memory_limit_bytes, size),
+  "Used for": memoryParts,
   Data: (row) => usage(row.data_bytes, row.data_limit_bytes, size),
   Disk: disk,
   Clients: (row) => usage(row.clients, row.clients_limit, integer),

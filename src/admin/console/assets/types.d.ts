@@ -65,6 +65,7 @@ interface ShardView {
 interface Resources {
   memory_bytes: number | null;
   memory_limit_bytes: number | null;
+  memory?: { state: string; parts: [string, number][]; write_delay: string | null } | null;
   data_bytes: number;
   data_limit_bytes: number | null;
   disk_free_bytes: number | null;

@@ -12,6 +12,7 @@ use crate::client::connection::large_read;
 use crate::client::protocol::reply::Encoding;
 use crate::client::testing::fake::Fake;
 use crate::kv::Read;
+use crate::node::MemoryState;
 use crate::node::{Operation, Outcome, ReadMode};
 
 const SOON: Duration = Duration::from_secs(20);
@@ -109,7 +110,7 @@ async fn large_writes_wait_for_admission_while_other_requests_proceed() {
     };
     let (mut fake, request) = (Fake::start(options, Duration::ZERO), set(2 << 20));
     let service = fake.service.clone();
-    let in_flight = service.large.admit(usize::MAX).await;
+    let in_flight = service.admit_large_write(usize::MAX).await;
     let (mut single, mut transaction) = (fake.connect(), fake.connect());
     single.write_all(request.as_bytes()).await.unwrap();
     let queued = format!("MULTI\n{request}EXEC\n");
@@ -122,7 +123,7 @@ async fn large_writes_wait_for_admission_while_other_requests_proceed() {
     drop(in_flight);
     assert_eq!(read_line(&mut single).await, "+OK");
     assert_eq!(read_line(&mut transaction).await, "*1");
-    assert!(timeout(SOON, service.large.admit(usize::MAX)).await.is_ok());
+    assert!(timeout(SOON, service.admit_large_write(usize::MAX)).await.is_ok());
 }
 
 #[tokio::test]
@@ -151,7 +152,10 @@ async fn an_abandoned_upload_is_closed_and_releases_its_memory() {
 async fn a_request_or_transaction_beyond_the_free_memory_is_rejected_while_it_arrives() {
     const ERROR: &str = "-ERR receiving a request of this size would exceed limits.max_resident_memory";
     let fake = Fake::start(Options::default(), Duration::ZERO);
-    fake.service.node.headroom().record(1 << 20, 64 << 20);
+    fake.service
+        .node
+        .ledger()
+        .set_free(MemoryState::Critical, 2 << 20);
     let steps = set(500_000).repeat(20);
     for (input, end) in [
         (set(9 << 20), "nothing was done\r\n:0\r\n"),
@@ -178,7 +182,7 @@ async fn with_little_memory_a_pipeline_starts_only_the_requests_whose_replies_fi
         let mut fake = Fake::start(Options::default(), Duration::ZERO);
         let expected = fake.talk(request).await.repeat(40);
         fake.batches.recv().await;
-        fake.service.node.headroom().record(4 << 20, 64 << 20);
+        fake.service.node.ledger().set_free(MemoryState::Full, 8 << 20);
         assert_eq!(fake.talk(request.repeat(40)).await, expected);
         assert_eq!(fake.batches.recv().await, Some(depth), "{request}");
         assert_eq!(fake.service.reserved_replies.used(), 0);
@@ -193,7 +197,7 @@ async fn a_large_read_gets_busy_if_its_turn_does_not_come() {
     };
     let fake = Fake::start(options, Duration::ZERO);
     let (node, replies) = (&fake.service.node, &fake.service.large_replies);
-    node.headroom().record(1 << 20, 64 << 20);
+    node.ledger().set_free(MemoryState::Critical, 2 << 20);
     let mut unread = replies.share();
     unread.set(2 << 20);
     let Some(Outcome::View(view)) = node.ask(Operation::View(ReadMode::Stale)).await else {
@@ -208,12 +212,43 @@ async fn a_large_read_gets_busy_if_its_turn_does_not_come() {
 async fn a_transaction_that_is_rejected_after_its_wait_releases_its_admission() {
     let fake = Fake::start(Options::default(), Duration::ZERO);
     assert_eq!(fake.talk("ACL SETUSER app on nopass ~* +@all\n").await, "+OK\r\n");
-    let (all, mut client) = (fake.service.large.admit(usize::MAX).await, fake.connect());
+    let (all, mut client) = (fake.service.admit_large_write(usize::MAX).await, fake.connect());
     let input = format!("AUTH app x\nMULTI\n{}EXEC\n", set(2 << 20));
     client.write_all(input.as_bytes()).await.unwrap();
     while !read_line(&mut client).await.starts_with("+QUEUED") {}
     assert_eq!(fake.talk("ACL SETUSER app -exec\n").await, "+OK\r\n");
     drop(all);
     assert!(read_line(&mut client).await.starts_with('-'));
-    assert!(timeout(SOON, fake.service.large.admit(usize::MAX)).await.is_ok());
+    assert!(
+        timeout(SOON, fake.service.admit_large_write(usize::MAX))
+            .await
+            .is_ok()
+    );
+}
+
+#[tokio::test]
+async fn a_pipeline_that_exceeds_the_free_memory_gets_its_first_replies_and_an_error() {
+    for (free_bytes, is_complete) in [(8 << 20, true), (2 << 20, false)] {
+        let options = Options {
+            request_timeout: Duration::from_millis(100),
+            ..Options::default()
+        };
+        let fake = Fake::start(options, Duration::ZERO);
+        fake.service
+            .node
+            .ledger()
+            .set_free(MemoryState::Tight, free_bytes);
+        let (mut client, mut output) = (fake.connect(), String::new());
+        let pipeline = format!("ECHO {}\n", "v".repeat(1000)).repeat(6000) + "QUIT\n";
+        timeout(SOON, client.write_all(pipeline.as_bytes()))
+            .await
+            .unwrap()
+            .unwrap();
+        tokio::io::AsyncReadExt::read_to_string(&mut client, &mut output)
+            .await
+            .unwrap();
+        let last = output.lines().last().unwrap();
+        assert_eq!(last == "+OK", is_complete, "{last}");
+        assert_eq!(last.contains("limits.max_resident_memory"), !is_complete);
+    }
 }

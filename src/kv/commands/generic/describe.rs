@@ -33,11 +33,11 @@ impl<A: From<Describe> + 'static> CommandSpec<A> {
             .parser(|args| describe(args, Property::References)),
         spec("IDLETIME", 3, NO_FLAGS, &[Key::Inspect.at(2)])
             .syntax("key")
-            .summary("returns 0, or _ if absent: key accesses are not tracked")
+            .summary("returns 0, or _ if absent: key accesses are not reported")
             .parser(|args| describe(args, Property::IdleTime)),
         spec("FREQ", 3, NO_FLAGS, &[Key::Inspect.at(2)])
             .syntax("key")
-            .summary("not supported: key accesses are not tracked")
+            .summary("not supported: key accesses are not reported")
             .parser(|args| describe(args, Property::Frequency)),
         Self::HELP,
     ];
@@ -60,7 +60,7 @@ operations! {
     writes {}
     reads {
         180 => V2("MEMORY or OBJECT") #[derive(Clone)] Describe { key: Bytes, property: Property }
-            in Scope::Key(key), UNMETERED;
+            in Scope::Key(key), UNMETERED | ONLY_INSPECTS;
     }
 }
 

@@ -63,8 +63,9 @@ operations! {
     }
     reads {
         6 => BASE("TTL") TimeToLive { key: Bytes, milliseconds: bool }
-            in Scope::Key(key), UNMETERED | BOUND_BY_ARGUMENTS;
-        10 => BASE("EXPIRETIME") ExpireTime { key: Bytes, milliseconds: bool } in Scope::Key(key), UNMETERED;
+            in Scope::Key(key), UNMETERED | BOUND_BY_ARGUMENTS | ONLY_INSPECTS;
+        10 => BASE("EXPIRETIME") ExpireTime { key: Bytes, milliseconds: bool }
+            in Scope::Key(key), UNMETERED | ONLY_INSPECTS;
     }
 }
 

@@ -91,7 +91,7 @@ fn restore<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
     let (mut replace, mut is_absolute, mut has_idle_time, mut has_frequency) = (false, false, false, false);
     let mut at = 4;
     while at < args.len() {
-        // Key accesses are not tracked, so the idle time and frequency are only checked.
+        // Key accesses are not replicated, so the idle time and frequency are only checked.
         if args.is(at, "REPLACE") {
             replace = true;
         } else if args.is(at, "ABSTTL") {

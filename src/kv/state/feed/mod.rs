@@ -200,6 +200,10 @@ impl History {
         }
     }
 
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.events.memory_bytes().0
+    }
+
     /// Lowers the bounds on bytes, from the next entry on.
     pub(crate) fn set_budget(&mut self, bytes: usize) {
         self.budget_bytes = bytes;

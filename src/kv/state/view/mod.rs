@@ -13,6 +13,7 @@ use crate::base::tree::Tree;
 use crate::kv::keyspace::key::Key;
 use crate::kv::keyspace::notify::EventFilter;
 use crate::kv::keyspace::{Keyspace, Record};
+use crate::kv::state::cache::Eviction;
 use crate::kv::state::databases::weight;
 use crate::kv::state::dedup::once::{Token, TokenId};
 use crate::kv::state::dedup::session::Session;
@@ -321,6 +322,11 @@ impl View {
 
     pub(in crate::kv) fn cache(&self) -> Option<&DbSet> {
         self.settings.cache.as_ref()
+    }
+
+    /// `None` while they have their defaults.
+    pub(in crate::kv) fn eviction(&self) -> Option<Eviction> {
+        Some(self.settings.eviction).filter(|eviction| *eviction != Eviction::default())
     }
 
     pub(in crate::kv) fn import(&self) -> Option<Import> {

@@ -14,6 +14,7 @@ mod paged;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::shared::Shared;
+use crate::base::defragment::{Defragmenter, Relocate};
 use crate::base::sequence;
 use packed::Packed;
 use paged::Paged;
@@ -252,6 +253,15 @@ pub(in crate::kv) fn decode_entry(encoded: &[u8]) -> Option<Entry<'_>> {
 
 fn entry(encoded: &[u8]) -> Entry<'_> {
     decode_entry(encoded).unwrap_or_default()
+}
+
+impl Relocate for Table {
+    fn relocate(&mut self, pass: &mut Defragmenter) {
+        match &mut self.0 {
+            Form::Packed(packed) => packed.relocate(pass),
+            Form::Paged(paged) => paged.relocate(pass),
+        }
+    }
 }
 
 #[cfg(test)]

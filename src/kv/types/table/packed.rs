@@ -8,6 +8,7 @@ use triomphe::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Entry, HASH_BYTES, Table, decode_entry};
+use crate::base::defragment::{Defragmenter, Relocate};
 use crate::kv::types::ELEMENT_BYTES;
 
 const ENTRIES_MAX: usize = 8;
@@ -109,5 +110,11 @@ impl<'a> Iterator for Encoded<'a> {
         let (entry, rest) = rest.split_at_checked(usize::from(*length))?;
         self.0 = rest;
         Some(entry)
+    }
+}
+
+impl Relocate for Packed {
+    fn relocate(&mut self, pass: &mut Defragmenter) {
+        self.0.relocate(pass);
     }
 }

@@ -11,6 +11,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::expiry::Expiries;
 use super::{Entry, HASH_BYTES, LONG_NAME, Table, decode_entry};
+use crate::base::defragment::{Defragmenter, Relocate};
 use crate::base::sequence::{Builder, Iter, Sequence};
 use crate::kv::types::summary::Summary;
 
@@ -166,4 +167,10 @@ pub(super) fn entry(item: &[u8]) -> Entry<'_> {
 fn summarize(item: &[u8]) -> Summary {
     let (name, value) = entry(item);
     Summary::element(name.len() + value.len(), xxh3_64(item))
+}
+
+impl Relocate for Paged {
+    fn relocate(&mut self, pass: &mut Defragmenter) {
+        self.items.relocate(pass);
+    }
 }

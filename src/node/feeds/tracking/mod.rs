@@ -59,6 +59,8 @@ struct State {
     table: Table,
     broadcasts: Broadcasts,
     queued: Arc<Memory>,
+    /// The limit for the table and for the queues, if the node has enough memory.
+    max_bytes: Option<usize>,
     /// The client whose write is recorded next, if it has set NOLOOP.
     writer: Option<u64>,
     steps: usize,
@@ -117,9 +119,22 @@ impl Tracker {
 
     /// Limits the memory of the table, and separately that of the queues.
     pub(crate) fn set_max_bytes(&self, bytes: usize) {
+        self.lock().max_bytes = Some(bytes);
+        self.limit_memory(bytes);
+    }
+
+    /// Lowers that limit to what the node's memory allows now.
+    pub(super) fn limit_memory(&self, bytes: usize) {
         let mut state = self.lock();
+        let bytes = state.max_bytes.unwrap_or(usize::MAX).min(bytes);
         state.table.max_bytes = bytes;
         state.queued.max_bytes.store(bytes, Relaxed);
+    }
+
+    /// The memory of the table, and of the queues.
+    pub(super) fn bytes(&self) -> (usize, usize) {
+        let state = self.lock();
+        (state.table.bytes(), state.queued.bytes.load(Relaxed))
     }
 
     /// 0 means no limit.

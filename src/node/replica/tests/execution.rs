@@ -116,11 +116,9 @@ fn the_next_leader_runs_a_long_script_again() {
 #[test]
 fn the_budget_follows_the_memory_of_a_quorum() {
     let mut world = with_budget();
-    world.machine(1).on_resident_memory(0, 24 << 30);
+    world.machine(1).hold_memory(0, 24 << 30);
     for (id, resident_mib) in [(2, 400), (3, 700)] {
-        world
-            .machine(id)
-            .on_resident_memory(resident_mib << 20, 800 << 20);
+        world.machine(id).hold_memory(resident_mib << 20, 800 << 20);
     }
     for (cut, budget_mib) in [(vec![], 100), (vec![2], 40)] {
         world.cut = cut;
@@ -182,12 +180,12 @@ fn writes_to_a_cache_that_are_still_in_flight_do_not_make_another_write_fail() {
 fn a_script_is_stopped_once_it_takes_more_than_the_followers_have_free() {
     let mut world = with_budget();
     for (id, mebibytes) in [(1, 100), (2, 900), (3, 900)] {
-        world.machine(id).on_resident_memory(mebibytes << 20, 1 << 30);
+        world.machine(id).hold_memory(mebibytes << 20, 1 << 30);
     }
     world.pass(2000);
     let mut script = submit(&mut world, 1, eval(SLOW));
     for (mebibytes, expected) in [(100, None), (350, None), (400, Some(Code::Oom))] {
-        world.machine(1).on_resident_memory(mebibytes << 20, 1 << 30);
+        world.machine(1).hold_memory(mebibytes << 20, 1 << 30);
         world.pass(100);
         assert_eq!(code(answer(&mut script)), expected);
     }

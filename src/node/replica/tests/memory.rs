@@ -3,6 +3,7 @@
 use super::execution::with_budget;
 use super::scripts::{call, cluster, command, eval, run_worker, submit};
 use super::*;
+use crate::node::AnyOperation;
 
 const LIMIT: u64 = 64 << 20;
 
@@ -17,7 +18,7 @@ fn with_large_set() -> World {
             .collect();
         assert_eq!(call(&mut world, 1, command(&args)), Reply::Integer(100));
     }
-    (1..=3).for_each(|id| world.machine(id).on_resident_memory(LIMIT / 8 * 9, LIMIT));
+    (1..=3).for_each(|id| world.machine(id).hold_memory(LIMIT / 8 * 9, LIMIT));
     world.pass(1100);
     world
 }
@@ -54,7 +55,7 @@ fn large_replies_slow_down_applying_without_timeouts_or_another_leader() {
             call(&mut world, 1, command(&["SET", "k", &"v".repeat(1 << 20)])),
             Reply::Ok
         );
-        world.machine(1).on_resident_memory(LIMIT / 8 * 9, LIMIT);
+        world.machine(1).hold_memory(LIMIT / 8 * 9, LIMIT);
         let mut inboxes = [(); 32].map(|()| submit(&mut world, 1, command(&["GETEX", "k", "PERSIST"])));
         let term = world.machine(1).status().term;
         world.pass(1000);
@@ -73,7 +74,7 @@ fn large_replies_slow_down_applying_without_timeouts_or_another_leader() {
 fn large_overwrites_are_paced_only_near_the_limit() {
     let (mut world, value) = (with_budget(), "v".repeat(1_100_000));
     for (resident_bytes, is_paced) in [(0, false), (LIMIT, true)] {
-        world.machine(1).on_resident_memory(resident_bytes, LIMIT);
+        world.machine(1).hold_memory(resident_bytes, LIMIT);
         let mut inboxes = [(); 2].map(|()| submit(&mut world, 1, command(&["SET", "k", &value])));
         world.settle();
         world.pass(20);
@@ -94,13 +95,14 @@ fn extend_deadlines(world: &mut World, extra_ms: u64) {
 fn a_lease_outlasts_the_paced_writes_before_its_renewal() {
     for extra_ms in [0, 3000] {
         let (mut world, value) = (with_budget(), "v".repeat(1_100_000));
+        call(&mut world, 1, command(&["SET", "k", &value]));
         extend_deadlines(&mut world, extra_ms);
         let Reply::Integer(lease) = world.reply(1, Operation::Write(Command::GrantLease { ttl_ms: 1000 }))
         else {
             panic!("no lease")
         };
-        world.machine(1).on_resident_memory(LIMIT / 8 * 9, LIMIT);
-        let _inboxes = [(); 8].map(|()| submit(&mut world, 1, command(&["DELIFEQ", "k", &value])));
+        world.machine(1).hold_memory(LIMIT / 8 * 9, LIMIT);
+        let _inboxes = [(); 8].map(|()| submit(&mut world, 1, command(&["SET", "k", &value])));
         let mut renewal = world.write(
             1,
             Command::RenewLease {
@@ -126,7 +128,7 @@ fn with_full_leader() -> World {
     for source in [LARGE_REPLY, "return 0"] {
         call(&mut world, 1, command(&["SCRIPT", "LOAD", source]));
     }
-    world.machine(1).on_resident_memory(LIMIT / 8 * 9, LIMIT);
+    world.machine(1).hold_memory(LIMIT / 8 * 9, LIMIT);
     world
 }
 
@@ -185,7 +187,7 @@ fn queued_scripts_are_paced_and_a_lease_outlasts_them() {
     let Reply::Integer(lease) = world.reply(1, Operation::Write(Command::GrantLease { ttl_ms: 700 })) else {
         panic!("no lease")
     };
-    world.machine(1).on_resident_memory(LIMIT / 8 * 9, LIMIT);
+    world.machine(1).hold_memory(LIMIT / 8 * 9, LIMIT);
     let _inboxes = [(); 13].map(|()| submit(&mut world, 1, eval(SLOW_LARGE_WRITE)));
     let mut renewal = world.write(
         1,
@@ -218,7 +220,7 @@ fn a_resent_script_that_is_rejected_after_a_stall_is_told_of_its_first_attempt()
     world.pass(5000);
     let mut second = submit(&mut world, 1, eval(SLOW_LARGE_WRITE));
     world.pass(3920);
-    world.machine(1).on_resident_memory(LIMIT / 8 * 9, LIMIT);
+    world.machine(1).hold_memory(LIMIT / 8 * 9, LIMIT);
     run_worker(&mut world, 1);
     assert_eq!(answer(&mut first), Some(Reply::Integer(0)));
     let leader = world.machine(1);
@@ -229,4 +231,69 @@ fn a_resent_script_that_is_rejected_after_a_stall_is_told_of_its_first_attempt()
         matches!(&reply, Some(Reply::Error(error)) if error.text.ends_with("can still take effect")),
         "{reply:?}"
     );
+}
+
+fn write_delay(world: &mut World, id: u64) -> Option<String> {
+    world.machine(id).resources().memory.unwrap().write_delay
+}
+
+#[test]
+fn every_node_says_for_a_while_why_writes_were_delayed() {
+    let (mut world, value) = (with_budget(), "v".repeat(1_100_000));
+    assert_eq!(write_delay(&mut world, 1), None);
+    world.machine(1).hold_memory(LIMIT, LIMIT);
+    let _inboxes = [(); 3].map(|()| submit(&mut world, 1, command(&["DELIFEQ", "k", &value])));
+    world.pass(1500);
+    for id in [1, 2] {
+        assert!(write_delay(&mut world, id).unwrap().contains("little memory"));
+    }
+    world.pass(12_000);
+    assert_eq!([1, 2].map(|id| write_delay(&mut world, id)), [None, None]);
+}
+
+#[test]
+fn a_large_write_waits_for_memory_that_others_hold_and_fails_only_if_it_could_never_fit() {
+    let mut world = with_budget();
+    let set = |mebibytes: usize| command(&["SET", "k", &"v".repeat(mebibytes << 20)]);
+    world.machine(1).hold_memory(LIMIT / 4 * 3, LIMIT);
+    assert_eq!(code(Some(call(&mut world, 1, set(12)))), Some(Code::Err));
+    let mut replies = world
+        .machine(1)
+        .cx
+        .memory
+        .ledger()
+        .open(crate::node::Account::Replies);
+    for (is_released, expected) in [(false, "Busy"), (true, "Some(Ok)")] {
+        replies.set(20 << 20);
+        let mut inbox = submit(&mut world, 1, set(4));
+        world.pass(500);
+        assert_eq!(answer(&mut inbox), None);
+        if is_released {
+            replies.set(0);
+        }
+        world.pass(700);
+        let reply = format!("{:?}", answer(&mut inbox));
+        assert!(reply.contains(expected), "{reply}");
+    }
+    assert!(world.machine(1).memory_accounts().contains(&("entries", 0)));
+}
+
+#[test]
+fn a_cache_fits_the_fullest_voter_and_a_passing_peak_evicts_nothing() {
+    let mut world = with_budget();
+    call(&mut world, 1, AnyOperation::set_cache_database(0));
+    for n in 0..20 {
+        call(
+            &mut world,
+            1,
+            command(&["SETRANGE", &n.to_string(), "99999", "v"]),
+        );
+    }
+    world.machine(1).on_resident_memory(2 * LIMIT, LIMIT);
+    world.pass(300);
+    assert_eq!(world.machine(1).status().keys, 20);
+    world.machine(1).hold_memory(0, LIMIT);
+    world.machine(3).hold_memory(0, 1_200_000);
+    world.pass(1500);
+    assert_eq!(world.machine(3).status().keys, 10);
 }

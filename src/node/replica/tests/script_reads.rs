@@ -204,7 +204,7 @@ fn waiting_read_only_scripts_give_up_their_old_states_at_the_memory_limit() {
         .get_mut(&1)
         .unwrap()
         .0
-        .on_resident_memory(1 << 30, 1 << 30);
+        .hold_memory(1025 << 20, 1 << 30);
     run_worker(&mut world, 1);
     assert_eq!(code(answer(&mut old)), Some(Code::Busy));
     assert_eq!(answer(&mut running), Some(value("1")));

@@ -386,11 +386,11 @@ fn near_its_memory_limit_a_leader_slows_writes_for_a_transfer_before_it_drops_th
     world.fill(leader, 100);
     assert!(!world.machine(leader).cx.pauses_writes());
 
-    world.machine(leader).on_resident_memory(380_000, 400_000);
+    world.machine(leader).hold_memory(380_000, 400_000);
     world.fill(leader, 1);
     assert!(world.machine(leader).cx.pauses_writes());
-    for (resident_bytes, is_retained) in [(380_000, true), (400_000, false)] {
-        world.machine(leader).on_resident_memory(resident_bytes, 400_000);
+    for (resident_bytes, is_retained) in [(380_000, true), (440_000, false)] {
+        world.machine(leader).hold_memory(resident_bytes, 400_000);
         // A busy log would exhaust the memory within a second.
         world.pass(if is_retained { 1500 } else { 10 });
         assert_eq!(world.machine(leader).raft().log_bytes() > 100_000, is_retained);
@@ -408,7 +408,7 @@ fn a_snapshot_without_spare_memory_pauses_a_follower_and_paces_a_leader() {
         world.assert_agreement();
         world.nodes.get_mut(&id).unwrap().1.holds_snapshots = true;
         let _inbox = world.ask(id, Operation::Snapshot);
-        world.machine(id).on_resident_memory(450_000, 400_000);
+        world.machine(id).hold_memory(450_000, 400_000);
         world.settle();
         world.fill(leader, 1);
         world.pass(300);

@@ -354,10 +354,16 @@ fn the_log_is_compacted_before_it_reaches_the_reserve() {
 
 const RESIDENT_LIMIT: u64 = 100 << 20;
 
+/// That much besides the log and the history.
 fn use_memory(world: &mut World, mebibytes: u64) {
-    world
-        .machine(1)
-        .on_resident_memory(mebibytes << 20, RESIDENT_LIMIT);
+    let leader = world.machine(1);
+    leader.count_memory();
+    let accounts = leader.memory_accounts().into_iter();
+    let buffers: u64 = accounts
+        .filter(|(name, _)| ["log", "history"].contains(name))
+        .map(|(_, bytes)| bytes)
+        .sum();
+    leader.hold_memory((mebibytes << 20) + buffers, RESIDENT_LIMIT);
 }
 
 #[test]
@@ -381,16 +387,16 @@ fn resident_memory_is_a_problem_first_and_then_stops_growth() {
 }
 
 #[test]
-fn deleted_data_can_be_replaced_unless_the_process_keeps_growing() {
+fn deleted_data_can_be_replaced_unless_the_process_stays_critical() {
     let mut world = with_jobs();
     let fill = |world: &mut World, key: &str| call(world, 2, &format!("SETRANGE {key} 99999 x"));
     assert_eq!(fill(&mut world, "a"), Reply::Integer(100_000));
-    use_memory(&mut world, 101);
+    use_memory(&mut world, 100);
     assert_eq!(code(Some(fill(&mut world, "b"))), Some(Code::Oom));
-    for (old, new, mebibytes) in [("a", "b", 101), ("b", "c", 105)] {
+    for (old, new, mebibytes) in [("a", "b", 100), ("b", "c", 111)] {
         assert_eq!(call(&mut world, 2, &format!("DEL {old}")), Reply::Integer(1));
         use_memory(&mut world, mebibytes);
-        assert_eq!(fill(&mut world, new) == Reply::Integer(100_000), mebibytes == 101);
+        assert_eq!(fill(&mut world, new) == Reply::Integer(100_000), mebibytes == 100);
     }
 }
 
@@ -430,7 +436,7 @@ fn copies_count_in_full_although_they_share_memory() {
         call(&mut world, 1, "SETRANGE big 99999 x"),
         Reply::Integer(100_000)
     );
-    let measure = |world: &mut World| world.machine(1).on_resident_memory(1000, 1 << 20);
+    let measure = |world: &mut World| world.machine(1).hold_memory(1000, 1 << 20);
     measure(&mut world);
     let mut inboxes: Vec<_> = (0..20)
         .map(|n| submit(&mut world, 1, &format!("COPY big copy{n}")))
@@ -475,7 +481,7 @@ fn a_pipeline_of_large_results_waits_for_measurements() {
     let resident_bytes = |world: &mut World| 5 * world.machine(1).status().bytes;
     for _ in 0..200 {
         let bytes = resident_bytes(&mut world);
-        world.machine(1).on_resident_memory(bytes, 5 << 20);
+        world.machine(1).hold_memory(bytes, 5 << 20);
         world.pass(10);
     }
     assert!((4 << 20..6 << 20).contains(&resident_bytes(&mut world)));
@@ -487,9 +493,7 @@ fn a_pipeline_of_large_results_waits_for_measurements() {
 fn growth_stops_when_the_quorum_needs_a_follower_at_its_resident_limit() {
     let mut world = with_jobs();
     let measure = |world: &mut World, id, mebibytes: u64| {
-        world
-            .machine(id)
-            .on_resident_memory(mebibytes << 20, RESIDENT_LIMIT);
+        world.machine(id).hold_memory(mebibytes << 20, RESIDENT_LIMIT);
         world.pass(200);
     };
     measure(&mut world, 2, 120);
@@ -535,7 +539,7 @@ fn scripts_that_take_jobs_have_bounded_headroom_in_a_full_store() {
 }
 
 #[test]
-fn a_script_that_outgrows_the_margin_of_a_cache_succeeds_when_it_is_retried() {
+fn a_script_may_outgrow_the_margin_of_a_cache_and_the_eviction_follows() {
     let mut world = with_jobs();
     limit_memory(&mut world, 100_000);
     super::scripts::submit(&mut world, 1, AnyOperation::set_cache_database(0));
@@ -547,9 +551,9 @@ fn a_script_that_outgrows_the_margin_of_a_cache_succeeds_when_it_is_retried() {
         );
     }
     let script = "EVAL return redis.call('SETRANGE', 'large', 49999, 'x')";
-    assert_eq!(code(Some(call(&mut world, 2, script))), Some(Code::Busy));
-    world.pass(200);
     assert_eq!(call(&mut world, 2, script), Reply::Integer(50_000));
+    world.pass(200);
+    assert!(world.machine(1).status().bytes < 100_000);
 }
 
 #[test]
@@ -561,7 +565,7 @@ fn a_rough_estimate_evicts_nothing() {
         Reply::Integer(1)
     );
     limit_memory(&mut world, 1 << 30);
-    world.machine(1).on_resident_memory(700_000, 1_000_000);
+    world.machine(1).hold_memory(700_000, 1_000_000);
     assert_eq!(call(&mut world, 1, "ZRANGESTORE top due 0 0"), Reply::Integer(1));
     assert_eq!(world.machine(1).cx.store.cache_counts().evicted, 0);
 }

@@ -112,15 +112,27 @@ fn a_push_serves_a_waiter_before_any_later_command() {
 }
 
 #[test]
-fn a_script_sees_that_the_previous_one_has_served_a_waiter() {
-    let mut world = start();
-    let mut client = world.poll(2, "BLPOP q 5");
-    submit(&mut world, 1, eval("return redis.call('RPUSH', 'q', 'a', 'b')"));
-    assert_eq!(
-        call(&mut world, 1, eval("return redis.call('LPOP', 'q')")),
-        value("b")
-    );
-    assert_eq!(client.text(), "q a");
+fn a_script_follows_a_waiter_unless_its_client_cannot_know_of_the_push() {
+    let [push, pop] = [
+        "return redis.call('RPUSH', 'q', 'a', 'b')",
+        "return redis.call('LPOP', 'q')",
+    ];
+    for (is_pipelined, popped, served) in [(true, "b", "q a"), (false, "a", "q b")] {
+        let mut world = start();
+        let mut client = world.poll(2, "BLPOP q 5");
+        submit(&mut world, 1, eval(push));
+        let (answers, mut inbox) = mpsc::unbounded_channel();
+        let (replica, effects) = world.nodes.get_mut(&1).unwrap();
+        match is_pipelined {
+            true => replica.submit_pipelined(vec![(7, eval(pop))], answers, effects),
+            false => replica.submit_any(vec![(7, eval(pop))], answers, effects),
+        }
+        world.pass(50);
+        assert_eq!(
+            (answer(&mut inbox), client.text()),
+            (Some(value(popped)), served.into())
+        );
+    }
 }
 
 #[test]

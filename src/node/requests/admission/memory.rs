@@ -1,4 +1,4 @@
-//! Decides whether the leader has the memory for a write.
+//! Decides whether the leader has the memory for a write, and reserves it until the entry is applied.
 //!
 //! A write whose size shows only when it runs gets an *allocation limit* in its entry, beyond which it fails with
 //! `OOM`. These are scripts, commands that store a result or edit a bitmap or a HyperLogLog, `COPY`, `RESTORE`, `LREM`
@@ -7,18 +7,45 @@
 //! is more. The growth from writes in flight can lower it to 32 KiB. `kv::apply::copying` estimates all other writes.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
-use crate::base::limits::{LARGE_BYTES, NEW_NAMES_MAX_BYTES, RECORDS_MAX_BYTES};
+use super::eviction::Eviction;
+use crate::base::limits::{EXECUTION_MIN_BYTES, LARGE_BYTES, NEW_NAMES_MAX_BYTES, RECORDS_MAX_BYTES};
 use crate::kv::{Code, Cost, FeatureLevel, Impact, Mutation, Reply, Write};
 use crate::node::context::Context;
-use crate::raft::Index;
+use crate::node::memory::{Account, Ledger, MemoryState, Reservation};
+use crate::node::requests::writes::Proposal;
+use crate::raft::{Index, Ticks};
 
-/// The memory that proposed writes may need when they are applied. Bounded by the number of those writes.
-#[derive(Debug, Default)]
+/// The most memory that a result takes per byte of its size, including what is needed to build it.
+const RESULT_FACTOR: u64 = 8;
+
+/// The least that a result counts, because its sources may be in flight too.
+const RESULT_MIN_BYTES: u64 = 64 << 10;
+
+/// Longer than the time between two measurements.
+const MEASURE_MS: u64 = 20;
+
+/// What a write needs until it is applied.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Demand {
+    /// What it may add to the data; 0 if no limit applies to it.
+    growth_bytes: u64,
+    /// The memory for replicating and applying it; 0 for a short write that copies little.
+    pub peak_bytes: u64,
+}
+
+/// The demands of the writes in flight. Bounded by the number of those writes.
+#[derive(Debug)]
 pub struct ReservedMemory {
-    /// Index, bytes and retry id.
-    writes: VecDeque<(Index, u64, Option<u64>)>,
-    bytes: u64,
+    /// With the index and the retry id.
+    writes: VecDeque<(Index, Demand, Option<u64>)>,
+    growth_bytes: u64,
+    /// The sum of the peaks.
+    entries: Reservation,
+    /// The largest result in flight, which a later write may copy.
+    largest_result_bytes: u64,
+    paused_until: Ticks,
     /// The smallest size of the state since it was found full.
     full_at_bytes: Option<u64>,
     /// The size of the new names that were admitted since then.
@@ -28,60 +55,141 @@ pub struct ReservedMemory {
 }
 
 impl ReservedMemory {
-    pub fn bytes(&self) -> u64 {
-        self.bytes
+    pub fn new(ledger: &Arc<Ledger>) -> ReservedMemory {
+        ReservedMemory {
+            writes: VecDeque::new(),
+            growth_bytes: 0,
+            entries: ledger.open(Account::Entries),
+            largest_result_bytes: 0,
+            paused_until: Ticks(0),
+            full_at_bytes: None,
+            name_bytes: 0,
+            read_work: 0,
+        }
     }
 
-    pub fn proposed(&mut self, index: Index, bytes: u64, retry_id: Option<u64>) {
-        if bytes > 0 || retry_id.is_some() {
-            self.writes.push_back((index, bytes, retry_id));
-            self.bytes += bytes;
+    pub fn growth_bytes(&self) -> u64 {
+        self.growth_bytes
+    }
+
+    #[inline]
+    pub fn proposed(&mut self, index: Index, demand: Demand, retry_id: Option<u64>) {
+        if demand != Demand::default() || retry_id.is_some() {
+            self.writes.push_back((index, demand, retry_id));
+            self.growth_bytes += demand.growth_bytes;
+            self.entries.set(self.entries.bytes() + demand.peak_bytes);
         }
     }
 
     /// Releases the reservations up to this index, whichever entries were applied there.
+    #[inline]
     pub fn applied(&mut self, index: Index) {
-        while let Some((proposed, bytes, _)) = self.writes.front()
-            && *proposed <= index
+        while let Some(&(proposed, demand, _)) = self.writes.front()
+            && proposed <= index
         {
-            self.bytes -= bytes;
             self.writes.pop_front();
+            self.growth_bytes -= demand.growth_bytes;
+            self.entries.set(self.entries.bytes() - demand.peak_bytes);
         }
     }
 
-    /// The error that rejects a write that may add up to `growth` bytes.
+    pub fn clear(&mut self) {
+        self.applied(Index(u64::MAX));
+        (self.full_at_bytes, self.name_bytes) = (None, 0);
+    }
+
+    /// The peak of a write that builds a result. A short command such as `SUNIONSTORE` can allocate hundreds of
+    /// megabytes. Estimates are too rough to reject it by, so they only make later writes wait.
+    pub fn result_bytes(&mut self, cx: &Context, write: &Write) -> u64 {
+        let Some(allocation_bytes) = cx.allocation_bytes() else {
+            return 0;
+        };
+        let earlier = if self.entries.bytes() > 0 {
+            self.largest_result_bytes
+        } else {
+            0
+        };
+        // What a result overwrites is freed only after the result is built.
+        let estimate = write.cost(&cx.store, false).growth as u64;
+        self.largest_result_bytes = estimate.max(earlier).max(RESULT_MIN_BYTES);
+        self.largest_result_bytes
+            .saturating_mul(RESULT_FACTOR)
+            .min(allocation_bytes.saturating_mul(2))
+    }
+
+    /// Once the entries in flight exceed their share, later writes wait until those are applied and measured.
     #[inline]
-    pub fn error(&mut self, cx: &Context, write: &Write, growth: u64) -> Option<Reply> {
-        let (error, why) = match cx.store.revocation_error(write) {
-            Some(error) if !cx.store.is_retry(write, cx.time_ms()) => {
-                (error, "this write revokes too many keys at once")
-            }
-            _ => (
-                self.capacity_error(cx, write, growth)?,
+    pub fn pause(&mut self, cx: &Context) -> Option<Ticks> {
+        if self.entries.bytes() > 0 && Some(self.entries.bytes()) > cx.allocation_bytes() {
+            self.paused_until = cx.now.ticks.after(MEASURE_MS);
+        }
+        Some(self.paused_until).filter(|until| *until > cx.now.ticks)
+    }
+
+    /// Returns what the write needs, or the error that rejects it. `cost` is from [`limited_cost`], and
+    /// `evicted_bytes` were evicted for it.
+    #[inline]
+    pub fn admit(
+        &mut self,
+        cx: &Context,
+        write: &Write,
+        cost: Option<Cost>,
+        eviction: &Eviction,
+        evicted_bytes: u64,
+    ) -> Result<Demand, Reply> {
+        let growth_bytes = cost.map_or(0, |cost| cost.growth as u64);
+        let (checked, why) = match cx.store.revocation_error(write) {
+            Some(error) => (Err(error), "this write revokes too many keys at once"),
+            None => (
+                self.check_capacity(cx, write, growth_bytes, eviction, evicted_bytes),
                 "there is no capacity for this write",
             ),
         };
-        if !self.may_be_in_flight(cx, write) {
-            return Some(error);
-        }
-        let text = format!("{why}, but an earlier attempt may be in flight: retry it");
-        Some(Reply::error(Code::UnknownResult, text))
+        let peak_bytes = match checked {
+            Ok(bytes) => bytes,
+            // A retry changes nothing.
+            Err(_) if cx.store.is_retry(write, cx.time_ms()) => 0,
+            Err(_) if self.may_be_in_flight(cx, write) => {
+                let text = format!("{why}, but an earlier attempt may be in flight: retry it");
+                return Err(Reply::error(Code::UnknownResult, text));
+            }
+            Err(error) => return Err(error),
+        };
+        Ok(Demand {
+            growth_bytes,
+            peak_bytes,
+        })
     }
 
-    /// The error if there is no memory for the write or for its cached reply. A retry needs none.
+    /// Returns the peak of the write, if there is memory for that, for its growth and for its cached reply.
     #[inline]
-    fn capacity_error(&mut self, cx: &Context, write: &Write, growth: u64) -> Option<Reply> {
+    fn check_capacity(
+        &mut self,
+        cx: &Context,
+        write: &Write,
+        growth: u64,
+        eviction: &Eviction,
+        evicted_bytes: u64,
+    ) -> Result<u64, Reply> {
         let exceeded = (growth > 0)
             .then(|| self.exceeded_limit(cx, write, growth))
             .flatten();
-        let too_long = cx
-            .store
-            .caching_error(write, &mut self.read_work)
-            .or_else(|| applying_error(cx, write));
-        if exceeded.is_none() && too_long.is_none() || cx.store.is_retry(write, cx.time_ms()) {
-            return None;
+        let too_long = cx.store.caching_error(write, &mut self.read_work);
+        let peak = too_long.map_or_else(|| check_peak(cx, write, evicted_bytes), Err);
+        match exceeded {
+            Some(text) if !eviction.can_make_space(cx, growth, self.growth_bytes) => {
+                Err(Reply::error(Code::Oom, text))
+            }
+            // A script cannot wait once it has run. As in Redis, the eviction follows it.
+            Some(_)
+                if !write.mutation().is_effects()
+                    || reached_limit(cx, write, self.growth_bytes).is_some() =>
+            {
+                let text = "the leader is still evicting keys; nothing was written, try again";
+                peak.and(Err(Reply::error(Code::Busy, text)))
+            }
+            _ => check_cached_replies(cx, write).and(peak),
         }
-        exceeded.map(|text| Reply::error(Code::Oom, text)).or(too_long)
     }
 
     /// Whether to leave further writes to the next iteration: the checks have done as much work as applying may, or
@@ -92,21 +200,12 @@ impl ReservedMemory {
         if is_due {
             self.read_work = 0;
         }
-        is_due || cx.memory.is_scarce() && write.mutation().size_hint() > LARGE_BYTES
+        is_due || cx.is_memory_scarce() && write.mutation().size_hint() > LARGE_BYTES
     }
 
     /// The error text for the limit that rejects a write that may add up to `growth` bytes, if any does.
     fn exceeded_limit(&mut self, cx: &Context, write: &Write, growth: u64) -> Option<&'static str> {
-        let mutation = write.mutation();
-        let (needed, limit) = (self.bytes.saturating_add(growth), cx.options.max_memory_bytes);
-        let text = if limit > 0 && cx.store.bytes().saturating_add(needed) > limit {
-            "keys and values have reached limits.max_memory; nothing was written; delete keys first"
-        } else if threatens_resident_limit(cx, mutation) && !cx.memory.has_capacity(&cx.store, needed) {
-            "the leader has reached limits.max_resident_memory; nothing was written; delete keys first"
-        } else if cx.memory.are_followers_full() {
-            "a follower that the quorum needs has reached limits.max_resident_memory; nothing was written; delete \
-             keys first"
-        } else {
+        let Some(text) = reached_limit(cx, write, self.growth_bytes.saturating_add(growth)) else {
             (self.full_at_bytes, self.name_bytes) = (None, 0);
             return None;
         };
@@ -115,7 +214,7 @@ impl ReservedMemory {
 
     fn adds_to_full_state(&mut self, cx: &Context, write: &Write) -> bool {
         let mutation = write.mutation();
-        let expected = cx.store.bytes() + self.bytes;
+        let expected = cx.store.bytes() + self.growth_bytes;
         let full_at = self.full_at_bytes.map_or(expected, |bytes| bytes.min(expected));
         // Until then, the entries of earlier leaders may still add to the state.
         self.full_at_bytes = cx.has_applied_in_term().then_some(full_at);
@@ -150,19 +249,80 @@ impl ReservedMemory {
     }
 }
 
+/// The error text for the first limit that the state would exceed with `growth` more bytes.
+fn reached_limit(cx: &Context, write: &Write, growth: u64) -> Option<&'static str> {
+    let limit = cx.max_memory_bytes();
+    Some(if limit > 0 && cx.store.bytes().saturating_add(growth) > limit {
+        match cx.store.eviction().max_memory_bytes {
+            0 => "keys and values have reached limits.max_memory; nothing was written; delete keys first",
+            _ => "keys and values have reached maxmemory; nothing was written; delete keys first",
+        }
+    } else if threatens_resident_limit(cx, write.mutation())
+        && !cx.memory.fits(cx.store.footprint().saturating_add(growth))
+    {
+        "the leader has reached limits.max_resident_memory; nothing was written; delete keys first"
+    } else if cx.are_followers_full() {
+        "a follower that the quorum needs has reached limits.max_resident_memory; nothing was written; delete keys \
+         first"
+    } else {
+        return None;
+    })
+}
+
+/// Fails if the write would cache its reply, and the cached replies have taken their share. A write that adds no data
+/// is exempt until the node is critical, because the tools delete keys under `ONCE`.
 #[inline]
-fn applying_error(cx: &Context, write: &Write) -> Option<Reply> {
-    let allocation_bytes = cx.allocation_bytes()?;
-    // The followers have received the same requests, but smaller ones have kept less of them.
-    let advantage = cx
-        .memory
-        .allocation_bytes()
-        .map_or(0, |own| 2 * (own - allocation_bytes));
-    let reusable_bytes = cx.memory.transient_bytes().saturating_sub(advantage);
-    let checked = write
-        .db(&cx.store)
-        .check_applying(write.mutation(), allocation_bytes, reusable_bytes);
-    checked.err().map(Reply::Error)
+fn check_cached_replies(cx: &Context, write: &Write) -> Result<(), Reply> {
+    if write.retry_id().is_none()
+        || cx
+            .memory
+            .may_cache_reply(cx.store.footprint(), cx.store.cached_reply_bytes())
+        || cx.memory.state() < MemoryState::Critical && write.cost(&cx.store, false).growth == 0
+    {
+        return Ok(());
+    }
+    let text = "the replies remembered for ONCE and SEQ have reached their share of limits.max_resident_memory; \
+                nothing was written; try again when older ones have expired";
+    Err(Reply::error(Code::Oom, text))
+}
+
+/// Returns the peak of the write. Fails with `BUSY` if that would fit without other work, and with `ERR` otherwise.
+#[inline]
+fn check_peak(cx: &Context, write: &Write, evicted_bytes: u64) -> Result<u64, Reply> {
+    // Its connection holds it, and so may a queue.
+    let own_bytes = 2 * write.mutation().size_hint() as u64;
+    let Some(available) = cx.available_bytes(own_bytes) else {
+        return Ok(0);
+    };
+    let peak = |free: u64| {
+        write
+            .db(&cx.store)
+            .peak_bytes(write.mutation(), free.saturating_add(evicted_bytes))
+    };
+    peak(available).map_err(|error| {
+        let text = "other requests or a snapshot hold what is free of limits.max_resident_memory; nothing was \
+                    written, try again";
+        match cx.spare_bytes().is_some_and(|spare| spare > available && peak(spare).is_ok()) {
+            true => Reply::error(Code::Busy, text),
+            false => Reply::Error(error),
+        }
+    })
+}
+
+/// Whether a large write should wait for memory that is about to be freed. Later writes wait too, so it does not wait
+/// long, and not for other requests, which may be behind it.
+#[inline]
+pub fn awaits_memory<C>(cx: &Context, proposal: &Proposal<C>) -> bool {
+    let (needed, evicted_bytes) = (proposal.write.mutation().request_bytes(), proposal.evicted_bytes);
+    let lacks =
+        |available: Option<u64>, credit| available.is_some_and(|bytes| needed > bytes.saturating_add(credit));
+    // This node sees when the evicted memory is free. The followers report that only later.
+    needed > EXECUTION_MIN_BYTES as u64
+        && (lacks(cx.memory.available_bytes(u64::MAX), 0)
+            || lacks(cx.available_bytes(u64::MAX), evicted_bytes))
+        && !lacks(cx.spare_bytes(), evicted_bytes)
+        && cx.raft.is_leader()
+        && cx.now.ticks.since(proposal.received_at) < cx.timely_ms()
 }
 
 /// Whether only applying the write shows how much memory it takes. A script's effects were checked when it ran.
@@ -185,7 +345,7 @@ pub fn builds_result(mutation: &Mutation, cost: Option<Cost>) -> bool {
 /// What a write costs, or `None` if no limit on memory applies to it.
 #[inline]
 pub fn limited_cost(cx: &Context, write: &Write) -> Option<Cost> {
-    let has_limit = cx.options.max_memory_bytes > 0;
+    let has_limit = cx.max_memory_bytes() > 0;
     (has_limit || threatens_resident_limit(cx, write.mutation()))
         .then(|| write.cost(&cx.store, !has_limit || is_next(cx)))
 }
@@ -194,8 +354,14 @@ pub fn limited_cost(cx: &Context, write: &Write) -> Option<Cost> {
 /// [`limited_cost`], and `builds_result` says that only applying the write shows how much it stores.
 #[inline]
 pub fn with_limits(cx: &Context, write: &Write, cost: Option<Cost>, builds_result: bool) -> Option<Write> {
-    let max_bytes = cx.options.max_memory_bytes;
-    let limited = cost.and_then(|cost| write.with_memory_limit(max_bytes, cost, cx.log_level()));
+    let limited = cost.filter(|cost| cost.is_estimate()).and_then(|cost| {
+        let max_bytes = match cx.max_memory_bytes() {
+            // The eviction follows a script.
+            bytes @ 1.. if write.mutation().is_effects() => bytes.saturating_add(cx.store.cache_bytes()),
+            bytes => bytes,
+        };
+        write.with_memory_limit(max_bytes, cost, cx.log_level())
+    });
     if (builds_result || !write.mutation().is_base())
         && cx.log_level() >= FeatureLevel::V4
         && let Some(bytes) = cx.allocation_bytes()
@@ -210,20 +376,11 @@ pub fn with_limits(cx: &Context, write: &Write, cost: Option<Cost>, builds_resul
     limited
 }
 
-/// Whether this node leads, and has a quorum only with followers that have reached their limit on resident memory.
-pub fn needs_full_followers(cx: &Context) -> bool {
-    let is_active = |id| id == cx.raft.id() || cx.raft.is_active(id);
-    let is_full = |id| cx.peers.report(id).is_some_and(|report| report.memory_full);
-    cx.raft.is_leader()
-        && !cx.raft.has_quorum(|id| is_active(id) && !is_full(id))
-        && cx.raft.has_quorum(is_active)
-}
-
 /// Whether a write is checked against the limit on resident memory. Far from that limit, most are not: what a command
 /// carries is in memory already, and the estimate for a stored result can be many times its real size.
 #[inline]
 pub fn threatens_resident_limit(cx: &Context, mutation: &Mutation) -> bool {
-    cx.memory.is_scarce() || mutation.amplifies()
+    cx.is_memory_scarce() || mutation.amplifies()
 }
 
 /// Whether an entry that is proposed now is applied next.

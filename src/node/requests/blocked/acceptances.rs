@@ -77,7 +77,7 @@ impl Acceptances {
     }
 }
 
-pub(super) fn unknown_outcome() -> Reply {
+pub(super) fn unconfirmed_acceptance() -> Reply {
     let text = "this node had accepted an element for the command, but could not learn whether it was popped";
     Reply::error(Code::UnknownResult, text)
 }
@@ -138,7 +138,9 @@ impl Blocked {
         }
         while let Some(number) = take_due(&mut self.acceptances.deadlines, cx.overdue()) {
             match self.waiters.get(&number) {
-                Some(waiter) if waiter.interruption.is_some() => self.finish(number, unknown_outcome()),
+                Some(waiter) if waiter.interruption.is_some() => {
+                    self.finish(number, unconfirmed_acceptance())
+                }
                 _ => self
                     .acceptances
                     .set_deadline(number, cx.overdue().after(RETRY_MS)),

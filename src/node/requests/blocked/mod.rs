@@ -40,7 +40,7 @@ use crate::node::api::{Answer, Answers, Outcome, ReadMode, Task};
 use crate::node::context::Local;
 use crate::node::feeds::Feeds;
 use crate::raft::{NodeId, Ticks};
-use acceptances::{Acceptances, unknown_outcome};
+use acceptances::{Acceptances, unconfirmed_acceptance};
 use ordered::Registrations;
 pub use queues::Command;
 use queues::Queues;
@@ -480,7 +480,7 @@ impl Blocked {
 
     fn finish(&mut self, id: u64, reply: Reply) {
         let reply = if self.acceptances.remove(id) {
-            unknown_outcome()
+            unconfirmed_acceptance()
         } else {
             reply
         };

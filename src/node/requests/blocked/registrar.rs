@@ -252,7 +252,8 @@ impl Registrar {
         if !deferred.evicted.is_empty() {
             self.evicted_at = index;
         }
-        let added = deferred.added.values().take_while(|_| with_added);
+        let has_precedence = with_added && cx.log_level() >= FeatureLevel::V5;
+        let added = deferred.added.values().take_while(|_| has_precedence);
         for (db, key) in added.flat_map(Waiter::keys) {
             self.unapplied.entry(db).or_default().insert(key.clone(), index);
         }

@@ -81,7 +81,7 @@ mod tests {
             stream,
             offset,
             position: 0,
-            may_skip_log: false,
+            kind: super::super::WriteKind::Logged,
         });
         streams.is_open(stream)
     }

@@ -4,6 +4,7 @@
 //! request    70 │ sender │ stream │ offset │ position │ write     append
 //!            71 │ sender │ stream                                 close
 //!            73 │ the fields of 70                                append, unless it changes nothing
+//!            74 │ the fields of 70                                the same, with nothing in flight before it
 //! response   70 │ index │ reply                                   applied
 //!            71 │ index                                           closed
 //!            72                                                   returned
@@ -22,6 +23,8 @@ const CLOSE: u8 = 71;
 const RETURNED: u8 = 72;
 /// From feature level 3.
 const SCRIPT: u8 = 73;
+/// From feature level 5.
+const LONE_SCRIPT: u8 = 74;
 
 /// Fits the header and a small write.
 const USUAL_BYTES: usize = 256;
@@ -41,8 +44,24 @@ pub struct Header {
     pub offset: u64,
     /// The number of earlier writes of the sender. It stays the same when the write is sent again.
     pub position: u64,
-    /// Whether the write has scripts, and needs no entry if they change nothing.
-    pub may_skip_log: bool,
+    pub kind: WriteKind,
+}
+
+/// What the leader may assume about a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WriteKind {
+    /// It needs an entry.
+    Logged,
+    /// It has scripts, and needs no entry if they change nothing.
+    Script,
+    /// The same, and its client has the replies to all its earlier requests.
+    LoneScript,
+}
+
+impl WriteKind {
+    pub fn may_skip_log(self) -> bool {
+        self != WriteKind::Logged
+    }
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -73,7 +92,11 @@ impl StreamId {
 impl Header {
     pub(super) fn encode_with(self, write: &Write) -> Bytes {
         let StreamId { sender, number } = self.stream;
-        let kind = if self.may_skip_log { SCRIPT } else { WRITE };
+        let kind = match self.kind {
+            WriteKind::Logged => WRITE,
+            WriteKind::Script => SCRIPT,
+            WriteKind::LoneScript => LONE_SCRIPT,
+        };
         let mut out = encode(kind, &[sender, number, self.offset, self.position]);
         write.encode(&mut out);
         out.into()
@@ -90,14 +113,18 @@ impl StreamRequest {
             number: number()?,
         };
         match kind {
-            WRITE | SCRIPT => {
+            WRITE | SCRIPT | LONE_SCRIPT => {
                 let (offset, position) = (number()?, number()?);
                 Some(StreamRequest::Write(
                     Header {
                         stream,
                         offset,
                         position,
-                        may_skip_log: kind == SCRIPT,
+                        kind: match kind {
+                            SCRIPT => WriteKind::Script,
+                            LONE_SCRIPT => WriteKind::LoneScript,
+                            _ => WriteKind::Logged,
+                        },
                     },
                     bytes,
                 ))
@@ -166,7 +193,7 @@ mod tests {
             stream,
             offset: 3,
             position: 4,
-            may_skip_log: true,
+            kind: WriteKind::LoneScript,
         };
         let write = header.encode_with(&Command::FlushAll.into());
         assert!((0..33).all(|length| StreamRequest::decode(write.slice(..length)).is_none()));

@@ -33,13 +33,14 @@ mod own;
 mod parked;
 
 pub use inbound::InboundStreams;
-pub use message::{Header, StreamRequest, StreamResponse};
+pub use message::{Header, StreamRequest, StreamResponse, WriteKind};
 pub use own::OwnWrites;
 pub use parked::ParkedWrites;
 
 use std::sync::Arc;
 
 use crate::kv::{OriginTag, Write};
+use crate::node::api::Stamp;
 use crate::node::context::{Context, Origin};
 use crate::raft::{Term, Ticks};
 
@@ -49,7 +50,12 @@ pub struct Proposal<C> {
     pub write: Arc<Write>,
     /// When it began to wait. The deadline does not show that if a large write has extended it.
     pub received_at: Ticks,
+    /// The same for the write stages.
+    pub since: Stamp,
     pub deadline: Ticks,
+    pub kind: WriteKind,
+    /// What the leader has evicted for it. That counts as free for this write, although no sample shows it yet.
+    pub evicted_bytes: u64,
     pub proposer: Proposer<C>,
 }
 
@@ -58,9 +64,16 @@ impl<C> Proposal<C> {
         Proposal {
             write: write.into(),
             received_at: cx.arrival(deadline),
+            since: cx.now.at,
             deadline,
+            kind: WriteKind::Logged,
+            evicted_bytes: 0,
             proposer,
         }
+    }
+
+    pub fn of_kind(self, kind: WriteKind) -> Self {
+        Proposal { kind, ..self }
     }
 }
 

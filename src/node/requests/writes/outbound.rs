@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
+use super::message::WriteKind;
 use super::message::{Header, StreamId, StreamResponse};
 use crate::kv::{Code, Reply, Write};
 use crate::node::api::{Answers, Stamp};
@@ -23,8 +24,7 @@ pub struct Pending {
     pub position: u64,
     pub deadline: Ticks,
     pub write: Arc<Write>,
-    /// See [`Header::may_skip_log`].
-    pub may_skip_log: bool,
+    pub kind: WriteKind,
     pub local: Local,
 }
 
@@ -166,7 +166,7 @@ impl Outbound {
             stream: self.id,
             offset: self.next_offset,
             position: pending.position,
-            may_skip_log: pending.may_skip_log,
+            kind: pending.kind,
         };
         let request = match lower_for(cx, self.leader, &pending.write)? {
             Forward::Unchanged if pending.write.mutation().is_oversized() => {
@@ -257,7 +257,7 @@ impl Outbound {
     pub fn may_skip_log(&self, number: u64) -> bool {
         let found = self.find(number, |attempt| attempt.number);
         let attempt = found.and_then(|at| self.attempts.get(at));
-        attempt.is_some_and(|attempt| attempt.pending.may_skip_log)
+        attempt.is_some_and(|attempt| attempt.pending.kind.may_skip_log())
     }
 
     pub fn on_unlogged(&mut self, number: u64) {
@@ -269,7 +269,7 @@ impl Outbound {
     /// Removes a write that the leader has completed.
     pub fn on_completed(&mut self, number: u64) -> Option<Attempt> {
         let attempt = self.remove(number)?;
-        let order = if attempt.pending.may_skip_log {
+        let order = if attempt.pending.kind.may_skip_log() {
             Order::Lost
         } else {
             Order::Due
@@ -317,7 +317,7 @@ impl Outbound {
                 continue;
             };
             let pending = &attempt.pending;
-            let may_run = pending.may_skip_log && !attempt.is_covered;
+            let may_run = pending.kind.may_skip_log() && !attempt.is_covered;
             match may_run.then(|| run(attempt.number, &pending.write)).flatten() {
                 Some(reply) => {
                     if let Some(attempt) = self.attempts.remove(at) {
@@ -430,10 +430,11 @@ impl Outbound {
             if attempt.is_covered && attempt.state != State::Returned {
                 attempt.pending.local.reply(covered_by_snapshot());
             } else if attempt.order != Order::Kept
-                || !attempt.pending.may_skip_log && Some(attempt.pending.position) < self.applied_position
+                || !attempt.pending.kind.may_skip_log()
+                    && Some(attempt.pending.position) < self.applied_position
             {
                 // The leader skips only writes that it rejects or that change nothing. A retry would be out of order.
-                let text = match attempt.pending.may_skip_log {
+                let text = match attempt.pending.kind.may_skip_log() {
                     true => "the leader's reply to this script was lost; nothing was written",
                     false => "the leader rejected this write, and its reply was lost; nothing was written",
                 };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::message::{StreamId, StreamResponse};
+use super::message::{StreamId, StreamResponse, WriteKind};
 use super::outbound::{Outbound, Pending};
 use super::{ParkedWrites, Proposal, Proposer};
 use crate::kv::{Code, FeatureLevel, OriginTag, Reply, Write};
@@ -149,7 +149,7 @@ impl OwnWrites {
         &mut self,
         cx: &mut Context,
         write: Arc<Write>,
-        may_skip_log: bool,
+        kind: WriteKind,
         local: Local,
         host: &mut impl Host,
     ) -> Option<Proposal<C>> {
@@ -164,14 +164,14 @@ impl OwnWrites {
             position: self.next_position,
             deadline: self.last_deadline,
             write,
-            may_skip_log,
+            kind,
             local,
         };
         self.next_position += 1;
         if self.parked.is_empty() && self.open_stream(cx) {
             return self.send(cx, pending, host);
         }
-        if self.parked.has_capacity() {
+        if self.parked.has_capacity(cx) {
             self.parked.push_back(pending);
         } else {
             pending.local.reply(too_many_parked());
@@ -228,7 +228,8 @@ impl OwnWrites {
                     Arc::clone(&pending.write),
                     pending.deadline,
                     Proposer::Own(attempt),
-                );
+                )
+                .of_kind(pending.kind);
                 stream.push(cx, attempt, pending);
                 return Some(proposal);
             }

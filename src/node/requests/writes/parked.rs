@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use crate::base::limits::REQUEST_MAX_BYTES;
 use crate::kv::Write;
+use crate::node::context::Context;
 use crate::node::requests::waiters::PARKED_MAX_BYTES;
 
 /// Parked writes outlive their connection and its buffer budget, so they are counted here.
@@ -29,12 +30,22 @@ impl<T: AsRef<Write>> ParkedWrites<T> {
         self.items.is_empty()
     }
 
-    pub fn has_capacity(&self) -> bool {
-        self.bytes < PARKED_MAX_BYTES
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// The first write does not count against the free memory: a large one must not make the others fail.
+    pub fn has_capacity(&self, cx: &Context) -> bool {
+        let later_bytes = self.bytes - self.items.front().map_or(0, |(_, bytes)| *bytes);
+        self.bytes < PARKED_MAX_BYTES && later_bytes < cx.memory.ledger().queue_share(self.bytes)
     }
 
     pub fn front(&self) -> Option<&T> {
         self.items.front().map(|(item, _)| item)
+    }
+
+    pub fn front_mut(&mut self) -> Option<&mut T> {
+        self.items.front_mut().map(|(item, _)| item)
     }
 
     pub fn push_front(&mut self, item: T) {

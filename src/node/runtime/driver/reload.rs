@@ -63,7 +63,7 @@ impl Driver {
                 }
                 _ = repeat.tick() => {
                     self.io.transport.send(response.clone());
-                    self.memory.iter().for_each(|gauge| (gauge.limit.purge)());
+                    self.memory.iter().for_each(|gauge| (gauge.memory.purge)());
                     self.beat();
                 }
             }

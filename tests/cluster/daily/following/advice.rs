@@ -25,7 +25,7 @@ fn take_advice(cluster: &Cluster, source: &Server, arguments: &str) -> String {
 }
 
 #[test]
-fn a_database_becomes_a_cache_only_if_redis_may_evict_all_its_keys() {
+fn the_advice_lets_the_cluster_evict_only_what_redis_may_evict() {
     let Some(source) = start_source(Product::Redis7, &[]) else {
         return;
     };
@@ -37,18 +37,24 @@ fn a_database_becomes_a_cache_only_if_redis_may_evict_all_its_keys() {
     );
     ask(node, "SELECT 1; SET page v; SELECT 2; RPUSH queue job");
     for (policy, limit, arguments, caches, text) in [
-        ("volatile-lru", "1gb", "", "", "evicts only keys with a TTL"),
-        ("volatile-ttl", "1gb", "/1", "", "evicts only keys with a TTL"),
         ("allkeys-lru", "0", "", "", "would import"),
         ("noeviction", "1gb", "", "", "would import"),
         ("allkeys-lru", "1gb", "/1 --db 2", "", "keys that Redis lacks"),
         (
+            "volatile-lru",
+            "1gb",
+            "/1 --db 1",
+            "1",
+            "evicts keys with a TTL from the databases '1'",
+        ),
+        (
             "allkeys-lfu",
             "1gb",
             "",
-            "0 1",
-            "deletes any key of the databases '0 1'",
+            "1",
+            "The cluster has the policy volatile-lru",
         ),
+        ("volatile-ttl", "1gb", "", "0 1", "from the databases '0'"),
     ] {
         ask(
             address,
@@ -59,6 +65,10 @@ fn a_database_becomes_a_cache_only_if_redis_may_evict_all_its_keys() {
         assert_eq!(setting, format!("[cache-databases, {caches}]"), "{report}");
         assert!(report.contains(text), "{report}");
     }
+    assert_eq!(
+        ask(node, "CONFIG GET maxmemory-policy"),
+        "[maxmemory-policy, volatile-lru]"
+    );
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! The cache workload: clients overfill a cache database under a small `max_memory`. Long scripts stall the log
-//! meanwhile, and exceed a small execution budget.
+//! The cache workload: clients overfill a cache database under a small `max_memory`, or under unequal limits on
+//! resident memory. Long scripts stall the log meanwhile, and exceed a small execution budget.
 //!
 //! The other workloads check that their keys survive, and the state hash that all nodes evict the same ones.
 
@@ -24,9 +24,15 @@ const OVER_BUDGET: &str = "redis.call('SET', 'over-budget', 1) return #string.re
 /// Lower seeds have no cache, so that those in the mutation table stay valid.
 const FIRST_SEED: u64 = 1000;
 
+/// Lower seeds have no limit on resident memory, for the same reason. From this one on, every run has a cache.
+const FIRST_RESIDENT_SEED: u64 = 100_000;
+const RESIDENT_LIMIT_BYTES: u64 = 600_000;
+
 pub struct Cache {
     rng: Rng,
     is_used: bool,
+    /// The limit on resident memory, or 0 if `max_memory` bounds the cache.
+    resident_limit_bytes: u64,
     /// The attempts to make the database a cache, until one succeeds.
     settings: Option<Vec<UnboundedReceiver<Answer>>>,
     writes: Vec<UnboundedReceiver<Answer>>,
@@ -36,17 +42,31 @@ impl Cache {
     pub fn new(seed: u64) -> Cache {
         let mut rng = Rng::new(seed ^ u64::from_le_bytes(*b"eviction"));
         Cache {
-            is_used: seed >= FIRST_SEED && rng.one_in(2),
+            is_used: seed >= FIRST_SEED && rng.one_in(2) || seed >= FIRST_RESIDENT_SEED,
+            resident_limit_bytes: match seed >= FIRST_RESIDENT_SEED && !rng.one_in(4) {
+                true => RESIDENT_LIMIT_BYTES,
+                false => 0,
+            },
             rng,
             settings: Some(Vec::new()),
             writes: Vec::new(),
         }
     }
 
+    /// The most that the cache may hold in the end, on the node with the highest limit.
+    fn max_bytes(&self) -> u64 {
+        MAX_MEMORY_BYTES.max(self.resident_limit_bytes / 2 * 3)
+    }
+
+    /// A larger cache must fill in the same time.
+    fn value_bytes(&self) -> u64 {
+        VALUE_BYTES * if self.resident_limit_bytes > 0 { 3 } else { 1 }
+    }
+
     /// A simulated disk drops a transfer at one chunk in fifty, so a snapshot must have fewer.
     pub fn min_chunk_bytes(&self) -> usize {
         if self.is_used {
-            MAX_MEMORY_BYTES as usize / 12
+            self.max_bytes() as usize / 12
         } else {
             0
         }
@@ -64,7 +84,10 @@ impl World {
     pub(super) fn begin_cache(&mut self) {
         // The readiness scenario writes more than the limit.
         if self.cache.is_used && self.readiness.apply_written_bytes().is_none() {
-            self.setup.max_memory_bytes = MAX_MEMORY_BYTES;
+            match self.cache.resident_limit_bytes {
+                0 => self.setup.max_memory_bytes = MAX_MEMORY_BYTES,
+                bytes => self.setup.resident_limit_bytes = bytes,
+            }
             self.setup.execution_limits = Some((EXECUTION_BYTES, self.setup.request_timeout_ms * 3 / 2));
             // Long values outside the cache could fill the memory for good.
             self.clients.long_one_in = u64::MAX;
@@ -91,14 +114,23 @@ impl World {
         } else if self.cache.rng.one_in(40) {
             self.submit_long_script(id);
         } else {
-            let [key, offset] =
-                [self.cache.writes.len() as u64, VALUE_BYTES - 1].map(|number| number.to_string());
+            let [key, offset] = [self.cache.writes.len() as u64, self.cache.value_bytes() - 1]
+                .map(|number| number.to_string());
             let steps: [&[&str]; 2] = [&["SETRANGE", &key, &offset, "x"], &["EXPIRE", &key, "999999999"]];
             let operation = AnyOperation::transaction(&steps[..1 + usize::from(has_ttl)])
                 .and_then(|operation| operation.in_database(DB))
                 .expect("valid commands");
             let inbox = self.submit(id, operation);
             self.cache.writes.push(inbox);
+            if self.cache.resident_limit_bytes > 0 {
+                // Its node tells the others of this read.
+                let read = AnyOperation::parse(&["STRLEN", "0"], ReadMode::Quorum);
+                self.submit(
+                    id,
+                    read.and_then(|read| read.in_database(DB))
+                        .expect("a valid command"),
+                );
+            }
         }
         self.at(self.lull_until.max(self.now + pause_us), Event::FillCache);
     }
@@ -127,7 +159,7 @@ impl World {
             unreachable!()
         };
         assert!(
-            keys.len() as u64 * VALUE_BYTES <= MAX_MEMORY_BYTES,
+            keys.len() as u64 * self.cache.value_bytes() <= self.cache.max_bytes(),
             "cache: {} keys exceed the limit",
             keys.len()
         );

@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 
 use raftline::kv::Reply;
 use raftline::node::{Answer, AnyOperation, Outcome};
+use raftline::raft::Index;
 use tokio::sync::mpsc::UnboundedReceiver;
 
 use super::{REQUESTS_MAX, jobs_in, parse};
@@ -30,7 +31,11 @@ impl World {
     pub(in crate::simulator::world) fn check_waiter_order(&mut self) {
         // A stall is a fault: a push can time out behind it without reaching the leader.
         let may_stall = std::mem::replace(&mut self.network.may_stall, false);
-        self.run_until(self.now + STALL_MAX_US);
+        // So is an entry that takes long to apply. After either, no write waits for that node for a request timeout.
+        self.nodes
+            .values_mut()
+            .for_each(|node| node.entry_cost = Some((Index(0), 0)));
+        self.run_until(self.now + STALL_MAX_US + 2 * self.setup.request_timeout_ms * MS);
         let [wait, push, empty] = KINDS[self.jobs.rng.below(3) as usize];
         let mut waiters: VecDeque<_> = (0..WAITERS).map(|n| self.add_waiter(wait, n)).collect();
         for number in 0..WAITERS {
@@ -48,6 +53,7 @@ impl World {
         let newest = self.start_wait(wait, WAITERS + 1, true);
         self.check_push(&[push, empty], WAITERS, newest);
         self.network.may_stall = may_stall;
+        self.nodes.values_mut().for_each(|node| node.entry_cost = None);
     }
 
     /// Pipelines the commands through any node. The first one pushes the job that `inbox` must receive.

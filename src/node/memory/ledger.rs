@@ -1,0 +1,258 @@
+//! The accounts of a node's memory, and what remains free.
+//!
+//! **One rule for sharing.** Work in flight may grow while it holds no more than remains free. One request at a time
+//! may go beyond that, up to all free memory, so that incomplete requests cannot wait for each other forever.
+//!
+//! A reservation changes the free memory at once, so every account sees the others. Each sample of the resident size
+//! then corrects it for what no account knows.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, AtomicU8, AtomicU64, Ordering::Relaxed};
+
+use super::policy::{Limit, MemoryState, unpaced};
+
+/// The free memory of a node without a limit. Sums of it do not overflow.
+const UNLIMITED_BYTES: u64 = 1 << 60;
+
+/// A use of memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Account {
+    /// The whole replicated state, and the recency of its keys.
+    State,
+    /// The log in memory. It gives way to all other accounts.
+    Log,
+    /// The history for feeds. It gives way too.
+    History,
+    /// Requests that connections have received, and writes that wait on the leader.
+    Requests,
+    /// Replies that clients have yet to read, and the old data that they keep alive.
+    Replies,
+    /// Topics, tracked keys, and the messages that wait for subscribers or other shards.
+    Subscriptions,
+    /// What the leader has reserved for replicating and applying the entries in flight.
+    Entries,
+    /// What scripts on a worker thread have reserved.
+    Scripts,
+}
+
+impl Account {
+    pub(crate) const ALL: [(Account, &'static str); 8] = [
+        (Account::State, "state"),
+        (Account::Log, "log"),
+        (Account::History, "history"),
+        (Account::Requests, "requests"),
+        (Account::Replies, "replies"),
+        (Account::Subscriptions, "subscriptions"),
+        (Account::Entries, "entries"),
+        (Account::Scripts, "scripts"),
+    ];
+}
+
+#[derive(Debug)]
+pub(crate) struct Ledger {
+    /// In the order of [`Account::ALL`].
+    accounts: [AtomicU64; Account::ALL.len()],
+    free_bytes: AtomicI64,
+    /// The following fields are as of the last sample.
+    spare_bytes: AtomicU64,
+    floor_bytes: AtomicU64,
+    request_min_bytes: AtomicU64,
+    state: AtomicU8,
+}
+
+/// Memory that counts against an account until this is dropped.
+#[derive(Debug)]
+pub(crate) struct Reservation {
+    ledger: Arc<Ledger>,
+    account: Account,
+    bytes: u64,
+}
+
+impl Default for Ledger {
+    fn default() -> Ledger {
+        Ledger {
+            accounts: Default::default(),
+            free_bytes: AtomicI64::new(UNLIMITED_BYTES.cast_signed()),
+            spare_bytes: AtomicU64::new(UNLIMITED_BYTES),
+            floor_bytes: AtomicU64::new(0),
+            request_min_bytes: AtomicU64::new(0),
+            state: AtomicU8::new(0),
+        }
+    }
+}
+
+impl Ledger {
+    /// Starts an empty reservation.
+    pub(crate) fn open(self: &Arc<Self>, account: Account) -> Reservation {
+        Reservation {
+            ledger: Arc::clone(self),
+            account,
+            bytes: 0,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn held(&self, account: Account) -> u64 {
+        self.accounts
+            .get(account as usize)
+            .map_or(0, |held| held.load(Relaxed))
+    }
+
+    #[inline]
+    pub(crate) fn state(&self) -> MemoryState {
+        let state = MemoryState::ALL.get(usize::from(self.state.load(Relaxed)));
+        state.copied().unwrap_or_default()
+    }
+
+    /// What remains below the ceiling now, but at least the floor.
+    #[inline]
+    pub(crate) fn free_bytes(&self) -> u64 {
+        let free = self.free_bytes.load(Relaxed).max(0).cast_unsigned();
+        free.max(self.floor_bytes.load(Relaxed))
+    }
+
+    /// What work that now holds this much may grow to under the rule for sharing.
+    #[inline]
+    pub(crate) fn share(&self, held_bytes: u64) -> u64 {
+        // The floor must not grow with what the work takes of it.
+        let with_held = self.free_bytes.load(Relaxed).saturating_add_unsigned(held_bytes);
+        with_held
+            .max(0)
+            .cast_unsigned()
+            .max(self.floor_bytes.load(Relaxed))
+            / 2
+    }
+
+    /// The part of [`Ledger::share`] that requests or replies may hold before they take turns.
+    #[inline]
+    pub(crate) fn unpaced_share(&self, held_bytes: u64) -> u64 {
+        unpaced(self.share(held_bytes))
+    }
+
+    /// The same for a queue, which must take the largest request of a full node.
+    pub(crate) fn queue_share(&self, held_bytes: usize) -> usize {
+        self.at_least_one_request(self.share(held_bytes as u64))
+    }
+
+    /// The most that one request may take while it arrives, and a queue that a slow client can fill. A request needs
+    /// copies, so it could not use all that is free without any work in flight.
+    #[inline]
+    pub(crate) fn request_max_bytes(&self) -> usize {
+        let bytes = if self.is_exhausted() {
+            0
+        } else {
+            self.spare_bytes() / 5 * 3
+        };
+        self.at_least_one_request(bytes)
+    }
+
+    /// The share of a table that stays. On a full node it gets only the floor.
+    pub(crate) fn table_max_bytes(&self) -> usize {
+        usize::try_from((self.spare_bytes() / 2).max(self.floor_bytes.load(Relaxed))).unwrap_or(usize::MAX)
+    }
+
+    /// The most that a reply may take that is built now.
+    pub(crate) fn reply_max_bytes(&self) -> usize {
+        self.at_least_one_request(self.free_bytes())
+    }
+
+    #[inline]
+    fn at_least_one_request(&self, bytes: u64) -> usize {
+        usize::try_from(bytes.max(self.request_min_bytes.load(Relaxed))).unwrap_or(usize::MAX)
+    }
+
+    /// Whether the process has reached the ceiling. What is only reserved does not count.
+    #[inline]
+    pub(crate) fn is_exhausted(&self) -> bool {
+        let reserved = self.held(Account::Entries) + self.held(Account::Scripts);
+        self.free_bytes.load(Relaxed).saturating_add_unsigned(reserved) <= 0
+    }
+
+    /// Whether large replies arrive faster than their clients read them, on a node that cannot afford that.
+    #[inline]
+    pub(crate) fn has_unread_replies(&self) -> bool {
+        match self.state() {
+            MemoryState::Normal => false,
+            MemoryState::Tight | MemoryState::Full => {
+                let held = self.held(Account::Replies);
+                held > self.unpaced_share(held)
+            }
+            MemoryState::Critical => true,
+        }
+    }
+
+    #[inline]
+    pub(super) fn spare_bytes(&self) -> u64 {
+        self.spare_bytes.load(Relaxed)
+    }
+
+    /// A node measures nothing while it loads its state, which may fill it.
+    pub(crate) fn assume_full(&self, limit: Limit) {
+        let free_bytes = limit.free_beside(limit.start_of(MemoryState::Full));
+        self.free_bytes.store(free_bytes, Relaxed);
+    }
+
+    pub(super) fn record(&self, limit: Limit, state: MemoryState, free_bytes: i64, spare_bytes: u64) {
+        self.free_bytes.store(free_bytes, Relaxed);
+        self.spare_bytes.store(spare_bytes, Relaxed);
+        self.floor_bytes.store(limit.floor_bytes(), Relaxed);
+        self.request_min_bytes.store(limit.request_min_bytes(), Relaxed);
+        self.state.store(state as u8, Relaxed);
+    }
+
+    /// For a test without a replica: the node has a limit of 64 MiB, of which this much is free.
+    #[cfg(test)]
+    pub(crate) fn set_free(&self, state: MemoryState, bytes: u64) {
+        self.record(Limit::new(64 << 20), state, bytes.cast_signed(), bytes);
+    }
+}
+
+impl Reservation {
+    #[inline]
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    #[inline]
+    pub(crate) fn set(&mut self, bytes: u64) {
+        if bytes != self.bytes {
+            let growth = bytes.wrapping_sub(std::mem::replace(&mut self.bytes, bytes));
+            self.ledger.free_bytes.fetch_sub(growth.cast_signed(), Relaxed);
+            if let Some(held) = self.ledger.accounts.get(self.account as usize) {
+                held.fetch_add(growth, Relaxed);
+            }
+        }
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reservation_lowers_the_share_of_other_accounts_until_it_is_dropped() {
+        let ledger = Arc::<Ledger>::default();
+        ledger.set_free(MemoryState::Normal, 40 << 20);
+        let mut requests = ledger.open(Account::Requests);
+        requests.set(20 << 20);
+        assert_eq!(
+            (ledger.share(requests.bytes()), ledger.share(0)),
+            (20 << 20, 10 << 20)
+        );
+        requests.set(50 << 20);
+        assert!(ledger.is_exhausted() && ledger.free_bytes() == 2 << 20);
+        drop(requests);
+        assert_eq!(
+            (ledger.held(Account::Requests), ledger.free_bytes()),
+            (0, 40 << 20)
+        );
+        let positions = Account::ALL.map(|(account, _)| account as usize);
+        assert!(positions.into_iter().eq(0..8));
+    }
+}

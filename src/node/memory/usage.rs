@@ -1,0 +1,419 @@
+//! Derives from samples of the resident size what is free now, and what will stay in use.
+//!
+//! | Figure | Includes | Decides |
+//! | --- | --- | --- |
+//! | Used | The resident size, less the log and history that can give way | Free memory, pacing, disconnects |
+//! | Lasting | The state, the subscriptions and the overhead | `OOM` and eviction |
+//! | Spare | What is free beside the lasting memory and the gaps | Whether one request can ever fit |
+//!
+//! The *overhead* is what no account explains: the program, fragmentation, and the error in the size of the state. It
+//! is the minimum over a second or two, so memory that is about to be freed rejects and evicts nothing. It does not
+//! rise while a snapshot, a script or a node that catches up holds memory for longer.
+//!
+//! Deleted data leaves *gaps*, which new data can fill. They are no overhead, but the node tries to close them. If new
+//! data does not fit into them and the node stays critical, it is full all the same.
+//!
+//! A copy shares memory with its source until the state is loaded again, so the state counts in full.
+
+use std::sync::Arc;
+
+use super::ledger::{Account, Ledger, Reservation};
+use super::policy::{Limit, MemoryState, split_buffers, unpaced};
+use crate::base::units;
+use crate::raft::Ticks;
+
+/// A minimum covers between one and two of these.
+const PERIOD_MS: u64 = 1000;
+
+/// The resident size, and the accounts that only the replica knows.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Sample {
+    pub resident_bytes: u64,
+    pub state_bytes: u64,
+    pub recency_bytes: u64,
+    pub log_bytes: u64,
+    pub history_bytes: u64,
+    pub parked_bytes: u64,
+    /// Topics and tracked keys.
+    pub topic_bytes: u64,
+    pub message_bytes: u64,
+    /// Whether a snapshot or a member that catches up keeps memory from being freed.
+    pub is_retaining: bool,
+}
+
+/// The least of the recent values. It is 0 until a whole period has been seen.
+#[derive(Clone, Copy, Debug, Default)]
+struct RecentMin {
+    previous: u64,
+    current: u64,
+}
+
+impl RecentMin {
+    fn add(&mut self, value: u64, starts_period: bool) -> u64 {
+        *self = match starts_period {
+            true => RecentMin {
+                previous: self.current,
+                current: value,
+            },
+            false => RecentMin {
+                current: self.current.min(value),
+                ..*self
+            },
+        };
+        self.previous.min(self.current)
+    }
+}
+
+/// The replica's view of the node's memory. Without a limit, nothing is short.
+#[derive(Debug)]
+pub struct Usage {
+    ledger: Arc<Ledger>,
+    /// For the accounts of [`Sample`].
+    sampled: [Reservation; 5],
+    limit: Option<Limit>,
+    sample: Sample,
+    state: MemoryState,
+    used_bytes: u64,
+    unexplained_bytes: u64,
+    overhead_bytes: u64,
+    gap_bytes: u64,
+    buffer_bytes: u64,
+    period_end: Ticks,
+    least_overhead: RecentMin,
+    least_used: RecentMin,
+    stays_critical: bool,
+    /// Set from the warning until the node is normal again, so that hovering does not repeat it.
+    has_warned: bool,
+}
+
+impl Usage {
+    pub(crate) fn new(ledger: Arc<Ledger>) -> Usage {
+        use Account::{History, Log, Requests, State, Subscriptions};
+        Usage {
+            sampled: [State, Log, History, Requests, Subscriptions].map(|account| ledger.open(account)),
+            ledger,
+            limit: None,
+            sample: Sample::default(),
+            state: MemoryState::Normal,
+            used_bytes: 0,
+            unexplained_bytes: 0,
+            overhead_bytes: 0,
+            gap_bytes: 0,
+            buffer_bytes: u64::MAX,
+            period_end: Ticks(0),
+            least_overhead: RecentMin::default(),
+            least_used: RecentMin::default(),
+            stays_critical: false,
+            has_warned: false,
+        }
+    }
+
+    /// Updates the accounts. This is all that a node without a limit does.
+    pub fn count(&mut self, sample: &Sample) {
+        let held = [
+            sample.state_bytes + sample.recency_bytes,
+            sample.log_bytes,
+            sample.history_bytes,
+            sample.parked_bytes,
+            sample.topic_bytes + sample.message_bytes,
+        ];
+        for (reservation, bytes) in self.sampled.iter_mut().zip(held) {
+            reservation.set(bytes);
+        }
+    }
+
+    pub(crate) fn record(&mut self, now: Ticks, limit: Limit, sample: Sample) {
+        self.count(&sample);
+        let held = |account| self.ledger.held(account);
+        let reserved = held(Account::Entries) + held(Account::Scripts);
+        let explained = Account::ALL
+            .iter()
+            .map(|(account, _)| held(*account))
+            .sum::<u64>();
+        let is_passing = sample.is_retaining || held(Account::Scripts) > 0;
+        let (buffers, resident) = (
+            sample.log_bytes + sample.history_bytes,
+            sample.resident_bytes.max(sample.state_bytes),
+        );
+        self.buffer_bytes = limit.buffer_bytes(resident.saturating_sub(buffers) + reserved);
+        let yielding = buffers.min(self.buffer_bytes).saturating_sub(limit.floor_bytes());
+        self.used_bytes = resident.saturating_sub(if sample.is_retaining { 0 } else { yielding });
+        self.unexplained_bytes = resident.saturating_sub(explained.saturating_sub(reserved));
+        self.settle(now, limit, sample, is_passing);
+        (self.limit, self.sample) = (Some(limit), sample);
+
+        let lasting = self.lasting_bytes(sample.state_bytes);
+        self.state = match self.used_bytes.max(lasting) {
+            bytes if bytes >= limit.start_of(MemoryState::Critical) => MemoryState::Critical,
+            _ if lasting >= limit.start_of(MemoryState::Full) => MemoryState::Full,
+            bytes if bytes >= limit.start_of(MemoryState::Tight) => MemoryState::Tight,
+            _ => MemoryState::Normal,
+        };
+        let spare = limit.free_beside(lasting + self.gap_bytes);
+        let free = limit.free_beside(self.used_bytes + reserved);
+        self.ledger
+            .record(limit, self.state, free, spare.max(free).max(0).cast_unsigned());
+    }
+
+    /// Divides the unexplained memory into overhead, gaps and what is passing.
+    fn settle(&mut self, now: Ticks, limit: Limit, sample: Sample, is_passing: bool) {
+        let starts_period = self.period_end <= now;
+        if starts_period {
+            self.period_end = now.after(PERIOD_MS);
+        }
+        let gaps = (self.gap_bytes + self.sample.state_bytes).saturating_sub(sample.state_bytes);
+        self.gap_bytes = gaps.min(self.unexplained_bytes.saturating_sub(self.overhead_bytes));
+        let most = if is_passing { self.overhead_bytes } else { u64::MAX };
+        let overhead = (self.unexplained_bytes - self.gap_bytes).min(most);
+        self.overhead_bytes = self.least_overhead.add(overhead, starts_period);
+        self.stays_critical =
+            self.least_used.add(self.used_bytes, starts_period) >= limit.start_of(MemoryState::Critical);
+    }
+
+    /// Makes the next sample count as if it had lasted.
+    #[cfg(test)]
+    pub fn forget_samples(&mut self) {
+        let unknown = RecentMin {
+            previous: u64::MAX,
+            current: u64::MAX,
+        };
+        (self.least_overhead, self.least_used) = (unknown, unknown);
+    }
+
+    pub(crate) fn ledger(&self) -> &Arc<Ledger> {
+        &self.ledger
+    }
+
+    pub(crate) fn limit(&self) -> Option<Limit> {
+        self.limit
+    }
+
+    #[inline]
+    pub(crate) fn state(&self) -> MemoryState {
+        self.state
+    }
+
+    #[inline]
+    pub fn is_tight(&self) -> bool {
+        self.state >= MemoryState::Tight
+    }
+
+    pub fn is_retaining(&self) -> bool {
+        self.sample.is_retaining
+    }
+
+    /// What counts against the limit; `None` without one.
+    pub fn used_bytes(&self) -> Option<u64> {
+        self.limit.map(|_| self.used_bytes)
+    }
+
+    pub fn overhead_bytes(&self) -> u64 {
+        self.overhead_bytes
+    }
+
+    pub fn gap_bytes(&self) -> u64 {
+        self.gap_bytes
+    }
+
+    #[inline]
+    pub fn free_bytes(&self) -> Option<u64> {
+        self.limit.map(|_| self.ledger.free_bytes())
+    }
+
+    /// What would be free without any work in flight.
+    #[inline]
+    pub fn spare_bytes(&self) -> Option<u64> {
+        self.free_bytes().map(|free| free.max(self.ledger.spare_bytes()))
+    }
+
+    /// What the next request can get. It can reuse the memory that earlier ones have freed, and holds `own_bytes`.
+    #[inline]
+    pub fn available_bytes(&self, own_bytes: u64) -> Option<u64> {
+        let (free, held) = (self.free_bytes()?, |account| self.ledger.held(account));
+        if self.sample.is_retaining {
+            return Some(free);
+        }
+        let others = held(Account::Requests).saturating_sub(own_bytes)
+            + held(Account::Replies)
+            + held(Account::Entries)
+            + held(Account::Scripts);
+        Some(free.max(self.ledger.spare_bytes().saturating_sub(others)))
+    }
+
+    #[inline]
+    pub fn execution_bytes(&self) -> Option<u64> {
+        Some(self.limit?.execution_bytes(self.available_bytes(0)?))
+    }
+
+    /// What a script may take beyond the free memory, because the smallest budget needs it on a full node.
+    pub fn execution_min_bytes(&self) -> u64 {
+        self.limit.map_or(0, |limit| limit.execution_bytes(0))
+    }
+
+    /// What a leader may log while it writes a snapshot, so that the snapshot does not make it critical.
+    pub fn snapshot_headroom(&self) -> Option<u64> {
+        let limit = self.limit?;
+        let left = limit
+            .start_of(MemoryState::Critical)
+            .saturating_sub(self.used_bytes);
+        Some(left.max(limit.trickle_bytes()))
+    }
+
+    /// The most for the applied log, and for the feed history.
+    pub fn buffer_bytes(&self) -> (usize, usize) {
+        split_buffers(self.buffer_bytes)
+    }
+
+    fn lasting_bytes(&self, state_bytes: u64) -> u64 {
+        state_bytes.saturating_add(self.sample.recency_bytes + self.sample.topic_bytes + self.overhead_bytes)
+    }
+
+    /// The size of the replicated state at which the lasting memory reaches this threshold.
+    #[inline]
+    fn state_bytes_at(&self, state: MemoryState) -> Option<u64> {
+        Some(self.limit?.start_of(state).saturating_sub(self.lasting_bytes(0)))
+    }
+
+    /// The size at which eviction keeps the replicated state.
+    #[inline]
+    pub fn cache_target_bytes(&self) -> Option<u64> {
+        self.state_bytes_at(MemoryState::Tight)
+    }
+
+    /// The size of the replicated state at which the node is full.
+    #[inline]
+    pub fn capacity_bytes(&self) -> Option<u64> {
+        self.state_bytes_at(MemoryState::Full)
+    }
+
+    /// Whether the replicated state may have this size.
+    #[inline]
+    pub fn fits(&self, state_bytes: u64) -> bool {
+        !self.stays_critical
+            && self
+                .capacity_bytes()
+                .is_none_or(|capacity| state_bytes <= capacity)
+    }
+
+    /// Whether a state of this size may cache another reply. Cached replies take at most half of it, and stop growing
+    /// on a full node unless they are few.
+    pub fn may_cache_reply(&self, state_bytes: u64, reply_bytes: u64) -> bool {
+        self.fits(state_bytes.max(2 * reply_bytes)) || !self.is_significant(reply_bytes)
+    }
+
+    /// Whether a table or a gap of this size is worth acting on.
+    pub fn is_significant(&self, bytes: u64) -> bool {
+        self.limit.is_some_and(|limit| bytes > limit.floor_bytes())
+    }
+
+    /// Whether the allocator should return its free memory all the time, and whether it should now and then.
+    pub fn needs_purge(&self) -> (bool, bool) {
+        let free = self.ledger.free_bytes();
+        (
+            self.is_tight() || self.unexplained_bytes > free,
+            self.unexplained_bytes > unpaced(free),
+        )
+    }
+
+    /// A full cache is tight for good, which is no problem. `evictable_bytes` is its size.
+    pub fn problem(&self, evictable_bytes: u64) -> Option<String> {
+        let (limit, kept) = (
+            self.limit?,
+            self.sample.state_bytes.saturating_sub(evictable_bytes),
+        );
+        (self.stays_critical || Some(kept) >= self.cache_target_bytes()).then(|| {
+            format!(
+                "this process needs {} of memory, and limits.max_resident_memory allows {limit}: at the \
+                 limit, writes that add data can fail with OOM; delete keys, or give all nodes more memory",
+                units::size(self.used_bytes >> 20 << 20)
+            )
+        })
+    }
+
+    /// Logs the [problem](Self::problem) when it begins.
+    pub fn warn(&mut self, evictable_bytes: impl FnOnce() -> u64) {
+        self.has_warned &= self.is_tight();
+        if self.is_tight() && !self.has_warned && self.problem(evictable_bytes()).is_some() {
+            self.has_warned = true;
+            tracing::warn!(
+                resident_bytes = self.sample.resident_bytes,
+                limit_bytes = self.limit.map(Limit::shown_bytes),
+                "memory use is near limits.max_resident_memory"
+            );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A node with a limit of 1000 bytes.
+    struct Node(Usage, Ticks);
+
+    impl Node {
+        fn new() -> Node {
+            Node(Usage::new(Arc::default()), Ticks(0))
+        }
+
+        fn run(&mut self, ms: u64, sample: Sample) -> &Usage {
+            for _ in 0..ms / 10 {
+                self.1 = self.1.after(10);
+                self.0.record(self.1, Limit::new(1000), sample);
+            }
+            &self.0
+        }
+    }
+
+    fn sample(resident_bytes: u64, state_bytes: u64) -> Sample {
+        Sample {
+            resident_bytes,
+            state_bytes,
+            ..Sample::default()
+        }
+    }
+
+    #[test]
+    fn a_passing_peak_changes_neither_the_capacity_nor_the_size_of_a_cache() {
+        let mut node = Node::new();
+        let sizes = |usage: &Usage| (usage.capacity_bytes(), usage.cache_target_bytes());
+        assert_eq!(sizes(node.run(3000, sample(800, 700))), (Some(900), Some(800)));
+        let usage = node.run(900, sample(1120, 700));
+        assert!(usage.state() == MemoryState::Critical && usage.fits(900));
+        let retaining = Sample {
+            is_retaining: true,
+            ..sample(1050, 700)
+        };
+        assert_eq!(sizes(node.run(9000, retaining)), (Some(900), Some(800)));
+        assert_eq!(sizes(node.run(3000, sample(850, 700))), (Some(850), Some(750)));
+    }
+
+    #[test]
+    fn gaps_are_reused_unless_the_node_stays_critical() {
+        let mut node = Node::new();
+        assert_eq!(node.run(3000, sample(1000, 900)).state(), MemoryState::Full);
+        let usage = node.run(3000, sample(1000, 200));
+        assert!(usage.fits(900) && usage.gap_bytes() == 700 && usage.spare_bytes() == Some(125));
+        assert!(!node.run(3000, sample(1110, 310)).fits(311));
+        let usage = node.run(10, sample(410, 310));
+        assert!(usage.fits(900) && usage.gap_bytes() == 0 && usage.state() == MemoryState::Normal);
+    }
+
+    #[test]
+    fn the_log_gives_way_and_never_makes_a_node_tight() {
+        let mut node = Node::new();
+        for (state_bytes, buffer_bytes) in [(400, 166), (700, 100), (860, 31)] {
+            let with_log = Sample {
+                log_bytes: buffer_bytes,
+                ..sample(state_bytes + buffer_bytes, state_bytes)
+            };
+            let usage = node.run(3000, with_log);
+            let (log, history) = usage.buffer_bytes();
+            assert_eq!(
+                ((log + history) as u64, usage.state()),
+                (buffer_bytes, MemoryState::Normal)
+            );
+            assert_eq!(usage.free_bytes(), Some(1125 - 31 - state_bytes));
+        }
+    }
+}

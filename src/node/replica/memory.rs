@@ -1,0 +1,160 @@
+//! Feeds the ledger with what only the replica knows, and shares the reads of cached keys with the other members.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::Replica;
+use crate::kv::{DbIndex, Defragmentation, FeatureLevel};
+use crate::node::api::{MemoryReport, Task};
+use crate::node::context::{Host, PeerRequest};
+use crate::node::memory::{Account, Ledger, Limit, Recency, Sample, Usage};
+use crate::node::requests::Admission;
+
+impl<C> Replica<C> {
+    /// Counts the memory of a new replica in this ledger.
+    pub(in crate::node) fn with_ledger(mut self, ledger: Arc<Ledger>) -> Replica<C> {
+        self.admission = Admission::new(&ledger);
+        self.cx.memory = Usage::new(ledger);
+        self
+    }
+
+    /// Records a measurement of the process's resident memory, and its limit. Public for the simulator only.
+    #[doc(hidden)]
+    pub fn on_resident_memory(&mut self, resident_bytes: u64, limit_bytes: u64) {
+        self.record_memory(resident_bytes, Limit::new(limit_bytes));
+    }
+
+    pub(in crate::node) fn record_memory(&mut self, resident_bytes: u64, limit: Limit) {
+        let sample = Sample {
+            resident_bytes,
+            ..self.sample()
+        };
+        let (memory, store) = (&mut self.cx.memory, &self.cx.store);
+        memory.record(self.cx.now.ticks, limit, sample);
+        memory.warn(|| store.cache_footprint());
+        let feeds = self.reads.feeds();
+        feeds.limit_history(memory.buffer_bytes().1, memory.is_tight());
+        feeds.limit_subscriptions(memory.ledger());
+    }
+
+    /// The same for a use that has lasted.
+    #[cfg(test)]
+    pub(in crate::node) fn hold_memory(&mut self, resident_bytes: u64, limit_bytes: u64) {
+        self.cx.memory.forget_samples();
+        self.on_resident_memory(resident_bytes, limit_bytes);
+    }
+
+    /// Brings the accounts up to date, which no measurement does on a node without a limit.
+    pub(in crate::node) fn count_memory(&mut self) {
+        let sample = self.sample();
+        self.cx.memory.count(&sample);
+    }
+
+    fn sample(&self) -> Sample {
+        let (topic_bytes, message_bytes) = self.reads.feeds().subscription_bytes();
+        Sample {
+            resident_bytes: 0,
+            state_bytes: self.cx.store.footprint(),
+            recency_bytes: self.recency.bytes(),
+            log_bytes: self.cx.raft.log_bytes() as u64,
+            history_bytes: self.reads.feeds().with_history(|history| history.memory_bytes()) as u64,
+            parked_bytes: (self.admission.waiting.bytes() + self.scripts.bytes()) as u64,
+            topic_bytes: topic_bytes as u64,
+            message_bytes: message_bytes as u64,
+            is_retaining: self.is_writing_snapshot()
+                || self.cx.raft.has_follower_catching_up()
+                || self.is_behind(),
+        }
+    }
+
+    pub(in crate::node) fn is_writing_snapshot(&self) -> bool {
+        self.compaction.is_writing()
+    }
+
+    /// The name and size of each account of the ledger. Public for the simulator only.
+    #[doc(hidden)]
+    pub fn memory_accounts(&self) -> Vec<(&'static str, u64)> {
+        let ledger = self.cx.memory.ledger();
+        Vec::from(Account::ALL.map(|(account, name)| (name, ledger.held(account))))
+    }
+
+    pub(super) fn memory_report(&self) -> MemoryReport {
+        let memory = &self.cx.memory;
+        let others = [
+            ("overhead", memory.overhead_bytes()),
+            ("gaps", memory.gap_bytes()),
+        ];
+        let parts = self.memory_accounts().into_iter().chain(others);
+        let leader = self.cx.raft.leader().and_then(|id| self.cx.peers.report(id));
+        let delay = self.admission.delay(&self.cx);
+        MemoryReport {
+            state: memory.state().name().into(),
+            parts: parts.map(|(name, bytes)| (name.into(), bytes)).collect(),
+            write_delay: delay
+                .or_else(|| leader?.write_delay)
+                .map(|delay| delay.reason().to_owned()),
+        }
+    }
+
+    /// Runs one step of the pass. Returns whether more remain.
+    pub(in crate::node) fn defragment(&mut self, pass: &mut Defragmentation, host: &mut impl Host) -> bool {
+        // The pass moves nothing that a copy of the state shares.
+        self.scripts.drop_speculation(host);
+        pass.step(&mut self.cx.store)
+    }
+
+    /// Records the keys of a cache that a request uses. A write that changes a key needs no record, but most may not.
+    #[cold]
+    pub(super) fn touch_keys(&mut self, task: &Task) {
+        let (store, recency, now) = (&self.cx.store, &mut self.recency, self.cx.now.ticks);
+        recency.fit(store.len());
+        let mut touch = |db: DbIndex, key: &Bytes| {
+            if store.evicts_by_recency(db) {
+                recency.touch(db, key, store.applied(), now);
+            }
+        };
+        match task {
+            Task::Read(read, db, ..) => read.used_keys().for_each(|key| touch(*db, key)),
+            Task::Write(write) | Task::Script(write, _) => write.visit_used_keys(&mut touch),
+            _ => {}
+        }
+    }
+
+    /// Sends the recent reads to the other members. Nothing depends on their responses.
+    #[inline]
+    pub(super) fn share_reads(&mut self, host: &mut impl Host<CallId = C>) {
+        let Some(batch) = self.recency.take_batch(self.cx.now.ticks) else {
+            return;
+        };
+        if self.cx.store.level() >= FeatureLevel::V5 {
+            let (request, deadline) = (
+                PeerRequest::Reads(batch.into()).encode(),
+                self.cx.request_deadline(),
+            );
+            for id in self
+                .cx
+                .raft
+                .membership()
+                .others(self.cx.raft.id())
+                .collect::<Vec<_>>()
+            {
+                self.cx.call(id, request.clone(), deadline, host);
+            }
+        }
+    }
+
+    pub(super) fn on_reads(&mut self, batch: &[u8]) {
+        if self.cx.store.has_cache() {
+            self.recency.fit(self.cx.store.len());
+            self.recency.on_batch(batch, self.cx.store.applied());
+        }
+    }
+
+    /// Frees the table of reads once the cluster evicts nothing.
+    pub(super) fn review_recency(&mut self) {
+        if !self.cx.store.has_cache() {
+            self.recency = Recency::default();
+        }
+    }
+}

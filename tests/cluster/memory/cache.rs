@@ -1,0 +1,139 @@
+//! A full cache evicts what was used longest ago, and little else.
+
+use support::client::{Client, Reply};
+use support::cluster::Cluster;
+use support::wait::{SOON, wait_until};
+use support::workload::put;
+
+use super::{assert_all_fit, assert_lacks_memory, info_number, pipeline, start_in, succeed_soon};
+
+const CONTAINER_BYTES: u64 = 128 << 20;
+
+/// A client of a follower, in the database 1 of a cluster that evicts from there.
+fn start_cache() -> (Cluster, Client) {
+    let cluster = start_in(3, CONTAINER_BYTES);
+    let mut client = cluster.client(cluster.follower());
+    succeed_soon(
+        &mut client,
+        "CONFIG SET cache-databases 1 maxmemory-policy allkeys-lru",
+    );
+    put(&mut client, "SELECT 1");
+    (cluster, client)
+}
+
+fn write_pages(client: &mut Client, numbers: std::ops::Range<usize>, len: usize) {
+    let value = "v".repeat(len);
+    pipeline(client, numbers.map(|n| format!("SET page:{n} {value} EX 3600")));
+}
+
+fn keys(client: &mut Client) -> i64 {
+    match client.call("DBSIZE").unwrap() {
+        Reply::Integer(count) => count,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn keys_that_any_node_reads_or_that_were_just_written_outlast_old_ones_with_a_longer_ttl() {
+    let cluster = Cluster::builder(3).steady().start();
+    let (leader, follower) = (cluster.leader(), cluster.follower());
+    let (mut writer, mut reader) = (cluster.client(leader), cluster.client(follower));
+    succeed_soon(
+        &mut writer,
+        "CONFIG SET maxmemory 4mb maxmemory-policy volatile-lru",
+    );
+    put(&mut writer, "SET permanent v");
+    pipeline(&mut writer, (0..20).map(|n| format!("SET hot:{n} v EX 300")));
+    for round in 0..60 {
+        assert_eq!(
+            writer.call(&format!("SET lock:{round} me NX EX 60")).unwrap(),
+            Reply::ok()
+        );
+        write_pages(&mut writer, round * 100..round * 100 + 100, 2000);
+        assert_eq!(
+            writer.call(&format!("EXISTS lock:{round}")).unwrap(),
+            Reply::Integer(1)
+        );
+        for n in 0..20 {
+            assert_eq!(
+                reader.call(&format!("GET hot:{n}")).unwrap(),
+                Reply::text("v"),
+                "{round}"
+            );
+        }
+    }
+    assert!(info_number(&mut writer, "evicted_keys") > 3000);
+    assert_eq!(reader.call("GET permanent").unwrap(), Reply::text("v"));
+}
+
+#[test]
+fn the_policy_is_that_of_the_database_of_the_connection() {
+    let (_cluster, mut client) = start_cache();
+    for (db, policy) in [(1, "allkeys-lru"), (0, "noeviction")] {
+        put(&mut client, &format!("SELECT {db}"));
+        let setting = client.call("CONFIG GET maxmemory-policy").unwrap().into_texts();
+        assert_eq!(setting, ["maxmemory-policy", policy]);
+        for line in ["INFO memory", "EVAL \"return redis.call('INFO', 'memory')\" 0"] {
+            let info = format!("{:?}", client.call(line).unwrap());
+            assert!(info.contains(&format!("maxmemory_policy:{policy}")), "{info}");
+        }
+    }
+}
+
+#[test]
+fn large_pages_take_the_same_memory_on_every_node_and_never_stop_a_queue() {
+    let (cluster, mut client) = start_cache();
+    let mut producer = cluster.client(cluster.follower());
+    for n in 0..300 {
+        write_pages(&mut client, n * 10..n * 10 + 10, 70_000);
+        assert_eq!(
+            producer.call("RPUSH jobs job").unwrap(),
+            Reply::Integer(n as i64 + 1)
+        );
+    }
+    assert!(keys(&mut client) * 70_000 > 36 << 20, "{}", keys(&mut client));
+    assert_all_fit(&cluster);
+}
+
+#[test]
+fn a_batch_or_a_large_value_evicts_about_its_size_and_a_failed_request_nothing() {
+    let (cluster, mut client) = start_cache();
+    write_pages(&mut client, 0..50_000, 2000);
+    let full = keys(&mut client);
+    assert!(full > 22_000, "{full}");
+    let batch: String = (0..2500)
+        .map(|n| format!(" batch:{n} {}", "v".repeat(2000)))
+        .collect();
+    put(&mut client, &format!("MSET{batch}"));
+    assert!(
+        keys(&mut client) > full / 10 * 9,
+        "{} of {full}",
+        keys(&mut client)
+    );
+
+    let before = keys(&mut client);
+    for command in ["EVAL_RO", "EVAL"] {
+        assert_lacks_memory(
+            &mut client,
+            &format!("{command} \"return #string.rep('v', 2e8)\" 0"),
+        );
+    }
+    assert_lacks_memory(&mut client, &format!("SET large {}", "v".repeat(40 << 20)));
+    assert!(
+        keys(&mut client) > before / 10 * 9,
+        "{} of {before}",
+        keys(&mut client)
+    );
+
+    put(&mut client, &format!("SET large {}", "v".repeat(8 << 20)));
+    assert!(
+        keys(&mut client) > full / 10 * 7,
+        "{} of {full}",
+        keys(&mut client)
+    );
+    wait_until("a full cache to be no problem", SOON, || {
+        let status = format!("{:?}", client.call("STATUS").unwrap());
+        (!status.contains("PROBLEM")).then_some(()).ok_or(status)
+    });
+    assert_all_fit(&cluster);
+}

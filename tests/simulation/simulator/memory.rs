@@ -1,0 +1,45 @@
+//! Models the resident size of a process: its accounts, an overhead, and freed memory that it returns late.
+
+use raftline::node::Machine;
+
+const MEASURE_US: u64 = 10_000;
+
+/// Each measurement finds this part of the freed memory returned.
+const RETURNED_ONE_IN: u64 = 32;
+
+pub struct Memory {
+    limit_bytes: u64,
+    overhead_bytes: u64,
+    resident_bytes: u64,
+    due_us: u64,
+}
+
+impl Memory {
+    /// Nodes differ in their limits and in their overhead. `least_bytes` is 0 for no limit.
+    pub fn new(id: u64, least_bytes: u64) -> Option<Memory> {
+        (least_bytes > 0).then_some(Memory {
+            limit_bytes: least_bytes + least_bytes / 4 * (id % 3),
+            overhead_bytes: least_bytes / 16 * (1 + id % 2),
+            resident_bytes: 0,
+            due_us: 0,
+        })
+    }
+
+    pub fn measure<C>(&mut self, machine: &mut Machine<C>, now_us: u64) {
+        if now_us < self.due_us {
+            return;
+        }
+        let periods = 1 + (now_us - self.due_us) / MEASURE_US;
+        self.due_us = now_us + MEASURE_US;
+        // A reservation is not in use yet.
+        let accounts = machine
+            .memory_accounts()
+            .into_iter()
+            .filter(|(name, _)| !["entries", "scripts"].contains(name));
+        let used_bytes = self.overhead_bytes + accounts.map(|(_, bytes)| bytes).sum::<u64>();
+        let freed_bytes = self.resident_bytes.saturating_sub(used_bytes);
+        self.resident_bytes =
+            used_bytes + freed_bytes * RETURNED_ONE_IN.saturating_sub(periods) / RETURNED_ONE_IN;
+        machine.on_resident_memory(self.resident_bytes, self.limit_bytes);
+    }
+}
