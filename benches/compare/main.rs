@@ -5,6 +5,7 @@
 //! compare                                    # all suites
 //! compare strings --only 16KiB --rounds 7    # some of the loads
 //! compare apps --only BullMQ                 # needs RAFTLINE_COMPAT: see tests/compat/install.sh
+//! compare memory                             # small containers and full caches; not among all suites
 //! compare --rtt 0,2,20 --plot network.svg    # a delay between the nodes
 //! compare --baseline old/raftline            # another build of raftline
 //! ```
@@ -26,6 +27,7 @@ mod commands;
 mod etcd;
 mod floor;
 mod grpc;
+mod memory;
 mod network;
 mod processes;
 mod raftline;
@@ -55,10 +57,10 @@ struct Arguments {
     /// Instead of the suites, compare with etcd at these round-trip times between nodes
     #[arg(long, value_name = "MS", value_delimiter = ',')]
     rtt: Vec<u64>,
-    /// Compare the strings and commands suites with this raftline binary instead of the other servers
+    /// Compare the strings, commands and memory suites with this raftline binary instead of the other servers
     #[arg(long, value_name = "FILE", conflicts_with_all = ["rtt", "plot"])]
     baseline: Option<PathBuf>,
-    /// The raftline binary that the apps suite measures
+    /// The raftline binary that the apps and memory suites measure
     #[arg(long, value_name = "FILE", default_value = env!("CARGO_BIN_EXE_raftline"))]
     program: PathBuf,
     /// How often each app and string load runs on each server; the other suites run three times as many short rounds
@@ -88,6 +90,7 @@ enum Suite {
     Commands,
     Keys,
     Collections,
+    Memory,
 }
 
 /// Before each run, and not measured.
@@ -193,6 +196,7 @@ fn main() {
             _ if which(&server).is_none() => println!("{suite:?} skipped: {server} is not on the PATH"),
             (Suite::Apps, None) => apps::run(&arguments),
             (Suite::Commands, _) => commands::run(&arguments),
+            (Suite::Memory, _) => memory::run(&arguments),
             (Suite::Keys, None) => sizes::keys(&arguments),
             (Suite::Collections, None) => sizes::collections(&arguments),
             (Suite::Apps | Suite::Keys | Suite::Collections, Some(_)) => {}
