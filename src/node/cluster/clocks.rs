@@ -211,6 +211,19 @@ fn estimate_time(cx: &mut Context, agreed: Option<Agreed>) {
     }
 }
 
+/// Whether this message transfers leadership to a follower whose log time is ahead, so that TTLs would end early. That
+/// follower has yet to get this leader's report. The transfer then times out.
+pub fn would_advance_time(cx: &Context, envelope: &Envelope) -> bool {
+    /// More than any drift between two reports.
+    const AHEAD_MS: u64 = 1000;
+    let reported = cx
+        .peers
+        .received(envelope.to)
+        .and_then(|received| received.log_time_ms(cx.now.ticks));
+    matches!(envelope.message, Message::TimeoutNow(_))
+        && reported > Some(cx.time_ms().saturating_add(AHEAD_MS))
+}
+
 /// A leader that runs 0.1.0 sends no reports, but an entry that it has not committed yet was stamped just now.
 #[inline]
 pub fn learn_time_from(cx: &mut Context, envelope: &Envelope) {

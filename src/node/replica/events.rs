@@ -64,10 +64,6 @@ impl<C> Replica<C> {
         self.roster.unreachable(peer, self.cx.now.ticks);
         self.diagnostics.on_unreachable(&self.cx, peer);
         self.cx.follow_leader_time();
-        if let Some(envelope) = self.timeout_now.take_if(|envelope| envelope.from == peer) {
-            // A leader that shuts down closes its connections right after it.
-            self.cx.raft.step(envelope);
-        }
         self.cx.peers.forget_report(peer);
         self.health.review_now();
     }

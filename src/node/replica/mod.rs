@@ -30,7 +30,7 @@ use crate::kv::{Reply, Store, Write};
 use crate::node::api::{Stages, WriteTimings};
 use crate::node::cluster::{
     AppliedBy, ClockSync, Expiry, FailoverAnnouncer, HealthMonitor, Lag, Outages, Priorities, Redelivery,
-    Space,
+    Space, would_advance_time,
 };
 use crate::node::context::{Context, Host, Local, Now, Options, Settings};
 use crate::node::diagnostics::Diagnostics;
@@ -321,10 +321,7 @@ impl<C> Replica<C> {
     }
 
     fn run_timers(&mut self, host: &mut impl Host<CallId = C>) {
-        // Without the leader's log time, this node's own could be ahead, and end TTLs early.
-        let knows_time = |id| self.cx.peers.report(id).is_some() || self.cx.peers.is_legacy(id);
-        if let Some(envelope) = self.timeout_now.take_if(|envelope| knows_time(envelope.from)) {
-            self.cx.follow_leader_time();
+        if let Some(envelope) = self.timeout_now.take() {
             self.cx.raft.step(envelope);
         }
         self.cx.raft.tick(self.cx.now.ticks);
@@ -348,7 +345,7 @@ impl<C> Replica<C> {
         self.reads.start_batch(&mut self.cx);
         self.own_writes.request_commit_index(&mut self.cx);
         let Ready {
-            messages,
+            mut messages,
             batch,
             committed,
             reads,
@@ -357,6 +354,9 @@ impl<C> Replica<C> {
             recovered,
             recovering,
         } = self.cx.raft.ready();
+        if self.cx.raft.is_transferring() {
+            messages.retain(|envelope| !would_advance_time(&self.cx, envelope));
+        }
         self.rebuilds.update_marks(recovered, recovering, host);
         // Only the leader knows that this node has lost entries, and must not forget it before the mark is durable. Nor
         // may it count on a node that is about to be rebuilt, however long the marking takes.
