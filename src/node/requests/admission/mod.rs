@@ -174,7 +174,7 @@ impl<C> Admission<C> {
         {
             return Verdict::Reject(error);
         }
-        let text = match cx.raft.propose(entry) {
+        match cx.raft.propose(entry) {
             Ok(id) => {
                 cx.record_renames(id, write);
                 if estimate.is_some_and(Cost::copies) || builds_result && mutation.has_amplifying_step() {
@@ -184,17 +184,10 @@ impl<C> Admission<C> {
                 if let Some(until) = self.memory.pause(cx) {
                     pause(cx, until);
                 }
-                return Verdict::Append(id);
+                Verdict::Append(id)
             }
-            Err(ProposeError::NotLeader | ProposeError::Transferring) => return Verdict::Wait,
-            Err(ProposeError::TooMuchUncommitted) => {
-                "the leader has too many uncommitted bytes; nothing was written, try again later"
-            }
-            Err(ProposeError::LogFull) => {
-                "the leader's log is full until its next snapshot; nothing was written, try again later"
-            }
-        };
-        Verdict::Reject(Reply::error(Code::Busy, text))
+            Err(error) => not_proposed(error),
+        }
     }
 
     /// Releases what was reserved for the entries up to this index.
@@ -233,6 +226,20 @@ impl<C> Admission<C> {
             self.delay = Some((cause, cx.now.ticks));
         }
     }
+}
+
+#[cold]
+fn not_proposed(error: ProposeError) -> Verdict<EntryId> {
+    let text = match error {
+        ProposeError::NotLeader | ProposeError::Transferring => return Verdict::Wait,
+        ProposeError::TooMuchUncommitted => {
+            "the leader has too many uncommitted bytes; nothing was written, try again later"
+        }
+        ProposeError::LogFull => {
+            "the leader's log is full until its next snapshot; nothing was written, try again later"
+        }
+    };
+    Verdict::Reject(Reply::error(Code::Busy, text))
 }
 
 /// Extends the pause for the rest of this iteration.
