@@ -49,6 +49,12 @@ pub(super) struct Transfer {
 }
 
 impl Leader {
+    /// When all followers get a heartbeat.
+    fn next_heartbeat(&self) -> Ticks {
+        let fallback = self.rounds.broadcast_due;
+        fallback.map_or(self.heartbeat_due, |due| due.min(self.heartbeat_due))
+    }
+
     /// When this leader's next timer expires.
     pub fn deadline(&self, now: Ticks, last_index: Index) -> Ticks {
         let pauses = self
@@ -62,7 +68,7 @@ impl Leader {
             .filter_map(|progress| progress.batch_deadline(last_index))
             .filter(|until| *until > now);
         let transfer = self.transfer.map(|transfer| transfer.deadline);
-        let due = self.heartbeat_due.min(self.quorum_check_due);
+        let due = self.next_heartbeat().min(self.quorum_check_due);
         pauses.chain(batches).chain(transfer).fold(due, Ticks::min)
     }
 }
@@ -125,7 +131,7 @@ impl Raft {
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
-        if leader.heartbeat_due <= self.now {
+        if leader.next_heartbeat() <= self.now {
             leader.start_round(self.now);
             self.broadcast_heartbeat();
         }
@@ -173,12 +179,13 @@ impl Raft {
             return;
         };
         leader.heartbeat_due = self.now.after(self.options.heartbeat_interval_ms);
+        leader.rounds.broadcast_due = None;
         self.send_heartbeats(|_| true);
         self.confirm_reads();
     }
 
     #[inline]
-    fn send_heartbeats(&mut self, is_due: impl Fn(&Progress) -> bool) {
+    pub(super) fn send_heartbeats(&mut self, is_due: impl Fn(&Progress) -> bool) {
         let Role::Leader(leader) = &mut self.role else {
             return;
         };

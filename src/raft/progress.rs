@@ -34,6 +34,8 @@ pub struct Progress {
     pub throttle: CatchUpThrottle,
     /// Whether it has installed a snapshot and is still catching up on later entries.
     pub follows_snapshot: bool,
+    /// Whether it was in the quorum that confirmed the last read round, and that round was fast.
+    pub(super) confirms_reads: bool,
     /// Whether it is told of each commit at once, instead of with the next entry or heartbeat.
     pub(super) is_commit_listener: bool,
     /// The same for the commits up to this index.
@@ -160,6 +162,7 @@ impl Progress {
             promises_lease: false,
             throttle: CatchUpThrottle::default(),
             follows_snapshot: false,
+            confirms_reads: false,
             is_commit_listener: false,
             awaited_commit: Index(0),
             sent_commit: Index(0),

@@ -7,6 +7,9 @@
 //! Requests and rounds are paced alike: the next one starts when none is in flight, or after a short interval. A fast
 //! network therefore gets large batches, and on a slow one a read does not wait for the previous round trip.
 //!
+//! After a fast round, the next one goes only to the quorum that confirmed it, which halves the messages of a client
+//! that sends one read at a time. If that quorum does not confirm it within 2 ms, the leader sends to all followers.
+//!
 //! Round and request IDs are never reused, so an old response cannot confirm a newer read. Reads have no side effects,
 //! so they are retried, across leaders, until the caller cancels them.
 //!
@@ -19,6 +22,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::message::{Message, ReadIndex, ReadIndexResponse};
 use super::node::{Raft, Role};
+use super::progress::Progress;
 use super::quorum;
 use super::ready::ReadReady;
 use super::types::{Index, NodeId, Ticks};
@@ -84,6 +88,8 @@ pub(super) struct Rounds {
     queued: BTreeMap<NodeId, ReadRequest>,
     /// Rounds in flight, oldest first.
     pending: VecDeque<Round>,
+    /// When to send to all followers, because the round in flight has gone only to a quorum.
+    pub broadcast_due: Option<Ticks>,
 }
 
 #[derive(Debug)]
@@ -107,6 +113,7 @@ impl Rounds {
             latest,
             queued: BTreeMap::new(),
             pending: VecDeque::new(),
+            broadcast_due: None,
         }
     }
 
@@ -180,6 +187,23 @@ impl Raft {
                 read_index: commit_index,
                 requests,
             });
+            self.send_round();
+        }
+    }
+
+    /// Sends the round that has just started.
+    fn send_round(&mut self) {
+        let Role::Leader(leader) = &mut self.role else {
+            return;
+        };
+        let is_prompt = |progress: &Progress| progress.confirms_reads;
+        let will_confirm = |id| id == self.options.id || leader.quorum_progress(id).is_some_and(is_prompt);
+        let has_quorum = quorum::majority_value(self.memberships.latest(), will_confirm) == Some(true);
+        if has_quorum && leader.rounds.pending.len() == 1 {
+            leader.rounds.broadcast_due = Some(self.now.after(FAST_MS));
+            self.send_heartbeats(is_prompt);
+            self.confirm_reads();
+        } else {
             self.broadcast_heartbeat();
         }
     }
@@ -278,6 +302,15 @@ impl Raft {
             .take_while(|round| round.number <= confirmed)
             .count();
         let rounds: Vec<Round> = leader.rounds.pending.drain(..done).collect();
+        if let Some(last) = rounds.last() {
+            let is_fast = self.now.since(last.started_at) < FAST_MS;
+            leader.rounds.broadcast_due = None;
+            for (peer, progress) in &mut leader.progress {
+                progress.confirms_reads = is_fast
+                    && progress.read_round >= last.number
+                    && self.memberships.latest().is_voter(*peer);
+            }
+        }
         for round in rounds {
             for (peer, request) in round.requests {
                 self.respond_to_read(peer, request, round.read_index);

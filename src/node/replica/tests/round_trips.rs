@@ -111,6 +111,39 @@ fn concurrent_reads_do_not_wait_for_each_other() {
     assert!((2.0..=2.4).contains(&at_follower), "{at_follower}");
 }
 
+/// Sends a read to the leader, and returns the nodes that get a message for it.
+fn recipients_of_read(world: &mut World, leader: u64) -> (Vec<u64>, mpsc::UnboundedReceiver<Answer>) {
+    let (inbox, now) = (world.ask(leader, get("n")), world.now);
+    let (machine, effects) = world.nodes.get_mut(&leader).unwrap();
+    machine.tick(now);
+    machine.work(effects).unwrap();
+    (effects.sent.iter().map(|sent| sent.to.0).collect(), inbox)
+}
+
+#[test]
+fn a_read_goes_to_the_last_quorum_and_to_all_once_that_is_late() {
+    for (nodes, quorum) in [(3, 1), (5, 2)] {
+        let (mut world, leader) = World::with_leader(nodes, |_| {});
+        assert_eq!(world.reply(leader, get("n")), Reply::Nil);
+        let (first, mut inbox) = recipients_of_read(&mut world, leader);
+        world.settle();
+        assert_eq!((first.len(), answer(&mut inbox)), (quorum, Some(Reply::Nil)));
+
+        world.cut.extend([first[0]]);
+        let (second, mut inbox) = recipients_of_read(&mut world, leader);
+        world.settle();
+        assert_eq!((&second, answer(&mut inbox)), (&first, None));
+        world.now.ticks = world.now.ticks.after(2);
+        assert!(world.machine(leader).deadline() <= world.now.ticks);
+        world.settle();
+        assert_eq!(answer(&mut inbox), Some(Reply::Nil));
+
+        assert_eq!(world.reply(leader, get("n")), Reply::Nil);
+        let (third, _) = recipients_of_read(&mut world, leader);
+        assert!(third.len() == quorum && !third.contains(&first[0]), "{third:?}");
+    }
+}
+
 #[test]
 fn read_requests_are_paced_and_bounded() {
     // Reads, the pause between them, whether a fast round trip came first, and the requests that are sent.
