@@ -49,7 +49,7 @@ pub(crate) struct Defragmenter {
 }
 
 /// What the allocator uses for this size: it has four size classes per power of two.
-fn size_class(bytes: usize) -> usize {
+pub(crate) fn size_class(bytes: usize) -> usize {
     bytes.next_multiple_of(((1 << bytes.max(1).ilog2()) / 4).max(16))
 }
 

@@ -245,28 +245,21 @@ impl KeyspaceMut<'_> {
         let shared = (value.len() > COPIED_MAX_BYTES && is_long(value.len())).then(|| compact(value));
         let recorded = shared.as_ref().unwrap_or(value);
         self.journal.changes.set(key.clone(), recorded, shared.is_some());
-        let own = |value: &Bytes| shared.unwrap_or_else(|| compact(value));
-        self.insert_string(key, value, own, revision, lifetime);
+        self.insert_string(key, value, shared, revision, lifetime);
     }
 
     /// Inserts a key from a snapshot, without recording a change or retaining the chunk's buffer.
     pub(super) fn restore(&mut self, key: &[u8], value: &Bytes, revision: u64, lifetime: Lifetime) {
-        let own = |value: &Bytes| {
-            if value.len() >= LARGE_BYTES && value.is_unique() {
-                value.clone()
-            } else {
-                Bytes::copy_from_slice(value)
-            }
-        };
-        self.insert_string(Key::new(key), value, own, revision, lifetime);
+        let shared = (value.len() >= LARGE_BYTES && value.is_unique()).then(|| value.clone());
+        self.insert_string(Key::new(key), value, shared, revision, lifetime);
     }
 
-    /// `own` converts a long value into the one to store.
+    /// `shared` is as for [`Stored::string`].
     fn insert_string(
         &mut self,
         key: Key,
         value: &Bytes,
-        own: impl FnOnce(&Bytes) -> Bytes,
+        shared: Option<Bytes>,
         revision: u64,
         lifetime: Lifetime,
     ) {
@@ -276,7 +269,7 @@ impl KeyspaceMut<'_> {
         self.journal.written_bytes += value.len() as u64;
         let Some(record) = self.keys.map.get_mut(&key) else {
             self.journal.outbox.notify(self.db, EventClass::New, "new", name);
-            let record = Record::new(Stored::string(value, digest, own), revision, lifetime);
+            let record = Record::new(Stored::string(value, digest, shared), revision, lifetime);
             return self.keys.insert(key, record);
         };
         self.keys.sum = self.keys.sum.wrapping_sub(record.weight(name));
@@ -290,7 +283,7 @@ impl KeyspaceMut<'_> {
             }
         } else {
             self.keys.bytes = self.keys.bytes + value.len() as u64 - stored.bytes() as u64;
-            let old = std::mem::replace(stored, Stored::string(value, digest, own));
+            let old = std::mem::replace(stored, Stored::string(value, digest, shared));
             if old.is_structured() {
                 self.keys.structured -= 1;
                 self.keys.index_bytes -= old.index_bytes();
@@ -481,7 +474,7 @@ mod tests {
     }
 
     /// The first and the last length of each form of string.
-    const LENGTHS: [usize; 9] = [0, 22, 23, 56, 57, 512, 513, 4095, 4096];
+    const LENGTHS: [usize; 11] = [0, 22, 23, 56, 57, 512, 513, 1008, 1009, 4095, 4096];
 
     fn put_repeated(keys: &mut Keyspace, byte: u8, length: usize, lifetime: Lifetime) {
         writer(keys, &mut Journal::default()).put(b"k", &vec![byte; length].into(), 1, lifetime);
@@ -490,6 +483,16 @@ mod tests {
 
     fn stored(keys: &Keyspace) -> Text<'_> {
         keys.get(b"k").unwrap().string().unwrap()
+    }
+
+    #[test]
+    fn a_value_of_a_few_kilobytes_takes_one_block_unless_that_would_be_larger() {
+        for (length, blocks) in [(513, 1), (1000, 1), (1024, 2), (2000, 1), (4080, 1), (4081, 2)] {
+            let value = vec![1; length];
+            let mut stored = None;
+            let counted = allocation_counter::measure(|| stored = Some(Stored::string(&value, 0, None)));
+            assert_eq!(counted.count_current, blocks, "{length}");
+        }
     }
 
     #[test]

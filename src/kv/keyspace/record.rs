@@ -12,7 +12,7 @@ use crate::base::tree::Deadline;
 use crate::kv::reply::wrong_type;
 use crate::kv::types::value::{Flat, Text, Value};
 use crate::kv::types::{Collection, Table};
-use crate::kv::{Error, Reply, ValueType};
+use crate::kv::{COPIED_MAX_BYTES, Error, Reply, ValueType};
 
 /// A key's value and metadata. Only `keyspace` knows its layout.
 #[derive(Clone, Debug)]
@@ -241,8 +241,8 @@ pub(in crate::kv) fn value_or_nil(record: Option<&Record>) -> Reply {
 #[inline]
 pub(in crate::kv) fn copy_or_nil(record: Option<&Record>) -> Reply {
     match record.and_then(|record| record.value().flat()) {
-        Some(Flat::Long(_)) | None => value_or_nil(record),
-        Some(value) => Reply::Value(Bytes::copy_from_slice(&value)),
+        Some(value) if value.len() <= COPIED_MAX_BYTES => Reply::Value(Bytes::copy_from_slice(&value)),
+        _ => value_or_nil(record),
     }
 }
 

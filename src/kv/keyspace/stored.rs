@@ -7,7 +7,7 @@ use bytes::Bytes;
 use triomphe::Arc;
 
 use super::SHARE_FROM_BYTES;
-use crate::base::defragment::{Defragmenter, Relocate};
+use crate::base::defragment::{Defragmenter, Relocate, size_class};
 use crate::base::rope::Rope;
 use crate::kv::COPIED_MAX_BYTES;
 use crate::kv::types::Collection;
@@ -19,31 +19,35 @@ const INLINE_MAX_BYTES: usize = 22;
 /// Up to this length, hashing a string again is cheap, so its digest is not stored.
 const SHORT_MAX_BYTES: usize = 56;
 
+/// The reference count and the digest.
+const MEDIUM_HEADER_BYTES: usize = size_of::<usize>() + size_of::<u64>();
+
 /// A value in three machine words. A stored digest is that of the key and the value.
 #[derive(Clone, Debug)]
 pub(super) enum Stored {
     Inline(u8, [u8; INLINE_MAX_BYTES]),
     Short(Arc<[u8]>),
     Medium(DigestedBytes),
-    /// Longer than [`COPIED_MAX_BYTES`], and so shared with replies. With its digest.
+    /// Shared with the feed history, or of a length that leaves its block no space for a header. With its digest.
     Long(Arc<Bytes>, u64),
     Rope(Arc<Rope>),
     Collection(Collection),
 }
 
 impl Stored {
-    /// `own` converts a long string into the one to store.
-    pub(super) fn string(string: &Bytes, digest: u64, own: impl FnOnce(&Bytes) -> Bytes) -> Stored {
+    /// `shared` is the same string, if it is long and is to be stored without a copy.
+    pub(super) fn string(string: &[u8], digest: u64, shared: Option<Bytes>) -> Stored {
         let mut inline = [0; INLINE_MAX_BYTES];
         if let Some(start) = inline.get_mut(..string.len()) {
             start.copy_from_slice(string);
             Stored::Inline(string.len() as u8, inline)
         } else if string.len() <= SHORT_MAX_BYTES {
-            Stored::Short(Arc::from(string.as_ref()))
-        } else if string.len() <= COPIED_MAX_BYTES {
+            Stored::Short(Arc::from(string))
+        } else if shared.is_none() && takes_one_block(string.len()) {
             Stored::Medium(Arc::from_header_and_slice(digest, string))
         } else {
-            Stored::Long(Arc::new(own(string)), digest)
+            let string = shared.unwrap_or_else(|| Bytes::copy_from_slice(string));
+            Stored::Long(Arc::new(string), digest)
         }
     }
 
@@ -171,6 +175,12 @@ impl Stored {
     }
 }
 
+/// Whether a string is stored in one block with its header. That saves the 48 to 80 bytes of a [`Bytes`], unless the
+/// header needs the allocator's next size, as it does for a string of 1024 bytes.
+fn takes_one_block(len: usize) -> bool {
+    len <= COPIED_MAX_BYTES || len < SHARE_FROM_BYTES && MEDIUM_HEADER_BYTES + len <= size_class(len)
+}
+
 /// Returns `false` if `old` is shared.
 fn overwrite_bytes(old: &mut Bytes, string: &[u8]) -> bool {
     match std::mem::take(old).try_into_mut() {
@@ -191,7 +201,7 @@ impl Relocate for Stored {
         match self {
             Stored::Short(string) => string.relocate(pass),
             Stored::Medium(string) => {
-                let bytes = size_of::<usize>() + size_of_val(&**string);
+                let bytes = MEDIUM_HEADER_BYTES + string.slice.len();
                 if string.is_unique() && pass.wants(string.slice.as_ptr().addr(), bytes) {
                     *string = Arc::from_header_and_slice(string.header, &string.slice);
                 }
