@@ -1,5 +1,5 @@
-//! Compiles one object file of Lua and one of mimalloc again, each with one line changed. Neither library has an option
-//! for it.
+//! Compiles one object file of Lua and one of mimalloc again, with small changes for which neither library has an
+//! option.
 //!
 //! Each patched object is linked with `+whole-archive`, ahead of the dependency. It defines the same symbols as the
 //! original, so the linker never loads that one.
@@ -20,12 +20,26 @@ fn main() -> Result<()> {
     patch_lua(out_dir.as_ref())
 }
 
+/// mimalloc without its pages of 4 MiB. Each thread would have one for each of eleven sizes, and a single buffer keeps
+/// a whole page resident. Blocks of up to 128 KiB share pages of 512 KiB instead, and a larger one is freed by itself.
+const MIMALLOC_SOURCE: &str = r#"
+#define _DEFAULT_SOURCE
+#define MI_ENABLE_LARGE_PAGES 0
+#include "mimalloc.h"
+#include "mimalloc/types.h"
+#undef MI_MEDIUM_MAX_OBJ_SIZE
+#define MI_MEDIUM_MAX_OBJ_SIZE (MI_MEDIUM_PAGE_SIZE / 4)
+#include "../src/static.c"
+"#;
+
 /// mimalloc reuses the blocks that other threads free in a full page only once an eighth of it is free. Snapshots and
 /// scripts leave overwritten values to other threads, so a node would slowly grow by an eighth.
 fn patch_mimalloc(out_dir: &Path) -> Result<()> {
     let include_dir = env::var("DEP_MIMALLOC_INCLUDE_DIR")?;
+    let configured = out_dir.join("mimalloc.c");
+    fs::write(&configured, MIMALLOC_SOURCE)?;
     let source = compiler()
-        .file(Path::new(&include_dir).with_file_name("src/static.c"))
+        .file(configured)
         .include(include_dir)
         .flags([
             "-DMI_DEBUG=0",

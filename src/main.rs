@@ -105,6 +105,19 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
+    #[allow(unsafe_code)]
+    fn only_blocks_of_up_to_128_kib_share_pages() {
+        // A block in a shared page is rounded up to a size class, and any other to a page of the system.
+        // SAFETY: only computes with a number.
+        let rounded = |bytes| unsafe { libmimalloc_sys::mi_good_size(bytes) };
+        assert_eq!(rounded(120_000), 128 << 10);
+        assert_eq!(
+            rounded(288 << 10),
+            (288_usize << 10).next_multiple_of(rustix::param::page_size())
+        );
+    }
+
+    #[test]
     fn scattered_blocks_that_another_thread_frees_are_reused() {
         let allocate = |count| (0..count).map(|_| vec![1_u8; 480]).collect::<Vec<_>>();
         let mut values = allocate(100_000);

@@ -4,15 +4,15 @@
 //! the blocks in each page of the allocator, chooses the emptiest pages of each size, and has their blocks copied into
 //! the gaps of the others. It runs in short steps, between which the data may change. Addresses never affect content.
 //!
-//! The sizes are those of mimalloc, which fills a page with blocks of one size and frees it only as a whole. With
-//! another allocator, a pass is harmless but may free less.
+//! The sizes are those of mimalloc as `build.rs` configures it. It fills a page with blocks of one size, and frees it
+//! only as a whole. With another allocator, a pass is harmless but may free less.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use triomphe::Arc;
 
 /// The largest block in each kind of page, and the size and alignment of that page. A larger block shares no page.
-const PAGES: [(usize, usize); 3] = [(10 << 10, 64 << 10), (80 << 10, 512 << 10), (512 << 10, 4 << 20)];
+const PAGES: [(usize, usize); 2] = [(10 << 10, 64 << 10), (128 << 10, 512 << 10)];
 
 /// No block moves unless that frees one in this many pages of its size.
 const MIN_GAIN: usize = 32;
@@ -121,8 +121,9 @@ impl Defragmenter {
             classes.entry(*class).or_default().push((*page, *count));
         }
         for (class, pages) in classes {
-            // Each page has a header.
-            let blocks_per_page = page_bytes(class).map_or(1, |bytes| (bytes - 1) / class);
+            // A page of small blocks may leave its first one unused.
+            let blocks_per_page =
+                page_bytes(class).map_or(1, |bytes| bytes / class - usize::from(class <= 512));
             self.sparse.extend(sparse_pages(pages, blocks_per_page));
         }
         !self.sparse.is_empty()
@@ -181,6 +182,18 @@ mod tests {
         assert_eq!(chosen(&[9, 2, 7, 3, 10]), [1].into());
         assert!(chosen(&[]).is_empty() && chosen(&[1]).is_empty());
         assert!(chosen(&[[10; 50].as_slice(), &[1, 1]].concat()).is_empty());
+    }
+
+    #[test]
+    fn a_pass_stops_once_its_copies_only_fill_new_pages() {
+        // No allocator uses the first page, so every copy is in a page that the pass has not counted.
+        const BYTES: usize = 8 << 10;
+        let mut pass = Defragmenter::default();
+        assert!(!pass.wants(0, BYTES));
+        pass.empty_all_pages();
+        let moved = (0..1000).filter(|_| pass.wants(0, BYTES)).count();
+        assert!(pass.is_futile());
+        assert_eq!(moved, NEW_PAGES_MAX_BYTES / BYTES + 1);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Returns a thread's empty pages to mimalloc, from where a purge can return them to the system.
 //!
 //! mimalloc keeps an empty page of each size for its thread, and frees those only while the thread allocates. A page
-//! has up to 4 MiB, so after a burst of large requests an idle thread can keep tens of megabytes.
+//! has up to 512 KiB, so after a burst of large requests an idle thread can keep several megabytes.
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
