@@ -7,14 +7,16 @@
 //! The request counts four times its length, but less for large strings and more for short ones. Each key, field,
 //! member or pending entry that it changes counts up to one block, as does each change in the middle of a list, and
 //! each ID of `XDEL` counts one stream node. That is capped at the size of those collections and of the map. Popped
-//! elements count three times.
+//! elements count three times. `DELPREFIX` counts each key that it finds, and `string_copies` has the rules for strings.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::base::limits::{EXECUTION_MIN_BYTES, LARGE_BYTES};
+use super::string_copies::StringCopies;
+use crate::base::limits::{EXECUTION_MIN_BYTES, LARGE_BYTES, PREFIX_KEYS_MAX};
 use crate::kv::commands::database::SwapDatabases;
+use crate::kv::commands::generic::keys::DeletePrefix;
 use crate::kv::keyspace::SHARE_FROM_BYTES;
 use crate::kv::ops::WriteOp;
 use crate::kv::ops::budget::{BLOCK_BYTES, PREPAID_BLOCKS};
@@ -45,6 +47,9 @@ const REPLY_COPIES: u64 = 3;
 
 /// The least for each key that a request names, with the record of its change.
 const NAMED_KEY_BYTES: u64 = 384;
+
+/// The same for a key that `DELPREFIX` finds.
+const FOUND_KEY_BYTES: u64 = NAMED_KEY_BYTES / 2;
 
 /// For each part of a collection, the bytes that a command copies and the most that any number of commands can.
 #[derive(Default)]
@@ -83,8 +88,9 @@ impl Db<'_> {
 
     /// Whether the write needs no estimate, however large its collections are.
     pub(crate) fn copies_little(self, write: &Mutation) -> bool {
-        let stays_at_arguments =
-            |command: &Mutation| command.is_base() || command.cost(self, false).reach <= 1;
+        let stays_at_arguments = |command: &Mutation| {
+            (command.is_base() || command.cost(self, false).reach <= 1) && self.flattened_bytes(command) == 0
+        };
         write.size_hint() <= SHORT_COMMAND_BYTES && commands(write).all(stays_at_arguments)
     }
 
@@ -139,13 +145,18 @@ impl Db<'_> {
         let mut origins = BTreeMap::new();
         // Any key of an earlier `RENAME` or `MOVE` may name all that has moved.
         let (mut moved_keys, mut moved_bytes, mut later_changes) = (BTreeSet::new(), 0, 0);
+        let (mut strings, mut found_keys) = (StringCopies::default(), 0);
         for (db, write) in self.locate(commands(write)) {
             let origin = |index| origins.get(&index).copied().unwrap_or(index);
             let db = self.store().db(origin(db.index()));
             keys.extend(write.scope().keys().map(|key| (xxh3_64(key), db.index())));
+            strings.add(db, write);
             let Mutation::Op(op) = write else { continue };
             let cost = op.cost(db, false);
-            if let Some(&SwapDatabases { first, second }) = write.as_op() {
+            if let Some(DeletePrefix { prefix, limit }) = write.as_op() {
+                let most = limit.unwrap_or(u64::MAX).min(PREFIX_KEYS_MAX - found_keys);
+                found_keys += db.with_prefix(prefix).take(most as usize).count() as u64;
+            } else if let Some(&SwapDatabases { first, second }) = write.as_op() {
                 origins.extend([(first, origin(second)), (second, origin(first))]);
             } else if op.has(RENAMES) {
                 moved_keys.extend(op.scope().keys());
@@ -170,6 +181,8 @@ impl Db<'_> {
         keys.sort_unstable();
         keys.dedup();
         collections.values().flatten().sum::<u64>()
+            + strings.bytes()
+            + found_keys * FOUND_KEY_BYTES
             + blocks(later_changes).saturating_mul(2).min(moved_bytes)
             + blocks(keys.len() as u64).min(self.store().len() as u64 * KEY_BYTES)
     }

@@ -14,6 +14,7 @@ pub(super) mod read;
 mod rollback;
 pub(super) mod scripts;
 mod serve;
+mod string_copies;
 mod targets;
 pub(super) mod transaction;
 pub(super) mod write;

@@ -56,6 +56,8 @@ pub(in crate::kv) const RENAMES: OpFlags = 1 << 20;
 pub(in crate::kv) const SPARES_RESERVED: OpFlags = 1 << 21;
 /// This read returns no value, so it does not protect its keys from eviction.
 pub(in crate::kv) const ONLY_INSPECTS: OpFlags = 1 << 22;
+/// It changes part of the string at its key. See `StringCopies`.
+pub(in crate::kv) const EDITS_STRING: OpFlags = 1 << 23;
 
 /// It creates no key, so the keys of its scope may be too long to exist.
 pub(in crate::kv) const CREATES_NO_KEY: OpFlags = 1 << 24;

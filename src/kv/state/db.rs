@@ -16,7 +16,7 @@ use crate::kv::types::value::{Text, Value};
 use crate::kv::{DbIndex, Error, FeatureLevel, Message, Store};
 
 /// From level 3, a partial write that leaves a string longer than this makes it a rope. It affects the state hash.
-const FLAT_MAX_BYTES: usize = 8 << 10;
+pub(in crate::kv) const FLAT_MAX_BYTES: usize = 8 << 10;
 
 /// Reads one database.
 #[derive(Clone, Copy)]

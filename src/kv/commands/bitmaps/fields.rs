@@ -43,8 +43,9 @@ fn bitfield_keys(argv: &Argv) -> Vec<(usize, Key)> {
 
 operations! {
     writes {
-        67 => V3("SETBIT") SetBit { key: Bytes, offset: u64, bit: bool } in Scope::Key(key);
-        68 => V3("BITFIELD") EditFields { key: Bytes, steps: Vec<(Integer, Action)> } in Scope::Key(key);
+        67 => V3("SETBIT") SetBit { key: Bytes, offset: u64, bit: bool } in Scope::Key(key), EDITS_STRING;
+        68 => V3("BITFIELD") EditFields { key: Bytes, steps: Vec<(Integer, Action)> }
+            in Scope::Key(key), EDITS_STRING;
     }
     reads {
         68 => V3("GETBIT") GetBit { key: Bytes, offset: u64 } in Scope::Key(key);

@@ -97,11 +97,12 @@ operations! {
         1 => BASE("SET") #[inline]
             Set { key: Bytes, value: Bytes, condition: Condition, expiry: SetExpiry, answer: SetAnswer }
             in set_scope(key, *expiry), set_flags(*expiry, *answer);
-        6 => BASE("APPEND") Append { key: Bytes, value: Bytes } in Scope::Key(key);
+        6 => BASE("APPEND") Append { key: Bytes, value: Bytes } in Scope::Key(key), EDITS_STRING;
         7 => BASE("MSET") MultiSet { pairs: Vec<(Bytes, Bytes)> }
             in Scope::Pairs(pairs), BOUND_BY_ARGUMENTS | CARRIES_ALL;
         22 => BASE("MSETNX") MultiSetIfAbsent { pairs: Vec<(Bytes, Bytes)> } in Scope::Pairs(pairs);
-        23 => BASE("SETRANGE") SetRange { key: Bytes, value: Bytes, offset: u64 } in Scope::Key(key), AMPLIFIES;
+        23 => BASE("SETRANGE") SetRange { key: Bytes, value: Bytes, offset: u64 }
+            in Scope::Key(key), AMPLIFIES | EDITS_STRING;
     }
     reads {
         1 => BASE("GET") #[inline] Get { key: Bytes } in Scope::Key(key), UNMETERED | BOUND_BY_KEYS;

@@ -19,6 +19,8 @@ mod disk;
 mod eviction;
 mod load;
 mod memory;
+#[cfg(test)]
+mod peaks;
 
 use std::sync::Arc;
 
