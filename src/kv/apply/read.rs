@@ -5,8 +5,7 @@ use bytes::Bytes;
 use crate::kv::commands::database::Size;
 use crate::kv::commands::generic::metadata::Exists;
 use crate::kv::commands::strings::MultiGet;
-use crate::kv::ops::flags::ONLY_INSPECTS;
-use crate::kv::ops::flags::UNMETERED;
+use crate::kv::ops::flags::{ONLY_INSPECTS, UNMETERED};
 use crate::kv::ops::{Caller, Operation, ReadOp};
 use crate::kv::{Budget, Db, Read, Reply, Scan, Scope, User, View, prefix_end};
 

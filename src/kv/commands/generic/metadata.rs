@@ -23,7 +23,7 @@ operations! {
     writes {}
     reads {
         3 => BASE("EXISTS") Exists { keys: Vec<Bytes> }
-            in Scope::Keys(keys), UNMETERED | BOUND_BY_ARGUMENTS;
+            in Scope::Keys(keys), UNMETERED | BOUND_BY_ARGUMENTS | ONLY_INSPECTS;
         5 => BASE("TYPE") Type { key: Bytes } in Scope::Key(key), UNMETERED | ONLY_INSPECTS;
         7 => BASE("REV") Revision { key: Bytes } in Scope::Key(key), UNMETERED | ONLY_INSPECTS;
         12 => BASE("WATCH") Revisions { keys: Vec<Bytes> } in Scope::Keys(keys), UNMETERED;
