@@ -28,11 +28,16 @@ const FIRST_SEED: u64 = 1000;
 const FIRST_RESIDENT_SEED: u64 = 100_000;
 const RESIDENT_LIMIT_BYTES: u64 = 600_000;
 
+/// From this seed on, a dozen values fill that limit, so that most runs evict.
+const FIRST_FILLING_SEED: u64 = 200_000;
+
 pub struct Cache {
     rng: Rng,
     is_used: bool,
     /// The limit on resident memory, or 0 if `max_memory` bounds the cache.
     resident_limit_bytes: u64,
+    /// A larger cache must fill in the same time.
+    value_bytes: u64,
     /// The attempts to make the database a cache, until one succeeds.
     settings: Option<Vec<UnboundedReceiver<Answer>>>,
     writes: Vec<UnboundedReceiver<Answer>>,
@@ -41,12 +46,16 @@ pub struct Cache {
 impl Cache {
     pub fn new(seed: u64) -> Cache {
         let mut rng = Rng::new(seed ^ u64::from_le_bytes(*b"eviction"));
+        let is_used = seed >= FIRST_SEED && rng.one_in(2) || seed >= FIRST_RESIDENT_SEED;
+        let (resident_limit_bytes, value_bytes) = match seed >= FIRST_RESIDENT_SEED && !rng.one_in(4) {
+            true if seed >= FIRST_FILLING_SEED => (RESIDENT_LIMIT_BYTES, 10 * VALUE_BYTES),
+            true => (RESIDENT_LIMIT_BYTES, 3 * VALUE_BYTES),
+            false => (0, VALUE_BYTES),
+        };
         Cache {
-            is_used: seed >= FIRST_SEED && rng.one_in(2) || seed >= FIRST_RESIDENT_SEED,
-            resident_limit_bytes: match seed >= FIRST_RESIDENT_SEED && !rng.one_in(4) {
-                true => RESIDENT_LIMIT_BYTES,
-                false => 0,
-            },
+            is_used,
+            resident_limit_bytes,
+            value_bytes,
             rng,
             settings: Some(Vec::new()),
             writes: Vec::new(),
@@ -56,11 +65,6 @@ impl Cache {
     /// The most that the cache may hold in the end, on the node with the highest limit.
     fn max_bytes(&self) -> u64 {
         MAX_MEMORY_BYTES.max(self.resident_limit_bytes / 2 * 3)
-    }
-
-    /// A larger cache must fill in the same time.
-    fn value_bytes(&self) -> u64 {
-        VALUE_BYTES * if self.resident_limit_bytes > 0 { 3 } else { 1 }
     }
 
     /// A simulated disk drops a transfer at one chunk in fifty, so a snapshot must have fewer.
@@ -114,8 +118,8 @@ impl World {
         } else if self.cache.rng.one_in(40) {
             self.submit_long_script(id);
         } else {
-            let [key, offset] = [self.cache.writes.len() as u64, self.cache.value_bytes() - 1]
-                .map(|number| number.to_string());
+            let [key, offset] =
+                [self.cache.writes.len() as u64, self.cache.value_bytes - 1].map(|number| number.to_string());
             let steps: [&[&str]; 2] = [&["SETRANGE", &key, &offset, "x"], &["EXPIRE", &key, "999999999"]];
             let operation = AnyOperation::transaction(&steps[..1 + usize::from(has_ttl)])
                 .and_then(|operation| operation.in_database(DB))
@@ -159,7 +163,7 @@ impl World {
             unreachable!()
         };
         assert!(
-            keys.len() as u64 * self.cache.value_bytes() <= self.cache.max_bytes(),
+            keys.len() as u64 * self.cache.value_bytes <= self.cache.max_bytes(),
             "cache: {} keys exceed the limit",
             keys.len()
         );
