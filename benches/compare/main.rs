@@ -12,6 +12,7 @@
 //!
 //! The servers are three raftline nodes, one `valkey-server` (or else `redis-server`) with `appendfsync always`, three
 //! `etcd` nodes, and a minimal replicated log (`floor`). They take each load in turn, and the output shows medians.
+//! The apps suite adds such a server with two replicas.
 //!
 //! `raftline bench` generates the string loads, except for etcd, which this process drives over gRPC. Both use one
 //! thread and keep the same number of requests in flight.

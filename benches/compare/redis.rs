@@ -1,14 +1,18 @@
-//! One Valkey, or else one Redis, that replies when a write is on the disk.
+//! Valkey, or else Redis, which replies when a write is on its own disk.
 
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use support::resp::{Connection, Reply};
 use support::tools::which;
+use support::wait::{SOON, wait_until};
+use tempfile::TempDir;
 
 use crate::Subject;
 use crate::processes::{Process, free_ports, wait_for_listener};
 use crate::resp;
+use crate::servers::call;
 
 /// Valkey's `server` or `benchmark` if it is on the PATH, and otherwise that of Redis.
 pub fn program(name: &str) -> String {
@@ -30,6 +34,43 @@ pub fn spawn(folder: &Path) -> Option<(Process, SocketAddr)> {
     let process = Process(child.ok()?);
     wait_for_listener(port);
     Some((process, ([127, 0, 0, 1], port).into()))
+}
+
+/// A primary and two replicas. The primary does not wait for them.
+pub struct Replicated {
+    /// The primary is first.
+    nodes: [(Process, SocketAddr, TempDir); 3],
+}
+
+impl Replicated {
+    pub fn start() -> Replicated {
+        let nodes = [(); 3].map(|()| {
+            let directory = tempfile::tempdir().unwrap();
+            let (process, address) = spawn(directory.path()).expect("the server is on the PATH");
+            (process, address, directory)
+        });
+        let ([primary, replicas @ ..], port) = (
+            &mut nodes.each_ref().map(|node| Connection::tcp(node.1).unwrap()),
+            nodes[0].1.port().to_string(),
+        );
+        call(primary, &["CONFIG", "SET", "repl-diskless-sync-delay", "0"]);
+        for replica in replicas {
+            call(replica, &["REPLICAOF", "127.0.0.1", &port]);
+        }
+        wait_until("two replicas", SOON, || {
+            match call(primary, &["WAIT", "2", "100"]) {
+                Reply::Line(b':', count) if *count == *b"2" => Ok(()),
+                other => Err(other),
+            }
+        });
+        Replicated { nodes }
+    }
+
+    /// The address and the process ID of the primary.
+    pub fn primary(&self) -> (SocketAddr, u32) {
+        let (process, address, _) = &self.nodes[0];
+        (*address, process.0.id())
+    }
 }
 
 pub fn start(folder: &Path) -> Option<Subject> {

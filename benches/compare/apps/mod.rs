@@ -1,4 +1,5 @@
-//! Stock job queues, a lock and a rate limiter, through raftline's leader, through a follower, and on Valkey.
+//! Stock job queues, a lock and a rate limiter, through raftline's leader, through a follower, on Valkey with two
+//! replicas, and on one Valkey.
 //!
 //! Each workload is a script in this directory. It reads lines, and prints one line of JSON for each:
 //!
@@ -18,6 +19,7 @@ use support::process::cpu_time;
 use support::scripts::Installation;
 
 use self::script::Script;
+use crate::redis::Replicated;
 use crate::servers::Pair;
 use crate::{Arguments, median, raftline, redis};
 
@@ -45,31 +47,40 @@ struct Sample {
     rate: f64,
     p99_ms: f64,
     /// Per job, for each of the [`Servers`].
-    cpu_us: [f64; 3],
+    cpu_us: [f64; 4],
 }
 
 const LEADER: usize = 0;
 const FOLLOWER: usize = 1;
 const OTHER: usize = 2;
+const SINGLE: usize = 3;
 
-/// The leader, a follower and the other server, all newly started.
+/// The leader, a follower, the primary of the other server, and one without replicas, all newly started.
 struct Servers {
     pair: Pair,
     term: u64,
-    addresses: [SocketAddr; 3],
-    pids: [u32; 3],
+    addresses: [SocketAddr; 4],
+    pids: [u32; 4],
+    _replicated: Replicated,
 }
 
 impl Servers {
     fn start(arguments: &Arguments) -> Servers {
         let pair = Pair::start(raftline::builder().program(&arguments.program));
-        let ([leader, other], cluster) = (pair.servers(), &pair.cluster);
-        let follower = cluster.follower();
+        let ([leader, single], cluster) = (pair.servers(), &pair.cluster);
+        let (follower, replicated) = (cluster.follower(), Replicated::start());
+        let (primary, primary_pid) = replicated.primary();
         Servers {
             term: cluster.whole().term,
-            addresses: [leader.address, cluster.client_address(follower), other.address],
-            pids: [leader.pid, cluster.pid(follower), other.pid],
+            addresses: [
+                leader.address,
+                cluster.client_address(follower),
+                primary,
+                single.address,
+            ],
+            pids: [leader.pid, cluster.pid(follower), primary_pid, single.pid],
             pair,
+            _replicated: replicated,
         }
     }
 
@@ -90,13 +101,13 @@ impl Servers {
 
     /// Runs the rounds, in each of which the addresses take turns. A ratio is the median of the rounds' ratios.
     fn compare(&self, name: &str, rounds: u32, mut sample: impl FnMut(SocketAddr) -> Sample) {
-        let rounds: Vec<[Sample; 3]> = (0..rounds).map(|_| self.addresses.map(&mut sample)).collect();
+        let rounds: Vec<[Sample; 4]> = (0..rounds).map(|_| self.addresses.map(&mut sample)).collect();
         for (node, role) in [(LEADER, "leader"), (FOLLOWER, "follower")] {
             let of = |value: fn(&Sample, &Sample) -> f64| {
                 median(rounds.iter().map(|round| value(&round[node], &round[OTHER])))
             };
             println!(
-                "{name:<24}{role:<9}{:>15}{:>7.2}{:>16}{:>16.0}{:>10.0}{:>8.0}{:>7.2}",
+                "{name:<24}{role:<9}{:>15}{:>7.2}{:>16}{:>16.0}{:>10.0}{:>8.0}{:>7.2}{:>12.2}",
                 format!(
                     "{:.0} ({:.0})",
                     of(|ours, _| ours.rate),
@@ -112,6 +123,7 @@ impl Servers {
                 of(|ours, _| ours.cpu_us[FOLLOWER]),
                 of(|_, other| other.cpu_us[OTHER]),
                 of(|ours, other| ours.cpu_us[LEADER].max(ours.cpu_us[FOLLOWER]) / other.cpu_us[OTHER]),
+                median(rounds.iter().map(|round| round[node].rate / round[SINGLE].rate)),
             );
         }
         if self.pair.cluster.whole().term != self.term {
@@ -125,11 +137,12 @@ pub fn run(arguments: &Arguments) {
         return;
     };
     println!(
-        "The other server is {}. The CPU ratio is that of the busier node.",
+        "The other server is {} with two replicas. The CPU ratio is that of the busier node to the primary. The last \
+         column is the ratio of the rate to that of a server without replicas.",
         redis::program("server")
     );
     println!(
-        "{:<24}{:<9}{:>15}{:>7}{:>16}{:>16}{:>10}{:>8}{:>7}",
+        "{:<24}{:<9}{:>15}{:>7}{:>16}{:>16}{:>10}{:>8}{:>7}{:>12}",
         "raftline (other server)",
         "through",
         "jobs/s",
@@ -138,7 +151,8 @@ pub fn run(arguments: &Arguments) {
         "CPU µs: leader",
         "follower",
         "other",
-        "ratio"
+        "ratio",
+        "to single"
     );
     for (variant, backlog) in [("empty", 0), ("backlog", BACKLOG)] {
         for (app, file, jobs) in APPS {
@@ -148,7 +162,7 @@ pub fn run(arguments: &Arguments) {
             }
             let servers = Servers::start(arguments);
             let mut script = Script::start(&installation, file);
-            for address in [LEADER, OTHER].map(|server| servers.addresses[server]) {
+            for address in [LEADER, OTHER, SINGLE].map(|server| servers.addresses[server]) {
                 if backlog > 0 {
                     script.fill(address, backlog);
                 }
