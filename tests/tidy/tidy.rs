@@ -385,7 +385,6 @@ fn only_compat_knows_the_variants_of_command_and_query() {
     report(problems);
 }
 
-/// The type check for macOS finds the calls that do not exist there. These compile, but behave differently.
 /// `Limit` hides its number, except from the code that shows it.
 #[test]
 fn only_policy_computes_with_the_memory_limit() {
@@ -408,6 +407,7 @@ fn only_policy_computes_with_the_memory_limit() {
     report(problems);
 }
 
+/// The type check for macOS finds the calls that do not exist there. These compile, but behave differently.
 #[test]
 fn only_platform_knows_the_operating_system() {
     let names = [

@@ -10,8 +10,7 @@ use tokio_util::codec::Decoder;
 
 use super::read_ahead::ReadAhead;
 use super::request::Request;
-use crate::base::limits::LARGE_BYTES;
-use crate::base::limits::{ARGUMENTS_MAX, LOGIN_MAX_BYTES};
+use crate::base::limits::{ARGUMENTS_MAX, LARGE_BYTES, LOGIN_MAX_BYTES};
 use crate::client::Options;
 use crate::client::acl::auth::Access;
 use crate::client::protocol::codec::{Codec, Frame, Limits, Oversized, Protocol, ProtocolError};

@@ -7,10 +7,8 @@ use crate::node::{Resources, Status};
 
 /// The limit on the size of keys and values that is in effect; 0 is none.
 pub(super) fn max_memory_bytes(service: &Service) -> u64 {
-    match service.node.cache_counts().eviction.max_memory_bytes {
-        0 => service.options.max_memory_bytes,
-        bytes => bytes,
-    }
+    let eviction = service.node.cache_counts().eviction;
+    eviction.max_memory_or(service.options.max_memory_bytes)
 }
 
 /// The fields of `INFO memory` for the state and the accounts.

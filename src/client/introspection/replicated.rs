@@ -59,21 +59,18 @@ pub(crate) fn get_task(service: &Service, patterns: &[Vec<u8>], db: DbIndex, mod
     // The local settings must be available without a quorum.
     let has_local = !config::matching(service, patterns).is_empty();
     let mode = if has_local { ReadMode::Stale } else { mode };
+    if selects_eviction(service, patterns) {
+        return Task::Read(GetEviction {}.into(), db, User::ANONYMOUS, mode);
+    }
     let with_event_filter = selects(patterns, NAME);
     // A wildcard must also work at a feature level that has only one database, and no `redeliver-keys`.
     let is_supported = service.node.databases() > 1 || !with_event_filter;
     let read: Read = match is_supported && selects(patterns, REDELIVER_KEYS) {
-        _ if selects_eviction(service, patterns) => GetEviction {}.into(),
         _ if selects(patterns, CACHE) => GetCacheDatabases { with_others: true }.into(),
         true => GetRedeliverKeys { with_event_filter }.into(),
         false => GetEventFilter {}.into(),
     };
-    let db = if selects_eviction(service, patterns) {
-        db
-    } else {
-        DbIndex::ZERO
-    };
-    Task::Read(read, db, User::ANONYMOUS, mode)
+    Task::Read(read, DbIndex::ZERO, User::ANONYMOUS, mode)
 }
 
 /// Combines the node's reply to [`get_task`] with the local settings.

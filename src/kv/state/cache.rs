@@ -91,6 +91,15 @@ pub(crate) struct Eviction {
 struct_field!(Eviction: policy, max_memory_bytes);
 
 impl Eviction {
+    /// The limit on the size of keys and values, given a node's `limits.max_memory`; 0 is none.
+    #[inline]
+    pub(crate) fn max_memory_or(self, configured_bytes: u64) -> u64 {
+        match self.max_memory_bytes {
+            0 => configured_bytes,
+            bytes => bytes,
+        }
+    }
+
     /// Adds these settings to a hash. The defaults leave it as it was at level 4.
     pub(in crate::kv) fn mix_into(self, weight: u64) -> u64 {
         match self == Eviction::default() {

@@ -63,10 +63,7 @@ impl Context {
     /// The limit on the size of keys and values; 0 is none.
     #[inline]
     pub fn max_memory_bytes(&self) -> u64 {
-        match self.store.eviction().max_memory_bytes {
-            0 => self.options.max_memory_bytes,
-            bytes => bytes,
-        }
+        self.store.eviction().max_memory_or(self.options.max_memory_bytes)
     }
 
     /// What one entry may store: half of the free memory, because building a result can take twice its size. The entry
@@ -131,9 +128,15 @@ impl Context {
         Some((self.memory.used_bytes()? + margin).saturating_add(available))
     }
 
+    /// Half of this node's free memory.
+    #[inline]
+    pub fn own_allocation_bytes(&self) -> u64 {
+        self.memory.free_bytes().map_or(u64::MAX, |bytes| bytes / 2)
+    }
+
     pub fn own_allowance(&self) -> Allowance {
         Allowance {
-            allocation_bytes: self.memory.free_bytes().map_or(u64::MAX, |bytes| bytes / 2),
+            allocation_bytes: self.own_allocation_bytes(),
             execution_bytes: self.memory.execution_bytes().unwrap_or(u64::MAX),
             spare_bytes: self.memory.spare_bytes(),
             cache_target_bytes: self.memory.cache_target_bytes(),

@@ -9,7 +9,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU8, AtomicU64, Ordering::Relaxed};
 
-use super::policy::{Limit, MemoryState, unpaced};
+use super::policy::{Limit, MemoryState, arriving_bytes, unpaced};
 
 /// The free memory of a node without a limit. Sums of it do not overflow.
 const UNLIMITED_BYTES: u64 = 1 << 60;
@@ -129,7 +129,7 @@ impl Ledger {
         unpaced(self.share(held_bytes))
     }
 
-    /// The same for a queue, which must take the largest request of a full node.
+    /// [`Ledger::share`] for a queue, which must take the largest request of a full node.
     pub(crate) fn queue_share(&self, held_bytes: usize) -> usize {
         self.at_least_one_request(self.share(held_bytes as u64))
     }
@@ -141,7 +141,7 @@ impl Ledger {
         let bytes = if self.is_exhausted() {
             0
         } else {
-            self.spare_bytes() / 5 * 3
+            arriving_bytes(self.spare_bytes())
         };
         self.at_least_one_request(bytes)
     }
@@ -164,8 +164,16 @@ impl Ledger {
     /// Whether the process has reached the ceiling. What is only reserved does not count.
     #[inline]
     pub(crate) fn is_exhausted(&self) -> bool {
-        let reserved = self.held(Account::Entries) + self.held(Account::Scripts);
-        self.free_bytes.load(Relaxed).saturating_add_unsigned(reserved) <= 0
+        self.free_bytes
+            .load(Relaxed)
+            .saturating_add_unsigned(self.reserved_bytes())
+            <= 0
+    }
+
+    /// What the accounts hold that is not in use yet.
+    #[inline]
+    pub(super) fn reserved_bytes(&self) -> u64 {
+        self.held(Account::Entries) + self.held(Account::Scripts)
     }
 
     /// Whether large replies arrive faster than their clients read them, on a node that cannot afford that.

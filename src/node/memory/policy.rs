@@ -31,6 +31,8 @@ const SCRIPT_COPIES: u64 = 5;
 const REQUEST_COPIES: u64 = 4;
 
 const _: () = {
+    // See `Limit::within`.
+    assert!(CONTAINER / 5 * 4 == FULL);
     // A full node has its buffers and the smallest script.
     assert!(FULL + FULL / FLOOR_ONE_IN + SCRIPT_COPIES * FULL / EXECUTION_ONE_IN <= CONTAINER);
     // At the ceiling, requests, replies and entries each still get the floor.
@@ -143,6 +145,11 @@ pub(super) fn split_buffers(bytes: u64) -> (usize, usize) {
     let history = bytes / HISTORY_ONE_IN;
     let [log, history] = [bytes - history, history].map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
     (log, history)
+}
+
+/// The most that one request may take of the spare memory. The rest is for its first copy.
+pub(super) fn arriving_bytes(spare_bytes: u64) -> u64 {
+    spare_bytes / 5 * 3
 }
 
 /// The part of a share that requests or replies may hold before they take turns.

@@ -125,7 +125,7 @@ impl Usage {
     pub(crate) fn record(&mut self, now: Ticks, limit: Limit, sample: Sample) {
         self.count(&sample);
         let held = |account| self.ledger.held(account);
-        let reserved = held(Account::Entries) + held(Account::Scripts);
+        let reserved = self.ledger.reserved_bytes();
         let explained = Account::ALL
             .iter()
             .map(|(account, _)| held(*account))
@@ -235,8 +235,7 @@ impl Usage {
         }
         let others = held(Account::Requests).saturating_sub(own_bytes)
             + held(Account::Replies)
-            + held(Account::Entries)
-            + held(Account::Scripts);
+            + self.ledger.reserved_bytes();
         Some(free.max(self.ledger.spare_bytes().saturating_sub(others)))
     }
 

@@ -105,7 +105,7 @@ impl<C> Replica<C> {
     }
 
     /// Records the keys of a cache that a request uses. A write that changes a key needs no record, but most may not.
-    #[cold]
+    #[inline(never)]
     pub(super) fn touch_keys(&mut self, task: &Task) {
         let (store, recency, now) = (&self.cx.store, &mut self.recency, self.cx.now.ticks);
         recency.fit(store.len());

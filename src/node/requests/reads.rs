@@ -152,7 +152,7 @@ impl Reads {
         writes: WriteProgress,
         try_script: impl FnMut(&Write, u64) -> Option<Reply>,
     ) {
-        self.inline.begin_iteration(cx.own_allowance().allocation_bytes);
+        self.inline.begin_iteration(cx.own_allocation_bytes());
         self.freshness.on_applied(Index(cx.store.applied()), cx.now.ticks);
         let deadline = self.queue.deadline();
         let mut reads = self.queue.take_ready(Index(cx.store.applied()), writes);

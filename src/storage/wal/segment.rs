@@ -4,8 +4,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::format::LongBatch;
-use super::format::{Header, HeaderError, PAGE_SECTORS, SECTOR_BYTES};
+use super::format::{Header, HeaderError, LongBatch, PAGE_SECTORS, SECTOR_BYTES};
 use super::{applied_mark, end_mark};
 use crate::storage::datadir::{VERSION, sync, sync_dir};
 use crate::storage::error::{Damage, DiskError, OpenError};

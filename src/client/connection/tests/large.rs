@@ -12,8 +12,7 @@ use crate::client::connection::large_read;
 use crate::client::protocol::reply::Encoding;
 use crate::client::testing::fake::Fake;
 use crate::kv::Read;
-use crate::node::MemoryState;
-use crate::node::{Operation, Outcome, ReadMode};
+use crate::node::{MemoryState, Operation, Outcome, ReadMode};
 
 const SOON: Duration = Duration::from_secs(20);
 

@@ -5,8 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
-use super::message::WriteKind;
-use super::message::{Header, StreamId, StreamResponse};
+use super::message::{Header, StreamId, StreamResponse, WriteKind};
 use crate::kv::{Code, Reply, Write};
 use crate::node::api::{Answers, Stamp};
 use crate::node::cluster::{Forward, check_size, lower_for};
