@@ -238,7 +238,7 @@ impl Block {
 }
 
 /// The parts in one allocation, padded with zeros.
-fn join<const N: usize>(parts: [&[u8]; N], capacity: usize) -> Arc<[u8]> {
+pub(crate) fn join<const N: usize>(parts: [&[u8]; N], capacity: usize) -> Arc<[u8]> {
     let mut buffer: UniqueArc<[u8]> = std::iter::repeat_n(0, capacity).collect();
     let mut at = 0;
     for part in parts {

@@ -15,6 +15,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use crate::base::defragment::{Defragmenter, Relocate};
+pub(crate) use block::join;
 use block::{Block, Item};
 pub(crate) use builder::Builder;
 use node::Node;

@@ -206,6 +206,11 @@ impl Db<'_> {
         };
         let ends = |block_bytes: u64| (block_bytes, bytes.min(2 * block_bytes));
         match collection {
+            // One new element can convert all of it to the paged form.
+            _ if collection.is_packed() && !op.has(ONLY_REMOVES) => {
+                let index_bytes = collection.index_bytes() as u64;
+                (copied.elements, copied.index) = ((bytes, bytes), (index_bytes, index_bytes));
+            }
             Collection::Hash(_) | Collection::Set(_) => copied.elements = (blocks(named + removed), bytes),
             Collection::List(_) => {
                 let changes = when(EDITS_MIDDLE, named) + when(UNKNOWN_MEMORY, PREPAID_BLOCKS);
@@ -352,6 +357,22 @@ mod tests {
             let bytes = store.db(DbIndex::ZERO).copied_bytes(&Mutation::parse(&line));
             assert_eq!(bytes <= blocks(100), fits, "{line:.30}: {bytes}");
         }
+    }
+
+    #[test]
+    fn an_addition_to_a_packed_collection_counts_its_conversion() {
+        let fields: String = (0..128)
+            .map(|n| format!(" {0} {0}", 1_800_000_000_000u64 + n))
+            .collect();
+        let mut store = Store::at_latest_level();
+        store.apply_write(
+            1,
+            0,
+            &Write::new(Mutation::parse(&format!("HSET h{fields}")), None),
+        );
+        let db = store.db(DbIndex::ZERO);
+        assert!(db.copied_bytes(&Mutation::parse("HSET h a b")) > blocks(2));
+        assert!(db.copied_bytes(&Mutation::parse("HDEL h a")) < blocks(2));
     }
 
     #[test]

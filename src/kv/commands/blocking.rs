@@ -7,7 +7,7 @@ use super::lists::{ListMove, ListMultiPop};
 use super::sorted_sets::SortedMultiPop;
 use crate::base::limits::BLOCKED_KEYS_MAX;
 use crate::kv::commands::prelude::*;
-use crate::kv::types::Score;
+use crate::kv::types::{Element, Score};
 use crate::kv::{Blocking, Consumption, FeatureLevel, Pool, Shape, Statement, ValueType};
 
 impl<A: Parsed> CommandSpec<A> {
@@ -173,14 +173,16 @@ impl BlockingPop {
     }
 
     /// The elements and scores in the part of a flattened reply that follows the key.
-    fn elements<'a>(&self, items: &'a [Reply]) -> impl Iterator<Item = (&'a [u8], Option<Score>)> {
+    fn elements<'a>(&self, items: &'a [Reply]) -> impl Iterator<Item = (Element<'a>, Option<Score>)> {
         let score = |reply: &Reply| match reply.shape() {
             Shape::Double(text) => text.parse().ok().and_then(Score::new),
             _ => None,
         };
         let elements = items.chunks(if self.list_end().is_some() { 1 } else { 2 });
         elements.filter_map(move |item| match item {
-            [Reply::Value(element), rest @ ..] => Some((&**element, rest.first().and_then(score))),
+            [Reply::Value(element), rest @ ..] => {
+                Some((Element::from(&**element), rest.first().and_then(score)))
+            }
             _ => None,
         })
     }

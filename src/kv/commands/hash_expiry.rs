@@ -326,7 +326,7 @@ impl Change {
         (0..CHANGE_LOOKUPS).try_for_each(|_| budget.lookup(field))?;
         // A value is hashed to remove it from the digest.
         let removed = self.deletes(time_ms).then(|| hash.get(field)).flatten();
-        budget.spend(removed.map_or(0, <[u8]>::len))
+        budget.spend(removed.map_or(0, Element::len))
     }
 
     /// Executes a command that replies with a number for each field.
@@ -448,7 +448,7 @@ fn get_and_change(
         let value = hash
             .get_at(field, time_ms)
             .filter(|_| !deletes || deleted.insert(field));
-        values.push(budget.value_or_nil(value)?);
+        values.push(budget.value_or_nil(value.as_deref())?);
     }
     if let Some(change) = change {
         change.apply(db, key, fields.iter());

@@ -137,7 +137,7 @@ impl WriteOp for HashSet {
         for (field, value) in &self.pairs {
             budget.insert(field, value)?;
             // The old value is hashed to remove it from the digest.
-            budget.spend(hash.get(field).map_or(0, <[u8]>::len))?;
+            budget.spend(hash.get(field).map_or(0, Element::len))?;
         }
         if hash.due_len(db.read().time_ms()) > 0 {
             db.expire_fields(&self.key, self.pairs.iter().map(|(field, _)| field));
@@ -166,10 +166,12 @@ fn old_value<'a>(
     key: &[u8],
     field: &[u8],
     budget: &mut Budget,
-) -> Result<(Option<&'a [u8]>, bool), Error> {
+) -> Result<(Option<Element<'a>>, bool), Error> {
     let hash = db.collection::<Hashes>(key)?;
     match hash.get(field) {
-        Some(value) if hash.is_due(field, db.read().time_ms()) => budget.lookup(value).map(|()| (None, true)),
+        Some(value) if hash.is_due(field, db.read().time_ms()) => {
+            budget.lookup(&value).map(|()| (None, true))
+        }
         value => Ok((value, false)),
     }
 }
@@ -179,7 +181,7 @@ fn put(
     db: &mut DbMut<'_>,
     key: &[u8],
     event: &'static str,
-    (field, value): Entry<'_>,
+    (field, value): Pair<'_>,
     is_due: bool,
     budget: &mut Budget,
 ) -> Result<(), Error> {
@@ -226,6 +228,7 @@ impl WriteOp for HashIncrement {
     fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let (old, is_due) = old_value(db, &self.key, &self.field, budget)?;
         let old = old
+            .as_deref()
             .map_or(Some(0), parse_integer)
             .ok_or_else(|| err("hash value is not an integer"))?;
         let sum = old
@@ -254,8 +257,9 @@ impl WriteOp for HashIncrementFloat {
             problem => err(problem.text()),
         })?;
         let (old, is_due) = old_value(db, &self.key, &self.field, budget)?;
-        budget.visit(old.unwrap_or_default())?;
+        budget.visit(&old.unwrap_or_default())?;
         let sum = match old
+            .as_deref()
             .map_or(Ok(Decimal::ZERO), parse_float)
             .and_then(|old| old.add(by))
         {
@@ -283,14 +287,14 @@ impl ReadOp for HashValueLength {
         let value = db
             .collection::<Hashes>(&self.key)?
             .get_at(&self.field, db.time_ms());
-        Ok(integer(value.map_or(0, <[u8]>::len)))
+        Ok(integer(value.map_or(0, Element::len)))
     }
 }
 
 impl ReadOp for HashEntries {
     fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let entries = live::entries(db.collection::<Hashes>(&self.key)?, db.time_ms(), budget)?;
-        let entries = entries.map(|(field, value)| Ok((budget.value(field)?, budget.value(value)?)));
+        let entries = entries.map(|(field, value)| Ok((budget.value(&field)?, budget.value(&value)?)));
         entries.collect::<Result<Vec<_>, _>>().map(Reply::map)
     }
 }

@@ -72,7 +72,7 @@ pub(super) fn settings_reply(settings: impl IntoIterator<Item = Option<Setting>>
 impl Db<'_> {
     /// The record of a pop that is about to remove these elements, if it needs one. `end` is `None` for a sorted set.
     #[inline]
-    pub(super) fn pop_record<'e, I: Iterator<Item = (&'e [u8], Option<Score>)>>(
+    pub(super) fn pop_record<'e, I: Iterator<Item = (Element<'e>, Option<Score>)>>(
         self,
         key: &[u8],
         end: Option<End>,
@@ -100,13 +100,13 @@ impl Db<'_> {
         self,
         key: &[u8],
         end: Option<End>,
-        elements: impl Iterator<Item = (&'e [u8], Option<Score>)>,
+        elements: impl Iterator<Item = (Element<'e>, Option<Score>)>,
     ) -> Option<Pop> {
         let (mut encoded, mut count) = (Vec::new(), 0);
         put_bytes(&mut encoded, key);
         end.encode(&mut encoded);
         for (element, score) in elements {
-            put_bytes(&mut encoded, element);
+            put_bytes(&mut encoded, &element);
             score.iter().for_each(|score| score.encode(&mut encoded));
             count += 1;
         }
@@ -125,7 +125,7 @@ impl DbMut<'_> {
         &mut self,
         key: &[u8],
         end: Option<End>,
-        elements: impl Iterator<Item = (&'e [u8], Option<Score>)>,
+        elements: impl Iterator<Item = (Element<'e>, Option<Score>)>,
     ) {
         let pop = self.read().encode_pop(key, end, elements);
         let left = pop.filter(|pop| undo(self, pop).is_none());

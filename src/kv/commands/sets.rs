@@ -161,7 +161,7 @@ impl WriteOp for SetPop {
         let mut members = Vec::new();
         for (member, _) in tables::pick_distinct(set, self.count.map_or(1, to_usize), rng, budget)? {
             budget.output(member.len())?;
-            members.push(Bytes::copy_from_slice(member));
+            members.push(Bytes::copy_from_slice(&member));
         }
         tables::remove::<Sets>(db, &self.key, "spop", &members, budget)?;
         let mut members = members.into_iter().map(Reply::Value);
@@ -228,7 +228,7 @@ impl WriteOp for SetStore {
         members
             .iter()
             .try_for_each(|(member, _)| budget.insert(member, &[]))?;
-        let set = Table::from_distinct(members.into_iter().map(|(member, _)| (member, b"")));
+        let set = Table::from_distinct(members.iter().map(|(member, _)| &**member));
         let event = match self.operator {
             Operator::Union => "sunionstore",
             Operator::Intersection => "sinterstore",

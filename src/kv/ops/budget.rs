@@ -456,11 +456,14 @@ impl Budget {
         }
     }
 
-    pub(in crate::kv) fn values<'a>(
+    pub(in crate::kv) fn values(
         &mut self,
-        elements: impl IntoIterator<Item = &'a [u8]>,
+        elements: impl IntoIterator<Item = impl AsRef<[u8]>>,
     ) -> Result<Vec<Reply>, Error> {
-        elements.into_iter().map(|element| self.value(element)).collect()
+        elements
+            .into_iter()
+            .map(|element| self.value(element.as_ref()))
+            .collect()
     }
 
     pub(in crate::kv) fn score(&mut self, score: Score) -> Result<Reply, Error> {

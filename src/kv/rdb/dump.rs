@@ -56,7 +56,7 @@ fn put_expiring_hash(out: &mut Vec<u8>, hash: &Table, clock: Clock) -> Dialect {
     let unix_time = |at_ms: u64| clock.unix_ms(at_ms).unsigned_abs();
     let fields: Vec<_> = hash
         .iter()
-        .map(|(name, value)| (name, value, hash.expiry(name)))
+        .map(|(name, value)| (name, value, hash.expiry(&name)))
         .filter(|(.., at_ms)| at_ms.is_none_or(|at_ms| at_ms > clock.time_ms))
         .collect();
     let earliest = fields.iter().filter_map(|(.., at_ms)| at_ms.map(unix_time)).min();
@@ -67,7 +67,7 @@ fn put_expiring_hash(out: &mut Vec<u8>, hash: &Table, clock: Clock) -> Dialect {
         fields.len() as u64,
     );
     for (name, value, at_ms) in fields {
-        format.put_field(out, name, value, at_ms.map(unix_time));
+        format.put_field(out, &name, &value, at_ms.map(unix_time));
     }
     dialect
 }
@@ -81,14 +81,14 @@ fn put_collection(out: &mut Vec<u8>, collection: &Collection, clock: Clock) -> D
     let len = collection.len();
     let format = begin(out, Format::new(collection.kind(), dialect, None), len as u64);
     match collection {
-        Collection::List(list) => list.range(0..len).for_each(|element| put_string(out, element)),
-        Collection::Set(set) => set.iter().for_each(|(member, _)| put_string(out, member)),
+        Collection::List(list) => list.range(0..len).for_each(|element| put_string(out, &element)),
+        Collection::Set(set) => set.iter().for_each(|(member, _)| put_string(out, &member)),
         Collection::Hash(hash) => hash
             .iter()
-            .for_each(|(name, value)| format.put_field(out, name, value, None)),
+            .for_each(|(name, value)| format.put_field(out, &name, &value, None)),
         Collection::SortedSet(set) => set
             .range(0..len)
-            .for_each(|(member, score)| put_scored(out, member, score)),
+            .for_each(|(member, score)| put_scored(out, &member, score)),
         Collection::Stream(_) => {}
     }
     dialect

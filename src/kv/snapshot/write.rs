@@ -1,5 +1,6 @@
 //! Encodes a view in chunks.
 
+use std::borrow::Cow;
 use std::iter::Peekable;
 use std::num::NonZeroU64;
 
@@ -81,7 +82,8 @@ impl View {
                 .chain(records)
                 .peekable(),
             kind,
-            value: &[],
+            value: Cow::default(),
+            written: 0,
             full_bytes: bytes.clamp(3, CHUNK_BYTES),
         }
     }
@@ -155,7 +157,7 @@ enum Item<'a> {
     Database(&'a Database),
     /// With the kind of its chunk.
     Record(u8, &'a Key, &'a Record),
-    Element(&'a [u8]),
+    Element(Cow<'a, [u8]>),
     /// An element of a stream.
     Part(Part<'a>),
     /// The next bytes of the last record's value.
@@ -207,7 +209,8 @@ impl<'a> Item<'a> {
         }
     }
 
-    /// Encodes everything before the value's bytes, and returns those.
+    /// Encodes everything before the value's bytes, and returns those. An element may own its bytes, so the caller
+    /// takes them from the item.
     fn put(&self, out: &mut Vec<u8>, level: FeatureLevel) -> &'a [u8] {
         if let Some(owner) = self.owner().filter(|_| level >= FeatureLevel::V2) {
             put_user(out, owner);
@@ -254,11 +257,8 @@ impl<'a> Item<'a> {
                 &[]
             }
             Item::Block(block) => block,
-            Item::Element(bytes)
-            | Item::Roster(bytes)
-            | Item::User(bytes)
-            | Item::RedeliverKeys(bytes)
-            | Item::Waiter(bytes) => {
+            Item::Element(element) => put_setting(out, &(element.len() as u64)),
+            Item::Roster(bytes) | Item::User(bytes) | Item::RedeliverKeys(bytes) | Item::Waiter(bytes) => {
                 put_number(out, bytes.len() as u64);
                 bytes
             }
@@ -309,8 +309,9 @@ struct Chunks<'a, I: Iterator> {
     items: Peekable<I>,
     /// The kind of the last chunk.
     kind: u8,
-    /// The part of a value that did not fit in it.
-    value: &'a [u8],
+    /// The last value, and how much of it fitted.
+    value: Cow<'a, [u8]>,
+    written: usize,
     /// The target size of a chunk.
     full_bytes: usize,
 }
@@ -322,16 +323,16 @@ impl<'a, I: Iterator<Item = Item<'a>>> Iterator for Chunks<'a, I> {
         if let Some(head) = self.head.take() {
             return Some(head);
         }
-        if self.value.is_empty() {
+        if self.written == self.value.len() {
             self.kind = self.items.peek()?.kind();
         }
         let mut out = Vec::with_capacity(self.full_bytes + RECORD_HEAD_MAX_BYTES);
         out.extend_from_slice(&[VERSION, self.kind]);
         loop {
             let free_bytes = self.full_bytes.saturating_sub(out.len());
-            let (part, rest) = self.value.split_at(self.value.len().min(free_bytes));
-            out.extend_from_slice(part);
-            self.value = rest;
+            let end = self.value.len().min(self.written + free_bytes);
+            out.extend_from_slice(self.value.get(self.written..end).unwrap_or_default());
+            self.written = end;
             if out.len() >= self.full_bytes {
                 break;
             }
@@ -341,7 +342,12 @@ impl<'a, I: Iterator<Item = Item<'a>>> Iterator for Chunks<'a, I> {
             else {
                 break;
             };
-            self.value = item.put(&mut out, self.level);
+            let value = item.put(&mut out, self.level);
+            self.value = match item {
+                Item::Element(element) => element,
+                _ => value.into(),
+            };
+            self.written = 0;
         }
         Some(out.into())
     }

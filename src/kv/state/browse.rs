@@ -117,7 +117,7 @@ fn elements(collection: &Collection, time_ms: u64) -> (String, usize) {
         }
         Collection::SortedSet(set) => {
             line.each(set.range(0..set.len()), |line, (member, score)| {
-                line.string(member).word(score.get())
+                line.string(&member).word(score.get())
             });
             set.len()
         }

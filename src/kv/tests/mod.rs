@@ -7,6 +7,7 @@ mod edits;
 mod hash_expiry;
 mod import;
 mod long_keys;
+mod packing;
 mod redelivery;
 pub(super) mod reference_model;
 mod reservations;

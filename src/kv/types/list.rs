@@ -1,4 +1,4 @@
-//! The elements of a list.
+//! The elements of a list, in one of two [forms](super::form).
 //!
 //! Indexes shift with every push, so the digest cannot include them. It covers the order through the links between
 //! neighbours instead, of which a change affects at most two.
@@ -7,67 +7,181 @@ use std::ops::Range;
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use super::Element;
+use super::form::Form;
+use super::packed::{self, Layout, Packed};
+use super::shared::Shared;
 use super::summary::Summary;
 use crate::base::defragment::{Defragmenter, Relocate};
-use crate::base::sequence::{Builder, Iter, Sequence};
+use crate::base::sequence::{Builder, Sequence};
 
 /// A link covers this many bytes of both elements, so that a large neighbour does not slow down a change.
 const LINK_BYTES: usize = 128;
 
+#[derive(Clone, Debug)]
+pub(in crate::kv) struct List(Form<Packed, Shared<Paged>>);
+
 #[derive(Clone, Debug, Default)]
-pub(in crate::kv) struct List {
+struct Paged {
     items: Sequence,
     summary: Summary,
+    /// Whether it has had too many elements for the packed form since the last attempt to pack it.
+    was_large: bool,
+}
+
+impl Default for List {
+    fn default() -> List {
+        List(Form::Packed(Packed::empty(Layout::List)))
+    }
 }
 
 impl List {
     pub(in crate::kv) fn from_elements(elements: &[&[u8]]) -> List {
-        let summary = List::default().contribution(0..0, elements.iter().copied());
-        let mut items = Builder::default();
-        elements.iter().for_each(|element| items.push(element));
-        let items = items.finish();
-        List { items, summary }
+        let mut elements = elements.iter().map(|element| Element::from(*element));
+        if elements.len() <= packed::LEN_MAX {
+            return List::from_few(&mut elements);
+        }
+        let empty = List::default();
+        let summary = empty.contribution(0..0, elements.clone());
+        List(Form::Paged(Paged::new(&mut elements, summary).into()))
+    }
+
+    fn from_few(elements: &mut dyn Iterator<Item = Element<'_>>) -> List {
+        let mut list = List::default();
+        elements.for_each(|element| list.insert(list.len(), &element));
+        list
     }
 
     pub(in crate::kv) fn len(&self) -> usize {
-        self.items.len()
+        match &self.0 {
+            Form::Packed(packed) => packed.len(),
+            Form::Paged(paged) => paged.items.len(),
+        }
     }
 
-    pub(in crate::kv) fn get(&self, index: usize) -> Option<&[u8]> {
-        self.items.get(index)
+    fn get(&self, index: usize) -> Option<Element<'_>> {
+        match &self.0 {
+            Form::Packed(packed) => packed.range(index..index + 1).next().map(|(element, _)| element),
+            Form::Paged(paged) => paged.items.get(index).map(Element::from),
+        }
     }
 
-    pub(in crate::kv) fn range(&self, range: Range<usize>) -> Iter<'_> {
-        self.items.range(range)
+    /// Iterates over the part of `range` that exists.
+    pub(in crate::kv) fn range(
+        &self,
+        range: Range<usize>,
+    ) -> impl DoubleEndedIterator<Item = Element<'_>> + ExactSizeIterator {
+        match &self.0 {
+            Form::Packed(packed) => Form::Packed(packed.range(range).map(|(element, _)| element)),
+            Form::Paged(paged) => Form::Paged(paged.items.range(range).map(Element::from)),
+        }
     }
 
+    /// The index must be at most the length.
     pub(in crate::kv) fn insert(&mut self, index: usize, element: &[u8]) {
-        self.summary += self.contribution(index..index, [element].into_iter());
-        self.items.insert(index, element);
+        let mut summary = self.summary();
+        summary += self.contribution(index..index, [element.into()].into_iter());
+        self.splice(index..index, Some(element), summary);
     }
 
+    /// Removes the part of `range` that exists.
     pub(in crate::kv) fn remove(&mut self, range: Range<usize>) {
-        self.summary -= self.contribution(range.clone(), self.range(range.clone()));
-        self.items.remove(range);
+        let range = range.start..range.end.min(self.len());
+        if range.is_empty() {
+            return;
+        }
+        let mut summary = self.summary();
+        summary -= self.contribution(range.clone(), self.range(range.clone()));
+        self.splice(range, None, summary);
+        if packed::is_far_below_limits(self.len(), summary.bytes)
+            && let Form::Paged(paged) = &mut self.0
+            && std::mem::take(&mut paged.was_large)
+        {
+            self.pack();
+        }
     }
 
-    pub(super) fn parts(&self) -> (&Sequence, Summary) {
-        (&self.items, self.summary)
+    /// Inserts an element at the start of the range, or else removes the range. `summary` is that of the result.
+    fn splice(&mut self, range: Range<usize>, new: Option<&[u8]>, summary: Summary) {
+        if let Form::Packed(packed) = &self.0 {
+            let entry = new.map(|element| (element, [].as_slice()));
+            let form = match packed.splice(range.clone(), entry, &|| summary.digest) {
+                Some(changed) => Form::Packed(changed),
+                None => Form::Paged(Paged::new(&mut self.range(0..packed.len()), summary).into()),
+            };
+            self.0 = form;
+        }
+        if let Form::Paged(paged) = &mut self.0 {
+            let paged = &mut **paged;
+            paged.was_large |= paged.items.len() > packed::LEN_MAX;
+            match new {
+                Some(element) => paged.items.insert(range.start, element),
+                None => paged.items.remove(range),
+            }
+            paged.summary = summary;
+        }
+    }
+
+    #[cold]
+    fn pack(&mut self) {
+        let elements = || self.range(0..self.len());
+        if elements().all(|element| element.len() <= packed::STRING_MAX_BYTES) {
+            let list = List::from_few(&mut elements());
+            *self = list;
+        }
+    }
+
+    pub(super) fn summary(&self) -> Summary {
+        match &self.0 {
+            Form::Packed(packed) => Summary {
+                bytes: packed.bytes(),
+                digest: packed.digest().unwrap_or_default(),
+            },
+            Form::Paged(paged) => paged.summary,
+        }
+    }
+
+    /// The memory that this version does not share with a newer one.
+    pub(super) fn unshared_bytes(&self, newer: &List) -> usize {
+        match (&self.0, &newer.0) {
+            (Form::Packed(old), new) => old.unshared_bytes(new.packed()),
+            (Form::Paged(old), Form::Paged(new)) => {
+                old.unshared_bytes(new, |old, new| old.items.unshared_bytes(&new.items))
+            }
+            (Form::Paged(old), Form::Packed(_)) => old.summary.bytes,
+        }
     }
 
     /// What `elements` add to the summary when they stand between the neighbours of `gap`.
-    fn contribution<'a>(&'a self, gap: Range<usize>, elements: impl Iterator<Item = &'a [u8]>) -> Summary {
+    fn contribution<'a>(&'a self, gap: Range<usize>, elements: impl Iterator<Item = Element<'a>>) -> Summary {
         let before = gap.start.checked_sub(1).and_then(|index| self.get(index));
         let (mut sum, mut previous) = (Summary::default(), before);
         for element in elements {
-            sum += Summary::element(element.len(), xxh3_64(element));
-            sum += link(previous.replace(element), element);
+            sum += Summary::element(element.len(), xxh3_64(&element));
+            sum += link(previous.replace(element).as_deref(), &element);
         }
         if let Some(after) = self.get(gap.end) {
-            sum += link(previous, after);
-            sum -= link(before, after);
+            sum += link(previous.as_deref(), &after);
+            sum -= link(before.as_deref(), &after);
         }
         sum
+    }
+
+    pub(super) fn is_packed(&self) -> bool {
+        self.0.packed().is_some()
+    }
+}
+
+impl Paged {
+    fn new(elements: &mut dyn Iterator<Item = Element<'_>>, summary: Summary) -> Paged {
+        let mut items = Builder::default();
+        elements.for_each(|element| items.push(&element));
+        let items = items.finish();
+        Paged {
+            items,
+            summary,
+            was_large: false,
+        }
     }
 }
 
@@ -78,6 +192,12 @@ fn link(previous: Option<&[u8]>, next: &[u8]) -> Summary {
 }
 
 impl Relocate for List {
+    fn relocate(&mut self, pass: &mut Defragmenter) {
+        self.0.relocate(pass);
+    }
+}
+
+impl Relocate for Paged {
     fn relocate(&mut self, pass: &mut Defragmenter) {
         self.items.relocate(pass);
     }

@@ -1,11 +1,11 @@
 //! Hashes, lists, sets, sorted sets and streams as persistent values.
 //!
-//! All but streams are built on `base::sequence`. Replies, sizes and digests depend only on the items and their order,
-//! never on the shape of the tree, which differs on a node that was restored from a snapshot.
+//! Replies, sizes and digests depend only on the items and their order, never on the structure or the shape of its
+//! tree, which differ on a node that was restored from a snapshot.
 //!
 //! | Data | Structure |
 //! | --- | --- |
-//! | A hash or set of up to eight short elements | One allocation (`table::packed`) |
+//! | A hash, list, set or sorted set of up to 128 short elements | One allocation (`packed`) |
 //! | A stream | Nodes with the field names stored once and the IDs as deltas (`stream`) |
 //! | Other collections | A B+ tree with leaves of about 2 KiB (`base::sequence`) |
 //! | From level 3, an edited string over 8 KiB | Blocks of 4 KiB (`base::rope`), copied by a read |
@@ -14,11 +14,14 @@
 
 mod blocks;
 pub(super) mod decimal;
+mod element;
+mod form;
 pub(super) mod geohash;
 mod hex_float;
 pub(super) mod hyperloglog;
 mod item;
 mod list;
+mod packed;
 mod score;
 mod shared;
 mod sorted_set;
@@ -27,6 +30,8 @@ mod summary;
 mod table;
 pub(super) mod value;
 
+use std::borrow::Cow;
+
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::base::defragment::{Defragmenter, Relocate};
@@ -34,12 +39,15 @@ use crate::base::limits::VALUE_MAX_BYTES;
 use shared::Shared;
 use stream::Stream;
 
+pub(super) use element::Element;
 pub(crate) use item::Item;
 pub(super) use list::List;
+#[cfg(test)]
+pub(super) use packed::IS_DISABLED as IS_PACKING_DISABLED;
 pub(crate) use score::Score;
 pub(super) use sorted_set::{Scored, SortedSet};
 pub(super) use summary::ELEMENT_BYTES;
-pub(super) use table::{Entry, Table, decode_entry};
+pub(super) use table::{Entry, Pair, Table, decode_entry};
 
 /// The type of a key's value. The discriminants are part of snapshots and of the state hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -90,10 +98,10 @@ impl ValueType {
 #[repr(u8)] // leaves the bytes after the tag to a record's inline string
 pub(super) enum Collection {
     Hash(Table),
-    List(Shared<List>),
+    List(List),
     /// All values are empty.
     Set(Table),
-    SortedSet(Shared<SortedSet>),
+    SortedSet(SortedSet),
     /// Its counters are an element, so it is not empty even without entries.
     Stream(Shared<Stream>),
 }
@@ -107,9 +115,9 @@ impl Collection {
         match kind {
             ValueType::String => None,
             ValueType::Hash => Some(Collection::Hash(Table::default())),
-            ValueType::List => Some(Collection::List(Shared::default())),
+            ValueType::List => Some(Collection::List(List::default())),
             ValueType::Set => Some(Collection::Set(Table::default())),
-            ValueType::SortedSet => Some(Collection::SortedSet(Shared::default())),
+            ValueType::SortedSet => Some(Collection::SortedSet(SortedSet::default())),
             ValueType::Stream => Some(Collection::Stream(Shared::default())),
         }
     }
@@ -144,13 +152,14 @@ impl Collection {
     pub(super) fn bytes(&self) -> usize {
         match self {
             Collection::Hash(table) | Collection::Set(table) => table.bytes(),
-            Collection::List(list) => list.parts().1.bytes,
+            Collection::List(list) => list.summary().bytes,
             Collection::SortedSet(set) => set.table().bytes(),
             Collection::Stream(stream) => stream.bytes(),
         }
     }
 
-    /// The memory that it takes beyond [`Collection::bytes`]: a sorted set holds each member twice.
+    /// The memory that the paged form takes beyond [`Collection::bytes`]: a sorted set holds each member twice. Budgets
+    /// count it, so it is the same in either form.
     pub(super) fn index_bytes(&self) -> usize {
         match self {
             Collection::SortedSet(set) => set.table().bytes(),
@@ -162,7 +171,7 @@ impl Collection {
     pub(super) fn digest(&self, key: &[u8]) -> u64 {
         let elements = match self {
             Collection::Hash(table) | Collection::Set(table) => table.digest(),
-            Collection::List(list) => list.parts().1.digest,
+            Collection::List(list) => list.summary().digest,
             Collection::SortedSet(set) => set.table().digest(),
             Collection::Stream(stream) => stream.summary().digest,
         };
@@ -179,10 +188,10 @@ impl Collection {
     }
 
     /// The elements as a snapshot stores them. Those of a stream are [`Stream::parts`] instead.
-    pub(super) fn encoded(&self) -> impl Iterator<Item = &[u8]> {
+    pub(super) fn encoded(&self) -> impl Iterator<Item = Cow<'_, [u8]>> {
         let (entries, elements) = match self {
             Collection::Hash(table) | Collection::Set(table) => (Some(table.encoded()), None),
-            Collection::List(list) => (None, Some(list.parts().0.iter())),
+            Collection::List(list) => (None, Some(list.range(0..list.len()).map(Element::to_cow))),
             Collection::SortedSet(set) => (Some(set.table().encoded()), None),
             Collection::Stream(_) => (None, None),
         };
@@ -218,12 +227,12 @@ impl Collection {
             return stream.rebuilt().map(|copy| Collection::Stream(copy.into()));
         }
         let mut copy = Collection::empty(self.kind())?;
-        let is_valid = self.encoded().all(|element| copy.push_encoded(element));
+        let is_valid = self.encoded().all(|element| copy.push_encoded(&element));
         let has_same_indexes = match (self, &copy) {
             (Collection::Hash(old), Collection::Hash(new)) => old.has_valid_hashes() && old.expires_like(new),
             (Collection::Set(table), _) => table.has_valid_hashes(),
             (Collection::SortedSet(old), Collection::SortedSet(new)) => {
-                old.table().has_valid_hashes() && old.order().iter().eq(new.order().iter())
+                old.table().has_valid_hashes() && old.range(0..usize::MAX).eq(new.range(0..usize::MAX))
             }
             _ => true,
         };
@@ -236,17 +245,24 @@ impl Collection {
             (Collection::Hash(old), Collection::Hash(new)) | (Collection::Set(old), Collection::Set(new)) => {
                 old.unshared_bytes(new)
             }
-            (Collection::List(old), Collection::List(new)) => {
-                old.unshared_bytes(new, |old, new| old.parts().0.unshared_bytes(new.parts().0))
+            (Collection::List(old), Collection::List(new)) => old.unshared_bytes(new),
+            (Collection::SortedSet(old), Collection::SortedSet(new)) => {
+                old.table().unshared_bytes(new.table())
             }
-            (Collection::SortedSet(old), Collection::SortedSet(new)) => old
-                .unshared_bytes(new, |old, new| {
-                    old.table().unshared_bytes(new.table()) + old.order().unshared_bytes(new.order())
-                }),
             (Collection::Stream(old), Collection::Stream(new)) => {
                 old.unshared_bytes(new, Stream::unshared_bytes)
             }
             _ => self.bytes(),
+        }
+    }
+
+    /// The result differs between nodes, so only an estimate may depend on it.
+    pub(super) fn is_packed(&self) -> bool {
+        match self {
+            Collection::Hash(table) | Collection::Set(table) => table.is_packed(),
+            Collection::List(list) => list.is_packed(),
+            Collection::SortedSet(set) => set.table().is_packed(),
+            Collection::Stream(_) => false,
         }
     }
 }

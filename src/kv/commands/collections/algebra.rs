@@ -62,7 +62,7 @@ impl<'a> Operand<'a> {
     fn members(&self) -> impl Iterator<Item = Scored<'a>> {
         self.table
             .iter()
-            .map(|(member, value)| (member, Score::new(self.weighted(value)).unwrap_or_default()))
+            .map(|(member, value)| (member, Score::new(self.weighted(&value)).unwrap_or_default()))
     }
 }
 
@@ -71,7 +71,7 @@ pub(in crate::kv::commands) struct Operands<'a> {
     aggregate: Aggregate,
 }
 
-/// A member with its score and its hash.
+/// The replicated price of a member with its score.
 const MEMBER_BYTES: u64 = 32;
 
 impl<'a> Operands<'a> {
@@ -131,7 +131,7 @@ impl<'a> Operands<'a> {
     fn union(&self, budget: &mut Budget) -> Result<Vec<Scored<'a>>, Error> {
         let mut members = Vec::new();
         for (member, score) in self.operands.iter().flat_map(Operand::members) {
-            budget.lookup(member)?;
+            budget.lookup(&member)?;
             budget.check_temporary(members.len(), MEMBER_BYTES)?;
             members.push((member, score));
         }
@@ -154,11 +154,11 @@ impl<'a> Operands<'a> {
     fn filter(&self, in_all: bool, limit: u64, budget: &mut Budget) -> Result<Vec<Scored<'a>>, Error> {
         let mut members = Vec::new();
         'members: for (member, mut score) in self.operands.iter().take(1).flat_map(Operand::members) {
-            budget.visit(member)?;
+            budget.visit(&member)?;
             for other in self.operands.iter().skip(1) {
-                budget.lookup(member)?;
-                match (other.table.get(member), in_all) {
-                    (Some(value), true) => score = self.aggregate.apply(score, other.weighted(value)),
+                budget.lookup(&member)?;
+                match (other.table.get(&member), in_all) {
+                    (Some(value), true) => score = self.aggregate.apply(score, other.weighted(&value)),
                     (None, false) => {}
                     _ => continue 'members,
                 }
@@ -174,10 +174,12 @@ impl<'a> Operands<'a> {
 }
 
 /// Sorts members as a large table does, and keeps equal ones in order. Each operand is a sorted run already.
-fn in_table_order(members: Vec<Scored<'_>>) -> Vec<Scored<'_>> {
+fn in_table_order(mut members: Vec<Scored<'_>>) -> Vec<Scored<'_>> {
+    // The budget does not cover spare capacity beside the second vector.
+    members.shrink_to_fit();
     let mut hashed: Vec<_> = members
         .into_iter()
-        .map(|scored| (Table::hash(scored.0), scored))
+        .map(|scored| (Table::hash(&scored.0), scored))
         .collect();
     hashed.sort_by_key(|&(hash, (member, _))| (hash, member.len(), member));
     hashed.into_iter().map(|(_, scored)| scored).collect()

@@ -60,7 +60,7 @@ pub(super) fn indexes(
     if searches > 0 && (pass <= search || !table.has_ordered_expiries()) {
         budget.spend(pass)?;
         for nth in 0..expiring {
-            listed.push(index(table, table.expiring_name(nth), budget)?);
+            listed.push(index(table, &table.expiring_name(nth), budget)?);
         }
         listed.sort_unstable();
     } else {
@@ -73,7 +73,7 @@ pub(super) fn indexes(
                 // An expiring field precedes this one if at most `rank` lasting fields precede it.
                 let precedes = |nth: usize| match listed.get(nth) {
                     Some(index) => Ok(index - nth <= *rank),
-                    None => Ok(index(table, table.expiring_name(nth), budget)? - nth <= *rank),
+                    None => Ok(index(table, &table.expiring_name(nth), budget)? - nth <= *rank),
                 };
                 *rank + partition_point(expiring, precedes)?
             }

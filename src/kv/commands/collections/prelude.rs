@@ -7,5 +7,5 @@ pub(in crate::kv::commands) use super::position::{End, index_range, to_usize};
 pub(in crate::kv::commands) use crate::kv::commands::prelude::*;
 pub(in crate::kv::commands) use crate::kv::parse_integer;
 pub(in crate::kv::commands) use crate::kv::types::{
-    Collection, Entry, List, Score, Scored, SortedSet, Table,
+    Collection, Element, Entry, List, Pair, Score, Scored, SortedSet, Table,
 };

@@ -76,7 +76,10 @@ pub(in crate::kv::commands) fn get<A: Parsed>(args: &Args<'_>, kind: Kind) -> Re
 impl ReadOp for TableGet {
     fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         self.kind.reply(
-            self.kind.table(db, &self.key)?.get_at(&self.name, db.time_ms()),
+            self.kind
+                .table(db, &self.key)?
+                .get_at(&self.name, db.time_ms())
+                .as_deref(),
             budget,
         )
     }
@@ -91,10 +94,10 @@ impl ReadOp for TableMultiGet {
     fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let table = self.kind.table(db, &self.key)?;
         budget.lookups(self.names.len())?;
-        let replies = self
-            .names
-            .iter()
-            .map(|name| self.kind.reply(table.get_at(name, db.time_ms()), budget));
+        let replies = self.names.iter().map(|name| {
+            self.kind
+                .reply(table.get_at(name, db.time_ms()).as_deref(), budget)
+        });
         replies.collect::<Result<_, _>>().map(Reply::List)
     }
 }
@@ -189,6 +192,7 @@ impl TableScan {
         budget.spend(STEP_BYTES * pattern.len())?;
         let (glob, mut replies) = (Glob::new(pattern), Vec::new());
         for (name, value) in entries {
+            let (name, value) = (&*name, &*value);
             budget.visit(name)?;
             budget.spend((STEP_BYTES * name.len()).saturating_mul(pattern.len()))?;
             budget.spend(usize::from(has_due_fields) * live::PASS_BYTES)?;
@@ -212,7 +216,7 @@ impl TableScan {
 }
 
 /// Sorts the members of a small set of integers. Redis returns them in that order, and some programs rely on it.
-pub(in crate::kv::commands) fn order_integers<T>(members: &mut [(&[u8], T)]) {
+pub(in crate::kv::commands) fn order_integers<T>(members: &mut [(Element<'_>, T)]) {
     const ORDERED_MAX: usize = 512;
     if members.len() <= ORDERED_MAX && members.iter().all(|(member, _)| parse_integer(member).is_some()) {
         members.sort_by_cached_key(|(member, _)| parse_integer(member));
@@ -249,13 +253,13 @@ impl ReadOp for TableSample {
         let entries = self.pick(db, budget)?;
         let mut names = entries.iter().map(|(name, _)| *name);
         if self.count.is_none() {
-            return budget.value_or_nil(names.next());
+            return budget.value_or_nil(names.next().as_deref());
         }
         if !self.with_values {
             return budget.values(names).map(Reply::List);
         }
         let pair =
-            |(name, value): &Entry<'_>| Ok((budget.value(name)?, self.kind.reply(Some(value), budget)?));
+            |(name, value): &Entry<'_>| Ok((budget.value(name)?, self.kind.reply(Some(&**value), budget)?));
         entries
             .iter()
             .map(pair)
@@ -270,6 +274,7 @@ impl TableSample {
         let mut rng = budget.rng(time_ms ^ db.store().applied.rotate_left(32));
         let (count, len) = (self.count.unwrap_or(1), live::len(table, time_ms));
         let (wanted, repeats) = (to_usize(count.unsigned_abs()), count < 0 && len > 0);
+        /// The replicated price of a pick. It is less than the size of an entry.
         const ENTRY_BYTES: u64 = 32;
         let picks = if repeats { wanted } else { wanted.min(len) };
         budget.lookups(picks)?;
@@ -323,7 +328,7 @@ pub(in crate::kv::commands) fn remove<F: Family<Data = Table>>(
     let table = db.collection::<F>(key)?;
     for name in names {
         budget.lookup(name)?;
-        budget.spend(table.get(name).map_or(0, <[u8]>::len))?;
+        budget.spend(table.get(name).map_or(0, Element::len))?;
     }
     if table.due_len(db.read().time_ms()) > 0 {
         db.expire_fields(key, names.iter());

@@ -122,7 +122,7 @@ impl Options {
         let Some(collection) = db.any_collection(key)? else {
             return Ok(Vec::new());
         };
-        let elements: Box<dyn Iterator<Item = &[u8]>> = match collection {
+        let elements: Box<dyn Iterator<Item = Element<'a>> + 'a> = match collection {
             Collection::Hash(_) | Collection::Stream(_) => return Err(wrong_type()),
             Collection::List(list) => Box::new(list.range(0..list.len())),
             Collection::Set(set) => Box::new(set.iter().map(|(member, _)| member)),
@@ -130,8 +130,10 @@ impl Options {
         };
         budget.lookups(collection.len())?;
         budget.check_temporary(collection.len(), ROW_BYTES)?;
-        let rows = elements.map(|element| Ok((self.sort_key(db, element, budget)?, element)));
-        let mut rows = rows.collect::<Result<Vec<_>, Error>>()?;
+        let mut rows = Vec::with_capacity(collection.len());
+        for element in elements {
+            rows.push((self.sort_key(db, element, budget)?, element));
+        }
         // A set has no order of its own to keep.
         if !self.unsorted || matches!(collection, Collection::Set(_)) {
             rows.sort_unstable();
@@ -148,7 +150,7 @@ impl Options {
         {
             budget.check_temporary(results.len(), ROW_BYTES)?;
             if self.gets.is_empty() {
-                results.push(Some(element.into()));
+                results.push(Some(element.to_cow()));
             }
             for pattern in &self.gets {
                 results.push(look_up(db, pattern, element, budget)?);
@@ -157,12 +159,17 @@ impl Options {
         Ok(results)
     }
 
-    fn sort_key<'a>(&self, db: Db<'a>, element: &'a [u8], budget: &mut Budget) -> Result<SortKey<'a>, Error> {
-        budget.visit(element)?;
+    fn sort_key<'a>(
+        &self,
+        db: Db<'a>,
+        element: Element<'a>,
+        budget: &mut Budget,
+    ) -> Result<SortKey<'a>, Error> {
+        budget.visit(&element)?;
         let text = match &self.by {
             _ if self.unsorted => None,
             Some(pattern) => look_up(db, pattern, element, budget)?,
-            None => Some(element.into()),
+            None => Some(element.to_cow()),
         };
         if self.alpha {
             return Ok(SortKey::Text(text));
@@ -181,7 +188,7 @@ impl Options {
     }
 }
 
-/// A [`SortKey`] with its element.
+/// The replicated price of a [`SortKey`] with its element. It is a little less than their size.
 const ROW_BYTES: u64 = 40;
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -194,31 +201,32 @@ enum SortKey<'a> {
 fn look_up<'a>(
     db: Db<'a>,
     pattern: &[u8],
-    element: &'a [u8],
+    element: Element<'a>,
     budget: &mut Budget,
 ) -> Result<Option<Cow<'a, [u8]>>, Error> {
     budget.lookup(pattern)?;
-    budget.visit(element)?;
+    budget.visit(&element)?;
     let mut parts = pattern.splitn(2, |byte| *byte == b'*');
     let (Some(prefix), Some(rest)) = (parts.next(), parts.next()) else {
-        return Ok((pattern == b"#").then_some(element.into()));
+        return Ok((pattern == b"#").then(|| element.to_cow()));
     };
     let arrow = memchr::memmem::find(rest, b"->").filter(|at| at + 2 < rest.len());
     let (suffix, field) = rest.split_at(arrow.unwrap_or(rest.len()));
-    let key = [prefix, element, suffix].concat();
+    let key = [prefix, &element, suffix].concat();
     let value = match field.strip_prefix(b"->") {
         Some(field) => db
             .collection::<Hashes>(&key)
             .ok()
             .and_then(|hash| hash.get_at(field, db.time_ms()))
-            .map(Cow::Borrowed),
+            .map(Element::to_cow),
         None => db.get(&key).and_then(Record::string).map(|string| match string {
             Text::Flat(string) => Cow::Borrowed(string.as_slice()),
             Text::Rope(rope) => Cow::Owned(rope.to_bytes().into()),
         }),
     };
-    if let Some(Cow::Owned(copy)) = &value {
-        // The copies are held until the command ends, like a reply.
+    if let (Some(Cow::Owned(copy)), []) = (&value, field) {
+        // The copies of ropes are held until the command ends, like a reply. Whether a field is copied depends on the
+        // form of its hash, and so must not affect the cost.
         budget.output(copy.len())?;
     }
     budget.visit(value.as_deref().unwrap_or_default())?;

@@ -91,7 +91,11 @@ impl ReadOp for ListLength {
 impl ReadOp for ListGet {
     fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let list = db.collection::<Lists>(&self.key)?;
-        budget.value_or_nil(list.range(index_range(self.index, self.index, list.len())).next())
+        budget.value_or_nil(
+            list.range(index_range(self.index, self.index, list.len()))
+                .next()
+                .as_deref(),
+        )
     }
 }
 
@@ -137,14 +141,14 @@ fn unlimited_if_zero(count: u64) -> usize {
 }
 
 /// The elements with their indexes, from the back if `direction` is negative.
-fn indexed(list: &List, direction: i64) -> impl Iterator<Item = (usize, &[u8])> {
+fn indexed(list: &List, direction: i64) -> impl Iterator<Item = (usize, Element<'_>)> {
     let end = if direction < 0 { End::Back } else { End::Front };
     end.iterate(list.range(0..list.len()).enumerate())
 }
 
 /// Returns the indexes of the first `count` matches.
 fn matches<'a>(
-    elements: impl Iterator<Item = (usize, &'a [u8])>,
+    elements: impl Iterator<Item = (usize, Element<'a>)>,
     wanted: &[u8],
     count: usize,
     budget: &mut Budget,
@@ -157,11 +161,11 @@ fn matches<'a>(
         }
         // Elements of another length are not read.
         budget.visit(if element.len() == wanted.len() {
-            element
+            &element
         } else {
             &[]
         })?;
-        if element == wanted {
+        if *element == *wanted {
             budget.check_temporary(indexes.len(), INDEX_BYTES)?;
             indexes.push(index);
         }
@@ -200,7 +204,7 @@ impl WriteOp for ListSet {
         } else {
             "index out of range"
         };
-        budget.visit(list.range(range.clone()).next().ok_or_else(|| err(problem))?)?;
+        budget.visit(&list.range(range.clone()).next().ok_or_else(|| err(problem))?)?;
         budget.insert(&self.element, &[])?;
         db.edit::<Lists>(&self.key, "lset", |list| {
             list.remove(range.clone());
@@ -279,8 +283,8 @@ impl WriteOp for ListTrim {
             return Ok(Reply::Ok);
         }
         let (front, back) = (0..kept.start, kept.end..list.len());
-        let mut removed = list.range(front.clone()).chain(list.range(back.clone()));
-        budget.trim(|budget| removed.try_for_each(|element| budget.visit(element)))?;
+        let removed = || list.range(front.clone()).chain(list.range(back.clone()));
+        budget.trim(|budget| removed().try_for_each(|element| budget.visit(&element)))?;
         // As in Redis, this is a write even if it removes nothing.
         db.edit::<Lists>(&self.key, "ltrim", |list| {
             list.remove(back);

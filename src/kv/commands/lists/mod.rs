@@ -214,7 +214,7 @@ impl ListMove {
         let offset = self
             .to_end
             .iterate(list.range(0..len))
-            .position(|other| other == &**element);
+            .position(|other| *other == **element);
         // A rotation has left the element in its list.
         if let Some(offset) = offset.filter(|_| self.from != self.to) {
             db.edit::<Lists>(&self.to, "lrem", |list| {
@@ -240,9 +240,9 @@ impl WriteOp for ListMove {
             return Ok(Reply::Nil);
         };
         db.collection::<Lists>(&self.to)?;
-        budget.insert(element, &[])?;
+        budget.insert(&element, &[])?;
         budget.output(element.len())?;
-        let element = Bytes::copy_from_slice(element);
+        let element = Bytes::copy_from_slice(&element);
         // Pushing first keeps the key and its expiry when a list of one element is rotated.
         push_all(db, &self.to, self.to_end, std::slice::from_ref(&element));
         discard(db, &self.from, self.from_end, 1);

@@ -117,7 +117,10 @@ fn partition_point(set: &SortedSet, is_before: impl Fn(&[u8]) -> bool) -> usize 
     let (mut low, mut high) = (0, set.len());
     while low < high {
         let middle = low.midpoint(high);
-        if set.range(middle..middle + 1).all(|(member, _)| is_before(member)) {
+        if set
+            .range(middle..middle + 1)
+            .all(|(member, _)| is_before(&member))
+        {
             low = middle + 1;
         } else {
             high = middle;

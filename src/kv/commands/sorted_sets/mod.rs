@@ -184,7 +184,7 @@ impl WriteOp for SortedAdd {
             for (member, score) in &self.members {
                 let old = set.score(member);
                 if self.only.allow(old, *score) && old != Some(*score) {
-                    added += usize::from(set.replace(member, old, *score));
+                    added += usize::from(set.insert(member, *score));
                     changed += 1;
                 }
             }
@@ -225,7 +225,7 @@ impl WriteOp for SortedIncrement {
         };
         pay(&self.member, budget)?;
         db.edit::<SortedSets>(&self.key, "zincr", |set| {
-            set.replace(&self.member, old, score);
+            set.insert(&self.member, score);
             usize::from(old != Some(score))
         });
         Ok(Reply::formatted_double(&budget.format(score)))
@@ -364,7 +364,7 @@ pub(in crate::kv::commands) fn remove_ranks(
     }
     budget.trim(|budget| {
         set.range(ranks.clone())
-            .try_for_each(|(member, _)| budget.lookup(member))
+            .try_for_each(|(member, _)| budget.lookup(&member))
     })?;
     db.edit::<SortedSets>(key, event, |set| {
         set.remove_range(ranks.clone());
@@ -380,7 +380,7 @@ pub(in crate::kv::commands) fn build<'a>(
 ) -> Result<SortedSet, Error> {
     let paid = members
         .into_iter()
-        .map(|scored| pay(scored.0, budget).map(|()| scored));
+        .map(|scored| pay(&scored.0, budget).map(|()| scored));
     paid.collect::<Result<_, _>>().map(SortedSet::from_distinct)
 }
 
@@ -389,7 +389,7 @@ fn scored_replies<'a>(
     budget: &mut Budget,
 ) -> Result<Vec<(Reply, Reply)>, Error> {
     members
-        .map(|(member, score)| Ok((budget.value(member)?, budget.score(score)?)))
+        .map(|(member, score)| Ok((budget.value(&member)?, budget.score(score)?)))
         .collect()
 }
 

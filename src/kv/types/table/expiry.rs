@@ -5,12 +5,14 @@
 //!
 //! Expiries are part of the digest. Each copies its field's name twice, so they also count towards `max_memory`.
 
+use std::borrow::Cow;
+
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Entry, Form, Table, entry};
+use super::{Entry, Form, Table, encode_short};
 use crate::base::sequence::Sequence;
-use crate::kv::types::ELEMENT_BYTES;
 use crate::kv::types::shared::Shared;
+use crate::kv::types::{ELEMENT_BYTES, Element};
 
 /// The expiries of a table. It takes one word while no field has any.
 #[derive(Clone, Debug, Default)]
@@ -73,7 +75,7 @@ impl Expiries {
 
 impl Indexes {
     fn get(&self, name: &[u8]) -> Option<u64> {
-        time(self.by_name.get(name)?)
+        time(&self.by_name.get(name)?)
     }
 
     fn remove_by_time(&mut self, time_ms: u64, name: &[u8]) {
@@ -128,7 +130,7 @@ impl Table {
 
     /// The value of a field that is not due.
     #[inline]
-    pub(in crate::kv) fn get_at(&self, name: &[u8], time_ms: u64) -> Option<&[u8]> {
+    pub(in crate::kv) fn get_at(&self, name: &[u8], time_ms: u64) -> Option<Element<'_>> {
         self.get(name).filter(|_| !self.is_due(name, time_ms))
     }
 
@@ -155,7 +157,7 @@ impl Table {
             .into_iter()
             .flatten()
             .filter_map(|item| item.get(size_of::<u64>()..));
-        names.map(|name| (name, self.get(name).unwrap_or_default()))
+        names.map(|name| (name.into(), self.get(name).unwrap_or_default()))
     }
 
     /// The name of the field with the `nth` earliest expiry.
@@ -166,8 +168,10 @@ impl Table {
     }
 
     /// The name of the `nth` field that has an expiry.
-    pub(in crate::kv) fn expiring_name(&self, nth: usize) -> &[u8] {
-        self.indexes().map_or(&[], |indexes| indexes.by_name.nth(nth).0)
+    pub(in crate::kv) fn expiring_name(&self, nth: usize) -> Element<'_> {
+        self.indexes()
+            .map(|indexes| indexes.by_name.nth(nth).0)
+            .unwrap_or_default()
     }
 
     /// Whether [`Table::expiring_name`] is certain to follow the table's order.
@@ -184,10 +188,10 @@ impl Table {
     }
 
     /// A field's expiry as a snapshot stores it: an entry whose value is the time.
-    pub(super) fn encoded_expiry(&self, name: &[u8]) -> Option<&[u8]> {
+    pub(super) fn encoded_expiry(&self, name: &[u8]) -> Option<Cow<'_, [u8]>> {
         match &self.indexes()?.by_name.0 {
-            Form::Packed(packed) => packed.encoded().find(|encoded| entry(encoded).0 == name),
-            Form::Paged(paged) => paged.get_encoded(name),
+            Form::Packed(packed) => Some(encode_short((name.into(), packed.find(name)?.1)).into()),
+            Form::Paged(paged) => paged.get_encoded(name).map(Cow::Borrowed),
         }
     }
 

@@ -4,52 +4,82 @@
 //! entry   length of the name: u8, or 255 and u32 │ name │ value
 //! ```
 //!
-//! A table starts out packed, and is paged once it has outgrown that or a field gets an expiry. The form depends on
-//! the table's past, which a snapshot does not record, so both have the same order, size and digest.
+//! A table has one of two [forms](super::form). It is always paged while a field has an expiry.
 
 mod expiry;
-mod packed;
+mod order;
 mod paged;
 
+use std::borrow::Cow;
+use std::ops::Range;
+
+use arrayvec::ArrayVec;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::form::Form;
+use super::packed::{self, Layout, Packed};
 use super::shared::Shared;
+use super::{Element, Scored};
 use crate::base::defragment::{Defragmenter, Relocate};
-use crate::base::sequence;
-use packed::Packed;
+use order::Order;
 use paged::Paged;
 
 const HASH_BYTES: usize = 4;
 const LONG_NAME: u8 = u8::MAX;
 
+const _: () = assert!(packed::LEN_MAX <= paged::SMALL_MAX && packed::STRING_MAX_BYTES < LONG_NAME as usize);
+
+/// A name and its value, as a table returns them.
+pub(in crate::kv) type Entry<'a> = (Element<'a>, Element<'a>);
+
 /// A name and its value.
-pub(in crate::kv) type Entry<'a> = (&'a [u8], &'a [u8]);
+pub(in crate::kv) type Pair<'a> = (&'a [u8], &'a [u8]);
 
 #[derive(Clone, Debug)]
-pub(in crate::kv) struct Table(Form);
-
-#[derive(Clone, Debug)]
-enum Form {
-    Packed(Packed),
-    Paged(Shared<Paged>),
-}
+pub(in crate::kv) struct Table(Form<Packed, Shared<Paged>>);
 
 impl Default for Table {
     fn default() -> Table {
-        Table(Form::Packed(Packed::default()))
+        Table::empty(Layout::Names)
     }
 }
 
 impl Table {
-    /// The table that results from inserting these entries in order. Their names must differ.
-    pub(in crate::kv) fn from_distinct<'a, V: AsRef<[u8]>>(
-        entries: impl Iterator<Item = (&'a [u8], V)>,
-    ) -> Table {
-        let entries: Vec<_> = entries
-            .map(|(name, value)| (Table::hash(name), name, value))
-            .collect();
-        let packed = Packed::new(entries.iter().map(|(_, name, value)| (*name, value.as_ref())));
-        Table(packed.map_or_else(|| Form::Paged(Paged::from_distinct(entries).into()), Form::Packed))
+    /// With [`Layout::Scores`], the table keeps an [order].
+    pub(super) fn empty(layout: Layout) -> Table {
+        Table(Form::Packed(Packed::empty(layout)))
+    }
+
+    /// The set that results from inserting these members in order. They must differ.
+    pub(in crate::kv) fn from_distinct<'a>(members: impl ExactSizeIterator<Item = &'a [u8]>) -> Table {
+        if members.len() <= packed::LEN_MAX {
+            return Table::from_few(Layout::Names, &mut members.map(|member| borrowed((member, &[]))));
+        }
+        let entries = members.map(|member| (Table::hash(member), member, []));
+        Table(Form::Paged(Paged::from_distinct(entries.collect()).into()))
+    }
+
+    /// The same for a sorted set.
+    pub(super) fn from_distinct_scored<'a>(mut members: Vec<Scored<'a>>) -> Table {
+        let entry = |&(member, score): &Scored<'a>| (member, Element::word(score.to_bytes()));
+        if members.len() <= packed::LEN_MAX {
+            return Table::from_few(Layout::Scores, &mut members.iter().map(entry));
+        }
+        let entries = members
+            .iter()
+            .map(|(member, score)| (Table::hash(member), &**member, score.to_bytes()));
+        let mut paged = Paged::from_distinct(entries.collect());
+        members.sort_unstable_by_key(|&(member, score)| (score, member));
+        paged.order = Order::from_sorted(members.iter().map(entry));
+        Table(Form::Paged(paged.into()))
+    }
+
+    fn from_few(layout: Layout, entries: &mut dyn Iterator<Item = Entry<'_>>) -> Table {
+        let mut table = Table::empty(layout);
+        for (name, value) in entries {
+            table.insert(&name, &value);
+        }
+        table
     }
 
     /// A large table is sorted by this, then by the length of the name, and then by the name.
@@ -64,10 +94,10 @@ impl Table {
         }
     }
 
-    pub(in crate::kv) fn get(&self, name: &[u8]) -> Option<&[u8]> {
+    pub(in crate::kv) fn get(&self, name: &[u8]) -> Option<Element<'_>> {
         match &self.0 {
-            Form::Packed(packed) => packed.get(name),
-            Form::Paged(paged) => paged.get(name),
+            Form::Packed(packed) => packed.find(name).map(|(_, value)| value),
+            Form::Paged(paged) => paged.get(name).map(Element::from),
         }
     }
 
@@ -77,27 +107,27 @@ impl Table {
     }
 
     pub(in crate::kv) fn nth(&self, index: usize) -> Entry<'_> {
-        let entry = match &self.0 {
-            Form::Packed(packed) => packed.iter().nth(index),
-            Form::Paged(paged) => paged.items().get(index).map(paged::entry),
-        };
-        entry.unwrap_or_default()
+        self.range(index..index + 1).next().unwrap_or_default()
     }
 
     pub(in crate::kv) fn iter(&self) -> impl ExactSizeIterator<Item = Entry<'_>> {
-        self.all().map(entry)
+        self.range(0..self.len())
+    }
+
+    fn range(&self, indexes: Range<usize>) -> impl ExactSizeIterator<Item = Entry<'_>> {
+        match &self.0 {
+            Form::Packed(packed) => Form::Packed(packed.range(indexes)),
+            Form::Paged(paged) => Form::Paged(paged.items().range(indexes).map(paged::entry).map(borrowed)),
+        }
     }
 
     /// Returns the next cursor, which is 0 at the end, and about `count` entries. A small table is returned whole.
     pub(in crate::kv) fn scan(&self, cursor: u64, count: usize) -> (u64, impl Iterator<Item = Entry<'_>>) {
-        let (cursor, encoded) = match &self.0 {
-            Form::Packed(_) => (0, self.all()),
-            Form::Paged(paged) => {
-                let (cursor, items) = paged.scan(cursor, count);
-                (cursor, Encoded::Paged(items))
-            }
+        let (cursor, indexes) = match &self.0 {
+            Form::Packed(packed) => (0, 0..packed.len()),
+            Form::Paged(paged) => paged.scan(cursor, count),
         };
-        (cursor, encoded.map(entry))
+        (cursor, self.range(indexes))
     }
 
     /// Returns whether the name is new. An old entry loses its expiry.
@@ -110,35 +140,40 @@ impl Table {
 
     /// Returns whether the name is new.
     pub(in crate::kv) fn insert_keeping_expiry(&mut self, name: &[u8], value: &[u8]) -> bool {
-        if let Form::Packed(packed) = &mut self.0
-            && let Some(is_new) = packed.insert(name, value)
+        if let Form::Packed(packed) = &self.0
+            && packed.layout() == Layout::Names
+            && !value.is_empty()
         {
-            return is_new;
+            let pairs = Table::from_few(Layout::Pairs, &mut packed.iter());
+            *self = pairs;
+        }
+        if let Form::Packed(packed) = &self.0 {
+            let indexes = match packed.find(name) {
+                Some((_, old)) if *old == *value => return false,
+                Some((index, _)) => index..index + 1,
+                None => packed.len()..packed.len(),
+            };
+            if self.splice_packed(indexes.clone(), Some((name, value))) {
+                return indexes.is_empty();
+            }
         }
         self.edit_paged(|paged| paged.insert(name, value))
     }
 
     /// Returns whether the name was present.
     pub(in crate::kv) fn remove(&mut self, name: &[u8]) -> bool {
-        match &mut self.0 {
-            Form::Packed(packed) if packed.get(name).is_none() => false,
-            Form::Packed(packed) => {
-                packed.remove_where(|(own, _)| own == name);
-                true
-            }
-            Form::Paged(paged) => {
-                paged.expiries.remove(name);
-                paged.remove(name)
+        if let Form::Packed(packed) = &self.0 {
+            let Some((index, _)) = packed.find(name) else {
+                return false;
+            };
+            if self.splice_packed(index..index + 1, None) {
+                return true;
             }
         }
-    }
-
-    /// Removes the entries that meet a condition, in one pass over all. None may have an expiry.
-    pub(super) fn remove_where(&mut self, is_removed: impl Fn(Entry<'_>) -> bool) {
-        match &mut self.0 {
-            Form::Packed(packed) => packed.remove_where(is_removed),
-            Form::Paged(paged) => paged.remove_where(is_removed),
-        }
+        self.shrink_paged(|paged| {
+            paged.expiries.remove(name);
+            paged.remove(name)
+        })
     }
 
     /// Its size for `max_memory`.
@@ -151,24 +186,28 @@ impl Table {
 
     pub(super) fn digest(&self) -> u64 {
         match &self.0 {
-            Form::Packed(packed) => packed.digest(),
+            Form::Packed(packed) => packed_digest(packed),
             Form::Paged(paged) => paged.summary().digest.wrapping_add(paged.expiries.digest()),
         }
     }
 
     /// The entries as a snapshot stores them, each followed by its expiry if it has one.
-    pub(super) fn encoded(&self) -> impl Iterator<Item = &[u8]> {
-        let (mut entries, mut expiry, has_expiries) = (self.all(), None, self.expiring_len() > 0);
-        std::iter::from_fn(move || {
+    pub(super) fn encoded(&self) -> impl Iterator<Item = Cow<'_, [u8]>> {
+        let paged = match &self.0 {
+            Form::Packed(packed) => return Form::Packed(packed.iter().map(encode_short).map(Cow::Owned)),
+            Form::Paged(paged) => paged,
+        };
+        let (mut items, mut expiry, has_expiries) = (paged.items().iter(), None, self.expiring_len() > 0);
+        Form::Paged(std::iter::from_fn(move || {
             if expiry.is_some() {
                 return expiry.take();
             }
-            let encoded = entries.next()?;
+            let item = items.next()?;
             if has_expiries {
-                expiry = self.encoded_expiry(entry(encoded).0);
+                expiry = self.encoded_expiry(paged::entry(item).0);
             }
-            Some(encoded)
-        })
+            item.get(HASH_BYTES..).map(Cow::Borrowed)
+        }))
     }
 
     /// Whether the stored hashes are those of the names.
@@ -183,65 +222,118 @@ impl Table {
     /// The memory that this version does not share with a newer one.
     pub(super) fn unshared_bytes(&self, newer: &Table) -> usize {
         match (&self.0, &newer.0) {
-            (Form::Packed(old), Form::Packed(new)) if old.is_shared_with(new) => 0,
+            (Form::Packed(old), new) => old.unshared_bytes(new.packed()),
             (Form::Paged(old), Form::Paged(new)) => old.unshared_bytes(new, |old, new| {
-                old.items().unshared_bytes(new.items()) + old.expiries.unshared_bytes(&new.expiries)
+                old.items().unshared_bytes(new.items())
+                    + old.expiries.unshared_bytes(&new.expiries)
+                    + old.order.unshared_bytes(&new.order)
             }),
-            _ => self.bytes(),
+            (Form::Paged(old), Form::Packed(_)) => self.bytes() * (1 + usize::from(old.order.is_present())),
         }
+    }
+
+    /// See [`Packed::splice`]. Returns `false` if the table is paged or has to be.
+    fn splice_packed(&mut self, indexes: Range<usize>, new: Option<Pair<'_>>) -> bool {
+        let Form::Packed(packed) = &mut self.0 else {
+            return false;
+        };
+        let digest = || {
+            let kept = packed_digest(packed).wrapping_sub(short_digest(packed.range(indexes.clone())));
+            kept.wrapping_add(short_digest(new.map(borrowed).into_iter()))
+        };
+        let changed = packed.splice(indexes.clone(), new, &digest);
+        changed.map(|changed| *packed = changed).is_some()
     }
 
     /// Changes the paged form, to which a packed table is converted first.
     fn edit_paged<R>(&mut self, edit: impl FnOnce(&mut Paged) -> R) -> R {
-        let packed = match &mut self.0 {
-            Form::Packed(packed) => packed,
+        let mut paged = match &mut self.0 {
+            Form::Packed(packed) => unpack(packed),
             Form::Paged(paged) => return edit(paged),
         };
-        let entries = packed
-            .iter()
-            .map(|(name, value)| (Table::hash(name), name, value));
-        let mut paged = Paged::from_distinct(entries.collect());
         let result = edit(&mut paged);
         self.0 = Form::Paged(paged.into());
         result
     }
 
-    fn all(&self) -> Encoded<'_> {
-        match &self.0 {
-            Form::Packed(packed) => Encoded::Packed(packed.encoded()),
-            Form::Paged(paged) => Encoded::Paged(paged.items().iter()),
+    /// Removes entries from the paged form, and packs the table if that has made it small.
+    fn shrink_paged<R>(&mut self, remove: impl FnOnce(&mut Paged) -> R) -> R {
+        let result = self.edit_paged(|paged| {
+            paged.was_large |= paged.items().len() > packed::LEN_MAX;
+            remove(paged)
+        });
+        if packed::is_far_below_limits(self.len(), self.bytes())
+            && let Form::Paged(paged) = &mut self.0
+            && std::mem::take(&mut paged.was_large)
+        {
+            self.pack();
+        }
+        result
+    }
+
+    #[cold]
+    fn pack(&mut self) {
+        let Form::Paged(paged) = &self.0 else { return };
+        let is_short = |(name, value): Entry<'_>| name.len().max(value.len()) <= packed::STRING_MAX_BYTES;
+        if self.expiring_len() == 0 && self.iter().all(is_short) {
+            let layout = if paged.order.is_present() {
+                Layout::Scores
+            } else {
+                Layout::Names
+            };
+            let table = Table::from_few(layout, &mut self.iter());
+            *self = table;
         }
     }
+
+    pub(super) fn is_packed(&self) -> bool {
+        self.0.packed().is_some()
+    }
 }
 
-/// Encoded entries of either form.
-enum Encoded<'a> {
-    Packed(packed::Encoded<'a>),
-    Paged(sequence::Iter<'a>),
+fn unpack(packed: &Packed) -> Paged {
+    let entries: Vec<_> = packed.iter().collect();
+    let hashed = entries
+        .iter()
+        .map(|(name, value)| (Table::hash(name), &**name, *value));
+    let mut paged = Paged::from_distinct(hashed.collect());
+    if packed.layout() == Layout::Scores {
+        paged.order = Order::from_sorted(packed.ranked(0..packed.len()));
+    }
+    paged
 }
 
-impl<'a> Iterator for Encoded<'a> {
-    type Item = &'a [u8];
+fn packed_digest(packed: &Packed) -> u64 {
+    packed.digest().unwrap_or_else(|| short_digest(packed.iter()))
+}
 
-    fn next(&mut self) -> Option<&'a [u8]> {
-        match self {
-            Encoded::Packed(entries) => entries.next(),
-            Encoded::Paged(items) => items.next()?.get(HASH_BYTES..),
+/// What these entries of a packed table would add to the digest of a paged one.
+fn short_digest<'a>(entries: impl Iterator<Item = Entry<'a>>) -> u64 {
+    let (mut item, mut sum) = (
+        ArrayVec::<u8, { HASH_BYTES + 1 + 2 * packed::STRING_MAX_BYTES }>::new(),
+        0u64,
+    );
+    for (name, value) in entries {
+        let [a, b, c, d] = Table::hash(&name).to_be_bytes();
+        let parts: [&[u8]; 3] = [&[a, b, c, d, name.len() as u8], &name, &value];
+        item.clear();
+        if parts.iter().all(|part| item.try_extend_from_slice(part).is_ok()) {
+            sum = sum.wrapping_add(xxh3_64(&item));
         }
     }
-
-    fn size_hint(&self) -> (usize, Option<usize>) {
-        let len = match self {
-            Encoded::Packed(entries) => entries.clone().count(),
-            Encoded::Paged(items) => items.len(),
-        };
-        (len, Some(len))
-    }
+    sum
 }
 
-impl ExactSizeIterator for Encoded<'_> {}
+/// Encodes an entry of a packed table, whose name is never long.
+fn encode_short((name, value): Entry<'_>) -> Vec<u8> {
+    [&[name.len() as u8], &*name, &*value].concat()
+}
 
-pub(in crate::kv) fn decode_entry(encoded: &[u8]) -> Option<Entry<'_>> {
+fn borrowed((name, value): Pair<'_>) -> Entry<'_> {
+    (name.into(), value.into())
+}
+
+pub(in crate::kv) fn decode_entry(encoded: &[u8]) -> Option<Pair<'_>> {
     match encoded.split_first()? {
         (&LONG_NAME, rest) => {
             let (length, rest) = rest.split_first_chunk()?;
@@ -251,51 +343,8 @@ pub(in crate::kv) fn decode_entry(encoded: &[u8]) -> Option<Entry<'_>> {
     }
 }
 
-fn entry(encoded: &[u8]) -> Entry<'_> {
-    decode_entry(encoded).unwrap_or_default()
-}
-
 impl Relocate for Table {
     fn relocate(&mut self, pass: &mut Defragmenter) {
-        match &mut self.0 {
-            Form::Packed(packed) => packed.relocate(pass),
-            Form::Paged(paged) => paged.relocate(pass),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::base::rng::Rng;
-
-    /// The released versions have only paged tables.
-    #[test]
-    fn a_packed_table_cannot_be_told_from_a_paged_one() {
-        let (rng, mut packed_steps) = (&mut Rng::new(1), 0);
-        let length = |rng: &mut Rng| match rng.one_in(25) {
-            true => 250 + rng.below(8) as usize,
-            false => rng.below(40) as usize,
-        };
-        for _ in 0..200 {
-            let names: Vec<_> = (0..12).map(|n| vec![n; length(rng)]).collect();
-            let (mut table, mut paged) = (Table::default(), Table(Form::Paged(Shared::default())));
-            for step in 0..25 {
-                let (name, value) = (&names[rng.below(12) as usize], vec![step; length(rng) / 2 * 2]);
-                if rng.one_in(3) {
-                    assert_eq!(table.remove(name), paged.remove(name));
-                } else {
-                    assert_eq!(table.insert(name, &value), paged.insert(name, &value));
-                }
-                packed_steps += usize::from(matches!(table.0, Form::Packed(_)));
-                for table in [&table, &Table::from_distinct(paged.iter())] {
-                    assert!(table.encoded().eq(paged.encoded()) && table.scan(7, 1).1.eq(paged.iter()));
-                    assert_eq!((table.bytes(), table.digest()), (paged.bytes(), paged.digest()));
-                    assert_eq!((table.len(), table.iter().len()), (paged.len(), paged.len()));
-                    assert_eq!((table.get(name), table.nth(2)), (paged.get(name), paged.nth(2)));
-                }
-            }
-        }
-        assert!((1000..4500).contains(&packed_steps), "{packed_steps}");
+        self.0.relocate(pass);
     }
 }

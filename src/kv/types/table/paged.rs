@@ -7,12 +7,15 @@
 //! A small table keeps insertion order, as in Redis. A larger one is sorted by its items, and so by hash, which makes a
 //! hash a scan cursor that is valid on any node and after any change. Colliding names do not degrade lookups.
 
+use std::ops::Range;
+
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::expiry::Expiries;
-use super::{Entry, HASH_BYTES, LONG_NAME, Table, decode_entry};
+use super::order::Order;
+use super::{HASH_BYTES, LONG_NAME, Pair, Table, decode_entry};
 use crate::base::defragment::{Defragmenter, Relocate};
-use crate::base::sequence::{Builder, Iter, Sequence};
+use crate::base::sequence::{Builder, Sequence};
 use crate::kv::types::summary::Summary;
 
 pub(super) const SMALL_MAX: usize = 128;
@@ -23,6 +26,9 @@ pub(super) struct Paged {
     summary: Summary,
     /// [`Table`] keeps them consistent with the items.
     pub(super) expiries: Expiries,
+    pub(super) order: Order,
+    /// Whether it has had too many entries for the packed form since the last attempt to pack it.
+    pub(super) was_large: bool,
 }
 
 impl Paged {
@@ -42,7 +48,7 @@ impl Paged {
         Paged {
             items,
             summary,
-            expiries: Expiries::default(),
+            ..Paged::default()
         }
     }
 
@@ -52,21 +58,21 @@ impl Paged {
 
     pub(super) fn get(&self, name: &[u8]) -> Option<&[u8]> {
         let prefix = prefix(name, 0);
-        self.find(&prefix).1?.get(prefix.len()..)
+        find(&self.items, &prefix).1?.get(prefix.len()..)
     }
 
     /// The whole entry with this name.
     pub(super) fn get_encoded(&self, name: &[u8]) -> Option<&[u8]> {
-        self.find(&prefix(name, 0)).1?.get(HASH_BYTES..)
+        find(&self.items, &prefix(name, 0)).1?.get(HASH_BYTES..)
     }
 
     /// The index of a name that is present.
     pub(super) fn index(&self, name: &[u8]) -> usize {
-        self.find(&prefix(name, 0)).0
+        find(&self.items, &prefix(name, 0)).0
     }
 
-    /// See [`Table::scan`].
-    pub(super) fn scan(&self, cursor: u64, count: usize) -> (u64, Iter<'_>) {
+    /// See [`Table::scan`]. Returns the indexes of the entries.
+    pub(super) fn scan(&self, cursor: u64, count: usize) -> (u64, Range<usize>) {
         let rank =
             |cursor| u32::try_from(cursor).map_or(self.len(), |hash| self.items.rank(&hash.to_be_bytes()));
         let hash = |index| {
@@ -81,13 +87,17 @@ impl Paged {
             let last = hash(range.start.saturating_add(count.saturating_sub(1)));
             range.end = last.map_or(range.end, |last| rank(last + 1));
         }
-        (hash(range.end).unwrap_or(0), self.items.range(range))
+        (hash(range.end).unwrap_or(0), range)
     }
 
     /// Returns whether the name is new.
     pub(super) fn insert(&mut self, name: &[u8], value: &[u8]) -> bool {
         let mut item = prefix(name, value.len());
-        let (index, old) = self.find(&item);
+        let (index, old) = find(&self.items, &item);
+        if let Some(old) = old {
+            self.order.remove(entry(old));
+        }
+        self.order.insert((name, value));
         let old = old.map(summarize);
         item.extend_from_slice(value);
         self.summary += summarize(&item);
@@ -105,17 +115,17 @@ impl Paged {
 
     /// Returns whether the name was present.
     pub(super) fn remove(&mut self, name: &[u8]) -> bool {
-        let (index, Some(old)) = self.find(&prefix(name, 0)) else {
+        let (index, Some(old)) = find(&self.items, &prefix(name, 0)) else {
             return false;
         };
-        let old = summarize(old);
-        self.summary -= old;
+        self.order.remove(entry(old));
+        self.summary -= summarize(old);
         self.items.remove(index..index + 1);
         true
     }
 
-    /// Removes the entries that meet a condition, in one pass over all.
-    pub(super) fn remove_where(&mut self, is_removed: impl Fn(Entry<'_>) -> bool) {
+    /// Removes the entries that meet a condition, in one pass over all. Leaves the expiries and the order alone.
+    pub(super) fn remove_where(&mut self, is_removed: impl Fn(Pair<'_>) -> bool) {
         let mut kept = Builder::default();
         for item in self.items.iter() {
             if is_removed(entry(item)) {
@@ -134,17 +144,17 @@ impl Paged {
     pub(super) fn summary(&self) -> Summary {
         self.summary
     }
+}
 
-    /// Returns the index at which the item with this prefix is or belongs, and the item.
-    fn find(&self, prefix: &[u8]) -> (usize, Option<&[u8]>) {
-        if self.len() > SMALL_MAX {
-            let (index, item) = self.items.search(prefix);
-            return (index, item.filter(|item| item.starts_with(prefix)));
-        }
-        let matches = |item: &[u8]| item.first() == prefix.first() && item.starts_with(prefix);
-        let found = self.items.iter().enumerate().find(|(_, item)| matches(item));
-        found.map_or((self.len(), None), |(index, item)| (index, Some(item)))
+/// Returns the index at which the item with this prefix is or belongs, and the item.
+fn find<'a>(items: &'a Sequence, prefix: &[u8]) -> (usize, Option<&'a [u8]>) {
+    if items.len() > SMALL_MAX {
+        let (index, item) = items.search(prefix);
+        return (index, item.filter(|item| item.starts_with(prefix)));
     }
+    let matches = |item: &[u8]| item.first() == prefix.first() && item.starts_with(prefix);
+    let found = items.iter().enumerate().find(|(_, item)| matches(item));
+    found.map_or((items.len(), None), |(index, item)| (index, Some(item)))
 }
 
 /// The part of an item before its value, with capacity for the value.
@@ -160,7 +170,7 @@ fn prefix(name: &[u8], value_bytes: usize) -> Vec<u8> {
     item
 }
 
-pub(super) fn entry(item: &[u8]) -> Entry<'_> {
+pub(super) fn entry(item: &[u8]) -> Pair<'_> {
     item.get(HASH_BYTES..).and_then(decode_entry).unwrap_or_default()
 }
 
@@ -172,5 +182,6 @@ fn summarize(item: &[u8]) -> Summary {
 impl Relocate for Paged {
     fn relocate(&mut self, pass: &mut Defragmenter) {
         self.items.relocate(pass);
+        self.order.relocate(pass);
     }
 }

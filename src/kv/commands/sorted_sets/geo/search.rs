@@ -297,7 +297,7 @@ impl Search {
             if self.takes_any && found.len() == count {
                 break;
             }
-            budget.visit(member)?;
+            budget.visit(&member)?;
             budget.spend(MEMBER_WORK)?;
             let distance = area.distance_if_inside(center, Point::from_score(score.get()));
             found.extend(distance.map(|distance| ((member, score), distance)));
@@ -323,7 +323,7 @@ impl Details {
         unit: Unit,
         budget: &mut Budget,
     ) -> Result<Reply, Error> {
-        let name = budget.value(member)?;
+        let name = budget.value(&member)?;
         if !self.any() {
             return Ok(name);
         }
