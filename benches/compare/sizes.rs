@@ -27,6 +27,33 @@ const KEYS: [(&str, &str); 4] = [
 ];
 const KEY_COUNTS: [u64; 2] = [300_000, 3_000_000];
 
+/// A name, the start of a command, the number of elements, and the arguments for the element with an index.
+type Shape = (&'static str, &'static str, u64, fn(u64) -> String);
+
+const SMALL_COLLECTIONS: [Shape; 6] = [
+    ("hash of 12", "HSET user", 12, |n| {
+        format!("field{n} value-{n:02}")
+    }),
+    ("hash of 60", "HSET user", 60, |n| format!("f{n} v{n:03}")),
+    ("sorted set of 5", "ZADD rank", 5, |n| {
+        format!("{} member:{n}", TIME + n)
+    }),
+    ("sorted set of 50 integers", "ZADD rank", 50, |n| {
+        format!("{} {}", TIME + n, id(n))
+    }),
+    ("set of 40 integers", "SADD tags", 40, |n| id(n).to_string()),
+    ("list of 10", "RPUSH list", 10, |n| format!("element{n}")),
+];
+const SMALL_COLLECTION_COUNTS: [u64; 1] = [500_000];
+
+/// A Unix time in seconds.
+const TIME: u64 = 1_700_000_000;
+
+/// An integer of seven digits.
+fn id(index: u64) -> u64 {
+    1_000_000 + index * 104_729
+}
+
 /// Each adds one element to the key `large`.
 const ADDITIONS: [&str; 5] = [
     "HSET large f:__rand_int__ v:__rand_int__",
@@ -39,18 +66,22 @@ const SET: &str = "SET key:__rand_int__ v:__rand_int__";
 const SMALL: u64 = 1000;
 const LARGE: u64 = 1_000_000;
 
-/// The CPU time is that of overwriting a random key, with 16 requests in flight on each connection.
+/// The CPU time is that of repeating the command for a random key, with 16 requests in flight on each connection.
 pub fn keys(arguments: &Arguments) {
-    for (name, command) in KEYS
-        .into_iter()
-        .filter(|(name, _)| name.contains(&arguments.only))
-    {
+    let keys = KEYS.map(|(name, command)| (name, command.to_owned(), KEY_COUNTS.as_slice()));
+    let collections = SMALL_COLLECTIONS.map(|(name, start, len, element)| {
+        let elements: Vec<_> = (0..len).map(element).collect();
+        let command = format!("{start}:__rand_int__ {}", elements.join(" "));
+        (name, command, SMALL_COLLECTION_COUNTS.as_slice())
+    });
+    let shapes = keys.iter().chain(&collections);
+    for (name, command, counts) in shapes.filter(|(name, ..)| name.contains(&arguments.only)) {
         let mut pair = Pair::with_small_log();
         let (servers, follower) = (pair.servers(), pair.cluster.follower());
         let empty = servers.map(Server::resident_bytes);
         let empty_follower = resident_bytes(pair.cluster.pid(follower));
         let mut loaded = 0;
-        for count in KEY_COUNTS {
+        for &count in *counts {
             let [ours, other] = fill(pair.servers(), command, loaded..count, empty);
             let restarted = restart(&mut pair, follower).saturating_sub(empty_follower) / count;
             let (servers, load) = (pair.servers(), pipelined(command, count));
