@@ -41,7 +41,9 @@ impl KeyspaceMut<'_> {
     pub(super) fn insert_structured(&mut self, key: &[u8], record: Record) {
         self.keys.sum = self.keys.sum.wrapping_add(record.weight(key));
         self.keys.structured += 1;
-        self.keys.index_bytes += record.value().index_bytes();
+        self.keys
+            .correction
+            .replace(Default::default(), record.value().correction());
         let key = Key::new(key);
         self.take(&key);
         self.keys.insert(key, record);
@@ -63,9 +65,11 @@ impl KeyspaceMut<'_> {
         let Stored::Collection(collection) = record.value_mut() else {
             return None;
         };
-        self.keys.index_bytes -= collection.index_bytes() as u64;
+        let old_correction = collection.correction();
         let changes = edit(collection);
-        self.keys.index_bytes += collection.index_bytes() as u64;
+        self.keys
+            .correction
+            .replace(old_correction, collection.correction());
         if changes == 0 {
             return Some((0, false));
         }

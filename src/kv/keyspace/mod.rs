@@ -33,6 +33,7 @@ use crate::base::defragment::Defragmenter;
 use crate::base::limits::LARGE_BYTES;
 use crate::base::rng::Rng;
 use crate::base::tree::{Deadline, Tree, fetch};
+use crate::kv::types::Correction;
 use crate::kv::types::value::{Text, string_digest};
 use journal::Journal;
 use key::Key;
@@ -74,8 +75,8 @@ pub(super) struct Keyspace {
     expiring_bytes: u64,
     leased: OrdMap<NonZeroU64, OrdSet<Key>>,
     bytes: u64,
-    /// The sum of `Collection::index_bytes`.
-    index_bytes: u64,
+    /// The sum over all collections.
+    correction: Correction,
     sum: u64,
     structured: usize,
     /// The index of the last `SWAPDB`, or 0. It counts as a write of every key, so no key has a lower revision.
@@ -189,8 +190,8 @@ impl Keyspace {
         self.bytes
     }
 
-    pub(super) fn index_bytes(&self) -> u64 {
-        self.index_bytes
+    pub(super) fn correction(&self) -> Correction {
+        self.correction
     }
 
     pub(super) fn sum(&self) -> u64 {
@@ -286,7 +287,9 @@ impl KeyspaceMut<'_> {
             let old = std::mem::replace(stored, Stored::string(value, digest, shared));
             if old.is_structured() {
                 self.keys.structured -= 1;
-                self.keys.index_bytes -= old.index_bytes();
+                self.keys
+                    .correction
+                    .replace(old.correction(), Correction::default());
                 self.journal.retire(&old);
             }
         }
@@ -366,7 +369,9 @@ impl KeyspaceMut<'_> {
         self.keys.expiring_bytes -= expiring_bytes(key.as_slice(), &old);
         if old.value().is_structured() {
             self.keys.structured -= 1;
-            self.keys.index_bytes -= old.value().index_bytes();
+            self.keys
+                .correction
+                .replace(old.value().correction(), Correction::default());
             self.journal.retire(old.value());
         }
         self.journal.written_bytes += REMOVED_AS_BYTES;
@@ -424,7 +429,7 @@ impl Keyspace {
                 record.lifetime(),
             );
         }
-        assert_eq!((self.bytes, self.index_bytes), (again.bytes, again.index_bytes));
+        assert_eq!((self.bytes, self.correction), (again.bytes, again.correction));
         assert_eq!((self.sum, self.structured), (again.sum, again.structured));
         assert_eq!(
             (self.expiring, self.expiring_bytes),

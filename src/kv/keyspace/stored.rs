@@ -10,8 +10,8 @@ use super::SHARE_FROM_BYTES;
 use crate::base::defragment::{Defragmenter, Relocate, size_class};
 use crate::base::rope::Rope;
 use crate::kv::COPIED_MAX_BYTES;
-use crate::kv::types::Collection;
 use crate::kv::types::value::{DigestedBytes, Flat, Text, Value, rope_digest, string_digest};
+use crate::kv::types::{Collection, Correction};
 
 /// With its length and the enum's tag, an inline string fills three machine words.
 const INLINE_MAX_BYTES: usize = 22;
@@ -122,11 +122,8 @@ impl Stored {
         }
     }
 
-    pub(super) fn index_bytes(&self) -> u64 {
-        match self {
-            Stored::Collection(collection) => collection.index_bytes() as u64,
-            _ => 0,
-        }
+    pub(super) fn correction(&self) -> Correction {
+        self.collection().map(Collection::correction).unwrap_or_default()
     }
 
     pub(super) fn to_value(&self) -> Value {

@@ -211,7 +211,7 @@ impl Store {
     /// The same for [`Store::footprint`].
     pub(crate) fn cache_footprint(&self) -> u64 {
         let of = |(_, keys, len): (DbIndex, &Keyspace, usize)| {
-            let index_bytes = keys.index_bytes() / keys.len().max(1) as u64 * len as u64;
+            let index_bytes = keys.correction().index_bytes / keys.len().max(1) as u64 * len as u64;
             footprint(len as u64, evictable_bytes(keys, len) + index_bytes)
         };
         self.caches().map(of).sum()

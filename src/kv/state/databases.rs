@@ -32,6 +32,7 @@ pub(super) struct Totals {
     pub(super) keys: u64,
     pub(super) bytes: u64,
     pub(super) index_bytes: u64,
+    pub(super) saved_bytes: u64,
     /// The contribution to the state hash.
     pub(super) weight: u64,
 }
@@ -50,7 +51,8 @@ impl Totals {
         Totals {
             keys: keys.len() as u64,
             bytes: keys.bytes(),
-            index_bytes: keys.index_bytes(),
+            index_bytes: keys.correction().index_bytes,
+            saved_bytes: keys.correction().saved_bytes,
             weight: weight(db, keys.sum(), keys.swapped_at),
         }
     }
@@ -61,6 +63,7 @@ impl Totals {
             keys: operator(self.keys, other.keys),
             bytes: operator(self.bytes, other.bytes),
             index_bytes: operator(self.index_bytes, other.index_bytes),
+            saved_bytes: operator(self.saved_bytes, other.saved_bytes),
             weight: operator(self.weight, other.weight),
         }
     }

@@ -188,7 +188,13 @@ impl Store {
         self.databases.totals().bytes
     }
 
-    /// Roughly the memory that the whole state takes once it is loaded from a snapshot.
+    /// How much less than [`Store::footprint`] this node needs, because it has packed small collections.
+    pub(crate) fn saved_bytes(&self) -> u64 {
+        self.databases.totals().saved_bytes
+    }
+
+    /// Roughly the memory that the whole state takes once it is loaded from a snapshot, if no collection is packed. It
+    /// is the same on every node.
     #[inline]
     pub(crate) fn footprint(&self) -> u64 {
         /// What a lease, a session, a token or a pop takes in the indexes of its table.

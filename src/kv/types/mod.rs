@@ -36,6 +36,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::base::defragment::{Defragmenter, Relocate};
 use crate::base::limits::VALUE_MAX_BYTES;
+use packed::Packed;
 use shared::Shared;
 use stream::Stream;
 
@@ -88,6 +89,24 @@ impl ValueType {
         ValueType::ALL
             .into_iter()
             .find(|kind| name.eq_ignore_ascii_case(kind.name().as_bytes()))
+    }
+}
+
+/// How the memory of one or more collections differs from their size for `max_memory`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Correction {
+    /// See [`Collection::index_bytes`].
+    pub(super) index_bytes: u64,
+    /// What the packed form takes less than the paged one. It differs between nodes.
+    pub(super) saved_bytes: u64,
+}
+
+impl Correction {
+    /// Updates a sum in which `new` takes the place of `old`.
+    #[inline]
+    pub(super) fn replace(&mut self, old: Correction, new: Correction) {
+        self.index_bytes = self.index_bytes + new.index_bytes - old.index_bytes;
+        self.saved_bytes = self.saved_bytes + new.saved_bytes - old.saved_bytes;
     }
 }
 
@@ -258,11 +277,27 @@ impl Collection {
 
     /// The result differs between nodes, so only an estimate may depend on it.
     pub(super) fn is_packed(&self) -> bool {
+        self.packed().is_some()
+    }
+
+    /// How its memory differs from [`Collection::bytes`].
+    #[inline]
+    pub(super) fn correction(&self) -> Correction {
+        let index_bytes = self.index_bytes();
+        let saved = |packed: &Packed| (packed.bytes() + index_bytes).saturating_sub(packed.memory_bytes());
+        Correction {
+            index_bytes: index_bytes as u64,
+            saved_bytes: self.packed().map_or(0, saved) as u64,
+        }
+    }
+
+    #[inline]
+    fn packed(&self) -> Option<&Packed> {
         match self {
-            Collection::Hash(table) | Collection::Set(table) => table.is_packed(),
-            Collection::List(list) => list.is_packed(),
-            Collection::SortedSet(set) => set.table().is_packed(),
-            Collection::Stream(_) => false,
+            Collection::Hash(table) | Collection::Set(table) => table.packed(),
+            Collection::List(list) => list.packed(),
+            Collection::SortedSet(set) => set.table().packed(),
+            Collection::Stream(_) => None,
         }
     }
 }

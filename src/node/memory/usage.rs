@@ -30,6 +30,8 @@ const PERIOD_MS: u64 = 1000;
 pub struct Sample {
     pub resident_bytes: u64,
     pub state_bytes: u64,
+    /// By how much `Store::footprint` exceeds that. Capacities and targets include it, so all nodes use the same unit.
+    pub saved_bytes: u64,
     pub recency_bytes: u64,
     pub log_bytes: u64,
     pub history_bytes: u64,
@@ -270,7 +272,8 @@ impl Usage {
     /// The size of the replicated state at which the lasting memory reaches this threshold.
     #[inline]
     fn state_bytes_at(&self, state: MemoryState) -> Option<u64> {
-        Some(self.limit?.start_of(state).saturating_sub(self.lasting_bytes(0)))
+        let bytes = self.limit?.start_of(state).saturating_sub(self.lasting_bytes(0));
+        Some(bytes.saturating_add(self.sample.saved_bytes))
     }
 
     /// The size at which eviction keeps the replicated state.
@@ -318,7 +321,7 @@ impl Usage {
     pub fn problem(&self, evictable_bytes: u64) -> Option<String> {
         let (limit, kept) = (
             self.limit?,
-            self.sample.state_bytes.saturating_sub(evictable_bytes),
+            (self.sample.state_bytes + self.sample.saved_bytes).saturating_sub(evictable_bytes),
         );
         (self.stays_critical || Some(kept) >= self.cache_target_bytes()).then(|| {
             format!(
@@ -385,6 +388,18 @@ mod tests {
         };
         assert_eq!(sizes(node.run(9000, retaining)), (Some(900), Some(800)));
         assert_eq!(sizes(node.run(3000, sample(850, 700))), (Some(850), Some(750)));
+    }
+
+    #[test]
+    fn what_packing_saves_is_capacity() {
+        let packed = Sample {
+            saved_bytes: 2000,
+            ..sample(500, 400)
+        };
+        let mut node = Node::new();
+        let usage = node.run(3000, packed);
+        assert_eq!((usage.state(), usage.problem(0)), (MemoryState::Normal, None));
+        assert!(usage.fits(2900) && !usage.fits(2901) && usage.cache_target_bytes() == Some(2800));
     }
 
     #[test]

@@ -53,9 +53,11 @@ impl<C> Replica<C> {
 
     fn sample(&self) -> Sample {
         let (topic_bytes, message_bytes) = self.reads.feeds().subscription_bytes();
+        let saved_bytes = self.cx.store.saved_bytes();
         Sample {
             resident_bytes: 0,
-            state_bytes: self.cx.store.footprint(),
+            state_bytes: self.cx.store.footprint().saturating_sub(saved_bytes),
+            saved_bytes,
             recency_bytes: self.recency.bytes(),
             log_bytes: self.cx.raft.log_bytes() as u64,
             history_bytes: self.reads.feeds().with_history(|history| history.memory_bytes()) as u64,

@@ -110,6 +110,16 @@ fn what_was_deleted_can_be_used_for_values_of_another_size() {
 }
 
 #[test]
+fn small_collections_count_with_the_memory_of_their_packed_form() {
+    let cluster = start_in(1, CONTAINER_BYTES);
+    let mut client = cluster.client(1);
+    let members: String = (0..100).map(|n| format!(" {n} {}", 1_000_000 + n)).collect();
+    pipeline(&mut client, (0..2000).map(|n| format!("ZADD key:{n}{members}")));
+    let [data, state] = ["used_memory", "mem_state"].map(|field| info_number(&mut client, field));
+    assert!(state < data / 2, "{state} of {data}");
+}
+
+#[test]
 fn a_node_that_is_mostly_full_serves_large_pipelines_transactions_and_jobs() {
     let (cluster, value) = (start_with_keys(CONTAINER_BYTES, KEYS), "w".repeat(1000));
     let mut client = cluster.client(cluster.follower());

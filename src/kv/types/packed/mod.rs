@@ -262,6 +262,12 @@ impl Packed {
         Some(order)
     }
 
+    /// The size of its allocation.
+    #[inline]
+    pub(super) fn memory_bytes(&self) -> usize {
+        size_of::<usize>() + self.0.len()
+    }
+
     /// The memory that this version does not share with a newer one.
     pub(super) fn unshared_bytes(&self, newer: Option<&Packed>) -> usize {
         match newer {

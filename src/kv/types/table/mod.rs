@@ -286,8 +286,8 @@ impl Table {
         }
     }
 
-    pub(super) fn is_packed(&self) -> bool {
-        self.0.packed().is_some()
+    pub(super) fn packed(&self) -> Option<&Packed> {
+        self.0.packed()
     }
 }
 
