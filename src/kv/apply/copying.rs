@@ -98,7 +98,7 @@ impl Db<'_> {
     /// as a block, which bounds the lookups.
     #[inline]
     pub(crate) fn renamed_bytes(self, write: &Mutation, max_bytes: u64) -> u64 {
-        if !write.parts().any(|command| command.has(RENAMES)) {
+        if !write.any_part_has(RENAMES) {
             return 0;
         }
         let mut renames = self

@@ -40,14 +40,19 @@ fn describe_write(write: &Write) -> Vec<String> {
             lines.push(Line::default().word("WATCH").strings(keys).finish());
         }
         lines.push("MULTI".into());
-        lines.extend(describe_steps(steps, |line, step| match step {
-            Statement::Write(write) => mutation(line, write),
-            Statement::Read(read) => read.op().describe(line),
-        }));
+        lines.extend(describe_steps(
+            steps.iter(),
+            steps.len(),
+            |line, step| match step {
+                Statement::Write(write) => mutation(line, write),
+                Statement::Read(read) => read.op().describe(line),
+            },
+        ));
         lines.push(line.word("EXEC").finish());
     } else if let Some(effects) = write.mutation.effects() {
         lines.push("# the writes of a script".into());
-        lines.extend(describe_steps(&effects.writes, mutation));
+        let (writes, len) = (effects.writes.iter(), effects.writes.len());
+        lines.extend(describe_steps(writes, len, |line, write| mutation(line, &write)));
     } else {
         mutation(&mut line, &write.mutation);
         lines.push(line.finish());
@@ -55,9 +60,13 @@ fn describe_write(write: &Write) -> Vec<String> {
     lines
 }
 
-fn describe_steps<T>(steps: &[T], describe: impl Fn(&mut Line, &T)) -> impl Iterator<Item = String> {
-    let omitted = steps.len().saturating_sub(STEPS_SHOWN);
-    let shown = steps.iter().take(STEPS_SHOWN).map(move |step| {
+fn describe_steps<T>(
+    steps: impl Iterator<Item = T>,
+    len: usize,
+    describe: impl Fn(&mut Line, T),
+) -> impl Iterator<Item = String> {
+    let omitted = len.saturating_sub(STEPS_SHOWN);
+    let shown = steps.take(STEPS_SHOWN).map(move |step| {
         let mut line = Line::default();
         describe(&mut line, step);
         format!("  {}", line.finish())

@@ -2,12 +2,13 @@
 //!
 //! The result only decides what is proposed, so it may change between releases without a feature level.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use crate::kv::commands::strings::SetRange;
 use crate::kv::ops::Operation;
-use crate::kv::ops::flags::{ADDS_NO_DATA, ADDS_RECORDS, KEEPS_DATA, ONLY_REMOVES, RETURNS_VALUES};
+use crate::kv::ops::flags::{ADDS_NO_DATA, ADDS_RECORDS, KEEPS_DATA, ONLY_REMOVES, OpFlags, RETURNS_VALUES};
 use crate::kv::{Budget, Db, Mutation, STEPS_MAX, Scope, Statement, User};
 
 /// The work of all trial runs that share a [`TrialBudget`], in the unit of [`Budget`]: about 4,000
@@ -54,7 +55,7 @@ impl TrialBudget {
 impl Mutation {
     /// Whether any of its commands may add pending entries to a stream or expiries to a hash.
     pub(crate) fn adds_records(&self) -> bool {
-        self.parts().any(|part| part.has(ADDS_RECORDS))
+        self.any_part_has(ADDS_RECORDS)
     }
 
     /// Whether it only deletes data or schedules its deletion. Such writes are admitted on a full disk.
@@ -66,13 +67,27 @@ impl Mutation {
     }
 
     /// The write commands of a transaction or a script's effects; otherwise the mutation itself.
-    pub(super) fn parts(&self) -> impl Iterator<Item = &Mutation> {
-        let writes = match (self, self.effects()) {
-            (Mutation::Transaction { .. }, _) => &[],
-            (_, Some(effects)) => effects.writes.as_slice(),
-            _ => std::slice::from_ref(self),
+    pub(super) fn parts(&self) -> impl Iterator<Item = Cow<'_, Mutation>> {
+        let (writes, rest) = match (self, self.effects()) {
+            (Mutation::Transaction { .. }, _) => Default::default(),
+            (_, Some(effects)) => (effects.writes.parsed(), effects.writes.rest()),
+            _ => (std::slice::from_ref(self), Default::default()),
         };
-        self.steps().iter().filter_map(Statement::mutation).chain(writes)
+        let parsed = self.steps().iter().filter_map(Statement::mutation).chain(writes);
+        parsed.map(Cow::Borrowed).chain(rest.map(Cow::Owned))
+    }
+
+    /// Whether one of its parts has all of these flags.
+    #[inline]
+    pub(super) fn any_part_has(&self, flags: OpFlags) -> bool {
+        match (self, self.effects()) {
+            (Mutation::Transaction { steps, .. }, _) => {
+                let mut writes = steps.iter().filter_map(Statement::mutation);
+                writes.any(|write| write.has(flags))
+            }
+            (_, Some(effects)) => effects.writes.any_has(flags),
+            _ => self.has(flags),
+        }
     }
 }
 
@@ -93,66 +108,66 @@ impl Db<'_> {
                 name_bytes: effects.growth.max(0).cast_unsigned(),
             };
         }
-        let parts: Vec<_> = self.locate(mutation.parts()).collect();
-        if parts.iter().all(|(_, part)| part.has(ADDS_NO_DATA)) {
-            let name_bytes = Db::new_name_bytes(&parts);
+        let parts = || self.locate(mutation.parts());
+        if parts().all(|(_, part)| part.has(ADDS_NO_DATA)) {
+            let name_bytes = self.new_name_bytes(mutation);
             return Impact::Rearranges { name_bytes };
         }
         let growth = match mutation.effects() {
             Some(effects) => Some(effects.growth),
-            None => self.trial_growth(&parts, is_next, budget),
+            None => self.trial_growth(&Vec::from_iter(parts()), is_next, budget),
         };
         let Some(name_bytes) = growth.map(|growth| growth.max(0).cast_unsigned()) else {
             return Impact::Adds;
         };
         // A move can also be spelled as a pop and a push.
-        let takes_data = parts
-            .iter()
-            .any(|(db, part)| part.has(ADDS_NO_DATA) && part.finds_keys(*db));
-        let pops = |(_, part): &(Db<'_>, &Mutation)| {
-            part.has(ADDS_NO_DATA | RETURNS_VALUES) && !part.has(KEEPS_DATA)
-        };
+        let takes_data = parts().any(|(db, part)| part.has(ADDS_NO_DATA) && part.finds_keys(db));
+        let pops =
+            || parts().any(|(_, part)| part.has(ADDS_NO_DATA | RETURNS_VALUES) && !part.has(KEEPS_DATA));
         match name_bytes {
-            _ if takes_data && name_bytes <= Db::new_name_bytes(&parts) => Impact::Rearranges { name_bytes },
-            0 => Impact::Replaces,
-            ..=JOB_GROWTH_MAX_BYTES
-                if takes_data && mutation.effects().is_some() && parts.iter().any(pops) =>
-            {
-                Impact::TakesJob
+            _ if takes_data && name_bytes <= self.new_name_bytes(mutation) => {
+                Impact::Rearranges { name_bytes }
             }
+            0 => Impact::Replaces,
+            ..=JOB_GROWTH_MAX_BYTES if takes_data && mutation.is_effects() && pops() => Impact::TakesJob,
             _ => Impact::Adds,
         }
     }
 
     /// Whether a write removes or moves data, and needs little space in the log for anything else.
     pub(crate) fn is_rearranged_by(self, mutation: &Mutation, budget: &TrialBudget) -> bool {
-        let parts: Vec<_> = self.locate(mutation.parts()).collect();
-        let carriers = parts.iter().filter(|(_, part)| !part.has(ADDS_NO_DATA));
+        let parts = || self.locate(mutation.parts()).map(|(_, part)| part);
+        let mut carriers = parts().filter(|part| !part.has(ADDS_NO_DATA));
+        let take = |left: usize, part: Cow<'_, Mutation>| left.checked_sub(part.size_hint());
         mutation.has_script()
-            || (parts.iter().any(|(_, part)| part.has(ADDS_NO_DATA))
-                && carriers.map(|(_, part)| part.size_hint()).sum::<usize>() <= RELEASE_MAX_BYTES
+            || (carriers.try_fold(RELEASE_MAX_BYTES, take).is_some()
+                && parts().any(|part| part.has(ADDS_NO_DATA))
                 && matches!(self.impact(mutation, false, budget), Impact::Rearranges { .. }))
     }
 
-    /// The total size of the keys and other names that these writes may create.
-    fn new_name_bytes(parts: &[(Db<'_>, &Mutation)]) -> u64 {
-        let creators = parts.iter().filter(|(_, part)| !part.has(ONLY_REMOVES));
-        let keys = creators.flat_map(|(db, part)| part.scope().keys().map(move |key| (db, key)));
-        let absent: BTreeSet<_> = keys
-            .filter(|(db, key)| db.get(key).is_none())
-            .map(|(db, key)| (db.index(), key))
-            .collect();
-        let consumers = parts.iter().filter(|(_, part)| part.has(KEEPS_DATA));
-        let others = consumers.map(|(db, part)| part.cost(*db, false).name_bytes);
-        absent
-            .iter()
-            .map(|(_, key)| key.len())
-            .chain(others)
-            .sum::<usize>() as u64
+    /// The total size of the keys and other names that a write may create.
+    fn new_name_bytes(self, mutation: &Mutation) -> u64 {
+        let (mut absent, mut bytes) = (BTreeSet::new(), 0);
+        for (db, part) in self.locate(mutation.parts()) {
+            for key in part.scope().keys().filter(|_| !part.has(ONLY_REMOVES)) {
+                if db.get(key).is_none() && absent.insert((db.index(), key.clone())) {
+                    bytes += key.len();
+                }
+            }
+            if part.has(KEEPS_DATA) {
+                bytes += part.cost(db, false).name_bytes;
+            }
+        }
+        bytes as u64
     }
 
     /// Runs the writes on a copy of the state and returns its growth, or `None` if they cannot be tried.
-    fn trial_growth(self, parts: &[(Db<'_>, &Mutation)], is_next: bool, budget: &TrialBudget) -> Option<i64> {
+    fn trial_growth(
+        self,
+        parts: &[(Db<'_>, Cow<'_, Mutation>)],
+        is_next: bool,
+        budget: &TrialBudget,
+    ) -> Option<i64> {
         let (store, mut work) = (self.store(), budget.left());
         for (db, part) in parts {
             let cost = part.cost(*db, false);

@@ -1,11 +1,14 @@
 //! Dispatches a [`Mutation`] to its operation.
 
+use std::borrow::Cow;
+use std::ops::Deref;
+
 use crate::kv::apply::encoding::{COMMAND_VERSION, FIXED_FIELDS_BYTES};
+use crate::kv::apply::scripts::effects::Effects;
 use crate::kv::apply::transaction::Exec;
 use crate::kv::commands::database::{FlushAll, FlushDatabases};
 use crate::kv::commands::generic::serialization::RestoreKey;
 use crate::kv::ops::flags::*;
-use crate::kv::ops::script::Effects;
 use crate::kv::ops::{Cost, Feature, Operation, WriteOp};
 use crate::kv::{
     Budget, Code, Db, DbIndex, DbMut, Expansion, FeatureLevel, Mutation, Reply, Scope, Select, SizeLimits,
@@ -109,13 +112,14 @@ impl Mutation {
     }
 
     pub(super) fn conflicts_with_import(&self) -> bool {
-        let conflicts = |part: &Mutation| part.has(CONFLICTS_WITH_IMPORT) || part.scope().uses_database();
+        let conflicts =
+            |part: Cow<'_, Mutation>| part.has(CONFLICTS_WITH_IMPORT) || part.scope().uses_database();
         self.parts().any(conflicts)
     }
 
     /// Whether it or one of its steps finds keys to delete. A script is judged later, by its effects.
     pub(crate) fn finds_keys(&self, db: Db<'_>) -> bool {
-        db.locate(self.parts()).any(|(db, part)| match part {
+        db.locate(self.parts()).any(|(db, part)| match &*part {
             Mutation::Set(op) => op.finds_keys(db),
             Mutation::Op(op) => op.finds_keys(db),
             Mutation::Transaction { .. } => part.finds_keys(db),
@@ -277,6 +281,11 @@ impl Mutation {
         FIXED_FIELDS_BYTES + with_op!(self, op => op.size_hint())
     }
 
+    /// The total length of its lists.
+    pub(super) fn items(&self) -> usize {
+        with_op!(self, op => op.items())
+    }
+
     /// Appends the encoding to `out`.
     pub(in crate::kv) fn encode(&self, out: &mut Vec<u8>) {
         out.reserve(self.size_hint());
@@ -292,12 +301,12 @@ impl<'a> Db<'a> {
     }
 
     /// Pairs consecutive writes with the databases that they run in, and omits each `SELECT`.
-    pub(in crate::kv) fn locate<'m>(
+    pub(in crate::kv) fn locate<M: Deref<Target = Mutation>>(
         mut self,
-        writes: impl IntoIterator<Item = &'m Mutation>,
-    ) -> impl Iterator<Item = (Db<'a>, &'m Mutation)> {
+        writes: impl IntoIterator<Item = M>,
+    ) -> impl Iterator<Item = (Db<'a>, M)> {
         writes.into_iter().filter_map(move |write| {
-            self = self.after(write);
+            self = self.after(&write);
             write.selects().is_none().then_some((self, write))
         })
     }

@@ -6,6 +6,7 @@
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::base::backoff::Backoff;
+use crate::kv::apply::scripts::effects::Effects;
 use crate::kv::commands::strings::counters::Increment;
 use crate::kv::keyspace::Record;
 use crate::kv::ops::budget::LOOKUP_BYTES;
@@ -49,11 +50,6 @@ struct Estimate {
 
 impl Estimate {
     fn add_write(&mut self, db: Db<'_>, write: &Mutation) {
-        if let Some(effects) = write.effects() {
-            return db
-                .locate(&effects.writes)
-                .for_each(|(db, write)| self.add_write(db, write));
-        }
         let (cost, is_first) = (write.cost(db, false), self.fixed == 0);
         let unnamed = db.store().revoked_keys(write) + db.store().flushed_pops(write);
         self.add_keys(write.scope().keys().count() + unnamed);
@@ -87,6 +83,16 @@ impl Estimate {
         };
         self.budgeted = self.budgeted.saturating_add(arguments).saturating_add(work);
         self.added = self.added.saturating_add(arguments).saturating_add(added);
+    }
+
+    /// Stops once the fixed work exceeds `limit`.
+    fn add_effects(&mut self, db: Db<'_>, effects: &Effects, limit: u64) {
+        for (db, write) in db.locate(effects.writes.iter()) {
+            if self.fixed > limit {
+                break;
+            }
+            self.add_write(db, &write);
+        }
     }
 
     fn add_step(&mut self, db: Db<'_>, step: &Statement) {
@@ -188,7 +194,10 @@ impl Store {
                     db = step.mutation().map_or(db, |write| db.after(write));
                 }
             }
-            mutation => estimate.add_write(db, mutation),
+            mutation => match mutation.effects() {
+                Some(effects) => estimate.add_effects(db, effects, limit),
+                None => estimate.add_write(db, mutation),
+            },
         }
         match estimate {
             Estimate { fixed, .. } if fixed > limit => Pace::Slow,
@@ -221,7 +230,10 @@ impl Store {
 
 /// Identifies writes that are likely to take equally long: a hash of the largest key and of the command that names it.
 fn kind_of(db: Db<'_>, mutation: &Mutation) -> u64 {
-    let effects = mutation.effects().into_iter().flat_map(|effects| &effects.writes);
+    let effects = mutation
+        .effects()
+        .into_iter()
+        .flat_map(|effects| effects.writes.parsed());
     let writes = effects
         .chain([mutation])
         .map(|write| (write.scope(), write.feature()));

@@ -11,19 +11,21 @@ impl Write {
     /// What it may take, delete or return. A script has no targets until its effects have replaced it.
     pub(crate) fn targets(&self) -> impl Iterator<Item = Target<'_>> {
         let mut db = self.db;
-        let writes = match self.mutation.effects() {
-            Some(effects) => effects.writes.as_slice(),
-            None => std::slice::from_ref(&self.mutation),
+        // The event loop does not decode a long script's commands, so they count as reaching every key.
+        let (writes, is_partial) = match self.mutation.effects().map(|effects| &effects.writes) {
+            Some(writes) => (writes.parsed(), writes.parsed().len() < writes.len()),
+            None => (std::slice::from_ref(&self.mutation), false),
         };
         let steps = self.mutation.steps().iter().map(|step| match step {
             Statement::Write(write) => (Some(write), write.scope()),
             Statement::Read(read) => (None, read.scope()),
         });
         let parts = steps.chain(writes.iter().map(|write| (Some(write), write.scope())));
-        parts.flat_map(move |(write, scope)| {
+        let named = parts.flat_map(move |(write, scope)| {
             db = write.and_then(Mutation::selects).unwrap_or(db);
             targets(db, write, scope)
-        })
+        });
+        named.chain(is_partial.then_some(Target::All))
     }
 }
 

@@ -66,6 +66,21 @@ impl Reader {
         }
     }
 
+    pub(in crate::kv) fn starting_at(input: Bytes, at: usize) -> Reader {
+        Reader {
+            at,
+            ..Reader::new(input)
+        }
+    }
+
+    pub(in crate::kv) fn input(&self) -> &Bytes {
+        &self.input
+    }
+
+    pub(in crate::kv) fn offset(&self) -> usize {
+        self.at
+    }
+
     /// A reader with limits on lists, for forwarded commands and replies. Log entries have none, because a committed
     /// entry must be applied.
     pub(in crate::kv) fn bounded(input: Bytes) -> Reader {

@@ -206,7 +206,10 @@ impl LogEntry {
             .writes
             .iter()
             .filter(|write| write.is_base());
-        let (watched, steps) = (Vec::new(), writes.cloned().map(Statement::Write).collect());
+        let (watched, steps) = (
+            Vec::new(),
+            writes.map(|write| Statement::Write(write.into_owned())).collect(),
+        );
         write.mutation = Mutation::Transaction { watched, steps };
         write.into_command()
     }

@@ -1,4 +1,4 @@
-//! A script as a client requests it, and as the log records it.
+//! A script as a client requests it.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::kv::codec::fields::{Malformed, Reader};
 use crate::kv::codec::{Field, enum_field, struct_field};
-use crate::kv::{Grants, LoadPolicy, Mutation, Sha};
+use crate::kv::{Grants, LoadPolicy, Sha};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum ScriptAction {
@@ -58,15 +58,3 @@ pub(crate) struct Reporting {
 }
 
 struct_field!(Reporting: keys, commands);
-
-/// The write commands that a script ran, and its reply.
-#[derive(Debug, Default)]
-pub(crate) struct Effects {
-    /// The hash of the request if it came under `ONCE` or `SEQ`, otherwise 0.
-    pub(in crate::kv) fingerprint: u64,
-    /// The net growth of [`Store::bytes`], which may be negative.
-    pub(in crate::kv) growth: i64,
-    pub(in crate::kv) writes: Vec<Mutation>,
-    /// Encoded.
-    pub(in crate::kv) reply: Bytes,
-}

@@ -77,8 +77,6 @@ impl<C> Replica<C> {
                 }
                 Verdict::Encoded(effects, entry, time_ms) => {
                     self.append(proposal, Some((&effects, Some(entry))), time_ms, host);
-                    // Freeing a million commands takes as long as parsing them.
-                    host.run_script(Box::new(move || drop(effects)));
                 }
                 Verdict::Reject(error) => self.reject(proposal.proposer, Reply::Error(error), host),
             }

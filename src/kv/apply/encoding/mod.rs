@@ -17,10 +17,10 @@
 
 use bytes::Bytes;
 
+use crate::kv::apply::scripts::effects::Effects;
 use crate::kv::codec::fields::{Malformed, Reader};
 use crate::kv::commands::{self, with_tags};
 use crate::kv::ops::Decoder;
-use crate::kv::ops::script::Effects;
 use crate::kv::{Mutation, ScriptRequest};
 
 use crate::base::copies::ByteArena;

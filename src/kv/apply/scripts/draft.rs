@@ -2,12 +2,13 @@
 
 use bytes::Bytes;
 
+use super::commands::Commands;
+use super::effects::Effects;
 use crate::base::limits::EXECUTION_MIN_BYTES;
 use crate::kv::apply::control::level_too_low;
 use crate::kv::commands::scripts::AddScript;
 use crate::kv::ops::Operation;
 use crate::kv::ops::budget::WorkLimit;
-use crate::kv::ops::script::Effects;
 use crate::kv::state::sha::Sha;
 use crate::kv::{
     Budget, Code, DbIndex, Error, ExecutionBudget, FeatureLevel, LEASE_KEYS_MAX, Mutation,
@@ -63,7 +64,7 @@ pub(crate) struct Draft<'a> {
     budget: Budget,
     reads: Budget,
     execution: Option<ExecutionBudget>,
-    writes: Vec<Mutation>,
+    writes: Commands,
     initial_bytes: u64,
     initial_sum: u64,
     initial_time_ms: u64,
@@ -98,7 +99,7 @@ impl<'a> Draft<'a> {
             budget: Budget::for_entry(false, limit),
             reads: Budget::for_reads(limit),
             execution: None,
-            writes: Vec::new(),
+            writes: Commands::default(),
             entry_bytes: 0,
             processed_bytes: 0,
             written_keys: 0,
@@ -291,10 +292,10 @@ impl<'a> Draft<'a> {
     fn rewind_if_unchanged(&mut self) -> bool {
         let store = &mut *self.store;
         if store.sum() == self.initial_sum && !store.has_events() {
-            self.writes.clear();
+            self.writes = Commands::default();
         }
         // A key that the script found expired must stay so, and only an entry advances the log's time.
-        let is_read = self.writes.is_empty()
+        let is_read = self.writes.len() == 0
             && (store.time_ms == self.initial_time_ms
                 || store.time_before_expiry(store.time_ms) == store.time_ms);
         if is_read {
@@ -321,7 +322,7 @@ impl<'a> Draft<'a> {
         let mut effects = Effects {
             fingerprint: 0,
             growth: self.store.bytes() as i64 - self.initial_bytes as i64,
-            writes: std::mem::take(&mut self.writes),
+            writes: std::mem::take(&mut self.writes).finish(),
             reply: encode_reply(&reply),
         };
         let reply_bytes = effects.reply.len();

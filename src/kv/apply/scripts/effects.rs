@@ -3,24 +3,36 @@
 //! The entry follows exactly the log that the script saw, so the commands have the same results again. The leader has
 //! already checked them against the caller's permissions and the size limits.
 
+use bytes::Bytes;
+
+use super::commands::Commands;
 use crate::kv::apply::encoding::SCRIPT_EFFECTS;
-use crate::kv::apply::encoding::step::write_step;
 use crate::kv::codec::Field;
 use crate::kv::codec::fields::Reader;
 use crate::kv::codec::reply::read_reply;
-use crate::kv::ops::script::Effects;
 use crate::kv::ops::{Cost, Feature, Operation, WriteOp};
 use crate::kv::{
     Budget, Code, Db, DbMut, Error, ExecutionBudget, FeatureLevel, Malformed, Mutation, Reply, Scope,
     SizeLimits, User,
 };
 
+#[derive(Debug, Default)]
+pub(crate) struct Effects {
+    /// The hash of the request if it came under `ONCE` or `SEQ`, otherwise 0.
+    pub(in crate::kv) fingerprint: u64,
+    /// The net growth of [`Store::bytes`](crate::kv::Store::bytes), which may be negative.
+    pub(in crate::kv) growth: i64,
+    pub(in crate::kv) writes: Commands,
+    /// Encoded.
+    pub(in crate::kv) reply: Bytes,
+}
+
 impl Effects {
     pub(in crate::kv) fn decode(reader: &mut Reader) -> Result<Mutation, Malformed> {
         let effects = Effects {
             fingerprint: reader.field()?,
             growth: reader.field()?,
-            writes: reader.list(write_step)?,
+            writes: Commands::decode(reader)?,
             reply: reader.field()?,
         };
         Ok(effects.into())
@@ -42,8 +54,7 @@ impl From<Effects> for Mutation {
 impl Operation for Effects {
     fn feature(&self) -> Option<Feature> {
         let (level, name) = (FeatureLevel::V2, "EVAL");
-        let of_writes = self.writes.iter().filter_map(Mutation::feature);
-        of_writes.max().max(Some(Feature { level, name }))
+        self.writes.feature().max(Some(Feature { level, name }))
     }
 
     fn scope(&self) -> Scope<'_> {
@@ -51,15 +62,14 @@ impl Operation for Effects {
     }
 
     fn size_hint(&self) -> usize {
-        self.writes.iter().map(Mutation::size_hint).sum::<usize>() + self.reply.size_hint()
+        self.writes.size_hint() + self.reply.size_hint()
     }
 
     fn encode(&self, out: &mut Vec<u8>) {
         out.push(SCRIPT_EFFECTS);
         self.fingerprint.encode(out);
         self.growth.encode(out);
-        (self.writes.len() as u64).encode(out);
-        self.writes.iter().for_each(|write| write.encode(out));
+        self.writes.encode(out);
         self.reply.encode(out);
     }
 }
@@ -73,18 +83,20 @@ impl WriteOp for Effects {
         // The replies of the writes are not cached, even if the script's is.
         let inner = &mut Budget::for_entry(false, budget.limit());
         let extension = (db.read().store().level() >= FeatureLevel::V4).then_some(ExecutionBudget::MAX);
-        for write in &self.writes {
+        let mut execute = |write: &Mutation| {
             inner.extend(extension);
             write.execute(db, inner, user);
-        }
+        };
+        self.writes.parsed().iter().for_each(&mut execute);
+        self.writes.rest().for_each(|write| execute(&write));
         budget.include(inner);
         Ok(self.decoded_reply())
     }
 
     fn validation_error(&self, limits: &SizeLimits) -> Option<Reply> {
-        self.writes
-            .iter()
-            .find_map(|write| write.validation_error(limits))
+        let error = |write: &Mutation| write.validation_error(limits);
+        let of_parsed = self.writes.parsed().iter().find_map(error);
+        of_parsed.or_else(|| self.writes.rest().find_map(|write| error(&write)))
     }
 }
 
@@ -93,15 +105,16 @@ mod tests {
     use super::*;
     use crate::kv::Command;
     use crate::kv::{LogEntry, Write, encode_reply};
-    use bytes::Bytes;
 
     /// These bytes are stored in logs and must never change.
     #[test]
     fn golden() {
+        let mut writes = Commands::default();
+        writes.push(Command::Persist { key: "k".into() }.into());
         let effects = Effects {
             fingerprint: 5,
             growth: 3,
-            writes: vec![Mutation::from(Command::Persist { key: "k".into() })],
+            writes: writes.finish(),
             reply: encode_reply(&Reply::Integer(1)),
         };
         let entry = LogEntry::Write(Write::new(effects.into(), None));
