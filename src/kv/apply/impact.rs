@@ -66,6 +66,11 @@ impl Mutation {
             || self.parts().all(|part| part.has(ONLY_REMOVES))
     }
 
+    /// Whether it removes or moves elements, and returns them.
+    pub(super) fn pops(&self) -> bool {
+        self.has(ADDS_NO_DATA | RETURNS_VALUES) && !self.has(KEEPS_DATA)
+    }
+
     /// The write commands of a transaction or a script's effects; otherwise the mutation itself.
     pub(super) fn parts(&self) -> impl Iterator<Item = Cow<'_, Mutation>> {
         let (writes, rest) = match (self, self.effects()) {
@@ -122,14 +127,13 @@ impl Db<'_> {
         };
         // A move can also be spelled as a pop and a push.
         let takes_data = parts().any(|(db, part)| part.has(ADDS_NO_DATA) && part.finds_keys(db));
-        let pops =
-            || parts().any(|(_, part)| part.has(ADDS_NO_DATA | RETURNS_VALUES) && !part.has(KEEPS_DATA));
+        let has_pop = mutation.effects().is_some_and(|effects| effects.has_pop);
         match name_bytes {
             _ if takes_data && name_bytes <= self.new_name_bytes(mutation) => {
                 Impact::Rearranges { name_bytes }
             }
             0 => Impact::Replaces,
-            ..=JOB_GROWTH_MAX_BYTES if takes_data && mutation.is_effects() && pops() => Impact::TakesJob,
+            ..=JOB_GROWTH_MAX_BYTES if takes_data && has_pop => Impact::TakesJob,
             _ => Impact::Adds,
         }
     }

@@ -26,6 +26,16 @@ pub(in crate::kv) struct Changes {
     pub(in crate::kv) values: Vec<u8>,
     /// The database of the last change.
     db: DbIndex,
+    /// How often [`Changes::merge_last`] has dropped a change.
+    merges: u64,
+}
+
+/// A position in [`Changes`].
+#[derive(Clone, Copy, Debug)]
+pub(in crate::kv) struct ChangeMark {
+    len: usize,
+    db: DbIndex,
+    merges: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -129,6 +139,7 @@ impl Changes {
             _ => return,
         };
         self.list.remove(at);
+        self.merges += 1;
         if let Some(Change::SetRope(_, rope, new_bytes)) = self.list.last_mut() {
             *new_bytes = (*new_bytes + unshared).min(rope.len().max(*new_bytes));
         }
@@ -159,6 +170,28 @@ impl Changes {
         self.list
             .iter()
             .all(|change| matches!(change, Change::Database(_)))
+    }
+
+    #[inline]
+    pub(in crate::kv) fn mark(&self) -> ChangeMark {
+        ChangeMark {
+            len: self.list.len(),
+            db: self.db,
+            merges: self.merges,
+        }
+    }
+
+    /// Whether a key has changed since the mark.
+    #[inline]
+    pub(in crate::kv) fn has_any_since(&self, mark: ChangeMark) -> bool {
+        let mut later = self.list.iter().skip(mark.len);
+        self.merges != mark.merges || later.any(|change| !matches!(change, Change::Database(_)))
+    }
+
+    /// Returns to a mark since which no key has changed.
+    pub(in crate::kv) fn rewind(&mut self, mark: ChangeMark) {
+        self.list.truncate(mark.len);
+        self.db = mark.db;
     }
 
     /// Whether copying them into the feed history would stall the event loop.

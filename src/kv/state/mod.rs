@@ -14,6 +14,7 @@ pub(super) mod import;
 pub(super) mod lease;
 pub(super) mod libraries;
 pub(super) mod library;
+mod mark;
 mod overdue;
 pub(super) mod ownership;
 pub(super) mod quota;

@@ -319,6 +319,14 @@ impl Store {
 
     /// The contribution to the hash of everything but the time and the cluster id.
     pub(in crate::kv) fn sum(&self) -> u64 {
+        self.sum_of_tables()
+            .wrapping_add(self.settings.weight())
+            .wrapping_add(super::shard::roster_weight(&self.roster))
+    }
+
+    /// The part of [`Store::sum`] that takes no hashing to compute.
+    #[inline]
+    pub(super) fn sum_of_tables(&self) -> u64 {
         let sums = [
             self.leases.sum(),
             self.sessions.sum(),
@@ -328,8 +336,6 @@ impl Store {
             self.users.sum(),
             self.unconfirmed.sum(),
             self.waiters.sum(),
-            self.settings.weight(),
-            super::shard::roster_weight(&self.roster),
         ];
         sums.into_iter()
             .fold(self.databases.totals().weight, u64::wrapping_add)

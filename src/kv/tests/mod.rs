@@ -4,6 +4,7 @@ mod browse;
 mod collections;
 mod databases;
 mod edits;
+mod effects;
 mod hash_expiry;
 mod import;
 mod long_keys;

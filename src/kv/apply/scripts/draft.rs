@@ -65,6 +65,8 @@ pub(crate) struct Draft<'a> {
     reads: Budget,
     execution: Option<ExecutionBudget>,
     writes: Commands,
+    /// See [`Effects::has_pop`].
+    has_pop: bool,
     initial_bytes: u64,
     initial_sum: u64,
     initial_time_ms: u64,
@@ -100,6 +102,7 @@ impl<'a> Draft<'a> {
             reads: Budget::for_reads(limit),
             execution: None,
             writes: Commands::default(),
+            has_pop: false,
             entry_bytes: 0,
             processed_bytes: 0,
             written_keys: 0,
@@ -198,33 +201,37 @@ impl<'a> Draft<'a> {
         self.write(write)
     }
 
-    /// Runs and records a valid write.
+    /// Runs a valid write, and records it unless it has changed nothing.
     fn write(&mut self, write: Mutation) -> Result<Reply, Error> {
-        if self.logged_db != self.db {
-            let select = Select { db: self.db }.into();
-            self.charge(&select)?;
-            self.writes.push(select);
-            self.logged_db = self.db;
-        }
-        let (processed_bytes, changes) = (self.processed_bytes, self.store.changes().len());
-        self.charge(&write)?;
+        let (keys, processed_bytes) = (write.scope().keys().count(), self.processed_bytes);
+        self.charge_work(&write, keys)?;
         self.budget.extend(self.execution);
+        let (mark, changes) = (self.store.mark(), self.store.changes().len());
+        let reply_left = self.budget.reply_left();
         let reply = write.execute(
             &mut self.store.db_mut(self.db),
             &mut self.budget,
             &self.request.user,
         );
         let reply = within_budget(&self.budget, reply)?;
-        if self.execution.is_some() && self.store.changes().len() == changes {
-            // The entry holds no further version of a value.
-            self.processed_bytes = processed_bytes;
-        }
         // The entry has no limit on memory, so this write would succeed when it is applied.
         if let Reply::Error(error @ Error { code: Code::Oom, .. }) = reply {
             return Err(error);
         }
-        // A write that fails is logged too, because it may have removed an expired key.
-        self.writes.push(write);
+        // Later commands depend on the budget too: on the reply bytes that remain, which decide where `XREADGROUP`
+        // stops, and on the keys that `DELPREFIX` has visited. A write that fails may have removed an expired key.
+        let is_omitted = keys > 0 && self.budget.reply_left() == reply_left && self.store.rewind_to(mark);
+        if self.execution.is_some() && self.store.changes().len() == changes {
+            // The entry holds no further version of a value.
+            self.processed_bytes = processed_bytes;
+        }
+        self.has_pop |= write.pops();
+        if !is_omitted {
+            if std::mem::replace(&mut self.logged_db, self.db) != self.db {
+                self.record(Select { db: self.db }.into(), 0)?;
+            }
+            self.record(write, keys)?;
+        }
         Ok(reply)
     }
 
@@ -236,33 +243,40 @@ impl<'a> Draft<'a> {
         Ok(())
     }
 
-    fn charge(&mut self, write: &Mutation) -> Result<(), Error> {
-        let (revoked, written) = (self.store.revoked_keys(write), write.scope().keys().count());
-        let flushed = self.store.flushed_pops(write);
-        self.budget.check_slice(revoked + written + flushed)?;
+    /// Counts what a write with this many keys takes while it runs.
+    fn charge_work(&mut self, write: &Mutation, keys: usize) -> Result<(), Error> {
+        let (revoked, flushed) = (self.store.revoked_keys(write), self.store.flushed_pops(write));
+        self.budget.check_slice(revoked + keys + flushed)?;
         self.revoked_keys += revoked;
-        self.written_keys += written;
-        let (db, bytes) = (self.store.db(self.db), write.size_hint());
-        let cost = write.cost(db, false);
-        self.entry_bytes += bytes;
-        self.processed_bytes = self.processed_bytes.saturating_add(cost.processed);
+        let db = self.store.db(self.db);
+        self.processed_bytes = self
+            .processed_bytes
+            .saturating_add(write.cost(db, false).processed);
         // The node stops a script that takes too much memory, but only between two commands.
         if self.execution.is_some()
             && let Some(allocation_bytes) = self.budget.allocation_left()
         {
             db.check_copying(write, allocation_bytes)?;
         }
+        let fixed = self.store.size_limits().processed_bytes;
+        self.check_bytes(self.processed_bytes, fixed, "bytes of rewritten values")?;
+        check(self.revoked_keys, LEASE_KEYS_MAX, "keys of revoked leases")
+    }
+
+    /// Adds a write with this many keys to the entry.
+    fn record(&mut self, write: Mutation, keys: usize) -> Result<(), Error> {
+        self.written_keys += keys;
+        self.entry_bytes += write.size_hint();
         if self.execution.is_none() {
             check(self.writes.len() + 1, STEPS_MAX, "write commands")?;
             check(self.written_keys, WRITTEN_KEYS_MAX, "keys in write commands")?;
         } else if self.writes.len() >= STEPS_MAX || self.written_keys > WRITTEN_KEYS_MAX {
             // What the fixed limits allow is free, so that a cleanup still succeeds in a full store.
-            self.entry_bytes += COMMAND_MEMORY_BYTES + written * KEY_MEMORY_BYTES;
+            self.entry_bytes += COMMAND_MEMORY_BYTES + keys * KEY_MEMORY_BYTES;
         }
         self.check_entry(self.entry_bytes)?;
-        let fixed = self.store.size_limits().processed_bytes;
-        self.check_bytes(self.processed_bytes, fixed, "bytes of rewritten values")?;
-        check(self.revoked_keys, LEASE_KEYS_MAX, "keys of revoked leases")
+        self.writes.push(write);
+        Ok(())
     }
 
     /// Counts the reply to a step of a transaction, so that many large replies cannot accumulate.
@@ -324,6 +338,7 @@ impl<'a> Draft<'a> {
             growth: self.store.bytes() as i64 - self.initial_bytes as i64,
             writes: std::mem::take(&mut self.writes).finish(),
             reply: encode_reply(&reply),
+            has_pop: self.has_pop,
         };
         let reply_bytes = effects.reply.len();
         if self.request.dedup.is_some() {
@@ -452,7 +467,7 @@ mod tests {
 
     #[test]
     fn commands_and_keys_are_counted_only_without_an_execution_budget() {
-        for (line, most) in [("DEL a", 131_072), ("DEL a b c d", 65_536)] {
+        for (line, most) in [("INCR a", 131_072), ("MSET a 1 b 1 c 1 d 1", 65_536)] {
             for (budget, expected) in [(None, most), (Some(ExecutionBudget::MAX), most + 1)] {
                 let (mut store, request) =
                     (Store::at_latest_level(), Write::new(Mutation::parse(line), None));

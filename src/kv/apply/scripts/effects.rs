@@ -1,4 +1,4 @@
-//! The log entry of a script: the write commands that it ran, and its reply.
+//! The log entry of a script: the write commands that may have changed something, and its reply.
 //!
 //! The entry follows exactly the log that the script saw, so the commands have the same results again. The leader has
 //! already checked them against the caller's permissions and the size limits.
@@ -25,6 +25,9 @@ pub(crate) struct Effects {
     pub(in crate::kv) writes: Commands,
     /// Encoded.
     pub(in crate::kv) reply: Bytes,
+    /// Whether the script has tried to pop an element, as a worker does when it finishes a job, even the last one. Only
+    /// the leader's admission uses it, so it is not in the log.
+    pub(in crate::kv) has_pop: bool,
 }
 
 impl Effects {
@@ -34,6 +37,7 @@ impl Effects {
             growth: reader.field()?,
             writes: Commands::decode(reader)?,
             reply: reader.field()?,
+            has_pop: false,
         };
         Ok(effects.into())
     }
@@ -116,6 +120,7 @@ mod tests {
             growth: 3,
             writes: writes.finish(),
             reply: encode_reply(&Reply::Integer(1)),
+            has_pop: false,
         };
         let entry = LogEntry::Write(Write::new(effects.into(), None));
         let bytes = Bytes::from_static(b"\x01\x07\x01\x3d\x05\x06\x01\x01\x09\x01k\x03\x01\x03\x02");

@@ -163,8 +163,8 @@ fn effects_over_a_limit_leave_no_trace() {
     run_worker(&mut world, 1);
     assert_rejected(&answer(&mut inbox).unwrap(), "bytes of rewritten values");
 
-    let wide =
-        "local t = {} for i = 1, 7000 do t[i] = 'n' end for _ = 1, 38 do redis.call('DEL', unpack(t)) end";
+    let wide = "local t = {} for i = 1, 7000 do t[i] = 'n' end \
+                for _ = 1, 38 do redis.call('INCR', 'n') redis.call('DEL', unpack(t)) end";
     let mut inbox = submit(&mut world, 2, eval(wide));
     run_worker(&mut world, 1);
     assert_rejected(&answer(&mut inbox).unwrap(), "keys in write commands");
