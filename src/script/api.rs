@@ -53,18 +53,6 @@ impl Default for Budget {
     }
 }
 
-impl Budget {
-    /// A budget with a fraction of the memory, in which Lua runs faster. The longest uninterrupted run stays the same.
-    pub(crate) fn for_speed(self) -> Budget {
-        const FACTOR: u32 = 4;
-        Budget {
-            memory_bytes: self.memory_bytes / FACTOR as usize,
-            check_interval: self.check_interval * FACTOR,
-            ..self
-        }
-    }
-}
-
 /// The server, as a running script sees it.
 pub(crate) trait Host {
     /// Executes a command. `args` starts with its name. A command that fails returns an error reply, which the script

@@ -37,11 +37,6 @@ pub(crate) fn check(sha: Sha, source: &[u8], host: &mut dyn Host) -> Result<(), 
     with_engine(|engine| engine.check(sha, source, host))?
 }
 
-/// Whether a script was aborted with this error because it exceeded [`Budget::memory_bytes`].
-pub(crate) fn is_memory_limit(error: &Error) -> bool {
-    *error == Limit::Memory.error()
-}
-
 /// Runs the top level of a library, and returns the functions that it registers. The inner error says why the library
 /// is invalid, and the outer one that it exceeded a limit. Uses `host` only for interrupts.
 pub(crate) fn register(
@@ -66,7 +61,7 @@ fn with_engine<T>(work: impl FnOnce(&mut Engine) -> Result<T, Error>) -> Result<
 
 /// Whether a script was aborted for the size of its heap or of its reply.
 pub(crate) fn is_size_limit(error: &Error) -> bool {
-    is_memory_limit(error) || *error == Limit::Reply.error()
+    *error == Limit::Memory.error() || *error == Limit::Reply.error()
 }
 
 #[cfg(test)]

@@ -7,7 +7,6 @@ use super::libraries;
 use super::program::Program;
 use super::report::Report;
 use super::timer::{LatestTime, Timer};
-use crate::base::backoff::Backoff;
 use crate::kv::{
     Draft, Error, Evaluation, Grants, Mutation, Reply, ScriptAction, ScriptRequest, Statement, Store, Write,
     err,
@@ -24,8 +23,6 @@ pub struct Services {
     pub commands: ClientCommands,
     pub cursors: Arc<Mutex<Cursors>>,
     pub latest_time: LatestTime,
-    /// Of the runs on a worker that get only part of the memory.
-    pub small_heaps: Arc<Mutex<Backoff>>,
 }
 
 impl Services {

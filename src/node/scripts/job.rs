@@ -5,7 +5,6 @@ use std::sync::{Arc, Mutex};
 
 use super::evaluate::{Services, evaluate};
 use super::timer::{Progress, Timer};
-use crate::base::lock;
 use crate::kv::{Code, Error, Evaluation, ScriptAction, Store, Write, err};
 use crate::node::context::Context;
 use crate::node::memory::{Account, Reservation};
@@ -44,7 +43,7 @@ impl<T: Send + 'static> Job<T> {
     /// Also returns the work for the thread, which ends with `finish`.
     pub fn new(
         cx: &Context,
-        store: Store,
+        mut store: Store,
         write: Arc<Write>,
         services: Services,
         mut timer: Timer,
@@ -72,7 +71,7 @@ impl<T: Send + 'static> Job<T> {
         };
         let (mut timer, slot) = (timer.until(Arc::clone(&job.progress)), Arc::clone(&job.result));
         let work = Box::new(move || {
-            let result = run(store, &write, &services, &mut timer).map(finish);
+            let result = run(&mut store, &write, &services, &mut timer).map(finish);
             if let Ok(mut slot) = slot.lock() {
                 *slot = Some(result);
             }
@@ -127,37 +126,21 @@ impl<T> Drop for Job<T> {
     }
 }
 
-fn run(store: Store, write: &Write, services: &Services, timer: &mut Timer) -> Result<Evaluation, Error> {
-    let Some(budget) = timer.execution else {
-        return run_with_growing_heap(store, write, services, timer);
-    };
-    let decoded = write.finish_decoding(budget)?;
-    let result = run_with_growing_heap(store, decoded.as_ref().unwrap_or(write), services, timer);
-    result.map_err(|error| match error.text.split_once(';') {
-        Some((limit, _)) if script::is_size_limit(&error) => budget.exceeded(limit),
-        _ => error,
-    })
-}
-
-/// Tries the script with part of the memory, in which Lua is faster, and then with all of it.
-fn run_with_growing_heap(
-    mut store: Store,
+fn run(
+    store: &mut Store,
     write: &Write,
     services: &Services,
     timer: &mut Timer,
 ) -> Result<Evaluation, Error> {
-    let code = write.mutation().code_hash();
-    if !lock(&services.small_heaps).skips(code) {
-        let result = evaluate(&mut store.clone(), write, services, timer);
-        let fits = !result.as_ref().is_err_and(script::is_memory_limit);
-        lock(&services.small_heaps).record(code, fits);
-        if fits {
-            return result;
-        }
-        count_rerun();
-    }
-    timer.grant_all_memory();
-    evaluate(&mut store, write, services, timer)
+    let Some(budget) = timer.execution else {
+        return evaluate(store, write, services, timer);
+    };
+    let decoded = write.finish_decoding(budget)?;
+    let result = evaluate(store, decoded.as_ref().unwrap_or(write), services, timer);
+    result.map_err(|error| match error.text.split_once(';') {
+        Some((limit, _)) if script::is_size_limit(&error) => budget.exceeded(limit),
+        _ => error,
+    })
 }
 
 fn time_limit_ms(cx: &Context) -> u64 {

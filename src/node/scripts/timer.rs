@@ -32,6 +32,9 @@ const SLICE_MEMORY_BYTES: usize = 2 << 20;
 /// On the worker, the time limit ends a script.
 const WORKER_STEPS: u64 = u64::MAX;
 
+/// The event loop replies to a script that it stops without waiting for the worker, which therefore checks less often.
+const WORKER_CHECK_INTERVAL: u32 = 32;
+
 /// The latest reply to `TIME`, in log time. Rate limiters use the microseconds as unique members of a sorted set, so
 /// the replies of a leader strictly increase.
 #[derive(Clone, Debug, Default)]
@@ -98,8 +101,6 @@ pub struct Timer {
     slice_work: u64,
     /// Without this, the run is a slice and ends after [`SLICE_MICROS`].
     progress: Option<Arc<Progress>>,
-    /// Whether an earlier run on the worker has run out of memory.
-    has_all_memory: bool,
     /// The memory for what the commands store, if the process has a limit.
     pub allocation_bytes: Option<u64>,
     /// Only a run on the worker has it.
@@ -121,7 +122,6 @@ impl Timer {
             cpu_mark_micros: None,
             slice_work,
             progress: None,
-            has_all_memory: false,
             allocation_bytes: None,
             execution: None,
             due_ms: 0,
@@ -139,11 +139,6 @@ impl Timer {
             progress: Some(progress),
             ..self
         }
-    }
-
-    /// Gives the next run on the worker the whole memory limit, which makes Lua slower.
-    pub fn grant_all_memory(&mut self) {
-        self.has_all_memory = true;
     }
 
     pub fn time_ms(&self) -> u64 {
@@ -192,27 +187,21 @@ impl Timer {
     }
 
     pub fn budget(&self) -> Budget {
-        let bytes = self.execution.map(ExecutionBudget::bytes);
-        let full = Budget {
-            steps: WORKER_STEPS,
-            reply_bytes: bytes.unwrap_or(Budget::default().reply_bytes),
-            ..Budget::default()
-        };
-        match self.is_slice() {
-            true => Budget {
+        let fixed = Budget::default();
+        if self.is_slice() {
+            return Budget {
                 steps: SLICE_STEPS,
                 memory_bytes: SLICE_MEMORY_BYTES,
                 reply_bytes: EXECUTION_MIN_BYTES,
-                ..full
-            },
-            false if self.has_all_memory => Budget {
-                memory_bytes: bytes.unwrap_or(full.memory_bytes),
-                ..full
-            },
-            false => Budget {
-                memory_bytes: full.for_speed().memory_bytes.min(bytes.unwrap_or(usize::MAX)),
-                ..full.for_speed()
-            },
+                ..fixed
+            };
+        }
+        let bytes = self.execution.map(ExecutionBudget::bytes);
+        Budget {
+            steps: WORKER_STEPS,
+            memory_bytes: bytes.unwrap_or(fixed.memory_bytes),
+            reply_bytes: bytes.unwrap_or(fixed.reply_bytes),
+            check_interval: WORKER_CHECK_INTERVAL,
         }
     }
 

@@ -64,6 +64,17 @@ fn a_long_script_ends_at_the_limit_or_with_script_kill_and_timeouts_return_to_no
 }
 
 #[test]
+fn a_script_with_a_large_heap_runs_once_on_the_worker() {
+    let mut world = with_budget();
+    // This host has no clock, so time advances by a microsecond for the seed of a run, and for each `TIME`.
+    let source = "for _ = 1, 1e6 do end local first, t, s = redis.call('TIME')[2], {}, string.rep('x', 1e6) \
+                  for n = 1, 80 do t[n] = n .. s end return first % 1000";
+    let mut script = submit(&mut world, 1, eval(source));
+    run_worker(&mut world, 1);
+    assert_eq!(answer(&mut script), Some(Reply::Integer(1)));
+}
+
+#[test]
 fn a_lease_outlasts_a_long_script_and_ends_after_it() {
     let mut world = with_budget();
     world.reply(1, Operation::Write(Command::GrantLease { ttl_ms: 3000 }));
