@@ -35,7 +35,9 @@ pub(crate) struct Budget {
     pub steps: u64,
     /// The growth of the Lua heap.
     pub memory_bytes: usize,
-    /// The strings of the reply, plus 16 bytes for each element.
+    /// What library functions build outside the heap, such as the arguments of a command.
+    pub buffer_bytes: usize,
+    /// The strings of the reply, plus 32 bytes for each element.
     pub reply_bytes: usize,
     /// The instructions between two checks of this budget. Each check costs about as much as eight simple instructions.
     /// One instruction may process any string in the heap, so this times `memory_bytes` bounds an uninterrupted run.
@@ -47,6 +49,7 @@ impl Default for Budget {
         Budget {
             steps: 50_000_000,
             memory_bytes: LUA_HEAP_MAX_BYTES,
+            buffer_bytes: LUA_HEAP_MAX_BYTES,
             reply_bytes: REQUEST_MAX_BYTES,
             check_interval: 8,
         }

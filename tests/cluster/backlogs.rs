@@ -96,7 +96,7 @@ fn commands_and_their_work_have_no_fixed_limit() {
 #[test]
 fn beyond_the_budget_the_error_names_the_setting_and_nothing_changes() {
     let (_cluster, mut client) = start("200MiB");
-    let start = "local s, t = string.rep('x', 1e6), {} redis.call('SET', 'k', 1) for n = 1, 60 do";
+    let start = "local s, t = string.rep('x', 1e6), {} redis.call('SET', 'k', 1) for n = 1, 100 do";
     for body in ["redis.call('SET', 'k', s)", "t[n] = s .. n", "t[n] = s"] {
         let reply = format!("{:?}", eval(&mut client, &format!("{start} {body} end return t")));
         assert!(

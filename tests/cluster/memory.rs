@@ -1,5 +1,6 @@
 //! Nodes with little memory stay below their container's size, which the kernel enforces where it can.
 
+mod backlogs;
 mod cache;
 mod clients;
 mod ledger;

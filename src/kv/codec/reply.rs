@@ -26,6 +26,14 @@ pub fn encode_reply(reply: &Reply) -> Bytes {
     out.into()
 }
 
+/// The same for a reply that may be large, with a bound on its length. A buffer that grows is copied each time.
+pub(in crate::kv) fn encode_reply_within(reply: &Reply, max_bytes: usize) -> Bytes {
+    let mut out = Vec::with_capacity(max_bytes);
+    out.push(VERSION);
+    put_reply(&mut out, reply, 0);
+    out.into()
+}
+
 /// The reply in these bytes, whose values are slices of them.
 ///
 /// # Errors

@@ -18,6 +18,11 @@ const KEPT_VALUE_BYTES: usize = 64 << 10;
 /// How many changes back [`Changes::merge_last`] looks. It affects allocation limits, so it is part of level 4.
 const MERGED_MAX_DISTANCE: usize = 64;
 
+/// From which position, and how many changes back, [`Changes::merge_collections`] looks. Feeds get the same events from
+/// every node, so both are part of level 5.
+const COLLECTIONS_MERGED_FROM: usize = 1024;
+const COLLECTIONS_MAX_DISTANCE: usize = 8;
+
 /// The key changes of the current entry, in order.
 #[derive(Clone, Debug, Default)]
 pub(in crate::kv) struct Changes {
@@ -143,6 +148,28 @@ impl Changes {
         if let Some(Change::SetRope(_, rope, new_bytes)) = self.list.last_mut() {
             *new_bytes = (*new_bytes + unshared).min(rope.len().max(*new_bytes));
         }
+    }
+
+    /// Lets each change of a collection from this position on replace a recent one of the same key. A loop over the
+    /// jobs of a queue then leaves one change of the queue.
+    #[inline]
+    pub(in crate::kv) fn merge_collections(&mut self, from: usize) {
+        let mut at = from.max(COLLECTIONS_MERGED_FROM);
+        while at < self.list.len() {
+            match self.replaced_by(at) {
+                Some(earlier) => drop(self.list.remove(earlier)),
+                None => at += 1,
+            }
+        }
+    }
+
+    fn replaced_by(&self, at: usize) -> Option<usize> {
+        let (Change::Collection(key), earlier) = self.list.get(..=at)?.split_last()? else {
+            return None;
+        };
+        let mut recent = earlier.iter().enumerate().rev().take(COLLECTIONS_MAX_DISTANCE);
+        let (at, change) = recent.find(|(_, change)| change.key().is_none_or(|other| other == key))?;
+        matches!(change, Change::Collection(_)).then_some(at)
     }
 
     /// The key holds a collection that was created or changed. The elements are not recorded.

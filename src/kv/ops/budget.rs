@@ -210,6 +210,16 @@ impl Budget {
         }
     }
 
+    /// The same for a script's read, which may return as much as Lua's heap holds.
+    #[inline]
+    pub(in crate::kv) fn extend_for_script(&mut self, budget: Option<ExecutionBudget>) {
+        let Some(heap_bytes) = budget.map(ExecutionBudget::heap_bytes) else {
+            return;
+        };
+        self.extend(budget);
+        self.extra_bytes = heap_bytes.saturating_sub(self.reply);
+    }
+
     pub(in crate::kv) fn extension(&self) -> Option<ExecutionBudget> {
         self.extension
     }

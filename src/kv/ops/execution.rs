@@ -1,12 +1,12 @@
 //! The bytes and the time that one script or transaction may take, from feature level 4.
 //!
 //! Every node runs a transaction and must reach the same result, so its time counts as work, at 1 GiB a second. A
-//! queued command counts about 200 bytes more than its length, and so does a script's write beyond the first 131,072.
+//! queued command counts about 200 bytes more than its length. `apply::scripts::charges` counts a script's writes.
 //! A transaction is discarded once the strings that it edits or moves take four times the budget's bytes.
 
 use std::num::NonZeroU16;
 
-use crate::base::limits::EXECUTION_MIN_BYTES;
+use crate::base::limits::{EXECUTION_MAX_BYTES, EXECUTION_MIN_BYTES};
 use crate::kv::codec::fields::{Malformed, Reader, put_number};
 use crate::kv::{Code, Error};
 
@@ -42,6 +42,11 @@ impl ExecutionBudget {
     /// What reads may copy out of collections. Their replies exist in fewer copies than writes do.
     pub(in crate::kv) fn read_bytes(self) -> usize {
         self.bytes().max(EXECUTION_MIN_BYTES).saturating_mul(2)
+    }
+
+    /// What a script may hold in Lua's heap, and return. What it reads is in only one other place at a time.
+    pub(crate) fn heap_bytes(self) -> usize {
+        self.read_bytes().min(EXECUTION_MAX_BYTES)
     }
 
     /// The memory that every node has for one use. The budget is a fifth of all that is free.

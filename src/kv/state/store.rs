@@ -274,6 +274,14 @@ impl Store {
         &self.journal.changes.list
     }
 
+    /// Must follow each command of a script, before which the entry had this many changes.
+    #[inline]
+    pub(in crate::kv) fn merge_changes(&mut self, from: usize) {
+        if self.level() >= crate::kv::FeatureLevel::V5 {
+            self.journal.changes.merge_collections(from);
+        }
+    }
+
     /// Whether feeds or subscribers would learn anything from the last entry.
     pub(in crate::kv) fn has_events(&self) -> bool {
         !self.journal.changes.is_empty() || !self.messages().is_empty()

@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 
-use super::collections::{store_with, transaction};
+use super::collections::{store_at, store_with, transaction};
 use crate::base::rng::Rng;
 use crate::kv::keyspace::changes::Change;
 use crate::kv::keyspace::notify::EventFilter;
 use crate::kv::{
-    DbIndex, Draft, Evaluation, ExecutionBudget, Impact, LogEntry, Mutation, Reply, Select, Statement, Store,
-    TrialBudget, Write,
+    DbIndex, Draft, Evaluation, ExecutionBudget, FeatureLevel, Impact, LogEntry, Mutation, Reply, Select,
+    Statement, Store, TrialBudget, Write,
 };
 
 /// `None` if the arguments are invalid.
@@ -159,4 +159,27 @@ fn an_entry_has_the_effect_of_all_commands_of_its_script() {
         }
     }
     assert!(omitted > 1000, "{omitted}");
+}
+
+#[test]
+fn from_level_5_a_long_script_keeps_the_last_of_its_changes_to_a_collection() {
+    let lines =
+        Vec::from_iter((0..2000).flat_map(|n| ["LMOVE q r LEFT RIGHT".into(), format!("SET k{n} v")]));
+    for (level, expected) in [(FeatureLevel::V4, 6000..6001), (FeatureLevel::V5, 2002..3000)] {
+        let mut store = store_at(level, &format!("RPUSH q{}", " a".repeat(2000)));
+        let mut drafted = store.clone();
+        let write = effects(&mut drafted, 0, lines.iter().map(String::as_str)).unwrap();
+        store.replay(2, LogEntry::Write(write).encode(0)).unwrap();
+        let all = events(&store);
+        assert!(
+            expected.contains(&all.len()) && all == events(&drafted),
+            "{}",
+            all.len()
+        );
+        let of_source = |change: &&Change| change.key().is_some_and(|key| key.as_slice() == b"q");
+        assert!(matches!(
+            store.changes().iter().rfind(of_source),
+            Some(Change::Delete(_))
+        ));
+    }
 }

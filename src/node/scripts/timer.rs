@@ -192,15 +192,17 @@ impl Timer {
             return Budget {
                 steps: SLICE_STEPS,
                 memory_bytes: SLICE_MEMORY_BYTES,
+                buffer_bytes: SLICE_MEMORY_BYTES,
                 reply_bytes: EXECUTION_MIN_BYTES,
                 ..fixed
             };
         }
-        let bytes = self.execution.map(ExecutionBudget::bytes);
+        let heap_bytes = self.execution.map(ExecutionBudget::heap_bytes);
         Budget {
             steps: WORKER_STEPS,
-            memory_bytes: bytes.unwrap_or(fixed.memory_bytes),
-            reply_bytes: bytes.unwrap_or(fixed.reply_bytes),
+            memory_bytes: heap_bytes.unwrap_or(fixed.memory_bytes),
+            buffer_bytes: self.execution.map_or(fixed.buffer_bytes, ExecutionBudget::bytes),
+            reply_bytes: heap_bytes.unwrap_or(fixed.reply_bytes),
             check_interval: WORKER_CHECK_INTERVAL,
         }
     }

@@ -8,7 +8,7 @@ use mlua::{Table, Value};
 use super::stack::define_with_command;
 use crate::base::escape::excerpt;
 use crate::kv::{Argv, Error, Reply, Sha};
-use crate::script::runtime::{Call, Fallible, Fault, Module, c_text, from_reply};
+use crate::script::runtime::{Call, Fallible, Fault, Module, c_text, from_reply, heap_bytes};
 
 /// The version that scripts see.
 pub(crate) const REDIS_VERSION: &str = "7.4.0";
@@ -84,7 +84,9 @@ fn execute(call: &Call<'_>, command: Fallible<Argv>, session: &Session, raises: 
     let convert = || from_reply(call, &reply, session.is_resp3());
     let value = match reply {
         Reply::Integer(_) | Reply::Nil => convert()?,
-        _ => call.context.building(call.lua, reply.memory_bytes(), convert)?,
+        _ => call
+            .context
+            .building_within(call.lua, heap_bytes(&reply, session.is_resp3()), convert)?,
     };
     match reply {
         Reply::Error(_) if raises => Err(Fault::Value(value)),

@@ -116,8 +116,18 @@ impl Context {
         input_bytes: usize,
         build: impl FnOnce() -> Fallible<T>,
     ) -> Fallible<T> {
-        let free_bytes = self.heap_limit.get().saturating_sub(lua.used_memory());
-        if input_bytes >= free_bytes / HEAP_BYTES_PER_INPUT_BYTE {
+        self.building_within(lua, input_bytes.saturating_mul(HEAP_BYTES_PER_INPUT_BYTE), build)
+    }
+
+    /// The same for values that take at most this much of the heap.
+    #[inline]
+    pub fn building_within<T>(
+        &self,
+        lua: &Lua,
+        heap_bytes: usize,
+        build: impl FnOnce() -> Fallible<T>,
+    ) -> Fallible<T> {
+        if heap_bytes >= self.heap_limit.get().saturating_sub(lua.used_memory()) {
             return build();
         }
         let limit = lua.set_memory_limit(0)?;
@@ -156,7 +166,7 @@ impl Context {
 
     /// Checks the size of data that is about to be built outside the Lua heap.
     pub fn ensure_fits(&self, bytes: usize) -> Fallible<()> {
-        if bytes.saturating_add(self.buffered_bytes.get()) > self.budget().memory_bytes {
+        if bytes.saturating_add(self.buffered_bytes.get()) > self.budget().buffer_bytes {
             return Err(Limit::Memory.into());
         }
         Ok(())

@@ -8,8 +8,27 @@ use super::context::{Context, VALUE_STEPS};
 use super::fault::{Fallible, Limit};
 use crate::kv::{Error, REPLY_DEPTH_MAX, Reply, Shape};
 
-/// What each element adds to the size of a reply.
-const ELEMENT_BYTES: usize = 16;
+/// What each element adds to the size of a reply: about its memory.
+const ELEMENT_BYTES: usize = 32;
+
+/// About the most of Lua's heap that [`from_reply`] takes.
+pub fn heap_bytes(reply: &Reply, resp3: bool) -> usize {
+    /// A table with one field.
+    const TABLE_BYTES: usize = 128;
+    /// A string's header, and its share of the table of all strings.
+    const STRING_BYTES: usize = 48;
+    const SLOT_BYTES: usize = 16;
+    match reply {
+        Reply::Value(value) => STRING_BYTES + value.len(),
+        Reply::List(all) => {
+            // In RESP3, the elements may be in a hash table or in pairs.
+            let slot_bytes = if resp3 { TABLE_BYTES } else { SLOT_BYTES };
+            let elements = all.iter().map(|element| slot_bytes + heap_bytes(element, resp3));
+            TABLE_BYTES + elements.sum::<usize>()
+        }
+        scalar => TABLE_BYTES + STRING_BYTES + scalar.text_bytes(),
+    }
+}
 
 /// Converts a command's reply. `resp3` is the script's choice with `redis.setresp`.
 pub fn from_reply(call: &Call<'_>, reply: &Reply, resp3: bool) -> Fallible<Value> {
@@ -160,10 +179,12 @@ impl ReplyBuilder<'_> {
                 .entries(&set, |this, key, _| this.value(key, depth))
                 .map(Reply::set);
         }
-        let mut elements = Vec::new();
+        let mut elements = Vec::with_capacity(table.raw_len().min(self.bytes_left / ELEMENT_BYTES));
         for element in table.sequence_values() {
             elements.push(self.value(element?, depth)?);
         }
+        // The sequence ends at the first nil, but the length may not.
+        elements.shrink_to_fit();
         Ok(Reply::List(elements))
     }
 

@@ -11,5 +11,5 @@ mod hash;
 pub(super) use call::{Buffer, Call, Module, c_string, c_text, number_of, type_name};
 pub(super) use compiler::{Chunk, Compiler};
 pub(super) use context::{Context, SANDBOX_NAME, VALUE_STEPS};
-pub(super) use convert::{from_reply, to_reply};
+pub(super) use convert::{from_reply, heap_bytes, to_reply};
 pub(super) use fault::{Fallible, Fault, Limit, abort_reason};

@@ -12,6 +12,7 @@ use crate::kv::{Argv, Reply};
 const SMALL: Budget = Budget {
     steps: 1_000_000,
     memory_bytes: 4 << 20,
+    buffer_bytes: 4 << 20,
     reply_bytes: 64 << 10,
     check_interval: 8,
 };

@@ -25,7 +25,7 @@ fn start_with_keys(container_bytes: u64, keys: usize) -> Cluster {
 }
 
 /// Sends batches of this line, in which a number replaces `#`, until one fails. Returns that error.
-fn first_error(client: &mut Client, line: &str, batch: usize) -> String {
+pub(super) fn first_error(client: &mut Client, line: &str, batch: usize) -> String {
     let error_in = |first: usize| {
         let lines = (first..first + batch).map(|n| line.replace('#', &n.to_string()));
         client.send(&Vec::from_iter(lines).join("\n")).unwrap();

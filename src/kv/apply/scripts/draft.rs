@@ -2,29 +2,22 @@
 
 use bytes::Bytes;
 
+use super::charges::{Charges, check, exceeded};
 use super::commands::Commands;
 use super::effects::Effects;
-use crate::base::limits::EXECUTION_MIN_BYTES;
 use crate::kv::apply::control::level_too_low;
+use crate::kv::codec::reply::encode_reply_within;
 use crate::kv::commands::scripts::AddScript;
 use crate::kv::ops::Operation;
-use crate::kv::ops::budget::WorkLimit;
 use crate::kv::state::sha::Sha;
 use crate::kv::{
     Budget, Code, DbIndex, Error, ExecutionBudget, FeatureLevel, LEASE_KEYS_MAX, Mutation,
-    REMEMBERED_MAX_BYTES, Reply, STEPS_MAX, Scope, Select, Statement, Store, TRANSACTION_MAX_BYTES, Write,
+    REMEMBERED_MAX_BYTES, Reply, Scope, Select, Statement, Store, TRANSACTION_MAX_BYTES, Write,
     answer_too_long, decode_reply, encode_reply, err,
 };
 
 /// The maximum number of items in a reply that another node can decode, unless it is in an entry of level 4.
 const REPLY_MAX_ITEMS: usize = 1 << 20;
-
-/// The memory of a parsed write command, and of each of its keys with the record of its change.
-const COMMAND_MEMORY_BYTES: usize = 128;
-const KEY_MEMORY_BYTES: usize = 64;
-
-/// The maximum number of keys in all write commands, without an execution budget.
-const WRITTEN_KEYS_MAX: usize = 2 * STEPS_MAX;
 
 /// Effects up to this size are within all limits.
 const UNCHECKED_MAX_BYTES: usize = TRANSACTION_MAX_BYTES / 16;
@@ -63,16 +56,16 @@ pub(crate) struct Draft<'a> {
     logged_db: DbIndex,
     budget: Budget,
     reads: Budget,
-    execution: Option<ExecutionBudget>,
+    charges: Charges,
     writes: Commands,
     /// See [`Effects::has_pop`].
     has_pop: bool,
     initial_bytes: u64,
     initial_sum: u64,
     initial_time_ms: u64,
-    entry_bytes: usize,
+    /// Of the steps of a transaction.
+    reply_bytes: usize,
     processed_bytes: usize,
-    written_keys: usize,
     revoked_keys: usize,
     /// Reading a key that is due at this time ends the script.
     due_ms: u64,
@@ -94,18 +87,17 @@ impl<'a> Draft<'a> {
             initial_bytes: store.bytes(),
             initial_sum: store.sum(),
             initial_time_ms,
+            charges: Charges::new(store.level(), slice.is_some()),
             store,
             request,
             db: request.db,
             logged_db: request.db,
             budget: Budget::for_entry(false, limit),
             reads: Budget::for_reads(limit),
-            execution: None,
             writes: Commands::default(),
             has_pop: false,
-            entry_bytes: 0,
+            reply_bytes: 0,
             processed_bytes: 0,
-            written_keys: 0,
             revoked_keys: 0,
             due_ms: 0,
         })
@@ -118,7 +110,7 @@ impl<'a> Draft<'a> {
 
     /// Replaces the fixed limits. Each command gets the budget's whole work, so the caller must limit the time.
     pub(crate) fn extend(&mut self, budget: Option<ExecutionBudget>) {
-        self.execution = budget;
+        self.charges.execution = budget;
     }
 
     /// Ends the script if it reads a key that is due at this time, which is after that of the entry.
@@ -164,7 +156,7 @@ impl<'a> Draft<'a> {
             Statement::Read(read) => {
                 self.check_due(read.scope())?;
                 let (user, now_ms) = (&self.request.user, self.store.time_ms);
-                self.reads.extend(self.execution);
+                self.reads.extend_for_script(self.charges.execution);
                 let reply = self
                     .store
                     .db(self.db)
@@ -205,7 +197,7 @@ impl<'a> Draft<'a> {
     fn write(&mut self, write: Mutation) -> Result<Reply, Error> {
         let (keys, processed_bytes) = (write.scope().keys().count(), self.processed_bytes);
         self.charge_work(&write, keys)?;
-        self.budget.extend(self.execution);
+        self.budget.extend(self.charges.execution);
         let (mark, changes) = (self.store.mark(), self.store.changes().len());
         let reply_left = self.budget.reply_left();
         let reply = write.execute(
@@ -221,16 +213,17 @@ impl<'a> Draft<'a> {
         // Later commands depend on the budget too: on the reply bytes that remain, which decide where `XREADGROUP`
         // stops, and on the keys that `DELPREFIX` has visited. A write that fails may have removed an expired key.
         let is_omitted = keys > 0 && self.budget.reply_left() == reply_left && self.store.rewind_to(mark);
-        if self.execution.is_some() && self.store.changes().len() == changes {
+        if self.charges.execution.is_some() && self.store.changes().len() == changes {
             // The entry holds no further version of a value.
             self.processed_bytes = processed_bytes;
         }
         self.has_pop |= write.pops();
         if !is_omitted {
             if std::mem::replace(&mut self.logged_db, self.db) != self.db {
-                self.record(Select { db: self.db }.into(), 0)?;
+                self.record(Select { db: self.db }.into(), 0, 0)?;
             }
-            self.record(write, keys)?;
+            self.store.merge_changes(changes);
+            self.record(write, keys, self.store.changes().len().saturating_sub(changes))?;
         }
         Ok(reply)
     }
@@ -253,53 +246,30 @@ impl<'a> Draft<'a> {
             .processed_bytes
             .saturating_add(write.cost(db, false).processed);
         // The node stops a script that takes too much memory, but only between two commands.
-        if self.execution.is_some()
+        if self.charges.execution.is_some()
             && let Some(allocation_bytes) = self.budget.allocation_left()
         {
             db.check_copying(write, allocation_bytes)?;
         }
         let fixed = self.store.size_limits().processed_bytes;
-        self.check_bytes(self.processed_bytes, fixed, "bytes of rewritten values")?;
+        self.charges
+            .check_bytes(self.processed_bytes, fixed, "bytes of rewritten values")?;
         check(self.revoked_keys, LEASE_KEYS_MAX, "keys of revoked leases")
     }
 
-    /// Adds a write with this many keys to the entry.
-    fn record(&mut self, write: Mutation, keys: usize) -> Result<(), Error> {
-        self.written_keys += keys;
-        self.entry_bytes += write.size_hint();
-        if self.execution.is_none() {
-            check(self.writes.len() + 1, STEPS_MAX, "write commands")?;
-            check(self.written_keys, WRITTEN_KEYS_MAX, "keys in write commands")?;
-        } else if self.writes.len() >= STEPS_MAX || self.written_keys > WRITTEN_KEYS_MAX {
-            // What the fixed limits allow is free, so that a cleanup still succeeds in a full store.
-            self.entry_bytes += COMMAND_MEMORY_BYTES + keys * KEY_MEMORY_BYTES;
-        }
-        self.check_entry(self.entry_bytes)?;
+    /// See [`Charges::add`].
+    fn record(&mut self, write: Mutation, keys: usize, changes: usize) -> Result<(), Error> {
+        self.charges.add(&write, keys, changes)?;
+        self.charges.check_entry(self.reply_bytes)?;
         self.writes.push(write);
         Ok(())
     }
 
     /// Counts the reply to a step of a transaction, so that many large replies cannot accumulate.
     pub(crate) fn charge_reply(&mut self, reply: &Reply) -> Result<(), Error> {
-        self.entry_bytes += min_bytes(reply);
-        self.check_entry(self.entry_bytes)
-    }
-
-    fn check_entry(&self, bytes: usize) -> Result<(), Error> {
-        let fixed = self.store.size_limits().reply_bytes();
-        self.check_bytes(bytes, fixed, "bytes of write commands and reply")
-    }
-
-    /// `fixed` is the limit without an execution budget.
-    fn check_bytes(&self, bytes: usize, fixed: usize, unit: &str) -> Result<(), Error> {
-        match self.execution {
-            None if matches!(self.budget.limit(), WorkLimit::Slice(..)) => {
-                check(bytes, EXECUTION_MIN_BYTES, unit)
-            }
-            None => check(bytes, fixed, unit),
-            Some(budget) if bytes <= budget.bytes() => Ok(()),
-            Some(budget) => Err(budget.exceeded(&format!("too many {unit}"))),
-        }
+        self.reply_bytes += min_bytes(reply);
+        self.charges.check_length(self.reply_bytes)?;
+        self.charges.check_entry(self.reply_bytes)
     }
 
     /// If the commands have changed nothing, forgets them and returns the store to its previous entry.
@@ -330,14 +300,15 @@ impl<'a> Draft<'a> {
     /// Fails if the effects or the reply exceed a limit.
     pub(crate) fn finish(mut self, reply: Reply) -> Result<Evaluation, Error> {
         let mut is_read = self.rewind_if_unchanged() && self.request.dedup.is_none();
-        if is_read && reply.memory_bytes() <= UNCHECKED_MAX_BYTES {
+        let memory_bytes = reply.memory_bytes();
+        if is_read && memory_bytes <= UNCHECKED_MAX_BYTES {
             return Ok(Evaluation::Read(reply));
         }
         let mut effects = Effects {
             fingerprint: 0,
             growth: self.store.bytes() as i64 - self.initial_bytes as i64,
             writes: std::mem::take(&mut self.writes).finish(),
-            reply: encode_reply(&reply),
+            reply: encode_reply_within(&reply, memory_bytes),
             has_pop: self.has_pop,
         };
         let reply_bytes = effects.reply.len();
@@ -349,14 +320,14 @@ impl<'a> Draft<'a> {
                 return Err(error);
             }
         }
-        if self.execution.is_some() {
-            self.check_entry(effects.size_hint())?;
+        if self.charges.execution.is_some() {
+            self.charges.check_entry(reply_bytes)?;
             is_read &= reply.may_be_forwarded();
         } else if effects.size_hint() > UNCHECKED_MAX_BYTES {
             // The hint is not an upper bound, so a large entry is measured.
             let mut encoded = Vec::new();
             effects.encode(&mut encoded);
-            self.check_entry(encoded.len())?;
+            self.charges.check_length(encoded.len())?;
             decode_reply(effects.reply.clone())
                 .map_err(|_| exceeded(REPLY_MAX_ITEMS, "items in its reply"))?;
         }
@@ -429,20 +400,6 @@ fn within_budget(budget: &Budget, reply: Reply) -> Result<Reply, Error> {
         Reply::Error(error) if budget.extension().is_some() => Err(error),
         _ => Err(err(text)),
     }
-}
-
-fn check(amount: usize, limit: usize, unit: &str) -> Result<(), Error> {
-    if amount <= limit {
-        Ok(())
-    } else {
-        Err(exceeded(limit, unit))
-    }
-}
-
-fn exceeded(limit: usize, unit: &str) -> Error {
-    err(format!(
-        "the script exceeded the limit of {limit} {unit}; nothing was written"
-    ))
 }
 
 #[cfg(test)]

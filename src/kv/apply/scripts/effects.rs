@@ -89,7 +89,9 @@ impl WriteOp for Effects {
         let extension = (db.read().store().level() >= FeatureLevel::V4).then_some(ExecutionBudget::MAX);
         let mut execute = |write: &Mutation| {
             inner.extend(extension);
+            let changes = db.read().store().changes().len();
             write.execute(db, inner, user);
+            db.store_mut().merge_changes(changes);
         };
         self.writes.parsed().iter().for_each(&mut execute);
         self.writes.rest().for_each(|write| execute(&write));

@@ -3,6 +3,7 @@
 //! A `request` travels to the leader as a write. The leader runs it against a `draft` of the next entry, and logs the
 //! resulting `effects` in its place. The `cache` of sources is part of the replicated state.
 
+mod charges;
 pub(in crate::kv) mod commands;
 pub(in crate::kv) mod draft;
 pub(in crate::kv) mod effects;
