@@ -83,6 +83,7 @@ pub(crate) use apply::encoding::entry::OriginTag;
 pub(crate) use apply::impact::{Impact, TrialBudget};
 pub(crate) use apply::pace::Pace;
 pub(crate) use apply::scripts::draft::{Draft, Evaluation};
+pub(crate) use apply::scripts::prepared::Prepared;
 pub(crate) use apply::write::{Dedup, Unsupported};
 pub(crate) use commands::args::{Args, Argv, err};
 pub(crate) use commands::cache::{EvictKeys, GetCacheDatabases, GetEviction, SetEviction};

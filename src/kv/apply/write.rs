@@ -280,20 +280,8 @@ impl Store {
 
     #[inline]
     pub(super) fn run_write(&mut self, write: &Write, budget: &mut Budget) -> Reply {
-        if self.level() < FeatureLevel::LATEST && self.level() < write.level() {
-            return level_too_low(write.level());
-        }
-        if let Some(error) = write.validation_error(self.size_limits()) {
+        if let Some(error) = self.rejection(write) {
             return error;
-        }
-        if let Err(error) = self.check_database(write.db).and_then(|()| self.authorize(write)) {
-            return Reply::Error(error);
-        }
-        if let Some(import) = self.import()
-            && import.forbids(write, &write.mutation)
-            && !self.is_retry(write, self.time_ms)
-        {
-            return import.rejection().into();
         }
         if let Some(limit) = write.allocation_limit {
             let bytes = limit.get().saturating_sub(self.bytes()).max(ALLOCATION_MIN_BYTES);
@@ -307,6 +295,23 @@ impl Store {
         }
     }
 
+    /// The error if no part of the write may run in this state.
+    #[inline(always)]
+    pub(super) fn rejection(&self, write: &Write) -> Option<Reply> {
+        if self.level() < FeatureLevel::LATEST && self.level() < write.level() {
+            return Some(level_too_low(write.level()));
+        }
+        if let Some(error) = write.validation_error(self.size_limits()) {
+            return Some(error);
+        }
+        if let Err(error) = self.check_database(write.db).and_then(|()| self.authorize(write)) {
+            return Some(Reply::Error(error));
+        }
+        let import = self.import()?;
+        (import.forbids(write, &write.mutation) && !self.is_retry(write, self.time_ms))
+            .then(|| import.rejection().into())
+    }
+
     /// Runs the mutation. The receipt is part of the reply, so that a retry that gets a cached one confirms the pops.
     #[inline(always)]
     pub(super) fn execute_write(&mut self, write: &Write, budget: &mut Budget) -> Reply {
@@ -314,6 +319,11 @@ impl Store {
             .mutation
             .execute(&mut self.db_mut(write.db), budget, &write.user);
         self.serve_waiters(&write.mutation);
+        self.add_receipt(reply)
+    }
+
+    #[inline(always)]
+    pub(super) fn add_receipt(&self, reply: Reply) -> Reply {
         match self.unconfirmed.has_pops_of_latest(self.applied) {
             true => reply.with_receipt(self.applied),
             false => reply,

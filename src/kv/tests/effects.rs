@@ -7,8 +7,8 @@ use crate::base::rng::Rng;
 use crate::kv::keyspace::changes::Change;
 use crate::kv::keyspace::notify::EventFilter;
 use crate::kv::{
-    DbIndex, Draft, Evaluation, ExecutionBudget, FeatureLevel, Impact, LogEntry, Mutation, Reply, Select,
-    Statement, Store, TrialBudget, Write,
+    DbIndex, Draft, Evaluation, ExecutionBudget, FeatureLevel, Impact, LogEntry, Mutation, Prepared, Reply,
+    Select, Statement, Store, TrialBudget, Write,
 };
 
 /// `None` if the arguments are invalid.
@@ -143,12 +143,16 @@ fn an_entry_has_the_effect_of_all_commands_of_its_script() {
             );
             continue;
         };
+        let entry = LogEntry::Write(write.clone()).encode(time_ms);
+        assert!(
+            Prepared::new(&store, drafted.clone(), &write, &entry)
+                .unwrap()
+                .follows(&store)
+        );
         omitted += lines
             .len()
             .saturating_sub(write.mutation.effects().unwrap().writes.len());
-        store
-            .replay(index, LogEntry::Write(write).encode(time_ms))
-            .unwrap();
+        store.replay(index, entry).unwrap();
         for other in [whole, drafted] {
             assert_eq!(
                 (store.hash(), events(&store)),
@@ -182,4 +186,15 @@ fn from_level_5_a_long_script_keeps_the_last_of_its_changes_to_a_collection() {
             Some(Change::Delete(_))
         ));
     }
+}
+
+#[test]
+fn a_draft_is_not_reused_after_another_state_or_for_an_entry_that_is_rejected() {
+    let (mut store, mut drafted) = (store_with("SET k v"), store_with("SET k v"));
+    let write = effects(&mut drafted, 0, ["SELECT 1", "SADD s a"]).unwrap();
+    let entry = LogEntry::Write(write.clone()).encode(0);
+    let prepared = Prepared::new(&store, drafted.clone(), &write, &entry).unwrap();
+    assert!(prepared.follows(&store) && !prepared.follows(&store_with("SET k w")));
+    store.settings.level = FeatureLevel::V2;
+    assert!(Prepared::new(&store, drafted, &write, &entry).is_none());
 }

@@ -149,6 +149,12 @@ impl<C> Replica<C> {
             if !self.may_apply(limit_bytes) {
                 break;
             }
+            if let Some(applied) = self.scripts.take_prepared(entry.id, &self.cx, host) {
+                let previous = self.cx.store.clone();
+                self.apply(entry, Some(applied), host)?;
+                host.discard(previous.into());
+                continue;
+            }
             let pace = match &entry.content {
                 Content::Command(time_ms, content) => self.slow_entry.pace(&self.cx, *time_ms, content),
                 Content::Long => Pace::Slow,

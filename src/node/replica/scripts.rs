@@ -75,8 +75,15 @@ impl<C> Replica<C> {
                 Verdict::Replace(Evaluation::Entry(effects), time_ms) => {
                     self.append(proposal, Some((&effects, None)), time_ms, host);
                 }
-                Verdict::Encoded(effects, entry, time_ms) => {
+                Verdict::Encoded(effects, entry, time_ms, prepared) => {
+                    let before = self.cx.raft.log().last();
                     self.append(proposal, Some((&effects, Some(entry))), time_ms, host);
+                    let last = self.cx.raft.log().last();
+                    self.scripts.keep_prepared(Some(last).zip(prepared), host);
+                    if last == before {
+                        // The write was rejected.
+                        self.scripts.keep_prepared(None, host);
+                    }
                 }
                 Verdict::Reject(error) => self.reject(proposal.proposer, Reply::Error(error), host),
             }
@@ -177,6 +184,7 @@ impl<C> Replica<C> {
 
     /// Returns the waiting writes to their senders, which retry them with the next leader.
     pub(super) fn stop_scripts(&mut self, host: &mut impl Host<CallId = C>) {
+        self.scripts.keep_prepared(None, host);
         while let Some(proposal) = self.scripts.pop() {
             self.return_for_retry(proposal, host);
         }

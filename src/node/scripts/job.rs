@@ -40,14 +40,14 @@ pub struct Job<T> {
 }
 
 impl<T: Send + 'static> Job<T> {
-    /// Also returns the work for the thread, which ends with `finish`.
+    /// Also returns the work for the thread, which ends with `finish`. That gets the states before and after the run.
     pub fn new(
         cx: &Context,
-        mut store: Store,
+        store: Store,
         write: Arc<Write>,
         services: Services,
         mut timer: Timer,
-        finish: impl FnOnce(Evaluation) -> T + Send + 'static,
+        finish: impl FnOnce(Evaluation, &Store, Store) -> T + Send + 'static,
     ) -> (Job<T>, Box<dyn FnOnce() + Send>) {
         timer.execution = cx.execution_budget();
         let (cutoff_bytes, mut memory) = (cx.script_cutoff(), cx.memory.ledger().open(Account::Scripts));
@@ -71,7 +71,9 @@ impl<T: Send + 'static> Job<T> {
         };
         let (mut timer, slot) = (timer.until(Arc::clone(&job.progress)), Arc::clone(&job.result));
         let work = Box::new(move || {
-            let result = run(&mut store, &write, &services, &mut timer).map(finish);
+            let mut after = store.clone();
+            let result =
+                run(&mut after, &write, &services, &mut timer).map(|result| finish(result, &store, after));
             if let Ok(mut slot) = slot.lock() {
                 *slot = Some(result);
             }

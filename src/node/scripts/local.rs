@@ -109,8 +109,9 @@ impl LocalScripts {
                 _ => {
                     let (store, write) = (Store::clone(&first.store), Arc::clone(&first.write));
                     let timer = services.read_timer(cx, &store, first.time_ms, host);
-                    let (job, work) =
-                        Job::new(cx, store, write, services.clone(), timer, Evaluation::into_reply);
+                    let (job, work) = Job::new(cx, store, write, services.clone(), timer, |result, _, _| {
+                        result.into_reply()
+                    });
                     self.job = Some(job);
                     host.run_read_only_script(work);
                     None

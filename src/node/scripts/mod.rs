@@ -8,6 +8,7 @@
 //! No Lua runs when an entry is applied: it is not deterministic, and a script that hangs would hang every node.
 //!
 //! The `scheduler` tries each script on the event loop, and moves it to a worker thread (`job`) if its `timer` expires.
+//! The leader keeps the state that the worker leaves, and takes it in place of applying that entry.
 //! A script that may not write runs on its client's own node instead (`local`).
 
 mod calls;

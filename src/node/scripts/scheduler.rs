@@ -20,7 +20,7 @@ use super::timer::{Timer, Usage};
 use crate::base::backoff::Backoff;
 use crate::base::limits::{LARGE_BYTES, TRANSACTION_MAX_BYTES};
 use crate::kv::{
-    Code, EntryEncoder, Error, Evaluation, OriginTag, Reply, ReservationId, ScriptRequest, Store, Target,
+    Code, EntryEncoder, Error, Evaluation, Prepared, Reply, ReservationId, ScriptRequest, Store, Target,
     Write,
 };
 use crate::node::context::{Context, Host, ReplyRate};
@@ -36,6 +36,8 @@ pub struct Scripts<C> {
     phase: Phase,
     /// The end of the log before the entry of a long script, until that entry is applied.
     before_long_entry: Option<EntryId>,
+    /// The last entry from the worker and its result, until that entry is applied.
+    prepared: Option<(EntryId, Box<Prepared>)>,
     speculation: Speculation,
     precedence: Precedence,
     usage: Usage,
@@ -61,22 +63,9 @@ pub enum Verdict {
     Append,
     /// This result takes its place, with the log time at which the script ran.
     Replace(Evaluation, u64),
-    /// The same for large effects, with the entry that the worker has made of them.
-    Encoded(Write, Bytes, u64),
+    /// The same for effects from the worker, which has made their entry and may have its result.
+    Encoded(Write, Bytes, u64, Option<Box<Prepared>>),
     Reject(Error),
-}
-
-impl Verdict {
-    /// Runs on the worker.
-    fn of(evaluation: Evaluation, time_ms: u64, tag: Option<OriginTag>) -> Verdict {
-        match evaluation {
-            Evaluation::Entry(effects) if effects.mutation().size_hint() > LARGE_BYTES => {
-                let entry = EntryEncoder::default().encode_proposal(time_ms, tag, &effects, None);
-                Verdict::Encoded(effects, entry, time_ms)
-            }
-            evaluation => Verdict::Replace(evaluation, time_ms),
-        }
-    }
 }
 
 impl<C> Scripts<C> {
@@ -85,6 +74,7 @@ impl<C> Scripts<C> {
             queue: ParkedWrites::new(),
             phase: Phase::New,
             before_long_entry: None,
+            prepared: None,
             speculation: Speculation::default(),
             precedence: Precedence::default(),
             usage: Usage::default(),
@@ -105,6 +95,29 @@ impl<C> Scripts<C> {
     /// Drops the speculative state, which the next script builds again.
     pub fn drop_speculation(&mut self, host: &mut impl Host) {
         self.speculation.discard(host);
+    }
+
+    /// Replaces the result that is kept for an entry in the log.
+    pub fn keep_prepared(&mut self, prepared: Option<(EntryId, Box<Prepared>)>, host: &mut impl Host) {
+        if let Some((_, old)) = std::mem::replace(&mut self.prepared, prepared) {
+            host.discard(old.into_parts().0.into());
+        }
+    }
+
+    /// The state after the next entry to apply and its reply, if the worker has left them.
+    #[inline]
+    pub fn take_prepared(
+        &mut self,
+        entry: EntryId,
+        cx: &Context,
+        host: &mut impl Host,
+    ) -> Option<Box<(Store, Reply)>> {
+        let (id, prepared) = self.prepared.take_if(|(id, _)| id.index <= entry.index)?;
+        if id == entry && prepared.follows(&cx.store) {
+            return Some(Box::new(prepared.into_parts()));
+        }
+        host.discard(prepared.into_parts().0.into());
+        None
     }
 
     /// The oldest write, which may be running.
@@ -331,7 +344,14 @@ impl<C> Scripts<C> {
             && !self.precedence.must_wait(cx, reserved, [Target::All], first)
         {
             let (time_ms, tag, write) = (timer.time_ms(), first.proposer.tag(), Arc::clone(&first.write));
-            let verdict = move |evaluation| Verdict::of(evaluation, time_ms, tag);
+            let verdict = move |evaluation, before: &Store, after| match evaluation {
+                Evaluation::Entry(effects) => {
+                    let entry = EntryEncoder::default().encode_proposal(time_ms, tag, &effects, None);
+                    let prepared = Prepared::new(before, after, &effects, &entry).map(Box::new);
+                    Verdict::Encoded(effects, entry, time_ms, prepared)
+                }
+                evaluation => Verdict::Replace(evaluation, time_ms),
+            };
             let (job, work) = Job::new(cx, store, write, services.clone(), timer, verdict);
             self.phase = Phase::Running(job, cx.raft.log().last());
             host.run_script(work);
@@ -349,7 +369,8 @@ impl<C> Scripts<C> {
             return None;
         }
         let verdict = job.poll(cx)?.unwrap_or_else(Verdict::Reject);
-        if let Verdict::Encoded(_, entry, _) = &verdict
+        if let Verdict::Encoded(_, entry, ..) = &verdict
+            && entry.len() > LARGE_BYTES
             && cx.stall_max_ms() > 0
             && (cx.is_stalled() || entry.len() > TRANSACTION_MAX_BYTES)
         {

@@ -43,10 +43,13 @@ impl Effects {
     }
 
     pub(super) fn decoded_reply(&self) -> Reply {
-        let text = "the script ran, but its reply cannot be decoded";
-        read_reply(Reader::new(self.reply.clone()))
-            .unwrap_or_else(|_| Reply::error(Code::UnknownResult, text))
+        decoded_reply(self.reply.clone())
     }
+}
+
+pub(super) fn decoded_reply(encoded: Bytes) -> Reply {
+    let text = "the script ran, but its reply cannot be decoded";
+    read_reply(Reader::new(encoded)).unwrap_or_else(|_| Reply::error(Code::UnknownResult, text))
 }
 
 impl From<Effects> for Mutation {

@@ -8,4 +8,5 @@ pub(in crate::kv) mod commands;
 pub(in crate::kv) mod draft;
 pub(in crate::kv) mod effects;
 mod oversized;
+pub(in crate::kv) mod prepared;
 pub(in crate::kv) mod request;

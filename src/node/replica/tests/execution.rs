@@ -94,7 +94,8 @@ fn reads_wait_while_a_large_entry_is_applied_and_writes_stay_out_of_the_log() {
         .nodes
         .values_mut()
         .for_each(|(_, effects)| effects.entries = Some(Vec::new()));
-    let mut script = submit(&mut world, 2, eval(LARGE));
+    // The leader cannot reuse the result of a script whose reply is cached.
+    let mut script = submit(&mut world, 2, eval(LARGE).once("t".into(), 60_000));
     world.pass(2000);
     run_worker(&mut world, 1);
     let [mut read, mut write] =
@@ -110,6 +111,45 @@ fn reads_wait_while_a_large_entry_is_applied_and_writes_stay_out_of_the_log() {
     assert_eq!(answer(&mut script), Some(Reply::Ok));
     assert_eq!(answer(&mut read), Some(Reply::Integer(1_100_000)));
     assert_eq!(call(&mut world, 3, command(&["DEL", "k"])), Reply::Integer(1));
+}
+
+#[test]
+fn the_leader_takes_the_result_of_the_worker_instead_of_applying_its_entry() {
+    let many = "for n = 1, 5000 do redis.call('RPUSH', 'q', n) redis.call('DEL', 'absent') end \
+                redis.call('PUBLISH', 'c', 'm') for _ = 1, 1e6 do end return redis.call('SET', 'k', 1)";
+    for source in [LARGE, many] {
+        let mut world = with_budget();
+        world.nodes.get_mut(&1).unwrap().1.entries = Some(Vec::new());
+        let mut script = submit(&mut world, 1, eval(source));
+        run_worker(&mut world, 1);
+        world.pass(500);
+        assert_eq!(answer(&mut script), Some(Reply::Ok));
+        assert!(world.nodes[&1].1.entries.as_ref().is_some_and(Vec::is_empty));
+        let hashes = [1, 2, 3].map(|id| world.machine(id).cx.store.hash());
+        assert_eq!(hashes, [hashes[0]; 3]);
+    }
+}
+
+#[test]
+fn a_deposed_leader_drops_the_result_of_the_worker() {
+    let mut world = with_budget();
+    let _script = submit(
+        &mut world,
+        1,
+        eval("for _ = 1, 1e6 do end redis.call('SET', 'k', redis.call('INCR', 'n'))"),
+    );
+    world.cut = vec![1];
+    run_worker(&mut world, 1);
+    assert!(world.machine(1).cx.store.is_empty());
+    world.pass(15_000);
+    assert_eq!(
+        call(&mut world, 2, command(&["INCRBY", "n", "10"])),
+        Reply::Integer(10)
+    );
+    world.cut.clear();
+    world.pass(3000);
+    let hashes = [1, 2, 3].map(|id| world.machine(id).cx.store.hash());
+    assert_eq!(hashes, [hashes[1]; 3]);
 }
 
 #[test]

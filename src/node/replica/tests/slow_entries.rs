@@ -163,8 +163,8 @@ fn a_script_with_a_slow_command_leaves_the_event_loop() {
     );
     super::scripts::run_worker(&mut world, 1);
     world.pass(100);
-    finish(&mut world, &[1, 2, 3]);
     assert_eq!(answer(&mut trim), Some(Reply::Integer(250)));
+    finish(&mut world, &[2, 3]);
     assert_trimmed_everywhere(&mut world);
 }
 
