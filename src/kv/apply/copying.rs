@@ -101,6 +101,9 @@ impl Db<'_> {
         if !write.any_part_has(RENAMES) {
             return 0;
         }
+        if write.long_effects().is_some() {
+            return max_bytes;
+        }
         let mut renames = self
             .locate(write.parts())
             .filter(|(_, command)| command.has(RENAMES));

@@ -6,6 +6,7 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
+use crate::kv::apply::scripts::effects::Effects;
 use crate::kv::commands::strings::SetRange;
 use crate::kv::ops::Operation;
 use crate::kv::ops::flags::{ADDS_NO_DATA, ADDS_RECORDS, KEEPS_DATA, ONLY_REMOVES, OpFlags, RETURNS_VALUES};
@@ -61,9 +62,18 @@ impl Mutation {
     /// Whether it only deletes data or schedules its deletion. Such writes are admitted on a full disk.
     pub(crate) fn only_removes(&self) -> bool {
         // The script that releases a lock may also count down or wake a waiter, so its net effect is enough.
-        self.effects()
-            .is_some_and(|effects| effects.growth < 0 && effects.size_hint() <= RELEASE_MAX_BYTES)
-            || self.parts().all(|part| part.has(ONLY_REMOVES))
+        match self.effects() {
+            Some(effects) => {
+                effects.growth < 0 && effects.size_hint() <= RELEASE_MAX_BYTES
+                    || effects.writes.all_have(ONLY_REMOVES)
+            }
+            None => self.parts().all(|part| part.has(ONLY_REMOVES)),
+        }
+    }
+
+    /// Its effects, if they have so many commands that decoding them or looking up their keys would stall the leader.
+    pub(super) fn long_effects(&self) -> Option<&Effects> {
+        self.effects().filter(|effects| effects.writes.len() > STEPS_MAX)
     }
 
     /// Whether it removes or moves elements, and returns them.
@@ -82,7 +92,7 @@ impl Mutation {
         parsed.map(Cow::Borrowed).chain(rest.map(Cow::Owned))
     }
 
-    /// Whether one of its parts has all of these flags.
+    /// Whether one of its parts has this flag, which is a single bit.
     #[inline]
     pub(super) fn any_part_has(&self, flags: OpFlags) -> bool {
         match (self, self.effects()) {
@@ -104,11 +114,7 @@ impl Db<'_> {
         if mutation.needs_evaluation() {
             return Impact::Rearranges { name_bytes: 0 };
         }
-        // Looking up this many keys would stall the leader.
-        if let Some(effects) = mutation
-            .effects()
-            .filter(|effects| effects.writes.len() > STEPS_MAX)
-        {
+        if let Some(effects) = mutation.long_effects() {
             return Impact::Rearranges {
                 name_bytes: effects.growth.max(0).cast_unsigned(),
             };
@@ -140,6 +146,9 @@ impl Db<'_> {
 
     /// Whether a write removes or moves data, and needs little space in the log for anything else.
     pub(crate) fn is_rearranged_by(self, mutation: &Mutation, budget: &TrialBudget) -> bool {
+        if let Some(effects) = mutation.long_effects() {
+            return effects.writes.all_have(ADDS_NO_DATA);
+        }
         let parts = || self.locate(mutation.parts()).map(|(_, part)| part);
         let mut carriers = parts().filter(|part| !part.has(ADDS_NO_DATA));
         let take = |left: usize, part: Cow<'_, Mutation>| left.checked_sub(part.size_hint());

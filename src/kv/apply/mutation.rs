@@ -11,8 +11,8 @@ use crate::kv::commands::generic::serialization::RestoreKey;
 use crate::kv::ops::flags::*;
 use crate::kv::ops::{Cost, Feature, Operation, WriteOp};
 use crate::kv::{
-    Budget, Code, Db, DbIndex, DbMut, Expansion, FeatureLevel, Mutation, Reply, Scope, Select, SizeLimits,
-    Statement, User,
+    Budget, Code, Db, DbIndex, DbMut, Expansion, FeatureLevel, Mutation, Reply, STEPS_MAX, Scope, Select,
+    SizeLimits, Statement, User,
 };
 
 /// Evaluates `$body` with `$op` bound to the mutation's [`Operation`]. Only [`Mutation::Op`] is dispatched dynamically.
@@ -119,12 +119,13 @@ impl Mutation {
 
     /// Whether it or one of its steps finds keys to delete. A script is judged later, by its effects.
     pub(crate) fn finds_keys(&self, db: Db<'_>) -> bool {
-        db.locate(self.parts()).any(|(db, part)| match &*part {
-            Mutation::Set(op) => op.finds_keys(db),
-            Mutation::Op(op) => op.finds_keys(db),
-            Mutation::Transaction { .. } => part.finds_keys(db),
-            Mutation::Script(_) => true,
-        })
+        db.locate(self.parts().take(STEPS_MAX))
+            .any(|(db, part)| match &*part {
+                Mutation::Set(op) => op.finds_keys(db),
+                Mutation::Op(op) => op.finds_keys(db),
+                Mutation::Transaction { .. } => part.finds_keys(db),
+                Mutation::Script(_) => true,
+            })
     }
 
     /// How much it stores, if it carries compressed data.

@@ -38,8 +38,9 @@ struct Encoded {
     len: usize,
     bytes: usize,
     feature: Option<Feature>,
-    /// The union of their flags.
+    /// The flags that one of them has, and those that one of them lacks.
     flags: OpFlags,
+    missing_flags: OpFlags,
 }
 
 impl Encoded {
@@ -47,6 +48,7 @@ impl Encoded {
         self.len += 1;
         self.feature = self.feature.max(write.feature());
         self.flags |= write.flags();
+        self.missing_flags |= !write.flags();
     }
 
     fn push(&mut self, write: &Mutation) {
@@ -144,11 +146,23 @@ impl Commands {
             .max(of_encoded)
     }
 
-    /// Whether one of them has all of these flags.
-    pub(in crate::kv) fn any_has(&self, flags: OpFlags) -> bool {
-        let may_have = |encoded: &Encoded| encoded.flags & flags == flags;
-        self.parsed.iter().any(|write| write.has(flags))
-            || self.encoded.as_deref().is_some_and(may_have) && self.rest().any(|write| write.has(flags))
+    /// Whether one of them has this flag, which is a single bit.
+    pub(in crate::kv) fn any_has(&self, flag: OpFlags) -> bool {
+        debug_assert!(flag.is_power_of_two());
+        self.parsed.iter().any(|write| write.has(flag))
+            || self
+                .encoded
+                .as_ref()
+                .is_some_and(|encoded| encoded.flags & flag != 0)
+    }
+
+    /// Whether each of them has all of these flags.
+    pub(in crate::kv) fn all_have(&self, flags: OpFlags) -> bool {
+        self.parsed.iter().all(|write| write.has(flags))
+            && self
+                .encoded
+                .as_ref()
+                .is_none_or(|encoded| encoded.missing_flags & flags == 0)
     }
 
     /// The first commands, which are all unless there are many.
@@ -211,7 +225,7 @@ impl Iterator for Rest<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::ops::flags::{ADDS_RECORDS, RENAMES};
+    use crate::kv::ops::flags::{ADDS_NO_DATA, CONFLICTS_WITH_IMPORT, RENAMES};
 
     #[test]
     fn a_list_of_any_length_has_the_same_encoding_and_keeps_few_commands_parsed() {
@@ -243,7 +257,8 @@ mod tests {
                     commands.feature(),
                     writes.iter().filter_map(Mutation::feature).max()
                 );
-                assert!(commands.any_has(RENAMES) && !commands.any_has(RENAMES | ADDS_RECORDS));
+                assert!(commands.any_has(RENAMES) && !commands.any_has(CONFLICTS_WITH_IMPORT));
+                assert!(commands.all_have(0) && !commands.all_have(ADDS_NO_DATA));
             }
             expected.pop();
             assert!(Commands::decode(&mut Reader::new(expected.into())).is_err());
