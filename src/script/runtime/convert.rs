@@ -179,12 +179,15 @@ impl ReplyBuilder<'_> {
                 .entries(&set, |this, key, _| this.value(key, depth))
                 .map(Reply::set);
         }
-        let mut elements = Vec::with_capacity(table.raw_len().min(self.bytes_left / ELEMENT_BYTES));
+        // Only the outermost list is allocated at once, since the length of a sparse table can be far too high.
+        let expected = if depth == 1 { table.raw_len() } else { 0 };
+        let mut elements = Vec::with_capacity(expected.min(self.bytes_left / ELEMENT_BYTES));
         for element in table.sequence_values() {
             elements.push(self.value(element?, depth)?);
         }
-        // The sequence ends at the first nil, but the length may not.
-        elements.shrink_to_fit();
+        if elements.len() < expected {
+            elements.shrink_to_fit();
+        }
         Ok(Reply::List(elements))
     }
 

@@ -15,8 +15,8 @@ use crate::kv::{Error, ExecutionBudget, FeatureLevel, Mutation, STEPS_MAX, SizeL
 const STORED_COPIES: usize = 5;
 const PASSING_COPIES: usize = 2;
 
-/// The record of a change, in the journal and in the feed history.
-const CHANGE_BYTES: usize = 120;
+/// The record of a change, in the journal and in the feed history. A message takes about as much.
+const EVENT_BYTES: usize = 120;
 
 /// The memory of a parsed write command, and of each of its keys with the record of its change.
 const PARSED_COMMAND_BYTES: usize = 128;
@@ -56,9 +56,9 @@ impl Charges {
         self.execution.is_some() && self.level >= FeatureLevel::V5
     }
 
-    /// Adds a command that names `keys` keys, and has left the records of `changes` changes.
+    /// Adds a command that names `keys` keys, and has left `events` changes and messages.
     #[inline]
-    pub(super) fn add(&mut self, write: &Mutation, keys: usize, changes: usize) -> Result<(), Error> {
+    pub(super) fn add(&mut self, write: &Mutation, keys: usize, events: usize) -> Result<(), Error> {
         let length = write.size_hint();
         (self.commands, self.keys, self.length) = (self.commands + 1, self.keys + keys, self.length + length);
         if self.execution.is_none() {
@@ -72,7 +72,7 @@ impl Charges {
                 STORED_COPIES
             };
             // The allowance for fixed fields would double a short command.
-            1 + (copies * (length - FIXED_FIELDS_BYTES) + changes * CHANGE_BYTES) / STORED_COPIES
+            1 + (copies * (length - FIXED_FIELDS_BYTES) + events * EVENT_BYTES) / STORED_COPIES
         } else if self.commands > STEPS_MAX || self.keys > WRITTEN_KEYS_MAX {
             length + PARSED_COMMAND_BYTES + keys * PARSED_KEY_BYTES
         } else {

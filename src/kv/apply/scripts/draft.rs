@@ -199,7 +199,7 @@ impl<'a> Draft<'a> {
         self.charge_work(&write, keys)?;
         self.budget.extend(self.charges.execution);
         let (mark, changes) = (self.store.mark(), self.store.changes().len());
-        let reply_left = self.budget.reply_left();
+        let (reply_left, messages) = (self.budget.reply_left(), self.store.messages().len());
         let reply = write.execute(
             &mut self.store.db_mut(self.db),
             &mut self.budget,
@@ -223,7 +223,9 @@ impl<'a> Draft<'a> {
                 self.record(Select { db: self.db }.into(), 0, 0)?;
             }
             self.store.merge_changes(changes);
-            self.record(write, keys, self.store.changes().len().saturating_sub(changes))?;
+            let events =
+                self.store.changes().len().saturating_sub(changes) + self.store.messages().len() - messages;
+            self.record(write, keys, events)?;
         }
         Ok(reply)
     }
@@ -258,8 +260,8 @@ impl<'a> Draft<'a> {
     }
 
     /// See [`Charges::add`].
-    fn record(&mut self, write: Mutation, keys: usize, changes: usize) -> Result<(), Error> {
-        self.charges.add(&write, keys, changes)?;
+    fn record(&mut self, write: Mutation, keys: usize, events: usize) -> Result<(), Error> {
+        self.charges.add(&write, keys, events)?;
         self.charges.check_entry(self.reply_bytes)?;
         self.writes.push(write);
         Ok(())
