@@ -13,7 +13,6 @@ use std::rc::Rc;
 
 use mlua::{Function, IntoLua, LightUserData, Lua, ffi};
 
-use crate::base::limits::LARGE_BYTES;
 use crate::kv::{Argv, format_double};
 use crate::script::runtime::{Call, Context, Fallible, Fault, Module, VALUE_STEPS};
 
@@ -96,18 +95,7 @@ fn command(context: &Context, args: Arguments<'_>) -> Fallible<Argv> {
     for argument in args {
         let start = text.len();
         match argument {
-            Argument::String(string) => {
-                // The state may keep this buffer for a large value, so the options after it must not double it.
-                text.reserve(
-                    string.len()
-                        + if string.len() >= LARGE_BYTES {
-                            COMMAND_BYTES
-                        } else {
-                            0
-                        },
-                );
-                text.extend_from_slice(string);
-            }
+            Argument::String(string) => text.extend_from_slice(string),
             // Adding zero turns -0 into 0, as in Redis.
             Argument::Number(number) => text.extend_from_slice(format_double(number + 0.0).as_bytes()),
             Argument::Other => {

@@ -38,6 +38,8 @@ struct Encoded {
     len: usize,
     bytes: usize,
     feature: Option<Feature>,
+    /// The largest size hint.
+    longest: usize,
     /// The flags that one of them has, and those that one of them lacks.
     flags: OpFlags,
     missing_flags: OpFlags,
@@ -46,6 +48,7 @@ struct Encoded {
 impl Encoded {
     fn count(&mut self, write: &Mutation) {
         self.len += 1;
+        self.longest = self.longest.max(write.size_hint());
         self.feature = self.feature.max(write.feature());
         self.flags |= write.flags();
         self.missing_flags |= !write.flags();
@@ -135,6 +138,15 @@ impl Commands {
     pub(super) fn size_hint(&self) -> usize {
         let encoded_bytes = self.encoded.as_ref().map_or(0, |encoded| encoded.bytes);
         self.parsed.iter().map(Mutation::size_hint).sum::<usize>() + encoded_bytes
+    }
+
+    /// The size hint of the longest command.
+    pub(super) fn longest(&self) -> usize {
+        let of_encoded = self.encoded.as_ref().map_or(0, |encoded| encoded.longest);
+        self.parsed
+            .iter()
+            .map(Mutation::size_hint)
+            .fold(of_encoded, usize::max)
     }
 
     pub(super) fn feature(&self) -> Option<Feature> {

@@ -23,7 +23,8 @@ pub(crate) struct Prepared {
 impl Prepared {
     /// `entry` is the encoding of `write`, which a draft has made by changing `before` into `after`.
     pub(crate) fn new(before: &Store, after: Store, write: &Write, entry: &Bytes) -> Option<Prepared> {
-        let effects = write.mutation.effects()?;
+        // A large value in the draft's state keeps all arguments of its command alive.
+        let effects = (write.mutation.effects()).filter(|effects| effects.writes.longest() < LARGE_BYTES)?;
         if after.applied != before.applied + 1 || write.dedup.is_some() || before.rejection(write).is_some() {
             return None;
         }

@@ -94,8 +94,7 @@ fn reads_wait_while_a_large_entry_is_applied_and_writes_stay_out_of_the_log() {
         .nodes
         .values_mut()
         .for_each(|(_, effects)| effects.entries = Some(Vec::new()));
-    // The leader cannot reuse the result of a script whose reply is cached.
-    let mut script = submit(&mut world, 2, eval(LARGE).once("t".into(), 60_000));
+    let mut script = submit(&mut world, 2, eval(LARGE));
     world.pass(2000);
     run_worker(&mut world, 1);
     let [mut read, mut write] =
@@ -115,12 +114,12 @@ fn reads_wait_while_a_large_entry_is_applied_and_writes_stay_out_of_the_log() {
 
 #[test]
 fn the_leader_takes_the_result_of_the_worker_instead_of_applying_its_entry() {
-    let many = "for n = 1, 5000 do redis.call('RPUSH', 'q', n) redis.call('DEL', 'absent') end \
+    let many = "for n = 1, 5000 do redis.call('RPUSH', 'q', string.rep('j', ARGV[1])) redis.call('DEL', 'x') end \
                 redis.call('PUBLISH', 'c', 'm') for _ = 1, 1e6 do end return redis.call('SET', 'k', 1)";
-    for source in [LARGE, many] {
+    for job_bytes in ["1", "300"] {
         let mut world = with_budget();
         world.nodes.get_mut(&1).unwrap().1.entries = Some(Vec::new());
-        let mut script = submit(&mut world, 1, eval(source));
+        let mut script = submit(&mut world, 1, command(&["EVAL", many, "0", job_bytes]));
         run_worker(&mut world, 1);
         world.pass(500);
         assert_eq!(answer(&mut script), Some(Reply::Ok));
