@@ -208,11 +208,16 @@ impl Store {
             .sum()
     }
 
-    /// The same for [`Store::footprint`].
+    /// The memory that evicting all of that would free on this node.
     pub(crate) fn cache_footprint(&self) -> u64 {
         let of = |(_, keys, len): (DbIndex, &Keyspace, usize)| {
-            let index_bytes = keys.correction().index_bytes / keys.len().max(1) as u64 * len as u64;
-            footprint(len as u64, evictable_bytes(keys, len) + index_bytes)
+            let part = |bytes: u64| bytes / keys.len().max(1) as u64 * len as u64;
+            let correction = keys.correction();
+            footprint(
+                len as u64,
+                evictable_bytes(keys, len) + part(correction.index_bytes),
+            )
+            .saturating_sub(part(correction.saved_bytes).min(self.saved_bytes()))
         };
         self.caches().map(of).sum()
     }

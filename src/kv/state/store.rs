@@ -20,7 +20,8 @@ use crate::kv::state::stored_users::StoredUsers;
 use crate::kv::state::unconfirmed::Unconfirmed;
 use crate::kv::state::waiters::Waiters;
 use crate::kv::{
-    DatabaseSize, DbIndex, Garbage, LOOKUP_BATCH_SIZE, Message, RelayStamp, Reply, SizeLimits, View,
+    DatabaseSize, DbIndex, FeatureLevel, Garbage, LOOKUP_BATCH_SIZE, Message, RelayStamp, Reply, SizeLimits,
+    View,
 };
 
 /// The replicated state. A clone shares its memory, so cloning does not take longer for more keys.
@@ -188,9 +189,13 @@ impl Store {
         self.databases.totals().bytes
     }
 
-    /// How much less than [`Store::footprint`] this node needs, because it has packed small collections.
+    /// How much less than [`Store::footprint`] this node needs, because it has packed small collections. It is 0
+    /// below feature level 5, where another member may be unable to pack them.
     pub(crate) fn saved_bytes(&self) -> u64 {
-        self.databases.totals().saved_bytes
+        match self.level() >= FeatureLevel::V5 {
+            true => self.databases.totals().saved_bytes,
+            false => 0,
+        }
     }
 
     /// Roughly the memory that the whole state takes once it is loaded from a snapshot, if no collection is packed. It

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::collections::{restored, run, statement, store_with};
 use crate::base::rng::Rng;
 use crate::kv::types::IS_PACKING_DISABLED;
-use crate::kv::{Budget, DbIndex, Statement, Store, User, Write};
+use crate::kv::{Budget, Control, DbIndex, FeatureLevel, Mutation, Statement, Store, User, Write};
 
 const KEYS: [&str; 4] = ["h", "l", "s", "z"];
 
@@ -189,4 +189,15 @@ fn adding_and_removing_a_long_element_converts_a_collection_once() {
     run(&mut store, "RPOP l");
     run(&mut store, &format!("SREM s {long}"));
     assert_eq!(["l", "s"].map(|key| is_packed(&store, key)), [Some(false); 2]);
+}
+
+#[test]
+fn savings_count_only_once_every_member_can_pack() {
+    let (mut store, members) = (Store::new(), (0..100).map(|n| format!(" {n}")));
+    store.apply_control(1, 0, &Control::RaiseLevel(FeatureLevel::V4));
+    let line = format!("SADD s{}", String::from_iter(members));
+    store.apply_write(2, 0, &Write::new(Mutation::parse(&line), None));
+    assert_eq!(store.saved_bytes(), 0);
+    store.apply_control(3, 0, &Control::RaiseLevel(FeatureLevel::V5));
+    assert!(store.saved_bytes() > store.bytes() / 2);
 }

@@ -49,6 +49,27 @@ fn a_rename_in_flight_does_not_hide_a_collection_from_the_estimate() {
 }
 
 #[test]
+fn a_full_node_lets_only_a_few_small_collections_lose_their_packed_form() {
+    const SMALL_LIMIT: u64 = 2 << 20;
+    let mut world = with_budget();
+    let run = |world: &mut World, line: String| call(world, 1, command(&Vec::from_iter(line.split(' '))));
+    let fields: String = (0..100).map(|n| format!(" {n} {n}")).collect();
+    for key in 0..200 {
+        assert_eq!(
+            run(&mut world, format!("HSET {key}{fields}")),
+            Reply::Integer(100)
+        );
+    }
+    world.machine(1).hold_memory(SMALL_LIMIT / 20 * 21, SMALL_LIMIT);
+    let rejected = (0..200).position(|key| {
+        let reply = run(&mut world, format!("HEXPIRE {key} 999 FIELDS 1 0"));
+        matches!(reply, Reply::Error(error) if error.code == Code::Oom)
+    });
+    assert!(matches!(rejected, Some(50..150)), "{rejected:?}");
+    assert_eq!(run(&mut world, "DEL 0".into()), Reply::Integer(1));
+}
+
+#[test]
 fn large_replies_slow_down_applying_without_timeouts_or_another_leader() {
     for mut world in [with_budget(), cluster(|_| {})] {
         assert_eq!(

@@ -48,6 +48,8 @@ pub struct ReservedMemory {
     paused_until: Ticks,
     /// The smallest size of the state since it was found full.
     full_at_bytes: Option<u64>,
+    /// The smallest footprint since then, and the smallest memory of the state in its packed form.
+    full_at_memory: Option<(u64, u64)>,
     /// The size of the new names that were admitted since then.
     name_bytes: u64,
     /// The work of checking replies since the event loop last yielded for it.
@@ -63,6 +65,7 @@ impl ReservedMemory {
             largest_result_bytes: 0,
             paused_until: Ticks(0),
             full_at_bytes: None,
+            full_at_memory: None,
             name_bytes: 0,
             read_work: 0,
         }
@@ -95,7 +98,7 @@ impl ReservedMemory {
 
     pub fn clear(&mut self) {
         self.applied(Index(u64::MAX));
-        (self.full_at_bytes, self.name_bytes) = (None, 0);
+        (self.full_at_bytes, self.full_at_memory, self.name_bytes) = (None, None, 0);
     }
 
     /// The peak of a write that builds a result. A short command such as `SUNIONSTORE` can allocate hundreds of
@@ -206,7 +209,7 @@ impl ReservedMemory {
     /// The error text for the limit that rejects a write that may add up to `growth` bytes, if any does.
     fn exceeded_limit(&mut self, cx: &Context, write: &Write, growth: u64) -> Option<&'static str> {
         let Some(text) = reached_limit(cx, write, self.growth_bytes.saturating_add(growth)) else {
-            (self.full_at_bytes, self.name_bytes) = (None, 0);
+            (self.full_at_bytes, self.full_at_memory, self.name_bytes) = (None, None, 0);
             return None;
         };
         self.adds_to_full_state(cx, write).then_some(text)
@@ -221,6 +224,9 @@ impl ReservedMemory {
         // Writes in flight could shrink what it overwrites, but the limit is then exceeded by at most their bytes.
         if mutation.carries_all() {
             return mutation.growth(write.db(&cx.store), true) > 0;
+        }
+        if self.has_unpacked_much(cx) && !mutation.only_removes() {
+            return true;
         }
         match write.db(&cx.store).impact(mutation, is_next(cx), &cx.trials) {
             Impact::Rearranges { .. }
@@ -239,6 +245,17 @@ impl ReservedMemory {
             Impact::TakesJob => expected > full_at + RECORDS_MAX_BYTES,
             Impact::Adds => true,
         }
+    }
+
+    /// Whether the writes on a full node have taken much memory by changing the form of small collections. That adds
+    /// no data, but can multiply their memory.
+    fn has_unpacked_much(&mut self, cx: &Context) -> bool {
+        let footprint = cx.store.footprint();
+        let memory = footprint.saturating_sub(cx.store.saved_bytes());
+        let least = self.full_at_memory.get_or_insert((footprint, memory));
+        *least = (least.0.min(footprint), least.1.min(memory));
+        let unpacked_bytes = (memory - least.1).saturating_sub(footprint - least.0);
+        cx.memory.is_tight() && cx.memory.is_significant(unpacked_bytes)
     }
 
     /// Whether an earlier attempt of this write may be in the log and not applied yet.
