@@ -21,7 +21,8 @@ use crate::kv::keyspace::SHARE_FROM_BYTES;
 use crate::kv::ops::WriteOp;
 use crate::kv::ops::budget::{BLOCK_BYTES, PREPAID_BLOCKS};
 use crate::kv::ops::flags::{
-    EDITS_MIDDLE, EDITS_PENDING, ONLY_REMOVES, RENAMES, RETURNS_VALUES, UNKNOWN_MEMORY,
+    EDITS_MIDDLE, EDITS_PENDING, EDITS_STRING, ONLY_REMOVES, RENAMES, RETURNS_OLD_VALUE, RETURNS_VALUES,
+    UNKNOWN_MEMORY,
 };
 use crate::kv::types::Collection;
 use crate::kv::types::stream::{DELIVERY_BYTES, NODE_MAX_BYTES};
@@ -48,7 +49,7 @@ const REPLY_COPIES: u64 = 3;
 /// The least for each key that a request names, with the record of its change.
 const NAMED_KEY_BYTES: u64 = 384;
 
-/// The same for a key that `DELPREFIX` finds.
+/// The same for a key that `DELPREFIX` finds. A long name is copied twice.
 const FOUND_KEY_BYTES: u64 = NAMED_KEY_BYTES / 2;
 
 /// For each part of a collection, the bytes that a command copies and the most that any number of commands can.
@@ -91,7 +92,10 @@ impl Db<'_> {
         let stays_at_arguments = |command: &Mutation| {
             (command.is_base() || command.cost(self, false).reach <= 1) && self.flattened_bytes(command) == 0
         };
-        write.size_hint() <= SHORT_COMMAND_BYTES && commands(write).all(stays_at_arguments)
+        let may_return_edit = || write.any_part_has(EDITS_STRING) && write.any_part_has(RETURNS_OLD_VALUE);
+        write.size_hint() <= SHORT_COMMAND_BYTES
+            && commands(write).all(stays_at_arguments)
+            && !may_return_edit()
     }
 
     /// The size of the values that the write gives another key or database, up to `max_bytes`. Each counts at least
@@ -148,7 +152,7 @@ impl Db<'_> {
         let mut origins = BTreeMap::new();
         // Any key of an earlier `RENAME` or `MOVE` may name all that has moved.
         let (mut moved_keys, mut moved_bytes, mut later_changes) = (BTreeSet::new(), 0, 0);
-        let (mut strings, mut found_keys) = (StringCopies::default(), 0);
+        let (mut strings, mut found_keys, mut found_bytes) = (StringCopies::default(), 0, 0);
         for (db, write) in self.locate(commands(write)) {
             let origin = |index| origins.get(&index).copied().unwrap_or(index);
             let db = self.store().db(origin(db.index()));
@@ -158,7 +162,10 @@ impl Db<'_> {
             let cost = op.cost(db, false);
             if let Some(DeletePrefix { prefix, limit }) = write.as_op() {
                 let most = limit.unwrap_or(u64::MAX).min(PREFIX_KEYS_MAX - found_keys);
-                found_keys += db.with_prefix(prefix).take(most as usize).count() as u64;
+                for (key, _) in db.with_prefix(prefix).take(most as usize) {
+                    found_keys += 1;
+                    found_bytes += FOUND_KEY_BYTES.max(2 * key.len() as u64);
+                }
             } else if let Some(&SwapDatabases { first, second }) = write.as_op() {
                 origins.extend([(first, origin(second)), (second, origin(first))]);
             } else if op.has(RENAMES) {
@@ -185,7 +192,7 @@ impl Db<'_> {
         keys.dedup();
         collections.values().flatten().sum::<u64>()
             + strings.bytes()
-            + found_keys * FOUND_KEY_BYTES
+            + found_bytes
             + blocks(later_changes).saturating_mul(2).min(moved_bytes)
             + blocks(keys.len() as u64).min(self.store().len() as u64 * KEY_BYTES)
     }
@@ -345,6 +352,8 @@ mod tests {
                 true,
             ),
             ("LPOP l 1000".into(), false),
+            (each("SETRANGE short 90 x; ", 1000) + "DEL a", true),
+            (each("APPEND long #; ", 1000) + "DEL a", false),
             (each("LSET l 9 #; ", 110) + "DEL a", false),
             (each("RPUSH l# a; ", 95) + "DEL a", false),
             (format!("XDEL x{}", " 1".repeat(40)), true),

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::base::rope::WRITE_OVERHEAD_BYTES;
+use crate::kv::commands::strings::Append;
 use crate::kv::ops::flags::{EDITS_STRING, RETURNS_OLD_VALUE};
 use crate::kv::state::db::FLAT_MAX_BYTES;
 use crate::kv::types::value::Text;
@@ -24,19 +25,26 @@ pub(super) struct StringCopies<'a> {
 
 impl<'a> StringCopies<'a> {
     pub(super) fn add(&mut self, db: Db<'_>, command: &'a Mutation) {
-        self.reply_bytes += db.flattened_bytes(command);
-        let (Mutation::Op(op), Some(key)) = (command, command.scope().keys().next()) else {
+        let Some(key) = command.scope().keys().next() else {
             return;
         };
-        if !op.has(EDITS_STRING) {
+        self.reply_bytes += match self.edited.get(&(db.index(), key)) {
+            // The edit has made it a rope.
+            Some(&(len, _)) if len > FLAT_MAX_BYTES && command.has(RETURNS_OLD_VALUE) => len,
+            _ => db.flattened_bytes(command),
+        };
+        let (Mutation::Op(op), true) = (command, command.has(EDITS_STRING)) else {
             return;
-        }
+        };
         let cost = op.cost(db, false);
         let (len, copied) = self
             .edited
             .entry((db.index(), key))
             .or_insert((db.length(key), 0));
-        *len += cost.growth;
+        *len = match command.is::<Append>() {
+            true => *len + cost.growth,
+            false => cost.growth.max(*len),
+        };
         if cost.is_estimate() {
             *copied = (*copied + op.items().max(1) * WRITE_OVERHEAD_BYTES).min(*len);
         } else if *len <= FLAT_MAX_BYTES {

@@ -31,6 +31,7 @@ const WRITES: &[&str] = &[
     "GETSET string a",
     "GETEX string EX 9",
     "GETDEL string",
+    "APPEND flat more; GETDEL flat",
     "APPEND flat more; SETRANGE flat 1 x; SETBIT flat 1 1",
     "[APPEND new ##; ]DEL a",
     "[SETEX key:# 9 new; SETNX new:# v; PSETEX other:# 9 v; ]DEL a",
@@ -45,6 +46,7 @@ const WRITES: &[&str] = &[
     "DEL[ key:#]",
     "UNLINK[ key:#]",
     "DELPREFIX key:",
+    "DELPREFIX long:",
     "[EXPIRE key:# 9; PEXPIRE key:# 9; EXPIREAT key:# 9; PEXPIREAT key:# 9; PERSIST key:#; ]DEL a",
     "RENAME string new; RENAMENX hash new-hash; MOVE set 1",
     "COPY zset new",
@@ -170,6 +172,8 @@ fn no_admitted_write_allocates_more_than_was_free() {
         let reply = store.apply_write(index, 0, &Write::new(expand(line, LEN), None));
         assert!(!is_error(&reply), "{line}: {reply:?}");
     }
+    let long_keys = expand(&format!("MSET[ long:{}# v]", "k".repeat(1600)), 6000);
+    store.apply_write(store.applied() + 1, 0, &Write::new(long_keys, None));
     let commands = WRITES.iter().flat_map(|line| {
         let counts: &[usize] = if line.contains('[') { &[300, 3000] } else { &[1] };
         counts.iter().map(move |count| (*line, expand(line, *count)))
