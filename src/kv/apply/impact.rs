@@ -147,7 +147,7 @@ impl Db<'_> {
     /// Whether a write removes or moves data, and needs little space in the log for anything else.
     pub(crate) fn is_rearranged_by(self, mutation: &Mutation, budget: &TrialBudget) -> bool {
         if let Some(effects) = mutation.long_effects() {
-            return effects.writes.all_have(ADDS_NO_DATA);
+            return effects.writes.carried_bytes() <= RELEASE_MAX_BYTES;
         }
         let parts = || self.locate(mutation.parts()).map(|(_, part)| part);
         let mut carriers = parts().filter(|part| !part.has(ADDS_NO_DATA));

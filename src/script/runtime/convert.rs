@@ -185,9 +185,7 @@ impl ReplyBuilder<'_> {
         for element in table.sequence_values() {
             elements.push(self.value(element?, depth)?);
         }
-        if elements.len() < expected {
-            elements.shrink_to_fit();
-        }
+        elements.shrink_to_fit();
         Ok(Reply::List(elements))
     }
 

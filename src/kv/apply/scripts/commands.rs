@@ -12,7 +12,7 @@ use crate::kv::apply::encoding::step::write_step;
 use crate::kv::codec::Field;
 use crate::kv::codec::fields::Reader;
 use crate::kv::ops::Feature;
-use crate::kv::ops::flags::OpFlags;
+use crate::kv::ops::flags::{ADDS_NO_DATA, OpFlags};
 use crate::kv::{Malformed, Mutation};
 
 /// The most commands and list items that stay parsed. No result depends on it.
@@ -43,6 +43,16 @@ struct Encoded {
     /// The flags that one of them has, and those that one of them lacks.
     flags: OpFlags,
     missing_flags: OpFlags,
+    /// See [`Commands::carried_bytes`].
+    carried_bytes: usize,
+}
+
+fn carried_bytes(write: &Mutation) -> usize {
+    if write.has(ADDS_NO_DATA) {
+        0
+    } else {
+        write.size_hint()
+    }
 }
 
 impl Encoded {
@@ -52,6 +62,7 @@ impl Encoded {
         self.feature = self.feature.max(write.feature());
         self.flags |= write.flags();
         self.missing_flags |= !write.flags();
+        self.carried_bytes += carried_bytes(write);
     }
 
     fn push(&mut self, write: &Mutation) {
@@ -168,6 +179,12 @@ impl Commands {
                 .is_some_and(|encoded| encoded.flags & flag != 0)
     }
 
+    /// The size of those that may add data.
+    pub(in crate::kv) fn carried_bytes(&self) -> usize {
+        let encoded_bytes = self.encoded.as_ref().map_or(0, |encoded| encoded.carried_bytes);
+        self.parsed.iter().map(carried_bytes).sum::<usize>() + encoded_bytes
+    }
+
     /// Whether each of them has all of these flags.
     pub(in crate::kv) fn all_have(&self, flags: OpFlags) -> bool {
         self.parsed.iter().all(|write| write.has(flags))
@@ -237,7 +254,7 @@ impl Iterator for Rest<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::ops::flags::{ADDS_NO_DATA, CONFLICTS_WITH_IMPORT, RENAMES};
+    use crate::kv::ops::flags::{CONFLICTS_WITH_IMPORT, RENAMES};
 
     #[test]
     fn a_list_of_any_length_has_the_same_encoding_and_keeps_few_commands_parsed() {
@@ -271,6 +288,11 @@ mod tests {
                 );
                 assert!(commands.any_has(RENAMES) && !commands.any_has(CONFLICTS_WITH_IMPORT));
                 assert!(commands.all_have(0) && !commands.all_have(ADDS_NO_DATA));
+                let adding = writes.iter().filter(|write| !write.has(ADDS_NO_DATA));
+                assert_eq!(
+                    commands.carried_bytes(),
+                    adding.map(Mutation::size_hint).sum::<usize>()
+                );
             }
             expected.pop();
             assert!(Commands::decode(&mut Reader::new(expected.into())).is_err());
