@@ -225,7 +225,7 @@ impl ReservedMemory {
         if mutation.carries_all() {
             return mutation.growth(write.db(&cx.store), true) > 0;
         }
-        if self.has_unpacked_much(cx) && !mutation.only_removes() {
+        if self.has_unpacked_much(cx) && (mutation.adds_records() || !mutation.only_removes()) {
             return true;
         }
         match write.db(&cx.store).impact(mutation, is_next(cx), &cx.trials) {
