@@ -79,7 +79,7 @@ fn commands_and_their_work_have_no_fixed_limit() {
     let (cluster, mut client) = start("4GiB");
     let term = cluster.answering(1).term;
     assert_eq!(len(exec(&mut client, "INCR n", 140_000)), 140_000);
-    let script = "for n = 1, 140000 do redis.call('MSET', 'a', 1, 'b', 1) end return redis.call('INCR', 'n')";
+    let script = "for n = 1, 140000 do redis.call('MSET', 'a', 1, 'c', 1) end return redis.call('INCR', 'n')";
     assert_eq!(eval(&mut client, script), Reply::Integer(140_001));
     assert_eq!(client.call("SETBIT b 99999999 1").unwrap(), Reply::Integer(0));
     assert_eq!(
