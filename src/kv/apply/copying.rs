@@ -7,7 +7,7 @@
 //! The request counts four times its length, but less for large strings and more for short ones. Each key, field,
 //! member or pending entry that it changes counts up to one block, as does each change in the middle of a list, and
 //! each ID of `XDEL` counts one stream node. That is capped at the size of those collections and of the map. Popped
-//! elements count three times. `DELPREFIX` counts each key that it finds, and `string_copies` has the rules for strings.
+//! elements count three times. `DELPREFIX` counts each key that it finds. See `string_copies` for strings.
 
 use std::collections::{BTreeMap, BTreeSet};
 
