@@ -1470,8 +1470,12 @@ impl World {
                 self.clients.served,
                 self.checker.membership()
             );
+            let has_served = |id: &u64| [true, false].map(|read| self.clients.served.contains(&(*id, read)));
+            let late = self.members().into_iter().find(|id| has_served(id) != [true; 2]);
+            self.clients.neglected = late.filter(|_| self.now > end - bound / 2);
             self.run_until(self.now + 50 * MS);
         }
+        self.clients.neglected = None;
     }
 
     /// Whether every member is a voter, has its bound data directory, and serves reads and writes.
