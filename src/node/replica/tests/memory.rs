@@ -60,7 +60,7 @@ fn a_full_node_lets_only_a_few_small_collections_lose_their_packed_form() {
             Reply::Integer(100)
         );
     }
-    world.machine(1).hold_memory(SMALL_LIMIT / 20 * 21, SMALL_LIMIT);
+    world.machine(1).hold_memory(SMALL_LIMIT / 4 * 5, SMALL_LIMIT);
     let rejected = (0..200).position(|key| {
         let reply = run(&mut world, format!("HEXPIRE {key} 999 FIELDS 1 0"));
         matches!(reply, Reply::Error(error) if error.code == Code::Oom)
