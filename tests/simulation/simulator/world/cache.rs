@@ -28,7 +28,7 @@ const FIRST_SEED: u64 = 1000;
 const FIRST_RESIDENT_SEED: u64 = 100_000;
 const RESIDENT_LIMIT_BYTES: u64 = 600_000;
 
-/// From this seed on, a dozen values fill that limit, so that most runs evict.
+/// From this seed on, a dozen values fill that limit, so that short runs evict too.
 const FIRST_FILLING_SEED: u64 = 200_000;
 
 pub struct Cache {
