@@ -238,10 +238,44 @@ impl<C> Replica<C> {
     /// # Errors
     /// If a committed entry cannot be decoded. The node must stop.
     pub fn work(&mut self, host: &mut impl Host<CallId = C>) -> Result<bool, UnreadableEntry> {
+        let (committed, confirmed) = self.run_raft(host);
+        self.advance_all(committed, confirmed, host)
+    }
+
+    /// Like [`Replica::work`], if the last iteration left nothing to do, the deadline has not passed, and the only
+    /// inputs since were acknowledgements from the disk or from followers.
+    ///
+    /// Only one of a write's acknowledgements commits it. For the others, the iteration ends after Raft, and the result
+    /// is `None`. Parts that follow the followers' progress without a request see it by the next heartbeat.
+    pub(in crate::node) fn work_on_acknowledgements(
+        &mut self,
+        host: &mut impl Host<CallId = C>,
+    ) -> Result<Option<bool>, UnreadableEntry> {
+        let (committed, confirmed) = self.run_raft(host);
+        let has_output = !committed.is_empty() || !confirmed.is_empty() || self.cx.raft.has_more();
+        let waiting =
+            self.transfers.len() + self.changes.len() + self.admission.waiting.len() + self.scripts.len();
+        if !has_output && waiting == 0 && self.cx.raft.is_leader() {
+            return Ok(None);
+        }
+        self.advance_all(committed, confirmed, host).map(Some)
+    }
+
+    /// The first part of an iteration. Returns the entries to apply and the confirmed reads.
+    fn run_raft(&mut self, host: &mut impl Host<CallId = C>) -> (Vec<Entry>, Vec<ReadReady>) {
         self.watch_stall();
         self.end_stale_listeners();
         self.run_timers(host);
-        let (committed, confirmed) = self.flush_ready(host);
+        self.flush_ready(host)
+    }
+
+    /// The rest of an iteration. Returns whether there is more to do.
+    fn advance_all(
+        &mut self,
+        committed: Vec<Entry>,
+        confirmed: Vec<ReadReady>,
+        host: &mut impl Host<CallId = C>,
+    ) -> Result<bool, UnreadableEntry> {
         self.apply_all(committed, host)?;
         self.reply_pace.poll(&mut self.cx, self.slow_entry.is_started());
         self.slow_entry.poll(&mut self.cx);

@@ -28,6 +28,7 @@ use crate::node::api::Tasks;
 use crate::node::cluster::wall_clock_error_ms;
 use crate::node::context::{CENSUS, SnapshotEvent};
 use crate::node::replica::Replica;
+use crate::raft::{Message, Ticks};
 use crate::transport::{CallId, Event, EventReceiver, Notice};
 
 /// The maximum number of inputs of one kind per iteration, so that no kind starves the others.
@@ -55,6 +56,8 @@ pub struct Driver {
     own_record: OwnRecord,
     /// Fires at the next deadline, or earlier.
     timer: Pin<Box<Sleep>>,
+    /// The replica's deadline, if the driver has waited since the last iteration.
+    idle_until: Option<Ticks>,
 }
 
 impl Driver {
@@ -89,6 +92,7 @@ impl Driver {
             pulse,
             next_pulse: Instant::now(),
             timer: Box::pin(tokio::time::sleep(Duration::ZERO)),
+            idle_until: None,
         }
     }
 
@@ -145,7 +149,9 @@ impl Driver {
 
     /// Waits for an input or a deadline. Returns how late it woke up.
     async fn wait(&mut self, inputs: &mut Inputs, stop: &CancellationToken) -> Duration {
-        let mut due = self.io.clock.instant(self.replica.deadline());
+        let deadline = self.replica.deadline();
+        self.idle_until = Some(deadline);
+        let mut due = self.io.clock.instant(deadline);
         if self.pulse.is_some() {
             due = due.min(self.next_pulse);
         }
@@ -209,8 +215,30 @@ impl Driver {
     }
 
     fn iterate(&mut self, inputs: &mut Inputs) -> Result<bool, NodeError> {
-        self.replica.tick(self.io.clock.now());
+        let now = self.io.clock.now();
+        self.replica.tick(now);
         let is_defragmenting = self.manage_memory();
+        let is_early = self.idle_until.take().is_some_and(|until| now.ticks < until);
+        let only_acknowledges = is_early && inputs.are_acknowledgements();
+        let arrived = self.deliver(inputs)?;
+        let more = match only_acknowledges {
+            true => self.replica.work_on_acknowledgements(&mut self.io)?,
+            false => Some(self.replica.work(&mut self.io)?),
+        };
+        if more.is_some() {
+            self.share.end(
+                arrived,
+                self.replica.pending(),
+                self.replica.context().options.max_pending,
+            );
+            self.update_handles();
+            self.beat();
+        }
+        Ok(more == Some(true) || is_defragmenting)
+    }
+
+    /// Passes the inputs to the replica. Returns the number of requests among them.
+    fn deliver(&mut self, inputs: &mut Inputs) -> Result<usize, NodeError> {
         for done in inputs.done.drain(..) {
             match done {
                 Done::Persisted { began, ended } => {
@@ -257,15 +285,7 @@ impl Driver {
             }
             self.replica.submit_tasks(submission, &mut self.io);
         }
-        let more = self.replica.work(&mut self.io)?;
-        self.share.end(
-            arrived,
-            self.replica.pending(),
-            self.replica.context().options.max_pending,
-        );
-        self.update_handles();
-        self.beat();
-        Ok(more || is_defragmenting)
+        Ok(arrived)
     }
 
     fn on_snapshot(&mut self, event: SnapshotEvent) {
@@ -369,4 +389,26 @@ struct Inputs {
     events: Vec<Notice>,
     submissions: Vec<Tasks>,
     join: Option<JoinInput>,
+}
+
+impl Inputs {
+    /// Whether there are acknowledgements from the disk or from followers, and nothing else.
+    fn are_acknowledgements(&self) -> bool {
+        let is_response = |notice: &Notice| match notice {
+            Notice::Event(Event::Raft(envelope)) => matches!(
+                envelope.message,
+                Message::AppendEntriesResponse(_) | Message::HeartbeatResponse(_)
+            ),
+            _ => false,
+        };
+        self.submissions.is_empty()
+            && self.snapshots.is_empty()
+            && self.join.is_none()
+            && self.done.len() + self.events.len() > 0
+            && self
+                .done
+                .iter()
+                .all(|done| matches!(done, Done::Persisted { .. }))
+            && self.events.iter().all(is_response)
+    }
 }

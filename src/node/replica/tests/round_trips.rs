@@ -1,4 +1,4 @@
-//! Latencies in simulated time, counted in round trips between nodes.
+//! The cost of requests in simulated time, counted in round trips, messages and iterations.
 
 use std::collections::VecDeque;
 use std::mem::swap;
@@ -109,6 +109,69 @@ fn concurrent_reads_do_not_wait_for_each_other() {
     assert!((1.0..=1.3).contains(&at_leader), "{at_leader}");
     let at_follower = cluster.slowest_read(1 + cluster.leader % 3);
     assert!((2.0..=2.4).contains(&at_follower), "{at_follower}");
+}
+
+/// What one request costs the leader.
+#[derive(Debug, Default, PartialEq)]
+struct Cost {
+    sent: usize,
+    received: usize,
+    whole_iterations: usize,
+    short_iterations: usize,
+}
+
+/// Runs a request, with an iteration for each input of the leader.
+fn cost(world: &mut World, leader: u64, operation: Operation) -> (Cost, Option<Reply>) {
+    let (mut inbox, mut cost) = (world.ask(leader, operation), Cost::default());
+    let (machine, effects) = world.nodes.get_mut(&leader).unwrap();
+    assert!(!machine.work(effects).unwrap());
+    (cost.sent, cost.whole_iterations) = (effects.sent.len(), 1);
+    // `None` stands for the disk.
+    let mut acknowledgements = Vec::from_iter(std::mem::take(&mut effects.persisting).then_some(None));
+    world.carry(leader);
+    for (_, (machine, effects)) in world.nodes.iter_mut().filter(|(id, _)| **id != leader) {
+        while machine.work(effects).unwrap() || effects.persisting {
+            if std::mem::take(&mut effects.persisting) {
+                machine.on_persisted();
+            }
+        }
+        cost.received += effects.sent.len();
+        acknowledgements.extend(effects.sent.drain(..).map(Some));
+    }
+    let (machine, effects) = world.nodes.get_mut(&leader).unwrap();
+    for acknowledgement in acknowledgements {
+        match acknowledgement {
+            Some(envelope) => machine.on_message(envelope),
+            None => machine.on_persisted(),
+        }
+        match machine.work_on_acknowledgements(effects).unwrap() {
+            Some(true) => panic!("the request needs another iteration"),
+            Some(false) => cost.whole_iterations += 1,
+            None => cost.short_iterations += 1,
+        }
+    }
+    cost.sent += effects.sent.len();
+    (cost, answer(&mut inbox))
+}
+
+#[test]
+fn a_lone_request_takes_two_whole_iterations_at_any_cluster_size() {
+    let expected = |messages, short_iterations| Cost {
+        sent: messages,
+        received: messages,
+        whole_iterations: 2,
+        short_iterations,
+    };
+    for (nodes, write, read) in [
+        (3, expected(2, 2), expected(1, 0)),
+        (5, expected(4, 4), expected(2, 1)),
+    ] {
+        let (mut world, leader) = World::with_leader(nodes, |_| {});
+        assert_eq!(world.reply(leader, incr()), Reply::Integer(1));
+        assert_eq!(world.reply(leader, get("absent")), Reply::Nil);
+        assert_eq!(cost(&mut world, leader, incr()), (write, Some(Reply::Integer(2))));
+        assert_eq!(cost(&mut world, leader, get("absent")), (read, Some(Reply::Nil)));
+    }
 }
 
 /// Sends a read to the leader, and returns the nodes that get a message for it.
