@@ -34,7 +34,11 @@ const MIMALLOC_SOURCE: &str = r#"
 
 /// mimalloc reuses the blocks that other threads free in a full page only once an eighth of it is free. Snapshots and
 /// scripts leave overwritten values to other threads, so a node would slowly grow by an eighth.
+///
+/// It also hands out all free blocks of a page before it reuses one, so the next block has usually left the CPU's
+/// cache, and reading its link stalls. The second change fetches that block during the allocation before.
 fn patch_mimalloc(out_dir: &Path) -> Result<()> {
+    const POP: &str = "page->free = mi_block_next(page, block);";
     let include_dir = env::var("DEP_MIMALLOC_INCLUDE_DIR")?;
     let configured = out_dir.join("mimalloc.c");
     fs::write(&configured, MIMALLOC_SOURCE)?;
@@ -49,10 +53,9 @@ fn patch_mimalloc(out_dir: &Path) -> Result<()> {
         ])
         .try_expand()?;
     let patched = out_dir.join("mimalloc.i");
-    fs::write(
-        &patched,
-        replace(&source, "page->reserved / 8U", "page->reserved / 64U"),
-    )?;
+    let source = replace(&source, "page->reserved / 8U", "page->reserved / 64U");
+    let prefetching = format!("{POP} __builtin_prefetch(page->free, 1);");
+    fs::write(&patched, replace(source.as_bytes(), POP, &prefetching))?;
     Ok(compiler()
         .file(patched)
         .flag("-ftls-model=initial-exec")
@@ -95,7 +98,8 @@ fn preprocessed_lua(directory: &Path, name: &str) -> Result<Vec<u8>> {
     Ok(source)
 }
 
-/// A mismatch is only a warning, because an embedder may use a newer dependency. Each patch has a test.
+/// A mismatch is only a warning, because an embedder may use a newer dependency. Each patch that changes behaviour
+/// has a test.
 fn replace(source: &[u8], old: &str, new: &str) -> String {
     let source = String::from_utf8_lossy(source);
     if source.matches(old).count() == 1 {
