@@ -251,11 +251,13 @@ impl<C> Replica<C> {
         &mut self,
         host: &mut impl Host<CallId = C>,
     ) -> Result<Option<bool>, UnreadableEntry> {
-        let (committed, confirmed) = self.run_raft(host);
-        let has_output = !committed.is_empty() || !confirmed.is_empty() || self.cx.raft.has_more();
+        // Counted first, because the timers may end a script, whose reply other requests wait for.
         let waiting =
             self.transfers.len() + self.changes.len() + self.admission.waiting.len() + self.scripts.len();
-        if !has_output && waiting == 0 && self.cx.raft.is_leader() {
+        let (committed, confirmed) = self.run_raft(host);
+        let raft = &self.cx.raft;
+        let has_output = !committed.is_empty() || !confirmed.is_empty() || raft.has_more();
+        if !has_output && waiting == 0 && raft.has_committed_in_term() {
             return Ok(None);
         }
         self.advance_all(committed, confirmed, host).map(Some)
