@@ -3,8 +3,8 @@
 FROM docker.io/library/rust:1-trixie AS build
 WORKDIR /src
 COPY . .
-RUN CARGO_PROFILE_RELEASE_STRIP=debuginfo cargo build --release --locked --bin raftline
-RUN packaging/container/make-root target/release/raftline /image
+RUN rustup component add llvm-tools && packaging/build-optimized
+RUN packaging/container/make-root target/optimized/raftline /image
 
 FROM scratch
 COPY --from=build /image/ /

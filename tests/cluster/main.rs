@@ -64,6 +64,7 @@ mod telnet;
 mod time;
 mod tls;
 mod tracking;
+mod training;
 mod users;
 
 /// A test for three nodes and one for five of a function that takes the number of nodes.

@@ -94,9 +94,9 @@ impl Engine {
         let (first, last) = dockerfile.split_once("FROM scratch\n").unwrap();
         let stage = engine.path("stage");
         for command in first.lines().filter_map(|line| line.strip_prefix("RUN ")) {
-            if !command.contains("cargo build") {
+            if !command.contains("build-optimized") {
                 let command = command.replace(" /", &format!(" {}/", quote(&stage)));
-                let command = command.replace("target/release/raftline", &quote(raftline()));
+                let command = command.replace("target/optimized/raftline", &quote(raftline()));
                 sh(&format!("cd {}; {command}", quote(env!("CARGO_MANIFEST_DIR"))));
             }
         }
