@@ -1,7 +1,18 @@
 # docs/operations/kubernetes.md explains how to install the chart and how to change a release.
 
+# The objects have the release's name, or RELEASE-nameOverride, or fullnameOverride. Fixed at installation.
+# A dependency whose parent sets `enabled` is named RELEASE-raftline, or RELEASE-ALIAS, so `enabled` has no default.
+nameOverride: ""
+fullnameOverride: ""
+
 # The image's name in your registry.
 image: raftline:local
+# For images that name no registry. The default is global.imageRegistry.
+imageRegistry: ""
+imagePullPolicy: ""
+# Names, or objects with a `name`. The pods also get global.imagePullSecrets.
+imagePullSecrets: []
+
 # The Secret with the keys `join` and `password`.
 secret: raftline
 
@@ -26,6 +37,36 @@ backup:
   schedule: ""
   keep: 7
   storage: 10Gi
+  # A container that runs after each successful backup, with the files in /backups and the shard's name in $SHARD.
+  after: {}
+  # More volumes for that container.
+  volumes: []
+
+# For all pods. A spread constraint or anti-affinity term without a labelSelector applies to the pods of one shard.
+nodeSelector: {}
+tolerations: []
+# Without a podAntiAffinity here, the pods of a shard prefer different machines.
+affinity: {}
+topologySpreadConstraints:
+  # DoNotSchedule would exclude every machine that has no zone.
+  - {topologyKey: topology.kubernetes.io/zone, maxSkew: 1, whenUnsatisfiable: ScheduleAnyway}
+priorityClassName: ""
+podLabels: {}
+podAnnotations: {}
+
+# For all objects and pods, except the claims that a StatefulSet creates.
+commonLabels: {}
+commonAnnotations: {}
+
+# The Service for clients.
+service:
+  annotations: {}
+
+# raftline does not use the Kubernetes API, so the pods get no token for it.
+serviceAccount:
+  create: false
+  name: ""
+  annotations: {}
 
 # More variables for the nodes, such as {RAFTLINE_LOG__FORMAT: json}.
 env: {}

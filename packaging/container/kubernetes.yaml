@@ -24,16 +24,19 @@ metadata:
 spec:
   maxUnavailable: 1
   selector:
-    matchLabels: {app.kubernetes.io/name: raftline}
+    matchLabels:
+      app.kubernetes.io/name: raftline
 ---
 # The hash slots of each StatefulSet. One that is not listed cannot start, so it never serves in place of the data.
 apiVersion: v1
 kind: ConfigMap
 metadata:
+  # Kept, because it describes the volumes, which outlive the release too.
   name: raftline-slots
-  labels: {app.kubernetes.io/name: raftline}
-  # It describes the volumes, which outlive the release too.
-  annotations: {helm.sh/resource-policy: keep}
+  labels:
+    app.kubernetes.io/name: raftline
+  annotations:
+    helm.sh/resource-policy: keep
 immutable: true
 data:
   raftline: "0-16383"
@@ -67,6 +70,8 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: raftline
+  annotations:
+    raftline/chart: raftline
 spec:
   replicas: 3
   serviceName: raftline-nodes
@@ -74,10 +79,12 @@ spec:
   podManagementPolicy: Parallel
   minReadySeconds: 10
   selector:
-    matchLabels: {app.kubernetes.io/name: raftline}
+    matchLabels:
+      app.kubernetes.io/name: raftline
   template:
     metadata:
-      labels: {app.kubernetes.io/name: raftline}
+      labels:
+        app.kubernetes.io/name: raftline
     spec:
       automountServiceAccountToken: false
       # The variables of a Service would have raftline's own prefix.
@@ -89,15 +96,22 @@ spec:
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
-      # Two nodes on one machine fail together. Make this a requirement if you have enough machines.
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
-            - weight: 100
-              podAffinityTerm:
-                topologyKey: kubernetes.io/hostname
-                labelSelector:
-                  matchLabels: {app.kubernetes.io/name: raftline}
+          - podAffinityTerm:
+              labelSelector:
+                matchLabels:
+                  app.kubernetes.io/name: raftline
+              topologyKey: kubernetes.io/hostname
+            weight: 100
+      topologySpreadConstraints:
+      - labelSelector:
+          matchLabels:
+            app.kubernetes.io/name: raftline
+        maxSkew: 1
+        topologyKey: topology.kubernetes.io/zone
+        whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: raftline
           image: "raftline:local"

@@ -1,15 +1,37 @@
 {{- /* Rejects a harmful change before any object is touched. `lookup` finds nothing under `helm template`. */}}
-{{- $name := .Release.Name }}
+{{- $name := include "raftline.name" . }}
 {{- if not (regexMatch "^[a-z][a-z0-9-]{0,39}$" $name) }}
-  {{- fail "the release's name must start with a letter, and have at most 40 letters, digits and hyphens" }}
+  {{- $rule := "must start with a letter, and have at most 40 letters, digits and hyphens" }}
+  {{- fail (printf "the name %q %s; set fullnameOverride, or rename the release" $name $rule) }}
+{{- end }}
+
+{{- /* `.Release` is the only value that the dependencies of one chart share. */}}
+{{- $key := print "raftline/" $name }}
+{{- with get .Release $key }}
+  {{- $remedy := "set `enabled` or fullnameOverride for the new one" }}
+  {{- fail (printf "the dependencies %s and %s are both named %s; %s" . $.Chart.Name $name $remedy) }}
+{{- end }}
+{{- $_ := set .Release $key .Chart.Name }}
+
+{{- range $value := list "commonLabels" "podLabels" }}
+  {{- range $label := list "app.kubernetes.io/name" "shard" "restores" }}
+    {{- if hasKey (get $.Values $value | default dict) $label }}
+      {{- fail (printf "%s cannot set %s, by which the chart selects pods and volumes" $value $label) }}
+    {{- end }}
+  {{- end }}
 {{- end }}
 
 {{- if and .Values.restore .Release.IsUpgrade }}
   {{- fail "restore=true would stop all nodes; use it only with `helm template`" }}
 {{- end }}
 
+{{- $sets := dict }}
+{{- range (include "raftline.lookup" (list "apps/v1" "StatefulSet" .Release.Namespace "") | fromJson).items }}
+  {{- $_ := set $sets .metadata.name . }}
+{{- end }}
+
 {{- $installed := omit (include "raftline.installed" . | fromJson) "cluster.name" | len }}
-{{- if lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- if hasKey $sets $name }}
   {{- $installed = 1 }}
 {{- end }}
 {{- if and $installed (ne $installed (int .Values.shards)) }}
@@ -17,10 +39,30 @@
   {{- fail (printf "shards cannot change from %d to %v, as no key would move; %s" $installed .Values.shards $remedy) }}
 {{- end }}
 
+{{- /* A StatefulSet from the chart of raftline 0.1.3 does not say which dependency it belongs to. */}}
+{{- range $sets }}
+  {{- $annotations := .metadata.annotations | default dict }}
+  {{- $isNode := eq (first .spec.template.spec.containers).name "raftline" }}
+  {{- $isInRelease := eq (get $annotations "meta.helm.sh/release-name") $.Release.Name }}
+  {{- $chart := get $annotations "raftline/chart" | default (empty $installed | ternary $.Chart.Name "") }}
+  {{- $current := .spec.serviceName | default "" | trimSuffix "-nodes" }}
+  {{- if and $isNode $isInRelease (eq $chart $.Chart.Name) (ne $current $name) }}
+    {{- $remedy := printf "set fullnameOverride=%s, or if this dependency is new, upgrade without it first" $current }}
+    {{- fail (printf "the name cannot change from %s to %s, as no key would move; %s" $current $name $remedy) }}
+  {{- end }}
+{{- end }}
+
 {{- range include "raftline.shards" . | fromYamlArray }}
-  {{- $running := lookup "apps/v1" "StatefulSet" $.Release.Namespace .name | dig "spec" "replicas" 0 }}
+  {{- $set := get $sets .name | default dict }}
+  {{- $running := dig "spec" "replicas" 0 $set | int }}
   {{- if gt (sub $running $.Values.replicas) 1 }}
     {{- $remedy := "shrink by one at a time, after RAFT REMOVE" }}
     {{- fail (printf "%s has %d replicas, and %v may end its quorum; %s" .name $running $.Values.replicas $remedy) }}
+  {{- end }}
+  {{- /* The installed revision is the target of a rollback, and needs the hook of rollback.yaml. */}}
+  {{- $hasHook := dig "metadata" "annotations" "raftline/chart" "" $set }}
+  {{- if and $.Release.IsUpgrade $set (not $hasHook) (lt $running (int $.Values.replicas)) }}
+    {{- $remedy := printf "upgrade with replicas=%d first, and then grow" $running }}
+    {{- fail (printf "%s is from an earlier chart, and a rollback to it would stop the new voters; %s" .name $remedy) }}
   {{- end }}
 {{- end }}

@@ -1,14 +1,15 @@
 {{- if not .Values.restore }}
+{{- $name := include "raftline.name" . }}
 # Gives each pod a stable name.
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}-nodes
+  {{- include "raftline.metadata" (dict "root" $ "name" (print $name "-nodes")) | nindent 2 }}
 spec:
   clusterIP: None
   # A pod becomes ready only after it has reached the others by name.
   publishNotReadyAddresses: true
-  selector: {app.kubernetes.io/name: {{ .Release.Name }}}
+  selector: {app.kubernetes.io/name: {{ $name }}}
   ports:
     - {name: client, port: 7238}
     - {name: peer, port: 7239}
@@ -18,9 +19,10 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}
+  {{- $annotations := (.Values.service).annotations }}
+  {{- include "raftline.metadata" (dict "root" $ "name" $name "annotations" $annotations) | nindent 2 }}
 spec:
-  selector: {app.kubernetes.io/name: {{ .Release.Name }}}
+  selector: {app.kubernetes.io/name: {{ $name }}}
   ports:
     - {name: client, port: 7238}
 ---
@@ -28,15 +30,15 @@ spec:
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: {{ .Release.Name }}
+  {{- include "raftline.metadata" (dict "root" $ "name" $name) | nindent 2 }}
 spec:
   podSelector:
-    matchLabels: {app.kubernetes.io/name: {{ .Release.Name }}}
+    matchLabels: {app.kubernetes.io/name: {{ $name }}}
   policyTypes: [Ingress]
   ingress:
     - ports: [{port: 7238}, {port: 7240}]
     - ports: [{port: 7239}]
       from:
         - podSelector:
-            matchLabels: {app.kubernetes.io/name: {{ .Release.Name }}}
+            matchLabels: {app.kubernetes.io/name: {{ $name }}}
 {{- end }}

@@ -1,4 +1,5 @@
 {{- if not .Values.restore }}
+{{- $name := include "raftline.name" . }}
 {{- $shards := include "raftline.shards" . | fromYamlArray }}
 {{- $isSharded := gt (len $shards) 1 }}
 {{- $clusterName := include "raftline.clusterName" . }}
@@ -12,10 +13,9 @@
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ .Release.Name }}-slots
-  labels: {app.kubernetes.io/name: {{ .Release.Name }}}
-  # It describes the volumes, which outlive the release too.
-  annotations: {helm.sh/resource-policy: keep}
+  # Kept, because it describes the volumes, which outlive the release too.
+  {{- $map := dict "root" $ "name" (print $name "-slots") "labels" (dict "app.kubernetes.io/name" $name) }}
+  {{- include "raftline.metadata" (set $map "annotations" (dict "helm.sh/resource-policy" "keep")) | nindent 2 }}
 immutable: true
 data:
   {{- with $clusterName }}
@@ -29,21 +29,24 @@ data:
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ .name }}
+  {{- /* checks.yaml reads this annotation. */}}
+  {{- $origin := dict "raftline/chart" $.Chart.Name }}
+  {{- include "raftline.metadata" (dict "root" $ "name" .name "annotations" $origin) | nindent 2 }}
 spec:
   replicas: {{ $.Values.replicas }}
-  serviceName: {{ $.Release.Name }}-nodes
+  serviceName: {{ $name }}-nodes
   # No pod is ready before the others have started, so the default, OrderedReady, would wait for ever.
   podManagementPolicy: Parallel
   minReadySeconds: 10
   selector:
-    matchLabels: {{ .labels }}
+    matchLabels: {{- toYaml .labels | nindent 6 }}
   template:
     metadata:
-      labels: {{ .labels }}
+      {{- $pod := dict "root" $ "labels" .labels }}
+      {{- include "raftline.podMetadata" $pod | nindent 6 }}
     spec:
-      {{- include "raftline.pod" $ | nindent 6 }}
-      {{- include "raftline.affinity" .labels | nindent 6 }}
+      {{- include "raftline.pod" $pod | nindent 6 }}
+      {{- include "raftline.placement" $pod | nindent 6 }}
       containers:
         - name: raftline
           {{- include "raftline.container" $ | nindent 10 }}
@@ -65,12 +68,12 @@ spec:
               value: /etc/raftline/password
             - name: {{ $isSharded | ternary "RAFTLINE_SHARD__SLOTS" "SLOTS" }}
               valueFrom:
-                configMapKeyRef: {name: {{ $.Release.Name }}-slots, key: {{ .name }}}
-            {{- if and $clusterName (not (hasKey $.Values.env "RAFTLINE_CLUSTER__NAME")) }}
-            # Optional, so that the pods keep their name if this is applied over an earlier, immutable ConfigMap.
+                configMapKeyRef: {name: {{ $name }}-slots, key: {{ .name }}}
+            {{- if and (or $clusterName $isSharded) (not (hasKey $.Values.env "RAFTLINE_CLUSTER__NAME")) }}
+            # Optional, so that the pods keep their name whether or not the installed, immutable ConfigMap has one.
             - name: RAFTLINE_CLUSTER__NAME
               valueFrom:
-                configMapKeyRef: {name: {{ $.Release.Name }}-slots, key: cluster.name, optional: true}
+                configMapKeyRef: {name: {{ $name }}-slots, key: cluster.name, optional: true}
             {{- end }}
             {{- if $isSharded }}
             - name: RAFTLINE_SHARD__SEEDS
@@ -90,8 +93,8 @@ spec:
             - name: RAFTLINE_TLS__PEER
               value: '{ cert = "/tls/peer/tls.crt", key = "/tls/peer/tls.key", ca = "/tls/peer/ca.crt" }'
             {{- end }}
-            {{- range $name, $value := $.Values.env }}
-            - name: {{ quote $name }}
+            {{- range $variable, $value := $.Values.env }}
+            - name: {{ quote $variable }}
               value: {{ quote $value }}
             {{- end }}
           ports:
@@ -138,10 +141,10 @@ spec:
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ .name }}
+  {{- include "raftline.metadata" (dict "root" $ "name" .name) | nindent 2 }}
 spec:
   maxUnavailable: 1
   selector:
-    matchLabels: {{ .labels }}
+    matchLabels: {{- toYaml .labels | nindent 6 }}
 {{- end }}
 {{- end }}

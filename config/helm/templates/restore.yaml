@@ -1,15 +1,26 @@
 {{- if .Values.restore }}
 {{- range $shard := include "raftline.shards" . | fromYamlArray }}
-{{- $labels := printf "{app.kubernetes.io/name: %s-restore, restores: %s}" $.Release.Name $shard.name }}
+{{- $labels := dict "app.kubernetes.io/name" (print (include "raftline.name" $) "-restore") "restores" $shard.name }}
+{{- $pod := dict "root" $ "labels" $labels }}
+{{- if ($.Values.serviceAccount).create }}
+{{- $_ := set $pod "account" (print "restore-" $shard.name) }}
+---
+# The release's own account does not exist yet, and Helm would not adopt it.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  {{- $account := dict "root" $ "name" $pod.account "labels" $labels }}
+  {{- include "raftline.metadata" (set $account "annotations" $.Values.serviceAccount.annotations) | nindent 2 }}
+{{- end }}
 {{- range $ordinal := until (len $shard.members) }}
 ---
 # The StatefulSet finds this claim by its name.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
-  name: data-{{ $shard.name }}-{{ $ordinal }}
-  labels: {{ dict "restores" $shard.name | merge (fromYaml $shard.labels) | toJson }}
-  annotations: {helm.sh/resource-policy: keep}
+  {{- $claim := dict "root" $ "name" (printf "data-%s-%d" $shard.name $ordinal) }}
+  {{- $_ := set $claim "labels" (merge (dict "restores" $shard.name) $shard.labels) }}
+  {{- include "raftline.metadata" (set $claim "annotations" (dict "helm.sh/resource-policy" "keep")) | nindent 2 }}
 spec:
   {{- include "raftline.claim" $.Values | nindent 2 }}
 ---
@@ -18,10 +29,11 @@ apiVersion: v1
 kind: Pod
 metadata:
   name: restore-{{ $shard.name }}-{{ $ordinal }}
-  labels: {{ $labels }}
+  {{- include "raftline.podMetadata" $pod | nindent 2 }}
 spec:
-  {{- include "raftline.pod" $ | nindent 2 }}
-  {{- include "raftline.affinity" $labels | nindent 2 }}
+  {{- include "raftline.pod" $pod | nindent 2 }}
+  # These pods decide where the volumes are, and so where the nodes will run.
+  {{- include "raftline.placement" $pod | nindent 2 }}
   restartPolicy: Never
   containers:
     - name: restore
@@ -39,7 +51,7 @@ spec:
         - {name: data, mountPath: /var/lib/raftline}
   volumes:
     - name: data
-      persistentVolumeClaim: {claimName: data-{{ $shard.name }}-{{ $ordinal }}}
+      persistentVolumeClaim: {claimName: {{ $claim.name }}}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -1,14 +1,19 @@
-//! Runs the pods that the Helm chart renders with other values than the defaults.
+//! Runs the pods that the Helm chart renders with other values than the defaults. The submodules only render it.
+
+mod backups;
+mod releases;
+mod template;
+mod values;
 
 use std::fs::{self, File};
 use std::path::Path;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 use support::tools::require_tool;
 
 use super::engine::{Container, Engine, quote, sh, with_engine};
 use super::procedures::{documented, kubectl};
-use super::{NAMESPACE, StatefulSet, cli, create_secrets, list, pod, poll, wait_for_voters, yaml};
+use super::{NAMESPACE, StatefulSet, cli, create_secrets, pod, poll, wait_for_voters, yaml};
 
 fn render(engine: &Engine, values: &str) -> Vec<Value> {
     let chart = quote(concat!(env!("CARGO_MANIFEST_DIR"), "/config/helm"));
@@ -64,53 +69,6 @@ fn one_node_grows_to_three_and_is_rescued_after_losing_two() {
         wait_for_voters(&pods[2], 3);
         assert_eq!(cli(&pods[2], &["GET", "precious"]), "data");
     });
-}
-
-#[test]
-fn a_new_sharded_release_gets_its_own_name_and_an_installed_one_keeps_its_name() {
-    if !require_tool("helm") {
-        return;
-    }
-    let copy = tempfile::tempdir().unwrap();
-    let (chart, output) = (copy.path().join("helm"), copy.path().join("rendered.yaml"));
-    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/config/helm");
-    sh(&format!("cp -r {} {}", quote(source), quote(&chart)));
-    // Renders the chart as if `lookup` found a ConfigMap with this data. Returns its new data, and the pods' names.
-    let render = |release: &str, installed: &Value| {
-        // Helm prefers the definition in the file whose name sorts first.
-        let definition = [
-            "{{ define \"raftline.installed\" }}",
-            &installed.to_string(),
-            "{{ end }}",
-        ];
-        fs::write(chart.join("templates/_a.tpl"), definition.join(" ")).unwrap();
-        let (chart, path) = (quote(&chart), quote(&output));
-        sh(&format!(
-            "helm template {release} {chart} --kubeconfig /dev/null --set shards=2 >{path}"
-        ));
-        let objects = yaml(&output);
-        let find = |kind: &str| objects.iter().find(|object| object["kind"] == kind).unwrap();
-        let data = find("ConfigMap")["data"].clone();
-        let variables = list(&find("StatefulSet")["spec"]["template"]["spec"]["containers"][0]["env"]);
-        let names = variables
-            .iter()
-            .filter(|variable| variable["name"] == "RAFTLINE_CLUSTER__NAME");
-        let names = names.map(
-            |variable| match variable["valueFrom"]["configMapKeyRef"]["key"].as_str() {
-                Some(key) => data[key].clone(),
-                None => variable["value"].clone(),
-            },
-        );
-        let names: Vec<Value> = names.collect();
-        (data, names)
-    };
-    let [first, second, third] = ["a -n x", "b -n x", "a -n y"].map(|release| render(release, &json!({})));
-    assert!(first.1 != second.1 && first.1 != third.1, "{first:?}");
-    assert_eq!(render("a -n x", &first.0), first);
-    let earlier = json!({"a-s0": "0-8191", "a-s1": "8192-16383"});
-    assert_eq!(render("a -n x", &earlier), (earlier.clone(), vec![]));
-    let named = render("a --set env.RAFTLINE_CLUSTER__NAME=raftline", &json!({}));
-    assert_eq!(named, (earlier, vec![json!("raftline")]));
 }
 
 /// Creates a Secret with a CA of its own, and one certificate for all pods.

@@ -53,7 +53,9 @@ fn value(engine: &Engine, objects: &[Value], spec: &Spec, variable: &Value) -> O
     }
     if let Some(source) = from.get("configMapKeyRef") {
         let map = object(objects, "ConfigMap", text(&source["name"]));
-        return Some(text(&map["data"][text(&source["key"])]).into());
+        let value = map["data"][text(&source["key"])].as_str();
+        assert!(value.is_some() || source["optional"] == true, "{source}");
+        return value.map(String::from);
     }
     let mut value = match from["fieldRef"]["fieldPath"].as_str() {
         Some("metadata.namespace") => NAMESPACE.into(),
