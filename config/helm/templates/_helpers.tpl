@@ -13,14 +13,19 @@ It rejected `enabled`, so a dependency with that value is newer, and can leave t
 {{- end }}
 {{- end }}
 
+{{/* Tells the dependencies of a release apart: the chart's name or alias, after those of any charts in between. */}}
+{{- define "raftline.path" }}
+{{- dir .Template.BasePath | splitList "/charts/" | rest | join "/" | default .Chart.Name }}
+{{- end }}
+
 {{/* The shards, as YAML. A single one has no number, because a StatefulSet's name and selector cannot change. */}}
 {{- define "raftline.shards" }}
 {{- $base := include "raftline.name" . }}
 {{- $count := int .Values.shards }}
 {{- range $index := until $count }}
 {{- $name := eq $count 1 | ternary $base (printf "%s-s%d" $base $index) }}
-- name: {{ $name }}
-  labels: {app.kubernetes.io/name: {{ $base }}{{ if gt $count 1 }}, shard: s{{ $index }}{{ end }}}
+- name: {{ quote $name }}
+  labels: {app.kubernetes.io/name: {{ quote $base }}{{ if gt $count 1 }}, shard: s{{ $index }}{{ end }}}
   slots: "{{ div (mul 16384 $index) $count }}-{{ sub (div (mul 16384 (add1 $index)) $count) 1 }}"
   members:
   {{- range until (int (min 3 $.Values.replicas)) }}
@@ -31,7 +36,7 @@ It rejected `enabled`, so a dependency with that value is newer, and can leave t
 
 {{/* Takes `root`, `name`, and optionally `labels` and `annotations`, to which it adds the common ones. */}}
 {{- define "raftline.metadata" -}}
-name: {{ .name }}
+name: {{ toYaml .name }}
 {{- with merge (dict) (.labels | default dict) (.root.Values.commonLabels | default dict) }}
 labels: {{- toYaml . | nindent 2 }}
 {{- end }}

@@ -34,7 +34,9 @@ securityContext:
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: {type: RuntimeDefault}
 {{- $secrets := list }}
-{{- range concat (($values.global).imagePullSecrets | default list) ($values.imagePullSecrets | default list) }}
+{{- /* The schema leaves `global` to the parent chart, and some charts put a single secret there. */}}
+{{- $global := ($values.global).imagePullSecrets | default list }}
+{{- range concat (kindIs "slice" $global | ternary $global (list $global)) ($values.imagePullSecrets | default list) }}
   {{- $secrets = append $secrets (kindIs "string" . | ternary (dict "name" .) .) }}
 {{- end }}
 {{- $fields := pick $values "nodeSelector" "tolerations" "priorityClassName" }}

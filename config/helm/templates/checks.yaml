@@ -1,17 +1,18 @@
 {{- /* Rejects a harmful change before any object is touched. `lookup` finds nothing under `helm template`. */}}
 {{- $name := include "raftline.name" . }}
-{{- if not (regexMatch "^[a-z][a-z0-9-]{0,39}$" $name) }}
-  {{- $rule := "must start with a letter, and have at most 40 letters, digits and hyphens" }}
+{{- $path := include "raftline.path" . }}
+{{- if not (regexMatch "^[a-z]([a-z0-9-]{0,38}[a-z0-9])?$" $name) }}
+  {{- $rule := "must start with a letter, not end with a hyphen, and have at most 40 letters, digits and hyphens" }}
   {{- fail (printf "the name %q %s; set fullnameOverride, or rename the release" $name $rule) }}
 {{- end }}
 
 {{- /* `.Release` is the only value that the dependencies of one chart share. */}}
 {{- $key := print "raftline/" $name }}
 {{- with get .Release $key }}
-  {{- $remedy := "set `enabled` or fullnameOverride for the new one" }}
-  {{- fail (printf "the dependencies %s and %s are both named %s; %s" . $.Chart.Name $name $remedy) }}
+  {{- $remedy := "set fullnameOverride for the new one" }}
+  {{- fail (printf "the dependencies %s and %s are both named %s; %s" . $path $name $remedy) }}
 {{- end }}
-{{- $_ := set .Release $key .Chart.Name }}
+{{- $_ := set .Release $key $path }}
 
 {{- range $value := list "commonLabels" "podLabels" }}
   {{- range $label := list "app.kubernetes.io/name" "shard" "restores" }}
@@ -39,14 +40,25 @@
   {{- fail (printf "shards cannot change from %d to %v, as no key would move; %s" $installed .Values.shards $remedy) }}
 {{- end }}
 
+{{- /* A chart from `helm create` takes the release's name too, if that contains its own. */}}
+{{- $isDefault := and (eq $name .Release.Name) (not .Values.fullnameOverride) }}
+{{- if and $isDefault (not $installed) (include "raftline.isConnected" .) }}
+  {{- range $parent := splitList "/charts/" .Template.BasePath | initial }}
+    {{- if contains $parent $name }}
+      {{- $remedy := printf "set %s.enabled=true or %s.fullnameOverride" $.Chart.Name $.Chart.Name }}
+      {{- fail (printf "the name %s may clash with the objects of the chart %s; %s" $name $parent $remedy) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+
 {{- /* A StatefulSet from the chart of raftline 0.1.3 does not say which dependency it belongs to. */}}
 {{- range $sets }}
   {{- $annotations := .metadata.annotations | default dict }}
   {{- $isNode := eq (first .spec.template.spec.containers).name "raftline" }}
   {{- $isInRelease := eq (get $annotations "meta.helm.sh/release-name") $.Release.Name }}
-  {{- $chart := get $annotations "raftline/chart" | default (empty $installed | ternary $.Chart.Name "") }}
+  {{- $chart := get $annotations "raftline/chart" | default (empty $installed | ternary $path "") }}
   {{- $current := .spec.serviceName | default "" | trimSuffix "-nodes" }}
-  {{- if and $isNode $isInRelease (eq $chart $.Chart.Name) (ne $current $name) }}
+  {{- if and $isNode $isInRelease (eq $chart $path) (ne $current $name) }}
     {{- $remedy := printf "set fullnameOverride=%s, or if this dependency is new, upgrade without it first" $current }}
     {{- fail (printf "the name cannot change from %s to %s, as no key would move; %s" $current $name $remedy) }}
   {{- end }}

@@ -9,7 +9,7 @@ spec:
   clusterIP: None
   # A pod becomes ready only after it has reached the others by name.
   publishNotReadyAddresses: true
-  selector: {app.kubernetes.io/name: {{ $name }}}
+  selector: {app.kubernetes.io/name: {{ toYaml $name }}}
   ports:
     - {name: client, port: 7238}
     - {name: peer, port: 7239}
@@ -22,7 +22,7 @@ metadata:
   {{- $annotations := (.Values.service).annotations }}
   {{- include "raftline.metadata" (dict "root" $ "name" $name "annotations" $annotations) | nindent 2 }}
 spec:
-  selector: {app.kubernetes.io/name: {{ $name }}}
+  selector: {app.kubernetes.io/name: {{ toYaml $name }}}
   ports:
     - {name: client, port: 7238}
 ---
@@ -33,12 +33,12 @@ metadata:
   {{- include "raftline.metadata" (dict "root" $ "name" $name) | nindent 2 }}
 spec:
   podSelector:
-    matchLabels: {app.kubernetes.io/name: {{ $name }}}
+    matchLabels: {app.kubernetes.io/name: {{ toYaml $name }}}
   policyTypes: [Ingress]
   ingress:
     - ports: [{port: 7238}, {port: 7240}]
     - ports: [{port: 7239}]
       from:
         - podSelector:
-            matchLabels: {app.kubernetes.io/name: {{ $name }}}
+            matchLabels: {app.kubernetes.io/name: {{ toYaml $name }}}
 {{- end }}

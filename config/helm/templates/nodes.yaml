@@ -22,7 +22,7 @@ data:
   cluster.name: {{ quote . }}
   {{- end }}
   {{- range $shards }}
-  {{ .name }}: {{ quote .slots }}
+  {{ toYaml .name }}: {{ quote .slots }}
   {{- end }}
 {{- range $shards }}
 ---
@@ -30,7 +30,7 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   {{- /* checks.yaml reads this annotation. */}}
-  {{- $origin := dict "raftline/chart" $.Chart.Name }}
+  {{- $origin := dict "raftline/chart" (include "raftline.path" $) }}
   {{- include "raftline.metadata" (dict "root" $ "name" .name "annotations" $origin) | nindent 2 }}
 spec:
   replicas: {{ $.Values.replicas }}
@@ -68,7 +68,7 @@ spec:
               value: /etc/raftline/password
             - name: {{ $isSharded | ternary "RAFTLINE_SHARD__SLOTS" "SLOTS" }}
               valueFrom:
-                configMapKeyRef: {name: {{ $name }}-slots, key: {{ .name }}}
+                configMapKeyRef: {name: {{ $name }}-slots, key: {{ toYaml .name }}}
             {{- if and (or $clusterName $isSharded) (not (hasKey $.Values.env "RAFTLINE_CLUSTER__NAME")) }}
             # Optional, so that the pods keep their name whether or not the installed, immutable ConfigMap has one.
             - name: RAFTLINE_CLUSTER__NAME

@@ -102,6 +102,35 @@ fn an_installed_dependency_keeps_its_name_when_another_is_added() {
 }
 
 #[test]
+fn two_charts_of_one_release_can_each_depend_on_raftline() {
+    let Some(chart) = Chart::application(&json!([{"name": "raftline", "version": "*"}])) else {
+        return;
+    };
+    chart.add_intermediate("billing");
+    let upgrade = |name: &str| format!("a --is-upgrade --set billing.raftline.fullnameOverride={name}");
+    chart.connect("a", &chart.render(&upgrade("b"), ""));
+    assert_eq!(of_kind(&chart.render(&upgrade("b"), ""), "StatefulSet").len(), 2);
+    chart.assert_rejects(&upgrade("c"), "", "cannot change from b to c");
+}
+
+#[test]
+fn only_an_installed_dependency_may_have_the_name_of_the_application() {
+    let Some(chart) = Chart::application(&json!([{"name": "raftline", "version": "*"}])) else {
+        return;
+    };
+    let installed = chart.render("shop", "");
+    chart.connect("shop", &[]);
+    chart.assert_rejects("shop", "", "set raftline.enabled=true");
+    object(
+        &chart.render("shop --set raftline.enabled=true", ""),
+        "StatefulSet",
+        "shop-raftline",
+    );
+    chart.connect("shop", &installed);
+    object(&chart.render("shop --is-upgrade", ""), "StatefulSet", "shop");
+}
+
+#[test]
 fn a_rollback_is_rejected_exactly_if_it_lowers_the_replicas() {
     let Some(chart) = Chart::new() else { return };
     let is_hook = |object: &Value| object["metadata"]["annotations"]["helm.sh/hook"] == "pre-rollback";

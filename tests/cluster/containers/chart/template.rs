@@ -49,6 +49,16 @@ impl Chart {
         Some(chart)
     }
 
+    /// Adds a dependency with this name to the application, which itself depends on raftline's chart.
+    pub fn add_intermediate(&self, name: &str) {
+        let directory = self.root.join("charts").join(name);
+        fs::create_dir_all(directory.join("charts")).unwrap();
+        let chart = json!({"apiVersion": "v2", "name": name, "version": "0.1.0"});
+        fs::write(directory.join("Chart.yaml"), chart.to_string()).unwrap();
+        let charts = directory.join("charts");
+        sh(&format!("cp -r {} {}", quote(&self.copy), quote(&charts)));
+    }
+
     /// From now on, `lookup` reaches a cluster in which the release has installed these objects.
     pub fn connect(&self, release: &str, objects: &[Value]) {
         let mut found = json!({"StatefulSet/": {"items": []}});

@@ -201,6 +201,31 @@ fn dependencies_share_no_name_or_pod_with_the_application() {
 }
 
 #[test]
+fn names_stay_strings_and_a_global_secret_needs_no_list() {
+    let Some(chart) = Chart::new() else { return };
+    let values = json!({
+        "fullnameOverride": "null",
+        "serviceAccount": {"create": true, "name": "123"},
+        "global": {"imagePullSecrets": "all"},
+    });
+    let objects = chart.render("a", values);
+    let pod = pod_of(object(&objects, "StatefulSet", "null")).unwrap();
+    assert!(selects(
+        &object(&objects, "Service", "null")["spec"]["selector"],
+        pod
+    ));
+    assert_eq!(
+        object(&objects, "ConfigMap", "null-slots")["data"]["null"],
+        "0-16383"
+    );
+    assert_eq!(
+        pod["spec"]["serviceAccountName"],
+        object(&objects, "ServiceAccount", "123")["metadata"]["name"]
+    );
+    assert_eq!(pod["spec"]["imagePullSecrets"], json!([{"name": "all"}]));
+}
+
+#[test]
 fn harmful_values_are_rejected() {
     let Some(chart) = Chart::new() else { return };
     for (values, cause) in [
@@ -210,6 +235,7 @@ fn harmful_values_are_rejected() {
             "commonLabels cannot set",
         ),
         (json!({"nameOverride": "x".repeat(39)}), "at most 40"),
+        (json!({"fullnameOverride": "a-"}), "not end with a hyphen"),
         (json!({"backup": {"after": {"args": ["copy"]}}}), "image"),
         (json!({"nodeSelectors": {}}), "nodeSelectors"),
     ] {
