@@ -21,7 +21,7 @@ fn hash_tag(key: &[u8]) -> Option<&[u8]> {
 }
 
 /// Consecutive slots, at least one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
 pub(crate) struct SlotRange {
     pub(crate) first: u16,
     pub(crate) last: u16,
@@ -55,7 +55,13 @@ impl SlotRange {
 
     /// One of `count` equal parts, numbered from 0. There are at most [`SLOTS`].
     pub(crate) fn share(number: usize, count: usize) -> SlotRange {
-        let start = |number: usize| (usize::from(SLOTS) * number / count) as u16;
+        SlotRange::ALL.part(number, count)
+    }
+
+    /// The same within this range, which must have at least `count` slots.
+    pub(crate) fn part(self, number: usize, count: usize) -> SlotRange {
+        let start =
+            |number: usize| self.first + (usize::from(self.last - self.first + 1) * number / count) as u16;
         SlotRange {
             first: start(number),
             last: start(number + 1) - 1,

@@ -22,6 +22,7 @@ mod restore;
 mod retention;
 mod rewind;
 mod serve;
+mod split;
 mod status;
 mod survivor;
 mod transfer;
@@ -100,6 +101,8 @@ enum Command {
     Backup(backup::Arguments),
     /// Create a new cluster from a backup
     Restore(restore::Arguments),
+    /// Move the keys of a shard to two or more new shards
+    Split(split::Arguments),
     /// Generate the configuration, certificates and passwords of a cluster
     Init(init::Arguments),
     /// Hash a password for the configuration file
@@ -185,6 +188,7 @@ pub fn run() -> ExitCode {
         Command::Inspect(arguments) => inspect::run(&arguments),
         Command::Backup(arguments) => backup::run(arguments),
         Command::Restore(arguments) => restore::run(&arguments),
+        Command::Split(arguments) => split::run(&arguments),
         Command::Init(arguments) => init::run(&arguments),
         Command::HashPassword(_) => hash_password::run(),
         Command::Completions(arguments) => generate::completions(&arguments, Arguments::command()),

@@ -112,6 +112,13 @@ fn select_slots(store: Store, arguments: &Arguments) -> anyhow::Result<Store> {
             "the backup's shard was not fenced: before you start this one, check that no other serves slots {wanted}"
         ));
     }
+    if let Some(split) = store.own_split() {
+        warn(format_args!(
+            "raftline split has assigned the slots to {}: before you start this shard, make sure that no node of \
+             those parts can serve slots {wanted}",
+            split.describe()
+        ));
+    }
     Ok(store.into_shard(wanted))
 }
 

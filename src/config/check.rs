@@ -25,6 +25,13 @@ pub(super) fn config(source: &mut Source, config: &Config, extensions: &Extensio
         if extensions.auto_join {
             auto_join(source, config, extensions);
         }
+        if extensions.awaits_split && extensions.slots.is_none() {
+            source.reject_key(
+                "shard.await_split",
+                "true",
+                "false, because shard.slots is not set",
+            );
+        }
         tls(source, config);
     }
 }

@@ -56,6 +56,8 @@ pub struct Extensions {
     pub(crate) slots: Option<SlotRange>,
     /// `shard.seeds`.
     pub(crate) shard_seeds: Vec<String>,
+    /// `shard.await_split`.
+    pub(crate) awaits_split: bool,
     /// `redis.mode`.
     pub(crate) redis_mode: RedisMode,
     /// `limits.tcp_keepalive`; `None` is the default.
@@ -106,6 +108,7 @@ impl Extensions {
             priority,
             slots,
             shard_seeds,
+            awaits_split,
             allow_unauthenticated_clients: _,
             allow_plaintext_peers: _,
             is_from_init: _,
@@ -139,6 +142,7 @@ impl Extensions {
             ("node.priority", self.priority != *priority),
             ("shard.slots", self.slots != *slots),
             ("shard.seeds", self.shard_seeds != *shard_seeds),
+            ("shard.await_split", self.awaits_split != *awaits_split),
             ("redis.mode", self.redis_mode != *redis_mode),
         ];
         keys.into_iter()

@@ -376,10 +376,11 @@ fn limits(source: &mut Source, extensions: &mut Extensions) -> Limits {
 }
 
 fn shard(source: &mut Source, extensions: &mut Extensions) {
-    let mut table = source.section("shard", &["slots", "seeds"]);
+    let mut table = source.section("shard", &["slots", "seeds", "await_split"]);
     extensions.slots = source.read(&mut table, "slots", SlotRange::SYNTAX, |item| {
         SlotRange::parse(item.string()?)
     });
+    extensions.awaits_split = flag(source, &mut table, "await_split", false);
     let Some(item) = source.take(&mut table, "seeds") else {
         return;
     };

@@ -97,7 +97,7 @@ pub(crate) use commands::leases::{Lease, RenewLease, RenewLeases};
 pub(crate) use commands::pubsub::{GetEventFilter, RelayMessages};
 pub(crate) use commands::redelivery::{GetRedeliverKeys, ReturnOverdue, SetRedeliverKeys, SettleReceipts};
 pub(crate) use commands::reservations::TakeReserved;
-pub(crate) use commands::shard::{AssignSlots, Fence, SetRoster};
+pub(crate) use commands::shard::{AssignSlots, BeginSplit, CompleteSplit, Fence, SetRoster};
 pub(crate) use commands::spec::{CommandInfo, CommandSpec, Parsed, spec, subcommand};
 pub(crate) use commands::strings::{Slice, slice};
 pub(crate) use commands::users::{DeleteUsers, SetUser, SetUserV4};
@@ -132,6 +132,7 @@ pub(crate) use state::reservations::{Extent, ReservationId, Reservations, Target
 pub(crate) use state::script_cache::ScriptCounts;
 pub(crate) use state::sha::Sha;
 pub(crate) use state::shard::Shard;
+pub(crate) use state::split::Split;
 pub(crate) use state::stored_users::{StoredUser, StoredUsers, USER_RULES_MAX, UserRule};
 pub(crate) use state::unconfirmed::{REDELIVER_AFTER_MS, RedeliveryCounts};
 pub(crate) use state::user::User;

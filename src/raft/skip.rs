@@ -10,9 +10,18 @@
 
 use super::journal::StepDown;
 use super::node::{Raft, Role};
-use super::types::Index;
+use super::types::{Index, Term};
 
 impl Raft {
+    /// Lets an empty server install a first state from outside its cluster, whose snapshot has this term.
+    /// [`Raft::install_snapshot`] must follow at once. No other server can lead, so this one campaigns early.
+    pub(crate) fn begin_in(&mut self, term: Term) {
+        self.become_follower(term.max(self.hard_state.term), None);
+        if let Role::Follower(follower) = &mut self.role {
+            follower.election_deadline = self.now.after(self.options.heartbeat_interval_ms);
+        }
+    }
+
     /// Voids the entries after the committed entry `end`. [`Raft::install_snapshot`] must follow at once.
     pub(crate) fn end_log_at(&mut self, end: Index) {
         (self.commit_index, self.last_applied) = (end, end);

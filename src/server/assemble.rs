@@ -290,6 +290,7 @@ fn node_settings(config: &Config, extensions: &Extensions) -> node::Settings {
         join_secret: extensions.join_secret.clone(),
         priority: extensions.priority,
         slots: extensions.slots,
+        awaits_split: extensions.awaits_split,
         execution_limits: Some((limits::EXECUTION_MAX_BYTES as u64, to_ms(execution_time))),
     }
 }

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 
 /// A directory in which shell commands run, and the nodes that were started there.
 ///
-/// `$N1`, `$N2` and `$N3` are free client addresses, and `$P1`, `$P2` and `$P3` their peer addresses.
+/// `$N1` to `$N7` are free client addresses, and `$P1` to `$P7` their peer addresses.
 pub struct Deployment {
     directory: TempDir,
     host: Host,
@@ -44,7 +44,7 @@ impl Deployment {
             .env_clear()
             .env("PATH", path)
             .env("RAFTLINE_STORAGE__SEGMENT_SIZE", "1MiB");
-        for id in 1..=3 {
+        for id in 1..=7 {
             command.env(format!("N{id}"), self.host.address(4 * id).to_string());
             command.env(format!("P{id}"), self.host.address(4 * id + 1).to_string());
         }
@@ -507,7 +507,7 @@ fn init_writes_secured_shards_that_can_grow() {
     it.wait_for(&format!("{CLI} --addr $N3 DBSIZE | sed s/^/keys=/"), "keys=1");
 
     let instructions = it.sh(0, "raftline init --dir prod --add $N3 --slots 0-99");
-    assert!(instructions.contains("restore --slots 0-99"), "{instructions}");
+    assert!(instructions.contains("raftline split"), "{instructions}");
     it.sh(0, "raftline check-config prod/node-4/raftline.toml");
     assert_eq!(
         it.sh(0, "grep -o '{ id = .' prod/node-4/raftline.toml"),

@@ -1,4 +1,6 @@
-//! The split of a shard, as the manual describes it.
+//! The split of a shard by hand, with a fence, a backup and restores.
+
+mod command;
 
 use support::client::Reply;
 use support::cluster::Cluster;
@@ -120,6 +122,12 @@ fn a_split_keeps_every_key_once_with_rising_fencing_tokens() {
         shards[3].call(1, &format!("LEASE KEEPALIVE {lease}")),
         Reply::Integer(600_000)
     );
+    wait_until("the end of the split", SOON, || {
+        match tool(&["status", "--addr", &address]) {
+            (Some(0), said) if said.contains("can be stopped") => Ok(()),
+            other => Err(other),
+        }
+    });
     let (code, said) = tool(&["export", "--addr", &address, &path("old.rdb")]);
     assert!(code == Some(1) && said.contains("--stale"), "{said}");
     succeed(&["export", "--stale", "--addr", &address, &path("old.rdb")]);

@@ -271,8 +271,10 @@ impl Permissions {
             // These show other users' arguments.
             Action::Local(Local::Administer(Administration::SlowlogGet(_)))
             | Action::Connection(ConnectionAction::Monitor) => self.grants.check_scope(Scope::Everything),
-            // RAFT FENCE.
-            Action::Operate(task) if task.is_write() => self.grants.check_scope(Scope::Everything),
+            // RAFT FENCE and RAFT SPLIT.
+            Action::Operate(task) if task.is_write() || matches!(task, crate::node::Task::Split(_)) => {
+                self.grants.check_scope(Scope::Everything)
+            }
             Action::Connection(ConnectionAction::Select(Selection::Unchecked(db))) => {
                 self.grants.check_database(*db)
             }

@@ -25,6 +25,7 @@ mod once;
 mod pubsub;
 pub(super) mod secrets;
 mod server;
+pub(super) mod split;
 mod syntax;
 pub(super) mod tracking;
 mod transaction;

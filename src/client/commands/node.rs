@@ -18,9 +18,9 @@ pub(super) const SPECS: &[CommandSpec] = &[
     spec("RAFT", -2, ADMIN, &[])
         .syntax(
             "STATUS|MEMBERS|CLUSTER|EVENTS|ADD|PROMOTE|REMOVE|TRANSFER|SNAPSHOT|\
-             BACKUP|VERIFY|REBUILD|SYNCTIME|FENCE|HELP",
+             BACKUP|VERIFY|REBUILD|SYNCTIME|FENCE|SPLIT|HELP",
         )
-        .summary("administers the cluster; see RAFT HELP")
+        .summary("manages the cluster; see RAFT HELP")
         .subcommands(SUBCOMMANDS),
 ];
 
@@ -95,6 +95,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         .syntax("first-last")
         .summary("gives up this cluster's slots for good, before it is split; the range must name all of them")
         .parser(fence),
+    super::split::SPEC,
     CommandSpec::HELP,
 ];
 

@@ -15,6 +15,8 @@ pub(crate) fn has_secret(mut argv: &[Bytes]) -> bool {
             "seq" => 2,
             "hello" => return arguments.len() > 1,
             "acl" => return mentions(&["setuser", "dryrun"]),
+            // The chunks of a backup hold password hashes.
+            "raft" => return mentions(&["chunk"]),
             "config" | "sentinel" | "migrate" => return mentions(&["pass", "auth"]),
             name => return name.starts_with("auth"),
         };

@@ -7,6 +7,7 @@ use crate::base::counter::Counter;
 use crate::base::escape::excerpt;
 use crate::client::commands::administration::Administration;
 use crate::client::commands::secrets::has_secret;
+use crate::client::commands::split;
 use crate::client::commands::{Action, Local, ViewRead, subcommand_of};
 use crate::kv::{Argv, Mutation};
 use crate::net::LogLimit;
@@ -55,7 +56,7 @@ pub(in crate::client) fn applies_to(action: &Action) -> bool {
     match action {
         Action::Write(mutation) => is_logged(mutation),
         Action::Retryable(_, mutation) => is_logged(mutation),
-        Action::Operate(_) => true,
+        Action::Operate(task) => !split::is_repeated(task),
         Action::View(read) => matches!(**read, ViewRead::Backup { .. }),
         Action::Local(Local::Administer(command)) => matches!(
             command,

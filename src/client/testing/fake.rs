@@ -128,7 +128,7 @@ async fn drive(
                 }
                 Task::Census(request, _) => census(peer.get(), &request),
                 Task::Inspect(_) | Task::Rescue(_) | Task::SyncTime => Outcome::Reply(Reply::Ok),
-                Task::Replication(_) | Task::Applied(_) => Outcome::Reply(Reply::Ok),
+                Task::Replication(_) | Task::Applied(_) | Task::Split(_) => Outcome::Reply(Reply::Ok),
                 Task::Block { db, command, .. } => match command.attempt(None) {
                     Statement::Write(pop) => {
                         apply(&mut store, &feeds, &Write::new(pop, None).in_database(db))

@@ -39,6 +39,9 @@ pub(super) struct Cluster {
     /// The `[[auth.users]]` tables.
     #[serde(skip)]
     users: String,
+    /// Whether the nodes that this run adds get their keys from a split.
+    #[serde(skip)]
+    awaits_split: bool,
 }
 
 /// A node that gets no more certificates. Its ID is not used again.
@@ -112,6 +115,7 @@ impl Cluster {
             nodes,
             forgotten: Vec::new(),
             extra_names: Vec::new(),
+            awaits_split: false,
         };
         let record = format!(
             "# `raftline init` reads this file for --add and --renew. If a node moves, update its host.\n\
@@ -197,8 +201,26 @@ impl Cluster {
         Ok(true)
     }
 
-    /// Makes new nodes the initial members of their shard.
+    /// Fails unless one shard has exactly these slots. A cluster without shards has all.
+    pub(super) fn check_shard(&self, slots: SlotRange) -> anyhow::Result<()> {
+        let mut known: Vec<_> = self
+            .nodes
+            .iter()
+            .map(|node| node.slots.unwrap_or(SlotRange::ALL))
+            .collect();
+        known.dedup();
+        let names: Vec<_> = known.iter().map(SlotRange::to_string).collect();
+        ensure!(
+            known.contains(&slots),
+            "--split needs the slots of one shard: {}",
+            names.join(", ")
+        );
+        Ok(())
+    }
+
+    /// Makes new nodes the initial members of a part of a split.
     pub(super) fn add_founders(&mut self, nodes: &[Node]) {
+        self.awaits_split = true;
         self.auto_join &= nodes.len() >= AUTO_JOIN_NODES_MIN;
         self.nodes.extend_from_slice(nodes);
     }
@@ -314,7 +336,12 @@ impl Cluster {
         };
         let seeds: Vec<_> = self.nodes.iter().map(|node| node.host.peer()).collect();
         let shard = node.slots.map_or(String::new(), |slots| {
-            format!("\n[shard]\nslots = \"{slots}\"\nseeds = {seeds:?}\n")
+            let split = if self.awaits_split {
+                "await_split = true\n"
+            } else {
+                ""
+            };
+            format!("\n[shard]\nslots = \"{slots}\"\nseeds = {seeds:?}\n{split}")
         });
         let [client, peer, admin] = node.host.listeners();
         let (id, name, users) = (node.id, &self.name, &self.users);

@@ -57,13 +57,21 @@ pub(super) fn added(
     text
 }
 
-pub(super) fn split(files: &Files, nodes: &[Node], slots: SlotRange) -> String {
+/// `has_all_parts` says that the nodes cover the slots of the old shard.
+pub(super) fn split(files: &Files, nodes: &[Node], has_all_parts: bool) -> String {
+    let firsts = nodes
+        .chunk_by(|a, b| a.slots == b.slots)
+        .filter_map(<[Node]>::first);
+    let firsts: String = firsts.map(|node| format!(" '{}'", node.host.client())).collect();
+    let (condition, others) = match has_all_parts {
+        true => ("Then", ""),
+        false => ("Once the other parts run too", " A-NODE-OF-EACH-OTHER-PART"),
+    };
     format!(
-        "These hosts form a new shard. Before they start, fence and back up the shard that has slots {slots} now,\n\
-         and run `raftline restore --slots {slots}` on each of them.\n\n{}\n\
-         Update RAFTLINE_ADDR in {ADMIN_FILE}. For the old shard's nodes, update the slots in cluster.toml, or use\n\
-         --forget.",
-        start(files, nodes)
+        "{}\nThe nodes wait for their keys. {condition}, on this machine:\n  . {}\n  raftline split{firsts}{others}\n\n\
+         Afterwards, replace the old shard's hosts in RAFTLINE_ADDR in {ADMIN_FILE}, and --forget its nodes.",
+        start(files, nodes),
+        files.quoted(ADMIN_FILE)
     )
 }
 

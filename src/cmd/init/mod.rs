@@ -31,6 +31,7 @@ Examples:
   raftline init --dir prod 10.0.0.1 10.0.0.2 10.0.0.3     prepare a new cluster
   raftline init --dir prod --shards 2 a1 a2 a3 b1 b2 b3   prepare two shards of three nodes each
   raftline init --dir prod --add 10.0.0.4                 prepare another node
+  raftline init --dir prod --split 0-8191 HOST...         prepare the new nodes for `raftline split`
   raftline init --dir prod --renew                        issue new certificates for all nodes
   raftline init --dir prod --renew --extra-name kv.lan    also make them valid for a shared name
   raftline init --dir prod --forget 3                     issue no more certificates for a removed node")]
@@ -48,7 +49,7 @@ pub(super) struct Arguments {
     /// The name of the new cluster
     #[arg(long, default_value = "raftline", value_parser = name, conflicts_with_all = ["add", "renew"])]
     name: String,
-    /// Divide the hosts, in the given order, and the hash slots among this many shards
+    /// Divide the hosts, in the given order, and the hash slots among this many shards; 2 with --split
     #[arg(long, value_name = "N", conflicts_with_all = ["add", "renew", "forget"])]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=256))]
     shards: Option<u16>,
@@ -56,6 +57,10 @@ pub(super) struct Arguments {
     #[arg(long, value_name = "FIRST-LAST", requires = "add", value_parser = SlotRange::from_argument)]
     #[arg(conflicts_with_all = ["shards", "name", "renew", "forget"])]
     slots: Option<SlotRange>,
+    /// Write bundles for hosts that will take over from the shard with these slots; 0-16383 without shards
+    #[arg(long, value_name = "FIRST-LAST", value_parser = SlotRange::from_argument)]
+    #[arg(conflicts_with_all = ["add", "slots", "name", "renew", "forget"])]
+    split: Option<SlotRange>,
     /// Write bundles for hosts that will join the cluster in DIR
     #[arg(long)]
     add: bool,
@@ -79,13 +84,19 @@ pub(super) struct Arguments {
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
-    check_hosts(&arguments.hosts, arguments.shards.unwrap_or(1).into()).map_err(Failure::Usage)?;
+    let shards = arguments
+        .shards
+        .map_or(1 + usize::from(arguments.split.is_some()), usize::from);
+    check_hosts(&arguments.hosts, shards).map_err(Failure::Usage)?;
     let mut files = Files::new(&arguments.dir).map_err(Failure::usage)?;
     let instructions = match (arguments.add, arguments.renew) {
         (true, _) => add(&mut files, arguments),
         (_, true) => renew(&mut files, arguments),
         _ if !arguments.forget.is_empty() => forget(&mut files, &arguments.forget),
-        _ => create(&mut files, arguments),
+        _ => match arguments.split {
+            Some(slots) => split(&mut files, arguments, slots, shards),
+            None => create(&mut files, arguments),
+        },
     }?;
     files.write()?;
     tell(instructions)
@@ -101,14 +112,40 @@ fn create(files: &mut Files, arguments: &Arguments) -> anyhow::Result<String> {
     Ok(instructions::created(files, cluster.nodes()))
 }
 
-fn add(files: &mut Files, arguments: &Arguments) -> anyhow::Result<String> {
-    let mut cluster = Cluster::load(files)?;
+/// Loads a cluster that gets more hosts.
+fn load(files: &Files, arguments: &Arguments) -> anyhow::Result<(Cluster, Authority)> {
+    let cluster = Cluster::load(files)?;
     let authority = Authority::load(files, arguments.valid_for)?;
     // Overlapping ports are allowed here, because a recorded node may have been removed.
     if let Some((known, host)) = cluster.nodes().last().zip(arguments.hosts.first()) {
         check_reachable(&known.host, host)
             .map_err(|error| anyhow!("{error}. If a node has moved, update its host in cluster.toml"))?;
     }
+    Ok((cluster, authority))
+}
+
+fn split(files: &mut Files, arguments: &Arguments, slots: SlotRange, count: usize) -> anyhow::Result<String> {
+    let (mut cluster, authority) = load(files, arguments)?;
+    cluster.check_shard(slots)?;
+    ensure!(
+        (2..=usize::from(slots.last - slots.first) + 1).contains(&count),
+        "--shards must be at least 2, and at most the number of slots in {slots}"
+    );
+    cluster.add_names(files, &arguments.extra_name)?;
+    let mut nodes = Vec::new();
+    for (number, hosts) in arguments.hosts.chunks(arguments.hosts.len() / count).enumerate() {
+        let founders = cluster.add(files, hosts, Some(slots.part(number, count)));
+        cluster.add_founders(&founders);
+        nodes.extend(founders);
+    }
+    for node in &nodes {
+        cluster.bundle(files, &authority, node)?;
+    }
+    Ok(instructions::split(files, &nodes, true))
+}
+
+fn add(files: &mut Files, arguments: &Arguments) -> anyhow::Result<String> {
+    let (mut cluster, authority) = load(files, arguments)?;
     let has_new_names = cluster.add_names(files, &arguments.extra_name)?;
     let is_split = cluster.is_split(arguments.slots)?;
     let nodes = cluster.add(files, &arguments.hosts, arguments.slots);
@@ -118,8 +155,8 @@ fn add(files: &mut Files, arguments: &Arguments) -> anyhow::Result<String> {
     for node in &nodes {
         cluster.bundle(files, &authority, node)?;
     }
-    if let Some(slots) = arguments.slots.filter(|_| is_split) {
-        return Ok(instructions::split(files, &nodes, slots));
+    if is_split {
+        return Ok(instructions::split(files, &nodes, false));
     }
     Ok(instructions::added(
         files,

@@ -19,6 +19,7 @@ use self::table::{cell, write_table};
 use super::remote::{Affinity, Link, Request, request};
 use super::{Failure, NodeArguments, positive_duration, runtime, tell};
 use crate::base::words::printable;
+use crate::kv::Split;
 use crate::net::{Resolver, TlsClient};
 use crate::node::{ClusterHealth, ClusterMember, ClusterView, LinkState, Resources};
 
@@ -32,7 +33,7 @@ const COLUMNS: [&str; 9] = [
 Any node reports on all members, and names the other shards.
 The next address is tried if a node is down or has no quorum.
 
-Exit codes: 0 healthy; 1 a problem, or no member replied; 2 invalid arguments.")]
+Exit codes: 0 healthy, or replaced by a split; 1 a problem, or no member replied; 2 invalid arguments.")]
 pub(super) struct Arguments {
     #[command(flatten)]
     nodes: NodeArguments,
@@ -57,8 +58,8 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
         let affinity = Affinity::default();
         let report = nodes.report(&affinity).await?;
         anyhow::Ok(match affinity.slots() {
-            Some(slots) => shards::report(nodes, &affinity, slots, report).await,
-            None => report,
+            Some(slots) if !report.is_split => shards::report(nodes, &affinity, slots, report).await,
+            _ => report,
         })
     });
     // A name lookup that hangs must not delay the exit.
@@ -140,6 +141,9 @@ struct Report {
     warnings: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     shards: Vec<ShardReport>,
+    /// Whether other shards have replaced this one, so that its problems no longer matter.
+    #[serde(rename = "split_complete", skip_serializing_if = "std::ops::Not::not")]
+    is_split: bool,
 }
 
 #[derive(Clone, Serialize)]
@@ -159,15 +163,20 @@ struct Row {
 
 impl Report {
     fn new(view: &ClusterView, warnings: Vec<String>) -> Report {
+        let views = view.members.iter().filter_map(|member| member.view.as_ref());
+        let is_split = views
+            .flat_map(|view| &view.problems)
+            .any(|text| text.starts_with(Split::COMPLETE));
         Report {
             cluster: view.cluster.clone(),
             health: view.health,
             leader: view.leader,
             term: view.term,
             members: view.members.iter().map(Row::new).collect(),
-            problems: problems(view),
+            problems: if is_split { Vec::new() } else { problems(view) },
             warnings,
             shards: Vec::new(),
+            is_split,
         }
     }
 
@@ -260,6 +269,9 @@ impl fmt::Display for Report {
         self.shards.iter().try_for_each(|shard| shard.fmt(out))?;
         for text in &self.warnings {
             writeln!(out, "WARNING: {}", printable(text))?;
+        }
+        if self.is_split {
+            return write!(out, "{}: these nodes can be stopped", Split::COMPLETE);
         }
         let health = self.verdict();
         write!(out, "cluster {} is {health}", printable(&self.cluster))?;

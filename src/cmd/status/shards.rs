@@ -76,6 +76,7 @@ fn unreachable(cluster: &str, error: &anyhow::Error) -> Report {
         problems: vec![error.to_string().replace("\n ", ";")],
         warnings: Vec::new(),
         shards: Vec::new(),
+        is_split: false,
     }
 }
 

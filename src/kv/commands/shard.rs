@@ -4,7 +4,7 @@ use super::prelude::*;
 use crate::base::slot::{SlotRange, key_slot};
 use crate::kv::codec::fields::Reader;
 use crate::kv::state::shard::id_slot;
-use crate::kv::{FeatureLevel, Shard, Store, UpdateWaiters, WaiterId};
+use crate::kv::{FeatureLevel, Shard, Split, Store, UpdateWaiters, WaiterId};
 
 operations! {
     writes {
@@ -12,6 +12,9 @@ operations! {
         // The range confirms that the operator has reached the intended cluster.
         217 => V4("RAFT FENCE") Fence { slots: SlotRange } in Scope::Internal, ONLY_REMOVES;
         233 => V5("the list of shards") SetRoster { roster: Bytes } in Scope::Internal, ONLY_REMOVES;
+        234 => V5("RAFT SPLIT FENCE") BeginSplit { source: [u8; 16], parts: Vec<(SlotRange, Bytes)> }
+            in Scope::Internal, ONLY_REMOVES;
+        239 => V5("RAFT SPLIT COMPLETE") CompleteSplit { source: [u8; 16] } in Scope::Internal, ONLY_REMOVES;
     }
     reads {}
 }
@@ -53,6 +56,42 @@ impl WriteOp for Fence {
 
     fn describe(&self, line: &mut Line) {
         line.word("RAFT FENCE").word(self.slots);
+    }
+}
+
+impl WriteOp for BeginSplit {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, user: &User) -> Result<Reply, Error> {
+        let store = db.store_mut();
+        let slots = match store.own_split() {
+            _ if store.cluster_id != Some(self.source) => Err("this cluster has another ID".into()),
+            Some(split) if split.parts == self.parts => return Ok(Reply::Ok),
+            Some(split) => Err(format!(
+                "this shard is being split into other parts: {}",
+                split.describe()
+            )),
+            None => Split::join(self.parts.iter().map(|(slots, _)| *slots)),
+        };
+        let slots = slots.map_err(|why| err(format!("{why}; nothing was done")))?;
+        Fence { slots }.run(db, budget, user)?;
+        db.store_mut().set_split(&Split {
+            source: self.source,
+            parts: self.parts.clone(),
+            is_complete: false,
+        });
+        Ok(Reply::Ok)
+    }
+}
+
+impl WriteOp for CompleteSplit {
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
+        let store = db.store_mut();
+        let split = store.own_split().filter(|split| split.source == self.source);
+        let split = split.ok_or_else(|| err("this cluster is not in that split; nothing was done"))?;
+        store.set_split(&Split {
+            is_complete: true,
+            ..split
+        });
+        Ok(Reply::Ok)
     }
 }
 

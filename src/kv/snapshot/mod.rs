@@ -55,6 +55,7 @@
 //!
 //! **Shard.** From level 4, a chunk of kind 62 follows the head of a shard: `first slot │ last slot │ whether it is
 //! fenced │ skipped IDs`. From level 5, its roster follows as one string in chunks of kind 63, unless it is empty.
+//! The record of a split follows likewise in chunks of kind 65, as defined in `state::split`.
 //!
 //! **Ropes.** A string that is held as a rope also makes all records of kind 8, and has the type byte 128.
 //!
@@ -67,6 +68,7 @@ mod collections;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(super) mod fuzzing;
 mod listing;
+mod part;
 mod restore;
 mod write;
 
@@ -96,6 +98,7 @@ const CACHE: u8 = 61;
 const SHARD: u8 = 62;
 const ROSTER: u8 = 63;
 const EVICTION: u8 = 64;
+const SPLIT: u8 = 65;
 const WAITERS: u8 = 70;
 
 /// The type byte of a string that is held as a rope. The other type bytes are those of `ValueType`.
@@ -120,6 +123,7 @@ mod tests {
 
     use super::*;
     use crate::base::rng::Rng;
+    use crate::base::slot::{SlotRange, key_slot};
     use crate::kv::Command;
     use crate::kv::codec::fields::{put_bytes, put_number};
     use crate::kv::tests::reference_model::any_command;
@@ -210,6 +214,19 @@ mod tests {
         }
 
         #[test]
+        fn a_restore_of_some_slots_equals_that_part_of_the_whole(seed: u64, steps in 0u64..400, last in 0u64..16384) {
+            let (store, slots) = (any_store(seed, steps), SlotRange::new(0, last).unwrap());
+            let mut restore = Restore::of_slots(slots);
+            for chunk in chunks(&store) {
+                restore.push(chunk).unwrap();
+            }
+            let part = restore.finish().unwrap();
+            part.check_keys();
+            prop_assert!(part.view().all().all(|(key, _)| slots.contains(key_slot(key.as_slice()))));
+            prop_assert_eq!(part.into_shard(slots).hash(), store.into_shard(slots).hash());
+        }
+
+        #[test]
         fn any_bytes_are_restored_or_rejected(mut bytes: Vec<u8>) {
             let mut restore = Restore::new();
             restore.push(chunks(&with(&[("a", 9)]))[0].clone()).unwrap();
@@ -239,6 +256,17 @@ mod tests {
                 assert!(restore(&broken).is_err(), "chunk {at} cut at {offset}");
             }
         }
+    }
+
+    #[test]
+    fn a_restore_of_some_slots_detects_a_change_in_the_others() {
+        let whole = chunks(&with(&[("a", 9)]));
+        let mut records = whole[1].to_vec();
+        *records.last_mut().unwrap() ^= 1;
+        let mut restore = Restore::of_slots(SlotRange::new(0, 0).unwrap());
+        restore.push(whole[0].clone()).unwrap();
+        restore.push(records.into()).unwrap();
+        assert!(matches!(restore.finish(), Err(RestoreError::Hash { .. })));
     }
 
     #[test]

@@ -7,11 +7,13 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::collections::PartialCollection;
 use super::listing::{Content, Listing};
+use super::part::{Part, destination};
 use super::{
     CACHE, CACHED_REPLIES, DATABASE, DATABASE_COUNT, EVICTION, HEAD, IMPORT, LEASES, LIBRARIES, POPS,
-    RECORDS, REDELIVER_KEYS, ROPE, ROSTER, SCRIPTS, SESSIONS, SHARD, STREAM_NODE_ENTRIES, TOKENS,
+    RECORDS, REDELIVER_KEYS, ROPE, ROSTER, SCRIPTS, SESSIONS, SHARD, SPLIT, STREAM_NODE_ENTRIES, TOKENS,
     TYPED_RECORDS, USERS, VERSION, VERSION_WITH_LEVEL, WAITERS,
 };
+use crate::base::slot::SlotRange;
 use crate::kv::apply::encoding::entry::level;
 use crate::kv::apply::encoding::write::read_user;
 use crate::kv::codec::fields::{Malformed, Reader};
@@ -78,6 +80,8 @@ pub struct Restore {
     chunks: u64,
     /// If present, it receives the keys instead of `store`.
     listing: Option<Listing>,
+    /// If present, it receives the keys of other slots.
+    part: Option<Box<Part>>,
 }
 
 #[derive(Debug)]
@@ -117,6 +121,7 @@ enum Start {
     User,
     RedeliverKeys,
     Roster,
+    Split,
     /// Without its content.
     Pop(PopId, Pop),
     Waiter,
@@ -140,6 +145,7 @@ impl Start {
             Start::User => USERS,
             Start::RedeliverKeys => REDELIVER_KEYS,
             Start::Roster => ROSTER,
+            Start::Split => SPLIT,
             Start::Pop(..) => POPS,
             Start::Waiter => WAITERS,
             Start::Record { kind, .. } => *kind,
@@ -179,6 +185,19 @@ impl Restore {
         }
     }
 
+    /// Starts a restore that keeps only the keys of these slots. It still verifies the whole state.
+    pub(crate) fn of_slots(slots: SlotRange) -> Restore {
+        Restore {
+            part: Some(Box::new(Part::new(slots))),
+            ..Restore::default()
+        }
+    }
+
+    /// Roughly the memory that the state takes so far.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        self.store.footprint().saturating_sub(self.store.saved_bytes())
+    }
+
     pub(crate) fn take_contents(&mut self) -> Vec<Content> {
         let contents = self.listing.as_mut().map(|listing| &mut listing.contents);
         contents.map(std::mem::take).unwrap_or_default()
@@ -205,7 +224,7 @@ impl Restore {
     pub fn len(&self) -> u64 {
         match &self.listing {
             Some(listing) => listing.keys,
-            None => self.store.len() as u64,
+            None => self.store.len() as u64 + self.part.as_ref().map_or(0, |part| part.omitted_keys),
         }
     }
 
@@ -235,8 +254,11 @@ impl Restore {
             let expected = head.count;
             return Err(RestoreError::Incomplete { found, expected });
         }
-        let hash = self.store.hash();
-        if self.listing.is_none() && (hash != head.hash || self.store.bytes() != head.bytes) {
+        let (hash, omitted_bytes) = match &self.part {
+            Some(part) => (self.store.hash_with(&part.omitted_weights), part.omitted_bytes),
+            None => (self.store.hash(), 0),
+        };
+        if self.listing.is_none() && (hash != head.hash || self.store.bytes() + omitted_bytes != head.bytes) {
             return Err(RestoreError::Hash {
                 found: hash,
                 expected: head.hash,
@@ -285,7 +307,9 @@ impl Restore {
             (EVICTION, _) if self.store.level() >= FeatureLevel::V5 => {
                 self.read_setting(EVICTION, &mut reader)
             }
-            (ROSTER, _) if self.store.level() >= FeatureLevel::V5 => self.read_items(&mut reader, ROSTER, 0),
+            (kind @ (ROSTER | SPLIT), _) if self.store.level() >= FeatureLevel::V5 => {
+                self.read_items(&mut reader, kind, 0)
+            }
             (LIBRARIES, _) if self.store.level() < FeatureLevel::V3 => {
                 Err(reader.malformed("libraries below feature level 3"))
             }
@@ -403,6 +427,7 @@ impl Restore {
                 USERS => Start::User,
                 REDELIVER_KEYS => Start::RedeliverKeys,
                 ROSTER => Start::Roster,
+                SPLIT => Start::Split,
                 POPS => self.start_of_pop(reader)?,
                 WAITERS => Start::Waiter,
                 _ if self.len() >= keys_max => {
@@ -555,6 +580,9 @@ impl Restore {
         if lease.is_some_and(|id| self.store.leases.get(&id).is_none()) {
             return Err(reader.malformed("key attached to an unknown lease"));
         }
+        if let Some(part) = &mut self.part {
+            part.begin_key(&key);
+        }
         let lifetime = Lifetime { expiry, lease };
         let type_byte = (kind == TYPED_RECORDS).then(|| reader.byte()).transpose()?;
         if type_byte == Some(ValueType::Stream as u8) && self.store.level() < FeatureLevel::V3 {
@@ -637,6 +665,7 @@ impl Restore {
             Start::RedeliverKeys if self.store.unconfirmed.set_patterns(&value) => {}
             Start::RedeliverKeys => return Err(reader.malformed("redeliver-keys too long")),
             Start::Roster => self.store.roster = owned(value),
+            Start::Split => self.store.split = owned(value),
             Start::Pop(id, pop) => {
                 let encoded = owned(value);
                 self.store.unconfirmed.insert(id, Pop { encoded, ..pop });
@@ -664,8 +693,14 @@ impl Restore {
         if let Some(collection) = self.collection.take() {
             self.collection = match &mut self.listing {
                 Some(listing) => collection.list(element, listing, &self.store, reader)?,
-                None => collection.push(&element, &mut self.store.db_mut(self.db), reader)?,
+                None => {
+                    let mut db = destination(self.part.as_deref_mut(), &mut self.store, self.db);
+                    collection.push(&element, &mut db, reader)?
+                }
             };
+            if let (None, Some(part)) = (&self.collection, &mut self.part) {
+                part.end_key(self.db, &self.last_key);
+            }
         }
         Ok(())
     }
@@ -676,11 +711,14 @@ impl Restore {
             listing.push(&self.store, value);
             listing.end();
         } else if is_rope {
-            let mut db = self.store.db_mut(self.db);
+            let mut db = destination(self.part.as_deref_mut(), &mut self.store, self.db);
             db.restore_rope(&key, &owned(value), revision, lifetime);
         } else {
-            let mut db = self.store.db_mut(self.db);
+            let mut db = destination(self.part.as_deref_mut(), &mut self.store, self.db);
             db.restore(&key, &value, revision, lifetime);
+        }
+        if let Some(part) = &mut self.part {
+            part.end_key(self.db, &key);
         }
         self.last_key = key;
     }

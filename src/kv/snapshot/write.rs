@@ -10,7 +10,8 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::{
     CACHE, CACHED_REPLIES, CHUNK_BYTES, DATABASE, DATABASE_COUNT, EVICTION, HEAD, IMPORT, LEASES, LIBRARIES,
     POPS, RECORD_HEAD_MAX_BYTES, RECORDS, RECORDS_AND_LEASES, REDELIVER_KEYS, ROPE, ROSTER, SCRIPTS,
-    SESSIONS, SHARD, STREAM_NODE_ENTRIES, TOKENS, TYPED_RECORDS, USERS, VERSION, VERSION_WITH_LEVEL, WAITERS,
+    SESSIONS, SHARD, SPLIT, STREAM_NODE_ENTRIES, TOKENS, TYPED_RECORDS, USERS, VERSION, VERSION_WITH_LEVEL,
+    WAITERS,
 };
 use crate::kv::apply::encoding::write::put_user;
 use crate::kv::codec::Field;
@@ -70,6 +71,7 @@ impl View {
             items: shard
                 .into_iter()
                 .chain((!self.roster.is_empty()).then_some(Item::Roster(&self.roster)))
+                .chain((!self.split.is_empty()).then_some(Item::Split(&self.split)))
                 .chain(tables)
                 .chain(self.users().encoded().map(Item::User))
                 .chain(patterns.chain(pops))
@@ -153,6 +155,7 @@ enum Item<'a> {
     Eviction(Eviction),
     Shard((Shard, u64)),
     Roster(&'a [u8]),
+    Split(&'a [u8]),
     DatabaseCount(u16),
     Database(&'a Database),
     /// With the kind of its chunk.
@@ -184,6 +187,7 @@ impl<'a> Item<'a> {
             Item::Eviction(_) => EVICTION,
             Item::Shard(_) => SHARD,
             Item::Roster(_) => ROSTER,
+            Item::Split(_) => SPLIT,
             Item::DatabaseCount(_) => DATABASE_COUNT,
             Item::Database(_) => DATABASE,
             Item::Record(kind, ..) => *kind,
@@ -258,7 +262,11 @@ impl<'a> Item<'a> {
             }
             Item::Block(block) => block,
             Item::Element(element) => put_setting(out, &(element.len() as u64)),
-            Item::Roster(bytes) | Item::User(bytes) | Item::RedeliverKeys(bytes) | Item::Waiter(bytes) => {
+            Item::Roster(bytes)
+            | Item::Split(bytes)
+            | Item::User(bytes)
+            | Item::RedeliverKeys(bytes)
+            | Item::Waiter(bytes) => {
                 put_number(out, bytes.len() as u64);
                 bytes
             }

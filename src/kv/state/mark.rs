@@ -15,7 +15,7 @@ pub(in crate::kv) struct Mark {
 }
 
 impl Store {
-    /// It does not cover the settings and the roster, which no command on keys changes.
+    /// It does not cover the settings, the roster and the split, which no command on keys changes.
     #[inline]
     pub(in crate::kv) fn mark(&self) -> Mark {
         Mark {

@@ -23,6 +23,7 @@ pub(super) mod script_cache;
 pub(super) mod settings;
 pub(super) mod sha;
 pub(super) mod shard;
+pub(super) mod split;
 pub(super) mod store;
 pub(super) mod stored_users;
 pub(super) mod timed;

@@ -5,14 +5,18 @@
 //! The ID of a lease or a session is congruent to a slot. No two shards therefore issue the same one, and the commands
 //! of a lease can be redirected although they name no key.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::databases::weight;
+use super::store::state_hash;
 use crate::base::slot::{SLOTS, SlotRange};
 use crate::kv::codec::fields::{Malformed, Reader};
 use crate::kv::codec::{Field, struct_field};
 use crate::kv::keyspace::hash_words;
-use crate::kv::{Code, Error, Store};
+use crate::kv::{Code, DbIndex, Error, Store};
 
 /// The ownership of a cluster that has a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -131,6 +135,23 @@ impl Store {
     pub(crate) fn may_own(&self, slots: SlotRange) -> bool {
         let has_no_keys = self.is_empty() && self.revocable_pops() == 0;
         self.shard().is_none() && self.leases.len() == 0 && (slots == SlotRange::ALL || has_no_keys)
+    }
+
+    /// Removes a key of database 0 from a scratch state. Returns its weight and its part of [`Store::bytes`].
+    pub(in crate::kv) fn drop_key(&mut self, key: &[u8]) -> Option<(u64, u64)> {
+        let record = self.db_mut(DbIndex::ZERO).keys().remove(key)?;
+        self.journal.begin_entry(self.settings.events);
+        Some((record.weight(key), (key.len() + record.bytes()) as u64))
+    }
+
+    /// What [`Store::hash`] would be if each database also had keys whose weights have this sum.
+    pub(in crate::kv) fn hash_with(&self, omitted: &BTreeMap<DbIndex, u64>) -> u64 {
+        let sum = omitted.iter().fold(self.sum(), |sum, (db, omitted)| {
+            let keys = self.databases.get(*db);
+            let with = |more: u64| weight(*db, keys.sum().wrapping_add(more), keys.swapped_at);
+            sum.wrapping_sub(with(0)).wrapping_add(with(*omitted))
+        });
+        state_hash(sum, self.time_ms, self.cluster_id)
     }
 
     /// The highest ID that a lease or a session can have.

@@ -39,6 +39,8 @@ pub struct Store {
     pub(in crate::kv) waiters: Waiters,
     pub(in crate::kv) settings: Settings,
     pub(in crate::kv) roster: Bytes,
+    /// An encoded [`Split`](crate::kv::Split), or nothing.
+    pub(in crate::kv) split: Bytes,
     /// Log time in milliseconds, as stamped by leaders. It never decreases, and is 0 before the first entry.
     pub(in crate::kv) time_ms: u64,
     /// `lastApplied` (Raft figure 2): 0 before the first entry.
@@ -335,6 +337,7 @@ impl Store {
         self.sum_of_tables()
             .wrapping_add(self.settings.weight())
             .wrapping_add(super::shard::roster_weight(&self.roster))
+            .wrapping_add(super::split::split_weight(&self.split))
     }
 
     /// The part of [`Store::sum`] that takes no hashing to compute.

@@ -32,6 +32,7 @@ impl Task {
             | Task::InDatabase(..)
             | Task::SyncTime
             | Task::Rescue(_)
+            | Task::Split(_)
             | Task::Replication(_)
             | Task::Applied(_)
             | Task::Census(..)

@@ -9,6 +9,7 @@ use super::inspection::Inspection;
 use super::log_tail::Rescue;
 use super::permit::Permit;
 use super::request::{Answers, Operation, ReadMode, Request, Submission};
+use super::split::SplitStep;
 use super::stages::Stamp;
 use crate::kv::{Blocking, DbIndex, Error, Read, Scan, User, Write};
 use crate::raft::{Index, NodeId};
@@ -43,6 +44,7 @@ pub(crate) enum Task {
     Applied(Index),
     Inspect(Inspection),
     Rescue(Rescue),
+    Split(Box<SplitStep>),
     /// Sends a request to the client layer of one other member, or of all. Replies with a list of an ID and a response
     /// for each member that responds in time.
     Census(Bytes, Option<NodeId>),
@@ -108,7 +110,9 @@ impl Task {
             Task::Write(_) | Task::Read(..) | Task::Script(..) | Task::SyncTime | Task::Replication(_) => {
                 true
             }
-            Task::Applied(_) | Task::Inspect(_) | Task::Rescue(_) | Task::Census(..) => false,
+            Task::Applied(_) | Task::Inspect(_) | Task::Rescue(_) | Task::Split(_) | Task::Census(..) => {
+                false
+            }
             Task::Base(operation) | Task::InDatabase(_, operation) => operation.waits(),
             Task::Block { .. } | Task::Listing(..) => true,
             Task::Unblock { .. } => false,

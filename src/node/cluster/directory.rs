@@ -19,6 +19,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use self::trust::Standing;
 use crate::base::slot::{SLOTS, SlotRange};
 use crate::base::{counter::Counter, lock};
+use crate::node::snapshot::has_skipped;
 use crate::transport::ClusterId;
 use crate::wire::shards::{ShardMember, ShardPoll, ShardRecord};
 
@@ -50,6 +51,10 @@ pub(crate) struct ShardMap {
     pub(in crate::node) seeds: Vec<String>,
     /// Why the last seed that failed did so.
     pub(in crate::node) seed_error: Option<String>,
+    /// `shard.await_split`.
+    pub(in crate::node) awaits_split: bool,
+    /// The shard that each seed has led to while this node had no slots in its log.
+    pub(in crate::node) reached: BTreeMap<String, ClusterId>,
     /// The node has just started, so it may not have heard of all shards.
     pub(in crate::node) is_starting: bool,
 }
@@ -297,6 +302,14 @@ impl ShardMap {
 
     fn is_replaced(&self, record: &ShardRecord) -> bool {
         !record.is_serving() && uncovered(record.slots, self.serving()).is_empty()
+    }
+
+    /// Whether restored shards serve all the slots of this one, as after `raftline restore --slots`.
+    pub(in crate::node) fn has_successors(&self) -> bool {
+        self.own().is_some_and(|own| {
+            let is_restored = |new: &&ShardRecord| has_skipped(new.applied) && new.applied > own.applied;
+            uncovered(own.slots, self.serving().filter(is_restored)).is_empty()
+        })
     }
 
     /// Describes the running shards that are not accepted because their slots have an owner.

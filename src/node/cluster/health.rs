@@ -51,6 +51,10 @@ impl HealthMonitor {
         problems
     }
 
+    pub(in crate::node) fn directory(&self) -> &super::Directory {
+        &self.host_check.directory
+    }
+
     pub fn set_host_check(&mut self, check: HostCheck) {
         self.host_check = check;
     }

@@ -36,5 +36,6 @@ pub(crate) use priority::Priorities;
 pub use redelivery::Redelivery;
 pub use replication::AppliedBy;
 pub(crate) use replication::Replication;
-pub use slots::{assign_slots, slots_problem, unassigned_error, unassigned_problem};
+pub(super) use slots::slots_problem;
+pub use slots::{assign_slots, unassigned_error, unassigned_problem};
 pub use space::Space;

@@ -1,7 +1,8 @@
 //! Records `shard.slots` in the log of a new shard. From then on, only the log counts.
 
+use super::Directory;
 use crate::base::slot::SlotRange;
-use crate::kv::{AssignSlots, Code, FeatureLevel, Reply, Shard};
+use crate::kv::{AssignSlots, Code, FeatureLevel, Reply, Shard, Split};
 use crate::node::context::Context;
 
 /// Call it regularly. A repeated entry has no effect.
@@ -42,13 +43,24 @@ pub fn unassigned_problem(cx: &Context) -> Option<String> {
     })
 }
 
-pub fn slots_problem(cx: &Context) -> Option<String> {
+pub(in crate::node) fn slots_problem(cx: &Context, directory: &Directory) -> Option<String> {
     let Shard { slots, is_fenced } = cx.store.shard()?;
     if is_fenced {
-        return Some(format!(
-            "{}: back it up, and restore slots {slots} with raftline restore --slots",
-            Shard::FENCED
-        ));
+        let split = cx.store.own_split();
+        let is_complete =
+            split.as_ref().is_some_and(|split| split.is_complete) || directory.map().has_successors();
+        return Some(match split {
+            _ if is_complete => format!("{}: its nodes can be stopped", Split::COMPLETE),
+            Some(split) => format!(
+                "{}: if raftline split has stopped, run it again for the parts {}",
+                Shard::FENCED,
+                split.describe()
+            ),
+            None => format!(
+                "{}: move slots {slots} to new nodes with raftline split, or with raftline restore --slots",
+                Shard::FENCED
+            ),
+        });
     }
     let configured = cx.settings.slots.filter(|configured| *configured != slots)?;
     Some(format!(

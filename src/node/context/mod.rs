@@ -212,6 +212,12 @@ impl Context {
         self.settings.slots.filter(|slots| self.store.may_own(*slots))
     }
 
+    /// Whether this node is empty, and gets its first state from a split or from a member that has it.
+    #[inline]
+    pub fn awaits_copy(&self) -> bool {
+        self.settings.awaits_split && self.store.applied() == 0 && !self.raft.is_recovering()
+    }
+
     pub fn pauses_writes(&self) -> bool {
         self.now.ticks < self.writes_paused_until
     }

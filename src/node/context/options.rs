@@ -61,6 +61,8 @@ pub struct Settings {
     pub execution_limits: Option<(u64, u64)>,
     /// `shard.slots`.
     pub(crate) slots: Option<SlotRange>,
+    /// `shard.await_split`.
+    pub(crate) awaits_split: bool,
 }
 
 impl Settings {

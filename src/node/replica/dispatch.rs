@@ -124,6 +124,7 @@ impl<C> Replica<C> {
             Task::Applied(index) => local.reply(self.applied_by.report(&mut self.cx, index, host)),
             Task::SyncTime => self.submit_to_leader(&PeerRequest::SyncTime, local, host),
             Task::Rescue(request) => local.reply_with(self.rescue(request)),
+            Task::Split(step) => self.split(*step, local, host),
             Task::Census(request, only) => self.diagnostics.census(&mut self.cx, &request, only, local, host),
             Task::Inspect(inspection) => self.inspect(inspection, local, host),
             Task::Block {

@@ -146,6 +146,9 @@ impl<C> Replica<C> {
             SnapshotEvent::Received(received) => self.install(*received, host),
             SnapshotEvent::Lost(last) => self.cx.raft.snapshot_lost(last),
             SnapshotEvent::NotStored(reason) => self.compaction.on_failed(reason, host),
+            SnapshotEvent::Written { result, .. } if self.receiver.is_installing() => {
+                self.on_copy_written(result, host)
+            }
             SnapshotEvent::Written { header, result } => {
                 match self.skip.take_if(|skip| skip.is_writing(&header)) {
                     Some(skip) => self.on_skip_written(skip, result, host),

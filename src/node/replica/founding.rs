@@ -18,7 +18,9 @@ impl<C> Replica<C> {
 
     /// Tells the core whether a node with an empty log may be elected.
     pub(super) fn restrict_founding(&mut self) {
-        let is_barred = self.roster.is_rejected() || self.roster.awaits_founders(&self.cx);
+        let is_barred = self.roster.is_rejected()
+            || self.roster.awaits_founders(&self.cx)
+            || self.cx.settings.awaits_split;
         self.cx.raft.set_refused(is_barred);
     }
 

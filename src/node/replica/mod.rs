@@ -17,6 +17,7 @@ mod reply_pace;
 mod rescue;
 mod scripts;
 mod slow_entry;
+mod split;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -87,6 +88,7 @@ pub struct Replica<C> {
     leader_tasks: LeaderTasks,
     joining: Option<Joining>,
     skip: Option<Box<Skip>>,
+    receiver: split::Receiver,
     divergence: Divergence,
     verifications: Verifications<C>,
     rebuilds: Rebuilds,
@@ -145,6 +147,7 @@ impl<C> Replica<C> {
             leader_tasks: LeaderTasks::default(),
             joining: None,
             skip: None,
+            receiver: split::Receiver::default(),
             divergence,
             verifications: Verifications::new(),
             rebuilds: Rebuilds::default(),

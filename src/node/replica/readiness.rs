@@ -56,6 +56,11 @@ impl<C> Replica<C> {
                 self.cx.add_command(self.cx.raft.id())
             ));
         }
+        if self.cx.awaits_copy() && !self.roster.is_rejected() {
+            return Some(
+                "waiting for raftline split to copy this shard's keys, because of shard.await_split".into(),
+            );
+        }
         if raft.is_recovering {
             return Some(
                 "this node has lost data and is resyncing from the other nodes; it does not vote until that \
@@ -77,7 +82,10 @@ impl<C> Replica<C> {
 
     /// Why a member's requests would not complete in time.
     fn service_problem(&self, raft: &Status<'_>) -> Option<String> {
-        if has_left(raft) || self.cx.waits_to_be_added() {
+        if has_left(raft)
+            || self.cx.waits_to_be_added()
+            || self.cx.awaits_copy() && !self.roster.is_rejected()
+        {
             return None;
         }
         if raft.leader.is_none() {

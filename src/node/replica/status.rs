@@ -195,7 +195,7 @@ impl<C> Replica<C> {
         self.roster.problems(&self.cx, raft, &mut problems);
         health_problems(&self.cx, &mut problems);
         self.clocks.problems(&mut problems);
-        problems.extend(slots_problem(&self.cx));
+        problems.extend(slots_problem(&self.cx, self.health.directory()));
         problems.extend(level_problem(&self.cx));
         problems.extend(self.health.host_problems(&self.cx));
         problems.iter().map(|text| plain_error(text)).collect()

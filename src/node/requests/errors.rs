@@ -83,6 +83,10 @@ pub fn unavailable(cx: &Context, is_diverged: bool) -> Option<Reply> {
         );
         return Some(Reply::error(Code::ClusterDown, text));
     }
+    if cx.awaits_copy() {
+        let text = "this node is waiting for the keys of its shard: STATUS shows why; nothing was done";
+        return Some(Reply::error(Code::ClusterDown, text));
+    }
     if is_diverged {
         let text = "this node's state has diverged from the other nodes, so it does not serve requests; use \
              another node; nothing was done";

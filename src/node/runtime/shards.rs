@@ -117,13 +117,25 @@ pub(crate) async fn link_shards(
 ) {
     let directory = node.directory();
     directory.map().seeds = seeds;
-    directory.grown.notified().await;
+    let awaits_split = directory.map().awaits_split;
+    if !awaits_split {
+        directory.grown.notified().await;
+    }
     let mut accepted = transport.accept_shards(secret);
     let links = Arc::new(Links {
         node: node.clone(),
         transport,
         long_batches: Semaphore::new(2),
     });
+    if awaits_split {
+        let close_links = async { while accepted.recv().await.is_some() {} };
+        tokio::select! {
+            biased;
+            () = directory.grown.notified() => {}
+            () = links.reach_seeds() => {}
+            () = close_links => {}
+        }
+    }
     let (mut tasks, mut followers, mut followed) = (JoinSet::new(), JoinSet::new(), BTreeSet::new());
     tasks.spawn(Arc::clone(&links).probe());
     tasks.spawn(keep_roster(node.clone()));
@@ -171,6 +183,35 @@ async fn within<T>(limit: Duration, work: impl Future<Output = io::Result<T>>) -
 }
 
 impl Links {
+    /// Finds out which shards the seeds lead to, so that `raftline split` can check them. They learn nothing from it.
+    async fn reach_seeds(&self) {
+        let directory = self.node.directory();
+        loop {
+            let mut seeds = directory.map().seeds.clone();
+            // Until a node has a membership, it cannot name the address that its certificate is for.
+            let own = self.transport.own_address();
+            seeds.retain(|seed| {
+                own.as_ref().is_some_and(|own| own != seed) && !directory.map().reached.contains_key(seed)
+            });
+            for seeds in seeds.chunks(SEEDS_AT_ONCE) {
+                join_all(seeds.iter().map(|seed| self.reach(seed))).await;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn reach(&self, seed: &str) {
+        let result = match self.transport.dial_shard(seed).await {
+            Ok(mut link) => self.identify(&mut link, None).await,
+            Err(error) => Err(error),
+        };
+        let mut map = self.node.directory().map();
+        match result {
+            Ok(id) => _ = map.reached.insert(seed.into(), id),
+            Err(error) => map.seed_error = Some(format!("{seed}: {error}")),
+        }
+    }
+
     /// Polls the seeds that belong to no working shard, and the members of this one, which may know more shards.
     async fn probe(self: Arc<Self>) {
         let (directory, started, mut turn) = (self.node.directory(), Instant::now(), random_turn());

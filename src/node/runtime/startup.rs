@@ -73,6 +73,7 @@ pub async fn run_with(
     let (transport, events) = Transport::start(options.transport, listener, members, random_u64()?);
     let transport = Arc::new(transport);
     let joins = auto_join.then(|| JoinIo::start(&transport, dir, settings.join_secret.clone()));
+    queue.shared.health_check.directory.map().awaits_split = settings.awaits_split;
     counters(Arc::clone(&transport));
     let (snapshots, snapshot_events) =
         SnapshotThreads::start(storage.snapshots(), archive).map_err(no_thread)?;

@@ -14,9 +14,11 @@ mod log_budget;
 mod policy;
 mod skip;
 mod stream;
+mod upload;
 
 pub use policy::{Compaction, Conditions, Summary};
 pub use skip::Skip;
-pub(crate) use skip::seed_state;
+pub(crate) use skip::{has_skipped, seed_state};
 pub(super) use stream::Unloaded;
 pub use stream::{Filled, Incoming, Outgoing, SnapshotError, Stored, read_snapshot, write_snapshot};
+pub(super) use upload::Upload;

@@ -42,6 +42,11 @@ pub(crate) fn seed_state(backup: Store, generation: u32) -> Store {
     backup.rebased(index, None)
 }
 
+/// Whether only a restored cluster can have reached this index.
+pub(crate) fn has_skipped(index: u64) -> bool {
+    index >= CLOCK_INDEX_MIN
+}
+
 fn first_index(store: &Store) -> u64 {
     clock_index(store).max(store.applied().saturating_add(DISTANCE_MIN))
 }

@@ -22,6 +22,7 @@ use crate::kv::state::libraries::Libraries;
 use crate::kv::state::script_cache::CachedScript;
 use crate::kv::state::settings::Settings;
 use crate::kv::state::shard::roster_weight;
+use crate::kv::state::split::split_weight;
 use crate::kv::state::store::state_hash;
 use crate::kv::state::stored_users::StoredUsers;
 use crate::kv::state::timed::{Timed, weigh};
@@ -49,6 +50,7 @@ pub struct View {
     pub(in crate::kv) waiters: Waiters,
     settings: Settings,
     pub(in crate::kv) roster: Bytes,
+    pub(in crate::kv) split: Bytes,
     time_ms: u64,
     /// See [`View::read_at`].
     pub(in crate::kv) now_ms: u64,
@@ -124,6 +126,7 @@ impl View {
             waiters: store.waiters.clone(),
             settings: store.settings,
             roster: store.roster.clone(),
+            split: store.split.clone(),
             time_ms: store.time_ms,
             now_ms: 0,
             applied: store.applied,
@@ -278,6 +281,7 @@ impl View {
         }
         sum = sum.wrapping_add(self.settings.weight());
         sum = sum.wrapping_add(roster_weight(&self.roster));
+        sum = sum.wrapping_add(split_weight(&self.split));
         state_hash(sum, self.time_ms, self.cluster_id)
     }
 

@@ -28,7 +28,7 @@ impl Builder {
         };
         for (i, host) in hosts.into_iter().enumerate() {
             let slots = format!("{}-{}", 16384 * i / count, 16384 * (i + 1) / count - 1);
-            shards.launch(&slots, host);
+            shards.launch(&slots, "", host);
         }
         shards.settled();
         shards
@@ -38,9 +38,19 @@ impl Builder {
 impl Shards {
     /// Starts an empty shard with these slots, such as `0-99`, and returns its index once it has a leader.
     pub fn add(&mut self, slots: &str) -> usize {
-        self.launch(slots, Host::reserve());
+        self.launch(slots, "", Host::reserve());
         let index = self.len() - 1;
         self[index].leader();
+        index
+    }
+
+    /// Starts a shard with these slots that waits for `raftline split`, and returns its index once its nodes reply.
+    pub fn add_waiting(&mut self, slots: &str) -> usize {
+        self.launch(slots, "await_split = true", Host::reserve());
+        let index = self.len() - 1;
+        for id in self[index].ids() {
+            self[index].answering(id);
+        }
         index
     }
 
@@ -63,8 +73,11 @@ impl Shards {
         }
     }
 
-    fn launch(&mut self, slots: &str, host: Host) {
-        let builder = self.builder.clone().set("shard", &format!("slots = {slots:?}"));
+    fn launch(&mut self, slots: &str, setting: &str, host: Host) {
+        let builder = self
+            .builder
+            .clone()
+            .set("shard", &format!("slots = {slots:?}\n{setting}"));
         self.clusters.push(builder.launch(host, None));
     }
 }
