@@ -23,6 +23,7 @@
 //! cargo run --release --example measure -- distance     # catch-up rates at round trips of 0 and 20 ms
 //! cargo run --release --example measure -- import       # a million keys: `raftline import` beside a pipeline
 //! cargo run --release --example measure -- shards       # three shards beside one cluster: CPU, memory, directory
+//! cargo run --release --example measure -- split        # how long a million keys are unavailable during a split
 //! cargo run --release --example measure -- amplification amplification-4gb    # disk bytes per stored byte
 //! ```
 //!
@@ -69,13 +70,14 @@ mod pauses;
 mod scale;
 mod shards;
 mod snapshots;
+mod split;
 mod tails;
 
 const VALUE_BYTES: usize = 128;
 
 fn main() {
     build();
-    let measurements: [(&str, fn()); 24] = [
+    let measurements: [(&str, fn()); 25] = [
         ("failover", failover),
         ("latency", latency),
         ("throughput", throughput),
@@ -99,6 +101,7 @@ fn main() {
         ("amplification-4gb", snapshots::amplification_4gb),
         ("import", import::import),
         ("shards", shards::shards),
+        ("split", split::split),
         ("distance", snapshots::distance),
     ];
     let wanted: Vec<String> = std::env::args().skip(1).collect();
