@@ -185,12 +185,13 @@ impl Permissions {
 
     /// Fails unless the user is an administrator: one that changing users could give no further right.
     #[cold]
-    fn check_all_rights(&self) -> Result<(), Error> {
+    fn check_all_rights(&self, purpose: &str) -> Result<(), Error> {
         let has_all = self.has_all_commands
             && self.grants.check_scope(Scope::Everything).is_ok()
             && self.grants.check_channel_pattern(b"*").is_ok();
-        let action = "manage users: that needs all commands, keys, channels and databases (+@all ~* &*)";
-        has_all.then_some(()).ok_or_else(|| self.user().denied(action))
+        let action =
+            format!("{purpose}: that needs all commands, keys, channels and databases (+@all ~* &*)");
+        has_all.then_some(()).ok_or_else(|| self.user().denied(&action))
     }
 
     /// Whether the user is limited to some databases.
@@ -266,15 +267,17 @@ impl Permissions {
                 .iter()
                 .try_for_each(|name| check_topic(&self.grants, change.kind, name)),
             Action::Local(Local::Administer(command)) if command.needs_all_rights() => {
-                self.check_all_rights()
+                self.check_all_rights("manage users")
             }
             // These show other users' arguments.
             Action::Local(Local::Administer(Administration::SlowlogGet(_)))
             | Action::Connection(ConnectionAction::Monitor) => self.grants.check_scope(Scope::Everything),
-            // RAFT FENCE and RAFT SPLIT.
-            Action::Operate(task) if task.is_write() || matches!(task, crate::node::Task::Split(_)) => {
-                self.grants.check_scope(Scope::Everything)
+            // A copy brings its own stored users.
+            Action::Operate(_) if matches!(commands::subcommand_of(argv), Some(("RAFT", "SPLIT"))) => {
+                self.check_all_rights("split a shard")
             }
+            // RAFT FENCE.
+            Action::Operate(task) if task.is_write() => self.grants.check_scope(Scope::Everything),
             Action::Connection(ConnectionAction::Select(Selection::Unchecked(db))) => {
                 self.grants.check_database(*db)
             }
@@ -453,6 +456,22 @@ mod tests {
         assert_ne!(check(&only_writes, "RAFT FENCE 0-16383"), "");
         let named = permissions(&["+all", "-@write", "+raft|fence"], &["*"]);
         assert_eq!(check(&named, "RAFT FENCE 0-16383"), "");
+    }
+
+    #[test]
+    fn only_an_administrator_may_split_a_shard() {
+        let (backup, admin) = (permissions(&["+raft"], &["*"]), permissions(&["+all"], &["*"]));
+        for step in [
+            "BEGIN 1",
+            "CHUNK 1 x",
+            "INSTALL 1",
+            "FENCE 1 0-1 a:1",
+            "COMPLETE 1",
+        ] {
+            let line = format!("RAFT SPLIT {step}");
+            assert!(check(&backup, &line).contains("split a shard"), "{line}");
+            assert_eq!(check(&admin, &line), "", "{line}");
+        }
     }
 
     #[test]
