@@ -117,6 +117,14 @@ impl Description {
     }
 }
 
+fn configured_line(account: Option<&Account>) -> String {
+    let describe = |account: &Account| {
+        let channels = account.rights.channels.as_deref().unwrap_or_default();
+        Description::configured(&account.name, &account.rights, channels)
+    };
+    account.map_or_else(Description::open, describe).line()
+}
+
 impl Users {
     pub(crate) fn inspect(&self, query: &UserQuery) -> Result<Reply, Error> {
         Ok(match query {
@@ -135,14 +143,19 @@ impl Users {
     }
 
     fn lines(&self) -> Vec<String> {
-        let describe = |account: &Account| {
-            let channels = account.rights.channels.as_deref().unwrap_or_default();
-            Description::configured(&account.name, &account.rights, channels)
+        self.list(configured_line, |user| Description::stored(user).line())
+    }
+
+    /// `ACL LIST` without the stored users.
+    pub(crate) fn list_configured(&self) -> Reply {
+        let lines: Vec<String> = match self.all().0 {
+            None => vec![configured_line(None)],
+            Some(accounts) => accounts
+                .iter()
+                .map(|account| configured_line(Some(&**account)))
+                .collect(),
         };
-        self.list(
-            |account| account.map_or_else(Description::open, describe).line(),
-            |user| Description::stored(user).line(),
-        )
+        strings(lines)
     }
 
     /// The users of the configuration, followed by the stored ones that they do not hide. `None` is the user of a node

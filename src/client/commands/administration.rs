@@ -19,6 +19,8 @@ pub(crate) enum Administration {
     /// CLIENT KILL with an address, which fails if there is no such client.
     KillClient(String),
     Users(Box<UserQuery>),
+    /// RAFT SPLIT USERS: the lines of ACL LIST for the users of the configuration.
+    ConfiguredUsers,
     /// The connection turns it into a write once it has checked the caller's permissions.
     ChangeUsers(Box<UserChange>),
     /// ACL LOG, with the maximum number of entries.
@@ -66,9 +68,10 @@ impl Administration {
     pub(crate) fn needs_all_rights(&self) -> bool {
         match self {
             Administration::Users(query) => matches!(**query, UserQuery::Get(_) | UserQuery::DryRun(..)),
-            Administration::ChangeUsers(_) | Administration::Denials(_) | Administration::ResetDenials => {
-                true
-            }
+            Administration::ConfiguredUsers
+            | Administration::ChangeUsers(_)
+            | Administration::Denials(_)
+            | Administration::ResetDenials => true,
             _ => false,
         }
     }

@@ -3,6 +3,7 @@
 //! | Step | On | Effect |
 //! | --- | --- | --- |
 //! | `INFO` | Any node | See `SplitInfo` |
+//! | `USERS` | Any node | `ACL LIST` without the stored users, which the copy brings |
 //! | `BARRIER` | Any node | A linearizable read that a fenced shard serves too |
 //! | `FENCE id slots address …` | The old shard | Fences the cluster with this ID, and records the parts |
 //! | `BEGIN n`, `CHUNK n data`, `VERIFY n`, `INSTALL n`, `DISCARD n` | A new node | See `SplitStep` |
@@ -10,7 +11,8 @@
 
 use bytes::Bytes;
 
-use super::{Action, Args, CommandSpec, err, subcommand};
+use super::administration::Administration;
+use super::{Action, Args, CommandSpec, administer, err, subcommand};
 use crate::base::address::is_address;
 use crate::base::limits::SHARDS_MAX;
 use crate::base::slot::SlotRange;
@@ -36,6 +38,7 @@ fn parse(args: &Args<'_>) -> Result<Action, Error> {
     let upload = || args.integer(3).map(i64::cast_unsigned);
     let step = match (args.text(2).to_ascii_uppercase().as_str(), args.len()) {
         ("INFO", 3) => SplitStep::Info,
+        ("USERS", 3) => return administer(Administration::ConfiguredUsers),
         ("BARRIER", 3) => {
             let read = Task::Read(Read::Barrier, DbIndex::ZERO, User::ANONYMOUS, ReadMode::Quorum);
             return Ok(Action::Operate(read));

@@ -41,6 +41,7 @@ pub(crate) fn execute(
             }
             service.users.inspect(&query)?.into()
         }
+        Administration::ConfiguredUsers => service.users.list_configured().into(),
         Administration::ChangeUsers(_) => {
             return Err(err("internal error: a change to users must be a write"));
         }

@@ -1,8 +1,10 @@
 //! The connections of a split, and which of their errors are retried.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
+use bytes::Bytes;
 use futures::future::join_all;
 
 use crate::cmd::remote::{Affinity, BackupDenied, Download, Link, Reply, Request, request};
@@ -100,6 +102,12 @@ impl<'a> Node<'a> {
     pub(super) async fn current_info(&mut self) -> Result<SplitInfo> {
         self.call(&request!["RAFT", "SPLIT", "BARRIER"]).await?;
         self.info().await
+    }
+
+    /// The names and rules of the users in the node's configuration.
+    pub(super) async fn configured_users(&mut self) -> Result<BTreeSet<Bytes>> {
+        let reply = self.call(&request!["RAFT", "SPLIT", "USERS"]).await?;
+        Ok(reply.into_strings()?.into_iter().collect())
     }
 
     pub(super) async fn download(&mut self) -> Result<Download> {

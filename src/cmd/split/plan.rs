@@ -123,7 +123,26 @@ impl<'a> Plan<'a> {
             }
             all.push(infos);
         }
+        self.check_users().await?;
         Ok(all)
+    }
+
+    /// Fails unless every new node has the old shard's configured users. Salted passwords cannot be compared.
+    async fn check_users(&mut self) -> Result<()> {
+        let wanted = any(&mut self.old, async |node| node.configured_users().await).await?;
+        for part in &mut self.parts {
+            for node in &mut part.members {
+                let found = node.configured_users().await?;
+                if let Some(user) = wanted.difference(&found).next() {
+                    bail!(Rejected(format!(
+                        "the configuration of {} lacks this user of the old shard, or gives it other rules: {}",
+                        node.address,
+                        user.escape_ascii()
+                    )));
+                }
+            }
+        }
+        Ok(())
     }
 }
 

@@ -448,3 +448,24 @@ fn a_secured_cluster_from_init_is_split_under_writes() {
     assert!(said.ends_with("these nodes can be stopped"), "{said}");
     it.wait_for(". prod/admin.env; raftline status --addr $N2", "is healthy");
 }
+
+#[test]
+fn a_new_node_that_lacks_a_configured_user_fails_the_checks() {
+    const CLI: &str = ". prod/admin.env; raftline cli --timeout 1m";
+    let mut it = Deployment::new();
+    it.sh(0, "raftline init --dir prod $N1");
+    it.start(1);
+    it.sh(
+        0,
+        "sed 's/backup/other/' prod/users.toml > users; cat users > prod/users.toml",
+    );
+    it.sh(0, "raftline init --dir prod --split 0-16383 $N2 $N3");
+    (2..=3).for_each(|id| _ = it.start(id));
+    it.wait_for(&format!("{CLI} ACL SETUSER app on '>secret' '~*' +@all"), "OK");
+    let error = it.sh(1, ". prod/admin.env; raftline split $N2 $N3");
+    assert!(
+        error.contains("nothing was changed") && error.contains("user backup"),
+        "{error}"
+    );
+    assert_eq!(it.sh(0, &format!("{CLI} SET a written")), "OK");
+}
