@@ -24,12 +24,16 @@ use self::plan::{Part, Plan, check_unowned};
 use super::remote::{Request, request};
 use super::{Failure, NodeArguments, address, positive_duration, progress, runtime, say, tell, warn};
 use crate::base::words::counted;
+use crate::node::SplitStep;
 use crate::transport::ClusterId;
 
 /// How long the checks wait for nodes that have just started, and the end for the shards to find each other.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The pause between two attempts doubles from the first to the second.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(100));
+/// The first pause after another run has replaced an upload of this one. It doubles until one run has the time to
+/// finish its copy; with short pauses, the two would interrupt each other forever.
+const RIVAL_PAUSE: Duration = Duration::from_secs(1);
 /// An error that lasts this long is shown while it is retried.
 const QUIET: Duration = Duration::from_secs(3);
 const UNCHANGED: &str = "nothing was changed";
@@ -114,6 +118,7 @@ async fn split(arguments: &Arguments, credentials: &Credentials) -> Result<Strin
 /// Repeats an attempt until it succeeds, is [`Rejected`], or has failed for `limit`.
 async fn retry<T>(limit: Duration, mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
     let (mut failed_at, mut shown, mut pause) = (None, String::new(), PAUSES.0);
+    let mut rival_pause = RIVAL_PAUSE;
     loop {
         let error = match attempt().await {
             Err(error) if !error.is::<Rejected>() => error,
@@ -124,6 +129,16 @@ async fn retry<T>(limit: Duration, mut attempt: impl AsyncFnMut() -> Result<T>) 
             return Err(error);
         }
         let text = format!("{error:#}");
+        if text.contains(SplitStep::REPLACED) {
+            warn(format_args!(
+                "another raftline split is copying to the same nodes; waiting"
+            ));
+            // Both runs may have lost an upload, so the random part separates them.
+            let fraction = f64::from(getrandom::u32().unwrap_or_default()) / f64::from(u32::MAX);
+            tokio::time::sleep(rival_pause.mul_f64(1.0 + fraction)).await;
+            rival_pause *= 2;
+            continue;
+        }
         if elapsed >= QUIET && text != shown {
             warn(format_args!("{text}; waiting"));
             shown = text;
@@ -290,4 +305,20 @@ async fn check_routes(plan: &mut Plan<'_>, is_separate: bool) -> Result<()> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(flavor = "current_thread")]
+    async fn a_run_whose_upload_is_replaced_pauses_for_the_other() {
+        let (start, mut failures) = (Instant::now(), 0..1);
+        let attempt = async || -> Result<()> {
+            ensure!(failures.next().is_none(), "c:1: TRYAGAIN {}", SplitStep::REPLACED);
+            Ok(())
+        };
+        retry(Duration::from_secs(600), attempt).await.unwrap();
+        assert!(start.elapsed() >= RIVAL_PAUSE);
+    }
 }

@@ -25,6 +25,8 @@ pub(crate) enum SplitStep {
 impl SplitStep {
     /// How many steps of an upload may wait for their replies.
     pub(crate) const PENDING_MAX: usize = 8;
+    /// The error for a step of any upload but the current one. `raftline split` matches on it.
+    pub(crate) const REPLACED: &str = "this upload has ended, or another has replaced it; nothing was done";
 }
 
 /// What a node of the old shard or of a new one says about itself.

@@ -36,9 +36,8 @@ impl Receiver {
     }
 
     fn upload(&self, id: u64) -> Result<&Upload, Error> {
-        let text = "this upload has ended, or another has replaced it; nothing was done";
         let upload = self.upload.as_ref().filter(|upload| upload.id == id);
-        upload.ok_or_else(|| Error::new(Code::TryAgain, text))
+        upload.ok_or_else(|| Error::new(Code::TryAgain, SplitStep::REPLACED))
     }
 
     fn replace(&mut self, upload: Option<Upload>, host: &mut impl Host) {
