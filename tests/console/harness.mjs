@@ -20,7 +20,7 @@ export async function startDev(binary, ...args) {
     });
   });
   return {
-    url: /^Console: (\S+)/m.exec(output)[1],
+    url: /^Console.*: (\S+)/m.exec(output)[1],
     urlOf: (id) => new RegExp(`node ${id} .* page (\\S+)`).exec(output)[1],
     async stop() {
       child.kill();

@@ -193,6 +193,28 @@ async function lostUpdatesAreMarkedStale() {
   await see("#banner h2", "Stale data");
 }
 
+async function shardsComeFirstAndAreLinked() {
+  const sharded = await startDev(binary, "--shards", "3", "--nodes", "1", "--base-port", port);
+  try {
+    await page.goto(sharded.url);
+    await see("#source", "shard 0-5460");
+    assert.equal(await page.locator("main > section").first().getAttribute("id"), "sharding");
+    for (const slots of ["5461-10921", "0-5460", "10922-16383"]) {
+      await page.getByRole("link", { name: slots }).click();
+      await see("#source", `shard ${slots}`);
+      await press("Send");
+      await see("#reply", /INCR counter\d*\s+\D*1\s*$/);
+    }
+    const other = await page.getByRole("link", { name: "0-5460" }).getAttribute("href");
+    await control("3", "Kill");
+    await page.goto(other);
+    await see("#banner h2", "Another shard is down");
+    await see("#banner p", "Slots 10922-16383 are unavailable");
+  } finally {
+    await sharded.stop();
+  }
+}
+
 try {
   for (const step of [
     commandsAndRepliesStayText,
@@ -206,6 +228,7 @@ try {
     aFollowerShowsTheClusterWithoutControls,
     aRemovedNodeDoesNotJudgeTheCluster,
     lostUpdatesAreMarkedStale,
+    shardsComeFirstAndAreLinked,
   ]) {
     console.log(step.name);
     await step();

@@ -2,7 +2,7 @@
 
 import { find, html, patch } from "./dom.js";
 import { age, integer, nodes } from "./format.js";
-import { isAvailable, isDown, leaderOf, linkBetween, peerOf } from "./model.js";
+import { isAvailable, isDown, leaderOf, linkBetween, peerOf, shardsOf } from "./model.js";
 
 const banner = find("banner", HTMLElement);
 
@@ -38,6 +38,12 @@ function verdictOf(frame) {
     const margin = `It has ${left} of ${voters.length} voters, and needs ${needed}.`;
     const text = `The leader cannot reach ${nodes(cutOff.map(({ id }) => id))}. ${margin}`;
     return { tone: "warn", title: "Degraded", text };
+  }
+  const failed = shardsOf(frame).filter(({ state, is_own }) => state === "failed" && !is_own);
+  if (failed.length > 0) {
+    const title = failed.length > 1 ? `${failed.length} other shards are down` : "Another shard is down";
+    const text = `Slots ${failed.map(({ slots }) => slots).join(", ")} are unavailable. This shard serves its keys.`;
+    return { tone: "warn", title, text };
   }
   if (frame.health === "healthy") {
     const spare = voters.length - needed;

@@ -1,7 +1,9 @@
 // The selected node, and the controls that `raftline dev` offers for it.
 
 import { find, html, onClick, patch } from "./dom.js";
+import { ownShardOf } from "./model.js";
 import { post } from "./requests.js";
+import { counterOf } from "./shards.js";
 
 /** A browser opens six connections to a host. The stream and the buttons need one each. */
 const COMMANDS_MAX = 4;
@@ -56,10 +58,14 @@ export class Controls {
   }
 
   /** @param {Frame} frame The latest one, even while the timeline is frozen. */
-  render({ dev = [], leader }) {
+  render(frame) {
+    const { dev = [], leader } = frame;
     const condition = dev.find(({ id }) => id === (this.selected ?? leader)) ?? dev[0];
     find("controls", HTMLElement).hidden = !condition;
     if (!condition) return;
+    const shard = ownShardOf(frame);
+    // The default leaves a command that the user has typed as it is.
+    if (shard) find("line", HTMLInputElement).defaultValue = `INCR ${counterOf(shard)}`;
     patch(this.#target, ...dev.map(({ id }) => html("option", { value: id }, `node ${id}`)));
     if (this.#target.value !== String(condition.id)) this.#target.value = String(condition.id);
     patch(this.#actions, ...drawActions(condition));

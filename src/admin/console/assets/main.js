@@ -10,6 +10,7 @@ import { age, clock } from "./format.js";
 import { Keys } from "./keys.js";
 import { renderLogs } from "./logs.js";
 import { renderMembers } from "./members.js";
+import { ownShardOf } from "./model.js";
 import { freezePackets, launchPackets } from "./packets.js";
 import { Recording } from "./recording.js";
 import { renderResources } from "./resources.js";
@@ -29,6 +30,7 @@ const timeline = new Timeline(recording, () => {
   render();
 });
 let failure = "";
+let slots = "";
 
 const isStale = () => Date.now() - (recording.frames.at(-1)?.at ?? 0) > STALE_MS;
 
@@ -47,8 +49,11 @@ function render() {
   const isOutage = isStale() && !timeline.frozen;
   panels.hidden = false;
   panels.classList.toggle("stale", isOutage);
-  const source = frame.dev ? "dev cluster" : `${frame.cluster}, seen from node ${frame.observer}`;
-  patch(find("source", HTMLElement), source);
+  find("sharding", HTMLElement).classList.toggle("stale", isOutage);
+  // A shard whose nodes are all down cannot name itself.
+  slots = ownShardOf(frame)?.slots ?? slots;
+  const name = `${frame.dev ? "dev cluster" : frame.cluster}${slots && `, shard ${slots}`}`;
+  patch(find("source", HTMLElement), frame.dev ? name : `${name}, seen from node ${frame.observer}`);
   patch(find("mode", HTMLElement), drawMode());
   if (isOutage) renderOutage(latest, failure);
   else renderBanner(frame, recording.events);

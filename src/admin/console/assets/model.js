@@ -51,3 +51,13 @@ export function linkBetween(a, b) {
   const times = links.flatMap((link) => link.rtt_us ?? []);
   return { state, rtt: state === "up" && times.length > 0 ? Math.min(...times) : null };
 }
+
+/**
+ * All shards, as the leader or another member of this one sees them. Empty without shards.
+ * @param {Frame} frame
+ */
+export const shardsOf = (frame) =>
+  leaderOf(frame)?.view?.shards ?? frame.members.find(({ view }) => view?.shards)?.view?.shards ?? [];
+
+/** @param {Frame} frame */
+export const ownShardOf = (frame) => shardsOf(frame).find(({ is_own }) => is_own);
