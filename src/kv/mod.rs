@@ -97,6 +97,7 @@ pub(crate) use commands::leases::{Lease, RenewLease, RenewLeases};
 pub(crate) use commands::pubsub::{GetEventFilter, RelayMessages};
 pub(crate) use commands::redelivery::{GetRedeliverKeys, ReturnOverdue, SetRedeliverKeys, SettleReceipts};
 pub(crate) use commands::reservations::TakeReserved;
+pub(crate) use commands::routing::{Aggregation, Fanout};
 pub(crate) use commands::shard::{AssignSlots, BeginSplit, CompleteSplit, Fence, SetRoster};
 pub(crate) use commands::spec::{CommandInfo, CommandSpec, Parsed, spec, subcommand};
 pub(crate) use commands::strings::{Slice, slice};

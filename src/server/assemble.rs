@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::metrics::metrics;
-use super::{Health, Parts, Running, ServerError, files, resources};
+use super::{Health, Parts, Running, ServerError, departure, files, resources};
 use crate::base::address::is_unspecified;
 use crate::base::limits;
 use crate::client::{self, Service};
@@ -83,6 +83,7 @@ pub(super) fn assemble(parts: Parts) -> Running {
     resources::install(&node, &service, tls.clone());
     let metrics = metrics(&node, &service, &transport, &tls);
     let health = Health::install(&node, &config, tls.clone(), &service, &transport);
+    let redirection = departure::start(config.node.id, &node, &service, &transport);
 
     let (stop_clients, stop_node) = (CancellationToken::new(), CancellationToken::new());
     let census = client::serve_census(Arc::clone(&service), config.node.id, stop_node.clone());
@@ -114,7 +115,7 @@ pub(super) fn assemble(parts: Parts) -> Running {
         started,
     ));
     let clients_end = end_clients(clients, stop_clients);
-    let ended = until_ended(node.clone(), run, clients_end, stop, stop_node);
+    let ended = until_ended(node.clone(), run, redirection, clients_end, stop, stop_node);
     Running {
         node,
         service,
@@ -152,11 +153,12 @@ async fn end_clients<T>(listener: JoinHandle<T>, stop: CancellationToken) {
     }
 }
 
-/// Waits until the node exits by itself, or stops it gracefully once `stop` is cancelled. `clients_end` closes the
-/// client connections.
+/// Waits until the node exits by itself, or stops it gracefully once `stop` is cancelled. `redirection` sends Cluster
+/// clients to the leader, and `clients_end` closes the client connections.
 async fn until_ended(
     node: Node,
     mut run: JoinHandle<Result<(), NodeError>>,
+    redirection: impl Future<Output = ()>,
     clients_end: impl Future<Output = ()>,
     stop: CancellationToken,
     stop_node: CancellationToken,
@@ -167,6 +169,7 @@ async fn until_ended(
         stop.cancelled().await;
         node.begin_to_stop();
         transfer_leadership(&node).await;
+        redirection.await;
         // Do not wait for a client that does not read its replies.
         let _ = timeout(CLIENT_DRAIN_TIMEOUT, clients_end.clone()).await;
         stop_node.cancel();
@@ -380,7 +383,7 @@ mod tests {
             Err(NodeError::Rebuild)
         });
         stop.cancel();
-        let ended = until_ended(node, run, async {}, stop, stop_node).await;
+        let ended = until_ended(node, run, async {}, async {}, stop, stop_node).await;
         assert!(matches!(ended, Err(ServerError::Node(NodeError::Rebuild))));
     }
 }

@@ -21,6 +21,7 @@
 //! | Name lookups (on demand) | Resolve host names, because the system's resolver blocks |
 
 mod assemble;
+mod departure;
 mod files;
 mod health;
 mod memory;

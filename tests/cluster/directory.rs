@@ -1,6 +1,8 @@
 //! How shards find each other, present each other to clients, and relay published messages.
 
 mod changes;
+mod commands;
+mod redirection;
 mod release {
     mod with_binary;
 }

@@ -295,7 +295,7 @@ impl Permissions {
                 let pattern = step.pattern.as_deref().unwrap_or_default();
                 grants.check_prefix(&Glob::new(pattern).prefix(), access)
             }
-            ViewRead::RandomKey => grants.check_range(b"", None, access),
+            ViewRead::RandomKey | ViewRead::Slot { .. } => grants.check_range(b"", None, access),
             ViewRead::Backup { .. } => grants.check_scope(Scope::Everything),
         }
     }

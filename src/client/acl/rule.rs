@@ -122,7 +122,9 @@ impl fmt::Display for Rule {
 /// Whether these rules allow a command or subcommand.
 pub(super) fn allows(rules: &[Rule], entry: Entry) -> bool {
     // Clients need discovery to connect, so only a rule with the command's name denies it.
-    let is_discovery = entry.spec.group == "cluster" && !rules.iter().any(|rule| rule.names(entry));
+    let is_discovery = entry.spec.group == "cluster"
+        && !entry.has(flag::READ)
+        && !rules.iter().any(|rule| rule.names(entry));
     let last = rules.iter().rev().find(|rule| rule.applies_to(entry));
     // As in Redis, what works before `AUTH` cannot be denied.
     entry.has(flag::NO_AUTH) || is_discovery || last.map_or(is_open(entry), |rule| rule.allows)

@@ -26,9 +26,9 @@ const COMMANDS: &[CommandInfo] = &[
 /// The other commands and subcommands of Redis and Valkey that an ACL rule may name.
 const OTHERS: &str = "acl|load client|capa client|import-source client|pause clusterscan cluster|addslots \
     cluster|addslotsrange cluster|bumpepoch cluster|cancelslotmigrations cluster|count-failure-reports \
-    cluster|countkeysinslot cluster|delslots cluster|delslotsrange cluster|failover cluster|flushslot \
-    cluster|flushslots cluster|forget cluster|getkeysinslot cluster|getslotmigrations cluster|links cluster|meet \
-    cluster|migrateslots cluster|myshardid cluster|replicate cluster|reset cluster|saveconfig \
+    cluster|delslots cluster|delslotsrange cluster|failover cluster|flushslot \
+    cluster|flushslots cluster|forget cluster|getslotmigrations cluster|links cluster|meet \
+    cluster|migrateslots cluster|replicate cluster|reset cluster|saveconfig \
     cluster|set-config-epoch cluster|setslot cluster|slot-stats cluster|syncslots commandlog commandlog|get \
     commandlog|help commandlog|len commandlog|reset config|rewrite latency|graph memory|malloc-stats memory|purge \
     module|load module|loadex module|unload script|debug script|show sentinel|config sentinel|debug \

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::client::protocol::reply::value;
 use crate::kv::flag::*;
-use crate::kv::{Error, Reply, USER_RULES_MAX};
+use crate::kv::{Aggregation, Error, Fanout, Reply, USER_RULES_MAX};
 
 pub(super) const SUBCOMMANDS: &[CommandSpec] = &[
     subcommand("WHOAMI", 2)
@@ -25,6 +25,7 @@ pub(super) const SUBCOMMANDS: &[CommandSpec] = &[
         .summary("describes one user")
         .parser(|args| query(UserQuery::Get(args.owned(2)))),
     spec("SETUSER", -3, ADMIN | CHANGES_ALL_SHARDS, &[])
+        .routed(Fanout::AllNodes, Aggregation::AllSucceeded)
         .syntax("username [rule …]")
         .summary("creates or changes a user on all nodes")
         .parser(|args| {
@@ -33,6 +34,7 @@ pub(super) const SUBCOMMANDS: &[CommandSpec] = &[
             change(UserChange::Set(args.owned(2), rules.collect()))
         }),
     spec("DELUSER", -3, ADMIN | CHANGES_ALL_SHARDS, &[])
+        .routed(Fanout::AllNodes, Aggregation::AllSucceeded)
         .syntax("username [username …]")
         .summary("deletes users and closes their connections")
         .parser(|args| check_size(args).and_then(|()| change(UserChange::Delete(args.rest(2))))),
@@ -49,6 +51,7 @@ pub(super) const SUBCOMMANDS: &[CommandSpec] = &[
         .summary("lists or clears this node's recent failed logins and denied commands")
         .parser(log),
     subcommand("SAVE", 2)
+        .routed(Fanout::AllNodes, Aggregation::AllSucceeded)
         .summary("does nothing, because every change is durable")
         .parser(|_| reply_with(Reply::Ok)),
     subcommand("CAT", -2)

@@ -52,6 +52,12 @@ pub(crate) enum ViewRead {
     Range(RangeRead),
     Scan(ScanStep),
     RandomKey,
+    /// CLUSTER COUNTKEYSINSLOT, GETKEYSINSLOT.
+    Slot {
+        slot: u16,
+        /// How many keys to list; `None` counts them.
+        listed: Option<u64>,
+    },
     /// RAFT BACKUP.
     Backup {
         is_stale: bool,

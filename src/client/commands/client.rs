@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::administration::Administration;
 use super::administration::Filter;
 use crate::kv::flag::*;
-use crate::kv::{Error, Reply};
+use crate::kv::{Aggregation, Error, Fanout, Reply};
 use crate::node::Task;
 
 use super::connection::{client_text, connection};
@@ -39,10 +39,12 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         .summary("returns this connection's name")
         .parser(|_| connection(ConnectionAction::Name)),
     subcommand("SETNAME", 3)
+        .routed(Fanout::AllNodes, Aggregation::AllSucceeded)
         .syntax("name")
         .summary("sets the connection name shown by CLIENT LIST and SLOWLOG")
         .parser(|args| connection(ConnectionAction::SetName(client_text(args, 2, "names")?))),
     subcommand("SETINFO", 4)
+        .routed(Fanout::AllNodes, Aggregation::AllSucceeded)
         .syntax("LIB-NAME|LIB-VER value")
         .summary("records the client library's name or version")
         .parser(set_info),

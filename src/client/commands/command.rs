@@ -21,7 +21,7 @@ pub(super) const SPEC: CommandSpec = spec("COMMAND", -1, CONNECTION | LOADING, &
     .summary("describes the commands in machine-readable form")
     .subcommands(SUBCOMMANDS)
     .otherwise(|args| match args.len() {
-        1 => infos(args).and_then(reply_with),
+        1 => infos(args, false).and_then(reply_with),
         _ => Err(args.unknown_subcommand()),
     });
 
@@ -36,7 +36,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
     subcommand("INFO", -2)
         .syntax("[name …]")
         .summary("returns the arity, flags and key positions of the given commands, or of all commands")
-        .parser(|args| infos(args).and_then(reply_with)),
+        .parser(|args| infos(args, false).and_then(reply_with)),
     subcommand("DOCS", -2)
         .syntax("[name …]")
         .summary("returns the documentation of the given commands, or of all commands")
@@ -78,7 +78,16 @@ fn names<'a>(args: &'a Args<'_>) -> Result<impl Iterator<Item = &'a [u8]>, Error
     Ok((2..argv.len()).filter_map(move |at| argv.get(at)))
 }
 
-fn infos(args: &Args<'_>) -> Result<Reply, Error> {
+/// The reply to `COMMAND` or `COMMAND INFO` on a shard, which has the tips; `None` for any other request. Without
+/// shards, a client that followed them would only split requests that are atomic here.
+pub(crate) fn infos_with_tips(argv: &Argv) -> Option<Reply> {
+    let is_info = argv.is(0, "COMMAND") && (argv.len() == 1 || argv.is(1, "INFO"));
+    let spec = find(argv.get(0).filter(|_| is_info)?)?;
+    infos(&Args::new(spec, argv).ok()?, true).ok()
+}
+
+fn infos(args: &Args<'_>, has_tips: bool) -> Result<Reply, Error> {
+    let info = |entry| info(entry, has_tips);
     if args.len() <= 2 {
         return Ok(Reply::List(specs().map(Entry::command).map(info).collect()));
     }
@@ -163,7 +172,7 @@ pub(crate) fn first_key(args: &[Bytes]) -> Option<&Bytes> {
 }
 
 /// Redis's ten fields: name, arity, flags, first key, last key, step, categories, tips, key specs, subcommands.
-fn info(entry: Entry) -> Reply {
+fn info(entry: Entry, has_tips: bool) -> Reply {
     let (own, keys) = (entry.own(), entry.keys());
     let KeyRange { first, last, step } = KeyRange::of(keys);
     let flags = reported_flags(entry);
@@ -173,6 +182,8 @@ fn info(entry: Entry) -> Reply {
         .map(|(_, name)| *name)
         .chain(is_movable.then_some("movablekeys"));
     let subcommands = Entry::family(entry.spec).skip(1).filter(|_| entry.sub.is_none());
+    let routing = own.routing.filter(|_| has_tips).into_iter();
+    let tips = routing.flat_map(|(fanout, aggregation)| once(fanout.tip()).chain(aggregation.tip()));
     Reply::List(vec![
         value(entry.name()),
         integer(own.arity),
@@ -181,9 +192,9 @@ fn info(entry: Entry) -> Reply {
         integer(last),
         integer(step),
         category_set(entry),
-        Reply::set([]),
+        Reply::set(tips.map(value)),
         Reply::set(keys.iter().map(key_spec)),
-        Reply::List(subcommands.map(info).collect()),
+        Reply::List(subcommands.map(|sub| info(sub, has_tips)).collect()),
     ])
 }
 

@@ -1,6 +1,7 @@
 //! SENTINEL and CLUSTER, with which Redis clients find the members and the leader.
 
-use super::{Action, Args, CommandSpec, Page, err, spec, subcommand};
+use super::{Action, Args, CommandSpec, Page, ViewRead, err, spec, subcommand};
+use crate::base::slot::SLOTS;
 use crate::kv::Error;
 use crate::kv::flag::*;
 
@@ -27,6 +28,7 @@ pub(crate) enum Discovery {
     Replicas(String),
     Info,
     MyId,
+    MyShardId,
     SentinelId,
 }
 
@@ -47,7 +49,7 @@ pub(super) const SPECS: &[CommandSpec] = &[
         .subcommands(SENTINEL)
         .otherwise(|args| Err(unsupported(args))),
     spec("CLUSTER", -2, ADMIN, &[])
-        .syntax("SLOTS|SHARDS|NODES|REPLICAS|SLAVES|INFO|MYID|KEYSLOT|HELP")
+        .syntax("SLOTS|SHARDS|NODES|REPLICAS|SLAVES|INFO|MYID|MYSHARDID|KEYSLOT|COUNTKEYSINSLOT|GETKEYSINSLOT|HELP")
         .summary("describes the shards and their members to Redis Cluster clients")
         .subcommands(CLUSTER)
         .otherwise(|args| Err(unsupported(args))),
@@ -111,12 +113,31 @@ const CLUSTER: &[CommandSpec] = &[
     subcommand("MYID", 2)
         .summary("returns this node's id as 40 hexadecimal digits")
         .parser(|_| discover(Discovery::MyId)),
+    subcommand("MYSHARDID", 2)
+        .summary("returns the id of this node's shard as 40 hexadecimal digits")
+        .parser(|_| discover(Discovery::MyShardId)),
     CommandSpec::CLUSTER_KEYSLOT,
+    spec("COUNTKEYSINSLOT", 3, READ, &[])
+        .syntax("slot")
+        .summary("returns the number of keys that this shard has in a hash slot")
+        .parser(|args| in_slot(args, None, "Invalid slot")),
+    spec("GETKEYSINSLOT", 4, READ, &[])
+        .syntax("slot count")
+        .summary("returns the first keys that this shard has in a hash slot")
+        .parser(|args| {
+            let invalid = "Invalid slot or number of keys";
+            in_slot(args, Some(args.integer_in(3, 0.., invalid)?), invalid)
+        }),
     CommandSpec::HELP,
 ];
 
 fn service(args: &Args<'_>, query: ServiceQuery) -> Result<Action, Error> {
     discover(Discovery::Service(query, args.text(2)))
+}
+
+fn in_slot(args: &Args<'_>, listed: Option<u64>, invalid: &str) -> Result<Action, Error> {
+    let slot = args.integer_in(2, ..u64::from(SLOTS), invalid)? as u16;
+    Ok(Action::View(Box::new(ViewRead::Slot { slot, listed })))
 }
 
 fn discover(query: Discovery) -> Result<Action, Error> {

@@ -34,7 +34,7 @@ use std::sync::LazyLock;
 
 use crate::base::escape;
 use crate::client::protocol::reply::{Response, strings};
-use crate::kv::{self, Args, Argv, CommandInfo, Error, Reply, spec, subcommand};
+use crate::kv::{self, Args, Argv, CommandInfo, Error, Reply, Scope, spec, subcommand};
 use administration::Administration;
 
 pub(crate) use crate::kv::{RangeRead, ScanStep, err, flag};
@@ -43,7 +43,7 @@ pub(crate) use action::{
     Action, ConnectionAction, Kind, LibraryField, Local, Page, RetryId, Selection, TopicChange,
     TransactionAction, ViewRead,
 };
-pub(crate) use command::first_key;
+pub(crate) use command::{first_key, infos_with_tips};
 pub(crate) use entry::Entry;
 
 pub(crate) type CommandSpec = kv::CommandSpec<Action>;
@@ -142,6 +142,27 @@ pub(crate) fn request_keys(request: &[bytes::Bytes]) -> Vec<&bytes::Bytes> {
         .flatten()
         .filter_map(|(at, _)| request.get(at))
         .collect()
+}
+
+/// Whether a request is meant for all keys, or for something of which each shard has a copy.
+pub(crate) fn concerns_all_shards(request: &[bytes::Bytes]) -> bool {
+    let argv: Argv = request.iter().cloned().collect();
+    let argv = match argv.get(0).and_then(find).and_then(|spec| spec.wraps) {
+        Some(at) if at < argv.len() => argv.from(at),
+        _ => argv,
+    };
+    let Some(entry) = argv.get(0).and_then(find).map(|spec| Entry::of(spec, &argv)) else {
+        return false;
+    };
+    let lists = |action: Action| match &action {
+        Action::View(read) if matches!(**read, ViewRead::Slot { .. }) => false,
+        action => matches!(
+            action.scope(),
+            Some(Scope::AllKeys | Scope::Prefix(_) | Scope::Listing)
+        ),
+    };
+    entry.has(flag::WHOLE_KEYSPACE | flag::CHANGES_ALL_SHARDS)
+        || entry.keys().is_empty() && parse(&argv).is_ok_and(lists)
 }
 
 /// Looks up a command that a script calls but the node does not serve. This includes those that Redis forbids there.

@@ -4,7 +4,7 @@ use super::administration::Administration;
 use crate::client::protocol::REDIS_VERSION;
 use crate::client::protocol::reply::Response;
 use crate::kv::flag::*;
-use crate::kv::{Error, Reply};
+use crate::kv::{Aggregation, Error, Fanout, Reply};
 use crate::node::Operation;
 
 use super::{
@@ -115,10 +115,12 @@ const CONFIG: &[CommandSpec] = &[
             administer(Administration::ConfigGet(patterns.collect()))
         }),
     spec("SET", -4, CHANGES_ALL_SHARDS, &[])
+        .routed(Fanout::AllNodes, Aggregation::AllSucceeded)
         .syntax("name value …")
         .summary("changes settings of this node until it stops, or of the whole cluster")
         .parser(config_set),
     subcommand("RESETSTAT", 2)
+        .routed(Fanout::AllNodes, Aggregation::AllSucceeded)
         .summary("resets the INFO statistics")
         .parser(|_| administer(Administration::ResetStat)),
     CommandSpec::HELP,
@@ -126,6 +128,7 @@ const CONFIG: &[CommandSpec] = &[
 
 const SLOWLOG: &[CommandSpec] = &[
     subcommand("GET", -2)
+        .routed(Fanout::AllNodes, Aggregation::Concatenate)
         .syntax("[count]")
         .summary(
             "returns id, time, microseconds, arguments, client address and name, newest first; 10 entries by \
@@ -133,9 +136,11 @@ const SLOWLOG: &[CommandSpec] = &[
         )
         .parser(slowlog_get),
     subcommand("LEN", 2)
+        .routed(Fanout::AllNodes, Aggregation::Sum)
         .summary("returns the number of entries")
         .parser(|_| administer(Administration::SlowlogLen)),
     subcommand("RESET", 2)
+        .routed(Fanout::AllNodes, Aggregation::AllSucceeded)
         .summary("clears the slow log")
         .parser(|_| administer(Administration::SlowlogReset)),
     CommandSpec::HELP,
@@ -143,6 +148,7 @@ const SLOWLOG: &[CommandSpec] = &[
 
 const LATENCY: &[CommandSpec] = &[
     subcommand("HISTOGRAM", -2)
+        .routed(Fanout::AllNodes, Aggregation::Special)
         .syntax("[command …]")
         .summary("returns call counts and cumulative latency histograms in microseconds")
         .parser(|args| {
@@ -150,17 +156,21 @@ const LATENCY: &[CommandSpec] = &[
             administer(Administration::LatencyHistogram(names.collect()))
         }),
     subcommand("LATEST", 2)
+        .routed(Fanout::AllNodes, Aggregation::Special)
         .summary("returns an empty list: latency events are not tracked; see HISTOGRAM and SLOWLOG")
         .parser(|_| reply_with(Reply::List(vec![]))),
     subcommand("HISTORY", 3)
+        .routed(Fanout::AllNodes, Aggregation::Special)
         .syntax("event")
         .summary("returns an empty list")
         .parser(|_| reply_with(Reply::List(vec![]))),
     subcommand("RESET", -2)
+        .routed(Fanout::AllNodes, Aggregation::Sum)
         .syntax("[event …]")
         .summary("returns 0: latency events are not tracked")
         .parser(|_| reply_with(Reply::Integer(0))),
     subcommand("DOCTOR", 2)
+        .routed(Fanout::AllNodes, Aggregation::Special)
         .summary("suggests diagnostic commands")
         .parser(|_| Ok(Action::Respond(Response::Lines(vec![LATENCY_ADVICE.into()])))),
     CommandSpec::HELP,
@@ -169,9 +179,11 @@ const LATENCY: &[CommandSpec] = &[
 const MEMORY: &[CommandSpec] = &[
     CommandSpec::MEMORY_USAGE,
     subcommand("STATS", 2)
+        .routed(Fanout::AllShards, Aggregation::Special)
         .summary("returns this node's memory statistics")
         .parser(|_| Ok(Action::page(Page::MemoryStats))),
     subcommand("DOCTOR", 2)
+        .routed(Fanout::AllShards, Aggregation::Special)
         .summary("describes this node's memory limits and what uses the memory")
         .parser(|_| Ok(Action::page(Page::MemoryDoctor))),
     CommandSpec::HELP,

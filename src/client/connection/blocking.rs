@@ -8,6 +8,7 @@ use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::dispatch::Dispatcher;
+use super::redirection::Routed;
 use super::request::{Request, State};
 use super::{Connection, Phase};
 use crate::client::acl::recheck::Recheck;
@@ -27,6 +28,7 @@ pub(super) const ABANDONED: &str = "the connection is closing; nothing was poppe
 pub(super) struct Wait {
     protocol: Protocol,
     recheck: Arc<Recheck>,
+    routed: Option<Routed>,
     is_cancelled: bool,
 }
 
@@ -39,6 +41,7 @@ impl Wait {
                 request.trace.text().clone(),
                 dispatcher.database(),
             )),
+            routed: dispatcher.routed(request),
             is_cancelled: false,
         })
     }
@@ -61,7 +64,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         self.blocked.is_some() && self.input.buffered_bytes() < BUFFERED_MAX_BYTES
     }
 
-    /// Notices the end of the wait, and cancels it if the connection is about to close or has lost the right to it.
+    /// Notices the end of the wait, and cancels it if the connection is about to close, has lost the right to it or
+    /// must move to the leader.
     #[inline]
     pub(super) fn supervise_wait(&mut self) -> io::Result<()> {
         match self.blocked {
@@ -91,10 +95,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             return Ok(());
         }
         let error = match (phase, wait.protocol) {
-            (Phase::Open, _) => match wait.recheck.check() {
-                Ok(()) => return Ok(()),
-                Err(denial) => Some(denial),
-            },
+            (Phase::Open, _) => {
+                let redirect = || self.dispatcher.redirect_blocked(wait.routed?, &mut self.input);
+                match wait.recheck.check().err().or_else(redirect) {
+                    None => return Ok(()),
+                    error => error,
+                }
+            }
             (Phase::Draining, _) => Some(stopping()),
             // `nc -N` still reads, so it gets an element that is already there.
             (Phase::HalfClosed, Protocol::Line) => None,

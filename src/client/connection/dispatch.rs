@@ -15,6 +15,7 @@ use super::output::Output;
 use super::pipeline::{Pipeline, Slot};
 use super::push::Push;
 use super::receipts::HeldReceipts;
+use super::redirection::{Redirection, Routed};
 use super::request::{Continuation, Execution, Request, State, Trace};
 use super::select::{self, Database};
 use super::session::Session;
@@ -36,7 +37,7 @@ use crate::client::protocol::reply::{Encoding, Response};
 use crate::client::scan;
 use crate::client::service::{Service, audit, denials::Denial, quantum::Quantum, registry::Client};
 use crate::kv::{
-    Argv, Blocking, Code, DbIndex, Dedup, Error, Get, Mutation, Read, Reply, Revisions, Slice,
+    Argv, Blocking, Code, DbIndex, Dedup, Error, Get, Mutation, Read, Reply, Revisions, Shard, Slice,
     TRANSACTION_MAX_BYTES, User, Write,
 };
 use crate::node::{
@@ -48,6 +49,7 @@ pub(super) struct Dispatcher<'a> {
     session: Session,
     transaction: Transaction,
     database: Database,
+    redirection: Redirection,
     tracking: Option<Box<Tracking>>,
     receipts: Option<Box<HeldReceipts>>,
     /// For the blocking command that is about to start.
@@ -74,6 +76,7 @@ impl<'a> Dispatcher<'a> {
             session,
             transaction: Transaction::new(service.options.max_request_bytes.max(TRANSACTION_MAX_BYTES)),
             database: Database::default(),
+            redirection: Redirection::default(),
             tracking: None,
             receipts: None,
             permit: None,
@@ -338,6 +341,67 @@ impl<'a> Dispatcher<'a> {
         Ok(action)
     }
 
+    /// Replaces the action if a shard replies otherwise than an unsharded cluster.
+    #[inline(never)]
+    fn check_on_shard(
+        &mut self,
+        shard: Shard,
+        action: &mut Result<Action, Error>,
+        command: Option<commands::CommandId>,
+        protocol: Protocol,
+        argv: &Argv,
+    ) {
+        slots::check(shard, action, command, &self.session, &self.service.node);
+        match action {
+            Ok(Action::Respond(response)) => {
+                if let Some(reply) = commands::infos_with_tips(argv) {
+                    *response = reply.into();
+                }
+            }
+            Ok(valid) if protocol == Protocol::Resp => {
+                self.redirection.observe(valid, &self.session, self.service);
+                if self.redirection.is_possible(self.service)
+                    && let Some(error) =
+                        Routed::of(valid, command, shard).and_then(|routed| self.redirect(routed))
+                {
+                    *action = Err(error);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// The `MOVED` for a command of a Cluster client that must move to the leader.
+    fn redirect(&mut self, routed: Routed) -> Option<Error> {
+        self.redirection
+            .check(routed, &self.session, &mut self.transaction, self.service)
+    }
+
+    /// `None` unless this is a shard, and the request has a slot and is in RESP.
+    pub(super) fn routed(&self, request: &Request) -> Option<Routed> {
+        let shard = self
+            .service
+            .node
+            .shard()
+            .filter(|_| request.protocol == Protocol::Resp)?;
+        Routed::of(request.action.as_ref().ok()?, request.trace.command_id(), shard)
+    }
+
+    /// Redirects a blocked command, and the request behind it, which would otherwise overtake it.
+    pub(super) fn redirect_blocked(&mut self, routed: Routed, input: &mut Input) -> Option<Error> {
+        let error = self.redirect(routed)?;
+        if let Some(request) = input.deferred_mut()
+            && let Some(error) = self.routed(request).and_then(|routed| self.redirect(routed))
+        {
+            request.action = Err(error);
+        }
+        Some(error)
+    }
+
+    pub(super) fn moves_subscriptions(&self) -> bool {
+        self.redirection.moves_subscriptions(&self.session, self.service)
+    }
+
     /// Returns the deferred request, or parses the next one.
     #[inline]
     pub(super) fn next_request(&mut self, input: &mut Input, output: &mut Output) -> Option<Request> {
@@ -354,7 +418,9 @@ impl<'a> Dispatcher<'a> {
                     }
                     (arguments, command) = (argv.len(), commands::lookup_request(&argv));
                     let mut action = self.session.access().parse(command, &argv);
-                    slots::check(&mut action, command, &self.session, &self.service.node);
+                    if let Some(shard) = self.service.node.shard() {
+                        self.check_on_shard(shard, &mut action, command, protocol, &argv);
+                    }
                     match action {
                         Ok(Action::Write(_) | Action::Read(_)) if !self.service.monitors.is_active() => {}
                         Ok(_) => {

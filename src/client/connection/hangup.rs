@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use super::blocking::ABANDONED;
 use super::pipeline::Slot;
 use super::request::{State, Trace};
-use super::{Connection, Phase};
+use super::{Connection, Phase, slots};
 use crate::client::commands::flag;
 use crate::client::protocol::reply::{Encoding, Response};
 use crate::kv::{Code, Error};
@@ -48,7 +48,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             trace.command_name(),
             Some("SUBSCRIBE" | "PSUBSCRIBE" | "SSUBSCRIBE")
         );
+        let availability = self.service.node.availability();
         let may_resend = match error.code {
+            // A node that is cut off cannot tell which shards are down.
+            Code::ClusterDown if slots::blames_other_shard(error) => availability.is_out_of_service(),
             Code::ClusterDown | Code::TryAgain => true,
             Code::Loading => subscribes,
             // Any other write that may have committed would be executed twice.
@@ -62,7 +65,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         }
         let may_block = trace.command().is_some_and(|spec| spec.has(flag::BLOCKING));
         let is_ending = is_stopping(error) || self.input.phase() == Phase::Draining;
-        let availability = self.service.node.availability();
         let is_outage = error.code == Code::ClusterDown
             && availability.is_outage(trace.elapsed())
             && !self.may_be_a_person();

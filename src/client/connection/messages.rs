@@ -220,6 +220,26 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         while quantum.run(free_batch).await {}
     }
 
+    /// Ends a Cluster client's subscriptions to shard channels before the node exits. As when a slot migrates in Redis,
+    /// the client then reloads the slots and subscribes again.
+    pub(super) async fn move_shard_channels(&mut self) -> io::Result<()> {
+        let Some(subscriber) = self.subscriber.as_deref().filter(|own| own.counts().shards > 0) else {
+            return Ok(());
+        };
+        let encoding = subscriber.encoding(self.dispatcher.session().resp3());
+        if self.input.phase() == Phase::Draining
+            && encoding != Encoding::Line
+            && self.dispatcher.moves_subscriptions()
+        {
+            let confirmations = self.unsubscribe(TopicKind::Shard, Vec::new()).await;
+            self.put_messages().await?;
+            for confirmation in confirmations {
+                self.put_confirmation(encoding, confirmation).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Ends all subscriptions without a confirmation.
     pub(super) fn drop_subscriber(&mut self) -> Option<Box<Subscriber>> {
         self.dispatcher.session().client().details().topics = TopicCounts::default();

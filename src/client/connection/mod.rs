@@ -29,6 +29,7 @@ mod push;
 mod read_ahead;
 mod receipts;
 mod receivers;
+mod redirection;
 mod request;
 mod select;
 mod session;
@@ -222,6 +223,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 continue;
             }
             if self.is_done() {
+                if self.subscriber.is_some() {
+                    Box::pin(self.move_shard_channels()).await?;
+                }
                 self.put_subscriber_error();
                 self.write_feed_error().await?;
                 // Closing waits for the client, and an invalidation that was redirected here meanwhile would be lost.

@@ -84,6 +84,10 @@ impl Trace {
         self.start.elapsed()
     }
 
+    pub(super) fn command_id(&self) -> Option<commands::CommandId> {
+        self.command
+    }
+
     pub(super) fn command(&self) -> Option<&'static commands::CommandSpec> {
         self.command.and_then(commands::at)
     }

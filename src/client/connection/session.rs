@@ -178,6 +178,11 @@ impl Session {
         self.is_tool
     }
 
+    /// Whether the client has chosen stale reads.
+    pub(super) fn is_stale_reader(&self) -> bool {
+        self.stale_reader.is_some()
+    }
+
     pub(super) fn has_tool_handshake(&self) -> bool {
         self.has_tool_handshake
     }

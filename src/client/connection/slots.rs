@@ -10,6 +10,7 @@
 
 use super::request::Trace;
 use super::session::Session;
+use crate::base::address::split_address;
 use crate::base::slot::{SlotRange, key_slot};
 use crate::client::commands::{self, Action, CommandId, Local, flag};
 use crate::client::protocol::codec::decode_arguments;
@@ -20,21 +21,11 @@ use crate::node::{Node, TopicKind};
 /// How many ranges of slots an error names.
 const RANGES_MAX: usize = 8;
 
-/// Replaces the action with an error unless this shard serves it.
-#[inline]
-pub(super) fn check(
-    action: &mut Result<Action, Error>,
-    command: Option<CommandId>,
-    session: &Session,
-    node: &Node,
-) {
-    if let Some(shard) = node.shard() {
-        check_in(shard, action, command, session, node);
-    }
-}
+const NOT_SERVED: &str = "Hash slot not served";
+const COVERS: &str = "this command covers slots";
 
-#[inline(never)]
-fn check_in(
+/// Replaces the action with an error unless this shard serves it.
+pub(super) fn check(
     shard: Shard,
     action: &mut Result<Action, Error>,
     command: Option<CommandId>,
@@ -68,7 +59,7 @@ fn check_coverage(action: &mut Result<Action, Error>, command: Option<CommandId>
         && node.directory().map().stands_in()
         && let Some(slots) = unserved(shard, node)
     {
-        let text = format!("this command covers slots {slots}, whose shard is down; nothing was done");
+        let text = format!("{COVERS} {slots}, whose shard is down; nothing was done");
         *action = Err(Error::new(Code::ClusterDown, text));
     }
 }
@@ -116,8 +107,19 @@ fn unserved(shard: Shard, node: &Node) -> Option<String> {
 pub(super) fn add_owner(error: &mut Error, node: &Node) {
     if let Some(slot) = error.moved_slot().filter(|_| node.shard().is_some()) {
         *error = match node.slot_owner(slot) {
-            Some(address) => Error::custom(format!("MOVED {slot} {address}")),
-            None => Error::new(Code::ClusterDown, "Hash slot not served"),
+            Some(address) => moved(slot, &address),
+            None => Error::new(Code::ClusterDown, NOT_SERVED),
         };
     }
+}
+
+/// As in Redis, an IPv6 address has no brackets: clients split it at the last colon.
+pub(super) fn moved(slot: u16, address: &str) -> Error {
+    let (host, port) = split_address(address);
+    Error::custom(format!("MOVED {slot} {host}:{port}"))
+}
+
+/// Whether the error says that another shard is down, and so nothing about this node.
+pub(super) fn blames_other_shard(error: &Error) -> bool {
+    error.code == Code::ClusterDown && (error.text == NOT_SERVED || error.text.starts_with(COVERS))
 }

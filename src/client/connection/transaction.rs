@@ -177,7 +177,7 @@ impl Queue {
                     Mutation::Script(Box::new(scan.into_script())).into()
                 }
                 ViewRead::RandomKey => KeyListing::Random.into(),
-                ViewRead::Backup { .. } => return Err(not_allowed()),
+                ViewRead::Slot { .. } | ViewRead::Backup { .. } => return Err(not_allowed()),
             }),
             Action::Local(command) => match replicated_step(&command)? {
                 Some(step) => self.steps.push(step),
@@ -241,6 +241,17 @@ impl Transaction {
     /// Whether it is open, but EXEC will discard it.
     pub(super) fn has_failed(&self) -> bool {
         self.queue.as_ref().is_some_and(|queue| queue.has_failed)
+    }
+
+    /// Whether a command has followed MULTI.
+    pub(super) fn has_commands(&self) -> bool {
+        self.queue
+            .as_ref()
+            .is_some_and(|queue| queue.len > 0 || queue.has_failed)
+    }
+
+    pub(super) fn is_watching(&self) -> bool {
+        !self.watched.is_empty()
     }
 
     /// Counts memory that is held elsewhere until the transaction ends.

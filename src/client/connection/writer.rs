@@ -173,7 +173,27 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             }
             ViewRead::Scan(step) => self.put_scan(encoding, view, step).await,
             ViewRead::RandomKey => self.put_random_key(encoding, view).await,
+            ViewRead::Slot { slot, listed } => Box::pin(self.put_slot(encoding, view, slot, listed)).await,
         }
+    }
+
+    async fn put_slot(
+        &mut self,
+        encoding: Encoding,
+        view: HeldView,
+        slot: u16,
+        listed: Option<u64>,
+    ) -> io::Result<()> {
+        let _pin = self.pin_view(&view);
+        if let Some(count) = listed {
+            let range = scan::slots::range_of(&view, slot, count).await;
+            return self
+                .put_range(encoding, RangeEncoder::new(view, &range).in_slot(slot))
+                .await;
+        }
+        let count = self.service.slot_counts.count(&view, slot).await;
+        drop(view);
+        self.put(encoding, &Reply::Integer(count as i64).into()).await
     }
 
     async fn put_scan(&mut self, encoding: Encoding, view: HeldView, step: ScanStep) -> io::Result<()> {

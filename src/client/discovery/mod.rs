@@ -26,6 +26,7 @@ pub(super) fn render(query: &Discovery, topology: &Topology<'_>, shards: Option<
         Discovery::Replicas(name) => cluster::replicas(&layout, name),
         Discovery::Info => Ok(cluster::info(&layout)),
         Discovery::MyId => cluster::my_id(&layout),
+        Discovery::MyShardId => topology.cluster_id().map(|id| value(id).into()),
         Discovery::SentinelId => Ok(value(topology.own_name()).into()),
     };
     result.unwrap_or_else(Response::from)

@@ -76,6 +76,12 @@ impl<'a> Topology<'a> {
         name(self.status.node)
     }
 
+    /// In Redis's format. A new cluster has none until its first leader has committed one.
+    pub(super) fn cluster_id(&self) -> Result<String, Error> {
+        let id = self.status.cluster_id.ok_or_else(no_leader)?;
+        Ok(format!("{:040x}", u128::from_be_bytes(id)))
+    }
+
     pub(super) fn epoch(&self) -> u64 {
         self.status.term.0
     }

@@ -50,8 +50,10 @@ pub(crate) async fn settle(
         }
         // Clients ask just after they lost the leader, and some give up if no node names another.
         Page::Discovery(query)
-            if !matches!(**query, Discovery::MyId | Discovery::SentinelId)
-                && rejection(query, service, client).is_none() =>
+            if !matches!(
+                **query,
+                Discovery::MyId | Discovery::MyShardId | Discovery::SentinelId
+            ) && rejection(query, service, client).is_none() =>
         {
             let _ = timeout(limit, await_leader(node, &mut status)).await;
             if node.shard().is_some() && !query.is_sentinel() {

@@ -17,6 +17,7 @@
 
 pub(super) mod range;
 mod search;
+pub(super) mod slots;
 #[cfg(test)]
 mod tests;
 
@@ -55,7 +56,7 @@ pub(super) fn extent(cursors: &Mutex<Cursors>, read: &ViewRead) -> Option<Scan> 
             }
             Some(scan)
         }
-        ViewRead::RandomKey => Some(Scan::new(Bytes::new(), None)),
+        ViewRead::RandomKey | ViewRead::Slot { .. } => Some(Scan::new(Bytes::new(), None)),
         ViewRead::Backup { .. } => None,
     }
 }

@@ -10,6 +10,7 @@ use bytes::{Bytes, BytesMut};
 use tokio::task::yield_now;
 
 use crate::base::glob::{Glob, Progress, Steps};
+use crate::base::slot::key_slot;
 use crate::kv::{Reply, Scan, Text, View};
 use crate::node::HeldView;
 
@@ -32,6 +33,8 @@ pub(crate) struct RangeEncoder {
     range: RangeRead,
     /// The compiled pattern of the range.
     glob: Option<Glob>,
+    /// Omits the keys of other slots.
+    slot: Option<u16>,
     /// How far the first key of `rest` has been matched.
     progress: Progress,
     /// The remainder of the current pass.
@@ -46,10 +49,16 @@ impl RangeEncoder {
             view,
             range: range.clone(),
             glob: range.pattern.as_deref().map(Glob::new),
+            slot: None,
             progress: Progress::default(),
             rest: None,
             large_value: None,
         }
+    }
+
+    pub(crate) fn in_slot(self, slot: u16) -> RangeEncoder {
+        let slot = Some(slot);
+        RangeEncoder { slot, ..self }
     }
 
     /// Encodes the first chunk and returns its length. Unless [`RangeEncoder::is_done`], count the rest and restart.
@@ -105,6 +114,7 @@ impl RangeEncoder {
         self.rest = self.view.visit_typed(&scan, CHUNK_KEYS, |key, kind, value| {
             let matched = match &self.glob {
                 _ if self.range.kind.is_some_and(|wanted| wanted != kind) => Poll::Ready(false),
+                _ if self.slot.is_some_and(|wanted| wanted != key_slot(key)) => Poll::Ready(false),
                 Some(glob) => glob.resume(key, &mut self.progress, &mut steps),
                 None => Poll::Ready(true),
             };

@@ -4,6 +4,7 @@ pub(super) mod audit;
 pub(super) mod budget;
 pub(super) mod counters;
 pub(super) mod denials;
+pub(super) mod departures;
 pub(super) mod mode;
 mod monitors;
 pub(super) mod options;
@@ -66,6 +67,8 @@ pub struct Service {
     login_timeout: Mutex<Duration>,
     redis_mode: OnceLock<RedisMode>,
     pub(super) cursors: Mutex<scan::Cursors>,
+    pub(super) slot_counts: scan::slots::SlotCounts,
+    pub(super) departures: departures::Departures,
     pub(super) pins: Arc<pins::Pins>,
     pub(super) receipts: Arc<receipts::Receipts>,
     pub(super) started: Instant,
@@ -99,6 +102,8 @@ impl Service {
             slowlog: Mutex::new(slowlog::Slowlog::new()),
             snapshots: saves::BackgroundSaves::default(),
             cursors: Mutex::default(),
+            slot_counts: scan::slots::SlotCounts::default(),
+            departures: departures::Departures::default(),
             failed_logins: audit::FailedLogins::default(),
             denials: denials::Denials::default(),
             login_timeout: Mutex::default(),

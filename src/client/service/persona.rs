@@ -115,6 +115,13 @@ const RULES: &[Rule] = &[
     },
 ];
 
+/// Whether the library's Cluster client reloads the slots and retries when it loses a connection. It needs no
+/// redirection, so its plain client on the same host is spared the risk of getting one.
+pub(crate) fn finds_leader_unaided(name: &str) -> bool {
+    let libraries = ["redis-py", "valkey-py", "ioredis", "iovalkey", "jedis"];
+    libraries.iter().any(|library| is_named(name, library))
+}
+
 /// Whether `name` is that of `library`, with or without a wrapper's name in parentheses.
 fn is_named(name: &str, library: &str) -> bool {
     name.split('(').next() == Some(library)

@@ -153,6 +153,11 @@ impl Registry {
         clients.last_id = clients.last_id.max(id);
     }
 
+    /// The ID of the newest client, which may have left.
+    pub(crate) fn last_id(&self) -> u64 {
+        lock(&self.clients).last_id
+    }
+
     /// At most `count` clients from the ID `first` on, in order.
     pub(crate) fn range(&self, first: u64, count: usize) -> Vec<Arc<Client>> {
         let clients = lock(&self.clients);
@@ -184,7 +189,7 @@ impl Registry {
             .count()
     }
 
-    /// Makes the blocked clients check their permissions.
+    /// Makes the blocked clients check their permissions, and whether they must move to another node.
     pub(crate) fn wake_blocked(&self) {
         let clients = lock(&self.clients);
         let blocked = clients

@@ -7,8 +7,15 @@ use bytes::Bytes;
 
 use super::print::{self, Style};
 use super::{Shell, Stop, feed};
+use crate::base::slot::SlotRange;
+use crate::client::concerns_all_shards;
 use crate::cmd::remote::{Reply, Shard, name};
 use crate::cmd::{Failure, say, warn};
+
+/// Whether the result of a command in the shard with these slots could be mistaken for that of all shards.
+pub(super) fn is_partial(slots: SlotRange, args: &[Bytes]) -> bool {
+    slots != SlotRange::ALL && concerns_all_shards(args)
+}
 
 /// Neither missing slots nor a failure in one shard or of the output keep the command from the other shards.
 pub(super) fn run(mut shell: Shell, args: &[Bytes]) -> Result<(), Failure> {

@@ -24,7 +24,7 @@ use clap::Args;
 use tokio::runtime::Runtime;
 
 use super::remote::{Caller, REPLY_MAX_BYTES, Reply, Request, Unreachable, name};
-use super::{DatabaseArgument, Failure, NodeArguments, positive_duration, runtime};
+use super::{DatabaseArgument, Failure, NodeArguments, positive_duration, runtime, warn};
 use feed::Ended;
 use print::Style;
 
@@ -225,6 +225,14 @@ impl Shell {
 async fn execute(caller: &mut Caller, args: &[Bytes], style: Style) -> Result<Done, Stop> {
     let mut out = BufWriter::new(io::stdout().lock());
     let reply = if feed::is_stream(args) && !caller.in_transaction() {
+        if let Some(slots) = caller
+            .home_slots()
+            .filter(|slots| all_shards::is_partial(*slots, args))
+        {
+            warn(format_args!(
+                "this feed covers only slots {slots}; start one in each shard"
+            ));
+        }
         let ended = match name(args) == b"FEED" {
             true => feed::run(caller, args, style, &mut out).await,
             false => subscription::run(caller, args, style, &mut out).await,
@@ -254,6 +262,14 @@ async fn execute(caller: &mut Caller, args: &[Bytes], style: Style) -> Result<Do
     };
     style.reply(&reply, print::is_page(args), &mut out)?;
     out.flush()?;
+    if let Some(slots) = caller.affinity().slots()
+        && reply.code().is_none()
+        && all_shards::is_partial(slots, args)
+    {
+        warn(format_args!(
+            "this command covered only the shard with slots {slots}; --all-shards runs it in every shard"
+        ));
+    }
     Ok(match reply {
         Reply::Error(text) => Done::Error(String::from_utf8_lossy(&text).into_owned()),
         _ => Done::Success,

@@ -10,13 +10,16 @@ use crate::kv::{DATABASES_DEFAULT, DATABASES_MAX, DbSet, EventFilter};
 impl<A: Parsed> CommandSpec<A> {
     pub(super) const DATABASE: &'static [Self] = &[
         spec("DBSIZE", 1, READ | FAST, &[])
+            .routed(Fanout::AllShards, Aggregation::Sum)
             .summary("returns the number of keys in the current database")
             .parser(|_| read(Size {})),
         spec("FLUSHALL", -1, WRITE | DANGEROUS | WHOLE_KEYSPACE, &[])
+            .routed(Fanout::AllShards, Aggregation::AllSucceeded)
             .syntax("[ASYNC|SYNC]")
             .summary("deletes every key of every database")
             .parser(|args| flush(args, FlushDatabases {}.into())),
         spec("FLUSHDB", -1, WRITE | DANGEROUS | WHOLE_KEYSPACE, &[])
+            .routed(Fanout::AllShards, Aggregation::AllSucceeded)
             .syntax("[ASYNC|SYNC]")
             .summary("deletes every key of the current database")
             .parser(|args| flush(args, FlushAll {}.into())),

@@ -59,10 +59,12 @@ impl<A: Parsed> CommandSpec<A> {
 
     const FUNCTION_SUBCOMMANDS: &'static [Self] = &[
         spec("LOAD", -3, DENY_OOM | CHANGES_ALL_SHARDS, &[])
+            .routed(Fanout::AllShards, Aggregation::AllSucceeded)
             .syntax("[REPLACE] code")
             .summary("loads a library on all nodes and returns its name")
             .parser(load),
         spec("DELETE", 3, CHANGES_ALL_SHARDS, &[])
+            .routed(Fanout::AllShards, Aggregation::AllSucceeded)
             .syntax("library")
             .summary("deletes a library and its functions")
             .parser(|args| {
@@ -70,6 +72,7 @@ impl<A: Parsed> CommandSpec<A> {
                 write(DeleteLibrary { name })
             }),
         spec("FLUSH", -2, CHANGES_ALL_SHARDS, &[])
+            .routed(Fanout::AllShards, Aggregation::AllSucceeded)
             .syntax("[ASYNC|SYNC]")
             .summary("deletes all libraries")
             .parser(flush),
@@ -78,15 +81,18 @@ impl<A: Parsed> CommandSpec<A> {
             .summary("describes the libraries and their functions")
             .parser(|args| read(list(args)?)),
         subcommand("STATS", 2)
+            .routed(Fanout::AllShards, Aggregation::Special)
             .summary("returns the running function, and the numbers of libraries and functions")
             .parser(|_| request(ScriptAction::Stats, None)),
         subcommand("KILL", 2)
+            .routed(Fanout::AllShards, Aggregation::OneSucceeded)
             .summary("the same as SCRIPT KILL")
             .parser(|_| request(ScriptAction::Kill, None)),
         subcommand("DUMP", 2)
             .summary("returns all libraries as a payload in Redis's format")
             .parser(|_| read(DumpLibraries {})),
         spec("RESTORE", -3, DENY_OOM | CHANGES_ALL_SHARDS, &[])
+            .routed(Fanout::AllShards, Aggregation::AllSucceeded)
             .syntax("payload [APPEND|REPLACE|FLUSH]")
             .summary("loads all libraries of a payload, or none")
             .parser(restore),

@@ -32,6 +32,7 @@ mod prelude;
 pub(super) mod pubsub;
 pub(super) mod redelivery;
 pub(super) mod reservations;
+pub(super) mod routing;
 pub(super) mod scripts;
 pub(super) mod sessions;
 mod sets;

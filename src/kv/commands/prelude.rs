@@ -13,8 +13,8 @@ pub(super) use crate::kv::ops::flags::*;
 pub(super) use crate::kv::ops::{Caller, Cost, Operation, ReadOp, Source, WriteOp};
 pub(super) use crate::kv::reply::{integer, wrong_type};
 pub(super) use crate::kv::{
-    Args, Argv, Budget, Code, CommandSpec, Db, DbIndex, DbMut, Error, Key, Malformed, Mutation, Parsed, Read,
-    Reply, Scope, SizeLimits, Text, User, err, spec, subcommand,
+    Aggregation, Args, Argv, Budget, Code, CommandSpec, Db, DbIndex, DbMut, Error, Fanout, Key, Malformed,
+    Mutation, Parsed, Read, Reply, Scope, SizeLimits, Text, User, err, spec, subcommand,
 };
 
 /// The result of a parser, for a read.

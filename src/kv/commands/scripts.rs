@@ -51,18 +51,22 @@ impl<A: Parsed> CommandSpec<A> {
     const SCRIPT_SUBCOMMANDS: &'static [Self] = &[
         // Not `CHANGES_ALL_SHARDS`: clients need it to use the working shards, and repeat it after NOSCRIPT.
         subcommand("LOAD", 3)
+            .routed(Fanout::AllNodes, Aggregation::AllSucceeded)
             .syntax("script")
             .summary("caches a script on all nodes and returns its SHA-1")
             .parser(|args| submit(by_source(args.owned(2), ScriptAction::Load)?)),
         subcommand("EXISTS", -3)
+            .routed(Fanout::AllShards, Aggregation::And)
             .syntax("sha1 …")
             .summary("returns 1 for each script that is cached, otherwise 0")
             .parser(|args| read(ScriptsExist { ids: args.rest(2) })),
         spec("FLUSH", -2, CHANGES_ALL_SHARDS, &[])
+            .routed(Fanout::AllNodes, Aggregation::AllSucceeded)
             .syntax("[ASYNC|SYNC]")
             .summary("empties the cache")
             .parser(flush),
         subcommand("KILL", 2)
+            .routed(Fanout::AllShards, Aggregation::OneSucceeded)
             .summary("stops the running script and discards its writes")
             .parser(|_| request(ScriptAction::Kill, None)),
         Self::HELP,

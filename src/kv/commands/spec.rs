@@ -4,6 +4,7 @@ use std::ops::Deref;
 
 use super::flag::{Flags, LOADING, NO_FLAGS};
 use super::key_spec::{Key, KeyRange, KeySpec};
+use super::routing::{Aggregation, Fanout};
 use crate::kv::{Args, Argv, Error, KeyListing, Mutation, Read};
 
 type Parser<A> = fn(&Args<'_>) -> Result<A, Error>;
@@ -38,6 +39,8 @@ pub(crate) struct CommandInfo {
     /// An ACL rule that denies one of these commands or `@categories` also denies this one, but the opposite rule does
     /// not allow it. Otherwise a rule that is older than this command would gain a way to delete keys or to run Lua.
     pub(crate) denied_with: &'static [&'static str],
+    /// `None` if a Cluster client sends it to one node.
+    pub(crate) routing: Option<(Fanout, Aggregation)>,
     /// The arguments after the name, as `HELP` shows them.
     pub(crate) syntax: &'static str,
     /// The effect and the reply, in one line.
@@ -69,6 +72,7 @@ pub(crate) const fn spec(
         key_finder: None,
         wraps: None,
         denied_with: &[],
+        routing: None,
         syntax: "",
         summary: "",
         group: "",
@@ -102,6 +106,11 @@ impl CommandInfo {
 
     pub(crate) const fn denied_with(self, denied_with: &'static [&'static str]) -> Self {
         Self { denied_with, ..self }
+    }
+
+    pub(crate) const fn routed(self, fanout: Fanout, aggregation: Aggregation) -> Self {
+        let routing = Some((fanout, aggregation));
+        Self { routing, ..self }
     }
 
     pub(crate) const fn parser<A>(self, parser: Parser<A>) -> CommandSpec<A> {

@@ -101,7 +101,7 @@ fn foreign_keys_and_several_slots_are_rejected_without_an_effect() {
     let undeclared = Draft::begin(store, &request, 0, None)
         .unwrap()
         .execute(Mutation::parse("INCR a").into());
-    assert!(undeclared.unwrap_err().text.contains("non local key"));
+    assert!(matches!(undeclared, Ok(Reply::Error(error)) if error.text.contains("non local key")));
 }
 
 #[test]

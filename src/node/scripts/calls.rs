@@ -114,9 +114,10 @@ impl Calls<'_, '_> {
         // The store knows no subscribers. Counting them can take long, so it is subject to the script's time limits.
         let mut count = self.broker.receivers(name, is_sharded);
         let receivers = complete(self.timer, || count.advance())?;
-        self.draft
-            .execute(statement)
-            .map(|_| Reply::Integer(receivers as i64))
+        Ok(match self.draft.execute(statement)? {
+            Reply::Error(error) => Reply::Error(error),
+            _ => Reply::Integer(receivers as i64),
+        })
     }
 
     /// Looks up a command that only connections can run.

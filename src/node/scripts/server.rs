@@ -6,8 +6,8 @@ use crate::base::escape::excerpt;
 use crate::base::slot::key_slot;
 use crate::kv::flag::*;
 use crate::kv::{
-    Args, Argv, CommandInfo, CommandSpec, DbIndex, Describe, Error, Reply, Statement, Store, err, spec,
-    subcommand,
+    Aggregation, Args, Argv, CommandInfo, CommandSpec, DbIndex, Describe, Error, Fanout, Reply, Statement,
+    Store, err, spec, subcommand,
 };
 use crate::node::feeds::{TopicKind, TopicQuery};
 use crate::script::REDIS_VERSION;
@@ -38,6 +38,7 @@ impl From<Describe> for Request {
 
 impl<A: From<Request> + 'static> CommandSpec<A> {
     pub(crate) const PING: Self = spec("PING", -1, CONNECTION | FAST, &[])
+        .routed(Fanout::AllShards, Aggregation::AllSucceeded)
         .syntax("[message]")
         .summary("returns +PONG, or the message")
         .parser(|args| match args.len() {
@@ -61,6 +62,7 @@ impl<A: From<Request> + 'static> CommandSpec<A> {
         .parser(|args| Ok(Request::Select(args.database(1)).into()));
 
     pub(crate) const INFO: Self = spec("INFO", -1, FAST | LOADING, &[])
+        .routed(Fanout::AllShards, Aggregation::Special)
         .syntax("[section …]")
         .summary("returns this node's statistics, using Redis field names")
         .parser(|args| {
@@ -69,6 +71,7 @@ impl<A: From<Request> + 'static> CommandSpec<A> {
         });
 
     pub(crate) const WAIT: Self = spec("WAIT", 3, CONNECTION, &[])
+        .routed(Fanout::AllShards, Aggregation::Min)
         .syntax("count ms")
         .summary(
             "waits until count followers, or all running ones, hold all acknowledged writes; returns how many do",
@@ -79,6 +82,7 @@ impl<A: From<Request> + 'static> CommandSpec<A> {
         });
 
     pub(crate) const WAITAOF: Self = spec("WAITAOF", 4, CONNECTION, &[])
+        .routed(Fanout::AllShards, Aggregation::Min)
         .syntax("local count ms")
         .summary(
             "like WAIT; returns 1 and the number of further members that have synced all acknowledged writes",

@@ -22,6 +22,41 @@ fn script(cluster: &Cluster, commands: &str) -> String {
 }
 
 #[test]
+fn the_cli_says_when_a_result_covers_one_shard() {
+    let shards = Cluster::builder(1).start_shards(2);
+    let notice = "only the shard with slots 0-8191; --all-shards";
+    for command in [
+        "FLUSHALL",
+        "ONCE t FLUSHDB",
+        "DBSIZE",
+        "KEYS '*'",
+        "SCAN 0",
+        "DELPREFIX k",
+        "FUNCTION FLUSH",
+    ] {
+        expect(
+            &shards[0],
+            &format!("raftline cli {command} >/dev/null"),
+            0,
+            &[notice],
+        );
+    }
+    for (command, output) in [
+        ("PING", "PONG"),
+        ("SET a 1", "OK"),
+        ("--all-shards DBSIZE", "0\n1"),
+        ("CLUSTER COUNTKEYSINSLOT 15495", "1"),
+    ] {
+        assert_eq!(
+            run(&shards[0], 1, &format!("raftline cli {command}")),
+            (0, output.into())
+        );
+    }
+    let _feed = spawn(&shards[0], 1, "raftline cli FEED PREFIX k");
+    wait_for_output(&shards[0], "this feed covers only slots 0-8191", 1);
+}
+
+#[test]
 fn the_cli_follows_keys_and_keeps_other_commands_in_the_first_shard() {
     let shards = Cluster::builder(1).start_shards(2);
     let home = &shards[0];

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::batches::add_new;
 use super::{CONNECT_TIMEOUT, Caller, Unreachable, begins_with, name};
-use crate::base::slot::{SLOTS, key_slot};
+use crate::base::slot::{SLOTS, SlotRange, key_slot};
 use crate::client::first_key;
 use crate::cmd::remote::{Affinity, Link, Reply, Request, Shard};
 use crate::kv::parse_integer;
@@ -103,6 +103,11 @@ impl Caller {
         if is_shard && self.addresses.len() > 1 {
             self.refresh_routes().await;
         }
+    }
+
+    /// The slots of the shard that gets the commands without a key.
+    pub(in crate::cmd) fn home_slots(&self) -> Option<SlotRange> {
+        self.routes.targets.get(HOME)?.affinity.slots()
     }
 
     /// Sends a command to its shard.
@@ -244,6 +249,13 @@ fn slot_of(args: &[Bytes]) -> Option<u16> {
         (b"LEASE", [.., option, key]) if option.eq_ignore_ascii_case(b"KEY") => Some(key_slot(key)),
         (b"LEASE", [_, subcommand, id]) if !subcommand.eq_ignore_ascii_case(b"GRANT") => {
             u16::try_from(parse_integer(id)? % i64::from(SLOTS)).ok()
+        }
+        (b"CLUSTER", [_, subcommand, slot, ..])
+            if subcommand.to_ascii_uppercase().ends_with(b"KEYSINSLOT") =>
+        {
+            u16::try_from(parse_integer(slot)?)
+                .ok()
+                .filter(|slot| *slot < SLOTS)
         }
         _ => first_key(command).map(|key| key_slot(key)),
     }

@@ -148,9 +148,9 @@ impl<'a> Draft<'a> {
         if let Some(shard) = self.store.shard()
             && let Err(error) = shard.check(statement.scope())
         {
-            // The key was not declared, so a redirection would not help.
-            let text = "Script attempted to access a non local key in a cluster node; nothing was written";
-            return error.moved_slot().map_or(Ok(error.into()), |_| Err(err(text)));
+            // The key was not declared, so a redirection would not help. As in Redis, only this command fails.
+            let text = "Script attempted to access a non local key in a cluster node";
+            return Ok(error.moved_slot().map_or(error, |_| err(text)).into());
         }
         let mut write = match statement {
             Statement::Read(read) => {

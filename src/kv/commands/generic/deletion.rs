@@ -10,10 +10,12 @@ const BULK_KEYS: usize = 1000;
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const DELETION: &'static [Self] = &[
         spec("DEL", -2, WRITE | KEYSPACE, &[Key::Remove.rest(1)])
+            .routed(Fanout::ByKey, Aggregation::Sum)
             .syntax("key …")
             .summary("deletes the keys; returns the number deleted")
             .parser(|args| write(Delete { keys: args.rest(1) })),
         spec("UNLINK", -2, WRITE | FAST | KEYSPACE, &[Key::Remove.rest(1)])
+            .routed(Fanout::ByKey, Aggregation::Sum)
             .syntax("key …")
             .summary("the same as DEL")
             .parser(|args| write(Delete { keys: args.rest(1) })),

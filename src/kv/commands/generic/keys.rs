@@ -49,6 +49,7 @@ impl<A: Parsed> CommandSpec<A> {
             )
             .parser(delete_prefix),
         spec("TOUCH", -2, READ | FAST, &[Key::Inspect.rest(1)])
+            .routed(Fanout::ByKey, Aggregation::Sum)
             .syntax("key …")
             .summary("the same as EXISTS: both mark the keys as recently used")
             .parser(|args| read(Exists { keys: args.rest(1) })),

@@ -19,11 +19,13 @@ const MATCH_BYTES: usize = 4;
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const RANDOM_KEY: &'static [Self] = &[spec("RANDOMKEY", 1, READ, &[])
+        .routed(Fanout::AllShards, Aggregation::Special)
         .summary("returns a random key, or _ if there is none; takes time proportional to the number of keys")
         .parser(|_| Ok(KeyListing::Random.into()))];
 
     pub(in crate::kv::commands) const KEY_LISTINGS: &'static [Self] = &[
         spec("SCAN", -2, READ | WHOLE_KEYSPACE, &[])
+            .routed(Fanout::Special, Aggregation::Special)
             .syntax("cursor [MATCH pattern] [COUNT n] [TYPE type]")
             .summary(
                 "returns the next cursor and a batch of keys; a scan starts and ends at 0; a cursor \
@@ -31,6 +33,7 @@ impl<A: Parsed> CommandSpec<A> {
             )
             .parser(|args| Ok(KeyListing::Scan(ScanStep::parse(args)?).into())),
         spec("KEYS", 2, READ | DANGEROUS | WHOLE_KEYSPACE, &[])
+            .routed(Fanout::AllShards, Aggregation::Concatenate)
             .syntax("pattern")
             .summary("returns all matching keys in byte order; pattern syntax: * ? [a-z] \\")
             .parser(|args| Ok(KeyListing::Matching(args.owned(1)).into())),

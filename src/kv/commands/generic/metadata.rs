@@ -5,6 +5,7 @@ use crate::kv::commands::prelude::*;
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const METADATA: &'static [Self] = &[
         spec("EXISTS", -2, READ | FAST, &[Key::Inspect.rest(1)])
+            .routed(Fanout::ByKey, Aggregation::Sum)
             .syntax("key …")
             .summary("returns how many of the keys exist")
             .parser(|args| read(Exists { keys: args.rest(1) })),

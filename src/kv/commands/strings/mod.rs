@@ -19,6 +19,7 @@ impl<A: Parsed> CommandSpec<A> {
             .summary("returns the key's value, or _ if there is none")
             .parser(|args| read(Get { key: args.owned(1) })),
         spec("MGET", -2, READ | FAST, &[Key::Read.rest(1)])
+            .routed(Fanout::ByKey, Aggregation::Concatenate)
             .syntax("key …")
             .summary("returns the values of several keys, read atomically")
             .parser(|args| read(MultiGet { keys: args.rest(1) })),
@@ -59,6 +60,7 @@ impl<A: Parsed> CommandSpec<A> {
             .summary("sets the key; returns the old value, or _")
             .parser(|args| set_variant(args, Condition::Always, SetAnswer::OldValue)),
         spec("MSET", -3, WRITE | DENY_OOM, &[Key::Overwrite.range(1, -1, 2)])
+            .routed(Fanout::ByKey, Aggregation::AllSucceeded)
             .syntax("key value …")
             .summary("sets several keys atomically")
             .parser(|args| write(MultiSet { pairs: pairs(args)? })),

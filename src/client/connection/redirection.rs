@@ -1,0 +1,158 @@
+//! Sends the Cluster clients of a shard's node to the leader, when the node has stopped leading or is about to exit.
+//!
+//! Any node can serve them. But many libraries reload the slots only after `MOVED`, so they would stay on this node
+//! until it is gone, and then fail. Other clients cannot follow `MOVED`, so a connection gets it only on evidence:
+//!
+//! - It has loaded the slots itself.
+//! - Its *program* has, on any node: a connection from the same IP address, with the same library and user. That is the
+//!   only sign of go-redis and node-redis. A missing library name says less, so it counts only on a node that stops.
+//!
+//! A plain client can share its program with a Cluster client. A connection that stays is therefore served again after
+//! [`PATIENCE`]. Until then all its commands on keys are redirected, which keeps the order of a pipeline. Reads under
+//! `READONLY` are meant for a replica, and are always served.
+//!
+//! A redirection neither begins nor ends within a transaction, because go-redis would resend only a part of it. Nor
+//! does it begin after WATCH, which the client would leave behind.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::session::Session;
+use super::slots::moved;
+use super::transaction::Transaction;
+use crate::base::address::split_address;
+use crate::base::platform::unix_time;
+use crate::client::commands::discovery::Discovery;
+use crate::client::commands::{self, Action, CommandId, Local, Page, TransactionAction, flag};
+use crate::client::service::departures::Departure;
+use crate::client::service::persona::finds_leader_unaided;
+use crate::client::service::{Service, registry::Client};
+use crate::kv::{Error, Shard};
+
+/// Other shards name the former leader until their next poll, so a client may return a few times before it moves.
+const PATIENCE: Duration = Duration::from_secs(3);
+
+/// The state of one connection.
+#[derive(Debug, Default)]
+pub(super) struct Redirection {
+    has_loaded_slots: bool,
+    /// The changes of the node's departure that it has considered.
+    seen: u64,
+    /// The leader's client address, and when the connection is served again.
+    target: Option<Box<(String, Instant)>>,
+}
+
+/// What decides whether a command is redirected.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Routed {
+    slot: u16,
+    is_read: bool,
+    is_watch: bool,
+}
+
+impl Routed {
+    /// `None` for a command that has no slot.
+    pub(super) fn of(action: &Action, command: Option<CommandId>, shard: Shard) -> Option<Routed> {
+        Some(Routed {
+            slot: shard.check(action.scope()?).ok()??,
+            is_read: commands::at(command?)?.has(flag::READ),
+            is_watch: matches!(action, Action::Transaction(TransactionAction::Watch(_))),
+        })
+    }
+}
+
+impl Redirection {
+    /// Notes a RESP request that loads the slots. An operator's `redis-cli`, which has no name, also sends `NODES`.
+    #[inline]
+    pub(super) fn observe(&mut self, action: &Action, session: &Session, service: &Service) {
+        if let Action::Local(Local::Page(Page::Discovery(query))) = action
+            && !session.is_tool()
+            && match **query {
+                Discovery::Slots | Discovery::Shards => true,
+                Discovery::Nodes => is_named(session.client()),
+                _ => false,
+            }
+        {
+            self.has_loaded_slots = true;
+            let entry = (program(session.client()), unix_time().as_secs());
+            service.node.directory().clients.extend([entry].into_iter());
+        }
+    }
+
+    /// Whether [`Redirection::check`] could return an error.
+    #[inline]
+    pub(super) fn is_possible(&self, service: &Service) -> bool {
+        self.target.is_some() || self.seen != service.departures.changes()
+    }
+
+    /// The `MOVED` for a RESP command, unless this node serves it.
+    #[cold]
+    pub(super) fn check(
+        &mut self,
+        routed: Routed,
+        session: &Session,
+        transaction: &mut Transaction,
+        service: &Service,
+    ) -> Option<Error> {
+        if routed.is_read && session.is_stale_reader() {
+            return None;
+        }
+        if !transaction.has_commands() {
+            self.target.take_if(|target| target.1 <= Instant::now());
+            // phpredis, which sends no name, fails on any redirection after MULTI.
+            let may_begin =
+                !transaction.is_watching() && (!transaction.is_open() || is_named(session.client()));
+            let changes = service.departures.changes();
+            if may_begin && std::mem::replace(&mut self.seen, changes) != changes {
+                let leader = self.destination(session, service);
+                self.target = leader.map(|leader| Box::new((leader, Instant::now() + PATIENCE)));
+            }
+        }
+        let (leader, _) = self.target.as_deref()?;
+        if routed.is_watch {
+            // This node serves the connection again later, and its client may not have read this reply.
+            transaction.on_watch_rejected();
+        }
+        Some(moved(routed.slot, leader))
+    }
+
+    /// Whether the client subscribes to a shard channel again on the leader, if this node ends the subscription. A
+    /// plain client would drop the channel, so a missing name is not enough.
+    pub(super) fn moves_subscriptions(&self, session: &Session, service: &Service) -> bool {
+        (self.has_loaded_slots || is_named(session.client())) && self.destination(session, service).is_some()
+    }
+
+    /// The leader's address, if this is a Cluster client that should move there.
+    fn destination(&self, session: &Session, service: &Service) -> Option<String> {
+        let (client, directory) = (session.client(), service.node.directory());
+        let (departure, node) = service.departures.of_client(client.id)?;
+        let may_infer = match client.details().library_name.as_str() {
+            "" => departure == Departure::Stopping,
+            library => !finds_leader_unaided(library),
+        };
+        let follows = self.has_loaded_slots || may_infer && directory.clients.contains(program(client));
+        let map = directory.map();
+        let leader = map.own()?.running_leader()?;
+        (follows && !session.is_tool() && leader.id != node).then(|| leader.client.clone())
+    }
+}
+
+fn is_named(client: &Client) -> bool {
+    !client.details().library_name.is_empty()
+}
+
+/// A hash of what the connections of one program have in common. Nodes compare it, so its input must not change.
+fn program(client: &Client) -> u64 {
+    // A listener on all IPv6 addresses sees IPv4 addresses in this form.
+    let host = split_address(&client.address).0.trim_start_matches("::ffff:");
+    let details = client.details();
+    let parts = [
+        host,
+        &details.library_name,
+        &details.library_version,
+        &details.user,
+    ];
+    xxh3_64(parts.join(" ").as_bytes())
+}

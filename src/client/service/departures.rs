@@ -1,0 +1,53 @@
+//! Which connections must send their Cluster clients to the leader. See `connection::redirection`.
+
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::Service;
+use crate::base::lock;
+use crate::raft::NodeId;
+
+/// Why this node is no longer the place for Cluster clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Departure {
+    /// It has lost the leadership. That concerns the connections that it had then.
+    Demoted,
+    /// It is about to exit. That concerns all connections.
+    Stopping,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Departures {
+    /// Counts the changes of `current` and of the known Cluster clients. A connection needs no lock until the next one.
+    changes: AtomicU64,
+    /// With this node's ID, and that of its newest client at the time.
+    current: Mutex<Option<(Departure, NodeId, u64)>>,
+}
+
+impl Departures {
+    #[inline]
+    pub(crate) fn changes(&self) -> u64 {
+        self.changes.load(Ordering::Acquire)
+    }
+
+    /// The departure that concerns this client, and this node's ID.
+    pub(crate) fn of_client(&self, id: u64) -> Option<(Departure, NodeId)> {
+        let (departure, node, newest) = (*lock(&self.current))?;
+        (departure == Departure::Stopping || id <= newest).then_some((departure, node))
+    }
+}
+
+impl Service {
+    /// Starts to redirect Cluster clients from this `node` to its leader, or ends that.
+    pub(crate) fn set_departure(&self, node: NodeId, departure: Option<Departure>) {
+        let newest = self.clients.last_id();
+        *lock(&self.departures.current) = departure.map(|departure| (departure, node, newest));
+        self.reconsider_departure();
+    }
+
+    /// Makes the connections check again whether they belong to Cluster clients.
+    pub(crate) fn reconsider_departure(&self) {
+        self.departures.changes.fetch_add(1, Ordering::Release);
+        self.clients.wake_blocked();
+    }
+}
