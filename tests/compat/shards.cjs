@@ -1,5 +1,5 @@
-// The Cluster clients of ioredis and node-redis on three shards; shards.rs describes a round. BullMQ gets jobs until
-// the input ends, and the program exits once all of them have run.
+// The Cluster clients of ioredis and node-redis on three shards; shards/clients.rs describes a round. BullMQ gets jobs
+// until the input ends, and the program exits once all of them have run.
 const assert = require("node:assert/strict");
 const { readFileSync } = require("node:fs");
 const { setTimeout: sleep } = require("node:timers/promises");
@@ -16,6 +16,7 @@ const quiet = (client) => client.on("error", () => {});
 const ioCluster = () => quiet(new Redis.Cluster(nodes(), { redisOptions: { password, tls: { ca } } }));
 
 async function repeat(name, client, heard, { script, transaction, pop }) {
+  const counts = new Map();
   for (let number = 0; ; number++) {
     try {
       heard.clear();
@@ -23,7 +24,8 @@ async function repeat(name, client, heard, { script, transaction, pop }) {
         await client.set(key, `${number}`);
         assert.deepEqual([await client.get(key), await script(key)], [`${number}`, `${number}`]);
         const [one, other] = await transaction(client.multi().incr(`${key}:1`).incr(`${key}:2`));
-        assert.ok(one > 0 && one === other);
+        assert.ok(one > (counts.get(key) ?? 0) && one === other);
+        counts.set(key, one);
         await client.del(`${key}:queue`);
         assert.equal(await pop(`${key}:queue`), "job");
       }

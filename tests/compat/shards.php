@@ -1,6 +1,6 @@
 <?php
 
-// The Cluster client of phpredis on three shards. shards.rs describes a round.
+// The Cluster client of phpredis on three shards. shards/clients.rs describes a round.
 
 declare(strict_types=1);
 
@@ -11,11 +11,11 @@ $connect = fn () => new RedisCluster(null, $seeds, 5, 5, false, getenv('PASSWORD
 $reply = fn (mixed $value) => $value ?: throw new RedisClusterException('an error reply');
 $expect = fn (mixed $value, mixed $wanted) => $reply($value) === $wanted || throw new LogicException("got $value");
 
-$attempt = function (callable $work) {
+$attempt = function (callable $work, string $name = 'phpredis') {
     try {
         $work();
     } catch (RedisClusterException | RedisException $error) {
-        fwrite(STDERR, "phpredis: {$error->getMessage()}\n");
+        fwrite(STDERR, "$name: {$error->getMessage()}\n");
         usleep(100_000); // An application's backoff: phpredis has none.
     } catch (LogicException $error) {
         // An exception would not end the subscription.
@@ -25,6 +25,7 @@ $attempt = function (callable $work) {
 };
 
 $round = function () use ($tags, $connect, $reply, $expect) {
+    static $counts = [];
     // As in a web application, each round has a new client.
     $client = $connect();
     $value = uniqid();
@@ -36,7 +37,9 @@ $round = function () use ($tags, $connect, $reply, $expect) {
         $client->multi();
         $client->incr("$key:1");
         $client->incr("$key:2");
-        $expect(...array_map($reply, $reply($client->exec())));
+        [$one, $other] = array_map($reply, $reply($client->exec()));
+        $expect($one, $other);
+        $counts[$key] = $one > ($counts[$key] ?? 0) ? $one : throw new LogicException("$key:1 fell to $one");
         $client->del("$key:queue");
         $expect($reply($client->blPop(["$key:queue"], 0))[1], 'job');
     }
@@ -57,5 +60,5 @@ $listen = function () use ($tags, $connect, $attempt, $round) {
 };
 
 while (true) {
-    $attempt($listen);
+    $attempt($listen, 'phpredis subscription');
 }

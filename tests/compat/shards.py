@@ -1,4 +1,4 @@
-"""The Cluster clients of redis-py and GLIDE on three shards. shards.rs describes a round."""
+"""The Cluster clients of redis-py and GLIDE on three shards. shards/clients.rs describes a round."""
 
 import asyncio
 import itertools
@@ -21,6 +21,12 @@ FEED = """
 for _, queue in ipairs(KEYS) do redis.call('RPUSH', queue, 'job') end
 redis.call('PUBLISH', 'news', ARGV[1])
 """
+COUNTS = {}
+
+
+def check_counters(key, one, other):
+    assert one == other > COUNTS.get(key, 0), (key, one, other)
+    COUNTS[key] = one
 
 
 def connect():
@@ -49,18 +55,22 @@ def redis_py_round(client, number):
     for key in (f"{tag}redis-py" for tag in TAGS):
         client.set(key, number)
         assert client.get(key) == client.eval(READ, 1, key) == number
-        one, other = client.pipeline(transaction=True).incr(f"{key}:1").incr(f"{key}:2").execute()
-        assert one == other
-        once = ("ONCE", f"{key}{number}", "INCR", f"{key}:once")
+        check_counters(key, *client.pipeline(transaction=True).incr(f"{key}:1").incr(f"{key}:2").execute())
+        once = ("ONCE", f"{key}{os.getpid()}-{number}", "INCR", f"{key}:once")
         assert client.execute_command(*once) == client.execute_command(*once)
         client.delete(f"{key}:queue")
         assert client.blpop(f"{key}:queue")[1] == "job"
     client.publish("news", "hello")
-    with client.pubsub() as subscriber:
-        subscriber.subscribe("news")
-        awaited, messages = set(TAGS), subscriber.listen()
-        while awaited:
-            awaited.discard(next(messages)["data"])
+    awaited = set(TAGS)
+    while awaited:
+        try:
+            with client.pubsub() as subscriber:
+                subscriber.subscribe("news")
+                messages = subscriber.listen()
+                while awaited:
+                    awaited.discard(next(messages)["data"])
+        except redis.RedisError as error:
+            print(f"redis-py subscription: {error!r}", file=sys.stderr)
 
 
 async def glide_round(client, number):
@@ -68,7 +78,7 @@ async def glide_round(client, number):
         await client.set(key, number)
         assert await client.get(key) == await client.invoke_script(glide.Script(READ), [key]) == number
         one, other = await client.exec(glide.ClusterBatch(is_atomic=True).incr(f"{key}:1").incr(f"{key}:2"), True)
-        assert one == other
+        check_counters(key, one, other)
         await client.delete([f"{key}:queue"])
         assert (await client.blpop([f"{key}:queue"], 0))[1] == b"job"
     await client.publish("hello", "news")

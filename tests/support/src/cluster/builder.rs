@@ -19,7 +19,7 @@ use crate::tools::raftline;
 pub struct Builder {
     pub(super) nodes: u64,
     proxied: bool,
-    alone: bool,
+    pub(super) alone: bool,
     documented: bool,
     auto_join: bool,
     /// The `cluster.members` of nodes that are started later; empty for `cluster.join`.

@@ -17,7 +17,11 @@ impl Builder {
     /// Starts `count` such clusters with equal shares of the slots, and waits until all nodes know all shards. The
     /// seeds are the nodes of the first shard.
     pub fn start_shards(self, count: usize) -> Shards {
-        let _slot = Slot::shared();
+        let _slot = if self.alone {
+            Slot::exclusive()
+        } else {
+            Slot::shared()
+        };
         let hosts: Vec<Host> = (0..count).map(|_| Host::reserve()).collect();
         let seeds = (1..=self.nodes).map(|id| hosts[0].address(id * 4 + 2).to_string());
         let seeds = format!("seeds = {:?}", seeds.collect::<Vec<_>>());

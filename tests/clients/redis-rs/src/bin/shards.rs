@@ -1,4 +1,4 @@
-//! The Cluster client of redis-rs on three shards. `tests/compat/shards.rs` describes a round.
+//! The Cluster client of redis-rs on three shards. `tests/compat/shards/clients.rs` describes a round.
 
 use std::{env, fs};
 
