@@ -12,7 +12,8 @@
 //! `READONLY` are meant for a replica, and are always served.
 //!
 //! A redirection neither begins nor ends within a transaction, because go-redis would resend only a part of it. Nor
-//! does it begin after WATCH, which the client would leave behind.
+//! does it begin after WATCH, which the client would leave behind. A library that cannot follow it there has its
+//! transactions served.
 
 use std::time::Duration;
 
@@ -27,7 +28,7 @@ use crate::base::platform::unix_time;
 use crate::client::commands::discovery::Discovery;
 use crate::client::commands::{self, Action, CommandId, Local, Page, TransactionAction, flag};
 use crate::client::service::departures::Departure;
-use crate::client::service::persona::finds_leader_unaided;
+use crate::client::service::persona::{finds_leader_unaided, redirects_transactions};
 use crate::client::service::{Service, registry::Client};
 use crate::kv::{Error, Shard};
 
@@ -96,16 +97,15 @@ impl Redirection {
         transaction: &mut Transaction,
         service: &Service,
     ) -> Option<Error> {
-        if routed.is_read && session.is_stale_reader() {
+        if routed.is_read && session.is_stale_reader()
+            || transaction.is_open() && !redirects_transactions(&session.client().details().library_name)
+        {
             return None;
         }
         if !transaction.has_commands() {
             self.target.take_if(|target| target.1 <= Instant::now());
-            // phpredis, which sends no name, fails on any redirection after MULTI.
-            let may_begin =
-                !transaction.is_watching() && (!transaction.is_open() || is_named(session.client()));
             let changes = service.departures.changes();
-            if may_begin && std::mem::replace(&mut self.seen, changes) != changes {
+            if !transaction.is_watching() && std::mem::replace(&mut self.seen, changes) != changes {
                 let leader = self.destination(session, service);
                 self.target = leader.map(|leader| Box::new((leader, Instant::now() + PATIENCE)));
             }

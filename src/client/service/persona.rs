@@ -122,6 +122,11 @@ pub(crate) fn finds_leader_unaided(name: &str) -> bool {
     libraries.iter().any(|library| is_named(name, library))
 }
 
+/// Whether the library follows `MOVED` after MULTI. redis-rs fails instead, and so does phpredis, which sends no name.
+pub(crate) fn redirects_transactions(name: &str) -> bool {
+    !name.is_empty() && !is_named(name, "redis-rs")
+}
+
 /// Whether `name` is that of `library`, with or without a wrapper's name in parentheses.
 fn is_named(name: &str, library: &str) -> bool {
     name.split('(').next() == Some(library)

@@ -57,13 +57,14 @@ fn a_former_leader_redirects_only_cluster_clients() {
     let (shard, old, new) = (&shards[0], shards[0].leader(), shards[0].follower());
     let connect = |library| Resp::of_library(shard, old, library);
     // These programs load the slots from another shard, on a connection that they close.
-    for library in ["go-redis", "redis-py", ""] {
+    for library in ["go-redis", "redis-py", "redis-rs", ""] {
         Resp::of_library(&shards[1], 1, library).call("CLUSTER SLOTS");
     }
     let [mut writer, mut worker, mut reader, mut queuing, mut watching] = ["go-redis"; 5].map(connect);
     let [mut direct, mut plain_worker] = ["redis-py"; 2].map(connect);
     let mut plain = ["node-redis", "redis-py", ""].map(connect);
     let mut on_follower = Resp::of_library(shard, 6 - old - new, "go-redis");
+    let mut fragile = connect("redis-rs");
     let mut person = shard.client(old);
     run(&mut person, "CLUSTER SLOTS");
     direct.call("CLUSTER SHARDS");
@@ -99,6 +100,8 @@ fn a_former_leader_redirects_only_cluster_clients() {
         ],
         ["2", "+OK", &moved]
     );
+    let replies = ["GET b", "MULTI", "GET b", "EXEC"].map(|request| fragile.call(request));
+    assert_eq!(replies, [&moved, "+OK", "+QUEUED", "2"]);
     for client in plain
         .iter_mut()
         .chain([&mut on_follower, &mut connect("go-redis")])
