@@ -342,6 +342,19 @@ impl<'a> Dispatcher<'a> {
     }
 
     /// Replaces the action if a shard replies otherwise than an unsharded cluster.
+    #[inline]
+    fn check_routing(
+        &mut self,
+        action: &mut Result<Action, Error>,
+        command: Option<commands::CommandId>,
+        protocol: Protocol,
+        argv: &Argv,
+    ) {
+        if let Some(shard) = self.service.node.shard() {
+            self.check_on_shard(shard, action, command, protocol, argv);
+        }
+    }
+
     #[inline(never)]
     fn check_on_shard(
         &mut self,
@@ -418,9 +431,7 @@ impl<'a> Dispatcher<'a> {
                     }
                     (arguments, command) = (argv.len(), commands::lookup_request(&argv));
                     let mut action = self.session.access().parse(command, &argv);
-                    if let Some(shard) = self.service.node.shard() {
-                        self.check_on_shard(shard, &mut action, command, protocol, &argv);
-                    }
+                    self.check_routing(&mut action, command, protocol, &argv);
                     match action {
                         Ok(Action::Write(_) | Action::Read(_)) if !self.service.monitors.is_active() => {}
                         Ok(_) => {
