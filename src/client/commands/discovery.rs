@@ -50,7 +50,7 @@ pub(super) const SPECS: &[CommandSpec] = &[
         .otherwise(|args| Err(unsupported(args))),
     spec("CLUSTER", -2, ADMIN, &[])
         .syntax("SLOTS|SHARDS|NODES|REPLICAS|SLAVES|INFO|MYID|MYSHARDID|KEYSLOT|COUNTKEYSINSLOT|GETKEYSINSLOT|HELP")
-        .summary("describes the shards and their members to Redis Cluster clients")
+        .summary("describes the shards, their members and slots")
         .subcommands(CLUSTER)
         .otherwise(|args| Err(unsupported(args))),
 ];
