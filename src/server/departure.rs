@@ -4,6 +4,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::client::{Departure, Service};
@@ -37,9 +38,12 @@ pub(super) fn start(
         service: Arc::clone(service),
         transport: Arc::clone(transport),
     });
-    let follower = tokio::spawn(Arc::clone(&redirector).follow_leadership());
+    // A `JoinSet` also ends the task if the node exits by itself, which drops the result.
+    let mut follower = JoinSet::new();
+    follower.spawn(Arc::clone(&redirector).follow_leadership());
     async move {
-        follower.abort();
+        // Otherwise it could replace `Stopping` with `Demoted`.
+        follower.shutdown().await;
         redirector.leave().await;
     }
 }
