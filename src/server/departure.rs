@@ -74,6 +74,8 @@ impl Redirector {
         if self.leader().is_some_and(|leader| leader != self.id) && !self.node.directory().clients.is_empty()
         {
             tracing::info!("redirecting Cluster clients to the leader");
+            // A connection that checked before the leader was known has found no destination.
+            self.service.reconsider_departure();
             sleep_until(deadline).await;
         }
     }
