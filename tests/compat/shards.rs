@@ -1,4 +1,5 @@
-//! Cluster clients on three shards with TLS and a password, while nodes are killed or restarted.
+//! Cluster clients on three shards with TLS and a password, while nodes are killed or restarted, or a shard is
+//! split.
 
 mod clients;
 
@@ -66,6 +67,25 @@ fn cluster_clients_have_no_error_in_a_rolling_restart() {
         assert_eq!(clients.failed_commands(), [""; 0]);
         clients.finish(shards[seeds].client_address(1));
     }
+}
+
+#[test]
+fn cluster_clients_lose_no_write_in_a_split() {
+    let Some((setup, mut shards)) = Setup::start() else {
+        return;
+    };
+    let parts = ["5461-7999", "8000-10921"].map(|slots| shards.add_waiting(slots));
+    let mut clients = setup.clients(&shards[0]);
+    let addresses = [1, parts[0], parts[1]].map(|shard| shards[shard].client_address(1).to_string());
+    let output = setup
+        .raftline()
+        .args(["split", "--addr"])
+        .args(addresses)
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+    clients.await_rounds();
+    clients.finish(shards[0].client_address(1));
 }
 
 #[test]

@@ -19,7 +19,7 @@ use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, 
 use support::cluster::{Cluster, Host, Shards};
 use support::process::KillOnDrop;
 use support::scripts::Installation;
-use support::tools::{require_tool, skip};
+use support::tools::{raftline, require_tool, skip};
 use support::wait::{SOON, wait_for};
 use tempfile::TempDir;
 
@@ -74,6 +74,15 @@ impl Setup {
             .args(["--tls", "--cacert"])
             .arg(self.ca())
             .env("REDISCLI_AUTH", PASSWORD);
+        command
+    }
+
+    /// `raftline` with the CA and the password.
+    pub fn raftline(&self) -> Command {
+        let mut command = Command::new(raftline());
+        command
+            .env("RAFTLINE_CA", self.ca())
+            .env("RAFTLINE_PASSWORD", PASSWORD);
         command
     }
 
