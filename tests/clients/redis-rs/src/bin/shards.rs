@@ -53,6 +53,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .build()?;
     let mut cluster = client.get_connection()?;
     for (number, url) in urls.cycle().enumerate() {
+        // After MOVED, the client fails if it asks for the slots on a connection to a node that has restarted.
+        if !cluster.check_connection() {
+            cluster = client.get_connection().unwrap_or(cluster);
+        }
         match round(
             &mut cluster,
             &Client::build_with_tls(url, certificates.clone())?,
