@@ -71,6 +71,7 @@ def redis_py_round(client, number):
                     awaited.discard(next(messages)["data"])
         except redis.RedisError as error:
             print(f"redis-py subscription: {error!r}", file=sys.stderr)
+            client.exists("news")  # A subscriber does not reload the slots, but a command on the channel's slot does.
 
 
 async def glide_round(client, number):
