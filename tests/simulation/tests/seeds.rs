@@ -113,7 +113,9 @@ fn automatic_joining_never_forms_two_clusters() {
 }
 
 /// Runs, as (seed, nodes), that once found a bug. The simulator has changed since, so they may no longer reach it.
-const KEPT: [(u64, u64); 50] = [
+const KEPT: [(u64, u64); 52] = [
+    (202_487, 7),
+    (202_642, 5),
     (100_723, 5),
     (100_113, 3),
     (1604, 7),

@@ -22,9 +22,10 @@ const WAITING_ONE_IN: u64 = 64;
 /// More than the time between two reports.
 const RECOVERY_MS: u64 = 1500;
 
-/// The last eviction that this node has proposed.
+/// The last eviction that this leader knows of.
 #[derive(Debug, Default)]
 pub struct Eviction {
+    /// A term begins as if with an eviction, because the leader before may just have proposed one.
     entry: EntryId,
     is_squeezed: bool,
     /// Until then, a node that is full may only need to close its gaps, and to report that.
@@ -44,6 +45,13 @@ impl Eviction {
         let is_in_flight = self.entry.term == cx.raft.term() && self.entry.index.0 > cx.store.applied();
         if is_in_flight || !cx.raft.is_leader() || !cx.has_applied_in_term() {
             return;
+        }
+        if self.entry.term != cx.raft.term() {
+            self.entry = EntryId {
+                term: cx.raft.term(),
+                ..EntryId::default()
+            };
+            self.recovery_end = cx.now.ticks.after(RECOVERY_MS);
         }
         let max_bytes = cx.max_memory_bytes();
         let targets = (max_bytes - max_bytes / MARGIN_ONE_IN, cx.cache_target_bytes());
@@ -133,6 +141,7 @@ impl Eviction {
     /// pipeline can fill it before its first write is applied.
     pub fn can_make_space(&self, cx: &Context, growth: u64, reserved: u64) -> bool {
         let stays_full = is_any_full(cx)
+            && self.entry.term == cx.raft.term()
             && self.recovery_end <= cx.now.ticks
             && Some(cx.store.footprint()) <= cx.cache_target_bytes();
         let excess = excess(cx, growth, 0, (cx.max_memory_bytes(), cx.memory.capacity_bytes()));

@@ -290,10 +290,12 @@ fn reached_limit(cx: &Context, write: &Write, growth: u64) -> Option<&'static st
 /// is exempt until the node is critical, because the tools delete keys under `ONCE`.
 #[inline]
 fn check_cached_replies(cx: &Context, write: &Write) -> Result<(), Reply> {
+    // A cache can exceed the capacity until the next eviction.
+    let kept_bytes = || cx.store.footprint().saturating_sub(cx.store.cache_footprint());
     if write.retry_id().is_none()
         || cx
             .memory
-            .may_cache_reply(cx.store.footprint(), cx.store.cached_reply_bytes())
+            .may_cache_reply(kept_bytes(), cx.store.cached_reply_bytes())
         || cx.memory.state() < MemoryState::Critical && write.cost(&cx.store, false).growth == 0
     {
         return Ok(());
