@@ -46,7 +46,6 @@ fn cluster_clients_use_secured_shards_while_leaders_are_killed() {
 /// The program for redis-rs subscribes on plain connections to its seeds, which fail while such a node is down. So the
 /// seeds are in another shard.
 #[test]
-#[ignore = "redis-py gets no redirection, and does not retry DEL and EXISTS on another node"]
 fn cluster_clients_have_no_error_in_a_rolling_restart() {
     let Some((setup, mut shards)) = Setup::start() else {
         return;

@@ -5,7 +5,7 @@
 //!
 //! - It has loaded the slots itself.
 //! - Its *program* has, on any node: a connection from the same IP address, with the same library and user. That is the
-//!   only sign of go-redis and node-redis. A missing library name says less, so it counts only on a node that stops.
+//!   only sign of go-redis and node-redis. [`needs_redirection`] says for which libraries it counts.
 //!
 //! A plain client can share its program with a Cluster client. A connection that stays is therefore served again after
 //! [`PATIENCE`]. Until then all its commands on keys are redirected, which keeps the order of a pipeline. Reads under
@@ -27,8 +27,7 @@ use crate::base::address::split_address;
 use crate::base::platform::unix_time;
 use crate::client::commands::discovery::Discovery;
 use crate::client::commands::{self, Action, CommandId, Local, Page, TransactionAction, flag};
-use crate::client::service::departures::Departure;
-use crate::client::service::persona::{finds_leader_unaided, redirects_transactions};
+use crate::client::service::persona::{needs_redirection, redirects_transactions};
 use crate::client::service::{Service, registry::Client};
 use crate::kv::{Error, Shard};
 
@@ -128,10 +127,7 @@ impl Redirection {
     fn destination(&self, session: &Session, service: &Service) -> Option<String> {
         let (client, directory) = (session.client(), service.node.directory());
         let (departure, node) = service.departures.of_client(client.id)?;
-        let may_infer = match client.details().library_name.as_str() {
-            "" => departure == Departure::Stopping,
-            library => !finds_leader_unaided(library),
-        };
+        let may_infer = needs_redirection(&client.details().library_name, departure);
         let follows = self.has_loaded_slots || may_infer && directory.clients.contains(program(client));
         let map = directory.map();
         let leader = map.own()?.running_leader()?;

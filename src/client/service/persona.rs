@@ -5,6 +5,7 @@
 //!
 //! The rules for StackExchange.Redis and rueidis follow the sources of those libraries, which the tests do not run.
 
+use super::departures::Departure;
 use super::mode::RedisMode::{self, Auto, Cluster, Standalone};
 use Trait::{
     DropsWhenCutOff, FailsPingInOutage, ForSeveralAddresses, FreshReads, Master, NoCluster, NoSentinel,
@@ -115,11 +116,16 @@ const RULES: &[Rule] = &[
     },
 ];
 
-/// Whether the library's Cluster client reloads the slots and retries when it loses a connection. It needs no
-/// redirection, so its plain client on the same host is spared the risk of getting one.
-pub(crate) fn finds_leader_unaided(name: &str) -> bool {
-    let libraries = ["redis-py", "valkey-py", "ioredis", "iovalkey", "jedis"];
-    libraries.iter().any(|library| is_named(name, library))
+/// Whether a connection of this library is redirected because its program has loaded the slots. That can hit a plain
+/// client on the same host, so it is done only if the library's Cluster client would otherwise fail.
+pub(crate) fn needs_redirection(name: &str, departure: Departure) -> bool {
+    match name.split('(').next() {
+        // They reload the slots and retry when they lose a connection.
+        Some("ioredis" | "iovalkey" | "jedis") => false,
+        // So does redis-py, but it retries DEL and EXISTS on the same node. A missing name is weak evidence.
+        Some("redis-py" | "valkey-py" | "") => departure == Departure::Stopping,
+        _ => true,
+    }
 }
 
 /// Whether the library follows `MOVED` after MULTI. redis-rs fails instead, and so does phpredis, which sends no name.

@@ -125,14 +125,14 @@ fn a_node_redirects_cluster_clients_before_it_exits() {
     let shard = &mut shards[0];
     // Only the node that stops first has seen these programs load the slots.
     let first = shard.follower();
-    for library in ["node-redis", ""] {
+    for library in ["node-redis", "redis-py", "ioredis", ""] {
         Resp::of_library(shard, first, library).call("CLUSTER SLOTS");
     }
     for id in [first, shard.leader()] {
         let connect = |library| Resp::of_library(shard, id, library);
         let [mut worker, mut subscriber] = ["node-redis"; 2].map(connect);
         let [mut plain_worker, mut plain_subscriber] = ["other"; 2].map(connect);
-        let (mut unnamed, mut plain) = (connect(""), connect("other"));
+        let [mut unnamed, mut python, mut plain] = ["", "redis-py", "ioredis"].map(connect);
         for subscriber in [&mut subscriber, &mut plain_subscriber] {
             assert_eq!(subscriber.call("SSUBSCRIBE b"), "ssubscribe b :1");
         }
@@ -141,7 +141,7 @@ fn a_node_redirects_cluster_clients_before_it_exits() {
         await_blocked(&mut shard.client(id), 2);
         let clients = thread::spawn(move || {
             let moved = worker.receive();
-            assert_eq!(unnamed.call("SET b 1"), moved);
+            assert_eq!([unnamed.call("SET b 1"), python.call("DEL b")], [&*moved; 2]);
             // On a slow machine, the node may have closed the connection by now.
             assert!(matches!(&*plain.call("SET b 1"), "+OK" | ""));
             moved
