@@ -53,9 +53,9 @@ fn patch_mimalloc(out_dir: &Path) -> Result<()> {
         ])
         .try_expand()?;
     let patched = out_dir.join("mimalloc.i");
-    let source = replace(&source, "page->reserved / 8U", "page->reserved / 64U");
+    let source = replace(&source, "page->reserved / 8U", "page->reserved / 64U")?;
     let prefetching = format!("{POP} __builtin_prefetch(page->free, 1);");
-    fs::write(&patched, replace(source.as_bytes(), POP, &prefetching))?;
+    fs::write(&patched, replace(source.as_bytes(), POP, &prefetching)?)?;
     Ok(compiler()
         .file(patched)
         .flag("-ftls-model=initial-exec")
@@ -70,7 +70,7 @@ fn patch_lua(out_dir: &Path) -> Result<()> {
         if (l > 256) { h = raftline_hash_long_string(str, l); step = l; }";
     let source = preprocessed_lua(&out_dir.join("lua"), "lstring.i")?;
     let patched = out_dir.join("lstring.i");
-    fs::write(&patched, replace(&source, "size_t step = (l>>5)+1;", HASH_ALL))?;
+    fs::write(&patched, replace(&source, "size_t step = (l>>5)+1;", HASH_ALL)?)?;
     Ok(compiler().file(patched).try_compile("lua_patched")?)
 }
 
@@ -98,15 +98,13 @@ fn preprocessed_lua(directory: &Path, name: &str) -> Result<Vec<u8>> {
     Ok(source)
 }
 
-/// A mismatch is only a warning, because an embedder may use a newer dependency. Each patch that changes behaviour
-/// has a test.
-fn replace(source: &[u8], old: &str, new: &str) -> String {
+/// Fails unless `old` occurs once. Cargo.toml pins both libraries, so only a deliberate upgrade can cause that.
+fn replace(source: &[u8], old: &str, new: &str) -> Result<String> {
     let source = String::from_utf8_lossy(source);
-    if source.matches(old).count() == 1 {
-        return source.replace(old, new);
+    match source.matches(old).count() {
+        1 => Ok(source.replace(old, new)),
+        count => Err(format!("a patch does not apply: found `{old}` {count} times, expected once").into()),
     }
-    println!("cargo::warning=the patch of `{old}` does not apply; build with --locked");
-    source.into_owned()
 }
 
 fn compiler() -> cc::Build {

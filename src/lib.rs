@@ -12,6 +12,9 @@
 //! The other modules make up the `raftline` server and are not designed for reuse. In particular, [`node`] works only
 //! with [`kv`]. `docs/internals/architecture.md` describes the layers.
 //!
+//! The crate links mimalloc and Lua 5.1, and pins `libmimalloc-sys` and `lua-src`. Cargo allows one copy of each native
+//! library, so your program cannot depend on another version of these, or on `mlua` with another Lua.
+//!
 //! # Example
 //!
 //! Three servers elect a leader and replicate a command. `examples/embed_raft.rs` adds restarts and snapshots.
