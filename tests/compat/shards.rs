@@ -27,6 +27,17 @@ fn check_with_redis_cli(setup: &Setup, shards: &Shards) {
     });
 }
 
+fn transfer_leadership(setup: &Setup, shard: &Cluster) {
+    let follower = shard.follower();
+    let mut command = setup.raftline();
+    command.args(["cli", "--addr", &shard.client_address(follower).to_string()]);
+    command.args(["RAFT", "TRANSFER", &follower.to_string()]);
+    wait_until("a leadership transfer", SOON, || match shard.leader() {
+        leader if leader == follower => Ok(()),
+        _ => Err(command.output()),
+    });
+}
+
 #[test]
 fn cluster_clients_use_secured_shards_while_leaders_are_killed() {
     let Some((setup, mut shards)) = Setup::start() else {
@@ -45,6 +56,9 @@ fn cluster_clients_use_secured_shards_while_leaders_are_killed() {
 
 /// The program for redis-rs subscribes on plain connections to its seeds, which fail while such a node is down. So the
 /// seeds are in another shard.
+///
+/// The leader stops after a transfer, as a master of Redis Cluster does after `CLUSTER FAILOVER`. SIGTERM alone reaches
+/// only the clients that send a command in time, which depends on the machine's speed.
 #[test]
 fn cluster_clients_have_no_error_in_a_rolling_restart() {
     let Some((setup, mut shards)) = Setup::start() else {
@@ -54,16 +68,20 @@ fn cluster_clients_have_no_error_in_a_rolling_restart() {
         let mut clients = setup.clients(&shards[seeds]);
         for shard in &mut shards[restarted] {
             let leader = shard.leader();
-            for id in [leader].into_iter().chain(shard.ids_without(leader)) {
+            for id in shard.ids_without(leader).into_iter().chain([leader]) {
+                if id == leader {
+                    transfer_leadership(&setup, shard);
+                    clients.await_rounds();
+                }
                 assert!(shard.terminate(id).0.success());
                 if id == leader {
                     clients.await_rounds();
                 }
                 shard.restart(id);
                 shard.caught_up(id);
-                clients.await_rounds();
             }
         }
+        clients.await_rounds();
         assert_eq!(clients.failed_commands(), [""; 0]);
         clients.finish(shards[seeds].client_address(1));
     }

@@ -120,10 +120,10 @@ const RULES: &[Rule] = &[
 /// client on the same host, so it is done only if the library's Cluster client would otherwise fail.
 pub(crate) fn needs_redirection(name: &str, departure: Departure) -> bool {
     match name.split('(').next() {
-        // They reload the slots and retry when they lose a connection.
+        // They reload the slots and retry when they lose a connection. redis-py does not, for DEL and EXISTS.
         Some("ioredis" | "iovalkey" | "jedis") => false,
-        // So does redis-py, but it retries DEL and EXISTS on the same node. A missing name is weak evidence.
-        Some("redis-py" | "valkey-py" | "") => departure == Departure::Stopping,
+        // A missing name is weak evidence.
+        Some("") => departure == Departure::Stopping,
         _ => true,
     }
 }

@@ -57,12 +57,13 @@ fn a_former_leader_redirects_only_cluster_clients() {
     let (shard, old, new) = (&shards[0], shards[0].leader(), shards[0].follower());
     let connect = |library| Resp::of_library(shard, old, library);
     // These programs load the slots from another shard, on a connection that they close.
-    for library in ["go-redis", "redis-py", "redis-rs", ""] {
+    for library in ["go-redis", "redis-py", "ioredis", "redis-rs", ""] {
         Resp::of_library(&shards[1], 1, library).call("CLUSTER SLOTS");
     }
     let [mut writer, mut worker, mut reader, mut queuing, mut watching] = ["go-redis"; 5].map(connect);
-    let [mut direct, mut plain_worker] = ["redis-py"; 2].map(connect);
-    let mut plain = ["node-redis", "redis-py", ""].map(connect);
+    let [mut direct, mut plain_worker] = ["ioredis"; 2].map(connect);
+    let mut python = connect("redis-py");
+    let mut plain = ["node-redis", "ioredis", ""].map(connect);
     let mut on_follower = Resp::of_library(shard, 6 - old - new, "go-redis");
     let mut fragile = connect("redis-rs");
     let mut person = shard.client(old);
@@ -80,7 +81,7 @@ fn a_former_leader_redirects_only_cluster_clients() {
     shard.make_leader(new);
     let moved = format!("-MOVED 3300 {}", shard.client_address(new));
     assert_eq!(worker.receive(), moved);
-    for client in [&mut writer, &mut direct] {
+    for client in [&mut writer, &mut direct, &mut python] {
         assert_eq!(
             ["SET b 1", "GET b", "WATCH b"].map(|request| client.call(request)),
             [&*moved; 3]

@@ -213,7 +213,7 @@ fn secured_shards(ca: &Path) -> Shards {
     let (cert, key) = (ca.with_file_name("cert.pem"), ca.with_file_name("key.pem"));
     fs::write(&cert, certificate.pem()).unwrap();
     fs::write(&key, node_key.serialize_pem()).unwrap();
-    // On a busy machine, a client could be idle for all the time that a stopping node redirects.
+    // On a busy machine, requests could time out, which is an error for a client.
     Cluster::builder(3)
         .alone()
         .set("tls", &format!("client = {{ cert = {cert:?}, key = {key:?} }}"))
