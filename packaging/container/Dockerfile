@@ -1,4 +1,5 @@
 # In the root of the repository: docker build -f packaging/container/Dockerfile -t raftline:local .
+# For the image that stands in for Redis's, add --target redis.
 
 FROM docker.io/library/rust:1-trixie AS build
 WORKDIR /src
@@ -6,6 +7,26 @@ COPY . .
 RUN rustup component add llvm-tools && packaging/build-optimized
 RUN packaging/container/make-root target/optimized/raftline /image
 
+FROM build AS build-redis
+RUN packaging/container/make-redis-root target/optimized/raftline /image-redis
+
+FROM scratch AS redis
+COPY --from=build-redis /image-redis/ /
+COPY --from=build-redis --chown=999:999 /image-redis/var/empty/ /data/
+ENV PATH=/usr/bin
+# The root may be read-only.
+ENV TMPDIR=/data
+# As in Redis's and Valkey's images, only the container's network limits who can connect without a password.
+ENV RAFTLINE_PROTECTED_MODE=no
+# For `raftline status` and the other tools.
+ENV RAFTLINE_ADDR=127.0.0.1:6379
+EXPOSE 6379
+VOLUME /data
+WORKDIR /data
+ENTRYPOINT ["docker-entrypoint.sh"]
+CMD ["redis-server"]
+
+# The default target, because it is the last.
 FROM scratch
 COPY --from=build /image/ /
 # A new Docker volume takes its owner from this directory.

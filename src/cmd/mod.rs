@@ -17,6 +17,7 @@ mod lock;
 mod offline;
 mod progress;
 mod ready;
+mod redis_server;
 mod remote;
 mod restore;
 mod retention;
@@ -27,10 +28,11 @@ mod status;
 mod survivor;
 mod transfer;
 
+use std::ffi::OsString;
 use std::fmt;
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStringExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -170,10 +172,30 @@ impl<E: Into<anyhow::Error>> From<E> for Failure {
     }
 }
 
-/// Runs the subcommand that the command line names.
+/// Runs the subcommand that the command line names. Under the name of Redis's or Valkey's server or client, the binary
+/// takes that program's command line instead.
 pub fn run() -> ExitCode {
     crate::base::platform::exit_on_signals_as_init();
-    let result = match Arguments::parse().command {
+    let mut arguments = std::env::args_os();
+    let (program, arguments) = (arguments.next().unwrap_or_default(), Vec::from_iter(arguments));
+    exit_code(
+        match Path::new(&program).file_name().and_then(|name| name.to_str()) {
+            Some(name @ ("redis-server" | "valkey-server")) => redis_server::run(name, &arguments),
+            Some("redis-cli" | "valkey-cli") => cli::redis::run(&arguments),
+            _ => run_subcommand(&arguments),
+        },
+    )
+}
+
+fn run_subcommand(arguments: &[OsString]) -> Result<(), Failure> {
+    let parsed = match Arguments::try_parse() {
+        Ok(parsed) => parsed,
+        Err(error) if !error.use_stderr() && cli::names_host(arguments) => {
+            return Err(cli::unknown_option(b"-h"));
+        }
+        Err(error) => error.exit(),
+    };
+    match parsed.command {
         Command::Serve(arguments) => serve::run(&arguments, false),
         Command::DevNode(arguments) => serve::run(&arguments, true),
         Command::Dev(arguments) => dev::run(arguments),
@@ -193,7 +215,11 @@ pub fn run() -> ExitCode {
         Command::HashPassword(_) => hash_password::run(),
         Command::Completions(arguments) => generate::completions(&arguments, Arguments::command()),
         Command::Man(arguments) => generate::man(&arguments, Arguments::command()),
-    };
+    }
+}
+
+/// Reports a failure.
+fn exit_code(result: Result<(), Failure>) -> ExitCode {
     let (code, error) = match result {
         Ok(()) => return ExitCode::SUCCESS,
         Err(Failure::Work(error)) => (1, error),

@@ -8,6 +8,7 @@ use anyhow::{Context, bail};
 use clap::{ArgGroup, Args, value_parser};
 use rustix::process::{Pid, getppid};
 
+use super::redis_server::RedisFiles;
 use super::{Failure, PORT};
 use crate::base::address::is_unspecified;
 use crate::base::platform;
@@ -15,7 +16,7 @@ use crate::config::{ConfigError, LogFormat, Settings};
 use crate::logging::{Logging, print_error};
 use crate::node::NodeError;
 use crate::server::{self, ServerError};
-use crate::storage::{OpenError, owner};
+use crate::storage::{OpenError, is_inhabited, owner};
 use crate::systemd::Systemd;
 
 /// Arguments of `raftline serve`.
@@ -65,7 +66,35 @@ pub(super) fn run(arguments: &Arguments, faults_from_stdin: bool) -> Result<(), 
     let mut settings = settings.map_err(Failure::usage)?;
     settings.extensions.faults_from_stdin = faults_from_stdin;
     let logging = Logging::start(&settings.config.log).map_err(Failure::usage)?;
-    let (code, text) = match server::run_from(file, &settings, &logging) {
+    mention_redis_data(&settings.config.node.data_dir);
+    run_node(file, &settings, logging)
+}
+
+/// Warns if a new node is about to start empty beside Redis's files.
+fn mention_redis_data(data_dir: &Path) {
+    let Some(files) = RedisFiles::find(data_dir)
+        .ok()
+        .filter(|_| !is_inhabited(data_dir))
+    else {
+        return;
+    };
+    match files.complete_dump() {
+        Ok(None) => {}
+        Ok(Some(dump)) => {
+            let dump = dump.display();
+            tracing::warn!(
+                "this node starts without the keys in {dump}; load them with `raftline import {dump}`"
+            );
+        }
+        Err(error) => {
+            tracing::warn!("this node starts without Redis's keys: {error:#}. Then use `raftline import`")
+        }
+    }
+}
+
+/// Runs a node until it stops, and reports why it failed.
+pub(super) fn run_node(file: Option<&Path>, settings: &Settings, logging: Logging) -> Result<(), Failure> {
+    let (code, text) = match server::run_from(file, settings, &logging) {
         Ok(()) => return Ok(()),
         Err(ServerError::Interrupted) => return Err(Failure::Interrupted),
         Err(error) => describe(error, &settings.config.node.data_dir),

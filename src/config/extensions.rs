@@ -6,6 +6,7 @@
 //!
 //! [`Config`]: super::Config
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::Member;
@@ -70,6 +71,10 @@ pub struct Extensions {
     pub(super) login_timeout: Option<Duration>,
     /// Set by `raftline dev` on the command line. It has no key, so that no configuration can enable faults.
     pub(crate) faults_from_stdin: bool,
+    /// Set by `redis-server --bind`. Unless it is empty, these addresses are bound in place of `listen.client`.
+    pub(crate) client_addresses: Vec<SocketAddr>,
+    /// Set by `redis-server` for a node without peers: nothing can connect to `listen.peer`.
+    pub(crate) rejects_peers: bool,
 }
 
 impl Extensions {
@@ -117,6 +122,8 @@ impl Extensions {
             user_sources: _,
             login_timeout: _,
             faults_from_stdin: _,
+            client_addresses: _,
+            rejects_peers: _,
         } = newer;
         let keys = [
             (

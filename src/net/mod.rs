@@ -12,9 +12,11 @@ mod dns;
 mod send_queue;
 mod tls;
 
+use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
+use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use socket2::{SockRef, TcpKeepalive};
@@ -54,7 +56,7 @@ pub async fn listen(address: &str) -> Result<TcpListener, ListenError> {
     let found = Resolver::default().resolve(address).await.map_err(failed)?;
     preferred(found.addresses.into_iter())
         .ok_or_else(dns::no_address)
-        .and_then(listen_on)
+        .and_then(|address| listen_on(address, false))
         .map_err(failed)
 }
 
@@ -64,12 +66,16 @@ fn preferred(found: impl Iterator<Item = SocketAddr>) -> Option<SocketAddr> {
     found.min_by_key(SocketAddr::is_ipv6)
 }
 
-fn listen_on(address: SocketAddr) -> io::Result<TcpListener> {
+/// With `is_exact`, `[::]` does not include the IPv4 addresses.
+pub(crate) fn listen_on(address: SocketAddr, is_exact: bool) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() {
         TcpSocket::new_v4()?
     } else {
         TcpSocket::new_v6()?
     };
+    if is_exact && address.is_ipv6() {
+        SockRef::from(&socket).set_only_v6(true)?;
+    }
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
     socket.listen(BACKLOG)
@@ -123,7 +129,7 @@ pub fn is_closed_by_peer(error: &io::Error) -> bool {
 /// A listener that counts its open connections.
 #[derive(Debug)]
 pub struct Acceptor {
-    listener: TcpListener,
+    listeners: Vec<TcpListener>,
     slots: Arc<Semaphore>,
     connections_max: usize,
     limit: LogLimit,
@@ -153,11 +159,17 @@ impl Acceptor {
         let connections_max = connections_max.min(Semaphore::MAX_PERMITS);
         let slots = Arc::new(Semaphore::new(connections_max));
         Acceptor {
-            listener,
+            listeners: vec![listener],
             slots,
             connections_max,
             limit: LogLimit::default(),
         }
+    }
+
+    /// Also accepts from `more`, under the same limit.
+    pub(crate) fn and(mut self, more: Vec<TcpListener>) -> Acceptor {
+        self.listeners.extend(more);
+        self
     }
 
     /// How many connections are open.
@@ -168,7 +180,11 @@ impl Acceptor {
     /// Waits for the next connection. Logs errors and retries after a pause. Cancel safe.
     pub async fn accept(&self) -> Accepted {
         loop {
-            match self.listener.accept().await {
+            let accepted = poll_fn(|cx| {
+                let mut polls = self.listeners.iter().map(|listener| listener.poll_accept(cx));
+                polls.find(Poll::is_ready).unwrap_or(Poll::Pending)
+            });
+            match accepted.await {
                 Ok((stream, from)) => {
                     let slot = Arc::clone(&self.slots).try_acquire_owned().ok();
                     return Accepted {

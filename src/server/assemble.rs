@@ -70,6 +70,7 @@ pub(super) fn assemble(parts: Parts) -> Running {
         config,
         extensions,
         client,
+        more_clients,
         peer,
         stop,
         watchdog,
@@ -90,6 +91,7 @@ pub(super) fn assemble(parts: Parts) -> Running {
     tokio::spawn(census);
     let clients = tokio::spawn(client::serve_bounded(
         client,
+        more_clients,
         Arc::clone(&service),
         budget.rejected,
         stop_clients.clone(),

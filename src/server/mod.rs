@@ -24,9 +24,11 @@ mod assemble;
 mod departure;
 mod files;
 mod health;
+mod listeners;
 mod memory;
 mod metrics;
 mod ports;
+mod private;
 mod reload;
 mod resources;
 mod signals;
@@ -48,18 +50,20 @@ use tokio_util::sync::CancellationToken;
 
 use crate::admin::{self, Metrics};
 use crate::client::Service;
-use crate::config::{Config, Exposure, Extensions, Listen, Settings};
+use crate::config::{Config, Exposure, Extensions, Settings};
 use crate::logging::Logging;
-use crate::net::{self, ListenError, TlsError};
+use crate::net::{ListenError, TlsError};
 use crate::node::{Node, NodeError};
 use crate::systemd::{Systemd, Watchdog};
 
 use self::assemble::assemble;
 use self::files::Budget;
 use self::health::Health;
+use self::listeners::Listeners;
 pub use self::memory::wait_for_memory_pressure;
 use self::ports::Ports;
 pub(crate) use self::ports::check_certificates;
+pub(crate) use self::private::run_private;
 use self::reload::Reloader;
 pub(crate) use self::signals::Signals;
 
@@ -99,6 +103,7 @@ struct Parts {
     config: Arc<Config>,
     extensions: Extensions,
     client: TcpListener,
+    more_clients: Vec<TcpListener>,
     peer: TcpListener,
     /// Cancelled to stop the node: transfer leadership, finish the requests in flight, sync and close.
     stop: CancellationToken,
@@ -169,7 +174,12 @@ async fn serve(
     );
     let budget = Budget::acquire(config, settings.extensions.slots.is_some()).map_err(ServerError::Start)?;
     let tls = Ports::open(config)?;
-    let (client, peer, admin) = bind(&config.listen).await?;
+    let Listeners {
+        client,
+        more_clients,
+        peer,
+        admin,
+    } = Listeners::bind(settings).await?;
     let address = |listener: &TcpListener| listener.local_addr().map_err(ServerError::Start);
     let exposure = Exposure::bound(address(&client)?, address(&peer)?, tls.peer.is_some());
     for warning in config.warnings().iter().chain(&exposure.warnings(settings)) {
@@ -182,6 +192,7 @@ async fn serve(
         config: Arc::new(config.clone()),
         extensions: settings.extensions.clone(),
         client,
+        more_clients,
         peer,
         stop: stop.clone(),
         watchdog: Watchdog::from_environment(),
@@ -265,25 +276,4 @@ fn start_admin(
         }
         Ok(())
     })
-}
-
-/// Binds the client, peer and admin listeners, so that a port in use is detected before the disk is touched.
-async fn bind(listen: &Listen) -> Result<(TcpListener, TcpListener, Option<TcpListener>), ServerError> {
-    let client = bind_one("listen.client", &listen.client).await?;
-    let peer = bind_one("listen.peer", &listen.peer).await?;
-    let admin = match &listen.admin {
-        Some(address) => Some(bind_one("listen.admin", address).await?),
-        None => None,
-    };
-    Ok((client, peer, admin))
-}
-
-async fn bind_one(key: &'static str, address: &str) -> Result<TcpListener, ServerError> {
-    let listener = net::listen(address)
-        .await
-        .map_err(|error| ServerError::Listen { key, error })?;
-    if let Ok(address) = listener.local_addr() {
-        tracing::info!(%address, "{key}");
-    }
-    Ok(listener)
 }

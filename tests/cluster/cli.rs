@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use raftline::kv::FeatureLevel;
 use support::client::Reply;
-use support::cluster::Cluster;
+use support::cluster::{Cluster, Host};
+use support::process::KillOnDrop;
 use support::tools::raftline;
 use support::wait::{SOON, wait_for};
 
@@ -598,4 +599,45 @@ fn a_script_may_run_for_longer_than_the_default_timeout() {
     let script =
         "local start = os.clock() while os.clock() - start < 11 do end return redis.call('INCR', 'runs')";
     cli(&all.join(","), &["EVAL", script, "0"], b"").assert(0, "1\n", "");
+}
+
+#[test]
+fn an_administrative_command_skips_a_node_that_waits_to_be_added() {
+    let mut cluster = Cluster::start(1);
+    let new = cluster.join();
+    let both = [new, 1].map(|id| cluster.client_address(id).to_string());
+    let add = cluster.add_command(new);
+    cli(&both.join(","), &Vec::from_iter(add.split(' ')), b"").assert(0, "OK\n", "");
+    wait_for_page(&cluster, 1, &format!("member {new}:"));
+}
+
+#[test]
+fn the_options_of_redis_cli_fail_and_name_their_equivalents() {
+    for (arguments, advice) in [
+        (&["-h", "host", "PING"][..], "--addr"),
+        (&["--raw", "-hhost"], "--addr"),
+        (&["-p", "1", "PING"], "--addr"),
+        (&["-u", "redis://host", "PING"], "--addr"),
+        (&["-n", "1", "PING"], "--db"),
+        (&["-a", "secret", "PING"], "RAFTLINE_PASSWORD"),
+    ] {
+        let run = cli(NOBODY, arguments, b"");
+        assert_eq!((run.code, run.out.as_str()), (Some(2), ""), "{arguments:?}");
+        assert!(run.err.contains(advice), "{}", run.err);
+    }
+    assert!(cli(NOBODY, &["-h"], b"").out.contains("Usage:"));
+}
+
+#[test]
+fn a_new_node_beside_a_dump_names_the_import_command() {
+    let (directory, host) = (tempfile::tempdir().unwrap(), Host::reserve());
+    std::fs::write(directory.path().join("dump.rdb"), "REDIS0009").unwrap();
+    let mut command = Command::new(raftline());
+    command.args(["serve", "--data-dir"]).arg(directory.path());
+    command.env("RAFTLINE_LISTEN__CLIENT", host.address(1).to_string());
+    command.env("RAFTLINE_LISTEN__PEER", host.address(2).to_string());
+    let mut node = KillOnDrop(command.stderr(Stdio::piped()).spawn().unwrap());
+    let first = BufReader::new(node.0.stderr.take().unwrap()).lines().next();
+    let expected = format!("`raftline import {}/dump.rdb`", directory.path().display());
+    assert!(first.unwrap().unwrap().contains(&expected));
 }

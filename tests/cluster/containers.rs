@@ -4,6 +4,7 @@ mod chart;
 mod engine;
 mod pod;
 mod procedures;
+mod redis;
 
 use std::fs::{self, File};
 use std::path::Path;

@@ -40,17 +40,19 @@ const UNSENT_MAX_BYTES: u32 = ALLOWANCE_BYTES as u32;
 
 /// Serves clients until `shutdown`, then completes the requests in flight. Returns when all connections are closed.
 pub async fn serve(listener: TcpListener, service: Arc<Service>, shutdown: CancellationToken) {
-    serve_bounded(listener, service, REJECTED_MAX, shutdown).await;
+    serve_bounded(listener, Vec::new(), service, REJECTED_MAX, shutdown).await;
 }
 
 /// Like [`serve`], with at most `max_connections + rejected_max + 1` connections open, TLS handshakes included.
+/// The listeners in `more` share these limits.
 pub(crate) async fn serve_bounded(
     listener: TcpListener,
+    more: Vec<TcpListener>,
     service: Arc<Service>,
     rejected_max: usize,
     shutdown: CancellationToken,
 ) {
-    let acceptor = Acceptor::new(listener, service.options().max_connections);
+    let acceptor = Acceptor::new(listener, service.options().max_connections).and(more);
     let (connections, rejection) = (TaskTracker::new(), TaskTracker::new());
     let mut threads = Threads::start(service.options().threads);
     loop {

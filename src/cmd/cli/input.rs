@@ -42,7 +42,7 @@ fn has_unquoted_cr(line: &[u8]) -> bool {
 ///
 /// # Errors
 /// The line is malformed; the text is the error reply to show.
-pub(super) fn parse(mut line: &[u8]) -> Result<Request, String> {
+pub(in crate::cmd) fn parse(mut line: &[u8]) -> Result<Request, String> {
     // Concatenated files have a byte order mark on later lines too.
     while let Some(rest) = line.strip_prefix(BYTE_ORDER_MARK) {
         line = rest;

@@ -1,14 +1,15 @@
 //! `raftline cli`: sends commands to a cluster from the command line, a pipe or a prompt.
 //!
 //! `remote` talks to the nodes, and `feed` resumes change feeds. `print` formats replies; `prompt`, `syntax` and
-//! `history` make up the interactive mode.
+//! `history` make up the interactive mode. `redis` is the binary under the name `redis-cli`.
 
 mod all_shards;
 mod feed;
 mod history;
-mod input;
+pub(super) mod input;
 mod print;
 mod prompt;
+pub(super) mod redis;
 mod script;
 mod subscription;
 mod syntax;
@@ -170,25 +171,53 @@ fn command(arguments: &Arguments) -> Result<Request, Failure> {
     let args = arguments.command.iter().cloned().map(OsString::into_vec);
     let mut args: Request = args.map(Bytes::from).collect();
     if let Some(option) = args.first().filter(|arg| arg.starts_with(b"-")) {
-        let option = crate::base::escape::excerpt(option, 40);
-        return Err(Failure::Usage(anyhow!(
-            "cli: unknown option '{option}'; see `raftline cli --help`"
-        )));
+        return Err(unknown_option(option));
     }
     if arguments.x {
-        let mut input = Vec::new();
-        let read = io::stdin()
-            .lock()
-            .take(INPUT_MAX_BYTES + 1)
-            .read_to_end(&mut input);
-        read.context("cannot read standard input")?;
-        if input.len() as u64 > INPUT_MAX_BYTES {
-            let text = "standard input exceeds the maximum request size";
-            return Err(Failure::Work(anyhow!(text)));
-        }
-        args.push(Bytes::from(input));
+        args.push(read_argument()?);
     }
     Ok(args)
+}
+
+/// Reads the argument of `-x`.
+fn read_argument() -> Result<Bytes, Failure> {
+    let mut input = Vec::new();
+    let read = io::stdin()
+        .lock()
+        .take(INPUT_MAX_BYTES + 1)
+        .read_to_end(&mut input);
+    read.context("cannot read standard input")?;
+    if input.len() as u64 > INPUT_MAX_BYTES {
+        let text = "standard input exceeds the maximum request size";
+        return Err(Failure::Work(anyhow!(text)));
+    }
+    Ok(input.into())
+}
+
+/// Whether a command line that asks for help means `cli -h HOST`, as in redis-cli. A health check with it must fail.
+pub(super) fn names_host(arguments: &[OsString]) -> bool {
+    let mut rest = arguments
+        .iter()
+        .skip_while(|argument| !argument.as_encoded_bytes().starts_with(b"-h"));
+    arguments.first().is_some_and(|first| first == "cli")
+        && rest
+            .next()
+            .is_some_and(|flag| flag != "-h" || rest.next().is_some())
+}
+
+/// The error for an unknown option. For one of redis-cli, it names the equivalent.
+pub(super) fn unknown_option(option: &[u8]) -> Failure {
+    let advice = match option {
+        b"-h" | b"-p" => "use --addr HOST:PORT, or see",
+        b"-n" => "use --db N, or see",
+        b"-u" => "use --addr HOST:PORT, --db N and --user NAME, or see",
+        b"-a" => "set RAFTLINE_PASSWORD, or see",
+        _ => "see",
+    };
+    let option = crate::base::escape::excerpt(option, 40);
+    Failure::Usage(anyhow!(
+        "cli: unknown option '{option}'; {advice} `raftline cli --help`"
+    ))
 }
 
 /// The state needed to execute commands and print their replies.

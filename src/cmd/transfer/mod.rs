@@ -28,7 +28,7 @@ mod rdb_reader;
 mod rdb_tests;
 mod rdb_writer;
 mod record;
-mod redis;
+pub(super) mod redis;
 mod redis_writer;
 mod scan;
 mod senders;
@@ -45,3 +45,4 @@ mod tally;
 #[cfg(test)]
 mod tests;
 mod users;
+pub(super) mod whole;

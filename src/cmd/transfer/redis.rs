@@ -21,7 +21,7 @@ const SYNTAX: &str = "expected redis://[USER[:PASSWORD]@]HOST[:PORT][/DB], or re
 const SYSTEM_CA: &str = "/etc/ssl/certs/ca-certificates.crt";
 
 #[derive(Clone)]
-pub(super) struct Url {
+pub(in crate::cmd) struct Url {
     address: String,
     tls: bool,
     user: Bytes,
@@ -31,7 +31,7 @@ pub(super) struct Url {
 
 impl Url {
     /// Errors do not quote the URL, because it may contain a password.
-    pub(super) fn parse(text: &str) -> Result<Url> {
+    pub(in crate::cmd) fn parse(text: &str) -> Result<Url> {
         let Some((scheme @ ("redis" | "rediss"), rest)) = text.split_once("://") else {
             bail!(SYNTAX)
         };
@@ -57,7 +57,7 @@ impl Url {
         })
     }
 
-    pub(super) fn address(&self) -> &str {
+    pub(in crate::cmd) fn address(&self) -> &str {
         &self.address
     }
 
@@ -73,17 +73,17 @@ impl Url {
         self.tls
     }
 
-    pub(super) fn database(&self) -> Option<u32> {
+    pub(in crate::cmd) fn database(&self) -> Option<u32> {
         self.database
     }
 
-    pub(super) fn tls_client(&self, ca: Option<&Path>) -> Result<Option<TlsClient>> {
+    pub(in crate::cmd) fn tls_client(&self, ca: Option<&Path>) -> Result<Option<TlsClient>> {
         ensure!(self.tls || ca.is_none(), "--source-ca requires a rediss:// URL");
         let load = || TlsClient::load(ca.unwrap_or(Path::new(SYSTEM_CA)), None);
         Ok(self.tls.then(load).transpose()?)
     }
 
-    pub(super) fn login(&self) -> Option<Request> {
+    pub(in crate::cmd) fn login(&self) -> Option<Request> {
         let password = match self.password.is_empty() {
             true => std::env::var_os("REDISCLI_AUTH")
                 .unwrap_or_default()

@@ -29,6 +29,8 @@ pub struct Spec {
     pub dns_name: String,
     /// `UID:GID`.
     pub user: String,
+    /// The working directory, unless it is the root.
+    pub directory: Option<String>,
     pub entrypoint: Vec<String>,
     pub arguments: Vec<String>,
     pub variables: BTreeMap<String, String>,
@@ -57,6 +59,11 @@ pub struct Engine {
 
 /// Runs `test` in a thread whose only network is the containers' bridge. Needs root.
 pub fn with_engine(test: impl FnOnce(&mut Engine) + Send) {
+    with_image(None, test);
+}
+
+/// Like [`with_engine`], for a target of the Dockerfile other than the default.
+pub fn with_image(target: Option<&str>, test: impl FnOnce(&mut Engine) + Send) {
     let succeeds = |program: &str, arguments: &[&str]| {
         let output = Command::new(program).args(arguments).output();
         output.is_ok_and(|output| output.status.success())
@@ -76,22 +83,38 @@ pub fn with_engine(test: impl FnOnce(&mut Engine) + Send) {
         scope.spawn(|| {
             move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
             sh("ip link set lo up; ip link add name hub up type bridge; ip address add 192.0.2.254/24 dev hub");
-            test(&mut Engine::build());
+            test(&mut Engine::build(target));
         });
     });
 }
 
 impl Engine {
     /// Follows the Dockerfile, with the binary under test in place of a release build.
-    fn build() -> Engine {
+    fn build(target: Option<&str>) -> Engine {
         let mut engine = Engine {
             directory: TempDir::new().unwrap(),
-            image: Spec::default(),
+            image: Spec {
+                user: "0:0".into(),
+                ..Spec::default()
+            },
             hosts: BTreeMap::new(),
             started: 0,
         };
         let dockerfile = fs::read_to_string(packaged("Dockerfile")).unwrap();
-        let (first, last) = dockerfile.split_once("FROM scratch\n").unwrap();
+        let stages = Vec::from_iter(
+            dockerfile
+                .split("\nFROM ")
+                .filter_map(|stage| stage.split_once('\n')),
+        );
+        let named = |name: &str| {
+            let mut all = stages.iter();
+            all.find(|(from, _)| from.ends_with(&format!(" AS {name}")))
+                .unwrap()
+        };
+        let (base, last) = target.map_or(stages.last().unwrap(), named);
+        assert!(base.starts_with("scratch"));
+        let source = last.split(' ').find_map(|flag| flag.strip_prefix("--from="));
+        let (_, first) = named(source.unwrap());
         let stage = engine.path("stage");
         for command in first.lines().filter_map(|line| line.strip_prefix("RUN ")) {
             if !command.contains("build-optimized") {
@@ -100,7 +123,10 @@ impl Engine {
                 sh(&format!("cd {}; {command}", quote(env!("CARGO_MANIFEST_DIR"))));
             }
         }
-        for line in last.lines().filter(|line| !line.starts_with('#')) {
+        for line in last
+            .lines()
+            .filter(|line| !line.is_empty() && !line.starts_with('#'))
+        {
             engine.follow(line);
         }
         let root = quote(engine.path("root"));
@@ -114,7 +140,7 @@ impl Engine {
         let (instruction, rest) = line.split_once(' ').unwrap();
         let list = || serde_json::from_str::<Vec<String>>(&rest[rest.find('[').unwrap()..]).unwrap();
         match (instruction, &rest.split(' ').collect::<Vec<_>>()[..]) {
-            ("COPY", ["--from=build", flags @ .., from, to]) => {
+            ("COPY", ["--from=build" | "--from=build-redis", flags @ .., from, to]) => {
                 let from = quote(self.path(&format!("stage{from}.")));
                 let to = quote(self.path(&format!("root{to}")));
                 sh(&format!("umask 022; mkdir -p {to}; cp -al {from} {to}"));
@@ -130,6 +156,7 @@ impl Engine {
                 self.image.variables.insert(name.into(), value.into());
             }
             ("USER", _) => self.image.user = rest.into(),
+            ("WORKDIR", _) => self.image.directory = Some(rest.into()),
             ("HEALTHCHECK", _) => self.image.health_check = list(),
             ("ENTRYPOINT", _) => self.image.entrypoint = list(),
             ("CMD", _) => self.image.arguments = list(),
@@ -166,6 +193,11 @@ impl Engine {
             "-t", &holder, "-n", "unshare", "--mount", "--uts", "--pid", "--fork",
         ]);
         command.args(["sh", "-ec", &self.launcher(&spec), "sh"]);
+        command.args(
+            spec.directory
+                .iter()
+                .flat_map(|directory| ["env", "-C", directory]),
+        );
         command.args(&spec.entrypoint).args(&spec.arguments);
         command.stdin(input).stdout(Stdio::piped()).stderr(log.unwrap());
         let mut parent = KillOnDrop(command.spawn().unwrap());

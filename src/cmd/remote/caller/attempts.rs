@@ -7,7 +7,7 @@
 //! - If the connection is lost after the request was sent, or the reply is `UNKNOWNRESULT`, the command may have been
 //!   executed. It is retried only if that is safe: a read, or a write with a ONCE token.
 //! - A command that depends on this connection, or is meant for this node, is never sent elsewhere, unless the node
-//!   rejects it because it has left the cluster.
+//!   rejects it because it is not a member.
 
 use std::time::Duration;
 
@@ -20,6 +20,13 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Slightly less than the shortest `limits.once_window`, because the last attempt takes time too.
 const TOKEN_RETRY_LIMIT: Duration = Duration::from_secs(50);
 
+/// How the errors of a node outside its cluster start.
+const NON_MEMBER: [&[u8]; 3] = [
+    b"CLUSTERDOWN this node was removed",
+    b"CLUSTERDOWN this node is waiting to be added",
+    b"CLUSTERDOWN this node is waiting to found or join",
+];
+
 /// When a command may be retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Safety {
@@ -27,7 +34,7 @@ pub(super) enum Safety {
     Retryable,
     /// Only if it was certainly not executed.
     Once,
-    /// Only if the node has left the cluster, because it may be meant for this node.
+    /// Only if the node is not a member, because it may be meant for this node.
     Member,
     /// Never: it is meaningful only on this connection.
     Bound,
@@ -44,7 +51,7 @@ pub(super) enum Outcome<'a> {
     Error(&'a [u8]),
     /// An import owns the cluster, so every node rejects the write.
     Importing,
-    /// The node has left the cluster, and executed nothing.
+    /// The node has left the cluster or has not joined it yet, and executed nothing.
     Removed,
 }
 
@@ -53,7 +60,7 @@ impl Outcome<'_> {
     pub(super) fn of(reply: &Reply) -> Outcome<'_> {
         match reply {
             _ if reply.is_import_rejection() => Outcome::Importing,
-            Reply::Error(text) if text.starts_with(b"CLUSTERDOWN this node was removed") => Outcome::Removed,
+            Reply::Error(text) if NON_MEMBER.iter().any(|start| text.starts_with(start)) => Outcome::Removed,
             _ => Outcome::Error(reply.code().unwrap_or_default()),
         }
     }

@@ -1,0 +1,241 @@
+//! The binary under the name `redis-cli` or `valkey-cli`, for health checks and scripts that were written for those.
+//!
+//! They depend on its conventions, which differ from those of `raftline cli`: one RESP2 connection, no retries, and the
+//! exit code 0 after an error reply. For example, many compose files send `PING` without the server's password.
+
+use std::env;
+use std::ffi::OsString;
+use std::io::{self, IsTerminal, Write};
+use std::os::unix::ffi::OsStringExt;
+
+use anyhow::{Context, Result, anyhow, bail};
+use bytes::Bytes;
+use tokio::runtime::Runtime;
+
+use super::print::{self, Style};
+use super::{INPUT_MAX_BYTES, SCRIPT_TIME, Shell, TIMEOUT, input, prompt, read_argument};
+use crate::base::escape::excerpt;
+use crate::cmd::remote::{Caller, Link, Reply, Request, name, request};
+use crate::cmd::transfer::redis::Url;
+use crate::cmd::{Failure, runtime, tell};
+use crate::net::TlsClient;
+
+const SUPPORTED: &str = "-h, -p, -a, -n, -u, -e, -x, --user, --pass, --raw, --no-raw and --no-auth-warning";
+
+struct Options {
+    host: String,
+    port: u16,
+    tls: Option<TlsClient>,
+    user: Option<Bytes>,
+    password: Option<Bytes>,
+    database: u32,
+    style: Style,
+    /// `-e`.
+    fails_on_error: bool,
+    /// `-x`.
+    reads_argument: bool,
+    command: Request,
+}
+
+impl Options {
+    fn parse(arguments: &[OsString]) -> Result<Options> {
+        let variable = ["VALKEYCLI_AUTH", "REDISCLI_AUTH"]
+            .into_iter()
+            .find_map(env::var_os);
+        let mut options = Options {
+            host: "127.0.0.1".into(),
+            port: 6379,
+            tls: None,
+            user: None,
+            password: variable.map(|password| password.into_vec().into()),
+            database: 0,
+            style: if io::stdout().is_terminal() {
+                Style::Terminal
+            } else {
+                Style::Raw
+            },
+            fails_on_error: false,
+            reads_argument: false,
+            command: Vec::new(),
+        };
+        let mut rest = arguments
+            .iter()
+            .map(|argument| Bytes::from(argument.clone().into_vec()))
+            .peekable();
+        while let Some(flag) = rest.next_if(|argument| argument.starts_with(b"-")) {
+            let shown = excerpt(flag.split(|byte| *byte == b'=').next().unwrap_or_default(), 40);
+            options.set(&flag, &mut rest).context(shown)?;
+        }
+        options.command = rest.collect();
+        Ok(options)
+    }
+
+    fn set(&mut self, flag: &[u8], rest: &mut dyn Iterator<Item = Bytes>) -> Result<()> {
+        let mut value = || rest.next().context("expected a value");
+        let text = |value: Bytes| String::from_utf8_lossy(&value).into_owned();
+        match flag {
+            b"-h" => self.host = text(value()?),
+            b"-p" => self.port = text(value()?).parse().ok().context("expected a port")?,
+            b"-n" => {
+                self.database = text(value()?)
+                    .parse()
+                    .ok()
+                    .context("expected a database number")?
+            }
+            b"-a" | b"--pass" => self.password = Some(value()?),
+            b"--user" => self.user = Some(value()?),
+            b"-u" => self.set_url(&text(value()?))?,
+            b"-e" => self.fails_on_error = true,
+            b"-x" => self.reads_argument = true,
+            b"--raw" => self.style = Style::Raw,
+            b"--no-raw" => self.style = Style::Terminal,
+            b"--no-auth-warning" => {}
+            _ => bail!("raftline does not support this option; it takes {SUPPORTED}"),
+        }
+        Ok(())
+    }
+
+    fn set_url(&mut self, text: &str) -> Result<()> {
+        let url = match text.strip_prefix("valkey") {
+            Some(rest) => Url::parse(&format!("redis{rest}"))?,
+            None => Url::parse(text)?,
+        };
+        let (host, port) = url.address().rsplit_once(':').unwrap_or_default();
+        (self.host, self.port) = (host.into(), port.parse()?);
+        self.database = url.database().unwrap_or(self.database);
+        self.tls = url.tls_client(None)?;
+        match url.login().as_deref() {
+            Some([_, password]) => self.password = Some(password.clone()),
+            Some([_, user, password]) => {
+                (self.user, self.password) = (Some(user.clone()), Some(password.clone()))
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn address(&self) -> String {
+        match self.host.contains(':') && !self.host.starts_with('[') {
+            true => format!("[{}]:{}", self.host, self.port),
+            false => format!("{}:{}", self.host, self.port),
+        }
+    }
+
+    fn login(&self) -> Option<Request> {
+        let words = [
+            Some("AUTH".into()),
+            self.user.clone(),
+            Some(self.password.clone()?),
+        ];
+        Some(words.into_iter().flatten().collect())
+    }
+}
+
+pub(in crate::cmd) fn run(arguments: &[OsString]) -> Result<(), Failure> {
+    match arguments {
+        [only] if only == "-v" || only == "--version" => {
+            return tell(concat!("raftline ", env!("CARGO_PKG_VERSION")));
+        }
+        [only] if only == "--help" => {
+            return tell(format_args!("Sends a command. Takes the options {SUPPORTED}."));
+        }
+        _ => {}
+    }
+    // Docker reserves the exit code 2 of a health check.
+    let mut options = Options::parse(arguments)?;
+    let runtime = runtime()?;
+    if options.command.is_empty() && io::stdin().is_terminal() && io::stdout().is_terminal() {
+        return open_prompt(runtime, options);
+    }
+    if options.reads_argument {
+        options.command.push(read_argument()?);
+    }
+    match runtime.block_on(converse(&options)) {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(Failure::Exit(1)),
+        // As in `redis-cli INFO | grep -q loading:0`.
+        Err(error) if error.is::<OutputClosed>() => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("standard output was closed")]
+struct OutputClosed;
+
+fn open_prompt(runtime: Runtime, options: Options) -> Result<(), Failure> {
+    let (addresses, login) = (vec![options.address()], options.login());
+    let connecting = Caller::connect(addresses, options.tls, login, options.database, TIMEOUT, true);
+    let mut caller = runtime.block_on(connecting)?;
+    caller.await_scripts(SCRIPT_TIME);
+    prompt::run(Shell {
+        runtime,
+        caller,
+        style: options.style,
+        is_terminal: true,
+    })
+}
+
+/// Sends the command, or else each line of standard input. Returns `false` if `-e` has met an error reply.
+async fn converse(options: &Options) -> Result<bool> {
+    let address = options.address();
+    let link = Link::connect(&address, options.tls.as_ref(), TIMEOUT).await;
+    let mut link = link.with_context(|| format!("Could not connect to Redis at {address}"))?;
+    if let Some(login) = options.login()
+        && let Reply::Error(text) = link.call(&login, None).await?
+    {
+        writeln!(io::stderr(), "AUTH failed: {}", String::from_utf8_lossy(&text)).ok();
+    }
+    if options.database != 0 {
+        let reply = link
+            .call(&request!["SELECT", options.database.to_string()], None)
+            .await?;
+        // Redis's client would run the command in database 0. Without a login, it fails anyway.
+        if reply.code() != Some(b"NOAUTH") {
+            reply.into_result().context("SELECT failed")?;
+        }
+    }
+    if !options.command.is_empty() {
+        return execute(&mut link, &options.command, options).await;
+    }
+    while let Some(line) = input::read_line(&mut io::stdin().lock(), INPUT_MAX_BYTES)? {
+        let command = input::parse(&line).map_err(|error| anyhow!(error))?;
+        let result = match command.is_empty() {
+            true => Ok(true),
+            false => execute(&mut link, &command, options).await,
+        };
+        if !result.map_err(|error| anyhow!("{error:#}; the remaining lines were not executed"))? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Prints the reply, and the messages that follow a subscription.
+async fn execute(link: &mut Link, command: &Request, options: &Options) -> Result<bool> {
+    let is_stream = matches!(
+        name(command).as_slice(),
+        b"SUBSCRIBE" | b"PSUBSCRIBE" | b"SSUBSCRIBE" | b"MONITOR"
+    );
+    let mut reply = link.call(command, None).await?;
+    loop {
+        let is_error = reply.code().is_some();
+        if is_error && options.fails_on_error {
+            options.style.reply(&reply, false, &mut io::stderr()).ok();
+            return Ok(false);
+        }
+        let mut text = Vec::new();
+        options.style.reply(&reply, print::is_page(command), &mut text)?;
+        if is_error && options.style == Style::Raw {
+            text.push(b'\n');
+        }
+        match io::stdout().write_all(&text) {
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => bail!(OutputClosed),
+            written => written.context("cannot write to standard output")?,
+        }
+        if is_error || !is_stream {
+            return Ok(true);
+        }
+        reply = link.receive(None).await?;
+    }
+}

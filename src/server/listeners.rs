@@ -1,0 +1,75 @@
+//! Binds a node's ports, so that one in use is detected before the disk is touched.
+
+use std::io;
+use std::net::SocketAddr;
+
+use tokio::net::TcpListener;
+
+use super::ServerError;
+use crate::config::Settings;
+use crate::net::{self, ListenError};
+
+pub(super) struct Listeners {
+    pub client: TcpListener,
+    /// For the further addresses of `redis-server --bind`.
+    pub more_clients: Vec<TcpListener>,
+    pub peer: TcpListener,
+    pub admin: Option<TcpListener>,
+}
+
+impl Listeners {
+    pub(super) async fn bind(settings: &Settings) -> Result<Listeners, ServerError> {
+        let (listen, extensions) = (&settings.config.listen, &settings.extensions);
+        let mut clients = extensions.client_addresses.iter().map(bind_exactly);
+        let client = match clients.next() {
+            Some(first) => first?,
+            None => announce("listen.client", net::listen(&listen.client).await)?,
+        };
+        let more_clients = clients.collect::<Result<_, _>>()?;
+        let peer = if extensions.rejects_peers {
+            let peer = net::listen(&listen.peer).await;
+            let key = "listen.peer";
+            let peer = peer.map_err(|error| ServerError::Listen { key, error })?;
+            drop_all_packets(&peer).map_err(ServerError::Start)?;
+            peer
+        } else {
+            announce("listen.peer", net::listen(&listen.peer).await)?
+        };
+        let admin = match &listen.admin {
+            Some(address) => Some(announce("listen.admin", net::listen(address).await)?),
+            None => None,
+        };
+        Ok(Listeners {
+            client,
+            more_clients,
+            peer,
+            admin,
+        })
+    }
+}
+
+fn bind_exactly(address: &SocketAddr) -> Result<TcpListener, ServerError> {
+    let bound = net::listen_on(*address, true).map_err(|error| ListenError {
+        address: address.to_string(),
+        error,
+    });
+    announce("listen.client", bound)
+}
+
+fn announce(key: &'static str, bound: Result<TcpListener, ListenError>) -> Result<TcpListener, ServerError> {
+    let listener = bound.map_err(|error| ServerError::Listen { key, error })?;
+    if let Ok(address) = listener.local_addr() {
+        tracing::info!(%address, "{key}");
+    }
+    Ok(listener)
+}
+
+/// Makes a listener unreachable. A node needs a peer listener, but one without TLS would let any local process bypass
+/// the password. Only Linux has socket filters.
+pub(super) fn drop_all_packets(listener: &TcpListener) -> io::Result<()> {
+    let socket = socket2::SockRef::from(listener);
+    // The BPF instruction `ret #0`.
+    #[cfg(target_os = "linux")]
+    socket.attach_filter(&[socket2::SockFilter::new(0x06, 0, 0, 0)])?;
+    socket.take_error()?.map_or(Ok(()), Err)
+}
