@@ -125,6 +125,7 @@ pub(crate) use state::databases::DatabaseSize;
 pub(crate) use state::db::{Db, DbMut};
 pub(crate) use state::defragment::Defragmentation;
 pub(crate) use state::digests::UsersDigest;
+pub(crate) use state::estimate::MemoryEstimate;
 pub(crate) use state::garbage::BulkDeletion;
 pub(crate) use state::import::Import;
 pub(crate) use state::libraries::{LoadPolicy, check_library_capacity};

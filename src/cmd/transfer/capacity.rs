@@ -1,4 +1,7 @@
-//! Compares the data of an import with the memory limits of a cluster or shard.
+//! Estimates the memory and disk for the data of an import, and compares it with the limits of a cluster or shard.
+
+use std::borrow::Cow;
+use std::ops::AddAssign;
 
 use anyhow::{Result, ensure};
 use indicatif::HumanBytes;
@@ -7,16 +10,19 @@ use super::record::Record;
 use super::server::{Cluster, Server, info_number};
 use super::stream::Part;
 use crate::cmd::remote::request;
-use crate::cmd::warn;
-use crate::kv::ValueType;
+use crate::cmd::{say, warn};
+use crate::kv::{Item, MemoryEstimate, Score, ValueType};
+use crate::node::Limit;
 
-/// The resident memory of a key besides its data.
-const KEY_BYTES: u64 = 90;
+/// The resident memory of a node besides its keys: the program, the least log, and the allocator's free blocks.
+const PROCESS_BYTES: u64 = 40_000_000;
+/// The log, its spare segments and `storage.min_free_space` with the default settings, rounded up.
+const DISK_FIXED_BYTES: u64 = 3 << 30;
 /// What `limits.max_memory` counts for an element besides its bytes.
 const ELEMENT_BYTES: usize = 8;
 
 /// A lower bound on what `limits.max_memory` counts for the content of a record.
-pub(super) fn data_bytes(record: &Record) -> u64 {
+fn data_bytes(record: &Record) -> u64 {
     let lengths = record.items.iter().map(|item| item.len());
     let bytes: usize = match record.kind {
         ValueType::String => lengths.sum(),
@@ -28,7 +34,48 @@ pub(super) fn data_bytes(record: &Record) -> u64 {
     bytes as u64
 }
 
-/// The memory for new keys, in bytes.
+/// The resident memory for the content of a record.
+fn resident_bytes(record: &Record) -> u64 {
+    let mut estimate = MemoryEstimate::default();
+    let width = 1 + usize::from(matches!(record.kind, ValueType::Hash | ValueType::SortedSet));
+    for element in record.items.chunks(width) {
+        estimate.add(&match (record.kind, element) {
+            (ValueType::String, [string]) => Item::String(borrowed(string)),
+            (ValueType::List, [element]) => Item::ListElement(borrowed(element)),
+            (ValueType::Set, [member]) => Item::SetMember(borrowed(member)),
+            (ValueType::SortedSet, [member, score]) => {
+                Item::ScoredMember(borrowed(member), Score::parse(score).unwrap_or_default())
+            }
+            (ValueType::Hash, [name, value]) => {
+                let expiry = record.field_expiries.get(name).map(|time| time.cast_signed());
+                Item::Field(borrowed(name), borrowed(value), expiry)
+            }
+            _ => continue,
+        });
+    }
+    for part in &record.parts {
+        estimate.add(&match part {
+            Part::Entry(entry) => {
+                let fields = entry.fields.iter();
+                let fields = fields.map(|(name, value)| (borrowed(&name.0), borrowed(&value.0)));
+                Item::Entry(entry.id, fields.collect())
+            }
+            Part::Group(group) => Item::Group(borrowed(&group.name.0), group.last_delivered_id, None),
+            Part::Consumer(it) => Item::Consumer(borrowed(&it.group.0), borrowed(&it.name.0), 0, None),
+            Part::Pending(it) => {
+                Item::Pending(borrowed(&it.group.0), borrowed(&it.consumer.0), it.id, (0, 0))
+            }
+            Part::Counters(_) => continue,
+        });
+    }
+    estimate.bytes()
+}
+
+fn borrowed(bytes: &[u8]) -> Cow<'_, [u8]> {
+    Cow::Borrowed(bytes)
+}
+
+/// The memory for keys, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Need {
     /// A lower bound, for both limits.
@@ -36,6 +83,14 @@ pub(super) struct Need {
     /// Estimates, for each limit.
     data: u64,
     resident: u64,
+}
+
+impl AddAssign for Need {
+    fn add_assign(&mut self, other: Need) {
+        self.least += other.least;
+        self.data += other.data;
+        self.resident += other.resident;
+    }
 }
 
 impl Need {
@@ -48,10 +103,32 @@ impl Need {
         }
     }
 
-    pub(super) fn add_key(&mut self, bytes: u64) {
-        self.least += bytes;
-        self.data += bytes;
-        self.resident += bytes + bytes / 2 + KEY_BYTES;
+    /// For a chunk of a value. The last one also counts the key.
+    pub(super) fn of(chunk: &Record) -> Need {
+        let (mut data, mut resident) = (data_bytes(chunk), resident_bytes(chunk));
+        if !chunk.more {
+            data += chunk.key.len() as u64;
+            resident += MemoryEstimate::of_key(&chunk.key, chunk.kind);
+        }
+        Need {
+            least: data,
+            data,
+            resident,
+        }
+    }
+
+    /// Prints what a node needs that holds only these keys.
+    pub(super) fn report(self, cluster: &Cluster) {
+        let memory = PROCESS_BYTES + self.resident;
+        // The old snapshot stays until the new one is complete.
+        let disk = DISK_FIXED_BYTES + 2 * self.data;
+        say(format_args!(
+            "each node{} needs about {} of memory for this data, a container of {}, and {} of disk",
+            cluster.location(),
+            HumanBytes(memory),
+            HumanBytes(Limit::container_for(memory)),
+            HumanBytes(disk)
+        ));
     }
 
     /// Fails if the keys cannot fit, and warns if they may not.

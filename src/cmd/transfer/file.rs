@@ -19,12 +19,15 @@ use super::spool::Seen;
 use super::tally::Tally;
 use super::{foreign, jsonl, rdb_reader, stream};
 use crate::base::limits::VALUE_MAX_BYTES;
+use crate::base::platform::memory_usage;
 use crate::client::line::BYTE_ORDER_MARK;
 use crate::cmd::file_kind::FileKind;
 use crate::kv::{SizeLimits, ValueType};
 
 /// Enough for the largest field and value that one write can hold, even if JSON escapes every byte.
 const LINE_MAX_BYTES: u64 = 8 * VALUE_MAX_BYTES as u64;
+/// A longer line is read twice. An export has such lines only for single large values.
+const UNMEASURED_MAX_BYTES: u64 = 4 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Format {
@@ -160,25 +163,45 @@ fn read_rdb(
     Ok(contents.libraries)
 }
 
+/// Reads the next line into `buffer`, which stays empty at the end of the input. A long line is measured first, so that
+/// one that is rejected takes no memory.
+fn read_line(input: &mut (impl BufRead + Seek), number: u64, buffer: &mut Vec<u8>) -> Result<()> {
+    buffer.clear();
+    let start = input
+        .by_ref()
+        .take(UNMEASURED_MAX_BYTES)
+        .read_until(b'\n', buffer)? as u64;
+    if start < UNMEASURED_MAX_BYTES || buffer.ends_with(b"\n") {
+        return Ok(());
+    }
+    let rest = input.by_ref().take(LINE_MAX_BYTES).skip_until(b'\n')?;
+    let length = start + rest as u64;
+    ensure!(
+        length <= LINE_MAX_BYTES,
+        "line {number} is longer than {LINE_MAX_BYTES} bytes"
+    );
+    // The line and its parsed values are in memory together.
+    ensure!(
+        memory_usage().is_none_or(|memory| 2 * length <= memory.free + buffer.capacity() as u64),
+        "line {number} has {length} bytes, and needs twice as much free memory"
+    );
+    input.seek_relative(-i64::try_from(rest)?)?;
+    buffer.reserve_exact(rest);
+    input.take(rest as u64).read_until(b'\n', buffer)?;
+    Ok(())
+}
+
 fn read_lines(
-    mut input: impl BufRead,
+    mut input: impl BufRead + Seek,
     tally: &mut Tally,
     mut sink: impl FnMut(Record) -> Result<()>,
 ) -> Result<Vec<Library>> {
     let (mut checker, mut buffer) = (Checker::new("line"), Vec::new());
     for number in 1.. {
-        buffer.clear();
-        let length = input
-            .by_ref()
-            .take(LINE_MAX_BYTES + 1)
-            .read_until(b'\n', &mut buffer)?;
-        if length == 0 {
+        read_line(&mut input, number, &mut buffer)?;
+        if buffer.is_empty() {
             break;
         }
-        ensure!(
-            length as u64 <= LINE_MAX_BYTES,
-            "line {number} is longer than {LINE_MAX_BYTES} bytes"
-        );
         // Concatenated files have a byte order mark on later lines too.
         let line = buffer
             .strip_prefix(BYTE_ORDER_MARK)

@@ -296,6 +296,7 @@ fn import_once(arguments: &Arguments) -> Result<(), Failure> {
         let count = loader.load_libraries(&libraries)?;
         if arguments.dry_run {
             source.report_settings(&routes, arguments, &mut loader);
+            loader.0.iter().for_each(Loader::report_size);
             loader.0.iter_mut().try_for_each(Loader::check_obstacles)?;
             ensure!(!lacks_databases && !tally.has_obstacles(), OBSTACLES);
         }

@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::capacity::{self, Need};
+use super::capacity::Need;
 use super::library::{self, Library};
 use super::record::{Record, quoted, unix_ms, weight};
 use super::senders::{Outcome, Senders, Transaction};
@@ -47,8 +47,8 @@ enum Step {
     Refresh,
     /// Returns nil or 0 if the key exists.
     Publish,
-    /// `EXISTS` in a dry run, for a key with this many bytes.
-    Probe(u64),
+    /// `EXISTS` in a dry run, for a key that needs this memory.
+    Probe(Need),
 }
 
 /// The key and the meaning of each command in a batch.
@@ -81,9 +81,10 @@ pub(super) struct Loader {
     /// Started by the first full batch.
     senders: Option<Senders>,
     in_flight: VecDeque<(Steps, Outcome)>,
-    /// In a dry run, the bytes of the current key, and the memory for all keys that the cluster lacks.
-    key_bytes: u64,
+    /// In a dry run, the memory for the current key, for the keys that the cluster lacks, and for all keys.
+    key_need: Need,
     need: Need,
+    total_need: Need,
     current: Current,
     /// A staging key that outlives its transaction.
     staged: Option<Staging>,
@@ -118,8 +119,9 @@ impl Loader {
             leftovers: Vec::new(),
             senders: None,
             in_flight: VecDeque::new(),
-            key_bytes: 0,
+            key_need: Need::default(),
             need: Need::default(),
+            total_need: Need::default(),
             current: Current::Empty,
             staged: None,
             has_placeholder: false,
@@ -183,7 +185,8 @@ impl Loader {
                 self.load_chunk(&chunk)?;
             }
             if !chunk.more {
-                (self.current, self.has_placeholder, self.key_bytes) = (Current::Empty, false, 0);
+                (self.current, self.has_placeholder, self.key_need) =
+                    (Current::Empty, false, Need::default());
             }
             if self.batch_bytes >= BATCH_BYTES {
                 self.send()?;
@@ -248,9 +251,10 @@ impl Loader {
     }
 
     fn probe(&mut self, chunk: &Record) {
-        self.key_bytes += capacity::data_bytes(chunk);
+        self.key_need += Need::of(chunk);
         if !chunk.more {
-            let step = Step::Probe(self.key_bytes + chunk.key.len() as u64);
+            self.total_need += self.key_need;
+            let step = Step::Probe(self.key_need);
             self.queue(chunk, step, request!["EXISTS", chunk.key.clone()]);
         }
     }
@@ -429,13 +433,18 @@ impl Loader {
             Step::Refresh => ensure!(!is_zero, "its staging key expired or was deleted"),
             Step::Publish if is_zero => self.tally.skip(key, EXISTS),
             Step::Probe(_) if !is_zero && !self.policy.overwrite => self.tally.skip(key, EXISTS),
-            Step::Probe(bytes) if is_zero => {
-                self.need.add_key(bytes);
+            Step::Probe(need) if is_zero => {
+                self.need += need;
                 self.imported += 1;
             }
             Step::Publish | Step::Probe(_) => self.imported += 1,
         }
         Ok(())
+    }
+
+    /// At the end of a dry run, prints what the data needs, including the keys that are present already.
+    pub(super) fn report_size(&self) {
+        self.total_need.report(&self.cluster);
     }
 
     /// At the end of a dry run, fails if the import would.

@@ -8,6 +8,7 @@ pub(super) mod db;
 pub(super) mod dedup;
 pub(super) mod defragment;
 pub(super) mod digests;
+pub(super) mod estimate;
 pub(super) mod feed;
 pub(super) mod garbage;
 pub(super) mod import;

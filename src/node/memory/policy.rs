@@ -6,6 +6,8 @@ use crate::base::limits::EXECUTION_MIN_BYTES;
 use crate::base::units;
 
 // The thresholds, in thousandths of the limit.
+/// Where the rule `RaftlineMemoryNearLimit` fires.
+const ALERT: u64 = 800;
 const TIGHT: u64 = 900;
 const FULL: u64 = 1000;
 const CRITICAL: u64 = 1100;
@@ -77,6 +79,11 @@ impl Limit {
     /// The default for a process that has this much memory.
     pub(crate) fn within(container_bytes: u64) -> Limit {
         Limit(container_bytes / 5 * 4)
+    }
+
+    /// The smallest container whose default limit raises no alert at this use.
+    pub(crate) fn container_for(used_bytes: u64) -> u64 {
+        used_bytes.div_ceil(ALERT).saturating_mul(CONTAINER)
     }
 
     /// For display only.

@@ -8,6 +8,7 @@ mod lock;
 mod monitoring;
 mod moving;
 mod sharding;
+mod sizing;
 mod slots;
 mod status;
 mod transfer;
