@@ -242,8 +242,26 @@ fn changeable(name: &str) -> Result<Set, Error> {
         let text = format!("Unknown option or number of arguments for CONFIG SET - '{name}'");
         return Err(err(text));
     };
-    let why = "this setting cannot be changed at runtime: edit the configuration file and restart the node";
-    setting.set.ok_or_else(|| failure(name, why))
+    setting.set.ok_or_else(|| {
+        let remedy = file_key(name).map_or("its value is fixed in raftline".into(), |key| {
+            format!("set {key} in the configuration file and restart the node")
+        });
+        failure(
+            name,
+            &format!("this setting cannot be changed at runtime: {remedy}"),
+        )
+    })
+}
+
+/// The key of the configuration file that determines a fixed setting.
+fn file_key(name: &str) -> Option<&str> {
+    match name {
+        "appendfsync" => Some("storage.fsync"),
+        "maxmemory" => Some("limits.max_memory"),
+        "port" => Some("listen.client"),
+        "proto-max-bulk-len" => Some("limits.max_request"),
+        _ => name.contains('.').then_some(name),
+    }
 }
 
 pub(super) fn failure(name: &str, why: &str) -> Error {

@@ -15,6 +15,9 @@ use crate::base::units;
 use crate::config::Settings;
 use crate::storage::is_in_use;
 
+/// `cluster.name`, which Sentinel clients ask for.
+pub(super) const CLUSTER_NAME: &str = "dev";
+
 /// `DIR/node-k/{raftline.toml,data,log}`. A temporary directory is removed on drop.
 pub(super) struct Directory {
     path: PathBuf,
@@ -122,7 +125,7 @@ impl Directory {
             "# Written by `raftline dev` whenever it starts.\n\
              [node]\nid = {}\ndata_dir = {data_dir}\n\n\
              [listen]\nclient = \"{bind}:{}\"\npeer = \"127.0.0.1:{}\"\nadmin = \"{bind}:{}\"\n\n\
-             [cluster]\nname = \"dev\"\nmembers = [\n{members}]\n\n{shard}\
+             [cluster]\nname = \"{CLUSTER_NAME}\"\nmembers = [\n{members}]\n\n{shard}\
              [raft]\nheartbeat_interval = \"{}\"\nelection_timeout = \"{}\"\ndisk_stall_timeout = \"{}\"\n\n\
              [limits]\nrequest_timeout = \"{}\"\n",
             plan.id,

@@ -25,7 +25,7 @@ use crate::base::slot::SlotRange;
 use crate::base::words::counted;
 use crate::server::Signals;
 use console::Call;
-use directory::Directory;
+use directory::{CLUSTER_NAME, Directory};
 use nodes::{Nodes, Plan, shards};
 
 /// Arguments of `raftline dev`.
@@ -140,7 +140,7 @@ async fn cluster(plans: &[Plan], directory: &Directory) -> Result<(), Failure> {
         consoles.extend(shard.first().map(|plan| (plan.of_shard(), address)));
     }
     let mut nodes = Nodes::start(plans, directory)?;
-    greet(&nodes, directory, &consoles);
+    greet(&nodes, plans, directory, &consoles);
     let ran = run_until_signal(&mut nodes, plans, &mut signals, calls).await;
     say(format_args!(
         "{}stopping {}",
@@ -228,7 +228,7 @@ async fn stop(nodes: &mut Nodes, signals: &mut Signals) -> Result<(), Failure> {
     }
 }
 
-fn greet(nodes: &Nodes, directory: &Directory, consoles: &[(String, SocketAddr)]) {
+fn greet(nodes: &Nodes, plans: &[Plan], directory: &Directory, consoles: &[(String, SocketAddr)]) {
     say(format_args!("{directory}\n"));
     say(nodes);
     if cfg!(debug_assertions) {
@@ -243,8 +243,15 @@ fn greet(nodes: &Nodes, directory: &Directory, consoles: &[(String, SocketAddr)]
             console.port()
         ));
     }
+    if plans.iter().all(|plan| plan.slots.is_none()) {
+        say(format_args!(
+            "Service name for Sentinel clients: {CLUSTER_NAME}\n"
+        ));
+    }
+    let addresses = Vec::from_iter(plans.iter().map(|plan| format!("127.0.0.1:{}", plan.client)));
     say(format_args!(
-        "In another terminal:\n\n  {}\n\nCtrl-C stops all nodes.\n",
+        "In another terminal:\n\n  export RAFTLINE_ADDR={}\n  {}\n\nCtrl-C stops all nodes.\n",
+        addresses.join(","),
         nodes.line_to_paste()
     ));
 }
