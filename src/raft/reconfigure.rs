@@ -199,6 +199,24 @@ impl Raft {
         known.map_or(&NONE, |(_, membership)| membership)
     }
 
+    /// Whether this is a member that [`Change::Add`] must not reset.
+    pub(crate) fn is_presumed_alive(&self, id: NodeId, is_wiped: bool) -> bool {
+        let progress = self.progress_of(id);
+        let is_late =
+            |progress: &Progress| self.now.since(progress.last_response) >= self.options.election_timeout_ms;
+        let has_responded = progress.is_none_or(|progress| progress.has_responded);
+        // A new leader has had no responses yet, so it presumes that members are alive. Wiped members are the
+        // exception, or frequent leader changes could keep them out forever.
+        let responds = !progress.is_some_and(is_late) && (has_responded || !is_wiped);
+        self.memberships.latest().contains(id) && responds && !self.has_other_incarnation(id)
+    }
+
+    /// Whether this is the leader itself, or a follower that has responded to it after `time`.
+    pub(crate) fn has_responded_after(&self, id: NodeId, time: Ticks) -> bool {
+        let is_recent = |progress: &Progress| progress.has_responded && progress.last_response > time;
+        id == self.options.id || self.progress_of(id).is_some_and(is_recent)
+    }
+
     /// The membership after adding a server or resetting a member.
     fn membership_with(
         &self,
@@ -207,17 +225,8 @@ impl Raft {
         is_wiped: bool,
     ) -> Result<Membership, ChangeError> {
         let latest = self.memberships.latest();
-        let progress = match &self.role {
-            Role::Leader(leader) => leader.progress.get(&id),
-            Role::Follower(_) | Role::Candidate(_) => None,
-        };
-        let is_late =
-            |progress: &Progress| self.now.since(progress.last_response) >= self.options.election_timeout_ms;
-        let has_responded = progress.is_none_or(|progress| progress.has_responded);
-        // A new leader has had no responses yet, so it presumes that members are alive. Wiped members are the
-        // exception, or frequent leader changes could keep them out forever.
-        let responds = !progress.is_some_and(is_late) && (has_responded || !is_wiped);
-        if latest.contains(id) && responds && !self.has_other_incarnation(id) {
+        if self.is_presumed_alive(id, is_wiped) {
+            let has_responded = self.progress_of(id).is_none_or(|progress| progress.has_responded);
             let how = if has_responded {
                 "and is responding"
             } else {

@@ -69,9 +69,13 @@ impl Transport {
                 && state.membership.is_voter(peer)
                 && !state.inbound.contains_key(&peer)
             {
+                let listed = match state.membership.restored() {
+                    Some(_) => "its cluster.members is the same as on this restored node and that ",
+                    None => "",
+                };
                 problems.push(format!(
                     "node {peer} has no connection back to this node, so it cannot forward requests here: check that \
-                     it can reach {address}, or correct that address with RAFT ADD"
+                     {listed}it can reach {address}, or correct that address with RAFT ADD"
                 ));
             }
         }

@@ -216,6 +216,18 @@ fn a_joining_node_waits_and_reports_why() {
 }
 
 #[test]
+fn adding_a_member_again_succeeds_and_changes_nothing() {
+    let cluster = Cluster::start(3);
+    for id in 1..=3 {
+        for suffix in ["", " VOTER"] {
+            let add = format!("{}{suffix}", cluster.add_command(id));
+            assert_eq!(cluster.call(1, &add), Reply::ok());
+            assert_eq!(cluster.voters(cluster.leader()), [1, 2, 3]);
+        }
+    }
+}
+
+#[test]
 fn one_of_two_concurrent_changes_gets_a_conflict() {
     let mut cluster = Cluster::start(3);
     let (four, five) = (cluster.join(), cluster.join());

@@ -1,9 +1,12 @@
 //! What `init` remembers about a cluster, and the bundles that it generates from that.
 
-use anyhow::{Context, ensure};
+use std::slice;
+
+use anyhow::{Context, bail, ensure};
 use serde::{Deserialize, Deserializer, de};
 
 use super::authority::{Authority, CERTIFICATE_FILE};
+use super::bundle;
 use super::files::Files;
 use super::host::{ExtraName, Host};
 use crate::base::slot::SlotRange;
@@ -76,6 +79,11 @@ impl Node {
     /// The name of its bundle.
     pub(super) fn directory(&self) -> String {
         format!("node-{}", self.id)
+    }
+
+    /// The name of its configuration file.
+    pub(super) fn configuration_file(&self) -> String {
+        format!("{}/raftline.toml", self.directory())
     }
 
     fn record(&self) -> String {
@@ -248,26 +256,67 @@ impl Cluster {
             .filter(|_| members.next().is_none() && self.forgotten.is_empty())
     }
 
+    fn node(&self, id: u64) -> anyhow::Result<Node> {
+        let node = self.nodes.iter().find(|node| node.id == id);
+        node.cloned().with_context(|| {
+            let ids: Vec<String> = self.nodes.iter().map(|node| node.id.to_string()).collect();
+            format!("there is no node {id}; the nodes are {}", ids.join(", "))
+        })
+    }
+
+    /// Records a new node in the place of another, and updates the files that name it. Returns the old and the new one.
+    pub(super) fn replace(
+        &mut self,
+        files: &mut Files,
+        id: u64,
+        host: &Host,
+    ) -> anyhow::Result<(Node, Node)> {
+        let old = self.node(id)?;
+        let is_alone = self.members(old.slots).count() == 1;
+        // A member's address is free once it has been removed, but the only member cannot be removed first.
+        let mut others = self.nodes.iter().filter(|node| node.id != id || is_alone);
+        if let Some(other) = others.find(|node| node.host.shares_a_port_with(host)) {
+            bail!(
+                "{} overlaps the ports of node {}: choose another address, or --forget that node if it has left",
+                host.client(),
+                other.id
+            );
+        }
+        let new = self.add(files, slice::from_ref(host), old.slots);
+        let new = new.into_iter().next().context("no node ID is left")?;
+        self.nodes.push(new.clone());
+        self.forget(files, id)?;
+        if is_alone {
+            // A node that lists only itself would found an empty cluster, so it has to join.
+            self.nodes.pop();
+            self.auto_join = false;
+        }
+        let list = member_list(self.members(old.slots));
+        for name in self.members(old.slots).map(Node::configuration_file) {
+            if files.path(&name).exists() {
+                let text = bundle::with_members(&files.read(&name)?, &list)
+                    .with_context(|| format!("cannot update {}", files.path(&name).display()))?;
+                files.rewrite(&name, text);
+            }
+        }
+        if files.path(ADMIN_FILE).exists() {
+            let text = bundle::with_address(&files.read(ADMIN_FILE)?, &old.host, host);
+            files.rewrite(ADMIN_FILE, text);
+        }
+        Ok((old, new))
+    }
+
     /// Records that a node has left the cluster, and returns it.
     pub(super) fn forget(&mut self, files: &mut Files, id: u64) -> anyhow::Result<Node> {
-        let at = self
-            .nodes
-            .iter()
-            .position(|node| node.id == id)
-            .with_context(|| {
-                let ids: Vec<String> = self.nodes.iter().map(|node| node.id.to_string()).collect();
-                format!(
-                    "there is no node {id} to forget; the nodes are {}",
-                    ids.join(", ")
-                )
-            })?;
+        let node = self.node(id)?;
         ensure!(
             self.nodes.len() > 1,
             "cannot forget node {id}, because no other node would remain"
         );
         files.append(CLUSTER_FILE, &format!("\n[[forgotten]]\nid = {id}\n"));
         self.forgotten.push(Forgotten { id });
-        Ok(self.nodes.remove(at))
+        self.nodes.retain(|node| node.id != id);
+        Ok(node)
     }
 
     /// Records names for all client certificates from now on. Returns whether any of them is new.
@@ -312,26 +361,19 @@ impl Cluster {
             self.backup_password,
             node.slots.map_or("", |_| "OPTIONS=--all-shards\n")
         );
-        files.add(&format!("{directory}/raftline.toml"), self.configuration(node));
+        files.add(&node.configuration_file(), self.configuration(node));
         files.add(&format!("{directory}/backup.env"), backup);
         files.add(&format!("{directory}/{CERTIFICATE_FILE}"), authority.pem().into());
         self.issue(files, authority, "", node)
     }
 
     fn configuration(&self, node: &Node) -> String {
-        let member = |Node { id, host, .. }: &Node| {
-            format!(
-                "  {{ id = {id}, peer = {:?}, client = {:?} }},\n",
-                host.peer(),
-                host.client()
-            )
-        };
         let added = Some(node).filter(|_| self.nodes.iter().all(|known| known.id != node.id));
-        let members: String = self.members(node.slots).chain(added).map(member).collect();
+        let members = member_list(self.members(node.slots).chain(added));
         let membership = match (self.auto_join, added) {
             // An added node founds nothing, because no other node has the same list.
-            (true, _) => format!("auto_join = true\nmembers = [\n{members}]"),
-            (false, None) => format!("members = [\n{members}]"),
+            (true, _) => format!("auto_join = true\nmembers = {members}"),
+            (false, None) => format!("members = {members}"),
             (false, Some(_)) => "join = true".into(),
         };
         let seeds: Vec<_> = self.nodes.iter().map(|node| node.host.peer()).collect();
@@ -369,6 +411,18 @@ peer = {{ cert = "peer.pem", key = "peer.key", ca = "{CERTIFICATE_FILE}" }}
 {users}"#
         )
     }
+}
+
+/// The value of `cluster.members`.
+pub(super) fn member_list<'a>(nodes: impl Iterator<Item = &'a Node>) -> String {
+    let member = |Node { id, host, .. }: &Node| {
+        format!(
+            "  {{ id = {id}, peer = {:?}, client = {:?} }},\n",
+            host.peer(),
+            host.client()
+        )
+    };
+    format!("[\n{}]", nodes.map(member).collect::<String>())
 }
 
 fn numbered(first: u64, hosts: &[Host], slots: Option<SlotRange>) -> Vec<Node> {

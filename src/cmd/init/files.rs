@@ -12,6 +12,8 @@ pub(super) struct Files {
     root: PathBuf,
     new: Vec<(PathBuf, String)>,
     appended: BTreeMap<PathBuf, String>,
+    /// New files that then take the place of existing ones.
+    renamed: Vec<(PathBuf, PathBuf)>,
 }
 
 impl Files {
@@ -20,6 +22,7 @@ impl Files {
             root: std::path::absolute(root)?,
             new: Vec::new(),
             appended: BTreeMap::new(),
+            renamed: Vec::new(),
         })
     }
 
@@ -55,6 +58,13 @@ impl Files {
         self.new.push((self.path(name), text));
     }
 
+    /// Replaces a file atomically, after everything else is written.
+    pub(super) fn rewrite(&mut self, name: &str, text: String) {
+        let temporary = format!("{name}.{}.tmp", std::process::id());
+        self.renamed.push((self.path(&temporary), self.path(name)));
+        self.add(&temporary, text);
+    }
+
     /// Adds text that is appended to a file, in one write, after all new files are written.
     pub(super) fn append(&mut self, name: &str, text: &str) {
         self.appended.entry(self.path(name)).or_default().push_str(text);
@@ -75,7 +85,13 @@ impl Files {
                 let _ = fs::remove_file(path);
             }
         }
-        result
+        result?;
+        for (from, to) in &self.renamed {
+            fs::rename(from, to)
+                .and_then(|()| File::open(to.parent().unwrap_or(&self.root))?.sync_all())
+                .with_context(|| format!("cannot rename {} to {}", from.display(), to.display()))?;
+        }
+        Ok(())
     }
 
     fn write_each<'a>(&'a self, created: &mut Vec<&'a Path>) -> anyhow::Result<()> {

@@ -1,9 +1,13 @@
 //! The next steps that `init` prints.
 
+use std::slice;
+
 use super::authority::CERTIFICATE_FILE;
-use super::cluster::{ADMIN_FILE, Cluster, Node};
+use super::cluster::{ADMIN_FILE, Cluster, Node, member_list};
 use super::files::Files;
 use crate::base::slot::SlotRange;
+
+const NEW_NAMES: &str = "\nwarning: the existing nodes get the new extra names only with --renew.";
 
 pub(super) fn created(files: &Files, nodes: &[Node]) -> String {
     let mut text = format!(
@@ -29,23 +33,16 @@ pub(super) fn added(
     nodes: &[Node],
     has_new_names: bool,
 ) -> String {
-    let members: Vec<_> = cluster.members(slots).map(|node| node.host.client()).collect();
-    let shard = slots.map_or(String::new(), |_| format!(" --addr '{}'", members.join(",")));
-    let add = |Node { id, host, .. }: &Node| {
-        format!(
-            "\n  raftline cli{shard} --timeout 10m RAFT ADD {id} '{}' '{}' VOTER",
-            host.peer(),
-            host.client()
-        )
-    };
-    let (start, commands) = (start(files, nodes), nodes.iter().map(add).collect::<String>());
+    let shard = slots.map_or(String::new(), |_| address_flag(cluster.members(slots)));
+    let commands: String = nodes.iter().map(|node| add_command(&shard, node)).collect();
+    let start = start(files, nodes);
     let mut text = format!(
         "{start}\nThen, on this machine:\n  . {}{commands}\n\n\
          Add the new hosts to RAFTLINE_ADDR in {ADMIN_FILE}.",
         files.quoted(ADMIN_FILE)
     );
     if has_new_names {
-        text += "\nwarning: the existing nodes get the new extra names only with --renew.";
+        text += NEW_NAMES;
     }
     if let Some(Node { id, .. }) = cluster.only_node(slots) {
         text += &format!(
@@ -55,6 +52,77 @@ pub(super) fn added(
         );
     }
     text
+}
+
+pub(super) fn replaced(
+    files: &Files,
+    cluster: &Cluster,
+    old: &Node,
+    new: &Node,
+    has_new_names: bool,
+) -> String {
+    let others: Vec<&Node> = cluster
+        .members(old.slots)
+        .filter(|node| node.id != new.id)
+        .collect();
+    let address = address_flag(others.iter().copied().chain(others.is_empty().then_some(old)));
+    let add = add_command(&address, new);
+    let remove = format!("\n  raftline cli{address} RAFT REMOVE {}", old.id);
+    // Two members cannot have the same address.
+    let commands = match old.host.shares_a_port_with(&new.host) {
+        true => remove + &add,
+        false => add + &remove,
+    };
+    let lists = match others.is_empty() {
+        true => format!(
+            "Last, so that a backup can be restored on node {}, replace `join = true` in its raftline.toml with:\n\
+             members = {}\n",
+            new.id,
+            member_list([new].into_iter())
+        ),
+        false => copy_lists(files, &others),
+    };
+    format!(
+        "{}\nThen, on this machine:\n  . {}{commands}\n\n{lists}\n\
+         {ADMIN_FILE} has the new address. Give it to your clients in place of {}.\n\
+         Stop node {} if it runs, and delete {}. Its certificates stay valid until they expire, so wipe its disk.{}",
+        start(files, slice::from_ref(new)),
+        files.quoted(ADMIN_FILE),
+        old.host.client(),
+        old.id,
+        files.quoted(&old.directory()),
+        if has_new_names { NEW_NAMES } else { "" }
+    )
+}
+
+fn copy_lists(files: &Files, nodes: &[&Node]) -> String {
+    let copy = |node: &&Node| {
+        format!(
+            "  {} -> {}\n",
+            files.quoted(&node.configuration_file()),
+            node.host.name()
+        )
+    };
+    format!(
+        "Last, so that a restore has the right members, copy each updated file to its host:\n{}\n\
+         If you have edited the host's file, take over only `members` and `join`. Otherwise, run as root beside the \
+         copy:\n  install -m 640 -g raftline raftline.toml /etc/raftline/\nThis needs no restart.\n",
+        nodes.iter().map(copy).collect::<String>()
+    )
+}
+
+fn address_flag<'a>(nodes: impl Iterator<Item = &'a Node>) -> String {
+    let addresses: Vec<_> = nodes.map(|node| node.host.client()).collect();
+    format!(" --addr '{}'", addresses.join(","))
+}
+
+/// It also succeeds if the node has joined by itself, and returns once the node is a voter.
+fn add_command(address_flag: &str, Node { id, host, .. }: &Node) -> String {
+    format!(
+        "\n  raftline cli{address_flag} --timeout 10m RAFT ADD {id} '{}' '{}' VOTER",
+        host.peer(),
+        host.client()
+    )
 }
 
 /// `has_all_parts` says that the nodes cover the slots of the old shard.
@@ -103,7 +171,7 @@ fn start(files: &Files, nodes: &[Node]) -> String {
         text += "\nOr run the bundles in place, without systemd:\n";
         for node in nodes {
             let data = files.quoted(&format!("data-{}", node.id));
-            let config = files.quoted(&format!("{}/raftline.toml", node.directory()));
+            let config = files.quoted(&node.configuration_file());
             text += &format!("  RAFTLINE_NODE__DATA_DIR={data} raftline serve --config {config} &\n");
         }
     }

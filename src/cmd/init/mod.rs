@@ -1,6 +1,7 @@
 //! `raftline init`: generates the configuration, certificates and passwords of a secured cluster.
 
 mod authority;
+mod bundle;
 mod cluster;
 mod files;
 mod host;
@@ -25,12 +26,13 @@ use host::{ExtraName, Host};
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Writes a private CA, an administrator with a random password, and one bundle for each node's /etc/raftline.
-Prints what to copy where. Never overwrites a file, and never contacts the hosts.
+Prints what to copy where. Never contacts the hosts. Only --replace rewrites files: admin.env and the member lists.
 
 Examples:
   raftline init --dir prod 10.0.0.1 10.0.0.2 10.0.0.3     prepare a new cluster
   raftline init --dir prod --shards 2 a1 a2 a3 b1 b2 b3   prepare two shards of three nodes each
   raftline init --dir prod --add 10.0.0.4                 prepare another node
+  raftline init --dir prod --replace 3 10.0.0.4           prepare a node that replaces node 3
   raftline init --dir prod --split 0-8191 HOST...         prepare the new nodes for `raftline split`
   raftline init --dir prod --renew                        issue new certificates for all nodes
   raftline init --dir prod --renew --extra-name kv.lan    also make them valid for a shared name
@@ -64,6 +66,10 @@ pub(super) struct Arguments {
     /// Write bundles for hosts that will join the cluster in DIR
     #[arg(long)]
     add: bool,
+    /// Write a bundle for one host that takes the place of this node, and update the other bundles and admin.env
+    #[arg(long, value_name = "ID")]
+    #[arg(conflicts_with_all = ["add", "slots", "split", "shards", "name", "renew", "forget"])]
+    replace: Option<u64>,
     /// Write new keys and certificates for the cluster in DIR to DIR/renewal-N
     #[arg(long, conflicts_with_all = ["add", "hosts"])]
     renew: bool,
@@ -93,9 +99,11 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
         (true, _) => add(&mut files, arguments),
         (_, true) => renew(&mut files, arguments),
         _ if !arguments.forget.is_empty() => forget(&mut files, &arguments.forget),
-        _ => match arguments.split {
-            Some(slots) => split(&mut files, arguments, slots, shards),
-            None => create(&mut files, arguments),
+        _ => match (arguments.split, arguments.replace, arguments.hosts.as_slice()) {
+            (Some(slots), ..) => split(&mut files, arguments, slots, shards),
+            (_, Some(id), [host]) => replace(&mut files, arguments, id, host),
+            (_, Some(_), _) => return Err(Failure::Usage(anyhow!("--replace takes one ID and one host"))),
+            (None, None, _) => create(&mut files, arguments),
         },
     }?;
     files.write()?;
@@ -165,6 +173,14 @@ fn add(files: &mut Files, arguments: &Arguments) -> anyhow::Result<String> {
         &nodes,
         has_new_names,
     ))
+}
+
+fn replace(files: &mut Files, arguments: &Arguments, id: u64, host: &Host) -> anyhow::Result<String> {
+    let (mut cluster, authority) = load(files, arguments)?;
+    let has_new_names = cluster.add_names(files, &arguments.extra_name)?;
+    let (old, new) = cluster.replace(files, id, host)?;
+    cluster.bundle(files, &authority, &new)?;
+    Ok(instructions::replaced(files, &cluster, &old, &new, has_new_names))
 }
 
 fn renew(files: &mut Files, arguments: &Arguments) -> anyhow::Result<String> {

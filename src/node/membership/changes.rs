@@ -3,6 +3,9 @@
 //! Raft makes one change at a time, some on its own: it promotes learners, completes inherited changes and binds
 //! incarnations. A request waits for those, but gets CONFLICT while another request is in flight. It succeeds when the
 //! committed membership reflects it, so the reply holds under any later leader.
+//!
+//! `RAFT ADD` of a member with its recorded addresses changes nothing if the member responds, and otherwise readmits
+//! it. Only a response after the request counts, because the member may have just been stopped and wiped.
 
 use super::roster::Roster;
 use crate::kv::{Code, Reply};
@@ -33,6 +36,8 @@ struct Pending<C> {
 enum Stage {
     /// Not started, because Raft is busy with a change of its own.
     Waiting,
+    /// The node to add is a member already. It has yet to respond after this time, or to time out.
+    Confirming(Ticks),
     /// Its first entry has this index and term. `bound` is the member's previous incarnation.
     Proposed {
         index: Index,
@@ -120,7 +125,7 @@ impl<C> Changes<C> {
     pub fn stop(&mut self, host: &mut impl Host<CallId = C>) {
         for pending in std::mem::take(&mut self.pending) {
             let reply = match pending.stage {
-                Stage::Waiting => {
+                Stage::Waiting | Stage::Confirming(_) => {
                     Reply::error(Code::TryAgain, "the leader is shutting down; nothing was done")
                 }
                 Stage::Proposed { .. } => unfinished(&pending.change),
@@ -197,12 +202,19 @@ fn step<C>(cx: &mut Context, roster: &Roster, rebuilds: &Rebuilds, pending: &Pen
     let change = &pending.change;
     let raft = cx.raft.status();
     match pending.stage {
-        Stage::Waiting if !cx.raft.is_leader() => Step::Forward,
+        Stage::Waiting | Stage::Confirming(_) if !cx.raft.is_leader() => Step::Forward,
         Stage::Waiting if overdue => Step::Reply(Reply::error(
             Code::Conflict,
             "another membership change is in progress; nothing was done, see STATUS for what it is waiting for",
         )),
         Stage::Waiting => begin(cx, roster, rebuilds, change),
+        Stage::Confirming(_) if !is_repeated(cx, roster, change) => Step::Go(Stage::Waiting),
+        Stage::Confirming(since) if cx.raft.has_responded_after(change.id(), since) => await_commit(cx, None),
+        Stage::Confirming(_) if overdue => Step::Reply(Reply::error(
+            Code::TryAgain,
+            "that node is a member, but has not responded yet; nothing was done",
+        )),
+        Stage::Confirming(_) => Step::Stay,
         Stage::Proposed { index, term, bound } => {
             let done = raft.commit_index >= index && change.is_done(raft.committed_membership, bound);
             match (done, change.waits_for_voter()) {
@@ -240,9 +252,29 @@ fn is_move(cx: &Context, roster: &Roster, id: NodeId, addresses: &Addresses) -> 
         && cx.raft.is_working(id)
 }
 
+/// Whether the change adds a member that has these addresses already and seems to be running.
+fn is_repeated(cx: &Context, roster: &Roster, change: &MembershipChange) -> bool {
+    let MembershipChange::Add { id, addresses, .. } = change else {
+        return false;
+    };
+    cx.raft.membership().addresses.get(id) == Some(addresses)
+        && !cx.raft.is_changing()
+        && cx.raft.is_presumed_alive(*id, roster.is_wiped(*id))
+}
+
+/// Waits for the latest membership to be committed.
+fn await_commit(cx: &Context, bound: Option<u64>) -> Step {
+    let index = cx.raft.membership_index();
+    let term = cx.raft.log().term_at(index);
+    Step::Go(Stage::Proposed { index, term, bound })
+}
+
 fn begin(cx: &mut Context, roster: &Roster, rebuilds: &Rebuilds, change: &MembershipChange) -> Step {
     if let Some(id) = rebuilds.spared(cx) {
         return Step::Reply(is_being_rebuilt(id));
+    }
+    if is_repeated(cx, roster, change) {
+        return Step::Go(Stage::Confirming(cx.now.ticks));
     }
     let id = change.id();
     let (bound, proposed) = match change {
@@ -257,9 +289,7 @@ fn begin(cx: &mut Context, roster: &Roster, rebuilds: &Rebuilds, change: &Member
     match proposed {
         Ok(()) => {
             tracing::info!("changing the membership: {change}");
-            let index = cx.raft.membership_index();
-            let term = cx.raft.log().term_at(index);
-            Step::Go(Stage::Proposed { index, term, bound })
+            await_commit(cx, bound)
         }
         // Retry when this leader has committed an entry in its term, or its transfer has ended.
         Err(ChangeError::InProgress | ChangeError::NotLeader | ChangeError::Transferring) => Step::Stay,

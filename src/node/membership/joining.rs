@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::roster::{LISTEN_MS, Roster};
-use crate::node::context::Context;
+use crate::node::context::{Context, Founding, list};
 use crate::raft::{Index, Membership, NodeId, Payload, Raft, Recovered, Term, Ticks};
 use crate::storage::JoinRecord;
 use crate::transport::Profile;
@@ -73,6 +73,8 @@ pub struct Joining {
     applicants: BTreeSet<String>,
     /// The incarnation that a member's latest call to each address has reached.
     reached: BTreeMap<String, Result<u64, String>>,
+    /// When each node last showed other initial members while it or this node was starting from a backup.
+    differing: BTreeMap<NodeId, Ticks>,
 }
 
 impl Joining {
@@ -116,6 +118,7 @@ impl Joining {
             leader: None,
             applicants: BTreeSet::new(),
             reached: BTreeMap::new(),
+            differing: BTreeMap::new(),
         };
         // A snapshot has its own membership, except for a restored one, which needs the configured members.
         if !has_snapshot {
@@ -181,7 +184,7 @@ impl Joining {
     }
 
     /// The nodes that a member calls: initial members that it does not hear from, even if they were removed, and wiped
-    /// members, which may know no other member's address.
+    /// members, which may know no other member's address. A restored node calls all, to compare their lists.
     fn absent(&self, cx: &Context, roster: &Roster) -> Vec<String> {
         if cx.raft.is_removed() {
             return Vec::new();
@@ -192,7 +195,7 @@ impl Joining {
         };
         let initial = self
             .initial_peers()
-            .filter(|(id, _)| *id != cx.raft.id() && is_absent(*id));
+            .filter(|(id, _)| *id != cx.raft.id() && (is_absent(*id) || is_restored(cx)));
         let members = cx.raft.membership().addresses.iter();
         let wiped = members.filter(|(id, _)| roster.is_wiped(**id));
         let wiped = wiped.map(|(_, addresses)| &addresses.peer);
@@ -244,8 +247,40 @@ impl Joining {
         self.initial.voters.len() >= INITIAL_MIN || self.initial.voters.contains(&id)
     }
 
+    /// Lists may differ in a running cluster, but after a restore they define the members.
+    pub(in crate::node) fn compare_members(&mut self, cx: &Context, node: &Profile) {
+        // A node that joins has no term until it is a member.
+        let is_left_out = node.cluster_id.is_none()
+            && node.term > Term(0)
+            && !node.asks_to_join
+            && !cx.raft.membership().contains(node.node_id);
+        self.differing
+            .retain(|id, at| *id != node.node_id && cx.now.ticks.since(*at) < SILENT_MS);
+        if node.initial_members != self.initial_hash
+            && (is_restored(cx) || is_left_out)
+            && self.differing.len() < APPLICANTS_MAX
+        {
+            self.differing.insert(node.node_id, cx.now.ticks);
+        }
+    }
+
+    /// What is wrong with `cluster.members`.
+    pub(in crate::node) fn list_problems(&self, cx: &Context) -> Vec<String> {
+        let differing = self.differing.iter();
+        let differing = differing.filter(|(_, at)| cx.now.ticks.since(**at) < SILENT_MS);
+        let differing = differing.map(|(id, _)| {
+            format!(
+                "cluster.members differs between this node, which lists {}, and node {id}, so they do not form one \
+                 restored cluster: add the node that is left out with RAFT ADD, or list exactly the restored nodes on \
+                 all of them and restore again",
+                list(self.initial.voters.iter())
+            )
+        });
+        differing.chain(self.outgrown_problem(cx)).collect()
+    }
+
     /// An operator can add members that a request to join could not.
-    pub(in crate::node) fn outgrown_problem(&self, cx: &Context) -> Option<String> {
+    fn outgrown_problem(&self, cx: &Context) -> Option<String> {
         let id = cx
             .raft
             .membership()
@@ -290,6 +325,9 @@ impl Joining {
             return None;
         }
         if self.record.is_member {
+            if let Ok(profile) = &result {
+                self.compare_members(cx, profile);
+            }
             if self.reached.len() >= APPLICANTS_MAX {
                 self.reached.clear();
             }
@@ -441,6 +479,10 @@ pub fn is_admitted(raft: &Raft, id: NodeId, incarnation: u64) -> bool {
     index > Index(0)
         && index <= raft.commit_index()
         && raft.membership().incarnations.get(&id) == Some(&incarnation)
+}
+
+fn is_restored(cx: &Context) -> bool {
+    matches!(cx.founding, Founding::Restored(_))
 }
 
 fn reaches_itself(cx: &Context, round: &Round) -> bool {

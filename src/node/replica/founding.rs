@@ -89,6 +89,7 @@ impl<C> Replica<C> {
     pub fn on_join_request(&mut self, node: &Profile) -> Option<Profile> {
         let joining = self.joining.as_mut()?;
         joining.learn_from(node);
+        joining.compare_members(&self.cx, node);
         let mut response = joining.profile(&self.cx, &self.roster);
         response.is_admitted = is_admitted(&self.cx.raft, node.node_id, node.incarnation);
         if node.asks_to_join && self.cx.raft.is_leader() {

@@ -155,7 +155,7 @@ impl<C> Replica<C> {
         problems.extend(
             self.joining
                 .iter()
-                .filter_map(|joining| joining.outgrown_problem(&self.cx)),
+                .flat_map(|joining| joining.list_problems(&self.cx)),
         );
         self.disk_problems(&mut problems);
         let (bytes, limit) = (self.cx.store.bytes(), self.cx.max_memory_bytes());

@@ -29,7 +29,7 @@ const RECORDS: [&str; 5] = [
 ];
 
 /// The code block of a page that starts with this text.
-fn example(page: &str, start: &str) -> String {
+pub(super) fn example(page: &str, start: &str) -> String {
     let text = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(page)).unwrap();
     let fenced = text.split("\n```").skip(1).step_by(2);
     let mut blocks = fenced.filter_map(|block| Some(block.split_once('\n')?.1));
@@ -66,7 +66,7 @@ impl Deployment {
         fs::write(self.directory.path().join(name), text).unwrap();
     }
 
-    fn kill(&mut self, id: usize) {
+    pub(super) fn kill(&mut self, id: usize) {
         self.nodes[id - 1].kill().unwrap();
         self.nodes[id - 1].wait().unwrap();
     }

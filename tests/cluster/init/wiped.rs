@@ -37,7 +37,7 @@ fn a_wiped_majority_waits_for_a_restore(mut it: Deployment) {
 }
 
 impl Deployment {
-    fn start_all(&mut self, ids: &[u64]) {
+    pub(super) fn start_all(&mut self, ids: &[u64]) {
         for id in ids {
             self.start(*id);
         }
@@ -76,7 +76,7 @@ fn a_node_that_started_alone_does_not_found_a_cluster_beside_a_later_member() {
         "raftline init --dir prod $N1; raftline init --dir prod --add $N2",
     );
     it.start_all(&[1, 2]);
-    // Without a leader, `RAFT ADD` has only the request timeout for the promotion, and it cannot be repeated.
+    // Without a leader, `RAFT ADD` has only the request timeout for the promotion.
     it.wait_for(&format!("{CLI} SET lock me"), "OK");
     it.sh(0, &format!("{CLI} RAFT ADD 2 $P2 $N2 VOTER"));
     it.nodes[0].kill().unwrap();

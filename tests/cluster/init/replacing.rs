@@ -1,0 +1,125 @@
+//! Replaces nodes with the commands that `init` prints, and then restores a backup with the bundles that it leaves.
+
+use super::manual::example;
+use super::{CLI, Deployment};
+
+const STATUS: &str = ". prod/admin.env; raftline status";
+
+impl Deployment {
+    fn serving(hosts: &str, ids: &[u64]) -> Deployment {
+        let mut it = Deployment::new();
+        it.sh(0, &format!("raftline init --dir prod {hosts}"));
+        it.start_all(ids);
+        it.wait_for(&format!("{CLI} SET b kept"), "OK");
+        it
+    }
+
+    /// Runs the commands for this machine, and returns their output.
+    fn follow(&self, instructions: &str) -> String {
+        let (_, steps) = instructions.split_once("on this machine:").unwrap();
+        self.sh(0, steps.split_once("\n\n").unwrap().0)
+    }
+
+    /// Stops all nodes, and starts these from a backup of the cluster or shard of node 1.
+    fn restore(&mut self, ids: &[u64], flags: &str) {
+        self.sh(0, ". prod/admin.env; raftline backup --addr $N1 saved");
+        self.kill_all();
+        for id in ids {
+            let restore = format!("rm -rf data-{id}; raftline restore saved --data-dir data-{id} {flags}");
+            self.sh(0, &restore);
+        }
+        self.start_all(ids);
+    }
+
+    fn assert_restored(&self, new_address: &str) {
+        self.wait_for(&format!("{CLI} --addr {new_address} GET b"), "kept");
+        self.wait_for(STATUS, "is healthy");
+    }
+}
+
+#[test]
+fn a_lost_machine_is_replaced_and_the_bundles_restore_without_it() {
+    let mut it = Deployment::serving("$N1 $N2 $N3", &[1, 2, 3]);
+    it.wait_for(STATUS, "is healthy");
+    it.kill(3);
+    it.wait_for(&format!("{CLI} SET c 1"), "OK");
+    it.sh(0, "echo '# an edit' >>prod/node-1/raftline.toml");
+
+    let init = example("docs/operations/replace-node.md", "raftline init");
+    let instructions = it.sh(0, &init.replace("10.0.0.", "$N"));
+    it.start(4);
+    // The printed `RAFT ADD` must also work after the node has joined by itself.
+    it.wait_for(&format!("{CLI} --addr $N4 GET b"), "kept");
+    assert_eq!(it.follow(&instructions), "OK\nOK");
+    it.wait_for(STATUS, "is healthy");
+    it.sh(0, r#". prod/admin.env; [ "$RAFTLINE_ADDR" = "$N1,$N2,$N4" ]"#);
+    it.sh(0, "grep -q 'an edit' prod/node-1/raftline.toml");
+
+    it.restore(&[1, 2, 4], "");
+    it.assert_restored("$N4");
+}
+
+#[test]
+fn a_node_is_replaced_at_its_own_address() {
+    let mut it = Deployment::serving("$N1 $N2 $N3", &[1, 2, 3]);
+    it.wait_for(STATUS, "is healthy");
+    it.kill(3);
+    it.wait_for(&format!("{CLI} SET c 1"), "OK");
+    let instructions = it.sh(0, "raftline init --dir prod --replace 3 $N3");
+    it.start(4);
+    assert_eq!(it.follow(&instructions), "OK\nOK");
+    it.assert_restored("$N3");
+}
+
+/// Shards of two nodes have no `cluster.auto_join`.
+#[test]
+fn a_running_node_of_a_shard_is_replaced_and_the_shard_is_restored() {
+    let mut it = Deployment::serving("--shards 2 $N1 $N2 $N3 $N4", &[1, 2, 3, 4]);
+    let other_shard = it.sh(0, "cat prod/node-3/raftline.toml");
+    let instructions = it.sh(0, "raftline init --dir prod --replace 2 $N5");
+    it.start(5);
+    assert_eq!(it.follow(&instructions), "OK\nOK");
+    assert_eq!(it.sh(0, "cat prod/node-3/raftline.toml"), other_shard);
+    it.wait_for(&format!("{CLI} --addr $N1 SET c 1"), "OK");
+
+    it.restore(&[1, 5], "--slots 0-8191");
+    it.start_all(&[3, 4]);
+    it.wait_for(&format!("{CLI} --addr $N5 GET b"), "kept");
+    it.wait_for(&format!("{CLI} SET a 1"), "OK");
+}
+
+#[test]
+fn restored_nodes_with_different_lists_say_so() {
+    let mut it = Deployment::serving("$N1 $N2 $N3", &[1, 2, 3]);
+    it.sh(0, "raftline init --dir prod --add $N4");
+    it.restore(&[1, 2, 4], "");
+    for (node, rest) in [("$N4", "3, 4, and node 1"), ("$N1", "3, and node 4")] {
+        let problem = format!("cluster.members differs between this node, which lists nodes 1, 2, {rest}");
+        it.wait_for(&format!("{CLI} --addr {node} STATUS"), &problem);
+    }
+    it.wait_for(&format!("{CLI} RAFT ADD 4 $P4 $N4 VOTER"), "OK");
+    it.wait_for(&format!("{CLI} RAFT REMOVE 3"), "OK");
+    it.assert_restored("$N4");
+}
+
+#[test]
+fn a_replacement_lists_no_node_alone_and_turns_join_off() {
+    let it = Deployment::new();
+    let init = |code, arguments: &str| it.sh(code, &format!("raftline init --dir prod {arguments}"));
+    init(0, "a");
+    assert!(init(1, "--replace 1 a").contains("overlaps"));
+    assert!(init(1, "--replace 7 b").contains("no node 7"));
+    assert!(init(2, "--replace 1 b c").contains("one host"));
+    assert!(init(0, "--replace 1 b").contains("--addr 'a:7238' RAFT REMOVE 1"));
+    it.sh(0, "grep -x 'join = true' prod/node-2/raftline.toml");
+
+    init(0, "--add c d");
+    assert!(init(1, "--replace 4 c").contains("overlaps"));
+    init(0, "--replace 4 e");
+    for id in [2, 3, 5] {
+        let file = format!("prod/node-{id}/raftline.toml");
+        let listed = it.sh(0, &format!("grep -oE 'id = .,|join = true' {file}"));
+        assert_eq!(listed, "id = 2,\nid = 3,\nid = 5,");
+        it.sh(0, &format!("raftline check-config {file}"));
+    }
+}
