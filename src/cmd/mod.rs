@@ -27,6 +27,7 @@ mod split;
 mod status;
 mod survivor;
 mod transfer;
+mod undo;
 
 use std::ffi::OsString;
 use std::fmt;
@@ -68,6 +69,7 @@ Examples:
   raftline status                                         show the health of all members
   raftline bench                                          measure throughput and latency
   raftline backup monday.raftline                         back up a running cluster
+  raftline undo                                           list recent bulk deletions, to get their keys back
   raftline check-config /etc/raftline/raftline.toml       validate a configuration file
 
 Exit codes: 0 success; 1 failure; 2 invalid arguments or configuration.";
@@ -103,6 +105,8 @@ enum Command {
     Backup(backup::Arguments),
     /// Create a new cluster from a backup
     Restore(restore::Arguments),
+    /// List recent bulk deletions such as FLUSHALL, and restore their keys
+    Undo(undo::Arguments),
     /// Move the keys of a shard to two or more new shards
     Split(split::Arguments),
     /// Generate the configuration, certificates and passwords of a cluster
@@ -210,6 +214,7 @@ fn run_subcommand(arguments: &[OsString]) -> Result<(), Failure> {
         Command::Inspect(arguments) => inspect::run(&arguments),
         Command::Backup(arguments) => backup::run(arguments),
         Command::Restore(arguments) => restore::run(&arguments),
+        Command::Undo(arguments) => undo::run(&arguments),
         Command::Split(arguments) => split::run(&arguments),
         Command::Init(arguments) => init::run(&arguments),
         Command::HashPassword(_) => hash_password::run(),

@@ -79,6 +79,7 @@ pub use state::lease::{LEASE_KEYS_MAX, LEASES_MAX, LIFE_MAX_MS};
 pub use state::store::Store;
 pub use state::view::{Scan, View, prefix_end};
 
+pub(crate) use apply::deleted::Deleted;
 pub(crate) use apply::encoding::entry::OriginTag;
 pub(crate) use apply::impact::{Impact, TrialBudget};
 pub(crate) use apply::pace::Pace;

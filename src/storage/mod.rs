@@ -50,6 +50,8 @@ pub(crate) use self::datadir::identity::{has_cluster_marker, has_data_to_offer, 
 #[doc(hidden)]
 pub use self::datadir::join_record::JoinRecord;
 pub use self::error::{Damage, DiskError, OpenError, PersistError};
+pub(crate) use self::history::deletions::{Deletion, Deletions};
+pub(crate) use self::history::files as history_files;
 pub(crate) use self::history::reader::HistoryReader;
 pub(crate) use self::history::{HISTORY_DEFAULT, HistoryExtent, Point};
 pub use self::recovery::{Examined, examine};

@@ -379,6 +379,12 @@ fn logins_and_administrative_commands_are_logged_without_secrets() {
         let line = format!(r#"bulk deletion user="admin" command="{command}" keys=2 revision="#);
         it.wait_for("cat log", &line);
     }
+    let undone = it.sh(0, ". prod/admin.env; raftline undo last --yes");
+    assert!(
+        undone.contains("FLUSHALL by admin at") && undone.ends_with("restored 2 keys"),
+        "{undone}"
+    );
+    it.wait_for("cat log", r#"command="RAFT BACKUP READ""#);
     let recorded = it.sh(0, &format!("cat log; {CLI} SLOWLOG GET 100"));
     assert!(!recorded.contains("hunter2"), "{recorded}");
 }

@@ -298,6 +298,11 @@ fn each_release_catches_up_from_a_snapshot_of_the_other(release: &Release, old: 
 fn an_old_leader_serves_the_commands_on_database_0(release: &Release, old: PathBuf) {
     let mut cluster = Cluster::builder(3).steady().program(&old).start();
     cluster.whole();
+    let (code, said) = crate::backup::tool(&["undo", "--addr", &cluster.client_address(1).to_string()]);
+    assert!(
+        code == Some(1) && said.contains("a later release than 0.1.3"),
+        "{said}"
+    );
     replace(&mut cluster, 1, &raftline());
     cluster.make_leader(2);
 

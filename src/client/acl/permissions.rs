@@ -269,6 +269,8 @@ impl Permissions {
             Action::Local(Local::Administer(command)) if command.needs_all_rights() => {
                 self.check_all_rights("manage users")
             }
+            // The history holds all that a backup does.
+            Action::Local(Local::History(_)) => self.grants.check_scope(Scope::Everything),
             // These show other users' arguments.
             Action::Local(Local::Administer(Administration::SlowlogGet(_)))
             | Action::Connection(ConnectionAction::Monitor) => self.grants.check_scope(Scope::Everything),

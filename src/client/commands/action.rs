@@ -73,6 +73,20 @@ pub(crate) enum Local {
     Topics(TopicQuery),
     Page(Page),
     Administer(Administration),
+    History(Box<HistoryQuery>),
+}
+
+/// RAFT BACKUP DELETIONS, FILES and READ.
+#[derive(Debug)]
+pub(crate) enum HistoryQuery {
+    Deletions,
+    /// With a subdirectory of the data directory.
+    Files(String),
+    Read {
+        name: String,
+        offset: u64,
+        length: usize,
+    },
 }
 
 /// How a request is ordered within a pipeline.
@@ -235,6 +249,7 @@ impl Action {
             Action::Read(read) => read.scope(),
             Action::Describe(describe) => Scope::Key(&describe.key),
             Action::View(read) if matches!(**read, ViewRead::Backup { .. }) => Scope::Everything,
+            Action::Local(Local::History(_)) => Scope::Everything,
             Action::View(_) => Scope::AllKeys,
             Action::Feed { prefix, .. } => Scope::Prefix(prefix),
             Action::Transaction(TransactionAction::Watch(keys)) => Scope::Keys(keys),

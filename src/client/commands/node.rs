@@ -7,7 +7,7 @@ use crate::kv::{Error, Fence, Write};
 use crate::node::{Inspection, MembershipChange, Operation, Rescue, Task};
 use crate::raft::{Addresses, NodeId};
 
-use super::{Action, Args, CommandSpec, Page, ViewRead, err, spec, subcommand};
+use super::{Action, Args, CommandSpec, HistoryQuery, Local, Page, ViewRead, err, spec, subcommand};
 
 pub(super) const SPECS: &[CommandSpec] = &[
     super::help::SPEC,
@@ -78,10 +78,10 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         .summary("writes a snapshot on this node and compacts its log; returns +OK when done")
         .parser(|_| Ok(Action::operate(Operation::Snapshot))),
     subcommand("BACKUP", -2)
-        .syntax("[STALE|POSITION]")
+        .syntax("[STALE|POSITION|DELETIONS|FILES directory|READ file offset length]")
         .summary(
             "returns the whole state for raftline backup: its index, its key count, and the data in chunks; \
-             STALE needs no quorum, and POSITION shows where this node's log ends",
+             STALE needs no quorum, and POSITION shows where this node's log ends; the others serve raftline undo",
         )
         .parser(backup),
     subcommand("SYNCTIME", 2)
@@ -114,6 +114,9 @@ fn transfer(args: &Args<'_>) -> Result<Action, Error> {
 }
 
 fn backup(args: &Args<'_>) -> Result<Action, Error> {
+    if let Some(query) = history_query(args)? {
+        return Ok(Action::Local(Local::History(Box::new(query))));
+    }
     let has = |option: &[u8]| args.len() == 3 && args.bytes(2).eq_ignore_ascii_case(option);
     if has(b"POSITION") {
         return Ok(Action::Operate(Task::Rescue(Rescue::Position)));
@@ -123,6 +126,20 @@ fn backup(args: &Args<'_>) -> Result<Action, Error> {
         args.expect_len(2)?;
     }
     Ok(Action::View(Box::new(ViewRead::Backup { is_stale })))
+}
+
+fn history_query(args: &Args<'_>) -> Result<Option<HistoryQuery>, Error> {
+    let invalid = |_| err("the offset and the length must be non-negative integers");
+    Ok(match args.len() {
+        3 if args.is(2, "DELETIONS") => Some(HistoryQuery::Deletions),
+        4 if args.is(2, "FILES") => Some(HistoryQuery::Files(args.text(3))),
+        6 if args.is(2, "READ") => Some(HistoryQuery::Read {
+            name: args.text(3),
+            offset: args.text(4).parse().map_err(invalid)?,
+            length: args.text(5).parse().map_err(invalid)?,
+        }),
+        _ => None,
+    })
 }
 
 fn inspect(inspection: Inspection) -> Action {

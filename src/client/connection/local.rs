@@ -28,6 +28,7 @@ pub(super) struct Resumed(Local, Option<Outcome>);
 pub(super) fn is_exclusive(command: &Local, service: &Service) -> bool {
     match command {
         Local::Subscription(_) | Local::Topics(_) | Local::Administer(Administration::Users(_)) => true,
+        Local::History(_) => false,
         Local::Page(page) => matches!(page, Page::Wait { .. } | Page::Discovery(_)),
         Local::Administer(Administration::ConfigGet(patterns)) => replicated::is_selected(service, patterns),
         Local::Administer(Administration::ConfigSet(pairs)) => replicated::is_changed(service, pairs),
@@ -58,7 +59,7 @@ pub(super) fn task(
         Local::Administer(Administration::ConfigSet(pairs)) if replicated::is_changed(service, pairs) => {
             replicated::set_task(service, pairs, dispatcher.database())?
         }
-        Local::Administer(_) | Local::Topics(_) => return Ok(None),
+        Local::Administer(_) | Local::Topics(_) | Local::History(_) => return Ok(None),
     }))
 }
 
@@ -114,6 +115,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                     return Err(io::ErrorKind::ConnectionAborted.into());
                 }
                 polling::settle(&page, status, service, client).await
+            }
+            Resumed(Local::History(query), _) => {
+                let served = Box::pin(service.history.serve(*query, service.node.deletions(), client));
+                served.await.map_or_else(Response::from, Response::from)
             }
             resumed => self.inspect(resumed).await,
         }))

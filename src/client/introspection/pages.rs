@@ -1,9 +1,9 @@
 //! Replies that are built from the node's status, such as STATUS, RAFT MEMBERS and ROLE.
 
 use std::fmt::Write;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::base::words::counted;
+use crate::base::words::{counted, printable};
 use crate::kv::{Error, Reply};
 use crate::node::{Member, MemberProgress, Role, Status, Versions};
 use crate::raft::Index;
@@ -260,6 +260,7 @@ fn overview(status: &Status, service: &Service) -> Vec<String> {
             status.pending
         ),
     ];
+    page.extend(deletion_line(service));
     page.extend(status.members.iter().map(|member| member_line(status, member)));
     page.push(versions_line(status, &service.node.versions()));
     let is_well = || status.problems.is_empty().then(|| "all is well".into());
@@ -289,6 +290,25 @@ fn versions_line(status: &Status, versions: &Versions) -> String {
         versions.level,
         releases.collect::<String>()
     )
+}
+
+/// The latest bulk deletion, for an hour. It is not a problem, because it may well be intended.
+fn deletion_line(service: &Service) -> Option<String> {
+    const RECENT: Duration = Duration::from_secs(3600);
+    let deletion = service.node.deletions().latest()?;
+    let age = service
+        .node
+        .unix_time()
+        .saturating_sub(Duration::from_millis(deletion.time_ms));
+    (age < RECENT).then(|| {
+        format!(
+            "bulk deletion: {} of {} by {} at {}; see raftline undo",
+            printable(&deletion.command),
+            counted(deletion.keys, "key"),
+            printable(&deletion.user),
+            timestamp(deletion.time_ms)
+        )
+    })
 }
 
 fn history_line(extent: Option<HistoryExtent>) -> String {

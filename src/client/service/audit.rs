@@ -73,6 +73,12 @@ pub(in crate::client) fn applies_to(action: &Action) -> bool {
     }
 }
 
+/// Logs that a client reads the node's files, which hold all data.
+pub(super) fn log_history_read(client: &Client) {
+    let (user, command) = (client.details().user.clone(), "RAFT BACKUP READ");
+    tracing::info!(target: TARGET, user, address = client.address, command, "administrative command");
+}
+
 /// Logs a permitted command before it runs.
 #[cold]
 pub(in crate::client) fn log_command(client: &Client, argv: &Argv) {

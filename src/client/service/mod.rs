@@ -5,6 +5,7 @@ pub(super) mod budget;
 pub(super) mod counters;
 pub(super) mod denials;
 pub(super) mod departures;
+mod history;
 pub(super) mod mode;
 mod monitors;
 pub(super) mod options;
@@ -52,6 +53,7 @@ pub struct Service {
     pub(super) monitors: monitors::Monitors,
     slowlog: Mutex<slowlog::Slowlog>,
     pub(super) snapshots: saves::BackgroundSaves,
+    pub(super) history: history::HistoryServer,
     pub(super) budget: budget::Budget,
     /// What connections hold beyond [`LARGE_BYTES`](crate::base::limits::LARGE_BYTES).
     pub(super) large_requests: budget::Budget,
@@ -101,6 +103,7 @@ impl Service {
             monitors: monitors::Monitors::default(),
             slowlog: Mutex::new(slowlog::Slowlog::new()),
             snapshots: saves::BackgroundSaves::default(),
+            history: history::HistoryServer::new(),
             cursors: Mutex::default(),
             slot_counts: scan::slots::SlotCounts::default(),
             departures: departures::Departures::default(),

@@ -28,8 +28,13 @@ const RESERVE_MAX_BYTES: u64 = 256 << 20;
 /// The file is sparse. This bounds its address space and the allocator's tables.
 const FILE_MAX_BYTES: u64 = 256 << 30;
 
-/// Runs `rebuild`, which may be interrupted at any point and must therefore write nothing.
-pub(super) fn supervise<T>(mut until: Until, rebuild: impl FnOnce(Until) -> Result<T>) -> Result<T> {
+/// Runs `rebuild`, which may be interrupted at any point and must therefore write nothing. `outcome` begins the
+/// message with which the process exits.
+pub(super) fn supervise<T>(
+    mut until: Until,
+    outcome: &str,
+    rebuild: impl FnOnce(Until) -> Result<T>,
+) -> Result<T> {
     let original = env::var(ON_DISK).ok().and_then(|text| text.parse().ok());
     if let Some(original) = original {
         let file = heap_file(0)?;
@@ -46,7 +51,7 @@ pub(super) fn supervise<T>(mut until: Until, rebuild: impl FnOnce(Until) -> Resu
         thread::Builder::new().spawn_scoped(scope, move || {
             while done.recv_timeout(CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 if let Err(error) = check(until, &mut obstacle) {
-                    warn(format_args!("no backup was made: {error:#}"));
+                    warn(format_args!("{outcome}: {error:#}"));
                     process::exit(1);
                 }
             }

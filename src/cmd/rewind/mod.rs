@@ -1,4 +1,4 @@
-//! Rebuilds an earlier state from the history in a data directory, for `raftline backup --until`.
+//! Rebuilds an earlier state from the history in a data directory, for `raftline backup --until` and `raftline undo`.
 
 mod memory;
 #[cfg(test)]
@@ -13,7 +13,7 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use crate::base::units::{parse_duration, timestamp};
-use crate::kv::{Control, Store, decode_control, decode_time};
+use crate::kv::{Control, Deleted, Store, decode_control, decode_time};
 use crate::node::{SnapshotError, read_snapshot};
 use crate::raft::{Entry, Index, Payload};
 use crate::storage::fs::{FrozenFs, Fs};
@@ -133,15 +133,45 @@ struct TooEarly(Until, Position);
 /// Returns the committed state as of `until`. The node may be running. If memory is short, the process starts again
 /// or exits.
 pub(super) fn state_until(dir: &Path, until: Until) -> anyhow::Result<Store> {
-    memory::supervise(until, |until| rebuild_with_retries(dir, until))
+    memory::supervise(until, "no backup was made", |until| {
+        with_retries(|| dir.is_dir(), || rebuild(FrozenFs, dir, until))
+    })
 }
 
-fn rebuild_with_retries(dir: &Path, until: Until) -> anyhow::Result<Store> {
+/// Runs `work`, which rebuilds states at fixed revisions, under the same memory limits as [`state_until`].
+pub(super) fn within_memory<T>(outcome: &str, work: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    memory::supervise(Until::Revision(0), outcome, |_| work())
+}
+
+/// Returns the keys that the entry at `revision` deleted in bulk, if any. `fs` has a data directory as its root.
+pub(super) fn deleted_at<F: Fs>(fs: &F, revision: u64) -> anyhow::Result<Option<Deleted>> {
+    let (dir, before) = (Path::new(""), revision.saturating_sub(1));
+    let attempt = || {
+        let store = rebuild(fs.clone(), dir, Until::Revision(before))?;
+        let mut next = None;
+        let read = open(fs.clone(), dir)?.read_committed(Index(before), Index(revision), |entry| {
+            next = Some(entry.payload);
+            ControlFlow::Break(())
+        });
+        read.map_err(unreadable)?;
+        match next.with_context(|| format!("revision {revision} is not in this node's history"))? {
+            Payload::Command(bytes) => Ok(Deleted::by(store, bytes)?),
+            Payload::Noop | Payload::Membership(_) => Ok(None),
+        }
+    };
+    with_retries(|| true, attempt)
+}
+
+/// A running node may not have marked an entry as committed yet, or may replace the files that an attempt has listed.
+fn with_retries<T>(
+    may_succeed: impl Fn() -> bool,
+    attempt: impl Fn() -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
     let deadline = Instant::now() + PATIENCE;
     loop {
         let is_last = Instant::now() >= deadline;
-        match rebuild(FrozenFs, dir, until) {
-            Err(error) if !is_last && !error.is::<TooEarly>() && dir.is_dir() => {
+        match attempt() {
+            Err(error) if !is_last && !error.is::<TooEarly>() && may_succeed() => {
                 std::thread::sleep(RETRY_INTERVAL)
             }
             rebuilt => return rebuilt,
@@ -149,13 +179,18 @@ fn rebuild_with_retries(dir: &Path, until: Until) -> anyhow::Result<Store> {
     }
 }
 
-fn rebuild<F: Fs>(fs: F, dir: &Path, until: Until) -> anyhow::Result<Store> {
+fn open<F: Fs>(fs: F, dir: &Path) -> anyhow::Result<HistoryReader<F>> {
     let history = HistoryReader::open(fs, dir).map_err(unreadable)?;
     let history =
         history.with_context(|| format!("{} is not the data directory of a node", dir.display()))?;
     if history.identity().log != LogState::Whole {
         bail!("this node is being rebuilt and has no history; use another node's data directory");
     }
+    Ok(history)
+}
+
+fn rebuild<F: Fs>(fs: F, dir: &Path, until: Until) -> anyhow::Result<Store> {
+    let history = open(fs, dir)?;
     let snapshots = history.snapshots();
     let is_included = |point: &&Point| until.includes(Position::of_snapshot(point));
     let (earlier, later) = snapshots.split_at(snapshots.iter().take_while(is_included).count());

@@ -3,7 +3,7 @@
 mod addresses;
 mod resources;
 mod shards;
-mod table;
+pub(super) mod table;
 
 use std::fmt;
 use std::time::Duration;

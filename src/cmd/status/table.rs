@@ -9,7 +9,7 @@ pub(super) fn cell(value: Option<impl ToString>) -> String {
 }
 
 /// Writes the rows, and an empty line after them.
-pub(super) fn write_table<const N: usize>(
+pub(in crate::cmd) fn write_table<const N: usize>(
     out: &mut fmt::Formatter<'_>,
     columns: [&str; N],
     rows: impl Iterator<Item = [String; N]>,

@@ -12,6 +12,7 @@ mod capacity;
 mod chunker;
 mod eviction;
 pub(super) mod export;
+pub(super) mod extract;
 pub(super) mod file;
 mod follow;
 mod foreign;

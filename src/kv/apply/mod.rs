@@ -4,6 +4,7 @@ mod authorize;
 pub(super) mod control;
 mod copying;
 pub(super) mod dedup;
+pub(super) mod deleted;
 mod describe;
 pub(super) mod encoding;
 pub(super) mod entry;

@@ -4,14 +4,15 @@ use arrayvec::ArrayVec;
 
 use super::{Replica, UnreadableEntry};
 use crate::kv::{
-    self, Bootstrap, BulkDeletion, ExpireDue, FeatureLevel, LOOKUP_BATCH_SIZE, LogEntry, Mutation, OriginTag,
-    Pace, Reply, Store, Write,
+    self, Bootstrap, BulkDeletion, ExpireDue, LOOKUP_BATCH_SIZE, LogEntry, Mutation, OriginTag, Pace, Reply,
+    Store, Write,
 };
 use crate::node::api::Stage;
 use crate::node::context::{Host, Origin, Received};
 use crate::node::requests::StreamResponse;
 use crate::node::snapshot::{Compaction, Summary};
 use crate::raft::{Entry, EntryId, Index, Payload};
+use crate::storage::{Deletion, Deletions};
 
 /// A committed entry.
 struct Decoded {
@@ -71,6 +72,11 @@ impl<C> Replica<C> {
     pub(in crate::node) fn with_snapshot(self, snapshot: Summary) -> Replica<C> {
         let compaction = Compaction::after(&self.cx, snapshot);
         Replica { compaction, ..self }
+    }
+
+    /// Adds the bulk deletions that it applies to this list.
+    pub(in crate::node) fn with_deletions(self, deletions: Deletions) -> Replica<C> {
+        Replica { deletions, ..self }
     }
 
     /// Applies entries until the budget is used up: short requests may each rewrite a long value, and this node must
@@ -275,24 +281,21 @@ impl<C> Replica<C> {
     /// Every node logs this, so that the line outlives any one of them.
     #[cold]
     fn audit(&self, deletion: BulkDeletion, index: Index) {
-        let user = match self.cx.raft.log().entry(index).map(|entry| &entry.payload) {
-            Some(Payload::Command(bytes)) => LogEntry::user_of(bytes),
+        let entry = match self.cx.raft.log().entry(index).map(|entry| &entry.payload) {
+            Some(Payload::Command(bytes)) => Some(bytes),
             _ => None,
         };
-        let anonymous = if self.cx.store.level() == FeatureLevel::BASE {
-            "(not recorded)"
-        } else {
-            "default"
-        };
+        let deletion = Deletion::new(&self.cx.store, deletion, entry);
         tracing::info!(
             target: "raftline::audit",
-            user = user.as_deref().unwrap_or(anonymous),
-            command = deletion.command,
+            user = deletion.user.as_str(),
+            command = deletion.command.as_str(),
             keys = deletion.keys,
             revision = index.0,
             undo_revision = index.0 - 1,
             "bulk deletion"
         );
+        self.deletions.add(deletion);
     }
 
     fn on_internal_command(&mut self, entry: &Decoded, host: &mut impl Host<CallId = C>) {

@@ -46,6 +46,7 @@ use crate::node::requests::{
 use crate::node::scripts::{LocalScripts, Scripts, Services, Unlogged};
 use crate::node::snapshot::{Compaction, Conditions, Skip};
 use crate::raft::{Entry, Envelope, Index, Raft, ReadReady, Ready, Ticks};
+use crate::storage::Deletions;
 use reply_pace::ReplyPace;
 use slow_entry::SlowEntry;
 pub(super) use status::Outlook;
@@ -104,6 +105,7 @@ pub struct Replica<C> {
     failovers: FailoverAnnouncer,
     compaction: Compaction,
     diagnostics: Diagnostics,
+    deletions: Deletions,
     stages: Arc<Stages>,
     timings: WriteTimings,
     /// Holds the commands from other nodes that the log keeps.
@@ -163,6 +165,7 @@ impl<C> Replica<C> {
             failovers: FailoverAnnouncer::default(),
             compaction: Compaction::new(&cx),
             diagnostics: Diagnostics::new(&cx),
+            deletions: Deletions::default(),
             stages: Arc::default(),
             timings: WriteTimings::default(),
             arrived: ByteArena::default(),

@@ -25,7 +25,7 @@ use crate::node::cluster::{Directory, HostCheck};
 use crate::node::feeds::{Broker, ClientCommands, Feeds, StaleReader, StaleReaders, Tracker};
 use crate::node::memory::{Ledger, Limit};
 use crate::raft::Membership;
-use crate::storage::HistoryExtent;
+use crate::storage::{Deletions, HistoryExtent};
 
 /// A handle to a running node; cheap to clone.
 #[derive(Clone, Debug)]
@@ -66,6 +66,7 @@ pub(crate) struct Shared {
     pub(super) orders_pipelines: Arc<AtomicBool>,
     versions: Arc<Mutex<Versions>>,
     history: Arc<Mutex<Option<HistoryExtent>>>,
+    pub(super) deletions: Deletions,
     /// The number of databases in the applied state; 0 until it is loaded.
     pub(crate) databases: Arc<AtomicU16>,
     database_sizes: Arc<Mutex<Option<Vec<DatabaseSize>>>>,
@@ -132,6 +133,7 @@ impl Queue {
 
     pub(super) fn publish_history(&self, extent: HistoryExtent) {
         *lock(&self.shared.history) = Some(extent);
+        self.shared.deletions.forget_through(extent.earliest.last.index.0);
     }
 
     pub(super) fn publish_blocking_keys(&self, counts: (usize, usize)) {
@@ -187,6 +189,11 @@ impl Node {
     /// The feature level and the members' releases, as of the latest reply to [`Operation::Status`].
     pub(crate) fn versions(&self) -> Versions {
         lock(&self.shared.versions).clone()
+    }
+
+    /// The bulk deletions within the history.
+    pub(crate) fn deletions(&self) -> &Deletions {
+        &self.shared.deletions
     }
 
     /// How far back the history reaches; `None` if it is off or still being listed.

@@ -14,7 +14,7 @@ use crate::kv::{self, Code, Garbage, History, Reply, View};
 use crate::node::api::{Stamp, discard};
 use crate::node::context::Host;
 use crate::raft::{Batch, EntryId, Envelope, Index, NodeId, SnapshotHeader, Term, Ticks};
-use crate::storage::Committed;
+use crate::storage::{Committed, Deletions};
 use crate::transport::{CallId, Members, Report, Transport};
 
 /// Performs network and disk I/O for the replica.
@@ -26,6 +26,7 @@ pub struct Io {
     pub read_only_scripts: Worker,
     pub entries: Worker,
     pub snapshots: SnapshotThreads,
+    pub(super) deletions: Deletions,
 }
 
 impl Host for Io {
@@ -50,10 +51,11 @@ impl Host for Io {
 
     fn take_snapshot(&mut self, header: SnapshotHeader, view: View) {
         let history = History::new(view.applied());
-        self.snapshots.take(header, view, history);
+        self.take_snapshot_with_history(header, view, history);
     }
 
     fn take_snapshot_with_history(&mut self, header: SnapshotHeader, view: View, history: History) {
+        self.snapshots.save_deletions(self.deletions.clone());
         self.snapshots.take(header, view, history);
     }
 

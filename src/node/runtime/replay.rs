@@ -9,13 +9,14 @@ use crate::node::replica::UnreadableEntry;
 use crate::node::snapshot::Summary;
 use crate::raft::{self, Entry, EntryId, Membership, Payload, Raft, Ticks};
 use crate::storage::fs::Fs;
-use crate::storage::{self, Storage};
+use crate::storage::{self, Deletion, Deletions, Storage};
 
 /// What remains of the entries that were applied at startup.
 #[derive(Debug)]
 pub(super) struct Replayed {
     /// The state before them.
     pub(super) snapshot: Summary,
+    pub(super) deletions: Deletions,
     last: Option<EntryId>,
     bytes: u64,
     memberships: Vec<Entry>,
@@ -30,6 +31,7 @@ impl Replayed {
     ) -> Result<Replayed, NodeError> {
         let mut replayed = Replayed {
             snapshot: Summary::of(store),
+            deletions: Deletions::default(),
             last: None,
             bytes: 0,
             memberships: Vec::new(),
@@ -38,12 +40,16 @@ impl Replayed {
             let index = entry.id.index;
             replayed.last = Some(entry.id);
             replayed.bytes += entry.size_bytes() as u64;
+            let mut command = None;
             match entry.payload {
                 Payload::Command(bytes) => {
-                    store.replay(index.0, bytes).map_err(|error| UnreadableEntry {
-                        index,
-                        reason: error.to_string(),
-                    })?;
+                    store
+                        .replay(index.0, bytes.clone())
+                        .map_err(|error| UnreadableEntry {
+                            index,
+                            reason: error.to_string(),
+                        })?;
+                    command = Some(bytes);
                 }
                 Payload::Noop => store.advance(index.0),
                 Payload::Membership(_) => {
@@ -52,7 +58,11 @@ impl Replayed {
                 }
             }
             store.record_changes(history);
-            drop(store.take_garbage());
+            if let Some(deletion) = store.take_garbage().and_then(|garbage| garbage.bulk_deletion()) {
+                replayed
+                    .deletions
+                    .add(Deletion::new(store, deletion, command.as_ref()));
+            }
             Ok::<(), NodeError>(())
         })?;
         if let Some(last) = replayed.last {

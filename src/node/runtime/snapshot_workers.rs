@@ -15,7 +15,7 @@ use crate::node::context::{Received, SnapshotEvent};
 use crate::node::feeds::Archive;
 use crate::node::snapshot::{Filled, Incoming, Outgoing, SnapshotError, Unloaded, write_snapshot};
 use crate::raft::{EntryId, Envelope, Message, SnapshotHeader};
-use crate::storage::{ObsoleteFiles, Snapshots};
+use crate::storage::{Deletions, ObsoleteFiles, Snapshots};
 
 /// The chunk queue holds a few of the leader's windows. Further chunks are dropped, and Raft resends them.
 const CHUNKS_MAX: usize = 192;
@@ -71,6 +71,7 @@ enum ChunkJob {
 enum FileJob {
     Take(SnapshotHeader, Box<View>, Box<History>),
     Load(Box<(Store, Unloaded)>, oneshot::Sender<Loaded>),
+    SaveDeletions(Deletions),
     RemoveHistory,
     Remove(ObsoleteFiles),
 }
@@ -162,6 +163,11 @@ impl SnapshotThreads {
     /// Whether a snapshot has lacked space since the last call.
     pub fn take_lacked_space(&self) -> bool {
         self.shortage.0.swap(false, Ordering::Relaxed)
+    }
+
+    /// Saves the list before the next snapshot, whose entries a restart no longer applies.
+    pub(super) fn save_deletions(&self, deletions: Deletions) {
+        let _ = self.files.send(FileJob::SaveDeletions(deletions));
     }
 
     /// Removes the saved feed history to free disk space.
@@ -305,6 +311,7 @@ fn run_file_jobs(
 ) {
     while let Some(job) = platform::next_job(jobs) {
         match job {
+            FileJob::SaveDeletions(deletions) => deletions.save(),
             FileJob::RemoveHistory => archive.remove_except(None),
             FileJob::Take(header, view, history) => {
                 archive.save(&header, &view, *history);

@@ -81,6 +81,7 @@ pub async fn run_with(
     disk.submit(Job::MeasureFreeSpace);
     let replica = Replica::new(options.machine, raft, loaded.store, clock.now())
         .with_snapshot(replayed.snapshot)
+        .with_deletions(queue.shared.deletions.clone())
         .with_feeds(queue.feeds(history))
         .with_ledger(Arc::clone(&queue.shared.ledger))
         .with_settings(settings)
@@ -96,6 +97,7 @@ pub async fn run_with(
         read_only_scripts: Worker::start("scripts-ro").map_err(no_thread)?,
         entries: Worker::start("entries").map_err(no_thread)?,
         snapshots,
+        deletions: queue.shared.deletions.clone(),
     };
     let driver = Driver::new(replica, io, queue, events, done, snapshot_events, options.pulse);
     driver.with_joins(joins).run(stop).await
@@ -136,6 +138,7 @@ async fn load(
 ) -> Result<(Loaded, History, Replayed, Option<Joining>), NodeError> {
     let incarnation = random_u64()?;
     let memory_limit = Arc::clone(&queue.shared.memory_limit);
+    let deletions = queue.shared.deletions.clone();
     let open = move || {
         let mut loaded = open_with(RealFs, &storage, incarnation, membership.clone(), true)?;
         let joining = auto_join.then(|| resume_joining(&storage.dir, membership, &mut loaded));
@@ -145,6 +148,10 @@ async fn load(
             history.set_budget(memory.limit.history_max_bytes());
         }
         let replayed = Replayed::apply(&loaded.storage, &mut loaded.store, &mut history)?;
+        for deletion in replayed.deletions.list() {
+            deletions.add(deletion);
+        }
+        deletions.open(&storage.dir);
         Ok((loaded, history, replayed, joining))
     };
     let mut opening = tokio::task::spawn_blocking(open);

@@ -30,7 +30,7 @@ use crate::raft::{HardState, NodeId, Term};
 use crate::storage::error::{Damage, DiskError, OpenError};
 use crate::storage::fs::{File, FrozenFs, Fs, RealFs, UNREADABLE};
 
-const NAME: &str = "raftline.identity";
+pub(in crate::storage) const NAME: &str = "raftline.identity";
 const MARKER_NAME: &str = "cluster-exists";
 const SIZE_MAX_BYTES: u64 = 4096;
 const TITLE: &str = "raftline data folder, format ";

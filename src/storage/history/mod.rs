@@ -8,6 +8,8 @@
 //! snapshots. It is given up before a write is rejected for lack of space, and when a snapshot does not fit. Segments
 //! that it holds cannot be reused, so each new one is zero-filled, which doubles the bytes written for the log.
 
+pub(super) mod deletions;
+pub(crate) mod files;
 pub(super) mod reader;
 
 use std::collections::BTreeMap;

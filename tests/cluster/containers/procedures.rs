@@ -74,11 +74,10 @@ fn a_pod_imports_a_file_and_undoes_a_deletion() {
         let [pod, ..] = &start_pods(engine);
         fs::write(engine.path("keys.jsonl"), r#"{"key":"old","value":"1"}"#).unwrap();
         kubectl(engine, pod, documented("< keys.jsonl"));
-        let revision = cli(pod, &["REV", "old"]);
         assert_eq!(cli(pod, &["FLUSHALL"]), "OK");
         assert_eq!(cli(pod, &["SET", "new", "2"]), "OK");
-        kubectl(engine, pod, &documented("--until").replace("4711", &revision));
-        kubectl(engine, pod, documented("< before.raftline"));
+        kubectl(engine, pod, documented("undo last --dry-run"));
+        kubectl(engine, pod, documented("undo last --yes"));
         assert_eq!(cli(pod, &["MGET", "old", "new"]), "1\n2");
     });
 }

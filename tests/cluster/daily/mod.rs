@@ -12,6 +12,7 @@ mod sizing;
 mod slots;
 mod status;
 mod transfer;
+mod undo;
 
 use std::fs;
 use std::process::{Command, Stdio};

@@ -177,7 +177,12 @@ impl Caller {
 
     /// The address in use.
     pub(in crate::cmd) fn address(&self) -> &str {
-        self.addresses.get(self.at).map_or("", String::as_str)
+        self.address_at(self.at)
+    }
+
+    /// The address at this position of its list.
+    pub(in crate::cmd) fn address_at(&self, at: usize) -> &str {
+        self.addresses.get(at).map_or("", String::as_str)
     }
 
     /// Whether there is a connection.

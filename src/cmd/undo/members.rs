@@ -1,0 +1,137 @@
+//! Asks the members of every shard for their bulk deletions, and for the history around one.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, bail};
+use tokio::runtime::Runtime;
+
+use super::files::RemoteFs;
+use crate::base::slot::SlotRange;
+use crate::base::words::printable;
+use crate::cmd::remote::{Caller, Reply, request};
+use crate::cmd::rewind::deleted_at;
+use crate::cmd::{Failure, NodeArguments, runtime, warn};
+use crate::kv::Deleted;
+use crate::storage::Deletion;
+
+/// The time limit for finding the members, including retries.
+const DISCOVERY_LIMIT: Duration = Duration::from_secs(30);
+/// How long one member may take to connect, or to list its deletions.
+const MEMBER_LIMIT: Duration = Duration::from_secs(5);
+
+/// The members of an unsharded cluster, or of one shard.
+pub(super) struct Members {
+    pub(super) slots: Option<SlotRange>,
+    /// All that any member lists, by revision. One that was rebuilt, or lags, lacks some.
+    pub(super) deletions: BTreeMap<u64, Deletion>,
+    /// The positions of the members that have sent their lists.
+    working: Vec<usize>,
+    caller: Caller,
+    runtime: Arc<Runtime>,
+}
+
+impl Members {
+    /// Fails unless a member of each shard replies.
+    pub(super) fn of_all_shards(nodes: &NodeArguments) -> Result<Vec<Members>, Failure> {
+        let runtime = Arc::new(runtime()?);
+        let mut caller = runtime.block_on(nodes.connect("undo", 0, DISCOVERY_LIMIT))?;
+        runtime.block_on(caller.discover_members());
+        let shards = runtime.block_on(caller.shards())?;
+        if shards.is_empty() {
+            return Ok(vec![Members::survey(caller, None, &runtime)?]);
+        }
+        let mut all = Vec::new();
+        for shard in &shards {
+            let context = || format!("the shard {}", shard.slots);
+            let caller = runtime
+                .block_on(caller.connect_shard(shard))
+                .with_context(context)?;
+            all.push(Members::survey(caller, Some(shard.slots), &runtime).with_context(context)?);
+        }
+        Ok(all)
+    }
+
+    fn survey(caller: Caller, slots: Option<SlotRange>, runtime: &Arc<Runtime>) -> Result<Members> {
+        let (mut deletions, mut working, mut problems) = (BTreeMap::new(), Vec::new(), Vec::new());
+        for at in 0..caller.address_count() {
+            match runtime.block_on(list(&caller, at)) {
+                Ok(listed) => {
+                    deletions.extend(listed.into_iter().map(|deletion| (deletion.revision, deletion)));
+                    working.push(at);
+                }
+                Err(error) => problems.push(format!("{}: {error:#}", caller.address_at(at))),
+            }
+        }
+        if working.is_empty() {
+            bail!("no member lists its deletions:\n{}", problems.join("\n"));
+        }
+        for problem in problems {
+            warn(format_args!("skipped {problem}"));
+        }
+        Ok(Members {
+            slots,
+            deletions,
+            working,
+            caller,
+            runtime: Arc::clone(runtime),
+        })
+    }
+
+    /// Replays the history of the first member that has this revision.
+    pub(super) fn deleted_at(&self, revision: u64) -> Result<Deleted> {
+        let mut problems = Vec::new();
+        for &at in &self.working {
+            match self.replay(at, revision) {
+                Ok(deleted) => {
+                    return deleted.with_context(|| format!("revision {revision} is not a bulk deletion"));
+                }
+                Err(error) => problems.push(format!("{}: {error:#}", self.caller.address_at(at))),
+            }
+        }
+        let problems = problems.join("\n");
+        bail!(
+            "no member can supply the history before revision {revision}; import a backup instead:\n{problems}"
+        )
+    }
+
+    fn replay(&self, at: usize, revision: u64) -> Result<Option<Deleted>> {
+        let link = self.runtime.block_on(self.caller.open_link(at, MEMBER_LIMIT))?;
+        let fs = RemoteFs::new(Arc::clone(&self.runtime), link);
+        deleted_at(&fs, revision).map_err(|error| fs.failure().map_or(error, |failure| anyhow!(failure)))
+    }
+}
+
+async fn list(caller: &Caller, at: usize) -> Result<Vec<Deletion>> {
+    let mut link = caller.open_link(at, MEMBER_LIMIT).await?;
+    let reply = link
+        .call(&request!["RAFT", "BACKUP", "DELETIONS"], Some(MEMBER_LIMIT))
+        .await?;
+    if reply.code() == Some(b"ERR") {
+        bail!(
+            "raftline undo needs a server of a later release than 0.1.3; on the node, use raftline backup --data-dir \
+             DIR --until WHEN, and import that file"
+        );
+    }
+    reply.into_list()?.into_iter().map(parse).collect()
+}
+
+/// A later release may add fields.
+fn parse(row: Reply) -> Result<Deletion> {
+    let mut fields = row.into_list()?.into_iter();
+    let mut next = || fields.next().context("a deletion has too few fields");
+    let number = |field: Reply| field.into_integer().map(i64::unsigned_abs);
+    let text = |field: Reply| {
+        field
+            .into_bytes()
+            .map(|text| printable(&String::from_utf8_lossy(&text)))
+    };
+    Ok(Deletion {
+        revision: number(next()?)?,
+        time_ms: number(next()?)?,
+        user: text(next()?)?,
+        command: text(next()?)?,
+        keys: number(next()?)?,
+    })
+}

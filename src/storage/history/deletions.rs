@@ -1,0 +1,143 @@
+//! The list of recent bulk deletions, for `raftline undo` and `STATUS`.
+//!
+//! A restart finds those after the snapshot again when it applies the log. So the list is saved only before a snapshot,
+//! and a deletion itself costs no I/O. Recovery does not depend on the file.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::base::lock;
+use crate::kv::{BulkDeletion, FeatureLevel, LogEntry, Store};
+use crate::storage::fs::{File, Fs, RealFs, durable_rename};
+
+const NAME: &str = "deletions.json";
+const TEMPORARY_NAME: &str = "deletions.json.tmp";
+const COUNT_MAX: usize = 1000;
+/// Far more than a full list takes.
+const FILE_MAX_BYTES: u64 = 4 << 20;
+
+/// An entry that deleted keys in bulk.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Deletion {
+    pub(crate) revision: u64,
+    /// Cluster time.
+    pub(crate) time_ms: u64,
+    pub(crate) user: String,
+    pub(crate) command: String,
+    pub(crate) keys: u64,
+}
+
+impl Deletion {
+    /// Describes the entry that `store` has just applied.
+    pub(crate) fn new(store: &Store, deletion: BulkDeletion, entry: Option<&Bytes>) -> Deletion {
+        let anonymous = if store.level() == FeatureLevel::BASE {
+            "(not recorded)"
+        } else {
+            "default"
+        };
+        Deletion {
+            revision: store.applied(),
+            time_ms: store.unix_ms(store.time_ms()),
+            user: entry
+                .and_then(LogEntry::user_of)
+                .unwrap_or_else(|| anonymous.into()),
+            command: deletion.command.into(),
+            keys: deletion.keys as u64,
+        }
+    }
+}
+
+/// Clones refer to the same list.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Deletions(Arc<Mutex<State>>);
+
+#[derive(Debug, Default)]
+struct State {
+    /// `None` until the node has loaded its state.
+    dir: Option<PathBuf>,
+    by_revision: BTreeMap<u64, Deletion>,
+    is_changed: bool,
+}
+
+impl Deletions {
+    /// Adds the list of an earlier process. The caller must hold the directory's lock.
+    pub(crate) fn open(&self, dir: &Path) {
+        let path = dir.join(NAME);
+        match read(&path) {
+            Ok(saved) => saved.into_iter().for_each(|deletion| self.add(deletion)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => {
+                tracing::warn!(%error, file = %path.display(), "ignoring the saved list of bulk deletions");
+            }
+        }
+        lock(&self.0).dir = Some(dir.into());
+    }
+
+    /// The data directory, once it is open.
+    pub(crate) fn dir(&self) -> Option<PathBuf> {
+        lock(&self.0).dir.clone()
+    }
+
+    /// A full list drops the smallest of its older half, so that routine deletions do not displace a flush.
+    pub(crate) fn add(&self, deletion: Deletion) {
+        let mut state = lock(&self.0);
+        state.is_changed = true;
+        let list = &mut state.by_revision;
+        list.insert(deletion.revision, deletion);
+        if list.len() > COUNT_MAX
+            && let Some(smallest) = list.values().take(COUNT_MAX / 2).min_by_key(|old| old.keys)
+        {
+            let revision = smallest.revision;
+            list.remove(&revision);
+        }
+    }
+
+    /// Drops those that a history which starts with the state at `earliest` cannot undo.
+    pub(crate) fn forget_through(&self, earliest: u64) {
+        lock(&self.0)
+            .by_revision
+            .retain(|revision, _| *revision > earliest);
+    }
+
+    /// Oldest first.
+    pub(crate) fn list(&self) -> Vec<Deletion> {
+        lock(&self.0).by_revision.values().cloned().collect()
+    }
+
+    pub(crate) fn latest(&self) -> Option<Deletion> {
+        lock(&self.0).by_revision.values().next_back().cloned()
+    }
+
+    /// Writes the list if it has gained a deletion. Only one thread may call this.
+    pub(crate) fn save(&self) {
+        let is_changed = std::mem::take(&mut lock(&self.0).is_changed);
+        if let Some(dir) = self.dir().filter(|_| is_changed)
+            && let Err(error) = write(&dir, &self.list())
+        {
+            tracing::warn!(%error, "failed to save the list of bulk deletions");
+            lock(&self.0).is_changed = true;
+        }
+    }
+}
+
+fn read(path: &Path) -> io::Result<Vec<Deletion>> {
+    let file = RealFs.open(path)?;
+    let mut text = vec![0; file.size_bytes()?.min(FILE_MAX_BYTES) as usize];
+    file.read_at(&mut text, 0)?;
+    Ok(serde_json::from_slice(&text)?)
+}
+
+fn write(dir: &Path, list: &[Deletion]) -> io::Result<()> {
+    let temporary = dir.join(TEMPORARY_NAME);
+    // A crash or a full disk may have left one.
+    RealFs.remove(&temporary).ok();
+    let mut file = RealFs.create(&temporary)?;
+    file.write_at(&serde_json::to_vec(list)?, 0)?;
+    file.sync_data()?;
+    durable_rename(&RealFs, &temporary, &dir.join(NAME))
+}
