@@ -208,7 +208,7 @@ pub(super) fn names_host(arguments: &[OsString]) -> bool {
 /// The error for an unknown option. For one of redis-cli, it names the equivalent.
 pub(super) fn unknown_option(option: &[u8]) -> Failure {
     let advice = match option {
-        b"-h" | b"-p" => "use --addr HOST:PORT, or see",
+        [b'-', b'h' | b'p', ..] => "use --addr HOST:PORT, or see",
         b"-n" => "use --db N, or see",
         b"-u" => "use --addr HOST:PORT, --db N and --user NAME, or see",
         b"-a" => "set RAFTLINE_PASSWORD, or see",

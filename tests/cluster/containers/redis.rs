@@ -72,7 +72,7 @@ fn fill_with_redis(engine: &Engine, installation: &Installation, volume: &str) {
     });
     for line in [
         "SET kept old",
-        "XADD events 1-1 a b",
+        "EVAL \"redis.call('XADD', 'events', '1-1', 'a', 'b') return 1\" 0",
         "SELECT 3",
         "SET session s EX 9999",
     ] {

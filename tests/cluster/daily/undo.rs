@@ -4,7 +4,7 @@ use std::fs;
 
 use support::client::Reply;
 use support::cluster::Cluster;
-use support::datasets::{assert_same, fill};
+use support::datasets::assert_same;
 use support::workload::{Writers, meanwhile, put};
 
 use super::{expect, run};
@@ -153,7 +153,16 @@ fn every_type_comes_back_unchanged() {
     let [flushed, reference] = clusters
         .each_ref()
         .map(|cluster| cluster.client_address(cluster.leader()));
-    fill(flushed);
+    let elements: String = (0..3000).map(|n| format!(" {n}")).collect();
+    let long = format!("RPUSH list{elements}");
+    let others = [
+        "SADD set a b",
+        "ZADD sorted 1.5 a inf b",
+        "HSET hash a 1 b 2",
+        "XADD stream 1-1 a 1",
+    ];
+    send(&clusters[0], &[&long, "SELECT 3", r#"SET "\xff" "\x00\xfe""#]);
+    send(&clusters[0], &others);
     let copy = format!("raftline backup all.raftline; raftline import --addr {reference} all.raftline");
     expect(&clusters[0], &copy, 0, &[]);
     expect(
