@@ -45,6 +45,9 @@ pub(super) struct Cluster {
     /// Whether the nodes that this run adds get their keys from a split.
     #[serde(skip)]
     awaits_split: bool,
+    /// Nodes that are known to be initial members of their shard.
+    #[serde(skip)]
+    founders: Vec<u64>,
 }
 
 /// A node that gets no more certificates. Its ID is not used again.
@@ -124,6 +127,7 @@ impl Cluster {
             forgotten: Vec::new(),
             extra_names: Vec::new(),
             awaits_split: false,
+            founders: Vec::new(),
         };
         let record = format!(
             "# `raftline init` reads this file for --add and --renew. If a node moves, update its host.\n\
@@ -164,6 +168,19 @@ impl Cluster {
             "{CLUSTER_FILE}: {:?} is not a valid cluster name",
             cluster.name
         );
+        let count = if cluster.auto_join { AUTO_JOIN_NODES_MIN } else { 1 };
+        let is_founder = |node: &&Node| {
+            cluster
+                .members(node.slots)
+                .take(count)
+                .any(|first| first.id == node.id)
+        };
+        cluster.founders = cluster
+            .nodes
+            .iter()
+            .filter(is_founder)
+            .map(|node| node.id)
+            .collect();
         let is_forgotten = |node: &Node| cluster.forgotten.iter().any(|forgotten| forgotten.id == node.id);
         cluster.nodes.retain(|node| !is_forgotten(node));
         cluster.users = files.read(USERS_FILE)?;
@@ -286,12 +303,15 @@ impl Cluster {
         let new = new.into_iter().next().context("no node ID is left")?;
         self.nodes.push(new.clone());
         self.forget(files, id)?;
-        if is_alone {
-            // A node that lists only itself would found an empty cluster, so it has to join.
+        let list = member_list(self.members(old.slots));
+        if !self
+            .members(old.slots)
+            .any(|node| self.founders.contains(&node.id))
+        {
+            // None of the others may have started yet. With the same list, they would all found an empty cluster.
             self.nodes.pop();
             self.auto_join = false;
         }
-        let list = member_list(self.members(old.slots));
         for name in self.members(old.slots).map(Node::configuration_file) {
             if files.path(&name).exists() {
                 let text = bundle::with_members(&files.read(&name)?, &list)

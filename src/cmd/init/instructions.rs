@@ -73,15 +73,18 @@ pub(super) fn replaced(
         true => remove + &add,
         false => add + &remove,
     };
-    let lists = match others.is_empty() {
-        true => format!(
-            "Last, so that a backup can be restored on node {}, replace `join = true` in its raftline.toml with:\n\
-             members = {}\n",
-            new.id,
-            member_list([new].into_iter())
-        ),
+    let mut lists = match others.is_empty() {
+        true => String::new(),
         false => copy_lists(files, &others),
     };
+    if cluster.members(old.slots).all(|node| node.id != new.id) {
+        lists += &format!(
+            "Once node {} is a member, replace `join = true` in its raftline.toml, so that a backup can be restored \
+             there:\nmembers = {}\n",
+            new.id,
+            member_list(others.iter().copied().chain([new]))
+        );
+    }
     format!(
         "{}\nThen, on this machine:\n  . {}{commands}\n\n{lists}\n\
          {ADMIN_FILE} has the new address. Give it to your clients in place of {}.\n\

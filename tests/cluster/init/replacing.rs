@@ -1,5 +1,7 @@
 //! Replaces nodes with the commands that `init` prints, and then restores a backup with the bundles that it leaves.
 
+use support::wait::{SOON, wait_for};
+
 use super::manual::example;
 use super::{CLI, Deployment};
 
@@ -14,10 +16,18 @@ impl Deployment {
         it
     }
 
-    /// Runs the commands for this machine, and returns their output.
-    fn follow(&self, instructions: &str) -> String {
-        let (_, steps) = instructions.split_once("on this machine:").unwrap();
-        self.sh(0, steps.split_once("\n\n").unwrap().0)
+    /// Runs the two commands for this machine. The leader rejects a change while a member that it needs is slow.
+    fn follow(&self, instructions: &str) {
+        let (_, steps) = instructions.split_once("on this machine:\n").unwrap();
+        let steps = Vec::from_iter(steps.lines().take_while(|line| !line.is_empty()));
+        assert_eq!(steps.len(), 3, "{instructions}");
+        for step in &steps[1..] {
+            let output = wait_for("responsive members", SOON, || {
+                let output = self.sh(0, &format!("{}; {step} || true", steps[0]));
+                (!output.contains("has not responded")).then_some(output)
+            });
+            assert_eq!(output, "OK", "{step}");
+        }
     }
 
     /// Stops all nodes, and starts these from a backup of the cluster or shard of node 1.
@@ -50,7 +60,7 @@ fn a_lost_machine_is_replaced_and_the_bundles_restore_without_it() {
     it.start(4);
     // The printed `RAFT ADD` must also work after the node has joined by itself.
     it.wait_for(&format!("{CLI} --addr $N4 GET b"), "kept");
-    assert_eq!(it.follow(&instructions), "OK\nOK");
+    it.follow(&instructions);
     it.wait_for(STATUS, "is healthy");
     it.sh(0, r#". prod/admin.env; [ "$RAFTLINE_ADDR" = "$N1,$N2,$N4" ]"#);
     it.sh(0, "grep -q 'an edit' prod/node-1/raftline.toml");
@@ -67,7 +77,7 @@ fn a_node_is_replaced_at_its_own_address() {
     it.wait_for(&format!("{CLI} SET c 1"), "OK");
     let instructions = it.sh(0, "raftline init --dir prod --replace 3 $N3");
     it.start(4);
-    assert_eq!(it.follow(&instructions), "OK\nOK");
+    it.follow(&instructions);
     it.assert_restored("$N3");
 }
 
@@ -78,7 +88,7 @@ fn a_running_node_of_a_shard_is_replaced_and_the_shard_is_restored() {
     let other_shard = it.sh(0, "cat prod/node-3/raftline.toml");
     let instructions = it.sh(0, "raftline init --dir prod --replace 2 $N5");
     it.start(5);
-    assert_eq!(it.follow(&instructions), "OK\nOK");
+    it.follow(&instructions);
     assert_eq!(it.sh(0, "cat prod/node-3/raftline.toml"), other_shard);
     it.wait_for(&format!("{CLI} --addr $N1 SET c 1"), "OK");
 
@@ -116,10 +126,23 @@ fn a_replacement_lists_no_node_alone_and_turns_join_off() {
     init(0, "--add c d");
     assert!(init(1, "--replace 4 c").contains("overlaps"));
     init(0, "--replace 4 e");
-    for id in [2, 3, 5] {
+    it.sh(0, "grep -x 'join = true' prod/node-5/raftline.toml");
+    for id in [2, 3] {
         let file = format!("prod/node-{id}/raftline.toml");
         let listed = it.sh(0, &format!("grep -oE 'id = .,|join = true' {file}"));
         assert_eq!(listed, "id = 2,\nid = 3,\nid = 5,");
         it.sh(0, &format!("raftline check-config {file}"));
     }
+}
+
+#[test]
+fn replacements_alone_cannot_found_a_cluster() {
+    let it = Deployment::new();
+    let init = |arguments: &str| it.sh(0, &format!("raftline init --dir prod {arguments}"));
+    init("a b c");
+    assert!(!init("--replace 1 d").contains("`join = true`"));
+    assert!(!init("--replace 2 e").contains("`join = true`"));
+    assert!(init("--replace 3 f").contains("`join = true`"));
+    let joining = it.sh(0, "grep -lx 'join = true' prod/node-*/raftline.toml");
+    assert_eq!(joining, "prod/node-6/raftline.toml");
 }
