@@ -245,7 +245,10 @@ impl Driver {
                     self.replica.measure_batch(began, ended);
                     self.replica.on_persisted();
                 }
-                Done::Adopted(last) => inputs.snapshots.push(SnapshotEvent::Adopted(last)),
+                Done::Adopted(last) => {
+                    self.queue.on_snapshot(last.index.0);
+                    inputs.snapshots.push(SnapshotEvent::Adopted(last));
+                }
                 Done::FreeSpace(bytes) => self.replica.on_free_space(bytes, &mut self.io),
                 Done::DiskSize(bytes) => self.replica.on_disk_size(bytes),
                 Done::History(extent) => self.queue.publish_history(extent),

@@ -136,6 +136,13 @@ impl Queue {
         self.shared.deletions.forget_through(extent.earliest.last.index.0);
     }
 
+    /// Without a history, nothing up to the latest snapshot can be undone.
+    pub(super) fn on_snapshot(&self, index: u64) {
+        if lock(&self.shared.history).is_none() {
+            self.shared.deletions.forget_through(index);
+        }
+    }
+
     pub(super) fn publish_blocking_keys(&self, counts: (usize, usize)) {
         *lock(&self.shared.blocking_keys) = counts;
     }
