@@ -6,6 +6,7 @@ import os
 import sys
 import threading
 import time
+import traceback
 from pathlib import Path
 
 import glide
@@ -41,7 +42,8 @@ def repeat(name, one_round):
             one_round(client, str(number))
             os.write(1, f"{name}\n".encode())
         except (redis.RedisError, redis.exceptions.RedisClusterException) as error:
-            print(f"{name}: {error!r}", file=sys.stderr)
+            calls = " > ".join(frame.name for frame in traceback.extract_tb(error.__traceback__))
+            print(f"{name}: {error!r} in {calls}", file=sys.stderr)
         time.sleep(0.1)  # Sets the rate of jobs and messages, which the other clients wait for.
 
 
