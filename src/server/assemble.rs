@@ -293,6 +293,7 @@ fn node_settings(config: &Config, extensions: &Extensions) -> node::Settings {
         auto_join: extensions.auto_join,
         founds_unanimously: extensions.is_from_init && !extensions.auto_join,
         join_secret: extensions.join_secret.clone(),
+        rejects_peers: extensions.rejects_peers,
         priority: extensions.priority,
         slots: extensions.slots,
         awaits_split: extensions.awaits_split,

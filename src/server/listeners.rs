@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use tokio::net::TcpListener;
 
 use super::ServerError;
-use crate::config::Settings;
+use crate::config::{Exposure, Settings};
 use crate::net::{self, ListenError};
 
 pub(super) struct Listeners {
@@ -26,14 +26,10 @@ impl Listeners {
             None => announce("listen.client", net::listen(&listen.client).await)?,
         };
         let more_clients = clients.collect::<Result<_, _>>()?;
-        let peer = if extensions.rejects_peers {
-            let peer = net::listen(&listen.peer).await;
-            let key = "listen.peer";
-            let peer = peer.map_err(|error| ServerError::Listen { key, error })?;
-            drop_all_packets(&peer).map_err(ServerError::Start)?;
-            peer
-        } else {
-            announce("listen.peer", net::listen(&listen.peer).await)?
+        let (key, peer) = ("listen.peer", net::listen(&listen.peer).await);
+        let peer = match extensions.rejects_peers {
+            true => peer.map_err(|error| ServerError::Listen { key, error })?,
+            false => announce(key, peer)?,
         };
         let admin = match &listen.admin {
             Some(address) => Some(announce("listen.admin", net::listen(address).await)?),
@@ -45,6 +41,11 @@ impl Listeners {
             peer,
             admin,
         })
+    }
+
+    pub(super) fn exposure(&self, has_peer_tls: bool) -> io::Result<Exposure> {
+        let (client, peer) = (self.client.local_addr()?, self.peer.local_addr()?);
+        Ok(Exposure::bound(client, peer, has_peer_tls))
     }
 }
 
@@ -62,14 +63,4 @@ fn announce(key: &'static str, bound: Result<TcpListener, ListenError>) -> Resul
         tracing::info!(%address, "{key}");
     }
     Ok(listener)
-}
-
-/// Makes a listener unreachable. A node needs a peer listener, but one without TLS would let any local process bypass
-/// the password. Only Linux has socket filters.
-pub(super) fn drop_all_packets(listener: &TcpListener) -> io::Result<()> {
-    let socket = socket2::SockRef::from(listener);
-    // The BPF instruction `ret #0`.
-    #[cfg(target_os = "linux")]
-    socket.attach_filter(&[socket2::SockFilter::new(0x06, 0, 0, 0)])?;
-    socket.take_error()?.map_or(Ok(()), Err)
 }

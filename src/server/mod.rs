@@ -50,7 +50,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::admin::{self, Metrics};
 use crate::client::Service;
-use crate::config::{Config, Exposure, Extensions, Settings};
+use crate::config::{Config, Extensions, Settings};
 use crate::logging::Logging;
 use crate::net::{ListenError, TlsError};
 use crate::node::{Node, NodeError};
@@ -174,14 +174,10 @@ async fn serve(
     );
     let budget = Budget::acquire(config, settings.extensions.slots.is_some()).map_err(ServerError::Start)?;
     let tls = Ports::open(config)?;
-    let Listeners {
-        client,
-        more_clients,
-        peer,
-        admin,
-    } = Listeners::bind(settings).await?;
-    let address = |listener: &TcpListener| listener.local_addr().map_err(ServerError::Start);
-    let exposure = Exposure::bound(address(&client)?, address(&peer)?, tls.peer.is_some());
+    let listeners = Listeners::bind(settings).await?;
+    let exposure = listeners
+        .exposure(tls.peer.is_some())
+        .map_err(ServerError::Start)?;
     for warning in config.warnings().iter().chain(&exposure.warnings(settings)) {
         tracing::warn!("{warning}");
     }
@@ -191,9 +187,9 @@ async fn serve(
     let parts = Parts {
         config: Arc::new(config.clone()),
         extensions: settings.extensions.clone(),
-        client,
-        more_clients,
-        peer,
+        client: listeners.client,
+        more_clients: listeners.more_clients,
+        peer: listeners.peer,
         stop: stop.clone(),
         watchdog: Watchdog::from_environment(),
         tls: tls.clone(),
@@ -204,12 +200,10 @@ async fn serve(
     let announcer = Arc::clone(&systemd);
     let node = running.node.clone();
     let reporter = tokio::spawn(async move { announcer.report(&node).await });
-    let (reloader, hangups) = (
-        Reloader::new(config_file, settings, exposure, tls, &running),
-        Notify::new(),
-    );
+    let reloader = Reloader::new(config_file, settings, exposure, tls, &running);
+    let hangups = Notify::new();
     let mut reloads = pin!(reloader.run(&hangups, logging, &systemd));
-    let mut ended = start_admin(running, admin, budget.admin, settings, stop.clone());
+    let mut ended = start_admin(running, listeners.admin, budget.admin, settings, stop.clone());
     let reason = loop {
         tokio::select! {
             ended = ended.as_mut() => return ended,

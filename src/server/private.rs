@@ -7,7 +7,7 @@ use std::thread;
 use anyhow::{Result, anyhow};
 use tokio_util::sync::CancellationToken;
 
-use super::{Budget, Parts, Ports, assemble, listeners, memory};
+use super::{Budget, Parts, Ports, assemble, memory};
 use crate::config::{Settings, Tls};
 use crate::net;
 use crate::systemd::Watchdog;
@@ -23,12 +23,13 @@ pub(crate) fn run_private(
         .build()?;
     let bind = || runtime.block_on(net::listen("127.0.0.1:0"));
     let (client, peer) = (bind()?, bind()?);
-    listeners::drop_all_packets(&peer)?;
+    let mut extensions = settings.extensions.clone();
+    extensions.rejects_peers = true;
     let (address, stop) = (client.local_addr()?, CancellationToken::new());
     let entered = runtime.enter();
     let running = assemble(Parts {
         config: Arc::new(settings.config.clone()),
-        extensions: settings.extensions.clone(),
+        extensions,
         client,
         more_clients: Vec::new(),
         peer,

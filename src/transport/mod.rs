@@ -285,6 +285,16 @@ impl Transport {
         members: Members,
         seed: u64,
     ) -> (Transport, EventReceiver) {
+        Transport::start_on(options, Some(listener), members, seed)
+    }
+
+    /// Like [`Transport::start`]. Without a listener, no peer can connect.
+    pub(crate) fn start_on(
+        options: Options,
+        listener: Option<TcpListener>,
+        members: Members,
+        seed: u64,
+    ) -> (Transport, EventReceiver) {
         options.check();
         let (events, receiver) = event::queue(options.events_max_bytes);
         let kill = CancellationToken::new();
@@ -313,7 +323,9 @@ impl Transport {
             drain: kill.child_token(),
             kill: kill.clone(),
         });
-        shared.tasks.spawn(inbound::accept(Arc::clone(&shared), listener));
+        if let Some(listener) = listener {
+            shared.tasks.spawn(inbound::accept(Arc::clone(&shared), listener));
+        }
         let transport = Transport {
             shared,
             _kill: kill.drop_guard(),

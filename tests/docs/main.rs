@@ -11,7 +11,7 @@
 //! | `bash` | Saved as a script, under the name that starts its second line |
 //! | `toml` starting with `[node]` | Parsed as a complete configuration |
 //! | `python`, `js`, `rust`, `ruby`, `php`, `go` | Found by name and run by `tests/cluster/init/manual.rs` |
-//! | `java`, `csharp`, `sh`, `text`, other `toml` | Not run here |
+//! | `java`, `csharp`, `sh`, `text`, `yaml`, other `toml` | Not run here |
 //!
 //! Port 7238 and `/var/lib/raftline` are replaced by the test node's port and data directory. A reply of the form
 //! `:47xx` stands for a number chosen by the node.
@@ -72,7 +72,7 @@ fn play(blocks: &[Block]) -> usize {
                 Config::parse(&block.place(), &block.lines.join("\n"), []).unwrap();
             }
             "python" | "js" | "rust" | "ruby" | "php" | "go" => continue,
-            "java" | "csharp" | "sh" | "text" | "toml" => continue,
+            "java" | "csharp" | "sh" | "text" | "toml" | "yaml" => continue,
             kind => panic!("{}: unknown kind of code block '{kind}'", block.place()),
         }
         played += 1;

@@ -11,11 +11,13 @@ mod volume;
 use std::env;
 use std::ffi::OsString;
 use std::net::SocketAddr;
+use std::os::unix::ffi::OsStringExt;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use sha2::{Digest, Sha256};
 
 use self::flags::{Flags, SUPPORTED};
@@ -27,6 +29,9 @@ use crate::storage::{is_inhabited, owner};
 
 /// `no` turns protected mode off by default. The image sets it, because Redis's and Valkey's images are built so.
 const PROTECTED_MODE_VARIABLE: &str = "RAFTLINE_PROTECTED_MODE";
+
+/// See [`restart`].
+const ARGUMENTS_VARIABLE: &str = "RAFTLINE_SERVER_ARGUMENTS";
 
 /// Stands for no peer port.
 const NO_PEERS: &str = "127.0.0.1:0";
@@ -41,7 +46,14 @@ pub(super) fn run(name: &str, arguments: &[OsString]) -> Result<(), Failure> {
         }
         _ => {}
     }
-    let flags = Flags::parse(arguments).map_err(Failure::Usage)?;
+    let flags = match env::var(ARGUMENTS_VARIABLE) {
+        Ok(encoded) if arguments.is_empty() => decode(&encoded).and_then(|hidden| Flags::parse(&hidden)),
+        _ => Flags::parse(arguments),
+    };
+    let flags = flags.map_err(Failure::Usage)?;
+    if flags.password.is_some() && !arguments.is_empty() {
+        return restart(name, arguments);
+    }
     let mut notes = Vec::new();
     let addresses = client_addresses(&flags, &mut notes).map_err(Failure::Usage)?;
     let settings = settings(&flags, addresses).map_err(Failure::Usage)?;
@@ -60,15 +72,32 @@ pub(super) fn run(name: &str, arguments: &[OsString]) -> Result<(), Failure> {
     } else if prepare::run(&flags, &settings)? {
         // A new process image starts without the private node's memory.
         drop(logging);
-        let error = Command::new(env::current_exe()?)
-            .arg0(name)
-            .args(arguments)
-            .exec();
-        return Err(anyhow!(error).context("cannot restart").into());
+        return restart(name, arguments);
     }
     notes.extend(ineffective(&flags, &settings));
     notes.iter().for_each(warn);
     serve::run_node(None, &settings, logging)
+}
+
+/// Replaces this process with one that has the arguments in its environment, because every local user can read a
+/// command line.
+fn restart(name: &str, arguments: &[OsString]) -> Result<(), Failure> {
+    let mut command = Command::new(env::current_exe()?);
+    if !arguments.is_empty() {
+        let encoded = arguments
+            .iter()
+            .map(|one| BASE64_STANDARD.encode(one.as_encoded_bytes()));
+        command.env(ARGUMENTS_VARIABLE, Vec::from_iter(encoded).join(","));
+    }
+    Err(anyhow!(command.arg0(name).exec())
+        .context("cannot restart")
+        .into())
+}
+
+fn decode(encoded: &str) -> Result<Vec<OsString>> {
+    let decode = |one| BASE64_STANDARD.decode(one).map(OsString::from_vec);
+    let arguments: Result<_, _> = encoded.split(',').map(decode).collect();
+    arguments.context(ARGUMENTS_VARIABLE)
 }
 
 /// Several nodes would found an empty cluster.

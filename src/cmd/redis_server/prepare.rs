@@ -28,6 +28,7 @@ use crate::cmd::{runtime, warn};
 use crate::config::Settings;
 use crate::kv::{FeatureLevel, Policy};
 use crate::server;
+use crate::storage::is_inhabited;
 
 /// In the data directory: the eviction flags that were applied last. It is absent until there are any, and empty while
 /// they are being changed.
@@ -46,14 +47,20 @@ pub(super) fn run(flags: &Flags, settings: &Settings) -> Result<bool> {
             dir.display()
         )
     })?;
-    let is_first_start = match fs::read_dir(data_dir) {
+    let is_empty = match fs::read_dir(data_dir) {
         Ok(mut entries) => entries.next().is_none(),
         Err(error) if error.kind() == ErrorKind::NotFound => true,
         Err(error) => return Err(error).context(format!("cannot list {}", data_dir.display())),
     };
     let files = RedisFiles::find(dir);
-    if is_first_start {
+    if !is_inhabited(data_dir) {
         if let Some(dump) = files?.complete_dump()? {
+            ensure!(
+                is_empty,
+                "cannot load {} into {}, which has other files; use a data directory that does not exist yet",
+                dump.display(),
+                data_dir.display()
+            );
             let loaded = load(dump, flags, settings);
             loaded.with_context(|| format!("cannot load {}", dump.display()))?;
             return Ok(true);

@@ -52,6 +52,8 @@ pub struct Settings {
     pub(crate) founds_unanimously: bool,
     /// The contents of `cluster.secret_file`.
     pub(crate) join_secret: Option<JoinSecret>,
+    /// The node closes its peer listener, on which a local process could bypass the password.
+    pub(crate) rejects_peers: bool,
     /// `node.priority`. Public for the simulator only.
     #[doc(hidden)]
     pub priority: u32,

@@ -70,7 +70,8 @@ pub async fn run_with(
     let raft = replayed.resume(options.raft, loaded.recovered, clock.now().ticks);
     let restored = Founding::new(identity.cluster_id, &loaded.store).restored(&raft);
     let members = Members::of(&raft, raft.membership().clone()).with_restored(restored);
-    let (transport, events) = Transport::start(options.transport, listener, members, random_u64()?);
+    let listener = Some(listener).filter(|_| !settings.rejects_peers);
+    let (transport, events) = Transport::start_on(options.transport, listener, members, random_u64()?);
     let transport = Arc::new(transport);
     let joins = auto_join.then(|| JoinIo::start(&transport, dir, settings.join_secret.clone()));
     queue.shared.health_check.directory.map().awaits_split = settings.awaits_split;

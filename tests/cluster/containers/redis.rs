@@ -136,9 +136,16 @@ fn a_redis_volume_is_loaded_once_and_whole_and_serves_celery_and_bullmq() {
             b"\x01v\xff",
             &[0; 8],
         ];
-        fs::write(&path, long_key.concat()).unwrap();
-        fails(engine, spec(engine), 1, "keys that raftline cannot store");
+        let other = service(engine, "other", &[]);
+        fs::write(engine.path("other/dump.rdb"), long_key.concat()).unwrap();
+        fails(engine, other, 1, "keys that raftline cannot store");
         fs::write(&path, &dump).unwrap();
+
+        let mut beside = spec(engine);
+        beside
+            .variables
+            .insert("RAFTLINE_NODE__DATA_DIR".into(), "/data".into());
+        fails(engine, beside, 1, "which has other files");
 
         let loading = engine.start(spec(engine));
         let staging = engine.path("data/raftline.loading/raftline.identity");
@@ -215,14 +222,16 @@ fn flags_mean_what_they_do_in_redis() {
         command.push("--bind 127.0.0.1 redis -192.0.2.200");
         let node = up(engine, spec(engine, &command), "redis-cli -a pw -e dbsize");
         check_clients(&node);
+        assert_eq!(
+            shell(&node, "tr -d '\\0' </proc/1/cmdline").unwrap(),
+            "redis-server"
+        );
         let expected = "maxmemory\n67108864\nmaxmemory-policy\nvolatile-lru";
         assert_eq!(shell(&node, memory).unwrap(), expected);
         shell(&node, "RAFTLINE_PASSWORD=pw raftline status").unwrap();
-        // The peer port, which would need no password, does not complete a connection.
-        let listening = "grep ' 0100007F:.* 0A ' /proc/net/tcp | grep -v :18EB | cut -d: -f3 | cut -c-4";
-        let peer = u16::from_str_radix(&shell(&node, listening).unwrap(), 16).unwrap();
-        let dial = format!("timeout 0.5 bash -c ': </dev/tcp/127.0.0.1/{peer}'; echo $?");
-        assert_eq!(shell(&node, &dial).unwrap(), "124");
+        // A peer port would need no password. 18EB is the client port, and 0A the state of a listener.
+        let others = "cat /proc/net/tcp* | grep ' 0A ' | grep -vc :18EB || true";
+        assert_eq!(shell(&node, others).unwrap(), "0");
         node.stop();
 
         let line = "exec valkey-server --save '' --requirepass \"$UNSET\" --maxmemory-policy allkeys-lru \
