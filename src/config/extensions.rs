@@ -71,7 +71,8 @@ pub struct Extensions {
     pub(super) login_timeout: Option<Duration>,
     /// Set by `raftline dev` on the command line. It has no key, so that no configuration can enable faults.
     pub(crate) faults_from_stdin: bool,
-    /// Set by `redis-server --bind`. Unless it is empty, these addresses are bound in place of `listen.client`.
+    /// Set by `redis-server --bind`. Unless it is empty, these addresses are bound in place of `listen.client`, and
+    /// clients are served only once the data is loaded.
     pub(crate) client_addresses: Vec<SocketAddr>,
     /// Set by `redis-server` for a node without peers: nothing can connect to `listen.peer`.
     pub(crate) rejects_peers: bool,

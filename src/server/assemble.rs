@@ -9,7 +9,7 @@ use futures::FutureExt;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::metrics::metrics;
 use super::{Health, Parts, Running, ServerError, departure, files, resources};
@@ -89,19 +89,15 @@ pub(super) fn assemble(parts: Parts) -> Running {
     let (stop_clients, stop_node) = (CancellationToken::new(), CancellationToken::new());
     let census = client::serve_census(Arc::clone(&service), config.node.id, stop_node.clone());
     tokio::spawn(census);
-    let clients = tokio::spawn(client::serve_bounded(
-        client,
-        more_clients,
-        Arc::clone(&service),
-        budget.rejected,
-        stop_clients.clone(),
-    ));
+    let (shared, shutdown) = (Arc::clone(&service), stop_clients.clone());
+    let serving = client::serve_bounded(client, more_clients, shared, budget.rejected, shutdown);
+    let (clients, closed) = start_clients(serving, &extensions, &stop_clients);
     let options = node_options(&config, &extensions, watchdog, tls.peer);
     let loading = founding::announce_data(&peer, &options);
     let (dir, stopping) = (config.node.data_dir.clone(), stop_node.clone());
     let link_shards = shard_linker(&node, &extensions, stop_node.clone());
     let started = move |made: Arc<Transport>| {
-        drop(loading);
+        drop((loading, closed));
         founding::remember_cluster(&made, dir, stopping);
         made.limit_descriptors(budget.peers);
         link_shards(Arc::clone(transport.get_or_init(|| made)));
@@ -125,6 +121,22 @@ pub(super) fn assemble(parts: Parts) -> Running {
         health,
         ended: Box::pin(ended),
     }
+}
+
+/// Under the name `redis-server`, clients wait until the guard is dropped. Health checks for Redis take PONG as proof
+/// that the data is loaded, but a node replies to PING at any time.
+fn start_clients(
+    serving: impl Future<Output = ()> + Send + 'static,
+    extensions: &Extensions,
+    stop: &CancellationToken,
+) -> (JoinHandle<()>, Option<DropGuard>) {
+    let open = stop.child_token();
+    let closed = Some(open.clone().drop_guard()).filter(|_| !extensions.client_addresses.is_empty());
+    let clients = tokio::spawn(async move {
+        open.cancelled().await;
+        serving.await;
+    });
+    (clients, closed)
 }
 
 /// Returns the function that starts the contact with other shards.

@@ -25,6 +25,7 @@ pub(crate) fn run_private(
     let (client, peer) = (bind()?, bind()?);
     let mut extensions = settings.extensions.clone();
     extensions.rejects_peers = true;
+    extensions.client_addresses.clear();
     let (address, stop) = (client.local_addr()?, CancellationToken::new());
     let entered = runtime.enter();
     let running = assemble(Parts {

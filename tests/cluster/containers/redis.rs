@@ -164,7 +164,7 @@ fn a_redis_volume_is_loaded_once_and_whole_and_serves_celery_and_bullmq() {
         shell(&node, "redis-cli set kept new; redis-cli -n 3 del session").unwrap();
         node.stop();
 
-        let node = up(engine, spec(engine), "redis-cli -e --raw incr ping");
+        let node = up(engine, spec(engine), "redis-cli ping | grep PONG");
         assert_eq!(shell(&node, read).unwrap(), "new\n1");
         assert_eq!(fs::read(&path).unwrap(), dump);
         assert_eq!(fs::metadata(engine.path("data/raftline")).unwrap().uid(), 999);
