@@ -43,6 +43,7 @@ pub(crate) use acl::auth::LimitsByUser;
 pub use acl::auth::User;
 pub(crate) use acl::exact::exact_rules;
 pub use acl::password::PasswordHash;
+pub(crate) use acl::password::sha256_hex;
 pub use acl::rule::Rule;
 pub(crate) use census::{STANDALONE_NODE_ID_MAX, serve_census};
 pub(crate) use commands::concerns_all_shards;

@@ -16,7 +16,7 @@ use crate::config::{ConfigError, LogFormat, Settings};
 use crate::logging::{Logging, print_error};
 use crate::node::NodeError;
 use crate::server::{self, ServerError};
-use crate::storage::{OpenError, is_inhabited, owner};
+use crate::storage::{OpenError, has_node_data, owner};
 use crate::systemd::Systemd;
 
 /// Arguments of `raftline serve`.
@@ -72,10 +72,10 @@ pub(super) fn run(arguments: &Arguments, faults_from_stdin: bool) -> Result<(), 
 
 /// Warns if a new node is about to start empty beside Redis's files.
 fn mention_redis_data(data_dir: &Path) {
-    let Some(files) = RedisFiles::find(data_dir)
-        .ok()
-        .filter(|_| !is_inhabited(data_dir))
-    else {
+    if has_node_data(data_dir) {
+        return;
+    }
+    let Ok(files) = RedisFiles::find(data_dir) else {
         return;
     };
     match files.complete_dump() {

@@ -118,6 +118,7 @@ pub(crate) use ops::scope::Scope;
 pub(crate) use ops::script::{Reporting, ScriptAction, ScriptRequest};
 pub(crate) use ops::statement::{Get, Mutation, Read, Set, Statement, Watch};
 pub(crate) use reply::double::format_double;
+pub(crate) use reply::integer;
 pub(crate) use reply::shape::{REPLY_DEPTH_MAX, Shape};
 pub(crate) use sizes::SizeLimits;
 pub(crate) use snapshot::Content;

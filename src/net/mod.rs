@@ -62,7 +62,7 @@ pub async fn listen(address: &str) -> Result<TcpListener, ListenError> {
 
 /// Prefers IPv4: `localhost` often resolves to ::1 first, and clients of 127.0.0.1 could then not connect. Only one
 /// address is tried, so that a node's address does not depend on which ports are in use.
-fn preferred(found: impl Iterator<Item = SocketAddr>) -> Option<SocketAddr> {
+pub(crate) fn preferred(found: impl Iterator<Item = SocketAddr>) -> Option<SocketAddr> {
     found.min_by_key(SocketAddr::is_ipv6)
 }
 

@@ -129,9 +129,12 @@ fn start_clients(
     serving: impl Future<Output = ()> + Send + 'static,
     extensions: &Extensions,
     stop: &CancellationToken,
-) -> (JoinHandle<()>, Option<DropGuard>) {
+) -> (JoinHandle<()>, DropGuard) {
     let open = stop.child_token();
-    let closed = Some(open.clone().drop_guard()).filter(|_| !extensions.client_addresses.is_empty());
+    if extensions.client_addresses.is_empty() {
+        open.cancel();
+    }
+    let closed = open.clone().drop_guard();
     let clients = tokio::spawn(async move {
         open.cancelled().await;
         serving.await;

@@ -1,11 +1,10 @@
 //! Translates `ACL SETUSER` and `ACL DELUSER` into writes. Passwords are hashed here, so they never leave this node.
 
 use bytes::Bytes;
-use sha2::{Digest, Sha256};
 
 use super::auth::Users;
 use super::key_patterns;
-use super::password::PasswordHash;
+use super::password::{PasswordHash, sha256_hex};
 use super::rule::Rule;
 use crate::base::escape::excerpt;
 use crate::client::commands::administration::UserChange;
@@ -92,8 +91,8 @@ fn invalid_rule(at: usize, text: &[u8], problem: &str) -> Error {
 fn parse_rule(text: &[u8]) -> Result<Vec<UserRule>, &'static str> {
     let rule = match text {
         [b'>'] => return Err("the password is empty"),
-        [b'>', password @ ..] => UserRule::AddPassword(sha256(password)),
-        [b'<', password @ ..] => UserRule::RemovePassword(sha256(password)),
+        [b'>', password @ ..] => UserRule::AddPassword(sha256_hex(password).into()),
+        [b'<', password @ ..] => UserRule::RemovePassword(sha256_hex(password).into()),
         [b'#', hash @ ..] => UserRule::AddPassword(parse_hash(hash)?),
         [b'!', hash @ ..] => UserRule::RemovePassword(parse_hash(hash)?),
         [b'~', pattern @ ..] => UserRule::Key(parse_pattern(pattern)?),
@@ -198,12 +197,4 @@ fn parse_hash(hash: &[u8]) -> Result<Bytes, &'static str> {
         Some(_) if is_canonical => Ok(Bytes::copy_from_slice(hash)),
         _ => Err("a hash must be 64 lowercase hexadecimal digits, or come from raftline hash-password"),
     }
-}
-
-fn sha256(password: &[u8]) -> Bytes {
-    let digits: Vec<String> = Sha256::digest(password)
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect();
-    digits.concat().into()
 }

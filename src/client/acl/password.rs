@@ -115,6 +115,12 @@ impl Argon2id {
     }
 }
 
+/// The text that [`PasswordHash::parse`] reads as the SHA-256 hash of this password.
+pub(crate) fn sha256_hex(password: &[u8]) -> String {
+    let digest = Sha256::digest(password);
+    Vec::from_iter(digest.iter().map(|byte| format!("{byte:02x}"))).concat()
+}
+
 impl PartialEq for PasswordHash {
     fn eq(&self, other: &PasswordHash) -> bool {
         match (&self.0, &other.0) {

@@ -4,7 +4,7 @@ use std::fmt::Write;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::base::words::{counted, printable};
-use crate::kv::{Error, Reply};
+use crate::kv::{Error, Reply, integer};
 use crate::node::{Member, MemberProgress, Role, Status, Versions};
 use crate::raft::Index;
 use crate::storage::HistoryExtent;
@@ -197,7 +197,6 @@ pub(super) fn wait_reply(replicas: i64, is_synced: bool, service: &Service) -> R
 
 /// MEMORY STATS: those of Redis's figures that are known here. The resident size stands for the allocated memory.
 fn memory_stats(status: &Status, service: &Service) -> Response {
-    let integer = |number: u64| Reply::Integer(i64::try_from(number).unwrap_or(i64::MAX));
     let per_key = status.bytes.checked_div(status.keys).unwrap_or(0);
     let mut stats = vec![
         ("keys.count", integer(status.keys)),

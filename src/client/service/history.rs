@@ -13,7 +13,7 @@ use super::registry::Client;
 use crate::base::lock;
 use crate::client::commands::{HistoryQuery, err};
 use crate::client::protocol::reply::value;
-use crate::kv::{Code, Error, Reply};
+use crate::kv::{Code, Error, Reply, integer};
 use crate::storage::{Deletion, Deletions, history_files};
 
 /// The threads that read files at one time.
@@ -85,10 +85,6 @@ impl HistoryServer {
             result => result.map_err(|error| err(format!("cannot read the history: {error}"))),
         }
     }
-}
-
-fn integer(number: u64) -> Reply {
-    Reply::Integer(i64::try_from(number).unwrap_or(i64::MAX))
 }
 
 fn row(deletion: Deletion) -> Reply {

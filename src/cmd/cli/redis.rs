@@ -14,6 +14,7 @@ use tokio::runtime::Runtime;
 
 use super::print::{self, Style};
 use super::{INPUT_MAX_BYTES, SCRIPT_TIME, Shell, TIMEOUT, input, prompt, read_argument};
+use crate::base::address::split_address;
 use crate::base::escape::excerpt;
 use crate::cmd::remote::{Caller, Link, Reply, Request, name, request};
 use crate::cmd::transfer::redis::Url;
@@ -100,7 +101,7 @@ impl Options {
             Some(rest) => Url::parse(&format!("redis{rest}"))?,
             None => Url::parse(text)?,
         };
-        let (host, port) = url.address().rsplit_once(':').unwrap_or_default();
+        let (host, port) = split_address(url.address());
         (self.host, self.port) = (host.into(), port.parse()?);
         self.database = url.database().unwrap_or(self.database);
         self.tls = url.tls_client(None)?;

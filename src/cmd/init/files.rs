@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 
+use crate::storage::fs::{RealFs, durable_rename};
+
 pub(super) struct Files {
     root: PathBuf,
     new: Vec<(PathBuf, String)>,
@@ -87,8 +89,7 @@ impl Files {
         }
         result?;
         for (from, to) in &self.renamed {
-            fs::rename(from, to)
-                .and_then(|()| File::open(to.parent().unwrap_or(&self.root))?.sync_all())
+            durable_rename(&RealFs, from, to)
                 .with_context(|| format!("cannot rename {} to {}", from.display(), to.display()))?;
         }
         Ok(())

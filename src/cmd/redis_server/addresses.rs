@@ -5,6 +5,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddr
 
 use anyhow::{Context, Result, ensure};
 
+use crate::net::preferred;
+
 /// Resolves the values of `--bind`. One that starts with `-` is left out if this machine lacks the address.
 pub(super) fn resolve(bind: &[String], port: u16) -> Result<Vec<SocketAddr>> {
     let mut addresses = Vec::new();
@@ -18,7 +20,7 @@ pub(super) fn resolve(bind: &[String], port: u16) -> Result<Vec<SocketAddr>> {
             host => host,
         };
         let found = (host, port).to_socket_addrs().ok();
-        match found.and_then(|found| found.min_by_key(SocketAddr::is_ipv6)) {
+        match found.and_then(preferred) {
             Some(address) if is_optional && !is_available(address) => {}
             None if is_optional => {}
             found => addresses.push(found.with_context(|| format!("--bind: cannot resolve {host}"))?),

@@ -18,14 +18,14 @@ use std::process::Command;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use sha2::{Digest, Sha256};
 
 use self::flags::{Flags, SUPPORTED};
 pub(super) use self::volume::RedisFiles;
 use super::{Failure, PORT, serve, tell, warn};
+use crate::client::sha256_hex;
 use crate::config::Settings;
 use crate::logging::Logging;
-use crate::storage::{is_inhabited, owner};
+use crate::storage::{has_node_data, owner};
 
 /// `no` turns protected mode off by default. The image sets it, because Redis's and Valkey's images are built so.
 const PROTECTED_MODE_VARIABLE: &str = "RAFTLINE_PROTECTED_MODE";
@@ -60,7 +60,7 @@ pub(super) fn run(name: &str, arguments: &[OsString]) -> Result<(), Failure> {
     let logging = Logging::start(&settings.config.log).map_err(Failure::usage)?;
     let cluster = &settings.config.cluster;
     if cluster.join || settings.extensions.auto_join || cluster.members.len() > 1 {
-        if !cluster.join && !is_inhabited(&settings.config.node.data_dir) {
+        if !cluster.join && !has_node_data(&settings.config.node.data_dir) {
             reject_redis_data(&flags)?;
         }
         // The cluster has the data and the eviction settings.
@@ -160,7 +160,7 @@ fn settings(flags: &Flags, addresses: Vec<SocketAddr>) -> Result<Settings> {
             is_unset("RAFTLINE_AUTH__USERS"),
             "RAFTLINE_AUTH__USERS would override --requirepass; add users with RAFTLINE_AUTH__USERS_FILE"
         );
-        let hash = Vec::from_iter(Sha256::digest(password).iter().map(|byte| format!("{byte:02x}"))).concat();
+        let hash = sha256_hex(password);
         text += &format!(
             "auth.users = [{{ name = 'default', password_hash = '{hash}', keys = ['*'], commands = ['+all'] }}]"
         );

@@ -13,9 +13,8 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 use std::{env, thread};
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use ring::rand::{SecureRandom, SystemRandom};
 use rustix::fs::{FlockOperation, flock};
 use tokio::runtime::Runtime;
 
@@ -28,7 +27,8 @@ use crate::cmd::{runtime, warn};
 use crate::config::Settings;
 use crate::kv::{FeatureLevel, Policy};
 use crate::server;
-use crate::storage::is_inhabited;
+use crate::storage::fs::{Fs, RealFs, durable_rename};
+use crate::storage::has_node_data;
 
 /// In the data directory: the eviction flags that were applied last. It is absent until there are any, and empty while
 /// they are being changed.
@@ -53,7 +53,7 @@ pub(super) fn run(flags: &Flags, settings: &Settings) -> Result<bool> {
         Err(error) => return Err(error).context(format!("cannot list {}", data_dir.display())),
     };
     let files = RedisFiles::find(dir);
-    if !is_inhabited(data_dir) {
+    if !has_node_data(data_dir) {
         if let Some(dump) = files?.complete_dump()? {
             ensure!(
                 is_empty,
@@ -117,9 +117,7 @@ fn load(dump: &Path, flags: &Flags, settings: &Settings) -> Result<()> {
         // Only now, so that the limit cannot fail the import.
         node.apply(flags, &staging)
     })?;
-    let parent = data_dir.parent().filter(|parent| !parent.as_os_str().is_empty());
-    fs::rename(&staging, data_dir)
-        .and_then(|()| File::open(parent.unwrap_or(Path::new(".")))?.sync_all())
+    durable_rename(&RealFs, &staging, data_dir)
         .with_context(|| format!("cannot rename {}", staging.display()))
 }
 
@@ -137,8 +135,7 @@ fn with_private_node(
     work: &(dyn Fn(&mut PrivateNode) -> Result<()> + Sync),
 ) -> Result<()> {
     let mut secret = [0; 24];
-    let filled = SystemRandom::new().fill(&mut secret);
-    filled.map_err(|_| anyhow!("the system has no source of randomness"))?;
+    getrandom::fill(&mut secret).context("cannot get random bytes")?;
     let password = BASE64_STANDARD.encode(secret);
     let mut settings = settings.clone();
     settings.config.node.data_dir = data_dir.into();
@@ -218,7 +215,7 @@ impl PrivateNode {
             let mut file = File::create(data_dir.join(APPLIED_NAME))?;
             file.write_all(text.as_bytes())?;
             file.sync_all()?;
-            File::open(data_dir)?.sync_all()
+            RealFs.sync_dir(data_dir)
         };
         let context = || format!("cannot write {APPLIED_NAME} in {}", data_dir.display());
         record("").with_context(context)?;

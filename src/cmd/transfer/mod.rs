@@ -42,7 +42,7 @@ mod spool;
 mod staging;
 mod stream;
 mod stream_reader;
-mod tally;
+pub(super) mod tally;
 #[cfg(test)]
 mod tests;
 mod users;

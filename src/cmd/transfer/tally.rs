@@ -97,6 +97,6 @@ impl Tally {
     }
 }
 
-pub(super) fn keys(count: u64) -> String {
+pub(in crate::cmd) fn keys(count: u64) -> String {
     counted(HumanCount(count), "key")
 }

@@ -14,15 +14,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
-use indicatif::HumanCount;
 
 use self::choice::{Choice, Id, Listing, choose};
 use self::members::Members;
 use super::rewind::within_memory;
 use super::transfer::extract::Extract;
+use super::transfer::tally::keys;
 use super::{Failure, NodeArguments, positive_duration, progress, tell};
 use crate::base::escape::excerpt;
-use crate::base::words::counted;
 use crate::kv::DbIndex;
 
 const NOT_RESTORED: &str = "nothing was restored";
@@ -107,10 +106,6 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     }
     let count = extract.import(&arguments.nodes, false)?;
     tell(format_args!("restored {}", keys(count)))
-}
-
-fn keys(count: u64) -> String {
-    counted(HumanCount(count), "key")
 }
 
 /// Collects the deleted keys, and the lines that describe them. Memory holds one state at a time.

@@ -95,8 +95,7 @@ fn selections(before: &Store, write: &Write) -> BTreeMap<DbIndex, Selection> {
 /// Visits the commands of a write in order, including those of a transaction and of the scripts in it.
 fn visit_steps(write: &Mutation, visit: &mut dyn FnMut(&Mutation)) {
     if let Some(effects) = write.as_op::<Effects>() {
-        effects.writes.parsed().iter().for_each(&mut *visit);
-        effects.writes.rest().for_each(|step| visit(&step));
+        effects.writes.iter().for_each(|step| visit(&step));
     } else if let Mutation::Transaction { steps, .. } = write {
         for step in steps.iter().filter_map(Statement::mutation) {
             visit_steps(step, visit);

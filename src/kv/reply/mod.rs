@@ -213,6 +213,6 @@ pub(super) fn wrong_type() -> Error {
 }
 
 /// Counts, lengths and indexes are far below 2^63.
-pub(super) fn integer(number: impl TryInto<i64>) -> Reply {
+pub(crate) fn integer(number: impl TryInto<i64>) -> Reply {
     Reply::Integer(number.try_into().unwrap_or(i64::MAX))
 }

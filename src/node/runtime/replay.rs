@@ -16,22 +16,21 @@ use crate::storage::{self, Deletion, Deletions, Storage};
 pub(super) struct Replayed {
     /// The state before them.
     pub(super) snapshot: Summary,
-    pub(super) deletions: Deletions,
     last: Option<EntryId>,
     bytes: u64,
     memberships: Vec<Entry>,
 }
 
 impl Replayed {
-    /// Advances `store` and `history`, which must be those of the snapshot.
+    /// Advances `store` and `history`, which must be those of the snapshot. Adds to `deletions`.
     pub(super) fn apply<F: Fs>(
         storage: &Storage<F>,
         store: &mut Store,
         history: &mut History,
+        deletions: &Deletions,
     ) -> Result<Replayed, NodeError> {
         let mut replayed = Replayed {
             snapshot: Summary::of(store),
-            deletions: Deletions::default(),
             last: None,
             bytes: 0,
             memberships: Vec::new(),
@@ -59,9 +58,7 @@ impl Replayed {
             }
             store.record_changes(history);
             if let Some(deletion) = store.take_garbage().and_then(|garbage| garbage.bulk_deletion()) {
-                replayed
-                    .deletions
-                    .add(Deletion::new(store, deletion, command.as_ref()));
+                deletions.add(Deletion::new(store, deletion, command.as_ref()));
             }
             Ok::<(), NodeError>(())
         })?;
@@ -90,7 +87,12 @@ impl<F: Fs> Loaded<F> {
     ) -> Result<(Loaded<F>, Resume), NodeError> {
         let mut loaded = open_with(fs, options, incarnation, membership, true)?;
         let mut history = History::new(loaded.store.applied());
-        let replayed = Replayed::apply(&loaded.storage, &mut loaded.store, &mut history)?;
+        let replayed = Replayed::apply(
+            &loaded.storage,
+            &mut loaded.store,
+            &mut history,
+            &Deletions::default(),
+        )?;
         let resume = move |options, recovered, now| replayed.resume(options, recovered, now);
         Ok((loaded, Box::new(resume)))
     }
@@ -204,7 +206,13 @@ mod tests {
         fs.crash(1);
         let mut loaded = open_with(fs.clone(), &options(), 1, members(1), true).unwrap();
         let mut history = History::new(loaded.store.applied());
-        let replayed = Replayed::apply(&loaded.storage, &mut loaded.store, &mut history).unwrap();
+        let replayed = Replayed::apply(
+            &loaded.storage,
+            &mut loaded.store,
+            &mut history,
+            &Deletions::default(),
+        )
+        .unwrap();
         let raft = replayed.resume(raft::Options::new(NodeId(1), 1), loaded.recovered, Ticks(0));
         (raft, loaded.store, history)
     }

@@ -148,10 +148,7 @@ async fn load(
         if let Some(memory) = memory_limit.get() {
             history.set_budget(memory.limit.history_max_bytes());
         }
-        let replayed = Replayed::apply(&loaded.storage, &mut loaded.store, &mut history)?;
-        for deletion in replayed.deletions.list() {
-            deletions.add(deletion);
-        }
+        let replayed = Replayed::apply(&loaded.storage, &mut loaded.store, &mut history, &deletions)?;
         deletions.open(&storage.dir);
         Ok((loaded, history, replayed, joining))
     };
