@@ -22,11 +22,14 @@ impl FeatureLevel {
     /// Release 0.1.3. Adds waiters, cache databases, shards and longer keys.
     pub const V4: FeatureLevel = FeatureLevel(4);
 
-    /// Release 0.1.4. The lower levels are frozen, so every new or changed effect of an entry requires this one.
+    /// Release 0.1.4. Adds reservations for waiters, eviction policies, packed collections and splits.
     pub const V5: FeatureLevel = FeatureLevel(5);
 
+    /// Release 0.1.5. The lower levels are frozen, so every new or changed effect of an entry requires this one.
+    pub const V6: FeatureLevel = FeatureLevel(6);
+
     /// The highest level that this release supports.
-    pub const LATEST: FeatureLevel = FeatureLevel::V5;
+    pub const LATEST: FeatureLevel = FeatureLevel::V6;
 }
 
 impl Default for FeatureLevel {

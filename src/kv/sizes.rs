@@ -47,7 +47,7 @@ impl SizeLimits {
         entry_bytes: limits::REPLY_MAX_BYTES + (32 << 10),
     };
 
-    /// Levels 4 and 5.
+    /// From level 4.
     pub(crate) const LEVEL_4: &'static SizeLimits = &SizeLimits {
         key_max_bytes: limits::KEY_MAX_BYTES,
         ..*SizeLimits::LEVEL_3
