@@ -773,7 +773,7 @@ fn wrong_variables_are_named() {
 
 /// Runs the binary without variables of its own; gives exit code, stdout and stderr.
 fn raftline(arguments: &[&str]) -> (Option<i32>, String, String) {
-    let output = std::process::Command::new(env!("CARGO_BIN_EXE_raftline"))
+    let output = std::process::Command::new(support::tools::raftline())
         .args(arguments)
         .output()
         .unwrap();

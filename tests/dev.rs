@@ -29,7 +29,7 @@ struct Dev {
 
 impl Dev {
     fn start(base_port: u16, arguments: &[&str]) -> Dev {
-        let mut process = Command::new(env!("CARGO_BIN_EXE_raftline"))
+        let mut process = Command::new(support::tools::raftline())
             .args(["dev", "--base-port", &base_port.to_string()])
             .args(arguments)
             .stdout(Stdio::piped())
@@ -227,7 +227,7 @@ fn a_node_exit_is_reported_and_a_given_directory_is_kept() {
 
     // Its ports are taken, and the message names one.
     let run = |arguments: &[&str]| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_raftline"));
+        let mut command = Command::new(support::tools::raftline());
         let output = command.arg("dev").args(arguments).output().unwrap();
         (output.status.code(), String::from_utf8(output.stderr).unwrap())
     };
@@ -385,7 +385,7 @@ fn the_console_shows_elections_and_log_repair_in_a_browser() {
     }
     let output = Command::new("node")
         .arg(root.join("tests/console/scenario.mjs"))
-        .arg(env!("CARGO_BIN_EXE_raftline"))
+        .arg(support::tools::raftline())
         .arg(which("chromium").unwrap())
         .arg(free_ports(10_000).to_string())
         .output()
@@ -421,7 +421,7 @@ fn shards_run_on_consecutive_ports_and_their_directory_is_not_reused_for_others(
     dev.signal(Signal::TERM);
     dev.read_until("stopped");
     dev.process.wait().unwrap();
-    let mut unsharded = Command::new(env!("CARGO_BIN_EXE_raftline"));
+    let mut unsharded = Command::new(support::tools::raftline());
     unsharded
         .args(["dev", "--base-port", &port.to_string()])
         .args(&arguments[..4]);

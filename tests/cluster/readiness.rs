@@ -19,7 +19,7 @@ fn wait_until_ready(cluster: &Cluster, id: u64) {
 }
 
 fn succeeds(args: &[&str]) -> bool {
-    let output = Command::new(env!("CARGO_BIN_EXE_raftline")).args(args).output();
+    let output = Command::new(support::tools::raftline()).args(args).output();
     output.unwrap().status.success()
 }
 

@@ -80,7 +80,7 @@ fn metric_tables_match_the_endpoint() {
 fn flags_match_the_usage() {
     let usage = |arguments: &[&str]| {
         // The usage shows the values of environment variables.
-        let mut command = Command::new(env!("CARGO_BIN_EXE_raftline"));
+        let mut command = Command::new(support::tools::raftline());
         let output = command.env_clear().args(arguments).output().unwrap();
         assert!(output.status.success(), "{output:?}");
         let text = String::from_utf8(output.stdout).unwrap();

@@ -45,7 +45,7 @@ impl Shell {
     /// Talks to these nodes, by default to the first.
     pub fn new(nodes: Vec<SocketAddr>, data_dir: PathBuf) -> Shell {
         let folder = TempDir::with_prefix("raftline-docs-").unwrap();
-        let raftline = PathBuf::from(env!("CARGO_BIN_EXE_raftline"));
+        let raftline = support::tools::raftline();
         Shell {
             nodes,
             data_dir,

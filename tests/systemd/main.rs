@@ -48,7 +48,7 @@ fn a_node_of_a_new_cluster_is_ready_without_the_others() {
         let address = SocketAddr::from_abstract_name(&name).unwrap();
         let manager = UnixDatagram::bind_addr(&address).unwrap();
         manager.set_read_timeout(Some(SOON)).unwrap();
-        let mut node = Command::new(env!("CARGO_BIN_EXE_raftline"))
+        let mut node = Command::new(support::tools::raftline())
             .args([
                 "serve",
                 "--exit-with-parent",

@@ -28,7 +28,7 @@
 //! ```
 //!
 //! The nodes write below the folder for temporary files (`TMPDIR`), which should be on the disk in question.
-//! `CARGO_BIN_EXE_raftline` names another server binary to measure.
+//! `RAFTLINE_TEST_BINARY` names another server binary to measure.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -124,7 +124,7 @@ fn main() {
 /// An example does not bring the binary up to date by itself. Not run by cargo: what is there is measured.
 fn build() {
     if let Some(cargo) = std::env::var_os("CARGO")
-        && std::env::var_os("CARGO_BIN_EXE_raftline").is_none()
+        && std::env::var_os("RAFTLINE_TEST_BINARY").is_none()
     {
         let manifest = concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml");
         let mut build = Command::new(cargo);

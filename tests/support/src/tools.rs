@@ -7,10 +7,13 @@ use std::{env, thread};
 /// If this environment variable is set, as it is in CI, a skipped test fails.
 const REQUIRE_TOOLS: &str = "RAFTLINE_REQUIRE_TOOLS";
 
-/// The `raftline` binary of the same build as the running test, benchmark or example.
+/// The `raftline` binary of the same build as the running test, benchmark or example. `RAFTLINE_TEST_BINARY` names
+/// another, such as a saved binary that lacks a fix.
 pub fn raftline() -> PathBuf {
-    if let Some(path) = env::var_os("CARGO_BIN_EXE_raftline") {
-        return path.into();
+    let variables = ["RAFTLINE_TEST_BINARY", "CARGO_BIN_EXE_raftline"];
+    if let Some(path) = variables.into_iter().find_map(env::var_os) {
+        // Some tests change the working directory of the process.
+        return std::path::absolute(path).unwrap();
     }
     // The executable is in `deps` or `examples`, and the binary is next to that directory.
     env::current_exe()
