@@ -5,6 +5,7 @@
 //! | Thread | Work |
 //! | --- | --- |
 //! | Disk | Writes the log, so that a stalled disk cannot block the event loop |
+//! | Marks | Syncs the log's end mark, which no write waits for |
 //! | Preallocation | Prepares the next log segment |
 //! | Snapshots (two, at nice 10) | One transfers chunks; the other writes snapshots and deletes old files |
 //! | Scripts (two) | Run scripts that are too slow for the event loop; one takes the `_RO` forms |

@@ -196,6 +196,11 @@ impl<F: Fs> Storage<F> {
         self.wal.mark_end(sync)
     }
 
+    /// The sync of [`Storage::mark_end`] as a job for another thread, if one is needed.
+    pub(crate) fn mark_sync(&self) -> Option<impl FnOnce() -> Result<(), DiskError> + Send + use<F>> {
+        self.options.fsync.then(|| self.wal.mark_sync())
+    }
+
     /// Durably schedules a quarantine and resync for the next start (RAFT REBUILD), which will then be
     /// [`Recovered::recovering`]. The caller must ensure that there are peers to resync from.
     ///

@@ -72,7 +72,7 @@ pub enum Job {
 const PREPARE_RETRY: Duration = Duration::from_secs(10);
 
 impl Disk {
-    /// Starts the disk and preallocation threads. `remove` receives obsolete files and must not block.
+    /// Starts the disk, mark and preallocation threads. `remove` receives obsolete files and must not block.
     pub fn start<F: Fs>(
         mut storage: Storage<F>,
         remove: impl Fn(ObsoleteFiles<F>) + Send + 'static,
@@ -85,8 +85,9 @@ impl Disk {
         let (jobs, queue) = mpsc::channel();
         // Bounded by the jobs, which are: one batch, one snapshot, and a few measurements.
         let (done, results) = async_mpsc::unbounded_channel();
+        let worker = Worker::new(storage, done.clone(), remove)?;
         let thread = thread::Builder::new().name("disk".into()).spawn(move || {
-            if let Err(error) = Worker::new(storage, done.clone(), remove).run(&queue) {
+            if let Err(error) = worker.run(&queue) {
                 let _ = done.send(Done::Failed(error.to_string()));
             }
         })?;
@@ -315,7 +316,7 @@ mod tests {
         let (done, mut results) = async_mpsc::unbounded_channel();
         jobs.send(Job::Adopt(newer, newer.last)).unwrap();
         jobs.send(Job::Adopt(older, EntryId::default())).unwrap();
-        let thread = thread::spawn(move || Worker::new(storage, done, drop).run(&queue).unwrap());
+        let thread = thread::spawn(move || Worker::new(storage, done, drop).unwrap().run(&queue).unwrap());
         let results = std::iter::from_fn(|| results.blocking_recv());
         let mut adopted = results.filter(|done| matches!(done, Done::Adopted(_)));
         assert_eq!(adopted.next(), Some(Done::Adopted(newer.last)));
@@ -332,7 +333,7 @@ mod tests {
         let (done, mut results) = async_mpsc::unbounded_channel();
         jobs.send(Job::Adopt(committed, last)).unwrap();
         jobs.send(Job::Persist(batch(21))).unwrap();
-        let thread = thread::spawn(move || Worker::new(storage, done, drop).run(&queue).unwrap());
+        let thread = thread::spawn(move || Worker::new(storage, done, drop).unwrap().run(&queue).unwrap());
         let persisted = next_result(&mut results);
         assert!(matches!(persisted, Some(Done::Persisted { .. })), "{persisted:?}");
         while !matches!(results.blocking_recv().unwrap(), Done::Adopted(adopted) if adopted == last) {}

@@ -20,7 +20,7 @@ use self::segment::{Name, Segment};
 use self::spares::Pool;
 use self::terms::Terms;
 use super::datadir::identity::Identity;
-use super::datadir::{ballast, sync_dir};
+use super::datadir::{ballast, sync, sync_dir};
 use super::error::{Damage, DiskError, OpenError, PersistError};
 use super::fs::{Fs, parent_of};
 use crate::raft::{Batch, Entry, EntryId, HardState, Index};
@@ -70,7 +70,7 @@ pub(super) struct Wal<F: Fs> {
     mark: MarkWriter<F>,
     applied_mark: MarkWriter<F>,
     commit_mark: MarkWriter<F>,
-    /// The entry in the applied mark, until that is synced.
+    /// The entry in the applied mark, until [`Wal::mark_end`] has synced it.
     unsynced_applied: Option<EntryId>,
     terms: Terms,
     /// The segments, the active one last.
@@ -314,6 +314,22 @@ impl<F: Fs> Wal<F> {
         match self.unsynced_applied {
             Some(id) if sync => self.mark_applied(id, true),
             _ => Ok(()),
+        }
+    }
+
+    /// Returns a job that syncs the marks through descriptors of its own.
+    pub(super) fn mark_sync(&self) -> impl FnOnce() -> Result<(), DiskError> + Send + use<F> {
+        let (fs, dir) = (self.fs.clone(), self.options.dir.clone());
+        let names = [
+            Some(end_mark::NAME),
+            self.unsynced_applied.map(|_| applied_mark::NAME),
+        ];
+        move || {
+            names.into_iter().flatten().try_for_each(|name| {
+                let path = dir.join(name);
+                let mut file = fs.open(&path).map_err(DiskError::with("open", &path))?;
+                sync(&mut file, &path, true)
+            })
         }
     }
 

@@ -54,18 +54,18 @@ pub(super) struct Worker<F: Fs, R> {
 }
 
 impl<F: Fs, R: Fn(ObsoleteFiles<F>)> Worker<F, R> {
-    pub(super) fn new(storage: Storage<F>, done: UnboundedSender<Done>, remove: R) -> Self {
-        Worker {
+    pub(super) fn new(storage: Storage<F>, done: UnboundedSender<Done>, remove: R) -> std::io::Result<Self> {
+        Ok(Worker {
             storage,
             done,
             remove,
             writes: VecDeque::new(),
             retry_at: None,
             dropping: VecDeque::new(),
-            mark: MarkSchedule::default(),
+            mark: MarkSchedule::start()?,
             received: None,
             is_gone: false,
-        }
+        })
     }
 
     /// Works until the queue is closed. A write still waiting for space then was never acknowledged, and is dropped.
