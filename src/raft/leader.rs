@@ -13,6 +13,7 @@ use super::progress::{Progress, Sent};
 use super::quorum;
 use super::read::Rounds;
 use super::reconfigure::Reconfiguration;
+use super::stalled_disk::DiskProbe;
 use super::types::{EntryId, Index, NodeId, Payload, Ticks};
 
 /// Volatile state on leaders.
@@ -34,6 +35,8 @@ pub(super) struct Leader {
     pub lease: Lease,
     /// The leadership transfer in progress.
     pub transfer: Option<Transfer>,
+    /// Set while this server's disk is stalled.
+    pub disk_probe: Option<DiskProbe>,
     /// Servers that are joining, leaving or recovering.
     pub reconfiguration: Reconfiguration,
 }
@@ -53,6 +56,12 @@ impl Leader {
     fn next_heartbeat(&self) -> Ticks {
         let fallback = self.rounds.broadcast_due;
         fallback.map_or(self.heartbeat_due, |due| due.min(self.heartbeat_due))
+    }
+
+    /// Whether the target of a transfer is still catching up.
+    pub fn awaits_successor(&self, now: Ticks) -> bool {
+        self.transfer
+            .is_some_and(|transfer| !transfer.is_sent && now < transfer.deadline)
     }
 
     /// When this leader's next timer expires.
@@ -90,6 +99,7 @@ impl Raft {
             rounds: Rounds::starting_after(self.next_number()),
             lease: Lease::new(self.promised_ms()),
             transfer: None,
+            disk_probe: None,
             reconfiguration: Reconfiguration::default(),
         }));
         self.init_progress();
@@ -151,25 +161,6 @@ impl Raft {
         } else if let Role::Leader(leader) = &mut self.role {
             leader.quorum_check_due = heard.after(timeout_ms);
         }
-    }
-
-    /// A leader with a stalled disk steps down: it could keep committing without itself and never learn that its disk
-    /// has failed (Diss. 10.2.1). It first lets a successor catch up, which spares the cluster an election timeout.
-    fn check_disk(&mut self) {
-        if !self.is_leader() || !self.is_disk_stalled() {
-            return;
-        }
-        if !self.is_transferring() && self.transfer(None).is_err() {
-            // No other voter could lead, and this one can still serve reads.
-            return;
-        }
-        let is_catching_up = |transfer: Transfer| !transfer.is_sent && self.now < transfer.deadline;
-        if matches!(&self.role, Role::Leader(leader) if leader.transfer.is_some_and(is_catching_up)) {
-            return;
-        }
-        let timeout_ms = self.options.disk_stall_timeout_ms;
-        tracing::error!(term = %self.hard_state.term, timeout_ms, "the disk is stalled; stepping down");
-        self.step_down(StepDown::DiskStalled);
     }
 
     pub(super) fn broadcast_heartbeat(&mut self) {

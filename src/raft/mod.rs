@@ -47,6 +47,7 @@ mod recovering;
 mod resend;
 mod skip;
 mod snapshot;
+mod stalled_disk;
 mod throttle;
 mod types;
 

@@ -367,7 +367,13 @@ impl Raft {
         }
     }
 
-    /// Whether a disk write has exceeded the stall timeout. The server does not lead or campaign until it completes.
+    /// For how long the write in flight has been pending; 0 if there is none.
+    pub(crate) fn disk_busy_ms(&self) -> u64 {
+        self.disk_busy_since.map_or(0, |since| self.now.since(since))
+    }
+
+    /// Whether a disk write has exceeded the stall timeout. Until it completes, the server does not campaign, and leads
+    /// only while the others cannot commit without it.
     pub fn is_disk_stalled(&self) -> bool {
         self.disk_stall_at() <= self.now
     }

@@ -29,7 +29,9 @@ pub(super) fn browse(cx: &Context, request: &Browse) -> Reply {
 
 fn describe(payload: &Payload) -> Vec<String> {
     let remark = match payload {
-        Payload::Noop => "the empty entry with which a leader begins its term".into(),
+        Payload::Noop => {
+            "the empty entry with which a leader begins its term or tests the other disks".into()
+        }
         Payload::Membership(membership) => describe_membership(membership),
         Payload::Command(bytes) if bytes.len() > ENTRY_MAX_BYTES => {
             format!("a write of {} bytes, which is too large to show", bytes.len())

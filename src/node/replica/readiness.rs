@@ -24,8 +24,8 @@ impl<C> Replica<C> {
             )
         });
         let stalled = self.cx.raft.is_disk_stalled().then(|| {
-            "a disk write has been pending for longer than raft.disk_stall_timeout: this node will not lead \
-             or campaign until it completes; check the disk and its connection"
+            "a disk write has been pending for longer than raft.disk_stall_timeout: this node will not \
+             campaign until it completes, and leads only if no other can; check the disk and its connection"
                 .into()
         });
         [

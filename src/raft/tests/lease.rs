@@ -247,7 +247,7 @@ fn trap_3_28_a_leader_with_a_stalled_disk_transfers_leadership() {
         assert_ne!(leader, 1);
         world.propose(leader, "y").unwrap();
         world.pass(HEARTBEAT_INTERVAL_MS);
-        assert_eq!(world.commit_index(leader), 4);
+        assert_eq!(world.commit_index(leader), 5);
     }
 }
 
@@ -276,9 +276,9 @@ fn a_leader_with_a_stalled_disk_lets_its_successor_catch_up_before_it_steps_down
     world.server(1).disk.is_held = true;
     world.propose(1, "x").unwrap();
     world.pass(1900);
-    let in_flight = world.propose(1, "y").unwrap();
     world.tick(100);
-    assert!(world.raft(1).is_transferring());
+    // This follows the no-op that tests the other disks.
+    let in_flight = world.propose(1, "y").unwrap();
     world.settle();
     assert!(!world.raft(1).is_leader());
     let leader = world.leader().expect("no election timeout is needed");
@@ -304,4 +304,29 @@ fn a_sole_voter_with_a_stalled_disk_keeps_serving_reads() {
     world.pass(3000);
     world.read(1, 1);
     assert_eq!((world.reads.len(), world.commit_index(1)), (1, 1));
+}
+
+#[test]
+fn a_leader_with_a_stalled_disk_stays_until_a_quorum_of_other_disks_works() {
+    // The other disks stall with the leader's, or after they have stored its entry.
+    for (others, is_stored) in [(&[2, 3][..], false), (&[2, 3], true), (&[2], false), (&[2], true)] {
+        let mut world = World::with_leader(3);
+        world.server(1).disk.is_held = true;
+        if is_stored {
+            world.propose(1, "x").unwrap();
+            world.pass(100);
+        }
+        others.iter().for_each(|id| world.server(*id).disk.is_held = true);
+        if !is_stored {
+            world.propose(1, "x").unwrap();
+        }
+        world.pass(9000);
+        world.read(1, 1);
+        world.settle();
+        assert_eq!((world.leader(), world.reads.len()), (Some(1), 1));
+        assert_eq!(world.raft(1).log().last().index.0, 2 + u64::from(is_stored));
+        others.iter().for_each(|id| world.release_disk(*id));
+        world.pass(2500);
+        assert!(world.leader().is_some_and(|id| id != 1));
+    }
 }
