@@ -162,6 +162,9 @@ pub(crate) const BLOCKED_KEYS_MAX: usize = 10_000;
 pub(crate) const POPS_MAX: usize = 128 << 10;
 pub(crate) const POPS_MAX_BYTES: u64 = 256 << 20;
 
+/// How long a request may take while disks are slow, unless `limits.request_timeout` is set.
+pub(crate) const DISK_WAIT_MAX_MS: u64 = 60_000;
+
 /// The maximum length of `redeliver-keys`.
 pub(crate) const PATTERNS_MAX_BYTES: usize = 1024;
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use super::Member;
 use super::read::UserSources;
+use crate::base::limits::DISK_WAIT_MAX_MS;
 use crate::base::slot::SlotRange;
 use crate::client::{KEEPALIVE, LimitsByUser, RedisMode};
 use crate::transport::JoinSecret;
@@ -47,6 +48,8 @@ pub struct Extensions {
     pub(crate) max_resident_memory: Option<u64>,
     /// `limits.max_execution_time`; `None` is `"auto"`.
     pub(super) max_execution_time: Option<Duration>,
+    /// Whether `limits.request_timeout` names the default duration, which `Config` cannot tell from `"auto"`.
+    pub(super) is_timeout_set: bool,
     /// `storage.history`; `None` is the default.
     pub(crate) history: Option<Duration>,
     /// This node's entry if it is not an initial member: from `node.advertise`, or by analogy with the listed hosts.
@@ -98,6 +101,14 @@ impl Extensions {
             })
     }
 
+    /// What slow disks may add to the request timeout. An operator who has chosen a timeout gets exactly that.
+    pub(crate) fn disk_wait(&self, request_timeout: Duration) -> Duration {
+        match request_timeout == REQUEST_TIMEOUT && !self.is_timeout_set {
+            true => Duration::from_millis(DISK_WAIT_MAX_MS).saturating_sub(request_timeout),
+            false => Duration::ZERO,
+        }
+    }
+
     /// The keys that differ in `newer` and take effect only after a restart.
     pub(super) fn needs_restart(&self, newer: &Extensions) -> Vec<&'static str> {
         // No `..` here: a new field must be classified before this compiles.
@@ -109,6 +120,7 @@ impl Extensions {
             history,
             max_resident_memory,
             max_execution_time,
+            is_timeout_set: is_set,
             tcp_keepalive,
             redis_mode,
             priority,
@@ -143,6 +155,7 @@ impl Extensions {
                 "limits.max_execution_time",
                 self.max_execution_time != *max_execution_time,
             ),
+            ("limits.request_timeout", self.is_timeout_set != *is_set),
             ("cluster.auto_join", self.auto_join != *auto_join),
             ("cluster.secret_file", self.join_secret != *join_secret),
             ("storage.history", self.history != *history),

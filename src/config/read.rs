@@ -338,10 +338,9 @@ fn limits(source: &mut Source, extensions: &mut Extensions) -> Limits {
         .take(table, "max_resident_memory")
         .filter(|item| item.string() != Some("auto"))
         .and_then(|item| size_or(source, &item, 0..=SIZE_MAX, "\"auto\" or "));
-    extensions.max_execution_time = source
-        .take(table, "max_execution_time")
-        .filter(|item| item.string() != Some("auto"))
-        .and_then(|item| span_or(source, &item, ms(10)..=HOUR, "\"auto\" or "));
+    extensions.max_execution_time = span_or_auto(source, table, "max_execution_time", ms(10)..=HOUR);
+    let request_timeout = span_or_auto(source, table, "request_timeout", ms(10)..=10 * MINUTE);
+    extensions.is_timeout_set = request_timeout == Some(REQUEST_TIMEOUT);
     let keepalive = span(
         source,
         table,
@@ -363,13 +362,7 @@ fn limits(source: &mut Source, extensions: &mut Extensions) -> Limits {
         client_threads: count(source, table, "client_threads", 0..=64, 0),
         max_pending: count(source, table, "max_pending", 1..=1 << 24, 65_536),
         max_memory: (max_memory > 0).then_some(max_memory),
-        request_timeout: span(
-            source,
-            table,
-            "request_timeout",
-            ms(10)..=10 * MINUTE,
-            REQUEST_TIMEOUT,
-        ),
+        request_timeout: request_timeout.unwrap_or(REQUEST_TIMEOUT),
         once_window: span(source, table, "once_window", ms(1)..=30 * DAY, HOUR),
         idle_timeout: (!idle_timeout.is_zero()).then_some(idle_timeout),
     }
@@ -501,6 +494,19 @@ fn span(
     let item = source.take(table, key);
     item.and_then(|item| span_or(source, &item, range, ""))
         .unwrap_or(default)
+}
+
+/// A duration in a range, or `None` for the default, `"auto"`.
+fn span_or_auto(
+    source: &mut Source,
+    table: &mut Table,
+    key: &str,
+    range: RangeInclusive<Duration>,
+) -> Option<Duration> {
+    let item = source
+        .take(table, key)
+        .filter(|item| item.string() != Some("auto"))?;
+    span_or(source, &item, range, "\"auto\" or ")
 }
 
 /// `alternatives` starts the error's list of what was expected.

@@ -61,6 +61,8 @@ pub struct Report {
     pub read_only: bool,
     /// The sender is low on space and has used half of what remained.
     pub reserve_depleted: bool,
+    /// The member's disk is slow, or it is the leader and needs a slow disk for its quorum.
+    pub(crate) slow_log: bool,
     /// The member is behind in applying the log.
     pub(crate) apply_stalled: bool,
     /// The member has reached its limit on resident memory.
@@ -151,6 +153,7 @@ impl Report {
             diverged: self.diverged,
             read_only: self.read_only,
             reserve_depleted: self.reserve_depleted,
+            slow_log: self.slow_log,
             apply_stalled: self.apply_stalled,
             memory_full: self.memory_full,
             users_digest: self.users_digest,
@@ -179,6 +182,7 @@ impl Report {
             diverged: report.diverged,
             read_only: report.read_only,
             reserve_depleted: report.reserve_depleted,
+            slow_log: report.slow_log,
             apply_stalled: report.apply_stalled,
             memory_full: report.memory_full,
             users_digest: report.users_digest,

@@ -17,6 +17,7 @@ mod redelivery;
 mod replication;
 mod skew;
 mod slots;
+mod slow_disks;
 mod space;
 
 pub use backlog::Backlog;
@@ -39,4 +40,5 @@ pub use replication::AppliedBy;
 pub(crate) use replication::Replication;
 pub(super) use slots::slots_problem;
 pub use slots::{assign_slots, unassigned_error, unassigned_problem};
+pub use slow_disks::{has_slow_log, review_disks};
 pub use space::Space;

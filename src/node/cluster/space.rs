@@ -75,6 +75,11 @@ impl Space {
         !self.blocking.is_empty() && cx.raft.is_leader()
     }
 
+    /// Whether a log write is waiting for space, or can never complete.
+    pub fn is_exhausted(&self) -> bool {
+        self.is_gone || self.free_bytes == 0
+    }
+
     pub fn is_gone(&self) -> bool {
         self.is_gone
     }

@@ -1,5 +1,6 @@
 //! What all parts of the replica work on: the Raft core, the state machine, the time, and the [`Host`] for effects.
 
+mod delays;
 mod execution;
 mod founding;
 mod host;
@@ -21,7 +22,7 @@ use crate::base::slot::SlotRange;
 use crate::kv::{self, EntryEncoder, Mutation, OriginTag, Store, TrialBudget, Write};
 use crate::node::memory::Usage;
 use crate::raft::{EntryId, Index, NodeId, Payload, ProposeError, Raft, Term, Ticks};
-use execution::Execution;
+use delays::Delays;
 pub use founding::Founding;
 pub use host::{Host, Now, Received, SnapshotEvent};
 use log_end::LogEnd;
@@ -55,7 +56,7 @@ pub struct Context {
     /// Set when this node is elected.
     log_end: Option<LogEnd>,
     quorum_memory: QuorumMemory,
-    execution: Execution,
+    delays: Delays,
     renames: Renames,
     entries: EntryEncoder,
     /// The term of the last applied entry.
@@ -79,7 +80,7 @@ impl Context {
             trials: TrialBudget::default(),
             writes_paused_until: Ticks(0),
             log_end: None,
-            execution: Execution::default(),
+            delays: Delays::default(),
             renames: Renames::default(),
             entries: EntryEncoder::default(),
             applied_term: Term(0),

@@ -61,6 +61,9 @@ pub struct Settings {
     /// apply, because an embedder's frames may fit no more. Public for the simulator only.
     #[doc(hidden)]
     pub execution_limits: Option<(u64, u64)>,
+    /// The most that slow disks add to a request's timeout. Public for the simulator only.
+    #[doc(hidden)]
+    pub disk_wait_ms: u64,
     /// `shard.slots`.
     pub(crate) slots: Option<SlotRange>,
     /// `shard.await_split`.

@@ -2,7 +2,9 @@
 
 use super::Replica;
 use crate::node::api::Stamp;
-use crate::node::cluster::{allowed_level, assign_slots, delayed_write, learn_time_from, raise_level};
+use crate::node::cluster::{
+    allowed_level, assign_slots, delayed_write, has_slow_log, learn_time_from, raise_level, review_disks,
+};
 use crate::node::context::{Host, SnapshotEvent};
 use crate::raft::{Envelope, Index, Message, NodeId, Payload};
 use crate::transport::{Refusal, Release, Report};
@@ -221,6 +223,7 @@ impl<C> Replica<C> {
         self.clocks.review(&mut self.cx);
         let needs_space = self.needs_space();
         self.space.review(&mut self.cx, needs_space);
+        review_disks(&mut self.cx, &self.space);
         self.review_recency();
         self.cx.review_quorum_memory();
         self.compaction.shortcut_backlogs(&self.cx);
@@ -255,6 +258,7 @@ impl<C> Replica<C> {
             allowed_level: allowed_level(&self.cx).0,
             low_on_space: self.needs_space(),
             disk_stalled: self.cx.raft.is_disk_stalled(),
+            slow_log: has_slow_log(&self.cx, &self.space),
             apply_stalled: self.is_behind(),
             diverged: self.is_diverged(),
             read_only: self.space.is_read_only(&self.cx),

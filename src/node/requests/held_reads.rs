@@ -29,24 +29,29 @@ pub(super) fn has_overdue(cx: &Context) -> bool {
     cx.store.has_overdue(due_ms(cx)) && !cx.store.is_fenced()
 }
 
-/// Whether it is a listing that omits overdue keys instead of waiting. Otherwise one key with a TTL would make a node
-/// without a leader unable to list any, which the read mode `stale` exists for.
+/// Whether the log cannot decide soon, because there is no leader or a disk has stalled.
+fn is_log_stuck(cx: &Context) -> bool {
+    let is_stalled = |id| cx.peers.report(id).is_some_and(|report| report.disk_stalled);
+    cx.raft.is_disk_stalled() || cx.raft.leader().is_none_or(is_stalled)
+}
+
+/// Whether the read treats overdue keys as absent instead of waiting. The read mode `stale` exists for a node that
+/// cannot follow the log, and may miss the extension of a TTL like any other write.
+#[inline]
 pub(super) fn omits_overdue(cx: &Context, read: &Read) -> bool {
-    matches!(read.kind, ReadKind::Listing(..)) && read.is_stale && cx.raft.leader().is_none()
+    read.is_stale && has_overdue(cx) && is_log_stuck(cx)
 }
 
 /// Whether the read may find a key that is due at this time. A script can read keys that it has not declared.
 fn must_wait(cx: &Context, read: &Read, due_ms: u64) -> bool {
-    if !cx.store.has_overdue(due_ms) || cx.store.is_fenced() {
+    if !cx.store.has_overdue(due_ms) || cx.store.is_fenced() || omits_overdue(cx, read) {
         return false;
     }
     match &read.kind {
         ReadKind::Read(query, db, _) | ReadKind::Query(query, db) => {
             cx.store.db(*db).reads_overdue(query, due_ms)
         }
-        ReadKind::Listing(range, db) => {
-            cx.store.db(*db).lists_overdue(range, due_ms) && !omits_overdue(cx, read)
-        }
+        ReadKind::Listing(range, db) => cx.store.db(*db).lists_overdue(range, due_ms),
         ReadKind::Script(_) => true,
         ReadKind::View(_) | ReadKind::Feed(..) => false,
     }
@@ -74,7 +79,7 @@ pub(super) struct HeldReads {
     reads: VecDeque<Held>,
     /// Includes the connections of all these reads.
     connections: BTreeSet<u32>,
-    /// The applied index at which all were last examined, and whether a leader was known.
+    /// The applied index at which all were last examined, and whether the log was stuck.
     examined_at: Option<(u64, bool)>,
     /// When the first read stops waiting for reserved elements.
     examine_at: Option<Ticks>,
@@ -163,7 +168,7 @@ impl HeldReads {
         mut try_script: impl FnMut(&Write, u64) -> Option<Reply>,
     ) -> Vec<Read> {
         let mut ready = Vec::new();
-        let state = (cx.store.applied(), cx.raft.leader().is_some());
+        let state = (cx.store.applied(), is_log_stuck(cx));
         let is_due = self.examine_at.is_some_and(|at| at <= cx.now.ticks);
         if self.examined_at.replace(state) == Some(state) && !is_due {
             return ready;

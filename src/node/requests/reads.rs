@@ -175,7 +175,10 @@ impl Reads {
             let mut values = values.drain(..);
             for read in reads.drain(batch) {
                 match read.key().and_then(|_| values.next().flatten()) {
-                    Some(value) if shard.is_none_or(|shard| owns(shard, &read, &value)) => {
+                    Some(value)
+                        if shard.is_none_or(|shard| owns(shard, &read, &value))
+                            && !omits_overdue(cx, &read) =>
+                    {
                         read.local.reply(value)
                     }
                     _ => self.serve(cx, is_diverged, read),
@@ -237,7 +240,15 @@ impl Reads {
 
     #[inline]
     fn serve(&mut self, cx: &Context, is_diverged: bool, read: Read) {
-        self.serve_from(&cx.store, cx, is_diverged, read);
+        match omits_overdue(cx, &read) {
+            true => self.serve_without_overdue(cx, is_diverged, read),
+            false => self.serve_from(&cx.store, cx, is_diverged, read),
+        }
+    }
+
+    #[cold]
+    fn serve_without_overdue(&mut self, cx: &Context, is_diverged: bool, read: Read) {
+        self.serve_from(&cx.store.at_time(cx.time_ms()), cx, is_diverged, read);
     }
 
     /// `store` is the applied state, perhaps at a later time.
@@ -261,9 +272,6 @@ impl Reads {
             }
             ReadKind::Script(write) => self.capture_state(store, cx, write, read.local),
             ReadKind::View(db) => read.local.reply_with(self.view(&cx.store, db)),
-            ReadKind::Listing(_, db) if omits_overdue(cx, &read) && has_overdue(cx) => {
-                read.local.reply_with(self.view(&store.at_time(cx.time_ms()), db))
-            }
             ReadKind::Listing(_, db) => read.local.reply_with(self.view(store, db)),
             ReadKind::Feed(db, prefix, from) => {
                 self.start_feed(cx, is_diverged, db, prefix, from, read.local)

@@ -199,7 +199,8 @@ impl<C> Router<C> {
             Ok(Forward::Wait) => None,
             Err(error) => return local.reply(error),
         };
-        if readable.is_some_and(|request| host.call(to, term, sequence, request, deadline)) {
+        let latest = deadline.after(cx.delay_max_ms());
+        if readable.is_some_and(|request| host.call(to, term, sequence, request, latest)) {
             let forwarded = Forwarded {
                 to,
                 term,

@@ -415,6 +415,9 @@ pub struct Report {
     /// The sender is the leader, and has recently delayed writes for the reason with this number. 0 is none.
     #[prost(uint32, tag = "23")]
     pub write_delay: u32,
+    /// The sender's disk is slow, or it is the leader and needs a slow disk for its quorum.
+    #[prost(bool, tag = "24")]
+    pub slow_log: bool,
 }
 /// The sender has learned its cluster's id since the handshake. It may travel in either direction and gets no response.
 /// Since version 3.

@@ -20,6 +20,7 @@ mod replicas;
 mod round_trips;
 mod script_reads;
 mod scripts;
+mod slow_disks;
 mod slow_entries;
 mod snapshots;
 mod space;
@@ -153,8 +154,7 @@ impl Effects {
 
     /// Whether any effect is waiting to be delivered.
     fn has_any(&self) -> bool {
-        self.persisting
-            || !self.sent.is_empty()
+        !self.sent.is_empty()
             || !self.snapshots.is_empty()
             || !self.calls.is_empty()
             || !self.answers.is_empty()
@@ -270,6 +270,8 @@ struct World {
     nodes: BTreeMap<u64, (Replica<(u64, u64)>, Effects)>,
     /// Nodes that are partitioned from all others.
     cut: Vec<u64>,
+    /// Nodes whose log writes do not complete.
+    paused_disks: Vec<u64>,
     /// The maximum bytes of entries in flight to a follower. Applies when a node next starts.
     window_bytes: usize,
     max_log_bytes: usize,
@@ -307,6 +309,7 @@ impl World {
             change: Box::new(change),
             nodes: BTreeMap::new(),
             cut: Vec::new(),
+            paused_disks: Vec::new(),
             window_bytes: 1 << 22,
             max_log_bytes: usize::MAX,
             fixed_snapshot_interval: true,
@@ -466,7 +469,8 @@ impl World {
             machine.tick(now);
             while machine.work(effects).unwrap() {}
             moved |= effects.has_any();
-            if std::mem::take(&mut effects.persisting) {
+            if !self.paused_disks.contains(&id) && std::mem::take(&mut effects.persisting) {
+                moved = true;
                 machine.on_persisted();
             }
             if !effects.holds_snapshots {

@@ -145,16 +145,29 @@ fn a_cached_key_is_invalidated_while_a_script_runs() {
 }
 
 #[test]
-fn a_node_without_a_leader_fails_stale_reads_of_a_due_key() {
-    let mut world = with_token();
-    world.cut = vec![2];
-    world.pass(5000);
-    let [mut due, mut other] =
-        ["token", "other"].map(|key| read(&mut world, 2, ReadMode::Stale, &["GET", key]));
-    assert_eq!(answer(&mut other), Some(value("v")));
-    world.pass(4100);
-    assert_eq!(code(answer(&mut due)), Some(Code::ClusterDown));
-    assert!(world.machine(2).is_idle());
+fn stale_reads_omit_a_due_key_without_a_leader_and_on_stalled_disks() {
+    for (cut, paused_disks) in [(vec![2], vec![]), (vec![], vec![1, 2, 3]), (vec![], vec![1, 3])] {
+        let mut world = with_token();
+        world.pass(1300);
+        (world.cut, world.paused_disks) = (cut, paused_disks);
+        world.pass(200);
+        let mut held = read(&mut world, 2, ReadMode::Stale, &["GET", "token"]);
+        assert_eq!(answer(&mut held), None);
+        world.pass(2500);
+        assert_eq!(answer(&mut held), Some(Reply::Nil));
+        let reads: [(&[&str], Reply); 5] = [
+            (&["GET", "token"], Reply::Nil),
+            (&["GET", "other"], value("v")),
+            (&["PTTL", "token"], Reply::Integer(-2)),
+            (&["HLEN", "h"], Reply::Integer(1)),
+            (&["EVAL_RO", GET, "0", "token"], Reply::Nil),
+        ];
+        for (args, expected) in reads {
+            let mut inbox = read(&mut world, 2, ReadMode::Stale, args);
+            world.settle();
+            assert_eq!(answer(&mut inbox), Some(expected), "{args:?}");
+        }
+    }
 }
 
 fn list(world: &mut World, id: u64, mode: ReadMode, prefix: &'static str) -> Inbox {

@@ -179,7 +179,7 @@ impl Outbound {
             Forward::Wait => return Ok(false),
         };
         check_size(cx, request.len(), Some(self.leader))?;
-        let deadline = pending.deadline.after(cx.stall_max_ms());
+        let deadline = pending.deadline.after(cx.delay_max_ms());
         Ok(host.call(self.leader, self.term, number, request, deadline))
     }
 

@@ -1,0 +1,34 @@
+//! Tells a slow disk, which requests wait for, from a failure, which they do not.
+//!
+//! A node waits while it has a leader, and its own disk or the leader's log is slow. A leader without a quorum steps
+//! down, so a node that is cut off does not wait.
+
+use super::Space;
+use crate::base::limits::DISK_WAIT_MAX_MS;
+use crate::node::context::Context;
+use crate::raft::NodeId;
+
+/// A disk is slow once a write has taken this long. That is well before any request is rejected for its age.
+const SLOW_WRITE_MS: u64 = 250;
+
+/// What this node reports: whether its disk is slow or, on a leader, whether every quorum includes a slow one.
+pub fn has_slow_log(cx: &Context, space: &Space) -> bool {
+    // A disk that is full, or has hung for longer than any request waits, needs an operator.
+    let is_slow =
+        (SLOW_WRITE_MS..DISK_WAIT_MAX_MS).contains(&cx.raft.disk_busy_ms()) && !space.is_exhausted();
+    let is_alive = |id| id == cx.raft.id() || cx.raft.is_active(id);
+    is_slow
+        || cx.raft.is_leader()
+            && !cx.raft.has_quorum(|id| is_alive(id) && !reports_slow_log(cx, id))
+            && cx.raft.has_quorum(is_alive)
+}
+
+/// Decides whether this node's requests wait for disks.
+pub fn review_disks(cx: &mut Context, space: &Space) {
+    let is_delayed = |leader| has_slow_log(cx, space) || reports_slow_log(cx, leader);
+    cx.set_waits_for_disk(cx.raft.leader().is_some_and(is_delayed));
+}
+
+fn reports_slow_log(cx: &Context, id: NodeId) -> bool {
+    cx.peers.report(id).is_some_and(|report| report.slow_log)
+}

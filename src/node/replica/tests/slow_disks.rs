@@ -1,0 +1,124 @@
+//! Requests while disks pause.
+
+use super::scripts::{call, cluster, command, eval, submit};
+use super::*;
+
+/// Node 1 leads, and requests wait for disks as they do by default.
+fn patient(nodes: u64) -> World {
+    let mut world = match nodes {
+        1 => World::with_leader(1, |_| {}).0,
+        _ => cluster(|_| {}),
+    };
+    (1..=nodes).for_each(|id| world.machine(id).cx.settings.disk_wait_ms = 56_000);
+    world
+}
+
+#[test]
+fn writes_outlast_a_pause_of_any_disks() {
+    let pauses: [(u64, &[u64]); 6] = [
+        (1, &[1]),
+        (3, &[1, 2, 3]),
+        (3, &[2, 3]),
+        (3, &[1, 2]),
+        (3, &[1]),
+        (3, &[2]),
+    ];
+    for (nodes, paused) in pauses {
+        let mut world = patient(nodes);
+        let (term, mut inboxes) = (world.machine(1).raft().term(), Vec::new());
+        world.paused_disks = paused.to_vec();
+        for _ in 0..5 {
+            for id in 1..=nodes {
+                inboxes.push(submit(&mut world, id, command(&["INCR", "n"])));
+                inboxes.push(submit(&mut world, id, eval("return redis.call('INCR', 'n')")));
+            }
+            world.pass(3000);
+        }
+        world.paused_disks.clear();
+        world.pass(1000);
+        let counts = inboxes.iter_mut().map(|inbox| match answer(inbox) {
+            Some(Reply::Integer(count)) => count as u64,
+            other => panic!("{other:?} with the disks {paused:?} of {nodes}"),
+        });
+        assert_eq!(counts.collect::<BTreeSet<_>>(), (1..=10 * nodes).collect());
+        let has_better_disks = (nodes, paused) == (3, &[1]);
+        assert_eq!(world.machine(1).raft().term() > term, has_better_disks);
+    }
+}
+
+#[test]
+fn reads_continue_and_a_blocking_pop_outlasts_its_own_timeout() {
+    for id in [1, 2] {
+        let mut world = patient(3);
+        call(&mut world, 1, command(&["RPUSH", "backlog", "job"]));
+        let idle = submit(&mut world, id, command(&["BRPOP", "empty", "2"]));
+        world.pass(100);
+        world.paused_disks = vec![1, 2, 3];
+        let busy = submit(&mut world, id, command(&["BRPOP", "backlog", "2"]));
+        let _push = submit(&mut world, 3, command(&["RPUSH", "empty", "job"]));
+        for _ in 0..10 {
+            world.pass(1000);
+            assert_eq!(
+                call(&mut world, id, command(&["LLEN", "backlog"])),
+                Reply::Integer(1)
+            );
+        }
+        world.paused_disks.clear();
+        world.pass(2000);
+        let [idle, busy] = [idle, busy].map(|mut inbox| answer(&mut inbox).unwrap());
+        assert_eq!(busy, Reply::List(vec![value("backlog"), value("job")]));
+        match call(&mut world, 1, command(&["LLEN", "empty"])) {
+            Reply::Integer(0) => assert_eq!(idle, Reply::List(vec![value("empty"), value("job")])),
+            _ => assert_eq!(idle, Reply::null_array()),
+        }
+    }
+}
+
+#[test]
+fn a_write_waits_for_a_minute_and_later_ones_do_not_wait_for_the_dead_disk() {
+    let mut world = patient(1);
+    world.paused_disks = vec![1];
+    for timeout_ms in [60_000, 4000] {
+        let mut write = world.write(1, set("k", "v"));
+        world.pass(timeout_ms - 100);
+        assert_eq!(answer(&mut write), None);
+        world.pass(300);
+        assert_eq!(code(answer(&mut write)), Some(Code::UnknownResult));
+    }
+}
+
+#[test]
+fn a_partition_a_full_disk_and_an_explicit_timeout_end_the_wait() {
+    let causes: [fn(&mut World, u64); 3] = [
+        |world, id| world.cut = vec![id],
+        |world, _| (1..=3).for_each(|id| world.free_space(id, 0)),
+        |world, id| world.machine(id).cx.settings.disk_wait_ms = 0,
+    ];
+    for (cause, id) in causes.into_iter().flat_map(|cause| [(cause, 1), (cause, 2)]) {
+        let mut world = patient(3);
+        world.paused_disks = vec![1, 2, 3];
+        let mut write = world.write(id, set("k", "v"));
+        world.pass(100);
+        cause(&mut world, id);
+        world.pass(5100);
+        assert_eq!(code(answer(&mut write)), Some(Code::UnknownResult));
+    }
+}
+
+#[test]
+fn reads_continue_when_expiry_has_filled_the_disks() {
+    // The leader's last segment can be the first to fill up.
+    for full in [vec![1], vec![1, 2, 3]] {
+        let mut world = patient(3);
+        call(&mut world, 1, command(&["SET", "k", "v"]));
+        call(&mut world, 1, command(&["SET", "due", "v", "PX", "1000"]));
+        for id in [3, 2, 1] {
+            world.free_space(id, 0);
+            world.pass(100);
+        }
+        world.paused_disks = full;
+        world.pass(10_000);
+        assert!(world.machine(1).is_leader());
+        (1..=3).for_each(|id| assert_eq!(world.reply(id, get("k")), value("v")));
+    }
+}
