@@ -7,11 +7,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, NoLabelSet, text};
 use prometheus_client::metrics::MetricType;
-use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::counter::{ConstCounter, Counter};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::metrics::info::Info;
@@ -80,6 +81,25 @@ impl Metrics {
                 family
                     .get_or_create(&[(label, value)])
                     .set(i64::try_from(number).unwrap_or(i64::MAX));
+            }
+            family
+        };
+        self.registry
+            .register_collector(Box::new(Lazy(name, help, build)));
+    }
+
+    /// Adds a counter of seconds with one label. `read` returns each value of the label with its milliseconds.
+    pub(crate) fn durations(
+        &mut self,
+        name: &'static str,
+        help: &'static str,
+        label: &'static str,
+        read: impl Fn() -> Vec<(&'static str, u64)> + Send + Sync + 'static,
+    ) {
+        let build = move || {
+            let family = Family::<[(&str, &str); 1], Counter<f64, AtomicU64>>::default();
+            for (value, ms) in read() {
+                family.get_or_create(&[(label, value)]).inc_by(ms as f64 / 1000.0);
             }
             family
         };

@@ -14,6 +14,7 @@
 //! | `integrity` | State hash comparison, `RAFT VERIFY` and `RAFT REBUILD` |
 //! | `requests` | Admission, forwarding to the leader, reads and leadership transfers |
 //! | `scripts` | The speculative state, and running scripts |
+//! | `sequencer` | The queue of writes in front of the leader's log |
 //! | `membership` | Connection state, membership changes and bootstrap |
 //! | `diagnostics` | The flight recorder, message tracing, the cluster view, the census; keys and entries for `dev` |
 //! | `replica` | Dispatches requests and events to the parts, and applies entries |
@@ -31,6 +32,7 @@ mod replica;
 mod requests;
 mod runtime;
 mod scripts;
+mod sequencer;
 mod snapshot;
 
 #[cfg(test)]

@@ -96,26 +96,90 @@ pub(crate) enum WriteDelay {
     CatchUp = 3,
     Log = 4,
     Eviction = 5,
+    LargeWrite = 6,
+    Script = 7,
+    LongEntry = 8,
+    Speculation = 9,
+    Rename = 10,
+    Replies = 11,
+    ReservedElement = 12,
+    Disk = 13,
 }
 
 impl WriteDelay {
-    const ALL: [WriteDelay; 5] = [
+    pub(crate) const ALL: [WriteDelay; 13] = [
         Self::Memory,
         Self::Snapshot,
         Self::CatchUp,
         Self::Log,
         Self::Eviction,
+        Self::LargeWrite,
+        Self::Script,
+        Self::LongEntry,
+        Self::Speculation,
+        Self::Rename,
+        Self::Replies,
+        Self::ReservedElement,
+        Self::Disk,
     ];
 
+    /// Its position in [`Self::ALL`].
+    pub(crate) fn index(self) -> usize {
+        self as usize - 1
+    }
+
+    /// Its name in the metrics.
+    pub(crate) fn label(self) -> &'static str {
+        self.names().0
+    }
+
+    /// Its text in `STATUS`, in the console and in `BUSY`.
     pub(crate) fn reason(self) -> &'static str {
+        self.names().1
+    }
+
+    fn names(self) -> (&'static str, &'static str) {
         match self {
-            WriteDelay::Memory => "earlier writes are using the little memory that is free",
-            WriteDelay::Snapshot => "the leader is writing a snapshot, and has little free memory",
-            WriteDelay::CatchUp => {
-                "a follower is catching up, and the leader has little free memory for its log"
-            }
-            WriteDelay::Log => "the leader's log is nearly full until its snapshot is written",
-            WriteDelay::Eviction => "the leader is evicting keys to make space for them",
+            Self::Memory => (
+                "memory",
+                "earlier writes are using the little memory that is free",
+            ),
+            Self::Snapshot => (
+                "snapshot",
+                "the leader is writing a snapshot, and has little free memory",
+            ),
+            Self::CatchUp => (
+                "catch_up",
+                "a follower is catching up, and the leader has little free memory for its log",
+            ),
+            Self::Log => (
+                "log",
+                "the leader's log is nearly full until its snapshot is written",
+            ),
+            Self::Eviction => ("eviction", "the leader is evicting keys to make space"),
+            Self::LargeWrite => (
+                "large_write",
+                "a large write needs memory that other work still holds",
+            ),
+            Self::Script => ("script", "the leader is busy with slow scripts"),
+            Self::LongEntry => (
+                "long_entry",
+                "the leader is busy with a long script or transaction",
+            ),
+            Self::Speculation => (
+                "speculation",
+                "the leader is still working through earlier scripts and entries",
+            ),
+            Self::Rename => (
+                "rename",
+                "the size of a write depends on a RENAME, MOVE or SWAPDB that may be in flight",
+            ),
+            Self::Replies => ("replies", "too many large replies for the leader's free memory"),
+            Self::ReservedElement => (
+                "reserved_element",
+                "a blocked client has yet to take the element that is reserved for it",
+            ),
+            Self::Disk => ("disk", "earlier entries are waiting for slow disks"),
         }
     }
 }

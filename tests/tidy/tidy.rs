@@ -385,6 +385,28 @@ fn only_compat_knows_the_variants_of_command_and_query() {
     report(problems);
 }
 
+/// With a second queue in front of the log, the checks of the first would be stale when a write is appended.
+#[test]
+fn only_the_sequencer_stores_proposals() {
+    let mut owners = vec![];
+    for source in sources().iter().filter(|source| source.module == "node") {
+        let mut is_in_type = false;
+        for (_, line) in source.lines_without_tests() {
+            let line = code(line);
+            if line.starts_with(|c: char| !c.is_whitespace()) {
+                is_in_type = line
+                    .split(' ')
+                    .any(|word| ["struct", "enum", "type"].contains(&word));
+            }
+            let owned = line.replace("&'a Proposal<", "").replace("struct Proposal<", "");
+            if is_in_type && owned.contains("Proposal<") {
+                owners.push(source.path.clone());
+            }
+        }
+    }
+    assert_eq!(owners, [Path::new("src/node/sequencer/mod.rs")]);
+}
+
 /// `Limit` hides its number, except from the code that shows it.
 #[test]
 fn only_policy_computes_with_the_memory_limit() {

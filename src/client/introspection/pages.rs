@@ -262,8 +262,8 @@ fn overview(status: &Status, service: &Service) -> Vec<String> {
     page.extend(deletion_line(service));
     page.extend(status.members.iter().map(|member| member_line(status, member)));
     page.push(versions_line(status, &service.node.versions()));
-    let is_well = || status.problems.is_empty().then(|| "all is well".into());
-    page.extend(delay_line(&service.node.resources()).or_else(is_well));
+    page.extend(delay_line(&service.node.resources()));
+    page.extend(status.problems.is_empty().then(|| "all is well".into()));
     page.extend(
         status
             .problems

@@ -19,6 +19,9 @@ pub struct Resources {
     /// `storage.min_free_space`.
     pub disk_reserve_bytes: u64,
     pub leases: u64,
+    /// For how long each reason has delayed writes while this node led.
+    #[serde(skip)]
+    pub write_delay_ms: Vec<(&'static str, u64)>,
 
     // The replica knows the fields above. The process that runs it adds the rest.
     pub clients: Option<u64>,

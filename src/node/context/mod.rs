@@ -11,7 +11,6 @@ mod options;
 mod origin;
 mod peer_request;
 mod peers;
-mod renames;
 mod reply_rate;
 
 use std::sync::Arc;
@@ -34,7 +33,6 @@ pub use origin::{Local, Origin};
 pub use peer_request::{CENSUS, PROBE, PeerRequest, is_for_any_member, is_write};
 pub use peers::list;
 use peers::{Peers, TimedReport};
-use renames::Renames;
 pub use reply_rate::ReplyRate;
 
 /// The state that the replica lends to each of its parts.
@@ -57,7 +55,6 @@ pub struct Context {
     log_end: Option<LogEnd>,
     quorum_memory: QuorumMemory,
     delays: Delays,
-    renames: Renames,
     entries: EntryEncoder,
     /// The term of the last applied entry.
     applied_term: Term,
@@ -81,7 +78,6 @@ impl Context {
             writes_paused_until: Ticks(0),
             log_end: None,
             delays: Delays::default(),
-            renames: Renames::default(),
             entries: EntryEncoder::default(),
             applied_term: Term(0),
             sequence: 0,

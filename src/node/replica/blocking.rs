@@ -38,7 +38,7 @@ impl<C> Replica<C> {
         self.blocked.follow(self.cx.leader_in_term());
         self.blocked
             .advance(&self.cx.store, self.reads.feeds(), self.cx.now.ticks);
-        for id in self.scripts.take_own_reservations(&self.cx) {
+        for id in self.sequencer.take_own_reservations(&self.cx) {
             if self.blocked.accept_early(&self.cx.store, id) {
                 self.registrar.accept_early(id);
             }

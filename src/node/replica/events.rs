@@ -266,7 +266,7 @@ impl<C> Replica<C> {
             memory_full: !self.cx.memory.fits(self.cx.store.footprint() + 1),
             memory_tight: self.cx.memory.is_tight(),
             memory_retained: self.cx.memory.is_retaining(),
-            write_delay: self.admission.delay(&self.cx),
+            write_delay: self.sequencer.delay(&self.cx),
             priority: self.priorities.own(&self.cx),
             hears_all_voters: self.hears_all_voters(),
             delayed_write: delayed_write(&self.cx, self.first_write_sent_at()),

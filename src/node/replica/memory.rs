@@ -61,7 +61,7 @@ impl<C> Replica<C> {
             recency_bytes: self.recency.bytes(),
             log_bytes: self.cx.raft.log_bytes() as u64,
             history_bytes: self.reads.feeds().with_history(|history| history.memory_bytes()) as u64,
-            parked_bytes: (self.admission.waiting.bytes() + self.scripts.bytes()) as u64,
+            parked_bytes: self.sequencer.bytes() as u64,
             topic_bytes: topic_bytes as u64,
             message_bytes: message_bytes as u64,
             is_retaining: self.is_writing_snapshot()
@@ -89,7 +89,7 @@ impl<C> Replica<C> {
         ];
         let parts = self.memory_accounts().into_iter().chain(others);
         let leader = self.cx.raft.leader().and_then(|id| self.cx.peers.report(id));
-        let delay = self.admission.delay(&self.cx);
+        let delay = self.sequencer.delay(&self.cx);
         MemoryReport {
             state: memory.state().name().into(),
             parts: parts.map(|(name, bytes)| (name.into(), bytes)).collect(),

@@ -44,6 +44,7 @@ use crate::node::requests::{
     read_stopped,
 };
 use crate::node::scripts::{LocalScripts, Scripts, Services, Unlogged};
+use crate::node::sequencer::Sequencer;
 use crate::node::snapshot::{Compaction, Conditions, Skip};
 use crate::raft::{Entry, Envelope, Index, Raft, ReadReady, Ready, Ticks};
 use crate::storage::Deletions;
@@ -71,9 +72,10 @@ pub struct Replica<C> {
     router: Router<C>,
     own_writes: OwnWrites,
     inbound: InboundStreams,
-    admission: Admission<C>,
+    sequencer: Sequencer<C>,
+    admission: Admission,
     recency: Recency,
-    scripts: Scripts<C>,
+    scripts: Scripts,
     unlogged: Unlogged<C>,
     local_scripts: LocalScripts,
     services: Services,
@@ -133,9 +135,10 @@ impl<C> Replica<C> {
             registrar: Registrar::default(),
             own_writes,
             inbound: InboundStreams::default(),
+            sequencer: Sequencer::new(),
             admission: Admission::new(cx.memory.ledger()),
             recency: Recency::default(),
-            scripts: Scripts::new(),
+            scripts: Scripts::default(),
             unlogged: Unlogged::new(),
             local_scripts: LocalScripts::default(),
             services: Services::new(&feeds),
@@ -214,7 +217,7 @@ impl<C> Replica<C> {
         let others = [
             self.router.deadline(cx),
             self.own_writes.deadline(cx),
-            self.admission.deadline(cx),
+            self.sequencer.deadline(cx),
             self.recency.deadline(),
             self.reads.deadline(cx),
             self.blocked.deadline(),
@@ -258,8 +261,7 @@ impl<C> Replica<C> {
         host: &mut impl Host<CallId = C>,
     ) -> Result<Option<bool>, UnreadableEntry> {
         // Counted first, because the timers may end a script, whose reply other requests wait for.
-        let waiting =
-            self.transfers.len() + self.changes.len() + self.admission.waiting.len() + self.scripts.len();
+        let waiting = self.transfers.len() + self.changes.len() + self.sequencer.len();
         let (committed, confirmed) = self.run_raft(host);
         let raft = &self.cx.raft;
         let has_output = !committed.is_empty() || !confirmed.is_empty() || raft.has_more();
@@ -313,7 +315,8 @@ impl<C> Replica<C> {
         self.advance_expiry();
         let (cx, feeds) = (&mut self.cx, self.reads.feeds());
         if !self.scripts.is_running() {
-            self.admission.evict(cx, &self.recency);
+            let next = self.sequencer.first_to_evict_for(cx);
+            self.admission.evict(cx, &self.recency, next);
         }
         self.failovers.advance(cx, feeds.broker());
         self.space.measure_if_due(cx, host);
@@ -321,8 +324,9 @@ impl<C> Replica<C> {
         let conditions = self.conditions();
         let more_to_drop = self.compaction.advance(&mut self.cx, conditions, feeds, host);
         self.admission
-            .end_iteration(&mut self.cx, self.compaction.pause(), self.scripts.first());
-        let more_scripts = self.scripts.end_iteration(&self.cx, host);
+            .end_iteration(&mut self.cx, self.compaction.pause());
+        self.scripts.end_iteration(&self.cx, host);
+        let more_scripts = self.sequencer.awaits_slice(&self.cx, &self.scripts);
         self.diagnostics.observe(&mut self.cx, &self.stages);
         let has_submitted = self.advance_blocked(host);
         self.release_tracked(self.cx.overdue());
@@ -375,9 +379,7 @@ impl<C> Replica<C> {
         self.share_reads(host);
         self.router.time_out(&self.cx, host);
         self.reads.time_out(&mut self.cx, self.unlogged.len() > 0);
-        if self.scripts.has_backlog() {
-            self.advance_scripts(host);
-        }
+        self.advance_queue(host);
         self.retry_parked(host);
     }
 
@@ -476,9 +478,8 @@ impl<C> Replica<C> {
     }
 
     pub(in crate::node) fn pending(&self) -> usize {
-        let requests =
-            self.transfers.len() + self.scripts.len() + self.changes.len() + self.verifications.len();
-        let writes = self.router.waiters().len() + self.own_writes.len() + self.admission.waiting.len();
+        let requests = self.transfers.len() + self.changes.len() + self.verifications.len();
+        let writes = self.router.waiters().len() + self.own_writes.len() + self.sequencer.len();
         let reads = self.reads.len() + self.local_scripts.len() + self.unlogged.len();
         writes + reads + requests + self.compaction.waiting()
     }

@@ -1,15 +1,13 @@
-//! Passes scripts, and the writes behind them, through the scheduler into the log. Replies to scripts that change
-//! nothing without an entry.
+//! Accepts scripts, and passes their effects into the log. Replies to scripts that change nothing without an entry.
 
 use std::sync::Arc;
 
 use super::Replica;
 use crate::kv::{Evaluation, FeatureLevel, Reply, Write};
 use crate::node::api::{InFlight, ReadMode};
-use crate::node::cluster::lower;
 use crate::node::context::{Host, Local};
 use crate::node::requests::{Proposal, Proposer, ReadKind, StreamResponse, WriteKind, not_leader};
-use crate::node::scripts::{Caller, Held, Verdict};
+use crate::node::scripts::{Caller, Held, Run};
 use crate::raft::{EntryId, Ticks};
 
 impl<C> Replica<C> {
@@ -50,46 +48,25 @@ impl<C> Replica<C> {
         self.write_script(write, local, earlier, host);
     }
 
-    pub(super) fn schedule(&mut self, proposal: Proposal<C>, host: &mut impl Host<CallId = C>) {
-        if let Err(error) = lower(&self.cx, &proposal.write, self.cx.log_level()) {
-            return self.reject(proposal.proposer, error, host);
-        }
-        if let Some((proposer, reply)) = self.scripts.push(proposal, &self.cx) {
-            self.reject(proposer, reply, host);
-        }
-        self.advance_scripts(host);
-    }
-
-    pub(super) fn advance_scripts(&mut self, host: &mut impl Host<CallId = C>) {
-        if !self.cx.raft.is_leader() || self.cx.raft.is_transferring() || self.is_diverged() {
-            return self.stop_scripts(host);
-        }
-        while let Some((proposal, verdict)) =
-            self.scripts.next(&self.cx, &self.services, &self.registrar, host)
-        {
-            match verdict {
-                Verdict::Append => self.append(proposal, None, self.cx.time_ms(), host),
-                Verdict::Replace(Evaluation::Read(reply), time_ms) => {
-                    self.hold_or_append(proposal, reply, time_ms, host)
-                }
-                Verdict::Replace(Evaluation::Entry(effects), time_ms) => {
-                    self.append(proposal, Some((&effects, None)), time_ms, host);
-                }
-                Verdict::Encoded(effects, entry, time_ms, prepared) => {
-                    let before = self.cx.raft.log().last();
-                    self.append(proposal, Some((&effects, Some(entry))), time_ms, host);
-                    let last = self.cx.raft.log().last();
-                    self.scripts.keep_prepared(Some(last).zip(prepared), host);
-                    if last == before {
-                        // The write was rejected.
-                        self.scripts.keep_prepared(None, host);
-                    }
-                }
-                Verdict::Reject(error) => self.reject(proposal.proposer, Reply::Error(error), host),
+    /// Appends the result of a write's scripts in its place.
+    pub(super) fn append_run(&mut self, proposal: Proposal<C>, run: Run, host: &mut impl Host<CallId = C>) {
+        match run {
+            Run::Evaluated(Evaluation::Read(reply), time_ms) => {
+                self.hold_or_append(proposal, reply, time_ms, host)
             }
-            // An entry in place of a rejected script's would hide that the speculative state holds its effects.
-            self.scripts.discard_unlogged(&self.cx, host);
-            self.log_waiters();
+            Run::Evaluated(Evaluation::Entry(effects), time_ms) => {
+                self.append(proposal, Some((&effects, None)), time_ms, host);
+            }
+            Run::Encoded(effects, entry, time_ms, prepared) => {
+                let before = self.cx.raft.log().last();
+                self.append(proposal, Some((&effects, Some(entry))), time_ms, host);
+                let last = self.cx.raft.log().last();
+                self.scripts.keep_prepared(Some(last).zip(prepared), host);
+                if last == before {
+                    // The write was rejected.
+                    self.scripts.keep_prepared(None, host);
+                }
+            }
         }
     }
 
@@ -180,13 +157,5 @@ impl<C> Replica<C> {
         };
         self.own_writes
             .settle_before(position, self.reads.connections_before(position), run);
-    }
-
-    /// Returns the waiting writes to their senders, which retry them with the next leader.
-    pub(super) fn stop_scripts(&mut self, host: &mut impl Host<CallId = C>) {
-        self.scripts.keep_prepared(None, host);
-        while let Some(proposal) = self.scripts.pop() {
-            self.return_for_retry(proposal, host);
-        }
     }
 }

@@ -64,6 +64,7 @@ impl<C> Replica<C> {
             disk_total_bytes: self.space.size_bytes(),
             disk_reserve_bytes: options.min_free_space_bytes,
             leases: self.cx.store.leases_len() as u64,
+            write_delay_ms: self.sequencer.delay_totals(),
             ..Resources::default()
         }
     }

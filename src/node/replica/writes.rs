@@ -1,4 +1,4 @@
-//! The write path: from a client or a peer's stream, through admission, into the leader's log.
+//! The write path: from a client or a peer's stream, through the sequencer, into the leader's log.
 
 use std::sync::Arc;
 
@@ -8,9 +8,10 @@ use super::Replica;
 use crate::kv::{Code, FeatureLevel, Reply, Write};
 use crate::node::context::{Host, Local, Origin, PeerRequest};
 use crate::node::requests::{
-    Header, Proposal, Proposer, StreamRequest, StreamResponse, Verdict, WriteKind, capacity_error,
-    disk_error, overload_error, undecodable,
+    Header, Proposal, Proposer, StreamRequest, StreamResponse, WriteKind, capacity_error, disk_error,
+    overload_error, undecodable,
 };
+use crate::node::sequencer::{Decision, Parts, Sequencer};
 use crate::raft::{Term, Ticks};
 
 impl<C> Replica<C> {
@@ -28,7 +29,7 @@ impl<C> Replica<C> {
         }
         if self.own_writes.accepts(&self.cx) {
             if let Some(proposal) = self.own_writes.submit(&mut self.cx, write, kind, local, host) {
-                self.pace(proposal, host);
+                self.propose(proposal, host);
             }
             return;
         }
@@ -58,50 +59,36 @@ impl<C> Replica<C> {
 
     /// Runs after entries are applied, because they show which writes must be sent again.
     pub(super) fn advance_writes(&mut self, host: &mut impl Host<CallId = C>) {
-        while let Some(waiting) = self.admission.resume(&self.cx) {
-            self.propose(waiting, host);
-        }
+        self.advance_queue(host);
         self.own_writes.advance(&mut self.cx, self.router.waiters(), host);
         while let Some(pending) = self.own_writes.pop_direct(&self.cx) {
             self.write_directly(pending.write, pending.deadline, pending.local, host);
         }
         while let Some(proposal) = self.own_writes.send_parked(&mut self.cx, host) {
-            self.pace(proposal, host);
-        }
-    }
-
-    /// Proposes a write of a stream, unless writes are paused.
-    #[inline]
-    fn pace(&mut self, proposal: Proposal<C>, host: &mut impl Host<CallId = C>) {
-        match self.admission.pace(&self.cx, &proposal) {
-            Verdict::Append(()) => self.propose(proposal, host),
-            Verdict::Wait => self.admission.waiting.push_back(proposal),
-            Verdict::Reject(error) => self.reject(proposal.proposer, error, host),
+            self.propose(proposal, host);
         }
     }
 
     /// On a leader, the arrival of the oldest write that is not in the log yet, whatever it waits for.
     #[inline]
     pub(super) fn held_since(&self) -> Option<Ticks> {
-        let queued = [self.scripts.first(), self.admission.waiting.front()];
         let parked = [
             self.own_writes.first_parked_deadline(),
             self.router.waiters().first_parked_deadline(),
         ];
-        let queued = queued.into_iter().flatten().map(|first| first.received_at);
         let parked = parked
             .into_iter()
             .flatten()
             .map(|deadline| self.cx.arrival(deadline));
-        queued.chain(parked).min().filter(|_| self.cx.raft.is_leader())
+        parked
+            .chain(self.sequencer.held_since())
+            .min()
+            .filter(|_| self.cx.raft.is_leader())
     }
 
     pub(super) fn stop_writes(&mut self, host: &mut impl Host<CallId = C>) {
-        self.stop_scripts(host);
+        self.return_queued(host);
         self.abandon_unlogged(Ticks(u64::MAX), host);
-        while let Some(waiting) = self.admission.waiting.pop_front() {
-            self.return_for_retry(waiting, host);
-        }
         self.own_writes.stop(&self.cx, host);
     }
 
@@ -155,7 +142,7 @@ impl<C> Replica<C> {
         }
         let deadline = self.cx.request_deadline();
         match Write::decode_or_defer(write) {
-            Ok(write) => self.pace(
+            Ok(write) => self.propose(
                 Proposal::new(&self.cx, write, deadline, proposer).of_kind(header.kind),
                 host,
             ),
@@ -173,16 +160,68 @@ impl<C> Replica<C> {
 
     /// Every client write passes through here on the leader, in the order in which it must take effect.
     pub(super) fn propose(&mut self, proposal: Proposal<C>, host: &mut impl Host<CallId = C>) {
-        self.log_waiters();
-        if proposal.write.mutation().needs_evaluation()
-            || self.scripts.has_backlog()
-            || self.cx.is_stalled()
-            || self.cx.awaits_renames(&proposal.write)
-            || self.registrar.concerns(&self.cx, &proposal.write)
-        {
-            return self.schedule(proposal, host);
+        if !self.may_append() {
+            self.return_queued(host);
+            return self.return_for_retry(proposal, host);
         }
-        self.append(proposal, None, self.cx.time_ms(), host);
+        self.log_waiters();
+        let (sequencer, mut parts) = self.sequencer_with_parts();
+        match sequencer.try_new(&proposal, &mut parts, host) {
+            Some(decision) => self.carry_out(proposal, decision, host),
+            None => sequencer.push(proposal, &parts),
+        }
+    }
+
+    /// Passes on the queued writes that are ready or have timed out.
+    #[inline]
+    pub(super) fn advance_queue(&mut self, host: &mut impl Host<CallId = C>) {
+        while !self.sequencer.is_empty() {
+            if !self.may_append() {
+                return self.return_queued(host);
+            }
+            self.log_waiters();
+            let (sequencer, mut parts) = self.sequencer_with_parts();
+            let Some((proposal, decision)) = sequencer.next(&mut parts, host) else {
+                return;
+            };
+            self.carry_out(proposal, decision, host);
+        }
+    }
+
+    #[inline]
+    fn may_append(&self) -> bool {
+        self.cx.raft.is_leader() && !self.cx.raft.is_transferring() && !self.is_diverged()
+    }
+
+    #[inline]
+    fn sequencer_with_parts(&mut self) -> (&mut Sequencer<C>, Parts<'_>) {
+        let parts = Parts {
+            cx: &self.cx,
+            admission: &self.admission,
+            registrar: &self.registrar,
+            scripts: &mut self.scripts,
+            services: &self.services,
+        };
+        (&mut self.sequencer, parts)
+    }
+
+    #[inline]
+    fn carry_out(&mut self, proposal: Proposal<C>, decision: Decision, host: &mut impl Host<CallId = C>) {
+        match decision {
+            Decision::Append => return self.append(proposal, None, self.cx.time_ms(), host),
+            Decision::Replace(run) => self.append_run(proposal, run, host),
+            Decision::Reply(reply) => self.reject(proposal.proposer, reply, host),
+        }
+        // An entry in place of a rejected script's would hide that the speculative state holds its effects.
+        self.scripts.discard_unlogged(&self.cx, host);
+    }
+
+    /// Returns the queued writes to their senders, which retry them with the next leader.
+    fn return_queued(&mut self, host: &mut impl Host<CallId = C>) {
+        self.scripts.keep_prepared(None, host);
+        while let Some(proposal) = self.sequencer.pop(&mut self.scripts) {
+            self.return_for_retry(proposal, host);
+        }
     }
 
     /// Appends a write to the log, rejects it, or returns it for a retry. A script's `effects` are logged in its place,
@@ -202,7 +241,8 @@ impl<C> Replica<C> {
             .admission
             .append(&mut self.cx, &self.space, write, encoded, time_ms, &proposal)
         {
-            Verdict::Append(id) => {
+            Ok(Some(id)) => {
+                self.sequencer.on_appended(&self.cx, id, write);
                 self.stages.record_admission(proposal.since, self.cx.now.at);
                 self.timings.proposed(id, self.cx.now.at);
                 match proposal.proposer {
@@ -211,8 +251,8 @@ impl<C> Replica<C> {
                     Proposer::Direct(origin) => self.router.on_proposed(id, deadline, origin),
                 }
             }
-            Verdict::Wait => self.return_for_retry(proposal, host),
-            Verdict::Reject(error) => self.reject(proposal.proposer, error, host),
+            Ok(None) => self.return_for_retry(proposal, host),
+            Err(error) => self.reject(proposal.proposer, error, host),
         }
     }
 
@@ -240,7 +280,7 @@ impl<C> Replica<C> {
         match proposal.proposer {
             Proposer::Own(attempt) => self.own_writes.on_returned(attempt),
             Proposer::Peer(call, _, header) => self.return_to_peer(call, header, host),
-            // It has waited behind a script, and parking it now could put it after a later write of its connection.
+            // It has waited in the queue, and parking it now could put it after a later write of its connection.
             Proposer::Direct(origin) if self.router.waiters().has_parked() => {
                 let text =
                     "the leader began to change while this write was queued; nothing was written, try again";

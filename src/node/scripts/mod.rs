@@ -16,7 +16,6 @@ mod evaluate;
 mod job;
 mod libraries;
 mod local;
-mod precedence;
 mod program;
 mod report;
 mod scan;
@@ -30,7 +29,7 @@ pub use evaluate::Services;
 pub(crate) use job::script_reruns;
 pub use local::LocalScripts;
 pub(crate) use report::Report;
-pub use scheduler::{Scripts, Verdict};
+pub use scheduler::{Run, Scripts};
 pub(crate) use server::{Request as ServerRequest, is_known_to_scripts};
 pub use unlogged::{Caller, Held, Unlogged};
 

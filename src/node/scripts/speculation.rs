@@ -68,6 +68,11 @@ impl Speculation {
         None
     }
 
+    /// The state that [`Self::catch_up`] has just returned.
+    pub fn current(&mut self) -> Option<&mut Store> {
+        self.store.as_mut()
+    }
+
     /// Whether the node has to apply a slow entry first.
     pub fn is_waiting(&self, cx: &Context) -> bool {
         self.term == cx.raft.term() && cx.store.applied() < self.awaited

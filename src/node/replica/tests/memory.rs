@@ -245,7 +245,7 @@ fn a_resent_script_that_is_rejected_after_a_stall_is_told_of_its_first_attempt()
     run_worker(&mut world, 1);
     assert_eq!(answer(&mut first), Some(Reply::Integer(0)));
     let leader = world.machine(1);
-    assert!(leader.scripts.deadline(&leader.cx).unwrap() <= leader.cx.writes_paused_until);
+    assert!(leader.sequencer.deadline(&leader.cx).unwrap() <= leader.cx.writes_paused_until);
     world.pass(100);
     let reply = answer(&mut second);
     assert!(

@@ -20,6 +20,7 @@ mod replicas;
 mod round_trips;
 mod script_reads;
 mod scripts;
+mod sequencer;
 mod slow_disks;
 mod slow_entries;
 mod snapshots;

@@ -217,12 +217,12 @@ fn a_short_script_runs_although_little_of_its_timeout_is_left() {
     let mut world = cluster(|_| {});
     let mut inbox = submit(&mut world, 1, eval(SLOW));
     let (replica, effects) = world.nodes.get_mut(&1).unwrap();
-    let mut late = replica.scripts.pop().unwrap();
+    let mut late = replica.sequencer.pop(&mut replica.scripts).unwrap();
     let Task::Write(write) = eval(INCREMENT).0 else {
         panic!("not a write")
     };
     (late.write, late.deadline) = (write, replica.cx.now.ticks.after(500));
-    replica.schedule(late, effects);
+    replica.propose(late, effects);
     world.pass(50);
     assert_eq!(answer(&mut inbox), Some(Reply::Integer(1)));
 }

@@ -580,7 +580,7 @@ fn no_write_waits_for_an_empty_cache() {
     );
     limit_memory(&mut world, 100_000);
     let _inboxes = ["SET a v", "SET b v"].map(|line| submit(&mut world, 1, line));
-    assert_eq!(world.machine(1).admission.waiting.len(), 0);
+    assert_eq!(world.machine(1).sequencer.len(), 0);
 }
 
 #[test]

@@ -78,8 +78,7 @@ impl Eviction {
         }
     }
 
-    /// If a write should wait for an eviction, returns its growth. It waits for half of its timeout at most, and not
-    /// at all if it would be rejected anyway.
+    /// If a write should wait for an eviction, returns its growth. It does not if it would be rejected anyway.
     pub fn awaited_growth<C>(&self, cx: &Context, reserved: u64, proposal: &Proposal<C>) -> Option<u64> {
         let write = &proposal.write;
         if write.mutation().is_oversized() {
@@ -118,9 +117,7 @@ impl Eviction {
         let waits = growth > 0
             && (is_any_full(cx) || excess(cx, growth, reserved, bounds) != Excess::default())
             && self.can_make_space(cx, growth, reserved)
-            && cx.spare_bytes().is_none_or(fits)
-            && cx.raft.is_leader()
-            && proposal.deadline > cx.now.ticks.after(cx.options.request_timeout_ms / 2);
+            && cx.spare_bytes().is_none_or(fits);
         waits.then_some(growth)
     }
 

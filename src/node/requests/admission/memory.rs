@@ -329,7 +329,7 @@ fn check_peak(cx: &Context, write: &Write, evicted_bytes: u64) -> Result<u64, Re
 }
 
 /// Whether a large write should wait for memory that is about to be freed. Later writes wait too, so it does not wait
-/// long, and not for other requests, which may be behind it.
+/// for other requests, which may be behind it.
 #[inline]
 pub fn awaits_memory<C>(cx: &Context, proposal: &Proposal<C>) -> bool {
     let (needed, evicted_bytes) = (proposal.write.mutation().request_bytes(), proposal.evicted_bytes);
@@ -340,8 +340,6 @@ pub fn awaits_memory<C>(cx: &Context, proposal: &Proposal<C>) -> bool {
         && (lacks(cx.memory.available_bytes(u64::MAX), 0)
             || lacks(cx.available_bytes(u64::MAX), evicted_bytes))
         && !lacks(cx.spare_bytes(), evicted_bytes)
-        && cx.raft.is_leader()
-        && cx.now.ticks.since(proposal.received_at) < cx.timely_ms()
 }
 
 /// Whether only applying the write shows how much memory it takes. A script's effects were checked when it ran.

@@ -1,7 +1,7 @@
-//! Keeps a write from overtaking the waiters for which elements are reserved.
+//! Keeps a write from overtaking the waiters for which elements are reserved. Only feature level 5 reserves any.
 //!
 //! In Redis, a push serves the blocked clients before the next command runs. Here their nodes have to accept first, so
-//! a write that would take, delete or return such an element waits in the scheduler until the waiters' commands are in
+//! a write that would take, delete or return such an element waits in the sequencer until the waiters' commands are in
 //! the log. The leader accepts for its own waiters at once; a follower needs the commit of the push and a round trip.
 //!
 //! A script that is not pipelined waits only for committed reservations. Its client cannot know of a later push, and
@@ -13,10 +13,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::hold::Candidate;
 use crate::kv::{ReservationId, Reservations, Store, Target};
 use crate::node::context::Context;
-use crate::node::requests::{Proposal, WriteKind};
+use crate::node::requests::WriteKind;
 use crate::raft::{EntryId, Ticks};
+use crate::wire::member::WriteDelay;
 
 /// The reservations in the state at the end of the log.
 pub struct Reserved {
@@ -37,10 +39,8 @@ impl Reserved {
 
 #[derive(Debug, Default)]
 pub struct Precedence {
-    /// The end of the log when the first write had to wait, and the end of that wait.
-    wait: Option<(EntryId, Ticks)>,
-    /// When a script last held up the queue. A write's wait counts from then, or from its arrival.
-    resumed_at: Ticks,
+    /// The end of the log when the first write had to wait.
+    wait: Option<EntryId>,
     /// The nodes that have delayed a write for its whole wait, and until when they delay no other.
     late: BTreeMap<u64, Ticks>,
     /// This node's reservations that are in the way, and have no other node's before them.
@@ -51,28 +51,27 @@ impl Precedence {
     /// Whether the first write has to wait, and nothing has changed since that was found.
     #[inline]
     pub fn holds(&self, cx: &Context) -> bool {
-        self.wait
-            .is_some_and(|(last, until)| last == cx.raft.log().last() && cx.now.ticks < until)
+        self.wait.is_some_and(|last| last == cx.raft.log().last())
     }
 
-    /// Whether the first write has to wait.
-    pub fn must_wait<'a, C>(
+    /// Fails if the first write has to wait.
+    pub fn check<'a, C>(
         &mut self,
         cx: &Context,
         reserved: &Reserved,
         targets: impl IntoIterator<Item = Target<'a>>,
-        first: &Proposal<C>,
-    ) -> bool {
+        first: &Candidate<C>,
+    ) -> Result<(), WriteDelay> {
         let has_waited = self.wait.is_some();
         self.clear();
         if reserved.reservations.is_empty() {
-            return false;
+            return Ok(());
         }
         let (now, mut others) = (cx.now.ticks, Vec::new());
         self.late.retain(|_, until| now < *until);
         for queue in reserved.reservations.on(targets) {
             let is_known = |id: &ReservationId| {
-                first.kind != WriteKind::LoneScript || id.index <= cx.raft.commit_index().0
+                first.proposal.kind != WriteKind::LoneScript || id.index <= cx.raft.commit_index().0
             };
             let mut queue = queue.take_while(is_known).peekable();
             let own = std::iter::from_fn(|| queue.next_if(|id| id.waiter.node == cx.raft.id().0));
@@ -80,9 +79,10 @@ impl Precedence {
             let other = queue.next().map(|id| id.waiter.node);
             others.extend(other.filter(|node| !self.late.contains_key(node)));
         }
-        let until = first.received_at.max(self.resumed_at).after(cx.precedence_ms());
-        if now < until && !(self.own.is_empty() && others.is_empty()) {
-            self.wait = Some((cx.raft.log().last(), until));
+        let is_in_the_way = !(self.own.is_empty() && others.is_empty());
+        let result = first.wait_if(cx, WriteDelay::ReservedElement, is_in_the_way);
+        if result.is_err() {
+            self.wait = Some(cx.raft.log().last());
         } else if has_waited {
             self.late
                 .extend(others.into_iter().map(|node| (node, cx.request_deadline())));
@@ -90,22 +90,17 @@ impl Precedence {
         if !reserved.has_applied_users {
             self.own.clear();
         }
-        self.wait.is_some()
+        result
     }
 
     /// The reservations that this node can accept before it has applied them.
     pub fn take_own(&mut self, cx: &Context) -> Vec<ReservationId> {
-        let is_current = self.wait.is_some_and(|(last, _)| last.term == cx.raft.term());
+        let is_current = self.wait.is_some_and(|last| last.term == cx.raft.term());
         let own = std::mem::take(&mut self.own);
         match is_current && cx.raft.is_leader() && cx.has_applied_in_term() {
             true => own,
             false => Vec::new(),
         }
-    }
-
-    /// Call it while a script holds up the queue.
-    pub fn postpone(&mut self, now: Ticks) {
-        self.resumed_at = now;
     }
 
     /// Call it when the first write leaves the queue.

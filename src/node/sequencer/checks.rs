@@ -1,0 +1,132 @@
+//! Checks the first write against every reason to wait, and then runs its scripts. An `Err` is such a reason.
+
+use super::hold::Candidate;
+use super::precedence::{Precedence, Reserved};
+use super::renames::Renames;
+use super::{Decision, Parts, busy};
+use crate::kv::{Evaluation, Reply, Target};
+use crate::node::context::{Context, Host, ReplyRate};
+use crate::node::requests::awaits_memory;
+use crate::node::scripts::Run;
+use crate::wire::member::WriteDelay;
+
+#[derive(Debug, Default)]
+pub struct Checks {
+    pub precedence: Precedence,
+    pub renames: Renames,
+    /// Of the scripts that change nothing, whose replies the pacing of the log does not see.
+    replies: ReplyRate,
+}
+
+impl Checks {
+    #[inline]
+    pub fn decide<C>(
+        &mut self,
+        first: &Candidate<C>,
+        parts: &mut Parts,
+        host: &mut impl Host,
+    ) -> Result<Decision, WriteDelay> {
+        let (cx, write) = (parts.cx, &first.proposal.write);
+        if write.mutation().needs_evaluation() {
+            return self.evaluate(first, parts, host);
+        }
+        self.check(first, parts)?;
+        if parts.registrar.concerns(cx, write) {
+            let store = parts.scripts.end_of_log(cx, parts.services, host);
+            let reserved = Reserved::of(store.ok_or(WriteDelay::Speculation)?, cx);
+            self.precedence.check(cx, &reserved, write.targets(), first)?;
+        }
+        Ok(Decision::Append)
+    }
+
+    /// The reasons that do not depend on the state at the end of the log.
+    #[inline]
+    fn check<C>(&self, first: &Candidate<C>, parts: &Parts) -> Result<(), WriteDelay> {
+        let (cx, admission, proposal) = (parts.cx, parts.admission, first.proposal);
+        first.wait_if(
+            cx,
+            WriteDelay::LongEntry,
+            cx.is_stalled() || parts.scripts.has_long_entry(),
+        )?;
+        first.wait_if(cx, admission.pause_reason(), cx.pauses_writes())?;
+        first.wait_if(
+            cx,
+            WriteDelay::Rename,
+            self.renames.hide_size(cx, &proposal.write),
+        )?;
+        first.wait_if(cx, WriteDelay::Eviction, admission.awaits_eviction(cx, proposal))?;
+        first.wait_if(cx, WriteDelay::LargeWrite, awaits_memory(cx, proposal))?;
+        first.wait_if(cx, WriteDelay::ReservedElement, self.precedence.holds(cx))
+    }
+
+    fn evaluate<C>(
+        &mut self,
+        first: &Candidate<C>,
+        parts: &mut Parts,
+        host: &mut impl Host,
+    ) -> Result<Decision, WriteDelay> {
+        let cx = parts.cx;
+        let run = match parts.scripts.poll(cx, &first.proposal.write) {
+            Some(Ok(run)) => run,
+            Some(Err(error)) => return Ok(Decision::Reply(Reply::Error(error))),
+            None if parts.scripts.is_running() => return Err(WriteDelay::Script),
+            None => {
+                self.check(first, parts)?;
+                first.wait_if(cx, WriteDelay::Replies, self.replies.is_paused(cx))?;
+                if is_too_late(cx, first, parts.scripts.has_started()) {
+                    return Ok(busy(cx, WriteDelay::Script));
+                }
+                self.start(first, parts, host)?
+            }
+        };
+        if let Run::Evaluated(Evaluation::Read(reply), _) = &run {
+            if !self.replies.admits(cx, reply) {
+                return Ok(busy(cx, WriteDelay::Replies));
+            }
+            self.replies.charge(cx, reply);
+        }
+        Ok(Decision::Replace(run))
+    }
+
+    /// Runs the write on the event loop, or starts it on the worker.
+    fn start<C>(
+        &mut self,
+        first: &Candidate<C>,
+        parts: &mut Parts,
+        host: &mut impl Host,
+    ) -> Result<Run, WriteDelay> {
+        let (cx, services, scripts) = (parts.cx, parts.services, &mut *parts.scripts);
+        let (store, timer) = scripts
+            .prepare(cx, services, host)
+            .ok_or(WriteDelay::Speculation)?;
+        let reserved = Reserved::of(store, cx);
+        if scripts.has_started() {
+            // Its keys are unknown, so it waits for the waiters of all.
+            self.precedence.check(cx, &reserved, [Target::All], first)?;
+            scripts.start_job(cx, first.proposal, timer, services, host);
+            return Err(WriteDelay::Script);
+        }
+        let may_skip = has_time(cx, first, cx.timely_ms());
+        let run = scripts.run_slice(cx, &first.proposal.write, may_skip, timer, services, host);
+        if let Some(Run::Evaluated(Evaluation::Entry(effects), _)) = &run {
+            self.precedence
+                .check(cx, &reserved, effects.targets(), first)
+                .inspect_err(|_| scripts.discard_unlogged(cx, host))?;
+        }
+        run.ok_or(WriteDelay::Script)
+    }
+}
+
+/// However many scripts are queued, the writes behind them must have time to commit. A short script still runs if it is
+/// alone, or late for another reason, such as an election.
+fn is_too_late<C>(cx: &Context, first: &Candidate<C>, is_slow: bool) -> bool {
+    if is_slow {
+        return !has_time(cx, first, cx.timely_ms());
+    }
+    let for_scripts_ms = first.waited_ms(WriteDelay::Script) + first.waited_ms(WriteDelay::Speculation);
+    !first.is_alone && for_scripts_ms > 0 && !has_time(cx, first, 0)
+}
+
+fn has_time<C>(cx: &Context, first: &Candidate<C>, run_ms: u64) -> bool {
+    first.proposal.deadline >= cx.overdue().after(cx.options.request_timeout_ms / 3 + run_ms)
+}
