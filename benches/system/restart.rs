@@ -1,5 +1,6 @@
 //! How long a start takes: makes a data folder with a snapshot of 1 million keys of 128 bytes and a log of 100,000
-//! entries behind it, and reads it, step by step. `cargo run --release --example restart [-- FOLDER]`
+//! entries behind it, and reads it, step by step.
+//! `cargo run --release --features measuring --example restart [-- FOLDER]`
 
 use std::error::Error;
 use std::path::PathBuf;

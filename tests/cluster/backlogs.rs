@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use support::client::{Client, Reply};
 use support::cluster::Cluster;
-use support::workload::put;
+use support::workload::{put, put_eventually};
 
 /// With a client of a follower.
 fn start(memory: &str) -> (Cluster, Client) {
@@ -17,7 +17,7 @@ fn start(memory: &str) -> (Cluster, Client) {
     )
     .unwrap();
     // This waits for feature level 4.
-    put(&mut client, "CONFIG SET cache-databases 9");
+    put_eventually(&mut client, "CONFIG SET cache-databases 9");
     assert_eq!(client.call("DBSIZE").unwrap(), Reply::Integer(0));
     (cluster, client)
 }

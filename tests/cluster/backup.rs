@@ -7,7 +7,7 @@ use support::client::Reply;
 use support::cluster::Cluster;
 use support::tools::raftline;
 use support::wait::{SOON, wait_for};
-use support::workload::{Writers, meanwhile, put};
+use support::workload::{Writers, meanwhile, put, put_eventually};
 
 use crate::corruption::corrupt_log;
 
@@ -48,7 +48,7 @@ fn a_backup_seeds_a_new_cluster() {
     let (code, said) = meanwhile(4, |client| writers.write(client), backup);
     assert_eq!(code, Some(0), "{said}");
     assert!(said.contains(" keys as of entry "), "{said}");
-    put(&mut client, "SET late 1");
+    put_eventually(&mut client, "SET late 1");
     let (code, said) = tool(&["inspect", text(&file)]);
     assert!(code == Some(0) && said.contains("a backup"), "{said}");
 
@@ -74,7 +74,7 @@ fn a_backup_seeds_a_new_cluster() {
         "it came after the backup"
     );
     assert!(matches!(client.call("TTL brief").unwrap(), Reply::Integer(1..)));
-    put(&mut client, "SET late 2");
+    put_eventually(&mut client, "SET late 2");
     let Reply::Integer(later) = client.call("REV late").unwrap() else {
         panic!("a revision")
     };
@@ -245,7 +245,7 @@ fn a_stale_backup_takes_the_longest_log_of_one_cluster() {
     cluster.whole();
     cluster.kill_9(1);
     cluster.leader_among(&[2, 3, 4, 5]);
-    put(&mut cluster.client(2), "SET late 1");
+    put_eventually(&mut cluster.client(2), "SET late 1");
     assert_eq!(cluster.call(2, "GET late"), Reply::text("1"));
     (2..=5).for_each(|id| cluster.kill_9(id));
     cluster.wipe(3);

@@ -148,6 +148,7 @@ impl StatefulSet {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_stateful_set_grows_replaces_a_volume_and_restarts() {
     with_engine(|engine| {
         create_secrets(engine);

@@ -12,7 +12,7 @@ use raftline::storage::{Options, Storage};
 use support::client::Reply;
 use support::cluster::Cluster;
 use support::wait::{SOON, let_pass, wait_for, wait_until};
-use support::workload::{Writers, meanwhile, put};
+use support::workload::{Writers, meanwhile, put, put_eventually};
 
 use crate::membership::{assert_not_ready, change, wait_for_page};
 use crate::snapshots::{churn, small_log};
@@ -50,7 +50,7 @@ pub fn corrupt_log(cluster: &Cluster, id: u64) {
 fn write_one_by_one(cluster: &Cluster, count: usize) {
     let mut client = cluster.client(cluster.leader());
     for n in 0..count {
-        put(&mut client, &format!("SET one:{n} {n}"));
+        put_eventually(&mut client, &format!("SET one:{n} {n}"));
     }
 }
 
@@ -374,7 +374,7 @@ fn a_node_whose_directory_was_removed_acknowledges_nothing_and_rejoins() {
     let (leader, victim) = (cluster.leader(), cluster.follower());
     remove_while_running(&cluster, victim);
     wait_for("a node that misses its folder", SOON, || {
-        put(&mut cluster.client(leader), "SET written 1");
+        put_eventually(&mut cluster.client(leader), "SET written 1");
         let page = cluster.page(victim);
         page.contains("the data directory of this node was removed")
             .then_some(())

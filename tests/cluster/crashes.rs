@@ -8,7 +8,7 @@ use support::cluster::Cluster;
 use support::history::assert_linearizable;
 use support::tools::raftline;
 use support::wait::{ANSWERED, SOON, wait_for};
-use support::workload::{Recorders, Writers, meanwhile, put};
+use support::workload::{Recorders, Writers, meanwhile, put_eventually};
 
 use crate::with_three_and_five_nodes;
 
@@ -245,7 +245,7 @@ fn a_restart_does_not_load_the_log_that_the_node_had_dropped_from_memory() {
         .set("limits", "max_resident_memory = \"128MiB\"")
         .start();
     let (mut client, value) = (cluster.client(1), "v".repeat(500_000));
-    (0..WRITES).for_each(|n| put(&mut client, &format!("SET key:{} {n}{value}", n % 4)));
+    (0..WRITES).for_each(|n| put_eventually(&mut client, &format!("SET key:{} {n}{value}", n % 4)));
     cluster.kill_9(1);
     cluster.restart(1);
     cluster.told(1, &["log replayed"]);

@@ -4,7 +4,7 @@ use raftline::base::rng::Rng;
 use support::client::Reply;
 use support::cluster::Cluster;
 use support::wait::{SOON, wait_until};
-use support::workload::put;
+use support::workload::{put, put_eventually};
 
 use crate::membership::wait_for_page;
 use crate::tmpfs::Tmpfs;
@@ -74,7 +74,7 @@ fn assert_flushall_frees(cluster: &Cluster, disks: &[Tmpfs]) {
             Err(used)
         }
     });
-    put(&mut cluster.client(1), "SET writes again");
+    put_eventually(&mut cluster.client(1), "SET writes again");
     assert_eq!(cluster.whole().keys, 1);
 }
 
@@ -99,7 +99,7 @@ fn a_single_follower_without_space_falls_behind_and_recovers() {
         return;
     };
     let mut client = cluster.client(1);
-    (0..KEYS).for_each(|n| put(&mut client, &large_set(n, VALUE_BYTES)));
+    (0..KEYS).for_each(|n| put_eventually(&mut client, &large_set(n, VALUE_BYTES)));
     wait_until("a leader that names the follower", SOON, || {
         let page = cluster.page(cluster.leader());
         let names = |line: &str| {
@@ -137,7 +137,7 @@ fn a_node_starts_on_a_completely_full_disk_and_can_free_its_share() {
     let Some((mut cluster, disks)) = start(1, &[1], "0") else {
         return;
     };
-    (0..60).for_each(|n| put(&mut cluster.client(1), &large_set(n, VALUE_BYTES)));
+    (0..60).for_each(|n| put_eventually(&mut cluster.client(1), &large_set(n, VALUE_BYTES)));
     for _ in 0..3 {
         cluster.kill_9(1);
         disks[0].fill();
@@ -146,7 +146,7 @@ fn a_node_starts_on_a_completely_full_disk_and_can_free_its_share() {
     }
     disks[0].fill();
     assert_eq!(cluster.call(1, "FLUSHALL"), Reply::ok());
-    put(&mut cluster.client(1), "SET writes again");
+    put_eventually(&mut cluster.client(1), "SET writes again");
 }
 
 #[test]
@@ -173,7 +173,7 @@ fn a_write_waits_when_another_process_fills_the_disk() {
     assert_reads(&cluster, 1);
     assert_eq!(client.call("SET a b").unwrap().code(), Some("READONLY"));
     disks[0].free();
-    put(&mut client, "SET writes again");
+    put_eventually(&mut client, "SET writes again");
     cluster.kill_9(1);
     cluster.restart(1);
     assert_reads(&cluster, 1);

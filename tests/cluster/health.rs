@@ -7,7 +7,7 @@ use support::client::Reply;
 use support::cluster::{Cluster, Host};
 use support::process::memory_bytes;
 use support::wait::{SOON, wait_for, wait_until};
-use support::workload::put;
+use support::workload::put_eventually;
 
 pub fn wait_for_status(cluster: &Cluster, id: u64, expected: &str) {
     cluster.answering(id);
@@ -110,7 +110,7 @@ fn nodes_stay_below_their_memory_cap_and_accept_writes_again_after_deletes() {
         client.call(&format!("DEL {}", names.join(" "))).unwrap(),
         Reply::Integer(1000..)
     ));
-    (0..500).for_each(|n| put(&mut client, &format!("SET again:{n} {value}")));
+    (0..500).for_each(|n| put_eventually(&mut client, &format!("SET again:{n} {value}")));
     cluster.whole();
     for id in cluster.ids() {
         let peak = memory_bytes(cluster.pid(id), "VmHWM:");

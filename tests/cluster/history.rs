@@ -9,7 +9,7 @@ use support::cluster::{Cgroup, Cluster};
 use support::datasets::{call, connect};
 use support::tools::raftline;
 use support::wait::{SOON, wait_until};
-use support::workload::{Writers, meanwhile, put};
+use support::workload::{Writers, meanwhile, put, put_eventually};
 
 use crate::backup::tool;
 use crate::membership::wait_for_page;
@@ -71,7 +71,7 @@ fn a_flushall_is_undone_after_a_snapshot_without_stopping_a_node() {
     put(&mut client, "FLUSHALL");
     put(&mut client, "SET changed new");
     churn(&cluster, leader, 200, 1000);
-    put(&mut client, "RAFT SNAPSHOT");
+    put_eventually(&mut client, "RAFT SNAPSHOT");
     wait_for_history(&cluster, leader);
     wait_for_page(&cluster, leader, "history: from revision 1,");
 
@@ -99,14 +99,14 @@ fn the_latest_write_is_reached_while_the_log_is_compacted() {
     let back_up = || {
         for _ in 0..5 {
             writers.wait_for_more(100);
-            put(&mut cluster.client(1), "SET probe 1");
+            put_eventually(&mut cluster.client(1), "SET probe 1");
             let revision = revision_of(&cluster, "probe");
             let (code, said) = back_up_until(&cluster, 1, &revision);
             assert!(
                 code == Some(0) && said.contains(&format!("entry {revision},")),
                 "{said}"
             );
-            put(&mut cluster.client(1), "RAFT SNAPSHOT");
+            put_eventually(&mut cluster.client(1), "RAFT SNAPSHOT");
         }
     };
     meanwhile(2, |n| writers.write(n), back_up);

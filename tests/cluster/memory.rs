@@ -7,11 +7,12 @@ mod ledger;
 
 use std::process::Command;
 
+use raftline::kv::FeatureLevel;
 use support::client::{Client, Reply};
 use support::cluster::Cluster;
 use support::tools::raftline;
 use support::wait::{SOON, wait_until};
-use support::workload::put;
+use support::workload::{put, put_eventually};
 
 /// The nodes derive a limit of 200 MiB from it.
 const CONTAINER_BYTES: u64 = 250 << 20;
@@ -24,15 +25,18 @@ fn start_in(nodes: u64, container_bytes: u64) -> Cluster {
     let builder = Cluster::builder(nodes).steady().memory_cap(container_bytes);
     let cluster = builder.set("limits", "request_timeout = \"30s\"").start();
     // This needs feature level 4.
-    succeed_soon(
+    put_eventually(
         &mut cluster.client(cluster.leader()),
         "CONFIG SET databases 16 redeliver-keys q",
     );
     cluster
 }
 
-fn succeed_soon(client: &mut Client, line: &str) {
-    assert_eq!(retry(client, line), Reply::ok());
+/// Three nodes with the default timeouts, from which the waits for memory derive. Those need the machine to themselves.
+fn start_with_defaults(container_bytes: u64) -> Cluster {
+    let cluster = Cluster::builder(3).memory_cap(container_bytes).alone().start();
+    cluster.await_level(FeatureLevel::LATEST.0);
+    cluster
 }
 
 /// Sends the lines in batches. None may fail.
@@ -209,7 +213,7 @@ fn a_consumer_without_a_count_drains_a_stream_that_cannot_be_copied() {
     fill_with(&mut client, 120_000, "redis.call('XADD', 'k', n, 'f', v(950))");
     let ids: String = (1..120_000).step_by(3).map(|n| format!(" {n}")).collect();
     assert_lacks_memory(&mut client, &format!("XDEL k{ids}"));
-    succeed_soon(&mut client, "XGROUP CREATE k g 0");
+    put_eventually(&mut client, "XGROUP CREATE k g 0");
     let mut left = 120_000;
     while left > 0 {
         let reply = client
@@ -303,7 +307,7 @@ fn fill(client: &mut Client, keys: usize, letter: char) {
         let pairs: String = (first..first + 50)
             .map(|n| format!(" key:{n} {letter}{value}"))
             .collect();
-        succeed_soon(client, &format!("MSET{pairs}"));
+        put_eventually(client, &format!("MSET{pairs}"));
     }
 }
 
@@ -356,7 +360,7 @@ fn a_cache_gives_way_to_a_queue_also_under_a_new_leader() {
     let mut cluster = builder.set("limits", "request_timeout = \"60s\"").start();
     let (leader, follower, value) = (cluster.leader(), cluster.follower(), "v".repeat(1000));
     let (mut cache, mut queue) = (cluster.client(follower), cluster.client(follower));
-    succeed_soon(&mut cache, "CONFIG SET cache-databases \"2 1\"");
+    put_eventually(&mut cache, "CONFIG SET cache-databases \"2 1\"");
     assert_eq!(
         cache.call("CONFIG GET cache-*").unwrap().into_texts(),
         ["cache-databases", "1 2"]
@@ -394,7 +398,7 @@ fn a_deletion_is_undone_in_the_container_of_a_node_that_fills_most_of_it() {
     let cluster = start(1);
     let mut client = cluster.client(1);
     fill(&mut client, 14_000, 'a');
-    succeed_soon(&mut client, "SET lost found");
+    put_eventually(&mut client, "SET lost found");
     let Reply::Integer(revision) = retry(&mut client, "REV lost") else {
         panic!("no revision")
     };

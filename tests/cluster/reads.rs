@@ -7,7 +7,7 @@ use support::client::{Client, Reply};
 use support::cluster::{Builder, Cluster};
 use support::history::assert_linearizable;
 use support::wait::{SOON, wait_for, wait_until};
-use support::workload::{Recorders, Roaming, Writers, meanwhile, put};
+use support::workload::{Recorders, Roaming, Writers, meanwhile, put_eventually};
 
 use crate::with_three_and_five_nodes;
 
@@ -56,7 +56,7 @@ fn a_leader_that_went_on_after_a_stop_reads_nothing_stale(nodes: u64) {
     let mut cluster = with_leases(nodes).start();
     for _ in 0..3 {
         let old = cluster.leader();
-        put(&mut cluster.client(old), "SET key old");
+        put_eventually(&mut cluster.client(old), "SET key old");
         let mut readers: Vec<Client> = (0..READS).map(|_| cluster.client(old)).collect();
         for reader in &mut readers {
             assert_eq!(reader.call("READ lease").unwrap(), Reply::ok());
@@ -64,7 +64,7 @@ fn a_leader_that_went_on_after_a_stop_reads_nothing_stale(nodes: u64) {
         }
         cluster.stop(old);
         let new = cluster.leader_among(&cluster.ids_without(old));
-        put(&mut cluster.client(new), "SET key new");
+        put_eventually(&mut cluster.client(new), "SET key new");
         for reader in &mut readers {
             reader.send("GET key").unwrap();
         }
@@ -138,7 +138,7 @@ fn a_partitioned_leader_serves_reads_until_its_lease_expires() {
     let cluster = with_leases(3).proxied().start();
     wait_until("a read without the others", SOON + SOON, || {
         let leader = cluster.leader();
-        put(&mut cluster.client(leader), "SET key value");
+        put_eventually(&mut cluster.client(leader), "SET key value");
         let mut client = cluster.client(leader);
         client.call("GET key").unwrap();
         cluster.proxy().set_cut(leader, cluster.ids(), true);
@@ -167,14 +167,14 @@ fn a_partitioned_leader_serves_reads_until_its_lease_expires() {
 #[test]
 fn a_partitioned_node_serves_stale_reads() {
     let cluster = Cluster::builder(3).proxied().start();
-    put(&mut cluster.client(1), "SET key old");
+    put_eventually(&mut cluster.client(1), "SET key old");
     cluster.whole();
     let alone = cluster.follower();
     cluster.proxy().set_cut(alone, cluster.ids(), true);
     let rest = cluster.ids_without(alone);
     let writers = Writers::new(&[cluster.client_address(cluster.leader_among(&rest))], 2);
     meanwhile(2, |n| writers.write(n), || writers.wait_for_more(50));
-    put(&mut cluster.client(rest[0]), "SET key new");
+    put_eventually(&mut cluster.client(rest[0]), "SET key new");
     let mut client = cluster.client(alone);
     assert_eq!(client.call("READ stale").unwrap(), Reply::ok());
     for _ in 0..100 {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use support::client::Reply;
 use support::cluster::Cluster;
 use support::wait::{SOON, wait_for};
-use support::workload::put;
+use support::workload::put_eventually;
 
 use crate::backup::tool;
 use crate::membership::wait_for_page;
@@ -25,7 +25,7 @@ fn run(arguments: &[&str], path: &Path) -> String {
 /// Takes a backup in which `k` has this value.
 fn backup(cluster: &Cluster, value: &str) -> PathBuf {
     let (leader, file) = (cluster.leader(), cluster.folder().join(value));
-    put(&mut cluster.client(leader), &format!("SET k {value}"));
+    put_eventually(&mut cluster.client(leader), &format!("SET k {value}"));
     run(
         &["backup", "--addr", &cluster.client_address(leader).to_string()],
         &file,
@@ -70,7 +70,7 @@ fn after_first_attempt() -> (Cluster, PathBuf) {
     restore_and_start(&mut cluster, &[1, 2, 3], &file);
     // Each round lets the leader record another member's data directory.
     for _ in 0..5 {
-        put(&mut cluster.client(cluster.leader()), "SET k first");
+        put_eventually(&mut cluster.client(cluster.leader()), "SET k first");
         cluster.whole();
     }
     stop_all(&mut cluster);
@@ -81,8 +81,8 @@ fn second_attempt(cluster: &mut Cluster, file: &Path) {
     restore_and_start(cluster, &[1, 2], file);
     let mut client = cluster.client(cluster.leader_among(&[1, 2]));
     assert_eq!(client.call("GET k").unwrap(), Reply::text("saved"));
-    (0..20).for_each(|_| put(&mut client, "SET k second"));
-    put(&mut client, "RAFT TRANSFER");
+    (0..20).for_each(|_| put_eventually(&mut client, "SET k second"));
+    put_eventually(&mut client, "RAFT TRANSFER");
 }
 
 #[test]
@@ -138,7 +138,7 @@ fn a_node_of_another_backup_is_rejected_and_an_empty_one_catches_up() {
     cluster.kill_9(3);
     cluster.restart(2);
     cluster.leader_among(&[1, 2]);
-    put(&mut cluster.client(2), "SET later 1");
+    put_eventually(&mut cluster.client(2), "SET later 1");
     assert_eq!(cluster.call(2, "GET k"), Reply::text("monday"));
     cluster.restart(3);
     wait_for_page(&cluster, 3, "not restored from the same backup");
@@ -171,7 +171,7 @@ fn empty_nodes_get_the_backup_that_one_member_was_restored_from() {
 #[test]
 fn wiped_nodes_remember_across_a_restart_that_their_cluster_exists() {
     let mut cluster = Cluster::start(3);
-    put(&mut cluster.client(cluster.leader()), "SET lock held");
+    put_eventually(&mut cluster.client(cluster.leader()), "SET lock held");
     // The term's first entry, the id, the membership, a binding for each follower, and the write.
     wait_for("every member bound to its directory", SOON, || {
         cluster.status(1).filter(|status| status.commit >= 6)
@@ -247,7 +247,7 @@ fn a_backup_keeps_redeliver_keys_and_the_unconfirmed_pops() {
 /// A new fencing token and a new lease ID.
 fn issue_tokens(cluster: &Cluster, ids: &[u64]) -> [i64; 2] {
     let mut client = cluster.client(cluster.leader_among(ids));
-    put(&mut client, "SET lock me");
+    put_eventually(&mut client, "SET lock me");
     ["REV lock", "LEASE GRANT 60"].map(|command| match client.call(command).unwrap() {
         Reply::Integer(number) => number,
         other => panic!("{command}: {other:?}"),

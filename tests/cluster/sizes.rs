@@ -6,7 +6,7 @@ use raftline::kv::FeatureLevel;
 use support::client::{Client, Reply};
 use support::cluster::Cluster;
 use support::wait::{SOON, wait_until};
-use support::workload::put;
+use support::workload::{put, put_eventually};
 
 use crate::backup::tool;
 use crate::membership::wait_for_page;
@@ -50,7 +50,7 @@ fn large_values_survive_forwarding_a_snapshot_a_restart_and_an_export() {
     assert_reads(&cluster, follower, "GETRANGE string -3 -1", "ef!");
     assert_reads(&cluster, follower, "GETRANGE string 0 -2", &value);
     assert_reads(&cluster, follower, "GET string", &format!("{value}!"));
-    put(&mut cluster.client(leader), "RAFT SNAPSHOT");
+    put_eventually(&mut cluster.client(leader), "RAFT SNAPSHOT");
     cluster.kill_9(leader);
     cluster.restart(leader);
     cluster.whole();
@@ -150,7 +150,7 @@ fn the_longest_keys_reach_waiters_subscribers_scans_snapshots_and_files() {
         assert_eq!(call("DELPREFIX @"), Reply::Integer(3));
         transfer(&["import"]);
     }
-    put(&mut cluster.client(leader), "RAFT SNAPSHOT");
+    put_eventually(&mut cluster.client(leader), "RAFT SNAPSHOT");
     cluster.kill_9(leader);
     cluster.restart(leader);
     assert_eq!(cluster.whole().keys, 3);

@@ -9,7 +9,7 @@ use raftline::base::rng::Rng;
 use support::client::Reply;
 use support::cluster::{Builder, Cluster};
 use support::wait::{SOON, wait_for, wait_until};
-use support::workload::{Writers, meanwhile, put, write_all};
+use support::workload::{Writers, meanwhile, put_eventually, write_all};
 
 use crate::with_three_and_five_nodes;
 
@@ -142,7 +142,7 @@ fn a_transfer_goes_on_after_its_connection_broke(nodes: u64) {
     let value = letters.replace(['"', '\'', '\\'], "-");
     for n in 0..100 {
         let (end, start) = value.split_at(n * 997);
-        put(&mut client, &format!("SET large:{n} {start}{end}"));
+        put_eventually(&mut client, &format!("SET large:{n} {start}{end}"));
     }
     churn(&cluster, leader, 2000, 100);
     wait_for("a log that begins later", SOON, || {

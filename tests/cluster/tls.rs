@@ -7,7 +7,7 @@ use std::net::TcpStream;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use support::cluster::{Cluster, Host};
 use support::wait::{SOON, wait_for, wait_until};
-use support::workload::put;
+use support::workload::put_eventually;
 use tempfile::TempDir;
 
 use crate::backup::tool;
@@ -72,7 +72,7 @@ fn nodes_accept_only_peers_signed_by_their_ca() {
         .set("tls", &format!("peer = {{ {files} }}"))
         .start();
     let mut client = cluster.client(cluster.follower());
-    put(&mut client, "SET a 1");
+    put_eventually(&mut client, "SET a 1");
     cluster.whole();
 
     let (stranger, others) = (cluster.follower(), Authority::new());
@@ -81,7 +81,7 @@ fn nodes_accept_only_peers_signed_by_their_ca() {
     cluster.reconfigure(stranger, &files, &theirs);
     cluster.restart(stranger);
     cluster.told(stranger, &["failed to connect", "certificate"]);
-    put(&mut cluster.client(cluster.leader()), "SET a 2");
+    put_eventually(&mut cluster.client(cluster.leader()), "SET a 2");
     assert_eq!(cluster.call(stranger, "GET a").code(), Some("CLUSTERDOWN"));
 
     cluster.kill_9(stranger);

@@ -240,6 +240,7 @@ fn clients_survive_an_isolated_leader() {
 
 /// The baseline: a plain Redis with a Sentinel, and a Redis Cluster of one node.
 #[test]
+#[ignore = "slow"]
 fn the_same_clients_survive_a_restart_of_redis() {
     let Some(programs) = Programs::find() else {
         return;

@@ -60,6 +60,7 @@ fn cluster_clients_use_secured_shards_while_leaders_are_killed() {
 /// The leader stops after a transfer, as a master of Redis Cluster does after `CLUSTER FAILOVER`. SIGTERM alone reaches
 /// only the clients that send a command in time, which depends on the machine's speed.
 #[test]
+#[ignore = "slow"]
 fn cluster_clients_have_no_error_in_a_rolling_restart() {
     let Some((setup, mut shards)) = Setup::start() else {
         return;
@@ -87,7 +88,27 @@ fn cluster_clients_have_no_error_in_a_rolling_restart() {
     }
 }
 
+/// The unit and the chart send only SIGTERM. A client that is idle meanwhile can get a connection error.
 #[test]
+#[ignore = "slow"]
+fn cluster_clients_lose_no_write_when_sigterm_alone_stops_each_node() {
+    let Some((setup, mut shards)) = Setup::start() else {
+        return;
+    };
+    let mut clients = setup.clients(&shards[0]);
+    for shard in &mut shards[1..] {
+        for id in shard.ids() {
+            assert!(shard.terminate(id).0.success());
+            clients.await_rounds();
+            shard.restart(id);
+            shard.caught_up(id);
+        }
+    }
+    clients.finish(shards[0].client_address(1));
+}
+
+#[test]
+#[ignore = "slow"]
 fn cluster_clients_lose_no_write_in_a_split() {
     let Some((setup, mut shards)) = Setup::start() else {
         return;

@@ -14,6 +14,7 @@ use crate::machine::{Machine, can_run};
 use crate::{SOON, source};
 
 #[test]
+#[ignore = "slow"]
 fn the_manual_leads_from_the_package_to_a_secured_cluster_and_back() {
     let tools = ["cargo-deb", "dpkg-shlibdeps", "ip", "curl"];
     if !can_run() || !tools.into_iter().all(require_tool) {

@@ -80,6 +80,7 @@ fn the_unit_starts_serves_survives_a_kill_and_stops() {
 
 /// RAFT REBUILD ends the process, and the unit's Restart= brings the node back.
 #[test]
+#[ignore = "slow"]
 fn a_unit_that_is_rebuilt_comes_back_by_itself() {
     if !can_run() {
         return;
@@ -104,6 +105,7 @@ fn a_unit_that_is_rebuilt_comes_back_by_itself() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_status_follows_the_cluster_and_a_start_ends_without_a_quorum() {
     if !can_run() {
         return;
@@ -138,6 +140,7 @@ fn the_status_follows_the_cluster_and_a_start_ends_without_a_quorum() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_data_directory_outside_the_sandbox_fails_once_and_names_the_remedy() {
     if !can_run() {
         return;

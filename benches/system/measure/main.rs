@@ -1,30 +1,31 @@
 //! The measurements in `benches/README.md`, each on three real `raftline serve` processes with default timers:
 //!
 //! ```sh
-//! cargo run --release --example measure -- failover     # the longest gap between two acknowledged writes
-//! cargo run --release --example measure -- latency      # one client's writes beside fdatasync on the same disk
-//! cargo run --release --example measure -- throughput   # 64 clients, through the leader and through all nodes
-//! cargo run --release --example measure -- idle         # processor time of nodes with nothing to do
-//! cargo run --release --example measure -- restart      # a million keys: a snapshot, and a restart
-//! cargo run --release --example measure -- membership   # nodes come, go, and come back wiped; 16 clients notice?
-//! cargo run --release --example measure -- catch-up     # a follower cut off for a million writes, and what others pay
-//! cargo run --release --example measure -- install      # stale reads while a snapshot of a million keys is installed
-//! cargo run --release --example measure -- feeds        # what 1000 change feeds on a node cost its writers
-//! cargo run --release --example measure -- overload     # three times the load that the cluster can bear
-//! cargo run --release --example measure -- connections  # ten thousand clients of one node
-//! cargo run --release --example measure -- scale        # a million keys: memory, rates, snapshots, restarts
-//! cargo run --release --example measure -- scale-10m    # ten million keys: some 15 GB of memory in all
-//! cargo run --release --example measure -- values       # large values beside the disk alone
-//! cargo run --release --example measure -- tails        # the slowest writes at half the best rate, DURATION=10m
-//! cargo run --release --example measure -- pauses       # pauses and elections while commands run at their limits
-//! cargo run --release --example measure -- endurance    # backlogs and faults on nearly full nodes, DURATION=30m
-//! cargo run --release --example measure -- costs        # what a write takes: time, system calls, wake-ups, bytes
-//! cargo run --release --example measure -- growth       # rates, times and memory as all of it grows, and growth.svg
-//! cargo run --release --example measure -- distance     # catch-up rates at round trips of 0 and 20 ms
-//! cargo run --release --example measure -- import       # a million keys: `raftline import` beside a pipeline
-//! cargo run --release --example measure -- shards       # three shards beside one cluster: CPU, memory, directory
-//! cargo run --release --example measure -- split        # how long a million keys are unavailable during a split
-//! cargo run --release --example measure -- amplification amplification-4gb    # disk bytes per stored byte
+//! alias measure='cargo run --release --features measuring --example measure --'
+//! measure failover     # the longest gap between two acknowledged writes
+//! measure latency      # one client's writes beside fdatasync on the same disk
+//! measure throughput   # 64 clients, through the leader and through all nodes
+//! measure idle         # processor time of nodes with nothing to do
+//! measure restart      # a million keys: a snapshot, and a restart
+//! measure membership   # nodes come, go, and come back wiped; 16 clients notice?
+//! measure catch-up     # a follower cut off for a million writes, and what others pay
+//! measure install      # stale reads while a snapshot of a million keys is installed
+//! measure feeds        # what 1000 change feeds on a node cost its writers
+//! measure overload     # three times the load that the cluster can bear
+//! measure connections  # ten thousand clients of one node
+//! measure scale        # a million keys: memory, rates, snapshots, restarts
+//! measure scale-10m    # ten million keys: some 15 GB of memory in all
+//! measure values       # large values beside the disk alone
+//! measure tails        # the slowest writes at half the best rate, DURATION=10m
+//! measure pauses       # pauses and elections while commands run at their limits
+//! measure endurance    # backlogs and faults on nearly full nodes, DURATION=30m
+//! measure costs        # what a write takes: time, system calls, wake-ups, bytes
+//! measure growth       # rates, times and memory as all of it grows, and growth.svg
+//! measure distance     # catch-up rates at round trips of 0 and 20 ms
+//! measure import       # a million keys: `raftline import` beside a pipeline
+//! measure shards       # three shards beside one cluster: CPU, memory, directory
+//! measure split        # how long a million keys are unavailable during a split
+//! measure amplification amplification-4gb    # disk bytes per stored byte
 //! ```
 //!
 //! The nodes write below the folder for temporary files (`TMPDIR`), which should be on the disk in question.

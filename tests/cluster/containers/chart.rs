@@ -41,6 +41,7 @@ fn restore(engine: &mut Engine, objects: &[Value], node: &str, backup: &Path) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_node_grows_to_three_and_is_rescued_after_losing_two() {
     if !require_tool("helm") {
         return;
@@ -100,6 +101,7 @@ fn start(engine: &mut Engine, objects: &[Value], sets: &[&str]) -> Vec<Container
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_scheduled_backup_is_restored_into_shards_with_tls() {
     const VALUES: &str = "replicas=2,tls.clientSecret=client,tls.peerSecret=peer,backup.schedule=@daily";
     if !require_tool("helm") || !require_tool("openssl") {

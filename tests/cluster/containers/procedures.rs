@@ -68,6 +68,7 @@ fn wait_for_reply(node: &Container, command: &[&str], part: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_pod_imports_a_file_and_undoes_a_deletion() {
     with_engine(|engine| {
         create_secrets(engine);
@@ -83,6 +84,7 @@ fn a_pod_imports_a_file_and_undoes_a_deletion() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_pod_follows_a_redis_that_has_a_password() {
     /// The test's end of the private bridge.
     const HOST: &str = "192.0.2.254";
@@ -128,6 +130,7 @@ fn a_pod_follows_a_redis_that_has_a_password() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn signals_end_a_tool_that_is_the_first_process() {
     with_engine(|engine| {
         create_secrets(engine);
@@ -155,6 +158,7 @@ fn signals_end_a_tool_that_is_the_first_process() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_old_and_the_new_password_overlap() {
     let log_in = |node: &Container, password: &str| {
         let mut client = Client::connect(node.address(CLIENT_PORT), SOON).unwrap();

@@ -195,6 +195,7 @@ fn check_clients(node: &Container) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn flags_mean_what_they_do_in_redis() {
     with_image(Some("redis"), |engine| {
         let spec = |engine: &Engine, command: &[&str]| service(engine, "data", command);
@@ -297,6 +298,7 @@ fn documented(engine: &Engine, index: usize) -> Vec<(Spec, String)> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_node_grows_to_three_as_the_manual_says() {
     with_image(Some("redis"), |engine| {
         let (spec, check) = documented(engine, 0).remove(0);

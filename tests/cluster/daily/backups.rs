@@ -4,7 +4,7 @@ use std::fs;
 
 use support::cluster::Cluster;
 use support::wait::{SOON, wait_until};
-use support::workload::put;
+use support::workload::put_eventually;
 
 use super::{expect, run};
 
@@ -93,7 +93,7 @@ fn clusters_can_share_a_directory() {
 #[test]
 fn one_command_backs_up_all_shards_and_deletes_nothing_if_one_fails() {
     let mut shards = Cluster::builder(1).start_shards(2);
-    put(&mut shards[1].client(1), "SET a 1");
+    put_eventually(&mut shards[1].client(1), "SET a 1");
     let all = format!("{BACKUP} --all-shards");
     for _ in 0..3 {
         expect(
@@ -124,8 +124,8 @@ fn one_command_backs_up_all_shards_and_deletes_nothing_if_one_fails() {
 #[test]
 fn a_fenced_shard_is_missing_until_its_parts_serve_and_its_backups_outlast_it() {
     let mut shards = Cluster::builder(1).steady().start_shards(2);
-    put(&mut shards[1].client(1), "SET a 1");
-    put(&mut shards[1].client(1), "RAFT FENCE 8192-16383");
+    put_eventually(&mut shards[1].client(1), "SET a 1");
+    put_eventually(&mut shards[1].client(1), "RAFT FENCE 8192-16383");
     let all = format!("{BACKUP} --all-shards");
     expect(&shards[0], &all, 1, &["incomplete", "slots 8192-16383"]);
     back_up(&shards[0], &shards[1], &["fenced"]);

@@ -5,7 +5,7 @@ use std::fs;
 use support::client::Reply;
 use support::cluster::Cluster;
 use support::datasets::assert_same;
-use support::workload::{Writers, meanwhile, put};
+use support::workload::{Writers, meanwhile, put, put_eventually};
 
 use super::{expect, run};
 use crate::history::wait_for_history;
@@ -45,7 +45,7 @@ fn a_flush_is_undone_after_restarts_and_beside_writers() {
     churn(&cluster, cluster.leader(), 200, 1000);
     cluster.whole();
     for id in cluster.ids() {
-        put(&mut cluster.client(id), "RAFT SNAPSHOT");
+        put_eventually(&mut cluster.client(id), "RAFT SNAPSHOT");
         wait_for_history(&cluster, id);
     }
     cluster.ids().into_iter().for_each(|id| cluster.kill_9(id));

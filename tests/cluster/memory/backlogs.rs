@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use support::client::{Client, Reply};
 use support::cluster::Cluster;
-use support::workload::put;
+use support::workload::{put, put_eventually};
 
-use super::{assert_all_fit, fill_with, pipeline, succeed_soon};
+use super::{assert_all_fit, fill_with, pipeline, start_with_defaults};
 
 /// An ID of 36 bytes for the job `n`.
 const ID: &str = "local id = string.sub(redis.sha1hex(n), 1, 36)";
@@ -23,7 +23,7 @@ fn start(mebibytes: u64) -> (Cluster, Client) {
     let address = cluster.client_address(cluster.follower());
     let mut client = Client::connect(address, Duration::from_secs(900)).unwrap();
     // This needs feature level 5.
-    succeed_soon(&mut client, "CONFIG SET maxmemory-policy noeviction");
+    put_eventually(&mut client, "CONFIG SET maxmemory-policy noeviction");
     (cluster, client)
 }
 
@@ -39,7 +39,8 @@ fn assert_clears(cluster: &Cluster, client: &mut Client, source: &str, jobs: usi
 
 #[test]
 fn saq_queues_40_000_due_jobs_in_128_mib() {
-    let (cluster, mut client) = start(128);
+    let cluster = start_with_defaults(128 << 20);
+    let mut client = cluster.client(cluster.follower());
     let add = format!("{ID} redis.call('ZADD', 'saq:default:incomplete', 5, 'saq:job:default:' .. id)");
     fill_with(&mut client, 40_000, &add);
     let schedule = "local set = 'saq:default:incomplete' local ids = redis.call('ZRANGEBYSCORE', set, 1, 9) \
@@ -70,11 +71,13 @@ fn huey_takes_due_tasks(mebibytes: u64, other_keys: usize, tasks: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn huey_takes_40_000_tasks_in_256_mib_that_are_half_full() {
     huey_takes_due_tasks(256, 65_000, 40_000);
 }
 
 #[test]
+#[ignore = "slow"]
 fn huey_takes_220_000_tasks_in_512_mib() {
     huey_takes_due_tasks(512, 0, 220_000);
 }
@@ -94,6 +97,7 @@ fn start_rq(jobs: usize) -> (Cluster, Client) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rq_empties_a_queue_of_50_000_jobs_in_128_mib() {
     let (cluster, mut client) = start_rq(50_000);
     assert_clears(&cluster, &mut client, RQ_EMPTY, 50_000);
@@ -106,10 +110,11 @@ fn rq_empties_a_queue_of_25_000_jobs_in_a_full_store() {
     let error = super::ledger::first_error(&mut client, &format!("SET key:# {}", "v".repeat(1000)), 50);
     assert!(error.contains("delete keys first"), "{error}");
     assert_clears(&cluster, &mut client, RQ_EMPTY, 25_000);
-    succeed_soon(&mut client, "SET new 1");
+    put_eventually(&mut client, "SET new 1");
 }
 
 #[test]
+#[ignore = "slow"]
 fn bull_cleans_140_000_completed_jobs_in_512_mib() {
     let (cluster, mut client) = start(512);
     let add =

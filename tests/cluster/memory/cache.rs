@@ -1,19 +1,21 @@
 //! A full cache evicts what was used longest ago, and little else.
 
+use std::time::{Duration, Instant};
+
 use support::client::{Client, Reply};
 use support::cluster::Cluster;
-use support::wait::{SOON, wait_until};
-use support::workload::put;
+use support::wait::{SOON, wait_for, wait_until};
+use support::workload::{put, put_eventually};
 
-use super::{assert_all_fit, assert_lacks_memory, info_number, pipeline, start_in, succeed_soon};
+use super::{assert_all_fit, assert_lacks_memory, info_number, pipeline, start_with_defaults};
 
 const CONTAINER_BYTES: u64 = 128 << 20;
 
 /// A client of a follower, in the database 1 of a cluster that evicts from there.
 fn start_cache() -> (Cluster, Client) {
-    let cluster = start_in(3, CONTAINER_BYTES);
+    let cluster = start_with_defaults(CONTAINER_BYTES);
     let mut client = cluster.client(cluster.follower());
-    succeed_soon(
+    put(
         &mut client,
         "CONFIG SET cache-databases 1 maxmemory-policy allkeys-lru",
     );
@@ -33,12 +35,24 @@ fn keys(client: &mut Client) -> i64 {
     }
 }
 
+/// `evicted_keys`, once it has not changed for longer than the interval at which members report their memory.
+fn settled_evictions(client: &mut Client) -> u64 {
+    let mut last = (0, Instant::now());
+    wait_for("eviction to end", SOON, || {
+        let evicted = info_number(client, "evicted_keys");
+        if evicted != last.0 {
+            last = (evicted, Instant::now());
+        }
+        (last.1.elapsed() > Duration::from_millis(1500)).then_some(evicted)
+    })
+}
+
 #[test]
 fn keys_that_any_node_reads_or_that_were_just_written_outlast_old_ones_with_a_longer_ttl() {
     let cluster = Cluster::builder(3).steady().start();
     let (leader, follower) = (cluster.leader(), cluster.follower());
     let (mut writer, mut reader) = (cluster.client(leader), cluster.client(follower));
-    succeed_soon(
+    put_eventually(
         &mut writer,
         "CONFIG SET maxmemory 4mb maxmemory-policy volatile-lru",
     );
@@ -111,7 +125,7 @@ fn a_batch_or_a_large_value_evicts_about_its_size_and_a_failed_request_nothing()
         keys(&mut client)
     );
 
-    let before = keys(&mut client);
+    let before = settled_evictions(&mut client);
     for command in ["EVAL_RO", "EVAL"] {
         assert_lacks_memory(
             &mut client,
@@ -119,11 +133,7 @@ fn a_batch_or_a_large_value_evicts_about_its_size_and_a_failed_request_nothing()
         );
     }
     assert_lacks_memory(&mut client, &format!("SET large {}", "v".repeat(40 << 20)));
-    assert!(
-        keys(&mut client) > before / 10 * 9,
-        "{} of {before}",
-        keys(&mut client)
-    );
+    assert_eq!(settled_evictions(&mut client), before);
 
     put(&mut client, &format!("SET large {}", "v".repeat(8 << 20)));
     assert!(

@@ -8,8 +8,9 @@ use std::time::Duration;
 use support::client::Client;
 use support::cluster::Cluster;
 use support::wait::let_pass;
+use support::workload::put_eventually;
 
-use super::{assert_all_fit, assert_lacks_memory, fill, fill_with, retry, start, succeed_soon};
+use super::{assert_all_fit, assert_lacks_memory, fill, fill_with, retry, start};
 
 /// Runs `act` on this many connections to node 1, with the number of each.
 fn at_once(cluster: &Cluster, clients: usize, act: impl Fn(&mut Client, usize) + Sync) {
@@ -30,7 +31,7 @@ fn concurrent_requests_wait_for_each_other() {
     fill(&mut cluster.client(1), 11_000, 'a');
     for (clients, len) in [(25, 7 << 20), (200, 900_000)] {
         let line = format!("SET k {}", "v".repeat(len));
-        at_once(&cluster, clients, |client, _| succeed_soon(client, &line));
+        at_once(&cluster, clients, |client, _| put_eventually(client, &line));
     }
     assert_all_fit(&cluster);
 }

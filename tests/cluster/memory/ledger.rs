@@ -5,9 +5,9 @@ use std::thread;
 use support::client::{Client, Reply};
 use support::cluster::Cluster;
 use support::wait::{SOON, wait_until};
-use support::workload::put;
+use support::workload::{put, put_eventually};
 
-use super::{assert_all_fit, info_number, pipeline, start_in, succeed_soon};
+use super::{assert_all_fit, info_number, pipeline, start_in, start_with_defaults};
 use raftline::base::rng::Rng;
 
 const CONTAINER_BYTES: u64 = 128 << 20;
@@ -15,8 +15,8 @@ const CONTAINER_BYTES: u64 = 128 << 20;
 /// About 70% of the values of 1 kB that fit.
 const KEYS: usize = 43_000;
 
-fn start_with_keys(container_bytes: u64, keys: usize) -> Cluster {
-    let (cluster, value) = (start_in(3, container_bytes), "v".repeat(1000));
+fn with_keys(cluster: Cluster, keys: usize) -> Cluster {
+    let value = "v".repeat(1000);
     pipeline(
         &mut cluster.client(1),
         (0..keys).map(|n| format!("SET key:{n} {value}")),
@@ -121,7 +121,7 @@ fn small_collections_count_with_the_memory_of_their_packed_form() {
 
 #[test]
 fn a_node_that_is_mostly_full_serves_large_pipelines_transactions_and_jobs() {
-    let (cluster, value) = (start_with_keys(CONTAINER_BYTES, KEYS), "w".repeat(1000));
+    let (cluster, value) = (with_keys(start_in(3, CONTAINER_BYTES), KEYS), "w".repeat(1000));
     let mut client = cluster.client(cluster.follower());
     let lines = (0..20_000).map(|n| format!("SET key:{n} {value}\nGET key:{n}"));
     client.send(&Vec::from_iter(lines).join("\n")).unwrap();
@@ -169,7 +169,7 @@ fn any_request(rng: &mut Rng, token: &str) -> Vec<String> {
 
 #[test]
 fn a_mix_of_requests_with_slow_readers_and_a_restart_gets_no_error_and_stays_in_the_container() {
-    let mut cluster = start_with_keys(2 * CONTAINER_BYTES, 110_000);
+    let mut cluster = with_keys(start_with_defaults(2 * CONTAINER_BYTES), 110_000);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     let mut slow_readers = [leader, follower].map(|id| cluster.client(id));
     slow_readers[0].send("SUBSCRIBE channel").unwrap();
@@ -191,6 +191,6 @@ fn a_mix_of_requests_with_slow_readers_and_a_restart_gets_no_error_and_stays_in_
         cluster.restart(restarted);
     });
     drop(slow_readers);
-    succeed_soon(&mut cluster.client(restarted), "SET k v");
+    put_eventually(&mut cluster.client(restarted), "SET k v");
     assert_all_fit(&cluster);
 }

@@ -9,7 +9,7 @@ use support::client::{Client, Reply};
 use support::cluster::{Cluster, Shards};
 use support::tools::raftline;
 use support::wait::{SOON, wait_for, wait_until};
-use support::workload::{Roaming, meanwhile, put};
+use support::workload::{Roaming, meanwhile, put_eventually};
 
 use super::{KEYS, from_owners};
 use crate::backup::tool;
@@ -177,7 +177,7 @@ fn the_parts_keep_the_whole_state_and_the_old_nodes_report_the_end() {
 #[test]
 fn a_failed_check_leaves_the_old_shard_serving() {
     let mut shards = Cluster::builder(1).start_shards(2);
-    put(
+    put_eventually(
         &mut shards[0].client(1),
         &format!("SET b {}", "v".repeat(4 << 20)),
     );
@@ -189,7 +189,7 @@ fn a_failed_check_leaves_the_old_shard_serving() {
             1,
             text,
         );
-        put(&mut shards[0].client(1), "SET {b}2 written");
+        put_eventually(&mut shards[0].client(1), "SET {b}2 written");
     };
     fails(&shards, &[low, gap], "1m", "no part has slots 4096-4096");
     fails(&shards, &[low, overlap], "1m", "two parts have slot 4095");
@@ -247,7 +247,7 @@ fn a_failed_check_leaves_the_old_shard_serving() {
         0,
         "all checks have passed",
     );
-    put(&mut shards[0].client(1), "SET {b}2 last");
+    put_eventually(&mut shards[0].client(1), "SET {b}2 last");
     expect(&arguments(&shards, 1, &[low, high], ""), 0, COMPLETE);
     assert_eq!(shards[low].call(1, "GET {b}2"), Reply::text("last"));
 }
@@ -258,7 +258,7 @@ fn an_old_shard_below_level_5_is_not_fenced() {
     let mut shards = builder.start_shards(1);
     let parts = ["0-8191", "8192-16383"].map(|slots| shards.add_waiting(slots));
     expect(&arguments(&shards, 0, &parts, ""), 1, "a split needs level 5");
-    put(&mut shards[0].client(1), "SET a written");
+    put_eventually(&mut shards[0].client(1), "SET a written");
 }
 
 #[test]
@@ -276,7 +276,7 @@ fn a_split_that_is_killed_at_each_step_completes() {
 fn a_fenced_shard_gives_its_slots_only_to_the_recorded_parts() {
     let mut shards = prepare(1);
     let rival = shards.add_waiting("8192-16383");
-    put(&mut shards[0].client(1), &fence_command(&shards, [1, 2]));
+    put_eventually(&mut shards[0].client(1), &fence_command(&shards, [1, 2]));
     let rejected = format!("{:?}", shards[0].call(1, &fence_command(&shards, [1, rival])));
     assert!(rejected.contains("other parts"), "{rejected}");
     expect(&arguments(&shards, 0, &[1, rival], ""), 1, "other parts");
@@ -285,7 +285,7 @@ fn a_fenced_shard_gives_its_slots_only_to_the_recorded_parts() {
 
     // An upload that was abandoned, and one that is not a backup.
     let mut receiver = shards[1].client(1);
-    put(&mut receiver, "RAFT SPLIT BEGIN 1");
+    put_eventually(&mut receiver, "RAFT SPLIT BEGIN 1");
     for line in [
         "INSTALL 1",
         "CHUNK 2 x",
@@ -314,7 +314,7 @@ fn a_fenced_shard_gives_its_slots_only_to_the_recorded_parts() {
 #[test]
 fn a_part_waits_for_all_its_members_without_holding_up_the_others() {
     let mut shards = prepare(3);
-    put(&mut shards[0].client(1), &fence_command(&shards, [1, 2]));
+    put_eventually(&mut shards[0].client(1), &fence_command(&shards, [1, 2]));
     wait_until("a ready receiver", SOON, || {
         match shards[1].call(1, "RAFT SPLIT BEGIN 1") {
             reply if reply == Reply::ok() => Ok(()),
@@ -324,7 +324,7 @@ fn a_part_waits_for_all_its_members_without_holding_up_the_others() {
     assert!(shards[1].call(2, "RAFT SPLIT BEGIN 1").refused());
     shards[2].kill_9(3);
     expect(&arguments(&shards, 0, &[1, 2], "--timeout 1s"), 1, "run it again");
-    put(&mut shards[1].client(shards[1].leader()), "SET b early");
+    put_eventually(&mut shards[1].client(shards[1].leader()), "SET b early");
     assert_eq!(shards[2].call(1, "GET a").code(), Some("CLUSTERDOWN"));
     assert_eq!(status(&shards[0]).0, Some(1));
     let leader = shards[1].leader();

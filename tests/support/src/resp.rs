@@ -2,8 +2,11 @@
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
+
+use rustix::io::ioctl_fionread;
 
 use crate::wait::SOON;
 
@@ -20,7 +23,7 @@ pub enum Reply {
     Null(u8),
 }
 
-trait Stream: Read + Write {}
+trait Stream: Read + Write + AsFd {}
 
 impl Stream for TcpStream {}
 impl Stream for UnixStream {}
@@ -47,6 +50,11 @@ impl Connection {
     /// Sends encoded requests.
     pub fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.0.get_mut().write_all(bytes)
+    }
+
+    /// Whether any part of a reply has arrived.
+    pub fn has_input(&self) -> io::Result<bool> {
+        Ok(!self.0.buffer().is_empty() || ioctl_fionread(self.0.get_ref())? > 0)
     }
 
     /// Reads the next reply.

@@ -13,8 +13,15 @@ use crate::cluster::Cluster;
 use crate::history::{Action, History, Operation, Outcome};
 use crate::wait::{REQUEST_TIMEOUT, SOON, let_pass, wait_for, wait_until};
 
-/// Retries a write until it replies OK.
+/// Sends a write once, and asserts that it replies OK.
+#[track_caller]
 pub fn put(client: &mut Client, line: &str) {
+    assert_eq!(client.call(line).unwrap(), Reply::ok(), "{line:.80}");
+}
+
+/// Retries a write after any error until it replies OK. For set-up and failovers: it does not show that a request is
+/// served.
+pub fn put_eventually(client: &mut Client, line: &str) {
     wait_until("a write", SOON, || match client.call(line).unwrap() {
         reply if reply == Reply::ok() => Ok(()),
         reply => Err(reply),
@@ -33,7 +40,7 @@ pub fn write_all(client: &mut Client, mut lines: impl Iterator<Item = String>) {
         let replies: Vec<Reply> = batch.iter().map(|_| client.receive().unwrap()).collect();
         for (line, reply) in batch.iter().zip(replies) {
             if reply != Reply::ok() {
-                put(client, line);
+                put_eventually(client, line);
             }
         }
     }

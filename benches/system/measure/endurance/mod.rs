@@ -13,7 +13,7 @@ use support::client::{Client, Reply, http_get};
 use support::cluster::Cluster;
 use support::scripts::Installation;
 use support::wait::{let_pass, wait_until};
-use support::workload::{put, write_all};
+use support::workload::{put_eventually, write_all};
 
 use self::apps::{App, Order};
 use self::usage::{CYCLES_MIN, Usage};
@@ -81,8 +81,8 @@ fn start_filled(records: u64) -> Cluster {
         cluster.folder().display()
     );
     let mut client = cluster.client(cluster.leader());
-    put(&mut client, "CONFIG SET redeliver-keys queue:* cache-databases 1");
-    put(&mut client, "SELECT 2");
+    put_eventually(&mut client, "CONFIG SET redeliver-keys queue:* cache-databases 1");
+    put_eventually(&mut client, "SELECT 2");
     // Values repeat only beyond the window of the snapshots' compression.
     let text: String = (0..(1000 * RECORD_BYTES / VALUE_BYTES) as u64)
         .map(value)
@@ -146,7 +146,7 @@ impl Run {
         self.apps.clear();
         self.cluster.whole();
         let mut client = self.cluster.client(SURVIVOR);
-        put(&mut client, "SELECT 2");
+        put_eventually(&mut client, "SELECT 2");
         assert_eq!(
             client.call("DBSIZE").unwrap(),
             Reply::Integer(records as i64),

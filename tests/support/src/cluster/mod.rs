@@ -32,7 +32,7 @@ use crate::client::{Client, Reply, http_get};
 use crate::process::{memory_bytes, process_stat};
 use crate::proxy::Proxy;
 use crate::wait::{SOON, let_pass, wait_for, wait_until};
-use crate::workload::put;
+use crate::workload::put_eventually;
 
 /// A running cluster. Its processes are killed on drop.
 pub struct Cluster {
@@ -59,6 +59,7 @@ pub struct Status {
     pub snapshot_index: u64,
     pub keys: u64,
     pub state_hash: String,
+    pub feature_level: Option<u32>,
     #[serde(default)]
     pub problems: Vec<String>,
 }
@@ -224,9 +225,21 @@ impl Cluster {
     pub fn flushed(self) -> Cluster {
         for id in self.ids() {
             let mut client = wait_until("a client connection", SOON, || self.log_in(id, SOON));
-            put(&mut client, "FLUSHALL");
+            put_eventually(&mut client, "FLUSHALL");
         }
         self
+    }
+
+    /// Waits until every node has applied the entry that raises the cluster to this feature level.
+    pub fn await_level(&self, level: u32) {
+        for id in self.ids() {
+            wait_until("a feature level", SOON, || {
+                match self.answering(id).feature_level {
+                    Some(reached) if reached == level => Ok(()),
+                    other => Err(other),
+                }
+            });
+        }
     }
 
     /// Transfers leadership to node `id`.
