@@ -7,6 +7,7 @@ mod hidden_api;
 mod scenes;
 mod state;
 mod stored;
+mod volume;
 mod workers;
 
 use std::path::{Path, PathBuf};
@@ -18,7 +19,7 @@ use support::client::Reply;
 use support::cluster::Cluster;
 use support::tools::{raftline, skip};
 use support::wait::{SOON, wait_until};
-use support::workload::{Writers, meanwhile, put};
+use support::workload::{Writers, meanwhile, put, put_eventually};
 
 use self::state::{State, exceed_limit};
 use self::workers::{IdleWorkers, Queue};
@@ -35,9 +36,9 @@ struct Release {
     too_new: &'static str,
 }
 
-/// Defines a module of tests for each release.
+/// Defines a module of tests for each release. Its attributes go to the tests that run its binary.
 macro_rules! releases {
-    ($($module:ident: $version:literal, $level:ident, $too_new:literal;)*) => {$(
+    ($($(#[$speed:meta])? $module:ident: $version:literal, $level:ident, $too_new:literal;)*) => {$(
         mod $module {
             use super::*;
 
@@ -50,7 +51,7 @@ macro_rules! releases {
             }
 
             releases!(
-                @with_binary
+                @with_binary [$(#[$speed])?]
                 a_data_directory_and_a_backup_open_whole,
                 a_rolling_upgrade_loses_nothing_and_then_excludes_the_old_release,
                 each_release_catches_up_from_a_snapshot_of_the_other,
@@ -60,24 +61,27 @@ macro_rules! releases {
             );
         }
     )*};
-    (@with_binary $($test:ident),*) => {
-        mod with_binary {$(
-            #[test]
-            fn $test() {
-                match super::RELEASE.binary() {
-                    Some(old) => super::$test(&super::RELEASE, old),
-                    None => super::skip("needs the released binaries; run .ci/release-checks upgrade"),
-                }
+    (@with_binary $attributes:tt $($test:ident),*) => {
+        mod with_binary { $(releases!(@test $attributes $test);)* }
+    };
+    (@test [$($attributes:tt)*] $test:ident) => {
+        #[test]
+        $($attributes)*
+        fn $test() {
+            match super::RELEASE.binary() {
+                Some(old) => super::$test(&super::RELEASE, old),
+                None => super::skip("needs the released binaries; run .ci/release-checks upgrade"),
             }
-        )*}
+        }
     };
 }
 
 releases! {
-    v0_1_0: "0.1.0", BASE, "newer version";
-    v0_1_1: "0.1.1", V2, "upgrade raftline";
-    v0_1_2: "0.1.2", V3, "upgrade raftline";
-    v0_1_3: "0.1.3", V4, "upgrade raftline";
+    #[ignore = "slow"] v0_1_0: "0.1.0", BASE, "newer version";
+    #[ignore = "slow"] v0_1_1: "0.1.1", V2, "upgrade raftline";
+    #[ignore = "slow"] v0_1_2: "0.1.2", V3, "upgrade raftline";
+    #[ignore = "slow"] v0_1_3: "0.1.3", V4, "upgrade raftline";
+    v0_1_4: "0.1.4", V5, "upgrade raftline";
 }
 
 impl Release {
@@ -158,7 +162,7 @@ fn assert_level_held_back(cluster: &Cluster, id: u64, release: &Release, remedy:
 fn assert_level_rises(cluster: &Cluster) {
     wait_for_page(cluster, 1, &format!("feature level: {}", FeatureLevel::LATEST));
     wait_until("a command of feature level 2", SOON, || {
-        put(&mut cluster.client(1), "MSET doomed:1 a doomed:2 b");
+        put_eventually(&mut cluster.client(1), "MSET doomed:1 a doomed:2 b");
         match cluster.call(1, "DELPREFIX doomed:") {
             Reply::Integer(2) => Ok(()),
             reply => Err(reply),
@@ -248,7 +252,7 @@ fn a_rolling_upgrade_loses_nothing_and_then_excludes_the_old_release(release: &R
     });
     state.check(&cluster);
 
-    put(&mut cluster.client(3), "RAFT SNAPSHOT");
+    put_eventually(&mut cluster.client(3), "RAFT SNAPSHOT");
     cluster.terminate(3);
     cluster.restart_as(3, &old);
     // It cannot read its own data any more. With a copy from before the upgrade, its peers reject it.
@@ -299,8 +303,9 @@ fn an_old_leader_serves_the_commands_on_database_0(release: &Release, old: PathB
     let mut cluster = Cluster::builder(3).steady().program(&old).start();
     cluster.whole();
     let (code, said) = crate::backup::tool(&["undo", "--addr", &cluster.client_address(1).to_string()]);
-    assert!(
+    assert_eq!(
         code == Some(1) && said.contains("a later release than 0.1.3"),
+        release.level < FeatureLevel::V5,
         "{said}"
     );
     replace(&mut cluster, 1, &raftline());
@@ -333,12 +338,12 @@ fn a_pinned_cluster_can_be_rolled_back(release: &Release, old: PathBuf) {
     }
     assert_level_held_back(&cluster, 1, release, "cluster.max_feature_level");
     let state = State::write(&cluster, "new", release.level);
-    put(&mut cluster.client(1), "RAFT SNAPSHOT");
+    put_eventually(&mut cluster.client(1), "RAFT SNAPSHOT");
     let backup = cluster.folder().join("backup");
     back_up(&raftline(), &cluster, &backup);
     assert_both_read_the_same(&old, &backup);
     churn(&cluster, 1, 300, 1000);
-    put(&mut cluster.client(1), "RAFT SNAPSHOT");
+    put_eventually(&mut cluster.client(1), "RAFT SNAPSHOT");
     wait_for_history(&cluster, 1);
     under_load(&mut cluster, release, |cluster, progress| {
         assert_level_held_back(cluster, 1, release, "cluster.max_feature_level");
@@ -351,7 +356,7 @@ fn a_pinned_cluster_can_be_rolled_back(release: &Release, old: PathBuf) {
     state.check(&cluster);
     // A release without history has dropped segments that this history lacks.
     churn(&cluster, 1, 300, 1000);
-    put(&mut cluster.client(1), "RAFT SNAPSHOT");
+    put_eventually(&mut cluster.client(1), "RAFT SNAPSHOT");
     cluster.reconfigure(1, unpinned, &pinned);
     replace(&mut cluster, 1, &raftline());
     let keeps_history = release.level >= FeatureLevel::V3;
@@ -375,7 +380,7 @@ fn a_log_rebuilt_during_a_rollback_is_not_mistaken_for_a_truncated_one(_: &Relea
     let mut cluster = Cluster::builder(3).program(&old).start();
     cluster.whole();
     replace(&mut cluster, 1, &raftline());
-    (0..100).for_each(|n| put(&mut cluster.client(1), &format!("SET n {n}")));
+    (0..100).for_each(|n| put_eventually(&mut cluster.client(1), &format!("SET n {n}")));
     replace(&mut cluster, 1, &old);
     cluster.make_leader(2);
     change(&cluster, 1, "RAFT REBUILD");

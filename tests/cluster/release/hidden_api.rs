@@ -94,3 +94,9 @@ fn release_0_1_3() {
     let _: fn(&mut Settings) -> &mut u32 = |settings| &mut settings.priority;
     let _: fn(&mut Settings) -> &mut Option<(u64, u64)> = |settings| &mut settings.execution_limits;
 }
+
+#[test]
+fn release_0_1_4() {
+    let _: fn(&mut Replica<u64>, u64, u64) = Replica::on_resident_memory;
+    let _: fn(&Replica<u64>) -> Vec<(&'static str, u64)> = Replica::memory_accounts;
+}

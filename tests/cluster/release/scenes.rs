@@ -1,6 +1,6 @@
-//! Stored states of release 0.1.3 that each need a node of their own: open offers, evictions and a shard.
+//! Stored states that each need a node of their own: open offers and reservations, evictions and a shard.
 //!
-//! Each is a subdirectory of that release's [`stored`](super::stored) data, and is recorded in the same way.
+//! Each is a subdirectory of a release's [`stored`](super::stored) data, and is recorded in the same way.
 
 use std::fs;
 use std::path::Path;
@@ -14,9 +14,8 @@ use support::wait::{SOON, wait_for, wait_until};
 use support::workload::{put, write_all};
 
 use super::stored::{copy, directory_of, install};
-use super::{inspect, run, v0_1_3::RELEASE};
+use super::{Release, inspect, run, v0_1_3, v0_1_4};
 use crate::blocking::block;
-use crate::membership::wait_for_page;
 use crate::snapshots::small_log;
 
 struct Scene {
@@ -30,16 +29,16 @@ struct Scene {
 }
 
 impl Scene {
-    fn assert_opens_whole(self) {
-        let stored = directory_of(&RELEASE).join(self.name);
+    fn assert_opens_whole(&self, release: &Release) {
+        let stored = directory_of(release).join(self.name);
         if !stored.exists() {
-            self.record(&stored);
+            self.record(release, &stored);
             panic!(
                 "recorded {}: commit it, and run this test again",
                 stored.display()
             );
         }
-        let mut cluster = self.builder.start();
+        let mut cluster = self.builder.clone().start();
         install(&stored, &mut cluster);
         let backup = stored.join("backup");
         for is_restored in [false, true] {
@@ -54,16 +53,16 @@ impl Scene {
             }
             cluster.restart(1);
             cluster.leader();
-            wait_for_page(&cluster, 1, &format!("feature level: {}", FeatureLevel::LATEST));
+            cluster.await_level(FeatureLevel::LATEST.0);
             (self.check)(&cluster);
             cluster.kill_9(1);
         }
     }
 
-    fn record(self, into: &Path) {
-        let old = RELEASE.binary().expect("recording needs the released binary");
-        let mut cluster = self.builder.program(&old).start();
-        wait_for_page(&cluster, 1, &format!("feature level: {}", RELEASE.level));
+    fn record(&self, release: &Release, into: &Path) {
+        let old = release.binary().expect("recording needs the released binary");
+        let mut cluster = self.builder.clone().program(&old).start();
+        cluster.await_level(release.level.0);
         let _clients = (self.write)(&cluster);
         cluster.kill_9(1);
         let (data, backup) = (cluster.data_folder(1), into.join("backup"));
@@ -79,7 +78,8 @@ impl Scene {
     }
 }
 
-/// Leaves an offer to a waiter of each kind, and a waiter without one. A script keeps the node from accepting them.
+/// Leaves an offer or a reservation for a waiter of each kind, and a waiter without one. A script keeps the node from
+/// accepting them.
 fn leave_offers(cluster: &Cluster) -> Vec<Client> {
     put(&mut cluster.client(1), "XGROUP CREATE stream workers $ MKSTREAM");
     let mut clients = Vec::from(["BLPOP jobs 0", "BLPOP idle 0"].map(|command| block(cluster, 1, command)));
@@ -91,15 +91,24 @@ fn leave_offers(cluster: &Cluster) -> Vec<Client> {
         "XREADGROUP GROUP workers first BLOCK 0 STREAMS stream >",
     ];
     clients.extend(commands.map(|command| block(cluster, 1, command)));
-    let mut producer = cluster.client(1);
-    let push = "MULTI\nRPUSH jobs 1 2 3\nZADD due 1 a 2 b\nXADD stream 1-1 job 1\nEXEC";
-    producer
-        .send(&format!("{push}\nEVAL \"while true do end\" 0"))
-        .unwrap();
+    let push = "MULTI\nRPUSH jobs 1 2 3\nZADD due 1 a 2 b\nXADD stream 1-1 job 1\nSET pushed 1\nEXEC";
+    // The first script holds the push back until the second is queued behind it.
+    let script = "EVAL \"while true do end\" 0";
+    for request in [script, push, script] {
+        clients.push(cluster.client(1));
+        clients.last_mut().unwrap().send(request).unwrap();
+        (0..10).for_each(|_| drop(cluster.call(1, "DBSIZE")));
+    }
+    put(&mut cluster.client(1), "SCRIPT KILL");
     wait_for("the offers", SOON, || {
-        (cluster.call(1, "LLEN jobs") == Reply::Integer(1)).then_some(())
+        (cluster.call(1, "EXISTS pushed") == Reply::Integer(1)).then_some(())
     });
-    clients.push(producer);
+    clients
+}
+
+fn leave_offers_in_snapshot(cluster: &Cluster) -> Vec<Client> {
+    let clients = leave_offers(cluster);
+    put(&mut cluster.client(1), "RAFT SNAPSHOT");
     clients
 }
 
@@ -129,63 +138,96 @@ fn offers_in_the_log_return() {
         options: &[],
         check: assert_offers_returned,
     }
-    .assert_opens_whole();
+    .assert_opens_whole(&v0_1_3::RELEASE);
 }
 
 #[test]
 fn offers_in_the_snapshot_return() {
-    let write = |cluster: &Cluster| {
-        let clients = leave_offers(cluster);
-        put(&mut cluster.client(1), "RAFT SNAPSHOT");
-        clients
-    };
     Scene {
         name: "offers-in-snapshot",
         builder: small_log(1),
-        write,
+        write: leave_offers_in_snapshot,
         options: &[],
         check: assert_offers_returned,
     }
-    .assert_opens_whole();
+    .assert_opens_whole(&v0_1_3::RELEASE);
+}
+
+#[test]
+fn reserved_elements_stay_in_their_keys_and_in_order() {
+    let in_log = Scene {
+        name: "reservations-in-log",
+        builder: small_log(1),
+        write: leave_offers,
+        options: &[],
+        check: |cluster| {
+            assert_offers_returned(cluster);
+            assert_eq!(cluster.call(1, "LRANGE jobs 0 -1").into_texts(), ["1", "2", "3"]);
+        },
+    };
+    in_log.assert_opens_whole(&v0_1_4::RELEASE);
+    let in_snapshot = Scene {
+        name: "reservations-in-snapshot",
+        write: leave_offers_in_snapshot,
+        ..in_log
+    };
+    in_snapshot.assert_opens_whole(&v0_1_4::RELEASE);
 }
 
 /// Writes more to the cache than the memory limit allows, and returns the number of its keys.
 fn overfill_cache(cluster: &Cluster, prefix: &str) -> Reply {
     let (mut client, value) = (cluster.client(1), "v".repeat(1000));
     put(&mut client, "SELECT 1");
-    write_all(&mut client, (0..50).map(|n| format!("SET {prefix}:{n} {value}")));
+    write_all(
+        &mut client,
+        (0..50).map(|n| format!("SET {prefix}:{n} {value} EX 3000000000")),
+    );
     client.call("DBSIZE").unwrap()
+}
+
+fn leave_evictions(cluster: &Cluster, settings: &str) -> Vec<Client> {
+    put(&mut cluster.client(1), &format!("CONFIG SET {settings}"));
+    put(&mut cluster.client(1), "MSET permanent kept size Integer(00)");
+    overfill_cache(cluster, "snapshot");
+    put(&mut cluster.client(1), "RAFT SNAPSHOT");
+    let size = overfill_cache(cluster, "log");
+    put(&mut cluster.client(1), &format!("SET size {size:?}"));
+    Vec::new()
+}
+
+fn assert_evicts(cluster: &Cluster) {
+    let mut cache = cluster.client(1);
+    put(&mut cache, "SELECT 1");
+    let size = cache.call("DBSIZE").unwrap();
+    assert_eq!(cluster.call(1, "GET size"), Reply::text(format!("{size:?}")));
+    for size in [size, overfill_cache(cluster, "new")] {
+        assert!(matches!(size, Reply::Integer(1..50)), "{size:?}");
+    }
+    assert_eq!(cluster.call(1, "GET permanent"), Reply::text("kept"));
 }
 
 #[test]
 fn a_cache_keeps_its_evictions_and_continues_to_evict() {
-    let write = |cluster: &Cluster| {
-        put(&mut cluster.client(1), "CONFIG SET cache-databases 1");
-        put(&mut cluster.client(1), "SET permanent kept");
-        overfill_cache(cluster, "snapshot");
-        put(&mut cluster.client(1), "RAFT SNAPSHOT");
-        let size = overfill_cache(cluster, "log");
-        put(&mut cluster.client(1), &format!("SET size {size:?}"));
-        Vec::new()
-    };
-    let check = |cluster: &Cluster| {
-        let mut cache = cluster.client(1);
-        put(&mut cache, "SELECT 1");
-        let size = cache.call("DBSIZE").unwrap();
-        assert_eq!(cluster.call(1, "GET size"), Reply::text(format!("{size:?}")));
-        for size in [size, overfill_cache(cluster, "new")] {
-            assert!(matches!(size, Reply::Integer(1..50)), "{size:?}");
-        }
-        assert_eq!(cluster.call(1, "GET permanent"), Reply::text("kept"));
-    };
     Scene {
         name: "cache",
         builder: small_log(1).set("limits", "max_memory = \"40KiB\""),
-        write,
+        write: |cluster| leave_evictions(cluster, "cache-databases 1"),
         options: &[],
-        check,
+        check: assert_evicts,
     }
-    .assert_opens_whole();
+    .assert_opens_whole(&v0_1_3::RELEASE);
+}
+
+#[test]
+fn a_stored_policy_keeps_its_evictions_and_continues_to_evict() {
+    Scene {
+        name: "policy",
+        builder: small_log(1),
+        write: |cluster| leave_evictions(cluster, "maxmemory 40kb maxmemory-policy volatile-lru"),
+        options: &[],
+        check: assert_evicts,
+    }
+    .assert_opens_whole(&v0_1_4::RELEASE);
 }
 
 /// The key `b` is in slots 0-8191, and `a` is not.
@@ -222,14 +264,16 @@ fn a_shard_keeps_its_slots_and_repeats_no_lease() {
         );
         assert_eq!(cluster.call(1, "SET a 1").code(), Some("CLUSTERDOWN"));
     };
-    Scene {
+    let scene = Scene {
         name: "shard",
         builder: small_log(1).set("shard", "slots = \"0-8191\""),
         write,
         options: &["--slots", "0-8191"],
         check,
+    };
+    for release in [&v0_1_3::RELEASE, &v0_1_4::RELEASE] {
+        scene.assert_opens_whole(release);
+        let backup = directory_of(release).join("shard/backup");
+        assert_eq!(inspect(&raftline(), &backup)["slots"], "0-8191");
     }
-    .assert_opens_whole();
-    let backup = directory_of(&RELEASE).join("shard/backup");
-    assert_eq!(inspect(&raftline(), &backup)["slots"], "0-8191");
 }

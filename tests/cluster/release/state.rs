@@ -95,6 +95,9 @@ ACL SETUSER {name}-limited on nopass ~* allcommands -select -config|set
 CONFIG SET cache-databases "7 9"
 EVAL "redis.call('SELECT', 7) redis.call('SET', KEYS[1], 'cached')" 1 @cached"#;
 
+const WRITES_OF_LEVEL_5: &str = r#"CONFIG SET maxmemory 1gb maxmemory-policy volatile-ttl
+EVAL "for n = 1, 5000 do redis.call('INCR', KEYS[1]) redis.call('DEL', KEYS[2]) end" 2 @counted @absent"#;
+
 /// Cached by `SCRIPT LOAD`; `{script}` stands for its SHA-1.
 const SCRIPT: &str = r#""return {'@', redis.call('HGET', KEYS[1], 'a')}""#;
 
@@ -150,6 +153,9 @@ ACL DRYRUN {name}-limited GET @a
 CONFIG GET cache-databases
 EVAL "redis.call('SELECT', 7) return redis.call('GET', KEYS[1])" 1 @cached"#;
 
+const PROBES_OF_LEVEL_5: &str = r#"CONFIG GET maxmemory
+GET @counted"#;
+
 /// Requests whose replies hold until the lease, the session and the token expire. A retried ONCE or SEQ returns the
 /// stored reply.
 const TRANSIENT_PROBES: &str = r#"ONCE @token INCR @once
@@ -191,6 +197,10 @@ impl Plan {
             writes.push(WRITES_OF_LEVEL_4);
             // Before the probe that logs in.
             probes.insert(0, PROBES_OF_LEVEL_4);
+        }
+        if level >= FeatureLevel::V5 {
+            writes.push(WRITES_OF_LEVEL_5);
+            probes.insert(0, PROBES_OF_LEVEL_5);
         }
         Plan {
             writes,
