@@ -23,6 +23,13 @@ pub struct Templates {
 }
 
 impl Templates {
+    pub fn new(seed: u64, placeholders: &'static [(&'static str, &'static str)]) -> Templates {
+        Templates {
+            rng: Rng::new(seed),
+            placeholders,
+        }
+    }
+
     /// Picks one of the templates and expands it.
     pub fn pick(&mut self, templates: &str) -> Args {
         let mut args = Vec::new();
@@ -66,10 +73,7 @@ pub fn compare(family: &Family) {
     let (first, mut differences) = (number("SEED", 0), BTreeMap::new());
     for seed in first..first + number("CONVERSATIONS", family.conversations) {
         let protocol = if seed % 2 == 0 { "2" } else { "3" };
-        let mut commands = (family.conversation)(&mut Templates {
-            rng: Rng::new(seed),
-            placeholders: family.placeholders,
-        });
+        let mut commands = (family.conversation)(&mut Templates::new(seed, family.placeholders));
         let mut run = |commands: &[Args]| first_difference(&mut pair, family, protocol, commands);
         let Some((at, replies)) = run(&commands) else {
             continue;

@@ -18,6 +18,7 @@ mod bitmaps;
 mod collections;
 mod compare;
 mod conditions;
+mod connections;
 mod family;
 mod functions;
 mod generate;
