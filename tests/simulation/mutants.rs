@@ -7,7 +7,7 @@
 //! ```
 //!
 //! The program injects the bugs into a copy of the source tree and runs itself from there. For each bug it tries the
-//! seed recorded in the table, then seeds from 0 upward. The table is saved after each bug.
+//! seed recorded in the table, then other seeds in order. The table is saved after each bug.
 //!
 //! It fails if a bug is missed, which means that the simulation is too gentle or that the bug is harmless.
 #![allow(
@@ -176,7 +176,16 @@ fn search(wanted: &[Bug], rows: Rows, arguments: &Arguments) -> Rows {
 fn find(mutant: Bug, recorded: Option<u64>, arguments: &Arguments) -> Result<(String, u64), u64> {
     mutant::choose_named(Some(mutant.name));
     let start = Instant::now();
-    let others = (0..arguments.seeds)
+    // From this seed, most runs fill a cache under a limit on resident memory.
+    let needs_memory_limit = ["memory", "admission"]
+        .iter()
+        .any(|area| mutant.area.contains(area));
+    let first = if needs_memory_limit || mutant.name.contains("Eviction") {
+        200_000
+    } else {
+        0
+    };
+    let others = (first..first + arguments.seeds)
         .filter(|seed| Some(*seed) != recorded)
         .take_while(|_| start.elapsed().as_secs() < arguments.seconds);
     let scenario = match mutant.area {

@@ -41,7 +41,7 @@ fn anchors_ignore_formatting() {
 /// The copy is not optimized, so these are mutants that many seeds catch: the search stays short when a change makes
 /// their recorded seeds stale.
 #[test]
-#[ignore = "runs the compiler; .ci/run includes it"]
+#[ignore = "slow"]
 fn the_patched_copy_compiles_and_recorded_seeds_catch_their_mutants() {
     let only = "--only=AckBeforeSync,MinorityCommits,ReadOvertakesWrite,WriteOvertakesWaiter";
     let mut search = patcher::cargo("run");

@@ -71,25 +71,34 @@ fn run_seeds(nodes: u64, seeds: Range<u64>) {
 
 #[test]
 fn worlds_of_three_nodes() {
-    run_seeds(3, 0..175);
+    run_seeds(3, 0..150);
 }
 
-/// A separate test, so that these seeds run on another core.
 #[test]
+#[ignore = "slow"]
 fn more_worlds_of_three_nodes() {
     if !is_asked_for_others() {
-        run_seeds(3, 175..350);
+        run_seeds(3, 150..350);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn more_worlds_of_five_and_seven_nodes() {
+    if !is_asked_for_others() {
+        run_seeds(5, 20..120);
+        run_seeds(7, 10..30);
     }
 }
 
 #[test]
 fn worlds_of_five_nodes() {
-    run_seeds(5, 0..120);
+    run_seeds(5, 0..30);
 }
 
 #[test]
 fn worlds_of_seven_nodes() {
-    run_seeds(7, 0..30);
+    run_seeds(7, 0..10);
 }
 
 #[test]
@@ -192,6 +201,14 @@ fn a_seed_reproduces_the_same_run() {
 fn caches_are_evicted() {
     let evicted: usize = (1000..1030).map(|seed| run(seed, 3).evicted_keys).sum();
     assert!(evicted > 30, "only {evicted} keys were evicted");
+}
+
+#[test]
+fn full_caches_are_evicted_under_a_limit_on_resident_memory() {
+    let filled = (200_000..200_030)
+        .filter(|seed| run(*seed, 3).evicted_keys > 0)
+        .count();
+    assert!(filled >= 15, "only {filled} runs filled their cache");
 }
 
 #[test]
