@@ -25,7 +25,8 @@ impl FeatureLevel {
     /// Release 0.1.4. Adds reservations for waiters, eviction policies, packed collections and splits.
     pub const V5: FeatureLevel = FeatureLevel(5);
 
-    /// Release 0.1.5. The lower levels are frozen, so every new or changed effect of an entry requires this one.
+    /// Release 0.1.5. Adds offers that settle in order. The lower levels are frozen, so every new or changed effect of
+    /// an entry requires this one.
     pub const V6: FeatureLevel = FeatureLevel(6);
 
     /// The highest level that this release supports.

@@ -81,6 +81,124 @@ fn a_token_goes_round_the_waiters_of_all_nodes() {
     }
 }
 
+/// The waiters with their replies, then a pipeline with its replies.
+type Scene = (
+    &'static [(&'static str, &'static str)],
+    &'static str,
+    &'static str,
+);
+
+const CONSUMER: (&str, &str) = ("XREADGROUP GROUP g c BLOCK 0 STREAMS s >", "s 1-0 f v");
+
+const SCENES: [Scene; 11] = [
+    (
+        &[("BZPOPMIN z 0", "z go 0"); 3],
+        "ZADD z 0 go; ZADD z 0 go; ZADD z 0 go",
+        "1 1 1",
+    ),
+    (
+        &[("BLPOP q 0", "q go"); 2],
+        "EVAL \"return redis.call('LLEN', 'q') == 0 and redis.call('RPUSH', 'q', 'go') or 0\" 0; \
+         EVAL \"return redis.call('LLEN', 'q') == 0 and redis.call('RPUSH', 'q', 'go') or 0\" 0",
+        "1 1",
+    ),
+    (
+        &[("BLPOP q 0", "q 1")],
+        "RPUSH q 1; LTRIM q -2 -1; RPUSH q 2; LTRIM q -2 -1; RPUSH q 3; LTRIM q -2 -1; LRANGE q 0 -1",
+        "1 OK 1 OK 2 OK 2 3",
+    ),
+    (&[("BLPOP q 0", "q 1")], "RPUSH q 1; LLEN q; INCR n", "1 0 1"),
+    (
+        &[("BLPOP high low 0", "low a"), ("BLPOP high 0", "high b")],
+        "RPUSH low a; RPUSH high b",
+        "1 1",
+    ),
+    (
+        &[("BLMOVE q running RIGHT LEFT 0", "a")],
+        "RPUSH q a; LLEN running; LLEN q",
+        "1 1 0",
+    ),
+    (
+        &[("BRPOPLPUSH a b 0", "x"), ("BRPOPLPUSH b a 0", "x")],
+        "RPUSH a x; LLEN a; LLEN b",
+        "1 1 0",
+    ),
+    (
+        &[("BLPOP q 0", "q a")],
+        "RPUSH q a; EXPIRE q 100; RPUSH q b; TTL q",
+        "1 0 1 -1",
+    ),
+    (
+        &[CONSUMER],
+        "XADD s MAXLEN 2 1 f v; XADD s MAXLEN 2 2 f v; XADD s MAXLEN 2 3 f v",
+        "1-0 2-0 3-0",
+    ),
+    (&[CONSUMER], "EXPIRE s 4; XADD s 1 f v; EXPIRE s 9 GT", "1 1-0 1"),
+    (
+        &[CONSUMER],
+        "EXPIRE s 4; XADD s 1 f v; EVAL \"return redis.call('TTL', 's') < 5 and redis.call('PERSIST', 's') or 0\" 0",
+        "1 1-0 1",
+    ),
+];
+
+/// Returns the scalars of all replies.
+fn pipeline(cluster: &Cluster, node: u64, commands: &str) -> String {
+    let mut client = cluster.client(node);
+    client.send(&commands.replace("; ", "\n")).unwrap();
+    flat(Reply::List(
+        commands.split("; ").map(|_| client.receive().unwrap()).collect(),
+    ))
+}
+
+#[test]
+fn the_command_after_a_push_finds_the_waiter_served() {
+    let (cluster, mut differences) = (start(3), Vec::new());
+    let leader = cluster.leader();
+    for node in [leader, cluster.follower()] {
+        for (waiters, commands, expected) in SCENES {
+            await_blocked(&cluster, node, 0);
+            pipeline(
+                &cluster,
+                leader,
+                "FLUSHALL; XGROUP CREATE s g $ MKSTREAM; XGROUP CREATECONSUMER s g c",
+            );
+            cluster.call(node, "DBSIZE");
+            let clients: Vec<_> = waiters
+                .iter()
+                .map(|(wait, _)| block(&cluster, node, wait))
+                .collect();
+            let replies = pipeline(&cluster, leader, commands);
+            let mut served = clients.into_iter().zip(waiters);
+            if replies != expected
+                || served.any(|(mut client, (_, reply))| flat(client.receive().unwrap()) != *reply)
+            {
+                differences.push(format!("node {node}: {commands} -> {replies}"));
+            }
+        }
+    }
+    assert!(differences.is_empty(), "{differences:#?}");
+}
+
+#[test]
+fn every_waiter_gets_a_signal_that_a_long_pipeline_deletes_at_once() {
+    const WAITERS: usize = 500;
+    let cluster = start(3);
+    let (leader, follower) = (cluster.leader(), cluster.follower());
+    let clients: Vec<_> = (0..WAITERS)
+        .map(|n| block(&cluster, follower, &format!("BLPOP signal:{n} 0")))
+        .collect();
+    let commands: Vec<_> = (0..WAITERS)
+        .map(|n| format!("RPUSH signal:{n} go; DEL signal:{n}"))
+        .collect();
+    assert_eq!(
+        pipeline(&cluster, leader, &commands.join("; ")),
+        ["1 0"; WAITERS].join(" ")
+    );
+    for (n, mut client) in clients.into_iter().enumerate() {
+        assert_eq!(flat(client.receive().unwrap()), format!("signal:{n} go"));
+    }
+}
+
 #[test]
 fn a_waiter_on_a_paused_node_gets_an_expiring_element_and_one_on_a_killed_node_takes_none() {
     let mut cluster = start(3);
@@ -117,7 +235,6 @@ fn a_worker_that_leaves_a_paused_node_gets_every_job_in_order() {
         cluster.stop(follower);
         drop(abandoned);
         assert_eq!(cluster.call(leader, "RPUSH jobs 1 2 3"), Reply::Integer(3));
-        assert_eq!(cluster.call(leader, "LLEN running"), Reply::Integer(0));
         for job in ["1", "2", "3"] {
             assert!(flat(cluster.call(leader, wait)).ends_with(job), "{wait}: {job}");
             let done = cluster.call(leader, "LPOP running");
@@ -158,10 +275,11 @@ fn a_client_that_left_or_was_unblocked_takes_nothing() {
     assert_eq!(last.receive().unwrap(), Reply::Integer(0));
 }
 
-/// The strings of a nested reply, separated by spaces.
+/// The scalars of a nested reply, separated by spaces.
 fn flat(reply: Reply) -> String {
     match reply {
         Reply::Text(text) => text,
+        Reply::Integer(number) => number.to_string(),
         Reply::List(replies) => replies.into_iter().map(flat).collect::<Vec<_>>().join(" "),
         other => panic!("{other:?}"),
     }

@@ -9,7 +9,9 @@ use crate::kv::commands::leases::GrantLeaseIn;
 use crate::kv::commands::sessions::{CloseSession, OpenSession};
 use crate::kv::state::ownership::Access;
 use crate::kv::state::shard::id_slot;
-use crate::kv::{AcceptOffer, Dedup, Error, Import, Mutation, Read, Scope, Shard, Store, User, Write};
+use crate::kv::{
+    AcceptOffer, Dedup, Error, Import, Mutation, Read, Scope, SettleOffer, Shard, Store, User, Write,
+};
 
 impl Mutation {
     /// The accesses of this mutation and of its steps.
@@ -64,7 +66,7 @@ impl Shard {
                 false
             }
             _ => match mutation.scope() {
-                Scope::Internal => !mutation.is::<AcceptOffer>(),
+                Scope::Internal => !mutation.is::<AcceptOffer>() && !mutation.is::<SettleOffer>(),
                 scope => {
                     self.check(scope)?.is_none()
                         && (mutation.is::<OpenSession>() || mutation.is::<CloseSession>())

@@ -33,6 +33,9 @@ impl Store {
             }
             Control::RaiseLevel(level) => {
                 self.settings.level = self.level().max(level);
+                if self.level() >= FeatureLevel::V6 {
+                    self.replace_reservations();
+                }
                 Reply::Ok
             }
             Control::SetClockOffset(_) | Control::ExtendLeases { .. } if self.level() < FeatureLevel::V2 => {

@@ -1,9 +1,8 @@
 //! Serves the waiters at the end of an entry, before any later command can reach their elements.
 //!
-//! The waiter with the lowest rank among all ready queues goes first, and takes from the first of its own keys that is
-//! ready. A move can make further queues ready.
-//!
-//! That describes feature level 4. From level 5, the entry only reserves the elements (`commands::reservations`).
+//! Feature level 6 does that in `commands::serving`, and level 5 only reserves the elements (`commands::reservations`).
+//! The order of level 4 is here: the waiter with the lowest rank among all ready queues goes first, and takes from the
+//! first of its own keys that is ready. A move can make further queues ready.
 
 use std::collections::BTreeSet;
 
@@ -13,10 +12,9 @@ use crate::kv::commands::waiters::serving_budget;
 use crate::kv::keyspace::changes::Change;
 use crate::kv::keyspace::key::Key;
 use crate::kv::state::waiter::{Position, Queue};
-use crate::kv::state::waiters::Offer;
 use crate::kv::{
-    Blocking, Budget, DbIndex, Error, FeatureLevel, Mutation, Reply, Statement, Store, TakeReserved,
-    UpdateWaiters, User, Waiter, encode_reply,
+    Blocking, Budget, DbIndex, Error, FeatureLevel, Mutation, SettleOffer, Store, TakeReserved,
+    UpdateWaiters, Waiter,
 };
 
 impl Store {
@@ -30,6 +28,13 @@ impl Store {
 
     #[inline(never)]
     fn serve_ready_waiters(&mut self, mutation: &Mutation) {
+        if self.level() >= FeatureLevel::V6 {
+            // These have served the waiters themselves.
+            if !mutation.is::<UpdateWaiters>() && !mutation.is::<SettleOffer>() {
+                self.serve_changed();
+            }
+            return;
+        }
         if self.level() >= FeatureLevel::V5 {
             if !mutation.is::<TakeReserved>() {
                 self.reserve_changed();
@@ -51,7 +56,7 @@ impl Store {
     }
 }
 
-/// The serving that ends one entry.
+/// The serving that ends one entry of level 4.
 struct Round {
     budget: Budget,
     /// The queues that may be ready, each with its first waiter.
@@ -80,11 +85,11 @@ impl Round {
                 let Some(op) = row.waiter.op().filter(|op| is_ready(&**op)) else {
                     continue;
                 };
-                let offer = self.execute(store, queue.db, &*op);
+                let offer = store.make_offer(queue.db, &*op, &mut self.budget, &mut self.executed);
                 let is_served = offer.is_some();
                 store
                     .waiters
-                    .put(&row.waiter, Some(offer.unwrap_or_else(|| empty_offer(store))));
+                    .put(&row.waiter, Some(offer.unwrap_or_else(|| store.empty_offer(0))));
                 if !is_served {
                     // The next waiter must not overtake this one.
                     continue;
@@ -95,38 +100,6 @@ impl Round {
                 .extend(store.waiters.head(&queue).map(|head| (head, queue)));
         }
         Ok(())
-    }
-
-    /// Runs a waiter's command. Returns `None`, without a change, if it needs an entry of its own.
-    fn execute(&mut self, store: &mut Store, db: DbIndex, op: &dyn Blocking) -> Option<Offer> {
-        let source = op.first_ready(store.db(db))?;
-        let Statement::Write(write) = op.attempt(Some(source)) else {
-            return None;
-        };
-        let needs_receipt = store
-            .unconfirmed
-            .patterns()
-            .is_some_and(|all| all.matches(source));
-        let is_full = store.waiters.is_full() || needs_receipt && store.unconfirmed.is_full();
-        let is_blocked = is_full || store.import().is_some() || self.budget.is_exceeded();
-        if is_blocked || write.validation_error(store.size_limits()).is_some() {
-            return None;
-        }
-        let expiry = store
-            .db(db)
-            .get(source)
-            .and_then(|record| record.lifetime().expiry);
-        // The receipt for `redeliver-keys` belongs to the entry that accepts the offer.
-        let unconfirmed = std::mem::take(&mut store.unconfirmed);
-        let reply = write.execute(&mut store.db_mut(db), &mut self.budget, &User::ANONYMOUS);
-        store.unconfirmed = unconfirmed;
-        self.executed += 1;
-        (!self.budget.is_exceeded()).then(|| Offer {
-            index: store.applied,
-            position: self.executed,
-            reply: encode_reply(&reply),
-            expiry: expiry.map(|at| (source.clone(), at.get())),
-        })
     }
 
     /// A key that is deleted or overwritten counts too, because that ends the waits of its consumer groups. The
@@ -160,14 +133,5 @@ impl Round {
                 .extend(store.waiters.head(queue).map(|head| (head, queue.clone())));
         }
         Ok(())
-    }
-}
-
-fn empty_offer(store: &Store) -> Offer {
-    Offer {
-        index: store.applied,
-        position: 0,
-        reply: encode_reply(&Reply::null_array()),
-        expiry: None,
     }
 }

@@ -315,6 +315,11 @@ impl Store {
     /// Runs the mutation. The receipt is part of the reply, so that a retry that gets a cached one confirms the pops.
     #[inline(always)]
     pub(super) fn execute_write(&mut self, write: &Write, budget: &mut Budget) -> Reply {
+        if !self.waiters.order().is_empty()
+            && let Some(reply) = self.db(write.db).reply_behind_offer(&write.mutation)
+        {
+            return reply;
+        }
         let reply = write
             .mutation
             .execute(&mut self.db_mut(write.db), budget, &write.user);

@@ -196,6 +196,10 @@ impl Blocking for BlockingPop {
         }
     }
 
+    fn destination(&self) -> Option<&Bytes> {
+        self.keys.get(self.sources().len())
+    }
+
     fn timeout_ms(&self) -> u64 {
         self.timeout_ms
     }

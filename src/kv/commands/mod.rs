@@ -27,6 +27,7 @@ mod import;
 pub(super) mod key_spec;
 pub(super) mod leases;
 pub(super) mod lists;
+pub(super) mod offers;
 mod permissions;
 mod prelude;
 pub(super) mod pubsub;
@@ -34,6 +35,7 @@ pub(super) mod redelivery;
 pub(super) mod reservations;
 pub(super) mod routing;
 pub(super) mod scripts;
+pub(super) mod serving;
 pub(super) mod sessions;
 mod sets;
 pub(super) mod shard;
@@ -118,7 +120,7 @@ families! {
     "scripting": SCRIPTS in scripts,
     "scripting": FUNCTIONS in functions,
     "pubsub": PUBSUB in pubsub,
-    ; cache, collections::tables, generic::describe, redelivery, reservations, shard, users, waiters
+    ; cache, collections::tables, generic::describe, offers, redelivery, reservations, shard, users, waiters
 }
 
 impl Statement {

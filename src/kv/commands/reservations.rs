@@ -1,4 +1,4 @@
-//! Serves the waiters from feature level 5: reserves elements for them, and runs the command of one that has accepted.
+//! Serves the waiters at feature level 5: reserves elements for them, and runs the command of one that has accepted.
 //!
 //! A blocked command takes effect in one entry, [`TakeReserved`], on the keys as they are then. Nothing is ever undone,
 //! so the replies of all commands follow from the order of the log, whatever becomes of a waiter or its node.
@@ -13,12 +13,12 @@ use crate::kv::ops::budget::LOOKUP_BYTES;
 use crate::kv::state::reservations::{Extension, Reservation};
 use crate::kv::state::waiter::Queue;
 use crate::kv::state::waiters::Row;
-use crate::kv::{Blocking, ReservationId, Statement, Store, Waiter};
+use crate::kv::{Blocking, OfferId, Statement, Store, Waiter};
 
 operations! {
     writes {
         // Only a leader proposes it, once the waiter's node has accepted.
-        222 => V5("a blocked command") TakeReserved { id: ReservationId }
+        222 => V5("a blocked command") TakeReserved { id: OfferId }
             in Scope::Internal, RETURNS_VALUES | ONLY_REMOVES | UNMETERED;
     }
     reads {}
@@ -69,9 +69,7 @@ impl Store {
     /// The same after a waiter's command. Its sources have gained nothing, and a stream may have thousands of queues.
     fn reserve_moved(&mut self, waiter: &Waiter) {
         let op = waiter.op();
-        let destination = op
-            .as_ref()
-            .and_then(|op| op.scope().keys().nth(op.sources().len()));
+        let destination = op.as_ref().and_then(|op| op.destination());
         if let Some(key) = destination.map(|key| keyspace::key::Key::new(key)) {
             self.reserve(self.waiters.all_queues(waiter.db, Some(&key)).cloned().collect());
         }
@@ -89,6 +87,23 @@ impl Store {
         let freed = removed.iter().filter_map(|row| row.reserved_queue());
         let ready = added.iter().filter(|waiter| waiter.is_ready(self));
         self.reserve(ready.flat_map(Waiter::queues).chain(freed).collect());
+        self.end_extensions(removed, restores_expiry);
+    }
+
+    /// Turns all reservations into offers, in the entry that raises the level to 6. A later [`TakeReserved`] finds
+    /// none.
+    pub(in crate::kv) fn replace_reservations(&mut self) {
+        let reserved = self.waiters.rows().filter(|row| row.reservation.is_some());
+        let reserved: Vec<_> = reserved.cloned().collect();
+        reserved
+            .iter()
+            .for_each(|row| self.waiters.put(&row.waiter, None));
+        self.serve_queued(reserved.iter().map(|row| &row.waiter).collect());
+        self.end_extensions(&reserved, |_| true);
+    }
+
+    /// Passes the extended TTL of each removed reservation to the next one of its queue, or else restores it.
+    fn end_extensions(&mut self, removed: &[std::sync::Arc<Row>], restores_expiry: impl Fn(&Row) -> bool) {
         for row in removed {
             let extension = row.reservation.as_ref().and_then(|removed| removed.extension);
             if let Some((queue, extension)) = row.reserved_queue().zip(extension)
@@ -199,7 +214,7 @@ impl WriteOp for TakeReserved {
 
     fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
         let store = db.store_mut();
-        let is_open = store.waiters.is_reserved(self.id);
+        let is_open = store.waiters.reservation_of(self.id.waiter) == Some(self.id);
         let Some(row) = is_open.then(|| store.waiters.remove(self.id.waiter)).flatten() else {
             return Ok(Reply::null_array());
         };

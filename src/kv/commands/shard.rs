@@ -153,9 +153,7 @@ impl Store {
         };
         let update = UpdateWaiters {
             evicted: std::iter::successors(first_from(0), |node| first_from(node.checked_add(1)?)).collect(),
-            cancelled: Vec::new(),
-            withdrawn: Vec::new(),
-            added: Vec::new(),
+            ..UpdateWaiters::default()
         };
         // It fails only for lack of budget.
         let _ = update.run(

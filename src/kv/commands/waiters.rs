@@ -6,17 +6,17 @@ use std::sync::Arc;
 use super::collections::prelude::*;
 use crate::base::limits::EXECUTION_MIN_BYTES;
 use crate::kv::ops::budget::{LOOKUP_BYTES, WorkLimit};
-use crate::kv::state::waiters::{Offer, Row};
+use crate::kv::state::offers::Offer;
+use crate::kv::state::waiters::Row;
 use crate::kv::{
-    Blocking, FeatureLevel, REDELIVER_AFTER_MS, ReservationId, Store, WAITER_BYTES, Waiter, WaiterId,
-    decode_reply,
+    Blocking, FeatureLevel, OfferId, REDELIVER_AFTER_MS, Store, WAITER_BYTES, Waiter, WaiterId, decode_reply,
 };
 
 operations! {
     writes {
         // Only a leader proposes it. `evicted` are nodes, all of whose waiters count as cancelled.
         // The elements that it returns were in the state all along.
-        220 => V4("an update of the blocked clients") UpdateWaiters {
+        220 => V4("an update of the blocked clients") #[derive(Default)] UpdateWaiters {
             evicted: Vec<u64>, cancelled: Vec<WaiterId>, withdrawn: Vec<WaiterId>, added: Vec<Waiter>
         } in Scope::Internal, ONLY_REMOVES | UNMETERED;
         221 => V4("the result of a blocked command") AcceptOffer { id: WaiterId }
@@ -50,7 +50,7 @@ pub(crate) struct WaiterChanges {
     pub(crate) withdrawn: Vec<WaiterId>,
     pub(crate) arrived: Vec<Arrival>,
     /// Encoded only if there are any, because a leader at feature level 4 may not know this field.
-    pub(crate) accepted: Vec<ReservationId>,
+    pub(crate) accepted: Vec<OfferId>,
 }
 
 /// A waiter that has no rank yet.
@@ -131,22 +131,27 @@ impl Waiter {
 }
 
 impl Offer {
-    fn decoded_reply(&self) -> Reply {
+    pub(super) fn decoded_reply(&self) -> Reply {
         decode_reply(self.reply.clone()).unwrap_or_else(|_| Reply::null_array())
     }
 }
 
 impl Row {
     /// The most work of removing it and of undoing its offer, in lookups. An element takes at least two bytes.
-    fn lookups(&self) -> usize {
+    pub(super) fn lookups(&self) -> usize {
         self.waiter.lookups() + self.offer.as_ref().map_or(0, |offer| offer.reply.len())
     }
 
-    fn undo(&self, store: &mut Store, budget: &mut Budget) -> Result<(), Error> {
-        let (Some(offer), Some(op)) = (&self.offer, self.waiter.op()) else {
+    fn undo(&self, store: &mut Store, has_evictions: bool, budget: &mut Budget) -> Result<(), Error> {
+        let (Some(offer), Some(op), false) = (&self.offer, self.waiter.op(), self.is_flushed()) else {
             return Ok(());
         };
-        let min_expiry = store.time_ms.saturating_add(RETURNED_MIN_TTL_MS);
+        // If no node has failed, no waiter needs more time than the key had.
+        let is_unexpired = offer.expiry.as_ref().is_some_and(|(_, at)| *at > store.time_ms);
+        let min_expiry = match self.terms.is_some() && is_unexpired && !has_evictions {
+            true => 0,
+            false => store.time_ms.saturating_add(RETURNED_MIN_TTL_MS),
+        };
         let db = &mut store.db_mut(self.waiter.db);
         let lost_expiry = offer.expiry.as_ref().filter(|(key, _)| db.get(key).is_none());
         op.undo(db, offer.decoded_reply(), budget)?;
@@ -158,13 +163,13 @@ impl Row {
 }
 
 impl Store {
-    /// Removes the waiting moves, so that their nodes check their rights and register them again. At level 4, a move
-    /// shows its element to other clients before its offer is accepted.
+    /// Removes the waiting moves, so that their nodes check their rights and register them again. Except at level 5,
+    /// a move shows its element to other clients before its offer is accepted.
     pub(super) fn evict_waiting_moves(&mut self) {
-        if self.level() >= FeatureLevel::V5 {
+        if self.level() == FeatureLevel::V5 {
             return;
         }
-        let is_move = |op: Arc<dyn Blocking>| op.scope().keys().count() > op.sources().len();
+        let is_move = |op: Arc<dyn Blocking>| op.destination().is_some();
         let moves = self
             .waiters
             .queued()
@@ -177,27 +182,27 @@ impl Store {
 }
 
 impl UpdateWaiters {
-    /// Returns the removed rows that had a reservation.
+    /// Returns the removed rows that had a reservation or an offer.
     fn remove(&self, store: &mut Store, budget: &mut Budget) -> Result<Vec<Arc<Row>>, Error> {
         let waiters = &mut store.waiters;
         waiters.counts.evictions += self.evicted.len() as u64;
         let withdrawn = self.withdrawn.iter().filter(|id| !waiters.has_offer(**id));
         let evicted = self.evicted.iter().flat_map(|node| waiters.of_node(*node));
         let ids: Vec<WaiterId> = withdrawn.chain(&self.cancelled).copied().chain(evicted).collect();
-        let (mut offered, mut reserved) = (Vec::new(), Vec::new());
+        let mut removed = Vec::new();
         for row in ids.into_iter().filter_map(|id| waiters.remove(id)) {
             budget.check_slice(row.lookups())?;
-            reserved.extend(row.reservation.is_some().then(|| Arc::clone(&row)));
-            let ran_at = row.offer.as_ref().map(|offer| (offer.index, offer.position));
-            offered.extend(ran_at.map(|at| (at, row)));
+            removed.extend((!row.is_queued()).then_some(row));
         }
-        // Undoing the latest offer first restores the order of a list.
-        offered.sort_by_key(|(ran_at, _)| *ran_at);
-        offered
-            .iter()
-            .rev()
-            .try_for_each(|(_, row)| row.undo(store, budget))?;
-        Ok(reserved)
+        Ok(removed)
+    }
+
+    /// Undoing the latest offer first restores the order of a list.
+    fn undo(&self, store: &mut Store, mut rows: Vec<&Arc<Row>>, budget: &mut Budget) -> Result<(), Error> {
+        rows.sort_by_key(|row| row.offer.as_ref().map(|offer| (offer.index, offer.position)));
+        rows.reverse();
+        rows.iter()
+            .try_for_each(|row| row.undo(store, !self.evicted.is_empty(), budget))
     }
 }
 
@@ -211,7 +216,9 @@ impl WriteOp for UpdateWaiters {
         let store = db.store_mut();
         let work = self.added.iter().map(Waiter::lookups).sum();
         budget.check_slice(work)?;
-        let reserved = self.remove(store, budget)?;
+        let removed = self.remove(store, budget)?;
+        let recalled = store.recall_later_offers(&removed, budget)?;
+        self.undo(store, removed.iter().chain(&recalled).collect(), budget)?;
         for waiter in &self.added {
             store.waiters.counts.rejections += u64::from(store.waiters.is_full());
             let has_capacity = !store.waiters.is_full() && store.check_database(waiter.db).is_ok();
@@ -223,10 +230,18 @@ impl WriteOp for UpdateWaiters {
                 store.waiters.put(waiter, None);
             }
         }
-        if store.level() >= FeatureLevel::V5 && !store.is_fenced() {
+        if store.level() >= FeatureLevel::V6 {
+            store.serve_queued(
+                recalled
+                    .iter()
+                    .map(|row| &row.waiter)
+                    .chain(&self.added)
+                    .collect(),
+            );
+        } else if store.level() == FeatureLevel::V5 && !store.is_fenced() {
             // The waiter of an evicted node may only be paused, and then still needs the key.
             let is_cancelled = |row: &Row| !self.evicted.contains(&row.waiter.id.node);
-            store.reserve_after(&self.added, &reserved, is_cancelled);
+            store.reserve_after(&self.added, &removed, is_cancelled);
         }
         Ok(Reply::Ok)
     }
@@ -258,6 +273,9 @@ impl WriteOp for AcceptOffer {
 
     fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let (store, mut reply) = (db.store_mut(), Reply::null_array());
+        if store.waiters.offer_of(self.id).is_some() {
+            return Ok(reply);
+        }
         if let Some(row) = store.waiters.get(self.id).cloned()
             && let Some((offer, op)) = row.offer.as_ref().zip(row.waiter.op())
         {
@@ -265,9 +283,7 @@ impl WriteOp for AcceptOffer {
             reply = offer.decoded_reply();
             op.on_accepted(&mut store.db_mut(row.waiter.db), &reply, budget)?;
         }
-        if store.waiters.reservation_of(self.id).is_none() {
-            store.waiters.remove(self.id);
-        }
+        store.waiters.remove(self.id);
         Ok(reply)
     }
 }

@@ -15,6 +15,11 @@ pub(crate) trait Blocking: Operation {
     /// The keys that it waits for, in the order in which it tries them.
     fn sources(&self) -> &[Bytes];
 
+    /// The key that it moves its element to.
+    fn destination(&self) -> Option<&Bytes> {
+        None
+    }
+
     /// 0 means no limit.
     fn timeout_ms(&self) -> u64;
 

@@ -319,11 +319,13 @@ impl DbMut<'_> {
         let keys = self.keys().clear();
         self.store.discard(keys);
         self.store.unconfirmed.flush(self.index);
+        self.store.waiters.flush(Some(self.index));
     }
 
     /// Removes all keys of all databases.
     pub(in crate::kv) fn flush_all(&mut self) {
         self.store.unconfirmed.flush_all();
+        self.store.waiters.flush(None);
         let used: Vec<DbIndex> = self.store.databases.iter().map(|(db, _)| db).collect();
         if used.is_empty() {
             // Tracking clients are told of every flush.

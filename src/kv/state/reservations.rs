@@ -1,4 +1,4 @@
-//! The elements that are reserved for waiters, from feature level 5.
+//! The elements that are reserved for waiters, at feature level 5.
 //!
 //! A reservation is a count, and changes no key: the elements stay where they are until the waiter's command runs. It
 //! only keeps them from being reserved again, and tells the leader which commands would overtake the waiter.
@@ -11,18 +11,9 @@ use imbl::{OrdMap, OrdSet};
 use crate::kv::codec::fields::Reader;
 use crate::kv::codec::{Field, struct_field};
 use crate::kv::keyspace::key::Key;
-use crate::kv::state::waiter::{Queue, WaiterId};
+use crate::kv::state::offers::OfferId;
+use crate::kv::state::waiter::Queue;
 use crate::kv::{DbIndex, Malformed};
-
-/// Identifies a reservation, so that a late or repeated acceptance cannot take a later one. The reservations of a queue
-/// were made in the order of their IDs.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct ReservationId {
-    /// The entry that made it.
-    pub(crate) index: u64,
-    pub(in crate::kv) rank: u64,
-    pub(crate) waiter: WaiterId,
-}
 
 /// What a waiter's row says about its reservation.
 #[derive(Clone, Debug)]
@@ -42,7 +33,6 @@ pub(in crate::kv) struct Extension {
     pub(in crate::kv) to_ms: u64,
 }
 
-struct_field!(ReservationId: index, rank, waiter);
 struct_field!(Reservation: index, key, elements, extension);
 struct_field!(Extension: from_ms, to_ms);
 
@@ -68,7 +58,7 @@ pub(crate) enum Extent {
 /// An index of the reservations in the table of waiters.
 #[derive(Clone, Default)]
 pub(crate) struct Reservations {
-    ids: OrdSet<(Queue, ReservationId)>,
+    ids: OrdSet<(Queue, OfferId)>,
     /// The sum of [`Reservation::elements`] for each queue that has a reservation.
     elements: OrdMap<Queue, u64>,
 }
@@ -87,7 +77,7 @@ impl Reservations {
     pub(crate) fn on<'a, 't>(
         &'a self,
         targets: impl IntoIterator<Item = Target<'t>>,
-    ) -> impl Iterator<Item = impl Iterator<Item = ReservationId> + 'a> {
+    ) -> impl Iterator<Item = impl Iterator<Item = OfferId> + 'a> {
         let mut queues = BTreeSet::new();
         for target in targets {
             let Target::Key(db, key, extent) = target else {
@@ -112,11 +102,11 @@ impl Reservations {
     }
 
     /// The reservations of a queue, oldest first.
-    pub(in crate::kv) fn of(&self, queue: &Queue) -> impl Iterator<Item = ReservationId> + use<'_> {
+    pub(in crate::kv) fn of(&self, queue: &Queue) -> impl Iterator<Item = OfferId> + use<'_> {
         let bound = |index| {
-            let id = ReservationId {
+            let id = OfferId {
                 index,
-                ..ReservationId::default()
+                ..OfferId::default()
             };
             (queue.clone(), id)
         };
@@ -124,8 +114,8 @@ impl Reservations {
     }
 
     /// The reservation that precedes this one in its queue.
-    pub(super) fn before(&self, queue: Queue, id: ReservationId) -> Option<ReservationId> {
-        let first = (queue.clone(), ReservationId::default());
+    pub(super) fn before(&self, queue: Queue, id: OfferId) -> Option<OfferId> {
+        let first = (queue.clone(), OfferId::default());
         self.ids.range(first..(queue, id)).next_back().map(|(_, id)| *id)
     }
 
@@ -133,12 +123,12 @@ impl Reservations {
         self.elements.get(queue).copied().unwrap_or(0)
     }
 
-    pub(super) fn insert(&mut self, queue: Queue, id: ReservationId, elements: u32) {
+    pub(super) fn insert(&mut self, queue: Queue, id: OfferId, elements: u32) {
         *self.elements.entry(queue.clone()).or_insert(0) += u64::from(elements);
         self.ids.insert((queue, id));
     }
 
-    pub(super) fn remove(&mut self, queue: Queue, id: ReservationId, elements: u32) {
+    pub(super) fn remove(&mut self, queue: Queue, id: OfferId, elements: u32) {
         self.ids.remove(&(queue.clone(), id));
         match self.elements(&queue) - u64::from(elements) {
             0 => self.elements.remove(&queue),

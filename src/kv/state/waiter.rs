@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::kv::codec::fields::Reader;
 use crate::kv::codec::{Field, struct_field};
 use crate::kv::keyspace::key::Key;
-use crate::kv::{DbIndex, Malformed};
+use crate::kv::{DbIndex, Malformed, ValueType};
 
 /// The memory overhead of a waiter, and of each of its keys.
 pub(crate) const WAITER_BYTES: usize = 128;
@@ -85,6 +85,10 @@ impl Queue {
     pub(in crate::kv) fn new(db: DbIndex, key: &[u8], pool: &[u8]) -> Queue {
         let (key, pool) = (Key::new(key), Key::new(pool));
         Queue { db, key, pool }
+    }
+
+    pub(in crate::kv) fn is_of_group(&self) -> bool {
+        self.pool.as_slice().first() == Some(&(ValueType::Stream as u8))
     }
 }
 

@@ -3,8 +3,9 @@
 //! The entry that brings an element offers it to the first waiter, and the waiter's node accepts in a later entry. Only
 //! that entry's reply reaches the client, so a waiter whose node has failed takes nothing.
 //!
-//! From feature level 5, an offer is a [`Reservation`], and the command runs in the second entry. At level 4 it runs in
-//! the first, and is undone if the node does not accept its [`Offer`]. Other commands can observe that.
+//! The command runs in the first entry, and is undone if the node does not accept its [`Offer`]. From feature level 6,
+//! offers settle in order (`commands::offers`). Level 5 makes a [`Reservation`] instead, and runs the command in the
+//! second entry.
 
 use std::sync::Arc;
 
@@ -12,34 +13,22 @@ use bytes::Bytes;
 use imbl::{OrdMap, OrdSet};
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::kv::codec::Field;
 use crate::kv::codec::fields::Reader;
-use crate::kv::codec::{Field, struct_field};
 use crate::kv::keyspace::key::Key;
-use crate::kv::state::reservations::{Reservation, ReservationId, Reservations, Target};
+use crate::kv::state::offers::{Offer, OfferId, OfferOrder, Terms};
+use crate::kv::state::reservations::{Reservation, Reservations, Target};
 use crate::kv::state::unconfirmed::POPS_MAX_BYTES;
 use crate::kv::state::waiter::{Position, Queue, Waiter, WaiterId};
 use crate::kv::{DbIndex, Malformed, Store};
-
-/// The result of a waiter's command at level 4.
-#[derive(Debug)]
-pub(in crate::kv) struct Offer {
-    /// The entry that ran the command.
-    pub(in crate::kv) index: u64,
-    /// Its position among the commands that this entry has run for waiters.
-    pub(in crate::kv) position: u64,
-    /// The encoded reply. A null asks the node to run the command as an ordinary write.
-    pub(in crate::kv) reply: Bytes,
-    /// The key that the command took from and its expiry, if it had one.
-    pub(in crate::kv) expiry: Option<(Bytes, u64)>,
-}
-
-struct_field!(Offer: index, position, reply, expiry);
 
 /// A row of the table. Its fields are slices of its encoding, which snapshots store and the state hash covers.
 #[derive(Debug)]
 pub(in crate::kv) struct Row {
     pub(in crate::kv) waiter: Waiter,
     pub(in crate::kv) offer: Option<Offer>,
+    /// `None` for an offer of level 4.
+    pub(in crate::kv) terms: Option<Terms>,
     pub(in crate::kv) reservation: Option<Reservation>,
     encoded: Bytes,
 }
@@ -54,16 +43,42 @@ impl Row {
         Some(self.waiter.queue(&self.reservation.as_ref()?.key))
     }
 
-    fn reservation_id(&self) -> Option<ReservationId> {
-        Some(ReservationId {
+    fn reservation_id(&self) -> Option<OfferId> {
+        Some(OfferId {
             index: self.reservation.as_ref()?.index,
-            rank: self.waiter.rank,
+            position: self.waiter.rank,
             waiter: self.waiter.id,
         })
     }
 
+    /// `None` unless it has an offer of level 6.
+    pub(in crate::kv) fn offer_id(&self) -> Option<OfferId> {
+        let offer = self.terms.as_ref().and(self.offer.as_ref())?;
+        Some(OfferId {
+            index: offer.index,
+            position: offer.position,
+            waiter: self.waiter.id,
+        })
+    }
+
+    pub(in crate::kv) fn is_flushed(&self) -> bool {
+        self.terms.as_ref().is_some_and(|terms| terms.is_flushed)
+    }
+
+    /// Its items in [`OfferOrder`].
+    pub(in crate::kv) fn ordered(&self) -> impl Iterator<Item = (Queue, OfferId)> {
+        let offer = self
+            .offer_id()
+            .zip(self.terms.as_ref())
+            .filter(|_| !self.is_flushed());
+        offer.into_iter().flat_map(move |(id, terms)| {
+            let keys = self.waiter.sources.iter().chain(&terms.destination);
+            keys.map(move |key| (self.waiter.queue(key), id))
+        })
+    }
+
     /// Its item in [`Reservations`].
-    fn reserved(&self) -> Option<(Queue, ReservationId, u32)> {
+    fn reserved(&self) -> Option<(Queue, OfferId, u32)> {
         let elements = self.reservation.as_ref()?.elements;
         Some((self.reserved_queue()?, self.reservation_id()?, elements))
     }
@@ -86,6 +101,7 @@ pub(crate) struct Waiters {
     queues: OrdSet<(Queue, Position)>,
     /// The other rows, by node and then by age.
     offers: OrdSet<(u64, u64, WaiterId)>,
+    order: OfferOrder,
     reservations: Reservations,
     bytes: u64,
     sum: u64,
@@ -96,6 +112,7 @@ pub(crate) struct Waiters {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct WaiterCounts {
     pub(crate) offers: u64,
+    /// The changes that the nodes of the affected waiters have not asked for.
     pub(crate) evictions: u64,
     /// The waiters that found the table full.
     pub(crate) rejections: u64,
@@ -135,18 +152,59 @@ impl Waiters {
         &self.reservations
     }
 
-    pub(crate) fn reservation_of(&self, id: WaiterId) -> Option<ReservationId> {
+    pub(crate) fn reservation_of(&self, id: WaiterId) -> Option<OfferId> {
         self.get(id)?.reservation_id()
     }
 
-    pub(crate) fn is_reserved(&self, id: ReservationId) -> bool {
-        self.reservation_of(id.waiter) == Some(id)
+    #[inline]
+    pub(in crate::kv) fn order(&self) -> &OfferOrder {
+        &self.order
     }
 
-    /// The reservation that precedes this waiter's in its queue.
-    pub(crate) fn reservation_before(&self, id: WaiterId) -> Option<ReservationId> {
-        let (queue, id, _) = self.get(id)?.reserved()?;
-        self.reservations.before(queue, id)
+    /// The waiter's reservation or offer. An offer of level 4 has no ID.
+    pub(crate) fn offer_of(&self, id: WaiterId) -> Option<OfferId> {
+        let row = self.get(id)?;
+        row.offer_id().or_else(|| row.reservation_id())
+    }
+
+    pub(crate) fn is_open(&self, id: OfferId) -> bool {
+        self.offer_of(id.waiter) == Some(id)
+    }
+
+    pub(crate) fn waiter(&self, id: WaiterId) -> Option<&Waiter> {
+        self.get(id).map(|row| &row.waiter)
+    }
+
+    /// The offers or the reservation that directly precede this waiter's, and must settle first.
+    pub(crate) fn offers_before(&self, id: WaiterId) -> impl Iterator<Item = OfferId> {
+        self.get(id).into_iter().flat_map(move |row| {
+            let reservation = row
+                .reserved()
+                .and_then(|(queue, id, _)| self.reservations.before(queue, id));
+            let offers = row
+                .ordered()
+                .filter_map(move |(queue, id)| self.order.before(queue, id));
+            offers.chain(reservation)
+        })
+    }
+
+    /// The terms of the latest open offer of a queue.
+    pub(in crate::kv) fn last_terms(&self, queue: Queue) -> Option<&Terms> {
+        self.get(self.order.last(queue)?.waiter)?.terms.as_ref()
+    }
+
+    /// Keeps the offered elements of one database, or of all, from returning. Their waiters can still accept them.
+    pub(in crate::kv) fn flush(&mut self, db: Option<DbIndex>) {
+        while let Some(row) = self.order.any_in(db).and_then(|id| self.get(id.waiter)).cloned()
+            && let Some((offer, mut terms)) = row.offer.clone().zip(row.terms.clone())
+        {
+            terms.is_flushed = true;
+            self.put_offered(&row.waiter, offer, &terms);
+        }
+    }
+
+    pub(in crate::kv) fn rows(&self) -> impl Iterator<Item = &Arc<Row>> {
+        self.rows.values()
     }
 
     /// Whether the target has a waiter, with or without a reservation.
@@ -242,6 +300,15 @@ impl Waiters {
         self.put_valid(encoded);
     }
 
+    /// The same for a row with an offer of level 6.
+    pub(in crate::kv) fn put_offered(&mut self, waiter: &Waiter, offer: Offer, terms: &Terms) {
+        let mut encoded = Vec::new();
+        waiter.encode(&mut encoded);
+        Some(offer).encode(&mut encoded);
+        terms.encode(&mut encoded);
+        self.put_valid(encoded);
+    }
+
     /// The same for a row with a reservation.
     pub(in crate::kv) fn put_reserved(&mut self, waiter: &Waiter, reservation: &Reservation) {
         let mut encoded = Vec::new();
@@ -260,6 +327,8 @@ impl Waiters {
     pub(in crate::kv) fn put_encoded(&mut self, encoded: Bytes) -> Result<(), Malformed> {
         let mut reader = Reader::new(encoded.clone());
         let (waiter, offer): (Waiter, Option<Offer>) = reader.field()?;
+        let has_terms = offer.is_some() && !reader.is_empty();
+        let terms: Option<Terms> = has_terms.then(|| reader.field()).transpose()?;
         let has_more = offer.is_none() && !reader.is_empty();
         let reservation: Option<Reservation> = has_more.then(|| reader.field()).transpose()?;
         if reservation
@@ -272,6 +341,7 @@ impl Waiters {
         let row = Row {
             waiter,
             offer,
+            terms,
             reservation,
             encoded,
         };
@@ -284,6 +354,7 @@ impl Waiters {
         if let Some((queue, id, elements)) = row.reserved() {
             self.reservations.insert(queue, id, elements);
         }
+        row.ordered().for_each(|(queue, id)| self.order.insert(queue, id));
         self.counts.offers += u64::from(!row.is_queued());
         self.bytes += row.bytes();
         self.sum = self.sum.wrapping_add(xxh3_64(&row.encoded));
@@ -303,13 +374,14 @@ impl Waiters {
                 .positions()
                 .for_each(|position| _ = self.queues.remove(&position)),
         }
+        row.ordered().for_each(|(queue, id)| self.order.remove(queue, id));
         self.bytes -= row.bytes();
         self.sum = self.sum.wrapping_sub(xxh3_64(&row.encoded));
         Some(row)
     }
 
     /// Each row as `id │ rank │ database │ pool │ keys │ command │ 0, or 1 and an offer`, in the order of the IDs.
-    /// A reservation follows the 0.
+    /// A reservation may follow the 0, and terms may follow the offer.
     pub(in crate::kv) fn encoded(&self) -> impl Iterator<Item = &[u8]> + Send {
         self.rows.values().map(|row| &*row.encoded)
     }

@@ -8,6 +8,7 @@ mod effects;
 mod hash_expiry;
 mod import;
 mod long_keys;
+mod offers;
 mod packing;
 mod redelivery;
 pub(super) mod reference_model;

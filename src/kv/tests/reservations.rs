@@ -1,14 +1,14 @@
-//! The table of waiters from feature level 5: what is reserved for whom, and when a command takes effect.
+//! The table of waiters at feature level 5: what is reserved for whom, and when a command takes effect.
 
-use super::collections::{run, store_at, store_with};
+use super::collections::{run, store_at};
 use super::waiters::{CONSUMER, GROUP, apply_at, block, evict, read, text, update, write};
 use crate::base::slot::SlotRange;
 use crate::kv::{
-    AcceptOffer, Control, ExpireDue, FeatureLevel, LogEntry, Mutation, Reply, ReservationId, ReturnOverdue,
+    AcceptOffer, Control, ExpireDue, FeatureLevel, LogEntry, Mutation, OfferId, Reply, ReturnOverdue,
     SetRedeliverKeys, Store, TakeReserved, UpdateWaiters, WaiterChanges, WaiterId, Write,
 };
 
-fn reservation(store: &Store, node: u64) -> Option<ReservationId> {
+fn reservation(store: &Store, node: u64) -> Option<OfferId> {
     store.waiters.reservation_of(WaiterId::first_of(node))
 }
 
@@ -17,7 +17,7 @@ fn take(store: &mut Store, node: u64) -> Reply {
     apply_at(store, 0, TakeReserved { id })
 }
 
-fn cancel(store: &mut Store, node: u64) {
+pub(super) fn cancel(store: &mut Store, node: u64) {
     let cancelled = vec![WaiterId::first_of(node)];
     let rest = update(vec![], vec![]);
     apply_at(store, 0, UpdateWaiters { cancelled, ..rest });
@@ -53,7 +53,7 @@ fn waiters_are_served_by_rank_and_try_their_keys_in_order() {
         (&["BLPOP q 0"], "RPUSH p a; COPY p q DB 1; SWAPDB 0 1", &["q a"]),
     ];
     for (waiters, line, expected) in cases {
-        let mut store = Store::at_latest_level();
+        let mut store = Store::at_level(FeatureLevel::V5);
         block(&mut store, waiters);
         write(&mut store, line);
         let replies = (0..waiters.len() as u64).map(|node| text(&take(&mut store, node)));
@@ -74,9 +74,10 @@ fn a_waiter_that_does_not_accept_changes_no_key() {
         "BZPOPMAX z 0",
         CONSUMER,
     ] {
-        let mut store = store_with(&format!(
-            "RPUSH q a b c; RPUSH d old; ZADD z 1 a; {GROUP}; XADD s 1 f v"
-        ));
+        let mut store = store_at(
+            FeatureLevel::V5,
+            &format!("RPUSH q a b c; RPUSH d old; ZADD z 1 a; {GROUP}; XADD s 1 f v"),
+        );
         let contents = |store: &mut Store| {
             [
                 "LRANGE q 0 -1",
@@ -101,8 +102,8 @@ fn a_waiter_that_does_not_accept_changes_no_key() {
 }
 
 #[test]
-fn a_pop_takes_the_first_element_even_if_it_is_reserved() {
-    let mut store = Store::at_latest_level();
+fn a_pop_takes_the_first_element_even_if_it_is_open() {
+    let mut store = Store::at_level(FeatureLevel::V5);
     block(&mut store, &["BLPOP q 0"]);
     write(&mut store, "RPUSH q 1 2");
     assert_eq!(write(&mut store, "LPOP q; LPOP q"), "1 2");
@@ -112,7 +113,7 @@ fn a_pop_takes_the_first_element_even_if_it_is_reserved() {
 
 #[test]
 fn an_eviction_passes_the_element_to_the_next_waiter() {
-    let mut store = Store::at_latest_level();
+    let mut store = Store::at_level(FeatureLevel::V5);
     block(&mut store, &["BLPOP q 0"; 2]);
     write(&mut store, "RPUSH q a");
     assert_eq!(reservation(&store, 1), None);
@@ -128,7 +129,7 @@ fn an_error_ends_the_wait() {
         (CONSUMER, "SET s text", "WRONGTYPE"),
         ("BRPOPLPUSH q s 0", "RPUSH q a", "WRONGTYPE"),
     ] {
-        let mut store = store_with(GROUP);
+        let mut store = store_at(FeatureLevel::V5, GROUP);
         block(&mut store, &[wait; 2]);
         write(&mut store, line);
         assert!(
@@ -145,7 +146,7 @@ fn a_key_outlives_its_reservations_and_then_has_its_own_expiry() {
         ([false, true], "b c"),
         ([true, false], "b c"),
     ] {
-        let mut store = Store::at_latest_level();
+        let mut store = Store::at_level(FeatureLevel::V5);
         block(&mut store, &["BLPOP q 0"; 2]);
         write(&mut store, "RPUSH q a b c");
         write(&mut store, "PEXPIRE q 100");
@@ -162,7 +163,7 @@ fn a_key_outlives_its_reservations_and_then_has_its_own_expiry() {
             format!("100 {expected}")
         );
     }
-    let mut store = Store::at_latest_level();
+    let mut store = Store::at_level(FeatureLevel::V5);
     block(&mut store, &["BLPOP q 0"]);
     write(&mut store, "RPUSH q a b; PEXPIRE q 1");
     apply_at(&mut store, 2000, ExpireDue { limit: 10 });
@@ -172,7 +173,7 @@ fn a_key_outlives_its_reservations_and_then_has_its_own_expiry() {
 
 #[test]
 fn the_receipt_comes_with_the_reply() {
-    let mut store = Store::at_latest_level();
+    let mut store = Store::at_level(FeatureLevel::V5);
     apply_at(&mut store, 0, SetRedeliverKeys { patterns: "z".into() });
     block(&mut store, &["BZPOPMIN z 0"]);
     assert_eq!(
@@ -186,7 +187,7 @@ fn the_receipt_comes_with_the_reply() {
 
 #[test]
 fn a_result_that_is_too_large_is_left_to_an_ordinary_write() {
-    let mut store = Store::at_latest_level();
+    let mut store = Store::at_level(FeatureLevel::V5);
     block(&mut store, &["BLPOP q 0"]);
     run(&mut store, &format!("RPUSH q {}", "x".repeat(33 << 20)));
     let id = reservation(&store, 0).unwrap();
@@ -209,7 +210,7 @@ fn an_offer_of_level_4_is_accepted_or_undone_at_level_5() {
 
 #[test]
 fn a_split_keeps_the_reserved_elements() {
-    let mut store = Store::at_latest_level();
+    let mut store = Store::at_level(FeatureLevel::V5);
     block(&mut store, &["BLPOP q 0", "BLMOVE q {q}taken LEFT LEFT 0"]);
     write(&mut store, "RPUSH q a b c");
     let part = &mut store.into_shard(SlotRange::ALL);
@@ -219,7 +220,7 @@ fn a_split_keeps_the_reserved_elements() {
 
 #[test]
 fn only_commands_that_reach_a_reserved_element_overtake_its_waiter() {
-    let mut store = store_with(&format!("{GROUP}; XADD s 1 f v; RPUSH q a"));
+    let mut store = store_at(FeatureLevel::V5, &format!("{GROUP}; XADD s 1 f v; RPUSH q a"));
     block(&mut store, &["BLPOP q 0", CONSUMER]);
     let overtakes = |line: &&str| {
         let write = Write::new(Mutation::parse(line), None);
@@ -250,7 +251,7 @@ fn only_commands_that_reach_a_reserved_element_overtake_its_waiter() {
 
 #[test]
 fn changes_without_acceptances_keep_the_encoding_of_level_4() {
-    for (accepted, length) in [(vec![], 3), (vec![ReservationId::default()], 9)] {
+    for (accepted, length) in [(vec![], 3), (vec![OfferId::default()], 9)] {
         let (changes, mut bytes) = (
             WaiterChanges {
                 accepted,
@@ -269,7 +270,7 @@ fn changes_without_acceptances_keep_the_encoding_of_level_4() {
 #[test]
 fn the_work_of_a_group_read_does_not_grow_with_the_other_groups() {
     let work = |groups: u64| {
-        let mut store = Store::at_latest_level();
+        let mut store = Store::at_level(FeatureLevel::V5);
         let waits: Vec<String> = (0..groups)
             .map(|n| CONSUMER.replace(" g ", &format!(" g{n} ")))
             .collect();

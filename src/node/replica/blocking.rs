@@ -2,7 +2,7 @@
 //! passes their registrations to the leader.
 
 use super::Replica;
-use crate::kv::{Code, Mutation, Reply, TakeReserved};
+use crate::kv::{Mutation, SettleOffer, TakeReserved};
 use crate::node::api::{Task, Tasks};
 use crate::node::context::{Host, Local, PeerRequest};
 use crate::node::requests::unavailable;
@@ -22,13 +22,13 @@ impl<C> Replica<C> {
     /// Ends the feeds, subscriptions and blocking commands of a node that is out of date.
     pub(super) fn end_stale_listeners(&mut self) {
         if let Some(reason) = self.reads.end_stale_feeds(&mut self.cx, !self.blocked.is_idle()) {
-            let text = format!("{reason}; nothing was popped, use another node");
-            self.blocked.fail_all(&Reply::error(Code::ClusterDown, text));
+            self.blocked.fail_stale(&self.cx.store, reason);
         }
     }
 
     /// Returns whether it submitted anything, which needs another iteration.
     pub(super) fn advance_blocked(&mut self, host: &mut impl Host<CallId = C>) -> bool {
+        self.registrar.follow(&self.cx);
         if self.blocked.is_idle() && self.registrar.is_idle(&self.cx) {
             return false;
         }
@@ -62,15 +62,16 @@ impl<C> Replica<C> {
     /// The blocked client of this node that gets the reply to an entry.
     #[inline]
     pub(super) fn blocked_caller(&mut self, mutation: Option<&Mutation>) -> Option<Local> {
-        let taken = mutation
-            .filter(|_| self.blocked.accepting() > 0)?
-            .as_op::<TakeReserved>()?;
-        self.blocked.on_taken(taken.id)
+        let mutation = mutation.filter(|_| self.blocked.accepting() > 0)?;
+        let settled = mutation.as_op::<SettleOffer>().map(|op| op.id);
+        let id = settled.or_else(|| Some(mutation.as_op::<TakeReserved>()?.id))?;
+        self.blocked.on_taken(&self.cx.store, id)
     }
 
     /// Logs the waiters that arrived before the next write, unless that would restart a running script.
     #[inline]
     pub(super) fn log_waiters(&mut self) {
+        self.registrar.follow(&self.cx);
         if self.registrar.has_deferred() && !self.scripts.is_running() {
             self.registrar.flush(&mut self.cx, &self.space);
         }

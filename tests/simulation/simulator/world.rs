@@ -38,6 +38,7 @@ mod joining;
 mod operator;
 mod readiness;
 mod redelivery;
+mod returns;
 mod shard;
 mod time;
 mod twists;
@@ -289,7 +290,8 @@ fn pinned_level(seed: u64) -> Option<u32> {
     match (seed % 4, seed % 5, seed % 7) {
         (0, _, _) => Some(2),
         (_, 0, _) => Some(3),
-        (_, _, 0 | 1) => Some(4),
+        (_, _, 0) => Some(4),
+        (_, _, 1 | 2) => Some(5),
         _ => None,
     }
 }
@@ -580,7 +582,7 @@ impl World {
                 let committed = self.checker.observe(node);
                 self.checker
                     .on_committed(committed.clone(), node, &self.nodes, now);
-                self.readers.on_committed(committed.clone(), node);
+                self.readers.on_committed(committed.clone(), node, now);
                 self.histories.on_committed(committed.clone(), node);
                 self.checker.check_followers(node, &self.nodes);
                 self.checker.elections.observe(node, &self.nodes, now);

@@ -3,6 +3,7 @@
 pub(in crate::kv) mod elements;
 
 use super::collections::prelude::*;
+use crate::kv::FeatureLevel;
 
 const ENDS: [&str; 2] = ["LEFT", "RIGHT"];
 
@@ -215,8 +216,9 @@ impl ListMove {
             .to_end
             .iterate(list.range(0..len))
             .position(|other| *other == **element);
-        // A rotation has left the element in its list.
-        if let Some(offset) = offset.filter(|_| self.from != self.to) {
+        // Level 4 does not undo a rotation. Removing the only element of a list would drop its expiry.
+        let is_undone = self.from != self.to || len > 1 && db.read().store().level() >= FeatureLevel::V6;
+        if let Some(offset) = offset.filter(|_| is_undone) {
             db.edit::<Lists>(&self.to, "lrem", |list| {
                 list.remove(self.to_end.window(0..len, offset, 1));
                 1

@@ -1,5 +1,8 @@
 //! The cluster's order of blocked clients, and what happens to it during faults. Node 1 leads.
 
+mod offers;
+mod reservations;
+
 use std::sync::Arc;
 
 use super::scripts::{call, cluster, command, eval, run_worker, submit};
@@ -23,11 +26,29 @@ fn parse(line: &str) -> AnyOperation {
     command(&line.split(' ').collect::<Vec<_>>())
 }
 
-fn start() -> World {
-    cluster(|options| (options.max_pending, options.request_timeout_ms) = (1000, 8000))
+/// The feature levels with reservations and with ordered offers.
+const LEVELS: [u32; 2] = [5, 6];
+
+fn start_at(level: u32) -> World {
+    let mut world = World::new(3, |options| {
+        (options.max_pending, options.request_timeout_ms) = (1000, 8000)
+    });
+    world.allow_level(level);
+    world.wait_for_leader();
+    world.pass(200);
+    world.transfer_to(1);
+    world.pass(100);
+    assert_eq!(world.machine(1).cx.store.level(), FeatureLevel(level));
+    world
 }
 
 impl World {
+    fn allow_level(&mut self, level: u32) {
+        for (replica, _) in self.nodes.values_mut() {
+            replica.cx.settings.max_feature_level = Some(level);
+        }
+    }
+
     fn block(&mut self, node: u64, line: &str) -> Client {
         self.block_as(self.now.ticks.0, node, line)
     }
@@ -63,227 +84,207 @@ impl World {
 
 #[test]
 fn the_longest_waiter_is_served_first_on_any_node_without_waiting_for_a_heartbeat() {
-    for (wait, push, prefix) in [
-        ("BLPOP q 0", "RPUSH q #", "q "),
-        ("BLMOVE q done LEFT LEFT 0", "RPUSH q #", ""),
-        ("BZMPOP 0 1 q MIN COUNT 5", "ZADD q 1 #", "q "),
-        ("XREADGROUP GROUP g c# BLOCK 0 STREAMS s >", "XADD s # f v", "s "),
-    ] {
-        let mut world = start();
-        world.text(1, "XGROUP CREATE s g $ MKSTREAM");
-        let clients = [3, 1, 2, 2, 1, 3].map(|node| world.block(node, &wait.replace('#', &node.to_string())));
-        for (n, mut client) in (1..).zip(clients) {
-            world.burst(1 + n % 3, &push.replace('#', &n.to_string()));
-            let reply = client.text();
-            assert!(
-                reply.starts_with(&format!("{prefix}{n}")),
-                "{wait}: {n} got {reply}"
-            );
+    for level in LEVELS {
+        for (wait, push, prefix) in [
+            ("BLPOP q 0", "RPUSH q #", "q "),
+            ("BLMOVE q done LEFT LEFT 0", "RPUSH q #", ""),
+            ("BZMPOP 0 1 q MIN COUNT 5", "ZADD q 1 #", "q "),
+            ("XREADGROUP GROUP g c# BLOCK 0 STREAMS s >", "XADD s # f v", "s "),
+        ] {
+            let mut world = start_at(level);
+            world.text(1, "XGROUP CREATE s g $ MKSTREAM");
+            let clients =
+                [3, 1, 2, 2, 1, 3].map(|node| world.block(node, &wait.replace('#', &node.to_string())));
+            for (n, mut client) in (1..).zip(clients) {
+                world.burst(1 + n % 3, &push.replace('#', &n.to_string()));
+                let reply = client.text();
+                assert!(
+                    reply.starts_with(&format!("{prefix}{n}")),
+                    "{wait}: {n} got {reply}"
+                );
+            }
         }
     }
 }
 
 #[test]
 fn a_push_serves_a_waiter_before_any_later_command() {
-    for (wait, writes, expected) in [
-        ("BLPOP q 5", "RPUSH q x; DEL q", "q x"),
-        ("BLPOP q 5", "RPUSH q x; LPOP q", "q x"),
-        ("BZPOPMIN q 5", "ZADD q 1 x; FLUSHALL", "q x 1"),
-        (
-            "XREAD BLOCK 5000 STREAMS s $",
-            "XADD s 1 f a; XADD s 2 f b; DEL s",
-            "s 1-0 f a",
-        ),
-        (
-            "XREADGROUP GROUP g c BLOCK 5000 STREAMS s >",
-            "XADD s 1 f a; DEL s",
-            "s 1-0 f a",
-        ),
-    ] {
-        for node in [1, 2] {
-            let mut world = start();
-            world.text(1, "XGROUP CREATE s g $ MKSTREAM");
-            let mut client = world.poll(node, wait);
-            world.burst(1, writes);
-            world.pass(100);
-            assert_eq!(client.text(), expected, "{writes} on node {node}");
+    for level in LEVELS {
+        for (wait, writes, expected) in [
+            ("BLPOP q 5", "RPUSH q x; DEL q", "q x"),
+            ("BLPOP q 5", "RPUSH q x; LPOP q", "q x"),
+            ("BZPOPMIN q 5", "ZADD q 1 x; FLUSHALL", "q x 1"),
+            (
+                "XREAD BLOCK 5000 STREAMS s $",
+                "XADD s 1 f a; XADD s 2 f b; DEL s",
+                "s 1-0 f a",
+            ),
+            (
+                "XREADGROUP GROUP g c BLOCK 5000 STREAMS s >",
+                "XADD s 1 f a; DEL s",
+                "s 1-0 f a",
+            ),
+        ] {
+            for node in [1, 2] {
+                let mut world = start_at(level);
+                world.text(1, "XGROUP CREATE s g $ MKSTREAM");
+                let mut client = world.poll(node, wait);
+                world.burst(1, writes);
+                world.pass(100);
+                assert_eq!(client.text(), expected, "{writes} on node {node}");
+            }
         }
-    }
-}
-
-#[test]
-fn a_script_follows_a_waiter_unless_its_client_cannot_know_of_the_push() {
-    let [push, pop] = [
-        "return redis.call('RPUSH', 'q', 'a', 'b')",
-        "return redis.call('LPOP', 'q')",
-    ];
-    for (is_pipelined, popped, served) in [(true, "b", "q a"), (false, "a", "q b")] {
-        let mut world = start();
-        let mut client = world.poll(2, "BLPOP q 5");
-        submit(&mut world, 1, eval(push));
-        let (answers, mut inbox) = mpsc::unbounded_channel();
-        let (replica, effects) = world.nodes.get_mut(&1).unwrap();
-        match is_pipelined {
-            true => replica.submit_pipelined(vec![(7, eval(pop))], answers, effects),
-            false => replica.submit_any(vec![(7, eval(pop))], answers, effects),
-        }
-        world.pass(50);
-        assert_eq!(
-            (answer(&mut inbox), client.text()),
-            (Some(value(popped)), served.into())
-        );
     }
 }
 
 #[test]
 fn polling_an_idle_cluster_takes_no_entries_and_leaves_no_waiter_behind() {
-    let (mut world, mut ends) = (start(), Vec::new());
-    for _ in 0..4 {
-        let mut clients = [1, 2, 3].map(|node| world.block_as(0, node, "BRPOP q 1"));
-        world.pass(1200);
-        assert_eq!(clients.each_mut().map(Client::text), [""; 3]);
-        ends.push(world.machine(1).raft().log().last());
+    for level in LEVELS {
+        let (mut world, mut ends) = (start_at(level), Vec::new());
+        for _ in 0..4 {
+            let mut clients = [1, 2, 3].map(|node| world.block_as(0, node, "BRPOP q 1"));
+            world.pass(1200);
+            assert_eq!(clients.each_mut().map(Client::text), [""; 3]);
+            ends.push(world.machine(1).raft().log().last());
+        }
+        assert_eq!(ends[1..], [ends[0]; 3]);
+        world.text(3, "RPUSH q a");
+        assert_eq!(world.machine(1).cx.store.waiters().counts().offers, 0);
     }
-    assert_eq!(ends[1..], [ends[0]; 3]);
-    world.text(3, "RPUSH q a");
-    assert_eq!(world.machine(1).cx.store.waiters().counts().offers, 0);
 }
 
 #[test]
 fn logged_and_deferred_waiters_keep_their_order_under_a_new_leader() {
-    let mut world = start();
-    let logged = [3, 1].map(|node| world.block(node, "BLPOP q 60"));
-    let _first_waits = [1, 2, 3].map(|node| world.block_as(0, node, "BLPOP q 0.001"));
-    world.pass(100);
-    let deferred = [3, 2, 1].map(|node| world.block_as(0, node, "BLPOP q 60"));
-    assert_eq!(world.machine(1).cx.store.waiters().of_node(2).count(), 0);
-    world.transfer_to(2);
-    world.text(2, "RPUSH q a b c d e");
-    let replies = logged.into_iter().chain(deferred).map(|mut client| client.text());
-    assert_eq!(replies.collect::<Vec<_>>(), ["q a", "q b", "q c", "q d", "q e"]);
+    for level in LEVELS {
+        let mut world = start_at(level);
+        let logged = [3, 1].map(|node| world.block(node, "BLPOP q 60"));
+        let _first_waits = [1, 2, 3].map(|node| world.block_as(0, node, "BLPOP q 0.001"));
+        world.pass(100);
+        let deferred = [3, 2, 1].map(|node| world.block_as(0, node, "BLPOP q 60"));
+        assert_eq!(world.machine(1).cx.store.waiters().of_node(2).count(), 0);
+        world.transfer_to(2);
+        world.text(2, "RPUSH q a b c d e");
+        let replies = logged.into_iter().chain(deferred).map(|mut client| client.text());
+        assert_eq!(replies.collect::<Vec<_>>(), ["q a", "q b", "q c", "q d", "q e"]);
+    }
 }
 
 #[test]
 fn the_waiters_of_an_isolated_node_swallow_nothing_and_wait_on_when_it_returns() {
-    let mut world = start();
-    let [mut isolated, mut other] = [3, 2].map(|node| world.block(node, "BLPOP q 0"));
-    world.cut = vec![3];
-    world.text(1, "RPUSH q a");
-    world.pass(2100);
-    assert_eq!(other.text(), "q a");
-    world.cut.clear();
-    world.pass(1500);
-    assert_eq!(isolated.text(), "waits");
-    world.burst(1, "RPUSH q b; DEL q");
-    assert_eq!(isolated.text(), "q b");
+    for level in LEVELS {
+        let mut world = start_at(level);
+        let [mut isolated, mut other] = [3, 2].map(|node| world.block(node, "BLPOP q 0"));
+        world.cut = vec![3];
+        world.text(1, "RPUSH q a");
+        world.pass(2100);
+        assert_eq!(other.text(), "q a");
+        world.cut.clear();
+        world.pass(1500);
+        assert_eq!(isolated.text(), "waits");
+        world.burst(1, "RPUSH q b; DEL q");
+        assert_eq!(isolated.text(), "q b");
+    }
 }
 
 #[test]
 fn the_waiters_of_a_restarted_node_and_clients_that_have_left_swallow_nothing() {
-    let mut world = start();
-    let _dead = world.block(3, "BLPOP q 0");
-    drop(world.block(2, "BLPOP q 0"));
-    world.pass(100);
-    world.restart(3);
-    world.pass(100);
-    world.text(1, "RPUSH q a b");
-    assert_eq!(world.text(2, "LRANGE q 0 -1"), "a b");
-    assert!(world.machine(1).cx.store.waiters().is_empty());
+    for level in LEVELS {
+        let mut world = start_at(level);
+        let _dead = world.block(3, "BLPOP q 0");
+        drop(world.block(2, "BLPOP q 0"));
+        world.pass(100);
+        world.restart(3);
+        world.pass(100);
+        world.text(1, "RPUSH q a b");
+        assert_eq!(world.text(2, "LRANGE q 0 -1"), "a b");
+        assert!(world.machine(1).cx.store.waiters().is_empty());
+    }
 }
 
 #[test]
 fn a_paused_node_gets_an_element_whose_key_expires_meanwhile() {
-    for pause_ms in [1300, 3500] {
-        let mut world = start();
-        let mut client = world.block(3, "BLPOP signal 0");
-        world.cut = vec![3];
-        call(
-            &mut world,
-            1,
-            eval("redis.call('LPUSH', 'signal', 1) redis.call('PEXPIRE', 'signal', 1000)"),
-        );
-        world.pass(pause_ms);
-        world.cut.clear();
-        world.pass(1500);
-        assert_eq!(client.text(), "signal 1", "{pause_ms}");
+    for level in LEVELS {
+        for pause_ms in [1300, 3500] {
+            let mut world = start_at(level);
+            let mut client = world.block(3, "BLPOP signal 0");
+            world.cut = vec![3];
+            call(
+                &mut world,
+                1,
+                eval("redis.call('LPUSH', 'signal', 1) redis.call('PEXPIRE', 'signal', 1000)"),
+            );
+            world.pass(pause_ms);
+            world.cut.clear();
+            world.pass(1500);
+            assert_eq!(client.text(), "signal 1", "{pause_ms}");
+        }
     }
 }
 
 #[test]
 fn a_timeout_needs_no_leader_and_loses_no_element() {
-    let mut world = start();
-    let mut client = world.block(3, "BLPOP q 0.2");
-    world.pass(100);
-    world.cut = vec![3];
-    world.text(1, "RPUSH q a");
-    world.pass(400);
-    assert_eq!(client.text(), "");
-    world.cut.clear();
-    world.pass(1500);
-    assert_eq!(world.text(2, "LRANGE q 0 -1"), "a");
+    for level in LEVELS {
+        let mut world = start_at(level);
+        let mut client = world.block(3, "BLPOP q 0.2");
+        world.pass(100);
+        world.cut = vec![3];
+        world.text(1, "RPUSH q a");
+        world.pass(400);
+        assert_eq!(client.text(), "");
+        world.cut.clear();
+        world.pass(1500);
+        assert_eq!(world.text(2, "LRANGE q 0 -1"), "a");
+    }
 }
 
 #[test]
 fn a_follower_that_lags_reports_a_wrong_type_and_finds_an_element() {
-    for (write, expected) in [("SET q text", "WRONGTYPE"), ("RPUSH q a", "q a")] {
-        let mut world = start();
-        world.burst(1, write);
-        let mut client = world.block(2, "BLPOP q 0.001");
-        world.pass(200);
-        assert!(client.text().starts_with(expected), "{write}");
+    for level in LEVELS {
+        for (write, expected) in [("SET q text", "WRONGTYPE"), ("RPUSH q a", "q a")] {
+            let mut world = start_at(level);
+            world.burst(1, write);
+            let mut client = world.block(2, "BLPOP q 0.001");
+            world.pass(200);
+            assert!(client.text().starts_with(expected), "{write}");
+        }
     }
 }
 
 #[test]
 fn a_blocking_group_read_resets_the_idle_time() {
-    let mut world = start();
-    world.burst(1, "XGROUP CREATE s g $ MKSTREAM; XGROUP CREATECONSUMER s g c");
-    world.pass(3000);
-    let _client = world.poll(2, "XREADGROUP GROUP g c BLOCK 300 STREAMS s >");
-    let info = world.text(1, "XINFO CONSUMERS s g");
-    let idle = info.split(' ').skip_while(|word| *word != "idle").nth(1);
-    assert!(idle.unwrap().parse::<u64>().unwrap() < 100, "{info}");
+    for level in LEVELS {
+        let mut world = start_at(level);
+        world.burst(1, "XGROUP CREATE s g $ MKSTREAM; XGROUP CREATECONSUMER s g c");
+        world.pass(3000);
+        let _client = world.poll(2, "XREADGROUP GROUP g c BLOCK 300 STREAMS s >");
+        let info = world.text(1, "XINFO CONSUMERS s g");
+        let idle = info.split(' ').skip_while(|word| *word != "idle").nth(1);
+        assert!(idle.unwrap().parse::<u64>().unwrap() < 100, "{info}");
+    }
 }
 
 #[test]
 fn waiters_that_come_or_go_during_a_slow_script_miss_nothing() {
-    let mut world = start();
-    let mut leaving = world.block(2, "BLPOP p 0.1");
-    world.pass(50);
-    submit(
-        &mut world,
-        1,
-        eval("for _ = 1, 1e6 do end redis.call('RPUSH', 'p', 'a')"),
-    );
-    world.pass(80);
-    let mut coming = world.block(3, "BLPOP q 0");
-    world.burst(1, "RPUSH q b; DEL q");
-    run_worker(&mut world, 1);
-    assert_eq!([leaving.text(), coming.text()], ["p a", "q b"]);
-}
-
-#[test]
-fn a_waiter_whose_offer_was_undone_ignores_a_key_of_another_type() {
-    let mut world = start();
-    let mut client = world.block(2, "BLPOP text q 0");
-    world.pass(100);
-    // The acceptance arrives after the leader has undone the offer, and another client has taken the element.
-    world.holds_calls = true;
-    world.burst(1, "SET text v; RPUSH q x");
-    world.pass(4100);
-    world.burst(1, "DEL q");
-    world.pass(200);
-    world.holds_calls = false;
-    world.pass(500);
-    assert_eq!(client.text(), "waits");
-    world.burst(1, "RPUSH q y");
-    world.pass(100);
-    assert_eq!(client.text(), "q y");
+    for level in LEVELS {
+        let mut world = start_at(level);
+        let mut leaving = world.block(2, "BLPOP p 0.1");
+        world.pass(50);
+        submit(
+            &mut world,
+            1,
+            eval("for _ = 1, 1e6 do end redis.call('RPUSH', 'p', 'a')"),
+        );
+        world.pass(80);
+        let mut coming = world.block(3, "BLPOP q 0");
+        world.burst(1, "RPUSH q b; DEL q");
+        run_worker(&mut world, 1);
+        assert_eq!([leaving.text(), coming.text()], ["p a", "q b"]);
+    }
 }
 
 /// Node 3 is cut off while its client waits. The client continues at node 1, at once or when its wait has ended.
-fn continue_elsewhere(wait: &str, ends_first: bool, push: &str) -> World {
-    let mut world = start();
+fn continue_elsewhere(level: u32, wait: &str, ends_first: bool, push: &str) -> World {
+    let mut world = start_at(level);
     world.text(1, "XGROUP CREATE s g $ MKSTREAM");
     let mut first = world.block(3, wait);
     world.pass(100);
@@ -300,144 +301,91 @@ impl World {
     /// The reply to a command that may have to wait for the eviction of a node.
     fn soon(&mut self, node: u64, line: &str) -> String {
         let mut client = self.block(node, line);
-        self.pass(300);
+        let level = self.machine(node).cx.store.level();
+        self.pass(if level == FeatureLevel::V5 { 300 } else { 1000 });
         client.text()
     }
 }
 
 #[test]
 fn the_only_consumer_gets_its_jobs_in_order_after_its_node_is_cut_off() {
-    for (wait, push, expected) in [
-        ("BLPOP q 0", "RPUSH q 1 2 3", "q #"),
-        ("BZPOPMIN q 0", "ZADD q 1 1 2 2 3 3", "q # #"),
-        ("BLMPOP 0 1 q LEFT", "RPUSH q 1 2 3", "q #"),
-    ] {
-        for ends_first in [false, true] {
-            let mut world = continue_elsewhere(wait, ends_first, push);
-            for job in ["1", "2", "3"] {
-                assert_eq!(world.soon(1, wait), expected.replace('#', job), "{wait}");
+    for level in LEVELS {
+        for (wait, push, expected) in [
+            ("BLPOP q 0", "RPUSH q 1 2 3", "q #"),
+            ("BZPOPMIN q 0", "ZADD q 1 1 2 2 3 3", "q # #"),
+            ("BLMPOP 0 1 q LEFT", "RPUSH q 1 2 3", "q #"),
+        ] {
+            for ends_first in [false, true] {
+                let mut world = continue_elsewhere(level, wait, ends_first, push);
+                for job in ["1", "2", "3"] {
+                    assert_eq!(world.soon(1, wait), expected.replace('#', job), "{wait}");
+                }
             }
         }
     }
 }
 
 #[test]
-fn a_move_whose_node_is_cut_off_moves_nothing() {
-    let wait = "BLMOVE q running LEFT RIGHT 0";
-    for ends_first in [false, true] {
-        let mut world = continue_elsewhere(wait, ends_first, "RPUSH q 1 2 3");
-        assert_eq!(world.text(2, "LLEN running"), "0");
-        for job in ["1", "2", "3"] {
-            assert_eq!([world.soon(1, wait), world.text(1, "LPOP running")], [job; 2]);
-        }
+fn a_group_read_whose_node_is_cut_off_delivers_nothing() {
+    for level in LEVELS {
+        let wait = "XREADGROUP GROUP g c COUNT 1 BLOCK 0 STREAMS s >";
+        let mut world = continue_elsewhere(level, wait, false, "XADD s 1 f a");
+        world.text(1, "XADD s 2 f b");
+        assert_eq!(
+            [world.soon(1, wait), world.soon(1, wait)],
+            ["s 1-0 f a", "s 2-0 f b"]
+        );
     }
 }
 
 #[test]
-fn a_group_read_whose_node_is_cut_off_delivers_nothing() {
-    let wait = "XREADGROUP GROUP g c COUNT 1 BLOCK 0 STREAMS s >";
-    let mut world = continue_elsewhere(wait, false, "XADD s 1 f a");
-    world.text(1, "XADD s 2 f b");
-    assert_eq!(
-        [world.soon(1, wait), world.soon(1, wait)],
-        ["s 1-0 f a", "s 2-0 f b"]
-    );
-}
-
-#[test]
-fn a_silent_waiter_delays_writes_only_if_one_needs_its_element_and_only_once() {
-    let mut world = continue_elsewhere("BLPOP q 0", false, "RPUSH q 1 2 3");
-    let mut replies = |lines: [&str; 2], ms| {
-        let inboxes = lines.map(|line| submit(&mut world, 1, parse(line)));
-        world.settle();
-        world.pass(ms);
-        inboxes.map(|inbox| Client(inbox).text())
-    };
-    assert_eq!(replies(["RPUSH q 4", "INCR n"], 0), ["4", "1"]);
-    assert_eq!(replies(["LPOP q", "INCR n"], 260), ["1", "2"]);
-    assert_eq!(replies(["LPOP q", "INCR n"], 0), ["2", "3"]);
-}
-
-#[test]
-fn a_write_behind_a_push_waits_for_no_commit_if_the_waiter_is_on_the_leader() {
-    let mut world = start();
-    let mut client = world.block(1, "BLPOP q 0");
-    world.pass(100);
-    let before = world.machine(1).raft().log().last().index.0;
-    world.cut = vec![2, 3];
-    world.burst(1, "RPUSH q x; DEL q");
-    assert_eq!(world.machine(1).raft().log().last().index.0, before + 3);
-    world.cut.clear();
-    world.pass(1500);
-    assert_eq!(client.text(), "q x");
-}
-
-#[test]
 fn a_wait_that_ends_while_its_acceptance_is_in_flight_has_an_unknown_result() {
-    let mut world = start();
-    let mut client = world.block(2, "BLPOP q 0");
-    world.pass(100);
-    world.holds_calls = true;
-    world.burst(1, "RPUSH q x");
-    assert!(!world.machine(2).is_idle());
-    world.cut = vec![2];
-    world.pass(12_000);
-    assert!(client.text().starts_with("UNKNOWNRESULT"));
+    for level in LEVELS {
+        let mut world = start_at(level);
+        let mut client = world.block(2, "BLPOP q 0");
+        world.pass(100);
+        world.holds_calls = true;
+        world.burst(1, "RPUSH q x");
+        assert!(!world.machine(2).is_idle());
+        world.cut = vec![2];
+        world.pass(12_000);
+        assert!(client.text().starts_with("UNKNOWNRESULT"));
+    }
 }
 
 #[test]
 fn an_acceptance_completes_once_across_a_change_of_leader() {
-    let mut world = start();
-    let mut client = world.block(3, "BLPOP q 0");
-    world.pass(100);
-    world.holds_calls = true;
-    world.burst(1, "RPUSH q a b");
-    world.cut = vec![1];
-    world.pass(2000);
-    world.holds_calls = false;
-    world.pass(1000);
-    assert_eq!([client.text(), world.text(2, "LRANGE q 0 -1")], ["q a", "b"]);
-}
-
-#[test]
-fn a_timeout_takes_an_element_that_a_silent_waiter_has_not() {
-    let mut world = continue_elsewhere("BLPOP q 0", false, "RPUSH q a");
-    assert_eq!(world.soon(2, "BLPOP q 0.01"), "q a");
-}
-
-#[test]
-fn a_read_behind_a_push_waits_for_the_waiter_but_not_for_a_silent_one() {
-    for (cut, expected) in [(vec![], "0"), (vec![3], "1")] {
-        let mut world = start();
-        let _client = world.block(3, "BLPOP q 0");
+    for level in LEVELS {
+        let mut world = start_at(level);
+        let mut client = world.block(3, "BLPOP q 0");
         world.pass(100);
-        (world.cut, world.holds_calls) = (cut, true);
-        world.burst(1, "RPUSH q x");
-        let [mut length, mut other] =
-            ["LLEN q", "LLEN p"].map(|line| Client(submit(&mut world, 1, parse(line))));
-        world.pass(100);
-        assert_eq!([length.text(), other.text()], ["waits", "0"]);
+        world.holds_calls = true;
+        world.burst(1, "RPUSH q a b");
+        world.cut = vec![1];
+        world.pass(2000);
         world.holds_calls = false;
-        world.pass(160);
-        assert_eq!(length.text(), expected);
+        world.pass(1000);
+        assert_eq!([client.text(), world.text(2, "LRANGE q 0 -1")], ["q a", "b"]);
     }
 }
 
 #[test]
 fn a_client_that_leaves_behind_a_silent_waiter_takes_nothing() {
-    let mut world = start();
-    let _silent = world.block(3, "BLPOP q 0");
-    let mut leaving = world.block_as(1, 2, "BLPOP q 0");
-    world.pass(100);
-    world.cut = vec![3];
-    world.text(1, "RPUSH q a b");
-    let error = Error::new(Code::Err, "left");
-    assert!(!world.machine(2).blocked.unblock(1, Some(error)));
-    world.pass(1200);
-    assert_eq!(
-        [leaving.text(), world.text(1, "LRANGE q 0 -1")],
-        ["ERR left", "a b"]
-    );
+    for level in LEVELS {
+        let mut world = start_at(level);
+        let _silent = world.block(3, "BLPOP q 0");
+        let mut leaving = world.block_as(1, 2, "BLPOP q 0");
+        world.pass(100);
+        world.cut = vec![3];
+        world.text(1, "RPUSH q a b");
+        let error = Error::new(Code::Err, "left");
+        assert!(!world.machine(2).blocked.unblock(1, Some(error)));
+        world.pass(1200);
+        assert_eq!(
+            [leaving.text(), world.text(1, "LRANGE q 0 -1")],
+            ["ERR left", "a b"]
+        );
+    }
 }
 
 #[test]
@@ -460,28 +408,30 @@ impl Permit for WithoutUsers {
 
 #[test]
 fn a_waiter_on_the_leader_takes_nothing_behind_an_unapplied_revocation() {
-    let (mut world, (answers, inbox)) = (start(), mpsc::unbounded_channel());
-    let command = BlockedCommand {
-        db: DbIndex::ZERO,
-        op: Mutation::parse("BLPOP q 0").blocking().unwrap(),
-        permit: Some(Arc::new(WithoutUsers)),
-    };
-    let (now, leader) = (world.now.ticks, world.machine(1));
-    leader
-        .blocked
-        .admit(&leader.cx.store, now, 1, command, Local { answers, ticket: 0 });
-    world.pass(100);
-    let change = SetUser {
-        name: "app".into(),
-        rules: vec![],
-    };
-    let change = Task::from(Write::new(change.into(), None));
-    let (leader, effects) = world.nodes.get_mut(&1).unwrap();
-    leader.submit_tasks(
-        Tasks::new(vec![(0, change)], leader.blocked.answers(), leader.cx.now.at),
-        effects,
-    );
-    world.burst(1, "RPUSH q secret; DEL q");
-    world.pass(100);
-    assert_eq!(Client(inbox).text(), "ERR denied");
+    for level in LEVELS {
+        let (mut world, (answers, inbox)) = (start_at(level), mpsc::unbounded_channel());
+        let command = BlockedCommand {
+            db: DbIndex::ZERO,
+            op: Mutation::parse("BLPOP q 0").blocking().unwrap(),
+            permit: Some(Arc::new(WithoutUsers)),
+        };
+        let (now, leader) = (world.now.ticks, world.machine(1));
+        leader
+            .blocked
+            .admit(&leader.cx.store, now, 1, command, Local { answers, ticket: 0 });
+        world.pass(100);
+        let change = SetUser {
+            name: "app".into(),
+            rules: vec![],
+        };
+        let change = Task::from(Write::new(change.into(), None));
+        let (leader, effects) = world.nodes.get_mut(&1).unwrap();
+        leader.submit_tasks(
+            Tasks::new(vec![(0, change)], leader.blocked.answers(), leader.cx.now.at),
+            effects,
+        );
+        world.burst(1, "RPUSH q secret; DEL q");
+        world.pass(100);
+        assert_eq!(Client(inbox).text(), "ERR denied");
+    }
 }

@@ -1,8 +1,8 @@
-//! Accepts the reservations of this node's waiters, and learns from the log what became of them.
+//! Accepts the offers of this node's waiters, and learns from the log what became of them.
 //!
-//! An acceptance goes to the leader in a call, not as a write: the writes of a node keep their order, and an earlier
-//! one may be waiting for it. It names its reservation, so it can be repeated. The outcome is in the applied log:
-//! either the entry that takes the reservation, whose reply goes to the client, or the end of the reservation without
+//! An acceptance goes to the leader in a call, not as a write: the writes of a node keep their order, and none may wait
+//! for another node. It names its offer or reservation, so it can be repeated. The outcome is in the applied log:
+//! either the entry that settles the offer, whose reply goes to the client, or the end of the offer without
 //! such an entry. A wait that has to end before then gets `UNKNOWNRESULT`.
 //!
 //! An acceptance can wait at the leader behind that of a failed node. If the client leaves meanwhile, the node cancels
@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Blocked, Phase, RETRY_MS, take_due};
-use crate::kv::{Code, Reply, ReservationId, Store};
+use crate::kv::{Code, OfferId, Reply, Store};
 use crate::node::context::{Context, Local};
 use crate::node::requests::errors::covered_by_snapshot;
 use crate::raft::Ticks;
@@ -29,8 +29,8 @@ pub(super) struct Acceptances {
 
 #[derive(Debug)]
 struct Acceptance {
-    reservation: ReservationId,
-    /// Whether this node, as the leader, found the reservation in entries of its term that it may not have applied.
+    offer: OfferId,
+    /// Whether this node, as the leader, found a reservation in entries of its term that it may not have applied.
     is_early: bool,
     deadline: Ticks,
 }
@@ -40,10 +40,10 @@ impl Acceptances {
         !self.unsent.is_empty()
     }
 
-    pub(super) fn take_unsent(&mut self, limit: usize) -> Vec<ReservationId> {
+    pub(super) fn take_unsent(&mut self, limit: usize) -> Vec<OfferId> {
         let numbers = std::iter::from_fn(|| self.unsent.pop_first()).take(limit);
         numbers
-            .filter_map(|number| Some(self.open.get(&number)?.reservation))
+            .filter_map(|number| Some(self.open.get(&number)?.offer))
             .collect()
     }
 
@@ -56,10 +56,10 @@ impl Acceptances {
             .is_some()
     }
 
-    pub(super) fn insert(&mut self, reservation: ReservationId, is_early: bool) {
-        let (number, deadline) = (reservation.waiter.number, Ticks(0));
+    pub(super) fn insert(&mut self, offer: OfferId, is_early: bool) {
+        let (number, deadline) = (offer.waiter.number, Ticks(0));
         let acceptance = Acceptance {
-            reservation,
+            offer,
             is_early,
             deadline,
         };
@@ -89,18 +89,19 @@ impl Blocked {
     }
 
     /// Accepts a reservation at the end of this leader's log. If it returns `true`, the caller must tell the registrar.
-    pub fn accept_early(&mut self, store: &Store, reservation: ReservationId) -> bool {
-        let is_accepted = self.start_accepting(store, reservation.waiter);
+    pub fn accept_early(&mut self, store: &Store, offer: OfferId) -> bool {
+        let is_accepted = self.start_accepting(store, offer.waiter);
         if is_accepted {
-            self.acceptances.insert(reservation, true);
+            self.acceptances.insert(offer, true);
         }
         is_accepted
     }
 
-    /// Where the reply to the entry that takes this reservation must go, if a client of this node waits for it.
-    pub fn on_taken(&mut self, reservation: ReservationId) -> Option<Local> {
-        let ticket = reservation.waiter.number;
-        let is_awaited = self.acceptances.open.get(&ticket)?.reservation == reservation;
+    /// Where the reply to the entry that settles this offer must go, if a client of this node waits for it.
+    pub fn on_taken(&mut self, store: &Store, offer: OfferId) -> Option<Local> {
+        let ticket = offer.waiter.number;
+        let is_awaited =
+            self.acceptances.open.get(&ticket)?.offer == offer && !store.waiters().is_open(offer);
         (is_awaited && self.acceptances.remove(ticket)).then(|| Local {
             answers: self.answers(),
             ticket,
@@ -115,10 +116,10 @@ impl Blocked {
         self.reconcile_soon();
     }
 
-    /// Call it when a snapshot has replaced the state. It may contain the entries that took the reservations.
+    /// Call it when a snapshot has replaced the state. It may contain the entries that settled the offers.
     pub fn on_replaced(&mut self, store: &Store) {
         let open = self.acceptances.open.iter();
-        let gone = open.filter(|(_, acceptance)| !store.waiters().is_reserved(acceptance.reservation));
+        let gone = open.filter(|(_, acceptance)| !store.waiters().is_open(acceptance.offer));
         for number in gone.map(|(number, _)| *number).collect::<Vec<_>>() {
             self.acceptances.remove(number);
             self.finish(number, covered_by_snapshot());
@@ -131,14 +132,15 @@ impl Blocked {
         Some(cx.postponed(*at))
     }
 
-    /// Ends the waits that are interrupted, and whose acceptance has had no outcome for a request timeout.
+    /// Ends the waits that have failed, and whose acceptance has had no outcome for a request timeout. The command's
+    /// own timeout ends none, because the client would miss an element that is on its way.
     pub fn time_out_acceptances(&mut self, cx: &Context) {
         while let Some(number) = self.acceptances.new.pop() {
             self.acceptances.set_deadline(number, cx.request_deadline());
         }
         while let Some(number) = take_due(&mut self.acceptances.deadlines, cx.overdue()) {
             match self.waiters.get(&number) {
-                Some(waiter) if waiter.interruption.is_some() => {
+                Some(waiter) if matches!(waiter.interruption, Some(Reply::Error(_))) => {
                     self.finish(number, unconfirmed_acceptance())
                 }
                 _ => self
@@ -148,22 +150,22 @@ impl Blocked {
         }
     }
 
-    /// Repeats the acceptances of the reservations that still exist. The waiters of the others have taken nothing.
+    /// Repeats the acceptances of the offers that still exist. The waiters of the others have taken nothing.
     pub(super) fn reconcile_acceptances(&mut self, store: &Store, now: Ticks) {
         let (own, mut gone) = (&mut self.acceptances, Vec::new());
         for (number, acceptance) in &own.open {
-            let is_reserved = store.waiters().is_reserved(acceptance.reservation);
+            let is_open = store.waiters().is_open(acceptance.offer);
             let interruption = self
                 .waiters
                 .get(number)
                 .and_then(|waiter| waiter.interruption.as_ref());
-            if is_reserved && matches!(interruption, Some(Reply::Error(_))) {
+            if is_open && matches!(interruption, Some(Reply::Error(_))) {
                 own.unsent.remove(number);
                 self.registrations.remove(*number, true);
                 self.registrations.reconcile_by(now.after(RETRY_MS));
-            } else if is_reserved {
+            } else if is_open {
                 own.unsent.insert(*number);
-            } else if !acceptance.is_early || acceptance.reservation.index <= store.applied() {
+            } else if !acceptance.is_early || acceptance.offer.index <= store.applied() {
                 gone.push(*number);
             }
         }

@@ -1,14 +1,16 @@
 //! The clients of this node that wait in a blocking command.
 //!
 //! From feature level 4, a command that takes elements waits in the replicated state, which has one order for all nodes
-//! (`ordered`, and `registrar` on the leader). From level 5, a wait has these steps:
+//! (`ordered`, and `registrar` on the leader). From level 6, a wait has these steps:
 //!
 //! 1. The node tells the leader, which ranks the waiter by its time of arrival, and logs it before the next write.
-//! 2. The entry that brings an element reserves it for the first waiter. The element stays in its key.
+//! 2. The entry that brings an element runs the first waiter's command, and keeps the reply as an offer.
 //! 3. The waiter's node accepts, if the client still waits and may still run the command (`acceptances`).
-//! 4. The leader logs the command (`takings`), and the node passes the reply of that entry to the client.
+//! 4. The leader logs that the offer is settled (`takings`), and the node passes the reply of that entry to the client.
 //!
-//! A wait that ends before step 3 has had no effect, and no timer affects safety. The leader *evicts* the waiters of a
+//! At level 5, step 2 only reserves the element, and the command runs in step 4.
+//!
+//! A wait that ends before step 3 is undone, and no timer affects safety. The leader *evicts* the waiters of a
 //! node that does not accept in time, which passes their elements to the next waiters. After an eviction, a failed call
 //! or a change of leader, a node registers its waiters again, with the time that they have waited.
 //!
@@ -23,9 +25,11 @@
 //! that resolves them.
 
 mod acceptances;
+mod held;
 mod ordered;
 mod queues;
 mod registrar;
+mod reserving;
 mod takings;
 #[cfg(test)]
 mod tests;
@@ -35,12 +39,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use crate::kv::{Code, DbIndex, Error, Read, Reply, Shape, Statement, Store, User, Write};
+use crate::kv::{Code, DbIndex, Error, FeatureLevel, Read, Reply, Shape, Statement, Store, User, Write};
 use crate::node::api::{Answer, Answers, Outcome, ReadMode, Task};
 use crate::node::context::Local;
 use crate::node::feeds::Feeds;
 use crate::raft::{NodeId, Ticks};
 use acceptances::{Acceptances, unconfirmed_acceptance};
+use held::Held;
 use ordered::Registrations;
 pub use queues::Command;
 use queues::Queues;
@@ -62,6 +67,7 @@ pub struct Blocked {
     queues: Queues,
     registrations: Registrations,
     acceptances: Acceptances,
+    held: Held,
     /// The number of waiters that only read.
     readers: usize,
     timeouts: BTreeSet<(Ticks, u64)>,
@@ -80,6 +86,8 @@ struct Waiter {
     command: Command,
     phase: Phase,
     arrived_at: Ticks,
+    /// The applied index when it was last held or started a pop.
+    attempted_at: u64,
     /// Whether the cluster's table may hold it.
     is_registered: bool,
     /// Whether the next sync has to resolve the command's arguments. See [`crate::kv::Blocking::anchor`].
@@ -98,6 +106,8 @@ enum Phase {
     Syncing,
     /// Only in this node's queues.
     Waiting,
+    /// It has found an element behind an open offer.
+    Held,
     Popping,
     /// In the cluster's queues, or on its way there.
     Registered,
@@ -118,6 +128,7 @@ impl Blocked {
             queues: Queues::default(),
             registrations: Registrations::new(node, process),
             acceptances: Acceptances::default(),
+            held: Held::default(),
             readers: 0,
             timeouts: BTreeSet::new(),
             retries: BTreeSet::new(),
@@ -173,20 +184,14 @@ impl Blocked {
         self.readers += usize::from(command.op.consumes().is_none());
         self.timeouts.extend(deadline.map(|at| (at, id)));
         self.by_client.insert(client, id);
-        self.queues.join(id, &command);
         let needs_anchor = command.op.anchor().is_some();
-        let ready = self
-            .queues
-            .ready_key(store, id, &command)
-            .filter(|_| !needs_anchor);
-        let is_ordered = command.is_ordered(store);
-        let runs_at_once = is_ordered && ready.is_none() && command.op.runs_at_once(store.db(command.db));
         let waiter = Waiter {
             client,
             local,
             command,
             phase: Phase::Syncing,
             arrived_at: now,
+            attempted_at: 0,
             is_registered: false,
             needs_anchor,
             has_synced: false,
@@ -195,6 +200,25 @@ impl Blocked {
             interruption: None,
         };
         self.waiters.insert(id, waiter);
+        if !self.try_hold(store, id) {
+            self.start(store, now, id, is_polling);
+        }
+    }
+
+    /// Pops if the local state shows an element for the command, and otherwise begins the wait.
+    fn start(&mut self, store: &Store, now: Ticks, id: u64, is_polling: bool) {
+        let Some(waiter) = self.waiters.get_mut(&id) else {
+            return;
+        };
+        waiter.phase = Phase::Syncing;
+        let command = &waiter.command;
+        self.queues.join(id, command);
+        let ready = self
+            .queues
+            .ready_key(store, id, command)
+            .filter(|_| !waiter.needs_anchor);
+        let is_ordered = command.is_ordered(store);
+        let runs_at_once = is_ordered && ready.is_none() && command.op.runs_at_once(store.db(command.db));
         match ready {
             Some(key) => self.start_pop(store, id, key),
             None if runs_at_once => self.pop_now(store, id),
@@ -216,6 +240,33 @@ impl Blocked {
         }
     }
 
+    /// The same on a node that is out of date. It cannot know whether the leader has run a move for a waiter, and a
+    /// client may take the element from the destination before that is undone.
+    pub fn fail_stale(&mut self, store: &Store, reason: &str) {
+        let may_have_moved = |waiter: &Waiter| {
+            store.level() >= FeatureLevel::V6
+                && waiter.is_registered
+                && waiter.command.op.destination().is_some()
+        };
+        let waiters = self
+            .waiters
+            .iter()
+            .map(|(id, waiter)| (*id, may_have_moved(waiter)));
+        for (id, may_have_moved) in waiters.collect::<Vec<_>>() {
+            let outcome = match may_have_moved {
+                true => "any element that was moved returns if it is still in the destination",
+                false => "nothing was popped",
+            };
+            self.interrupt(
+                id,
+                Reply::error(
+                    Code::ClusterDown,
+                    format!("{reason}; {outcome}, use another node"),
+                ),
+            );
+        }
+    }
+
     /// Replies to all clients, for shutdown. All submitted tasks must have their replies.
     pub fn stop(&mut self, store: &Store, now: Ticks) {
         let error = Reply::error(Code::ReadOnly, "the node is shutting down; nothing was popped");
@@ -231,6 +282,7 @@ impl Blocked {
         feeds.with_history(|history| self.queues.notice_changes(history));
         self.receive(store, now);
         self.serve(store);
+        self.release_held(store, now);
         while let Some(id) = take_due(&mut self.timeouts, now) {
             self.time_out(store, id);
         }
@@ -283,6 +335,9 @@ impl Blocked {
     }
 
     fn on_reply(&mut self, store: &Store, now: Ticks, id: u64, reply: Reply) {
+        if matches!(reply.shape(), Shape::NullArray) && self.resume_recalled(store, now, id) {
+            return;
+        }
         let Some(waiter) = self.waiters.get_mut(&id) else {
             return self.queues.release(id);
         };
@@ -296,6 +351,7 @@ impl Blocked {
             }
             Shape::Error(_) => self.finish(id, reply),
             _ if phase == Phase::Syncing => self.start_waiting(store, now, id, &reply),
+            Shape::Integer(pushed_at) => self.on_offer_ahead(store, now, id, pushed_at.cast_unsigned()),
             // The state machine has not run the command. `OK` says that it never will.
             Shape::Null | Shape::NullArray | Shape::Status(_) if phase == Phase::Accepting => {
                 let is_empty = reply != Reply::Ok && !waiter.command.has_unreserved(store);
@@ -416,7 +472,7 @@ impl Blocked {
     }
 
     fn start_pop(&mut self, store: &Store, id: u64, key: Bytes) {
-        let may_take = self.may_take(store, id);
+        let may_take = self.may_take(store, id) && !self.try_hold(store, id);
         let Some(waiter) = self.waiters.get_mut(&id).filter(|_| may_take) else {
             return;
         };
@@ -462,9 +518,14 @@ impl Blocked {
         let is_timeout = !is_gone && !matches!(reply, Reply::Error(_));
         // A null reply says that the keys were empty, which is known only after the first sync. It also waits for the
         // withdrawal, so that the client's next push is not offered to it.
-        let is_queued = matches!(waiter.phase, Phase::Registered | Phase::Withdrawing);
+        let is_queued = matches!(waiter.phase, Phase::Registered | Phase::Withdrawing | Phase::Held);
         if is_popping || is_timeout && (!waiter.has_blocked || is_queued) {
-            let is_new_error = waiter.interruption.is_none() && matches!(reply, Reply::Error(_));
+            let is_error = |reply: &Reply| matches!(reply, Reply::Error(_));
+            let is_new_error = is_error(&reply) && !waiter.interruption.as_ref().is_some_and(is_error);
+            // Only an error ends the wait for an acceptance.
+            waiter
+                .interruption
+                .take_if(|_| is_new_error && waiter.phase == Phase::Accepting);
             waiter.interruption.get_or_insert(reply);
             match waiter.phase {
                 Phase::Accepting if is_new_error => self.reconcile_soon(),
@@ -494,6 +555,7 @@ impl Blocked {
             return;
         };
         self.by_client.remove(&waiter.client);
+        self.held.waiters.remove(&id);
         self.readers -= usize::from(waiter.command.op.consumes().is_none());
         self.registrations.remove(id, waiter.is_registered);
         self.queues.leave(id, &waiter.command);

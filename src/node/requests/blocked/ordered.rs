@@ -115,6 +115,11 @@ impl Registrations {
         self.cancelled.extend(is_registered.then_some(self.id(number)));
     }
 
+    /// Makes the node examine its offers again, because a waiter may now want one.
+    pub(super) fn review_offers(&mut self) {
+        self.offers_seen = None;
+    }
+
     fn id(&self, number: u64) -> WaiterId {
         WaiterId { number, ..self.own }
     }
@@ -209,6 +214,27 @@ impl Blocked {
         own.sync_by(now.after(if is_polling { SWEEP_MS / 2 } else { SETTLE_MS }));
     }
 
+    /// Continues the wait if the table has kept the waiter after its accepted offer was undone. Returns whether it has.
+    pub(super) fn resume_recalled(&mut self, store: &Store, now: Ticks, number: u64) -> bool {
+        let is_kept =
+            store.level() >= FeatureLevel::V6 && store.waiters().contains(self.registrations.id(number));
+        let Some(waiter) = self
+            .waiters
+            .get(&number)
+            .filter(|waiter| is_kept && waiter.phase == Phase::Accepting)
+        else {
+            return false;
+        };
+        if let Some(error @ Reply::Error(_)) = waiter.interruption.clone() {
+            self.finish(number, error);
+            return true;
+        }
+        self.queues.join(number, &waiter.command);
+        self.register(now, number, false);
+        self.registrations.arrived.remove(&number);
+        true
+    }
+
     /// Takes a waiter out of the cluster's queues. It then times out, or runs its command as an ordinary write.
     pub(super) fn withdraw(&mut self, number: u64) {
         if let Some(waiter) = self.waiters.get_mut(&number) {
@@ -273,10 +299,13 @@ impl Blocked {
         }
         for (_, id) in store.waiters().offers_to(own.node) {
             if !self.start_accepting(store, id) {
+                // Other waiters may be behind it, so it does not wait for the sweep.
+                let has_client = id.process == own.process && self.waiters.contains_key(&id.number);
+                self.registrations.cancelled.extend((!has_client).then_some(id));
                 continue;
             }
-            match store.waiters().reservation_of(id) {
-                Some(reservation) => self.acceptances.insert(reservation, false),
+            match store.waiters().offer_of(id) {
+                Some(offer) => self.acceptances.insert(offer, false),
                 None => self
                     .outgoing
                     .push((id.number, Write::new(AcceptOffer { id }.into(), None).into())),
@@ -288,11 +317,11 @@ impl Blocked {
     pub(super) fn start_accepting(&mut self, store: &Store, id: WaiterId) -> bool {
         let phase = self.waiters.get(&id.number).map(|waiter| waiter.phase);
         if id == self.registrations.id(id.number)
-            && matches!(phase, Some(Phase::Registered | Phase::Withdrawing))
+            && matches!(phase, Some(Phase::Registered | Phase::Withdrawing | Phase::Held))
             && self.may_take(store, id.number)
             && let Some(waiter) = self.waiters.get_mut(&id.number)
         {
-            waiter.phase = Phase::Accepting;
+            (waiter.phase, waiter.is_registered) = (Phase::Accepting, true);
             self.queues.leave(id.number, &waiter.command);
             self.queues.release(id.number);
             self.registrations.remove(id.number, false);

@@ -26,6 +26,11 @@ impl Command {
         is_ordered(&*self.op, store)
     }
 
+    /// See [`crate::kv::Db::offer_ahead_of`].
+    pub(super) fn offer_ahead(&self, store: &Store) -> Option<u64> {
+        store.db(self.db).offer_ahead_of(&*self.op)
+    }
+
     /// Whether one of its keys has an element for it.
     pub(super) fn is_ready(&self, store: &Store) -> bool {
         self.op.first_ready(store.db(self.db)).is_some()

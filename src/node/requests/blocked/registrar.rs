@@ -4,15 +4,17 @@
 //! A waiter has to be in the log only before the next write. Until then it is *deferred*, and if it leaves first, it
 //! never takes an entry. Workers that poll an idle cluster therefore cause no disk writes. Their nodes register them
 //! again after a change of leader. Only a group read is logged at once, because that resets its consumer's idle time.
+//!
+//! From feature level 6, other commands can see an offer that is undone, so the leader makes few to a failed node. It
+//! gives up a silent node's waits before that node does, and those of a failed leader before the first write of its
+//! term.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
-
+use super::reserving::Reserving;
 use super::takings::{Takings, propose};
 use crate::kv::{
-    Code, DbIndex, FeatureLevel, Reply, ReservationId, Target, UpdateWaiters, WAITER_BYTES, Waiter,
-    WaiterChanges, WaiterId, Write,
+    Code, FeatureLevel, OfferId, Reply, UpdateWaiters, WAITER_BYTES, Waiter, WaiterChanges, WaiterId, Write,
 };
 use crate::node::cluster::Space;
 use crate::node::context::{APPLY_WRITTEN_BYTES, Context};
@@ -41,8 +43,9 @@ pub struct Registrar {
     /// By node.
     offers: BTreeMap<u64, Offers>,
     takings: Takings,
-    /// The keys of the waiters that are logged but not applied, each with the latest such entry.
-    unapplied: BTreeMap<DbIndex, BTreeMap<Bytes, Index>>,
+    reserving: Reserving,
+    /// The last leader that this node has known.
+    last_leader: Option<NodeId>,
 }
 
 /// What the leader expects of a node that has offers.
@@ -107,28 +110,48 @@ impl Registrar {
     pub fn is_idle(&self, cx: &Context) -> bool {
         self.deferred.is_none()
             && cx.store.waiters().is_empty()
-            && self.unapplied.is_empty()
+            && self.reserving.is_idle()
             && self.takings.is_idle()
     }
 
     /// Whether the write may find elements that are reserved at the end of the log, because its keys have waiters.
     #[inline]
     pub fn concerns(&self, cx: &Context, write: &Write) -> bool {
-        !(cx.store.waiters().is_empty() && self.unapplied.is_empty()) && self.has_waiters_for(cx, write)
+        !(cx.store.waiters().is_empty() && self.reserving.is_idle())
+            && cx.log_level() == FeatureLevel::V5
+            && self.reserving.has_waiters_for(cx, write)
     }
 
-    fn has_waiters_for(&self, cx: &Context, write: &Write) -> bool {
-        let is_unapplied = |target: &Target<'_>| match target {
-            Target::Key(db, key, _) => self.unapplied.get(db).is_some_and(|keys| keys.contains_key(*key)),
-            Target::All => !self.unapplied.is_empty(),
-        };
-        let is_awaited = |target| is_unapplied(&target) || cx.store.waiters().awaits(&target);
-        cx.log_level() >= FeatureLevel::V5 && write.targets().any(is_awaited)
+    /// Call it in each iteration, and before each write.
+    #[inline]
+    pub fn follow(&mut self, cx: &Context) {
+        if let Some(leader) = cx.raft.leader()
+            && let Some(previous) = self
+                .last_leader
+                .replace(leader)
+                .filter(|previous| *previous != leader)
+        {
+            self.evict_predecessor(cx, previous.0);
+        }
+    }
+
+    /// Does nothing unless this node has replaced a leader that fell silent.
+    #[cold]
+    fn evict_predecessor(&mut self, cx: &Context, node: u64) {
+        // The last entry is this term's no-op.
+        let has_unapplied = cx.store.applied() + 1 < cx.raft.log().last().index.0;
+        if cx.raft.is_leader()
+            && !cx.raft.was_elected_by_transfer()
+            && cx.log_level() >= FeatureLevel::V6
+            && (has_unapplied || cx.store.waiters().of_node(node).next().is_some())
+        {
+            deferred(&mut self.deferred, cx).evicted.insert(node);
+        }
     }
 
     /// See [`super::Blocked::accept_early`].
-    pub fn accept_early(&mut self, id: ReservationId) {
-        self.takings.accept_early(id);
+    pub fn accept_early(&mut self, id: OfferId) {
+        self.reserving.early.insert(id);
     }
 
     #[inline]
@@ -195,19 +218,21 @@ impl Registrar {
     pub fn advance(&mut self, cx: &mut Context, space: &Space, is_connected: impl Fn(NodeId) -> bool) {
         if !cx.raft.is_leader() {
             // The nodes register their waiters with the next leader.
-            *self = Registrar::default();
+            *self = Registrar {
+                last_leader: self.last_leader,
+                ..Registrar::default()
+            };
             return;
         }
-        self.unapplied.retain(|_, keys| {
-            keys.retain(|_, index| index.0 > cx.store.applied());
-            !keys.is_empty()
-        });
+        if !self.reserving.is_idle() {
+            self.reserving.forget_applied(cx);
+        }
         self.watch_nodes(cx, is_connected);
         if let Some(deferred) = &self.deferred {
             self.takings
                 .forget(|id| deferred.cancelled.contains(&id) || deferred.evicted.contains(&id.node));
         }
-        self.takings.advance(cx, space);
+        self.takings.advance(cx, space, &mut self.reserving.early);
         let Some(deferred) = &mut self.deferred else {
             return;
         };
@@ -252,10 +277,12 @@ impl Registrar {
         if !deferred.evicted.is_empty() {
             self.evicted_at = index;
         }
-        let has_precedence = with_added && cx.log_level() >= FeatureLevel::V5;
-        let added = deferred.added.values().take_while(|_| has_precedence);
-        for (db, key) in added.flat_map(Waiter::keys) {
-            self.unapplied.entry(db).or_default().insert(key.clone(), index);
+        if with_added && cx.log_level() == FeatureLevel::V5 {
+            self.reserving.on_logged(deferred.added.values(), index);
+        }
+        if !(deferred.evicted.is_empty() && deferred.cancelled.is_empty()) {
+            // Any node may have a command that waits behind an undone offer.
+            cx.raft.hasten_commit(index);
         }
         deferred.withdrawn.clear();
         deferred.after = index;
@@ -266,7 +293,8 @@ impl Registrar {
     fn watch_nodes(&mut self, cx: &mut Context, is_connected: impl Fn(NodeId) -> bool) {
         let mut next = self.first_node_from(cx, 0);
         while let Some(node) = next {
-            let is_reachable = node == cx.raft.id().0 || is_connected(NodeId(node));
+            let is_reachable =
+                node == cx.raft.id().0 || is_connected(NodeId(node)) && !may_give_up(cx, NodeId(node));
             if (self.watch_offers(cx, node) || !is_reachable) && cx.store.applied() >= self.evicted_at.0 {
                 let deferred = deferred(&mut self.deferred, cx);
                 let added: Vec<WaiterId> = deferred
@@ -310,16 +338,16 @@ impl Registrar {
         };
         let newest = made.next_back().map_or(oldest, |(index, _)| index);
         drop(made);
-        let (offers, has_reservations) = (
+        let (offers, keeps_order) = (
             self.offers.entry(node).or_default(),
             cx.store.level() >= FeatureLevel::V5,
         );
-        if has_reservations && cx.raft.is_silent(NodeId(node)) {
+        if keeps_order && cx.raft.is_silent(NodeId(node)) {
             return true;
         }
         cx.raft.announce_commit(NodeId(node), Index(newest));
         if offers.awaited < oldest {
-            let offer_ms = if has_reservations {
+            let offer_ms = if keeps_order {
                 cx.raft.election_timeout_ms()
             } else {
                 LEVEL_4_OFFER_MS
@@ -331,6 +359,22 @@ impl Registrar {
         }
         offers.due <= cx.now.ticks && offers.log_end <= cx.store.applied()
     }
+}
+
+/// Whether a node has been silent for so long that it may soon end its waits, which it does after a request timeout and
+/// at least 2.5 election timeouts. Until then it may only be paused, and an offer keeps a short-lived signal for it.
+fn may_give_up(cx: &Context, node: NodeId) -> bool {
+    let election_ms = cx.raft.election_timeout_ms();
+    let limit_ms = cx
+        .options
+        .request_timeout_ms
+        .saturating_sub(election_ms)
+        .max(2 * election_ms);
+    let silent_ms = cx
+        .raft
+        .progress_of(node)
+        .map(|progress| cx.now.ticks.since(progress.last_response));
+    cx.store.level() >= FeatureLevel::V6 && silent_ms.is_some_and(|ms| ms >= limit_ms)
 }
 
 fn deferred<'a>(slot: &'a mut Option<Deferred>, cx: &Context) -> &'a mut Deferred {

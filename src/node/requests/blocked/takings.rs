@@ -1,46 +1,40 @@
-//! The leader logs the commands of the waiters that have accepted their reservations.
+//! The leader logs the entries that settle accepted offers, or at feature level 5 take reserved elements.
 //!
-//! The acceptances of different nodes arrive in any order, and each command takes the first element of its key. So an
-//! acceptance waits here until the preceding reservation of its queue is taken or has ended.
+//! The acceptances of different nodes arrive in any order. One waits here until those of the earlier offers on its keys
+//! are in the log, so a row of offers settles in one round trip. The nodes repeat their acceptances to a new leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::kv::{Mutation, ReservationId, TakeReserved, WaiterId, Write};
+use crate::kv::{Mutation, OfferId, SettleOffer, TakeReserved, Waiter, WaiterId, Write};
 use crate::node::cluster::Space;
 use crate::node::context::Context;
 use crate::node::requests::disk_error;
 use crate::raft::{Index, NodeId};
 
-/// Each collection has at most one item for each reservation.
+/// Each collection has at most one item for each offer.
 #[derive(Debug, Default)]
 pub(super) struct Takings {
     /// Not logged yet.
-    accepted: BTreeSet<ReservationId>,
-    /// The same for this node's reservations that are first in their queues at the end of the log.
-    early: BTreeSet<ReservationId>,
-    /// Not applied yet, with the indexes of their entries.
-    logged: BTreeMap<ReservationId, Index>,
+    accepted: BTreeSet<OfferId>,
+    /// Not applied yet, with the indexes of their entries. An offer of level 6 has its waiter.
+    logged: BTreeMap<OfferId, (Index, Option<Waiter>)>,
 }
 
 impl Takings {
     #[inline]
     pub(super) fn is_idle(&self) -> bool {
-        self.accepted.is_empty() && self.early.is_empty() && self.logged.is_empty()
+        self.accepted.is_empty() && self.logged.is_empty()
     }
 
-    pub(super) fn accept(&mut self, cx: &Context, id: ReservationId) {
+    pub(super) fn accept(&mut self, cx: &Context, id: OfferId) {
         if id.index <= cx.raft.log().last().index.0 && !self.logged.contains_key(&id) {
             self.accepted.insert(id);
         }
     }
 
-    pub(super) fn accept_early(&mut self, id: ReservationId) {
-        self.early.insert(id);
-    }
-
     /// Whether this waiter's node has done its part.
     pub(super) fn is_accepted(&self, cx: &Context, waiter: WaiterId) -> bool {
-        let id = cx.store.waiters().reservation_of(waiter);
+        let id = cx.store.waiters().offer_of(waiter);
         id.is_some_and(|id| self.accepted.contains(&id) || self.logged.contains_key(&id))
     }
 
@@ -49,25 +43,41 @@ impl Takings {
         self.accepted.retain(|id| !is_removed(id.waiter));
     }
 
-    pub(super) fn advance(&mut self, cx: &mut Context, space: &Space) {
-        self.logged.retain(|_, index| index.0 > cx.store.applied());
-        for id in self.accepted.union(&self.early).copied().collect::<Vec<_>>() {
+    /// The `early` reservations follow no other. Those that are logged leave the set.
+    pub(super) fn advance(&mut self, cx: &mut Context, space: &Space, early: &mut BTreeSet<OfferId>) {
+        self.logged.retain(|_, (index, waiter)| {
+            let is_applied = index.0 <= cx.store.applied();
+            if is_applied
+                && waiter
+                    .as_ref()
+                    .is_some_and(|waiter| waiter.leaves_elements(&cx.store))
+            {
+                // Any node may hold a command behind this offer.
+                cx.raft.hasten_commit(*index);
+            }
+            !is_applied
+        });
+        for id in self.accepted.union(early).copied().collect::<Vec<_>>() {
             let (waiters, is_applied) = (cx.store.waiters(), id.index <= cx.store.applied());
-            let is_void = self.logged.contains_key(&id) || is_applied && !waiters.is_reserved(id);
+            let is_void = self.logged.contains_key(&id) || is_applied && !waiters.is_open(id);
             let is_taken = |before| self.logged.contains_key(&before);
-            let is_next = is_applied && waiters.reservation_before(id.waiter).is_none_or(is_taken);
-            if !is_void && (is_next || self.early.contains(&id)) {
-                let Some(index) = propose(cx, space, TakeReserved { id }.into()) else {
+            let is_next = is_applied && waiters.offers_before(id.waiter).all(is_taken);
+            if !is_void && (is_next || early.contains(&id)) {
+                let (mutation, waiter) = match is_applied && waiters.reservation_of(id.waiter).is_none() {
+                    true => (SettleOffer { id }.into(), waiters.waiter(id.waiter).cloned()),
+                    false => (TakeReserved { id }.into(), None),
+                };
+                let Some(index) = propose(cx, space, mutation) else {
                     return;
                 };
-                self.logged.insert(id, index);
+                self.logged.insert(id, (index, waiter));
                 // A follower takes the reply from applying the entry, and must not wait for the next heartbeat.
                 cx.raft.announce_commit(NodeId(id.waiter.node), index);
             } else if !is_void {
                 continue;
             }
             self.accepted.remove(&id);
-            self.early.remove(&id);
+            early.remove(&id);
         }
     }
 }

@@ -11,6 +11,7 @@ use raftline::node::{Feed, Operation, Outcome, ReadMode, Request, Stamp, Submiss
 use raftline::raft::{Index, Payload};
 use tokio::sync::mpsc;
 
+use super::returns::Returns;
 use crate::simulator::node::{Effects, Node};
 
 pub struct Readers {
@@ -21,6 +22,7 @@ pub struct Readers {
     history: History,
     cursor: Cursor,
     events: Vec<Event>,
+    pub(super) returns: Returns,
 }
 
 struct Reader {
@@ -57,6 +59,7 @@ impl Readers {
             cursor: history.cursor(None).expect("the beginning is there"),
             history,
             events: Vec::new(),
+            returns: Returns::default(),
         }
     }
 
@@ -74,7 +77,7 @@ impl Readers {
     }
 
     /// Applies entries that this node is the first to see committed to the reference state.
-    pub fn on_committed(&mut self, indexes: RangeInclusive<Index>, node: &Node) {
+    pub fn on_committed(&mut self, indexes: RangeInclusive<Index>, node: &Node, now: u64) {
         let Some(process) = &node.process else { return };
         for index in indexes.start().0..=indexes.end().0 {
             let entry = process
@@ -86,6 +89,7 @@ impl Readers {
             match &entry.payload {
                 Payload::Command(bytes) => {
                     self.store.replay(index, bytes.clone()).expect("a valid entry");
+                    self.returns.on_applied(&self.store, bytes, now);
                 }
                 Payload::Noop | Payload::Membership(_) => self.store.advance(index),
             }

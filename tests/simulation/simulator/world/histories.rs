@@ -371,6 +371,7 @@ impl World {
             }
             own.end_call(n, self.now);
         }
+        own.queue.record_returns(&self.readers.returns);
         let (served, undecided) = own.queue.check(contents, self.now + 1);
         (served, undecided + own.leases.check())
     }

@@ -5,6 +5,9 @@
 //! means that it found nothing. A consumer group is two sorted sets of IDs, the undelivered and the pending ones, and a
 //! read of new entries moves IDs from the first to the second.
 //!
+//! An element returns to its key only through an action with a [`Role`] that says so. No blocking command may pass an
+//! offer that is undone later, so blocking consumers get each key's elements in order.
+//!
 //! Elements are numbers, and a history must push each at most once. In a sorted set, an element is its own score.
 
 use std::collections::{BTreeSet, VecDeque};
@@ -12,7 +15,7 @@ use std::collections::{BTreeSet, VecDeque};
 use super::{Model, Operation};
 
 /// An end of a key. The front of a sorted set has the lowest score.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum End {
     /// The left end.
     Front,
@@ -21,7 +24,7 @@ pub enum End {
 }
 
 /// One command. Keys are numbered 0 and 1.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Step {
     /// Adds an element to a key. Returns the new length of a list, or nothing for a sorted set.
     Push(usize, End, u64),
@@ -35,6 +38,48 @@ pub enum Step {
     Len(usize),
     /// Returns all elements.
     Range(usize),
+    /// Gives a key a TTL. Returns 1 if it exists, and otherwise 0.
+    Expire(usize),
+    /// Removes a key's TTL. Returns 1 if it had one, and otherwise 0.
+    Persist(usize),
+    /// The end of a key's TTL, if it has one. Removes and returns all elements.
+    Lapse(usize),
+}
+
+impl Step {
+    /// The keys that a pop or a move names.
+    fn keys(self) -> [bool; 2] {
+        [0, 1].map(|key| match self {
+            Step::Pop(keys, ..) => keys.contains(&key),
+            Step::Move((from, _), (to, _), _) => key == from || key == to,
+            _ => false,
+        })
+    }
+}
+
+/// What an action has to do with elements that return.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// A request that does not wait.
+    Plain,
+    /// A blocking command.
+    Wait,
+    /// A blocking command that has run, but is undone later. The number names it.
+    Offer(usize),
+    /// Undoes that offer. It has no steps.
+    Undo(usize),
+    /// Undoes the pop that took this element, whose outcome must be unknown. It has no steps.
+    Return(u64),
+}
+
+/// A pop or a move that is undone later.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Taking {
+    offer: Option<usize>,
+    step: Step,
+    source: usize,
+    had_ttl: bool,
+    elements: Vec<u64>,
 }
 
 /// The position of a request in a pipeline of two that both succeeded. The number names the pipeline.
@@ -53,6 +98,8 @@ pub struct Action {
     pub steps: Vec<Step>,
     /// Set if its order with a concurrent request is known.
     pub pipelined: Option<Pipelined>,
+    /// Whether it waits, is undone, or undoes another.
+    pub role: Role,
 }
 
 /// What each step of an action returned.
@@ -65,8 +112,26 @@ pub type History = [Operation<Action, Output>];
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub struct State {
     keys: [VecDeque<u64>; 2],
+    has_ttl: [bool; 2],
+    /// Oldest first.
+    takings: Vec<Taking>,
     /// The pipelines between their two requests.
     pipelines: BTreeSet<u64>,
+}
+
+impl State {
+    /// Whether an open offer from this position on shares a key with the step.
+    fn has_offer_on(&self, from: usize, step: Step) -> bool {
+        let mut offers = self.takings[from..]
+            .iter()
+            .filter(|taking| taking.offer.is_some());
+        offers.any(|offer| (0..2).any(|key| offer.step.keys()[key] && step.keys()[key]))
+    }
+
+    /// A TTL ends with the last element of its key.
+    fn drop_empty_keys(&mut self) {
+        self.has_ttl = [0, 1].map(|key| self.has_ttl[key] && !self.keys[key].is_empty());
+    }
 }
 
 /// The model for one history. The known outcomes limit what the unknown ones can be, which keeps the search small.
@@ -76,14 +141,25 @@ pub struct Queue {
     removed: BTreeSet<u64>,
     /// The elements that such an operation has taken from key 0. It is empty if any move can put them back.
     left_first: BTreeSet<u64>,
+    /// The elements that a [`Role::Return`] names.
+    returned: BTreeSet<u64>,
 }
 
 impl Queue {
     /// The model of two sorted sets, or else of two lists.
     pub fn new(is_sorted: bool, history: &History) -> Queue {
         let (mut removed, mut left_first) = (BTreeSet::new(), BTreeSet::new());
+        let (mut offered, mut returned) = (BTreeSet::new(), BTreeSet::new());
         for operation in history {
             let outputs = operation.outcome.output().into_iter().flatten();
+            match operation.action.role {
+                Role::Offer(_) => {
+                    offered.extend(outputs.flatten().copied());
+                    continue;
+                }
+                Role::Return(element) => _ = returned.insert(element),
+                Role::Plain | Role::Wait | Role::Undo(_) => {}
+            }
             for (step, output) in operation.action.steps.iter().zip(outputs) {
                 let (source, leaves, elements) = match step {
                     Step::Pop(keys, ..) => (*keys, true, &output[..]),
@@ -97,6 +173,7 @@ impl Queue {
                 left_first.extend(elements.iter().filter(|_| source == [0]));
             }
         }
+        left_first.retain(|element| !offered.contains(element));
         let mut steps = history.iter().flat_map(|operation| &operation.action.steps);
         if steps.any(|step| matches!(step, Step::Move(_, (0, _), _))) {
             left_first.clear();
@@ -105,10 +182,12 @@ impl Queue {
             is_sorted,
             removed,
             left_first,
+            returned,
         }
     }
 
-    fn apply(&self, keys: &mut [VecDeque<u64>; 2], step: Step) -> Vec<u64> {
+    fn apply(&self, state: &mut State, step: Step) -> Vec<u64> {
+        let State { keys, has_ttl, .. } = state;
         match step {
             Step::Push(key, end, element) => {
                 self.put(&mut keys[key], end, element);
@@ -126,12 +205,76 @@ impl Queue {
                 elements
             }
             Step::Remove(key, element) => {
-                let position = keys[key].iter().position(|other| *other == element);
-                vec![u64::from(position.and_then(|at| keys[key].remove(at)).is_some())]
+                // An entry that has returned to its group can still be acknowledged.
+                let is_removed =
+                    remove(&mut keys[key], element) || self.is_sorted && remove(&mut keys[0], element);
+                vec![u64::from(is_removed)]
             }
             Step::Len(key) => vec![keys[key].len() as u64],
             Step::Range(key) => keys[key].iter().copied().collect(),
+            Step::Expire(key) => {
+                has_ttl[key] = !keys[key].is_empty();
+                vec![u64::from(has_ttl[key])]
+            }
+            Step::Persist(key) => vec![u64::from(std::mem::take(&mut has_ttl[key]))],
+            Step::Lapse(key) if has_ttl[key] => keys[key].drain(..).collect(),
+            Step::Lapse(_) => Vec::new(),
         }
+    }
+
+    /// Applies a step, and returns whether its result fits.
+    fn try_step(&self, state: &mut State, role: Role, step: Step, seen: Option<&Vec<u64>>) -> bool {
+        let source = match step {
+            Step::Pop(keys, ..) => keys.iter().copied().find(|key| !state.keys[*key].is_empty()),
+            Step::Move((from, _), ..) => Some(from),
+            _ => None,
+        };
+        let (had_ttl, elements) = (state.has_ttl, self.apply(state, step));
+        state.drop_empty_keys();
+        let may_return = seen.is_none()
+            && matches!(step, Step::Pop(..))
+            && elements.iter().any(|element| self.returned.contains(element));
+        let fits = seen.map_or_else(
+            || may_return || self.is_possible(step, &elements),
+            |seen| *seen == elements,
+        );
+        let passes_offer = role == Role::Wait && !elements.is_empty() && state.has_offer_on(0, step);
+        let offer = if let Role::Offer(id) = role {
+            Some(id)
+        } else {
+            None
+        };
+        if let Some(source) = source.filter(|_| may_return || offer.is_some()) {
+            let had_ttl = had_ttl[source] && offer.is_some();
+            state.takings.push(Taking {
+                offer,
+                step,
+                source,
+                had_ttl,
+                elements,
+            });
+        }
+        fits && !passes_offer
+    }
+
+    /// Returns `None` if there is no such taking, or if a later offer would have to be undone first.
+    fn undo(&self, state: &mut State, is_meant: impl Fn(&Taking) -> bool) -> Option<()> {
+        let at = state.takings.iter().position(is_meant)?;
+        let taking = state.takings.remove(at);
+        if taking.offer.is_some() && state.has_offer_on(at, taking.step) {
+            return None;
+        }
+        state.has_ttl[taking.source] |= taking.had_ttl && state.keys[taking.source].is_empty();
+        for element in taking.elements.into_iter().rev() {
+            let end = match taking.step {
+                Step::Pop(_, end, _) => end,
+                Step::Move((_, end), (to, _), _) if remove(&mut state.keys[to], element) => end,
+                _ => continue,
+            };
+            self.put(&mut state.keys[taking.source], end, element);
+        }
+        state.drop_empty_keys();
+        Some(())
     }
 
     fn put(&self, elements: &mut VecDeque<u64>, end: End, element: u64) {
@@ -147,12 +290,17 @@ impl Queue {
     /// Whether a step with an unknown outcome can have returned this.
     fn is_possible(&self, step: Step, output: &[u64]) -> bool {
         match step {
-            Step::Pop(..) => !output.iter().any(|element| self.removed.contains(element)),
+            Step::Pop(..) | Step::Lapse(_) => !output.iter().any(|element| self.removed.contains(element)),
             Step::Move((0, _), ..) => !output.iter().any(|element| self.left_first.contains(element)),
             Step::Remove(_, element) => output == [0] || !self.removed.contains(&element),
             _ => true,
         }
     }
+}
+
+fn remove(elements: &mut VecDeque<u64>, element: u64) -> bool {
+    let position = elements.iter().position(|other| *other == element);
+    position.and_then(|at| elements.remove(at)).is_some()
 }
 
 fn take(elements: &mut VecDeque<u64>, end: End, count: usize) -> Vec<u64> {
@@ -175,10 +323,16 @@ impl Model for Queue {
             Some(Pipelined::Second(pipeline)) => next.pipelines.remove(&pipeline),
             None => true,
         };
-        let fits = action.steps.iter().enumerate().all(|(n, step)| {
-            let output = self.apply(&mut next.keys, *step);
-            seen.map_or_else(|| self.is_possible(*step, &output), |seen| seen[n] == output)
-        });
+        match action.role {
+            Role::Undo(id) => self.undo(&mut next, |taking| taking.offer == Some(id))?,
+            Role::Return(element) => self.undo(&mut next, |taking| {
+                taking.offer.is_none() && taking.elements.contains(&element)
+            })?,
+            Role::Plain | Role::Wait | Role::Offer(_) => {}
+        }
+        let mut steps = action.steps.iter().enumerate();
+        let fits =
+            steps.all(|(n, step)| self.try_step(&mut next, action.role, *step, seen.map(|seen| &seen[n])));
         (is_in_order && fits).then_some(next)
     }
 }
@@ -197,7 +351,11 @@ mod tests {
         let (steps, pipelined) = (steps.to_vec(), None);
         Operation {
             key: "q".into(),
-            action: Action { steps, pipelined },
+            action: Action {
+                steps,
+                pipelined,
+                role: Role::Plain,
+            },
             outcome,
             start,
             end,
@@ -234,6 +392,49 @@ mod tests {
                 assert!(!after_wait(wait, outcome, &[3]), "two are lost");
             }
         }
+    }
+
+    /// 1 and 2 are pushed. The actions with these roles take 1, take 2 and return 1, which is then taken again.
+    fn returns(first: Outcome<Output>, roles: [Role; 3]) -> bool {
+        let mut history = [
+            done(0, 1, Step::Push(0, Back, 1), &[1]),
+            done(2, 3, Step::Push(0, Back, 2), &[2]),
+            ended(4, 5, &[POP], first),
+            done(6, 7, POP, &[2]),
+            ended(8, 9, &[], Done(vec![])),
+            done(10, 11, POP, &[1]),
+        ];
+        (2..)
+            .zip(roles)
+            .for_each(|(n, role)| history[n].action.role = role);
+        check(false, &history)
+    }
+
+    #[test]
+    fn only_a_plain_pop_passes_an_offer_that_is_undone() {
+        let passes = |role| returns(Done(vec![vec![1]]), [Role::Offer(0), role, Role::Undo(0)]);
+        assert!(passes(Role::Plain) && !passes(Role::Wait) && !passes(Role::Offer(1)));
+    }
+
+    #[test]
+    fn a_delivered_element_does_not_return() {
+        let roles = [Role::Plain, Role::Plain, Role::Return(1)];
+        assert!(returns(Unknown, roles) && !returns(Done(vec![vec![1]]), roles));
+    }
+
+    #[test]
+    fn only_a_key_with_a_ttl_lapses() {
+        let vanishes = |step| {
+            let (push, lapse) = (
+                done(0, 1, Step::Push(0, Back, 1), &[1]),
+                ended(0, 0, &[Step::Lapse(0)], Unknown),
+            );
+            check(
+                false,
+                &[push, lapse, done(2, 3, step, &[1]), done(4, 5, POP, &[])],
+            )
+        };
+        assert!(vanishes(Step::Expire(0)) && !vanishes(Step::Len(0)));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Requests on two lists, two sorted sets or a consumer group, whose history must be linearizable.
 //!
 //! Consumers use blocking pops, moves and group reads. Producers mix pushes with plain pops, moves and reads, which
-//! they also send as pipelines, transactions and scripts, and retry under `ONCE`.
+//! they also send as pipelines, transactions and scripts, and retry under `ONCE`. In some runs they also set TTLs.
 //!
 //! At feature level 4, other commands can overtake an offer that is undone later. No element is pushed at that level,
 //! so consumers only wait there, and are served once it has risen.
@@ -11,12 +11,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use raftline::base::rng::Rng;
 use raftline::kv::{FeatureLevel, Reply};
 use raftline::node::AnyOperation;
-use support::linearizable::queue::{self as model, Action, End, Output, Pipelined, Step};
+use support::linearizable::queue::{self as model, Action, End, Output, Pipelined, Role, Step};
 use support::linearizable::{Operation, Outcome};
 
 use super::{FOREVER_MS, Requests, Turn, parse, script, transaction};
 use crate::simulator::checker::check_linearizable;
 use crate::simulator::world::World;
+use crate::simulator::world::returns::{Returns, marked_elements};
 
 const KEYS: [&str; 2] = ["h/jobs", "h/taken"];
 
@@ -33,6 +34,9 @@ pub(super) struct Queue {
     kind: Kind,
     /// Whether moves also lead back to the first key.
     has_cycles: bool,
+    has_ttls: bool,
+    /// The blocking commands that were sent, by their debug form.
+    waits: BTreeMap<String, Step>,
     /// Whether the consumer group exists, if one is needed.
     is_created: bool,
     /// Each client's requests without an outcome. One under `ONCE` stays until a retry succeeds.
@@ -56,6 +60,12 @@ struct Request {
     description: String,
 }
 
+impl Request {
+    fn role(&self) -> Role {
+        self.wait_ms.map_or(Role::Plain, |_| Role::Wait)
+    }
+}
+
 impl Queue {
     pub(super) fn new(has_streams: bool, rng: &mut Rng) -> Queue {
         let kinds = [Kind::Lists, Kind::Lists, Kind::SortedSets, Kind::Group];
@@ -63,6 +73,9 @@ impl Queue {
         Queue {
             kind,
             has_cycles: kind == Kind::Lists && rng.one_in(4),
+            // A group would expire with its stream.
+            has_ttls: kind != Kind::Group && rng.one_in(2),
+            waits: BTreeMap::new(),
             is_created: kind != Kind::Group,
             pending: BTreeMap::new(),
             taken: BTreeSet::new(),
@@ -73,9 +86,7 @@ impl Queue {
     }
 
     pub(super) fn on_committed(&mut self, entry: &[u8]) {
-        let parts = entry.split(|byte| *byte == b'@');
-        self.logged
-            .extend(parts.filter_map(|part| str::from_utf8(part).ok()?.parse::<u64>().ok()));
+        self.logged.extend(marked_elements(entry));
     }
 
     pub(super) fn next_of_consumer(&mut self, mut turn: Turn) -> Requests {
@@ -91,6 +102,8 @@ impl Queue {
             ),
         };
         let request = self.plain_request(step, wait_ms, &mut turn);
+        self.waits
+            .extend(wait_ms.map(|_| (format!("{:?}", request.operation), step)));
         self.pending.insert(turn.client, vec![request]);
         self.requests(turn.client)
     }
@@ -185,6 +198,14 @@ impl Queue {
         if turn.level == FeatureLevel::V4 || turn.rng.one_in(3) {
             return self.any_take(turn.rng);
         }
+        if self.has_ttls && turn.rng.one_in(5) {
+            let key = usize::from(turn.rng.one_in(4));
+            return if turn.rng.one_in(3) {
+                Step::Persist(key)
+            } else {
+                Step::Expire(key)
+            };
+        }
         // Without a priority, a sorted set would have the order of a list.
         let priority = turn.rng.below(if self.kind == Kind::SortedSets { 3 } else { 1 });
         let key = usize::from(self.kind != Kind::Group && turn.rng.one_in(6));
@@ -238,6 +259,10 @@ impl Queue {
             (Kind::SortedSets, Step::Push(key, _, n)) => format!("ZADD {} {n} @{n}@", KEYS[key]),
             (Kind::SortedSets, Step::Len(key)) => format!("ZCARD {}", KEYS[key]),
             (Kind::SortedSets, Step::Range(key)) => format!("ZRANGE {} 0 -1", KEYS[key]),
+            (_, Step::Expire(key)) => {
+                format!("PEXPIRE {} {}", KEYS[key], [3, 100, 2000][self.history.len() % 3])
+            }
+            (_, Step::Persist(key)) => format!("PERSIST {}", KEYS[key]),
             (kind, Step::Pop(keys, end, count)) => {
                 let names = keys.iter().map(|key| KEYS[*key]).collect::<Vec<_>>().join(" ");
                 let (single, multiple, end) = match (kind, end) {
@@ -260,7 +285,7 @@ impl Queue {
                 format!("XREADGROUP GROUP g worker COUNT {count}{block} STREAMS h/jobs >")
             }
             (Kind::Group, Step::Remove(_, n)) => format!("XACK h/jobs g {n}-1"),
-            (Kind::Group, Step::Range(1)) => "XPENDING h/jobs g - + 10000".into(),
+            (Kind::Group, Step::Range(1)) => "XPENDING h/jobs g - + 10000 worker".into(),
             other => unreachable!("{other:?} has no command"),
         }
     }
@@ -282,7 +307,7 @@ impl Queue {
                 Outcome::Failed => Outcome::Failed,
                 Outcome::Unknown => Outcome::Unknown,
             };
-            self.record(request.steps, outcome, request.since, now);
+            self.record(request.role(), request.steps, outcome, request.since, now);
         }
         if let [earlier, later] = &mut self.history[first..]
             && earlier.outcome.output().and(later.outcome.output()).is_some()
@@ -323,11 +348,60 @@ impl Queue {
         Outcome::Done(outputs)
     }
 
-    fn record(&mut self, steps: Vec<Step>, outcome: Outcome<Output>, start: u64, end: u64) {
+    pub(super) fn record_returns(&mut self, returns: &Returns) {
+        let own = returns
+            .undone
+            .iter()
+            .filter(|(offer, _)| !offer.elements.is_empty());
+        for (id, (offer, at)) in own.enumerate() {
+            let wait = self
+                .waits
+                .iter()
+                .find(|(request, _)| request.contains(&offer.command));
+            let step = *wait
+                .expect("queues: every offer is for a command that was sent")
+                .1;
+            let outcome = Outcome::Done(vec![offer.elements.clone()]);
+            self.record(Role::Offer(id), vec![step], outcome, offer.made_at, offer.made_at);
+            self.record(Role::Undo(id), Vec::new(), Outcome::Done(Vec::new()), *at, *at);
+        }
+        for (element, at) in &returns.pops {
+            self.record(
+                Role::Return(*element),
+                Vec::new(),
+                Outcome::Done(Vec::new()),
+                *at,
+                *at,
+            );
+        }
+    }
+
+    /// Lets each TTL end at any later time. Undoing an offer can create a key with a TTL too.
+    fn record_lapses(&mut self) {
+        let mut lapses = Vec::new();
+        for operation in self
+            .history
+            .iter()
+            .filter(|operation| operation.outcome != Outcome::Failed)
+        {
+            let is_undo = self.has_ttls && matches!(operation.action.role, Role::Undo(_));
+            let keys = (0..2).filter(|key| is_undo || operation.action.steps.contains(&Step::Expire(*key)));
+            lapses.extend(keys.map(|key| (key, operation.start)));
+        }
+        for (key, at) in lapses {
+            self.record(Role::Plain, vec![Step::Lapse(key)], Outcome::Unknown, at, at);
+        }
+    }
+
+    fn record(&mut self, role: Role, steps: Vec<Step>, outcome: Outcome<Output>, start: u64, end: u64) {
         let pipelined = None;
         self.history.push(Operation {
             key: String::new(),
-            action: Action { steps, pipelined },
+            action: Action {
+                steps,
+                pipelined,
+                role,
+            },
             outcome,
             start,
             end,
@@ -352,11 +426,18 @@ impl Queue {
     /// Checks the history, which must end in `contents`. Returns the number of served waits, and 1 if it is undecided.
     pub(super) fn check(&mut self, contents: Output, now: u64) -> (usize, usize) {
         for request in std::mem::take(&mut self.pending).into_values().flatten() {
-            self.record(request.steps, Outcome::Unknown, request.since, now);
+            self.record(
+                request.role(),
+                request.steps,
+                Outcome::Unknown,
+                request.since,
+                now,
+            );
         }
         // Unlike a read, a pop tells the model that no other request has taken these elements.
         let drain = [&[0][..], &[1]].map(|keys| Step::Pop(keys, End::Front, usize::MAX));
-        self.record(drain.into(), Outcome::Done(contents), now, now);
+        self.record_lapses();
+        self.record(Role::Plain, drain.into(), Outcome::Done(contents), now, now);
         let is_unlogged =
             |step: &Step| matches!(step, Step::Push(_, _, element) if !self.logged.contains(element));
         for operation in &mut self.history {
@@ -385,16 +466,18 @@ impl World {
             return vec![Vec::new(); 2];
         }
         let second = queue.command(Step::Range(1), None);
+        let mut returned = Vec::new();
         let first = match queue.kind {
             Kind::Group => {
+                returned =
+                    elements(&self.read_settled("XPENDING h/jobs g - + 10000 __raftline__:returned", 0, 0));
                 let last_delivered = elements(&self.read_settled("XINFO GROUPS h/jobs", 0, 0));
                 format!("XRANGE h/jobs ({}-1 +", last_delivered.first().unwrap_or(&0))
             }
             _ => queue.command(Step::Range(0), None),
         };
-        [first, second]
-            .map(|command| elements(&self.read_settled(&command, 0, 0)))
-            .into()
+        let [first, second] = [first, second].map(|command| elements(&self.read_settled(&command, 0, 0)));
+        vec![[returned, first].concat(), second]
     }
 }
 

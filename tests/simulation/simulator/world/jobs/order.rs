@@ -1,7 +1,8 @@
 //! The order of waiters, on a cluster that has recovered from its faults.
 //!
 //! Clients block one after another on random nodes, and some then disconnect. Each push is directly followed by a
-//! command that empties the key, and must reach the connected client that has waited longest.
+//! command that empties the key, and must reach the connected client that has waited longest. No offer may be
+//! undone, except for a client that has left.
 
 use std::collections::VecDeque;
 
@@ -37,12 +38,14 @@ impl World {
             .for_each(|node| node.entry_cost = Some((Index(0), 0)));
         self.run_until(self.now + STALL_MAX_US + 2 * self.setup.request_timeout_ms * MS);
         let [wait, push, empty] = KINDS[self.jobs.rng.below(3) as usize];
+        let mut undone_max = self.readers.returns.undone.len();
         let mut waiters: VecDeque<_> = (0..WAITERS).map(|n| self.add_waiter(wait, n)).collect();
         for number in 0..WAITERS {
             let mut inbox = waiters.pop_front().expect("one for each push");
             // The element of a client that has left returns to its key, so it must not be removed from there.
             if number == 1 && self.jobs.rng.one_in(2) {
                 inbox = waiters.pop_front().expect("a later one");
+                undone_max += 1;
                 waiters.push_back(self.add_waiter(wait, WAITERS));
                 self.check_push(&[push], number, inbox);
             } else {
@@ -52,6 +55,10 @@ impl World {
         // Any entry makes the leader log its deferred waiters, so only the newest waiter can still be deferred.
         let newest = self.start_wait(wait, WAITERS + 1, true);
         self.check_push(&[push, empty], WAITERS, newest);
+        assert!(
+            self.readers.returns.undone.len() <= undone_max,
+            "order of waiters: an offer to a connected client of a healthy node was undone"
+        );
         self.network.may_stall = may_stall;
         self.nodes.values_mut().for_each(|node| node.entry_cost = None);
     }

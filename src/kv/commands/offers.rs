@@ -1,0 +1,152 @@
+//! Settles and undoes offers in order, from feature level 6.
+//!
+//! The entry that brings an element runs the waiter's command (`serving`), so the next command finds what it would in
+//! Redis. The reply stays in the state as an *open offer* until the waiter's node accepts it. If the node does not, the
+//! command is undone. Three rules keep blocking consumers from getting a key's elements out of order:
+//!
+//! 1. An offer settles only after every earlier offer that shares a key with it, as a source or as a destination.
+//! 2. Undoing an offer first undoes the later ones that share a key with it, transitively. None of their waiters has
+//!    had a reply, so they keep their ranks and are served again.
+//! 3. A blocking command that finds an element does not pass an open offer on its keys.
+//!
+//! Each consumer group of a stream counts as a key of its own. Other commands never wait for an offer, so they can see
+//! that an element returns.
+
+use std::fmt;
+use std::sync::Arc;
+
+use super::collections::prelude::*;
+use crate::kv::state::waiter::Queue;
+use crate::kv::state::waiters::Row;
+use crate::kv::{Blocking, Mutation, OfferId, Store, UpdateWaiters, Waiter};
+
+operations! {
+    writes {
+        // Only a leader proposes it, once the waiter's node has accepted.
+        224 => V6("the result of a blocked command") SettleOffer { id: OfferId }
+            in Scope::Internal, RETURNS_VALUES | ONLY_REMOVES | UNMETERED;
+    }
+    reads {}
+}
+
+impl Db<'_> {
+    /// If a command's keys have open offers, the index of the latest push that has led to one. See `Terms::pushed_at`.
+    pub(crate) fn last_offered_push(self, op: &dyn Blocking) -> Option<u64> {
+        let waiters = &self.store().waiters;
+        if waiters.order().is_empty() {
+            return None;
+        }
+        let pool = op.consumes()?.pool.name();
+        let keys = op.sources().iter().chain(op.destination());
+        let terms = keys.filter_map(|key| waiters.last_terms(Queue::new(self.index(), key, &pool)));
+        terms.map(|terms| terms.pushed_at).max()
+    }
+
+    /// The same, but only if the command finds an element, so that running it would break rule 3.
+    pub(crate) fn offer_ahead_of(self, op: &dyn Blocking) -> Option<u64> {
+        self.last_offered_push(op)
+            .filter(|_| op.first_ready(self).is_some())
+    }
+
+    /// The reply to a blocking command that may not run yet: [`Db::offer_ahead_of`]. Its results are never integers.
+    #[inline(never)]
+    pub(in crate::kv) fn reply_behind_offer(self, mutation: &Mutation) -> Option<Reply> {
+        let pushed_at = self.offer_ahead_of(&*mutation.blocking()?)?;
+        Some(Reply::Integer(pushed_at.cast_signed()))
+    }
+}
+
+impl Waiter {
+    /// Whether one of its sources, or its destination, has an element for a similar command.
+    pub(crate) fn leaves_elements(&self, store: &Store) -> bool {
+        self.op().is_some_and(|op| {
+            let mut keys = op.sources().iter().chain(op.destination());
+            keys.any(|key| op.available(store.db(self.db), key, 1) > 0)
+        })
+    }
+}
+
+impl Store {
+    /// Writes the index, position, command and reply of each open offer, separated by tabs.
+    pub(in crate::kv) fn fmt_offers(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for row in self.waiters.rows().filter(|row| row.terms.is_some()) {
+            if let Some((offer, op)) = row.offer.as_ref().zip(row.waiter.op()) {
+                write!(
+                    f,
+                    "\n{}\t{}\t{op:?}\t{:?}",
+                    offer.index,
+                    offer.position,
+                    offer.decoded_reply()
+                )?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the waiters whose offers follow those of the `removed` rows to their queues. The caller must undo the
+    /// offers in the resulting rows.
+    pub(super) fn recall_later_offers(
+        &mut self,
+        removed: &[Arc<Row>],
+        budget: &mut Budget,
+    ) -> Result<Vec<Arc<Row>>, Error> {
+        let (waiters, mut recalled) = (&mut self.waiters, Vec::new());
+        let mut unvisited: Vec<_> = removed.iter().flat_map(|row| row.ordered()).collect();
+        while let Some((queue, id)) = unvisited.pop() {
+            let later = waiters.order().after(queue, id);
+            if let Some(row) = later.and_then(|later| waiters.get(later.waiter)).cloned() {
+                budget.check_slice(row.lookups())?;
+                waiters.put(&row.waiter, None);
+                waiters.counts.evictions += 1;
+                unvisited.extend(row.ordered());
+                recalled.push(row);
+            }
+        }
+        Ok(recalled)
+    }
+}
+
+/// Replies with the result of the waiter's command, or with a null if the offer is not open or not next. `OK` asks the
+/// node to submit the command as an ordinary write.
+impl WriteOp for SettleOffer {
+    fn finds_keys(&self, _: Db<'_>) -> bool {
+        true
+    }
+
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, user: &User) -> Result<Reply, Error> {
+        let (store, id) = (db.store_mut(), self.id.waiter);
+        let is_next = store.waiters.offers_before(id).next().is_none();
+        let row = store
+            .waiters
+            .get(id)
+            .filter(|row| is_next && row.offer_id() == Some(self.id))
+            .cloned();
+        let Some((row, offer)) = row.as_ref().and_then(|row| Some((row, row.offer.as_ref()?))) else {
+            return Ok(Reply::null_array());
+        };
+        // The budget of the entry that made the offer has bounded its size.
+        let (reply, budget) = (offer.decoded_reply(), &mut Budget::unlimited());
+        let needs_receipt = store.unconfirmed.patterns().is_some() && !row.is_flushed();
+        let db = &mut store.db_mut(row.waiter.db);
+        db.count_work(offer.reply.len() as u64);
+        if needs_receipt
+            && row
+                .waiter
+                .op()
+                .is_some_and(|op| op.on_accepted(db, &reply, budget).is_err())
+        {
+            // The table of unconfirmed pops has filled up since the offer.
+            let cancellation = UpdateWaiters {
+                cancelled: vec![id],
+                ..UpdateWaiters::default()
+            };
+            return cancellation.run(db, budget, user);
+        }
+        db.store_mut().waiters.remove(id);
+        Ok(if reply == Reply::null_array() {
+            Reply::Ok
+        } else {
+            reply
+        })
+    }
+}

@@ -1,0 +1,173 @@
+//! What feature level 6 does about slow and failed nodes.
+
+use super::*;
+
+impl World {
+    fn log_end(&mut self) -> u64 {
+        self.machine(1).raft().log().last().index.0
+    }
+}
+
+#[test]
+fn a_silent_waiter_delays_only_the_blocking_consumers_of_its_keys() {
+    let mut world = continue_elsewhere(6, "BLPOP q 0", false, "RPUSH q 1 2 3");
+    let mut consumers = ["BLPOP q 0.01", "BLPOP q 0"].map(|line| world.block(1, line));
+    for (line, expected) in [
+        ("RPOP q", "3"),
+        ("LLEN q", "1"),
+        ("RPUSH p x", "1"),
+        ("BLPOP p 0", "p x"),
+    ] {
+        assert_eq!(world.block(1, line).text(), expected, "{line}");
+    }
+    assert_eq!(consumers.each_mut().map(Client::text), ["waits"; 2]);
+    world.pass(1000);
+    assert_eq!(consumers.each_mut().map(Client::text), ["q 1", "q 2"]);
+}
+
+#[test]
+fn the_waiters_behind_a_silent_one_get_the_first_elements() {
+    let mut world = start_at(6);
+    let mut clients = [3, 2, 1].map(|node| world.block(node, "BLMOVE q running LEFT RIGHT 0"));
+    world.cut = vec![3];
+    world.text(1, "RPUSH q 1 2 3");
+    world.pass(1000);
+    assert_eq!(clients.each_mut().map(Client::text), ["waits", "1", "2"]);
+    assert_eq!(world.text(1, "LRANGE running 0 -1"), "1 2");
+    world.pass(10_000);
+    let error = clients[0].text();
+    assert!(
+        error.starts_with("CLUSTERDOWN") && !error.contains("nothing was popped"),
+        "{error}"
+    );
+}
+
+#[test]
+fn a_pop_does_not_pass_an_offer_that_its_node_has_not_seen() {
+    let mut world = start_at(6);
+    let _silent = world.block(3, "BLMOVE p q LEFT LEFT 0");
+    world.text(1, "RPUSH q old");
+    world.cut = vec![3];
+    submit(&mut world, 1, parse("RPUSH p moved"));
+    assert_eq!(world.soon(1, "BLPOP q 0"), "q old");
+    assert_eq!(world.text(1, "LRANGE p 0 -1"), "moved");
+}
+
+#[test]
+fn a_backlog_behind_offers_takes_one_entry_for_each_pop() {
+    const JOBS: u64 = 600;
+    let (mut world, nodes) = (start_at(6), [1, 2, 3, 1, 2, 3, 2, 2]);
+    let mut workers = nodes.map(|node| world.block(node, "BLPOP q 0"));
+    world.pass(100);
+    let (before, mut received) = (world.log_end(), 0);
+    submit(
+        &mut world,
+        1,
+        parse(&format!("RPUSH q{}", " x".repeat(JOBS as usize))),
+    );
+    // No time passes, so no worker depends on a heartbeat.
+    for _ in 0..10 * JOBS {
+        world.round();
+        for (n, worker) in workers.iter_mut().enumerate() {
+            if worker.text() == "q x" {
+                received += 1;
+                *worker = Client(submit(
+                    &mut world,
+                    nodes[n],
+                    parse("BLPOP q 0").blocking(n as u64),
+                ));
+            }
+        }
+    }
+    let entries = world.log_end() - before;
+    assert!(
+        received == JOBS && entries < JOBS + 30,
+        "{received} jobs in {entries} entries"
+    );
+}
+
+#[test]
+fn a_held_command_takes_its_turn_among_the_offers_of_further_pushes() {
+    let mut world = start_at(6);
+    let _movers = [2, 3].map(|node| world.block(node, "BLMOVE p q LEFT RIGHT 0"));
+    world.holds_calls = true;
+    world.burst(1, "RPUSH p 1");
+    let mut client = world.block(1, "BLPOP q 0");
+    world.burst(1, "RPUSH p 2");
+    assert_eq!(world.text(1, "LRANGE q 0 -1"), "2");
+    world.holds_calls = false;
+    world.settle();
+    assert_eq!(client.text(), "q 1");
+}
+
+#[test]
+fn the_leader_gives_up_a_wait_before_its_node_does() {
+    let mut world = start_at(6);
+    let mut client = world.block(3, "BLPOP q 0");
+    world.pass(100);
+    world.cut = vec![3];
+    world.pass(7600);
+    assert_eq!(client.text(), "waits");
+    assert!(world.machine(1).cx.store.waiters().is_empty());
+}
+
+#[test]
+fn a_new_leader_offers_nothing_to_its_silent_predecessor() {
+    let mut world = start_at(6);
+    let _silent = world.block(1, "BLPOP q 0");
+    world.pass(100);
+    world.cut = vec![1];
+    let leader = world.wait_for_leader();
+    world.burst(leader, "RPUSH q 1 2; LPOP q");
+    assert_eq!(world.text(leader, "LRANGE q 0 -1"), "2");
+}
+
+#[test]
+fn a_reservation_that_is_accepted_during_the_rise_is_delivered_once() {
+    let mut world = start_at(5);
+    let mut clients = [2, 1, 3].map(|node| world.block(node, "BLPOP q 0"));
+    world.holds_calls = true;
+    world.burst(1, "RPUSH q a b c d");
+    world.allow_level(6);
+    world
+        .machine(1)
+        .cx
+        .propose_control(&kv::Control::RaiseLevel(FeatureLevel::V6))
+        .unwrap();
+    assert_eq!(world.text(1, "LPOP q"), "d");
+    world.holds_calls = false;
+    world.pass(100);
+    assert_eq!(clients.each_mut().map(Client::text), ["q a", "q b", "q c"]);
+}
+
+#[test]
+fn a_pause_of_all_disks_at_any_step_loses_no_element_and_fails_no_waiter() {
+    for rounds in 0..8 {
+        let mut world = start_at(6);
+        for (replica, _) in world.nodes.values_mut() {
+            (
+                replica.cx.options.request_timeout_ms,
+                replica.cx.settings.disk_wait_ms,
+            ) = (4000, 56_000);
+        }
+        let mut clients = Vec::from([1, 2, 3].map(|node| world.block(node, "BLPOP q 2")));
+        world.pass(100);
+        submit(&mut world, 1, parse("RPUSH q a b c d e"));
+        (0..rounds).for_each(|_| _ = world.round());
+        world.paused_disks = vec![1, 2, 3];
+        clients.extend([world.block(1, "BLPOP q 2"), world.block(2, "BLPOP q 0")]);
+        world.pass(10_000);
+        world.paused_disks.clear();
+        world.pass(1000);
+        let mut texts: Vec<String> = clients.iter_mut().map(Client::text).collect();
+        texts.push(world.text(1, "LRANGE q 0 -1"));
+        let mut jobs: Vec<&str> = texts.iter().flat_map(|text| text.split_whitespace()).collect();
+        jobs.retain(|word| *word != "q");
+        jobs.sort_unstable();
+        assert_eq!(
+            jobs,
+            ["a", "b", "c", "d", "e"],
+            "after {rounds} rounds: {texts:?}"
+        );
+    }
+}
