@@ -168,6 +168,7 @@ impl Raft {
             (!self.is_disk_stalled(), Denial::DiskStalled),
             (!self.awaits_candidate(from), Denial::AlreadyVoted),
             (self.may_vote(), Denial::Ineligible),
+            (self.may_be_member(from, request.last_log), Denial::NonMember),
         ];
         let vote_granted = self.decide_vote(Phase::PreVote, from, &conditions);
         let response = VoteResponse {
@@ -197,6 +198,12 @@ impl Raft {
             return false;
         }
         last_log >= self.log.last()
+    }
+
+    /// A longer log may have added the candidate. With the same log, only a different initial membership explains an
+    /// unknown one. That membership is in no entry, so this server could never reach such a leader.
+    fn may_be_member(&self, candidate: NodeId, last_log: EntryId) -> bool {
+        last_log != self.log.last() || self.memberships.had(candidate, last_log.index)
     }
 
     /// Whether this server is the leader, or has heard from a leader other than the candidate within the minimum

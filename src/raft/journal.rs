@@ -47,6 +47,7 @@ pub(crate) enum Denial {
     AlreadyVoted,
     DiskStalled,
     Ineligible,
+    NonMember,
 }
 
 /// Why a leader stepped down.

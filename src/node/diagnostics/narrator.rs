@@ -134,6 +134,7 @@ fn denial_reason(denial: Denial) -> &'static str {
         Denial::LiveLeader => "the current leader has not timed out",
         Denial::AlreadyVoted => "this node has voted for another candidate",
         Denial::DiskStalled => "this node's disk is stalled",
+        Denial::NonMember => "the candidate is not a member",
         Denial::Ineligible => "this node is resyncing or is not a member",
     }
 }

@@ -1,7 +1,7 @@
 //! Regression tests for common mistakes in implementing Raft.
 
 use super::super::{AppendEntries, EntryId, Envelope, Index, Message, NodeId, RequestVote, Term};
-use super::world::{ELECTION_TIMEOUT_MS, HEARTBEAT_INTERVAL_MS, World, entries};
+use super::world::{ELECTION_TIMEOUT_MS, HEARTBEAT_INTERVAL_MS, World, entries, membership};
 use crate::base::rng::Rng;
 
 fn id(index: u64, term: u64) -> EntryId {
@@ -168,4 +168,16 @@ fn heartbeats_and_appends_may_arrive_out_of_order() {
         assert!(committed > Index(10), "seed {seed}: nothing moved: {committed}");
         assert_eq!(world.invariants.commit_index(), last, "seed {seed}");
     }
+}
+
+#[test]
+fn a_server_that_only_its_own_initial_membership_lists_is_not_elected() {
+    let mut world = World::new(3, 0);
+    world.new_server(4, membership(4));
+    world.campaign(4);
+    world.settle();
+    assert_eq!((world.leader(), world.raft(1).term()), (None, Term(0)));
+    world.campaign(1);
+    world.settle();
+    assert_eq!(world.leader(), Some(1));
 }
