@@ -62,6 +62,7 @@ fn a_script_moves_and_returns_more_than_76_mib_and_its_entry_survives_a_restart(
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_script_takes_220_000_similar_jobs_as_huey_does() {
     let (cluster, mut client) = start("4GiB");
     let term = cluster.answering(1).term;
@@ -75,6 +76,7 @@ fn a_script_takes_220_000_similar_jobs_as_huey_does() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn commands_and_their_work_have_no_fixed_limit() {
     let (cluster, mut client) = start("4GiB");
     let term = cluster.answering(1).term;

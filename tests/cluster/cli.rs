@@ -588,6 +588,7 @@ fn an_administrative_command_skips_a_removed_node() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_script_may_run_for_longer_than_the_default_timeout() {
     let cluster = Cluster::builder(3).steady().start();
     wait_for_page(

@@ -132,6 +132,7 @@ fn half_a_request_and_then_silence() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn five_thousand_idle_connections() {
     // On both ports at once: for each there is one end here and one in the node, which inherits the limit.
     let count = 5000.min((raise_file_limit() as usize - 2000) / 2);

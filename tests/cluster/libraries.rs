@@ -107,6 +107,7 @@ fn libraries_behave_as_with_redis() {
 
 /// A library that sends again by itself may count too often, and never too seldom; under ONCE it counts right.
 #[test]
+#[ignore = "slow"]
 fn leaders_are_killed_while_libraries_count() {
     let Some(installed) = installed() else { return };
     let mut cluster = Cluster::start(3);

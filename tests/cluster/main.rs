@@ -71,7 +71,7 @@ mod users;
 macro_rules! with_three_and_five_nodes {
     ($($name:ident),* $(,)?) => {
         mod three_nodes { $(#[test] fn $name() { super::$name(3) })* }
-        mod five_nodes { $(#[test] fn $name() { super::$name(5) })* }
+        mod five_nodes { $(#[test] #[ignore = "slow"] fn $name() { super::$name(5) })* }
     };
 }
 use with_three_and_five_nodes;

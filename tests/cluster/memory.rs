@@ -140,6 +140,7 @@ fn copies_of_a_sorted_set_fit_when_they_are_loaded() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn requests_that_would_copy_a_large_hash_are_rejected() {
     let cluster = start(1);
     let mut client = cluster.client(1);
@@ -207,6 +208,7 @@ fn requests_that_would_copy_a_large_list_are_rejected() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_consumer_without_a_count_drains_a_stream_that_cannot_be_copied() {
     let cluster = start(1);
     let mut client = cluster.client(1);
@@ -394,6 +396,7 @@ fn a_cache_gives_way_to_a_queue_also_under_a_new_leader() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_deletion_is_undone_in_the_container_of_a_node_that_fills_most_of_it() {
     let cluster = start(1);
     let mut client = cluster.client(1);

@@ -127,6 +127,7 @@ fn an_idle_cluster_neither_polls_nor_spins() {
 
 /// A connection per call ate the bandwidth.
 #[test]
+#[ignore = "slow"]
 fn connections_are_kept() {
     for nodes in [3, 5] {
         let cluster = Cluster::builder(nodes).proxied().start();

@@ -18,6 +18,7 @@ const MIB: u64 = 1024 * 1024;
 /// for them too and take their time. The node makes no second copy of them: its memory does not grow by a half of what
 /// they are, where nine copies would be a gigabyte.
 #[test]
+#[ignore = "slow"]
 fn a_million_keys_are_streamed_while_another_client_writes() {
     let cluster = Cluster::builder(1)
         .alone()

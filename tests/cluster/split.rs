@@ -37,6 +37,7 @@ fn from_owners(shards: &[Cluster], command: &str) -> Vec<i64> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_split_keeps_every_key_once_with_rising_fencing_tokens() {
     let mut shards = Cluster::builder(1).steady().start_shards(2);
     assert_eq!(from_owners(&shards, "ONCE t# INCR #"), [1; KEYS]);

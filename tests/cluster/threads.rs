@@ -7,8 +7,8 @@
 
 use std::env;
 
-/// Threads for tests that wait to run alone, which must not hold up the others.
-const SPARE_THREADS: usize = 10;
+/// Threads for tests that wait for their first election or to run alone, which must not hold up the others.
+const SPARE_THREADS: usize = 12;
 
 // SAFETY: `.init_array` holds pointers to C functions, which the loader calls once before `main`.
 #[used]

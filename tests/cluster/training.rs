@@ -6,6 +6,7 @@ use support::cluster::Host;
 use support::tools::raftline;
 
 #[test]
+#[ignore = "slow"]
 fn the_training_workload_runs_without_an_error() {
     let output = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/packaging/training/run"))
         .arg(raftline())

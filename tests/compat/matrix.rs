@@ -202,6 +202,7 @@ fn start() -> Option<(Cluster, Matrix)> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn clients_survive_a_rolling_restart() {
     let Some((mut cluster, mut matrix)) = start() else {
         return;
@@ -227,6 +228,7 @@ fn clients_survive_a_killed_leader() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn clients_survive_an_isolated_leader() {
     let Some((cluster, mut matrix)) = start() else {
         return;

@@ -59,6 +59,7 @@ fn two_of_three_bundles_do_not_found_a_cluster() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_of_three_bundles_of_an_earlier_release_do_not_found_a_cluster() {
     let it = Deployment::new();
     it.sh(

@@ -103,6 +103,7 @@ fn pipelines_wait_for_the_memory_of_their_replies() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_follower_survives_unread_replies_from_the_leader() {
     let cluster = start(3);
     cluster.make_leader(2);

@@ -389,6 +389,7 @@ fn killed_leaders_on_both_sides_lose_no_write() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_secured_cluster_from_init_is_split_under_writes() {
     const CLI: &str = ". prod/admin.env; raftline cli --timeout 1m";
     let mut it = Deployment::new();

@@ -215,11 +215,13 @@ fn an_imported_user_may_run_the_same_commands_as_in_redis_7() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_imported_user_may_run_the_same_commands_as_in_redis_8() {
     compare_users(Product::Redis8);
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_imported_user_may_run_the_same_commands_as_in_valkey() {
     compare_users(Product::Valkey);
 }

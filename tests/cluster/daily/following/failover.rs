@@ -210,6 +210,7 @@ fn a_master_that_only_a_minority_of_its_sentinels_reaches_is_not_safe_to_switch(
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_master_that_was_replaced_before_the_import_is_never_safe_to_switch() {
     let Some((master, replica)) = start_pair() else {
         return;

@@ -113,25 +113,28 @@ impl Builder {
 
     /// Starts all nodes and waits for a leader that a majority follows.
     pub fn start(self) -> Cluster {
-        let slot = Slot::shared();
-        let host = if self.documented {
-            Host::localhost()
-        } else {
-            Host::reserve()
-        };
-        let mut cluster = self.launch(host, Some(slot));
-        cluster.leader();
-        if cluster.builder.alone {
-            // Only now, so that other tests run during the first election.
-            drop(cluster.slot.take());
-            cluster.slot = Some(Slot::exclusive());
+        // Nodes are idle until their first election, so other tests run meanwhile.
+        let (mut slot, mut cluster) = Slot::shared_after(|| {
+            let host = if self.documented {
+                Host::localhost()
+            } else {
+                Host::reserve()
+            };
+            let cluster = self.launch(host);
             cluster.leader();
+            cluster
+        });
+        if cluster.builder.alone {
+            drop(slot);
+            slot = Slot::exclusive();
         }
+        cluster.slot = Some(slot);
+        cluster.leader();
         cluster
     }
 
     /// Starts all nodes without waiting for them.
-    pub(super) fn launch(mut self, host: Host, slot: Option<Slot>) -> Cluster {
+    pub(super) fn launch(mut self, host: Host) -> Cluster {
         if self.proxied {
             // Several proxies together can exceed the usual soft limit of 1024.
             raise_file_limit();
@@ -170,7 +173,7 @@ impl Builder {
             host,
             builder: self,
             folder,
-            slot,
+            slot: None,
         }
     }
 

@@ -82,7 +82,7 @@ impl Shards {
             .builder
             .clone()
             .set("shard", &format!("slots = {slots:?}\n{setting}"));
-        self.clusters.push(builder.launch(host, None));
+        self.clusters.push(builder.launch(host));
     }
 }
 

@@ -35,14 +35,23 @@ static RELEASED: Condvar = Condvar::new();
 impl Slot {
     /// Waits for a shared slot, in order of arrival.
     pub(super) fn shared() -> Slot {
+        Slot::shared_after(|| ()).0
+    }
+
+    /// The same, but runs `prepare` while it is in the queue.
+    pub(super) fn shared_after<T>(prepare: impl FnOnce() -> T) -> (Slot, T) {
         let limit = concurrency();
         let mut queue = QUEUE.lock().unwrap();
         let ticket = queue.requested;
         queue.requested += 1;
-        while queue.exclusive || ticket >= queue.released + limit {
+        drop(RELEASED.wait_while(queue, |queue| queue.exclusive));
+        // The slot comes first, so that a panic releases it.
+        let prepared = (Slot::Shared, prepare());
+        let mut queue = QUEUE.lock().unwrap();
+        while ticket >= queue.released + limit {
             queue = RELEASED.wait(queue).unwrap();
         }
-        Slot::Shared
+        prepared
     }
 
     /// Waits until no other slot is held and no shared one is wanted. Going last avoids draining the running tests
