@@ -28,7 +28,7 @@ async fn start(id: u64) -> (Transport, EventReceiver, SocketAddr) {
 fn inject_resolver(transport: &Transport) -> mpsc::Sender<io::Result<Vec<SocketAddr>>> {
     let (sender, results) = mpsc::channel();
     let results = Mutex::new(results);
-    transport.shared.state().resolver = Resolver(Arc::new(move |_| {
+    transport.shared.state().resolver = Resolver::new(Arc::new(move |_| {
         results.lock().unwrap().recv().map_err(io::Error::other)?
     }));
     sender
@@ -87,4 +87,24 @@ async fn a_join_exchange_outlasts_a_slow_lookup() {
     timeout(limit, &mut exchange).await.unwrap_err();
     results.send(Ok(vec![address])).unwrap();
     assert_eq!(exchange.await, Ok(Profile::example(1)));
+}
+
+#[tokio::test]
+async fn the_last_address_serves_while_lookups_fail_or_hang() {
+    let ((_first, _events, old), (second, _more_events, new)) = (start(1).await, start(2).await);
+    let results = inject_resolver(&second);
+    let reached = async || {
+        let endpoint = timeout(DEADLINE, second.shared.resolver().resolve(NAME)).await;
+        let stream = endpoint.unwrap().unwrap().connect(DEADLINE).await;
+        stream.unwrap().peer_addr().unwrap()
+    };
+    for result in [Ok(vec![old]), Err(io::Error::other("no server")), Ok(Vec::new())] {
+        results.send(result).unwrap();
+        assert_eq!(reached().await, old);
+    }
+    assert_eq!([reached().await, reached().await], [old; 2]);
+    results.send(Ok(vec![new])).unwrap();
+    timeout(DEADLINE, async { while reached().await != new {} })
+        .await
+        .unwrap();
 }
