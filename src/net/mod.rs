@@ -36,6 +36,9 @@ const BACKLOG: u32 = 1024;
 /// How long to wait after a failed accept, which mostly means that file descriptors are used up.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
+/// This many unanswered keepalive probes close a connection.
+pub(crate) const KEEPALIVE_PROBES: u32 = 3;
+
 /// A failure to listen on an address.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot listen on {address}: {error}")]
@@ -109,7 +112,7 @@ impl SocketOptions {
             let keepalive = TcpKeepalive::new()
                 .with_time(self.keepalive)
                 .with_interval(interval)
-                .with_retries(3);
+                .with_retries(KEEPALIVE_PROBES);
             socket.set_tcp_keepalive(&keepalive)?;
         }
         platform::limit_tcp_output(stream, self.user_timeout, self.unsent_max_bytes)

@@ -177,6 +177,8 @@ fn client_metrics(service: &Arc<Service>) -> Metrics {
         gauge client_pinned_bytes = service.pinned_bytes();
         /// Connections closed because unread replies pinned too much memory
         counter client_evicted = service.evicted_readers();
+        /// Subscribers disconnected because their unread messages took too much memory
+        counter client_subscribers_evicted = service.evicted_subscribers();
         /// Pops on redeliver-keys whose delivery is not confirmed yet
         gauge unconfirmed_pops = service.redelivery_counts().unconfirmed_pops;
         /// The memory of those pops

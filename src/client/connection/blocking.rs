@@ -56,8 +56,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         );
         if wait.is_some() {
             self.wait_end = self.pipeline.next_ticket() + 1;
+            self.set_waiter(true);
         }
         self.blocked = wait;
+    }
+
+    /// A busy consumer stays a waiter between its commands, which saves two system calls for each.
+    pub(super) fn set_waiter(&mut self, is_waiter: bool) {
+        if let Some(set_waiting) = self.set_waiting
+            && std::mem::replace(&mut self.is_waiter, is_waiter) != is_waiter
+        {
+            set_waiting(self.stream.get_ref(), is_waiter);
+        }
     }
 
     pub(super) fn reads_while_blocked(&self) -> bool {

@@ -2,7 +2,8 @@
 //! replies arrive, and `writer` encodes those, and the feed events of `push`, into `output`.
 //!
 //! One task loops: start as many requests as the pipeline holds, write the replies that are ready, then wait. It starts
-//! nothing while it writes, so a client that does not read its replies stalls only itself, until `stall_timeout`.
+//! nothing while it writes, so a client that does not read its replies stalls only itself, until `stall_timeout` or,
+//! for a subscriber, until its backlog is too large.
 //! A connection that never has to wait yields whenever its quantum is spent.
 
 mod absent;
@@ -95,14 +96,16 @@ pub async fn serve_connection<S>(service: Arc<Service>, stream: S, ends: Ends, s
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    serve_stream(service, stream, |_| SendQueue::default(), ends, shutdown).await;
+    serve_stream(service, stream, |_| SendQueue::default(), None, ends, shutdown).await;
 }
 
-/// Like [`serve_connection`], for a stream that can tell how much of its output has arrived.
+/// Like [`serve_connection`], for a stream that can tell how much of its output has arrived. `set_waiting`
+/// is told when the client starts and stops to use blocking commands.
 pub(super) async fn serve_stream<S: AsyncRead + AsyncWrite + Unpin>(
     service: Arc<Service>,
     stream: S,
     send_queue: fn(&S) -> SendQueue,
+    set_waiting: Option<fn(&S, bool)>,
     ends: Ends,
     shutdown: CancellationToken,
 ) {
@@ -114,6 +117,7 @@ pub(super) async fn serve_stream<S: AsyncRead + AsyncWrite + Unpin>(
     let session = Session::new(Arc::clone(registered.client()), access, mode);
     let mut connection = Connection::new(&service, stream, session);
     connection.send_queue = send_queue;
+    connection.set_waiting = set_waiting;
     let ended = Abortable::new(connection.run_with_login_deadline(&shutdown), killable).await;
     let ended = match ended {
         Ok(ended) => ended,
@@ -137,6 +141,9 @@ struct Connection<'a, S> {
     service: &'a Arc<Service>,
     stream: ReadAhead<'a, S>,
     send_queue: fn(&S) -> SendQueue,
+    set_waiting: Option<fn(&S, bool)>,
+    /// What `set_waiting` was last told.
+    is_waiter: bool,
     input: Input,
     dispatcher: Dispatcher<'a>,
     pipeline: Pipeline,
@@ -159,6 +166,8 @@ struct Connection<'a, S> {
     admission: Option<Box<Admission<'a>>>,
     /// Whether the buffers have outgrown the connection's allowance.
     has_grown: bool,
+    /// Whether it holds a part of the memory for large replies.
+    sends_large_read: bool,
     opened: Instant,
 }
 
@@ -168,6 +177,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             service,
             stream: ReadAhead::new(stream, &service.budget),
             send_queue: |_| SendQueue::default(),
+            set_waiting: None,
+            is_waiter: false,
             input: Input::new(&service.options, session.access()),
             pinning: Pinning::new(&service.pins, Arc::clone(session.client())),
             dispatcher: Dispatcher::new(service, session),
@@ -185,6 +196,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             large: None,
             admission: None,
             has_grown: false,
+            sends_large_read: false,
             opened: Instant::now(),
         }
     }
@@ -323,6 +335,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             }
             () = elapsed(poll_at, Duration::ZERO), if poll_at.is_some() => {}
             () = elapsed(None, SHRINK_AFTER), if may_shrink => self.shrink(),
+            () = elapsed(None, SHRINK_AFTER), if self.is_waiter && is_idle => self.set_waiter(false),
             () = elapsed(None, DRAIN_MAX), if phase == Phase::Draining => {
                 return Err(timed_out("the connection ended before the reply arrived"));
             }

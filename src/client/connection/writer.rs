@@ -240,11 +240,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         let (encoded, _share) = large_read::run(self.service, view, read, encoding).await?;
         drop(view_pin);
         let _pin = self.pinning.pin_value(&encoded);
+        self.sends_large_read = true;
         for chunk in encoded.chunks(WRITE_BYTES) {
             self.output.buffer().extend_from_slice(chunk);
             self.flush_if_full().await?;
             yield_now().await;
         }
+        self.sends_large_read = false;
         Ok(())
     }
 
@@ -383,7 +385,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     /// the replies take less memory than the input would.
     async fn write_stalled(&mut self) -> io::Result<Option<usize>> {
         let since = Instant::now();
-        let deadline = since + self.service.options.stall_timeout;
+        let mut deadline = since + self.service.options.stall_timeout;
         let prefers_input = self.dispatcher.open_transaction_bytes() > Some(LARGE_BYTES)
             && self.input.phase() == Phase::Open
             && self.output.unsent().len() < READ_AHEAD_MAX_BYTES;
@@ -410,6 +412,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 biased;
                 written = timeout_at(deadline, write) => match written {
                     Ok(written) => return written,
+                    Err(_) if self.may_pause() => deadline = Instant::now() + self.service.options.stall_timeout,
                     Err(_) => break,
                 },
                 1.. = self.pipeline.receive_many() => {
@@ -419,7 +422,25 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             }
         }
         self.service.counters.on_stalled();
+        let client = &self.dispatcher.session().client().address;
+        let (seconds, is_subscriber) = (since.elapsed().as_secs(), self.subscriber.is_some());
+        tracing::warn!(%client, seconds, is_subscriber, "disconnecting a client that does not read its output");
         Err(timed_out("the client is not reading its replies"))
+    }
+
+    /// Whether `stall_timeout` spares the client. A subscriber or monitor cannot ask again for what it would miss, and
+    /// its backlog has a limit of its own. It must hold nothing else that other clients may be waiting for.
+    fn may_pause(&mut self) -> bool {
+        let is_listening = match &self.subscriber {
+            Some(subscriber) => subscriber.subscription().may_pause(),
+            None => self.dispatcher.monitor().is_some(),
+        };
+        let delays_others = self.sends_large_read
+            || self.large.is_some()
+            || self.share.overdraft.is_some()
+            || self.service.budget.is_over()
+            || self.dispatcher.receipts().is_some();
+        is_listening && !delays_others && !self.service.node.is_stopped()
     }
 
     /// Registers a view that is about to be read, and the replies that wait for it.

@@ -289,6 +289,10 @@ fn stats(status: &Status, service: &Service) -> Vec<String> {
         format!("unconfirmed_pop_bytes:{}", redelivery.unconfirmed_bytes),
         format!("redelivered_elements:{}", redelivery.redelivered),
         format!("evicted_keys:{}", service.node.cache_counts().evicted),
+        format!(
+            "client_output_buffer_limit_disconnections:{}",
+            service.evicted_subscribers()
+        ),
         format!("slowlog_len:{}", service.slowlog().len()),
     ]
 }

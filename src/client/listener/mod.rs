@@ -8,16 +8,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use socket2::SockRef;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::net::{Accepted, Acceptor, SendQueue, SocketOptions, Stream};
+use crate::net::{Accepted, Acceptor, KEEPALIVE_PROBES, SendQueue, SocketOptions, Stream};
 
 use crate::base::limits::ALLOWANCE_BYTES;
+use crate::client::KEEPALIVE;
 use crate::client::connection::{Ends, serve_stream};
 use crate::client::protocol::codec::TLS;
 use crate::client::service::Service;
@@ -37,6 +38,10 @@ const TOO_MANY_CLIENTS: &str = "max number of clients reached";
 /// Limits unsent data in the kernel. With more, writes to a slow reader could block for minutes and look like a stall.
 /// A container is also charged for it, so it is what a connection may hold in the process without being counted.
 const UNSENT_MAX_BYTES: u32 = ALLOWANCE_BYTES as u32;
+
+/// The unanswered probes that close a connection without a blocking command, under the default keepalive. It is the
+/// most that Linux accepts, and takes nearly nine minutes; Redis takes ten.
+const IDLE_PROBES: u32 = 127;
 
 /// Serves clients until `shutdown`, then completes the requests in flight. Returns when all connections are closed.
 pub async fn serve(listener: TcpListener, service: Arc<Service>, shutdown: CancellationToken) {
@@ -108,7 +113,19 @@ fn configure(stream: &TcpStream, keepalive_s: u64) -> io::Result<()> {
     options.apply_with_interval(stream, interval).and(inline)
 }
 
+/// A dead host that waits would take a job, so it must be found soon. Any other may only be frozen for a while.
+fn set_waiting(stream: &Stream, is_waiting: bool) {
+    let probes = if is_waiting { KEEPALIVE_PROBES } else { IDLE_PROBES };
+    if let Err(error) =
+        SockRef::from(stream.socket()).set_tcp_keepalive(&TcpKeepalive::new().with_retries(probes))
+    {
+        tracing::debug!(%error, "failed to set the number of keepalive probes");
+    }
+}
+
 async fn serve_one(service: Arc<Service>, stream: TcpStream, from: SocketAddr, shutdown: CancellationToken) {
+    // An operator who has chosen another time gets it for all connections.
+    let spares_idle = service.settings.keepalive_s() == KEEPALIVE.as_secs();
     let local = stream.local_addr().map(|local| local.to_string());
     let ends = Ends {
         client: from.to_string(),
@@ -120,7 +137,18 @@ async fn serve_one(service: Arc<Service>, stream: TcpStream, from: SocketAddr, s
     };
     if let Some(stream) = secured {
         let send_queue = |stream: &Stream| SendQueue::of(stream.socket());
-        serve_stream(service, stream, send_queue, ends, shutdown).await;
+        if spares_idle {
+            set_waiting(&stream, false);
+        }
+        serve_stream(
+            service,
+            stream,
+            send_queue,
+            spares_idle.then_some(set_waiting),
+            ends,
+            shutdown,
+        )
+        .await;
     }
 }
 
@@ -171,6 +199,8 @@ mod tests {
     use super::*;
     use crate::client::Options;
     use crate::client::testing::fake::Fake;
+    use crate::kv::Reply;
+    use crate::node::{Answer, Node, Outcome};
 
     async fn line(stream: &mut BufReader<TcpStream>) -> String {
         let mut line = String::new();
@@ -237,6 +267,44 @@ mod tests {
             let times = (idle.unwrap().as_secs(), interval.unwrap().as_secs());
             assert_eq!(socket.keepalive().unwrap().then_some(times), expected);
         }
+    }
+
+    #[tokio::test]
+    async fn only_a_waiting_client_must_answer_probes_soon() {
+        let (node, mut queue) = Node::channel(16);
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (stream, from) = listener.accept().await.unwrap();
+        configure(&stream, KEEPALIVE.as_secs()).unwrap();
+        let socket = SockRef::from(&stream).try_clone().unwrap();
+        let await_probes = async |probes| {
+            let reached = async {
+                while socket.tcp_keepalive_retries().unwrap() != probes {
+                    tokio::time::sleep(Duration::from_millis(5)).await;
+                }
+            };
+            timeout(Duration::from_secs(60), reached).await.unwrap();
+            assert_eq!(socket.tcp_keepalive_time().unwrap(), KEEPALIVE);
+        };
+        tokio::spawn(serve_one(
+            Service::new(node, Options::default()),
+            stream,
+            from,
+            CancellationToken::new(),
+        ));
+        await_probes(127).await;
+        client.write_all(b"BLPOP q 0\n").await.unwrap();
+        let wait = queue.recv_tasks().await.unwrap();
+        await_probes(3).await;
+        let (outcome, at) = (Outcome::Reply(Reply::Nil), wait.at);
+        wait.answers
+            .send(Answer {
+                ticket: 0,
+                outcome,
+                at,
+            })
+            .unwrap();
+        await_probes(127).await;
     }
 
     #[tokio::test]

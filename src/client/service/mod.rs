@@ -169,6 +169,10 @@ impl Service {
         self.node.redelivery_counts()
     }
 
+    pub(crate) fn evicted_subscribers(&self) -> u64 {
+        self.node.broker().evicted()
+    }
+
     /// Replaces the users after a reload of `[auth]`. Also applies to existing connections.
     pub fn set_users(&self, users: Option<Vec<User>>) {
         self.users.replace(users);

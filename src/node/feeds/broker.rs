@@ -98,6 +98,11 @@ impl Broker {
         self.0.subscribers.load(Relaxed)
     }
 
+    /// How many subscribers were disconnected for their backlogs.
+    pub(crate) fn evicted(&self) -> u64 {
+        self.lock().evicted
+    }
+
     /// The memory of all topics, and of the messages for subscribers and other shards.
     pub(super) fn bytes(&self) -> (usize, usize) {
         let topic_bytes = self.lock().allowance.used_bytes();
@@ -318,6 +323,13 @@ impl Subscription {
     /// How often [`Self::receive`] can return a message or an error without waiting.
     pub(crate) fn backlog(&self) -> usize {
         self.mailbox.len()
+    }
+
+    /// Whether its client may go on not reading. No eviction frees the message that a connection is sending, so that
+    /// also needs all messages to be within their limit.
+    pub(crate) fn may_pause(&self) -> bool {
+        self.mailbox.is_open()
+            && self.broker.0.total_bytes.load(Relaxed) <= self.broker.lock().backlogs_max_bytes()
     }
 
     /// Takes the next message, if there is one. The error says why the subscription has ended.

@@ -186,6 +186,10 @@ impl Mailbox {
         backlog.queue.len() + usize::from(backlog.end.is_some())
     }
 
+    pub(super) fn is_open(&self) -> bool {
+        lock(&self.backlog).end.is_none()
+    }
+
     pub(super) fn bytes(&self) -> usize {
         lock(&self.backlog).bytes
     }

@@ -35,6 +35,8 @@ pub(super) struct Router {
     pub(super) allowance: Arc<Allowance>,
     /// What the node's memory allows the messages, if it has a limit.
     pub(super) messages_max_bytes: Option<usize>,
+    /// The subscribers that were disconnected for their backlogs.
+    pub(super) evicted: u64,
     lanes: BTreeMap<u64, Lane>,
     members: BTreeMap<u64, Member>,
     /// Former members, whose topics have yet to be removed. Bounded by the allowances, which still count them.
@@ -265,12 +267,16 @@ impl Router {
         }
     }
 
+    pub(super) fn backlogs_max_bytes(&self) -> usize {
+        self.messages_max_bytes.unwrap_or(usize::MAX).min(TOTAL_MAX_BYTES)
+    }
+
     /// Lets the lanes take turns until nothing is left to do. `total_bytes` is the memory of all backlogs.
     pub(super) fn dispatch(&mut self, total_bytes: &AtomicUsize, steps: &mut Steps) -> Poll<()> {
         ready!(self.trim(steps));
         while !steps.is_spent() {
             ready!(self.clean_up(steps));
-            if total_bytes.load(Relaxed) > self.messages_max_bytes.unwrap_or(usize::MAX).min(TOTAL_MAX_BYTES)
+            if total_bytes.load(Relaxed) > self.backlogs_max_bytes()
                 && let Some(slowest) = self.slowest(steps)
             {
                 self.evict(slowest, steps);
@@ -324,6 +330,7 @@ impl Router {
         let Some(mailbox) = open.or(self.closed.get(&id)) else {
             return;
         };
+        self.evicted += 1;
         mailbox.discard(|messages, bytes| {
             steps.spend(messages * DROP_STEPS);
             tracing::warn!(

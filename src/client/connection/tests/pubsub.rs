@@ -194,3 +194,44 @@ async fn the_events_that_a_subscriber_sees_follow_reloads_and_logins() {
         events(&["x", "new/a", "app/a"])
     );
 }
+
+#[tokio::test]
+async fn a_listener_that_pauses_is_disconnected_only_for_its_backlog() {
+    let stall_timeout = Duration::from_millis(20);
+    let fake = Fake::start(
+        Options {
+            stall_timeout,
+            ..Options::default()
+        },
+        Duration::ZERO,
+    );
+    let [mut subscriber, mut monitor] = [(); 2].map(|()| fake.connect_with(64));
+    send(&mut subscriber, "SUBSCRIBE news\n", 4).await;
+    send(&mut monitor, "MONITOR\n", 1).await;
+    fake.talk("PUBLISH news hello\n".repeat(100)).await;
+    tokio::time::sleep(10 * stall_timeout).await;
+    assert_eq!(fake.service.counters().stalled(), 0);
+    assert_eq!(
+        read_lines(&mut subscriber, 400).await.matches("hello").count(),
+        100
+    );
+    assert_eq!(read_lines(&mut monitor, 100).await.matches("hello").count(), 100);
+    drop(monitor);
+
+    let large = format!(
+        "*3\r\n$7\r\nPUBLISH\r\n$4\r\nnews\r\n$900000\r\n{}\r\n",
+        "x".repeat(900_000)
+    );
+    fake.talk(large.repeat(45)).await;
+    let closed = async {
+        while fake.service.counters().connections() > 0 {
+            tokio::time::sleep(stall_timeout).await;
+        }
+    };
+    timeout(Duration::from_secs(60), closed).await.unwrap();
+    assert!(
+        fake.talk("INFO stats\n")
+            .await
+            .contains("client_output_buffer_limit_disconnections:1")
+    );
+}
