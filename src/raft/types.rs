@@ -45,7 +45,8 @@ pub struct Entry {
 /// The content of an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Payload {
-    /// The entry with which every leader begins its term (Raft 8, Diss. 6.4).
+    /// The entry with which every leader begins its term (Raft 8, Diss. 6.4). A leader with a stalled disk also
+    /// appends one to test the other disks.
     Noop,
     /// A state machine command, opaque to the core.
     Command(Bytes),

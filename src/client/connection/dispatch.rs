@@ -24,6 +24,7 @@ use super::tracking::{self, Tracking};
 use super::transaction::{
     NodeRequest, QueuedCommands, Transaction, count_receivers, not_allowed, with_parts,
 };
+use super::unsent_pops::UnsentPops;
 use super::window::ReplySize;
 use crate::base::limits::LARGE_BYTES;
 use crate::client::census::Rounds;
@@ -52,6 +53,7 @@ pub(super) struct Dispatcher<'a> {
     redirection: Redirection,
     tracking: Option<Box<Tracking>>,
     receipts: Option<Box<HeldReceipts>>,
+    pops: UnsentPops,
     /// For the blocking command that is about to start.
     permit: Option<Arc<dyn Permit>>,
     quantum: Quantum<'a>,
@@ -79,6 +81,7 @@ impl<'a> Dispatcher<'a> {
             redirection: Redirection::default(),
             tracking: None,
             receipts: None,
+            pops: UnsentPops::default(),
             permit: None,
             quantum: service.contenders.quantum(),
             rounds: Rounds::default(),
@@ -130,6 +133,10 @@ impl<'a> Dispatcher<'a> {
     #[inline]
     pub(super) fn receipts(&mut self) -> &mut Option<Box<HeldReceipts>> {
         &mut self.receipts
+    }
+
+    pub(super) fn pops(&mut self) -> &mut UnsentPops {
+        &mut self.pops
     }
 
     pub(super) fn set_permit(&mut self, permit: Option<Arc<dyn Permit>>) {
@@ -689,8 +696,17 @@ impl<'a> Dispatcher<'a> {
         if let Some(error) = self.admission_error(&task, input.phase()) {
             return Err(self.on_not_admitted(continuation, error));
         }
-        pipeline.add_task(task, &continuation);
+        self.add_task(pipeline, task, &continuation);
         Ok(continuation)
+    }
+
+    #[inline]
+    fn add_task(&mut self, pipeline: &mut Pipeline, task: Task, continuation: &Continuation) {
+        let may_pop = continuation.is_exchange() || matches!(continuation, Continuation::Block);
+        if may_pop && self.session.wants_reply() {
+            self.pops.on_task(pipeline.next_ticket(), &task);
+        }
+        pipeline.add_task(task, continuation);
     }
 
     fn block(&mut self, command: Arc<dyn Blocking>) -> Task {
@@ -913,6 +929,8 @@ impl<'a> Dispatcher<'a> {
             if (was_blocked || next.is_exchange())
                 && let Outcome::Reply(reply) = &mut answer.outcome
             {
+                self.pops
+                    .on_reply(ticket, reply, || self.session.client().details().bytes_out);
                 if let Some(receipt) = reply.take_receipt() {
                     let new = || HeldReceipts::new(&self.service.receipts);
                     self.receipts.get_or_insert_with(new).hold(ticket, receipt);
@@ -935,12 +953,22 @@ impl<'a> Dispatcher<'a> {
             if was_blocked {
                 trace.restart(self.now);
             }
-            if error.is_none() || was_blocked {
+            if was_blocked || error.is_none_or(|error| is_result(error, at)) {
                 self.last_progress = self.now;
             }
             trace.finish(self.service, self.session.client(), self.now, error, true);
         }
     }
+}
+
+/// Whether the error is the result of a write that was committed, which a slow disk may have delayed.
+fn is_result(error: &Error, at: Stamp) -> bool {
+    use Code::{Busy, ClusterDown, ReadOnly, TryAgain, UnknownResult};
+    at != Stamp::default()
+        && !matches!(
+            error.code,
+            Busy | ClusterDown | ReadOnly | TryAgain | UnknownResult
+        )
 }
 
 pub(super) fn linearizable(mode: ReadMode) -> ReadMode {

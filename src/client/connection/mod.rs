@@ -39,6 +39,7 @@ mod slots;
 mod subscriber;
 mod tracking;
 mod transaction;
+mod unsent_pops;
 mod window;
 mod writer;
 
@@ -131,6 +132,7 @@ pub(super) async fn serve_stream<S: AsyncRead + AsyncWrite + Unpin>(
         }
     };
     connection.settle_receipts(false).await;
+    connection.return_pops().await;
     connection.discard_messages().await;
     if let Err(error) = ended {
         tracing::debug!(client = registered.client().id, %error, "connection ended");
@@ -219,6 +221,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             self.release_admission();
             let replies = self.write_ready().await?;
             self.supervise_receipts();
+            self.supervise_pops();
             self.update_budget();
             // A spent quantum may have left complete requests in the buffer, which come before the next read.
             let has_yielded = self.dispatcher.quantum().yield_if_spent().await;
@@ -243,6 +246,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 // Closing waits for the client, and an invalidation that was redirected here meanwhile would be lost.
                 self.service.clients.remove(self.dispatcher.session().client().id);
                 self.settle_receipts(true).await;
+                self.settle_pops().await;
                 return self.input.close(&mut self.stream).await;
             }
             if self.service.node.piece_bytes().is_some() {

@@ -123,6 +123,12 @@ impl Pipeline {
         while self.try_receive().is_some() {}
     }
 
+    /// Takes the replies that have yet to arrive, once the connection has ended.
+    pub(super) fn take_inbox(&mut self) -> mpsc::UnboundedReceiver<Answer> {
+        // Bounded, because it has no sender.
+        std::mem::replace(&mut self.inbox, mpsc::unbounded_channel().1)
+    }
+
     /// Whether a complete request is a write that was executed, or whose outcome is unknown.
     pub(super) fn may_have_written(&self) -> bool {
         self.slots.iter().any(|slot| {

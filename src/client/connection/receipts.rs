@@ -16,14 +16,14 @@ use crate::kv::REDELIVER_AFTER_MS;
 use crate::net::SendQueue;
 
 /// The bounds of the interval between two polls. It grows while nothing is acknowledged.
-const POLL_MIN: Duration = Duration::from_millis(10);
+pub(super) const POLL_MIN: Duration = Duration::from_millis(10);
 const POLL_MAX: Duration = Duration::from_millis(250);
 
 /// The replies to a client whose host acknowledges nothing for this long count as lost, unless its buffer is full.
 const SILENCE_MAX: Duration = Duration::from_millis(REDELIVER_AFTER_MS);
 
 /// How long a connection that has failed, or whose node is stopping, waits for its last acknowledgements.
-const CLOSING_MAX: Duration = Duration::from_millis(500);
+pub(super) const CLOSING_MAX: Duration = Duration::from_millis(500);
 
 /// The unsettled receipts of one connection. Dropping it returns their elements.
 pub(super) struct HeldReceipts {

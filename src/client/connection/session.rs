@@ -110,6 +110,11 @@ impl Session {
         }
     }
 
+    /// The opposite of what [`Session::is_silent`] returns next.
+    pub(crate) fn wants_reply(&self) -> bool {
+        self.replies == Replies::On
+    }
+
     /// Executes a connection command. For QUIT, the caller closes the connection.
     pub(crate) fn perform(&mut self, action: ConnectionAction, service: &Service) -> Response {
         let reply = match action {

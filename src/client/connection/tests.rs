@@ -388,16 +388,16 @@ async fn requests_queued_behind_slow_ones_time_out() {
     let fake = Fake::start(options, Duration::from_millis(1200));
     // The node is slow, and does what it is asked.
     assert_eq!(
-        fake.talk("SET a x\nGET a\nSET a x\n").await,
-        "+OK\r\n+x\r\n+OK\r\n"
+        fake.talk("SET a x\nGET a\nINCR a\nGET a\n").await,
+        "+OK\r\n+x\r\n-ERR value is not an integer or out of range\r\n+x\r\n"
     );
     let output = fake
-        .talk("INCR a\nGET a\nSET a 2\nMULTI\nGET a\nEXEC\nEXEC\n")
+        .talk("LLEN a\nSET a 2\nGET a\nMULTI\nGET a\nEXEC\nEXEC\n")
         .await;
     let late = "-TRYAGAIN the requests before this one took longer than limits.request_timeout; nothing was done, try \
                 again\r\n";
     let rest = format!("{late}{late}+OK\r\n+QUEUED\r\n{late}-ERR EXEC without MULTI\r\n");
-    let error = "-ERR value is not an integer or out of range\r\n";
+    let error = "-WRONGTYPE Operation against a key holding the wrong kind of value\r\n";
     assert_eq!(output, format!("{error}{rest}"));
 }
 

@@ -138,7 +138,7 @@ async fn drive(
                         Outcome::Reply(store.db(db).read_within(&read, &User::ANONYMOUS, NOW_MS, budget))
                     }
                 },
-                Task::Unblock { .. } => Outcome::Reply(Reply::Integer(0)),
+                Task::Unblock { .. } | Task::Return(_) => Outcome::Reply(Reply::Integer(0)),
                 Task::Base(operation) => outcome(&mut store, &feeds, DbIndex::ZERO, *operation),
                 Task::Listing(_, db, mode) => outcome(&mut store, &feeds, db, Operation::View(mode)),
                 Task::InDatabase(db, operation) => outcome(&mut store, &feeds, db, *operation),

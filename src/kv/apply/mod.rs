@@ -12,6 +12,7 @@ pub(super) mod impact;
 pub(super) mod mutation;
 pub(super) mod pace;
 pub(super) mod read;
+mod returns;
 mod rollback;
 pub(super) mod scripts;
 mod serve;

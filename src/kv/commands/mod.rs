@@ -33,6 +33,7 @@ mod prelude;
 pub(super) mod pubsub;
 pub(super) mod redelivery;
 pub(super) mod reservations;
+mod returns;
 pub(super) mod routing;
 pub(super) mod scripts;
 pub(super) mod serving;
@@ -120,7 +121,7 @@ families! {
     "scripting": SCRIPTS in scripts,
     "scripting": FUNCTIONS in functions,
     "pubsub": PUBSUB in pubsub,
-    ; cache, collections::tables, generic::describe, offers, redelivery, reservations, shard, users, waiters
+    ; cache, collections::tables, generic::describe, offers, redelivery, reservations, returns, shard, users, waiters
 }
 
 impl Statement {

@@ -30,6 +30,7 @@ impl Task {
             | Task::Listing(..)
             | Task::Script(..)
             | Task::InDatabase(..)
+            | Task::Return(_)
             | Task::SyncTime
             | Task::Rescue(_)
             | Task::Split(_)

@@ -36,6 +36,8 @@ pub(crate) enum Task {
         client: u64,
         error: Option<Error>,
     },
+    /// The writes that undo pops whose replies were never sent, oldest pop first. The node retries them itself.
+    Return(Vec<Write>),
     /// `RAFT SYNCTIME`. Forwarded to the leader.
     SyncTime,
     /// For `WAIT`: how many followers have this index. Forwarded to the leader.
@@ -115,7 +117,7 @@ impl Task {
             }
             Task::Base(operation) | Task::InDatabase(_, operation) => operation.waits(),
             Task::Block { .. } | Task::Listing(..) => true,
-            Task::Unblock { .. } => false,
+            Task::Unblock { .. } | Task::Return(_) => false,
         }
     }
 

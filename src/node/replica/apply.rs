@@ -224,6 +224,11 @@ impl<C> Replica<C> {
         self.divergence.on_applied(index, self.cx.store.hash());
         self.admission.on_applied(index);
         let own = own.and_then(|position| self.own_writes.on_applied(&self.cx, &self.stages, position));
+        if let Some(reply) = &reply {
+            self.own_writes
+                .returns
+                .on_applied(&mut self.cx, entry.id, entry.tag, reply);
+        }
         let caller = self.router.on_applied(entry.id, host);
         let own = own.or_else(|| self.blocked_caller(entry.mutation()));
         if let Some((origin, reply)) = own.map(Origin::Local).or(caller).zip(reply) {

@@ -122,6 +122,12 @@ impl<C> Replica<C> {
             }
             Task::Replication(index) => self.submit_to_leader(&PeerRequest::Replication(index), local, host),
             Task::Applied(index) => local.reply(self.applied_by.report(&mut self.cx, index, host)),
+            Task::Return(undos) => {
+                undos
+                    .into_iter()
+                    .for_each(|undo| self.own_writes.returns.push(&mut self.cx, undo));
+                local.reply(Reply::Ok);
+            }
             Task::SyncTime => self.submit_to_leader(&PeerRequest::SyncTime, local, host),
             Task::Rescue(request) => local.reply_with(self.rescue(request)),
             Task::Split(step) => self.split(*step, local, host),

@@ -61,6 +61,11 @@ impl<C> Replica<C> {
     pub(super) fn advance_writes(&mut self, host: &mut impl Host<CallId = C>) {
         self.advance_queue(host);
         self.own_writes.advance(&mut self.cx, self.router.waiters(), host);
+        if !self.own_writes.returns.is_idle() {
+            for (write, local) in self.own_writes.returns.next_round(&self.cx) {
+                self.write(write, WriteKind::Logged, local, host);
+            }
+        }
         while let Some(pending) = self.own_writes.pop_direct(&self.cx) {
             self.write_directly(pending.write, pending.deadline, pending.local, host);
         }

@@ -2,6 +2,7 @@
 
 use super::scripts::{call, cluster, command, eval, submit};
 use super::*;
+use crate::node::AnyOperation;
 
 /// Node 1 leads, and requests wait for disks as they do by default.
 fn patient(nodes: u64) -> World {
@@ -51,10 +52,10 @@ fn reads_continue_and_a_blocking_pop_outlasts_its_own_timeout() {
     for id in [1, 2] {
         let mut world = patient(3);
         call(&mut world, 1, command(&["RPUSH", "backlog", "job"]));
-        let idle = submit(&mut world, id, command(&["BRPOP", "empty", "2"]));
+        let idle = submit(&mut world, id, command(&["BRPOP", "empty", "2"]).blocking(1));
         world.pass(100);
         world.paused_disks = vec![1, 2, 3];
-        let busy = submit(&mut world, id, command(&["BRPOP", "backlog", "2"]));
+        let busy = submit(&mut world, id, command(&["BRPOP", "backlog", "2"]).blocking(2));
         let _push = submit(&mut world, 3, command(&["RPUSH", "empty", "job"]));
         for _ in 0..10 {
             world.pass(1000);
@@ -121,4 +122,93 @@ fn reads_continue_when_expiry_has_filled_the_disks() {
         assert!(world.machine(1).is_leader());
         (1..=3).for_each(|id| assert_eq!(world.reply(id, get("k")), value("v")));
     }
+}
+
+/// Three nodes with a fixed request timeout, the list `q` and the sorted set `z`.
+fn with_queues() -> World {
+    let mut world = cluster(|_| {});
+    call(&mut world, 1, command(&["RPUSH", "q", "a", "b", "c", "d"]));
+    call(
+        &mut world,
+        1,
+        command(&["ZADD", "z", "-inf", "a", "0.1", "b", "1e100", "c"]),
+    );
+    world
+}
+
+fn queues(world: &mut World) -> [Reply; 2] {
+    [
+        &["LRANGE", "q", "0", "-1"][..],
+        &["ZRANGE", "z", "0", "-1", "WITHSCORES"],
+    ]
+    .map(|args| call(world, 1, command(args)))
+}
+
+/// Lets the request time out twice. The two entries are in different batches.
+fn abandon(world: &mut World, id: u64, request: &str) {
+    world.paused_disks = vec![1, 2, 3];
+    for client in 0..2 {
+        let _unknown = submit(
+            world,
+            id,
+            command(&request.split(' ').collect::<Vec<_>>()).blocking(client),
+        );
+        world.pass(100);
+    }
+    world.pass(4200);
+    assert!(world.machine(id).is_idle());
+    world.paused_disks.clear();
+}
+
+#[test]
+fn pops_that_commit_after_their_timeout_return_in_order() {
+    let pops = [
+        "LPOP q",
+        "RPOP q 3",
+        "LMPOP 2 none q LEFT COUNT 2",
+        "BRPOP q 1",
+        "ZPOPMIN z",
+        "ZPOPMAX z 2",
+        "ZMPOP 1 z MIN",
+        "BZPOPMIN z 0",
+    ];
+    for id in [1, 2] {
+        let mut world = with_queues();
+        let before = queues(&mut world);
+        for pop in pops {
+            let returned = world.machine(3).cx.store.redelivery_counts().redelivered;
+            abandon(&mut world, id, pop);
+            world.pass(200);
+            assert_eq!(queues(&mut world), before, "{pop} on node {id}");
+            assert!(world.machine(3).cx.store.redelivery_counts().redelivered > returned);
+        }
+    }
+}
+
+#[test]
+fn a_return_that_times_out_takes_effect_once() {
+    let mut world = with_queues();
+    let before = queues(&mut world);
+    abandon(&mut world, 2, "LPOP q");
+    world.holds_calls = true;
+    world.pass(5000);
+    assert_ne!(queues(&mut world), before);
+    (world.holds_calls, world.paused_disks) = (false, vec![1, 2, 3]);
+    world.pass(9000);
+    world.paused_disks.clear();
+    world.pass(500);
+    assert_eq!(queues(&mut world), before);
+}
+
+#[test]
+fn an_element_that_is_recorded_elsewhere_is_not_doubled() {
+    let mut world = with_queues();
+    let before = queues(&mut world);
+    call(&mut world, 1, AnyOperation::set_redeliver_keys("q".into()));
+    abandon(&mut world, 2, "LPOP q");
+    world.pass(10_000);
+    assert_eq!(queues(&mut world), before);
+    abandon(&mut world, 2, "BRPOPLPUSH q taken 0");
+    world.pass(500);
+    assert_eq!(call(&mut world, 1, command(&["LLEN", "q"])), Reply::Integer(2));
 }

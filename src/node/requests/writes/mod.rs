@@ -31,6 +31,7 @@ mod message;
 mod outbound;
 mod own;
 mod parked;
+mod returns;
 
 pub use inbound::InboundStreams;
 pub use message::{Header, StreamRequest, StreamResponse, WriteKind};

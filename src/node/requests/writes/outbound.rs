@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 
 use super::message::{Header, StreamId, StreamResponse, WriteKind};
+use super::returns::{Abandoned, Returns};
 use crate::kv::{Code, Reply, Write};
 use crate::node::api::{Answers, Stamp};
 use crate::node::cluster::{Forward, check_size, lower_for};
@@ -446,12 +447,29 @@ impl Outbound {
     }
 
     /// Fails the writes whose deadline is at most `until`.
-    pub fn time_out(&mut self, cx: &Context, until: Ticks, host: &mut impl Host) {
+    pub fn time_out(&mut self, cx: &Context, until: Ticks, returns: &mut Returns, host: &mut impl Host) {
         self.encoding.take_if(|encoding| encoding.deadline <= until);
         while self.first().is_some_and(|first| first.deadline <= until)
             && let Some(attempt) = self.attempts.pop_front()
         {
             host.cancel(attempt.number);
+            let index = match attempt.state {
+                State::Appended(index) => Some(index),
+                _ => None,
+            };
+            let is_forwarded = attempt.state == State::Sent && self.leader != cx.raft.id();
+            if (is_forwarded || index.is_some()) && attempt.pending.write.is_pop() {
+                let (write, term, position) = (attempt.pending.write, self.term, attempt.pending.position);
+                returns.watch(
+                    cx,
+                    Abandoned {
+                        write,
+                        term,
+                        position,
+                        index,
+                    },
+                );
+            }
             attempt.pending.local.reply(match attempt.state {
                 State::Returned => never_sent(cx),
                 State::Unlogged => unconfirmed(),

@@ -7,6 +7,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::message::{StreamId, StreamResponse, WriteKind};
 use super::outbound::{Outbound, Pending};
+use super::returns::Returns;
 use super::{ParkedWrites, Proposal, Proposer};
 use crate::kv::{Code, FeatureLevel, OriginTag, Reply, Write};
 use crate::node::api::{Answers, Stage, Stages};
@@ -53,13 +54,16 @@ pub struct OwnWrites {
     acknowledged: Index,
     /// Keeps these writes until they are complete, so that a worker thread frees them.
     oversized: Vec<Arc<Write>>,
+    pub returns: Returns,
 }
 
 impl OwnWrites {
     pub fn new(cx: &Context) -> OwnWrites {
         let identity = [cx.raft.id().0, cx.raft.seed(), cx.now.wall_ms];
+        let sender = xxh3_64(identity.map(u64::to_le_bytes).as_flattened());
         OwnWrites {
-            sender: xxh3_64(identity.map(u64::to_le_bytes).as_flattened()),
+            sender,
+            returns: Returns::new(sender),
             next_position: 0,
             last_deadline: Ticks(0),
             mode: Mode::Tentative,
@@ -392,7 +396,7 @@ impl OwnWrites {
             host.run_script(Box::new(move || drop(write)));
         }
         if let Some(stream) = &mut self.stream {
-            stream.time_out(cx, cx.overdue(), host);
+            stream.time_out(cx, cx.overdue(), &mut self.returns, host);
             stream.close_if_due(cx, host);
         }
         if let Some(ended) = self.stream.take_if(|stream| stream.has_ended(cx, self.applied)) {
@@ -436,7 +440,7 @@ impl OwnWrites {
 
     pub fn stop(&mut self, cx: &Context, host: &mut impl Host) {
         if let Some(mut stream) = self.stream.take() {
-            stream.time_out(cx, Ticks(u64::MAX), host);
+            stream.time_out(cx, Ticks(u64::MAX), &mut self.returns, host);
         }
         self.fail_parked(Ticks(u64::MAX), || never_sent(cx));
     }
