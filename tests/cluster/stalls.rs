@@ -1,47 +1,129 @@
-//! What may hold a real process up. For a disk that hangs, strace holds the thread that writes the log in its system
-//! call.
+//! What may hold a real process up.
 
 use std::fs;
-use std::process::{Command, Stdio};
+use std::io::{self, Write};
+use std::net::{Shutdown, TcpStream};
+use std::time::{Duration, Instant};
 
+use support::client::Reply;
 use support::cluster::Cluster;
-use support::process::KillOnDrop;
-use support::tools::skip;
-use support::wait::{SOON, wait_for};
+use support::disk::PausedDisk;
+use support::wait::{SOON, let_pass, wait_for};
 use support::workload::{Writers, meanwhile};
 
 use crate::membership::wait_for_page;
 
-/// The value dropped, the disk goes on.
-struct HungDisk(KillOnDrop);
+fn pause_all(cluster: &Cluster) -> Option<Vec<PausedDisk>> {
+    cluster
+        .ids()
+        .iter()
+        .map(|id| PausedDisk::of(cluster.pid(*id)))
+        .collect()
+}
 
-impl HungDisk {
-    /// The node's next write to its log does not end. `None` where there is no strace, or it may not do that.
-    fn of(pid: u32) -> Option<HungDisk> {
-        const WRITES: &str = "pwrite64,pwritev,pwritev2,fdatasync,fsync";
-        let thread = thread_named(pid, "disk");
-        let strace = Command::new("strace")
-            .args(["-qq", "-o", "/dev/null", "-p", &thread])
-            .args(["-e", &format!("trace={WRITES}")])
-            .args(["-e", &format!("inject={WRITES}:delay_enter=600s")])
-            .stderr(Stdio::null())
-            .spawn();
-        let mut hung = HungDisk(KillOnDrop(strace.ok()?));
-        wait_for("strace", SOON, || {
-            let status = fs::read_to_string(format!("/proc/{pid}/task/{thread}/status")).unwrap();
-            let is_held = !status.contains("TracerPid:\t0\n");
-            (is_held || hung.0.0.try_wait().unwrap().is_some()).then_some(is_held)
-        })
-        .then_some(hung)
+/// Fills the list `q`, and returns it once it is on the node's disk.
+fn fill_queue(cluster: &Cluster) -> Reply {
+    wait_for("lists", SOON, || {
+        (cluster.call(1, "RPUSH q a b c") == Reply::Integer(3)).then_some(())
+    });
+    cluster.call(1, "LRANGE q 0 -1")
+}
+
+#[test]
+fn writes_wait_for_paused_disks_and_reads_continue() {
+    let cluster = Cluster::builder(3).steady().start();
+    let (queue, leader) = (fill_queue(&cluster), cluster.leader());
+    let Some(paused) = pause_all(&cluster) else { return };
+    let mut writers = Vec::new();
+    for id in [1, 2, 3, 1, 2, 3] {
+        let mut writer = cluster.client(id);
+        writer.send("SET k v").unwrap();
+        writers.push(writer);
+        let_pass(Duration::from_secs(1));
+        assert_eq!(cluster.call(id, "LRANGE q 0 -1"), queue);
+    }
+    assert_eq!(cluster.leader(), leader);
+    drop(paused);
+    for mut writer in writers {
+        assert_eq!(writer.receive().unwrap(), Reply::ok());
     }
 }
 
-fn thread_named(pid: u32, name: &str) -> String {
-    let threads = fs::read_dir(format!("/proc/{pid}/task")).unwrap();
-    let mut threads = threads.map(|thread| thread.unwrap());
-    let is_named = |path: &std::path::Path| fs::read_to_string(path.join("comm")).unwrap().trim() == name;
-    let found = threads.find(|thread| is_named(&thread.path()));
-    found.unwrap().file_name().into_string().unwrap()
+#[test]
+fn an_explicit_timeout_applies_to_a_paused_disk_and_the_pop_returns() {
+    let cluster = Cluster::builder(1)
+        .set("limits", "request_timeout = \"4s\"")
+        .start();
+    let queue = fill_queue(&cluster);
+    let Some(paused) = pause_all(&cluster) else { return };
+    assert_eq!(cluster.call(1, "RPOP q 2").code(), Some("UNKNOWNRESULT"));
+    drop(paused);
+    await_return(&cluster, &queue);
+}
+
+fn await_return(cluster: &Cluster, queue: &Reply) {
+    // This follows the pops in the log.
+    assert_eq!(cluster.call(1, "SET k v"), Reply::ok());
+    wait_for("the elements to return", SOON, || {
+        (cluster.call(1, "LRANGE q 0 -1") == *queue).then_some(())
+    });
+}
+
+#[test]
+fn a_pop_returns_if_its_client_leaves_before_the_reply() {
+    let cluster = Cluster::start(1);
+    let queue = fill_queue(&cluster);
+    for pops in ["LPOP q\nLPOP q", "BRPOP q 0"] {
+        for is_killed in [false, true] {
+            let Some(paused) = pause_all(&cluster) else { return };
+            let mut client = cluster.client(1);
+            let Reply::Integer(id) = client.call(&format!("CLIENT ID\n{pops}")).unwrap() else {
+                panic!("no ID")
+            };
+            match is_killed {
+                true => assert_eq!(
+                    cluster.call(1, &format!("CLIENT KILL ID {id}")),
+                    Reply::Integer(1)
+                ),
+                false => drop(client),
+            }
+            assert_eq!(cluster.call(1, "LLEN q"), Reply::Integer(3));
+            drop(paused);
+            await_return(&cluster, &queue);
+        }
+    }
+}
+
+#[test]
+fn a_pop_stays_if_its_client_closes_only_its_sending_half_or_wants_no_reply() {
+    let cluster = Cluster::start(1);
+    fill_queue(&cluster);
+    let Some(paused) = pause_all(&cluster) else { return };
+    let mut reader = TcpStream::connect(cluster.client_address(1)).unwrap();
+    reader.write_all(b"LPOP q\n").unwrap();
+    reader.shutdown(Shutdown::Write).unwrap();
+    cluster.client(1).call("PING\nCLIENT REPLY OFF\nRPOP q").unwrap();
+    drop(paused);
+    assert_eq!(io::read_to_string(reader).unwrap(), "+a\r\n");
+    let_pass(Duration::from_secs(1));
+    assert_eq!(cluster.call(1, "SET k v"), Reply::ok());
+    assert_eq!(cluster.call(1, "LRANGE q 0 -1").into_texts(), ["b"]);
+}
+
+#[test]
+fn no_write_waits_for_the_sync_of_the_end_mark() {
+    let cluster = Cluster::start(1);
+    fill_queue(&cluster);
+    let mark = cluster.data_folder(1).join("log/end-mark.tmp");
+    let Some(_paused) = PausedDisk::for_file(cluster.pid(1), &mark) else {
+        return;
+    };
+    // The mark is synced every two seconds.
+    let end = Instant::now() + Duration::from_secs(3);
+    while Instant::now() < end {
+        assert_eq!(cluster.call(1, "SET k v"), Reply::ok());
+        let_pass(Duration::from_millis(100));
+    }
 }
 
 /// The others do not wait for it, and it says what is wrong; when the disk goes on it follows.
@@ -50,8 +132,7 @@ fn trap_3_28_a_leader_whose_disk_hangs_is_replaced() {
     let cluster = Cluster::start(3);
     let leader = cluster.leader();
     let others = cluster.ids_without(leader);
-    let Some(hung) = HungDisk::of(cluster.pid(leader)) else {
-        skip("strace is not installed, or may not attach to a thread");
+    let Some(hung) = PausedDisk::of(cluster.pid(leader)) else {
         return;
     };
     let addresses: Vec<_> = others.iter().map(|id| cluster.client_address(*id)).collect();

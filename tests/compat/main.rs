@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing)]
 
 mod caching;
+mod disk_pause;
 mod matrix;
 mod peers;
 mod shards;

@@ -27,6 +27,8 @@ use crate::simulator::world::Theme;
 pub struct Setup {
     pub election_timeout_ms: u64,
     pub request_timeout_ms: u64,
+    /// What slow disks may add to that, or 0 as with an explicit timeout.
+    pub disk_wait_ms: u64,
     pub max_pending: usize,
     pub max_memory_bytes: u64,
     /// The least `limits.max_resident_memory` of any node, or 0.
@@ -83,6 +85,7 @@ impl Setup {
             resident_limit_bytes: 0,
             slots: "",
             execution_limits: None,
+            disk_wait_ms: 0,
             election_timeout_ms: [200, 500, 1000][rng.below(3) as usize],
             request_timeout_ms: [1000, 4000][rng.below(2) as usize],
             max_pending: [5, 10_000, 10_000][rng.below(3) as usize],
@@ -553,6 +556,7 @@ impl Node {
         // Most nodes take snapshots often, whatever the size of the state.
         settings.fixed_snapshot_interval = !self.id.is_multiple_of(3);
         settings.execution_limits = setup.execution_limits;
+        settings.disk_wait_ms = setup.disk_wait_ms;
         settings.set_slots(setup.slots);
         settings.priority = self.priority;
         settings

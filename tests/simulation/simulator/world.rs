@@ -27,6 +27,7 @@ use support::linearizable::Outcome;
 
 mod cache;
 mod deadlines;
+mod disk_pause;
 mod faults;
 mod feeds;
 mod fields;
@@ -309,6 +310,7 @@ impl World {
                 .apply_written_bytes()
                 .unwrap_or(twists.apply_written_bytes()),
             max_feature_level: pinned_level(seed),
+            disk_wait_ms: disk_pause::wait_ms(seed),
             ..Setup::any(theme, &mut rng)
         };
         setup.max_pending = setup.max_pending.max(readiness.min_pending());
@@ -1359,7 +1361,8 @@ impl World {
     /// the node's time in addition to the request timeout.
     fn longest_request_us(&self, id: u64, paused_us: u64, wait_ms: u64) -> u64 {
         let stall_ms = self.setup.execution_limits.map_or(0, |(_, ms)| 3 * ms);
-        let timeout_us = (self.setup.request_timeout_ms + stall_ms + wait_ms) * MS;
+        let timeout_us =
+            (self.setup.request_timeout_ms + stall_ms.max(self.setup.disk_wait_ms) + wait_ms) * MS;
         let timeout_us = node::slowest_us(timeout_us, self.setup.drift_max_ppm);
         timeout_us * 11 / 10 + 500 * MS + self.nodes[&id].paused_us.saturating_sub(paused_us)
     }
@@ -1587,6 +1590,7 @@ impl World {
         let (jobs, deliveries) = (self.check_jobs(), self.check_groups());
         let (checked_waits, undecided) = self.check_histories();
         let due_reads = self.check_deadlines();
+        self.check_disk_pause();
         self.check_readiness();
         self.clients.give_up(self.now);
         let mut history = std::mem::take(&mut self.clients.history);

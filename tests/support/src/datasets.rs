@@ -95,7 +95,7 @@ impl Product {
 
 /// A server on a private address, which saves only on request. Killed on drop.
 pub struct Server {
-    _process: KillOnDrop,
+    process: KillOnDrop,
     host: Host,
     directory: TempDir,
 }
@@ -104,6 +104,11 @@ impl Server {
     /// Starts a server with these further arguments, and waits until it has loaded its data. See [`Product::program`].
     pub fn start(product: Product, arguments: &[&str]) -> Option<Server> {
         Server::start_with(product, "", arguments)
+    }
+
+    /// The ID of its process.
+    pub fn pid(&self) -> u32 {
+        self.process.0.id()
     }
 
     /// Starts a Sentinel with this configuration.
@@ -142,7 +147,7 @@ impl Server {
             (!matches!(reply, Reply::Line(b'-', text) if text.starts_with(b"LOADING"))).then_some(())
         });
         Some(Server {
-            _process: process,
+            process,
             host,
             directory,
         })

@@ -4,7 +4,7 @@
 //!
 //! | To | Use |
 //! | --- | --- |
-//! | Run real nodes and inject faults | [`cluster`], [`proxy`], [`process`] |
+//! | Run real nodes and inject faults | [`cluster`], [`proxy`], [`disk`], [`process`] |
 //! | Talk to a node | [`client`] (line protocol), [`resp`], [`transcript`] |
 //! | Run Redis or Valkey, fill it, and compare two servers | [`datasets`] |
 //! | Run stock client libraries | [`scripts`] |
@@ -24,6 +24,7 @@ pub mod client;
 pub mod cluster;
 pub mod collection_commands;
 pub mod datasets;
+pub mod disk;
 pub mod history;
 pub mod linearizable;
 pub mod process;

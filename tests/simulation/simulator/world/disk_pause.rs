@@ -1,0 +1,109 @@
+//! Pauses the disks of all members, or of all followers, on a cluster that has recovered from its faults.
+//!
+//! The pause outlasts the request timeout and the disk stall timeout, and each member has a pop in flight. The leader
+//! must stay, and reads must continue. If requests wait for disks, no pop may time out. Otherwise its element returns.
+
+use raftline::base::rng::Rng;
+use raftline::kv::{Code, FeatureLevel, Reply};
+use raftline::node::{AnyOperation, ReadMode};
+
+use super::{MS, Mark, World};
+use crate::simulator::network::STALL_MAX_US;
+
+/// Shorter than in production, so that the hangs among the faults can exceed it.
+const WAIT_MS: u64 = 8000;
+
+/// Half of the runs wait for disks.
+pub(super) fn wait_ms(seed: u64) -> u64 {
+    Rng::new(seed ^ u64::from_le_bytes(*b"diskwait")).below(2) * WAIT_MS
+}
+
+fn command(line: &str) -> AnyOperation {
+    AnyOperation::parse(&line.split(' ').collect::<Vec<_>>(), ReadMode::Quorum).expect("a valid command")
+}
+
+impl World {
+    /// Runs the scenario in some runs.
+    pub(super) fn check_disk_pause(&mut self) {
+        let mut rng = Rng::new(self.seed ^ u64::from_le_bytes(*b"diskhang"));
+        let members = self.members();
+        // The list could be evicted, and a preferred voter could take over.
+        let is_plain = self.setup.max_memory_bytes + self.setup.resident_limit_bytes == 0
+            && self.nodes.values().all(|node| node.priority == 0);
+        if !rng.one_in(2) || !is_plain || self.readers.store().level() < FeatureLevel::V6 {
+            return;
+        }
+        (self.network.may_stall, self.network.style.is_tcp) = (false, true);
+        self.run_until(self.now + STALL_MAX_US);
+        self.agree();
+        let push = format!("RPUSH paused{}", " job".repeat(members.len()));
+        if let Some(leader) = self.newest_leader()
+            && let Some(Reply::Integer(jobs)) = self.reply_from(leader, &push)
+        {
+            let mut paused = members;
+            if rng.one_in(2) {
+                paused.retain(|id| *id != leader);
+            }
+            let popped = self.pop_during_pause(leader, &paused);
+            let left = self.reply_from(leader, "LLEN paused");
+            assert!(
+                left == Some(Reply::Integer(jobs - popped)),
+                "an unsent pop returns: {popped} of {jobs} jobs were received, and {left:?} are left"
+            );
+        }
+        self.agree();
+    }
+
+    /// Returns how many pops received a job.
+    fn pop_during_pause(&mut self, leader: u64, paused: &[u64]) -> i64 {
+        let pause_us = (self.setup.request_timeout_ms + 3000) * MS;
+        self.say(Mark::Fault, |_| {
+            format!("the disks of {paused:?} pause for {} ms", pause_us / MS)
+        });
+        for &id in paused {
+            let dues = self.node(id).disk.hang(2 * pause_us);
+            self.expect_disk(id, dues);
+        }
+        let pops: Vec<_> = self
+            .members()
+            .into_iter()
+            .map(|id| (id, self.submit(id, command("LPOP paused"))))
+            .collect();
+        self.run_until(self.now + pause_us);
+        assert!(
+            self.nodes[&leader].is_leader(),
+            "a leader yields only to better disks: node {leader} has stepped down"
+        );
+        let read = self.reply_from(leader, "LLEN paused");
+        // The pops can fill a small `max_pending`.
+        assert!(
+            matches!(read, Some(Reply::Integer(_))) || has_code(read.as_ref(), Code::Busy),
+            "reads outlast a disk pause: node {leader} replies {read:?}"
+        );
+        for &id in paused {
+            let now = self.now;
+            let dues = self.node(id).disk.hurry(now);
+            self.expect_disk(id, dues);
+        }
+        self.agree();
+        let mut popped = 0;
+        for (id, mut inbox) in pops {
+            let reply = self.await_job_reply(id, &mut inbox);
+            assert!(
+                self.setup.disk_wait_ms == 0 || !has_code(reply.as_ref(), Code::UnknownResult),
+                "writes outlast a disk pause: node {id} replies {reply:?}"
+            );
+            popped += i64::from(matches!(reply, Some(Reply::Value(_))));
+        }
+        popped
+    }
+
+    fn reply_from(&mut self, id: u64, line: &str) -> Option<Reply> {
+        let mut inbox = self.submit(id, command(line));
+        self.await_job_reply(id, &mut inbox)
+    }
+}
+
+fn has_code(reply: Option<&Reply>, code: Code) -> bool {
+    matches!(reply, Some(Reply::Error(error)) if error.code == code)
+}
