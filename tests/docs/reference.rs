@@ -110,7 +110,7 @@ fn configuration_defaults_and_ranges_match_the_parser() {
             let too_large = match default.trim_matches(['`', '"']).chars().last() {
                 _ if !default.contains('"') => "9999999999",
                 Some('s' | 'm' | 'h') => "\"9999d\"",
-                _ if key.ends_with("_time") => "\"9999d\"",
+                _ if key.contains("_time") => "\"9999d\"",
                 _ => "\"9999TiB\"",
             };
             let error = parse(&[(key, too_large)]).unwrap_err().to_string();
