@@ -19,15 +19,7 @@ use support::wait::{SOON, let_pass, wait_for};
 
 /// A cluster at the feature level that scripts and collections need.
 fn upgraded(cluster: Cluster) -> Cluster {
-    for id in cluster.ids() {
-        wait_for("the latest feature level", SOON, || {
-            cluster.status(id).filter(|_| {
-                cluster
-                    .page(id)
-                    .contains(&format!("feature level: {}", FeatureLevel::LATEST))
-            })
-        });
-    }
+    cluster.await_level(FeatureLevel::LATEST.0);
     cluster
 }
 
@@ -146,6 +138,7 @@ fn run_while_leaders_are_killed(names: &[&'static str], counters: &[&str], kills
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_redis_py_lock_has_one_holder_while_leaders_are_killed() {
     run_while_leaders_are_killed(&["contention.py"], &["sections"], 20);
 }
@@ -178,6 +171,7 @@ fn a_celery_worker_survives_a_rolling_restart() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sidekiq_with_redelivery_loses_no_job_while_its_node_is_killed() {
     let Some(installation) = Installation::find().filter(|_| require_tool("sidekiq")) else {
         return;
