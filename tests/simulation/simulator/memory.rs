@@ -7,6 +7,9 @@ const MEASURE_US: u64 = 10_000;
 /// Each measurement finds this part of the freed memory returned.
 const RETURNED_ONE_IN: u64 = 32;
 
+/// The accounts of memory that is not in use yet.
+pub const RESERVED: [&str; 2] = ["entries", "scripts"];
+
 pub struct Memory {
     limit_bytes: u64,
     overhead_bytes: u64,
@@ -31,11 +34,10 @@ impl Memory {
         }
         let periods = 1 + (now_us - self.due_us) / MEASURE_US;
         self.due_us = now_us + MEASURE_US;
-        // A reservation is not in use yet.
         let accounts = machine
             .memory_accounts()
             .into_iter()
-            .filter(|(name, _)| !["entries", "scripts"].contains(name));
+            .filter(|(name, _)| !RESERVED.contains(name));
         let used_bytes = self.overhead_bytes + accounts.map(|(_, bytes)| bytes).sum::<u64>();
         let freed_bytes = self.resident_bytes.saturating_sub(used_bytes);
         self.resident_bytes =

@@ -314,6 +314,7 @@ impl World {
             ..Setup::any(theme, &mut rng)
         };
         setup.max_pending = setup.max_pending.max(readiness.min_pending());
+        Cache::permit(seed, &mut setup);
         let cache = Cache::new(seed);
         setup.chunk_bytes = setup.chunk_bytes.max(cache.min_chunk_bytes());
         let has_level_3 = setup.max_feature_level != Some(2);
@@ -1589,6 +1590,7 @@ impl World {
         self.readers.check(&mut self.nodes, &members);
         let (jobs, deliveries) = (self.check_jobs(), self.check_groups());
         let (checked_waits, undecided) = self.check_histories();
+        let evicted_keys = evicted_keys + self.check_full_cache();
         let due_reads = self.check_deadlines();
         self.check_disk_pause();
         self.check_readiness();

@@ -1,14 +1,17 @@
 //! The cache workload: clients overfill a cache database under a small `max_memory`, or under unequal limits on
 //! resident memory. Long scripts stall the log meanwhile, and exceed a small execution budget.
 //!
-//! The other workloads check that their keys survive, and the state hash that all nodes evict the same ones.
+//! The other workloads check that their keys survive, and the state hash that all nodes evict the same ones. After the
+//! faults, the full cache must take every write, also a burst that has waited behind a script.
 
 use raftline::base::rng::Rng;
-use raftline::kv::Reply;
+use raftline::kv::{Code, FeatureLevel, Reply};
 use raftline::node::{Answer, AnyOperation, Outcome, ReadMode};
 use tokio::sync::mpsc::UnboundedReceiver;
 
-use super::{Event, MS, World};
+use super::{Event, MS, Mark, World};
+use crate::simulator::memory::RESERVED;
+use crate::simulator::node::Setup;
 
 /// No other workload uses this database.
 const DB: u16 = 6;
@@ -28,8 +31,22 @@ const FIRST_SEED: u64 = 1000;
 const FIRST_RESIDENT_SEED: u64 = 100_000;
 const RESIDENT_LIMIT_BYTES: u64 = 600_000;
 
-/// From this seed on, a dozen values fill that limit, so that short runs evict too.
+/// From this seed on, a dozen values fill that limit, so that short runs evict too. No setting rules out the cache
+/// or its burst.
 const FIRST_FILLING_SEED: u64 = 200_000;
+
+/// More values than fit in the margin that eviction keeps free.
+const BURST: usize = 8;
+/// The `max_pending` that admits them.
+const BURST_PENDING: usize = 100;
+
+/// The errors that a fault can explain.
+const TEMPORARY: [Code; 4] = [Code::Busy, Code::ClusterDown, Code::ReadOnly, Code::TryAgain];
+
+/// `SETRANGE` may store only half of the free memory, which can be less than the largest values here.
+const OVER_ALLOCATION: &str = "the result would exceed limits.max_resident_memory";
+/// It may always store this much.
+const ALWAYS_ALLOCATED_BYTES: u64 = 30_000;
 
 pub struct Cache {
     rng: Rng,
@@ -62,9 +79,24 @@ impl Cache {
         }
     }
 
+    /// Lifts the settings under which a run could not fill a cache.
+    pub fn permit(seed: u64, setup: &mut Setup) {
+        if seed >= FIRST_FILLING_SEED {
+            setup
+                .max_feature_level
+                .take_if(|level| *level < FeatureLevel::V4.0);
+            setup.max_pending = setup.max_pending.max(BURST_PENDING);
+        }
+    }
+
     /// The most that the cache may hold in the end, on the node with the highest limit.
     fn max_bytes(&self) -> u64 {
         MAX_MEMORY_BYTES.max(self.resident_limit_bytes / 2 * 3)
+    }
+
+    /// The size of the values that must not be rejected.
+    fn certain_bytes(&self) -> u64 {
+        self.value_bytes.min(ALWAYS_ALLOCATED_BYTES)
     }
 
     /// A simulated disk drops a transfer at one chunk in fifty, so a snapshot must have fewer.
@@ -77,6 +109,14 @@ impl Cache {
     }
 }
 
+fn write(key: &str, bytes: u64, has_ttl: bool) -> AnyOperation {
+    let offset = (bytes - 1).to_string();
+    let steps: [&[&str]; 2] = [&["SETRANGE", key, &offset, "x"], &["EXPIRE", key, "999999999"]];
+    AnyOperation::transaction(&steps[..1 + usize::from(has_ttl)])
+        .and_then(|operation| operation.in_database(DB))
+        .expect("valid commands")
+}
+
 fn has_succeeded(inbox: &mut UnboundedReceiver<Answer>) -> bool {
     inbox
         .try_recv()
@@ -84,10 +124,14 @@ fn has_succeeded(inbox: &mut UnboundedReceiver<Answer>) -> bool {
 }
 
 impl World {
+    fn has_cache(&self) -> bool {
+        // The readiness scenario writes more than the limit.
+        self.cache.is_used && self.readiness.apply_written_bytes().is_none()
+    }
+
     /// Call it before the nodes start.
     pub(super) fn begin_cache(&mut self) {
-        // The readiness scenario writes more than the limit.
-        if self.cache.is_used && self.readiness.apply_written_bytes().is_none() {
+        if self.has_cache() {
             match self.cache.resident_limit_bytes {
                 0 => self.setup.max_memory_bytes = MAX_MEMORY_BYTES,
                 bytes => self.setup.resident_limit_bytes = bytes,
@@ -118,13 +162,14 @@ impl World {
         } else if self.cache.rng.one_in(40) {
             self.submit_long_script(id);
         } else {
-            let [key, offset] =
-                [self.cache.writes.len() as u64, self.cache.value_bytes - 1].map(|number| number.to_string());
-            let steps: [&[&str]; 2] = [&["SETRANGE", &key, &offset, "x"], &["EXPIRE", &key, "999999999"]];
-            let operation = AnyOperation::transaction(&steps[..1 + usize::from(has_ttl)])
-                .and_then(|operation| operation.in_database(DB))
-                .expect("valid commands");
-            let inbox = self.submit(id, operation);
+            let inbox = self.submit(
+                id,
+                write(
+                    &self.cache.writes.len().to_string(),
+                    self.cache.value_bytes,
+                    has_ttl,
+                ),
+            );
             self.cache.writes.push(inbox);
             if self.cache.resident_limit_bytes > 0 {
                 // Its node tells the others of this read.
@@ -167,12 +212,96 @@ impl World {
             "cache: {} keys exceed the limit",
             keys.len()
         );
-        let written = self
-            .cache
-            .writes
-            .iter_mut()
-            .map(has_succeeded)
-            .filter(|is_written| *is_written);
-        written.count().saturating_sub(keys.len())
+        let mut written: usize = 0;
+        for (key, inbox) in self.cache.writes.iter_mut().enumerate() {
+            match inbox.try_recv().map(|answer| answer.outcome) {
+                Ok(Outcome::Reply(Reply::List(_))) => written += 1,
+                Ok(Outcome::Reply(Reply::Error(error))) if error.code != Code::UnknownResult => {
+                    assert!(
+                        TEMPORARY.contains(&error.code) || error.text.starts_with(OVER_ALLOCATION),
+                        "a cache makes space: write {key} got {error}"
+                    );
+                    assert!(
+                        !keys.contains(&Reply::Value(key.to_string().into())),
+                        "a rejected write has no effect: key {key} exists after {error}"
+                    );
+                }
+                // Its node has crashed, or has not learned the outcome.
+                _ => {}
+            }
+        }
+        written.saturating_sub(keys.len())
+    }
+
+    /// Fills the cache of a cluster that has settled, and then sends a burst behind a script. Returns how many of the
+    /// keys that filled it were evicted.
+    pub(super) fn check_full_cache(&mut self) -> usize {
+        if !self.has_cache() || self.readers.store().level() < FeatureLevel::V4 {
+            return 0;
+        }
+        self.stabilize_network();
+        self.agree();
+        // The faults may have defeated every earlier attempt.
+        let (id, bytes) = (self.any_member(), self.cache.certain_bytes());
+        let mut inbox = self.submit(id, AnyOperation::set_cache_database(DB));
+        assert_eq!(self.await_job_reply(id, &mut inbox), Some(Reply::Ok));
+        self.say(Mark::World, |_| "the cache is filled".into());
+        let count = (self.cache.max_bytes() / bytes) as usize;
+        for n in 0..count {
+            let id = self.any_member();
+            let inbox = self.submit(id, write(&format!("fill{n}"), bytes, false));
+            self.expect_stored(id, inbox, "a full cache takes a write");
+        }
+        if let Some(leader) = self
+            .newest_leader()
+            .filter(|_| self.setup.max_pending >= BURST_PENDING)
+        {
+            self.start_slow_scripts(leader, 1, self.setup.request_timeout_ms * MS / 10);
+            self.run_until(self.now + MS);
+            let burst: [_; BURST] = std::array::from_fn(|n| {
+                let id = self.any_member();
+                (id, self.submit(id, write(&format!("burst{n}"), bytes, false)))
+            });
+            for (id, inbox) in burst {
+                self.expect_stored(id, inbox, "a full cache takes a burst behind a script");
+            }
+        }
+        self.agree();
+        self.check_reservations();
+        let Reply::List(left) = self.read_settled("KEYS fill*", 0, DB) else {
+            unreachable!()
+        };
+        count - left.len()
+    }
+
+    /// Also checks that the committed data is within `max_memory`.
+    fn expect_stored(&mut self, id: u64, mut inbox: UnboundedReceiver<Answer>, property: &str) {
+        let end = self.now + 2 * self.setup.request_timeout_ms * MS;
+        while inbox.is_empty() && self.now < end {
+            self.run_until(self.now + MS);
+        }
+        let outcome = inbox.try_recv().map(|answer| answer.outcome);
+        let stored = Reply::List(vec![Reply::Integer(self.cache.certain_bytes().cast_signed())]);
+        assert!(
+            matches!(&outcome, Ok(Outcome::Reply(reply)) if *reply == stored),
+            "{property}: node {id} replies {outcome:?}"
+        );
+        let (bytes, limit) = (self.readers.store().bytes(), self.setup.max_memory_bytes);
+        assert!(
+            limit == 0 || bytes <= limit,
+            "the data stays within max_memory: it has {bytes} of {limit} bytes"
+        );
+    }
+
+    fn check_reservations(&self) {
+        for id in self.members() {
+            let process = self.nodes[&id].process.as_ref().expect("all members run");
+            for (account, bytes) in process.machine.memory_accounts() {
+                assert!(
+                    bytes == 0 || !RESERVED.contains(&account),
+                    "an idle node reserves no memory: node {id} has {bytes} bytes for {account}"
+                );
+            }
+        }
     }
 }

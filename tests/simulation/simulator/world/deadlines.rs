@@ -36,8 +36,7 @@ impl World {
         if !rng.one_in(4) || self.readers.store().level() < FeatureLevel::V2 {
             return 0;
         }
-        (self.network.may_stall, self.network.style.is_tcp) = (false, true);
-        self.run_until(self.now + STALL_MAX_US);
+        self.stabilize_network();
         let lease = self.write_anywhere(&format!("LEASE GRANT {LEASE_MS}"), &mut rng);
         self.run_until(self.now + LEASE_MS * MS / 3);
         let ttl_ms = 50 + rng.below(500);
@@ -83,6 +82,11 @@ impl World {
         reads.len()
     }
 
+    pub(super) fn stabilize_network(&mut self) {
+        (self.network.may_stall, self.network.style.is_tcp) = (false, true);
+        self.run_until(self.now + STALL_MAX_US);
+    }
+
     fn write_anywhere(&mut self, command: &str, rng: &mut Rng) -> Option<Reply> {
         let node = self.any_member();
         let mut inbox = self.submit(node, parse(command, rng));
@@ -102,6 +106,11 @@ impl World {
                 return 2 * crossing_us;
             }
         };
+        self.start_slow_scripts(leader, count, each_us);
+        count as u64 * each_us
+    }
+
+    pub(super) fn start_slow_scripts(&mut self, leader: u64, count: usize, each_us: u64) {
         self.say(Mark::Fault, |_| {
             format!("{count} scripts take {} ms each", each_us / MS)
         });
@@ -110,7 +119,6 @@ impl World {
             let script = AnyOperation::parse(&["EVAL", SLOW_SCRIPT, "0"], ReadMode::Quorum);
             self.submit(leader, script.expect("a valid command"));
         }
-        count as u64 * each_us
     }
 }
 
