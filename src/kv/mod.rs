@@ -133,7 +133,7 @@ pub(crate) use state::garbage::BulkDeletion;
 pub(crate) use state::import::Import;
 pub(crate) use state::libraries::{LoadPolicy, check_library_capacity};
 pub(crate) use state::library::{FunctionInfo, Library};
-pub(crate) use state::offers::{OfferId, OfferId as ReservationId};
+pub(crate) use state::offers::OfferId;
 pub(crate) use state::reservations::{Extent, Reservations, Target};
 pub(crate) use state::script_cache::ScriptCounts;
 pub(crate) use state::sha::Sha;

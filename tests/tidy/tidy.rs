@@ -407,6 +407,34 @@ fn only_the_sequencer_stores_proposals() {
     assert_eq!(owners, [Path::new("src/node/sequencer/mod.rs")]);
 }
 
+/// An entry restarts a running script, so only a few rare ones may be appended without asking `Scripts`.
+#[test]
+fn only_an_open_log_proposes() {
+    let interrupting = [
+        "cluster/clocks.rs",
+        "cluster/level.rs",
+        "cluster/slots.rs",
+        "membership/leader_tasks.rs",
+    ];
+    let rules: [(&str, &[&str]); 4] = [
+        ("raft.propose(", &["context/open_log.rs"]),
+        ("Raft::propose", &[]),
+        ("OpenLog::new", &["scripts/scheduler.rs"]),
+        ("OpenLog::interrupting", &interrupting),
+    ];
+    let mut problems = vec![];
+    for source in sources().iter().filter(|source| source.module == "node") {
+        let lines = source.lines_without_tests();
+        let text: String = lines.iter().map(|(_, line)| code(line).trim()).collect();
+        for (call, owners) in rules {
+            if text.contains(call) != owners.iter().any(|owner| source.path.ends_with(owner)) {
+                problems.push(source.at(1, &format!("`{call}` belongs in exactly {owners:?}")));
+            }
+        }
+    }
+    report(problems);
+}
+
 /// `Limit` hides its number, except from the code that shows it.
 #[test]
 fn only_policy_computes_with_the_memory_limit() {

@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 use super::level::level_error;
 use super::skew::{self, MemberSkews, Skew, difference};
 use crate::kv::{self, Code, Control, FeatureLevel, Reply};
-use crate::node::context::{Context, Now};
+use crate::node::context::{Context, Now, OpenLog};
 use crate::raft::{EntryId, Envelope, Message, NodeId, Payload, ProposeError};
 
 /// Reports take time to arrive, so the clocks of other members may be this much later than they appear.
@@ -148,7 +148,7 @@ impl ClockSync {
 
     fn shift_cluster_time(&mut self, cx: &mut Context, by_ms: i64) -> Result<EntryId, ProposeError> {
         let offset_ms = cx.clock_offset_ms().saturating_add(by_ms);
-        let id = cx.propose_control(&Control::SetClockOffset(offset_ms))?;
+        let id = OpenLog::interrupting(cx).propose_control(&Control::SetClockOffset(offset_ms))?;
         cx.clock.slew(0);
         self.shifted_ms = self.shifted_ms.saturating_add(by_ms).max(0);
         self.skew = Skew::default();

@@ -4,7 +4,7 @@
 use super::backlog::Backlog;
 use super::outage::{APPLY_MAX_MS, Outages};
 use crate::kv::{Control, ExpireDue, FeatureLevel, RenewLeases};
-use crate::node::context::Context;
+use crate::node::context::{Context, OpenLog};
 use crate::raft::{EntryId, Term, Ticks};
 
 /// Keys removed by one entry, and the minimum time between two such entries. All nodes apply an entry at about the same
@@ -57,7 +57,12 @@ impl Expiry {
         self.script_ms = self.serving_ms(cx, outages);
     }
 
-    pub fn advance(&mut self, cx: &mut Context, outages: &Outages, backlog: &Backlog) {
+    /// The same for a script that has. Its whole time is an outage.
+    pub fn on_script_stalling(&mut self) {
+        (self.script_ms, self.extended_in) = (0, None);
+    }
+
+    pub fn advance(&mut self, cx: &mut OpenLog, outages: &Outages, backlog: &Backlog) {
         let script_ms = std::mem::take(&mut self.script_ms);
         if !cx.is_stalled() {
             self.served_at(script_ms);
@@ -97,7 +102,7 @@ impl Expiry {
     }
 
     /// Runs after each outage, when the state holds every lease that earlier leaders granted.
-    fn extend_leases(&mut self, cx: &mut Context, grace_ms: u64) {
+    fn extend_leases(&mut self, cx: &mut OpenLog, grace_ms: u64) {
         if self.has_extended_leases(cx) {
             return;
         }
@@ -123,7 +128,7 @@ impl Expiry {
     /// When the leader next proposes [`ExpireDue`].
     pub fn deadline(&self, cx: &Context) -> Option<Ticks> {
         let is_current = cx.raft.has_committed_in_term() && cx.has_applied_in_term();
-        // An entry would restart the script that causes a stall, or wait behind it.
+        // An entry would wait behind the request that causes a stall.
         if !is_current || self.in_flight.is_some() || cx.is_stalled() {
             return None;
         }
@@ -144,7 +149,7 @@ impl Expiry {
     }
 
     /// Expiry is a log entry, so a deposed leader cannot remove anything.
-    fn expire_due(&mut self, cx: &mut Context, backlog: &Backlog, may_end_leases: bool) {
+    fn expire_due(&mut self, cx: &mut OpenLog, backlog: &Backlog, may_end_leases: bool) {
         if self.deadline(cx).is_none_or(|at| at > cx.now.ticks) {
             return;
         }

@@ -5,7 +5,7 @@
 
 use crate::kv::{Code, Control, FeatureLevel, Reply};
 use crate::node::api::Versions;
-use crate::node::context::Context;
+use crate::node::context::{Context, OpenLog};
 use crate::raft::NodeId;
 use crate::transport::Release;
 
@@ -70,8 +70,11 @@ pub fn raise_level(cx: &mut Context) -> bool {
     let is_readable = followers
         .iter()
         .all(|follower| peer_level(cx, follower.id) >= level);
-    let is_raised =
-        level > cx.log_level() && is_readable && cx.propose_control(&Control::RaiseLevel(level)).is_ok();
+    let is_raised = level > cx.log_level()
+        && is_readable
+        && OpenLog::interrupting(cx)
+            .propose_control(&Control::RaiseLevel(level))
+            .is_ok();
     if is_raised {
         tracing::info!(%level, "every member supports a higher feature level; raising it");
     }

@@ -1,8 +1,8 @@
 //! The leader's part in redelivery: it returns the elements of pops whose receipts no node has settled in time.
 
 use super::outage::Outages;
-use crate::kv::{ReturnOverdue, Write};
-use crate::node::context::Context;
+use crate::kv::ReturnOverdue;
+use crate::node::context::{Context, OpenLog};
 use crate::raft::{Term, Ticks};
 
 /// How long the first overdue pop waits for others, and the minimum time between two entries. The pops that one crash
@@ -23,23 +23,25 @@ pub struct Redelivery {
 
 impl Redelivery {
     #[inline]
-    pub fn advance(&mut self, cx: &mut Context, outages: &Outages) {
+    pub fn advance(&mut self, cx: &mut OpenLog, outages: &Outages) {
         if !cx.raft.has_committed_in_term() {
             return;
         }
         let Some(grace_ms) = outages.grace_ms() else {
-            self.paused_at.get_or_insert(cx.now.ticks);
-            return;
+            return self.on_outage(cx);
         };
         if !self.is_serving(cx) {
             self.resume(cx, grace_ms);
         }
         if self.deadline(cx).is_some_and(|at| at <= cx.now.ticks) {
             self.not_before = cx.now.ticks.after(BATCH_MS);
-            let entry = cx.encode_write(&Write::new(ReturnOverdue {}.into(), None), cx.time_ms(), None);
             // After a failure, the pops are still overdue at the next attempt.
-            let _ = cx.raft.propose(entry);
+            let _ = cx.propose(ReturnOverdue {});
         }
+    }
+
+    pub fn on_outage(&mut self, cx: &Context) {
+        self.paused_at.get_or_insert(cx.now.ticks);
     }
 
     fn is_serving(&self, cx: &Context) -> bool {

@@ -3,7 +3,7 @@
 use super::Directory;
 use crate::base::slot::SlotRange;
 use crate::kv::{AssignSlots, Code, FeatureLevel, Reply, Shard, Split};
-use crate::node::context::Context;
+use crate::node::context::{Context, OpenLog};
 
 /// Call it regularly. A repeated entry has no effect.
 pub fn assign_slots(cx: &mut Context) {
@@ -13,7 +13,7 @@ pub fn assign_slots(cx: &mut Context) {
         && cx.log_level() >= FeatureLevel::V4
     {
         // Only a leader succeeds.
-        let _ = cx.propose(AssignSlots { slots });
+        let _ = OpenLog::interrupting(cx).propose(AssignSlots { slots });
     }
 }
 

@@ -5,7 +5,7 @@
 
 use super::Context;
 use crate::kv::{self, Control, FeatureLevel};
-use crate::raft::{EntryId, Index, Payload, ProposeError, Term};
+use crate::raft::{Index, Payload, Term};
 
 /// The effect of all control entries in the log of the leader of `term`.
 #[derive(Debug)]
@@ -16,7 +16,7 @@ pub struct LogEnd {
 }
 
 impl LogEnd {
-    fn append(&mut self, control: &Control) {
+    pub(super) fn append(&mut self, control: &Control) {
         match control {
             Control::RaiseLevel(level) => self.level = self.level.max(*level),
             Control::SetClockOffset(offset_ms) => self.clock_offset_ms = *offset_ms,
@@ -61,14 +61,5 @@ impl Context {
     pub fn clock_offset_ms(&self) -> i64 {
         self.log_end()
             .map_or(self.store.clock_offset_ms(), |end| end.clock_offset_ms)
-    }
-
-    pub fn propose_control(&mut self, control: &Control) -> Result<EntryId, ProposeError> {
-        let time_ms = self.time_ms();
-        let id = self.raft.propose(self.entries.encode_control(time_ms, control))?;
-        if let Some(end) = &mut self.log_end {
-            end.append(control);
-        }
-        Ok(id)
     }
 }

@@ -7,6 +7,7 @@ mod host;
 mod log_end;
 mod log_time;
 mod memory;
+mod open_log;
 mod options;
 mod origin;
 mod peer_request;
@@ -20,7 +21,7 @@ use bytes::Bytes;
 use crate::base::slot::SlotRange;
 use crate::kv::{self, EntryEncoder, Mutation, OriginTag, Store, TrialBudget, Write};
 use crate::node::memory::Usage;
-use crate::raft::{EntryId, Index, NodeId, Payload, ProposeError, Raft, Term, Ticks};
+use crate::raft::{Index, NodeId, Payload, Raft, Term, Ticks};
 use delays::Delays;
 pub use founding::Founding;
 pub use host::{Host, Now, Received, SnapshotEvent};
@@ -28,6 +29,7 @@ use log_end::LogEnd;
 use log_time::LogClock;
 use memory::QuorumMemory;
 pub use memory::TURNOVER_MS;
+pub use open_log::OpenLog;
 pub use options::{APPLY_WRITTEN_BYTES, Options, Settings};
 pub use origin::{Local, Origin};
 pub use peer_request::{CENSUS, PROBE, PeerRequest, is_for_any_member, is_write};
@@ -169,12 +171,6 @@ impl Context {
 
     pub fn cluster_time_ms(&self) -> u64 {
         self.time_ms().saturating_add_signed(self.clock_offset_ms())
-    }
-
-    /// Appends a command, stamped with log time so that all nodes apply it with the same, never decreasing time.
-    pub fn propose(&mut self, command: impl Into<Mutation>) -> Result<EntryId, ProposeError> {
-        let (time_ms, write) = (self.time_ms(), Write::new(command.into(), None));
-        self.raft.propose(self.entries.encode_write(time_ms, &write))
     }
 
     /// Makes the entry for a client's write.

@@ -1,7 +1,7 @@
 //! The entries that a leader proposes to record the cluster's id, its members and their incarnations.
 
 use crate::kv::Bootstrap;
-use crate::node::context::{Context, Founding, Host};
+use crate::node::context::{Context, Founding, Host, OpenLog};
 use crate::raft::{Change, Term, Ticks};
 
 /// The pause after a failure to bind a member to its incarnation.
@@ -40,7 +40,10 @@ impl LeaderTasks {
                 return;
             }
             let cluster_id = cx.founding.new_id(term, host.mint_cluster_id());
-            if cx.propose(Bootstrap { cluster_id }).is_err() {
+            if OpenLog::interrupting(cx)
+                .propose(Bootstrap { cluster_id })
+                .is_err()
+            {
                 return;
             }
             self.named_in = Some(term);

@@ -52,9 +52,9 @@ impl<C> Replica<C> {
             }
             has_submitted = true;
         }
-        if !self.scripts.is_running() {
+        if let Some(mut log) = self.scripts.open_log(&mut self.cx) {
             let is_connected = |node| self.roster.is_connected(node);
-            self.registrar.advance(&mut self.cx, &self.space, is_connected);
+            self.registrar.advance(&mut log, &self.space, is_connected);
         }
         has_submitted
     }
@@ -72,8 +72,10 @@ impl<C> Replica<C> {
     #[inline]
     pub(super) fn log_waiters(&mut self) {
         self.registrar.follow(&self.cx);
-        if self.registrar.has_deferred() && !self.scripts.is_running() {
-            self.registrar.flush(&mut self.cx, &self.space);
+        if self.registrar.has_deferred()
+            && let Some(mut log) = self.scripts.open_log(&mut self.cx)
+        {
+            self.registrar.flush(&mut log, &self.space);
         }
     }
 

@@ -222,14 +222,10 @@ impl<C> Replica<C> {
             self.reads.deadline(cx),
             self.blocked.deadline(),
             self.blocked.acceptance_deadline(cx),
-            self.registrar.deadline().filter(|_| !self.scripts.is_running()),
             self.changes.deadline(),
             self.joining.as_ref().and_then(Joining::deadline),
             self.verifications.deadline(),
-            self.scripts.deadline(cx).or_else(|| self.expiry.deadline(cx)),
-            self.redelivery
-                .deadline(cx)
-                .filter(|_| !self.scripts.is_running()),
+            self.scripts.deadline(cx).or_else(|| self.own_entries_deadline()),
             self.unlogged.deadline().map(|at| cx.postponed(at)),
             self.local_scripts.deadline(cx),
             self.compaction.deadline(cx, self.conditions()),
@@ -312,12 +308,8 @@ impl<C> Replica<C> {
             self.leader_tasks.advance(cx, self.changes.is_waiting(), host);
             self.divergence.start_if_due(cx, feeds);
         }
-        self.advance_expiry();
+        self.propose_removals();
         let (cx, feeds) = (&mut self.cx, self.reads.feeds());
-        if !self.scripts.is_running() {
-            let next = self.sequencer.first_to_evict_for(cx);
-            self.admission.evict(cx, &self.recency, next);
-        }
         self.failovers.advance(cx, feeds.broker());
         self.space.measure_if_due(cx, host);
         self.divergence.advance(cx, feeds, host);
@@ -335,17 +327,34 @@ impl<C> Replica<C> {
         Ok(more_to_drop || more_requests || more_messages || self.cx.raft.has_more())
     }
 
-    /// Ends what is due: keys, leases and the pops that no node has confirmed.
+    /// Ends what is due: keys, leases and the pops that no node has confirmed. Then evicts keys.
     #[inline]
-    fn advance_expiry(&mut self) {
-        // A new entry would restart a running script. A stall is an outage, in which these propose none.
-        if self.scripts.is_running() && !self.cx.is_stalled() {
-            return self.expiry.on_script_running(&self.cx, &self.outages);
+    fn propose_removals(&mut self) {
+        let (held_since, backlog) = (self.held_since(), &self.lag.backlog);
+        if let Some(mut log) = self.scripts.open_log(&mut self.cx) {
+            self.outages.advance(&log, backlog, held_since);
+            self.expiry.advance(&mut log, &self.outages, backlog);
+            self.redelivery.advance(&mut log, &self.outages);
+            let next = self.sequencer.first_to_evict_for(&log);
+            self.admission.evict(&mut log, &self.recency, next);
+        } else if self.cx.is_stalled() {
+            self.outages.advance(&self.cx, backlog, held_since);
+            self.expiry.on_script_stalling();
+            self.redelivery.on_outage(&self.cx);
+        } else {
+            self.expiry.on_script_running(&self.cx, &self.outages);
         }
-        let (held_since, cx) = (self.held_since(), &mut self.cx);
-        self.outages.advance(cx, &self.lag.backlog, held_since);
-        self.expiry.advance(cx, &self.outages, &self.lag.backlog);
-        self.redelivery.advance(cx, &self.outages);
+    }
+
+    /// When the leader next appends an entry of its own, if no script runs.
+    #[inline]
+    fn own_entries_deadline(&self) -> Option<Ticks> {
+        let deadlines = [
+            self.registrar.deadline(),
+            self.expiry.deadline(&self.cx),
+            self.redelivery.deadline(&self.cx),
+        ];
+        deadlines.into_iter().flatten().min()
     }
 
     /// Advances the writes and reads that waited for entries or for a quorum. Returns whether there is more to do.

@@ -239,12 +239,13 @@ impl<C> Replica<C> {
         host: &mut impl Host<CallId = C>,
     ) {
         let ((write, encoded), deadline) = (effects.unwrap_or((&proposal.write, None)), proposal.deadline);
-        if !self.is_current(&proposal.proposer) {
+        let is_current = self.is_current(&proposal.proposer);
+        let Some(mut log) = self.scripts.open_log(&mut self.cx).filter(|_| is_current) else {
             return self.return_for_retry(proposal, host);
-        }
+        };
         match self
             .admission
-            .append(&mut self.cx, &self.space, write, encoded, time_ms, &proposal)
+            .append(&mut log, &self.space, write, encoded, time_ms, &proposal)
         {
             Ok(Some(id)) => {
                 self.sequencer.on_appended(&self.cx, id, write);

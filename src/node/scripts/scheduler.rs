@@ -15,7 +15,7 @@ use super::timer::{Timer, Usage};
 use crate::base::backoff::Backoff;
 use crate::base::limits::{LARGE_BYTES, TRANSACTION_MAX_BYTES};
 use crate::kv::{EntryEncoder, Error, Evaluation, Prepared, Reply, Store, Write};
-use crate::node::context::{Context, Host};
+use crate::node::context::{Context, Host, OpenLog};
 use crate::node::requests::Proposal;
 use crate::raft::{EntryId, Ticks};
 
@@ -103,6 +103,12 @@ impl Scripts {
     #[inline]
     pub fn is_running(&self) -> bool {
         matches!(self.phase, Phase::Running(..))
+    }
+
+    /// Permits new entries, unless a script is running.
+    #[inline]
+    pub fn open_log<'a>(&self, cx: &'a mut Context) -> Option<OpenLog<'a>> {
+        OpenLog::new(cx, self.is_running())
     }
 
     /// Whether the current write waits neither for the worker nor for a slow entry.

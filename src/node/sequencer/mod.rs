@@ -15,7 +15,7 @@ mod hold;
 mod precedence;
 mod renames;
 
-use crate::kv::{Code, Reply, ReservationId, Write};
+use crate::kv::{Code, OfferId, Reply, Write};
 use crate::node::cluster::lower;
 use crate::node::context::{Context, Host};
 use crate::node::requests::{Admission, ParkedWrites, Proposal, Registrar};
@@ -211,7 +211,7 @@ impl<C> Sequencer<C> {
     }
 
     /// See [`Precedence::take_own`].
-    pub fn take_own_reservations(&mut self, cx: &Context) -> Vec<ReservationId> {
+    pub fn take_own_reservations(&mut self, cx: &Context) -> Vec<OfferId> {
         self.checks.precedence.take_own(cx)
     }
 

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::hold::Candidate;
-use crate::kv::{ReservationId, Reservations, Store, Target};
+use crate::kv::{OfferId, Reservations, Store, Target};
 use crate::node::context::Context;
 use crate::node::requests::WriteKind;
 use crate::raft::{EntryId, Ticks};
@@ -44,7 +44,7 @@ pub struct Precedence {
     /// The nodes that have delayed a write for its whole wait, and until when they delay no other.
     late: BTreeMap<u64, Ticks>,
     /// This node's reservations that are in the way, and have no other node's before them.
-    own: Vec<ReservationId>,
+    own: Vec<OfferId>,
 }
 
 impl Precedence {
@@ -70,7 +70,7 @@ impl Precedence {
         let (now, mut others) = (cx.now.ticks, Vec::new());
         self.late.retain(|_, until| now < *until);
         for queue in reserved.reservations.on(targets) {
-            let is_known = |id: &ReservationId| {
+            let is_known = |id: &OfferId| {
                 first.proposal.kind != WriteKind::LoneScript || id.index <= cx.raft.commit_index().0
             };
             let mut queue = queue.take_while(is_known).peekable();
@@ -94,7 +94,7 @@ impl Precedence {
     }
 
     /// The reservations that this node can accept before it has applied them.
-    pub fn take_own(&mut self, cx: &Context) -> Vec<ReservationId> {
+    pub fn take_own(&mut self, cx: &Context) -> Vec<OfferId> {
         let is_current = self.wait.is_some_and(|last| last.term == cx.raft.term());
         let own = std::mem::take(&mut self.own);
         match is_current && cx.raft.is_leader() && cx.has_applied_in_term() {

@@ -1,6 +1,7 @@
 //! Scripts: the state they see, the entries logged for them, and the scheduling of slow ones.
 
 use super::*;
+use crate::node::context::OpenLog;
 use crate::node::{AnyOperation, Task};
 
 type Inbox = mpsc::UnboundedReceiver<Answer>;
@@ -110,7 +111,9 @@ fn a_slow_script_starts_again_if_the_log_grows_or_the_leader_changes() {
     let mut world = cluster(|_| {});
     let mut inbox = submit(&mut world, 3, eval(SLOW));
     world.pass(10);
-    world.machine(1).cx.propose(set("n", "5")).unwrap();
+    OpenLog::interrupting(&mut world.machine(1).cx)
+        .propose(set("n", "5"))
+        .unwrap();
     run_worker(&mut world, 1);
     assert_eq!(answer(&mut inbox), Some(Reply::Integer(6)));
 

@@ -8,7 +8,7 @@
 
 use super::memory::threatens_resident_limit;
 use crate::kv::{EvictKeys, Excess};
-use crate::node::context::Context;
+use crate::node::context::{Context, OpenLog};
 use crate::node::memory::Recency;
 use crate::node::requests::writes::Proposal;
 use crate::raft::{EntryId, Ticks};
@@ -37,7 +37,7 @@ impl Eviction {
     /// and `next` the first write that waits.
     pub fn advance<C>(
         &mut self,
-        cx: &mut Context,
+        cx: &mut OpenLog,
         recency: &Recency,
         reserved: u64,
         next: Option<&mut Proposal<C>>,

@@ -28,7 +28,7 @@ use bytes::Bytes;
 use super::writes::Proposal;
 use crate::kv::{Code, Cost, Reply, Write};
 use crate::node::cluster::{Space, check_size, lower, unassigned_error};
-use crate::node::context::Context;
+use crate::node::context::{Context, OpenLog};
 use crate::node::memory::{Ledger, Recency};
 use crate::raft::{EntryId, Index, ProposeError, Ticks};
 use crate::wire::member::WriteDelay;
@@ -69,10 +69,9 @@ impl Admission {
         cx.store.has_cache() && self.eviction.awaited_growth(cx, reserved, proposal).is_some()
     }
 
-    /// Proposes an eviction if memory is short, also for the `next` write. Call it in each iteration in which the log
-    /// may grow.
+    /// Proposes an eviction if memory is short, also for the `next` write.
     #[inline]
-    pub fn evict<C>(&mut self, cx: &mut Context, recency: &Recency, next: Option<&mut Proposal<C>>) {
+    pub fn evict<C>(&mut self, cx: &mut OpenLog, recency: &Recency, next: Option<&mut Proposal<C>>) {
         if cx.store.has_cache() {
             self.eviction
                 .advance(cx, recency, self.memory.growth_bytes(), next);
@@ -84,7 +83,7 @@ impl Admission {
     #[inline]
     pub fn append<C>(
         &mut self,
-        cx: &mut Context,
+        cx: &mut OpenLog,
         space: &Space,
         write: &Write,
         encoded: Option<Bytes>,
@@ -97,7 +96,8 @@ impl Admission {
             return Err(error);
         }
         if self.memory.should_yield(cx, write) {
-            self.pause(cx, cx.now.ticks.after(1));
+            let until = cx.now.ticks.after(1);
+            self.pause(cx, until);
         }
         let cost = limited_cost(cx, write);
         let mut demand = self
@@ -114,7 +114,7 @@ impl Admission {
             encoded.unwrap_or_else(|| cx.encode_write(limited.as_ref().unwrap_or(write), time_ms, tag));
         check_size(cx, entry.len(), None)?;
         check_space(cx, space, entry.len())?;
-        match cx.raft.propose(entry) {
+        match cx.propose_encoded(entry) {
             Ok(id) => {
                 if estimate.is_some_and(Cost::copies) || builds_result && mutation.has_amplifying_step() {
                     demand.peak_bytes += self.memory.result_bytes(cx, write);

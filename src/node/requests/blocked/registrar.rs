@@ -17,7 +17,7 @@ use crate::kv::{
     Code, FeatureLevel, OfferId, Reply, UpdateWaiters, WAITER_BYTES, Waiter, WaiterChanges, WaiterId, Write,
 };
 use crate::node::cluster::Space;
-use crate::node::context::{APPLY_WRITTEN_BYTES, Context};
+use crate::node::context::{APPLY_WRITTEN_BYTES, Context, OpenLog};
 use crate::raft::{Index, NodeId, Ticks};
 
 /// Deferred changes of this size are logged at once. At twice the size, the leader rejects further ones.
@@ -215,7 +215,7 @@ impl Registrar {
     }
 
     /// Evicts the nodes that have failed, and logs the changes that cannot wait for a write.
-    pub fn advance(&mut self, cx: &mut Context, space: &Space, is_connected: impl Fn(NodeId) -> bool) {
+    pub fn advance(&mut self, cx: &mut OpenLog, space: &Space, is_connected: impl Fn(NodeId) -> bool) {
         if !cx.raft.is_leader() {
             // The nodes register their waiters with the next leader.
             *self = Registrar {
@@ -249,13 +249,13 @@ impl Registrar {
     }
 
     /// Logs all deferred changes. It must precede each write.
-    pub fn flush(&mut self, cx: &mut Context, space: &Space) {
+    pub fn flush(&mut self, cx: &mut OpenLog, space: &Space) {
         self.deferred
             .take_if(|deferred| deferred.bytes() == 0 && deferred.evicted.is_empty());
         self.log(cx, space, true);
     }
 
-    fn log(&mut self, cx: &mut Context, space: &Space, with_added: bool) {
+    fn log(&mut self, cx: &mut OpenLog, space: &Space, with_added: bool) {
         let Some(deferred) = self.deferred.as_mut().filter(|_| self.not_before <= cx.now.ticks) else {
             return;
         };

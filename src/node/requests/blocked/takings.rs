@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::kv::{Mutation, OfferId, SettleOffer, TakeReserved, Waiter, WaiterId, Write};
 use crate::node::cluster::Space;
-use crate::node::context::Context;
+use crate::node::context::{Context, OpenLog};
 use crate::node::requests::disk_error;
 use crate::raft::{Index, NodeId};
 
@@ -44,7 +44,7 @@ impl Takings {
     }
 
     /// The `early` reservations follow no other. Those that are logged leave the set.
-    pub(super) fn advance(&mut self, cx: &mut Context, space: &Space, early: &mut BTreeSet<OfferId>) {
+    pub(super) fn advance(&mut self, cx: &mut OpenLog, space: &Space, early: &mut BTreeSet<OfferId>) {
         self.logged.retain(|_, (index, waiter)| {
             let is_applied = index.0 <= cx.store.applied();
             if is_applied
@@ -83,9 +83,9 @@ impl Takings {
 }
 
 /// Appends one of the leader's own entries for the waiters. Returns `None` if the log does not take it now.
-pub(super) fn propose(cx: &mut Context, space: &Space, mutation: Mutation) -> Option<Index> {
-    let write = Write::new(mutation, None);
+pub(super) fn propose(cx: &mut OpenLog, space: &Space, mutation: Mutation) -> Option<Index> {
+    let (write, time_ms) = (Write::new(mutation, None), cx.time_ms());
     let has_space = disk_error(cx, space, &write).is_none();
-    let entry = has_space.then(|| cx.encode_write(&write, cx.time_ms(), None))?;
-    cx.raft.propose(entry).ok().map(|id| id.index)
+    let entry = has_space.then(|| cx.encode_write(&write, time_ms, None))?;
+    cx.propose_encoded(entry).ok().map(|id| id.index)
 }

@@ -1,6 +1,7 @@
 //! What feature level 6 does about slow and failed nodes.
 
 use super::*;
+use crate::node::context::OpenLog;
 
 impl World {
     fn log_end(&mut self) -> u64 {
@@ -129,9 +130,7 @@ fn a_reservation_that_is_accepted_during_the_rise_is_delivered_once() {
     world.holds_calls = true;
     world.burst(1, "RPUSH q a b c d");
     world.allow_level(6);
-    world
-        .machine(1)
-        .cx
+    OpenLog::interrupting(&mut world.machine(1).cx)
         .propose_control(&kv::Control::RaiseLevel(FeatureLevel::V6))
         .unwrap();
     assert_eq!(world.text(1, "LPOP q"), "d");

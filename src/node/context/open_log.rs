@@ -1,0 +1,66 @@
+//! The only way to append a command to the leader's log.
+//!
+//! A script's result is valid only if the log has not grown since it started. So a part that appends takes an
+//! [`OpenLog`], which it does not get while a script runs. The leader's own entries do not join the queue of writes,
+//! because the first write may be waiting for them.
+
+use std::ops::{Deref, DerefMut};
+
+use bytes::Bytes;
+
+use super::Context;
+use crate::kv::{Control, Mutation, Write};
+use crate::raft::{EntryId, ProposeError};
+
+/// A [`Context`] with the permission to append.
+pub struct OpenLog<'a>(&'a mut Context);
+
+impl<'a> OpenLog<'a> {
+    #[inline]
+    pub fn new(cx: &'a mut Context, is_script_running: bool) -> Option<Self> {
+        (!is_script_running).then_some(OpenLog(cx))
+    }
+
+    /// For the rare entries that must not wait for a script. It starts again after them, as after a new membership.
+    pub fn interrupting(cx: &'a mut Context) -> Self {
+        OpenLog(cx)
+    }
+
+    /// Appends a command, stamped with log time so that all nodes apply it with the same, never decreasing time.
+    pub fn propose(&mut self, command: impl Into<Mutation>) -> Result<EntryId, ProposeError> {
+        let (time_ms, write) = (self.time_ms(), Write::new(command.into(), None));
+        let entry = self.entries.encode_write(time_ms, &write);
+        self.propose_encoded(entry)
+    }
+
+    pub fn propose_control(&mut self, control: &Control) -> Result<EntryId, ProposeError> {
+        let time_ms = self.time_ms();
+        let entry = self.entries.encode_control(time_ms, control);
+        let id = self.propose_encoded(entry)?;
+        if let Some(end) = &mut self.log_end {
+            end.append(control);
+        }
+        Ok(id)
+    }
+
+    #[inline]
+    pub fn propose_encoded(&mut self, entry: Bytes) -> Result<EntryId, ProposeError> {
+        self.raft.propose(entry)
+    }
+}
+
+impl Deref for OpenLog<'_> {
+    type Target = Context;
+
+    #[inline]
+    fn deref(&self) -> &Context {
+        self.0
+    }
+}
+
+impl DerefMut for OpenLog<'_> {
+    #[inline]
+    fn deref_mut(&mut self) -> &mut Context {
+        self.0
+    }
+}
