@@ -136,7 +136,11 @@ impl Directory {
             time(500, slow),
             time(2000, slow.max(1.0)),
             // Not a Raft timer, but a request must outlast an election.
-            time(4000, slow.max(1.0)),
+            if slow > 1.0 {
+                time(4000, slow)
+            } else {
+                "auto".into()
+            },
         )
     }
 }
