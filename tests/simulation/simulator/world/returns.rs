@@ -3,7 +3,7 @@
 //! No client learns of an offer that is undone, and a search that had to guess them would not end. So the queue's
 //! history gets them from here, at the instants at which their entries were committed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use raftline::kv::{FeatureLevel, LogEntry, Store};
@@ -16,6 +16,8 @@ pub struct Returns {
     pub(super) undone: Vec<(Offer, u64)>,
     /// One element of each pop that a node has returned because it could not deliver the reply, and the time.
     pub(super) pops: Vec<(u64, u64)>,
+    /// The tokens of those returns. A retry has no effect.
+    tokens: BTreeSet<String>,
 }
 
 pub(super) struct Offer {
@@ -50,10 +52,18 @@ impl Returns {
         if !ended.is_empty() && !is("SettleOffer") {
             self.undone.extend(ended.into_values().map(|offer| (offer, now)));
         }
-        if let Some(element) = marked_elements(entry).last().filter(|_| is("ReturnPopped")) {
+        if let Some(element) = marked_elements(entry).last().filter(|_| is("ReturnPopped"))
+            && self.tokens.insert(token_of(entry))
+        {
             self.pops.push((element, now));
         }
     }
+}
+
+fn token_of(entry: &Bytes) -> String {
+    let text = format!("{:?}", LogEntry::decode(entry.clone()));
+    let token = text.split('"').find(|part| part.starts_with("__raftline__:"));
+    token.expect("a return has a token").into()
 }
 
 /// The numbers that are written as `@7@`.
