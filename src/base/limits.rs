@@ -162,6 +162,9 @@ pub(crate) const BLOCKED_KEYS_MAX: usize = 10_000;
 pub(crate) const POPS_MAX: usize = 128 << 10;
 pub(crate) const POPS_MAX_BYTES: u64 = 256 << 20;
 
+/// A disk is slow once a write has taken this long. That is well before any request is rejected for its age.
+pub(crate) const SLOW_WRITE_MS: u64 = 250;
+
 /// How long a request may take while disks are slow, unless `limits.request_timeout` is set.
 pub(crate) const DISK_WAIT_MAX_MS: u64 = 60_000;
 

@@ -80,6 +80,7 @@ fn a_pop_returns_if_its_client_leaves_before_the_reply() {
             let Reply::Integer(id) = client.call(&format!("CLIENT ID\n{pops}")).unwrap() else {
                 panic!("no ID")
             };
+            let_pass(Duration::from_millis(500));
             match is_killed {
                 true => assert_eq!(
                     cluster.call(1, &format!("CLIENT KILL ID {id}")),
@@ -103,6 +104,7 @@ fn a_pop_stays_if_its_client_closes_only_its_sending_half_or_wants_no_reply() {
     reader.write_all(b"LPOP q\n").unwrap();
     reader.shutdown(Shutdown::Write).unwrap();
     cluster.client(1).call("PING\nCLIENT REPLY OFF\nRPOP q").unwrap();
+    let_pass(Duration::from_millis(500));
     drop(paused);
     assert_eq!(io::read_to_string(reader).unwrap(), "+a\r\n");
     let_pass(Duration::from_secs(1));

@@ -704,7 +704,7 @@ impl<'a> Dispatcher<'a> {
     fn add_task(&mut self, pipeline: &mut Pipeline, task: Task, continuation: &Continuation) {
         let may_pop = continuation.is_exchange() || matches!(continuation, Continuation::Block);
         if may_pop && self.session.wants_reply() {
-            self.pops.on_task(pipeline.next_ticket(), &task);
+            self.pops.on_task(pipeline.next_ticket(), &task, self.now);
         }
         pipeline.add_task(task, continuation);
     }
@@ -929,8 +929,9 @@ impl<'a> Dispatcher<'a> {
             if (was_blocked || next.is_exchange())
                 && let Outcome::Reply(reply) = &mut answer.outcome
             {
-                self.pops
-                    .on_reply(ticket, reply, || self.session.client().details().bytes_out);
+                self.pops.on_reply(ticket, reply, self.now, || {
+                    self.session.client().details().bytes_out
+                });
                 if let Some(receipt) = reply.take_receipt() {
                     let new = || HeldReceipts::new(&self.service.receipts);
                     self.receipts.get_or_insert_with(new).hold(ticket, receipt);

@@ -1,12 +1,13 @@
-//! Finds the pops whose replies have certainly not reached the client, so that the node returns their elements.
+//! Finds the pops whose replies have not reached the client, so that the node returns their elements.
 //!
-//! Unlike with `redeliver-keys`, a reply counts as delivered if there is any doubt. It is lost if the connection ends
-//! before any of it is written. A client that gives up waiting usually closes its socket, however, which looks as if
-//! it had closed only its sending half. Such a reply is lost if the client's host resets the connection instead of
-//! acknowledging it.
+//! A reply is lost if the connection ends before any of it is written. A client that gives up waiting usually closes
+//! its socket, however, which looks as if it had closed only its sending half. Its host then resets the connection
+//! instead of acknowledging the reply. That is no proof, because a reset can overtake a delayed acknowledgement, so it
+//! counts only for a pop that has kept its client waiting. Any other reply that is written counts as delivered.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -15,6 +16,7 @@ use tokio::time::{Instant, sleep};
 use super::blocking::ABANDONED;
 use super::receipts::{CLOSING_MAX, POLL_MIN};
 use super::{Connection, Phase};
+use crate::base::limits::SLOW_WRITE_MS;
 use crate::client::commands::err;
 use crate::kv::{Blocking, DbIndex, Pool, Reply, Statement, Write};
 use crate::node::{Answer, Node, Outcome, Task};
@@ -32,6 +34,9 @@ struct Pop {
     reply: Option<Reply>,
     /// The connection's total output when the reply arrived. The reply starts there or later.
     offset: u64,
+    started: Instant,
+    /// Whether the reply took so long that the client may have given up.
+    is_late: bool,
 }
 
 enum Command {
@@ -53,7 +58,7 @@ impl Pop {
 }
 
 impl UnsentPops {
-    pub(super) fn on_task(&mut self, ticket: u64, task: &Task) {
+    pub(super) fn on_task(&mut self, ticket: u64, task: &Task, now: Instant) {
         let command = match task {
             Task::Write(write) if write.is_pop() => Command::Plain(Arc::clone(write)),
             Task::Block { db, command, .. } if pops_elements(&**command) => {
@@ -66,15 +71,24 @@ impl UnsentPops {
             command,
             reply: None,
             offset: 0,
+            started: now,
+            is_late: false,
         });
     }
 
     /// Call it before the receipt is removed from the reply.
-    pub(super) fn on_reply(&mut self, ticket: u64, reply: &Reply, offset: impl FnOnce() -> u64) {
+    pub(super) fn on_reply(
+        &mut self,
+        ticket: u64,
+        reply: &Reply,
+        now: Instant,
+        offset: impl FnOnce() -> u64,
+    ) {
         if let Ok(at) = self.0.binary_search_by_key(&ticket, |pop| pop.ticket)
             && let Some(pop) = self.0.get_mut(at)
         {
             (pop.reply, pop.offset) = (Some(reply.clone()), offset());
+            pop.is_late = now - pop.started >= Duration::from_millis(SLOW_WRITE_MS);
         }
     }
 
@@ -84,7 +98,7 @@ impl UnsentPops {
             && let Some(answer) = inbox.recv().await
         {
             if let Outcome::Reply(reply) = &answer.outcome {
-                self.on_reply(answer.ticket, reply, || 0);
+                self.on_reply(answer.ticket, reply, Instant::now(), || 0);
             }
         }
         let undos: Vec<Write> = self.0.iter().filter_map(Pop::undo).collect();
@@ -105,8 +119,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     #[inline]
     pub(super) fn supervise_pops(&mut self) {
         if !self.dispatcher.pops().0.is_empty() {
+            let is_late = self.dispatcher.pops().0.front().is_some_and(|pop| pop.is_late);
             let received = match self.input.phase() {
-                Phase::HalfClosed => self.acknowledged_bytes(),
+                Phase::HalfClosed if is_late => self.acknowledged_bytes(),
+                Phase::HalfClosed => self.written_bytes(),
                 _ => u64::MAX,
             };
             self.forget_pops(received);
@@ -123,7 +139,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     }
 
     /// Forgets the pops whose replies may start within this many bytes of output.
-    fn forget_pops(&mut self, bytes: u64) {
+    pub(super) fn forget_pops(&mut self, bytes: u64) {
         let (unwritten, pops) = (self.pipeline.first_ticket(), &mut self.dispatcher.pops().0);
         while pops
             .front()

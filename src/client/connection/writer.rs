@@ -463,6 +463,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     pub(super) async fn close_evicted(&mut self) -> io::Result<()> {
         const REASON: &str = "slow readers pin too much memory on this node and this is the oldest one; the reply is \
                               incomplete and the connection closes: read faster or request fewer keys";
+        // The replies that have left the pipeline may still be sent.
+        self.forget_pops(u64::MAX);
+        self.return_pops().await;
         self.pipeline.abort();
         self.reservation.set(0);
         self.push.stop();

@@ -4,12 +4,9 @@
 //! down, so a node that is cut off does not wait.
 
 use super::Space;
-use crate::base::limits::DISK_WAIT_MAX_MS;
+use crate::base::limits::{DISK_WAIT_MAX_MS, SLOW_WRITE_MS};
 use crate::node::context::Context;
 use crate::raft::NodeId;
-
-/// A disk is slow once a write has taken this long. That is well before any request is rejected for its age.
-const SLOW_WRITE_MS: u64 = 250;
 
 /// What this node reports: whether its disk is slow or, on a leader, whether every quorum includes a slow one.
 pub fn has_slow_log(cx: &Context, space: &Space) -> bool {
