@@ -2,7 +2,7 @@
 //! passes their registrations to the leader.
 
 use super::Replica;
-use crate::kv::{Mutation, SettleOffer, TakeReserved};
+use crate::kv::{Mutation, SettleOffer, TakeReserved, UpdateWaiters};
 use crate::node::api::{Task, Tasks};
 use crate::node::context::{Host, Local, PeerRequest};
 use crate::node::requests::unavailable;
@@ -59,10 +59,13 @@ impl<C> Replica<C> {
         has_submitted
     }
 
-    /// The blocked client of this node that gets the reply to an entry.
+    /// Call it after each entry. Returns the blocked client of this node that gets the reply.
     #[inline]
     pub(super) fn blocked_caller(&mut self, mutation: Option<&Mutation>) -> Option<Local> {
-        let mutation = mutation.filter(|_| self.blocked.accepting() > 0)?;
+        let mutation = mutation.filter(|_| self.blocked.follows_entries())?;
+        if let Some(update) = mutation.as_op::<UpdateWaiters>() {
+            self.blocked.on_added(&self.cx.store, &update.added);
+        }
         let settled = mutation.as_op::<SettleOffer>().map(|op| op.id);
         let id = settled.or_else(|| Some(mutation.as_op::<TakeReserved>()?.id))?;
         self.blocked.on_taken(&self.cx.store, id)

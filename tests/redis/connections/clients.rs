@@ -120,8 +120,11 @@ impl Clients {
         }
         replies.extend(self.settle());
         if self.waiting.contains(&sender) {
-            // The leader has heard of a waiter once it has responded to a later request from that node.
-            succeed(&mut self.observers[self.clients[sender].node], "DBSIZE");
+            // A wait may begin with a write, which creates a consumer or finds an element gone. The leader has heard of
+            // the waiter once it has responded to a later request from that node.
+            for command in ["INCR rounds", "DBSIZE"] {
+                succeed(&mut self.observers[self.clients[sender].node], command);
+            }
         }
         replies
     }

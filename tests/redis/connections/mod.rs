@@ -67,7 +67,7 @@ fn the_differences_of_level_5_are_found() {
 }
 
 fn assert_no_difference(seeds: Range<u64>) {
-    let level = FeatureLevel(number("LEVEL", FeatureLevel::V4.0.into()) as u32);
+    let level = FeatureLevel(number("LEVEL", FeatureLevel::LATEST.0.into()) as u32);
     let Some(systems) = Systems::start(level) else {
         return;
     };

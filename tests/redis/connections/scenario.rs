@@ -174,10 +174,12 @@ impl Scenario {
             queues,
             is_about_ttls,
         };
+        // A change to a consumer group is a new revision of its stream, which Redis's `WATCH` ignores.
+        let watch = if kind < 3 { "WATCH % _|%" } else { "WATCH n" };
         for _ in 0..2 {
             steps.extend((0..=generator.below(4)).map(|_| generator.wait()));
             let watcher = generator.below(CLIENTS);
-            let watch = Unit::plain(generator.templates.pick("WATCH % _|%"));
+            let watch = Unit::plain(generator.templates.pick(watch));
             steps.push(generator.step(watcher, vec![watch]));
             let units = (0..=generator.below(7)).map(|_| generator.unit()).collect();
             steps.push(generator.step(0, units));

@@ -251,6 +251,17 @@ fn a_follower_that_lags_reports_a_wrong_type_and_finds_an_element() {
 }
 
 #[test]
+fn a_key_that_gets_another_type_right_after_the_wait_began_is_no_error() {
+    for level in LEVELS {
+        let mut world = start_at(level);
+        let mut client = world.block(2, "BLPOP q 0.1");
+        world.burst(1, "SET q text");
+        world.pass(200);
+        assert_eq!(client.text(), "");
+    }
+}
+
+#[test]
 fn a_blocking_group_read_resets_the_idle_time() {
     for level in LEVELS {
         let mut world = start_at(level);

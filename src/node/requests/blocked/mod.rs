@@ -154,6 +154,12 @@ impl Blocked {
         self.readers > 0
     }
 
+    /// Whether it must see the entries that add waiters and settle offers.
+    #[inline]
+    pub fn follows_entries(&self) -> bool {
+        !self.waiters.is_empty()
+    }
+
     /// The number of keys that have waiters, and of those for which consumers of a group wait.
     pub fn key_counts(&self) -> (usize, usize) {
         self.queues.key_counts()

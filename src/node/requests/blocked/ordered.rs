@@ -291,6 +291,24 @@ impl Blocked {
         }
     }
 
+    /// Call it right after the entry that has added these waiters. Their waits began in this state, so a key that gets
+    /// another type later is no error.
+    pub fn on_added(&mut self, store: &Store, added: &[kv::Waiter]) {
+        for id in added.iter().map(|waiter| waiter.id) {
+            if id == self.registrations.id(id.number)
+                && let Some(waiter) = self.waiters.get_mut(&id.number)
+                && waiter.phase == Phase::Registered
+                && !waiter.has_blocked
+                && !store.waiters().has_offer(id)
+            {
+                match waiter.command.op.runs_at_once(store.db(waiter.command.db)) {
+                    true => self.withdraw(id.number),
+                    false => waiter.has_blocked = !waiter.command.is_ready(store),
+                }
+            }
+        }
+    }
+
     /// Starts to accept the new offers.
     pub(super) fn accept_offers(&mut self, store: &Store) {
         let (own, count) = (self.registrations.own, store.waiters().counts().offers);
