@@ -161,18 +161,37 @@ impl Round {
             self.budget.lookups(1)?;
             heads.extend(store.waiters.head(queue).map(|head| (head, queue.clone())));
         }
-        while let Some(((_, id), queue)) = heads.pop_first()
+        while let Some((position @ (_, id), queue)) = heads.pop_first()
             && let Some(row) = store.waiters.get(id).cloned()
         {
             self.budget.lookups(row.waiter.lookups())?;
-            if let Some(op) = row.waiter.op()
-                && op.available(store.db(db), key.as_slice(), 1) > 0
-                && self.serve_waiter(store, &row.waiter, &*op)
-            {
-                heads.extend(store.waiters.head(&queue).map(|head| (head, queue)));
+            let Some(op) = row.waiter.op() else {
+                continue;
+            };
+            // Any change of its stream makes a consumer try all its keys. A pop needs an element in this one.
+            let is_ready = match queue.is_of_group() && self.pushed_at.is_some() {
+                true => op.first_ready(store.db(db)).is_some(),
+                false => op.available(store.db(db), key.as_slice(), 1) > 0,
+            };
+            let continues = match is_ready {
+                true => self.serve_waiter(store, &row.waiter, &*op),
+                // The command finds nothing, but creates its consumer in a group that was replaced.
+                false => queue.is_of_group() && store.has_new_groups() && self.rejoin_group(store, db, &*op),
+            };
+            if continues {
+                heads.extend(store.waiters.behind(&queue, position).map(|next| (next, queue)));
             }
         }
         Ok(())
+    }
+
+    /// Runs a group read that has no ready key. Returns whether it has.
+    fn rejoin_group(&mut self, store: &mut Store, db: DbIndex, op: &dyn Blocking) -> bool {
+        let may_run = store.import().is_none() && op.first_ready(store.db(db)).is_none();
+        if may_run && let Statement::Write(read) = op.attempt(None) {
+            read.execute(&mut store.db_mut(db), &mut self.budget, &User::ANONYMOUS);
+        }
+        may_run
     }
 
     /// Returns `false` if the command needs an entry of its own, which the next waiter must not overtake.

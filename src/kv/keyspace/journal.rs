@@ -15,6 +15,8 @@ pub(in crate::kv) struct Journal {
     pub(in crate::kv) outbox: Outbox,
     /// The large collections that the entry has removed.
     pub(in crate::kv) retired: Vec<Value>,
+    /// Whether the entry may have put another consumer group in the place of one that has waiters.
+    pub(in crate::kv) has_new_groups: bool,
     /// See [`Store::written_bytes`](crate::kv::Store::written_bytes).
     pub(in crate::kv) written_bytes: u64,
     /// The number of keys that have expired.
@@ -30,6 +32,7 @@ impl Journal {
     #[inline]
     pub(in crate::kv) fn begin_entry(&mut self, events: EventFilter) {
         self.retired.clear();
+        self.has_new_groups = false;
         self.changes.forget();
         self.outbox.reset(events);
     }

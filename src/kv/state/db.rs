@@ -13,7 +13,7 @@ use crate::kv::keyspace::notify::EventClass;
 use crate::kv::keyspace::{Keyspace, KeyspaceMut, Lifetime, Record};
 use crate::kv::types::Collection;
 use crate::kv::types::value::{Text, Value};
-use crate::kv::{DbIndex, Error, FeatureLevel, Message, Store};
+use crate::kv::{DbIndex, Error, FeatureLevel, Message, Store, ValueType};
 
 /// From level 3, a partial write that leaves a string longer than this makes it a rope. It affects the state hash.
 pub(in crate::kv) const FLAT_MAX_BYTES: usize = 8 << 10;
@@ -221,6 +221,15 @@ impl DbMut<'_> {
     pub(in crate::kv) fn put_value(&mut self, key: &[u8], value: Value, lifetime: Lifetime) {
         let revision = self.store.applied;
         self.keys().put_value(key, value, revision, lifetime);
+        let is_stream = |record: &Record| record.kind() == ValueType::Stream;
+        if !self.store.waiters.is_empty() && self.read().get(key).is_some_and(is_stream) {
+            self.note_new_groups();
+        }
+    }
+
+    /// Makes the consumers that wait for the entry's keys join their groups again.
+    pub(in crate::kv) fn note_new_groups(&mut self) {
+        self.store.journal.has_new_groups = true;
     }
 
     /// Overwrites or extends part of a string, padding it with zeros. Returns the new length. It must follow a
@@ -340,6 +349,7 @@ impl DbMut<'_> {
         if other == self.index {
             return Ok(());
         }
+        self.note_new_groups();
         let own = self.keys().clear();
         let others = self.store.db_mut(other).keys().clear();
         for (db, mut keys) in [(self.index, others), (other, own)] {

@@ -276,6 +276,11 @@ impl Store {
         self.journal.outbox.stamp = Some(stamp);
     }
 
+    /// See [`DbMut::note_new_groups`](crate::kv::DbMut::note_new_groups).
+    pub(in crate::kv) fn has_new_groups(&self) -> bool {
+        self.journal.has_new_groups
+    }
+
     /// The key changes of the current entry so far.
     pub(in crate::kv) fn changes(&self) -> &[Change] {
         &self.journal.changes.list

@@ -261,6 +261,13 @@ impl Waiters {
         (found == queue).then_some(*position)
     }
 
+    /// The waiter that follows this position in a queue.
+    pub(in crate::kv) fn behind(&self, queue: &Queue, position: Position) -> Option<Position> {
+        let mut later = self.queues.range((queue.clone(), position)..);
+        let (found, next) = later.find(|(found, next)| found != queue || *next != position)?;
+        (found == queue).then_some(*next)
+    }
+
     /// The queues of one key, or of a whole database.
     pub(in crate::kv) fn queues<'a>(
         &'a self,

@@ -101,6 +101,22 @@ fn keys_are_served_as_they_became_ready_and_their_waiters_by_rank() {
 }
 
 #[test]
+fn waiting_consumers_join_the_group_that_replaces_theirs() {
+    for line in [
+        "XGROUP DESTROY s g; XGROUP CREATE s g 0",
+        "XGROUP CREATE t g 0 MKSTREAM; COPY t s REPLACE",
+    ] {
+        let store = &mut served(&[CONSUMER, &CONSUMER.replace(" c ", " d ")], line);
+        assert!(read(store, "XINFO GROUPS s").contains("consumers 2"), "{line}");
+        write(store, "XGROUP DELCONSUMER s g c");
+        assert!(read(store, "XINFO GROUPS s").contains("consumers 1"));
+        write(store, "COPY s u");
+        write(store, "RENAME u s");
+        assert!(read(store, "XINFO GROUPS s").contains("consumers 2"));
+    }
+}
+
+#[test]
 fn an_offer_settles_only_after_the_earlier_ones_that_share_a_key() {
     for (waiters, is_behind) in [
         (["BLPOP a 0", "BLPOP a 0"], true),

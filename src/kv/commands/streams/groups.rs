@@ -139,6 +139,7 @@ impl WriteOp for GroupCreate {
             _ => check_name(&self.group)?,
         }
         budget.lookup(&self.group)?;
+        db.note_new_groups();
         db.edit::<Streams>(&self.key, "xgroup-create", |stream| {
             let last_id = self.last_id.unwrap_or(stream.counters().last_id);
             stream
