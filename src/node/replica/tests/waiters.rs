@@ -365,6 +365,25 @@ fn a_wait_that_ends_while_its_acceptance_is_in_flight_has_an_unknown_result() {
 }
 
 #[test]
+fn an_offer_that_settles_after_its_wait_has_failed_returns_to_its_key() {
+    let mut world = start_at(6);
+    let mut client = world.block(2, "BLPOP q 1");
+    world.pass(100);
+    let settled_at = world.machine(1).raft().log().last().index.0 + 2;
+    submit(&mut world, 1, parse("RPUSH q a b"));
+    while world.machine(1).raft().log().last().index.0 < settled_at {
+        assert!(world.round());
+    }
+    world.cut = vec![2];
+    world.pass(12_000);
+    assert!(client.text().starts_with("UNKNOWNRESULT"));
+    assert_eq!(world.text(1, "LRANGE q 0 -1"), "b");
+    world.cut.clear();
+    world.pass(2000);
+    assert_eq!(world.text(1, "LRANGE q 0 -1"), "a b");
+}
+
+#[test]
 fn an_acceptance_completes_once_across_a_change_of_leader() {
     for level in LEVELS {
         let mut world = start_at(level);

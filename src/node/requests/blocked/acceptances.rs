@@ -3,7 +3,8 @@
 //! An acceptance goes to the leader in a call, not as a write: the writes of a node keep their order, and none may wait
 //! for another node. It names its offer or reservation, so it can be repeated. The outcome is in the applied log:
 //! either the entry that settles the offer, whose reply goes to the client, or the end of the offer without
-//! such an entry. A wait that has to end before then gets `UNKNOWNRESULT`.
+//! such an entry. A wait that has to end before then gets `UNKNOWNRESULT`, and if its pop is then settled, the node
+//! returns the elements.
 //!
 //! An acceptance can wait at the leader behind that of a failed node. If the client leaves meanwhile, the node cancels
 //! the waiter, and the log still decides which of the two comes first.
@@ -11,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Blocked, Phase, RETRY_MS, take_due};
-use crate::kv::{Code, OfferId, Reply, Store};
+use crate::kv::{Code, OfferId, Reply, Statement, Store, Write};
 use crate::node::context::{Context, Local};
 use crate::node::requests::errors::covered_by_snapshot;
 use crate::raft::Ticks;
@@ -25,6 +26,10 @@ pub(super) struct Acceptances {
     /// These have no deadline yet.
     new: Vec<u64>,
     deadlines: BTreeSet<(Ticks, u64)>,
+    /// The accepted offers whose waits have ended, with their commands. Each stays only while it is open.
+    abandoned: BTreeMap<u64, (OfferId, Write)>,
+    /// The writes that return their elements, until the end of the iteration.
+    returns: Vec<Write>,
 }
 
 #[derive(Debug)]
@@ -36,6 +41,24 @@ struct Acceptance {
 }
 
 impl Acceptances {
+    #[inline]
+    pub(super) fn has_abandoned(&self) -> bool {
+        !self.abandoned.is_empty()
+    }
+
+    /// Handles a reply that has no waiter.
+    pub(super) fn on_late_reply(&mut self, number: u64, reply: &Reply) {
+        let abandoned = self.abandoned.remove(&number);
+        self.returns
+            .extend(abandoned.and_then(|(_, pop)| pop.undo_pop(reply)));
+    }
+
+    /// The replies to the entries of this state must have been handled.
+    pub(super) fn forget_ended(&mut self, store: &Store) {
+        self.abandoned
+            .retain(|_, (offer, _)| store.waiters().is_open(*offer));
+    }
+
     pub(super) fn has_unsent(&self) -> bool {
         !self.unsent.is_empty()
     }
@@ -48,7 +71,7 @@ impl Acceptances {
     }
 
     /// Returns whether the waiter had an open acceptance.
-    pub(super) fn remove(&mut self, number: u64) -> bool {
+    fn remove(&mut self, number: u64) -> bool {
         self.unsent.remove(&number);
         let removed = self.open.remove(&number);
         removed
@@ -97,15 +120,38 @@ impl Blocked {
         is_accepted
     }
 
-    /// Where the reply to the entry that settles this offer must go, if a client of this node waits for it.
+    /// Where the reply to the entry that settles this offer must go, if this node has accepted it.
     pub fn on_taken(&mut self, store: &Store, offer: OfferId) -> Option<Local> {
         let ticket = offer.waiter.number;
-        let is_awaited =
-            self.acceptances.open.get(&ticket)?.offer == offer && !store.waiters().is_open(offer);
-        (is_awaited && self.acceptances.remove(ticket)).then(|| Local {
+        let own = &mut self.acceptances;
+        let open = own.open.get(&ticket).map(|acceptance| acceptance.offer);
+        let awaited = open.or_else(|| Some(own.abandoned.get(&ticket)?.0));
+        if awaited != Some(offer) || store.waiters().is_open(offer) {
+            return None;
+        }
+        own.remove(ticket);
+        Some(Local {
             answers: self.answers(),
             ticket,
         })
+    }
+
+    /// Call it when a wait ends. Returns whether it had an open acceptance.
+    pub(super) fn abandon_acceptance(&mut self, number: u64) -> bool {
+        let own = &mut self.acceptances;
+        if let Some(acceptance) = own.open.get(&number)
+            && let Some(waiter) = self.waiters.get(&number)
+            && let Statement::Write(pop) = waiter.command.op.attempt(None)
+        {
+            let pop = Write::new(pop, None).in_database(waiter.command.db);
+            own.abandoned.insert(number, (acceptance.offer, pop));
+        }
+        own.remove(number)
+    }
+
+    /// The writes that undo the pops which were settled after their waits had ended, in the order of the pops.
+    pub fn take_returns(&mut self) -> Vec<Write> {
+        std::mem::take(&mut self.acceptances.returns)
     }
 
     /// Call it before the first entry of a term is applied. No entry of an earlier term can follow.

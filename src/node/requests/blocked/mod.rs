@@ -142,7 +142,7 @@ impl Blocked {
     /// Whether no client waits, and nothing is left to do for one that did.
     #[inline]
     pub fn is_idle(&self) -> bool {
-        self.waiters.is_empty()
+        !self.follows_entries()
             && self.queues.is_empty()
             && self.outgoing.is_empty()
             && self.registrations.is_idle()
@@ -157,7 +157,7 @@ impl Blocked {
     /// Whether it must see the entries that add waiters and settle offers.
     #[inline]
     pub fn follows_entries(&self) -> bool {
-        !self.waiters.is_empty()
+        !self.waiters.is_empty() || self.acceptances.has_abandoned()
     }
 
     /// The number of keys that have waiters, and of those for which consumers of a group wait.
@@ -305,6 +305,7 @@ impl Blocked {
                 self.interrupt(id, Reply::Nil);
             }
             self.sweep_registrations(store, now);
+            self.acceptances.forget_ended(store);
         }
         self.advance_registrations(store, now);
         // A client that left may have held up those behind it.
@@ -345,6 +346,7 @@ impl Blocked {
             return;
         }
         let Some(waiter) = self.waiters.get_mut(&id) else {
+            self.acceptances.on_late_reply(id, &reply);
             return self.queues.release(id);
         };
         let phase = std::mem::replace(&mut waiter.phase, Phase::Syncing);
@@ -546,7 +548,7 @@ impl Blocked {
     }
 
     fn finish(&mut self, id: u64, reply: Reply) {
-        let reply = if self.acceptances.remove(id) {
+        let reply = if self.abandon_acceptance(id) {
             unconfirmed_acceptance()
         } else {
             reply
