@@ -149,14 +149,16 @@ impl Estimate {
 }
 
 impl Store {
-    /// The most work of forgetting the recorded pops that this write flushes, in lookups.
+    /// The most work of forgetting the recorded pops and the offers that this write flushes, in lookups.
     #[inline]
     pub(in crate::kv) fn flushed_pops(&self, write: &Mutation) -> usize {
         let pops = self.unconfirmed.pops();
-        match pops.len() > 0 && write.flushes() {
-            true => pops.len() + (pops.bytes() / LOOKUP_BYTES) as usize,
-            false => 0,
+        let has_offers = !self.waiters.order().is_empty();
+        if pops.len() == 0 && !has_offers || !write.flushes() {
+            return 0;
         }
+        let of_offers = self.waiters.offers_len() + (self.waiters.bytes() / LOOKUP_BYTES) as usize;
+        pops.len() + (pops.bytes() / LOOKUP_BYTES) as usize + usize::from(has_offers) * of_offers
     }
 
     /// Finds out whether the next entry needs much more work than `slice`, and does at most that much to find out.

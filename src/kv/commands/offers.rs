@@ -12,13 +12,14 @@
 //! Each consumer group of a stream counts as a key of its own. Other commands never wait for an offer, so they can see
 //! that an element returns.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
 use super::collections::prelude::*;
 use crate::kv::state::waiter::Queue;
 use crate::kv::state::waiters::Row;
-use crate::kv::{Blocking, Mutation, OfferId, Store, UpdateWaiters, Waiter};
+use crate::kv::{Blocking, Mutation, OfferId, Pool, Store, UpdateWaiters, ValueType, Waiter};
 
 operations! {
     writes {
@@ -66,6 +67,15 @@ impl Waiter {
     }
 }
 
+impl Row {
+    /// What its offer has taken from a sorted set.
+    fn offered_members(&self) -> Option<(DbIndex, Bytes)> {
+        let is_sorted = self.waiter.pool == Pool::Elements(ValueType::SortedSet).name();
+        let offer = self.offer.as_ref().filter(|_| is_sorted && !self.is_flushed())?;
+        Some((self.waiter.db, offer.reply.clone()))
+    }
+}
+
 impl Store {
     /// Writes the index, position, command and reply of each open offer, separated by tabs.
     pub(in crate::kv) fn fmt_offers(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -85,6 +95,9 @@ impl Store {
 
     /// Returns the waiters whose offers follow those of the `removed` rows to their queues. The caller must undo the
     /// offers in the resulting rows.
+    ///
+    /// An offer stays open if it repeats the reply of an undone one from a sorted set. The two members would return as
+    /// one, and a waiter would miss its wake-up.
     pub(super) fn recall_later_offers(
         &mut self,
         removed: &[Arc<Row>],
@@ -92,14 +105,23 @@ impl Store {
     ) -> Result<Vec<Arc<Row>>, Error> {
         let (waiters, mut recalled) = (&mut self.waiters, Vec::new());
         let mut unvisited: Vec<_> = removed.iter().flat_map(|row| row.ordered()).collect();
+        let mut returning: BTreeSet<_> = removed.iter().filter_map(|row| row.offered_members()).collect();
+        let mut visited = BTreeSet::new();
         while let Some((queue, id)) = unvisited.pop() {
             let later = waiters.order().after(queue, id);
-            if let Some(row) = later.and_then(|later| waiters.get(later.waiter)).cloned() {
+            if let Some(row) = later.and_then(|later| waiters.get(later.waiter)).cloned()
+                && visited.insert(row.waiter.id)
+            {
                 budget.check_slice(row.lookups())?;
-                waiters.put(&row.waiter, None);
-                waiters.counts.evictions += 1;
                 unvisited.extend(row.ordered());
-                recalled.push(row);
+                if row
+                    .offered_members()
+                    .is_none_or(|members| returning.insert(members))
+                {
+                    waiters.put(&row.waiter, None);
+                    waiters.counts.evictions += 1;
+                    recalled.push(row);
+                }
             }
         }
         Ok(recalled)

@@ -164,6 +164,15 @@ fn undoing_an_offer_serves_the_later_waiters_again() {
 }
 
 #[test]
+fn each_waiter_behind_one_that_has_left_keeps_its_copy_of_a_repeated_member() {
+    let store = &mut served(&["BZPOPMIN m 0"; 4], "ZADD m 0 x");
+    write(store, "ZADD m 0 x");
+    write(store, "ZADD m 0 x");
+    cancel(store, 0);
+    assert_eq!(settle_all(store, 4), ["", "m x 0", "m x 0", "m x 0"]);
+}
+
+#[test]
 fn undoing_an_offer_leaves_the_earlier_and_the_unrelated_ones() {
     let store = &mut served(&["BLPOP a 0", "BLPOP a 0", "BLPOP b 0"], "RPUSH a 1 2; RPUSH b 3");
     let before = [0, 2].map(|node| offer(store, node));
