@@ -58,7 +58,7 @@ struct Arguments {
     /// Instead of the suites, compare with etcd at these round-trip times between nodes
     #[arg(long, value_name = "MS", value_delimiter = ',')]
     rtt: Vec<u64>,
-    /// Compare the strings, commands and memory suites with this raftline binary instead of the other servers
+    /// Compare the apps, strings, commands and memory suites with this raftline binary instead of the other servers
     #[arg(long, value_name = "FILE", conflicts_with_all = ["rtt", "plot"])]
     baseline: Option<PathBuf>,
     /// The raftline binary that the apps and memory suites measure
@@ -194,13 +194,14 @@ fn main() {
                 let subjects = [raftline::start(Duration::ZERO), raftline::start_baseline(program)];
                 strings(&arguments, &subjects, directory);
             }
+            (Suite::Apps, Some(program)) => apps::paired::run(&arguments, program),
             _ if which(&server).is_none() => println!("{suite:?} skipped: {server} is not on the PATH"),
             (Suite::Apps, None) => apps::run(&arguments),
             (Suite::Commands, _) => commands::run(&arguments),
             (Suite::Memory, _) => memory::run(&arguments),
             (Suite::Keys, None) => sizes::keys(&arguments),
             (Suite::Collections, None) => sizes::collections(&arguments),
-            (Suite::Apps | Suite::Keys | Suite::Collections, Some(_)) => {}
+            (Suite::Keys | Suite::Collections, Some(_)) => {}
         }
     }
 }

@@ -11,6 +11,7 @@
 //! A latency is that of adding a job, acquiring a lock or checking a limit. With a backlog, the oldest jobs run.
 
 mod idle;
+pub mod paired;
 mod script;
 
 use std::net::SocketAddr;
@@ -35,6 +36,14 @@ const APPS: [(&str, &str, usize); 7] = [
     ("lock", "lock.py", 1000),
     ("rate limiter", "rate_limiter.cjs", 10_000),
 ];
+
+/// The name, the script, the jobs of a round and the backlog of each selected workload.
+fn workloads(arguments: &Arguments) -> impl Iterator<Item = (String, &'static str, usize, usize)> {
+    let with =
+        |(variant, backlog)| APPS.map(|(app, file, jobs)| (format!("{app}, {variant}"), file, jobs, backlog));
+    let all = [("empty", 0), ("backlog", BACKLOG)].into_iter().flat_map(with);
+    all.filter(|(name, ..)| name.contains(&arguments.only))
+}
 
 /// What the clients observed in one round, in seconds. Each job has a latency.
 struct Timing {
@@ -154,25 +163,15 @@ pub fn run(arguments: &Arguments) {
         "ratio",
         "to single"
     );
-    for (variant, backlog) in [("empty", 0), ("backlog", BACKLOG)] {
-        for (app, file, jobs) in APPS {
-            let name = format!("{app}, {variant}");
-            if !name.contains(&arguments.only) {
-                continue;
-            }
-            let servers = Servers::start(arguments);
-            let mut script = Script::start(&installation, file);
-            for address in [LEADER, OTHER, SINGLE].map(|server| servers.addresses[server]) {
-                if backlog > 0 {
-                    script.fill(address, backlog);
-                }
-                // Warms up the client and the server.
-                script.run(address, jobs / 4);
-            }
-            servers.compare(&name, arguments.rounds, |address| {
-                servers.measure(|| script.run(address, jobs))
-            });
+    for (name, file, jobs, backlog) in workloads(arguments) {
+        let servers = Servers::start(arguments);
+        let mut script = Script::start(&installation, file);
+        for server in [LEADER, OTHER, SINGLE] {
+            script.prepare(servers.addresses[server], jobs, backlog);
         }
+        servers.compare(&name, arguments.rounds, |address| {
+            servers.measure(|| script.run(address, jobs))
+        });
     }
     let name = format!("{} idle workers", idle::WORKERS);
     if name.contains(&arguments.only) {

@@ -50,8 +50,12 @@ impl Script {
         Script { file, process, lines }
     }
 
-    pub fn fill(&mut self, address: SocketAddr, jobs: usize) {
-        self.call("fill", address, jobs);
+    /// Stores any backlog, and warms up the client and the server for rounds of this many jobs.
+    pub fn prepare(&mut self, address: SocketAddr, jobs: usize, backlog: usize) {
+        if backlog > 0 {
+            self.call("fill", address, backlog);
+        }
+        self.run(address, jobs / 4);
     }
 
     /// Panics unless this many distinct jobs ran.
