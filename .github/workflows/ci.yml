@@ -4,18 +4,24 @@ on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_call:
 
 permissions:
   contents: read
 
 concurrency:
-  group: ci-${{ github.ref }}
+  group: ci-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
   run:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 300
+    env:
+      # Nightly, and for the tag of a release.
+      MODE: ${{ (github.event_name == 'schedule' || github.ref_type == 'tag') && 'full' || '' }}
     # .ci/run installs Debian's packages. Its tests create namespaces, mounts and cgroups.
     container:
       image: rust:1.95-bookworm
@@ -35,4 +41,4 @@ jobs:
           init-shell: none
       - run: git config --global --add safe.directory "$PWD"
       - run: rustup component add clippy rustfmt
-      - run: .ci/run
+      - run: .ci/run "$MODE"

@@ -9,6 +9,9 @@ permissions:
   contents: read
 
 jobs:
+  checks:
+    uses: ./.github/workflows/ci.yml
+
   packages:
     strategy:
       matrix:
@@ -44,7 +47,7 @@ jobs:
           path: dist
 
   draft:
-    needs: [packages, images]
+    needs: [checks, packages, images]
     runs-on: ubuntu-24.04
     permissions:
       contents: write
