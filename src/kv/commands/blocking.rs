@@ -243,6 +243,16 @@ impl Blocking for BlockingPop {
         Ok(())
     }
 
+    fn can_undo(&self, db: Db<'_>, reply: Reply, budget: &mut Budget) -> Result<bool, Error> {
+        Ok(match (self.form, &flatten(reply)[..]) {
+            (Form::Move(to_end), [Reply::Value(element)]) => {
+                self.list_move(to_end).find_moved(db, element, budget)?.is_some()
+            }
+            (_, [Reply::Value(key), ..]) => db.get(key).is_none_or(|record| record.kind() == self.kind()),
+            _ => true,
+        })
+    }
+
     fn undo(&self, db: &mut DbMut<'_>, reply: Reply, budget: &mut Budget) -> Result<(), Error> {
         match (self.form, &flatten(reply)[..]) {
             (Form::Move(to_end), [Reply::Value(element)]) => {

@@ -6,7 +6,7 @@
 //!
 //! 1. An offer settles only after every earlier offer that shares a key with it, as a source or as a destination.
 //! 2. Undoing an offer first undoes the later ones that share a key with it, transitively. None of their waiters has
-//!    had a reply, so they keep their ranks and are served again.
+//!    had a reply, so they keep their ranks and are served again. One whose elements cannot return stays open.
 //! 3. A blocking command that finds an element does not pass an open offer on its keys.
 //!
 //! Each consumer group of a stream counts as a key of its own. Other commands never wait for an offer, so they can see
@@ -14,6 +14,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use super::collections::prelude::*;
@@ -68,6 +69,18 @@ impl Waiter {
 }
 
 impl Row {
+    fn can_undo(&self, store: &Store, budget: &mut Budget) -> Result<bool, Error> {
+        match self.offer.as_ref().zip(self.waiter.op()) {
+            Some((offer, op)) => op.can_undo(store.db(self.waiter.db), offer.decoded_reply(), budget),
+            None => Ok(true),
+        }
+    }
+
+    fn destination_expiry(&self, store: &Store) -> Option<(DbIndex, Bytes, NonZeroU64)> {
+        let (db, key) = (self.waiter.db, self.terms.as_ref()?.destination.as_ref()?);
+        Some((db, key.clone(), store.db(db).get(key)?.lifetime().expiry?))
+    }
+
     /// What its offer has taken from a sorted set.
     fn offered_members(&self) -> Option<(DbIndex, Bytes)> {
         let is_sorted = self.waiter.pool == Pool::Elements(ValueType::SortedSet).name();
@@ -93,38 +106,85 @@ impl Store {
         Ok(())
     }
 
-    /// Returns the waiters whose offers follow those of the `removed` rows to their queues. The caller must undo the
-    /// offers in the resulting rows.
+    /// Undoes the offers of the `removed` rows and those that follow them, the latest first, which restores the order
+    /// of a list.
     ///
-    /// An offer stays open if it repeats the reply of an undone one from a sorted set. The two members would return as
-    /// one, and a waiter would miss its wake-up.
-    pub(super) fn recall_later_offers(
+    /// The later waiters are healthy, so an offer stays open if its elements would not return. That includes one that
+    /// repeats the reply of an undone offer from a sorted set, because the two members would return as one.
+    pub(super) fn undo_offers(
         &mut self,
         removed: &[Arc<Row>],
+        has_evictions: bool,
         budget: &mut Budget,
-    ) -> Result<Vec<Arc<Row>>, Error> {
-        let (waiters, mut recalled) = (&mut self.waiters, Vec::new());
-        let mut unvisited: Vec<_> = removed.iter().flat_map(|row| row.ordered()).collect();
+    ) -> Result<Undone, Error> {
         let mut returning: BTreeSet<_> = removed.iter().filter_map(|row| row.offered_members()).collect();
-        let mut visited = BTreeSet::new();
+        let mut later = self.later_offers(removed, budget)?;
+        later.retain(|row| {
+            row.offered_members()
+                .is_none_or(|members| returning.insert(members))
+        });
+        let mut rows = Vec::from_iter(removed.iter().chain(&later));
+        rows.sort_by_key(|row| row.offer.as_ref().map(|offer| (offer.index, offer.position)));
+        let mut undone = Undone {
+            recalled: Vec::new(),
+            expiries: rows
+                .iter()
+                .filter_map(|row| row.destination_expiry(self))
+                .collect(),
+        };
+        for row in rows.into_iter().rev() {
+            if self.waiters.contains(row.waiter.id) {
+                if !row.can_undo(self, budget)? {
+                    continue;
+                }
+                self.waiters.put(&row.waiter, None);
+                self.waiters.counts.evictions += 1;
+                undone.recalled.push(row.waiter.clone());
+            }
+            row.undo(self, has_evictions, budget)?;
+        }
+        Ok(undone)
+    }
+
+    /// The rows whose offers follow one of these on a key, transitively.
+    fn later_offers(&self, removed: &[Arc<Row>], budget: &mut Budget) -> Result<Vec<Arc<Row>>, Error> {
+        let (waiters, mut rows, mut visited) = (&self.waiters, Vec::new(), BTreeSet::new());
+        let mut unvisited: Vec<_> = removed.iter().flat_map(|row| row.ordered()).collect();
         while let Some((queue, id)) = unvisited.pop() {
             let later = waiters.order().after(queue, id);
-            if let Some(row) = later.and_then(|later| waiters.get(later.waiter)).cloned()
+            if let Some(row) = later.and_then(|later| waiters.get(later.waiter))
                 && visited.insert(row.waiter.id)
             {
                 budget.check_slice(row.lookups())?;
                 unvisited.extend(row.ordered());
-                if row
-                    .offered_members()
-                    .is_none_or(|members| returning.insert(members))
-                {
-                    waiters.put(&row.waiter, None);
-                    waiters.counts.evictions += 1;
-                    recalled.push(row);
-                }
+                rows.push(Arc::clone(row));
             }
         }
-        Ok(recalled)
+        Ok(rows)
+    }
+}
+
+/// What is left to do after offers were undone.
+pub(super) struct Undone {
+    /// The waiters of the later offers, which are in their queues again.
+    recalled: Vec<Waiter>,
+    /// The expiries that the destinations had. Undoing a move can delete its destination, and the next one create it.
+    expiries: Vec<(DbIndex, Bytes, NonZeroU64)>,
+}
+
+impl Undone {
+    /// Serves the recalled waiters, together with those that the entry has added.
+    pub(super) fn serve_again(self, store: &mut Store, added: &[Waiter]) {
+        store.serve_queued(self.recalled.iter().chain(added).collect());
+        for (db, key, expiry) in self.expiries {
+            if store
+                .db(db)
+                .get(&key)
+                .is_some_and(|record| record.lifetime().expiry.is_none())
+            {
+                store.db_mut(db).set_expiry(&key, Some(expiry));
+            }
+        }
     }
 }
 

@@ -142,7 +142,12 @@ impl Row {
         self.waiter.lookups() + self.offer.as_ref().map_or(0, |offer| offer.reply.len())
     }
 
-    fn undo(&self, store: &mut Store, has_evictions: bool, budget: &mut Budget) -> Result<(), Error> {
+    pub(super) fn undo(
+        &self,
+        store: &mut Store,
+        has_evictions: bool,
+        budget: &mut Budget,
+    ) -> Result<(), Error> {
         let (Some(offer), Some(op), false) = (&self.offer, self.waiter.op(), self.is_flushed()) else {
             return Ok(());
         };
@@ -196,14 +201,6 @@ impl UpdateWaiters {
         }
         Ok(removed)
     }
-
-    /// Undoing the latest offer first restores the order of a list.
-    fn undo(&self, store: &mut Store, mut rows: Vec<&Arc<Row>>, budget: &mut Budget) -> Result<(), Error> {
-        rows.sort_by_key(|row| row.offer.as_ref().map(|offer| (offer.index, offer.position)));
-        rows.reverse();
-        rows.iter()
-            .try_for_each(|row| row.undo(store, !self.evicted.is_empty(), budget))
-    }
 }
 
 /// Only an attempt, whose state is discarded, can run out of budget.
@@ -217,8 +214,7 @@ impl WriteOp for UpdateWaiters {
         let work = self.added.iter().map(Waiter::lookups).sum();
         budget.check_slice(work)?;
         let removed = self.remove(store, budget)?;
-        let recalled = store.recall_later_offers(&removed, budget)?;
-        self.undo(store, removed.iter().chain(&recalled).collect(), budget)?;
+        let undone = store.undo_offers(&removed, !self.evicted.is_empty(), budget)?;
         for waiter in &self.added {
             store.waiters.counts.rejections += u64::from(store.waiters.is_full());
             let has_capacity = !store.waiters.is_full() && store.check_database(waiter.db).is_ok();
@@ -231,13 +227,7 @@ impl WriteOp for UpdateWaiters {
             }
         }
         if store.level() >= FeatureLevel::V6 {
-            store.serve_queued(
-                recalled
-                    .iter()
-                    .map(|row| &row.waiter)
-                    .chain(&self.added)
-                    .collect(),
-            );
+            undone.serve_again(store, &self.added);
         } else if store.level() == FeatureLevel::V5 && !store.is_fenced() {
             // The waiter of an evicted node may only be paused, and then still needs the key.
             let is_cancelled = |row: &Row| !self.evicted.contains(&row.waiter.id.node);

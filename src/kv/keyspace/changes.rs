@@ -151,13 +151,14 @@ impl Changes {
     }
 
     /// Lets each change of a collection from this position on replace a recent one of the same key. A loop over the
-    /// jobs of a queue then leaves one change of the queue.
+    /// jobs of a queue then leaves one change of the queue. With `keeps_first`, it has the position of the first, which
+    /// is when the key became ready for its waiters.
     #[inline]
-    pub(in crate::kv) fn merge_collections(&mut self, from: usize) {
+    pub(in crate::kv) fn merge_collections(&mut self, from: usize, keeps_first: bool) {
         let mut at = from.max(COLLECTIONS_MERGED_FROM);
         while at < self.list.len() {
             match self.replaced_by(at) {
-                Some(earlier) => drop(self.list.remove(earlier)),
+                Some(earlier) => drop(self.list.remove(if keeps_first { at } else { earlier })),
                 None => at += 1,
             }
         }

@@ -49,6 +49,11 @@ pub(crate) trait Blocking: Operation {
         Ok(())
     }
 
+    /// Whether [`Blocking::undo`] would make all elements of this reply available again. It may fail in the same way.
+    fn can_undo(&self, _: Db<'_>, _: Reply, _: &mut Budget) -> Result<bool, Error> {
+        Ok(true)
+    }
+
     /// Returns what an attempt with this reply has taken. It may fail only in [`Budget::check_slice`].
     fn undo(&self, _: &mut DbMut<'_>, _: Reply, _: &mut Budget) -> Result<(), Error> {
         Ok(())

@@ -290,7 +290,8 @@ impl Store {
     #[inline]
     pub(in crate::kv) fn merge_changes(&mut self, from: usize) {
         if self.level() >= crate::kv::FeatureLevel::V5 {
-            self.journal.changes.merge_collections(from);
+            let keeps_first = self.level() >= crate::kv::FeatureLevel::V6 && !self.waiters.is_empty();
+            self.journal.changes.merge_collections(from, keeps_first);
         }
     }
 

@@ -189,6 +189,25 @@ fn from_level_5_a_long_script_keeps_the_last_of_its_changes_to_a_collection() {
 }
 
 #[test]
+fn a_long_script_serves_its_keys_in_the_order_in_which_it_filled_them() {
+    let mut store = store_with("SET k v");
+    super::waiters::block(
+        &mut store,
+        &["BLMOVE b d LEFT RIGHT 0", "BLMOVE a d LEFT RIGHT 0"],
+    );
+    let sets = Vec::from_iter((0..1100).map(|n| format!("SET k{n} v")));
+    let lines = sets
+        .iter()
+        .map(String::as_str)
+        .chain(["RPUSH a 1", "RPUSH b 2", "RPUSH a 3"]);
+    let write = effects(&mut store.clone(), 0, lines).unwrap();
+    store
+        .replay(store.applied() + 1, LogEntry::Write(write).encode(0))
+        .unwrap();
+    assert_eq!(super::waiters::read(&mut store, "LRANGE d 0 -1"), "1 2");
+}
+
+#[test]
 fn a_draft_is_not_reused_after_another_state_or_for_an_entry_that_is_rejected() {
     let (mut store, mut drafted) = (store_with("SET k v"), store_with("SET k v"));
     let write = effects(&mut drafted, 0, ["SELECT 1", "SADD s a"]).unwrap();

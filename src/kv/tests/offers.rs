@@ -173,6 +173,37 @@ fn each_waiter_behind_one_that_has_left_keeps_its_copy_of_a_repeated_member() {
 }
 
 #[test]
+fn a_waiter_behind_a_failed_one_keeps_an_element_that_cannot_return() {
+    let (mover, pushes, adds) = (
+        "BLMOVE q d LEFT RIGHT 0",
+        ["RPUSH q 1", "RPUSH q 2"],
+        ["XADD s 1 f v", "XADD s 2 f v"],
+    );
+    for (waiter, [first, second], later, expected) in [
+        (CONSUMER, adds, "XTRIM s MAXLEN 0", "s 2-0 f v"),
+        (CONSUMER, adds, "DEL s", "s 2-0 f v"),
+        (mover, pushes, "RENAME d e", "2"),
+        (mover, pushes, "SWAPDB 0 1", "2"),
+        (mover, pushes, "SET q text", "2"),
+        ("BLPOP q 0", pushes, "SET q text", "q 2"),
+    ] {
+        let store = &mut served(&[waiter; 2], first);
+        write(store, second);
+        write(store, later);
+        evict(store, &[0]);
+        assert_eq!(settle(store, 1), expected, "{waiter}; {later}");
+    }
+}
+
+#[test]
+fn a_destination_keeps_its_ttl_when_a_move_is_served_again() {
+    let store = &mut served(&["BLMOVE q d LEFT RIGHT 0"; 2], "RPUSH q 1 2");
+    write(store, "PEXPIRE d 50");
+    evict(store, &[0]);
+    assert_eq!([settle(store, 1), read(store, "PTTL d")], ["1", "50"]);
+}
+
+#[test]
 fn undoing_an_offer_leaves_the_earlier_and_the_unrelated_ones() {
     let store = &mut served(&["BLPOP a 0", "BLPOP a 0", "BLPOP b 0"], "RPUSH a 1 2; RPUSH b 3");
     let before = [0, 2].map(|node| offer(store, node));

@@ -204,21 +204,12 @@ impl ListMove {
 
     /// Moves an element back, unless a client has removed it from the destination or the source has another type.
     pub(super) fn undo(&self, db: &mut DbMut<'_>, element: &Bytes, budget: &mut Budget) -> Result<(), Error> {
-        let (Ok(list), Ok(_)) = (
-            db.collection::<Lists>(&self.to),
-            db.collection::<Lists>(&self.from),
-        ) else {
+        let Some((offset, len)) = self.find_moved(db.read(), element, budget)? else {
             return Ok(());
         };
-        budget.check_slice(list.len())?;
-        let len = list.len();
-        let offset = self
-            .to_end
-            .iterate(list.range(0..len))
-            .position(|other| *other == **element);
         // Level 4 does not undo a rotation. Removing the only element of a list would drop its expiry.
         let is_undone = self.from != self.to || len > 1 && db.read().store().level() >= FeatureLevel::V6;
-        if let Some(offset) = offset.filter(|_| is_undone) {
+        if is_undone {
             db.edit::<Lists>(&self.to, "lrem", |list| {
                 list.remove(self.to_end.window(0..len, offset, 1));
                 1
@@ -226,6 +217,28 @@ impl ListMove {
             push_all(db, &self.from, self.from_end, std::slice::from_ref(element));
         }
         Ok(())
+    }
+
+    /// The offset of a moved element in the destination, and that list's length, unless the element cannot move back.
+    pub(super) fn find_moved(
+        &self,
+        db: Db<'_>,
+        element: &Bytes,
+        budget: &mut Budget,
+    ) -> Result<Option<(usize, usize)>, Error> {
+        let (Ok(list), Ok(_)) = (
+            db.collection::<Lists>(&self.to),
+            db.collection::<Lists>(&self.from),
+        ) else {
+            return Ok(None);
+        };
+        let len = list.len();
+        budget.check_slice(len)?;
+        let offset = self
+            .to_end
+            .iterate(list.range(0..len))
+            .position(|other| *other == **element);
+        Ok(offset.map(|offset| (offset, len)))
     }
 }
 

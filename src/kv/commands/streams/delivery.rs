@@ -303,6 +303,10 @@ impl Blocking for GroupRead {
         }
     }
 
+    fn can_undo(&self, db: Db<'_>, reply: Reply, _: &mut Budget) -> Result<bool, Error> {
+        Ok(self.finds_entries(db, &reply))
+    }
+
     fn undo(&self, db: &mut DbMut<'_>, reply: Reply, _: &mut Budget) -> Result<(), Error> {
         self.return_entries(db, &reply);
         Ok(())

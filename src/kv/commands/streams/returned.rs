@@ -48,6 +48,24 @@ impl GroupRead {
         }
     }
 
+    /// Whether the groups and all entries in a reply of this command still exist.
+    pub(super) fn finds_entries(&self, db: Db<'_>, reply: &Reply) -> bool {
+        let Shape::NestedMap(streams) = reply.shape() else {
+            return true;
+        };
+        streams.chunks(2).all(|pair| {
+            if let [Reply::Value(key), Reply::List(entries)] = pair
+                && let Ok(Some((stream, _))) = db.group(key, &self.group)
+            {
+                return entries
+                    .iter()
+                    .filter_map(id_of)
+                    .all(|id| stream.get(id).is_some());
+            }
+            false
+        })
+    }
+
     /// Whether no client has claimed, acknowledged or read the entry since, or moved the group back.
     fn still_holds(&self, group: &Group, id: StreamId) -> bool {
         let is_untouched = match group.delivery(id) {
