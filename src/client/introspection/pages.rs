@@ -262,7 +262,13 @@ fn overview(status: &Status, service: &Service) -> Vec<String> {
     page.extend(deletion_line(service));
     page.extend(status.members.iter().map(|member| member_line(status, member)));
     page.push(versions_line(status, &service.node.versions()));
-    page.extend(delay_line(&service.node.resources()));
+    let resources = service.node.resources();
+    page.extend(delay_line(&resources));
+    page.extend(resources.slow_to_accept.iter().map(|node| {
+        format!(
+            "blocking commands are delayed: node {node} is slow to accept elements; check its link and disk"
+        )
+    }));
     page.extend(status.problems.is_empty().then(|| "all is well".into()));
     page.extend(
         status

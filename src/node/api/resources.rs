@@ -22,6 +22,9 @@ pub struct Resources {
     /// For how long each reason has delayed writes while this node led.
     #[serde(skip)]
     pub write_delay_ms: Vec<(&'static str, u64)>,
+    /// On a leader, the nodes that keep accepting the elements for their blocked clients late.
+    #[serde(skip)]
+    pub slow_to_accept: Vec<u64>,
 
     // The replica knows the fields above. The process that runs it adds the rest.
     pub clients: Option<u64>,

@@ -65,6 +65,7 @@ impl<C> Replica<C> {
             disk_reserve_bytes: options.min_free_space_bytes,
             leases: self.cx.store.leases_len() as u64,
             write_delay_ms: self.sequencer.delay_totals(),
+            slow_to_accept: self.registrar.slow_nodes(self.cx.now.ticks),
             ..Resources::default()
         }
     }

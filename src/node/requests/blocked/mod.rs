@@ -30,6 +30,7 @@ mod ordered;
 mod queues;
 mod registrar;
 mod reserving;
+mod slow_nodes;
 mod takings;
 #[cfg(test)]
 mod tests;
@@ -56,6 +57,8 @@ const RETRY_MS: u64 = 100;
 
 /// How often the waiters of connections that ended abruptly are freed.
 const SWEEP_MS: u64 = 1000;
+
+const NOTHING_POPPED: &str = "nothing was popped";
 
 /// The blocked clients. A connection has at most one blocking command at a time.
 #[derive(Debug)]
@@ -90,6 +93,8 @@ struct Waiter {
     attempted_at: u64,
     /// Whether the cluster's table may hold it.
     is_registered: bool,
+    /// Whether it has timed out, and the leader has not confirmed its first withdrawal.
+    is_leaving: bool,
     /// Whether the next sync has to resolve the command's arguments. See [`crate::kv::Blocking::anchor`].
     needs_anchor: bool,
     /// Whether the local state is known to include all that was committed when the request arrived.
@@ -99,6 +104,14 @@ struct Waiter {
     deadline: Option<Ticks>,
     /// The reply to send unless the operation in flight yields an element.
     interruption: Option<Reply>,
+}
+
+impl Waiter {
+    /// Whether the leader may have run a move for it that this node has not seen. Unlike a pop, that may not be undone,
+    /// because a client can take the element from the destination.
+    fn may_be_moved_for(&self, store: &Store) -> bool {
+        store.level() >= FeatureLevel::V6 && self.is_registered && self.command.op.destination().is_some()
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -199,6 +212,7 @@ impl Blocked {
             arrived_at: now,
             attempted_at: 0,
             is_registered: false,
+            is_leaving: false,
             needs_anchor,
             has_synced: false,
             has_blocked: false,
@@ -246,40 +260,38 @@ impl Blocked {
         }
     }
 
-    /// The same on a node that is out of date. It cannot know whether the leader has run a move for a waiter, and a
-    /// client may take the element from the destination before that is undone.
+    /// The same on a node that is out of date.
     pub fn fail_stale(&mut self, store: &Store, reason: &str) {
-        let may_have_moved = |waiter: &Waiter| {
-            store.level() >= FeatureLevel::V6
-                && waiter.is_registered
-                && waiter.command.op.destination().is_some()
+        self.fail_each(store, |outcome| {
+            Reply::error(
+                Code::ClusterDown,
+                format!("{reason}; {outcome}, use another node"),
+            )
+        });
+    }
+
+    /// Ends all waits with an error that states what is certain about each.
+    fn fail_each(&mut self, store: &Store, error: impl Fn(&str) -> Reply) {
+        let outcome = |(id, waiter): (&u64, &Waiter)| match waiter.may_be_moved_for(store) {
+            true => (
+                *id,
+                "any element that was moved returns if it is still in the destination",
+            ),
+            false => (*id, NOTHING_POPPED),
         };
-        let waiters = self
-            .waiters
-            .iter()
-            .map(|(id, waiter)| (*id, may_have_moved(waiter)));
-        for (id, may_have_moved) in waiters.collect::<Vec<_>>() {
-            let outcome = match may_have_moved {
-                true => "any element that was moved returns if it is still in the destination",
-                false => "nothing was popped",
-            };
-            self.interrupt(
-                id,
-                Reply::error(
-                    Code::ClusterDown,
-                    format!("{reason}; {outcome}, use another node"),
-                ),
-            );
+        for (id, outcome) in Vec::from_iter(self.waiters.iter().map(outcome)) {
+            self.interrupt(id, error(outcome));
         }
     }
 
     /// Replies to all clients, for shutdown. All submitted tasks must have their replies.
     pub fn stop(&mut self, store: &Store, now: Ticks) {
-        let error = Reply::error(Code::ReadOnly, "the node is shutting down; nothing was popped");
-        self.fail_all(&error);
+        let error =
+            |outcome: &str| Reply::error(Code::ReadOnly, format!("the node is shutting down; {outcome}"));
+        self.fail_each(store, error);
         self.receive(store, now);
         while let Some(&id) = self.waiters.keys().next() {
-            self.finish(id, error.clone());
+            self.finish(id, error(NOTHING_POPPED));
         }
     }
 

@@ -4,7 +4,8 @@
 //! delivers an element, and the node reconciles the applied table with its own waiters.
 //!
 //! A timeout first withdraws the waiter, and accepts an offer that was made before. It also needs one linearizable read
-//! since the wait began, which waiters share.
+//! since the wait began, which waiters share. If the leader does not confirm the withdrawal of a move, that needs
+//! another such read and a table without the waiter, so a node that is cut off replies with an error instead of a null.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -203,7 +204,7 @@ impl Blocked {
         if std::mem::replace(&mut waiter.is_registered, true) {
             own.offers_seen = None;
         }
-        (waiter.phase, waiter.has_synced) = (Phase::Registered, false);
+        (waiter.phase, waiter.has_synced, waiter.is_leaving) = (Phase::Registered, false, false);
         // A logged waiter keeps its exact position under a new leader. A consumer's entry also resets its idle time.
         let max_delay_ms = match waiter.command.op.consumes().map(|taken| taken.pool) {
             Some(Pool::Group(_)) => Some(0),
@@ -387,6 +388,13 @@ impl Blocked {
         };
         waiter.is_registered = !is_confirmed;
         let is_empty = waiter.has_blocked && !waiter.command.is_ready(store);
+        let own = &mut self.registrations;
+        let has_left = waiter.is_leaving && !store.waiters().contains(own.id(number));
+        if is_empty && waiter.interruption.is_some() && waiter.may_be_moved_for(store) && !has_left {
+            (waiter.phase, waiter.is_leaving) = (Phase::Registered, true);
+            own.unsynced.insert(number);
+            return own.sync_by(now);
+        }
         match waiter.interruption.take_if(|_| is_empty) {
             Some(reply) => {
                 self.registrations.timed_out.insert(waiter.client, now);
@@ -402,7 +410,7 @@ impl Blocked {
         let (own, mut local) = (&mut self.registrations, Vec::new());
         for (number, waiter) in &self.waiters {
             match waiter.phase {
-                Phase::Registered if !store.waiters().contains(own.id(*number)) => {
+                Phase::Registered if !waiter.is_leaving && !store.waiters().contains(own.id(*number)) => {
                     own.arrived.entry(*number).or_insert(Some(0));
                 }
                 Phase::Waiting if waiter.command.is_ordered(store) => local.push(*number),

@@ -12,6 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::reserving::Reserving;
+use super::slow_nodes::SlowNodes;
 use super::takings::{Takings, propose};
 use crate::kv::{
     Code, FeatureLevel, OfferId, Reply, UpdateWaiters, WAITER_BYTES, Waiter, WaiterChanges, WaiterId, Write,
@@ -42,6 +43,7 @@ pub struct Registrar {
     evicted_at: Index,
     /// By node.
     offers: BTreeMap<u64, Offers>,
+    slow_nodes: SlowNodes,
     takings: Takings,
     reserving: Reserving,
     /// The last leader that this node has known.
@@ -159,6 +161,11 @@ impl Registrar {
         self.deferred.is_some()
     }
 
+    /// The nodes that have recently been slow to accept their offers.
+    pub fn slow_nodes(&self, now: Ticks) -> Vec<u64> {
+        self.slow_nodes.list(now)
+    }
+
     /// Heartbeats wake the leader often enough for the other timers.
     pub fn deadline(&self) -> Option<Ticks> {
         Some(self.deferred.as_ref()?.due?.max(self.not_before))
@@ -167,10 +174,11 @@ impl Registrar {
     /// Replies with the end of the log. A waiter that has left gets no offer after that index. The reply is a
     /// null if that is not certain, as when a running script is logged first.
     pub fn on_changes(&mut self, cx: &Context, changes: WaiterChanges, is_script_running: bool) -> Reply {
-        changes
-            .accepted
-            .iter()
-            .for_each(|id| self.takings.accept(cx, *id));
+        for id in &changes.accepted {
+            self.takings.accept(cx, *id);
+            self.slow_nodes
+                .on_accepted(id.waiter.node, id.index, cx.now.ticks);
+        }
         let deferred = deferred(&mut self.deferred, cx);
         if deferred.bytes() + changes.bytes() > 2 * DEFERRED_BYTES {
             return Reply::error(
@@ -338,6 +346,7 @@ impl Registrar {
         };
         let newest = made.next_back().map_or(oldest, |(index, _)| index);
         drop(made);
+        self.slow_nodes.on_awaited(node, oldest, cx.now.ticks);
         let (offers, keeps_order) = (
             self.offers.entry(node).or_default(),
             cx.store.level() >= FeatureLevel::V5,

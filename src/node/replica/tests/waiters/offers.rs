@@ -113,6 +113,43 @@ fn the_leader_gives_up_a_wait_before_its_node_does() {
 }
 
 #[test]
+fn a_move_times_out_only_once_the_leader_cannot_run_it() {
+    for (cut_ms, push, expected) in [
+        (2000, "RPUSH other 1", ""),
+        (2000, "RPUSH q 1", "1"),
+        (12_000, "RPUSH q 1", "CLUSTERDOWN"),
+    ] {
+        let mut world = start_at(6);
+        let mut client = world.block(3, "BLMOVE q running LEFT RIGHT 1");
+        world.pass(100);
+        world.cut = vec![3];
+        world.pass(1900);
+        assert_eq!(client.text(), "waits");
+        world.text(1, push);
+        world.pass(cut_ms - 1900);
+        world.cut.clear();
+        world.pass(3000);
+        assert_eq!(client.text().split(' ').next(), Some(expected), "{push}");
+        assert!(world.machine(1).cx.store.waiters().is_empty());
+    }
+}
+
+#[test]
+fn the_leader_names_a_follower_that_keeps_accepting_late() {
+    let mut world = start_at(6);
+    for (delay_ms, slow) in [(80, None), (80, None), (80, Some(3)), (0, None)] {
+        let mut client = world.block(3, "BLPOP q 0");
+        world.holds_calls = true;
+        world.burst(1, "RPUSH q job");
+        world.pass(delay_ms);
+        world.holds_calls = false;
+        world.settle();
+        assert_eq!(client.text(), "q job");
+        assert_eq!(world.machine(1).resources().slow_to_accept, slow.as_slice());
+    }
+}
+
+#[test]
 fn a_new_leader_offers_nothing_to_its_silent_predecessor() {
     let mut world = start_at(6);
     let _silent = world.block(1, "BLPOP q 0");
