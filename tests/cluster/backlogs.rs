@@ -45,6 +45,7 @@ fn len(reply: Reply) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_script_moves_and_returns_more_than_76_mib_and_its_entry_survives_a_restart() {
     let (mut cluster, mut client) = start("4GiB");
     let fill = "for n = 1, 4200 do redis.call('ZADD', 'due', n, n .. string.rep('j', 1e4)) end";

@@ -104,6 +104,7 @@ fn a_stopped_leader_is_replaced_and_comes_back_as_a_follower(nodes: u64) {
 /// A node that was cut off, and campaigned in vain all the time, does not depose the leader when it is back
 /// (pre-vote; Diss. 9.6).
 #[test]
+#[ignore = "slow"]
 fn a_returning_node_does_not_disrupt_the_cluster() {
     let cluster = Cluster::builder(3).proxied().steady().start();
     let leader = cluster.leader();

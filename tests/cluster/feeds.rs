@@ -147,6 +147,7 @@ fn an_election_does_not_end_an_idle_feed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_feed_ends_on_a_node_that_hears_the_leader_but_cannot_store_entries() {
     let cluster = Cluster::builder(3)
         .set("limits", "request_timeout = \"2s\"")

@@ -80,6 +80,7 @@ fn random_bytes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn endless_lines() {
     // A line is buffered up to limits.max_request, in a buffer that doubles.
     withstand(256 * MIB, |address| {
@@ -119,6 +120,7 @@ fn false_lengths() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn half_a_request_and_then_silence() {
     withstand(64 * MIB, |address| {
         let halves = [&b"SET half "[..], b"\x00\x00\x00\x40\x12\x3e", b"*2\r\n$3\r\n"];

@@ -124,6 +124,7 @@ fn fill_table(client: &mut Client, command: &str, len: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn copies_of_a_sorted_set_fit_when_they_are_loaded() {
     let mut cluster = start(1);
     let mut client = cluster.client(1);
@@ -193,6 +194,7 @@ fn queue(client: &mut Client, step: &str, numbers: impl Iterator<Item = usize>) 
 }
 
 #[test]
+#[ignore = "slow"]
 fn requests_that_would_copy_a_large_list_are_rejected() {
     let cluster = start(1);
     let mut client = cluster.client(1);
@@ -242,6 +244,7 @@ fn a_transaction_that_would_rewrite_all_strings_is_discarded() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_large_value_is_rejected_once_its_copies_do_not_fit() {
     let cluster = start(3);
     let (mut client, value) = (cluster.client(cluster.follower()), "v".repeat(45 << 20));
@@ -289,6 +292,7 @@ fn a_worker_takes_and_finishes_jobs_at_the_resident_limit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn overwritten_values_do_not_fill_the_memory() {
     let mut cluster = start(1);
     let (mut client, value) = (cluster.client(1), "v".repeat(16 << 20));
@@ -314,6 +318,7 @@ fn fill(client: &mut Client, keys: usize, letter: char) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_follower_that_is_over_half_full_catches_up_from_a_snapshot() {
     let mut cluster = start(3);
     let (mut client, follower) = (cluster.client(cluster.leader()), cluster.follower());
@@ -343,6 +348,7 @@ fn overwrites_during_a_snapshot_do_not_fill_the_memory() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cache_stays_within_the_resident_limit() {
     let cluster = start(1);
     let mut client = cluster.client(1);

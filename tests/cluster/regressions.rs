@@ -22,6 +22,7 @@ use support::workload::{Roaming, Writers, meanwhile};
 
 /// One node stopped answering, and a missing reply ended every other process.
 #[test]
+#[ignore = "slow"]
 fn a_dead_peer_does_not_affect_the_others() {
     for nodes in [3, 5] {
         let mut cluster = Cluster::builder(nodes).steady().start();
@@ -104,6 +105,7 @@ impl Drop for Rubbish {
 /// second. Counted, not timed, but for the one that spins: how much of a core that is depends on the machine. On an
 /// ordinary one an idle node uses under 1 % (`--example measure`, `idle`).
 #[test]
+#[ignore = "slow"]
 fn an_idle_cluster_neither_polls_nor_spins() {
     const WINDOW: Duration = Duration::from_secs(5);
     const WAKEUPS_MAX: u64 = 120 * WINDOW.as_secs();

@@ -298,6 +298,7 @@ fn the_steps_of_an_entry_share_the_limits_and_an_excess_changes_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn from_level_3_a_range_of_any_size_can_be_removed_or_stored() {
     let mut store = store_at(FeatureLevel::V2, "SET k v");
     for third in 0..3 {

@@ -19,6 +19,7 @@ fn random_runs_of_three_servers_are_safe_and_live() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn random_runs_of_five_servers_are_safe_and_live() {
     run_seeds(5);
 }

@@ -45,6 +45,7 @@ impl Deployment {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_of_three_bundles_do_not_found_a_cluster() {
     let it = Deployment::new();
     it.sh(

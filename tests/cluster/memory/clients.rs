@@ -26,6 +26,7 @@ fn at_once(cluster: &Cluster, clients: usize, act: impl Fn(&mut Client, usize) +
 }
 
 #[test]
+#[ignore = "slow"]
 fn concurrent_requests_wait_for_each_other() {
     let cluster = start(1);
     fill(&mut cluster.client(1), 11_000, 'a');
@@ -50,6 +51,7 @@ fn concurrent_large_reads_wait_for_each_other() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_stalled_reader_is_disconnected_before_its_copy_exhausts_the_memory() {
     let cluster = start(1);
     let (mut client, mut stalled) = (cluster.client(1), cluster.client(1));

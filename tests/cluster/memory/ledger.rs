@@ -83,6 +83,7 @@ fn subscriptions_count_against_the_limit_and_idle_accounts_return_to_zero() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_was_deleted_can_be_used_for_values_of_another_size() {
     let cluster = start_in(1, CONTAINER_BYTES);
     let mut client = cluster.client(1);

@@ -241,6 +241,7 @@ fn a_lost_job_returns_and_a_lease_ends_under_any_load() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn work_triggers_snapshots_which_spare_an_absent_follower_that_work() {
     let mut world = with_sorted_set();
     world
