@@ -180,6 +180,11 @@ impl ReservedMemory {
         let too_long = cx.store.caching_error(write, &mut self.read_work);
         let peak = too_long.map_or_else(|| check_peak(cx, write, evicted_bytes), Err);
         match exceeded {
+            // Only writes in flight exceed the limit, and the entries that are not applied yet may turn eviction on.
+            Some(_) if !cx.has_applied_in_term() && reached_limit(cx, write, growth).is_none() => {
+                let text = "the new leader is still applying its log; nothing was written, try again";
+                Err(Reply::error(Code::Busy, text))
+            }
             Some(text) if !eviction.can_make_space(cx, growth, self.growth_bytes) => {
                 Err(Reply::error(Code::Oom, text))
             }
