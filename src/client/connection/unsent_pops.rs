@@ -118,15 +118,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     /// Call it after each complete flush of the replies that have left the pipeline.
     #[inline]
     pub(super) fn supervise_pops(&mut self) {
-        if !self.dispatcher.pops().0.is_empty() {
-            let is_late = self.dispatcher.pops().0.front().is_some_and(|pop| pop.is_late);
-            let received = match self.input.phase() {
-                Phase::HalfClosed if is_late => self.acknowledged_bytes(),
-                Phase::HalfClosed => self.written_bytes(),
-                _ => u64::MAX,
-            };
-            self.forget_pops(received);
+        if self.dispatcher.pops().0.is_empty() {
+            return;
         }
+        if self.input.phase() != Phase::HalfClosed {
+            return self.forget_pops(u64::MAX);
+        }
+        let (unwritten, written) = (self.pipeline.first_ticket(), self.written_bytes());
+        let may_be_lost = |pop: &Pop| pop.is_late || pop.ticket >= unwritten || pop.offset >= written;
+        self.dispatcher.pops().0.retain(may_be_lost);
+        self.forget_pops(self.acknowledged_bytes());
     }
 
     fn written_bytes(&self) -> u64 {
