@@ -93,8 +93,8 @@ struct Waiter {
     attempted_at: u64,
     /// Whether the cluster's table may hold it.
     is_registered: bool,
-    /// Whether it has timed out, and the leader has not confirmed its first withdrawal.
-    is_leaving: bool,
+    /// The withdrawals since its timeout that the leader has not confirmed in time.
+    late_withdrawals: u64,
     /// Whether the next sync has to resolve the command's arguments. See [`crate::kv::Blocking::anchor`].
     needs_anchor: bool,
     /// Whether the local state is known to include all that was committed when the request arrived.
@@ -212,7 +212,7 @@ impl Blocked {
             arrived_at: now,
             attempted_at: 0,
             is_registered: false,
-            is_leaving: false,
+            late_withdrawals: 0,
             needs_anchor,
             has_synced: false,
             has_blocked: false,

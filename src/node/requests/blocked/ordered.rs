@@ -4,8 +4,8 @@
 //! delivers an element, and the node reconciles the applied table with its own waiters.
 //!
 //! A timeout first withdraws the waiter, and accepts an offer that was made before. It also needs one linearizable read
-//! since the wait began, which waiters share. If the leader does not confirm the withdrawal of a move, that needs
-//! another such read and a table without the waiter, so a node that is cut off replies with an error instead of a null.
+//! since the wait began, which waiters share. A move repeats both until the leader confirms the withdrawal, so on a
+//! node that is cut off it ends with an error instead of a null.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +21,8 @@ use crate::raft::{NodeId, Term, Ticks};
 /// How long a new waiter may stay out of the log and without a sync. On a busy queue, an element comes first.
 const SETTLE_MS: u64 = 20;
 
-/// How long a timeout waits for the leader to confirm that no offer is in flight.
+/// How long a timeout waits for the leader to confirm that no offer is in flight. Each repetition waits this much
+/// longer, so that it succeeds on a slow link too.
 const WITHDRAW_MS: u64 = 250;
 
 /// The long timeouts of polling clients are rounded up to this, the resolution of an idle Redis, so that they share
@@ -81,7 +82,7 @@ impl Registrations {
     }
 
     pub(super) fn deadline(&self) -> Option<Ticks> {
-        let withdrawal = self.withdrawals.values().next().map(|first| first.deadline);
+        let withdrawal = self.withdrawals.values().map(|one| one.deadline).min();
         [self.sync_at, self.reconcile_at, withdrawal]
             .into_iter()
             .flatten()
@@ -150,7 +151,11 @@ impl Blocked {
         let (ticket, waiters) = (self.last_id, std::mem::take(&mut own.withdrawn));
         let withdrawn = waiters.iter().map(|number| own.id(*number)).collect();
         if !waiters.is_empty() {
-            let deadline = own.leader.map_or(now, |_| now.after(WITHDRAW_MS));
+            let late = waiters
+                .iter()
+                .filter_map(|number| Some(self.waiters.get(number)?.late_withdrawals));
+            let wait_ms = WITHDRAW_MS * (1 + late.min().unwrap_or(0));
+            let deadline = own.leader.map_or(now, |_| now.after(wait_ms));
             own.withdrawals.insert(
                 ticket,
                 Withdrawal {
@@ -204,7 +209,7 @@ impl Blocked {
         if std::mem::replace(&mut waiter.is_registered, true) {
             own.offers_seen = None;
         }
-        (waiter.phase, waiter.has_synced, waiter.is_leaving) = (Phase::Registered, false, false);
+        (waiter.phase, waiter.has_synced, waiter.late_withdrawals) = (Phase::Registered, false, 0);
         // A logged waiter keeps its exact position under a new leader. A consumer's entry also resets its idle time.
         let max_delay_ms = match waiter.command.op.consumes().map(|taken| taken.pool) {
             Some(Pool::Group(_)) => Some(0),
@@ -351,14 +356,17 @@ impl Blocked {
 
     /// Completes the withdrawals, and runs the timers. The offers in this state must have been handled.
     pub(super) fn advance_registrations(&mut self, store: &Store, now: Ticks) {
-        while let Some(first) = self.registrations.withdrawals.first_entry() {
-            let is_confirmed = first.get().index.is_some_and(|index| index <= store.applied());
-            if !is_confirmed && now < first.get().deadline {
-                break;
+        let mut ended = Vec::new();
+        self.registrations.withdrawals.retain(|_, withdrawal| {
+            let is_confirmed = withdrawal.index.is_some_and(|index| index <= store.applied());
+            let has_ended = is_confirmed || withdrawal.deadline <= now;
+            if has_ended {
+                ended.extend(withdrawal.waiters.iter().map(|number| (*number, is_confirmed)));
             }
-            for number in first.remove().waiters {
-                self.on_withdrawn(store, now, number, is_confirmed);
-            }
+            !has_ended
+        });
+        for (number, is_confirmed) in ended {
+            self.on_withdrawn(store, now, number, is_confirmed);
         }
         let (own, state) = (
             &mut self.registrations,
@@ -389,9 +397,9 @@ impl Blocked {
         waiter.is_registered = !is_confirmed;
         let is_empty = waiter.has_blocked && !waiter.command.is_ready(store);
         let own = &mut self.registrations;
-        let has_left = waiter.is_leaving && !store.waiters().contains(own.id(number));
-        if is_empty && waiter.interruption.is_some() && waiter.may_be_moved_for(store) && !has_left {
-            (waiter.phase, waiter.is_leaving) = (Phase::Registered, true);
+        if is_empty && waiter.interruption.is_some() && waiter.may_be_moved_for(store) {
+            waiter.phase = Phase::Registered;
+            waiter.late_withdrawals += 1;
             own.unsynced.insert(number);
             return own.sync_by(now);
         }
@@ -410,7 +418,9 @@ impl Blocked {
         let (own, mut local) = (&mut self.registrations, Vec::new());
         for (number, waiter) in &self.waiters {
             match waiter.phase {
-                Phase::Registered if !waiter.is_leaving && !store.waiters().contains(own.id(*number)) => {
+                Phase::Registered
+                    if waiter.late_withdrawals == 0 && !store.waiters().contains(own.id(*number)) =>
+                {
                     own.arrived.entry(*number).or_insert(Some(0));
                 }
                 Phase::Waiting if waiter.command.is_ordered(store) => local.push(*number),

@@ -135,6 +135,18 @@ fn a_move_times_out_only_once_the_leader_cannot_run_it() {
 }
 
 #[test]
+fn a_move_does_not_time_out_while_its_element_waits_for_the_disks() {
+    let mut world = start_at(6);
+    world.paused_disks = vec![1, 2, 3];
+    let mut client = world.block(2, "BLMOVE q running LEFT RIGHT 0.1");
+    world.burst(1, "RPUSH q job");
+    world.pass(1500);
+    world.paused_disks.clear();
+    world.pass(100);
+    assert_eq!(client.text(), "job");
+}
+
+#[test]
 fn the_leader_names_a_follower_that_keeps_accepting_late() {
     let mut world = start_at(6);
     for (delay_ms, slow) in [(80, None), (80, None), (80, Some(3)), (0, None)] {
