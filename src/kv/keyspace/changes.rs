@@ -151,8 +151,8 @@ impl Changes {
     }
 
     /// Lets each change of a collection from this position on replace a recent one of the same key. A loop over the
-    /// jobs of a queue then leaves one change of the queue. With `keeps_first`, it has the position of the first, which
-    /// is when the key became ready for its waiters.
+    /// jobs of a queue then leaves one change of the queue. With `keeps_first`, the earlier change stays instead,
+    /// because waiters are served in that order. The loop then leaves one for every few jobs.
     #[inline]
     pub(in crate::kv) fn merge_collections(&mut self, from: usize, keeps_first: bool) {
         let mut at = from.max(COLLECTIONS_MERGED_FROM);

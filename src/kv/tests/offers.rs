@@ -181,6 +181,12 @@ fn a_waiter_behind_a_failed_one_keeps_an_element_that_cannot_return() {
     );
     for (waiter, [first, second], later, expected) in [
         (CONSUMER, adds, "XTRIM s MAXLEN 0", "s 2-0 f v"),
+        (
+            CONSUMER,
+            adds,
+            "XGROUP DESTROY s g; XGROUP CREATE s g $",
+            "s 2-0 f v",
+        ),
         (CONSUMER, adds, "DEL s", "s 2-0 f v"),
         (mover, pushes, "RENAME d e", "2"),
         (mover, pushes, "SWAPDB 0 1", "2"),

@@ -122,7 +122,11 @@ fn automatic_joining_never_forms_two_clusters() {
 }
 
 /// Runs, as (seed, nodes), that once found a bug. The simulator has changed since, so they may no longer reach it.
-const KEPT: [(u64, u64); 52] = [
+const KEPT: [(u64, u64); 56] = [
+    (200_805, 3),
+    (3254, 7),
+    (200_139, 3),
+    (201_288, 3),
     (202_487, 7),
     (202_642, 5),
     (100_723, 5),

@@ -48,19 +48,19 @@ impl GroupRead {
         }
     }
 
-    /// Whether the groups and all entries in a reply of this command still exist.
+    /// Whether all entries in a reply of this command still exist, and would return to their groups.
     pub(super) fn finds_entries(&self, db: Db<'_>, reply: &Reply) -> bool {
         let Shape::NestedMap(streams) = reply.shape() else {
             return true;
         };
         streams.chunks(2).all(|pair| {
             if let [Reply::Value(key), Reply::List(entries)] = pair
-                && let Ok(Some((stream, _))) = db.group(key, &self.group)
+                && let Ok(Some((stream, group))) = db.group(key, &self.group)
             {
                 return entries
                     .iter()
                     .filter_map(id_of)
-                    .all(|id| stream.get(id).is_some());
+                    .all(|id| stream.get(id).is_some() && self.still_holds(group, id));
             }
             false
         })

@@ -6,7 +6,8 @@
 //! read of new entries moves IDs from the first to the second.
 //!
 //! An element returns to its key only through an action with a [`Role`] that says so. No blocking command may pass an
-//! offer that is undone later, so blocking consumers get each key's elements in order.
+//! offer that is undone later, so blocking consumers get each key's elements in order. The exception is a move whose
+//! element has left its destination by then, because it cannot be undone and served again.
 //!
 //! Elements are numbers, and a history must push each at most once. In a sorted set, an element is its own score.
 
@@ -80,6 +81,14 @@ struct Taking {
     source: usize,
     had_ttl: bool,
     elements: Vec<u64>,
+    /// The blocking moves that have passed this offer, with their elements.
+    passed_by: Vec<(Step, Vec<u64>)>,
+}
+
+impl Taking {
+    fn is_offer_on(&self, step: Step) -> bool {
+        self.offer.is_some() && (0..2).any(|key| self.step.keys()[key] && step.keys()[key])
+    }
 }
 
 /// The position of a request in a pipeline of two that both succeeded. The number names the pipeline.
@@ -120,12 +129,12 @@ pub struct State {
 }
 
 impl State {
-    /// Whether an open offer from this position on shares a key with the step.
-    fn has_offer_on(&self, from: usize, step: Step) -> bool {
-        let mut offers = self.takings[from..]
-            .iter()
-            .filter(|taking| taking.offer.is_some());
-        offers.any(|offer| (0..2).any(|key| offer.step.keys()[key] && step.keys()[key]))
+    /// Whether all elements that this step has taken could return.
+    fn can_undo(&self, step: Step, elements: &[u64]) -> bool {
+        match step {
+            Step::Move(_, (to, _), _) => elements.iter().all(|element| self.keys[to].contains(element)),
+            _ => true,
+        }
     }
 
     /// A TTL ends with the last element of its key.
@@ -238,7 +247,14 @@ impl Queue {
             || may_return || self.is_possible(step, &elements),
             |seen| *seen == elements,
         );
-        let passes_offer = role == Role::Wait && !elements.is_empty() && state.has_offer_on(0, step);
+        if role == Role::Wait && !elements.is_empty() {
+            for passed in state.takings.iter_mut().filter(|taking| taking.is_offer_on(step)) {
+                if !matches!(step, Step::Move(..)) {
+                    return false;
+                }
+                passed.passed_by.push((step, elements.clone()));
+            }
+        }
         let offer = if let Role::Offer(id) = role {
             Some(id)
         } else {
@@ -252,16 +268,22 @@ impl Queue {
                 source,
                 had_ttl,
                 elements,
+                passed_by: Vec::new(),
             });
         }
-        fits && !passes_offer
+        fits
     }
 
     /// Returns `None` if there is no such taking, or if a later offer would have to be undone first.
     fn undo(&self, state: &mut State, is_meant: impl Fn(&Taking) -> bool) -> Option<()> {
         let at = state.takings.iter().position(is_meant)?;
         let taking = state.takings.remove(at);
-        if taking.offer.is_some() && state.has_offer_on(at, taking.step) {
+        let offers = state.takings[at..]
+            .iter()
+            .filter(|later| later.is_offer_on(taking.step));
+        let moves = taking.passed_by.iter().map(|(step, elements)| (*step, elements));
+        let mut later = offers.map(|offer| (offer.step, &offer.elements)).chain(moves);
+        if taking.offer.is_some() && later.any(|(step, elements)| state.can_undo(step, elements)) {
             return None;
         }
         state.has_ttl[taking.source] |= taking.had_ttl && state.keys[taking.source].is_empty();
