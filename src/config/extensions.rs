@@ -9,8 +9,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::Member;
 use super::read::UserSources;
+use super::{Member, Persistence};
 use crate::base::limits::DISK_WAIT_MAX_MS;
 use crate::base::slot::SlotRange;
 use crate::client::{KEEPALIVE, LimitsByUser, RedisMode};
@@ -79,6 +79,8 @@ pub struct Extensions {
     pub(crate) client_addresses: Vec<SocketAddr>,
     /// Set by `redis-server` for a node without peers: nothing can connect to `listen.peer`.
     pub(crate) rejects_peers: bool,
+    /// Set by `redis-server`, and by nothing else.
+    pub(crate) persistence: Option<Persistence>,
 }
 
 impl Extensions {
@@ -137,6 +139,7 @@ impl Extensions {
             faults_from_stdin: _,
             client_addresses: _,
             rejects_peers: _,
+            persistence: _,
         } = newer;
         let keys = [
             (

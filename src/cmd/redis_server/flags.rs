@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use crate::base::escape::excerpt;
 use crate::cmd::cli::input;
+use crate::config::{Persistence, SaveRule};
 use crate::kv::Policy;
 
 pub(super) const SUPPORTED: &str = "--port, --bind, --dir, --requirepass, --maxmemory, --maxmemory-policy, \
@@ -17,14 +18,16 @@ pub(super) const SUPPORTED: &str = "--port, --bind, --dir, --requirepass, --maxm
 pub(super) struct Flags {
     pub port: u16,
     pub bind: Vec<String>,
-    pub dir: String,
     pub password: Option<Bytes>,
     pub max_memory_bytes: u64,
     pub policy: Policy,
     pub log_level: &'static str,
     pub protected_mode: Option<bool>,
     /// The flags about persistence that were given.
-    pub persistence: Vec<String>,
+    pub ignored: Vec<String>,
+    pub persistence: Persistence,
+    /// Whether `--save` has replaced the default rules.
+    has_save_rules: bool,
 }
 
 impl Flags {
@@ -33,13 +36,14 @@ impl Flags {
         let mut flags = Flags {
             port: 6379,
             bind: vec!["*".into(), "-::*".into()],
-            dir: ".".into(),
             password: None,
             max_memory_bytes: 0,
             policy: Policy::NoEviction,
             log_level: "info",
             protected_mode: None,
-            persistence: Vec::new(),
+            ignored: Vec::new(),
+            persistence: Persistence::default(),
+            has_save_rules: false,
         };
         for (name, values) in group(arguments)? {
             flags.set(&name, &values).with_context(|| name.clone())?;
@@ -60,7 +64,7 @@ impl Flags {
                 self.port = port.context("expected a port from 1 to 65535")?;
             }
             "--bind" => self.bind = all.split_whitespace().map(String::from).collect(),
-            "--dir" => self.dir = text()?.into(),
+            "--dir" => self.persistence.dir = text()?.into(),
             "--requirepass" => self.password = Some(one()?.clone()).filter(|password| !password.is_empty()),
             "--maxmemory" => {
                 self.max_memory_bytes = size(text()?).context("expected a size such as 256mb or 2gb")?;
@@ -79,17 +83,31 @@ impl Flags {
                 };
             }
             "--protected-mode" => self.protected_mode = Some(choice(text()?, &["yes", "no"])? == "yes"),
-            "--appendonly" => drop(choice(text()?, &["yes", "no"])?),
+            "--appendonly" => self.persistence.appendonly = choice(text()?, &["yes", "no"])? == "yes",
             "--appendfsync" => drop(choice(text()?, &["always", "everysec", "no"])?),
-            "--save" => ensure!(
-                all.split_whitespace().all(|number| number.parse::<u64>().is_ok()),
-                "expected seconds and numbers of changes, or \"\""
-            ),
+            "--save" => self.add_save_rules(&all)?,
             _ => bail!("raftline does not support this flag; it takes {SUPPORTED}"),
         }
         let is_persistence = matches!(name, "--appendonly" | "--appendfsync" | "--save");
-        if is_persistence && !self.persistence.iter().any(|known| known == name) {
-            self.persistence.push(name.into());
+        if is_persistence && !self.ignored.iter().any(|known| known == name) {
+            self.ignored.push(name.into());
+        }
+        Ok(())
+    }
+
+    fn add_save_rules(&mut self, text: &str) -> Result<()> {
+        let numbers: Option<Vec<u64>> = text
+            .split_whitespace()
+            .map(|number| number.parse().ok())
+            .collect();
+        let numbers = numbers.context("expected seconds and numbers of changes, or \"\"")?;
+        if !std::mem::replace(&mut self.has_save_rules, true) || numbers.is_empty() {
+            self.persistence.save.clear();
+        }
+        let mut numbers = numbers.into_iter();
+        while let Some(seconds) = numbers.next() {
+            let changes = numbers.next().unwrap_or(1);
+            self.persistence.save.push(SaveRule { seconds, changes });
         }
         Ok(())
     }

@@ -39,7 +39,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Brings the data directory in line with Redis's files and the flags. Returns whether that took a node.
 pub(super) fn run(flags: &Flags, settings: &Settings) -> Result<bool> {
-    let (dir, data_dir) = (Path::new(&flags.dir), &settings.config.node.data_dir);
+    let (dir, data_dir) = (&flags.persistence.dir, &settings.config.node.data_dir);
     let lock = File::open(dir).with_context(|| format!("--dir: cannot open {}", dir.display()))?;
     flock(&lock, FlockOperation::NonBlockingLockExclusive).with_context(|| {
         format!(

@@ -1,0 +1,44 @@
+//! Redis's directives about its own data files, which a node follows under the name `redis-server`.
+
+use std::path::PathBuf;
+
+/// Each field has the name and the default of its directive. The file names have no directory part.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Persistence {
+    pub dir: PathBuf,
+    pub dbfilename: String,
+    pub appendonly: bool,
+    pub appenddirname: String,
+    pub appendfilename: String,
+    pub aof_load_truncated: bool,
+    pub save: Vec<SaveRule>,
+}
+
+/// A save is due when the last one is both this many seconds and this many changes ago.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct SaveRule {
+    pub seconds: u64,
+    pub changes: u64,
+}
+
+impl Default for Persistence {
+    fn default() -> Persistence {
+        let rules = [(3600, 1), (300, 100), (60, 10_000)];
+        Persistence {
+            dir: ".".into(),
+            dbfilename: "dump.rdb".into(),
+            appendonly: false,
+            appenddirname: "appendonlydir".into(),
+            appendfilename: "appendonly.aof".into(),
+            aof_load_truncated: true,
+            save: Vec::from(rules.map(|(seconds, changes)| SaveRule { seconds, changes })),
+        }
+    }
+}
+
+impl Persistence {
+    /// Whether Redis would write no file unless a client asks for it.
+    pub(crate) fn is_off(&self) -> bool {
+        self.save.is_empty() && !self.appendonly
+    }
+}
