@@ -1,19 +1,22 @@
 # In the root of the repository: docker build -f packaging/container/Dockerfile -t raftline:local .
 # For the image that stands in for Redis's, add --target redis.
+# For a trial, add --build-arg PGO=no: it compiles once, without profile-guided optimization.
 
 FROM docker.io/library/rust:1-trixie AS build
 WORKDIR /src
 COPY . .
-RUN rustup component add llvm-tools && packaging/build-optimized
+ARG PGO=yes
+RUN { [ "$PGO" = no ] || rustup component add llvm-tools; } && packaging/build-optimized
 RUN packaging/container/make-root target/optimized/raftline /image
 
 FROM build AS build-redis
+RUN apt-get update && apt-get install -y --no-install-recommends busybox gosu tini
 RUN packaging/container/make-redis-root target/optimized/raftline /image-redis
 
 FROM scratch AS redis
 COPY --from=build-redis /image-redis/ /
 COPY --from=build-redis --chown=999:999 /image-redis/var/empty/ /data/
-ENV PATH=/usr/bin
+ENV PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 # The root may be read-only.
 ENV TMPDIR=/data
 # As in Redis's and Valkey's images, only the container's network limits who can connect without a password.

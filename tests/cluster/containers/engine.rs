@@ -74,6 +74,9 @@ pub fn with_image(target: Option<&str>, test: impl FnOnce(&mut Engine) + Send) {
     {
         return;
     }
+    if target == Some("redis") && !["busybox", "gosu", "tini"].into_iter().all(require_tool) {
+        return;
+    }
     if !succeeds("unshare", &["--net", "--mount", "true"]) || !succeeds(PYTHON, &["-c", "import yaml"]) {
         return skip("containers need root and python3-yaml");
     }
@@ -117,7 +120,7 @@ impl Engine {
         let (_, first) = named(source.unwrap());
         let stage = engine.path("stage");
         for command in first.lines().filter_map(|line| line.strip_prefix("RUN ")) {
-            if !command.contains("build-optimized") {
+            if !command.contains("build-optimized") && !command.starts_with("apt-get") {
                 let command = command.replace(" /", &format!(" {}/", quote(&stage)));
                 let command = command.replace("target/optimized/raftline", &quote(raftline()));
                 sh(&format!("cd {}; {command}", quote(env!("CARGO_MANIFEST_DIR"))));
