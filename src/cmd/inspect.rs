@@ -5,9 +5,11 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::io::{self, IsTerminal};
+use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
-use anyhow::bail;
+use anyhow::{Context, bail, ensure};
 use clap::Args;
 use indicatif::HumanCount;
 use serde::Serialize;
@@ -28,7 +30,7 @@ A torn final write after a crash is not corruption: the next start repairs it.
 
 Exit codes: 0 all is well; 1 the data is corrupt or unreadable.")]
 pub(super) struct Arguments {
-    /// The data directory of a stopped node, or a backup file
+    /// The data directory of a stopped node, a backup file, or - for a backup on standard input
     #[arg(value_name = "DIR")]
     path: PathBuf,
     /// Print one JSON object
@@ -98,6 +100,7 @@ struct Member {
 pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let path = &arguments.path;
     let summary = match backup_at(path) {
+        _ if path == Path::new("-") => inspect_stdin().context("cannot inspect standard input"),
         Some(file) => inspect_backup(&file),
         None => inspect_directory(path),
     }?;
@@ -106,6 +109,13 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     } else {
         tell(format_args!("{}: {summary}", path.display()))
     }
+}
+
+fn inspect_stdin() -> anyhow::Result<Summary> {
+    ensure!(!io::stdin().is_terminal(), "it is a terminal");
+    let copy = super::transfer::file::open(Path::new("-"))?;
+    ensure!(copy.metadata()?.len() > 0, "it is empty");
+    inspect_backup(Path::new(&format!("/dev/fd/{}", copy.as_raw_fd())))
 }
 
 fn inspect_backup(path: &Path) -> anyhow::Result<Summary> {

@@ -40,6 +40,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 use clap::{Args, CommandFactory, Parser, Subcommand};
+use futures::future::select_ok;
 use tokio::runtime::Runtime;
 
 use crate::base::address::is_address;
@@ -267,11 +268,30 @@ struct NodeArguments {
 impl NodeArguments {
     /// Returns the AUTH request, if there is a password, and the TLS configuration; `None` means plain TCP.
     fn credentials(&self, tool: &str) -> Result<(Option<Request>, Option<TlsClient>), Failure> {
-        let login = login(tool, self.user.clone())?;
         let identity = self.cert.as_deref().zip(self.key.as_deref());
         let tls = self.ca.as_deref().map(|ca| TlsClient::load(ca, identity));
         let tls = tls.transpose().map_err(Failure::usage)?;
+        let login = login(tool, self.user.clone(), || self.redis_password(tls.as_ref()))?;
         Ok((login, tls))
+    }
+
+    /// The password of `redis-cli`, if the first node that replies requires one. The variable may be meant for another
+    /// server, and a node without users rejects AUTH.
+    fn redis_password(&self, tls: Option<&TlsClient>) -> Option<Vec<u8>> {
+        const LIMIT: Duration = Duration::from_secs(5);
+        let password = cli::redis::password_variable().filter(|_| !self.addr.is_empty())?;
+        let ping = |address: String| async move {
+            let mut link = remote::Link::connect(&address, tls, LIMIT).await?;
+            link.call(&request!["PING"], Some(LIMIT)).await
+        };
+        let first = || {
+            runtime()?
+                .block_on(select_ok(self.addr.iter().cloned().map(ping).map(Box::pin)))
+                .map(|(reply, _)| reply)
+        };
+        // The caller may be inside a runtime.
+        let reply = std::thread::scope(|scope| scope.spawn(first).join()).ok()?.ok()?;
+        (reply.code() == Some(b"NOAUTH")).then_some(password)
     }
 
     /// Connects to a database with failover. `limit` bounds each request, including its retries.
@@ -302,13 +322,17 @@ fn runtime() -> io::Result<Runtime> {
 
 /// Returns the AUTH request, if there is a password. The password comes from the environment, because every local user
 /// can read command lines.
-fn login(tool: &str, user: Option<String>) -> Result<Option<Request>, Failure> {
+fn login(
+    tool: &str,
+    user: Option<String>,
+    fallback: impl FnOnce() -> Option<Vec<u8>>,
+) -> Result<Option<Request>, Failure> {
     // The file may be a pipe, which can be read only once.
     static PASSWORD: LazyLock<anyhow::Result<Option<Vec<u8>>>> = LazyLock::new(password);
     let password = PASSWORD
         .as_ref()
         .map_err(|error| Failure::Usage(anyhow!("{error:#}")))?;
-    let Some(password) = password.clone() else {
+    let Some(password) = password.clone().or_else(fallback) else {
         if user.is_some() {
             return Err(Failure::Usage(anyhow!(
                 "{tool}: --user requires a password in the environment: set RAFTLINE_PASSWORD or RAFTLINE_PASSWORD_FILE"

@@ -3,10 +3,13 @@
 //! They depend on its conventions, which differ from those of `raftline cli`: one RESP2 connection, no retries, and the
 //! exit code 0 after an error reply. For example, many compose files send `PING` without the server's password.
 
+mod modes;
+
 use std::env;
 use std::ffi::OsString;
 use std::io::{self, IsTerminal, Write};
 use std::os::unix::ffi::OsStringExt;
+use std::path::PathBuf;
 
 use anyhow::{Context, Result, anyhow, bail};
 use bytes::Bytes;
@@ -17,11 +20,21 @@ use super::{INPUT_MAX_BYTES, SCRIPT_TIME, Shell, TIMEOUT, input, prompt, read_ar
 use crate::base::address::split_address;
 use crate::base::escape::excerpt;
 use crate::cmd::remote::{Caller, Link, Reply, Request, name, request};
+use crate::cmd::transfer::export;
 use crate::cmd::transfer::redis::Url;
 use crate::cmd::{Failure, runtime, tell};
 use crate::net::TlsClient;
 
-const SUPPORTED: &str = "-h, -p, -a, -n, -u, -e, -x, --user, --pass, --raw, --no-raw and --no-auth-warning";
+const SUPPORTED: &str = "-h, -p, -a, -n, -u, -e, -x, --user, --pass, --raw, --no-raw, --no-auth-warning, \
+                         --scan, --pattern, --count, --pipe, --rdb and --eval";
+
+/// The options that replace the sending of commands.
+enum Mode {
+    Scan,
+    Pipe,
+    Rdb(PathBuf),
+    Eval(PathBuf),
+}
 
 struct Options {
     host: String,
@@ -35,20 +48,20 @@ struct Options {
     fails_on_error: bool,
     /// `-x`.
     reads_argument: bool,
+    mode: Option<Mode>,
+    /// The arguments of SCAN that `--pattern` and `--count` stand for.
+    scan: Request,
     command: Request,
 }
 
 impl Options {
     fn parse(arguments: &[OsString]) -> Result<Options> {
-        let variable = ["VALKEYCLI_AUTH", "REDISCLI_AUTH"]
-            .into_iter()
-            .find_map(env::var_os);
         let mut options = Options {
             host: "127.0.0.1".into(),
             port: 6379,
             tls: None,
             user: None,
-            password: variable.map(|password| password.into_vec().into()),
+            password: password_variable().map(Bytes::from),
             database: 0,
             style: if io::stdout().is_terminal() {
                 Style::Terminal
@@ -57,6 +70,8 @@ impl Options {
             },
             fails_on_error: false,
             reads_argument: false,
+            mode: None,
+            scan: Vec::new(),
             command: Vec::new(),
         };
         let mut rest = arguments
@@ -74,6 +89,7 @@ impl Options {
     fn set(&mut self, flag: &[u8], rest: &mut dyn Iterator<Item = Bytes>) -> Result<()> {
         let mut value = || rest.next().context("expected a value");
         let text = |value: Bytes| String::from_utf8_lossy(&value).into_owned();
+        let path = |value: Bytes| PathBuf::from(OsString::from_vec(value.into()));
         match flag {
             b"-h" => self.host = text(value()?),
             b"-p" => self.port = text(value()?).parse().ok().context("expected a port")?,
@@ -91,6 +107,12 @@ impl Options {
             b"--raw" => self.style = Style::Raw,
             b"--no-raw" => self.style = Style::Terminal,
             b"--no-auth-warning" => {}
+            b"--scan" => self.mode = Some(Mode::Scan),
+            b"--pattern" => self.scan.extend(request!["MATCH", value()?]),
+            b"--count" => self.scan.extend(request!["COUNT", value()?]),
+            b"--pipe" => self.mode = Some(Mode::Pipe),
+            b"--rdb" => self.mode = Some(Mode::Rdb(path(value()?))),
+            b"--eval" => self.mode = Some(Mode::Eval(path(value()?))),
             _ => bail!("raftline does not support this option; it takes {SUPPORTED}"),
         }
         Ok(())
@@ -132,6 +154,11 @@ impl Options {
     }
 }
 
+pub(in crate::cmd) fn password_variable() -> Option<Vec<u8>> {
+    let names = ["VALKEYCLI_AUTH", "REDISCLI_AUTH"];
+    names.into_iter().find_map(env::var_os).map(OsString::into_vec)
+}
+
 pub(in crate::cmd) fn run(arguments: &[OsString]) -> Result<(), Failure> {
     match arguments {
         [only] if only == "-v" || only == "--version" => {
@@ -145,8 +172,13 @@ pub(in crate::cmd) fn run(arguments: &[OsString]) -> Result<(), Failure> {
     // Docker reserves the exit code 2 of a health check.
     let mut options = Options::parse(arguments)?;
     let runtime = runtime()?;
-    if options.command.is_empty() && io::stdin().is_terminal() && io::stdout().is_terminal() {
-        return open_prompt(runtime, options);
+    match &options.mode {
+        Some(Mode::Rdb(path)) => return export::to_rdb(connect(&runtime, &options)?, runtime, path),
+        Some(Mode::Eval(path)) => options.command = modes::eval_request(path, &options.command)?,
+        None if options.command.is_empty() && io::stdin().is_terminal() && io::stdout().is_terminal() => {
+            return open_prompt(runtime, &options);
+        }
+        _ => {}
     }
     if options.reads_argument {
         options.command.push(read_argument()?);
@@ -164,10 +196,28 @@ pub(in crate::cmd) fn run(arguments: &[OsString]) -> Result<(), Failure> {
 #[error("standard output was closed")]
 struct OutputClosed;
 
-fn open_prompt(runtime: Runtime, options: Options) -> Result<(), Failure> {
+fn output(text: &[u8]) -> Result<()> {
+    match io::stdout().write_all(text) {
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => bail!(OutputClosed),
+        written => written.context("cannot write to standard output"),
+    }
+}
+
+fn connect(runtime: &Runtime, options: &Options) -> Result<Caller> {
     let (addresses, login) = (vec![options.address()], options.login());
-    let connecting = Caller::connect(addresses, options.tls, login, options.database, TIMEOUT, true);
-    let mut caller = runtime.block_on(connecting)?;
+    let connecting = Caller::connect(
+        addresses,
+        options.tls.clone(),
+        login,
+        options.database,
+        TIMEOUT,
+        true,
+    );
+    Ok(runtime.block_on(connecting)?)
+}
+
+fn open_prompt(runtime: Runtime, options: &Options) -> Result<(), Failure> {
+    let mut caller = connect(&runtime, options)?;
     caller.await_scripts(SCRIPT_TIME);
     prompt::run(Shell {
         runtime,
@@ -196,8 +246,11 @@ async fn converse(options: &Options) -> Result<bool> {
             reply.into_result().context("SELECT failed")?;
         }
     }
-    if !options.command.is_empty() {
-        return execute(&mut link, &options.command, options).await;
+    match options.mode {
+        Some(Mode::Scan) => return modes::scan(&mut link, options).await.map(|()| true),
+        Some(Mode::Pipe) => return modes::pipe(&mut link).await,
+        _ if !options.command.is_empty() => return execute(&mut link, &options.command, options).await,
+        _ => {}
     }
     while let Some(line) = input::read_line(&mut io::stdin().lock(), INPUT_MAX_BYTES)? {
         let command = input::parse(&line).map_err(|error| anyhow!(error))?;
@@ -230,10 +283,7 @@ async fn execute(link: &mut Link, command: &Request, options: &Options) -> Resul
         if is_error && options.style == Style::Raw {
             text.push(b'\n');
         }
-        match io::stdout().write_all(&text) {
-            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => bail!(OutputClosed),
-            written => written.context("cannot write to standard output")?,
-        }
+        output(&text)?;
         if is_error || !is_stream {
             return Ok(true);
         }

@@ -34,6 +34,7 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// The size of one read.
 const READ_BYTES: usize = 64 << 10;
 
+const CLOSED: &str = "the node closed the connection";
 /// Part of the error that a port with TLS gives to a client without it.
 pub(in crate::cmd) const REQUIRES_TLS: &str = "this port requires TLS";
 /// The start of the TLS alert with which some servers respond to plain text.
@@ -136,6 +137,31 @@ impl Link {
         self.stream.flush().await
     }
 
+    /// Sends any part of encoded requests. Passes on the replies that arrive meanwhile, because a node stops reading
+    /// from a client that does not.
+    pub(in crate::cmd) async fn send_raw(
+        &mut self,
+        bytes: &[u8],
+        on_reply: &mut dyn FnMut(Reply),
+    ) -> anyhow::Result<()> {
+        let (mut reader, mut writer) = tokio::io::split(&mut self.stream);
+        let mut sending = pin!(async {
+            writer.write_all(bytes).await?;
+            writer.flush().await
+        });
+        loop {
+            self.input.reserve(READ_BYTES);
+            tokio::select! {
+                biased;
+                count = reader.read_buf(&mut self.input) => anyhow::ensure!(count? > 0, CLOSED),
+                sent = &mut sending => return Ok(sent?),
+            }
+            while let Some(reply) = self.decoder.decode(&mut self.input)? {
+                on_reply(reply);
+            }
+        }
+    }
+
     /// Sends requests and returns their replies. After an error, the connection is unusable.
     pub(in crate::cmd) async fn pipeline(
         &mut self,
@@ -204,10 +230,7 @@ impl Link {
             return Err(io::Error::new(io::ErrorKind::InvalidData, REQUIRES_TLS));
         }
         match count {
-            0 => Err(io::Error::new(
-                io::ErrorKind::UnexpectedEof,
-                "the node closed the connection",
-            )),
+            0 => Err(io::Error::new(io::ErrorKind::UnexpectedEof, CLOSED)),
             _ => Ok(()),
         }
     }

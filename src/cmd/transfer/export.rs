@@ -23,7 +23,7 @@ use super::scan::scan;
 use super::server::{Cluster, Server, Unavailable, databases_with_keys, significant_skew_ms};
 use super::tally::{Tally, keys};
 use super::{backup, held, jsonl};
-use crate::cmd::remote::{Download, Reply, request};
+use crate::cmd::remote::{Caller, Download, Reply, request};
 use crate::cmd::{
     DatabaseArgument, Failure, NodeArguments, positive_duration, progress, runtime, survivor, tell, warn,
 };
@@ -111,15 +111,15 @@ impl Arguments {
             "--target-ca requires a rediss:// URL"
         );
         ensure!(
-            !(is_rdb && self.is_standard_output() && io::stdout().is_terminal()),
+            !(is_rdb && is_standard_output(&self.target) && io::stdout().is_terminal()),
             "an RDB file is binary; name a file, or redirect the output"
         );
         Ok(url)
     }
+}
 
-    fn is_standard_output(&self) -> bool {
-        self.target == Path::new("-") || self.target == Path::new("/dev/stdout")
-    }
+fn is_standard_output(path: &Path) -> bool {
+    path == Path::new("-") || path == Path::new("/dev/stdout")
 }
 
 /// Where the keys come from.
@@ -137,8 +137,16 @@ impl Origin {
             let download = runtime.block_on(survivor::download(&arguments.nodes, "export"))?;
             return Ok(vec![Origin::Survivor(Box::new(download), runtime)]);
         }
+        Origin::with_quorum(Cluster::connect_within(
+            &arguments.nodes,
+            "export",
+            arguments.timeout,
+        )?)
+    }
+
+    fn with_quorum(clusters: Vec<Cluster>) -> Result<Vec<Origin>, Failure> {
         let mut origins = Vec::new();
-        for mut cluster in Cluster::connect_within(&arguments.nodes, "export", arguments.timeout)? {
+        for mut cluster in clusters {
             cluster.call(&request!["READ", "quorum"])?;
             is_empty(&mut cluster)?;
             origins.push(Origin::Cluster(Box::new(cluster)));
@@ -181,7 +189,23 @@ pub(in crate::cmd) fn run(arguments: &Arguments) -> Result<(), Failure> {
     if format.is_none() && path.extension().is_some_and(|extension| extension == "rdb") {
         warn("this file gets JSON Lines; for a file that Redis loads, pass --format rdb");
     }
-    let streamed = if arguments.is_standard_output() {
+    to_path(source, format, path)
+}
+
+/// `redis-cli --rdb`.
+pub(in crate::cmd) fn to_rdb(caller: Caller, runtime: Runtime, path: &Path) -> Result<(), Failure> {
+    let source = Source {
+        origins: Origin::with_quorum(Cluster::discover(caller, runtime)?)?,
+        prefix: b"",
+        database: None,
+        leased_ttl: None,
+        tally: Tally::default(),
+    };
+    to_path(source, Some(Format::Rdb), path)
+}
+
+fn to_path(source: Source<'_>, format: Option<Format>, path: &Path) -> Result<(), Failure> {
+    let streamed = if is_standard_output(path) {
         to_file(source, format, io::stdout().lock())
     } else if path.exists() && !path.is_file() {
         let stream = File::create(path).with_context(|| format!("cannot open {}", path.display()));

@@ -38,7 +38,7 @@ pub(super) enum Format {
 }
 
 /// Opens a file so that it can be read twice. Standard input (`-`) and pipes are copied to a temporary file.
-pub(super) fn open(path: &Path) -> Result<File> {
+pub(in crate::cmd) fn open(path: &Path) -> Result<File> {
     if path == Path::new("-") {
         return spool(io::stdin().lock());
     }

@@ -140,7 +140,11 @@ impl Cluster {
         limit: Duration,
     ) -> Result<Vec<Cluster>, Failure> {
         let first = runtime()?;
-        let mut caller = first.block_on(nodes.connect(tool, 0, limit))?;
+        Cluster::discover(first.block_on(nodes.connect(tool, 0, limit))?, first)
+    }
+
+    /// The cluster that `caller` has reached on the runtime `first`, or all of its shards.
+    pub(super) fn discover(mut caller: Caller, first: Runtime) -> Result<Vec<Cluster>, Failure> {
         first.block_on(caller.discover_members());
         let shards = first.block_on(caller.shards())?;
         if shards.is_empty() {

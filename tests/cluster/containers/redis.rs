@@ -1,5 +1,7 @@
 //! Runs the image that stands in for Redis's, with the commands and health checks that compose files have.
 
+mod tools;
+
 use std::fs::{self, File};
 use std::net::TcpStream;
 use std::os::unix::fs::{MetadataExt, symlink};
@@ -316,7 +318,7 @@ fn the_node_grows_to_three_as_the_manual_says() {
         {
             assert_eq!(shell(&nodes[0], line).unwrap(), "OK", "{line}");
         }
-        let status = "RAFTLINE_PASSWORD=$REDISCLI_AUTH raftline status";
+        let status = "raftline status";
         poll("a healthy cluster", || shell(&nodes[0], status));
         drop(nodes.remove(0));
         poll("a failover", || {

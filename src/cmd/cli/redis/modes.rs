@@ -1,0 +1,81 @@
+//! `--scan`, `--pipe` and `--eval`. Scripts parse their output, so it has the form of Redis's.
+
+use std::fs;
+use std::io::{self, Read, Write};
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use bytes::Bytes;
+
+use super::{Options, output};
+use crate::cmd::remote::{Link, Reply, Request, request};
+
+/// How long the server may be silent after the input of `--pipe`. It never replies if the last request is truncated.
+const PIPE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A lone comma separates the keys from the other arguments.
+pub(super) fn eval_request(path: &Path, arguments: &[Bytes]) -> Result<Request> {
+    let script = fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
+    let keys = arguments.iter().take_while(|argument| *argument != ",").count();
+    let mut request = request!["EVAL", script, keys.to_string()];
+    request.extend(arguments.splitn(2, |argument| argument == ",").flatten().cloned());
+    Ok(request)
+}
+
+pub(super) async fn scan(link: &mut Link, options: &Options) -> Result<()> {
+    let mut cursor = Bytes::from("0");
+    loop {
+        let request = [request!["SCAN", cursor], options.scan.clone()].concat();
+        let [next, keys] = link.call(&request, None).await?.into_array().context("SCAN")?;
+        let mut text = Vec::new();
+        for key in keys.into_list()? {
+            options.style.reply(&key, false, &mut text)?;
+        }
+        output(&text)?;
+        cursor = next.into_bytes()?;
+        if cursor == "0" {
+            return Ok(());
+        }
+    }
+}
+
+/// Sends standard input without parsing it, and then an ECHO that marks the last reply. Returns whether no reply was
+/// an error.
+pub(super) async fn pipe(link: &mut Link) -> Result<bool> {
+    let mark = format!("{:x}", getrandom::u64().context("cannot get random bytes")?);
+    let (mut replies, mut errors) = (0u64, 0u64);
+    let mut count = |reply| {
+        replies += 1;
+        if let Reply::Error(text) = reply {
+            errors += 1;
+            writeln!(io::stderr(), "{}", String::from_utf8_lossy(&text)).ok();
+        }
+    };
+    // The first request selects the protocol, and the input may begin with an inline command.
+    link.call(&request!["PING"], None).await?;
+    // The last inline command may lack its line end.
+    let (mut input, mut buffer) = (io::stdin().chain(&b"\r\n"[..]), vec![0; 64 << 10]);
+    while let length @ 1.. = input.read(&mut buffer).context("cannot read standard input")? {
+        link.send_raw(buffer.get(..length).unwrap_or_default(), &mut count)
+            .await?;
+    }
+    link.send(&[request!["ECHO", mark.clone()]]).await?;
+    writeln!(
+        io::stdout(),
+        "All data transferred. Waiting for the last reply..."
+    )
+    .ok();
+    loop {
+        match link.receive(Some(PIPE_TIMEOUT)).await? {
+            Reply::Value(echo) if echo == mark => break,
+            reply => count(reply),
+        }
+    }
+    writeln!(
+        io::stdout(),
+        "Last reply received from server.\nerrors: {errors}, replies: {replies}"
+    )
+    .ok();
+    Ok(errors == 0)
+}
