@@ -97,7 +97,7 @@ pub(super) fn run_node(file: Option<&Path>, settings: &Settings, logging: Loggin
     let (code, text) = match server::run_from(file, settings, &logging) {
         Ok(()) => return Ok(()),
         Err(ServerError::Interrupted) => return Err(Failure::Interrupted),
-        Err(error) => describe(error, &settings.config.node.data_dir),
+        Err(error) => describe(error, settings),
     };
     if settings.config.log.format != LogFormat::Text && tracing::enabled!(tracing::Level::ERROR) {
         tracing::error!("{text}");
@@ -156,7 +156,8 @@ fn is_shared_configuration() -> bool {
 }
 
 /// The exit code and the message for a fatal error. The systemd unit does not restart a node that exits with 2.
-fn describe(error: ServerError, data_dir: &Path) -> (u8, String) {
+fn describe(error: ServerError, settings: &Settings) -> (u8, String) {
+    let data_dir = &settings.config.node.data_dir;
     let permanent = if Systemd::from_environment().is_present() {
         2
     } else {
@@ -191,7 +192,11 @@ fn describe(error: ServerError, data_dir: &Path) -> (u8, String) {
         }
         _ => (1, None),
     };
-    let hint = hint.map_or(String::new(), |hint| format!("; {hint}"));
+    let is_corrupt = matches!(error, ServerError::Node(NodeError::Open(OpenError::Damage(_))));
+    let hint = match is_corrupt && settings.extensions.persistence.is_some() {
+        true => format!(". {}", server::redis_files::archive_remedy(data_dir)),
+        false => hint.map_or(String::new(), |hint| format!("; {hint}")),
+    };
     (code, format!("{:#}{hint}", anyhow::Error::new(error)))
 }
 

@@ -12,6 +12,8 @@ pub(crate) struct Persistence {
     pub appendfilename: String,
     pub aof_load_truncated: bool,
     pub save: Vec<SaveRule>,
+    /// Not a directive: whether the server runs under the name `valkey-server`.
+    pub is_valkey: bool,
 }
 
 /// A save is due when the last one is both this many seconds and this many changes ago.
@@ -31,6 +33,7 @@ impl Default for Persistence {
             appenddirname: "appendonlydir".into(),
             appendfilename: "appendonly.aof".into(),
             aof_load_truncated: true,
+            is_valkey: false,
             save: Vec::from(rules.map(|(seconds, changes)| SaveRule { seconds, changes })),
         }
     }

@@ -76,6 +76,7 @@ pub use state::dedup::session::{SEQ_WINDOW, SESSIONS_MAX};
 pub use state::feed::{Cursor, EVENTS_MAX, Event, HISTORY_MAX_BYTES, History};
 pub use state::garbage::Garbage;
 pub use state::lease::{LEASE_KEYS_MAX, LEASES_MAX, LIFE_MAX_MS};
+pub(crate) use state::store::DataVersion;
 pub use state::store::Store;
 pub use state::view::{Scan, View, prefix_end};
 

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::metrics::metrics;
-use super::{Health, Parts, Running, ServerError, departure, files, resources};
+use super::{Health, Parts, Running, Saver, ServerError, departure, files, resources};
 use crate::base::address::is_unspecified;
 use crate::base::limits;
 use crate::client::{self, Service};
@@ -96,7 +96,10 @@ pub(super) fn assemble(parts: Parts) -> Running {
     let loading = founding::announce_data(&peer, &options);
     let (dir, stopping) = (config.node.data_dir.clone(), stop_node.clone());
     let link_shards = shard_linker(&node, &extensions, stop_node.clone());
+    let saver = Saver::new(&config, &extensions, &node, &service);
+    let saving = saver.clone();
     let started = move |made: Arc<Transport>| {
+        saving.into_iter().for_each(Saver::start);
         drop((loading, closed));
         founding::remember_cluster(&made, dir, stopping);
         made.limit_descriptors(budget.peers);
@@ -113,12 +116,21 @@ pub(super) fn assemble(parts: Parts) -> Running {
         started,
     ));
     let clients_end = end_clients(clients, stop_clients);
-    let ended = until_ended(node.clone(), run, redirection, clients_end, stop, stop_node);
+    let ended = until_ended(
+        node.clone(),
+        run,
+        redirection,
+        clients_end,
+        saver.clone(),
+        stop,
+        stop_node,
+    );
     Running {
         node,
         service,
         metrics,
         health,
+        saver,
         ended: Box::pin(ended),
     }
 }
@@ -177,11 +189,13 @@ async fn until_ended(
     mut run: JoinHandle<Result<(), NodeError>>,
     redirection: impl Future<Output = ()>,
     clients_end: impl Future<Output = ()>,
+    saver: Option<Arc<Saver>>,
     stop: CancellationToken,
     stop_node: CancellationToken,
 ) -> Result<(), ServerError> {
     // Awaited twice if the node is marked for a rebuild while it is stopping.
     let clients_end = clients_end.shared();
+    let mut saved = Ok(());
     let graceful = async {
         stop.cancelled().await;
         node.begin_to_stop();
@@ -189,6 +203,9 @@ async fn until_ended(
         redirection.await;
         // Do not wait for a client that does not read its replies.
         let _ = timeout(CLIENT_DRAIN_TIMEOUT, clients_end.clone()).await;
+        if let Some(saver) = saver {
+            saved = saver.finish().await;
+        }
         stop_node.cancel();
         std::future::pending::<()>().await;
     };
@@ -200,7 +217,7 @@ async fn until_ended(
         // Let the client that requested the rebuild receive its reply.
         let _ = timeout(LAST_REPLIES_TIMEOUT, clients_end).await;
     }
-    result.map_err(ServerError::from)
+    result.and(saved).map_err(ServerError::from)
 }
 
 /// Builds the service of the client port. `max_connections` is what the open file limit allows.
@@ -402,7 +419,7 @@ mod tests {
             Err(NodeError::Rebuild)
         });
         stop.cancel();
-        let ended = until_ended(node, run, async {}, async {}, stop, stop_node).await;
+        let ended = until_ended(node, run, async {}, async {}, None, stop, stop_node).await;
         assert!(matches!(ended, Err(ServerError::Node(NodeError::Rebuild))));
     }
 }

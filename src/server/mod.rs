@@ -17,6 +17,7 @@
 //! | Large reads (up to two, on demand) | Build and encode large replies from collections |
 //! | Measuring (up to two, on demand) | Find the size of a large `RESTORE` before it is submitted |
 //! | Memory audit (on demand) | Measures the old data that slow readers keep alive |
+//! | Save (on demand, at nice 10) | Writes Redis's files, under the name `redis-server` |
 //! | Metrics (on demand) | Renders `/metrics`, which counts the open files |
 //! | Reloading (on demand) | Polls and reads the configuration, TLS and user files |
 //! | Name lookups (on demand) | Resolve host names, because the system's resolver blocks |
@@ -30,6 +31,7 @@ mod memory;
 mod metrics;
 mod ports;
 mod private;
+pub(crate) mod redis_files;
 mod reload;
 mod resources;
 mod signals;
@@ -65,6 +67,7 @@ pub use self::memory::wait_for_memory_pressure;
 use self::ports::Ports;
 pub(crate) use self::ports::check_certificates;
 pub(crate) use self::private::run_private;
+use self::redis_files::Saver;
 use self::reload::Reloader;
 pub(crate) use self::signals::Signals;
 
@@ -120,6 +123,7 @@ struct Running {
     service: Arc<Service>,
     metrics: Metrics,
     health: Arc<Health>,
+    saver: Option<Arc<Saver>>,
     /// Completes when all parts have stopped: after `stop` was cancelled, or with the error that stopped them.
     ended: Pin<Box<dyn Future<Output = Result<(), ServerError>>>>,
 }
@@ -199,7 +203,7 @@ async fn serve(
     let running = assemble(parts);
     memory::limit(&running, settings.extensions.max_resident_memory);
     let announcer = Arc::clone(&systemd);
-    let node = running.node.clone();
+    let (node, saver) = (running.node.clone(), running.saver.clone());
     let reporter = tokio::spawn(async move { announcer.report(&node).await });
     let reloader = Reloader::new(config_file, settings, exposure, tls, &running);
     let hangups = Notify::new();
@@ -220,18 +224,24 @@ async fn serve(
     reporter.abort();
     systemd.stopping(reason);
     stop.cancel();
-    stopped(ended, signals).await
+    stopped(ended, signals, saver.as_deref()).await
 }
 
-/// Waits for the graceful stop, until `STOP_MAX` or another SIGINT.
+/// Waits for the graceful stop, until `STOP_MAX` or another SIGINT. As in Redis, a last save has no time limit.
 async fn stopped(
     ended: impl Future<Output = Result<(), ServerError>>,
     mut signals: Signals,
+    saver: Option<&Saver>,
 ) -> Result<(), ServerError> {
     let start = Instant::now();
+    let limit = if saver.is_some_and(Saver::saves_at_stop) {
+        Duration::MAX
+    } else {
+        STOP_MAX
+    };
     let interrupted = async { while signals.next().await != Signal::INT {} };
     tokio::select! {
-        ended = timeout(STOP_MAX, ended) => match ended {
+        ended = timeout(limit, ended) => match ended {
             Ok(result) => {
                 tracing::info!(elapsed_ms = start.elapsed().as_millis(), "stopped");
                 result

@@ -26,6 +26,7 @@ pub(crate) fn run_private(
     let mut extensions = settings.extensions.clone();
     extensions.rejects_peers = true;
     extensions.client_addresses.clear();
+    extensions.persistence = None;
     let (address, stop) = (client.local_addr()?, CancellationToken::new());
     let entered = runtime.enter();
     let running = assemble(Parts {

@@ -37,6 +37,7 @@ pub(crate) enum Administration {
     SlowlogReset,
     /// With lowercase command names. An empty list selects all commands that were called.
     LatencyHistogram(Vec<String>),
+    Save,
     /// BGSAVE.
     SaveInBackground,
     /// BGREWRITEAOF.

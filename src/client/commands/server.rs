@@ -5,7 +5,6 @@ use crate::client::protocol::REDIS_VERSION;
 use crate::client::protocol::reply::Response;
 use crate::kv::flag::*;
 use crate::kv::{Aggregation, Error, Fanout, Reply};
-use crate::node::Operation;
 
 use super::{
     Action, Args, CommandSpec, ConnectionAction, Page, acl, administer, err, reply_with, spec, subcommand,
@@ -76,7 +75,7 @@ pub(super) const SPECS: &[CommandSpec] = &[
         }),
     spec("SAVE", 1, ADMIN | NO_SCRIPT | NO_MULTI, &[])
         .summary("the same as RAFT SNAPSHOT: writes a snapshot on this node; returns +OK when done")
-        .parser(|_| Ok(Action::operate(Operation::Snapshot))),
+        .parser(|_| administer(Administration::Save)),
     spec("LASTSAVE", 1, ADMIN | FAST, &[])
         .summary(
             "returns the Unix time in seconds of this node's latest snapshot, or of its start if it \

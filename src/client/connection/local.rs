@@ -29,6 +29,10 @@ pub(super) fn is_exclusive(command: &Local, service: &Service) -> bool {
     match command {
         Local::Subscription(_) | Local::Topics(_) | Local::Administer(Administration::Users(_)) => true,
         Local::History(_) => false,
+        // A save includes the writes that precede it in the pipeline.
+        Local::Administer(
+            Administration::Save | Administration::SaveInBackground | Administration::RewriteLog,
+        ) => true,
         Local::Page(page) => matches!(page, Page::Wait { .. } | Page::Discovery(_)),
         Local::Administer(Administration::ConfigGet(patterns)) => replicated::is_selected(service, patterns),
         Local::Administer(Administration::ConfigSet(pairs)) => replicated::is_changed(service, pairs),
@@ -81,6 +85,7 @@ pub(super) fn resume(
     client: &Client,
 ) -> Result<Resumed, Response> {
     match (command, outcome) {
+        (command @ Local::Administer(Administration::Save), _) => Ok(Resumed(command, None)),
         (Local::Administer(command), outcome) if !lists_all_members(&command, service) => {
             Err(administration::execute(service, command, outcome, client).unwrap_or_else(Response::from))
         }
@@ -119,6 +124,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             Resumed(Local::History(query), _) => {
                 let served = Box::pin(service.history.serve(*query, service.node.deletions(), client));
                 served.await.map_or_else(Response::from, Response::from)
+            }
+            Resumed(Local::Administer(Administration::Save), _) => {
+                let saved = Box::pin(service.saves.save(&service.node, false)).await;
+                saved.map_or_else(Response::from, |()| Reply::Ok.into())
             }
             resumed => self.inspect(resumed).await,
         }))

@@ -7,7 +7,7 @@ use crate::client::commands::err;
 use crate::client::protocol::reply::{Response, map};
 use crate::client::service::registry::Client;
 use crate::kv::{Error, Reply};
-use crate::node::{Operation, Outcome};
+use crate::node::Outcome;
 use std::sync::Arc;
 
 /// `outcome` is that of the command's task, if it had one.
@@ -64,12 +64,13 @@ pub(crate) fn execute(
             Reply::Ok.into()
         }
         Administration::LatencyHistogram(names) => histograms(service, &names).into(),
+        Administration::Save => return Err(err("internal error: SAVE must wait in the pipeline")),
         Administration::SaveInBackground => {
-            save_in_background(service, "Background save", "Background saving")?
+            save_in_background(service, false, "Background save", "Background saving")?
         }
         Administration::RewriteLog => {
             let name = "Background append only file rewriting";
-            save_in_background(service, name, name)?
+            save_in_background(service, true, name, name)?
         }
     })
 }
@@ -111,15 +112,19 @@ fn histograms(service: &Service, names: &[String]) -> Reply {
 }
 
 /// `running` and `started` name the operation in Redis's two replies.
-fn save_in_background(service: &Arc<Service>, running: &str, started: &str) -> Result<Response, Error> {
-    if !service.snapshots.begin() {
+fn save_in_background(
+    service: &Arc<Service>,
+    rewrites_log: bool,
+    running: &str,
+    started: &str,
+) -> Result<Response, Error> {
+    if !service.saves.begin() {
         return Err(err(format!("{running} already in progress")));
     }
     let service = Arc::clone(service);
     tokio::spawn(async move {
-        let outcome = service.node.ask(Operation::Snapshot).await;
-        let succeeded = matches!(outcome, Some(Outcome::Reply(Reply::Ok)));
-        service.snapshots.end(succeeded);
+        let saved = service.saves.save(&service.node, rewrites_log).await;
+        service.saves.end(saved.is_ok());
     });
     Ok(Reply::Text(format!("{started} started").into()).into())
 }

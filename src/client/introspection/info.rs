@@ -207,23 +207,23 @@ impl Memory {
 }
 
 fn persistence(status: &Status, service: &Service) -> Vec<String> {
-    let snapshots = &service.snapshots;
+    let saves = &service.saves;
+    let entries = status.applied.0.saturating_sub(status.snapshot_index.0);
+    let result = if saves.last_succeeded() { "ok" } else { "err" };
     vec![
         "loading:0".into(),
         format!(
             "rdb_changes_since_last_save:{}",
-            status.applied.0.saturating_sub(status.snapshot_index.0)
+            saves.changes(service.node.data_version()).unwrap_or(entries)
         ),
-        format!("rdb_bgsave_in_progress:{}", u8::from(snapshots.in_progress())),
+        format!("rdb_bgsave_in_progress:{}", u8::from(saves.in_progress())),
         format!("rdb_last_save_time:{}", last_save(status, service)),
-        format!(
-            "rdb_last_bgsave_status:{}",
-            if snapshots.last_succeeded() { "ok" } else { "err" }
-        ),
+        format!("rdb_last_bgsave_status:{result}"),
         // Redisson then confirms each lock with WAITAOF instead of WAIT.
         format!("aof_enabled:{}", u8::from(service.options.fsync)),
-        format!("aof_rewrite_in_progress:{}", u8::from(snapshots.in_progress())),
+        format!("aof_rewrite_in_progress:{}", u8::from(saves.in_progress())),
         "aof_rewrite_scheduled:0".into(),
+        format!("aof_last_bgrewrite_status:{result}"),
         // A write to the disk that fails ends the process.
         "aof_last_write_status:ok".into(),
     ]

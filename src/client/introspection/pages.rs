@@ -148,6 +148,9 @@ pub(super) fn replicas_shown<'a>(
 
 /// The Unix time of the newest snapshot or, as in Redis, of process start if there is none.
 pub(super) fn last_save(status: &Status, service: &Service) -> u64 {
+    if let Some(seconds) = service.saves.written_at_s() {
+        return seconds;
+    }
     if status.snapshot_ms > 0 {
         return status.snapshot_ms / 1000;
     }

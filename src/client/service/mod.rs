@@ -14,7 +14,7 @@ pub(super) mod pins;
 pub(super) mod quantum;
 pub(super) mod receipts;
 pub(super) mod registry;
-mod saves;
+pub(super) mod saves;
 pub(super) mod settings;
 pub(super) mod slowlog;
 pub(super) mod stats;
@@ -52,7 +52,7 @@ pub struct Service {
     pub(super) clients: Arc<registry::Registry>,
     pub(super) monitors: monitors::Monitors,
     slowlog: Mutex<slowlog::Slowlog>,
-    pub(super) snapshots: saves::BackgroundSaves,
+    pub(crate) saves: saves::Saves,
     pub(super) history: history::HistoryServer,
     pub(super) budget: budget::Budget,
     /// What connections hold beyond [`LARGE_BYTES`](crate::base::limits::LARGE_BYTES).
@@ -102,7 +102,7 @@ impl Service {
             clients: Arc::default(),
             monitors: monitors::Monitors::default(),
             slowlog: Mutex::new(slowlog::Slowlog::new()),
-            snapshots: saves::BackgroundSaves::default(),
+            saves: saves::Saves::default(),
             history: history::HistoryServer::new(),
             cursors: Mutex::default(),
             slot_counts: scan::slots::SlotCounts::default(),

@@ -1,29 +1,129 @@
-//! The state of BGSAVE.
+//! Runs SAVE, BGSAVE and BGREWRITEAOF, and keeps what INFO and LASTSAVE say about them.
+//!
+//! Each takes a snapshot. Under the name `redis-server`, the server then writes Redis's files.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, OnceLock};
 
-#[derive(Debug, Default)]
-pub(crate) struct BackgroundSaves {
-    in_progress: AtomicBool,
-    last_failed: AtomicBool,
+use tokio::sync::{mpsc, oneshot};
+
+use crate::base::lock;
+use crate::base::platform::unix_time;
+use crate::kv::{Code, DataVersion, Error, Reply};
+use crate::node::{Node, Operation, Outcome, stopping};
+
+/// Asks the server to write Redis's files.
+#[derive(Debug)]
+pub(crate) struct SaveRequest {
+    /// Includes the append-only files even without `appendonly`.
+    pub rewrites_log: bool,
+    pub done: oneshot::Sender<Result<(), String>>,
 }
 
-impl BackgroundSaves {
+#[derive(Debug, Default)]
+pub(crate) struct Saves {
+    files: OnceLock<mpsc::Sender<SaveRequest>>,
+    /// The `save` directive, as pairs of seconds and changes.
+    pub rules: Mutex<Vec<(u64, u64)>>,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    in_progress: bool,
+    last_failed: bool,
+    /// The [`DataVersion`] of Redis's files, as far as it is known.
+    digest: Option<u64>,
+    changes: Option<u64>,
+    written_at_s: Option<u64>,
+}
+
+impl Saves {
+    /// From now on, each save sends a request to the result.
+    pub(crate) fn write_files(&self) -> mpsc::Receiver<SaveRequest> {
+        let (sender, requests) = mpsc::channel(1);
+        self.files.get_or_init(|| sender);
+        lock(&self.state).written_at_s = Some(unix_time().as_secs());
+        requests
+    }
+
+    pub(crate) fn has_files(&self) -> bool {
+        self.files.get().is_some()
+    }
+
+    pub(crate) async fn save(&self, node: &Node, rewrites_log: bool) -> Result<(), Error> {
+        match node.ask(Operation::Snapshot).await {
+            Some(Outcome::Reply(Reply::Error(error))) => return Err(error),
+            Some(_) => {}
+            None if node.is_stopped() => return Err(stopping()),
+            None => {
+                return Err(Error::new(
+                    Code::Busy,
+                    "too many requests are waiting; nothing was saved",
+                ));
+            }
+        }
+        let Some(files) = self.files.get() else {
+            return Ok(());
+        };
+        let (done, result) = oneshot::channel();
+        files
+            .send(SaveRequest { rewrites_log, done })
+            .await
+            .map_err(|_| stopping())?;
+        result
+            .await
+            .map_err(|_| stopping())?
+            .map_err(|text| Error::new(Code::Err, text))
+    }
+
+    /// Whether a background save is running.
     pub(crate) fn in_progress(&self) -> bool {
-        self.in_progress.load(Ordering::Relaxed)
+        lock(&self.state).in_progress
     }
 
     /// Also true before the first save.
     pub(crate) fn last_succeeded(&self) -> bool {
-        !self.last_failed.load(Ordering::Relaxed)
+        !lock(&self.state).last_failed
     }
 
+    /// Starts a background save, unless one is running.
     pub(crate) fn begin(&self) -> bool {
-        !self.in_progress.swap(true, Ordering::Relaxed)
+        !std::mem::replace(&mut lock(&self.state).in_progress, true)
     }
 
     pub(crate) fn end(&self, succeeded: bool) {
-        self.last_failed.store(!succeeded, Ordering::Relaxed);
-        self.in_progress.store(false, Ordering::Relaxed);
+        let mut state = lock(&self.state);
+        (state.in_progress, state.last_failed) = (false, !succeeded);
+    }
+
+    /// Sets the digest of the data in the files that the node has found.
+    pub(crate) fn resume(&self, digest: Option<u64>) {
+        lock(&self.state).digest = digest;
+    }
+
+    /// Changes count from this version on, unless there has been a save.
+    pub(crate) fn on_replayed(&self, version: DataVersion) {
+        lock(&self.state).changes.get_or_insert(version.changes);
+    }
+
+    pub(crate) fn on_written(&self, version: DataVersion) {
+        let mut state = lock(&self.state);
+        (state.digest, state.changes) = (Some(version.digest), Some(version.changes));
+        (state.written_at_s, state.last_failed) = (Some(unix_time().as_secs()), false);
+    }
+
+    /// When Redis's files were written, or else when the node started. `None` if it keeps no such files.
+    pub(crate) fn written_at_s(&self) -> Option<u64> {
+        lock(&self.state).written_at_s
+    }
+
+    /// How many changes Redis's files lack, if the node keeps any. Only 0 is exact.
+    pub(crate) fn changes(&self, now: DataVersion) -> Option<u64> {
+        let state = lock(&self.state);
+        // A snapshot from the leader restarts the count.
+        let count = state.changes.map_or(0, |saved| now.changes.abs_diff(saved));
+        let is_current = state.digest == Some(now.digest);
+        self.has_files()
+            .then_some(if is_current { 0 } else { count.max(1) })
     }
 }

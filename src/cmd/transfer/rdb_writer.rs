@@ -15,15 +15,11 @@ use super::library::Library;
 use super::record::{FIELD_EXPIRY_MAX_MS, Record, quoted};
 use super::stream::Part;
 use crate::kv::rdb::{
-    CRC, Dialect, Format, GroupWriter, NodeWriter, opcode, put_length, put_scored, put_string, seal,
+    CRC, Dialect, Format, GroupWriter, HEADER, NodeWriter, opcode, put_length, put_scored, put_string, seal,
 };
 use crate::kv::{Score, StreamCounters, ValueType};
 
 const SPOOL_MEMORY_BYTES: usize = 8 << 20;
-
-/// Redis does not compare a file's types with its version. With that of Redis 7.2, Valkey also loads a file unless a
-/// hash field has a TTL.
-const HEADER: &[u8] = b"REDIS0011";
 
 /// Writes a file that Redis 7.4 loads.
 pub(super) struct FileWriter<W> {

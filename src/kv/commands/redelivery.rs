@@ -142,6 +142,19 @@ impl DbMut<'_> {
     }
 }
 
+impl Store {
+    /// Undoes the open offers and the unconfirmed pops, whose elements no client is known to have. Only for a copy of
+    /// the state that is written in a format without them.
+    pub(crate) fn return_revocable_pops(&mut self) -> Result<(), Error> {
+        let budget = &mut Budget::unlimited();
+        let rows = Vec::from_iter(std::mem::take(&mut self.waiters).rows().cloned());
+        self.undo_offers(&rows, true, budget)?;
+        let pops = self.unconfirmed.pops().map().iter();
+        let pops = Vec::from_iter(pops.map(|(id, pop)| (*id, pop.clone())));
+        undo_all(&mut self.db_mut(DbIndex::ZERO), pops, budget)
+    }
+}
+
 fn next_deadline(db: Db<'_>) -> u64 {
     db.time_ms().saturating_add(REDELIVER_AFTER_MS)
 }

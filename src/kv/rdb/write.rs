@@ -3,7 +3,7 @@
 //! A value is its type byte, a head and its elements. For a stream, `write_stream` supplies what follows the head.
 
 use super::encoding;
-use super::primitives::{put_length, put_string};
+use super::primitives::put_length;
 use crate::kv::{Score, ValueType};
 
 /// The formats that a server reads, by the release that introduced them. The number is the RDB version.
@@ -23,6 +23,27 @@ pub(crate) enum Dialect {
     Redis74 = 12,
     /// Has another format for those.
     Valkey9 = 80,
+}
+
+/// Where values are written: a vector, or a file that takes them in chunks.
+pub(crate) trait Output {
+    /// For appending a bounded number of bytes.
+    fn buffer(&mut self) -> &mut Vec<u8>;
+
+    fn put(&mut self, bytes: &[u8]) {
+        self.buffer().extend_from_slice(bytes);
+    }
+
+    fn put_string(&mut self, string: &[u8]) {
+        put_length(self.buffer(), string.len() as u64);
+        self.put(string);
+    }
+}
+
+impl Output for Vec<u8> {
+    fn buffer(&mut self) -> &mut Vec<u8> {
+        self
+    }
 }
 
 /// The encoding of one value.
@@ -63,19 +84,22 @@ impl Format {
         }
     }
 
-    pub(crate) fn put_field(self, out: &mut Vec<u8>, name: &[u8], value: &[u8], expiry_ms: Option<u64>) {
+    pub(crate) fn put_field(self, out: &mut impl Output, name: &[u8], value: &[u8], expiry_ms: Option<u64>) {
         if self.type_byte == encoding::HASH_EXPIRIES {
-            put_length(out, expiry_ms.map_or(0, |time| time - self.expiry_base_ms + 1));
+            put_length(
+                out.buffer(),
+                expiry_ms.map_or(0, |time| time - self.expiry_base_ms + 1),
+            );
         }
-        put_string(out, name);
-        put_string(out, value);
+        out.put_string(name);
+        out.put_string(value);
         if self.type_byte == encoding::VALKEY_HASH_EXPIRIES {
-            out.extend(expiry_ms.map_or(-1, u64::cast_signed).to_le_bytes());
+            out.put(&expiry_ms.map_or(-1, u64::cast_signed).to_le_bytes());
         }
     }
 }
 
-pub(crate) fn put_scored(out: &mut Vec<u8>, member: &[u8], score: Score) {
-    put_string(out, member);
-    out.extend(score.get().to_le_bytes());
+pub(crate) fn put_scored(out: &mut impl Output, member: &[u8], score: Score) {
+    out.put_string(member);
+    out.put(&score.get().to_le_bytes());
 }

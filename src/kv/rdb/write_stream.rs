@@ -6,6 +6,7 @@ use super::Dialect;
 use super::packed::ListpackWriter;
 use super::primitives::{put_length, put_string};
 use super::read_stream::SAME_NAMES;
+use super::write::Output;
 use crate::kv::types::stream::{Counters, Group, NODE_MAX_ENTRIES, StreamId};
 
 /// Redis's default `stream-node-max-bytes`.
@@ -135,32 +136,34 @@ impl GroupWriter {
 
 /// `unix_ms` converts the group's times.
 pub(super) fn put_group(
-    out: &mut Vec<u8>,
+    out: &mut impl Output,
     dialect: Dialect,
     name: &[u8],
     group: &Group,
     unix_ms: impl Fn(u64) -> i64,
 ) {
-    put_string(out, name);
-    put_id(out, group.last_id);
+    out.put_string(name);
+    put_id(out.buffer(), group.last_id);
     if dialect >= Dialect::Redis70 {
-        put_length(out, group.entries_read.unwrap_or(u64::MAX));
+        put_length(out.buffer(), group.entries_read.unwrap_or(u64::MAX));
     }
-    put_length(out, group.pending_len() as u64);
+    put_length(out.buffer(), group.pending_len() as u64);
     for (id, delivery) in group.pending(ALL) {
-        out.extend(raw_id(id));
-        out.extend(unix_ms(delivery.time_ms).to_le_bytes());
-        put_length(out, delivery.count);
+        out.put(&raw_id(id));
+        out.put(&unix_ms(delivery.time_ms).to_le_bytes());
+        put_length(out.buffer(), delivery.count);
     }
-    put_length(out, group.consumers().len() as u64);
+    put_length(out.buffer(), group.consumers().len() as u64);
     for (name, consumer) in group.consumers() {
-        put_string(out, name);
-        out.extend(unix_ms(consumer.seen_ms).to_le_bytes());
+        out.put_string(name);
+        out.put(&unix_ms(consumer.seen_ms).to_le_bytes());
         if dialect >= Dialect::Redis72 {
-            out.extend(consumer.active_ms.map_or(-1, &unix_ms).to_le_bytes());
+            out.put(&consumer.active_ms.map_or(-1, &unix_ms).to_le_bytes());
         }
-        put_length(out, consumer.pending_len() as u64);
-        out.extend(group.pending_of(consumer, ALL).flat_map(|(id, _)| raw_id(id)));
+        put_length(out.buffer(), consumer.pending_len() as u64);
+        group
+            .pending_of(consumer, ALL)
+            .for_each(|(id, _)| out.put(&raw_id(id)));
     }
 }
 

@@ -51,6 +51,15 @@ pub struct Store {
     pub(super) garbage: Option<Garbage>,
 }
 
+/// Tells whether the data has changed since a save, and roughly how much.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct DataVersion {
+    /// See [`Store::data_digest`].
+    pub(crate) digest: u64,
+    /// The changes of keys since this store was created.
+    pub(crate) changes: u64,
+}
+
 impl Store {
     /// The state before the first entry.
     pub fn new() -> Store {
@@ -121,6 +130,23 @@ impl Store {
     /// A hash of the whole replicated state except the applied index. Nodes compare hashes at the same index.
     pub fn hash(&self) -> u64 {
         state_hash(self.sum(), self.time_ms, self.cluster_id)
+    }
+
+    /// A hash of what an RDB file would hold: the keys, the functions, and the elements that may return. Time, settings
+    /// and writes without an effect do not change it. Data directories store it, so it is frozen.
+    pub(crate) fn data_digest(&self) -> u64 {
+        hash_words([
+            self.databases.totals().weight,
+            self.libraries.sum(),
+            self.revocable_pops() as u64,
+        ])
+    }
+
+    pub(crate) fn data_version(&self) -> DataVersion {
+        DataVersion {
+            digest: self.data_digest(),
+            changes: self.journal.earlier_changes + self.changes().len() as u64,
+        }
     }
 
     /// The store's time in milliseconds since 1970-01-01 UTC: the largest an entry has carried, 0 before the

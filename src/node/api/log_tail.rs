@@ -15,13 +15,15 @@ pub(crate) enum Rescue {
     Position,
     /// A view with a [`LogTail`].
     State,
+    /// The same for a save, of which only one runs at a time. Without `has_tail`, the tail has no entries.
+    Copy { has_tail: bool },
 }
 
 /// A state and the entries that follow it.
 pub(crate) struct LogTail {
     pub(in crate::node) store: Store,
     pub(in crate::node) entries: Vec<Payload>,
-    pub(in crate::node) _permit: SemaphorePermit<'static>,
+    pub(in crate::node) _permit: Option<SemaphorePermit<'static>>,
 }
 
 impl LogTail {

@@ -13,7 +13,7 @@ use std::{fmt, thread};
 use super::log_tail::LogTail;
 use crate::base::lock;
 use crate::base::platform::next_job;
-use crate::kv::{DbIndex, Error, History, Read, Store, View};
+use crate::kv::{Code, DbIndex, Error, History, Read, Store, View};
 use crate::node::feeds::Feeds;
 
 /// A view this many changes old is freed in the background. Each change may have replaced dozens of adjacent records.
@@ -107,6 +107,13 @@ impl HeldView {
         // This view is the only reference to what the entries wrote, so it must be freed in the background.
         self.source.age.fetch_add(OLD_CHANGES, Ordering::Relaxed);
         Ok(self)
+    }
+
+    /// Like [`HeldView::after_tail`], as a state that can be changed.
+    pub(crate) fn into_store(self) -> Result<Store, Error> {
+        let tail = lock(&self.source.tail).take();
+        tail.ok_or_else(|| Error::new(Code::Err, "internal error: the view has no tail"))?
+            .apply()
     }
 
     /// The read that got this view in place of a reply.

@@ -7,7 +7,7 @@
 //! then corrects it for what no account knows.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU8, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering::Relaxed};
 
 use super::policy::{Limit, MemoryState, arriving_bytes, unpaced};
 
@@ -53,6 +53,7 @@ pub(crate) struct Ledger {
     /// In the order of [`Account::ALL`].
     accounts: [AtomicU64; Account::ALL.len()],
     free_bytes: AtomicI64,
+    is_saving: AtomicBool,
     /// The following fields are as of the last sample.
     spare_bytes: AtomicU64,
     floor_bytes: AtomicU64,
@@ -73,6 +74,7 @@ impl Default for Ledger {
         Ledger {
             accounts: Default::default(),
             free_bytes: AtomicI64::new(UNLIMITED_BYTES.cast_signed()),
+            is_saving: AtomicBool::new(false),
             spare_bytes: AtomicU64::new(UNLIMITED_BYTES),
             floor_bytes: AtomicU64::new(0),
             request_min_bytes: AtomicU64::new(0),
@@ -102,6 +104,16 @@ impl Ledger {
     pub(crate) fn state(&self) -> MemoryState {
         let state = MemoryState::ALL.get(usize::from(self.state.load(Relaxed)));
         state.copied().unwrap_or_default()
+    }
+
+    /// Whether a save of Redis's files keeps a copy of the state alive, as a snapshot does.
+    #[inline]
+    pub(crate) fn is_saving(&self) -> bool {
+        self.is_saving.load(Relaxed)
+    }
+
+    pub(crate) fn set_saving(&self, is_saving: bool) {
+        self.is_saving.store(is_saving, Relaxed);
     }
 
     /// What remains below the ceiling now, but at least the floor.

@@ -71,7 +71,7 @@ impl<C> Replica<C> {
     }
 
     pub(in crate::node) fn is_writing_snapshot(&self) -> bool {
-        self.compaction.is_writing()
+        self.compaction.is_writing() || self.cx.memory.ledger().is_saving()
     }
 
     /// The name and size of each account of the ledger. Public for the simulator only.

@@ -1,4 +1,4 @@
-//! Serves `RAFT BACKUP STALE` and `RAFT BACKUP POSITION`, which need no quorum.
+//! Serves `RAFT BACKUP STALE` and `RAFT BACKUP POSITION`, and copies the state for a save. None needs a quorum.
 
 use tokio::sync::Semaphore;
 
@@ -28,11 +28,15 @@ impl<C> Replica<C> {
                 .map(|number| Reply::Integer(number.cast_signed()));
             return Outcome::Reply(Reply::List(numbers.collect()));
         }
-        let Ok(permit) = TAILS.try_acquire() else {
+        let Ok(permit) = (request == Rescue::State)
+            .then(|| TAILS.try_acquire())
+            .transpose()
+        else {
             let text = "this node is preparing another stale backup; try again later";
             return Outcome::Reply(Reply::error(Code::Busy, text));
         };
         let entries = (store.applied() + 1..).map_while(|index| log.entry(Index(index)));
+        let entries = entries.take_while(|_| request != Rescue::Copy { has_tail: false });
         let tail = LogTail {
             store: store.clone(),
             entries: entries.map(|entry| entry.payload.clone()).collect(),

@@ -14,8 +14,8 @@ use super::users::AppliedUsers;
 use crate::base::lock;
 use crate::base::platform::unix_time;
 use crate::kv::{
-    CacheCounts, Code, DatabaseSize, Error, ExecutionBudget, FeatureLevel, History, NODE_MAX_ENTRIES,
-    RedeliveryCounts, Reply, ScriptCounts, Shard, Store,
+    CacheCounts, Code, DataVersion, DatabaseSize, Error, ExecutionBudget, FeatureLevel, History,
+    NODE_MAX_ENTRIES, RedeliveryCounts, Reply, ScriptCounts, Shard, Store,
 };
 use crate::node::api::{
     Answer, AnyBatch, Inspection, Operation, Outcome, Resources, Stages, Stamp, Submission, Task, Tasks,
@@ -73,6 +73,7 @@ pub(crate) struct Shared {
     script_counts: Arc<Mutex<Option<ScriptCounts>>>,
     redelivery_counts: Arc<Mutex<RedeliveryCounts>>,
     cache_counts: Arc<Mutex<CacheCounts>>,
+    data_version: Arc<Mutex<DataVersion>>,
     resources: Arc<Mutex<Resources>>,
     /// `stream-node-max-entries` in the applied state; 0 until it is loaded.
     pub(crate) stream_node_entries: Arc<AtomicU8>,
@@ -156,6 +157,7 @@ impl Queue {
         *lock(&self.shared.script_counts) = Some(store.script_counts());
         *lock(&self.shared.redelivery_counts) = store.redelivery_counts();
         *lock(&self.shared.cache_counts) = store.cache_counts();
+        *lock(&self.shared.data_version) = store.data_version();
     }
 }
 
@@ -227,6 +229,11 @@ impl Node {
     /// As recent as [`Node::database_sizes`].
     pub(crate) fn cache_counts(&self) -> CacheCounts {
         *lock(&self.shared.cache_counts)
+    }
+
+    /// As recent as [`Node::database_sizes`].
+    pub(crate) fn data_version(&self) -> DataVersion {
+        *lock(&self.shared.data_version)
     }
 
     /// The resources that the replica knows, as of the latest reply to [`Operation::Status`].

@@ -308,7 +308,8 @@ impl Compaction {
             self.begin_snapshot(cx, node, feeds, host);
         }
         let interval = snapshot_interval(cx, node.free_bytes);
-        self.budget.update(cx, interval, self.in_flight.is_some());
+        let is_writing = self.is_writing() || cx.memory.ledger().is_saving();
+        self.budget.update(cx, interval, is_writing);
         self.truncate_step(cx, host) || self.schedule_truncation(cx, node)
     }
 

@@ -372,12 +372,7 @@ pub fn examine(dir: &Path) -> Result<Option<Examined>, OpenError> {
         let recovered = None;
         return Ok(Some(Examined { identity, recovered }));
     }
-    let options = Options {
-        dir: dir.into(),
-        node_id: identity.node_id,
-        segment_size_bytes: format::SEGMENT_MIN_BYTES,
-        fsync: true,
-    };
+    let options = frozen_options(dir, &identity);
     let (_, mut recovered) = Storage::open(FrozenFs, &options, identity.incarnation)?;
     // Startup verifies only the newest snapshot.
     let snapshots = dir.join(SNAPSHOTS_DIR_NAME);
@@ -386,6 +381,50 @@ pub fn examine(dir: &Path) -> Result<Option<Examined>, OpenError> {
         identity,
         recovered: Some(recovered),
     }))
+}
+
+fn frozen_options(dir: &Path, identity: &Identity) -> Options {
+    Options {
+        dir: dir.into(),
+        node_id: identity.node_id,
+        segment_size_bytes: format::SEGMENT_MIN_BYTES,
+        fsync: true,
+    }
+}
+
+/// Opens the directory of a stopped node as [`Storage::open_without_applied`] does, and changes nothing.
+pub(crate) fn open_frozen(dir: &Path) -> Result<Opened<FrozenFs>, OpenError> {
+    let missing = || Damage::new(&identity::path(dir), 0, "this file is missing");
+    let (identity, _) = identity::read(&FrozenFs, dir)?.ok_or_else(missing)?;
+    Storage::open_without_applied(
+        FrozenFs,
+        &frozen_options(dir, &identity),
+        identity.incarnation,
+        |_| false,
+    )
+}
+
+/// Whether a node without peers has a snapshot of entries that its synced log lacks. A start would take it for the
+/// leader's, but it is from a later copy of the directory. Any error is left for the start to report.
+pub(crate) fn has_snapshot_beyond_log(dir: &Path) -> bool {
+    let check = || {
+        let (identity, _) = identity::read(&FrozenFs, dir).ok()??;
+        let mark = EndMark::read(&FrozenFs, &dir.join(LOG_DIR_NAME), identity.incarnation).ok()??;
+        let names = list(&FrozenFs, &dir.join(SNAPSHOTS_DIR_NAME)).ok()?;
+        let mut snapshots = names.iter().filter_map(|name| snapshot::parse(name));
+        // This usually spares a pass over the files.
+        if identity.fsync_was_off || snapshots.all(|last| last.index <= mark.last_index) {
+            return None;
+        }
+        let options = frozen_options(dir, &identity);
+        let mut data_dir = DataDir::lock(FrozenFs, &options).ok()?;
+        data_dir.skips_applied = true;
+        let (storage, recovered) = data_dir.recover(identity).ok()?;
+        let header = recovered.snapshot.as_ref()?.header();
+        let is_alone = header.membership.addresses.keys().eq([&options.node_id]);
+        Some(is_alone && !storage.wal.holds(header.last))
+    };
+    check().unwrap_or(false)
 }
 
 /// Maps a write error during startup. A rejected write means that the file at `path` is inconsistent.

@@ -9,7 +9,9 @@ use crate::tools::skip;
 use crate::wait::{SOON, wait_for};
 
 /// The disk continues when this is dropped. Without a usable strace, the constructors report a skipped test.
-pub struct PausedDisk(KillOnDrop);
+pub struct PausedDisk {
+    _strace: KillOnDrop,
+}
 
 impl PausedDisk {
     /// Holds all syncs, and the positioned writes, which can be synchronous.
@@ -23,24 +25,33 @@ impl PausedDisk {
     }
 
     fn attach(pid: u32, calls: &str, filter: &[&str]) -> Option<PausedDisk> {
-        let strace = Command::new("strace")
-            .args(["-qq", "-o", "/dev/null", "-f", "-p", &pid.to_string()])
-            .args(["-e", &format!("trace={calls}")])
-            .args(["-e", &format!("inject={calls}:delay_enter=600s")])
-            .args(filter)
-            .stderr(Stdio::null())
-            .spawn();
-        if let Ok(mut paused) = strace.map(KillOnDrop).map(PausedDisk)
-            && wait_for("strace", SOON, || match paused.0.0.try_wait().unwrap() {
-                Some(_) => Some(false),
-                None => is_traced(pid).then_some(true),
-            })
-        {
-            return Some(paused);
-        }
-        skip("strace is not installed, or may not attach to a process");
-        None
+        inject(pid, calls, "delay_enter=600s", filter).map(|_strace| PausedDisk { _strace })
     }
+}
+
+/// Kills the process when one of its threads is about to make its rename of this number, counted from 1.
+pub fn kill_at_rename(pid: u32, number: u32) -> Option<KillOnDrop> {
+    inject(pid, "/^rename", &format!("signal=KILL:when={number}"), &[])
+}
+
+fn inject(pid: u32, calls: &str, fault: &str, filter: &[&str]) -> Option<KillOnDrop> {
+    let strace = Command::new("strace")
+        .args(["-qq", "-o", "/dev/null", "-f", "-p", &pid.to_string()])
+        .args(["-e", &format!("trace={calls}")])
+        .args(["-e", &format!("inject={calls}:{fault}")])
+        .args(filter)
+        .stderr(Stdio::null())
+        .spawn();
+    if let Ok(mut strace) = strace.map(KillOnDrop)
+        && wait_for("strace", SOON, || match strace.0.try_wait().unwrap() {
+            Some(_) => Some(false),
+            None => is_traced(pid).then_some(true),
+        })
+    {
+        return Some(strace);
+    }
+    skip("strace is not installed, or may not attach to a process");
+    None
 }
 
 fn is_traced(pid: u32) -> bool {

@@ -1,0 +1,135 @@
+//! Under the name `redis-server`, saves and clean stops leave files on which real servers start.
+
+mod volume;
+
+use std::fs;
+
+use support::client::Reply;
+use support::datasets::{self, Product, assert_same, fill};
+use support::tools::raftline;
+use support::wait::{SOON, wait_for};
+
+use volume::{APPEND_ONLY, BEHIND, Volume};
+
+#[test]
+fn redis_and_valkey_start_with_every_type_after_a_clean_stop() {
+    for (product, flags) in [
+        (Product::Redis7, &[][..]),
+        (Product::Redis8, APPEND_ONLY),
+        (Product::Valkey, APPEND_ONLY),
+    ] {
+        let Some(source) = datasets::Server::start(product, &[]) else {
+            return;
+        };
+        fill(source.address());
+        let volume = Volume::new(flags);
+        let original = fs::read(source.save()).unwrap();
+        fs::write(volume.path("dump.rdb"), &original).unwrap();
+        let mut node = volume.start(&raftline());
+        node.run("SAVE");
+        node.run("SETRANGE rope 300000 x");
+        datasets::call(
+            &mut datasets::connect(source.address()),
+            &[b"SETRANGE", b"rope", b"300000", b"x"],
+        );
+        node.stop();
+        assert_same(
+            source.address(),
+            volume.start(&product.program().unwrap()).address,
+        );
+        assert!(fs::read(volume.path("before-raftline/dump.rdb")).unwrap() == original);
+    }
+}
+
+#[test]
+fn each_kind_of_save_has_the_writes_before_it() {
+    let (Some(redis), Some(valkey)) = (Product::Redis7.program(), Product::Valkey.program()) else {
+        return;
+    };
+    for flags in [&["--save", ""], APPEND_ONLY] {
+        let volume = Volume::new(flags);
+        let mut node = volume.start(&raftline());
+        for command in ["SAVE", "BGSAVE", "BGREWRITEAOF"] {
+            node.run(&format!("SET k {command}\r\n{command}"));
+            assert_eq!(node.client.receive().unwrap().code(), None);
+            node.wait_for_info("rdb_bgsave_in_progress:0");
+            node.run("DEL absent");
+            node.wait_for_info("rdb_changes_since_last_save:0");
+            for program in [&redis, &valkey] {
+                assert_eq!(volume.backup().start(program).value(), command);
+            }
+        }
+        assert_eq!(fs::read_dir(volume.path("appendonlydir")).unwrap().count(), 3);
+        assert!(!volume.path("before-raftline").exists());
+    }
+}
+
+#[test]
+fn a_rule_saves_once_enough_keys_have_changed() {
+    let Some(redis) = Product::Redis7.program() else {
+        return;
+    };
+    let volume = Volume::new(&["--save", "1", "3"]);
+    let mut node = volume.start(&raftline());
+    node.run("SAVE");
+    let saved_at = node.run("LASTSAVE");
+    node.run("MSET a 1 b 2");
+    node.wait_for_info("rdb_changes_since_last_save:2");
+    node.run("SET k new");
+    wait_for("a save", SOON, || {
+        (node.run("LASTSAVE") != saved_at).then_some(())
+    });
+    assert_eq!(volume.backup().start(&redis).value(), "new");
+}
+
+#[test]
+fn a_failed_save_is_an_error_and_loses_nothing() {
+    let volume = Volume::new(&[]);
+    let mut node = volume.start(&raftline());
+    node.run("SAVE");
+    let (saved_at, dump) = (node.run("LASTSAVE"), volume.redis_content());
+    node.run("SET k new");
+    fs::create_dir(volume.path("temp-dump.rdb")).unwrap();
+    assert_eq!(node.client.call("SAVE").unwrap().code(), Some("ERR"));
+    node.run("BGSAVE");
+    node.wait_for_info("rdb_last_bgsave_status:err");
+    node.wait_for_info("rdb_changes_since_last_save:1");
+    assert_eq!(node.run("LASTSAVE"), saved_at);
+    assert_eq!(node.terminate().code(), Some(1));
+    assert_eq!(volume.redis_content(), dump);
+    let node = volume.start(&raftline());
+    assert_eq!(node.value(), "new");
+    node.wait_for_log(BEHIND);
+}
+
+#[test]
+fn without_persistence_a_stop_writes_no_dump() {
+    let volume = Volume::new(&["--save", ""]);
+    let mut node = volume.start(&raftline());
+    node.run("SET k secret");
+    node.stop();
+    assert!(!volume.path("dump.rdb").exists());
+}
+
+#[test]
+fn a_member_saves_what_the_others_wrote_even_if_it_stops_without_a_quorum() {
+    let Some(redis) = Product::Redis7.program() else {
+        return;
+    };
+    let mut volumes = [Volume::new(APPEND_ONLY), Volume::new(APPEND_ONLY)];
+    volumes[0].start(&raftline()).run("SET k alone");
+    let [first, second] = [1, 2].map(|id| volumes[id - 1].join(id));
+    let mut leader = volumes[0].start(&raftline());
+    let follower = volumes[1].spawn(&raftline());
+    leader.run(&first);
+    let is_added = || (leader.client.call(&format!("{second} VOTER")).unwrap() == Reply::ok()).then_some(());
+    wait_for("the second voter", SOON, is_added);
+    let mut follower = volumes[1].connect(follower).unwrap();
+    leader.run("SET k saved");
+    follower.run("SAVE");
+    assert_eq!(volumes[1].backup().start(&redis).value(), "saved");
+    leader.run("SET k last");
+    drop(leader);
+    follower.stop();
+    assert_eq!(volumes[1].start(&redis).value(), "last");
+}
