@@ -66,17 +66,8 @@ const RESERVE_MIN_BYTES: u64 = 2 * 1024 * 1024;
 /// Builds and connects the parts. The listeners are bound, but have accepted nothing yet. Every task spawned here ends
 /// when `parts.stop` is cancelled.
 pub(super) fn assemble(parts: Parts) -> Running {
-    let Parts {
-        config,
-        extensions,
-        client,
-        more_clients,
-        peer,
-        stop,
-        watchdog,
-        tls,
-        budget,
-    } = parts;
+    let (config, extensions, tls, budget) = (parts.config, parts.extensions, parts.tls, parts.budget);
+    let (client, more_clients, peer, stop) = (parts.client, parts.more_clients, parts.peer, parts.stop);
     let (node, queue) = Node::channel(SUBMISSIONS_MAX);
     let service = service(&node, &config, &client, budget.clients, tls.client.clone());
     configure(&service, &config, &extensions);
@@ -92,7 +83,7 @@ pub(super) fn assemble(parts: Parts) -> Running {
     let (shared, shutdown) = (Arc::clone(&service), stop_clients.clone());
     let serving = client::serve_bounded(client, more_clients, shared, budget.rejected, shutdown);
     let (clients, closed) = start_clients(serving, &extensions, &stop_clients);
-    let options = node_options(&config, &extensions, watchdog, tls.peer);
+    let options = node_options(&config, &extensions, parts.watchdog, tls.peer);
     let loading = founding::announce_data(&peer, &options);
     let (dir, stopping) = (config.node.data_dir.clone(), stop_node.clone());
     let link_shards = shard_linker(&node, &extensions, stop_node.clone());

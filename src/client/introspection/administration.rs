@@ -65,13 +65,8 @@ pub(crate) fn execute(
         }
         Administration::LatencyHistogram(names) => histograms(service, &names).into(),
         Administration::Save => return Err(err("internal error: SAVE must wait in the pipeline")),
-        Administration::SaveInBackground => {
-            save_in_background(service, false, "Background save", "Background saving")?
-        }
-        Administration::RewriteLog => {
-            let name = "Background append only file rewriting";
-            save_in_background(service, true, name, name)?
-        }
+        Administration::SaveInBackground => save_in_background(service, false)?,
+        Administration::RewriteLog => save_in_background(service, true)?,
     })
 }
 
@@ -111,13 +106,11 @@ fn histograms(service: &Service, names: &[String]) -> Reply {
     map(wanted.map(|(name, stat)| (name, histogram(stat))))
 }
 
-/// `running` and `started` name the operation in Redis's two replies.
-fn save_in_background(
-    service: &Arc<Service>,
-    rewrites_log: bool,
-    running: &str,
-    started: &str,
-) -> Result<Response, Error> {
+fn save_in_background(service: &Arc<Service>, rewrites_log: bool) -> Result<Response, Error> {
+    let [running, started] = match rewrites_log {
+        true => ["Background append only file rewriting"; 2],
+        false => ["Background save", "Background saving"],
+    };
     if !service.saves.begin() {
         return Err(err(format!("{running} already in progress")));
     }
