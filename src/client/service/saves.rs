@@ -52,7 +52,8 @@ impl Saves {
 
     pub(crate) async fn save(&self, node: &Node, rewrites_log: bool) -> Result<(), Error> {
         match node.ask(Operation::Snapshot).await {
-            Some(Outcome::Reply(Reply::Error(error))) => return Err(error),
+            // Redis's files do not depend on the snapshot.
+            Some(Outcome::Reply(Reply::Error(error))) if !self.has_files() => return Err(error),
             Some(_) => {}
             None if node.is_stopped() => return Err(stopping()),
             None => {
