@@ -1,10 +1,11 @@
-//! Fuzz target for the reply decoder of the subcommands.
+//! Fuzz targets for the decoders of the subcommands.
 
 use bytes::BytesMut;
 
 use crate::base::fuzzing::pieces;
 use crate::client::fuzzing::answers;
 
+pub use super::redis_server::fuzzing::directives;
 use super::remote::{Decoder, Reply};
 
 /// Decodes arbitrary bytes, in chunks and at once. Also checks that every reply of a node is decoded completely.

@@ -13,7 +13,8 @@ use super::read::UserSources;
 use super::{Member, Persistence};
 use crate::base::limits::DISK_WAIT_MAX_MS;
 use crate::base::slot::SlotRange;
-use crate::client::{KEEPALIVE, LimitsByUser, RedisMode};
+use crate::client::{Directives, KEEPALIVE, LimitsByUser, RedisMode};
+use crate::net::unix::SocketFile;
 use crate::transport::JoinSecret;
 
 /// The default of `auth.login_timeout`: long enough to type AUTH into netcat.
@@ -44,6 +45,8 @@ pub struct Extensions {
     pub allow_unauthenticated_clients: bool,
     /// `listen.allow_plaintext_peers`: a peer port without TLS is intended, so there is no warning.
     pub allow_plaintext_peers: bool,
+    /// `listen.unix_socket` and `listen.unix_socket_mode`.
+    pub(crate) unix_socket: Option<SocketFile>,
     /// `limits.max_resident_memory`: 0 is no limit, and `None` is `"auto"`.
     pub(crate) max_resident_memory: Option<u64>,
     /// `limits.max_execution_time`; `None` is `"auto"`.
@@ -74,9 +77,13 @@ pub struct Extensions {
     pub(super) login_timeout: Option<Duration>,
     /// Set by `raftline dev` on the command line. It has no key, so that no configuration can enable faults.
     pub(crate) faults_from_stdin: bool,
-    /// Set by `redis-server --bind`. Unless it is empty, these addresses are bound in place of `listen.client`, and
+    /// Set by `redis-server --bind`. These addresses are bound in place of `listen.client`, and
     /// clients are served only once the data is loaded.
     pub(crate) client_addresses: Vec<SocketAddr>,
+    /// Set by `redis-server` with both `port` and `tls-port`: the one to which `tls.client` does not apply.
+    pub(crate) plain_port: Option<u16>,
+    /// Set by `redis-server`.
+    pub(crate) directives: Directives,
     /// Set by `redis-server` for a node without peers: nothing can connect to `listen.peer`.
     pub(crate) rejects_peers: bool,
     /// Set by `redis-server`, and by nothing else.
@@ -115,13 +122,13 @@ impl Extensions {
     pub(super) fn needs_restart(&self, newer: &Extensions) -> Vec<&'static str> {
         // No `..` here: a new field must be classified before this compiles.
         let Extensions {
-            max_feature_level,
+            max_feature_level: level,
             auto_join,
             join_secret,
             fixed_snapshot_interval,
             history,
-            max_resident_memory,
-            max_execution_time,
+            max_resident_memory: memory,
+            max_execution_time: time,
             is_timeout_set: is_set,
             tcp_keepalive,
             redis_mode,
@@ -129,6 +136,7 @@ impl Extensions {
             slots,
             shard_seeds,
             awaits_split,
+            unix_socket,
             allow_unauthenticated_clients: _,
             allow_plaintext_peers: _,
             is_from_init: _,
@@ -138,26 +146,19 @@ impl Extensions {
             login_timeout: _,
             faults_from_stdin: _,
             client_addresses: _,
+            plain_port: _,
+            directives: _,
             rejects_peers: _,
             persistence: _,
         } = newer;
         let keys = [
-            (
-                "cluster.max_feature_level",
-                self.max_feature_level != *max_feature_level,
-            ),
+            ("cluster.max_feature_level", self.max_feature_level != *level),
             (
                 "storage.fixed_snapshot_interval",
                 self.fixed_snapshot_interval != *fixed_snapshot_interval,
             ),
-            (
-                "limits.max_resident_memory",
-                self.max_resident_memory != *max_resident_memory,
-            ),
-            (
-                "limits.max_execution_time",
-                self.max_execution_time != *max_execution_time,
-            ),
+            ("limits.max_resident_memory", self.max_resident_memory != *memory),
+            ("limits.max_execution_time", self.max_execution_time != *time),
             ("limits.request_timeout", self.is_timeout_set != *is_set),
             ("cluster.auto_join", self.auto_join != *auto_join),
             ("cluster.secret_file", self.join_secret != *join_secret),
@@ -167,6 +168,7 @@ impl Extensions {
             ("shard.slots", self.slots != *slots),
             ("shard.seeds", self.shard_seeds != *shard_seeds),
             ("shard.await_split", self.awaits_split != *awaits_split),
+            ("listen.unix_socket", self.unix_socket != *unix_socket),
             ("redis.mode", self.redis_mode != *redis_mode),
         ];
         keys.into_iter()

@@ -16,12 +16,14 @@ use crate::base::slot::SlotRange;
 use crate::base::units;
 use crate::client::{KEEPALIVE, KEEPALIVE_MAX, RedisMode, STANDALONE_NODE_ID_MAX};
 use crate::net::TlsFiles;
+use crate::net::unix::SocketFile;
 use crate::raft::NodeId;
 use crate::storage::{HISTORY_DEFAULT, is_inhabited, owner};
 use crate::transport::JoinSecret;
 
 pub(super) use self::auth::UserSources;
 use self::auth::auth;
+pub(crate) use self::auth::is_user_name;
 use super::extensions::REQUEST_TIMEOUT;
 use super::members::{self, Ports};
 use super::source::{Item, Source, Table};
@@ -146,6 +148,8 @@ fn listen(source: &mut Source, extensions: &mut Extensions) -> Listen {
         "client",
         "peer",
         "admin",
+        "unix_socket",
+        "unix_socket_mode",
         "allow_unauthenticated_clients",
         "allow_plaintext_peers",
     ];
@@ -153,6 +157,23 @@ fn listen(source: &mut Source, extensions: &mut Extensions) -> Listen {
     extensions.allow_unauthenticated_clients =
         flag(source, &mut table, "allow_unauthenticated_clients", false);
     extensions.allow_plaintext_peers = flag(source, &mut table, "allow_plaintext_peers", false);
+    let mode = source.read(
+        &mut table,
+        "unix_socket_mode",
+        "permissions in octal, such as \"660\"",
+        |item| SocketFile::parse_mode(item.string()?),
+    );
+    let path = source.read(
+        &mut table,
+        "unix_socket",
+        "a file path",
+        string_if(|path| !path.is_empty()),
+    );
+    extensions.unix_socket = path.map(|path| SocketFile {
+        path: path.into(),
+        mode: mode.or(Some(0o600)),
+        group: None,
+    });
     let mut read = |key| source.read(&mut table, key, EXPECTED, address(0));
     Listen {
         client: read("client").unwrap_or_else(|| "0.0.0.0:7238".into()),

@@ -11,12 +11,13 @@
 mod dns;
 mod send_queue;
 mod tls;
+pub(crate) mod unix;
 
 use std::future::poll_fn;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex};
-use std::task::Poll;
+use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use socket2::{SockRef, TcpKeepalive};
@@ -38,6 +39,9 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// This many unanswered keepalive probes close a connection.
 pub(crate) const KEEPALIVE_PROBES: u32 = 3;
+
+/// Stands for the address of a Unix socket.
+pub(crate) const LOCAL: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
 /// A failure to listen on an address.
 #[derive(Debug, thiserror::Error)]
@@ -129,10 +133,53 @@ pub fn is_closed_by_peer(error: &io::Error) -> bool {
     )
 }
 
+/// The sockets on which one service listens.
+#[derive(Debug, Default)]
+pub(crate) struct Sockets {
+    pub tcp: Vec<TcpListener>,
+    pub unix: Option<unix::UnixSocket>,
+    /// A port without TLS, even if the service has it.
+    pub plain_port: Option<u16>,
+}
+
+impl From<TcpListener> for Sockets {
+    fn from(listener: TcpListener) -> Sockets {
+        Sockets {
+            tcp: vec![listener],
+            ..Sockets::default()
+        }
+    }
+}
+
+impl Sockets {
+    /// The first TCP address.
+    pub(crate) fn address(&self) -> Option<SocketAddr> {
+        self.tcp.first()?.local_addr().ok()
+    }
+
+    /// A client of the Unix socket comes from [`LOCAL`].
+    fn poll_accept(&self, cx: &mut Context<'_>) -> Poll<io::Result<(TcpStream, SocketAddr)>> {
+        let tcp = self
+            .tcp
+            .iter()
+            .map(|listener| listener.poll_accept(cx))
+            .find(Poll::is_ready);
+        tcp.or_else(|| {
+            Some(
+                self.unix
+                    .as_ref()?
+                    .poll_accept(cx)
+                    .map_ok(|stream| (stream, LOCAL)),
+            )
+        })
+        .unwrap_or(Poll::Pending)
+    }
+}
+
 /// A listener that counts its open connections.
 #[derive(Debug)]
 pub struct Acceptor {
-    listeners: Vec<TcpListener>,
+    sockets: Sockets,
     slots: Arc<Semaphore>,
     connections_max: usize,
     limit: LogLimit,
@@ -159,20 +206,19 @@ pub struct Slot {
 impl Acceptor {
     /// Accepts from `listener`, with at most `connections_max` open at a time.
     pub fn new(listener: TcpListener, connections_max: usize) -> Acceptor {
+        Acceptor::over(listener.into(), connections_max)
+    }
+
+    /// Accepts from all `sockets`, under one limit.
+    pub(crate) fn over(sockets: Sockets, connections_max: usize) -> Acceptor {
         let connections_max = connections_max.min(Semaphore::MAX_PERMITS);
         let slots = Arc::new(Semaphore::new(connections_max));
         Acceptor {
-            listeners: vec![listener],
+            sockets,
             slots,
             connections_max,
             limit: LogLimit::default(),
         }
-    }
-
-    /// Also accepts from `more`, under the same limit.
-    pub(crate) fn and(mut self, more: Vec<TcpListener>) -> Acceptor {
-        self.listeners.extend(more);
-        self
     }
 
     /// How many connections are open.
@@ -183,11 +229,7 @@ impl Acceptor {
     /// Waits for the next connection. Logs errors and retries after a pause. Cancel safe.
     pub async fn accept(&self) -> Accepted {
         loop {
-            let accepted = poll_fn(|cx| {
-                let mut polls = self.listeners.iter().map(|listener| listener.poll_accept(cx));
-                polls.find(Poll::is_ready).unwrap_or(Poll::Pending)
-            });
-            match accepted.await {
+            match poll_fn(|cx| self.sockets.poll_accept(cx)).await {
                 Ok((stream, from)) => {
                     let slot = Arc::clone(&self.slots).try_acquire_owned().ok();
                     return Accepted {

@@ -55,8 +55,8 @@ pub(crate) use diagnostics::{
 };
 pub use feeds::Feed;
 pub(crate) use feeds::{
-    Broker, CallCounts, CommandTable, Delivery, Invalidation, Invalidations, Registration, StaleReader,
-    Subscription, TopicKind, TopicQuery,
+    Broker, CallCounts, CommandTable, Delivery, Invalidation, Invalidations, Registration, Renames,
+    StaleReader, Subscription, TopicKind, TopicQuery,
 };
 #[doc(hidden)]
 pub use membership::{JoinAction, Joining};

@@ -6,7 +6,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use futures::FutureExt;
-use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -18,7 +17,7 @@ use crate::base::limits;
 use crate::client::{self, Service};
 use crate::config::{Config, Extensions, Member};
 use crate::kv::{Reply, SizeLimits};
-use crate::net::Tls;
+use crate::net::{Sockets, Tls};
 use crate::node::{self, MachineOptions, Node, NodeError, Operation, Outcome, Pulse, ReadMode};
 use crate::raft::{self, Addresses, Membership, Window};
 use crate::storage;
@@ -67,9 +66,10 @@ const RESERVE_MIN_BYTES: u64 = 2 * 1024 * 1024;
 /// when `parts.stop` is cancelled.
 pub(super) fn assemble(parts: Parts) -> Running {
     let (config, extensions, tls, budget) = (parts.config, parts.extensions, parts.tls, parts.budget);
-    let (client, more_clients, peer, stop) = (parts.client, parts.more_clients, parts.peer, parts.stop);
+    let (clients, peer, stop) = (parts.clients, parts.peer, parts.stop);
     let (node, queue) = Node::channel(SUBMISSIONS_MAX);
-    let service = service(&node, &config, &client, budget.clients, tls.client.clone());
+    let service = service(&node, &config, &clients, budget.clients, tls.client.clone());
+    files::grow_table(&peer, budget.clients);
     configure(&service, &config, &extensions);
     let transport = Arc::new(OnceLock::new());
     resources::install(&node, &service, tls.clone());
@@ -81,7 +81,7 @@ pub(super) fn assemble(parts: Parts) -> Running {
     let census = client::serve_census(Arc::clone(&service), config.node.id, stop_node.clone());
     tokio::spawn(census);
     let (shared, shutdown) = (Arc::clone(&service), stop_clients.clone());
-    let serving = client::serve_bounded(client, more_clients, shared, budget.rejected, shutdown);
+    let serving = client::serve_bounded(clients, shared, budget.rejected, shutdown);
     let (clients, closed) = start_clients(serving, &extensions, &stop_clients);
     let options = node_options(&config, &extensions, parts.watchdog, tls.peer);
     let loading = founding::announce_data(&peer, &options);
@@ -134,7 +134,7 @@ fn start_clients(
     stop: &CancellationToken,
 ) -> (JoinHandle<()>, DropGuard) {
     let open = stop.child_token();
-    if extensions.client_addresses.is_empty() {
+    if extensions.persistence.is_none() {
         open.cancel();
     }
     let closed = open.clone().drop_guard();
@@ -164,6 +164,7 @@ fn configure(service: &Service, config: &Config, extensions: &Extensions) {
     service.set_login_timeout(extensions.login_timeout());
     service.set_keepalive(extensions.tcp_keepalive());
     service.set_redis_mode(extensions.redis_mode);
+    extensions.directives.apply(service);
 }
 
 async fn end_clients<T>(listener: JoinHandle<T>, stop: CancellationToken) {
@@ -215,7 +216,7 @@ async fn until_ended(
 fn service(
     node: &Node,
     config: &Config,
-    client: &TcpListener,
+    clients: &Sockets,
     max_connections: usize,
     tls: Option<Tls>,
 ) -> Arc<Service> {
@@ -231,7 +232,7 @@ fn service(
         } else {
             ReadMode::Quorum
         },
-        tcp_port: client.local_addr().map_or(0, |address| address.port()),
+        tcp_port: clients.address().map_or(0, |address| address.port()),
         max_pending: config.limits.max_pending,
         max_memory_bytes: config.limits.max_memory.unwrap_or(0),
         request_timeout: config.limits.request_timeout,
@@ -239,7 +240,6 @@ fn service(
         users: config.users.clone(),
         ..client::Options::default()
     };
-    files::grow_table(client, options.max_connections);
     Service::new(node.clone(), options)
 }
 

@@ -7,12 +7,11 @@ use tokio::net::TcpListener;
 
 use super::ServerError;
 use crate::config::{Exposure, Settings};
-use crate::net::{self, ListenError};
+use crate::net::unix::{SocketFile, UnixSocket};
+use crate::net::{self, ListenError, Sockets};
 
 pub(super) struct Listeners {
-    pub client: TcpListener,
-    /// For the further addresses of `redis-server --bind`.
-    pub more_clients: Vec<TcpListener>,
+    pub clients: Sockets,
     pub peer: TcpListener,
     pub admin: Option<TcpListener>,
 }
@@ -20,12 +19,18 @@ pub(super) struct Listeners {
 impl Listeners {
     pub(super) async fn bind(settings: &Settings) -> Result<Listeners, ServerError> {
         let (listen, extensions) = (&settings.config.listen, &settings.extensions);
-        let mut clients = extensions.client_addresses.iter().map(bind_exactly);
-        let client = match clients.next() {
-            Some(first) => first?,
-            None => announce("listen.client", net::listen(&listen.client).await)?,
+        let clients = Sockets {
+            tcp: match extensions.persistence {
+                Some(_) => extensions
+                    .client_addresses
+                    .iter()
+                    .map(bind_exactly)
+                    .collect::<Result<_, _>>()?,
+                None => vec![announce("listen.client", net::listen(&listen.client).await)?],
+            },
+            unix: extensions.unix_socket.as_ref().map(bind_unix).transpose()?,
+            plain_port: extensions.plain_port,
         };
-        let more_clients = clients.collect::<Result<_, _>>()?;
         let (key, peer) = ("listen.peer", net::listen(&listen.peer).await);
         let peer = match extensions.rejects_peers {
             true => peer.map_err(|error| ServerError::Listen { key, error })?,
@@ -35,16 +40,14 @@ impl Listeners {
             Some(address) => Some(announce("listen.admin", net::listen(address).await)?),
             None => None,
         };
-        Ok(Listeners {
-            client,
-            more_clients,
-            peer,
-            admin,
-        })
+        Ok(Listeners { clients, peer, admin })
     }
 
     pub(super) fn exposure(&self, has_peer_tls: bool) -> io::Result<Exposure> {
-        let (client, peer) = (self.client.local_addr()?, self.peer.local_addr()?);
+        let (client, peer) = (
+            self.clients.address().unwrap_or(net::LOCAL),
+            self.peer.local_addr()?,
+        );
         Ok(Exposure::bound(client, peer, has_peer_tls))
     }
 }
@@ -55,6 +58,15 @@ fn bind_exactly(address: &SocketAddr) -> Result<TcpListener, ServerError> {
         error,
     });
     announce("listen.client", bound)
+}
+
+fn bind_unix(file: &SocketFile) -> Result<UnixSocket, ServerError> {
+    let (key, address) = ("listen.unix_socket", file.path.display().to_string());
+    let bound = file.listen().inspect(|_| tracing::info!(path = address, "{key}"));
+    bound.map_err(|error| ServerError::Listen {
+        key,
+        error: ListenError { address, error },
+    })
 }
 
 fn announce(key: &'static str, bound: Result<TcpListener, ListenError>) -> Result<TcpListener, ServerError> {

@@ -55,7 +55,7 @@ use crate::admin::{self, Metrics};
 use crate::client::Service;
 use crate::config::{Config, Extensions, Settings};
 use crate::logging::Logging;
-use crate::net::{ListenError, TlsError};
+use crate::net::{ListenError, Sockets, TlsError};
 use crate::node::{Node, NodeError};
 use crate::systemd::{Systemd, Watchdog};
 
@@ -106,8 +106,7 @@ pub enum ServerError {
 struct Parts {
     config: Arc<Config>,
     extensions: Extensions,
-    client: TcpListener,
-    more_clients: Vec<TcpListener>,
+    clients: Sockets,
     peer: TcpListener,
     /// Cancelled to stop the node: transfer leadership, finish the requests in flight, sync and close.
     stop: CancellationToken,
@@ -192,8 +191,7 @@ async fn serve(
     let parts = Parts {
         config: Arc::new(config.clone()),
         extensions: settings.extensions.clone(),
-        client: listeners.client,
-        more_clients: listeners.more_clients,
+        clients: listeners.clients,
         peer: listeners.peer,
         stop: stop.clone(),
         watchdog: Watchdog::from_environment(),

@@ -25,15 +25,14 @@ pub(crate) fn run_private(
     let (client, peer) = (bind()?, bind()?);
     let mut extensions = settings.extensions.clone();
     extensions.rejects_peers = true;
-    extensions.client_addresses.clear();
+    extensions.directives = Default::default();
     extensions.persistence = None;
     let (address, stop) = (client.local_addr()?, CancellationToken::new());
     let entered = runtime.enter();
     let running = assemble(Parts {
         config: Arc::new(settings.config.clone()),
         extensions,
-        client,
-        more_clients: Vec::new(),
+        clients: client.into(),
         peer,
         stop: stop.clone(),
         watchdog: Watchdog::from_environment(),

@@ -31,6 +31,17 @@ pub(super) fn users_digest(settings: &Settings, cluster_id: &[u8; 16]) -> Result
 /// Only the order of the command rules matters.
 fn user_hash(user: &User, settings: &Settings) -> [u8; 32] {
     let limits = settings.extensions.user_limits.get(&user.name);
+    if let Some(user) = limits.and_then(|limits| limits.declared.as_ref()) {
+        return list([
+            list([&user.name]),
+            list([[user.is_enabled, user.accepts_any_password].map(u8::from)]),
+            set(&user.hashes),
+            set(&user.keys),
+            list(&user.commands),
+            set(&user.channels),
+            set(user.databases.iter().map(ToString::to_string)),
+        ]);
+    }
     let channels = limits.and_then(|limits| limits.channels.as_ref());
     let databases = limits.and_then(|limits| limits.databases.as_ref());
     let more_hashes = limits.into_iter().flat_map(|limits| &limits.more_passwords);

@@ -49,6 +49,7 @@ mod partitions;
 mod pubsub;
 mod readiness;
 mod reads;
+mod redis_config;
 mod redis_saves;
 mod regressions;
 mod release;

@@ -14,13 +14,13 @@ use crate::backup::tool;
 use crate::health::wait_for_status;
 
 /// An authority, and files of what it has signed.
-struct Authority {
+pub(crate) struct Authority {
     issuer: Issuer<'static, KeyPair>,
     folder: TempDir,
 }
 
 impl Authority {
-    fn new() -> Authority {
+    pub(crate) fn new() -> Authority {
         let mut params = CertificateParams::new(vec![]).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let key = KeyPair::generate().unwrap();
@@ -36,7 +36,7 @@ impl Authority {
         }
     }
 
-    fn path(&self, name: &str) -> String {
+    pub(crate) fn path(&self, name: &str) -> String {
         self.folder.path().join(name).to_str().unwrap().into()
     }
 
@@ -45,7 +45,7 @@ impl Authority {
         self.files_for(Host::reserve().address(0).ip().to_string())
     }
 
-    fn files_for(&self, host: String) -> String {
+    pub(crate) fn files_for(&self, host: String) -> String {
         let key = KeyPair::generate().unwrap();
         let params = CertificateParams::new(vec![host]).unwrap();
         let certificate = params.signed_by(&key, &self.issuer).unwrap();

@@ -46,6 +46,8 @@ pub(crate) struct UserLimits {
     pub(crate) databases: Option<BTreeSet<DbIndex>>,
     /// The passwords that work besides [`User::password`].
     pub(crate) more_passwords: Vec<PasswordHash>,
+    /// A user from a file of Redis. It replaces all of [`User`] but the name.
+    pub(crate) declared: Option<Arc<StoredUser>>,
 }
 
 /// By user name. A user without an entry has the defaults.
@@ -86,6 +88,8 @@ pub(super) struct Account {
     verifiers: Vec<Arc<Verifier>>,
     /// `None` for a user from the configuration.
     stored: Option<Arc<StoredUser>>,
+    /// See [`UserLimits::declared`].
+    pub(super) declared: Option<Arc<StoredUser>>,
 }
 
 /// The identity and permissions of one connection.
@@ -126,6 +130,12 @@ impl Users {
         let before = directory.configured.take().unwrap_or_default();
         let account = |user: User| {
             let limits = limits.get(&user.name).cloned().unwrap_or_default();
+            let before = before.iter().find(|account| account.name == user.name);
+            if let Some(declared) = limits.declared {
+                let mut account = self.compile(user.name, rights_of(&declared), hashes_of(&declared), before);
+                account.declared = Some(declared);
+                return Arc::new(account);
+            }
             let rights = Rights {
                 keys: user.keys,
                 partial_keys: Vec::new(),
@@ -134,7 +144,6 @@ impl Users {
                 commands: user.commands,
             };
             let hashes = [user.password].into_iter().chain(limits.more_passwords);
-            let before = before.iter().find(|account| account.name == user.name);
             Arc::new(self.compile(user.name, rights, hashes, before))
         };
         directory.configured = users.map(|users| users.into_iter().map(account).collect());
@@ -163,6 +172,7 @@ impl Users {
             name,
             rights,
             stored: None,
+            declared: None,
         }
     }
 
@@ -273,11 +283,7 @@ impl Users {
         if let Some(current) = before.filter(is_current) {
             return Some(Arc::clone(current));
         }
-        let hashes = user
-            .hashes
-            .iter()
-            .filter_map(|hash| PasswordHash::parse(&text(hash)));
-        let mut account = self.compile(name.clone(), rights_of(&user), hashes, before);
+        let mut account = self.compile(name.clone(), rights_of(&user), hashes_of(&user), before);
         account.stored = Some(user);
         let account = Arc::new(account);
         directory.compiled.insert(name, Arc::clone(&account));
@@ -286,14 +292,24 @@ impl Users {
 
     /// The identity of a connection that has not logged in.
     fn initial_identity(&self) -> Identity {
-        match self.are_configured() {
-            true => Identity::Anonymous,
-            false => Identity::Open,
+        let directory = lock(&self.directory);
+        let Some(accounts) = &directory.configured else {
+            return Identity::Open;
+        };
+        match accounts
+            .iter()
+            .find(|account| account.needs_no_password() && account.name == DEFAULT_USER)
+        {
+            Some(default) => Identity::Known(Arc::clone(default), None),
+            None => Identity::Anonymous,
         }
     }
 
     /// `proves` tells whether the connection has shown a password.
     fn identity(&self, account: Arc<Account>, proves: impl Fn(&Verifier) -> bool) -> Option<Identity> {
+        if account.needs_no_password() {
+            return Some(Identity::Known(account, None));
+        }
         if account.stored.is_none() {
             let used = account
                 .verifiers
@@ -322,6 +338,12 @@ fn text(bytes: &Bytes) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
+fn hashes_of(user: &StoredUser) -> impl Iterator<Item = PasswordHash> {
+    user.hashes
+        .iter()
+        .filter_map(|hash| PasswordHash::parse(&text(hash)))
+}
+
 fn rights_of(user: &StoredUser) -> Rights {
     // A later release may know more. Its commands do not exist here, but a category that it denies may cover any.
     let rule = |rule: &Bytes| match Rule::parse(&text(rule)) {
@@ -341,10 +363,17 @@ fn rights_of(user: &StoredUser) -> Rights {
 impl Account {
     fn accepts(&self, password: &Password) -> bool {
         let matches = self.verifiers.iter().any(|verifier| verifier.accepts(password));
-        match &self.stored {
+        match self.stored.as_ref().or(self.declared.as_ref()) {
             Some(user) => user.is_enabled && (matches || user.accepts_any_password),
             None => matches,
         }
+    }
+
+    /// Whether it is declared with `on nopass`.
+    fn needs_no_password(&self) -> bool {
+        self.declared
+            .as_ref()
+            .is_some_and(|user| user.is_enabled && user.accepts_any_password)
     }
 
     /// The index at which a stored user was created.
@@ -391,7 +420,8 @@ impl Access {
         let now = now.unwrap_or_else(|| match self.stored_user() {
             // The requests of a deleted user must not run as `default`.
             Some(_) => Identity::Anonymous,
-            None => self.users.initial_identity(),
+            None if self.users.are_configured() => Identity::Anonymous,
+            None => Identity::Open,
         });
         let is_same = match (&self.identity, &now) {
             (Identity::Known(before, _) | Identity::Suspended(before), Identity::Known(now, _))

@@ -8,9 +8,9 @@ use super::password::{PasswordHash, sha256_hex};
 use super::rule::Rule;
 use crate::base::escape::excerpt;
 use crate::client::commands::administration::UserChange;
-use crate::client::commands::err;
 use crate::client::commands::login::DEFAULT_USER;
-use crate::kv::{DbIndex, DeleteUsers, Error, KeyAccess, Mutation, SetUser, SetUserV4, UserRule};
+use crate::client::commands::{self, err};
+use crate::kv::{DbIndex, DeleteUsers, Error, KeyAccess, Mutation, SetUser, SetUserV4, StoredUser, UserRule};
 
 impl Users {
     /// Validates a change, and returns its write.
@@ -59,6 +59,39 @@ impl Users {
             )),
         }
     }
+}
+
+/// Builds a user from the rules in a file of Redis. An error gives a rule's position, because it may be a password.
+pub(crate) fn declare_user(
+    name: &str,
+    rules: &[Bytes],
+    has_all_channels: bool,
+) -> Result<StoredUser, String> {
+    check_name(name.as_bytes()).map_err(|error| error.text.to_string())?;
+    let channels = Vec::from_iter(has_all_channels.then(|| Bytes::from("*")));
+    let mut user = StoredUser {
+        name: name.to_owned().into(),
+        channels: channels.clone(),
+        ..StoredUser::default()
+    };
+    for (text, number) in rules.iter().zip(1..) {
+        let parsed = match text.to_ascii_lowercase().as_slice() {
+            // Redis means the command, and raftline the category.
+            [sign @ (b'+' | b'-'), name @ ..] if name == b"pubsub" => {
+                let subcommands = commands::find(name).into_iter().flat_map(|spec| spec.subcommands);
+                subcommands
+                    .map(|sub| parse_command(format!("{}pubsub|{}", char::from(*sign), sub.name).as_bytes()))
+                    .collect()
+            }
+            _ => parse_rule(text),
+        };
+        let applied = parsed.and_then(|parsed| parsed.iter().try_for_each(|rule| user.apply(rule)));
+        applied.map_err(|why| format!("rule {number}: {why}"))?;
+        if text.eq_ignore_ascii_case(b"reset") {
+            user.channels.clone_from(&channels);
+        }
+    }
+    Ok(user)
 }
 
 /// The error does not repeat the name, which may be a misplaced password.

@@ -4,7 +4,6 @@ use bytes::Bytes;
 
 use super::auth::{Account, Users};
 use super::key_patterns;
-use super::permissions::Rights;
 use crate::base::escape::excerpt;
 use crate::client::commands::administration::UserQuery;
 use crate::client::commands::login::DEFAULT_USER;
@@ -52,10 +51,17 @@ impl Description {
     }
 
     /// `channels` are those to show.
-    fn configured(name: &str, rights: &Rights, channels: &[String]) -> Description {
+    fn configured(account: &Account, channels: &[String]) -> Description {
+        if let Some(user) = &account.declared {
+            return Description {
+                hashes: Vec::new(),
+                ..Description::stored(user)
+            };
+        }
+        let rights = &account.rights;
         let commands: String = rights.commands.iter().map(|rule| format!(" {rule}")).collect();
         Description {
-            name: name.into(),
+            name: account.name.clone(),
             flags: vec!["on"],
             hashes: Vec::new(),
             keys: prefixed("~", &rights.keys).join(" "),
@@ -120,7 +126,7 @@ impl Description {
 fn configured_line(account: Option<&Account>) -> String {
     let describe = |account: &Account| {
         let channels = account.rights.channels.as_deref().unwrap_or_default();
-        Description::configured(&account.name, &account.rights, channels)
+        Description::configured(account, channels)
     };
     account.map_or_else(Description::open, describe).line()
 }
@@ -182,7 +188,7 @@ impl Users {
             return self.stored(name).map(|user| Description::stored(&user));
         }
         Some(self.account(name).map_or_else(Description::open, |account| {
-            Description::configured(&account.name, &account.rights, account.rights.channel_patterns())
+            Description::configured(&account, account.rights.channel_patterns())
         }))
     }
 

@@ -1,7 +1,7 @@
 //! Access control: `auth` identifies the user of a connection, and `permissions` checks each request.
 
 pub(super) mod auth;
-mod changes;
+pub(super) mod changes;
 pub(super) mod channels;
 pub(super) mod exact;
 mod inspect;

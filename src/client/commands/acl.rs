@@ -66,7 +66,9 @@ const CHANGE_MAX_BYTES: usize = 1 << 20;
 
 pub(super) fn unsupported(args: &Args<'_>) -> Result<Action, Error> {
     Err(match args.is(1, "LOAD") {
-        true => err("there is no ACL file; nothing was done: SIGHUP reloads the users of the configuration"),
+        true => {
+            err("an ACL file is read only at startup; nothing was done: SIGHUP reloads the users of [auth]")
+        }
         false => args.unknown_subcommand(),
     })
 }

@@ -23,6 +23,7 @@ pub(super) mod login;
 mod node;
 mod once;
 mod pubsub;
+pub(super) mod renames;
 pub(super) mod secrets;
 mod server;
 pub(super) mod split;

@@ -29,6 +29,7 @@ use super::window::ReplySize;
 use crate::base::limits::LARGE_BYTES;
 use crate::client::census::Rounds;
 use crate::client::commands::administration::{Administration, UserChange};
+use crate::client::commands::renames::lookup_renamed;
 use crate::client::commands::tracking::TrackingAction;
 use crate::client::commands::{
     self, Action, ConnectionAction, Kind, Local, RetryId, TopicQuery, TransactionAction, ViewRead, err,
@@ -436,7 +437,7 @@ impl<'a> Dispatcher<'a> {
                         // A queued command lives long, and a slice would keep the whole buffer alive.
                         argv.text = Bytes::copy_from_slice(&argv.text);
                     }
-                    (arguments, command) = (argv.len(), commands::lookup_request(&argv));
+                    (arguments, command) = (argv.len(), lookup_renamed(&self.service.node, &mut argv));
                     let mut action = self.session.access().parse(command, &argv);
                     self.check_routing(&mut action, command, protocol, &argv);
                     match action {

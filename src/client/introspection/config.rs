@@ -1,17 +1,46 @@
 //! CONFIG GET and SET. Changes last until the node stops; the configuration file is not rewritten.
 
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use crate::base::glob::Glob;
-use crate::base::units;
+use crate::base::{lock, units};
 use crate::client::commands::err;
 use crate::client::protocol::reply::value;
 use crate::client::service::{Service, options::KEEPALIVE_MAX, slowlog};
 use crate::kv::{Error, NODE_MAX_BYTES, Reply};
+use crate::node::Renames;
 
 /// The maximum idle timeout, as in Redis.
 const TIMEOUT_MAX_S: i64 = i32::MAX as i64;
+
+/// What `redis-server` passes to the client layer.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Directives {
+    /// The values of those that count only at startup. They replace the rows of [`SETTINGS`] with their names.
+    pub fixed: BTreeMap<&'static str, String>,
+    /// The initial values of settings that can change.
+    pub initial: BTreeMap<String, i64>,
+    pub renames: Renames,
+}
+
+impl Directives {
+    /// Call it before the first connection.
+    pub(crate) fn apply(&self, service: &Service) {
+        service.settings.fixed.get_or_init(|| self.fixed.clone());
+        service.node.commands().set_renames(&self.renames);
+        for (name, wanted) in &self.initial {
+            let Some(set) = setter(name) else { continue };
+            let (least, most) = (set.range)(service).into_inner();
+            let number = most.min(least.max(*wanted));
+            if number != *wanted {
+                tracing::warn!("{name}: using {number}, the nearest possible value");
+            }
+            (set.store)(service, number);
+        }
+    }
+}
 
 struct Setting {
     /// Redis's name for it, or the section and key of the file.
@@ -24,7 +53,7 @@ struct Setting {
 type Get = fn(&Service) -> String;
 
 #[derive(Clone, Copy)]
-struct Set {
+pub(super) struct Set {
     range: fn(&Service) -> RangeInclusive<i64>,
     /// The error message for a value outside the range.
     expected: &'static str,
@@ -35,7 +64,7 @@ struct Set {
 
 impl Set {
     /// Parses an integer, as Redis does, or a duration with a unit.
-    fn parse(&self, text: &str) -> Result<i64, String> {
+    pub(super) fn parse(&self, text: &str) -> Result<i64, String> {
         const NOT_AN_INTEGER: &str = "argument couldn't be parsed into an integer";
         if let Ok(number) = text.parse() {
             return Ok(number);
@@ -69,7 +98,6 @@ const fn busy_threshold(name: &'static str) -> Setting {
     }
 }
 
-/// In the order of CONFIG GET.
 const SETTINGS: &[Setting] = &[
     fixed("appendfsync", |service| fsync(service, "always", "no")),
     fixed("appendonly", |_| "yes".into()),
@@ -119,7 +147,16 @@ const SETTINGS: &[Setting] = &[
     fixed("proto-max-bulk-len", |service| {
         service.options.max_request_bytes.to_string()
     }),
-    fixed("save", |_| String::new()),
+    // `parse` handles changes, because the value is no number.
+    fixed("save", |service| {
+        let rules = lock(&service.saves.rules);
+        Vec::from_iter(
+            rules
+                .iter()
+                .map(|(seconds, changes)| format!("{seconds} {changes}")),
+        )
+        .join(" ")
+    }),
     Setting {
         name: "slowlog-log-slower-than",
         get: |service| match service.settings.slow_micros() {
@@ -194,17 +231,34 @@ fn to_i64(count: usize) -> i64 {
 /// CONFIG GET: the settings that match one of the lowercase patterns.
 pub(crate) fn matching(service: &Service, patterns: &[Vec<u8>]) -> Vec<(String, Reply)> {
     let globs: Vec<Glob> = patterns.iter().map(|pattern| Glob::new(pattern)).collect();
-    let is_requested = |setting: &&Setting| globs.iter().any(|glob| glob.matches(setting.name.as_bytes()));
-    let found = SETTINGS.iter().filter(is_requested);
+    let found = values(service, |name| {
+        globs.iter().any(|glob| glob.matches(name.as_bytes()))
+    });
     found
-        .map(|setting| (setting.name.into(), value((setting.get)(service))))
+        .into_iter()
+        .map(|(name, text)| (name.into(), value(text)))
         .collect()
+}
+
+fn values(service: &Service, is_wanted: impl Fn(&str) -> bool) -> BTreeMap<&'static str, String> {
+    let rows = SETTINGS.iter().filter(|setting| is_wanted(setting.name));
+    let mut values = BTreeMap::from_iter(rows.map(|setting| (setting.name, (setting.get)(service))));
+    let fixed = service.settings.fixed.get().into_iter().flatten();
+    values.extend(
+        fixed
+            .filter(|(name, _)| is_wanted(name))
+            .map(|(name, text)| (*name, text.clone())),
+    );
+    values
 }
 
 /// CONFIG SET: applies all pairs or none. An error names the setting and the cause in Redis's wording.
 pub(crate) fn set(service: &Service, pairs: &[(String, String)]) -> Result<Reply, Error> {
-    for (set, number) in parse(service, pairs)? {
-        (set.store)(service, number);
+    for change in parse(service, pairs)? {
+        match change {
+            Change::Number(set, number) => (set.store)(service, number),
+            Change::SaveRules(rules) => *lock(&service.saves.rules) = rules,
+        }
     }
     Ok(Reply::Ok)
 }
@@ -214,30 +268,67 @@ pub(super) fn check(service: &Service, pairs: &[(String, String)]) -> Result<(),
     parse(service, pairs).map(drop)
 }
 
-fn parse(service: &Service, pairs: &[(String, String)]) -> Result<Vec<(Set, i64)>, Error> {
-    let pairs: Vec<_> = pairs
+enum Change {
+    Number(Set, i64),
+    SaveRules(Vec<(u64, u64)>),
+}
+
+/// Parses the value of `save` into pairs of seconds and changes. The last number of changes defaults to 1.
+pub(crate) fn parse_save_rules(text: &str) -> Option<Vec<(u64, u64)>> {
+    let (mut numbers, mut rules) = (text.split_whitespace(), Vec::new());
+    while let Some(seconds) = numbers.next() {
+        rules.push((seconds.parse().ok()?, numbers.next().unwrap_or("1").parse().ok()?));
+    }
+    Some(rules)
+}
+
+fn parse(service: &Service, pairs: &[(String, String)]) -> Result<Vec<Change>, Error> {
+    let (rules, pairs): (Vec<_>, Vec<_>) = pairs
         .iter()
         .filter(|(name, text)| !is_fixed_at(service, name, text))
-        .collect();
-    let names = pairs.iter().map(|(name, _)| changeable(name));
+        .partition(|(name, _)| name == "save" && service.saves.has_files());
+    let names = pairs.iter().map(|(name, _)| changeable(service, name));
     let sets: Vec<Set> = names.collect::<Result<_, _>>()?;
     let numbers = sets.iter().zip(pairs).map(|(set, (name, text))| {
         let number = set.parse(text).map_err(|why| failure(name, &why))?;
         let is_good = (set.range)(service).contains(&number);
         is_good
-            .then_some((*set, number))
+            .then_some(Change::Number(*set, number))
             .ok_or_else(|| failure(name, set.expected))
     });
-    numbers.collect()
+    let rules = rules.iter().map(|(name, text)| {
+        parse_save_rules(text)
+            .map(Change::SaveRules)
+            .ok_or_else(|| failure(name, "Invalid save parameters"))
+    });
+    numbers.chain(rules).collect()
 }
 
 /// Whether a setting that cannot change already has this value.
 pub(super) fn is_fixed_at(service: &Service, name: &str, text: &str) -> bool {
-    let mut settings = SETTINGS.iter().filter(|setting| setting.set.is_none());
-    settings.any(|setting| setting.name == name && (setting.get)(service).eq_ignore_ascii_case(text))
+    let is_path = ["dir", "name", "file", "socket"]
+        .iter()
+        .any(|end| name.ends_with(end));
+    let is_same = |own: &String| own == text || (!is_path && own.eq_ignore_ascii_case(text));
+    setter(name).is_none() && values(service, |own| own == name).values().any(is_same)
 }
 
-fn changeable(name: &str) -> Result<Set, Error> {
+pub(super) fn setter(name: &str) -> Option<Set> {
+    SETTINGS.iter().find(|setting| setting.name == name)?.set
+}
+
+fn changeable(service: &Service, name: &str) -> Result<Set, Error> {
+    if service
+        .settings
+        .fixed
+        .get()
+        .is_some_and(|fixed| fixed.contains_key(name))
+    {
+        return Err(failure(
+            name,
+            "this setting cannot be changed at runtime: change the directive and restart the server",
+        ));
+    }
     let Some(setting) = SETTINGS.iter().find(|setting| setting.name == name) else {
         let text = format!("Unknown option or number of arguments for CONFIG SET - '{name}'");
         return Err(err(text));
@@ -276,7 +367,7 @@ mod tests {
 
     #[test]
     fn durations_are_converted_to_the_unit_of_the_setting() {
-        let parse = |name, text| changeable(name).unwrap().parse(text);
+        let parse = |name, text| setter(name).unwrap().parse(text);
         assert_eq!(parse("timeout", "300"), Ok(300));
         assert_eq!(parse("timeout", "1.5m"), Ok(90));
         assert_eq!(parse("slowlog-log-slower-than", "10ms"), Ok(10_000));

@@ -1,7 +1,8 @@
 //! Commands that inspect or administer this node: INFO, STATUS, CONFIG, CLIENT, SLOWLOG and others.
 
 pub(super) mod administration;
-mod config;
+pub(super) mod config;
+pub(super) mod directives;
 pub(super) mod info;
 mod memory;
 pub(super) mod pages;

@@ -4,6 +4,7 @@ mod threads;
 
 use std::io::{self, Write};
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +16,9 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::net::{Accepted, Acceptor, KEEPALIVE_PROBES, SendQueue, SocketOptions, Stream};
+use crate::net::{
+    Accepted, Acceptor, KEEPALIVE_PROBES, SendQueue, SocketOptions, Sockets, Stream, Tls, unix,
+};
 
 use crate::base::limits::ALLOWANCE_BYTES;
 use crate::client::KEEPALIVE;
@@ -45,19 +48,18 @@ const IDLE_PROBES: u32 = 127;
 
 /// Serves clients until `shutdown`, then completes the requests in flight. Returns when all connections are closed.
 pub async fn serve(listener: TcpListener, service: Arc<Service>, shutdown: CancellationToken) {
-    serve_bounded(listener, Vec::new(), service, REJECTED_MAX, shutdown).await;
+    serve_bounded(listener.into(), service, REJECTED_MAX, shutdown).await;
 }
 
 /// Like [`serve`], with at most `max_connections + rejected_max + 1` connections open, TLS handshakes included.
-/// The listeners in `more` share these limits.
 pub(crate) async fn serve_bounded(
-    listener: TcpListener,
-    more: Vec<TcpListener>,
+    sockets: Sockets,
     service: Arc<Service>,
     rejected_max: usize,
     shutdown: CancellationToken,
 ) {
-    let acceptor = Acceptor::new(listener, service.options().max_connections).and(more);
+    let (plain_port, has_unix) = (sockets.plain_port, sockets.unix.is_some());
+    let acceptor = Acceptor::over(sockets, service.options().max_connections);
     let (connections, rejection) = (TaskTracker::new(), TaskTracker::new());
     let mut threads = Threads::start(service.options().threads);
     loop {
@@ -65,11 +67,19 @@ pub(crate) async fn serve_bounded(
             accepted = acceptor.accept() => accepted,
             () = shutdown.cancelled() => break,
         };
+        let path = has_unix.then(|| unix::path_of(&stream)).flatten();
+        let is_plain = || {
+            path.is_some()
+                || stream
+                    .local_addr()
+                    .is_ok_and(|local| Some(local.port()) == plain_port)
+        };
+        let tls = service.options().tls.clone().filter(|_| !is_plain());
         // CONFIG SET maxclients may have lowered the limit.
         let slot = slot.filter(|_| acceptor.open() <= service.settings.max_connections());
         let Some(slot) = slot else {
             service.counters().on_rejected();
-            if service.options().tls.is_some() {
+            if tls.is_some() {
                 continue;
             }
             if rejection.len() < rejected_max {
@@ -80,7 +90,9 @@ pub(crate) async fn serve_bounded(
             }
             continue;
         };
-        if let Err(error) = configure(&stream, service.settings.keepalive_s()) {
+        if path.is_none()
+            && let Err(error) = configure(&stream, service.settings.keepalive_s())
+        {
             tracing::debug!(client = %from, %error, "failed to set socket options");
         }
         let (runtime, stream) = match threads.assign(stream) {
@@ -90,7 +102,7 @@ pub(crate) async fn serve_bounded(
                 continue;
             }
         };
-        let served = serve_one(Arc::clone(&service), stream, from, shutdown.clone());
+        let served = serve_one(Arc::clone(&service), stream, from, path, tls, shutdown.clone());
         connections.spawn_on(served.map(|()| drop(slot)), &runtime);
     }
     drop(acceptor);
@@ -123,20 +135,33 @@ fn set_waiting(stream: &Stream, is_waiting: bool) {
     }
 }
 
-async fn serve_one(service: Arc<Service>, stream: TcpStream, from: SocketAddr, shutdown: CancellationToken) {
+/// `path` is that of the Unix socket, if the client has used it.
+async fn serve_one(
+    service: Arc<Service>,
+    stream: TcpStream,
+    from: SocketAddr,
+    path: Option<PathBuf>,
+    tls: Option<Tls>,
+    shutdown: CancellationToken,
+) {
     // An operator who has chosen another time gets it for all connections.
-    let spares_idle = service.settings.keepalive_s() == KEEPALIVE.as_secs();
+    let spares_idle = path.is_none() && service.settings.keepalive_s() == KEEPALIVE.as_secs();
     let local = stream.local_addr().map(|local| local.to_string());
+    let path = path.map(|path| format!("{}:0", path.display()));
     let ends = Ends {
-        client: from.to_string(),
-        local: local.unwrap_or_default(),
+        client: path.clone().unwrap_or_else(|| from.to_string()),
+        local: path.clone().or(local.ok()).unwrap_or_default(),
     };
     let secured = tokio::select! {
-        secured = secure(&service, stream) => secured,
+        secured = secure(tls, stream) => secured,
         () = shutdown.cancelled() => None,
     };
     if let Some(stream) = secured {
-        let send_queue = |stream: &Stream| SendQueue::of(stream.socket());
+        let send_queue: fn(&Stream) -> SendQueue = match path {
+            // A write either reaches the client's buffer or fails.
+            Some(_) => |_| SendQueue::default(),
+            None => |stream| SendQueue::of(stream.socket()),
+        };
         if spares_idle {
             set_waiting(&stream, false);
         }
@@ -153,8 +178,8 @@ async fn serve_one(service: Arc<Service>, stream: TcpStream, from: SocketAddr, s
 }
 
 /// Performs the TLS handshake, if TLS is configured. Returns `None` on failure.
-async fn secure(service: &Service, stream: TcpStream) -> Option<Stream> {
-    let Some(tls) = &service.options().tls else {
+async fn secure(tls: Option<Tls>, stream: TcpStream) -> Option<Stream> {
+    let Some(tls) = tls else {
         return Some(Stream::Plain(stream));
     };
     let handshake = async {

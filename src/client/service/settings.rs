@@ -1,5 +1,7 @@
 //! The options that CONFIG SET can change.
 
+use std::collections::BTreeMap;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -20,6 +22,8 @@ pub(crate) struct Settings {
     /// `u64::MAX`: no command is slow.
     slow_micros: AtomicU64,
     busy_threshold_ms: AtomicU64,
+    /// The values with which `redis-server` has started, and which cannot change.
+    pub(crate) fixed: OnceLock<BTreeMap<&'static str, String>>,
 }
 
 impl Settings {
@@ -31,6 +35,7 @@ impl Settings {
             keepalive_s: AtomicU64::new(KEEPALIVE.as_secs()),
             slow_micros: AtomicU64::new(SLOW_MICROS),
             busy_threshold_ms: AtomicU64::new(BUSY_THRESHOLD_MS),
+            fixed: OnceLock::new(),
         }
     }
 

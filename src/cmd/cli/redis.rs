@@ -21,12 +21,12 @@ use crate::base::address::split_address;
 use crate::base::escape::excerpt;
 use crate::cmd::remote::{Caller, Link, Reply, Request, name, request};
 use crate::cmd::transfer::export;
-use crate::cmd::transfer::redis::Url;
+use crate::cmd::transfer::redis::{SYSTEM_CA, Url};
 use crate::cmd::{Failure, runtime, tell};
-use crate::net::TlsClient;
+use crate::net::{Stream, TlsClient, unix};
 
-const SUPPORTED: &str = "-h, -p, -a, -n, -u, -e, -x, --user, --pass, --raw, --no-raw, --no-auth-warning, \
-                         --scan, --pattern, --count, --pipe, --rdb and --eval";
+const SUPPORTED: &str = "-h, -p, -s, -a, -n, -u, -e, -x, --user, --pass, --raw, --no-raw, --no-auth-warning, \
+                         --tls, --cacert, --cert, --key, --scan, --pattern, --count, --pipe, --rdb and --eval";
 
 /// The options that replace the sending of commands.
 enum Mode {
@@ -36,10 +36,20 @@ enum Mode {
     Eval(PathBuf),
 }
 
+#[derive(Default)]
+struct TlsOptions {
+    is_on: bool,
+    ca: Option<PathBuf>,
+    cert: Option<PathBuf>,
+    key: Option<PathBuf>,
+}
+
 struct Options {
     host: String,
     port: u16,
+    socket: Option<PathBuf>,
     tls: Option<TlsClient>,
+    tls_options: TlsOptions,
     user: Option<Bytes>,
     password: Option<Bytes>,
     database: u32,
@@ -59,7 +69,9 @@ impl Options {
         let mut options = Options {
             host: "127.0.0.1".into(),
             port: 6379,
+            socket: None,
             tls: None,
+            tls_options: TlsOptions::default(),
             user: None,
             password: password_variable().map(Bytes::from),
             database: 0,
@@ -83,6 +95,19 @@ impl Options {
             options.set(&flag, &mut rest).context(shown)?;
         }
         options.command = rest.collect();
+        if let TlsOptions {
+            is_on: true,
+            ca,
+            cert,
+            key,
+        } = &options.tls_options
+        {
+            let identity = cert.as_deref().zip(key.as_deref());
+            options.tls = Some(TlsClient::load(
+                ca.as_deref().unwrap_or(SYSTEM_CA.as_ref()),
+                identity,
+            )?);
+        }
         Ok(options)
     }
 
@@ -102,6 +127,11 @@ impl Options {
             b"-a" | b"--pass" => self.password = Some(value()?),
             b"--user" => self.user = Some(value()?),
             b"-u" => self.set_url(&text(value()?))?,
+            b"-s" => self.socket = Some(path(value()?)),
+            b"--tls" => self.tls_options.is_on = true,
+            b"--cacert" => self.tls_options.ca = Some(path(value()?)),
+            b"--cert" => self.tls_options.cert = Some(path(value()?)),
+            b"--key" => self.tls_options.key = Some(path(value()?)),
             b"-e" => self.fails_on_error = true,
             b"-x" => self.reads_argument = true,
             b"--raw" => self.style = Style::Raw,
@@ -126,7 +156,7 @@ impl Options {
         let (host, port) = split_address(url.address());
         (self.host, self.port) = (host.into(), port.parse()?);
         self.database = url.database().unwrap_or(self.database);
-        self.tls = url.tls_client(None)?;
+        self.tls_options.is_on |= url.tls;
         match url.login().as_deref() {
             Some([_, password]) => self.password = Some(password.clone()),
             Some([_, user, password]) => {
@@ -175,6 +205,8 @@ pub(in crate::cmd) fn run(arguments: &[OsString]) -> Result<(), Failure> {
     match &options.mode {
         Some(Mode::Rdb(path)) => return export::to_rdb(connect(&runtime, &options)?, runtime, path),
         Some(Mode::Eval(path)) => options.command = modes::eval_request(path, &options.command)?,
+        // The prompt needs a port. On a socket, the lines are sent as they are typed.
+        None if options.socket.is_some() => {}
         None if options.command.is_empty() && io::stdin().is_terminal() && io::stdout().is_terminal() => {
             return open_prompt(runtime, &options);
         }
@@ -204,6 +236,9 @@ fn output(text: &[u8]) -> Result<()> {
 }
 
 fn connect(runtime: &Runtime, options: &Options) -> Result<Caller> {
+    if options.socket.is_some() {
+        bail!("this option needs a port, not -s");
+    }
     let (addresses, login) = (vec![options.address()], options.login());
     let connecting = Caller::connect(
         addresses,
@@ -229,8 +264,16 @@ fn open_prompt(runtime: Runtime, options: &Options) -> Result<(), Failure> {
 
 /// Sends the command, or else each line of standard input. Returns `false` if `-e` has met an error reply.
 async fn converse(options: &Options) -> Result<bool> {
-    let address = options.address();
-    let link = Link::connect(&address, options.tls.as_ref(), TIMEOUT).await;
+    let (address, link) = match &options.socket {
+        Some(path) => (
+            path.display().to_string(),
+            unix::connect(path).await.map(Stream::Plain).map(Link::new),
+        ),
+        None => (
+            options.address(),
+            Link::connect(&options.address(), options.tls.as_ref(), TIMEOUT).await,
+        ),
+    };
     let mut link = link.with_context(|| format!("Could not connect to Redis at {address}"))?;
     if let Some(login) = options.login()
         && let Reply::Error(text) = link.call(&login, None).await?

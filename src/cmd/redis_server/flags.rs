@@ -1,114 +1,243 @@
-//! The command line of `redis-server`.
+//! What the directives of `redis-server` say. Those that count only at startup or go through the log have a field here.
+//! The table of CONFIG decides on all others.
 
-use std::ffi::OsString;
-use std::os::unix::ffi::OsStringExt;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use bytes::Bytes;
 
-use crate::base::escape::excerpt;
-use crate::cmd::cli::input;
+use super::syntax::Directive;
+use super::users::Users;
+use crate::client::{DEFAULT_USER, Treatment, parse_save_rules, rename_command, treatment};
 use crate::config::{Persistence, SaveRule};
-use crate::kv::Policy;
+use crate::kv::{DATABASES_DEFAULT, DATABASES_MAX, EventFilter, NODE_MAX_ENTRIES, Policy};
+use crate::net::unix::SocketFile;
+use crate::node::Renames;
 
-pub(super) const SUPPORTED: &str = "--port, --bind, --dir, --requirepass, --maxmemory, --maxmemory-policy, \
-                                    --loglevel, --protected-mode, --appendonly, --appendfsync and --save";
-
-/// The flags, with Redis's defaults. The last of a repeated flag counts.
+/// The directives of files and flags, with Redis's defaults. The last of a repeated one counts. An empty path is unset.
 pub(super) struct Flags {
     pub port: u16,
     pub bind: Vec<String>,
+    pub protected_mode: Option<bool>,
+    pub socket: SocketFile,
+    pub tls: TlsFlags,
     pub password: Option<Bytes>,
+    pub users: Users,
+    pub renames: Renames,
+    pub persistence: Persistence,
+    /// Whether `save` has replaced the default rules.
+    has_save_rules: bool,
     pub max_memory_bytes: u64,
     pub policy: Policy,
+    pub databases: u64,
+    pub node_entries: u64,
+    pub events: EventFilter,
     pub log_level: &'static str,
-    pub protected_mode: Option<bool>,
-    /// The flags about persistence that were given.
-    pub ignored: Vec<String>,
-    pub persistence: Persistence,
-    /// Whether `--save` has replaced the default rules.
-    has_save_rules: bool,
+    pub process: ProcessFlags,
+    /// The settings of CONFIG SET that belong to this node.
+    pub local: BTreeMap<String, i64>,
+    /// The directives without effect.
+    pub ignored: BTreeSet<String>,
+    pub notes: Vec<String>,
+}
+
+#[derive(Default)]
+pub(super) struct TlsFlags {
+    pub port: u16,
+    pub cert: PathBuf,
+    pub key: PathBuf,
+    pub ca: PathBuf,
+    /// Whether clients need no certificate.
+    pub admits_all: bool,
+}
+
+#[derive(Default)]
+pub(super) struct ProcessFlags {
+    pub daemonize: bool,
+    pub is_supervised: bool,
+    pub pid_file: PathBuf,
+    pub log_file: PathBuf,
+    /// Whether a directive may hold a password.
+    pub has_secret: bool,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("unknown directive")]
+pub(super) struct Unknown;
+
+impl Default for Flags {
+    fn default() -> Flags {
+        Flags {
+            port: 6379,
+            bind: vec!["*".into(), "-::*".into()],
+            protected_mode: None,
+            socket: SocketFile::default(),
+            tls: TlsFlags::default(),
+            password: None,
+            users: Users::default(),
+            renames: Renames::default(),
+            persistence: Persistence::default(),
+            has_save_rules: false,
+            max_memory_bytes: 0,
+            policy: Policy::NoEviction,
+            databases: DATABASES_DEFAULT.into(),
+            node_entries: NODE_MAX_ENTRIES.into(),
+            events: EventFilter::default(),
+            log_level: "notice",
+            process: ProcessFlags::default(),
+            local: BTreeMap::new(),
+            ignored: BTreeSet::new(),
+            notes: Vec::new(),
+        }
+    }
 }
 
 impl Flags {
     /// Errors quote no value that could be a password.
-    pub(super) fn parse(arguments: &[OsString]) -> Result<Flags> {
-        let mut flags = Flags {
-            port: 6379,
-            bind: vec!["*".into(), "-::*".into()],
-            password: None,
-            max_memory_bytes: 0,
-            policy: Policy::NoEviction,
-            log_level: "info",
-            protected_mode: None,
-            ignored: Vec::new(),
-            persistence: Persistence::default(),
-            has_save_rules: false,
+    pub(super) fn set(&mut self, line: &Directive) -> Result<()> {
+        let path = || line.text().map(PathBuf::from);
+        let port = || {
+            line.text()?
+                .parse::<u16>()
+                .ok()
+                .context("expected a port from 0 to 65535")
         };
-        for (name, values) in group(arguments)? {
-            flags.set(&name, &values).with_context(|| name.clone())?;
-        }
-        Ok(flags)
-    }
-
-    fn set(&mut self, name: &str, values: &[Bytes]) -> Result<()> {
-        let one = || match values {
-            [value] => Ok(value),
-            _ => Err(anyhow!("expected one value, found {}", values.len())),
-        };
-        let text = || -> Result<&str> { str::from_utf8(one()?).context("the value is not UTF-8") };
-        let all = String::from_utf8_lossy(&values.join(&b' ')).into_owned();
-        match name {
-            "--port" => {
-                let port = text()?.parse().ok().filter(|port| *port > 0);
-                self.port = port.context("expected a port from 1 to 65535")?;
+        self.process.has_secret |= ["pass", "auth", "user", "rename-command"]
+            .iter()
+            .any(|end| line.name.ends_with(end));
+        match line.name.as_str() {
+            "port" => self.port = port()?,
+            "bind" => self.bind = line.joined().split_whitespace().map(String::from).collect(),
+            "protected-mode" => self.protected_mode = Some(line.is_yes()?),
+            "unixsocket" => self.socket.path = path()?,
+            "unixsocketperm" => {
+                let mode = SocketFile::parse_mode(line.text()?).context("expected 0 to 777")?;
+                self.socket.mode = (mode != 0).then_some(mode);
             }
-            "--bind" => self.bind = all.split_whitespace().map(String::from).collect(),
-            "--dir" => self.persistence.dir = text()?.into(),
-            "--requirepass" => self.password = Some(one()?.clone()).filter(|password| !password.is_empty()),
-            "--maxmemory" => {
-                self.max_memory_bytes = size(text()?).context("expected a size such as 256mb or 2gb")?;
+            "unixsocketgroup" => self.socket.group = group(line.text()?)?,
+            "tls-port" => self.tls.port = port()?,
+            "tls-cert-file" => self.tls.cert = path()?,
+            "tls-key-file" => self.tls.key = path()?,
+            "tls-ca-cert-file" => self.tls.ca = path()?,
+            "tls-auth-clients" => self.tls.admits_all = line.choice(&["yes", "no", "optional"])? != "yes",
+            "requirepass" => self.password = Some(line.one()?.clone()).filter(|text| !text.is_empty()),
+            "user" => self.users.add(&line.values)?,
+            "aclfile" => self.users.file = path()?,
+            "acl-pubsub-default" => {
+                self.users.have_all_channels =
+                    line.choice(&["allchannels", "resetchannels"])? == "allchannels"
             }
-            "--maxmemory-policy" => {
-                let names = Policy::ALL.map(|(_, name)| name).join(", ");
-                self.policy = Policy::parse(text()?).with_context(|| format!("expected one of {names}"))?;
+            "rename-command" => match line.values.as_slice() {
+                [old, new] => rename_command(&mut self.renames, old, new).map_err(|why| anyhow!(why))?,
+                _ => bail!("expected a command, and its new name or \"\""),
+            },
+            "loglevel" => {
+                self.log_level = line.choice(&["debug", "verbose", "notice", "warning", "nothing"])?
             }
-            "--loglevel" => {
-                let level = choice(text()?, &["debug", "verbose", "notice", "warning", "nothing"])?;
-                self.log_level = match level {
-                    "debug" => "debug",
-                    "warning" => "warn",
-                    "nothing" => "off",
-                    _ => "info",
-                };
+            "logfile" => self.process.log_file = path()?,
+            "pidfile" => self.process.pid_file = path()?,
+            "daemonize" => self.process.daemonize = line.is_yes()?,
+            "supervised" => {
+                self.process.is_supervised = line.choice(&["no", "auto", "systemd", "upstart"])? != "no"
             }
-            "--protected-mode" => self.protected_mode = Some(choice(text()?, &["yes", "no"])? == "yes"),
-            "--appendonly" => self.persistence.appendonly = choice(text()?, &["yes", "no"])? == "yes",
-            "--appendfsync" => drop(choice(text()?, &["always", "everysec", "no"])?),
-            "--save" => self.add_save_rules(&all)?,
-            _ => bail!("raftline does not support this flag; it takes {SUPPORTED}"),
-        }
-        let is_persistence = matches!(name, "--appendonly" | "--appendfsync" | "--save");
-        if is_persistence && !self.ignored.iter().any(|known| known == name) {
-            self.ignored.push(name.into());
+            _ => self.set_for_data(line)?,
         }
         Ok(())
     }
 
+    fn set_for_data(&mut self, line: &Directive) -> Result<()> {
+        let file_name = || {
+            let name = line.text()?;
+            ensure!(
+                Path::new(name).file_name() == Some(name.as_ref()),
+                "expected a name without a directory"
+            );
+            ensure!(name != "raftline", "raftline's own directory has this name");
+            Ok(name.to_owned())
+        };
+        match line.name.as_str() {
+            "dir" => self.persistence.dir = line.text()?.into(),
+            "dbfilename" => self.persistence.dbfilename = file_name()?,
+            "appendonly" => self.persistence.appendonly = line.is_yes()?,
+            "appenddirname" => self.persistence.appenddirname = file_name()?,
+            "appendfilename" => self.persistence.appendfilename = file_name()?,
+            "aof-load-truncated" => self.persistence.aof_load_truncated = line.is_yes()?,
+            "save" => self.add_save_rules(&line.joined())?,
+            "maxmemory" => {
+                self.max_memory_bytes = size(line.text()?).context("expected a size such as 256mb or 2gb")?
+            }
+            "maxmemory-policy" => {
+                let names = Policy::ALL.map(|(_, name)| name).join(", ");
+                self.policy =
+                    Policy::parse(line.text()?).with_context(|| format!("expected one of {names}"))?;
+            }
+            "databases" => {
+                self.databases = self.nearest(line, DATABASES_DEFAULT.into(), DATABASES_MAX.into())?
+            }
+            // 0 is no limit.
+            "stream-node-max-entries" if line.text()? == "0" => self.node_entries = NODE_MAX_ENTRIES.into(),
+            "stream-node-max-entries" => {
+                self.node_entries = self.nearest(line, 1, NODE_MAX_ENTRIES.into())?
+            }
+            "notify-keyspace-events" => {
+                self.events = EventFilter::parse(line.one()?).context("expected event classes such as KEA")?
+            }
+            _ => self.set_by_table(line)?,
+        }
+        Ok(())
+    }
+
+    fn nearest(&mut self, line: &Directive, least: u64, most: u64) -> Result<u64> {
+        let wanted: u64 = line.text()?.parse().ok().context("expected a number")?;
+        let number = wanted.clamp(least, most);
+        if number != wanted {
+            self.notes.push(format!(
+                "{}: using {number}, the nearest possible value",
+                line.name
+            ));
+        }
+        Ok(number)
+    }
+
+    fn set_by_table(&mut self, line: &Directive) -> Result<()> {
+        let name = match line.name.as_str() {
+            "lua-time-limit" => "busy-reply-threshold",
+            "commandlog-execution-slower-than" => "slowlog-log-slower-than",
+            "commandlog-slow-execution-max-len" => "slowlog-max-len",
+            name => name,
+        };
+        // The table has patterns, which must not match a value that lacks its space.
+        ensure!(
+            name.bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte)),
+            Unknown
+        );
+        let text = line.joined();
+        match treatment(name, &text)
+            .ok_or(Unknown)?
+            .map_err(|why| anyhow!(why))?
+        {
+            Treatment::Local(number) => drop(self.local.insert(name.into(), number)),
+            Treatment::NoEffect => drop(self.ignored.insert(name.into())),
+        }
+        // In `--hz $UNSET --requirepass secret`, the second flag would be ignored as a value of the first.
+        let has_flag = line.values.len() > 1 && text.starts_with("--");
+        ensure!(!line.values.is_empty() && !has_flag, "expected a value");
+        Ok(())
+    }
+
     fn add_save_rules(&mut self, text: &str) -> Result<()> {
-        let numbers: Option<Vec<u64>> = text
-            .split_whitespace()
-            .map(|number| number.parse().ok())
-            .collect();
-        let numbers = numbers.context("expected seconds and numbers of changes, or \"\"")?;
-        if !std::mem::replace(&mut self.has_save_rules, true) || numbers.is_empty() {
+        let rules = parse_save_rules(text).context("expected seconds and numbers of changes, or \"\"")?;
+        if !std::mem::replace(&mut self.has_save_rules, true) || rules.is_empty() {
             self.persistence.save.clear();
         }
-        let mut numbers = numbers.into_iter();
-        while let Some(seconds) = numbers.next() {
-            let changes = numbers.next().unwrap_or(1);
-            self.persistence.save.push(SaveRule { seconds, changes });
-        }
+        self.persistence.save.extend(
+            rules
+                .into_iter()
+                .map(|(seconds, changes)| SaveRule { seconds, changes }),
+        );
         Ok(())
     }
 
@@ -119,46 +248,35 @@ impl Flags {
             _ => self.policy,
         }
     }
-}
 
-/// Splits the arguments into flags with their values. As in Redis, one argument may hold a flag and its values, and a
-/// flag's first value may start with `--`, except that of `--save`, which may have none.
-fn group(arguments: &[OsString]) -> Result<Vec<(String, Vec<Bytes>)>> {
-    let mut flags: Vec<(String, Vec<Bytes>)> = Vec::new();
-    for argument in arguments {
-        let argument = Bytes::from(argument.clone().into_vec());
-        let name = argument.split(|byte| b" \t=".contains(byte)).next();
-        let shown = excerpt(name.unwrap_or_default(), 200);
-        let is_flag = argument.starts_with(b"--");
-        match flags.last_mut() {
-            Some((name, values)) if !is_flag || (values.is_empty() && takes_any_value(name)) => {
-                values.push(argument);
-            }
-            _ if is_flag => {
-                let mut words = input::parse(&argument).unwrap_or_default().into_iter();
-                ensure!(
-                    words.next().is_some_and(|word| !word.contains(&b'=')),
-                    "{shown}: expected the flag and its value as separate arguments"
-                );
-                flags.push((shown.to_ascii_lowercase(), words.collect()));
-            }
-            _ => bail!(
-                "{shown}: raftline reads no configuration file of Redis; give its settings as the flags {SUPPORTED}"
-            ),
+    /// Whether a client can do nothing before AUTH. As in Redis, a declared `default` overrides `requirepass`.
+    pub(super) fn requires_login(&self) -> bool {
+        match self.users.declared().unwrap_or_default().get(DEFAULT_USER) {
+            Some(user) => !(user.is_enabled && user.accepts_any_password),
+            None => self.password.is_some(),
         }
     }
-    Ok(flags)
+
+    /// The file that a directive names, if it is set. Redis makes `dir` its working directory.
+    pub(super) fn locate(&self, path: &Path) -> Option<PathBuf> {
+        (!path.as_os_str().is_empty()).then(|| self.persistence.dir.join(path))
+    }
 }
 
-fn takes_any_value(name: &str) -> bool {
-    name != "--save"
-}
-
-fn choice(text: &str, choices: &[&'static str]) -> Result<&'static str> {
-    let found = choices.iter().find(|choice| choice.eq_ignore_ascii_case(text));
-    found
-        .copied()
-        .with_context(|| format!("expected one of {}", choices.join(", ")))
+/// The ID of a group, unless the name is empty.
+fn group(name: &str) -> Result<Option<u32>> {
+    if name.is_empty() {
+        return Ok(None);
+    }
+    let groups = fs::read_to_string("/etc/group").unwrap_or_default();
+    let id = groups
+        .lines()
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(':')?.split(':').nth(1));
+    id.unwrap_or(name)
+        .parse()
+        .ok()
+        .map(Some)
+        .context("expected a name in /etc/group, or a number")
 }
 
 /// Parses a size in Redis's units. They ignore case, so `MB` is 2²⁰ bytes, unlike in raftline's own settings.

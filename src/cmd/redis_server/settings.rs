@@ -1,15 +1,21 @@
 //! Turns Redis's directives into a node's settings.
 
+use std::collections::BTreeMap;
 use std::env;
 use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 
 use super::addresses;
 use super::flags::Flags;
-use crate::client::sha256_hex;
+use crate::client::{DEFAULT_USER, Directives, declare_user, sha256_hex};
 use crate::cmd::PORT;
 use crate::config::Settings;
+use crate::kv::StoredUser;
+use crate::net::unix::SocketFile;
+use crate::net::{LOCAL, Tls, TlsFiles};
 use crate::storage::owner;
 
 /// `no` turns protected mode off by default. The image sets it, because Redis's and Valkey's images are built so.
@@ -18,15 +24,36 @@ const PROTECTED_MODE_VARIABLE: &str = "RAFTLINE_PROTECTED_MODE";
 /// Stands for no peer port.
 const NO_PEERS: &str = "127.0.0.1:0";
 
+/// The addresses of `port`, followed by those of `tls-port`.
 pub(super) fn client_addresses(flags: &Flags, notes: &mut Vec<String>) -> Result<Vec<SocketAddr>> {
+    let ports = Vec::from_iter([flags.port, flags.tls.port].into_iter().filter(|port| *port != 0));
+    if ports.is_empty() {
+        ensure!(
+            flags.locate(&flags.socket.path).is_some(),
+            "port 0 needs tls-port or unixsocket"
+        );
+        return Ok(Vec::new());
+    }
+    ensure!(
+        flags.port != flags.tls.port,
+        "port and tls-port are the same; for TLS alone, set port 0"
+    );
+    let (mut hosts, mut addresses) = (client_hosts(flags, notes)?, Vec::new());
+    for port in ports {
+        hosts.iter_mut().for_each(|host| host.set_port(port));
+        addresses.extend(&hosts);
+    }
+    Ok(addresses)
+}
+
+fn client_hosts(flags: &Flags, notes: &mut Vec<String>) -> Result<Vec<SocketAddr>> {
     const PROTECTED: &str = "protected mode admits only local clients, because there is no password";
     const REMEDY: &str = "set --requirepass, or --protected-mode no";
-    let addresses = addresses::resolve(&flags.bind, flags.port)?;
-    if flags.password.is_some() || addresses.iter().all(|address| address.ip().is_loopback()) {
+    let addresses = addresses::resolve(&flags.bind, 0)?;
+    if flags.requires_login() || addresses.iter().all(|address| address.ip().is_loopback()) {
         return Ok(addresses);
     }
-    let is_off_by_default = env::var_os(PROTECTED_MODE_VARIABLE).is_some_and(|value| value == "no");
-    if !flags.protected_mode.unwrap_or(!is_off_by_default) {
+    if !is_protected(flags) {
         return Ok(addresses);
     }
     let local = addresses::loopback_only(&addresses);
@@ -39,7 +66,6 @@ pub(super) fn client_addresses(flags: &Flags, notes: &mut Vec<String>) -> Result
 }
 
 pub(super) fn settings(flags: &Flags, addresses: Vec<SocketAddr>) -> Result<Settings> {
-    let is_unset = |variable: &str| !env::vars_os().any(|(name, _)| name.eq_ignore_ascii_case(variable));
     ensure!(
         is_unset("RAFTLINE_LISTEN__CLIENT"),
         "RAFTLINE_LISTEN__CLIENT would override --bind, --port and protected mode; unset it"
@@ -50,7 +76,9 @@ pub(super) fn settings(flags: &Flags, addresses: Vec<SocketAddr>) -> Result<Sett
         Some(_) => dir.clone(),
         None => dir.join("raftline"),
     };
-    let client = addresses.first().context("--bind: expected an address")?;
+    let client = addresses.first().unwrap_or(&LOCAL);
+    // A member has a client port, even if it listens only on a Unix socket.
+    let port = addresses.first().map_or(6379, SocketAddr::port);
     // The member's addresses are stored, so they must not depend on a container's name or IP address.
     let mut text = format!(
         "node = {{ id = 1, data_dir = {} }}
@@ -59,25 +87,155 @@ pub(super) fn settings(flags: &Flags, addresses: Vec<SocketAddr>) -> Result<Sett
          redis.mode = 'standalone'
          log.level = '{}'\n",
         toml::Value::from(data_dir.display().to_string()),
-        if flags.port == PORT + 1 { PORT } else { PORT + 1 },
-        flags.port,
-        flags.log_level,
+        if port == PORT + 1 { PORT } else { PORT + 1 },
+        port,
+        match flags.log_level {
+            "debug" => "debug",
+            "warning" => "warn",
+            "nothing" => "off",
+            _ => "info",
+        },
     );
-    if let Some(password) = &flags.password {
-        ensure!(
-            is_unset("RAFTLINE_AUTH__USERS"),
-            "RAFTLINE_AUTH__USERS would override --requirepass; add users with RAFTLINE_AUTH__USERS_FILE"
-        );
-        let hash = sha256_hex(password);
-        text += &format!(
-            "auth.users = [{{ name = 'default', password_hash = '{hash}', keys = ['*'], commands = ['+all'] }}]"
-        );
+    let users = declared_users(flags)?;
+    text += &users_key(flags, &users)?;
+    if let Some(count) = flags.local.get("maxclients") {
+        // The node reserves file descriptors for this key.
+        text += &format!("limits.max_connections = {}\n", count.clamp(&1, &1_000_000));
     }
     let mut settings = Settings::with_environment("flags", &text)?;
+    apply_to_clients(flags, users, &mut settings)?;
     settings.extensions.client_addresses = addresses;
     settings.extensions.rejects_peers = settings.config.listen.peer == NO_PEERS;
     settings.extensions.persistence = Some(flags.persistence.clone());
     Ok(settings)
+}
+
+fn is_unset(variable: &str) -> bool {
+    !env::vars_os().any(|(name, _)| name.eq_ignore_ascii_case(variable))
+}
+
+/// As in Redis, other users leave `default` open, unless something gives it a password.
+fn declared_users(flags: &Flags) -> Result<BTreeMap<String, StoredUser>> {
+    let mut users = flags.users.declared()?;
+    let has_no_files = is_unset("RAFTLINE_AUTH__PASSWORD_FILE") && is_unset("RAFTLINE_AUTH__USERS_FILE");
+    if !users.is_empty() && flags.password.is_none() && has_no_files {
+        let open = declare_user(
+            DEFAULT_USER,
+            &["on", "nopass", "~*", "+@all"].map(Into::into),
+            true,
+        );
+        users
+            .entry(DEFAULT_USER.into())
+            .or_insert(open.map_err(|why| anyhow!(why))?);
+    }
+    Ok(users)
+}
+
+/// The key `auth.users`. A declared user has only its name there, with a hash that no password has.
+fn users_key(flags: &Flags, declared: &BTreeMap<String, StoredUser>) -> Result<String> {
+    let entry = |name: &String| {
+        format!(
+            "{{ name = {}, password_hash = '{:064}' }}",
+            toml::Value::from(&**name),
+            0
+        )
+    };
+    let mut entries = Vec::from_iter(declared.keys().map(entry));
+    if let Some(password) = &flags.password
+        && !declared.contains_key(DEFAULT_USER)
+    {
+        let hash = sha256_hex(password);
+        entries.push(format!(
+            "{{ name = 'default', password_hash = '{hash}', keys = ['*'], commands = ['+all'] }}"
+        ));
+    }
+    if entries.is_empty() {
+        return Ok(String::new());
+    }
+    ensure!(
+        is_unset("RAFTLINE_AUTH__USERS"),
+        "RAFTLINE_AUTH__USERS would override --requirepass and --user; add users with RAFTLINE_AUTH__USERS_FILE"
+    );
+    Ok(format!("auth.users = [{}]\n", entries.join(", ")))
+}
+
+/// Applies the directives about clients that the keys of a configuration cannot express.
+fn apply_to_clients(
+    flags: &Flags,
+    users: BTreeMap<String, StoredUser>,
+    settings: &mut Settings,
+) -> Result<()> {
+    let extensions = &mut settings.extensions;
+    for (name, user) in users {
+        extensions.user_limits.entry(name).or_default().declared = Some(Arc::new(user));
+    }
+    if let Some(path) = flags.locate(&flags.socket.path) {
+        extensions.unix_socket = Some(SocketFile { path, ..flags.socket });
+    }
+    if flags.tls.port != 0 {
+        let other = settings.config.tls.client.replace(tls_files(flags)?);
+        ensure!(
+            other.is_none(),
+            "tls-port would override RAFTLINE_TLS__CLIENT; remove one"
+        );
+        extensions.plain_port = Some(flags.port);
+    }
+    extensions.directives = Directives {
+        fixed: reported(flags),
+        initial: flags.local.clone(),
+        renames: flags.renames.clone(),
+    };
+    Ok(())
+}
+
+fn tls_files(flags: &Flags) -> Result<TlsFiles> {
+    let need = |path, name| {
+        flags
+            .locate(path)
+            .with_context(|| format!("tls-port needs {name}"))
+    };
+    let ca = (!flags.tls.admits_all).then(|| need(&flags.tls.ca, "tls-ca-cert-file, or tls-auth-clients no"));
+    let files = TlsFiles {
+        cert: need(&flags.tls.cert, "tls-cert-file")?,
+        key: need(&flags.tls.key, "tls-key-file")?,
+        ca: ca.transpose()?,
+    };
+    Tls::load(&files)?;
+    Ok(files)
+}
+
+/// What CONFIG GET shows of the directives that count only at startup.
+fn reported(flags: &Flags) -> BTreeMap<&'static str, String> {
+    let path = |path: &Path| path.display().to_string();
+    let yes = |is_on: bool| String::from(if is_on { "yes" } else { "no" });
+    let files = &flags.persistence;
+    BTreeMap::from([
+        ("aclfile", path(&flags.users.file)),
+        ("aof-load-truncated", yes(files.aof_load_truncated)),
+        ("appenddirname", files.appenddirname.clone()),
+        ("appendfilename", files.appendfilename.clone()),
+        ("appendonly", yes(files.appendonly)),
+        ("bind", flags.bind.join(" ")),
+        ("dbfilename", files.dbfilename.clone()),
+        (
+            "dir",
+            path(files.dir.canonicalize().as_ref().unwrap_or(&files.dir)),
+        ),
+        ("logfile", path(&flags.process.log_file)),
+        ("loglevel", flags.log_level.into()),
+        ("pidfile", path(&flags.process.pid_file)),
+        ("port", flags.port.to_string()),
+        ("protected-mode", yes(is_protected(flags))),
+        ("tls-port", flags.tls.port.to_string()),
+        ("unixsocket", path(&flags.socket.path)),
+        ("unixsocketperm", format!("{:o}", flags.socket.mode.unwrap_or(0))),
+    ])
+}
+
+fn is_protected(flags: &Flags) -> bool {
+    flags
+        .protected_mode
+        .unwrap_or_else(|| env::var_os(PROTECTED_MODE_VARIABLE).is_none_or(|value| value != "no"))
 }
 
 /// One line for each kind of setting that does not do what it says.
@@ -85,8 +243,8 @@ pub(super) fn ineffective(flags: &Flags, settings: &Settings) -> Vec<String> {
     let mut notes = Vec::new();
     if !flags.ignored.is_empty() {
         notes.push(format!(
-            "no effect: {}. Every write goes to raftline's own log, and survives a restart",
-            flags.ignored.join(", ")
+            "no effect: {}",
+            Vec::from_iter(flags.ignored.iter().cloned()).join(", ")
         ));
     }
     if flags.policy != flags.effective_policy() {
@@ -95,6 +253,16 @@ pub(super) fn ineffective(flags: &Flags, settings: &Settings) -> Vec<String> {
         );
     }
     let addresses = &settings.extensions.client_addresses;
+    let default = settings.extensions.user_limits.get(DEFAULT_USER);
+    let is_declared = default.is_some_and(|limits| limits.declared.is_some());
+    if is_declared && flags.password.is_some() {
+        notes.push("no effect: requirepass. As in Redis, the rules of the user default replace it".into());
+    }
+    if is_declared && !flags.requires_login() {
+        notes.push(
+            "any client that can connect has the rights of the user default, which has no password".into(),
+        );
+    }
     if settings.config.users.is_none() && !addresses.iter().all(|address| address.ip().is_loopback()) {
         notes.push(
             "any client that can connect has full access. Set a password with --requirepass; variables such as \

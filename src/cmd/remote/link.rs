@@ -86,13 +86,17 @@ impl Link {
             })??,
             None => Stream::Plain(stream),
         };
-        Ok(Link {
+        Ok(Link::new(stream))
+    }
+
+    pub(in crate::cmd) fn new(stream: Stream) -> Link {
+        Link {
+            may_need_tls: matches!(stream, Stream::Plain(_)),
             stream,
             input: BytesMut::new(),
             decoder: Decoder::default(),
-            may_need_tls: tls.is_none(),
             alarm: None,
-        })
+        }
     }
 
     /// Connects, then sends the AUTH request if there is one. Fails if the server rejects it.

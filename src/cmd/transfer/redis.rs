@@ -18,12 +18,12 @@ use crate::cmd::warn;
 use crate::net::TlsClient;
 
 const SYNTAX: &str = "expected redis://[USER[:PASSWORD]@]HOST[:PORT][/DB], or rediss:// for TLS";
-const SYSTEM_CA: &str = "/etc/ssl/certs/ca-certificates.crt";
+pub(in crate::cmd) const SYSTEM_CA: &str = "/etc/ssl/certs/ca-certificates.crt";
 
 #[derive(Clone)]
 pub(in crate::cmd) struct Url {
     address: String,
-    tls: bool,
+    pub tls: bool,
     user: Bytes,
     password: Bytes,
     database: Option<u32>,

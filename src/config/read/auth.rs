@@ -295,7 +295,7 @@ fn hashes(source: &mut Source, table: &mut Table) -> Vec<PasswordHash> {
 }
 
 /// Whether CLIENT LIST can display this user name.
-fn is_user_name(text: &str) -> bool {
+pub(crate) fn is_user_name(text: &str) -> bool {
     (1..=64).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic())
 }
 

@@ -76,7 +76,7 @@ struct Row {
 }
 
 impl StoredUser {
-    fn apply(&mut self, rule: &UserRule) -> Result<(), &'static str> {
+    pub(crate) fn apply(&mut self, rule: &UserRule) -> Result<(), &'static str> {
         match rule {
             UserRule::Enabled(is_enabled) => self.is_enabled = *is_enabled,
             UserRule::ResetPasswords(accepts_any) => {

@@ -23,17 +23,51 @@ pub(crate) struct CallCounts {
     pub(crate) rejected: u64,
 }
 
+/// The names whose meaning `rename-command` has changed, each with its command, if it still has one.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Renames(Vec<(Vec<u8>, Option<&'static str>)>);
+
+impl Renames {
+    pub(crate) fn set(&mut self, name: &[u8], command: Option<&'static str>) {
+        self.0.push((name.into(), command));
+    }
+
+    /// The name to look up in place of `name`, unless that was removed.
+    pub(crate) fn resolve<'a>(&self, name: &'a [u8]) -> Option<&'a [u8]> {
+        let found = self.0.iter().rfind(|(own, _)| own.eq_ignore_ascii_case(name));
+        found.map_or(Some(name), |(_, command)| command.map(str::as_bytes))
+    }
+}
+
 /// The table of the node's first client service. Clones refer to the same state.
 #[derive(Clone, Debug, Default)]
-pub struct ClientCommands(Arc<OnceLock<Arc<dyn CommandTable>>>);
+pub struct ClientCommands(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    table: OnceLock<Arc<dyn CommandTable>>,
+    renames: OnceLock<Renames>,
+}
 
 impl ClientCommands {
     pub(crate) fn register(&self, table: Arc<dyn CommandTable>) {
-        self.0.get_or_init(|| table);
+        self.0.table.get_or_init(|| table);
+    }
+
+    /// Call it before the first request.
+    pub(crate) fn set_renames(&self, renames: &Renames) {
+        if !renames.0.is_empty() {
+            self.0.renames.get_or_init(|| renames.clone());
+        }
+    }
+
+    #[inline]
+    pub(crate) fn renames(&self) -> Option<&Renames> {
+        self.0.renames.get()
     }
 
     /// `None` on a node that serves no connections.
     pub(crate) fn table(&self) -> Option<&dyn CommandTable> {
-        self.0.get().map(|table| &**table)
+        self.0.table.get().map(|table| &**table)
     }
 }

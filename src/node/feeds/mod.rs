@@ -38,7 +38,7 @@ use crate::node::memory::Ledger;
 
 pub use archive::Archive;
 pub(crate) use broker::{Broker, Subscription};
-pub(crate) use commands::{CallCounts, ClientCommands, CommandTable};
+pub(crate) use commands::{CallCounts, ClientCommands, CommandTable, Renames};
 pub use freshness::Freshness;
 pub(crate) use mailbox::Delivery;
 use prefixes::matching;

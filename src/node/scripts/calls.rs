@@ -217,7 +217,21 @@ impl Calls<'_, '_> {
 }
 
 impl script::Host for Calls<'_, '_> {
-    fn call(&mut self, argv: Argv) -> Result<Reply, Error> {
+    fn call(&mut self, mut argv: Argv) -> Result<Reply, Error> {
+        if let Some(renames) = self.commands.renames()
+            && let Some(sent) = argv.get(0)
+        {
+            match renames.resolve(sent) {
+                None => return Ok(Reply::Error(server::rejection(None, &argv))),
+                Some(name) if name != sent => {
+                    argv = [name.to_vec().into()]
+                        .into_iter()
+                        .chain(argv.iter().skip(1))
+                        .collect()
+                }
+                Some(_) => {}
+            }
+        }
         let reply = self.dispatch(&argv)?;
         self.draft.store().check_step(&reply)?;
         if self.report.is_wanted() {
