@@ -315,6 +315,8 @@ mod tests {
             Service::new(node, Options::default()),
             stream,
             from,
+            None,
+            None,
             CancellationToken::new(),
         ));
         await_probes(127).await;
