@@ -56,6 +56,7 @@ pub(crate) use commands::secrets::has_secret;
 pub use connection::{Ends, serve_connection};
 pub(crate) use introspection::config::{Directives, parse_save_rules};
 pub(crate) use introspection::directives::{Treatment, treatment};
+pub(crate) use introspection::replicated::set_task as config_set_task;
 pub use listener::serve;
 pub(crate) use listener::serve_bounded;
 pub(crate) use protocol::{line, resp};

@@ -1,11 +1,16 @@
 //! Fuzz targets for the decoders of the subcommands.
 
+use std::io::BufReader;
+
 use bytes::BytesMut;
 
 use crate::base::fuzzing::pieces;
 use crate::client::fuzzing::answers;
+use crate::kv::{FeatureLevel, Loader, Restore};
+use crate::server::redis_files::Manifest;
 
 pub use super::redis_server::fuzzing::directives;
+use super::redis_server::replay::Replay;
 use super::remote::{Decoder, Reply};
 
 /// Decodes arbitrary bytes, in chunks and at once. Also checks that every reply of a node is decoded completely.
@@ -41,9 +46,41 @@ fn decode<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> (Vec<Reply>, bool) {
     (all, false)
 }
 
+/// Reads arbitrary bytes as a manifest and as an append-only file. A truncated tail must have no effect, and a node
+/// must be able to restart from the snapshot of whatever loads.
+pub fn volumes(data: &[u8]) {
+    drop(Manifest::parse(data));
+    let load = |data: &[u8], buffer_bytes| {
+        let mut replay = Replay::new(Loader::new(FeatureLevel::LATEST, 1, 1_800_000_000_000));
+        let end = replay
+            .append_only(BufReader::with_capacity(buffer_bytes, data))
+            .ok()?;
+        Some((replay.loader.finish([1; 16]), end))
+    };
+    let Some((store, end)) = load(data, 4096) else {
+        return;
+    };
+    let (complete, _) = data.split_at(end.map_or(data.len(), |end| end as usize));
+    assert_eq!(
+        load(complete, 9).map(|(store, end)| (store.hash(), end)),
+        Some((store.hash(), None))
+    );
+    let mut restore = Restore::new();
+    assert_eq!(
+        store.view().chunks().try_for_each(|chunk| restore.push(chunk)),
+        Ok(())
+    );
+    assert_eq!(restore.finish().map(|store| store.hash()), Ok(store.hash()));
+}
+
 #[cfg(test)]
 mod tests {
     use crate::base::fuzzing::play;
+
+    #[test]
+    fn fuzz_cases_for_volumes() {
+        play(include_str!("../../fuzz/cases/volumes.txt"), 5000, super::volumes);
+    }
 
     #[test]
     fn fuzz_cases_for_replies() {

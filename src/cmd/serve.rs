@@ -8,14 +8,14 @@ use anyhow::{Context, bail};
 use clap::{ArgGroup, Args, value_parser};
 use rustix::process::{Pid, getppid};
 
-use super::redis_server::RedisFiles;
+use super::redis_server::any_redis_file;
 use super::{Failure, PORT};
 use crate::base::address::is_unspecified;
 use crate::base::platform;
 use crate::config::{ConfigError, LogFormat, Settings};
 use crate::logging::{Logging, print_error};
 use crate::node::NodeError;
-use crate::server::{self, ServerError};
+use crate::server::{self, ServerError, Startup};
 use crate::storage::{OpenError, has_node_data, owner};
 use crate::systemd::Systemd;
 
@@ -67,34 +67,29 @@ pub(super) fn run(arguments: &Arguments, faults_from_stdin: bool) -> Result<(), 
     settings.extensions.faults_from_stdin = faults_from_stdin;
     let logging = Logging::start(&settings.config.log).map_err(Failure::usage)?;
     mention_redis_data(&settings.config.node.data_dir);
-    run_node(file, &settings, logging)
+    run_node(file, &settings, None, logging)
 }
 
 /// Warns if a new node is about to start empty beside Redis's files.
 fn mention_redis_data(data_dir: &Path) {
-    if has_node_data(data_dir) {
-        return;
-    }
-    let Ok(files) = RedisFiles::find(data_dir) else {
-        return;
-    };
-    match files.complete_dump() {
-        Ok(None) => {}
-        Ok(Some(dump)) => {
-            let dump = dump.display();
-            tracing::warn!(
-                "this node starts without the keys in {dump}; load them with `raftline import {dump}`"
-            );
-        }
-        Err(error) => {
-            tracing::warn!("this node starts without Redis's keys: {error:#}. Then use `raftline import`")
-        }
+    if !has_node_data(data_dir)
+        && let Some(file) = any_redis_file(data_dir)
+    {
+        tracing::warn!(
+            "this node starts without the keys in {}; load a current dump with `raftline import FILE`",
+            file.display()
+        );
     }
 }
 
 /// Runs a node until it stops, and reports why it failed.
-pub(super) fn run_node(file: Option<&Path>, settings: &Settings, logging: Logging) -> Result<(), Failure> {
-    let (code, text) = match server::run_from(file, settings, &logging) {
+pub(super) fn run_node(
+    file: Option<&Path>,
+    settings: &Settings,
+    startup: Option<Startup>,
+    logging: Logging,
+) -> Result<(), Failure> {
+    let (code, text) = match server::run_from(file, settings, startup, &logging) {
         Ok(()) => return Ok(()),
         Err(ServerError::Interrupted) => return Err(Failure::Interrupted),
         Err(error) => describe(error, settings),

@@ -77,8 +77,7 @@ pub struct Extensions {
     pub(super) login_timeout: Option<Duration>,
     /// Set by `raftline dev` on the command line. It has no key, so that no configuration can enable faults.
     pub(crate) faults_from_stdin: bool,
-    /// Set by `redis-server --bind`. These addresses are bound in place of `listen.client`, and
-    /// clients are served only once the data is loaded.
+    /// Set by `redis-server --bind`. These addresses are bound in place of `listen.client`.
     pub(crate) client_addresses: Vec<SocketAddr>,
     /// Set by `redis-server` with both `port` and `tls-port`: the one to which `tls.client` does not apply.
     pub(crate) plain_port: Option<u16>,

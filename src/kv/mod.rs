@@ -83,6 +83,7 @@ pub use state::view::{Scan, View, prefix_end};
 pub(crate) use apply::deleted::Deleted;
 pub(crate) use apply::encoding::entry::OriginTag;
 pub(crate) use apply::impact::{Impact, TrialBudget};
+pub(crate) use apply::load::Loader;
 pub(crate) use apply::pace::Pace;
 pub(crate) use apply::scripts::draft::{Draft, Evaluation};
 pub(crate) use apply::scripts::prepared::Prepared;

@@ -62,11 +62,12 @@ pub(crate) use feeds::{
 pub use membership::{JoinAction, Joining};
 pub(crate) use memory::{Account, Ledger, Limit, MemoryState, Reservation};
 pub use replica::{Replica, Replica as Machine, UnreadableEntry};
+pub(crate) use requests::eviction_target;
 pub(crate) use runtime::{CensusCall, Faults, is_stopping, link_shards, share_cluster_clients};
 pub use runtime::{
     Loaded, Node, NodeError, Options, Pulse, Queue, open, persist_batch, run, run_with, stopping,
     yield_to_requests,
 };
 pub(crate) use scripts::{Report, ServerRequest, is_known_to_scripts, script_reruns};
-pub(crate) use snapshot::seed_state;
 pub use snapshot::{Filled, Incoming, Outgoing, SnapshotError, Stored, read_snapshot, write_snapshot};
+pub(crate) use snapshot::{index_at, seed_state};

@@ -6,12 +6,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use futures::FutureExt;
+use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::sync::CancellationToken;
 
 use super::metrics::metrics;
-use super::{Health, Parts, Running, Saver, ServerError, departure, files, resources};
+use super::{Health, Parts, Running, Saver, ServerError, departure, files, memory, resources, startup};
 use crate::base::address::is_unspecified;
 use crate::base::limits;
 use crate::client::{self, Service};
@@ -82,7 +83,8 @@ pub(super) fn assemble(parts: Parts) -> Running {
     tokio::spawn(census);
     let (shared, shutdown) = (Arc::clone(&service), stop_clients.clone());
     let serving = client::serve_bounded(clients, shared, budget.rejected, shutdown);
-    let (clients, closed) = start_clients(serving, &extensions, &stop_clients);
+    let opening = startup::begin(parts.startup.as_ref(), &service, stop_clients.clone());
+    let clients = tokio::spawn(opening.then(|_| serving));
     let options = node_options(&config, &extensions, parts.watchdog, tls.peer);
     let loading = founding::announce_data(&peer, &options);
     let (dir, stopping) = (config.node.data_dir.clone(), stop_node.clone());
@@ -91,21 +93,16 @@ pub(super) fn assemble(parts: Parts) -> Running {
     let saving = saver.clone();
     let started = move |made: Arc<Transport>| {
         saving.into_iter().for_each(Saver::start);
-        drop((loading, closed));
+        drop(loading);
         founding::remember_cluster(&made, dir, stopping);
         made.limit_descriptors(budget.peers);
         link_shards(Arc::clone(transport.get_or_init(|| made)));
     };
+    let run_node = node_runner(&config, &extensions, &service, options, peer, started);
+    let run = startup::run(parts.startup, service.clone(), queue, stop_node.clone(), run_node);
     // A separate task, because waking the future that the runtime blocks on costs an eventfd write and an epoll call,
     // even from its own thread.
-    let run = tokio::spawn(node::run_with(
-        options,
-        node_settings(&config, &extensions),
-        peer,
-        queue,
-        stop_node.clone(),
-        started,
-    ));
+    let run = tokio::spawn(run);
     let clients_end = end_clients(clients, stop_clients);
     let ended = until_ended(
         node.clone(),
@@ -126,23 +123,28 @@ pub(super) fn assemble(parts: Parts) -> Running {
     }
 }
 
-/// Under the name `redis-server`, clients wait until the guard is dropped. Health checks for Redis take PONG as proof
-/// that the data is loaded, but a node replies to PING at any time.
-fn start_clients(
-    serving: impl Future<Output = ()> + Send + 'static,
+/// Returns the function that opens the data directory and runs the node.
+fn node_runner(
+    config: &Config,
     extensions: &Extensions,
-    stop: &CancellationToken,
-) -> (JoinHandle<()>, DropGuard) {
-    let open = stop.child_token();
-    if extensions.persistence.is_none() {
-        open.cancel();
-    }
-    let closed = open.clone().drop_guard();
-    let clients = tokio::spawn(async move {
-        open.cancelled().await;
-        serving.await;
-    });
-    (clients, closed)
+    service: &Arc<Service>,
+    options: node::Options,
+    peer: TcpListener,
+    started: impl FnOnce(Arc<Transport>) + Send + 'static,
+) -> startup::NodeRunner {
+    let mut settings = node_settings(config, extensions);
+    let watch = memory::watch_start(
+        Arc::clone(service),
+        config.node.data_dir.clone(),
+        extensions.max_resident_memory,
+    );
+    Box::new(move |queue, state, stop| {
+        if state.is_none() {
+            tokio::spawn(stop.clone().run_until_cancelled_owned(watch));
+        }
+        settings.snapshot_state = state;
+        node::run_with(options, settings, peer, queue, stop, started).boxed()
+    })
 }
 
 /// Returns the function that starts the contact with other shards.
@@ -320,6 +322,7 @@ fn node_settings(config: &Config, extensions: &Extensions) -> node::Settings {
         priority: extensions.priority,
         slots: extensions.slots,
         awaits_split: extensions.awaits_split,
+        snapshot_state: None,
         disk_wait_ms: to_ms(extensions.disk_wait(config.limits.request_timeout)),
         execution_limits: Some((limits::EXECUTION_MAX_BYTES as u64, to_ms(execution_time))),
     }

@@ -1,11 +1,19 @@
 //! The limit on the process's resident memory: its default, and requests to the allocator to release free memory.
 
-use std::sync::{Condvar, Mutex, PoisonError};
+use std::path::PathBuf;
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
+
+use indicatif::HumanBytes;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
 
 use super::Running;
 use crate::base::{lock, platform};
-use crate::node::Limit;
+use crate::client::Service;
+use crate::kv::{FeatureLevel, Restore};
+use crate::node::{Limit, MemoryState};
+use crate::storage::outline;
 
 /// Whether a purge was requested. Like the allocator, it belongs to the process and not to a node.
 static PURGE: (Mutex<bool>, Condvar) = (Mutex::new(false), Condvar::new());
@@ -30,8 +38,8 @@ fn request_purge() {
 /// Applies `limits.max_resident_memory`; `None` stands for `"auto"`.
 pub(super) fn limit(running: &Running, configured: Option<u64>) {
     let available = platform::available_memory_bytes();
-    match configured.map(Limit::new).or(available.map(Limit::within)) {
-        Some(limit) if limit == Limit::new(0) => {}
+    match Limit::resolve(configured, available) {
+        None if configured.is_some() => {}
         Some(limit) => {
             tracing::info!(
                 bytes = limit.shown_bytes(),
@@ -44,4 +52,34 @@ pub(super) fn limit(running: &Running, configured: Option<u64>) {
             tracing::warn!("cannot tell how much memory there is; limits.max_resident_memory has no default")
         }
     }
+}
+
+/// Warns as soon as a starting node's data turns out to exceed the limit, because the kernel would end the process
+/// without a message. The node continues: its log may delete keys, and a full node can still be drained.
+pub(super) async fn watch_start(service: Arc<Service>, dir: PathBuf, configured: Option<u64>) -> Option<()> {
+    const INTERVAL: Duration = Duration::from_millis(5);
+    let limit = Limit::resolve(configured, platform::available_memory_bytes())?;
+    let measure = move || {
+        let snapshot = outline::snapshot_head(&dir).and_then(Restore::footprint_in_head);
+        (snapshot.unwrap_or(0), outline::log_bytes(&dir))
+    };
+    let mut resident = platform::ResidentMemory::open().ok()?;
+    let base_bytes = resident.bytes().ok()?;
+    let (snapshot_bytes, log_bytes) = spawn_blocking(measure).await.ok()?;
+    while resident.bytes().ok()?.max(snapshot_bytes) < limit.start_of(MemoryState::Full) {
+        if !service.is_loading() && service.node().level() >= FeatureLevel::BASE {
+            return None;
+        }
+        sleep(INTERVAL).await;
+    }
+    let needed_bytes = resident
+        .bytes()
+        .ok()?
+        .max(base_bytes + snapshot_bytes + log_bytes);
+    tracing::warn!(
+        "the data may not fit into limits.max_resident_memory ({limit}); if the node is killed or full, give it a \
+         container of about {}",
+        HumanBytes(Limit::container_for(needed_bytes))
+    );
+    Some(())
 }

@@ -30,11 +30,11 @@ mod listeners;
 mod memory;
 mod metrics;
 mod ports;
-mod private;
 pub(crate) mod redis_files;
 mod reload;
 mod resources;
 mod signals;
+mod startup;
 mod users_digest;
 mod watch;
 
@@ -66,10 +66,10 @@ use self::listeners::Listeners;
 pub use self::memory::wait_for_memory_pressure;
 use self::ports::Ports;
 pub(crate) use self::ports::check_certificates;
-pub(crate) use self::private::run_private;
 use self::redis_files::Saver;
 use self::reload::Reloader;
 pub(crate) use self::signals::Signals;
+pub(crate) use self::startup::{Change, Prepared, Startup};
 
 /// The longest graceful stop; with what comes before and after it, a stop takes less than 5 s.
 const STOP_MAX: Duration = Duration::from_millis(4500);
@@ -114,6 +114,7 @@ struct Parts {
     watchdog: Watchdog,
     tls: Ports,
     budget: Budget,
+    startup: Option<Startup>,
 }
 
 /// A running node.
@@ -144,20 +145,21 @@ pub fn run(config_file: &Path, config: Config, logging: &Logging) -> Result<(), 
 /// # Errors
 /// The same as [`run`].
 pub fn run_with(config_file: &Path, settings: &Settings, logging: &Logging) -> Result<(), ServerError> {
-    run_from(Some(config_file), settings, logging)
+    run_from(Some(config_file), settings, None, logging)
 }
 
 /// Like [`run_with`]. Without a file, SIGHUP reloads only the files of `[auth]` and `[tls]`.
 pub(crate) fn run_from(
     config_file: Option<&Path>,
     settings: &Settings,
+    startup: Option<Startup>,
     logging: &Logging,
 ) -> Result<(), ServerError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .map_err(ServerError::Start)?;
-    let result = runtime.block_on(serve(config_file, settings, logging));
+    let result = runtime.block_on(serve(config_file, settings, startup, logging));
     // A blocking task that hangs must not delay the exit.
     runtime.shutdown_background();
     result
@@ -166,16 +168,14 @@ pub(crate) fn run_from(
 async fn serve(
     config_file: Option<&Path>,
     settings: &Settings,
+    startup: Option<Startup>,
     logging: &Logging,
 ) -> Result<(), ServerError> {
     let config = &settings.config;
     let mut signals =
         Signals::listen(&[Signal::TERM, Signal::INT, Signal::HUP]).map_err(ServerError::Start)?;
-    tracing::info!(
-        version = env!("CARGO_PKG_VERSION"),
-        "starting {}",
-        config.summary()
-    );
+    let version = env!("CARGO_PKG_VERSION");
+    tracing::info!(version, "starting {}", config.summary());
     let budget = Budget::acquire(config, settings.extensions.slots.is_some()).map_err(ServerError::Start)?;
     let tls = Ports::open(config)?;
     let listeners = Listeners::bind(settings).await?;
@@ -188,7 +188,7 @@ async fn serve(
     let systemd = Arc::new(Systemd::from_environment());
     systemd.status("reading the data directory");
     let stop = CancellationToken::new();
-    let parts = Parts {
+    let running = assemble(Parts {
         config: Arc::new(config.clone()),
         extensions: settings.extensions.clone(),
         clients: listeners.clients,
@@ -197,8 +197,8 @@ async fn serve(
         watchdog: Watchdog::from_environment(),
         tls: tls.clone(),
         budget,
-    };
-    let running = assemble(parts);
+        startup,
+    });
     memory::limit(&running, settings.extensions.max_resident_memory);
     let announcer = Arc::clone(&systemd);
     let (node, saver) = (running.node.clone(), running.saver.clone());

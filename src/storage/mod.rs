@@ -24,6 +24,7 @@ mod error;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod history;
+pub(crate) mod outline;
 mod recovery;
 mod snapshot;
 mod space;

@@ -50,6 +50,7 @@ mod pubsub;
 mod readiness;
 mod reads;
 mod redis_config;
+mod redis_loading;
 mod redis_saves;
 mod regressions;
 mod release;

@@ -68,6 +68,10 @@ impl ResidentMemory {
     pub(crate) fn bytes(&mut self) -> io::Result<u64> {
         match *self {}
     }
+
+    pub(crate) fn anonymous_bytes(&mut self) -> io::Result<u64> {
+        match *self {}
+    }
 }
 
 /// On macOS, `CLOCK_MONOTONIC` includes sleep. `Instant` uses `CLOCK_UPTIME_RAW`, which does not.

@@ -349,7 +349,7 @@ impl<'a> Dispatcher<'a> {
         Ok(action)
     }
 
-    /// Replaces the action if a shard replies otherwise than an unsharded cluster.
+    /// Replaces the action while the node is loading, or if a shard replies otherwise than an unsharded cluster.
     #[inline]
     fn check_routing(
         &mut self,
@@ -358,6 +358,9 @@ impl<'a> Dispatcher<'a> {
         protocol: Protocol,
         argv: &Argv,
     ) {
+        if self.service.is_loading() {
+            local::restrict_while_loading(action, command, self.service);
+        }
         if let Some(shard) = self.service.node.shard() {
             self.check_on_shard(shard, action, command, protocol, argv);
         }

@@ -22,10 +22,11 @@ mod stored_users;
 pub(super) mod traffic;
 
 use std::panic::{RefUnwindSafe, UnwindSafe};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 
 use crate::base::lock;
 use crate::client::acl::auth::LimitsByUser;
@@ -74,6 +75,8 @@ pub struct Service {
     pub(super) pins: Arc<pins::Pins>,
     pub(super) receipts: Arc<receipts::Receipts>,
     pub(super) started: Instant,
+    is_loading: AtomicBool,
+    loaded: Notify,
     /// Whether RESP clients too get errors instead of closed connections. The simulator checks every reply.
     pub(super) gives_all_reasons: bool,
 }
@@ -112,6 +115,8 @@ impl Service {
             login_timeout: Mutex::default(),
             redis_mode: OnceLock::new(),
             started: Instant::now(),
+            is_loading: AtomicBool::new(false),
+            loaded: Notify::new(),
             gives_all_reasons: false,
         })
     }
@@ -127,6 +132,28 @@ impl Service {
             .acquire_many(permits.min(LARGE_WRITES_MAX_BYTES))
             .await
             .ok()
+    }
+
+    pub(crate) fn node(&self) -> &Node {
+        &self.node
+    }
+
+    /// While this is set, the commands that Redis rejects during a load get `LOADING`, including `PING`.
+    pub(crate) fn set_loading(&self, is_loading: bool) {
+        self.is_loading.store(is_loading, Ordering::Release);
+        self.loaded.notify_waiters();
+    }
+
+    #[inline]
+    pub(crate) fn is_loading(&self) -> bool {
+        self.is_loading.load(Ordering::Acquire)
+    }
+
+    pub(crate) async fn until_loaded(&self) {
+        let loaded = self.loaded.notified();
+        if self.is_loading() {
+            loaded.await;
+        }
     }
 
     /// The counters for INFO and metrics.

@@ -1,14 +1,18 @@
 //! The binary under the name `redis-server` or `valkey-server`: one durable node with Redis's configuration.
 //!
 //! `flags` and `addresses` become ordinary settings, which `RAFTLINE_SECTION__KEY` variables extend. `prepare` takes
-//! over the data that `volume` finds.
+//! over the data that `volume` finds: `load` passes each file to `replay`, which builds the state.
 
 mod addresses;
+mod aof;
+mod applied;
 mod flags;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(super) mod fuzzing;
+mod load;
 mod prepare;
 mod process;
+pub(super) mod replay;
 mod settings;
 mod sources;
 mod syntax;
@@ -17,14 +21,10 @@ mod volume;
 
 use std::ffi::OsString;
 
-use anyhow::{Result, bail};
-
-use self::flags::Flags;
 use self::settings::{client_addresses, ineffective, settings};
-pub(super) use self::volume::RedisFiles;
+pub(super) use self::volume::any_redis_file;
 use super::{Failure, serve, tell, warn};
 use crate::logging::Logging;
-use crate::storage::has_node_data;
 
 pub(super) fn run(name: &str, given: &[OsString]) -> Result<(), Failure> {
     match given.first().and_then(|first| first.to_str()) {
@@ -47,35 +47,12 @@ pub(super) fn run(name: &str, given: &[OsString]) -> Result<(), Failure> {
     }
     let _pid_file = process::settle(&flags);
     let logging = Logging::start(&settings.config.log).map_err(Failure::usage)?;
-    let cluster = &settings.config.cluster;
-    if cluster.join || settings.extensions.auto_join || cluster.members.len() > 1 {
-        if !cluster.join && !has_node_data(&settings.config.node.data_dir) {
-            reject_redis_data(&flags)?;
-        }
-        // The cluster has the data and the eviction settings.
-        if !prepare::is_applied(&flags, &settings.config.node.data_dir) {
-            notes.push(
-                "--maxmemory and --maxmemory-policy have no effect in a cluster; use CONFIG SET".into(),
-            );
-        }
-    } else if prepare::run(&flags, &settings)? {
-        // A new process image starts without the private node's memory.
-        drop(logging);
-        drop(_pid_file);
-        return Ok(process::restart(name, &arguments, &flags)?);
+    // A cluster has its own eviction settings.
+    if !prepare::is_single(&settings) && !applied::is_applied(&flags, &settings.config.node.data_dir) {
+        notes.push("--maxmemory and --maxmemory-policy have no effect in a cluster; use CONFIG SET".into());
     }
     notes.extend(ineffective(&flags, &settings));
     notes.iter().for_each(warn);
-    serve::run_node(None, &settings, logging)
-}
-
-/// Several nodes would found an empty cluster.
-fn reject_redis_data(flags: &Flags) -> Result<()> {
-    if let Some(file) = RedisFiles::find(&flags.persistence.dir)?.any() {
-        bail!(
-            "only a single node loads {}; start it without the RAFTLINE_CLUSTER__ variables, and then add the others",
-            file.display()
-        );
-    }
-    Ok(())
+    let startup = prepare::startup(flags, settings.clone());
+    serve::run_node(None, &settings, Some(startup), logging)
 }

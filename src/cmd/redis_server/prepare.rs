@@ -1,227 +1,198 @@
-//! Loads Redis's data and applies the eviction flags before any client can connect.
+//! Decides whether the data directory or Redis's files are current, and replaces the former with the latter.
 //!
-//! Both are writes to the log, so they need a running node. That node is private: it listens on a random loopback port,
-//! with a random password. It loads `dump.rdb` into a staging directory, which gets the data directory's name only when
-//! it is complete. So a data directory never holds a part of the file, and the file is never loaded into one.
+//! A load never changes Redis's files, and never deletes a data directory. It writes a snapshot and the record into a
+//! staging directory, renames the old data directory, and then gives its name to the new one. After a kill before that
+//! last step, the next start comes to the same decision and loads again.
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write};
-use std::net::SocketAddr;
-use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::Command;
-use std::time::{Duration, Instant};
-use std::{env, thread};
 
 use anyhow::{Context, Result, bail, ensure};
-use base64::prelude::{BASE64_STANDARD, Engine};
 use rustix::fs::{FlockOperation, flock};
-use tokio::runtime::Runtime;
 
 use super::flags::Flags;
-use super::volume::RedisFiles;
-use crate::client::{DEFAULT_USER, PasswordHash, Rule, User};
-use crate::cmd::remote::{Caller, Reply, Request, request};
-use crate::cmd::transfer::whole;
-use crate::cmd::{runtime, warn};
-use crate::config::Settings;
-use crate::kv::{FeatureLevel, Policy};
-use crate::server;
-use crate::storage::fs::{Fs, RealFs, durable_rename};
-use crate::storage::has_node_data;
+use super::volume::{Source, any_append_only, any_redis_file};
+use super::{applied, load};
+use crate::cmd::transfer::tally::keys;
+use crate::cmd::warn;
+use crate::config::{Persistence, Settings};
+use crate::kv::Store;
+use crate::node::write_snapshot;
+use crate::raft::Index;
+use crate::server::redis_files::{Current, Found};
+use crate::server::{Prepared, Startup};
+use crate::storage::fs::{RealFs, durable_rename};
+use crate::storage::{has_data_to_offer, has_node_data, is_in_use, seed, seed_header};
 
-/// In the data directory: the eviction flags that were applied last. It is absent until there are any, and empty while
-/// they are being changed.
-const APPLIED_NAME: &str = "redis-eviction";
-/// How long the private node may take for a request, once it has read its data.
-const REQUEST_LIMIT: Duration = Duration::from_secs(30);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// What the server does once its ports are bound.
+pub(super) fn startup(flags: Flags, settings: Settings) -> Startup {
+    Startup {
+        has_data: is_used(&settings.config.node.data_dir)
+            || !matches!(Source::find(&flags.persistence), Ok(None)),
+        prepare: Box::new(move || {
+            let state = run(&flags, &settings)?.map(Box::new);
+            let change =
+                applied::change(&flags, &settings.config.node.data_dir).filter(|_| is_single(&settings));
+            Ok(Prepared { state, change })
+        }),
+    }
+}
 
-/// Brings the data directory in line with Redis's files and the flags. Returns whether that took a node.
-pub(super) fn run(flags: &Flags, settings: &Settings) -> Result<bool> {
-    let (dir, data_dir) = (&flags.persistence.dir, &settings.config.node.data_dir);
-    let lock = File::open(dir).with_context(|| format!("--dir: cannot open {}", dir.display()))?;
-    flock(&lock, FlockOperation::NonBlockingLockExclusive).with_context(|| {
+pub(super) fn is_single(settings: &Settings) -> bool {
+    let cluster = &settings.config.cluster;
+    !cluster.join && !settings.extensions.auto_join && cluster.members.len() <= 1
+}
+
+fn is_used(data_dir: &Path) -> bool {
+    has_node_data(data_dir) || has_data_to_offer(data_dir)
+}
+
+/// Returns the state of the data directory if it has loaded Redis's files.
+fn run(flags: &Flags, settings: &Settings) -> Result<Option<Store>> {
+    let (persistence, data_dir) = (&flags.persistence, &settings.config.node.data_dir);
+    if settings.config.cluster.join && !is_used(data_dir) {
+        return Ok(None);
+    }
+    let _lock = is_single(settings).then(|| lock(&persistence.dir)).transpose()?;
+    ensure!(
+        !is_in_use(data_dir),
+        "another server is using {}",
+        data_dir.display()
+    );
+    let found = Found::read(persistence);
+    let source = match is_used(data_dir) {
+        true => changed_source(&found, persistence, settings)?,
+        false => first_source(persistence, settings)?,
+    };
+    let Some(source) = source else {
+        return Ok(None);
+    };
+    let store = load::read(&source, persistence, settings)?;
+    load::warn_of_limits(&store, flags.max_memory_bytes, flags.effective_policy(), settings);
+    install(&store, &found, data_dir)?;
+    warn(format_args!("loaded {}", keys(store.len() as u64)));
+    if store.is_empty() && source.is_append_only && persistence.dir.join(&persistence.dbfilename).exists() {
+        warn(format_args!(
+            "as in Redis, {} is not read beside append-only files",
+            persistence.dbfilename
+        ));
+    }
+    Ok(Some(store))
+}
+
+fn lock(dir: &Path) -> Result<File> {
+    let file = File::open(dir).with_context(|| format!("--dir: cannot open {}", dir.display()))?;
+    flock(&file, FlockOperation::NonBlockingLockExclusive).with_context(|| {
         format!(
             "cannot lock {}; another server may be starting there",
             dir.display()
         )
     })?;
-    let is_empty = match fs::read_dir(data_dir) {
-        Ok(mut entries) => entries.next().is_none(),
-        Err(error) if error.kind() == ErrorKind::NotFound => true,
-        Err(error) => return Err(error).context(format!("cannot list {}", data_dir.display())),
-    };
-    let files = RedisFiles::find(dir);
-    if !has_node_data(data_dir) {
-        if let Some(dump) = files?.complete_dump()? {
-            ensure!(
-                is_empty,
-                "cannot load {} into {}, which has other files; use a data directory that does not exist yet",
-                dump.display(),
-                data_dir.display()
-            );
-            let loaded = load(dump, flags, settings);
-            loaded.with_context(|| format!("cannot load {}", dump.display()))?;
-            return Ok(true);
-        }
-    } else if let Some(file) = files.as_ref().ok().and_then(RedisFiles::any) {
-        warn(format_args!(
-            "the data is in {}; {} is read only if that directory is missing",
-            data_dir.display(),
-            file.display()
-        ));
-    }
-    if is_applied(flags, data_dir) {
-        return Ok(false);
-    }
-    with_private_node(settings, data_dir, &|node| node.apply(flags, data_dir))
-        .context("cannot apply --maxmemory and --maxmemory-policy")?;
-    Ok(true)
+    Ok(file)
 }
 
-fn eviction(max_memory_bytes: u64, policy: Policy) -> String {
-    format!(
-        "maxmemory {max_memory_bytes} maxmemory-policy {}\n",
-        policy.name()
+/// What a node without data must load.
+fn first_source(persistence: &Persistence, settings: &Settings) -> Result<Option<Source>> {
+    let (source, data_dir) = (Source::find(persistence)?, &settings.config.node.data_dir);
+    if !source.as_ref().is_some_and(|source| source.is_append_only)
+        && let Some(file) = any_append_only(persistence)
+    {
+        let file = file.display();
+        ensure!(
+            !persistence.appendonly,
+            "no manifest lists {file}; restore the manifest, or move the append-only files away"
+        );
+        let notice = format!("{file} is read only with --appendonly yes");
+        ensure!(
+            source.is_some(),
+            "{notice}; add that, or move the append-only files away to start empty"
+        );
+        warn(notice);
+    }
+    let Some(source) = source else {
+        if let Some(file) = any_redis_file(&persistence.dir) {
+            warn(format_args!(
+                "starting without keys, because no flag or directive names {}",
+                file.display()
+            ));
+        }
+        return Ok(None);
+    };
+    // Several nodes would found an empty cluster.
+    ensure!(
+        is_single(settings),
+        "only a single node loads {source}; start it without the RAFTLINE_CLUSTER__ variables, and then add the others"
+    );
+    ensure!(
+        !fs::read_dir(data_dir).is_ok_and(|mut entries| entries.next().is_some()),
+        "cannot load {source} into {}, which has other files; use a data directory that does not exist yet",
+        data_dir.display()
+    );
+    Ok(Some(source))
+}
+
+/// What must replace the data directory.
+fn changed_source(found: &Found, persistence: &Persistence, settings: &Settings) -> Result<Option<Source>> {
+    let data_dir = &settings.config.node.data_dir;
+    let obstacle = match found.compare(data_dir)? {
+        Current::Ours => return Ok(None),
+        Current::Neither => "raftline has writes that they lack",
+        Current::Redis if !is_single(settings) => "only a single node loads them",
+        Current::Redis
+            if persistence
+                .dir
+                .canonicalize()?
+                .starts_with(data_dir.canonicalize()?) =>
+        {
+            "they are inside the data directory"
+        }
+        Current::Redis => return Source::find(persistence),
+    };
+    let names = [
+        &persistence.dbfilename,
+        &persistence.appenddirname,
+        &persistence.appendfilename,
+    ];
+    let paths = names.into_iter().map(|name| persistence.dir.join(name));
+    let paths = Vec::from_iter(
+        paths
+            .filter(|path| path.exists())
+            .map(|path| path.display().to_string()),
+    );
+    bail!(
+        "Redis's files have changed since raftline last read or wrote them, and {obstacle}. To keep raftline's data, \
+         move {} away. To load Redis's data into a single node, move {} away",
+        paths.join(" and "),
+        data_dir.display()
     )
 }
 
-/// Whether the eviction flags are those that this directory was last given.
-pub(super) fn is_applied(flags: &Flags, data_dir: &Path) -> bool {
-    let wanted = eviction(flags.max_memory_bytes, flags.effective_policy());
-    match fs::read_to_string(data_dir.join(APPLIED_NAME)) {
-        Ok(applied) => applied == wanted,
-        Err(error) => error.kind() == ErrorKind::NotFound && wanted == eviction(0, Policy::NoEviction),
-    }
-}
-
-fn load(dump: &Path, flags: &Flags, settings: &Settings) -> Result<()> {
-    let data_dir = &settings.config.node.data_dir;
+fn install(store: &Store, found: &Found, data_dir: &Path) -> Result<()> {
+    let rename = |from: &Path, to: &Path| {
+        durable_rename(&RealFs, from, to).with_context(|| format!("cannot rename {}", from.display()))
+    };
     let staging = data_dir.with_extension("loading");
-    warn(format_args!(
-        "loading {}; clients can connect afterwards",
-        dump.display()
-    ));
-    let libraries = whole::check(dump)?;
     if staging.exists() {
         fs::remove_dir_all(&staging).with_context(|| format!("cannot remove {}", staging.display()))?;
     }
-    with_private_node(settings, &staging, &|node| {
-        node.import(dump)?;
-        if libraries > 0 {
-            let loaded = node.call(request!["FUNCTION", "LIST"])?;
-            let is_complete = matches!(loaded, Reply::List(loaded) if loaded.len() == libraries);
-            ensure!(is_complete, "a function library was skipped");
-        }
-        // Only now, so that the limit cannot fail the import.
-        node.apply(flags, &staging)
-    })?;
-    durable_rename(&RealFs, &staging, data_dir)
-        .with_context(|| format!("cannot rename {}", staging.display()))
-}
-
-/// A connection to the private node.
-struct PrivateNode {
-    runtime: Runtime,
-    caller: Caller,
-    address: SocketAddr,
-    password: String,
-}
-
-fn with_private_node(
-    settings: &Settings,
-    data_dir: &Path,
-    work: &(dyn Fn(&mut PrivateNode) -> Result<()> + Sync),
-) -> Result<()> {
-    let mut secret = [0; 24];
-    getrandom::fill(&mut secret).context("cannot get random bytes")?;
-    let password = BASE64_STANDARD.encode(secret);
-    let mut settings = settings.clone();
-    settings.config.node.data_dir = data_dir.into();
-    settings.config.users = Some(vec![User {
-        name: DEFAULT_USER.into(),
-        password: PasswordHash::of(password.as_bytes()),
-        keys: vec!["*".into()],
-        commands: Rule::parse("+all").into_iter().collect(),
-    }]);
-    settings.extensions.user_limits.clear();
-    server::run_private(&settings, &|address| {
-        work(&mut PrivateNode::connect(address, password.clone())?)
-    })
-}
-
-impl PrivateNode {
-    /// Waits until the node has the latest feature level, below which an import would skip some types.
-    fn connect(address: SocketAddr, password: String) -> Result<PrivateNode> {
-        let (runtime, login) = (runtime()?, Some(request!["AUTH", password.clone()]));
-        let connecting = Caller::connect(vec![address.to_string()], None, login, 0, REQUEST_LIMIT, false);
-        let mut node = PrivateNode {
-            caller: runtime.block_on(connecting)?,
-            runtime,
-            address,
-            password,
-        };
-        node.call(request!["DBSIZE"])?;
-        let (start, level) = (Instant::now(), format!("feature level: {}", FeatureLevel::LATEST));
-        loop {
-            let lines = node.call(request!["STATUS"])?.into_strings()?;
-            if lines.iter().any(|line| line.starts_with(level.as_bytes())) {
-                return Ok(node);
-            }
-            ensure!(
-                start.elapsed() < REQUEST_LIMIT,
-                "the node has not reached {level}"
-            );
-            thread::sleep(POLL_INTERVAL);
-        }
+    let header = seed_header(Index(store.applied()));
+    let _ = write_snapshot(&seed(&staging)?, &header, &store.view(), || true)?;
+    found.record_load(&staging, store)?;
+    if is_used(data_dir) {
+        let mut names = (1..u32::MAX).map(|number| data_dir.with_extension(format!("replaced-{number}")));
+        let old = names
+            .find(|name| !name.exists())
+            .context("too many replaced directories")?;
+        ensure!(
+            !is_in_use(data_dir),
+            "another server is using {}",
+            data_dir.display()
+        );
+        rename(data_dir, &old)?;
+        warn(format_args!(
+            "Redis's files have changed, and replace raftline's data; delete {} once you no longer need that",
+            old.display()
+        ));
     }
-
-    fn call(&mut self, request: Request) -> Result<Reply> {
-        loop {
-            let reply = self.runtime.block_on(self.caller.call(&request))?;
-            if reply.code() != Some(b"LOADING") {
-                return reply.into_result();
-            }
-        }
-    }
-
-    /// Runs `raftline import` as a process, which is how it takes a password.
-    fn import(&self, dump: &Path) -> Result<()> {
-        let mut command = Command::new(env::current_exe()?);
-        for (name, _) in env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"RAFTLINE_"))
-        {
-            command.env_remove(name);
-        }
-        command.arg0("raftline").env("RAFTLINE_PASSWORD", &self.password);
-        command.args([
-            "import",
-            "--format",
-            "rdb",
-            "--addr",
-            &self.address.to_string(),
-            "--",
-        ]);
-        match command.arg(dump).status().context("cannot run raftline import")? {
-            status if status.success() => Ok(()),
-            status => bail!("raftline import ended with {status}"),
-        }
-    }
-
-    /// Sets the limit and the policy in one write, so that an old policy never evicts down to a new limit.
-    fn apply(&mut self, flags: &Flags, data_dir: &Path) -> Result<()> {
-        let settings = eviction(flags.max_memory_bytes, flags.effective_policy());
-        let record = |text: &str| -> io::Result<()> {
-            let mut file = File::create(data_dir.join(APPLIED_NAME))?;
-            file.write_all(text.as_bytes())?;
-            file.sync_all()?;
-            RealFs.sync_dir(data_dir)
-        };
-        let context = || format!("cannot write {APPLIED_NAME} in {}", data_dir.display());
-        record("").with_context(context)?;
-        let mut request = request!["CONFIG", "SET"];
-        request.extend(settings.split_whitespace().map(|word| word.to_owned().into()));
-        self.call(request)?;
-        record(&settings).with_context(context)
-    }
+    rename(&staging, data_dir)
 }

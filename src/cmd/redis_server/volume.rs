@@ -1,99 +1,72 @@
-//! What Redis has left in its directory.
+//! Finds the files that Redis would load, and those that it would ignore.
 
-use std::fs::{self, File};
-use std::io::{self, BufReader, ErrorKind, Read};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::{fmt, fs};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 
-use crate::kv::rdb::{FileEvent, read_file};
-use crate::kv::{Code, Error};
+use crate::config::Persistence;
+use crate::server::redis_files::append_only_files;
 
-const DUMP: &str = "dump.rdb";
-
-/// Redis's data files, under their default names.
-pub(in crate::cmd) struct RedisFiles {
-    dump: Option<PathBuf>,
-    /// The append-only file with data that was written last, and when.
-    log: Option<(SystemTime, PathBuf)>,
+/// The files to load, in order: a dump, or append-only files.
+pub(super) struct Source {
+    pub files: Vec<PathBuf>,
+    pub is_append_only: bool,
 }
 
-impl RedisFiles {
-    pub(in crate::cmd) fn find(dir: &Path) -> Result<RedisFiles> {
-        let mut logs = list(&dir.join("appendonlydir"))?;
-        // Redis 8 rewrites the manifest after its last save.
-        logs.retain(|path| path.extension().is_none_or(|extension| extension != "manifest"));
-        let files = list(dir)?;
-        logs.extend(
-            files
-                .iter()
-                .filter(|path| path.ends_with("appendonly.aof"))
-                .cloned(),
-        );
-        let mut log = None;
-        for path in logs {
-            let metadata = path.metadata().with_context(|| path.display().to_string())?;
-            if metadata.len() > 0 {
-                log = log.max(Some((metadata.modified()?, path)));
-            }
-        }
-        let dump = files.into_iter().find(|path| path.ends_with(DUMP));
-        Ok(RedisFiles { dump, log })
-    }
-
-    /// One of the files, if there are any.
-    pub(in crate::cmd) fn any(&self) -> Option<&Path> {
-        let log = self.log.as_ref().map(|(_, path)| path.as_path());
-        self.dump.as_deref().or(log)
-    }
-
-    /// The RDB file that has all of Redis's data, or `None` if Redis left none.
-    ///
-    /// A file is complete only if its save *began* after the last append, because Redis continues to write during a
-    /// background save. The file records that time in whole seconds, so an append in the same second counts as later.
-    pub(in crate::cmd) fn complete_dump(&self) -> Result<Option<&Path>> {
-        let Some((appended, log)) = &self.log else {
-            return Ok(self.dump.as_deref());
+impl Source {
+    /// With `appendonly` but no such files, Redis would start empty and later overwrite the dump. This takes the dump.
+    pub(super) fn find(persistence: &Persistence) -> Result<Option<Source>> {
+        let mut files = match persistence.appendonly {
+            true => append_only_files(persistence)?,
+            false => Vec::new(),
         };
-        let saved = self.dump.as_deref().map(save_time).transpose()?.flatten();
-        if saved.is_some_and(|saved| *appended < saved) {
-            return Ok(self.dump.as_deref());
+        let (is_append_only, dump) = (!files.is_empty(), persistence.dir.join(&persistence.dbfilename));
+        if !is_append_only && dump.try_exists().with_context(|| dump.display().to_string())? {
+            files.push(dump);
         }
-        bail!(
-            "{} may have writes that are in no {DUMP}, and raftline cannot read append-only files. To import them, \
-             start Redis on this directory with --appendonly yes and without writers, run `redis-cli SAVE`, and stop \
-             it. If the append-only files are obsolete, move them away",
-            log.display()
-        )
+        Ok((!files.is_empty()).then_some(Source {
+            files,
+            is_append_only,
+        }))
     }
 }
 
-fn list(dir: &Path) -> Result<Vec<PathBuf>> {
-    let paths: io::Result<Vec<PathBuf>> = match fs::read_dir(dir) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
-        entries => entries.and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect()),
-    };
-    paths.with_context(|| format!("cannot list {}", dir.display()))
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let names = Vec::from_iter(self.files.iter().map(|path| path.to_string_lossy()));
+        f.write_str(&names.join(", "))
+    }
 }
 
-/// When the save of an RDB file began, if its header says so.
-fn save_time(path: &Path) -> Result<Option<SystemTime>> {
-    let file = File::open(path).with_context(|| format!("cannot read {}", path.display()))?;
-    let (mut input, mut seconds) = (BufReader::new(file), None);
-    let stop = || Error::new(Code::Err, "stopped");
-    // The reader is stopped after the header, so its result is always an error.
-    let _ = read_file(
-        &mut |buffer| input.read_exact(buffer).map_err(|_| stop()),
-        &mut |event| match event {
-            FileEvent::Property(name, value) => {
-                if name == b"ctime" {
-                    seconds = String::from_utf8_lossy(value).parse::<u64>().ok();
-                }
-                Ok(())
-            }
-            _ => Err(stop()),
-        },
-    );
-    Ok(seconds.and_then(|seconds| SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(seconds))))
+/// An append-only file with the configured name that is not empty, whether or not a manifest lists it.
+pub(super) fn any_append_only(persistence: &Persistence) -> Option<PathBuf> {
+    let name = &persistence.appendfilename;
+    let parts = list(&persistence.dir.join(&persistence.appenddirname));
+    let is_own = |path: &PathBuf| {
+        path.file_name()
+            .is_some_and(|own| own.to_string_lossy().starts_with(name))
+    };
+    parts
+        .filter(is_own)
+        .chain([persistence.dir.join(name)])
+        .find(|path| has_content(path))
+}
+
+/// A file in this directory or one below it that looks like Redis's, whatever its flags were.
+pub(in crate::cmd) fn any_redis_file(dir: &Path) -> Option<PathBuf> {
+    let mut paths = list(dir).chain(list(dir).flat_map(|child| list(&child)));
+    paths.find(|path| path.extension().is_some_and(|end| end == "rdb" || end == "aof") && has_content(path))
+}
+
+fn has_content(path: &Path) -> bool {
+    path.metadata().is_ok_and(|metadata| metadata.len() > 0)
+}
+
+fn list(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    fs::read_dir(dir)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path())
 }

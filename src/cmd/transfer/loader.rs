@@ -27,7 +27,7 @@ use crate::kv::{FeatureLevel, SizeLimits, ValueType};
 /// Small enough not to delay other clients' writes noticeably.
 const BATCH_BYTES: usize = 128 << 10;
 /// The latest expiry that a command accepts, in 146 million years. Redis and relative TTLs can exceed it.
-const EXPIRY_MAX_MS: u64 = i64::MAX as u64 / 2;
+pub(super) const EXPIRY_MAX_MS: u64 = i64::MAX as u64 / 2;
 
 pub(super) const EXISTS: &str = "already present; see --overwrite";
 pub(super) const EXPIRED: &str = "expired";

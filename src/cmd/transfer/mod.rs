@@ -46,4 +46,5 @@ pub(super) mod tally;
 #[cfg(test)]
 mod tests;
 mod users;
-pub(super) mod whole;
+
+pub(super) use follow::rewrite::{Expiries, rewrite};

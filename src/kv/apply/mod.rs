@@ -9,6 +9,7 @@ mod describe;
 pub(super) mod encoding;
 pub(super) mod entry;
 pub(super) mod impact;
+pub(super) mod load;
 pub(super) mod mutation;
 pub(super) mod pace;
 pub(super) mod read;

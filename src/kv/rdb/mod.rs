@@ -33,7 +33,7 @@ use crate::kv::{Budget, Code, Error, Item, Store};
 pub(super) use dump::dump;
 pub(crate) use primitives::{put_length, put_string};
 pub(crate) use read_file::{FileEvent, file_version, read_file};
-pub(super) use restore::{measure, restore};
+pub(super) use restore::{extend, measure, restore};
 pub(crate) use trailer::{CRC, VALKEY_VERSION, seal};
 pub(crate) use write::{Dialect, Format, put_scored};
 pub(crate) use write_file::{HEADER, write_file};

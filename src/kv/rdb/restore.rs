@@ -42,6 +42,20 @@ pub(in crate::kv) fn restore(payload: &[u8], clock: Clock, budget: &mut Budget) 
     })
 }
 
+/// Adds an item of a file to the value of the items before it. Only each item's length is limited.
+pub(in crate::kv) fn extend(value: &mut Option<Value>, item: Item<'_>, clock: Clock) -> Result<(), Error> {
+    item.pay(&mut Budget::unlimited())?;
+    if value.is_none() {
+        *value = Collection::empty(item.kind()).map(Value::Collection);
+    }
+    match (&mut *value, item) {
+        (None, Item::String(string)) => *value = Some(Value::String(Box::<[u8]>::from(string).into())),
+        (Some(Value::Collection(collection)), item) => add(collection, &item, clock)?,
+        _ => return Err(bad("the value has several types")),
+    }
+    Ok(())
+}
+
 fn read_payload(
     payload: &[u8],
     budget: &mut Budget,

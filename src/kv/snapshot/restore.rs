@@ -25,6 +25,7 @@ use crate::kv::state::dedup::session::{SESSIONS_MAX, Session};
 use crate::kv::state::lease::{LEASES_MAX, Lease};
 use crate::kv::state::library::LIBRARY_MAX_BYTES;
 use crate::kv::state::script_cache::SOURCE_MAX_BYTES;
+use crate::kv::state::store::footprint;
 use crate::kv::state::stored_users::USER_MAX_BYTES;
 use crate::kv::state::timed::Ledger;
 use crate::kv::state::unconfirmed::{Pop, PopId, pop_id};
@@ -239,6 +240,13 @@ impl Restore {
         restore.push(chunk).ok()?;
         let store = restore.store;
         Some(store.unix_ms(store.time_ms))
+    }
+
+    /// Roughly the memory of a state's keys, given its first chunk.
+    pub(crate) fn footprint_in_head(chunk: Bytes) -> Option<u64> {
+        let mut restore = Restore::new();
+        restore.push(chunk).ok()?;
+        restore.head.map(|head| footprint(head.count, head.bytes))
     }
 
     /// Verifies and returns the state.

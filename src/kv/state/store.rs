@@ -407,7 +407,7 @@ impl fmt::Debug for Store {
 
 /// Roughly the memory of this many keys, whose names and values have this size.
 #[inline]
-pub(super) fn footprint(keys: u64, bytes: u64) -> u64 {
+pub(in crate::kv) fn footprint(keys: u64, bytes: u64) -> u64 {
     /// A key's share of a leaf, and the part of its name or value that is stored there.
     const KEY_BYTES: u64 = 96;
     const INLINE_BYTES: u64 = 22;

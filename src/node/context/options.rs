@@ -1,6 +1,7 @@
 //! A replica's configuration.
 
 use crate::base::slot::SlotRange;
+use crate::kv::Store;
 use crate::raft::Addresses;
 use crate::transport::JoinSecret;
 
@@ -68,6 +69,8 @@ pub struct Settings {
     pub(crate) slots: Option<SlotRange>,
     /// `shard.await_split`.
     pub(crate) awaits_split: bool,
+    /// The state of the newest snapshot, if the caller has just written it. The node takes it in place of the file.
+    pub(crate) snapshot_state: Option<Box<Store>>,
 }
 
 impl Settings {

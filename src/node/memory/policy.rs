@@ -68,7 +68,7 @@ impl MemoryState {
 }
 
 /// `limits.max_resident_memory`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Limit(u64);
 
 impl Limit {
@@ -79,6 +79,14 @@ impl Limit {
     /// The default for a process that has this much memory.
     pub(crate) fn within(container_bytes: u64) -> Limit {
         Limit(container_bytes / 5 * 4)
+    }
+
+    /// The limit for a setting, where `None` is `"auto"` and 0 is no limit.
+    pub(crate) fn resolve(configured: Option<u64>, container_bytes: Option<u64>) -> Option<Limit> {
+        configured
+            .map(Limit::new)
+            .or(container_bytes.map(Limit::within))
+            .filter(|limit| limit.0 > 0)
     }
 
     /// The smallest container whose default limit raises no alert at this use.
@@ -96,7 +104,7 @@ impl Limit {
     }
 
     /// The use from which a node is in this state.
-    pub(super) fn start_of(self, state: MemoryState) -> u64 {
+    pub(crate) fn start_of(self, state: MemoryState) -> u64 {
         self.at(match state {
             MemoryState::Normal => 0,
             MemoryState::Tight => TIGHT,
@@ -106,7 +114,7 @@ impl Limit {
     }
 
     /// The free memory beside this use. It is negative above the ceiling.
-    pub(super) fn free_beside(self, used_bytes: u64) -> i64 {
+    pub(crate) fn free_beside(self, used_bytes: u64) -> i64 {
         let signed = |bytes| i64::try_from(bytes).unwrap_or(i64::MAX);
         signed(self.at(CEILING)) - signed(used_bytes)
     }

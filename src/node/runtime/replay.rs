@@ -85,7 +85,7 @@ impl<F: Fs> Loaded<F> {
         incarnation: u64,
         membership: Membership,
     ) -> Result<(Loaded<F>, Resume), NodeError> {
-        let mut loaded = open_with(fs, options, incarnation, membership, true)?;
+        let mut loaded = open_with(fs, options, incarnation, membership, true, None)?;
         let mut history = History::new(loaded.store.applied());
         let replayed = Replayed::apply(
             &loaded.storage,
@@ -204,7 +204,7 @@ mod tests {
 
     fn restart(fs: &SimFs) -> (Raft, Store, History) {
         fs.crash(1);
-        let mut loaded = open_with(fs.clone(), &options(), 1, members(1), true).unwrap();
+        let mut loaded = open_with(fs.clone(), &options(), 1, members(1), true, None).unwrap();
         let mut history = History::new(loaded.store.applied());
         let replayed = Replayed::apply(
             &loaded.storage,

@@ -47,7 +47,7 @@ pub async fn run(
 /// The reason why the node had to stop.
 pub async fn run_with(
     mut options: Options,
-    settings: Settings,
+    mut settings: Settings,
     listener: TcpListener,
     mut queue: Queue,
     stop: CancellationToken,
@@ -55,8 +55,9 @@ pub async fn run_with(
 ) -> Result<(), NodeError> {
     let archive = Archive::new(RealFs, &options.storage, options.machine.min_free_space_bytes);
     let (dir, auto_join) = (options.storage.dir.clone(), settings.auto_join);
+    let state = settings.snapshot_state.take();
     let (loaded, history, replayed, joining) = tokio::select! {
-        loaded = load(options.storage, options.membership, auto_join, archive.clone(), &mut queue) => loaded?,
+        loaded = load(options.storage, options.membership, auto_join, archive.clone(), state, &mut queue) => loaded?,
         () = stop.cancelled() => return Ok(()),
     };
     let (mut storage, identity) = (loaded.storage, loaded.identity);
@@ -135,13 +136,14 @@ async fn load(
     membership: Membership,
     auto_join: bool,
     archive: Archive,
+    state: Option<Box<Store>>,
     queue: &mut Queue,
 ) -> Result<(Loaded, History, Replayed, Option<Joining>), NodeError> {
     let incarnation = random_u64()?;
     let memory_limit = Arc::clone(&queue.shared.memory_limit);
     let deletions = queue.shared.deletions.clone();
     let open = move || {
-        let mut loaded = open_with(RealFs, &storage, incarnation, membership.clone(), true)?;
+        let mut loaded = open_with(RealFs, &storage, incarnation, membership.clone(), true, state)?;
         let joining = auto_join.then(|| resume_joining(&storage.dir, membership, &mut loaded));
         let joining = joining.transpose().map_err(storage::OpenError::from)?;
         let mut history = archive.load(&loaded.store);
@@ -152,17 +154,26 @@ async fn load(
         deletions.open(&storage.dir);
         Ok((loaded, history, replayed, joining))
     };
-    let mut opening = tokio::task::spawn_blocking(open);
-    loop {
-        tokio::select! {
-            opened = &mut opening => {
-                let opened = opened.map_err(|error| NodeError::System {
-                    what: "read the data directory",
-                    error: std::io::Error::other(error),
-                })?;
-                return opened;
+    queue.while_loading(open).await?
+}
+
+impl Queue {
+    /// Runs `work` on another thread, and replies `LOADING` meanwhile.
+    pub(crate) async fn while_loading<T: Send + 'static>(
+        &mut self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, NodeError> {
+        let mut working = tokio::task::spawn_blocking(work);
+        loop {
+            tokio::select! {
+                done = &mut working => {
+                    return done.map_err(|error| NodeError::System {
+                        what: "read the data directory",
+                        error: std::io::Error::other(error),
+                    });
+                }
+                Some(submission) = self.recv_tasks() => reply_loading(submission),
             }
-            Some(submission) = queue.recv_tasks() => reply_loading(submission),
         }
     }
 }
@@ -193,16 +204,18 @@ pub fn open<F: Fs>(
     incarnation: u64,
     membership: Membership,
 ) -> Result<Loaded<F>, NodeError> {
-    open_with(fs, options, incarnation, membership, false)
+    open_with(fs, options, incarnation, membership, false, None)
 }
 
 /// Like [`open`]. With `skips_applied`, the applied part of the log is left on the disk for [`Replayed::apply`].
+/// `state` is [`Settings::snapshot_state`].
 pub(super) fn open_with<F: Fs>(
     fs: F,
     options: &storage::Options,
     incarnation: u64,
     mut membership: Membership,
     skips_applied: bool,
+    state: Option<Box<Store>>,
 ) -> Result<Loaded<F>, NodeError> {
     let own = options.node_id;
     // Without a majority of other nodes a resync is impossible, and the corrupt data is the only copy.
@@ -229,7 +242,10 @@ pub(super) fn open_with<F: Fs>(
             recovered.membership = header.membership;
             recovered.membership_index = header.membership_index;
         }
-        store = read_snapshot(snapshot)?;
+        store = match state.filter(|state| state.applied() == header.last.index.0) {
+            Some(state) => *state,
+            None => read_snapshot(snapshot)?,
+        };
         tracing::info!(last = %header.last, keys = store.len(), "snapshot loaded");
     }
     if let Some(cluster_id) = store.cluster_id() {

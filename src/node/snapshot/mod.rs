@@ -18,7 +18,7 @@ mod upload;
 
 pub use policy::{Compaction, Conditions, Summary};
 pub use skip::Skip;
-pub(crate) use skip::{has_skipped, seed_state};
+pub(crate) use skip::{has_skipped, index_at, seed_state};
 pub(super) use stream::Unloaded;
 pub use stream::{Filled, Incoming, Outgoing, SnapshotError, Stored, read_snapshot, write_snapshot};
 pub(super) use upload::Upload;

@@ -15,7 +15,7 @@ use crate::storage::Committed;
 /// Lua's `tostring` and `cjson` preserve.
 const EPOCH_MS: u64 = 1_767_225_600_000;
 const INDEXES_PER_MS: u64 = 200;
-/// Only a skip leads to indexes above this, the clock's index in October 2026.
+/// Only a skip or a load of Redis's files leads to indexes above this, the clock's index in October 2026.
 const CLOCK_INDEX_MIN: u64 = 5_000_000_000_000;
 /// Keeps revisions exact in a double, whatever the clock says.
 const CLOCK_INDEX_MAX: u64 = (1 << 53) - (1 << 48);
@@ -26,7 +26,12 @@ const LEAD_MAX: u64 = 100 * DISTANCE_MIN;
 const RETRY_MS: u64 = 5000;
 
 fn clock_index(store: &Store) -> u64 {
-    let elapsed_ms = store.unix_ms(store.time_ms()).saturating_sub(EPOCH_MS);
+    index_at(store.unix_ms(store.time_ms()))
+}
+
+/// The clock's index at this time.
+pub(crate) fn index_at(unix_ms: u64) -> u64 {
+    let elapsed_ms = unix_ms.saturating_sub(EPOCH_MS);
     elapsed_ms.saturating_mul(INDEXES_PER_MS).min(CLOCK_INDEX_MAX)
 }
 
@@ -42,7 +47,7 @@ pub(crate) fn seed_state(backup: Store, generation: u32) -> Store {
     backup.rebased(index, None)
 }
 
-/// Whether only a restored cluster can have reached this index.
+/// Whether only a restored or loaded cluster can have reached this index.
 pub(crate) fn has_skipped(index: u64) -> bool {
     index >= CLOCK_INDEX_MIN
 }

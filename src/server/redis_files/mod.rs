@@ -8,6 +8,8 @@ mod record;
 mod replace;
 mod saver;
 
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) use manifest::Manifest;
 pub(crate) use manifest::append_only_files;
 pub(crate) use record::{Current, Found, archive_remedy};
 pub(super) use saver::Saver;

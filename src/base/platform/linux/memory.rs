@@ -30,12 +30,22 @@ impl ResidentMemory {
 
     /// One system call, because the event loop measures up to a hundred times a second.
     pub(crate) fn bytes(&mut self) -> io::Result<u64> {
-        // The file starts with the total and the resident size, in pages. Each has at most 20 digits.
+        self.read().map(|(resident, _)| resident)
+    }
+
+    /// Without the pages of files, such as the program, which the kernel can drop.
+    pub(crate) fn anonymous_bytes(&mut self) -> io::Result<u64> {
+        self.read()
+            .map(|(resident, shared)| resident.saturating_sub(shared))
+    }
+
+    fn read(&self) -> io::Result<(u64, u64)> {
+        // The file starts with the total, the resident and the shared size, in pages. Each has at most 20 digits.
         let mut text = [b' '; 64];
         self.statm.read_at(&mut text, 0)?;
-        let resident = str::from_utf8(&text).ok().and_then(|text| text.split(' ').nth(1));
-        let pages: Option<u64> = resident.and_then(|pages| pages.parse().ok());
-        Ok(pages.ok_or(io::ErrorKind::InvalidData)? * rustix::param::page_size() as u64)
+        let mut sizes = str::from_utf8(&text).unwrap_or_default().split(' ').skip(1);
+        let mut next = || Some(sizes.next()?.parse::<u64>().ok()? * rustix::param::page_size() as u64);
+        Ok(next().zip(next()).ok_or(io::ErrorKind::InvalidData)?)
     }
 }
 

@@ -11,7 +11,7 @@ mod failover;
 mod ownership;
 mod queue;
 mod replica;
-mod rewrite;
+pub(super) mod rewrite;
 mod shared;
 mod source;
 mod split;

@@ -1,6 +1,6 @@
-//! Turns a command of the replication stream into commands with the same effect on the cluster.
+//! Turns a command of a replication stream or an append-only file into commands with the same effect on the cluster.
 //!
-//! Expiries become absolute and held. Options that only a replica accepts are removed, and so are
+//! Expiries become absolute. Options that only a replica accepts are removed, and so are
 //! conditions that must have held for the command to be replicated. Pops become trims, because a session caches only
 //! small replies. Any other command passes unchanged, and the cluster rejects it if it lacks it.
 
@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use crate::cmd::remote::{Request, request};
 use crate::cmd::transfer::held::{FAR_MS, hold};
+use crate::cmd::transfer::loader::EXPIRY_MAX_MS;
 use crate::cmd::transfer::rdb_reader;
 use crate::cmd::transfer::record::quoted;
 use crate::cmd::transfer::tally::Tally;
@@ -18,10 +19,30 @@ use crate::kv::rdb::{CRC, VALKEY_VERSION, encoding, opcode};
 /// The number of fields in one command; a script can pass on a few thousand.
 const FIELDS_MAX: usize = 1000;
 
-/// `name` is in upper case, and `now_ms` is the source's time. Redis 6 replicates relative TTLs.
-pub(super) fn rewrite(name: &[u8], arguments: &[Bytes], now_ms: u64) -> Result<Vec<Request>> {
+/// How expiries are converted.
+#[derive(Clone, Copy)]
+pub(in crate::cmd) struct Expiries {
+    /// The source's time. Redis 6 replicates relative TTLs.
+    now_ms: u64,
+    /// Turns a Unix time into the one that the cluster stores.
+    store: fn(u64) -> u64,
+}
+
+impl Expiries {
+    pub(super) fn held(now_ms: u64) -> Expiries {
+        Expiries { now_ms, store: hold }
+    }
+
+    pub(in crate::cmd) fn absolute(now_ms: u64) -> Expiries {
+        let store = |time_ms: u64| time_ms.clamp(1, EXPIRY_MAX_MS);
+        Expiries { now_ms, store }
+    }
+}
+
+/// `name` is in upper case.
+pub(in crate::cmd) fn rewrite(name: &[u8], arguments: &[Bytes], expiries: Expiries) -> Result<Vec<Request>> {
     let with = |start: Request, rest: &[Bytes]| [&start[..], rest].concat();
-    let held = |unit: &[u8], time: &Bytes| held_time(unit, time, now_ms).map(|time| time.to_string());
+    let stored = |unit: &[u8], time: &Bytes| stored_time(unit, time, expiries).map(|time| time.to_string());
     let command = match (name, arguments) {
         // These change no data that the cluster has.
         (b"PING" | b"REPLCONF" | b"PUBLISH" | b"SPUBLISH" | b"SCRIPT" | b"PFCOUNT", _)
@@ -31,34 +52,34 @@ pub(super) fn rewrite(name: &[u8], arguments: &[Bytes], now_ms: u64) -> Result<V
         }
         (b"SET" | b"GETSET", [key, value, options @ ..]) => with(
             request!["SET", key.clone(), value.clone()],
-            &expiry_option(options, now_ms, u64::MAX)?,
+            &expiry_option(options, expiries, u64::MAX)?,
         ),
         (b"SETEX" | b"PSETEX", [key, time, value]) => {
-            request!["SET", key.clone(), value.clone(), "PXAT", held(name, time)?]
+            request!["SET", key.clone(), value.clone(), "PXAT", stored(name, time)?]
         }
         (b"MSETEX", [count, ..]) => {
             let (pairs, options) = split_counted(arguments, 2)?;
             [
                 &request!["MSETEX", count.clone()][..],
                 pairs,
-                &expiry_option(options, now_ms, u64::MAX)?,
+                &expiry_option(options, expiries, u64::MAX)?,
             ]
             .concat()
         }
         (b"EXPIRE" | b"PEXPIRE" | b"EXPIREAT" | b"PEXPIREAT", [key, time, ..]) => {
-            request!["PEXPIREAT", key.clone(), held(name, time)?]
+            request!["PEXPIREAT", key.clone(), stored(name, time)?]
         }
         (b"HPEXPIREAT" | b"HPERSIST" | b"HGETDEL" | b"HSETEX", [key, rest @ ..]) => {
-            return rewrite_fields(name, key.clone(), rest, now_ms);
+            return rewrite_fields(name, key.clone(), rest, expiries);
         }
         (b"RESTORE" | b"RESTORE-ASKING", [key, time, payload, options @ ..]) => {
             let is_absolute = options
                 .iter()
                 .any(|option| option.eq_ignore_ascii_case(b"ABSTTL"));
             let unit: &[u8] = if is_absolute { b"PXAT" } else { b"PX" };
-            let mut commands = restore(key, payload)?;
+            let mut commands = restore(key, payload, expiries)?;
             if number(time)? > 0 {
-                commands.push(request!["PEXPIREAT", key.clone(), held(unit, time)?]);
+                commands.push(request!["PEXPIREAT", key.clone(), stored(unit, time)?]);
             }
             return Ok(commands);
         }
@@ -85,14 +106,16 @@ fn number(text: &Bytes) -> Result<u64> {
 }
 
 /// `unit` is the option or the command that the time belongs to.
-fn held_time(unit: &[u8], time: &Bytes, now_ms: u64) -> Result<u64> {
+fn stored_time(unit: &[u8], time: &Bytes, expiries: Expiries) -> Result<u64> {
     let scale = if unit.starts_with(b"P") { 1 } else { 1000 };
-    let start = if unit.ends_with(b"AT") { 0 } else { now_ms };
-    Ok(hold(number(time)?.saturating_mul(scale).saturating_add(start)))
+    let start = if unit.ends_with(b"AT") { 0 } else { expiries.now_ms };
+    Ok((expiries.store)(
+        number(time)?.saturating_mul(scale).saturating_add(start),
+    ))
 }
 
 /// Of the options of `SET` or a similar command, keeps only the expiry.
-fn expiry_option(options: &[Bytes], now_ms: u64, latest_ms: u64) -> Result<Request> {
+fn expiry_option(options: &[Bytes], expiries: Expiries, latest_ms: u64) -> Result<Request> {
     let (mut options, mut expiry) = (options.iter(), Request::new());
     while let Some(option) = options.next() {
         let option = option.to_ascii_uppercase();
@@ -104,7 +127,9 @@ fn expiry_option(options: &[Bytes], now_ms: u64, latest_ms: u64) -> Result<Reque
             b"EX" | b"PX" | b"EXAT" | b"PXAT" => {
                 expiry = request![
                     "PXAT",
-                    held_time(&option, value()?, now_ms)?.min(latest_ms).to_string()
+                    stored_time(&option, value()?, expiries)?
+                        .min(latest_ms)
+                        .to_string()
                 ];
             }
             _ => bail!("unknown option {}", quoted(&option)),
@@ -122,7 +147,7 @@ fn split_counted(arguments: &[Bytes], width: u64) -> Result<(&[Bytes], &[Bytes])
 }
 
 /// Redis 8 accepts options on both sides of `FIELDS n …`.
-fn rewrite_fields(name: &[u8], key: Bytes, arguments: &[Bytes], now_ms: u64) -> Result<Vec<Request>> {
+fn rewrite_fields(name: &[u8], key: Bytes, arguments: &[Bytes], expiries: Expiries) -> Result<Vec<Request>> {
     let at = arguments
         .iter()
         .position(|argument| argument.eq_ignore_ascii_case(b"FIELDS"));
@@ -141,7 +166,7 @@ fn rewrite_fields(name: &[u8], key: Bytes, arguments: &[Bytes], now_ms: u64) -> 
             vec![
                 [
                     start,
-                    expiry_option(&options, now_ms, FAR_MS)?,
+                    expiry_option(&options, expiries, FAR_MS)?,
                     count,
                     fields.to_vec(),
                 ]
@@ -152,7 +177,7 @@ fn rewrite_fields(name: &[u8], key: Bytes, arguments: &[Bytes], now_ms: u64) -> 
         (b"HPERSIST", []) => for_fields(&request!["HPERSIST", key], fields),
         // Valkey also lists the fields for which the condition did not hold.
         (b"HPEXPIREAT", [time, condition @ ..]) => {
-            let time = hold(number(time)?).min(FAR_MS).to_string();
+            let time = (expiries.store)(number(time)?).min(FAR_MS).to_string();
             for_fields(
                 &[request!["HPEXPIREAT", key, time], condition.to_vec()].concat(),
                 fields,
@@ -202,7 +227,7 @@ fn without_replica_options(mut arguments: &[Bytes]) -> Request {
 }
 
 /// A hash with field TTLs is unpacked, as a file with one key, so that these can be held.
-fn restore(key: &Bytes, payload: &Bytes) -> Result<Vec<Request>> {
+fn restore(key: &Bytes, payload: &Bytes, expiries: Expiries) -> Result<Vec<Request>> {
     let with_expiries = [
         encoding::VALKEY_HASH_EXPIRIES,
         encoding::HASH_EXPIRIES,
@@ -232,7 +257,7 @@ fn restore(key: &Bytes, payload: &Bytes) -> Result<Vec<Request>> {
     rdb_reader::read(file.as_slice(), &mut tally, |record| {
         commands.push([request!["HSET", key.clone()], record.items].concat());
         for (field, time) in record.field_expiries {
-            let time = hold(time).min(FAR_MS).to_string();
+            let time = (expiries.store)(time).min(FAR_MS).to_string();
             commands.extend(for_fields(&request!["HPEXPIREAT", key.clone(), time], &[field]));
         }
         Ok(())
@@ -248,7 +273,11 @@ mod tests {
     /// Runs at the time 1000. In the result, `@N` stands for the held time N.
     fn rewritten(line: &str) -> Result<String> {
         let mut arguments = line.split(' ').map(|argument| Bytes::from(argument.to_owned()));
-        let commands = rewrite(&arguments.next().unwrap(), &arguments.collect::<Vec<_>>(), 1000)?;
+        let commands = rewrite(
+            &arguments.next().unwrap(),
+            &arguments.collect::<Vec<_>>(),
+            Expiries::held(1000),
+        )?;
         let show = |argument: &Bytes| match number(argument) {
             Ok(time) if time >= hold(0) => format!("@{}", time - hold(0)),
             _ => String::from_utf8_lossy(argument).into_owned(),

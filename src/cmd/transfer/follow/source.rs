@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use bytes::{Bytes, BytesMut};
 
-use super::rewrite::rewrite;
+use super::rewrite::{Expiries, rewrite};
 use super::shared::Feed;
 use super::writer::describe;
 use super::writers::Writers;
@@ -115,7 +115,8 @@ impl Source {
                     self.database = String::from_utf8_lossy(number).parse().with_context(context)?;
                 }
                 (name, _) => {
-                    let mut rewritten = rewrite(name, arguments, time_ms).with_context(context)?;
+                    let mut rewritten =
+                        rewrite(name, arguments, Expiries::held(time_ms)).with_context(context)?;
                     if self.omits_entries_read {
                         rewritten.extend(forget_entries_read(name, arguments));
                     }

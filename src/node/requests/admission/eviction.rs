@@ -22,6 +22,11 @@ const WAITING_ONE_IN: u64 = 64;
 /// More than the time between two reports.
 const RECOVERY_MS: u64 = 1500;
 
+/// The size beyond which a cache with this `max_memory` evicts.
+pub fn eviction_target(max_bytes: u64) -> u64 {
+    max_bytes - max_bytes / MARGIN_ONE_IN
+}
+
 /// The last eviction that this leader knows of.
 #[derive(Debug, Default)]
 pub struct Eviction {
@@ -54,7 +59,7 @@ impl Eviction {
             self.recovery_end = cx.now.ticks.after(RECOVERY_MS);
         }
         let max_bytes = cx.max_memory_bytes();
-        let targets = (max_bytes - max_bytes / MARGIN_ONE_IN, cx.cache_target_bytes());
+        let targets = (eviction_target(max_bytes), cx.cache_target_bytes());
         self.is_squeezed = excess(cx, 0, reserved, targets) != Excess::default()
             && cx.store.cache_bytes() < cx.store.bytes() / MARGIN_ONE_IN;
         let growth = next.and_then(|next| {

@@ -35,6 +35,7 @@ use crate::wire::member::WriteDelay;
 use disk::check_space;
 pub use disk::disk_error;
 use eviction::Eviction;
+pub use eviction::eviction_target;
 pub use load::{capacity_error, overload_error};
 pub use memory::awaits_memory;
 use memory::{ReservedMemory, builds_result, limited_cost, with_limits};

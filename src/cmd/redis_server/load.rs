@@ -1,0 +1,169 @@
+//! Reads Redis's files into a state, within the memory of the container.
+
+use std::fs::File;
+use std::io::{self, BufReader, Read};
+use std::path::Path;
+
+use anyhow::{Context, Result, ensure};
+use indicatif::HumanBytes;
+
+use super::replay::Replay;
+use super::volume::Source;
+use crate::base::platform::{ResidentMemory, available_memory_bytes, unix_time};
+use crate::cmd::warn;
+use crate::config::{Persistence, Settings};
+use crate::kv::{FeatureLevel, Loader, Policy, Store};
+use crate::node::{Limit, MemoryState, eviction_target, index_at};
+
+/// Also the input between two measurements of the memory.
+const BUFFER_BYTES: usize = 32 << 10;
+
+/// Returns the first state of a new cluster. Its revisions follow the clock, as after a restore, so that they exceed
+/// those of a data directory that it replaces.
+pub(super) fn read(source: &Source, persistence: &Persistence, settings: &Settings) -> Result<Store> {
+    let pin = settings.extensions.max_feature_level.map(FeatureLevel);
+    let level = pin.map_or(FeatureLevel::LATEST, |pin| pin.min(FeatureLevel::LATEST));
+    ensure!(
+        level >= FeatureLevel::V5,
+        "loading {source} needs a cluster.max_feature_level of at least 5"
+    );
+    let now_ms = unix_time().as_millis() as u64;
+    let mut replay = Replay::new(Loader::new(level, index_at(now_ms).max(1), now_ms));
+    let mut meter = Meter::new(source, settings);
+    warn(format_args!(
+        "loading {source} ({})",
+        HumanBytes(meter.total_bytes)
+    ));
+    let mut load = |path: &Path, is_last: bool| {
+        let file = File::open(path)?;
+        let size_bytes = file.metadata()?.len();
+        let input = BufReader::with_capacity(BUFFER_BYTES, Metered(file, &mut meter));
+        if !source.is_append_only {
+            return replay.dump(input);
+        }
+        if let Some(offset) = replay.append_only(input)? {
+            ensure!(
+                is_last,
+                "it is truncated after byte {offset}, and is not the last file"
+            );
+            ensure!(
+                persistence.aof_load_truncated,
+                "it is truncated after byte {offset}; to do without the rest, set aof-load-truncated to yes"
+            );
+            let (path, rest) = (path.display(), size_bytes.saturating_sub(offset));
+            warn(format_args!(
+                "{path} is truncated; ignoring its last {rest} bytes, as Redis does"
+            ));
+        }
+        Ok(())
+    };
+    for (path, number) in source.files.iter().zip(1..) {
+        load(path, number == source.files.len())
+            .with_context(|| format!("cannot load {}", path.display()))?;
+    }
+    for what in &replay.omitted {
+        warn(format_args!("skipped {what}"));
+    }
+    let mut cluster_id = [0; 16];
+    getrandom::fill(&mut cluster_id).context("cannot get random bytes")?;
+    Ok(replay.loader.finish(cluster_id))
+}
+
+/// Warns if a node with this state, `maxmemory` and policy will evict keys or reject writes.
+pub(super) fn warn_of_limits(store: &Store, max_memory_bytes: u64, policy: Policy, settings: &Settings) {
+    let configured = Some(max_memory_bytes).filter(|bytes| *bytes > 0);
+    let max_bytes = configured
+        .or(settings.config.limits.max_memory)
+        .unwrap_or(u64::MAX);
+    let (allowed_bytes, state, effect) = match policy {
+        Policy::NoEviction => (max_bytes, MemoryState::Full, "reject writes that add data"),
+        _ => (
+            eviction_target(max_bytes),
+            MemoryState::Tight,
+            "evict keys as maxmemory-policy allows",
+        ),
+    };
+    let used_bytes = store.bytes();
+    if used_bytes > allowed_bytes {
+        warn(format_args!(
+            "the node will {effect}: the data takes {}, and maxmemory is {}",
+            HumanBytes(used_bytes),
+            HumanBytes(max_bytes)
+        ));
+    }
+    if let Some(limit) = Limit::resolve(settings.extensions.max_resident_memory, available_memory_bytes())
+        && let Ok(resident_bytes) = ResidentMemory::open().and_then(|mut memory| memory.bytes())
+        && resident_bytes >= limit.start_of(state)
+    {
+        warn(format_args!(
+            "the node may {effect}: it takes {}, and limits.max_resident_memory is {limit}; give it a container of {}",
+            HumanBytes(resident_bytes),
+            HumanBytes(Limit::container_for(resident_bytes))
+        ));
+    }
+}
+
+/// Ends a load before the kernel does.
+struct Meter {
+    /// `None` if there is no limit, or no way to measure.
+    memory: Option<(ResidentMemory, Limit)>,
+    /// The anonymous memory before the load.
+    base_bytes: u64,
+    read_bytes: u64,
+    total_bytes: u64,
+}
+
+impl Meter {
+    fn new(source: &Source, settings: &Settings) -> Meter {
+        // A higher limit than the container's allows for swap. Beyond a lower one, the node merely starts full.
+        let available = available_memory_bytes();
+        let limit = Limit::resolve(settings.extensions.max_resident_memory, available);
+        let limit = limit
+            .zip(available)
+            .map(|(limit, bytes)| limit.max(Limit::within(bytes)));
+        let mut resident = ResidentMemory::open().ok();
+        let sizes = source
+            .files
+            .iter()
+            .filter_map(|path| Some(path.metadata().ok()?.len()));
+        Meter {
+            base_bytes: resident
+                .as_mut()
+                .and_then(|memory| memory.anonymous_bytes().ok())
+                .unwrap_or(0),
+            memory: resident.zip(limit),
+            read_bytes: 0,
+            total_bytes: sizes.sum(),
+        }
+    }
+
+    fn check(&mut self) -> io::Result<()> {
+        let Some((resident, limit)) = &mut self.memory else {
+            return Ok(());
+        };
+        let used_bytes = resident.anonymous_bytes()?;
+        if limit.free_beside(used_bytes) >= 0 {
+            return Ok(());
+        }
+        let part = self.read_bytes.max(1) as f64 / self.total_bytes.max(1) as f64;
+        let needed_bytes =
+            self.base_bytes + (used_bytes.saturating_sub(self.base_bytes) as f64 / part) as u64;
+        Err(io::Error::other(format!(
+            "the data does not fit into memory: the node takes {} after {:.0}% of it; give it a container of about {}",
+            HumanBytes(used_bytes),
+            100.0 * part,
+            HumanBytes(Limit::container_for(needed_bytes))
+        )))
+    }
+}
+
+struct Metered<'a>(File, &'a mut Meter);
+
+impl Read for Metered<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let Metered(file, meter) = self;
+        meter.check()?;
+        file.read(buffer)
+            .inspect(|bytes| meter.read_bytes += *bytes as u64)
+    }
+}
