@@ -224,6 +224,8 @@ impl Queue {
                 Step::Move((rng.below(2) as usize, end), (0, End::Back), 1)
             }
             (Kind::Lists, 0..4) => Step::Move((0, end), (1, End::Back), 1),
+            // It shares only the destination with a move.
+            (Kind::Lists, 4) => Step::Pop(&[1], end, count),
             (_, 4 | 5) => Step::Pop(&[1, 0], end, count),
             _ => Step::Pop(&[0], end, count),
         }
