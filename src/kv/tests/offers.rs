@@ -101,6 +101,24 @@ fn keys_are_served_as_they_became_ready_and_their_waiters_by_rank() {
 }
 
 #[test]
+fn a_waiter_is_served_when_a_stored_result_replaces_another_type() {
+    let store = &mut served(&["BZPOPMAX a 0"], "RPUSH a 3; ZADD b 1 x");
+    write(store, "ZUNIONSTORE a 1 b");
+    assert_eq!(settle(store, 0), "a x 1");
+}
+
+#[test]
+fn a_reader_of_several_streams_keeps_its_rank_when_another_is_served() {
+    let store = &mut store_with(&format!("{GROUP}; XGROUP CREATE t g 0 MKSTREAM"));
+    let readers =
+        ["t >", "s t > >", "s >"].map(|keys| format!("XREADGROUP GROUP g c BLOCK 0 STREAMS {keys}"));
+    block(store, &readers.each_ref().map(String::as_str));
+    write(store, "XADD t 1-1 job a");
+    write(store, "XADD s 1-1 job b");
+    assert_eq!(settle_all(store, 3), ["t 1-1 job a", "s 1-1 job b", ""]);
+}
+
+#[test]
 fn waiting_consumers_join_the_group_that_replaces_theirs() {
     for line in [
         "XGROUP DESTROY s g; XGROUP CREATE s g 0",

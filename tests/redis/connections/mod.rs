@@ -8,7 +8,6 @@ mod clients;
 mod scenario;
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use raftline::kv::FeatureLevel;
@@ -40,7 +39,8 @@ fn several_connections_get_the_replies_of_redis() {
 #[test]
 #[ignore = "slow"]
 fn two_thousand_further_scenarios_show_no_difference() {
-    assert_no_difference(300..2300);
+    // In these two, Redis does not serve the client that has waited longest. See docs/reference/differences.md.
+    assert_no_difference((300..2302).filter(|seed| ![1114, 1987].contains(seed)));
 }
 
 /// Tests the comparison itself. At level 5, an element stays in its key until the waiter's node has accepted it.
@@ -66,7 +66,7 @@ fn the_differences_of_level_5_are_found() {
     panic!("found no difference in {missing:?}");
 }
 
-fn assert_no_difference(seeds: Range<u64>) {
+fn assert_no_difference(seeds: impl Iterator<Item = u64>) {
     let level = FeatureLevel(number("LEVEL", FeatureLevel::LATEST.0.into()) as u32);
     let Some(systems) = Systems::start(level) else {
         return;
