@@ -1,6 +1,6 @@
 //! Tells a slow disk, which requests wait for, from a failure, which they do not.
 //!
-//! A node waits while it has a leader, and its own disk or the leader's log is slow. A leader without a quorum steps
+//! A node waits while it hears a leader, and its own disk or the leader's log is slow. A leader without a quorum steps
 //! down, so a node that is cut off does not wait.
 
 use super::Space;
@@ -23,7 +23,11 @@ pub fn has_slow_log(cx: &Context, space: &Space) -> bool {
 /// Decides whether this node's requests wait for disks.
 pub fn review_disks(cx: &mut Context, space: &Space) {
     let is_delayed = |leader| has_slow_log(cx, space) || reports_slow_log(cx, leader);
-    cx.set_waits_for_disk(cx.raft.leader().is_some_and(is_delayed));
+    // A learner, or a follower with a stalled disk, starts no election, so it keeps a leader that is silent.
+    let is_recent = |at| cx.now.ticks.since(at) < 2 * cx.raft.election_timeout_ms();
+    cx.set_waits_for_disk(
+        cx.raft.leader().is_some_and(is_delayed) && cx.raft.last_contact().is_some_and(is_recent),
+    );
 }
 
 fn reports_slow_log(cx: &Context, id: NodeId) -> bool {

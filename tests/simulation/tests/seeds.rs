@@ -122,7 +122,8 @@ fn automatic_joining_never_forms_two_clusters() {
 }
 
 /// Runs, as (seed, nodes), that once found a bug. The simulator has changed since, so they may no longer reach it.
-const KEPT: [(u64, u64); 56] = [
+const KEPT: [(u64, u64); 57] = [
+    (10_698, 3),
     (200_805, 3),
     (3254, 7),
     (200_139, 3),

@@ -107,6 +107,18 @@ fn a_partition_a_full_disk_and_an_explicit_timeout_end_the_wait() {
 }
 
 #[test]
+fn a_follower_that_is_cut_off_after_its_disk_has_stalled_stops_waiting() {
+    let mut world = patient(3);
+    world.paused_disks = vec![1, 2, 3];
+    let mut write = world.write(2, set("k", "v"));
+    world.pass(5000);
+    assert_eq!(answer(&mut write), None);
+    world.cut = vec![2];
+    world.pass(5300);
+    assert_eq!(code(answer(&mut write)), Some(Code::UnknownResult));
+}
+
+#[test]
 fn reads_continue_when_expiry_has_filled_the_disks() {
     // The leader's last segment can be the first to fill up.
     for full in [vec![1], vec![1, 2, 3]] {
