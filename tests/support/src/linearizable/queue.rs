@@ -286,6 +286,10 @@ impl Queue {
         if taking.offer.is_some() && later.any(|(step, elements)| state.can_undo(step, elements)) {
             return None;
         }
+        // Offers are undone in reverse order, so these moves have had their turn, even if this brings an element back.
+        for earlier in &mut state.takings[..at] {
+            earlier.passed_by.retain(|kept| !taking.passed_by.contains(kept));
+        }
         state.has_ttl[taking.source] |= taking.had_ttl && state.keys[taking.source].is_empty();
         for element in taking.elements.into_iter().rev() {
             let end = match taking.step {
