@@ -256,6 +256,8 @@ impl World {
             .newest_leader()
             .filter(|_| self.setup.max_pending >= BURST_PENDING)
         {
+            // A random slow entry can take a whole request timeout.
+            self.node(leader).entry_cost = Some((0, MS));
             self.start_slow_scripts(leader, 1, self.setup.request_timeout_ms * MS / 10);
             self.run_until(self.now + MS);
             let burst: [_; BURST] = std::array::from_fn(|n| {
