@@ -19,8 +19,8 @@ pub(in crate::kv) struct Journal {
     pub(in crate::kv) has_new_groups: bool,
     /// See [`Store::written_bytes`](crate::kv::Store::written_bytes).
     pub(in crate::kv) written_bytes: u64,
-    /// The number of changes before the current entry.
-    pub(in crate::kv) earlier_changes: u64,
+    /// The number of changes that were passed to the feed history.
+    pub(in crate::kv) recorded_changes: u64,
     /// The number of keys that have expired.
     pub(in crate::kv) expired: u64,
     /// The number of keys that were evicted from the cache databases.
@@ -35,7 +35,6 @@ impl Journal {
     pub(in crate::kv) fn begin_entry(&mut self, events: EventFilter) {
         self.retired.clear();
         self.has_new_groups = false;
-        self.earlier_changes += self.changes.list.len() as u64;
         self.changes.forget();
         self.outbox.reset(events);
     }

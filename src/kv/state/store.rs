@@ -145,7 +145,7 @@ impl Store {
     pub(crate) fn data_version(&self) -> DataVersion {
         DataVersion {
             digest: self.data_digest(),
-            changes: self.journal.earlier_changes + self.changes().len() as u64,
+            changes: self.journal.recorded_changes,
         }
     }
 

@@ -82,6 +82,7 @@ impl Record {
             if versions.len() > 1 || files.as_ref().is_ok_and(Vec::is_empty) {
                 let hash = hash(&files);
                 let known = versions.iter().rfind(|version| version.hash == hash).copied();
+                record.is_final &= known.is_some();
                 *versions = Vec::from_iter(known.or(hash.is_none().then(|| unread(None))));
             }
         }

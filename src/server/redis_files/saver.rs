@@ -81,6 +81,7 @@ impl Saver {
             .unwrap_or_default();
         self.service.saves.resume(digest);
         tokio::spawn(async move {
+            self.service.until_loaded().await;
             while self.catch_up().await.is_err() {
                 sleep(RULE_INTERVAL).await;
             }

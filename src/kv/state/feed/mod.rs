@@ -46,6 +46,11 @@ impl Store {
             true => history.jump(self.applied),
             false => history.extend(self.applied, &self.journal.changes),
         }
+        let changes = self
+            .changes()
+            .iter()
+            .filter(|change| !matches!(change, Change::Database(_)));
+        self.journal.recorded_changes += changes.count() as u64;
         self.journal.changes.forget();
     }
 }
