@@ -1,11 +1,14 @@
 //! Under the name `redis-server`, saves and clean stops leave files on which real servers start.
 
+mod turns;
 mod volume;
 
 use std::fs;
 
 use support::client::Reply;
 use support::datasets::{self, Product, assert_same, fill};
+use support::disk::PausedDisk;
+use support::process::memory_bytes;
 use support::tools::raftline;
 use support::wait::{SOON, wait_for};
 
@@ -132,4 +135,35 @@ fn a_member_saves_what_the_others_wrote_even_if_it_stops_without_a_quorum() {
     drop(leader);
     follower.stop();
     assert_eq!(volumes[1].start(&redis).value(), "last");
+}
+
+#[test]
+#[ignore = "slow"]
+fn overwrites_during_a_stalled_save_are_slowed_before_they_fill_the_memory() {
+    const LIMIT_BYTES: u64 = 160 << 20;
+    let mut volume = Volume::new(&[]);
+    volume.variables = vec![(
+        "RAFTLINE_LIMITS__MAX_RESIDENT_MEMORY",
+        format!("{}MiB", LIMIT_BYTES >> 20),
+    )];
+    let mut node = volume.start(&raftline());
+    let (pid, set) = (node.process.0.id(), |n| format!("SET {n} {}", "v".repeat(30_000)));
+    (0..3000).for_each(|n| drop(node.run(&set(n))));
+    let Some(paused) = PausedDisk::for_file(pid, &volume.path("temp-dump.rdb")) else {
+        return;
+    };
+    node.run("BGSAVE");
+    wait_for("the save", SOON, || {
+        volume.path("temp-dump.rdb").exists().then_some(())
+    });
+    let (mut lines, operator) = ((0..3000).map(set), &mut datasets::connect(node.address));
+    while !datasets::show(&datasets::call(operator, &[b"STATUS"])).contains("writes are delayed") {
+        node.run(&lines.next().expect("no write was delayed"));
+    }
+    assert!(memory_bytes(pid, "RssAnon") < LIMIT_BYTES / 4 * 5);
+    node.wait_for_info("rdb_bgsave_in_progress:1");
+    drop(paused);
+    lines.for_each(|line| drop(node.run(&line)));
+    node.wait_for_info("rdb_bgsave_in_progress:0");
+    node.wait_for_info("rdb_last_bgsave_status:ok");
 }

@@ -22,7 +22,7 @@ pub struct Volume {
     dir: TempDir,
     host: Host,
     flags: &'static [&'static str],
-    variables: Vec<(&'static str, String)>,
+    pub variables: Vec<(&'static str, String)>,
 }
 
 /// Killed on drop.
