@@ -68,6 +68,12 @@ impl Volume {
         Server { process, address }
     }
 
+    fn spawn_in(&self, group: &Cgroup) -> Server {
+        let program = self.path("redis-server");
+        std::os::unix::fs::symlink(raftline(), &program).unwrap();
+        self.spawn(group.wrap(&Command::new(program)), "")
+    }
+
     fn start(&self, program: &Path, flags: &str) -> Server {
         let mut server = self.spawn(as_redis(program), flags);
         wait_for("the server", SOON, || {
@@ -100,6 +106,13 @@ impl Server {
             ))
         };
         Vec::from_iter(lines.split(';').map(run)).join("; ")
+    }
+
+    /// The first reply to `DBSIZE` other than `LOADING`, on the first connection.
+    fn first_size(&self) -> Reply {
+        let mut client = wait_for("the port", SOON, || Client::connect(self.address, SOON).ok());
+        let served = || Some(client.call("DBSIZE").unwrap()).filter(|reply| reply.code() != Some("LOADING"));
+        wait_for("the keys", SOON, served)
     }
 
     fn assert_fails(mut self) {
@@ -369,9 +382,7 @@ fn one_connection_gets_loading_and_then_all_keys_wherever_a_start_was_killed() {
         });
         drop(killed);
         let node = volume.spawn(as_redis(&raftline()), "--maxmemory 1gb");
-        let mut client = wait_for("the port", SOON, || Client::connect(node.address, SOON).ok());
-        let served = || Some(client.call("DBSIZE").unwrap()).filter(|reply| reply.code() != Some("LOADING"));
-        assert_eq!(wait_for("the keys", SOON, served), Reply::Integer(keys as i64));
+        assert_eq!(node.first_size(), Reply::Integer(keys as i64));
         assert_eq!(node.run("CONFIG GET maxmemory"), "[maxmemory, 1073741824]");
     }
 }
@@ -415,10 +426,7 @@ fn data_beyond_a_limit_is_reported_before_the_node_serves() {
 fn data_that_does_not_fit_into_memory_is_reported_with_a_size() {
     let volume = Volume::with(&[("dump.rdb", &rdb(80, &"v".repeat(1 << 20)))]);
     if let Ok(group) = Cgroup::create(64 << 20) {
-        std::os::unix::fs::symlink(raftline(), volume.path("redis-server")).unwrap();
-        volume
-            .spawn(group.wrap(&Command::new(volume.path("redis-server"))), "")
-            .assert_fails();
+        volume.spawn_in(&group).assert_fails();
         volume.assert_logged("give it a container of about 1");
     }
     for text in ["may reject writes", "the data may not fit"] {
@@ -427,4 +435,28 @@ fn data_that_does_not_fit_into_memory_is_reported_with_a_size() {
         wait_for(text, SOON, || volume.log().contains(text).then_some(()));
         volume.assert_logged("give it a container of ");
     }
+}
+
+#[test]
+fn a_load_fits_into_a_small_container() {
+    let Ok(group) = Cgroup::create(64 << 20) else {
+        return;
+    };
+    let volume = Volume::with(&[("dump.rdb", &rdb(150_000, &"v".repeat(100)))]);
+    assert_eq!(volume.spawn_in(&group).first_size(), Reply::Integer(150_000));
+}
+
+#[test]
+fn a_replay_that_outlasts_the_request_timeout_gives_only_loading() {
+    let volume = Volume::with(&[]);
+    let members = Vec::from_iter((0..5000).map(|member| member.to_string())).join(" ");
+    volume
+        .serve("")
+        .run(&format!("SADD s {members}{}", "; ZUNIONSTORE z 1 s".repeat(30)));
+    let flags = "RAFTLINE_LIMITS__REQUEST_TIMEOUT=100ms RAFTLINE_RAFT__ELECTION_TIMEOUT=50ms \
+        RAFTLINE_RAFT__HEARTBEAT_INTERVAL=10ms";
+    assert_eq!(
+        volume.spawn(as_redis(&raftline()), flags).first_size(),
+        Reply::Integer(2)
+    );
 }

@@ -7,6 +7,7 @@ use std::num::NonZeroU64;
 
 use crate::kv::keyspace::Lifetime;
 use crate::kv::rdb::{self, Clock};
+use crate::kv::types::batch::Batch;
 use crate::kv::types::value::Value;
 use crate::kv::{
     Budget, DATABASES_DEFAULT, DATABASES_MAX, DbIndex, Error, FeatureLevel, Item, Mutation, Reply, Store,
@@ -21,7 +22,8 @@ pub(crate) struct Loader {
     store: Store,
     now_ms: u64,
     db: DbIndex,
-    /// What [`Loader::add`] has built since the last key.
+    /// What [`Loader::add`] has built since the last key. A collection starts in the batch.
+    batch: Batch,
     value: Option<Value>,
 }
 
@@ -35,6 +37,7 @@ impl Loader {
             store,
             now_ms,
             db: DbIndex::ZERO,
+            batch: Batch::default(),
             value: None,
         }
     }
@@ -51,11 +54,16 @@ impl Loader {
 
     /// Adds a part of the next key's value.
     pub(crate) fn add(&mut self, item: Item<'_>) -> Result<(), Error> {
+        if self.value.is_none() && self.batch.push(&item) {
+            return Ok(());
+        }
+        self.end_batch()?;
         rdb::extend(&mut self.value, item, Clock::of(&self.store))
     }
 
     /// Stores that value under a new key. Like Redis, it drops an empty collection.
     pub(crate) fn insert(&mut self, key: &[u8], expiry_ms: Option<i64>) -> Result<(), Error> {
+        self.end_batch()?;
         let lifetime = Lifetime::until(expiry_ms.and_then(|at| NonZeroU64::new(at.max(1).cast_unsigned())));
         let (revision, mut db) = (self.store.applied, self.store.db_mut(self.db));
         let len = db.read().len();
@@ -120,6 +128,17 @@ impl Loader {
         }
         self.store.settings.added_databases = (last + 1).saturating_sub(DATABASES_DEFAULT);
         self.store
+    }
+
+    fn end_batch(&mut self) -> Result<(), Error> {
+        if !self.batch.is_empty() {
+            let collection = self
+                .batch
+                .take()
+                .ok_or_else(|| err("a member or field occurs twice"))?;
+            self.value = Some(Value::Collection(collection));
+        }
+        Ok(())
     }
 
     fn next_entry(&mut self) {

@@ -7,11 +7,11 @@ use std::ops::Range;
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::Element;
 use super::form::Form;
 use super::packed::{self, Layout, Packed};
 use super::shared::Shared;
 use super::summary::Summary;
+use super::{Element, Pair};
 use crate::base::defragment::{Defragmenter, Relocate};
 use crate::base::sequence::{Builder, Sequence};
 
@@ -44,6 +44,19 @@ impl List {
         let empty = List::default();
         let summary = empty.contribution(0..0, elements.clone());
         List(Form::Paged(Paged::new(&mut elements, summary).into()))
+    }
+
+    /// A list of the names, whose values must be empty.
+    pub(super) fn from_pairs(pairs: &[Pair<'_>]) -> List {
+        let mut elements = pairs.iter().map(|(element, _)| Element::from(*element));
+        let empty = List::default();
+        let summary = empty.contribution(0..0, elements.clone());
+        List(
+            match Packed::from_pairs(Layout::List, pairs, &|| summary.digest) {
+                Some(packed) => Form::Packed(packed),
+                None => Form::Paged(Paged::new(&mut elements, summary).into()),
+            },
+        )
     }
 
     fn from_few(elements: &mut dyn Iterator<Item = Element<'_>>) -> List {

@@ -12,6 +12,7 @@
 //!
 //! A change copies a leaf or block only while a view or the change history holds the old version.
 
+pub(super) mod batch;
 mod blocks;
 pub(super) mod decimal;
 mod element;

@@ -25,6 +25,11 @@ impl SortedSet {
         SortedSet(Table::from_distinct_scored(members))
     }
 
+    /// See [`Table::from_pairs`].
+    pub(super) fn from_pairs(pairs: &[super::Pair<'_>]) -> Option<SortedSet> {
+        Table::from_pairs(Layout::Scores, pairs).map(SortedSet)
+    }
+
     pub(in crate::kv) fn len(&self) -> usize {
         self.0.len()
     }

@@ -63,6 +63,11 @@ impl Layout {
         1 + usize::from(matches!(self, Layout::Pairs | Layout::Scores))
     }
 
+    /// The most for the order, the tags and the payloads.
+    fn max_bytes(self) -> usize {
+        COLUMNS_MAX_BYTES * if self == Layout::Scores { 2 } else { 1 }
+    }
+
     fn has_digest(self, len: usize) -> bool {
         self == Layout::List || len > UNDIGESTED_LEN_MAX
     }
@@ -102,6 +107,40 @@ impl Packed {
         data[0] = layout as u8;
         let len = HEADER_BYTES + DIGEST_BYTES * usize::from(layout.has_digest(0));
         Packed(data.split_at(len).0.into())
+    }
+
+    /// What appending each entry with [`Packed::splice`] gives.
+    pub(super) fn from_pairs(layout: Layout, pairs: &[Pair<'_>], digest: &dyn Fn() -> u64) -> Option<Packed> {
+        let len = Some(pairs.len()).filter(|len| *len <= LEN_MAX)?;
+        let mut order = ArrayVec::<u8, LEN_MAX>::new();
+        if layout == Layout::Scores {
+            order.extend(0..len as u8);
+            order.sort_unstable_by_key(|index| {
+                pairs.get(usize::from(*index)).map(|(name, score)| (score, name))
+            });
+        }
+        let mut tags = ArrayVec::<u8, { 2 * LEN_MAX }>::new();
+        let (mut payloads, mut size) = (Vec::with_capacity(layout.max_bytes()), 0);
+        for &(name, value) in pairs {
+            size += entry_bytes((name.into(), value.into()));
+            for cell in layout.encode((name, value))?.iter().take(layout.cells()) {
+                tags.push(cell.tag);
+                payloads.extend_from_slice(cell.payload());
+            }
+        }
+        let bytes =
+            Some(order.len() + tags.len() + payloads.len()).filter(|bytes| *bytes <= layout.max_bytes())?;
+        let [low, high] = (size as u16).to_le_bytes();
+        let digest = layout.has_digest(len).then(|| digest().to_le_bytes());
+        let digest: &[u8] = digest.as_ref().map_or(&[], |digest| digest);
+        let parts: [&[u8]; 5] = [
+            &[layout as u8, len as u8, low, high],
+            digest,
+            &order,
+            &tags,
+            &payloads,
+        ];
+        Some(Packed(join(parts, HEADER_BYTES + digest.len() + bytes)))
     }
 
     #[inline]
@@ -238,8 +277,7 @@ impl Packed {
         ];
         let [header, digest, columns @ ..] = parts;
         let bytes: usize = columns.iter().map(|part| part.len()).sum();
-        let blocks = if layout == Layout::Scores { 2 } else { 1 };
-        let fits = len <= LEN_MAX && bytes <= blocks * COLUMNS_MAX_BYTES;
+        let fits = len <= LEN_MAX && bytes <= layout.max_bytes();
         fits.then(|| Packed(join(parts, header.len() + digest.len() + bytes)))
     }
 

@@ -74,6 +74,20 @@ impl Table {
         Table(Form::Paged(paged.into()))
     }
 
+    /// The table that results from inserting a few entries in order, or `None` if a name occurs twice.
+    pub(super) fn from_pairs(layout: Layout, pairs: &[Pair<'_>]) -> Option<Table> {
+        let mut names = Vec::from_iter(pairs.iter().map(|(name, _)| (Table::hash(name), name)));
+        names.sort_unstable();
+        names.dedup();
+        let entries = || pairs.iter().copied().map(borrowed);
+        (names.len() == pairs.len()).then(|| {
+            match Packed::from_pairs(layout, pairs, &|| short_digest(entries())) {
+                Some(packed) => Table(Form::Packed(packed)),
+                None => Table::from_few(layout, &mut entries()),
+            }
+        })
+    }
+
     fn from_few(layout: Layout, entries: &mut dyn Iterator<Item = Entry<'_>>) -> Table {
         let mut table = Table::empty(layout);
         for (name, value) in entries {
