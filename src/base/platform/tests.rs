@@ -74,6 +74,7 @@ macro_rules! contract {
                 );
                 match calls::ResidentMemory::open() {
                     Ok(mut memory) => {
+                        assert!(memory.anonymous_bytes().unwrap() > 0);
                         assert!(memory.bytes().unwrap() < calls::available_memory_bytes().unwrap())
                     }
                     Err(error) => assert_eq!(error.kind(), io::ErrorKind::Unsupported),
