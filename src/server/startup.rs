@@ -95,10 +95,13 @@ pub(super) async fn run(
 
 async fn complete(service: &Service, change: Option<Change>) -> Result<()> {
     let is_single = until_serving(service.node()).await;
-    let Some(Change { pairs, record }) = change.filter(|_| is_single) else {
+    let Some(Change { mut pairs, record }) = change.filter(|_| is_single) else {
         return Ok(());
     };
     let record = spawn_blocking(move || record(false).map(|()| record)).await??;
+    // The number of databases cannot decrease.
+    let current = service.node().databases();
+    pairs.retain(|(name, text)| name != "databases" || text.parse().is_ok_and(|count: u16| count > current));
     loop {
         match service
             .node()

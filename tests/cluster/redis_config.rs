@@ -218,7 +218,10 @@ fn an_error_names_its_line_and_no_password() {
         ("loadmodule auth.so hunter2", "", "cannot load modules"),
         ("rename-command FLUSHAL hunter2", "", "no such command"),
         ("dbfilename ../x", "", "without a directory"),
-        ("", "--hz --requirepass hunter2", "--hz: expected a value"),
+        ("", "--hz --requirepass hunter2", "--hz: expected one value"),
+        ("hz 10requirepass hunter2", "", "c:1: hz: expected one value"),
+        ("", "--aclfile /dev/null", "not a regular file"),
+        ("", "--sentinel", "--sentinel"),
         ("", "--requirepass=hunter2", "separate arguments"),
     ] {
         let log = Site::new(config).failure(flags, 2);
@@ -287,6 +290,26 @@ fn a_renamed_command_has_only_its_new_name() {
                 ("MULTI\nup n\nEXEC", "3"),
             ],
         );
+    }
+}
+
+#[test]
+fn stored_settings_follow_the_file() {
+    let site = Site::new("");
+    for (config, expected) in [
+        (
+            "databases 32\nnotify-keyspace-events Ex\nstream-node-max-entries 7",
+            ["32", "xE", "7"],
+        ),
+        ("databases 20", ["32", "", "100"]),
+    ] {
+        site.write("c", config);
+        let _server = site.start("");
+        assert_eq!(
+            ["databases", "notify-keyspace-events", "stream-node-max-entries"].map(|name| site.get(name)),
+            expected
+        );
+        assert!(site.call("CONFIG SET appendonly yes").starts_with("ERR"));
     }
 }
 

@@ -13,39 +13,50 @@ use crate::storage::fs::{Fs, RealFs};
 /// In the data directory: the flags that were applied last. It is absent until there are any, and empty while they are
 /// being changed.
 const NAME: &str = "redis-eviction";
-const DEFAULTS: &str = "maxmemory 0 maxmemory-policy noeviction\n";
 
 /// They are set in one write, so that an old policy never evicts down to a new limit.
-fn wanted(flags: &Flags) -> Vec<(String, String)> {
-    vec![
-        ("maxmemory".into(), flags.max_memory_bytes.to_string()),
-        ("maxmemory-policy".into(), flags.effective_policy().name().into()),
+fn values(flags: &Flags) -> [(&'static str, String); 5] {
+    [
+        ("maxmemory", flags.max_memory_bytes.to_string()),
+        ("maxmemory-policy", flags.effective_policy().name().into()),
+        ("databases", flags.databases.to_string()),
+        ("notify-keyspace-events", flags.events.to_string()),
+        ("stream-node-max-entries", flags.node_entries.to_string()),
     ]
 }
 
+/// The values that differ from their defaults, and those whose names are `required`.
+fn wanted(flags: &Flags, required: impl Fn(&str) -> bool) -> Vec<(String, String)> {
+    let all = values(flags).into_iter().zip(values(&Flags::default()));
+    all.filter(|(own, default)| own != default || required(own.0))
+        .map(|((name, value), _)| (name.into(), value))
+        .collect()
+}
+
+/// With only the flags of release 0.1.4, it is the text of that release.
 fn text(flags: &Flags) -> String {
-    Vec::from_iter(
-        wanted(flags)
-            .iter()
-            .map(|(name, value)| format!("{name} {value}")),
-    )
-    .join(" ")
-        + "\n"
+    let pairs = wanted(flags, |name| name.starts_with("maxmemory"));
+    Vec::from_iter(pairs.iter().map(|(name, value)| format!("{name} {value}"))).join(" ") + "\n"
+}
+
+/// Empty if it is unknown what was applied.
+fn recorded(data_dir: &Path) -> String {
+    match fs::read_to_string(data_dir.join(NAME)) {
+        Err(error) if error.kind() == ErrorKind::NotFound => text(&Flags::default()),
+        read => read.unwrap_or_default(),
+    }
 }
 
 /// Whether these flags are those that the directory was last given.
 pub(super) fn is_applied(flags: &Flags, data_dir: &Path) -> bool {
-    match fs::read_to_string(data_dir.join(NAME)) {
-        Ok(applied) => applied == text(flags),
-        Err(error) => error.kind() == ErrorKind::NotFound && text(flags) == DEFAULTS,
-    }
+    recorded(data_dir) == text(flags)
 }
 
-/// What a single node must set before it serves.
+/// What a single node must set before it serves. A flag that was removed returns to its default.
 pub(super) fn change(flags: &Flags, data_dir: &Path) -> Option<Change> {
-    let (text, dir) = (text(flags), data_dir.to_owned());
-    (!is_applied(flags, data_dir)).then(|| Change {
-        pairs: wanted(flags),
+    let (before, text, dir) = (recorded(data_dir), text(flags), data_dir.to_owned());
+    (before != text).then(|| Change {
+        pairs: wanted(flags, |name| before.is_empty() || before.contains(name)),
         record: Box::new(move |is_done| record(&dir, if is_done { &text } else { "" })),
     })
 }

@@ -16,6 +16,10 @@ use crate::kv::{DATABASES_DEFAULT, DATABASES_MAX, EventFilter, NODE_MAX_ENTRIES,
 use crate::net::unix::SocketFile;
 use crate::node::Renames;
 
+/// The directives without effect that take several values.
+const LISTS: &str = "client-output-buffer-limit oom-score-adj-values latency-tracking-info-percentiles rdma-bind \
+                     cluster-slot-stats-enabled replicaof slaveof loadmodule";
+
 /// The directives of files and flags, with Redis's defaults. The last of a repeated one counts. An empty path is unset.
 pub(super) struct Flags {
     pub port: u16,
@@ -222,9 +226,16 @@ impl Flags {
             Treatment::Local(number) => drop(self.local.insert(name.into(), number)),
             Treatment::NoEffect => drop(self.ignored.insert(name.into())),
         }
+        if name == "busy-reply-threshold" {
+            // CONFIG only reports it.
+            self.ignored.insert(line.name.clone());
+        }
         // In `--hz $UNSET --requirepass secret`, the second flag would be ignored as a value of the first.
-        let has_flag = line.values.len() > 1 && text.starts_with("--");
-        ensure!(!line.values.is_empty() && !has_flag, "expected a value");
+        if !LISTS.split_whitespace().any(|list| list == name)
+            || line.values.iter().any(|value| value.starts_with(b"--"))
+        {
+            line.one()?;
+        }
         Ok(())
     }
 

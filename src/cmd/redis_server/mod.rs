@@ -1,7 +1,9 @@
 //! The binary under the name `redis-server` or `valkey-server`: one durable node with Redis's configuration.
 //!
-//! `flags` and `addresses` become ordinary settings, which `RAFTLINE_SECTION__KEY` variables extend. `prepare` takes
-//! over the data that `volume` finds: `load` passes each file to `replay`, which builds the state.
+//! `sources` reads files and arguments into `flags`. These become ordinary `settings`, which `RAFTLINE_SECTION__KEY`
+//! variables extend.
+//!
+//! `prepare` takes over the data that `volume` finds: `load` passes each file to `replay`, which builds the state.
 
 mod addresses;
 mod aof;
@@ -47,9 +49,12 @@ pub(super) fn run(name: &str, given: &[OsString]) -> Result<(), Failure> {
     }
     let _pid_file = process::settle(&flags);
     let logging = Logging::start(&settings.config.log).map_err(Failure::usage)?;
-    // A cluster has its own eviction settings.
     if !prepare::is_single(&settings) && !applied::is_applied(&flags, &settings.config.node.data_dir) {
-        notes.push("--maxmemory and --maxmemory-policy have no effect in a cluster; use CONFIG SET".into());
+        notes.push(
+            "no effect in a cluster: maxmemory, maxmemory-policy, databases, notify-keyspace-events and \
+             stream-node-max-entries; use CONFIG SET"
+                .into(),
+        );
     }
     notes.extend(ineffective(&flags, &settings));
     notes.iter().for_each(warn);

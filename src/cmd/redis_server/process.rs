@@ -51,10 +51,7 @@ pub(super) fn restart(name: &str, arguments: &[OsString], flags: &Flags) -> Resu
         .arg0(name)
         .env(ARGUMENTS_VARIABLE, Vec::from_iter(encoded).join(","));
     if detaches(flags) {
-        command
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null());
+        command.stdout(Stdio::null()).stderr(Stdio::null());
     }
     if let Some(path) = flags.locate(&flags.process.log_file) {
         match File::options().create(true).append(true).open(&path) {

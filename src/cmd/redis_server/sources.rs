@@ -47,12 +47,19 @@ pub(super) fn read(arguments: &[OsString]) -> Result<(Flags, Vec<OsString>)> {
     if let Some(path) = reader.flags.locate(&reader.flags.users.file) {
         let name = path.display().to_string();
         let file = File::open(path).with_context(|| format!("aclfile: cannot read {name}"))?;
+        // A restarted process would find a pipe empty, and admit every client.
+        ensure!(
+            file.metadata()?.is_file(),
+            "aclfile: {name} is not a regular file"
+        );
         let text = reader.read(&name, file)?;
         reader.flags.users.add_file(&name, &text)?;
     }
+    // A script may delete its file as soon as the daemon is spawned.
+    let is_transient = reader.has_pipe || reader.flags.process.daemonize;
     Ok((
         reader.flags,
-        if reader.has_pipe {
+        if is_transient {
             reader.seen
         } else {
             arguments.into()
@@ -66,7 +73,7 @@ impl Reader {
             depth <= DEPTH_MAX,
             "more than {DEPTH_MAX} nested files; one may include itself"
         );
-        for path in expand(pattern)? {
+        for path in expand(&self.flags.persistence.dir, pattern)? {
             let name = path.display().to_string();
             // Docker creates a directory if the file to mount is missing. Redis then starts with its defaults.
             if path.is_dir() {
@@ -110,14 +117,7 @@ impl Reader {
     /// `depth` is 0 for a flag.
     fn take(&mut self, mut directive: Directive, depth: usize) -> Result<()> {
         match directive.name.as_str() {
-            "include" => {
-                let path = self
-                    .flags
-                    .persistence
-                    .dir
-                    .join(OsStr::from_bytes(directive.one()?));
-                return self.include(&path, depth + 1);
-            }
+            "include" => return self.include(OsStr::from_bytes(directive.one()?).as_ref(), depth + 1),
             "dir" => {
                 let dir = self.base.join(directive.text()?);
                 directive.values = vec![Bytes::copy_from_slice(dir.as_os_str().as_bytes())];
@@ -133,9 +133,9 @@ impl Reader {
 }
 
 /// The existing paths that match, in order. A path without wildcards is returned even if it does not exist.
-fn expand(pattern: &Path) -> Result<Vec<PathBuf>> {
+fn expand(dir: &Path, pattern: &Path) -> Result<Vec<PathBuf>> {
     let is_pattern = |text: &OsStr| text.as_bytes().iter().any(|byte| b"*?[".contains(byte));
-    let mut paths = vec![PathBuf::new()];
+    let mut paths = vec![dir.to_owned()];
     for part in pattern {
         if !is_pattern(part) {
             paths.iter_mut().for_each(|path| path.push(part));
@@ -144,7 +144,7 @@ fn expand(pattern: &Path) -> Result<Vec<PathBuf>> {
         let part = part.to_string_lossy().replace("[!", "[^");
         let glob = Glob::new(part.as_bytes());
         for parent in std::mem::take(&mut paths) {
-            let entries = match fs::read_dir(parent.join(".")) {
+            let entries = match fs::read_dir(&parent) {
                 Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
                     continue;
                 }
