@@ -7,6 +7,7 @@
 use raftline::base::rng::Rng;
 use raftline::kv::{Code, FeatureLevel, Reply};
 use raftline::node::{Answer, AnyOperation, Outcome, ReadMode};
+use raftline::raft::Index;
 use tokio::sync::mpsc::UnboundedReceiver;
 
 use super::{Event, MS, Mark, World};
@@ -257,7 +258,7 @@ impl World {
             .filter(|_| self.setup.max_pending >= BURST_PENDING)
         {
             // A random slow entry can take a whole request timeout.
-            self.node(leader).entry_cost = Some((0, MS));
+            self.node(leader).entry_cost = Some((Index(0), MS));
             self.start_slow_scripts(leader, 1, self.setup.request_timeout_ms * MS / 10);
             self.run_until(self.now + MS);
             let burst: [_; BURST] = std::array::from_fn(|n| {
