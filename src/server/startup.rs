@@ -122,12 +122,16 @@ async fn complete(service: &Service, change: Option<Change>) -> Result<()> {
 
 /// Returns `false` once it is known that the node depends on others. Its clients must then learn of an outage.
 async fn until_serving(node: &Node) -> bool {
+    let mut last_index = None;
     loop {
         if let Some(Outcome::Status(status)) = node.ask(Operation::Status).await {
             if status.members.len() != 1 || node.availability().rejects_all() {
                 return false;
             }
-            if probe(node, Duration::MAX).await.is_ok() {
+            // A loaded node serves reads before its membership is durable, which a restart with `cluster.join` needs.
+            let is_founded =
+                !status.is_forming && status.commit >= *last_index.get_or_insert(status.last_index);
+            if is_founded && probe(node, Duration::MAX).await.is_ok() {
                 return true;
             }
         }
