@@ -54,6 +54,7 @@ impl Exposure {
         }
         if let Some(address) = &self.peer
             && !settings.extensions.allow_plaintext_peers
+            && settings.extensions.peer_secret.is_none()
         {
             warnings.push(format!(
                 "listen.peer ({address}) is not a loopback address and does not use TLS: any host that can connect \

@@ -85,6 +85,14 @@ pub struct Extensions {
     pub(crate) directives: Directives,
     /// Set by `redis-server` for a node without peers: nothing can connect to `listen.peer`.
     pub(crate) rejects_peers: bool,
+    /// Set by `redis-server` with a password: what peers must prove that they know.
+    pub(crate) peer_secret: Option<JoinSecret>,
+    /// Set by `redis-server` with persistence turned off: see `storage::volatile`.
+    pub(crate) is_volatile: bool,
+    /// Set by `redis-server` where the saved feed history, of up to 32 MiB, would be larger than the log.
+    pub(crate) skips_feed_history: bool,
+    /// Set by `redis-server`: the part of the volume that the log may fill while a snapshot is written.
+    pub(crate) log_share_bytes: Option<u64>,
     /// Set by `redis-server`, and by nothing else.
     pub(crate) persistence: Option<Persistence>,
 }
@@ -148,6 +156,10 @@ impl Extensions {
             plain_port: _,
             directives: _,
             rejects_peers: _,
+            peer_secret: _,
+            is_volatile: _,
+            skips_feed_history: _,
+            log_share_bytes: _,
             persistence: _,
         } = newer;
         let keys = [

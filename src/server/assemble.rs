@@ -288,7 +288,7 @@ fn node_options(
             snapshot_log_bytes: config.storage.snapshot_log_bytes,
             apply_written_bytes: node::APPLY_WRITTEN_BYTES,
         },
-        raft: raft_options(config),
+        raft: raft_options(config, extensions),
         storage: storage::Options {
             dir: config.node.data_dir.clone(),
             node_id: config.node.id,
@@ -319,6 +319,9 @@ fn node_settings(config: &Config, extensions: &Extensions) -> node::Settings {
         founds_unanimously: extensions.is_from_init && !extensions.auto_join,
         join_secret: extensions.join_secret.clone(),
         rejects_peers: extensions.rejects_peers,
+        is_volatile: extensions.is_volatile,
+        skips_feed_history: extensions.skips_feed_history,
+        peer_secret: extensions.peer_secret.clone(),
         priority: extensions.priority,
         slots: extensions.slots,
         awaits_split: extensions.awaits_split,
@@ -328,7 +331,7 @@ fn node_settings(config: &Config, extensions: &Extensions) -> node::Settings {
     }
 }
 
-fn raft_options(config: &Config) -> raft::Options {
+fn raft_options(config: &Config, extensions: &Extensions) -> raft::Options {
     let max_batch_bytes = to_usize(config.raft.max_batch_bytes);
     raft::Options {
         id: config.node.id,
@@ -350,7 +353,7 @@ fn raft_options(config: &Config) -> raft::Options {
         disk_stall_timeout_ms: to_ms(config.raft.disk_stall_timeout),
         max_log_bytes: to_usize(config.storage.snapshot_log_bytes)
             .saturating_mul(4)
-            .max(LOG_LIMIT_MIN_BYTES),
+            .max(LOG_LIMIT_MIN_BYTES.min(extensions.log_share_bytes.map_or(usize::MAX, to_usize))),
     }
 }
 

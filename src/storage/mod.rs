@@ -16,6 +16,7 @@
 //! `docs/internals/disk-format.md` specifies the formats.
 
 pub mod fs;
+pub(crate) mod volatile;
 
 mod applied;
 mod backup;
@@ -122,6 +123,8 @@ pub struct Storage<F: Fs = RealFs> {
     history: Option<Retention>,
     /// The free space below which the node rejects writes.
     reserve_bytes: u64,
+    /// Whether the directory has the mark of [`volatile`].
+    is_volatile: bool,
     /// The disk error after which all writes are rejected.
     poisoned: Option<String>,
     _lock: Arc<F::Lock>,
@@ -250,6 +253,10 @@ impl<F: Fs> Storage<F> {
                 )));
             }
             None => {}
+        }
+        if self.is_volatile {
+            // A node cannot start with the id in its identity but not in its log. That loss must show as corruption.
+            self.wal.mark_end(true).map_err(DiskError::retryable_if_full)?;
         }
         let identity = Identity {
             cluster_id: Some(cluster_id),

@@ -162,6 +162,8 @@ pub(super) struct Identity {
     pub(super) members: Arc<Members>,
     /// The feature level that a peer must support.
     pub(super) required_level: u32,
+    /// The peer has not proved the `password`, and is rejected if it supports this feature level.
+    pub(super) unproven_from_level: Option<u32>,
 }
 
 impl Identity {
@@ -175,6 +177,7 @@ impl Identity {
             frame_max_bytes: options.frame_max_bytes,
             members,
             required_level: 1,
+            unproven_from_level: None,
         }
     }
 
@@ -294,6 +297,20 @@ impl Identity {
         ))
     }
 
+    /// Precedes the other checks, whose errors describe the cluster and can mark a member as wiped.
+    fn check_password(&self, peer: &PeerInfo) -> Result<(), Rejection> {
+        match self.unproven_from_level {
+            None => Ok(()),
+            Some(level) if peer.max_level() < level => Ok(self.check_level(peer)?),
+            Some(_) => Err(format!(
+                "node {} has not proved that it has the password of node {}: give both the same --requirepass, or \
+                 the same users, and release 0.1.5 or later",
+                peer.claim.node_id, self.node_id
+            )
+            .into()),
+        }
+    }
+
     fn check_level(&self, peer: &PeerInfo) -> Result<(), String> {
         let (id, supported, required) = (peer.claim.node_id, peer.max_level(), self.required_level);
         if supported >= required {
@@ -401,8 +418,6 @@ pub(super) async fn dial(
         }
         other => return Err(unexpected(other.name(), "Welcome")),
     };
-    us.check_welcome(&welcome, peer)
-        .map_err(|rejection| rejection.into_error(peer))?;
     let info = PeerInfo {
         claim: welcome.claim(),
         version: agreed_version(welcome.version, release.as_ref()),
@@ -412,6 +427,9 @@ pub(super) async fn dial(
         origin,
         has_our_id: us.cluster_id.is_some(),
     };
+    us.check_password(&info)
+        .and_then(|()| us.check_welcome(&welcome, peer))
+        .map_err(|rejection| rejection.into_error(peer))?;
     us.check_peer(&info, info.cluster_id)
         .map_err(|reason| HandshakeError::Rejected { peer, reason })?;
     Ok(Established { stream, unread, info })
@@ -439,7 +457,8 @@ pub(super) async fn accept(
         origin,
         has_our_id: us.cluster_id.is_some(),
     };
-    let welcome = us.welcome(&hello).and_then(|welcome| {
+    let welcome = us.check_password(&info).and_then(|()| {
+        let welcome = us.welcome(&hello)?;
         us.check_peer(&info, info.cluster_id)?;
         us.check_certificate(&stream, &info.claim)?;
         Ok(Welcome { version, ..welcome })

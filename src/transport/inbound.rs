@@ -4,7 +4,7 @@
 //! makes way for a new one, so that slow callers cannot keep a member out. Each member has one connection. Some
 //! non-members are admitted too, because a joining node is dialed by a leader that it has never heard of.
 //!
-//! Without TLS, anyone who knows the cluster's name can impersonate any member.
+//! Without TLS or a `password`, anyone who knows the cluster's name can impersonate any member.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use super::connection::{Connection, Link, Side};
 use super::event::Permit;
 use super::handshake::{self, Established, HandshakeError};
 use super::members::Refusal;
-use super::{join, shards};
+use super::{join, password, shards};
 use crate::base::platform;
 use crate::base::words::nonzero;
 use crate::net::{Accepted, Acceptor, Stream};
@@ -94,12 +94,24 @@ async fn greet(
             Some(tls) => tls.accept(stream).await?,
             None => Stream::Plain(stream),
         };
-        match handshake::read_packet(&mut stream).await? {
+        let first = handshake::read_packet(&mut stream).await?;
+        if let (Packet::Join(opening), Some(password)) = (&first.0, &shared.password)
+            && opening.profile == password::OPENING
+        {
+            password
+                .accept(&mut stream, opening, shared.options.node_id)
+                .await?;
+            let (hello, unread) = handshake::read_packet(&mut stream).await?;
+            return handshake::accept(&shared.identity(), stream, hello, unread)
+                .await
+                .map(Some);
+        }
+        match first {
             (Packet::Join(opening), _) if opening.is_shard => {
                 shards::respond(shared, stream, &opening).await.map(|()| None)
             }
             (Packet::Join(opening), _) => join::respond(shared, stream, &opening).await.map(|()| None),
-            (first, unread) => handshake::accept(&shared.identity(), stream, first, unread)
+            (first, unread) => handshake::accept(&shared.identity_without_proof(), stream, first, unread)
                 .await
                 .map(Some),
         }

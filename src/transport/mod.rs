@@ -17,7 +17,7 @@
 //! frame closes the connection.
 //!
 //! Reading order: `event`, `connection`, `outbox`, `shortcut`, `parts`, `slow_frames`, `calls`, `members`, `handshake`,
-//! `peer`, `inbound`, `existence`, `join`, `shards`.
+//! `peer`, `inbound`, `existence`, `join`, `password`, `shards`.
 //!
 //! Memory: `events_max_bytes` for queued events. Each connection has two lanes of `queue_max_bytes` (four times that
 //! for replies), `calls_max` calls, and buffers for about four frames of the maximum size plus 320 KiB. `inbound` and
@@ -39,6 +39,7 @@ mod limits;
 mod members;
 mod outbox;
 mod parts;
+mod password;
 mod peer;
 mod restored;
 mod shards;
@@ -67,6 +68,7 @@ pub(crate) use self::join::{JoinRequest, JoinSecret};
 use self::limits::InboundLimits;
 pub(crate) use self::limits::SHARD_LINKS_MAX;
 pub use self::members::{Claim, Members, Refusal};
+pub(crate) use self::password::PeerPassword;
 use self::peer::{Dialer, Member};
 pub(crate) use self::restored::Restored;
 pub(crate) use self::shards::ShardLink;
@@ -229,6 +231,7 @@ pub struct Transport {
 #[derive(Debug)]
 struct Shared {
     options: Options,
+    password: Option<PeerPassword>,
     seed: u64,
     counters: Counters,
     corrupt_frames: Counter,
@@ -285,13 +288,14 @@ impl Transport {
         members: Members,
         seed: u64,
     ) -> (Transport, EventReceiver) {
-        Transport::start_on(options, Some(listener), members, seed)
+        Transport::start_on(options, Some(listener), None, members, seed)
     }
 
     /// Like [`Transport::start`]. Without a listener, no peer can connect.
     pub(crate) fn start_on(
         options: Options,
         listener: Option<TcpListener>,
+        password: Option<PeerPassword>,
         members: Members,
         seed: u64,
     ) -> (Transport, EventReceiver) {
@@ -305,6 +309,7 @@ impl Transport {
         };
         let shared = Arc::new(Shared {
             options,
+            password,
             seed,
             counters: Counters::default(),
             corrupt_frames: Counter::default(),
@@ -507,6 +512,17 @@ impl Shared {
         Identity {
             required_level: state.required_level,
             ..Identity::new(&self.options, state.cluster_id, Arc::clone(&state.membership))
+        }
+    }
+
+    /// The identity for a handshake with a peer that has proved no password.
+    fn identity_without_proof(&self) -> Identity {
+        Identity {
+            unproven_from_level: self
+                .password
+                .as_ref()
+                .map(|password| password.required_from_level),
+            ..self.identity()
         }
     }
 

@@ -133,8 +133,16 @@ impl Dialer {
     }
 
     async fn dial(&self, endpoint: &Endpoint<'_>) -> Result<Established, HandshakeError> {
-        let stream = self.shared.connect(endpoint).await?;
-        handshake::dial(&self.shared.identity(), self.peer, stream).await
+        let mut stream = self.shared.connect(endpoint).await?;
+        if let Some(password) = &self.shared.password {
+            if password.dial(&mut stream, self.peer).await.is_ok() {
+                return handshake::dial(&self.shared.identity(), self.peer, stream).await;
+            }
+            // Only a handshake shows whether the peer is exempt, still loading its data, or misconfigured.
+            drop(stream);
+            stream = self.shared.connect(endpoint).await?;
+        }
+        handshake::dial(&self.shared.identity_without_proof(), self.peer, stream).await
     }
 
     async fn serve(&mut self, established: Established, [connect_permit, disconnect_permit]: [Permit; 2]) {

@@ -51,6 +51,7 @@ mod readiness;
 mod reads;
 mod redis_config;
 mod redis_loading;
+mod redis_node;
 mod redis_saves;
 mod regressions;
 mod release;

@@ -41,7 +41,7 @@ impl Tmpfs {
         tmpfs
     }
 
-    fn mount(dir: &Path, size_mib: u64) -> io::Result<Tmpfs> {
+    pub fn mount(dir: &Path, size_mib: u64) -> io::Result<Tmpfs> {
         run(Command::new("mount")
             .args(["-t", "tmpfs", "-o", &format!("size={size_mib}m"), "tmpfs"])
             .arg(dir))?;

@@ -9,6 +9,7 @@ use anyhow::{Context, Result};
 use super::flags::Flags;
 use crate::server::Change;
 use crate::storage::fs::{Fs, RealFs};
+use crate::storage::volatile;
 
 /// In the data directory: the flags that were applied last. It is absent until there are any, and empty while they are
 /// being changed.
@@ -55,7 +56,9 @@ pub(super) fn is_applied(flags: &Flags, data_dir: &Path) -> bool {
 /// What a single node must set before it serves. A flag that was removed returns to its default.
 pub(super) fn change(flags: &Flags, data_dir: &Path) -> Option<Change> {
     let (before, text, dir) = (recorded(data_dir), text(flags), data_dir.to_owned());
-    (before != text).then(|| Change {
+    // The record is synced, but a volatile log can have lost the write.
+    let may_be_lost = volatile::is_marked(data_dir) && data_dir.join(NAME).exists();
+    (before != text || may_be_lost).then(|| Change {
         pairs: wanted(flags, |name| before.is_empty() || before.contains(name)),
         record: Box::new(move |is_done| record(&dir, if is_done { &text } else { "" })),
     })

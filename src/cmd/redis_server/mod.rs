@@ -1,4 +1,4 @@
-//! The binary under the name `redis-server` or `valkey-server`: one durable node with Redis's configuration.
+//! The binary under the name `redis-server` or `valkey-server`: one node with Redis's configuration.
 //!
 //! `sources` reads files and arguments into `flags`. These become ordinary `settings`, which `RAFTLINE_SECTION__KEY`
 //! variables extend.
@@ -12,13 +12,16 @@ mod flags;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(super) mod fuzzing;
 mod load;
+mod peers;
 mod prepare;
 mod process;
 pub(super) mod replay;
 mod settings;
 mod sources;
+mod space;
 mod syntax;
 mod users;
+mod volatile;
 mod volume;
 
 use std::ffi::OsString;
@@ -43,10 +46,22 @@ pub(super) fn run(name: &str, given: &[OsString]) -> Result<(), Failure> {
     flags.persistence.is_valkey = name == "valkey-server";
     let mut notes = flags.notes.clone();
     let addresses = client_addresses(&flags, &mut notes).map_err(Failure::Usage)?;
-    let settings = settings(&flags, addresses).map_err(Failure::Usage)?;
+    let mut settings = settings(&flags, addresses).map_err(Failure::Usage)?;
     if !given.is_empty() && process::needs_restart(&flags) {
         return Ok(process::restart(name, &arguments, &flags)?);
     }
+    settings.extensions.peer_secret = peers::secret(&flags, &settings);
+    notes.extend(
+        flags
+            .persistence
+            .is_off()
+            .then(|| volatile::configure(&mut settings)),
+    );
+    notes.extend(space::fit(
+        &mut settings,
+        &flags.persistence.dir,
+        flags.max_memory_bytes,
+    ));
     let _pid_file = process::settle(&flags);
     let logging = Logging::start(&settings.config.log).map_err(Failure::usage)?;
     if !prepare::is_single(&settings) && !applied::is_applied(&flags, &settings.config.node.data_dir) {

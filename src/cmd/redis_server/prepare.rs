@@ -12,7 +12,7 @@ use rustix::fs::{FlockOperation, flock};
 
 use super::flags::Flags;
 use super::volume::{Source, any_append_only, any_redis_file};
-use super::{applied, load};
+use super::{applied, load, volatile};
 use crate::cmd::transfer::tally::keys;
 use crate::cmd::warn;
 use crate::config::{Persistence, Settings};
@@ -22,6 +22,7 @@ use crate::raft::Index;
 use crate::server::redis_files::{Current, Found};
 use crate::server::{Prepared, Startup};
 use crate::storage::fs::{RealFs, durable_rename};
+use crate::storage::volatile::mark_if_new;
 use crate::storage::{has_data_to_offer, has_node_data, is_in_use, seed, seed_header};
 
 /// What the server does once its ports are bound.
@@ -31,6 +32,9 @@ pub(super) fn startup(flags: Flags, settings: Settings) -> Startup {
             || !matches!(Source::find(&flags.persistence), Ok(None)),
         prepare: Box::new(move || {
             let state = run(&flags, &settings)?.map(Box::new);
+            if settings.extensions.is_volatile {
+                mark_if_new(&settings.config.node.data_dir)?;
+            }
             let change =
                 applied::change(&flags, &settings.config.node.data_dir).filter(|_| is_single(&settings));
             Ok(Prepared { state, change })
@@ -59,6 +63,7 @@ fn run(flags: &Flags, settings: &Settings) -> Result<Option<Store>> {
         "another server is using {}",
         data_dir.display()
     );
+    volatile::discard_if_corrupt(settings)?;
     let found = Found::read(persistence);
     let source = match is_used(data_dir) {
         true => changed_source(&found, persistence, settings)?,

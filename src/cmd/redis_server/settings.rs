@@ -110,7 +110,7 @@ pub(super) fn settings(flags: &Flags, addresses: Vec<SocketAddr>) -> Result<Sett
     Ok(settings)
 }
 
-fn is_unset(variable: &str) -> bool {
+pub(super) fn is_unset(variable: &str) -> bool {
     !env::vars_os().any(|(name, _)| name.eq_ignore_ascii_case(variable))
 }
 

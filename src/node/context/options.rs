@@ -55,6 +55,12 @@ pub struct Settings {
     pub(crate) join_secret: Option<JoinSecret>,
     /// The node closes its peer listener, on which a local process could bypass the password.
     pub(crate) rejects_peers: bool,
+    /// What peers must prove that they know.
+    pub(crate) peer_secret: Option<JoinSecret>,
+    /// The data directory is one of `storage::volatile`. The node must remain the only member.
+    pub(crate) is_volatile: bool,
+    /// The feed history is not saved with snapshots, so a restart shortens it.
+    pub(crate) skips_feed_history: bool,
     /// `node.priority`. Public for the simulator only.
     #[doc(hidden)]
     pub priority: u32,

@@ -16,6 +16,8 @@ use crate::storage::{self, DiskError, HistoryFiles, OpenError};
 pub struct Archive<F = RealFs> {
     files: HistoryFiles<F>,
     min_free_space_bytes: u64,
+    /// Nothing is saved.
+    pub(crate) is_off: bool,
 }
 
 impl<F: Fs> Archive<F> {
@@ -23,6 +25,7 @@ impl<F: Fs> Archive<F> {
         Archive {
             files: HistoryFiles::new(fs, storage),
             min_free_space_bytes,
+            is_off: false,
         }
     }
 
@@ -52,7 +55,9 @@ impl<F: Fs> Archive<F> {
 
     /// Saves the history of a snapshot that is about to be written, if the disk has space for both.
     pub fn save(&self, header: &SnapshotHeader, view: &View, history: History) {
-        if let Err(error) = self.write(header, view, history) {
+        if !self.is_off
+            && let Err(error) = self.write(header, view, history)
+        {
             tracing::warn!(%error, "failed to save the feed history; a restart will shorten it");
         }
     }

@@ -89,6 +89,13 @@ impl Limit {
             .filter(|limit| limit.0 > 0)
     }
 
+    /// Gives files in memory up to `bytes`, and at most half of the container. Returns the limit that remains for the
+    /// process, and their share.
+    pub(crate) fn share_with_files(self, bytes: u64) -> (u64, u64) {
+        let files = bytes.min(self.at(CONTAINER / 2));
+        (self.0 - Limit::within(files).0, files)
+    }
+
     /// The smallest container whose default limit raises no alert at this use.
     pub(crate) fn container_for(used_bytes: u64) -> u64 {
         used_bytes.div_ceil(ALERT).saturating_mul(CONTAINER)

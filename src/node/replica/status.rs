@@ -140,7 +140,7 @@ impl<C> Replica<C> {
     }
 
     fn disk_problems(&self, problems: &mut Vec<String>) {
-        if !self.cx.options.fsync {
+        if !self.cx.options.fsync && !self.cx.settings.is_volatile {
             problems.push(
                 "storage.fsync is false: acknowledged writes are lost when the power fails; set it to true and restart"
                     .into(),

@@ -10,6 +10,7 @@ mod handle;
 mod io;
 mod joining;
 mod memory;
+mod peer_password;
 mod persist;
 mod pressure;
 mod replay;

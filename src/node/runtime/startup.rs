@@ -15,7 +15,7 @@ use super::persist::{Disk, Job};
 use super::replay::Replayed;
 use super::snapshot_workers::SnapshotThreads;
 use super::worker::Worker;
-use super::{NodeError, Options};
+use super::{NodeError, Options, peer_password};
 use crate::kv::{History, Store};
 use crate::node::context::{Founding, Settings};
 use crate::node::feeds::Archive;
@@ -53,13 +53,15 @@ pub async fn run_with(
     stop: CancellationToken,
     counters: impl FnOnce(Arc<Transport>),
 ) -> Result<(), NodeError> {
-    let archive = Archive::new(RealFs, &options.storage, options.machine.min_free_space_bytes);
+    let mut archive = Archive::new(RealFs, &options.storage, options.machine.min_free_space_bytes);
+    archive.is_off = settings.skips_feed_history;
     let (dir, auto_join) = (options.storage.dir.clone(), settings.auto_join);
     let state = settings.snapshot_state.take();
     let (loaded, history, replayed, joining) = tokio::select! {
         loaded = load(options.storage, options.membership, auto_join, archive.clone(), state, &mut queue) => loaded?,
         () = stop.cancelled() => return Ok(()),
     };
+    let is_upgraded = peer_password::is_upgraded(&loaded);
     let (mut storage, identity) = (loaded.storage, loaded.identity);
     (options.machine.cluster_id, options.machine.incarnation) = (identity.cluster_id, identity.incarnation);
     storage.set_reserve(options.machine.min_free_space_bytes);
@@ -72,7 +74,9 @@ pub async fn run_with(
     let restored = Founding::new(identity.cluster_id, &loaded.store).restored(&raft);
     let members = Members::of(&raft, raft.membership().clone()).with_restored(restored);
     let listener = Some(listener).filter(|_| !settings.rejects_peers);
-    let (transport, events) = Transport::start_on(options.transport, listener, members, random_u64()?);
+    let password = peer_password::choose(&settings, is_upgraded, &identity, raft.membership());
+    let (transport, events) =
+        Transport::start_on(options.transport, listener, password, members, random_u64()?);
     let transport = Arc::new(transport);
     let joins = auto_join.then(|| JoinIo::start(&transport, dir, settings.join_secret.clone()));
     queue.shared.health_check.directory.map().awaits_split = settings.awaits_split;
@@ -91,18 +95,28 @@ pub async fn run_with(
         .with_host_check(queue.shared.health_check.clone())
         .with_stop_flag(Arc::clone(&queue.shared.is_stopping))
         .measured_in(Arc::clone(&queue.shared.stages));
-    let io = Io {
+    let io = start_io(clock, transport, disk, snapshots, &queue).map_err(no_thread)?;
+    let driver = Driver::new(replica, io, queue, events, done, snapshot_events, options.pulse);
+    driver.with_joins(joins).run(stop).await
+}
+
+fn start_io(
+    clock: Clock,
+    transport: Arc<Transport>,
+    disk: Disk,
+    snapshots: SnapshotThreads,
+    queue: &Queue,
+) -> std::io::Result<Io> {
+    Ok(Io {
         clock,
         transport,
         disk,
-        scripts: Worker::start("scripts").map_err(no_thread)?,
-        read_only_scripts: Worker::start("scripts-ro").map_err(no_thread)?,
-        entries: Worker::start("entries").map_err(no_thread)?,
+        scripts: Worker::start("scripts")?,
+        read_only_scripts: Worker::start("scripts-ro")?,
+        entries: Worker::start("entries")?,
         snapshots,
         deletions: queue.shared.deletions.clone(),
-    };
-    let driver = Driver::new(replica, io, queue, events, done, snapshot_events, options.pulse);
-    driver.with_joins(joins).run(stop).await
+    })
 }
 
 fn no_thread(error: std::io::Error) -> NodeError {

@@ -14,6 +14,8 @@ use super::fs::{File, Fs};
 pub(super) const LOCK_NAME: &str = "lock";
 pub(super) const LOG_DIR_NAME: &str = "log";
 pub(super) const SNAPSHOTS_DIR_NAME: &str = "snapshots";
+/// In the log's directory: see `storage::volatile`.
+pub(super) const VOLATILE_NAME: &str = "volatile.tmp";
 
 /// The disk format version, in every segment header and in the identity file.
 pub(super) const VERSION: u32 = 3;

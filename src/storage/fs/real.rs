@@ -4,6 +4,7 @@ use std::fs::{self, DirBuilder, OpenOptions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::Path;
+use std::sync::OnceLock;
 
 use rustix::fs::FlockOperation;
 
@@ -13,6 +14,21 @@ use crate::base::platform;
 /// The real file system. New files are readable only by their owner, because they contain user data.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealFs;
+
+/// See [`RealFs::withhold`]. Like the memory that it protects, it belongs to the process.
+static WITHHELD_BYTES: OnceLock<u64> = OnceLock::new();
+
+impl RealFs {
+    /// Has this process treat its file system as smaller by `bytes`, because a tmpfs can be larger than the memory.
+    pub(crate) fn withhold(bytes: u64) {
+        WITHHELD_BYTES.get_or_init(|| bytes);
+    }
+}
+
+fn usable_bytes(blocks: u64, block_bytes: u64) -> u64 {
+    let withheld = WITHHELD_BYTES.get().copied().unwrap_or(0);
+    blocks.saturating_mul(block_bytes).saturating_sub(withheld)
+}
 
 /// An open file of the operating system.
 #[derive(Debug)]
@@ -106,12 +122,12 @@ impl Fs for RealFs {
     fn free_space_bytes(&self, path: &Path) -> io::Result<u64> {
         let stat = rustix::fs::statvfs(path)?;
         // `f_bavail`: without the share that is kept for root.
-        Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+        Ok(usable_bytes(stat.f_bavail, stat.f_frsize))
     }
 
     fn disk_size_bytes(&self, path: &Path) -> Option<u64> {
         let stat = rustix::fs::statvfs(path).ok()?;
-        Some(stat.f_blocks.saturating_mul(stat.f_frsize)).filter(|bytes| *bytes > 0)
+        Some(usable_bytes(stat.f_blocks, stat.f_frsize)).filter(|bytes| *bytes > 0)
     }
 
     fn lock(&self, path: &Path) -> io::Result<Option<RealLock>> {

@@ -217,6 +217,7 @@ impl<'a, F: Fs> DataDir<'a, F> {
             corrupt: found.corrupt,
             history: None,
             reserve_bytes: 0,
+            is_volatile: names.iter().any(|name| name == datadir::VOLATILE_NAME),
             poisoned: None,
             _lock: Arc::clone(lock),
         };
@@ -286,7 +287,9 @@ impl<'a, F: Fs> DataDir<'a, F> {
             known: HardState::default(),
         };
         create_dir(fs, &wal_options.dir)?;
-        datadir::remove_files(fs, &wal_options.dir, |name| Name::parse(name).is_some())?;
+        datadir::remove_files(fs, &wal_options.dir, |name| {
+            Name::parse(name).is_some() && name != datadir::VOLATILE_NAME
+        })?;
         wal::create(fs, wal_options, &identity)?;
         identity::write(fs, &options.dir, &identity)?;
         Ok(identity)
@@ -313,6 +316,7 @@ impl<F: Fs> Storage<F> {
             let path = identity::path(&self.options.dir);
             self.wal.append(&batch).map_err(at_start(&path))?;
         }
+        self.end_volatility().map_err(at_start(&self.options.dir))?;
         recovered.hard_state = self.wal.hard_state();
         Ok((self, recovered))
     }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use super::format::{Header, HeaderError, LongBatch, PAGE_SECTORS, SECTOR_BYTES};
 use super::{applied_mark, end_mark};
-use crate::storage::datadir::{VERSION, sync, sync_dir};
+use crate::storage::datadir::{VERSION, VOLATILE_NAME, sync, sync_dir};
 use crate::storage::error::{Damage, DiskError, OpenError};
 use crate::storage::fs::{File, Fs};
 
@@ -30,7 +30,14 @@ impl Name {
         match kind {
             "log" => Some(Name::Segment(number?)),
             "spare" => Some(Name::Spare(number?)),
-            _ if [end_mark::NAME, applied_mark::NAME, applied_mark::COMMIT_NAME].contains(&name) => {
+            _ if [
+                end_mark::NAME,
+                applied_mark::NAME,
+                applied_mark::COMMIT_NAME,
+                VOLATILE_NAME,
+            ]
+            .contains(&name) =>
+            {
                 Some(Name::Mark)
             }
             "tmp" => Some(Name::Temporary),

@@ -12,13 +12,14 @@ use support::client::{Client, Reply};
 use support::cluster::Host;
 use support::datasets::Product;
 use support::process::KillOnDrop;
-use support::tools::raftline;
+use support::tools::{raftline, skip};
 use support::wait::{SOON, wait_for};
 use support::workload::put;
 
 use super::stored::{copy, directory_of};
 use super::v0_1_4::RELEASE;
 use super::{assert_reads_as, inspect};
+use crate::redis_node::{peers, volatile};
 
 fn serve(program: &Path, volume: &Path) -> (KillOnDrop, Client) {
     let address = Host::reserve().address(0);
@@ -73,6 +74,22 @@ fn record(into: &Path) {
     }
     let expected = inspect(&old, &volume.join("raftline"));
     fs::write(into.join("expected.json"), format!("{expected:#}\n")).unwrap();
+}
+
+#[test]
+fn a_volume_that_the_release_has_used_stays_durable() {
+    match RELEASE.binary() {
+        Some(old) => volatile::check_volumes_of(&old),
+        None => skip("needs the released binaries; run .ci/release-checks upgrade"),
+    }
+}
+
+#[test]
+fn a_cluster_that_grew_without_a_peer_password_upgrades_one_node_at_a_time() {
+    match RELEASE.binary() {
+        Some(old) => peers::check_upgrade_from(&old),
+        None => skip("needs the released binaries; run .ci/release-checks upgrade"),
+    }
 }
 
 #[test]

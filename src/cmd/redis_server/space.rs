@@ -1,0 +1,76 @@
+//! Scales the defaults of `[storage]`, which suit a dedicated disk, to the volume. The history follows the free space.
+//!
+//! The kernel charges files on a tmpfs to the container. They get a fixed share of its memory, which storage sees as
+//! the size of the volume, and the process gets the rest.
+
+use std::fs::{self, File};
+use std::path::Path;
+
+use super::settings::is_unset;
+use crate::base::platform;
+use crate::config::Settings;
+use crate::node::Limit;
+use crate::storage::fs::{Fs, RealFs};
+
+const MIB: u64 = 1 << 20;
+/// A log that is not synced, or is in memory, gains nothing from large files. It has those of a volume of this size.
+const SMALL_VOLUME_BYTES: u64 = 256 * MIB;
+
+/// Returns a warning if the volume is too small for `max_memory_bytes` of data.
+pub(super) fn fit(settings: &mut Settings, redis_dir: &Path, max_memory_bytes: u64) -> Option<String> {
+    let (config, extensions) = (&mut settings.config, &mut settings.extensions);
+    let data_dir = &config.node.data_dir;
+    // The node reports a directory that it cannot use.
+    let existing = data_dir.ancestors().find(|dir| dir.exists())?;
+    let mut volume = RealFs.disk_size_bytes(existing)?;
+    let is_in_memory = !platform::is_on_disk(&File::open(existing).ok()?);
+    let limit = Limit::resolve(extensions.max_resident_memory, platform::available_memory_bytes());
+    if let Some(limit) = limit.filter(|_| is_in_memory) {
+        let own = if data_dir.starts_with(redis_dir) {
+            redis_dir
+        } else {
+            data_dir
+        };
+        let usable = volume.min(RealFs.free_space_bytes(existing).ok()? + size_bytes(own));
+        let (process, files) = limit.share_with_files(usable);
+        RealFs::withhold(usable - files);
+        (extensions.max_resident_memory, volume) = (Some(process), files);
+    }
+    let for_log = match is_in_memory || extensions.is_volatile {
+        true => volume.min(SMALL_VOLUME_BYTES),
+        false => volume,
+    };
+    let storage = &mut config.storage;
+    for (key, value, bytes) in [
+        ("MIN_FREE_SPACE", &mut storage.min_free_space, volume / 16),
+        (
+            "SNAPSHOT_LOG_BYTES",
+            &mut storage.snapshot_log_bytes,
+            for_log / 16,
+        ),
+        ("SEGMENT_SIZE", &mut storage.segment_size, for_log / 64),
+    ] {
+        if is_unset(&format!("RAFTLINE_STORAGE__{key}")) {
+            *value = ((bytes / MIB).max(1) * MIB).min(*value);
+        }
+    }
+    extensions.log_share_bytes = Some(volume / 4);
+    extensions.skips_feed_history = for_log <= SMALL_VOLUME_BYTES;
+    // Two snapshots, and the log between them.
+    (max_memory_bytes > volume / 3).then(|| {
+        format!(
+            "{} has space for {} MiB, but can need three times --maxmemory; writes get READONLY when it is full",
+            data_dir.display(),
+            volume / MIB
+        )
+    })
+}
+
+/// The size of the files below `dir`.
+fn size_bytes(dir: &Path) -> u64 {
+    let size = |entry: fs::DirEntry| match entry.metadata() {
+        Ok(metadata) if metadata.is_dir() => size_bytes(&entry.path()),
+        metadata => metadata.map_or(0, |metadata| metadata.len()),
+    };
+    fs::read_dir(dir).into_iter().flatten().flatten().map(size).sum()
+}

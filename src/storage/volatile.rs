@@ -1,0 +1,64 @@
+//! A volatile data directory has never synced a write, so nothing in it was promised to survive a power failure.
+//!
+//! An empty file marks it. Opening the directory with `fsync` removes the mark for good. So does any start
+//! of a release that does not know the mark, because its name ends in `.tmp`.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use super::datadir::{LOG_DIR_NAME, VOLATILE_NAME, create_dir, sync, sync_dir};
+use super::fs::{Fs, RealFs};
+use super::{DiskError, Identity, OpenError, PersistError, Storage, has_node_data, open_frozen};
+
+fn path(dir: &Path) -> PathBuf {
+    dir.join(LOG_DIR_NAME).join(VOLATILE_NAME)
+}
+
+pub(crate) fn is_marked(dir: &Path) -> bool {
+    path(dir).exists()
+}
+
+/// Durably marks a directory that no node has opened yet. Does nothing to any other.
+pub(crate) fn mark_if_new(dir: &Path) -> Result<(), DiskError> {
+    if is_marked(dir) || has_node_data(dir) {
+        return Ok(());
+    }
+    let (path, log_dir) = (path(dir), dir.join(LOG_DIR_NAME));
+    create_dir(&RealFs, &log_dir)?;
+    let mut file = RealFs.create(&path).map_err(DiskError::with("create", &path))?;
+    sync(&mut file, &path, true)?;
+    sync_dir(&RealFs, &log_dir, true)
+}
+
+/// Verifies a marked directory without changing it. Returns what is corrupt, if anything.
+pub(crate) fn find_corruption(dir: &Path) -> Result<Option<String>, OpenError> {
+    if !is_marked(dir) {
+        return Ok(None);
+    }
+    match open_frozen(dir) {
+        Ok(_) => Ok(None),
+        Err(OpenError::Damage(damage) | OpenError::Senseless(damage)) => Ok(Some(damage.to_string())),
+        Err(OpenError::Disk(error)) if error.error.kind() == ErrorKind::UnexpectedEof => {
+            Ok(Some(error.to_string()))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+impl<F: Fs> Storage<F> {
+    /// Removes the mark if writes are synced from now on. Recovery has synced and verified every file, and no other
+    /// node has relied on them, so the directory is as reliable as any.
+    pub(super) fn end_volatility(&mut self) -> Result<(), PersistError> {
+        if !self.is_volatile || !self.options.fsync {
+            return Ok(());
+        }
+        let path = path(&self.options.dir);
+        self.fs.remove(&path).map_err(DiskError::with("remove", &path))?;
+        sync_dir(&self.fs, &self.options.dir.join(LOG_DIR_NAME), true)?;
+        self.is_volatile = false;
+        self.replace_identity(Identity {
+            fsync_was_off: false,
+            ..self.identity.clone()
+        })
+    }
+}

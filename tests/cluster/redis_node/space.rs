@@ -1,0 +1,70 @@
+//! Small volumes, and volumes in memory.
+
+use std::fs;
+
+use support::client::Client;
+use support::process::memory_bytes;
+use support::workload::put;
+
+use super::{NO_PERSISTENCE, Server};
+use crate::tmpfs::Tmpfs;
+
+/// Writes pages of 20 kB that do not compress, none of which may be rejected. Returns the maximum of `measure`.
+fn write_pages(client: &mut Client, count: usize, keys: usize, measure: impl Fn() -> u64) -> u64 {
+    let pages =
+        Vec::from_iter((0..20).map(|_| String::from_iter((0..20_000).map(|_| fastrand::alphanumeric()))));
+    let write = |n| {
+        put(client, &format!("SET {:06} {}", n % keys, pages[n % pages.len()]));
+        measure()
+    };
+    (0..count).map(write).max().unwrap()
+}
+
+fn on_tmpfs(flags: &str, size_mib: u64, test: impl FnOnce(&mut Server, &Tmpfs)) {
+    if Tmpfs::is_available() {
+        let mut server = Server::new(flags);
+        let tmpfs = Tmpfs::mount(&server.path(""), size_mib).unwrap();
+        test(&mut server, &tmpfs);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_volume_of_64_mib_takes_more_than_that_in_writes() {
+    for flags in [NO_PERSISTENCE, ""] {
+        on_tmpfs(flags, 64, |server, _| {
+            write_pages(&mut server.start(), 5000, 500, || 0);
+            put(&mut server.start(), "SET k v");
+        });
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn without_persistence_a_large_volume_holds_no_history() {
+    on_tmpfs(NO_PERSISTENCE, 8192, |server, tmpfs| {
+        let peak_mib = write_pages(&mut server.start(), 6000, 20, || tmpfs.used_mib());
+        assert!(peak_mib < 90, "{peak_mib}");
+        let names = Vec::from_iter(fs::read_dir(server.path("raftline")).unwrap());
+        assert!(!format!("{names:?}").contains("history"), "{names:?}");
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_process_and_its_files_on_a_tmpfs_fit_into_the_container() {
+    for flags in [NO_PERSISTENCE, ""] {
+        let flags = format!("{flags} --maxmemory 32mb --maxmemory-policy allkeys-lru");
+        on_tmpfs(&flags, 8192, |server, tmpfs| {
+            // The default in a container of 256 MiB.
+            server
+                .variables
+                .push(("RAFTLINE_LIMITS__MAX_RESIDENT_MEMORY", "204MiB".into()));
+            let pid = server.spawn().0.id();
+            let used_mib = || tmpfs.used_mib() + (memory_bytes(pid, "RssAnon") >> 20);
+            let peak_mib = write_pages(&mut server.client(), 25_000, usize::MAX, used_mib);
+            println!("{flags}: {peak_mib} MiB");
+            assert!(peak_mib < 256);
+        });
+    }
+}

@@ -1,0 +1,143 @@
+//! With persistence turned off.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use support::client::Reply;
+use support::wait::{SOON, wait_for};
+use support::workload::put;
+
+use super::{NO_PERSISTENCE, Server, syncs};
+
+/// The segments, snapshots and marks.
+fn files(server: &Server) -> Vec<PathBuf> {
+    let directories =
+        ["raftline/log", "raftline/snapshots"].map(|name| fs::read_dir(server.path(name)).unwrap());
+    let mut paths = Vec::from_iter(
+        directories
+            .into_iter()
+            .flatten()
+            .map(|entry| entry.unwrap().path()),
+    );
+    paths.retain(|path| !path.ends_with("volatile.tmp"));
+    paths.sort();
+    paths
+}
+
+fn assert_corruption_is_fatal(server: &mut Server) {
+    server.kill();
+    let segment = server.path("raftline/log/0000000001.log");
+    fs::write(&segment, "corrupt").unwrap();
+    let process = server.spawn();
+    assert!(!wait_for("the exit", SOON, || process.0.try_wait().unwrap()).success());
+    server.wait_for_log("the data directory is corrupt");
+    assert_eq!(fs::read(segment).unwrap(), b"corrupt");
+}
+
+#[test]
+fn a_single_node_does_not_sync_keeps_its_data_and_takes_no_members() {
+    let mut server = Server::new(NO_PERSISTENCE);
+    for starts in 1..=3 {
+        let mut client = server.start();
+        server.wait_for_log("persistence is off");
+        assert!(!syncs(&mut client));
+        assert_eq!(client.call("INCR starts").unwrap(), Reply::Integer(starts));
+        let reply = format!("{:?}", client.call(&Server::new("").addition(2)));
+        assert!(reply.contains("members must sync"), "{reply}");
+        assert!(!format!("{:?}", client.call("STATUS")).contains("PROBLEM"));
+    }
+}
+
+#[test]
+fn it_starts_with_its_settings_whatever_became_of_the_unsynced_files() {
+    let mut server = Server::new(&format!("{NO_PERSISTENCE} --maxmemory 1mb"));
+    server
+        .variables
+        .push(("RAFTLINE_STORAGE__SEGMENT_SIZE", "16KiB".into()));
+    let mut random = fastrand::Rng::with_seed(1);
+    for round in 0..30 {
+        let mut client = server.start();
+        assert!(!syncs(&mut client));
+        assert_eq!(
+            client.call("CONFIG GET maxmemory").unwrap().into_texts()[1],
+            "1048576"
+        );
+        assert_eq!(client.call("GET a").unwrap(), client.call("GET b").unwrap());
+        if round < 10 {
+            // A new log that ends before each of its first entries.
+            server.kill();
+            fs::remove_dir_all(server.path("raftline")).unwrap();
+            put(&mut server.start(), "SET k v");
+            server.kill();
+            let segment = server.path("raftline/log/0000000001.log");
+            let mut bytes = fs::read(&segment).unwrap();
+            bytes[round * 512..].fill(0);
+            fs::write(segment, bytes).unwrap();
+            continue;
+        }
+        for n in 0..60 {
+            put(&mut client, &format!("MSET a {n} b {n}"));
+            if random.u8(..40) == 0 {
+                put(&mut client, "RAFT SNAPSHOT");
+            }
+        }
+        server.kill();
+        for path in files(&server) {
+            let mut bytes = fs::read(&path).unwrap();
+            let at = random.usize(..=bytes.len()) / 512 * 512;
+            match random.u8(..16) {
+                0 => bytes.truncate(at),
+                1 => bytes[at..].fill(0),
+                2 => bytes.iter_mut().skip(at).take(512).for_each(|byte| *byte = 0),
+                3 => random.fill(&mut bytes[at..]),
+                4 => {
+                    fs::remove_file(path).unwrap();
+                    continue;
+                }
+                _ => {}
+            }
+            fs::write(path, bytes).unwrap();
+        }
+    }
+}
+
+/// Starts a volatile volume once after `change`, and then as before.
+fn assert_durable_after(change: impl Fn(&mut Server)) {
+    for is_corrupted_at_once in [false, true] {
+        let mut server = Server::new(NO_PERSISTENCE);
+        let program = server.program.clone();
+        server
+            .variables
+            .push(("RAFTLINE_CLUSTER__MAX_FEATURE_LEVEL", "5".into()));
+        put(&mut server.start(), "SET k v");
+        assert!(!syncs(&mut server.start()));
+        change(&mut server);
+        assert!(syncs(&mut server.start()));
+        (server.program, server.flags, server.variables) = (program, NO_PERSISTENCE.into(), Vec::new());
+        if !is_corrupted_at_once {
+            let mut client = server.start();
+            assert!(syncs(&mut client));
+            assert_eq!(client.call("GET k").unwrap(), Reply::text("v"));
+            server.wait_for_log("persistence stays on");
+        }
+        assert_corruption_is_fatal(&mut server);
+    }
+}
+
+#[test]
+fn a_volume_that_has_synced_once_continues_to_and_is_never_discarded() {
+    assert_durable_after(|server| server.flags.clear());
+    assert_durable_after(|server| server.allow_peers(1));
+    assert_durable_after(|server| server.variables.push(("RAFTLINE_STORAGE__FSYNC", "true".into())));
+}
+
+/// `old` is a release that syncs whatever its flags say.
+pub fn check_volumes_of(old: &Path) {
+    let mut server = Server::new(NO_PERSISTENCE);
+    let current = std::mem::replace(&mut server.program, old.into());
+    put(&mut server.start(), "SET k v");
+    server.program = current;
+    assert!(syncs(&mut server.start()));
+    assert_corruption_is_fatal(&mut server);
+    assert_durable_after(|server| server.program = old.into());
+}
