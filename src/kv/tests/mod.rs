@@ -14,6 +14,7 @@ mod redelivery;
 pub(super) mod reference_model;
 mod reservations;
 mod ropes;
+mod saves;
 pub(super) mod scripts;
 pub(super) mod serialization;
 mod shards;
