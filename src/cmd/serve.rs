@@ -188,11 +188,16 @@ fn describe(error: ServerError, settings: &Settings) -> (u8, String) {
         _ => (1, None),
     };
     let is_corrupt = matches!(error, ServerError::Node(NodeError::Open(OpenError::Damage(_))));
-    let hint = match is_corrupt && settings.extensions.persistence.is_some() {
-        true => format!(". {}", server::redis_files::archive_remedy(data_dir)),
-        false => hint.map_or(String::new(), |hint| format!("; {hint}")),
-    };
-    (code, format!("{:#}{hint}", anyhow::Error::new(error)))
+    let hint = hint.map_or(String::new(), |hint| format!("; {hint}"));
+    let text = format!("{:#}{hint}", anyhow::Error::new(error));
+    if is_corrupt && settings.extensions.persistence.is_some() {
+        let remedy = server::redis_files::archive_remedy(data_dir);
+        return (
+            code,
+            format!("cannot open {directory}. {remedy}. The cause: {text}"),
+        );
+    }
+    (code, text)
 }
 
 /// Has this process killed when its parent exits, so that no node is left behind even after `kill -9`.
