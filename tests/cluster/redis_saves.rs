@@ -56,6 +56,7 @@ fn each_kind_of_save_has_the_writes_before_it() {
             node.run(&format!("SET k {command}\r\n{command}"));
             assert_eq!(node.client.receive().unwrap().code(), None);
             node.wait_for_info("rdb_bgsave_in_progress:0");
+            node.wait_for_log(&format!("command=\"{command}\""));
             node.run("DEL absent");
             node.wait_for_info("rdb_changes_since_last_save:0");
             for program in [&redis, &valkey] {

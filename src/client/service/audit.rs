@@ -67,7 +67,9 @@ pub(in crate::client) fn applies_to(action: &Action) -> bool {
                 | Administration::ConfigSet(_)
                 | Administration::ResetStat
                 | Administration::SlowlogReset
+                | Administration::Save
                 | Administration::SaveInBackground
+                | Administration::RewriteLog
         ),
         _ => false,
     }
