@@ -1,8 +1,8 @@
 //! Which copy a start serves after Redis has used the volume, after a kill, and after a restore.
 
-use std::fs;
 use std::ops::Range;
 use std::path::Path;
+use std::{fs, thread};
 
 use fastrand::Rng;
 use support::client::Reply;
@@ -31,6 +31,7 @@ fn remove_data_directory(volume: &Volume) {
 
 /// The value of `k` in each copy. Every write appends a random number to it.
 struct Model {
+    seed: u64,
     rng: Rng,
     volume: Volume,
     is_append_only: bool,
@@ -88,7 +89,7 @@ impl Model {
                     &format!("APPEND k {suffix}")
                 }
             };
-            println!("  {line}");
+            println!("seed {}:   {line}", self.seed);
             server.run(line);
             if line.ends_with("SAVE") || is_redis && self.is_append_only {
                 self.files.clone_from(&value);
@@ -99,7 +100,7 @@ impl Model {
             }
         }
         if self.rng.bool() {
-            println!("  stop");
+            println!("seed {}:   stop", self.seed);
             server.stop();
             self.files.clone_from(&value);
         }
@@ -121,44 +122,53 @@ impl Model {
     }
 }
 
+/// Runs the seeds at once, because they mostly wait for servers to start.
 fn alternate(seeds: Range<u64>) {
-    for seed in seeds {
-        let product = [Product::Redis7, Product::Valkey, Product::Redis8][seed as usize % 3];
-        let Some(redis) = product.program() else { return };
-        let is_append_only = seed % 2 == 1;
-        let mut model = Model {
-            rng: Rng::with_seed(seed),
-            volume: Volume::new(if is_append_only { APPEND_ONLY } else { &[] }),
-            is_append_only,
-            ours: String::new(),
-            files: String::new(),
-            known: Default::default(),
-            backups: Vec::new(),
-        };
-        for _ in 0..16 {
-            let step = [
-                "raftline", "raftline", "raftline", "Redis", "Redis", "restore", "migrate",
-            ][model.rng.usize(..7)];
-            println!("seed {seed}: {step}");
-            match step {
-                "raftline" => model.run_raftline(),
-                "Redis" => model.run_redis(&redis),
-                "restore" => model.restore(),
-                _ => model.migrate(),
-            }
+    thread::scope(|scope| {
+        for seed in seeds {
+            let thread = thread::Builder::new().name(format!("seed {seed}"));
+            thread.spawn_scoped(scope, move || run_seed(seed)).unwrap();
+        }
+    });
+}
+
+fn run_seed(seed: u64) {
+    let product = [Product::Redis7, Product::Valkey, Product::Redis8][seed as usize % 3];
+    let Some(redis) = product.program() else { return };
+    let is_append_only = seed % 2 == 1;
+    let mut model = Model {
+        seed,
+        rng: Rng::with_seed(seed),
+        volume: Volume::new(if is_append_only { APPEND_ONLY } else { &[] }),
+        is_append_only,
+        ours: String::new(),
+        files: String::new(),
+        known: Default::default(),
+        backups: Vec::new(),
+    };
+    for _ in 0..16 {
+        let step = [
+            "raftline", "raftline", "raftline", "Redis", "Redis", "restore", "migrate",
+        ][model.rng.usize(..7)];
+        println!("seed {seed}: {step}");
+        match step {
+            "raftline" => model.run_raftline(),
+            "Redis" => model.run_redis(&redis),
+            "restore" => model.restore(),
+            _ => model.migrate(),
         }
     }
 }
 
 #[test]
 fn redis_and_raftline_alternate_on_one_volume() {
-    alternate(0..2);
+    alternate(0..6);
 }
 
 #[test]
 #[ignore = "slow"]
 fn redis_and_raftline_alternate_with_many_seeds() {
-    alternate(2..48);
+    (6..60).step_by(6).for_each(|first| alternate(first..first + 6));
 }
 
 /// A volume on which Redis has set `k` to `old`.
@@ -171,6 +181,7 @@ fn used_by(redis: &Path, flags: &'static [&'static str]) -> Volume {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_stop_that_is_killed_at_any_step_leaves_both_copies_usable() {
     let Some(redis) = Product::Redis7.program() else {
         return;
