@@ -179,7 +179,9 @@ impl Queue {
                 ViewRead::RandomKey => KeyListing::Random.into(),
                 ViewRead::Slot { .. } | ViewRead::Backup { .. } => return Err(not_allowed()),
             }),
-            Action::Local(Local::History(_)) => return Err(not_allowed()),
+            Action::Local(Local::History(_) | Local::Administer(Administration::Save)) => {
+                return Err(not_allowed());
+            }
             Action::Local(command) => match replicated_step(&command)? {
                 Some(step) => self.steps.push(step),
                 None => self.defer(position, Step::Local(command))?,
