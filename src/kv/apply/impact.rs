@@ -9,7 +9,9 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use crate::kv::apply::scripts::effects::Effects;
 use crate::kv::commands::strings::SetRange;
 use crate::kv::ops::Operation;
-use crate::kv::ops::flags::{ADDS_NO_DATA, ADDS_RECORDS, KEEPS_DATA, ONLY_REMOVES, OpFlags, RETURNS_VALUES};
+use crate::kv::ops::flags::{
+    ADDS_NO_DATA, ADDS_RECORDS, CREATES_NO_KEY, KEEPS_DATA, ONLY_REMOVES, OpFlags, RETURNS_VALUES,
+};
 use crate::kv::{Budget, Db, Mutation, STEPS_MAX, Scope, Statement, User};
 
 /// The work of all trial runs that share a [`TrialBudget`], in the unit of [`Budget`]: about 4,000
@@ -162,7 +164,7 @@ impl Db<'_> {
     fn new_name_bytes(self, mutation: &Mutation) -> u64 {
         let (mut absent, mut bytes) = (BTreeSet::new(), 0);
         for (db, part) in self.locate(mutation.parts()) {
-            for key in part.scope().keys().filter(|_| !part.has(ONLY_REMOVES)) {
+            for key in part.scope().keys().filter(|_| !part.has(CREATES_NO_KEY)) {
                 if db.get(key).is_none() && absent.insert((db.index(), key.clone())) {
                     bytes += key.len();
                 }

@@ -57,13 +57,13 @@ impl Loader {
         if self.value.is_none() && self.batch.push(&item) {
             return Ok(());
         }
-        self.end_batch()?;
+        self.end_batch();
         rdb::extend(&mut self.value, item, Clock::of(&self.store))
     }
 
     /// Stores that value under a new key. Like Redis, it drops an empty collection.
     pub(crate) fn insert(&mut self, key: &[u8], expiry_ms: Option<i64>) -> Result<(), Error> {
-        self.end_batch()?;
+        self.end_batch();
         let lifetime = Lifetime::until(expiry_ms.and_then(|at| NonZeroU64::new(at.max(1).cast_unsigned())));
         let (revision, mut db) = (self.store.applied, self.store.db_mut(self.db));
         let len = db.read().len();
@@ -130,15 +130,10 @@ impl Loader {
         self.store
     }
 
-    fn end_batch(&mut self) -> Result<(), Error> {
-        if !self.batch.is_empty() {
-            let collection = self
-                .batch
-                .take()
-                .ok_or_else(|| err("a member or field occurs twice"))?;
+    fn end_batch(&mut self) {
+        if let Some(collection) = self.batch.take() {
             self.value = Some(Value::Collection(collection));
         }
-        Ok(())
     }
 
     fn next_entry(&mut self) {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::collections::prelude::*;
+use super::collections::tables;
 use super::generic::expiry::expiry_unit;
 use crate::kv::{ExpireCondition, Moment};
 
@@ -82,7 +83,7 @@ operations! {
     writes {
         115 => V3("HEXPIRE")
             HashExpire { key: Bytes, at: Moment, milliseconds: bool, condition: ExpireCondition, fields: Vec<Bytes> }
-            in Scope::Key(key), RETURNS_VALUES | ONLY_REMOVES | KEEPS_DATA | ADDS_RECORDS;
+            in Scope::Key(key), RETURNS_VALUES | KEEPS_DATA | ADDS_RECORDS;
         116 => V3("HPERSIST") HashPersist { key: Bytes, fields: Vec<Bytes> }
             in Scope::Key(key), RETURNS_VALUES | KEEPS_DATA;
         117 => V3("HSETEX")
@@ -304,7 +305,7 @@ impl Change {
         self,
         db: &mut DbMut<'_>,
         key: &[u8],
-        fields: impl Iterator<Item = &'a Bytes>,
+        fields: impl ExactSizeIterator<Item = &'a Bytes>,
     ) -> Vec<Reply> {
         let (time_ms, mut replies) = (db.read().time_ms(), Vec::new());
         let event = match self {
@@ -313,6 +314,14 @@ impl Change {
             Change::Expire(..) => "hexpire",
         };
         db.edit::<Hashes>(key, event, |hash| {
+            if let Change::Expire(at_ms, condition) = self
+                && self.deletes(time_ms)
+                && hash.expiring_len() == 0
+                && condition.holds(None, at_ms)
+            {
+                let reply = |was_present| Reply::Integer(if was_present { DELETED } else { NO_FIELD });
+                return hash.remove_all(fields, |was_present| replies.push(reply(was_present)));
+            }
             let results = fields.map(|field| self.apply_to(hash, field, time_ms));
             let results = results.inspect(|result| replies.push(Reply::Integer(*result)));
             results
@@ -415,11 +424,12 @@ impl WriteOp for HashSetExpire {
             db.expire_fields(&self.key, fields.clone());
         }
         db.edit::<Hashes>(&self.key, "hset", |hash| {
-            for (field, value) in &self.pairs {
-                match self.expiry {
-                    NewExpiry::Clear => hash.insert(field, value),
-                    NewExpiry::Keep | NewExpiry::At(_) => hash.insert_keeping_expiry(field, value),
-                };
+            if self.expiry == NewExpiry::Clear || hash.expiring_len() == 0 {
+                tables::set_fields(hash, &self.pairs);
+            } else {
+                for (field, value) in &self.pairs {
+                    hash.insert_keeping_expiry(field, value);
+                }
             }
             self.pairs.len()
         });

@@ -144,11 +144,7 @@ impl WriteOp for HashSet {
         }
         let mut added = 0;
         db.edit::<Hashes>(&self.key, "hset", |hash| {
-            added = self
-                .pairs
-                .iter()
-                .filter(|(field, value)| hash.insert(field, value))
-                .count();
+            added = tables::set_fields(hash, &self.pairs);
             self.pairs.len()
         });
         Ok(if self.counts { integer(added) } else { Reply::Ok })

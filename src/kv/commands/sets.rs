@@ -132,12 +132,11 @@ impl WriteOp for SetAdd {
         self.members
             .iter()
             .try_for_each(|member| budget.insert(member, &[]))?;
-        let add = |set: &mut Table| {
-            self.members
-                .iter()
-                .filter(|member| set.insert(member, &[]))
-                .count()
-        };
+        let entries = self
+            .members
+            .iter()
+            .map(|member| (Element::from(&**member), Element::default()));
+        let add = |set: &mut Table| set.insert_all(entries, None);
         Ok(integer(db.edit::<Sets>(&self.key, "sadd", add)))
     }
 }

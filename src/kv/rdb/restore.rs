@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::primitives::{BYTE_WORK, Reader};
 use super::{Clock, Item, bad, ensure, read, trailer};
+use crate::kv::types::batch::Batch;
 use crate::kv::types::stream::{CONSUMER_BYTES, DELIVERY_BYTES, GROUP_BYTES, Group, STREAM_BYTES, Stream};
 use crate::kv::types::value::Value;
 use crate::kv::types::{Collection, ELEMENT_BYTES, Table};
@@ -24,19 +25,19 @@ pub(in crate::kv) fn measure(payload: &[u8], budget: &mut Budget) -> Result<usiz
 
 /// Fields whose expiry has passed are kept, and are then due.
 pub(in crate::kv) fn restore(payload: &[u8], clock: Clock, budget: &mut Budget) -> Result<Value, Error> {
-    let (mut string, mut collection) = (Bytes::new(), None);
+    let (mut string, mut collection, mut batch) = (Bytes::new(), None, Batch::default());
     read_payload(payload, budget, |item, budget| {
         item.pay(budget)?;
         if let Item::String(value) = item {
             string = Bytes::copy_from_slice(value);
-        } else if collection.is_none() {
-            collection = Collection::empty(item.kind());
+        } else if collection.is_none() && !batch.push(item) {
+            collection = batch.take().or_else(|| Collection::empty(item.kind()));
         }
         collection
             .as_mut()
             .map_or(Ok(()), |collection| add(collection, item, clock))
     })?;
-    Ok(match collection {
+    Ok(match collection.or_else(|| batch.take()) {
         Some(collection) => Value::Collection(collection),
         None => Value::String(string),
     })

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::listing::Listing;
 use crate::kv::codec::fields::{Malformed, Reader};
 use crate::kv::keyspace::Lifetime;
+use crate::kv::types::batch::Batch;
 use crate::kv::types::{Collection, ValueType};
 use crate::kv::{DbMut, Store};
 
@@ -15,6 +16,8 @@ pub(super) struct PartialCollection {
     revision: u64,
     lifetime: Lifetime,
     collection: Collection,
+    /// Holds the first elements, while `collection` is still empty.
+    batch: Batch,
     missing: u64,
 }
 
@@ -42,6 +45,7 @@ impl PartialCollection {
             revision,
             lifetime,
             collection,
+            batch: Batch::default(),
             missing,
         }))
     }
@@ -76,7 +80,14 @@ impl PartialCollection {
         db: &mut DbMut<'_>,
         reader: &Reader,
     ) -> Result<Option<Self>, Malformed> {
-        if !self.collection.push_encoded(element) {
+        let is_batched =
+            self.collection.len() == 0 && self.batch.push_encoded(self.collection.kind(), element);
+        if (!is_batched || self.missing == 1)
+            && let Some(collection) = self.batch.take()
+        {
+            self.collection = collection;
+        }
+        if !is_batched && !self.collection.push_encoded(element) {
             return Err(reader.malformed("invalid or duplicate element"));
         }
         self.missing -= 1;

@@ -33,6 +33,7 @@ pub(super) struct Totals {
     pub(super) bytes: u64,
     pub(super) index_bytes: u64,
     pub(super) saved_bytes: u64,
+    pub(super) saved_in_large_sets: u64,
     /// The contribution to the state hash.
     pub(super) weight: u64,
 }
@@ -53,6 +54,7 @@ impl Totals {
             bytes: keys.bytes(),
             index_bytes: keys.correction().index_bytes,
             saved_bytes: keys.correction().saved_bytes,
+            saved_in_large_sets: keys.correction().saved_in_large_sets,
             weight: weight(db, keys.sum(), keys.swapped_at),
         }
     }
@@ -64,6 +66,7 @@ impl Totals {
             bytes: operator(self.bytes, other.bytes),
             index_bytes: operator(self.index_bytes, other.index_bytes),
             saved_bytes: operator(self.saved_bytes, other.saved_bytes),
+            saved_in_large_sets: operator(self.saved_in_large_sets, other.saved_in_large_sets),
             weight: operator(self.weight, other.weight),
         }
     }

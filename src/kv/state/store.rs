@@ -218,11 +218,13 @@ impl Store {
     }
 
     /// How much less than [`Store::footprint`] this node needs, because it has packed small collections. It is 0
-    /// below feature level 5, where another member may be unable to pack them.
+    /// below feature level 5, where another member may be unable to pack them. Large sets count from level 6.
     pub(crate) fn saved_bytes(&self) -> u64 {
-        match self.level() >= FeatureLevel::V5 {
-            true => self.databases.totals().saved_bytes,
-            false => 0,
+        let totals = self.databases.totals();
+        match self.level() {
+            level if level >= FeatureLevel::V6 => totals.saved_bytes,
+            FeatureLevel::V5 => totals.saved_bytes - totals.saved_in_large_sets,
+            _ => 0,
         }
     }
 

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use super::collections::{restored, run, statement, store_with};
 use crate::base::rng::Rng;
-use crate::kv::types::IS_PACKING_DISABLED;
-use crate::kv::{Budget, Control, DbIndex, FeatureLevel, Mutation, Statement, Store, User, Write};
+use crate::kv::types::{IS_PACKING_DISABLED, PACKED_COPIES, Table};
+use crate::kv::{Budget, Control, DbIndex, FeatureLevel, Mutation, Reply, Statement, Store, User, Write};
 
 const KEYS: [&str; 4] = ["h", "l", "s", "z"];
 
@@ -20,6 +20,8 @@ const OTHERS: &str = "HINCRBY h N 999; HSETNX h N V; HMGET h [N]; HGETALL h; HSC
     ZRANGESTORE y z I I; ZINTER 2 z s; LRANGE l I I; LINDEX l I; LSET l I V; LINSERT l BEFORE V V; LPOS l V RANK -1; \
     LMOVE l l LEFT RIGHT; SORT l ALPHA STORE m; SORT s BY e*->7 GET # GET e*->7; HSET e1 7 V; SADD s 1; \
     HSET x [N V]; HPEXPIRE x 200 FIELDS 3 N N N; HPERSIST x FIELDS 2 N N; HGETALL x; HRANDFIELD x I; \
+    ZADD z GT CH [S N]; ZADD z NX [S N]; ZADD z XX CH [S 1 S N]; HGETDEL h FIELDS 4 N 1 N 1; RPUSH l [a a V]; \
+    LREM l I a; HSETEX x KEEPTTL FIELDS 2 N V N V; HEXPIRE h 0 FIELDS 3 N N N; \
     DUMP h; DUMP l; DUMP s; DUMP z; COPY z c REPLACE";
 
 const SCORES: [&str; 8] = ["0", "-1", "1.5", "inf", "-inf", "1e19", "1e300", "1800000000000"];
@@ -102,7 +104,7 @@ fn is_packed(store: &Store, key: &str) -> Option<bool> {
 #[test]
 fn replies_costs_hashes_and_snapshots_do_not_depend_on_the_form() {
     let mut conversions = BTreeSet::new();
-    for (seed, long_bytes) in (0..).zip([3, 3, 100, 191, 192]) {
+    for (seed, long_bytes) in (0..).zip([3, 3, 100, 191, 192, 150]) {
         let rng = Rng::new(seed);
         let mut commands = Commands { rng, long_bytes };
         let (mut store, mut paged) = (Store::at_latest_level(), Store::at_latest_level());
@@ -133,7 +135,92 @@ fn replies_costs_hashes_and_snapshots_do_not_depend_on_the_form() {
             }
         }
     }
-    assert_eq!(conversions.len(), 2 * KEYS.len(), "{conversions:?}");
+    // The next test packs a set again, which needs more members.
+    conversions.remove(&("s", (false, true)));
+    assert_eq!(conversions.len(), 2 * KEYS.len() - 1, "{conversions:?}");
+}
+
+#[test]
+fn a_large_packed_set_has_the_order_and_the_cursors_of_a_paged_one() {
+    // Two pairs of ids with equal hashes.
+    let mut hashed = Vec::from_iter((0..200_000).map(|n| (Table::hash(n.to_string().as_bytes()), n)));
+    hashed.sort_unstable();
+    let equal = hashed.windows(2).filter(|pair| pair[0].0 == pair[1].0);
+    let colliding = Vec::from_iter(equal.flatten().copied().take(4));
+    let mut forms = BTreeSet::new();
+    for range in [200, 260, 600, 2500] {
+        let rng = &mut Rng::new(range);
+        let (mut store, mut paged) = (Store::at_latest_level(), Store::at_latest_level());
+        for step in 0..250 {
+            let count = [1, 1, 2, 9, range / 2][rng.below(5) as usize];
+            let ids = Vec::from_iter((0..count).map(|_| (rng.below(range) * 7).to_string()));
+            let ((hash, twin), members) = (colliding[rng.below(4) as usize], ids.join(" "));
+            let line = match rng.below(14) {
+                0..3 => format!("SADD s {members}"),
+                3 => format!("SADD s {twin} {} {members}", colliding[0].1),
+                4 => format!("SREM s {members}"),
+                5 => format!("SPOP s {count}"),
+                6 => format!("SMISMEMBER s {twin} {members}"),
+                7 => format!("SSCAN s {} COUNT {count}", rng.below(5 << 30)),
+                8 => format!("SSCAN s {hash} COUNT 1"),
+                9 => "SUNIONSTORE s s absent".into(),
+                10 => format!("SMOVE s t {twin}"),
+                // A hash has the layout of a set while all of its values are empty.
+                11 => format!("HSET h {} ", ids.join("  ")),
+                12 => format!("HSET h {} v", ids[..ids.len().min(2)].join("  ")),
+                _ => "DEL h".into(),
+            };
+            assert_eq!(
+                observe(&mut store, &line, true),
+                observe(&mut paged, &line, false),
+                "{line}"
+            );
+            assert!(
+                store.view().chunks_of(1000).eq(paged.view().chunks_of(1000)),
+                "{line}"
+            );
+            forms.insert((
+                matches!(run(&mut store.clone(), "SCARD s"), Reply::Integer(129..)),
+                is_packed(&store, "s"),
+            ));
+            if step % 50 == 49 {
+                store = restored(&paged, 1000);
+            }
+        }
+    }
+    assert!(forms.contains(&(true, Some(true))) && forms.contains(&(true, Some(false))));
+}
+
+#[test]
+fn a_set_of_300_ids_takes_four_bytes_for_each() {
+    let ids = String::from_iter((0..300).map(|n| format!(" {}", 1_000_000 + n * 7919)));
+    let store = store_with(&format!("SADD s{ids}"));
+    for store in [&store, &restored(&store, 1000)] {
+        assert!(store.bytes() - store.saved_bytes() < 300 * 4 + 32);
+    }
+}
+
+#[test]
+fn a_command_copies_a_packed_collection_once() {
+    let each = |text: &str| String::from_iter((0..50).map(|n| text.replace('#', &(n * 37 % 50).to_string())));
+    let (names, pairs, others) = (each(" #"), each(" # #"), each(" 7 # # x#"));
+    let store = store_with(&format!(
+        "HSET h{pairs} a b; SADD s{names} a; ZADD z{pairs} 1 a; RPUSH l{}",
+        each(" a #")
+    ));
+    let lines = format!(
+        "HSET h{others}; HSET d{pairs}; HDEL h{names}; HGETDEL h FIELDS 50{names}; HEXPIRE h 0 FIELDS 50{names}; \
+         HSETEX d FIELDS 50{pairs}; SADD s{others}; SREM s{names}; SPOP s 40; SUNIONSTORE d s s; ZADD z{others}; \
+         ZREM z{names}; ZPOPMAX z 40; ZREMRANGEBYRANK z 0 40; ZRANGESTORE d z 0 -1; ZINTERSTORE d 2 z s; \
+         LPUSH d{names}; RPUSH l a b c; LREM l 0 a; SORT s ALPHA STORE d"
+    );
+    for line in lines.split("; ") {
+        PACKED_COPIES.set(0);
+        store
+            .clone()
+            .apply_write(store.applied() + 1, 0, &Write::new(Mutation::parse(line), None));
+        assert_eq!(PACKED_COPIES.get(), 1, "{line:.20}");
+    }
 }
 
 #[test]
@@ -158,7 +245,7 @@ fn up_to_128_short_elements_are_packed_also_from_a_snapshot() {
         for store in [&store, &restored(&store, 1000)] {
             assert_eq!(
                 KEYS.map(|key| is_packed(store, key)),
-                [Some(fits); 4],
+                KEYS.map(|key| Some(fits || key == "s" && len == 129)),
                 "{len} of {width}"
             );
         }
@@ -200,4 +287,23 @@ fn savings_count_only_once_every_member_can_pack() {
     assert_eq!(store.saved_bytes(), 0);
     store.apply_control(3, 0, &Control::RaiseLevel(FeatureLevel::V5));
     assert!(store.saved_bytes() > store.bytes() / 2);
+    let line = format!("SADD s{}", String::from_iter((100..300).map(|n| format!(" {n}"))));
+    store.apply_write(4, 0, &Write::new(Mutation::parse(&line), None));
+    assert_eq!(store.saved_bytes(), 0);
+    store.apply_control(5, 0, &Control::RaiseLevel(FeatureLevel::V6));
+    assert!(store.saved_bytes() > store.bytes() / 2);
+}
+
+#[test]
+fn a_ttl_on_a_field_is_no_removal_but_a_full_disk_admits_it() {
+    let store = store_with("HSET h a 1");
+    for line in ["HEXPIRE h 9 FIELDS 1 a", "HGETEX h EX 9 FIELDS 1 a"] {
+        let write = Mutation::parse(line);
+        assert!(write.adds_records() && !write.only_removes(), "{line}");
+        assert!(
+            store
+                .db(DbIndex::ZERO)
+                .is_rearranged_by(&write, &Default::default())
+        );
+    }
 }

@@ -1,23 +1,22 @@
 //! Collects the first entries of a collection, because inserting each into the packed form would copy all the others.
 
-use super::packed::{LEN_MAX, Layout, STRING_MAX_BYTES};
-use super::{Collection, Item, List, Pair, SortedSet, Table, ValueType};
+use super::packed::{Layout, STRING_MAX_BYTES};
+use super::{Collection, Element, Item, List, Pair, Score, SortedSet, Table, ValueType, decode_entry};
 
 /// Holds as many short entries as the packed form can.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(in crate::kv) struct Batch {
     kind: Option<ValueType>,
     text: Vec<u8>,
     /// Of each name and value.
     lengths: Vec<(usize, usize)>,
+    /// Of the names, unless they are the elements of a list.
+    hashes: Vec<u32>,
 }
 
 impl Batch {
-    pub(in crate::kv) fn is_empty(&self) -> bool {
-        self.lengths.is_empty()
-    }
-
-    /// Returns `false` if it cannot hold the item. All items must be of one type.
+    /// Returns `false` if it cannot hold the item, or may have its name already. The caller then takes the collection,
+    /// and inserts this item and all later ones there.
     pub(in crate::kv) fn push(&mut self, item: &Item<'_>) -> bool {
         let encoded;
         let (name, value): Pair<'_> = match item {
@@ -29,36 +28,59 @@ impl Batch {
             }
             _ => return false,
         };
-        let fits = self.lengths.len() < LEN_MAX && name.len().max(value.len()) <= STRING_MAX_BYTES;
-        if fits {
-            self.kind = Some(item.kind());
-            self.text.extend_from_slice(name);
-            self.text.extend_from_slice(value);
-            self.lengths.push((name.len(), value.len()));
+        let kind = item.kind();
+        let layout = if kind == ValueType::Set {
+            Layout::Names
+        } else {
+            Layout::Pairs
+        };
+        if self.lengths.len() >= layout.max_len() || name.len().max(value.len()) > STRING_MAX_BYTES {
+            return false;
         }
-        fits
+        let hash = (kind != ValueType::List).then(|| Table::hash(name));
+        if *self.kind.get_or_insert(kind) != kind || hash.is_some_and(|hash| self.hashes.contains(&hash)) {
+            return false;
+        }
+        self.text.extend_from_slice(name);
+        self.text.extend_from_slice(value);
+        self.lengths.push((name.len(), value.len()));
+        self.hashes.extend(hash);
+        true
     }
 
-    /// Empties it. Returns what inserting its items in order gives, or `None` if a name occurs twice.
+    /// The same for an element of [`Collection::encoded`]. A field's expiry repeats its name, and so ends the batch.
+    pub(in crate::kv) fn push_encoded(&mut self, kind: ValueType, element: &[u8]) -> bool {
+        let item = match (kind, decode_entry(element)) {
+            (ValueType::List, _) => Some(Item::ListElement(element.into())),
+            (ValueType::Set, Some((name, []))) => Some(Item::SetMember(name.into())),
+            (ValueType::Hash, Some((name, value))) => Some(Item::Field(name.into(), value.into(), None)),
+            (ValueType::SortedSet, Some((name, score))) => {
+                Score::from_bytes(score).map(|score| Item::ScoredMember(name.into(), score))
+            }
+            _ => None,
+        };
+        item.is_some_and(|item| self.push(&item))
+    }
+
+    /// Empties it. Returns what inserting its items in order gives, if it has any.
     pub(in crate::kv) fn take(&mut self) -> Option<Collection> {
-        let mut rest = self.text.as_slice();
-        let mut next = |length| rest.split_off(..length).unwrap_or_default();
-        let pairs = Vec::from_iter(
+        let (kind, mut rest) = (self.kind.take()?, self.text.as_slice());
+        let mut next = |length| Element::from(rest.split_off(..length).unwrap_or_default());
+        let entries = Vec::from_iter(
             self.lengths
                 .drain(..)
                 .map(|(name, value)| (next(name), next(value))),
         );
-        let has_values = pairs.iter().any(|(_, value)| !value.is_empty());
-        let table = || Table::from_pairs(if has_values { Layout::Pairs } else { Layout::Names }, &pairs);
-        let collection = match self.kind.take()? {
-            ValueType::List => Some(Collection::List(List::from_pairs(&pairs))),
-            ValueType::Set => table().map(Collection::Set),
-            ValueType::Hash => table().map(Collection::Hash),
-            ValueType::SortedSet => SortedSet::from_pairs(&pairs).map(Collection::SortedSet),
-            ValueType::String | ValueType::Stream => None,
+        let collection = match kind {
+            ValueType::List => Collection::List(List::new(entries.iter().map(|(element, _)| *element))),
+            ValueType::Set => Collection::Set(Table::from_few(Layout::Names, entries)),
+            ValueType::Hash => Collection::Hash(Table::from_few(Layout::Names, entries)),
+            ValueType::SortedSet => Collection::SortedSet(SortedSet::from_few(entries)),
+            ValueType::String | ValueType::Stream => return None,
         };
         self.text.clear();
-        collection
+        self.hashes.clear();
+        Some(collection)
     }
 }
 
@@ -66,7 +88,7 @@ impl Batch {
 mod tests {
     use super::*;
     use crate::base::rng::Rng;
-    use crate::kv::Score;
+    use crate::kv::types::packed::LEN_MAX;
 
     #[test]
     fn a_batch_equals_its_insertions_and_rejects_a_repeated_name() {
@@ -90,8 +112,9 @@ mod tests {
             let describe = |it: &Collection| (it.len(), it.bytes(), it.digest(b"k"), it.is_packed());
             assert_eq!((built.len(), describe(&built)), (len, describe(&inserted)));
             let repeated = item(0);
-            assert!(batch.push(&repeated) && batch.push(&item(1)) && batch.push(&repeated));
-            assert_eq!(batch.take().is_some(), repeated.kind() == ValueType::List);
+            assert!(batch.push(&repeated) && batch.push(&item(1)));
+            assert_eq!(batch.push(&repeated), repeated.kind() == ValueType::List);
+            assert!(batch.take().is_some() && batch.take().is_none());
         }
     }
 }

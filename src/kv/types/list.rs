@@ -7,11 +7,11 @@ use std::ops::Range;
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use super::Element;
 use super::form::Form;
-use super::packed::{self, Layout, Packed};
+use super::packed::{self, Edit, Layout, Packed};
 use super::shared::Shared;
 use super::summary::Summary;
-use super::{Element, Pair};
 use crate::base::defragment::{Defragmenter, Relocate};
 use crate::base::sequence::{Builder, Sequence};
 
@@ -37,31 +37,15 @@ impl Default for List {
 
 impl List {
     pub(in crate::kv) fn from_elements(elements: &[&[u8]]) -> List {
-        let mut elements = elements.iter().map(|element| Element::from(*element));
-        if elements.len() <= packed::LEN_MAX {
-            return List::from_few(&mut elements);
-        }
-        let empty = List::default();
-        let summary = empty.contribution(0..0, elements.clone());
-        List(Form::Paged(Paged::new(&mut elements, summary).into()))
+        List::new(elements.iter().map(|element| Element::from(*element)))
     }
 
-    /// A list of the names, whose values must be empty.
-    pub(super) fn from_pairs(pairs: &[Pair<'_>]) -> List {
-        let mut elements = pairs.iter().map(|(element, _)| Element::from(*element));
-        let empty = List::default();
-        let summary = empty.contribution(0..0, elements.clone());
-        List(
-            match Packed::from_pairs(Layout::List, pairs, &|| summary.digest) {
-                Some(packed) => Form::Packed(packed),
-                None => Form::Paged(Paged::new(&mut elements, summary).into()),
-            },
-        )
-    }
-
-    fn from_few(elements: &mut dyn Iterator<Item = Element<'_>>) -> List {
+    pub(super) fn new<'a>(mut elements: impl ExactSizeIterator<Item = Element<'a>> + Clone) -> List {
         let mut list = List::default();
-        elements.for_each(|element| list.insert(list.len(), &element));
+        if !list.insert_packed(0, elements.clone()) {
+            let summary = list.contribution(0..0, elements.clone());
+            list.0 = Form::Paged(Paged::new(&mut elements, summary).into());
+        }
         list
     }
 
@@ -97,6 +81,61 @@ impl List {
         self.splice(index..index, Some(element), summary);
     }
 
+    /// Inserts each element in turn at the front, or else at the back.
+    pub(in crate::kv) fn push_all(&mut self, elements: &[impl AsRef<[u8]>], at_front: bool) {
+        let elements = elements.iter().map(|element| Element::from(element.as_ref()));
+        if elements.len() > 1 {
+            let fits = match at_front {
+                true => self.insert_packed(0, elements.clone().rev()),
+                false => self.insert_packed(self.len(), elements.clone()),
+            };
+            if fits {
+                return;
+            }
+            self.unpack();
+        }
+        elements.for_each(|element| self.insert(if at_front { 0 } else { self.len() }, &element));
+    }
+
+    /// Returns `false`, and changes nothing, if the list is paged or has to be.
+    fn insert_packed<'a>(
+        &mut self,
+        index: usize,
+        elements: impl ExactSizeIterator<Item = Element<'a>> + Clone,
+    ) -> bool {
+        let Some(packed) = self
+            .packed()
+            .filter(|_| self.len() + elements.len() <= packed::LEN_MAX)
+        else {
+            return false;
+        };
+        let edit = |element: Element<'a>| -> Edit<'a> { (index..index, Some((element, Element::default()))) };
+        let changed = packed.splice_all(&Vec::from_iter(elements.clone().map(edit)), &|| {
+            let mut summary = self.summary();
+            summary += self.contribution(index..index, elements.clone());
+            summary
+        });
+        changed.map(|changed| self.0 = Form::Packed(changed)).is_some()
+    }
+
+    /// The indexes must exist and ascend.
+    pub(in crate::kv) fn remove_all(&mut self, indexes: &[usize]) {
+        let changed = self.packed().filter(|_| indexes.len() > 1).and_then(|packed| {
+            let (edits, mut summary) = (packed::removals(indexes), self.summary());
+            for (run, _) in &edits {
+                summary -= self.contribution(run.clone(), self.range(run.clone()));
+            }
+            packed.splice_all(&edits, &|| summary)
+        });
+        match changed {
+            Some(changed) => self.0 = Form::Packed(changed),
+            None => indexes
+                .iter()
+                .rev()
+                .for_each(|&index| self.remove(index..index + 1)),
+        }
+    }
+
     /// Removes the part of `range` that exists.
     pub(in crate::kv) fn remove(&mut self, range: Range<usize>) {
         let range = range.start..range.end.min(self.len());
@@ -118,11 +157,10 @@ impl List {
     fn splice(&mut self, range: Range<usize>, new: Option<&[u8]>, summary: Summary) {
         if let Form::Packed(packed) = &self.0 {
             let entry = new.map(|element| (element, [].as_slice()));
-            let form = match packed.splice(range.clone(), entry, &|| summary.digest) {
-                Some(changed) => Form::Packed(changed),
-                None => Form::Paged(Paged::new(&mut self.range(0..packed.len()), summary).into()),
-            };
-            self.0 = form;
+            match packed.splice(range.clone(), entry, &|| summary.digest) {
+                Some(changed) => self.0 = Form::Packed(changed),
+                None => self.unpack(),
+            }
         }
         if let Form::Paged(paged) = &mut self.0 {
             let paged = &mut **paged;
@@ -135,11 +173,18 @@ impl List {
         }
     }
 
+    fn unpack(&mut self) {
+        if self.packed().is_some() {
+            let paged = Paged::new(&mut self.range(0..self.len()), self.summary());
+            self.0 = Form::Paged(paged.into());
+        }
+    }
+
     #[cold]
     fn pack(&mut self) {
         let elements = || self.range(0..self.len());
         if elements().all(|element| element.len() <= packed::STRING_MAX_BYTES) {
-            let list = List::from_few(&mut elements());
+            let list = List::new(Vec::from_iter(elements()).into_iter());
             *self = list;
         }
     }
@@ -166,7 +211,7 @@ impl List {
     }
 
     /// What `elements` add to the summary when they stand between the neighbours of `gap`.
-    fn contribution<'a>(&'a self, gap: Range<usize>, elements: impl Iterator<Item = Element<'a>>) -> Summary {
+    fn contribution<'a>(&self, gap: Range<usize>, elements: impl Iterator<Item = Element<'a>>) -> Summary {
         let before = gap.start.checked_sub(1).and_then(|index| self.get(index));
         let (mut sum, mut previous) = (Summary::default(), before);
         for element in elements {

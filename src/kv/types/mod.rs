@@ -5,7 +5,7 @@
 //!
 //! | Data | Structure |
 //! | --- | --- |
-//! | A hash, list, set or sorted set of up to 128 short elements | One allocation (`packed`) |
+//! | A hash, list or sorted set of up to 128 short elements, or a set of up to 2 KiB | One allocation (`packed`) |
 //! | A stream | Nodes with the field names stored once and the IDs as deltas (`stream`) |
 //! | Other collections | A B+ tree with leaves of about 2 KiB (`base::sequence`) |
 //! | From level 3, an edited string over 8 KiB | Blocks of 4 KiB (`base::rope`), copied by a read |
@@ -45,7 +45,7 @@ pub(super) use element::Element;
 pub(crate) use item::Item;
 pub(super) use list::List;
 #[cfg(test)]
-pub(super) use packed::IS_DISABLED as IS_PACKING_DISABLED;
+pub(super) use packed::{COPIES as PACKED_COPIES, IS_DISABLED as IS_PACKING_DISABLED};
 pub(crate) use score::Score;
 pub(super) use sorted_set::{Scored, SortedSet};
 pub(super) use summary::ELEMENT_BYTES;
@@ -100,6 +100,8 @@ pub(super) struct Correction {
     pub(super) index_bytes: u64,
     /// What the packed form takes less than the paged one. It differs between nodes.
     pub(super) saved_bytes: u64,
+    /// The part of that in sets of over 128 members, which release 0.1.4 does not pack.
+    pub(super) saved_in_large_sets: u64,
 }
 
 impl Correction {
@@ -108,6 +110,8 @@ impl Correction {
     pub(super) fn replace(&mut self, old: Correction, new: Correction) {
         self.index_bytes = self.index_bytes + new.index_bytes - old.index_bytes;
         self.saved_bytes = self.saved_bytes + new.saved_bytes - old.saved_bytes;
+        self.saved_in_large_sets =
+            self.saved_in_large_sets + new.saved_in_large_sets - old.saved_in_large_sets;
     }
 }
 
@@ -286,9 +290,11 @@ impl Collection {
     pub(super) fn correction(&self) -> Correction {
         let index_bytes = self.index_bytes();
         let saved = |packed: &Packed| (packed.bytes() + index_bytes).saturating_sub(packed.memory_bytes());
+        let large_set = self.packed().filter(|packed| packed.len() > packed::LEN_MAX);
         Correction {
             index_bytes: index_bytes as u64,
             saved_bytes: self.packed().map_or(0, saved) as u64,
+            saved_in_large_sets: large_set.map_or(0, saved) as u64,
         }
     }
 

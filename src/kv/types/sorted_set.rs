@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::packed::Layout;
-use super::{Element, Score, Table};
+use super::{Element, Entry, Score, Table};
 use crate::base::defragment::{Defragmenter, Relocate};
 
 /// A member and its score.
@@ -25,9 +25,9 @@ impl SortedSet {
         SortedSet(Table::from_distinct_scored(members))
     }
 
-    /// See [`Table::from_pairs`].
-    pub(super) fn from_pairs(pairs: &[super::Pair<'_>]) -> Option<SortedSet> {
-        Table::from_pairs(Layout::Scores, pairs).map(SortedSet)
+    /// See [`Table::from_few`].
+    pub(super) fn from_few(entries: Vec<Entry<'_>>) -> SortedSet {
+        SortedSet(Table::from_few(Layout::Scores, entries))
     }
 
     pub(in crate::kv) fn len(&self) -> usize {
@@ -63,9 +63,24 @@ impl SortedSet {
         self.0.insert(member, &score.to_bytes())
     }
 
-    /// Returns whether the member was present.
-    pub(in crate::kv) fn remove(&mut self, member: &[u8]) -> bool {
-        self.0.remove(member)
+    /// Inserts each member whose old and new score meet the condition. Returns the number of new members.
+    pub(in crate::kv) fn insert_all(
+        &mut self,
+        members: &[(impl AsRef<[u8]>, Score)],
+        mut condition: impl FnMut(Option<Score>, Score) -> bool,
+    ) -> usize {
+        let entries = members
+            .iter()
+            .map(|(member, score)| (Element::from(member.as_ref()), Element::word(score.to_bytes())));
+        let mut holds = |old: Option<&[u8]>, new: &[u8]| {
+            Score::from_bytes(new).is_some_and(|new| condition(old.and_then(Score::from_bytes), new))
+        };
+        self.0.insert_all(entries, Some(&mut holds))
+    }
+
+    /// Returns how many of the members were present.
+    pub(in crate::kv) fn remove_all(&mut self, members: &[impl AsRef<[u8]>]) -> usize {
+        self.0.remove_all(members.iter(), drop)
     }
 
     pub(in crate::kv) fn remove_range(&mut self, ranks: Range<usize>) {
@@ -133,7 +148,7 @@ mod tests {
                 let start = rng.below(bulk.len() as u64 / 2) as usize;
                 let ranks = start..start + 1 + rng.below(bulk.len() as u64 / 2) as usize;
                 for (member, _) in bulk.range(ranks.clone()) {
-                    single.remove(&member);
+                    single.0.remove(&member);
                 }
                 bulk.remove_range(ranks);
                 assert_same(&bulk, &single);

@@ -136,7 +136,7 @@ impl<'a> Operands<'a> {
             members.push((member, score));
         }
         if members.len() <= SORTED_UNION_MAX {
-            members.sort_by_key(|&(member, _)| member);
+            members.sort_by(|(left, _), (right, _)| (**left).cmp(right));
         } else {
             members = in_table_order(members);
         }

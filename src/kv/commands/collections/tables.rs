@@ -317,6 +317,14 @@ fn distinct_below(len: usize, count: usize, mut rng: Rng) -> impl Iterator<Item 
     })
 }
 
+/// Sets fields, which lose their expiries. Returns the number of new ones.
+pub(in crate::kv::commands) fn set_fields(hash: &mut Table, pairs: &[(Bytes, Bytes)]) -> usize {
+    let entries = pairs
+        .iter()
+        .map(|(field, value)| (Element::from(&**field), Element::from(&**value)));
+    hash.insert_all(entries, None)
+}
+
 /// Executes `HDEL` or `SREM`.
 pub(in crate::kv::commands) fn remove<F: Family<Data = Table>>(
     db: &mut DbMut<'_>,
@@ -334,6 +342,6 @@ pub(in crate::kv::commands) fn remove<F: Family<Data = Table>>(
         db.expire_fields(key, names.iter());
     }
     Ok(integer(db.edit::<F>(key, event, |table| {
-        names.iter().filter(|name| table.remove(name)).count()
+        table.remove_all(names.iter(), drop)
     })))
 }

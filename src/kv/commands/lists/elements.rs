@@ -256,10 +256,7 @@ impl WriteOp for ListRemove {
         let runs = indexes.chunk_by(|index, next| index + 1 == *next).count();
         budget.copy_blocks(runs, db.read().size(&self.key))?;
         Ok(integer(db.edit::<Lists>(&self.key, "lrem", |list| {
-            indexes
-                .iter()
-                .rev()
-                .for_each(|&index| list.remove(index..index + 1));
+            list.remove_all(&indexes);
             indexes.len()
         })))
     }

@@ -103,9 +103,7 @@ impl WriteOp for ListPush {
 
 pub(super) fn push_all(db: &mut DbMut<'_>, key: &[u8], end: End, elements: &[Bytes]) -> usize {
     db.edit::<Lists>(key, end.choose("lpush", "rpush"), |list| {
-        elements
-            .iter()
-            .for_each(|element| list.insert(end.choose(0, list.len()), element));
+        list.push_all(elements, end == End::Front);
         elements.len()
     })
 }

@@ -181,13 +181,11 @@ impl WriteOp for SortedAdd {
             .try_for_each(|(member, _)| pay(member, budget))?;
         let (mut added, mut changed) = (0, 0);
         db.edit::<SortedSets>(&self.key, "zadd", |set| {
-            for (member, score) in &self.members {
-                let old = set.score(member);
-                if self.only.allow(old, *score) && old != Some(*score) {
-                    added += usize::from(set.insert(member, *score));
-                    changed += 1;
-                }
-            }
+            added = set.insert_all(&self.members, |old, score| {
+                let changes = self.only.allow(old, score) && old != Some(score);
+                changed += usize::from(changes);
+                changes
+            });
             changed
         });
         Ok(integer(if self.counts_updates { changed } else { added }))
@@ -236,7 +234,7 @@ impl WriteOp for SortedRemove {
     fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         db.collection::<SortedSets>(&self.key)?;
         budget.without_allocation(|budget| self.members.iter().try_for_each(|member| pay(member, budget)))?;
-        let remove = |set: &mut SortedSet| self.members.iter().filter(|member| set.remove(member)).count();
+        let remove = |set: &mut SortedSet| set.remove_all(&self.members);
         Ok(integer(db.edit::<SortedSets>(&self.key, "zrem", remove)))
     }
 }

@@ -1,7 +1,7 @@
-//! A hash, list, set or sorted set of up to 128 short entries, in one allocation.
+//! A hash, list or sorted set of up to 128 short entries, or a set of as many as fit, in one allocation.
 //!
 //! ```text
-//! layout u8 │ entries u8 │ size for max_memory u16 │ digest u64 │ order │ tags │ payloads
+//! entries and layout u16 │ size for max_memory u16 │ digest u64 │ order │ tags │ payloads
 //! ```
 //!
 //! An entry is one [`cell`] for its name and, depending on the [`Layout`], one for its value. The entries are in the
@@ -12,6 +12,7 @@
 //! change to the paged form can: one block, or two for a sorted set.
 
 mod cell;
+mod edits;
 mod rows;
 
 use std::ops::Range;
@@ -24,14 +25,19 @@ use crate::base::defragment::{Defragmenter, Relocate};
 use crate::base::sequence::join;
 pub(super) use cell::STRING_MAX_BYTES;
 use cell::{Cell, payload_len};
+pub(super) use edits::{Edit, removals};
 use rows::Rows;
 
-/// The most entries. A larger table is sorted by hash, which the packed form does not store.
+/// The most entries, except with [`Layout::Names`].
 pub(super) const LEN_MAX: usize = 128;
 
 /// With the header and the count of references, this is a block of a sequence.
 const COLUMNS_MAX_BYTES: usize = 2048 - size_of::<usize>() - HEADER_BYTES - DIGEST_BYTES;
 
+/// Only its bytes limit a set. A member takes at least two, unless it is empty.
+const NAMES_MAX: usize = COLUMNS_MAX_BYTES / 2;
+
+const LAYOUT_BITS: u32 = 2;
 const HEADER_BYTES: usize = 4;
 const DIGEST_BYTES: usize = 8;
 
@@ -42,6 +48,8 @@ const UNDIGESTED_LEN_MAX: usize = 4;
 thread_local! {
     /// Keeps every collection paged, for comparison.
     pub(in crate::kv) static IS_DISABLED: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+    /// How many allocations the changes have built.
+    pub(in crate::kv) static COPIES: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,6 +69,18 @@ impl Layout {
     /// The number of cells in an entry.
     fn cells(self) -> usize {
         1 + usize::from(matches!(self, Layout::Pairs | Layout::Scores))
+    }
+
+    /// The layout that a table needs once it has these entries.
+    pub(super) fn for_entries(self, entries: &[Entry<'_>]) -> Layout {
+        match self {
+            Layout::Names if entries.iter().any(|(_, value)| !value.is_empty()) => Layout::Pairs,
+            _ => self,
+        }
+    }
+
+    pub(super) fn max_len(self) -> usize {
+        if self == Layout::Names { NAMES_MAX } else { LEN_MAX }
     }
 
     /// The most for the order, the tags and the payloads.
@@ -109,38 +129,11 @@ impl Packed {
         Packed(data.split_at(len).0.into())
     }
 
-    /// What appending each entry with [`Packed::splice`] gives.
-    pub(super) fn from_pairs(layout: Layout, pairs: &[Pair<'_>], digest: &dyn Fn() -> u64) -> Option<Packed> {
-        let len = Some(pairs.len()).filter(|len| *len <= LEN_MAX)?;
-        let mut order = ArrayVec::<u8, LEN_MAX>::new();
-        if layout == Layout::Scores {
-            order.extend(0..len as u8);
-            order.sort_unstable_by_key(|index| {
-                pairs.get(usize::from(*index)).map(|(name, score)| (score, name))
-            });
-        }
-        let mut tags = ArrayVec::<u8, { 2 * LEN_MAX }>::new();
-        let (mut payloads, mut size) = (Vec::with_capacity(layout.max_bytes()), 0);
-        for &(name, value) in pairs {
-            size += entry_bytes((name.into(), value.into()));
-            for cell in layout.encode((name, value))?.iter().take(layout.cells()) {
-                tags.push(cell.tag);
-                payloads.extend_from_slice(cell.payload());
-            }
-        }
-        let bytes =
-            Some(order.len() + tags.len() + payloads.len()).filter(|bytes| *bytes <= layout.max_bytes())?;
-        let [low, high] = (size as u16).to_le_bytes();
-        let digest = layout.has_digest(len).then(|| digest().to_le_bytes());
-        let digest: &[u8] = digest.as_ref().map_or(&[], |digest| digest);
-        let parts: [&[u8]; 5] = [
-            &[layout as u8, len as u8, low, high],
-            digest,
-            &order,
-            &tags,
-            &payloads,
-        ];
-        Some(Packed(join(parts, HEADER_BYTES + digest.len() + bytes)))
+    #[inline]
+    fn from_parts<const N: usize>(parts: [&[u8]; N], bytes: usize) -> Packed {
+        #[cfg(test)]
+        COPIES.set(COPIES.get() + 1);
+        Packed(join(parts, bytes))
     }
 
     #[inline]
@@ -150,13 +143,14 @@ impl Packed {
 
     #[inline]
     pub(super) fn layout(&self) -> Layout {
-        let layout = Layout::ALL.get(usize::from(self.header()[0]));
+        let layout = Layout::ALL.get(usize::from(self.header()[0] % (1 << LAYOUT_BITS)));
         layout.copied().unwrap_or(Layout::List)
     }
 
     #[inline]
     pub(super) fn len(&self) -> usize {
-        self.header()[1].into()
+        let [shape @ .., _, _] = self.header();
+        (u16::from_le_bytes(shape) >> LAYOUT_BITS).into()
     }
 
     /// Its size for `max_memory`.
@@ -201,9 +195,23 @@ impl Packed {
         Rows::new(self.columns(), ranks.start..ranks.end.min(self.len()), true)
     }
 
-    /// The index of the entry of a sorted set that has this rank.
-    pub(super) fn index_of_rank(&self, rank: usize) -> Option<usize> {
-        self.columns().order.get(rank).copied().map(usize::from)
+    /// The indexes of the entries of a sorted set that have these ranks, which must exist.
+    pub(super) fn indexes_of_ranks(&self, ranks: Range<usize>) -> Vec<usize> {
+        let indexes = self.columns().order.get(ranks).unwrap_or_default();
+        indexes.iter().copied().map(usize::from).collect()
+    }
+
+    /// The index of the first name that fails the test. All later ones must fail it too.
+    pub(super) fn partition_point(&self, is_before: impl Fn(Element<'_>) -> bool) -> usize {
+        let (mut rows, mut low, mut high) = (self.iter(), 0, self.len());
+        while low < high {
+            let middle = usize::midpoint(low, high);
+            match rows.read(middle).is_some_and(|(name, _)| is_before(name)) {
+                true => low = middle + 1,
+                false => high = middle,
+            }
+        }
+        low
     }
 
     /// The number of entries of a sorted set that sort before this one.
@@ -255,7 +263,6 @@ impl Packed {
         let removed_bytes: usize = rows.by_ref().map(entry_bytes).sum();
         let end = rows.seek(indexes.end);
         let added_bytes = new.map_or(0, |(name, value)| entry_bytes((name.into(), value.into())));
-        let [low, high] = ((self.bytes() - removed_bytes + added_bytes) as u16).to_le_bytes();
 
         let order = match layout {
             Layout::Scores => self.new_order(indexes, new)?,
@@ -264,7 +271,7 @@ impl Packed {
         let digest = layout.has_digest(len).then(|| digest().to_le_bytes());
         let tags = [name.tag, value.tag];
         let parts: [&[u8]; 10] = [
-            &[layout as u8, len as u8, low, high],
+            &header(layout, len, self.bytes() - removed_bytes + added_bytes),
             digest.as_ref().map_or(&[], |digest| digest),
             &order,
             old.tags.get(..start.0)?,
@@ -277,8 +284,8 @@ impl Packed {
         ];
         let [header, digest, columns @ ..] = parts;
         let bytes: usize = columns.iter().map(|part| part.len()).sum();
-        let fits = len <= LEN_MAX && bytes <= layout.max_bytes();
-        fits.then(|| Packed(join(parts, header.len() + digest.len() + bytes)))
+        let fits = len <= layout.max_len() && bytes <= layout.max_bytes();
+        fits.then(|| Packed::from_parts(parts, header.len() + digest.len() + bytes))
     }
 
     /// The order of a sorted set after [`Packed::splice`].
@@ -329,6 +336,10 @@ impl<'a> Columns<'a> {
             _ => cell::text(tag, payload),
         })
     }
+}
+
+fn header(layout: Layout, len: usize, size: usize) -> [u8; HEADER_BYTES] {
+    (((size as u32) << u16::BITS) | ((len as u32) << LAYOUT_BITS) | layout as u32).to_le_bytes()
 }
 
 fn entry_bytes((name, value): Entry<'_>) -> usize {

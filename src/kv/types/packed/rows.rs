@@ -35,13 +35,14 @@ impl<'a> Rows<'a> {
             false => (tags.len(), payloads.len()),
         };
         let passed = tags.get(from.min(to)..from.max(to)).unwrap_or_default();
-        let bytes: usize = passed.iter().map(|tag| payload_len(*tag)).sum();
+        // A narrow sum lets the processor add more lengths at once.
+        let bytes = usize::from(passed.iter().map(|tag| payload_len(*tag) as u16).sum::<u16>());
         self.cursor = (to, if from < to { offset + bytes } else { offset - bytes });
         self.cursor
     }
 
     /// The entry at an index or a rank.
-    pub(super) fn read(&mut self, position: usize) -> Option<Entry<'a>> {
+    pub(in crate::kv::types) fn read(&mut self, position: usize) -> Option<Entry<'a>> {
         let index = match self.is_ranked {
             true => usize::from(*self.columns.order.get(position)?),
             false => position,

@@ -4,8 +4,10 @@
 //! entry   length of the name: u8, or 255 and u32 │ name │ value
 //! ```
 //!
-//! A table has one of two [forms](super::form). It is always paged while a field has an expiry.
+//! A table has one of two [forms](super::form). It is always paged while a field has an expiry. Both have
+//! the same order. The packed form stores no hashes, so a search of a large set computes those that it compares.
 
+mod bulk;
 mod expiry;
 mod order;
 mod paged;
@@ -19,6 +21,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::form::Form;
 use super::packed::{self, Layout, Packed};
 use super::shared::Shared;
+use super::summary::Summary;
 use super::{Element, Scored};
 use crate::base::defragment::{Defragmenter, Relocate};
 use order::Order;
@@ -52,8 +55,11 @@ impl Table {
 
     /// The set that results from inserting these members in order. They must differ.
     pub(in crate::kv) fn from_distinct<'a>(members: impl ExactSizeIterator<Item = &'a [u8]>) -> Table {
-        if members.len() <= packed::LEN_MAX {
-            return Table::from_few(Layout::Names, &mut members.map(|member| borrowed((member, &[]))));
+        if members.len() <= Layout::Names.max_len() {
+            return Table::from_few(
+                Layout::Names,
+                members.map(|member| borrowed((member, &[]))).collect(),
+            );
         }
         let entries = members.map(|member| (Table::hash(member), member, []));
         Table(Form::Paged(Paged::from_distinct(entries.collect()).into()))
@@ -63,7 +69,7 @@ impl Table {
     pub(super) fn from_distinct_scored<'a>(mut members: Vec<Scored<'a>>) -> Table {
         let entry = |&(member, score): &Scored<'a>| (member, Element::word(score.to_bytes()));
         if members.len() <= packed::LEN_MAX {
-            return Table::from_few(Layout::Scores, &mut members.iter().map(entry));
+            return Table::from_few(Layout::Scores, members.iter().map(entry).collect());
         }
         let entries = members
             .iter()
@@ -72,28 +78,6 @@ impl Table {
         members.sort_unstable_by_key(|&(member, score)| (score, member));
         paged.order = Order::from_sorted(members.iter().map(entry));
         Table(Form::Paged(paged.into()))
-    }
-
-    /// The table that results from inserting a few entries in order, or `None` if a name occurs twice.
-    pub(super) fn from_pairs(layout: Layout, pairs: &[Pair<'_>]) -> Option<Table> {
-        let mut names = Vec::from_iter(pairs.iter().map(|(name, _)| (Table::hash(name), name)));
-        names.sort_unstable();
-        names.dedup();
-        let entries = || pairs.iter().copied().map(borrowed);
-        (names.len() == pairs.len()).then(|| {
-            match Packed::from_pairs(layout, pairs, &|| short_digest(entries())) {
-                Some(packed) => Table(Form::Packed(packed)),
-                None => Table::from_few(layout, &mut entries()),
-            }
-        })
-    }
-
-    fn from_few(layout: Layout, entries: &mut dyn Iterator<Item = Entry<'_>>) -> Table {
-        let mut table = Table::empty(layout);
-        for (name, value) in entries {
-            table.insert(&name, &value);
-        }
-        table
     }
 
     /// A large table is sorted by this, then by the length of the name, and then by the name.
@@ -110,7 +94,7 @@ impl Table {
 
     pub(in crate::kv) fn get(&self, name: &[u8]) -> Option<Element<'_>> {
         match &self.0 {
-            Form::Packed(packed) => packed.find(name).map(|(_, value)| value),
+            Form::Packed(packed) => locate(packed, name).1,
             Form::Paged(paged) => paged.get(name).map(Element::from),
         }
     }
@@ -137,11 +121,23 @@ impl Table {
 
     /// Returns the next cursor, which is 0 at the end, and about `count` entries. A small table is returned whole.
     pub(in crate::kv) fn scan(&self, cursor: u64, count: usize) -> (u64, impl Iterator<Item = Entry<'_>>) {
-        let (cursor, indexes) = match &self.0 {
-            Form::Packed(packed) => (0, 0..packed.len()),
-            Form::Paged(paged) => paged.scan(cursor, count),
+        let rank = |cursor: u64| match (u32::try_from(cursor), &self.0) {
+            (Err(_), _) => self.len(),
+            (Ok(hash), Form::Packed(packed)) => packed.partition_point(|name| Table::hash(&name) < hash),
+            (Ok(hash), Form::Paged(paged)) => paged.items().rank(&hash.to_be_bytes()),
         };
-        (cursor, self.range(indexes))
+        let hash = |index: usize| match &self.0 {
+            Form::Packed(_) => (index < self.len()).then(|| Table::hash(&self.nth(index).0)),
+            Form::Paged(paged) => Some(u32::from_be_bytes(*paged.items().get(index)?.first_chunk()?)),
+        };
+        let mut indexes = 0..self.len();
+        if !self.is_small() {
+            indexes.start = rank(cursor);
+            // A cursor cannot point between names with the same hash.
+            let last = hash(indexes.start.saturating_add(count.saturating_sub(1)));
+            indexes.end = last.map_or(indexes.end, |last| rank(u64::from(last) + 1));
+        }
+        (hash(indexes.end).map_or(0, u64::from), self.range(indexes))
     }
 
     /// Returns whether the name is new. An old entry loses its expiry.
@@ -158,15 +154,20 @@ impl Table {
             && packed.layout() == Layout::Names
             && !value.is_empty()
         {
-            let pairs = Table::from_few(Layout::Pairs, &mut packed.iter());
+            let pairs = Table::from_few(Layout::Pairs, packed.iter().collect());
             *self = pairs;
         }
         if let Form::Packed(packed) = &self.0 {
-            let indexes = match packed.find(name) {
-                Some((_, old)) if *old == *value => return false,
-                Some((index, _)) => index..index + 1,
-                None => packed.len()..packed.len(),
+            let indexes = match locate(packed, name) {
+                (_, Some(old)) if *old == *value => return false,
+                (index, old) => index..index + usize::from(old.is_some()),
             };
+            if indexes.is_empty() && packed.len() == paged::SMALL_MAX {
+                let entries = packed.iter().chain([borrowed((name, value))]);
+                let sorted = Table::from_few(packed.layout(), entries.collect());
+                *self = sorted;
+                return true;
+            }
             if self.splice_packed(indexes.clone(), Some((name, value))) {
                 return indexes.is_empty();
             }
@@ -177,7 +178,7 @@ impl Table {
     /// Returns whether the name was present.
     pub(in crate::kv) fn remove(&mut self, name: &[u8]) -> bool {
         if let Form::Packed(packed) = &self.0 {
-            let Some((index, _)) = packed.find(name) else {
+            let (index, Some(_)) = locate(packed, name) else {
                 return false;
             };
             if self.splice_packed(index..index + 1, None) {
@@ -252,8 +253,9 @@ impl Table {
             return false;
         };
         let digest = || {
-            let kept = packed_digest(packed).wrapping_sub(short_digest(packed.range(indexes.clone())));
-            kept.wrapping_add(short_digest(new.map(borrowed).into_iter()))
+            let kept =
+                packed_digest(packed).wrapping_sub(short_summary(packed.range(indexes.clone())).digest);
+            kept.wrapping_add(short_summary(new.map(borrowed).into_iter()).digest)
         };
         let changed = packed.splice(indexes.clone(), new, &digest);
         changed.map(|changed| *packed = changed).is_some()
@@ -262,7 +264,7 @@ impl Table {
     /// Changes the paged form, to which a packed table is converted first.
     fn edit_paged<R>(&mut self, edit: impl FnOnce(&mut Paged) -> R) -> R {
         let mut paged = match &mut self.0 {
-            Form::Packed(packed) => unpack(packed),
+            Form::Packed(packed) => unpack(packed.layout(), packed.iter().collect()),
             Form::Paged(paged) => return edit(paged),
         };
         let result = edit(&mut paged);
@@ -295,7 +297,7 @@ impl Table {
             } else {
                 Layout::Names
             };
-            let table = Table::from_few(layout, &mut self.iter());
+            let table = Table::from_few(layout, self.iter().collect());
             *self = table;
         }
     }
@@ -305,34 +307,55 @@ impl Table {
     }
 }
 
-fn unpack(packed: &Packed) -> Paged {
-    let entries: Vec<_> = packed.iter().collect();
+/// The order of a large table.
+fn sort_key(name: Element<'_>) -> (u32, usize, Element<'_>) {
+    (Table::hash(&name), name.len(), name)
+}
+
+/// The index at which a name is or belongs, and its value.
+#[inline]
+fn locate<'a>(packed: &'a Packed, name: &[u8]) -> (usize, Option<Element<'a>>) {
+    if packed.len() <= paged::SMALL_MAX {
+        return packed
+            .find(name)
+            .map_or((packed.len(), None), |(index, value)| (index, Some(value)));
+    }
+    let key = sort_key(name.into());
+    let index = packed.partition_point(|own| sort_key(own) < key);
+    let found = packed.range(index..index + 1).find(|(own, _)| **own == *name);
+    (index, found.map(|(_, value)| value))
+}
+
+fn unpack(layout: Layout, mut entries: Vec<Entry<'_>>) -> Paged {
     let hashed = entries
         .iter()
         .map(|(name, value)| (Table::hash(name), &**name, *value));
     let mut paged = Paged::from_distinct(hashed.collect());
-    if packed.layout() == Layout::Scores {
-        paged.order = Order::from_sorted(packed.ranked(0..packed.len()));
+    if layout == Layout::Scores {
+        entries.sort_unstable_by_key(|&(name, score)| (score, name));
+        paged.order = Order::from_sorted(entries.into_iter());
     }
     paged
 }
 
 fn packed_digest(packed: &Packed) -> u64 {
-    packed.digest().unwrap_or_else(|| short_digest(packed.iter()))
+    packed
+        .digest()
+        .unwrap_or_else(|| short_summary(packed.iter()).digest)
 }
 
-/// What these entries of a packed table would add to the digest of a paged one.
-fn short_digest<'a>(entries: impl Iterator<Item = Entry<'a>>) -> u64 {
+/// What these entries of a packed table would add to the summary of a paged one.
+fn short_summary<'a>(entries: impl Iterator<Item = Entry<'a>>) -> Summary {
     let (mut item, mut sum) = (
         ArrayVec::<u8, { HASH_BYTES + 1 + 2 * packed::STRING_MAX_BYTES }>::new(),
-        0u64,
+        Summary::default(),
     );
     for (name, value) in entries {
         let [a, b, c, d] = Table::hash(&name).to_be_bytes();
         let parts: [&[u8]; 3] = [&[a, b, c, d, name.len() as u8], &name, &value];
         item.clear();
         if parts.iter().all(|part| item.try_extend_from_slice(part).is_ok()) {
-            sum = sum.wrapping_add(xxh3_64(&item));
+            sum += Summary::element(name.len() + value.len(), xxh3_64(&item));
         }
     }
     sum

@@ -80,15 +80,10 @@ impl Table {
     /// Removes the entries with those of these ranks that exist.
     pub(in crate::kv::types) fn remove_ranks(&mut self, mut ranks: Range<usize>) {
         ranks.end = ranks.end.min(self.len());
-        while !ranks.is_empty()
-            && let Form::Packed(packed) = &self.0
-            && let Some(index) = packed.index_of_rank(ranks.start)
-            && self.splice_packed(index..index + 1, None)
-        {
-            ranks.end -= 1;
-        }
-        if !ranks.is_empty() {
-            self.shrink_paged(|paged| paged.remove_ranks(ranks));
+        match self.packed() {
+            _ if ranks.is_empty() => {}
+            Some(packed) => self.remove_indexes(packed.indexes_of_ranks(ranks)),
+            None => self.shrink_paged(|paged| paged.remove_ranks(ranks)),
         }
     }
 }

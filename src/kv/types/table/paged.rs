@@ -7,8 +7,6 @@
 //! A small table keeps insertion order, as in Redis. A larger one is sorted by its items, and so by hash, which makes a
 //! hash a scan cursor that is valid on any node and after any change. Colliding names do not degrade lookups.
 
-use std::ops::Range;
-
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::expiry::Expiries;
@@ -69,25 +67,6 @@ impl Paged {
     /// The index of a name that is present.
     pub(super) fn index(&self, name: &[u8]) -> usize {
         find(&self.items, &prefix(name, 0)).0
-    }
-
-    /// See [`Table::scan`]. Returns the indexes of the entries.
-    pub(super) fn scan(&self, cursor: u64, count: usize) -> (u64, Range<usize>) {
-        let rank =
-            |cursor| u32::try_from(cursor).map_or(self.len(), |hash| self.items.rank(&hash.to_be_bytes()));
-        let hash = |index| {
-            Some(u64::from(u32::from_be_bytes(
-                *self.items.get(index)?.first_chunk()?,
-            )))
-        };
-        let mut range = 0..self.len();
-        if self.len() > SMALL_MAX {
-            range.start = rank(cursor);
-            // A cursor cannot point between names with the same hash.
-            let last = hash(range.start.saturating_add(count.saturating_sub(1)));
-            range.end = last.map_or(range.end, |last| rank(last + 1));
-        }
-        (hash(range.end).unwrap_or(0), range)
     }
 
     /// Returns whether the name is new.
