@@ -78,10 +78,12 @@ fn usages(read: impl Fn(&Path) -> Option<String>) -> Vec<MemoryUsage> {
         let stat = text(&dir.join("memory.stat"));
         // Version 2 writes `max` for no limit. Version 1 also reports the ancestors that a container cannot see.
         let v2 = number_after(&text(&dir.join("memory.max")), "");
+        // Above this, the kernel throttles the process so much that it cannot serve.
+        let high = number_after(&text(&dir.join("memory.high")), "");
         let v1 = number_after(&text(&dir.join("memory.limit_in_bytes")), "");
         let inherited = number_after(&stat, "hierarchical_memory_limit ");
         Some(cgroup_usage(
-            [v2, v1, inherited].into_iter().flatten().min()?,
+            [v2, high, v1, inherited].into_iter().flatten().min()?,
             &stat,
         ))
     });
@@ -225,6 +227,15 @@ mod tests {
         assert_eq!(available("0::/pods/c\n", mounts, &files), Some(100));
         assert_eq!(available("0::/other\n", mounts, &files), Some(1_024_000));
         assert_eq!(available("0::/\n", mounts, &[("memory.max", "300\n")]), Some(300));
+        for (max, high, expected) in [
+            ("max", "200", 200),
+            ("300", "200", 200),
+            ("300", "400", 300),
+            ("300", "max", 300),
+        ] {
+            let files = [("memory.max", max), ("memory.high", high)];
+            assert_eq!(available("0::/unit\n", mounts, &files), Some(expected));
+        }
     }
 
     #[test]
