@@ -25,6 +25,25 @@ fn eval(source: &str) -> String {
 }
 
 #[test]
+fn a_library_that_never_finishes_loading_has_its_own_time_limit() {
+    let cluster = Cluster::builder(1).start();
+    wait_for("functions", SOON, || {
+        (cluster.call(1, "FUNCTION FLUSH") == Reply::ok()).then_some(())
+    });
+    let load = |code| cluster.call(1, &format!("FUNCTION LOAD \"#!lua name=a\\n{code}\""));
+    let reply = format!("{:?}", load("while true do end"));
+    assert!(
+        reply.contains("FUNCTION LOAD timeout") && reply.contains(" 500 ms"),
+        "{reply}"
+    );
+    assert_eq!(
+        load("redis.register_function('f', function() return 7 end)").code(),
+        None
+    );
+    assert_eq!(cluster.call(1, "FCALL f 0"), Reply::Integer(7));
+}
+
+#[test]
 fn bad_scripts_write_nothing_and_cause_no_election() {
     let (cluster, follower) = start();
     let term = cluster.answering(follower).term;

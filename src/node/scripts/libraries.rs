@@ -17,7 +17,10 @@ pub fn load(calls: &mut Calls<'_, '_>, code: Bytes, policy: LoadPolicy) -> Resul
         let text = format!("Library '{}' already exists", name.escape_ascii());
         return Err(Failure::Rejected(err(text)));
     }
-    add(calls, vec![code], policy).map(|()| Reply::Value(name))
+    calls.timer.set_loading(true);
+    let result = add(calls, vec![code], policy);
+    calls.timer.set_loading(false);
+    result.map(|()| Reply::Value(name))
 }
 
 pub fn restore(calls: &mut Calls<'_, '_>, payload: &[u8], policy: LoadPolicy) -> Result<Reply, Failure> {

@@ -35,6 +35,9 @@ const WORKER_STEPS: u64 = u64::MAX;
 /// The event loop replies to a script that it stops without waiting for the worker, which therefore checks less often.
 const WORKER_CHECK_INTERVAL: u32 = 32;
 
+/// The processor time for the top level of a library in `FUNCTION LOAD`. Redis allows as long.
+const LOAD_MICROS: u64 = 500_000;
+
 /// The latest reply to `TIME`, in log time. Rate limiters use the microseconds as unique members of a sorted set, so
 /// the replies of a leader strictly increase.
 #[derive(Clone, Debug, Default)]
@@ -97,6 +100,8 @@ pub struct Timer {
     preparing_since: Option<u64>,
     /// The thread's processor time when the slice was first seen to exceed [`WALL_MICROS`], less the preparation.
     cpu_mark_micros: Option<u64>,
+    /// While `FUNCTION LOAD` runs, the thread's processor time at its start, or when it had compiled the code.
+    loading_since: Option<u64>,
     /// The work that the commands of a slice may do.
     slice_work: u64,
     /// Without this, the run is a slice and ends after [`SLICE_MICROS`].
@@ -120,6 +125,7 @@ impl Timer {
             preparation_micros: 0,
             preparing_since: None,
             cpu_mark_micros: None,
+            loading_since: None,
             slice_work,
             progress: None,
             allocation_bytes: None,
@@ -213,6 +219,20 @@ impl Timer {
         self.setup_micros.get_or_insert(now);
         let since = std::mem::replace(&mut self.preparing_since, is_preparing.then_some(now));
         self.preparation_micros += since.map_or(0, |since| now - since);
+        self.set_loading(self.loading_since.is_some());
+    }
+
+    /// Starts or ends the limit of [`LOAD_MICROS`].
+    pub fn set_loading(&mut self, is_loading: bool) {
+        self.loading_since = is_loading.then(thread_cpu_micros);
+    }
+
+    fn has_loaded_too_long(&self) -> bool {
+        self.loading_since.is_some_and(|since| {
+            self.preparing_since.is_none()
+                && self.elapsed_micros() > LOAD_MICROS
+                && thread_cpu_micros() > since + LOAD_MICROS
+        })
     }
 
     fn has_used_slice(&mut self) -> bool {
@@ -228,7 +248,7 @@ impl Timer {
             || wall >= WALL_MAX_MICROS
     }
 
-    /// Fails if the run must end. No client sees the error: the scheduler runs the script again, or has replied.
+    /// Fails if the run must end. No client sees an interruption: the scheduler repeats the run, or has replied.
     pub fn poll(&mut self) -> Result<(), Error> {
         let must_end = match &self.progress {
             Some(progress) => progress.is_cancelled.load(Relaxed),
@@ -236,6 +256,11 @@ impl Timer {
         };
         if must_end {
             Err(err("the script was interrupted"))
+        } else if self.has_loaded_too_long() {
+            Err(err(format!(
+                "FUNCTION LOAD timeout: the library ran for over {} ms; nothing was written",
+                LOAD_MICROS / 1000
+            )))
         } else {
             Ok(())
         }
