@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use support::client::{Client, Reply};
 use support::cluster::Cluster;
+use support::wait::{SOON, wait_until};
 use support::workload::{put, put_eventually};
 
-use super::{assert_all_fit, fill_with, pipeline, start_with_defaults};
+use super::{assert_all_fit, fill_with, info_number, pipeline, start_with_defaults};
 
 /// An ID of 36 bytes for the job `n`.
 const ID: &str = "local id = string.sub(redis.sha1hex(n), 1, 36)";
@@ -127,4 +128,25 @@ fn bull_cleans_140_000_completed_jobs_in_512_mib() {
     assert_clears(&cluster, &mut client, clean, 140_000);
     assert_eq!(client.call("DBSIZE").unwrap(), Reply::Integer(0));
     put(&mut client, "SET new 1");
+}
+
+/// Each snapshot keeps the values that are overwritten meanwhile, which leaves gaps all over the heap.
+#[test]
+#[ignore = "slow"]
+fn a_node_without_a_limit_returns_the_memory_of_overwrites_once_they_end() {
+    const KEYS: u64 = 100_000;
+    let builder = Cluster::builder(1).set("storage", "snapshot_log_bytes = \"16MiB\"");
+    let cluster = builder.start();
+    let (mut client, value) = (cluster.client(cluster.leader()), "v".repeat(1000));
+    let empty_bytes = info_number(&mut client, "used_memory_rss");
+    pipeline(
+        &mut client,
+        (0..4 * KEYS).map(|n| format!("SET {} {value}", n * 7919 % KEYS)),
+    );
+    wait_until("the gaps to close", SOON, || {
+        let [resident, state, log, history] = ["used_memory_rss", "mem_state", "mem_log", "mem_history"]
+            .map(|field| info_number(&mut client, field));
+        let most = empty_bytes + log + history + state / 4 * 5;
+        (resident <= most).then_some(()).ok_or((resident, most))
+    });
 }
