@@ -18,7 +18,7 @@ use triomphe::Arc;
 
 use super::rng::Rng;
 pub(crate) use deadline::Deadline;
-use deadline::DeadlineOf;
+use deadline::{DeadlineOf, Schedule};
 
 /// The maximum number of entries in a node. A node of the state machine's map then takes 2 KiB, which is one of the
 /// allocator's size classes.
@@ -76,10 +76,10 @@ pub struct Tree<K, V> {
     len: usize,
 }
 
-/// A subtree, and the earliest deadline of its values. All leaves are at the same depth.
+/// A subtree, and a summary of its deadlines. All leaves are at the same depth.
 enum Node<K, V> {
-    Leaf(Arc<Entries<K, V>>, Deadline),
-    Branch(Arc<Entries<K, Node<K, V>>>, Deadline),
+    Leaf(Arc<Entries<K, V>>, Schedule),
+    Branch(Arc<Entries<K, Node<K, V>>>, Schedule),
 }
 
 /// A node's keys in order, each with one item. In a branch, the keys are lower bounds: all keys under a child are at
@@ -208,15 +208,23 @@ impl<K: Headed, V: Clone> Tree<K, V> {
         }
     }
 
-    /// Returns a random entry. Those below sparse nodes are more likely, so the result depends on the tree's history.
+    /// Returns a random entry. All are equally likely: below the root, each step picks a position of a full node, and
+    /// the search starts again if that is vacant.
     pub(crate) fn sample(&self, rng: &mut Rng) -> Option<(&K, &V)> {
-        let (mut node, mut pick) = (&self.root, |len: usize| rng.below(len as u64) as usize);
-        loop {
-            match node {
-                Node::Branch(branch, _) => node = branch.items.get(pick(branch.items.len()))?,
-                Node::Leaf(leaf, _) => return leaf.iter_from(pick(leaf.items.len())).next(),
+        let attempt = || {
+            let (mut node, mut at) = (&self.root, rng.below(self.root.len() as u64) as usize);
+            loop {
+                match node {
+                    Node::Branch(branch, _) => node = branch.items.get(at)?,
+                    Node::Leaf(leaf, _) => return leaf.keys.get(at).zip(leaf.items.get(at)),
+                }
+                at = rng.below(CAPACITY as u64) as usize;
             }
+        };
+        if self.is_empty() {
+            return None;
         }
+        std::iter::repeat_with(attempt).flatten().next()
     }
 
     /// Returns the entry with the smallest key.
@@ -271,12 +279,12 @@ impl<K: Headed, V: Clone> Node<K, V> {
         is_last: bool,
         deadline: DeadlineOf<V>,
     ) -> Option<(K, Node<K, V>)> {
-        self.set_earliest(self.earliest().min(due));
+        self.include(due.into());
         let (bound, mut right) = match self {
             Node::Leaf(leaf, _) => {
                 let at = leaf.lower_bound(&key);
                 let (bound, right) = Arc::make_mut(leaf).insert(at, key, value, is_last)?;
-                (bound, Node::Leaf(Arc::new(right), Deadline::NEVER))
+                (bound, Node::Leaf(Arc::new(right), Schedule::EMPTY))
             }
             Node::Branch(branch, _) => {
                 let mut at = branch.child(&key);
@@ -288,7 +296,7 @@ impl<K: Headed, V: Clone> Node<K, V> {
                 let child = branch.items.get_mut(at)?;
                 let (bound, child) = child.insert(key, value, due, is_last_child, deadline)?;
                 let (bound, right) = branch.insert(at + 1, bound, child, is_last)?;
-                (bound, Node::Branch(Arc::new(right), Deadline::NEVER))
+                (bound, Node::Branch(Arc::new(right), Schedule::EMPTY))
             }
         };
         self.update_siblings(&mut right, deadline);
@@ -310,13 +318,13 @@ impl<K: Headed, V: Clone> Node<K, V> {
                 value
             }
         };
-        self.update_earliest(due, Deadline::NEVER, deadline);
+        self.update_schedule(due, Deadline::NEVER, deadline);
         Some(value)
     }
 
     /// Appends the entries of the right sibling, whose lower bound is `bound`.
     fn append(&mut self, bound: K, next: Node<K, V>) {
-        self.set_earliest(self.earliest().min(next.earliest()));
+        self.include(next.schedule());
         match (self, next) {
             (Node::Leaf(leaf, _), Node::Leaf(next, _)) => {
                 Arc::make_mut(leaf).append(Arc::unwrap_or_clone(next))
@@ -522,8 +530,8 @@ impl<K: Headed, V: Clone> Entries<K, Node<K, V>> {
 impl<K, V> Clone for Node<K, V> {
     fn clone(&self) -> Node<K, V> {
         match self {
-            Node::Leaf(leaf, earliest) => Node::Leaf(Arc::clone(leaf), *earliest),
-            Node::Branch(branch, earliest) => Node::Branch(Arc::clone(branch), *earliest),
+            Node::Leaf(leaf, schedule) => Node::Leaf(Arc::clone(leaf), *schedule),
+            Node::Branch(branch, schedule) => Node::Branch(Arc::clone(branch), *schedule),
         }
     }
 }
@@ -541,7 +549,7 @@ impl<K, T> Default for Entries<K, T> {
 
 impl<K, V> Default for Node<K, V> {
     fn default() -> Node<K, V> {
-        Node::Leaf(Arc::new(Entries::default()), Deadline::NEVER)
+        Node::Leaf(Arc::new(Entries::default()), Schedule::EMPTY)
     }
 }
 

@@ -60,7 +60,7 @@ pub(crate) use feeds::{
 };
 #[doc(hidden)]
 pub use membership::{JoinAction, Joining};
-pub(crate) use memory::{Account, Ledger, Limit, MemoryState, Reservation};
+pub(crate) use memory::{Account, Ledger, Limit, MemoryState, Recency, Reservation};
 pub use replica::{Replica, Replica as Machine, UnreadableEntry};
 pub(crate) use requests::eviction_target;
 pub(crate) use runtime::{CensusCall, Faults, is_stopping, link_shards, share_cluster_clients};

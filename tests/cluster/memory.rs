@@ -4,6 +4,8 @@ mod backlogs;
 mod cache;
 mod clients;
 mod ledger;
+mod recency;
+mod traces;
 
 use std::process::Command;
 

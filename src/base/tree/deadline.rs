@@ -1,7 +1,7 @@
 //! Finds the value with the earliest deadline, without an index that would repeat the keys.
 //!
-//! Each reference to a node holds the earliest deadline below it. A tree whose values have deadlines must be changed
-//! only through the methods here, except that a value may be modified in place and then rescheduled.
+//! Each reference to a node holds the earliest deadline below it, and their number. A tree whose values have deadlines
+//! must be changed only through the methods here, except that a value may be modified in place and then rescheduled.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -25,6 +25,40 @@ impl Deadline {
 
     pub(crate) fn time(self) -> Option<NonZeroU64> {
         NonZeroU64::new(self.0.wrapping_add(1))
+    }
+}
+
+/// The deadlines in a subtree. It is packed so that the count fits beside the tag of a [`Node`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(C, packed(4))]
+pub(super) struct Schedule {
+    /// It may wrap, which only makes sampling uneven.
+    len: u32,
+    earliest: Deadline,
+}
+
+impl Schedule {
+    pub(super) const EMPTY: Schedule = Schedule {
+        len: 0,
+        earliest: Deadline::NEVER,
+    };
+
+    #[inline]
+    fn join(self, other: Schedule) -> Schedule {
+        Schedule {
+            len: self.len.wrapping_add(other.len),
+            earliest: Ord::min(self.earliest, other.earliest),
+        }
+    }
+}
+
+impl From<Deadline> for Schedule {
+    #[inline]
+    fn from(earliest: Deadline) -> Schedule {
+        Schedule {
+            len: u32::from(earliest != Deadline::NEVER),
+            earliest,
+        }
     }
 }
 
@@ -70,29 +104,28 @@ impl<K: Headed, V: Clone> Tree<K, V> {
         })
     }
 
-    /// Returns a random entry that has a deadline. Those below sparse nodes are more likely.
+    /// The number of entries that have a deadline.
+    pub(crate) fn scheduled_len(&self) -> usize {
+        self.root.schedule().len as usize
+    }
+
+    /// Returns a random entry that has a deadline. All are equally likely.
     pub(crate) fn sample_scheduled(&self, rng: &mut Rng, deadline: DeadlineOf<V>) -> Option<(&K, &V)> {
-        fn pick<T>(rng: &mut Rng, mut items: impl Iterator<Item = T> + Clone) -> Option<T> {
-            items.nth(rng.below(items.clone().count().max(1) as u64) as usize)
-        }
-        let mut node = &self.root;
+        let (mut node, mut rank) = (&self.root, rng.below(self.scheduled_len() as u64) as u32);
         loop {
             match node {
                 Node::Branch(branch, _) => {
-                    node = pick(
-                        rng,
-                        branch
-                            .items
-                            .iter()
-                            .filter(|child| child.earliest() != Deadline::NEVER),
-                    )?
+                    node = branch.items.iter().find(|child| {
+                        let rest = rank.checked_sub(child.schedule().len);
+                        rank = rest.unwrap_or(rank);
+                        rest.is_none()
+                    })?
                 }
                 Node::Leaf(leaf, _) => {
-                    return pick(
-                        rng,
-                        leaf.iter_from(0)
-                            .filter(|(_, value)| deadline(value) != Deadline::NEVER),
-                    );
+                    let mut scheduled = leaf
+                        .iter_from(0)
+                        .filter(|(_, value)| deadline(value) != Deadline::NEVER);
+                    return scheduled.nth(rank as usize);
                 }
             }
         }
@@ -129,12 +162,12 @@ impl<K: Headed, V: Clone> Tree<K, V> {
     /// Inserts a key that must be absent.
     pub(crate) fn insert_scheduled(&mut self, key: K, value: V, deadline: DeadlineOf<V>) {
         self.len += 1;
-        let (due, earliest) = (deadline(&value), self.root.earliest());
+        let (due, schedule) = (deadline(&value), self.root.schedule());
         if let Some((bound, right)) = self.root.insert(key, value, due, true, deadline) {
             let left = std::mem::take(&mut self.root);
             let keys = [bound.clone(), bound].into_iter().collect();
             let items = [left, right].into_iter().collect();
-            self.root = Node::Branch(Arc::new(Entries::new(keys, items)), earliest.min(due));
+            self.root = Node::Branch(Arc::new(Entries::new(keys, items)), schedule.join(due.into()));
         }
     }
 
@@ -159,9 +192,13 @@ impl<K: Headed, V: Clone> Tree<K, V> {
 }
 
 impl<K: Headed, V: Clone> Node<K, V> {
-    pub(super) fn earliest(&self) -> Deadline {
-        let (Node::Leaf(_, earliest) | Node::Branch(_, earliest)) = self;
-        *earliest
+    pub(super) fn schedule(&self) -> Schedule {
+        let (Node::Leaf(_, schedule) | Node::Branch(_, schedule)) = self;
+        *schedule
+    }
+
+    fn earliest(&self) -> Deadline {
+        self.schedule().earliest
     }
 
     fn visit_due(
@@ -183,34 +220,47 @@ impl<K: Headed, V: Clone> Node<K, V> {
         }
     }
 
-    pub(super) fn set_earliest(&mut self, new: Deadline) {
-        let (Node::Leaf(_, earliest) | Node::Branch(_, earliest)) = self;
-        *earliest = new;
+    fn schedule_mut(&mut self) -> &mut Schedule {
+        let (Node::Leaf(_, schedule) | Node::Branch(_, schedule)) = self;
+        schedule
+    }
+
+    /// Accounts for new entries below this node.
+    pub(super) fn include(&mut self, added: Schedule) {
+        *self.schedule_mut() = self.schedule().join(added);
     }
 
     /// Reads the deadlines of all items.
-    pub(super) fn find_earliest(&self, deadline: DeadlineOf<V>) -> Deadline {
-        let earliest = match self {
-            Node::Leaf(leaf, _) => leaf.items.iter().map(deadline).min(),
-            Node::Branch(branch, _) => branch.items.iter().map(Node::earliest).min(),
-        };
-        earliest.unwrap_or(Deadline::NEVER)
+    fn find_schedule(&self, deadline: DeadlineOf<V>) -> Schedule {
+        match self {
+            Node::Leaf(leaf, _) => leaf
+                .items
+                .iter()
+                .map(|value| deadline(value).into())
+                .fold(Schedule::EMPTY, Schedule::join),
+            Node::Branch(branch, _) => branch
+                .items
+                .iter()
+                .map(Node::schedule)
+                .fold(Schedule::EMPTY, Schedule::join),
+        }
     }
 
     /// Accounts for a deadline below this node that has changed from `old` to `new`. The children must be up to date.
-    pub(super) fn update_earliest(&mut self, old: Deadline, new: Deadline, deadline: DeadlineOf<V>) {
-        if new <= self.earliest() {
-            self.set_earliest(new);
-        } else if old == self.earliest() {
-            self.set_earliest(self.find_earliest(deadline));
+    pub(super) fn update_schedule(&mut self, old: Deadline, new: Deadline, deadline: DeadlineOf<V>) {
+        if old == self.earliest() && old < new {
+            *self.schedule_mut() = self.find_schedule(deadline);
+        } else {
+            self.schedule_mut().len = self.schedule().len.wrapping_sub(Schedule::from(old).len);
+            self.include(new.into());
         }
     }
 
     /// Accounts for items that have moved between this node and its sibling.
     pub(super) fn update_siblings(&mut self, sibling: &mut Node<K, V>, deadline: DeadlineOf<V>) {
         if self.earliest().min(sibling.earliest()) != Deadline::NEVER {
-            self.set_earliest(self.find_earliest(deadline));
-            sibling.set_earliest(sibling.find_earliest(deadline));
+            *self.schedule_mut() = self.find_schedule(deadline);
+            *sibling.schedule_mut() = sibling.find_schedule(deadline);
         }
     }
 
@@ -221,17 +271,17 @@ impl<K: Headed, V: Clone> Node<K, V> {
                 child.reschedule(key, old, new, deadline);
             }
         }
-        self.update_earliest(old, new, deadline);
+        self.update_schedule(old, new, deadline);
     }
 }
 
 #[cfg(test)]
 impl<K: Headed, V: Clone> Tree<K, V> {
-    /// Checks the earliest deadline of every node.
+    /// Checks the schedule of every node.
     pub(crate) fn check_deadlines(&self, deadline: DeadlineOf<V>) {
         let mut pending = vec![&self.root];
         while let Some(node) = pending.pop() {
-            assert_eq!(node.earliest(), node.find_earliest(deadline));
+            assert_eq!(node.schedule(), node.find_schedule(deadline));
             if let Node::Branch(branch, _) = node {
                 pending.extend(&branch.items);
             }
@@ -278,6 +328,32 @@ mod tests {
                 tree.remove_scheduled(&key, OWN);
             }
             assert_eq!(tree.first_due(OWN), None);
+        }
+    }
+
+    #[test]
+    fn entries_in_sparse_nodes_are_sampled_as_often_as_others() {
+        assert_eq!(size_of::<Node<u64, Deadline>>(), 24);
+        let (mut tree, mut rng) = (Tree::<u64, Deadline>::default(), Rng::new(1));
+        // The last keys are alone in the second child of the root.
+        for key in 0..735 {
+            let time = NonZeroU64::new((key < 100 || key % 50 == 0).into());
+            tree.insert_scheduled(key, Deadline::new(time), OWN);
+        }
+        for (is_scheduled, len) in [(false, 735), (true, 113)] {
+            let mut counts = BTreeMap::new();
+            for _ in 0..100 * len {
+                let entry = if is_scheduled {
+                    tree.sample_scheduled(&mut rng, OWN)
+                } else {
+                    tree.sample(&mut rng)
+                };
+                *counts.entry(*entry.unwrap().0).or_insert(0) += 1;
+            }
+            assert!(
+                counts.len() == len && counts.values().all(|count| (55..150).contains(count)),
+                "{counts:?}"
+            );
         }
     }
 

@@ -678,10 +678,7 @@ impl<'a> Dispatcher<'a> {
                 }
                 None => (Continuation::for_read(&read), self.read(read, mode)),
             },
-            Action::Describe(describe) => {
-                let task = self.read(describe.to_read(), mode);
-                (Continuation::Describe(Box::new(describe)), task)
-            }
+            Action::Describe(describe) => (Continuation::UncountedRead, self.read(describe.into(), mode)),
             Action::View(read) => {
                 let task = match scan::extent(&self.service.cursors, &read) {
                     Some(range) => Task::Listing(Box::new(range), db, mode),
@@ -768,7 +765,8 @@ impl<'a> Dispatcher<'a> {
                 let read = Revisions { keys: keys.clone() }.into();
                 (Continuation::Watch(db, keys), self.read(read, linearizable(mode)))
             }
-            NodeRequest::Exec(retry_id, write, parts) => {
+            NodeRequest::Exec(retry_id, write, mut parts) => {
+                parts.iter_mut().for_each(|(_, part)| part.bind(db, self.service));
                 let parts = count_receivers(parts, self.service, &mut self.rounds, &mut self.quantum);
                 let execution = Box::new(Execution { parts, commands });
                 (Continuation::Exec(execution), self.write(retry_id, write))

@@ -23,6 +23,7 @@ use crate::kv::{
     Code, DbIndex, Describe, Error, ExecutionBudget, KeyListing, Mutation, Reply, STEPS_MAX, Scope,
     Statement, Watch,
 };
+use crate::node::Recency;
 
 use super::absent::AbsentKeys;
 use super::large_request::exceeds_free_memory;
@@ -67,6 +68,8 @@ pub(crate) struct Transaction {
 
 #[derive(Debug, Default)]
 struct Queue {
+    /// The database of the last SELECT among the steps.
+    selected: Option<DbIndex>,
     steps: Vec<Statement>,
     /// Locally produced replies, with their positions.
     parts: Vec<(usize, Part)>,
@@ -107,7 +110,12 @@ pub(crate) enum Part {
     /// The reply to PUBLISH, if the step succeeds.
     Receivers(Receivers),
     /// A reply derived from the value that the step read, if any.
-    Describe(Describe),
+    Describe {
+        describe: Describe,
+        /// Until EXEC, it is known only after a SELECT in the transaction.
+        db: Option<DbIndex>,
+        recency: Option<Recency>,
+    },
 }
 
 /// A command that runs on this node after the commit.
@@ -120,12 +128,27 @@ pub(crate) enum Step {
 }
 
 impl Part {
+    fn describe(describe: Describe, db: Option<DbIndex>) -> Part {
+        Part::Describe {
+            describe,
+            db,
+            recency: None,
+        }
+    }
+
+    /// Prepares it for an EXEC that starts in this database.
+    pub(crate) fn bind(&mut self, current: DbIndex, service: &Service) {
+        if let Part::Describe { db, recency, .. } = self {
+            (*db, *recency) = (db.or(Some(current)), service.node.recency().cloned());
+        }
+    }
+
     /// Whether it must be completed at the front of the pipeline.
     pub(crate) fn is_deferred(&self) -> bool {
         match self {
             Part::Step(_) => true,
             Part::Receivers(receivers) => !receivers.is_complete(),
-            Part::Reply(_) | Part::Time | Part::Describe(_) => false,
+            Part::Reply(_) | Part::Time | Part::Describe { .. } => false,
         }
     }
 }
@@ -150,6 +173,7 @@ impl Queue {
             // There will be no EXEC, and what is kept may be a small part of a large buffer.
             _ if self.has_failed && !matches!(action, Action::Unfeed) => {}
             Action::Write(mutation) if mutation.may_be_step() => {
+                self.selected = mutation.selects().or(self.selected);
                 self.parts
                     .extend(receivers(&mutation).map(|part| (position, part)));
                 self.steps.push(Statement::Write(mutation));
@@ -157,7 +181,8 @@ impl Queue {
             Action::Read(read) if !read.is_listing() => self.steps.push(Statement::Read(read)),
             Action::Describe(describe) => {
                 self.steps.push(Statement::Read(describe.to_read()));
-                self.parts.push((position, Part::Describe(describe)));
+                self.parts
+                    .push((position, Part::describe(describe, self.selected)));
             }
             Action::Respond(Response::Reply(reply)) if !matches!(reply, Reply::List(_)) => {
                 self.parts.push((position, Part::Reply(reply)));
@@ -564,7 +589,14 @@ pub(crate) fn with_parts(reply: Reply, parts: Vec<(usize, Part)>, now: Duration)
                         Reply::Integer(_) => Reply::Integer(count as i64),
                         error => error,
                     }),
-                    Part::Describe(describe) => replies.next().map(|reply| describe.finish(reply)),
+                    Part::Describe {
+                        describe,
+                        db,
+                        recency,
+                    } => replies.next().map(|reply| match recency.zip(db) {
+                        Some((recency, db)) => recency.describe(&describe, db, reply),
+                        None => describe.finish(reply),
+                    }),
                 });
             }
             all.extend(replies);

@@ -11,8 +11,8 @@ use crate::kv::ops::flags::ONLY_REMOVES;
 use crate::kv::ops::{Cost, Feature};
 use crate::kv::state::user::NAME_MAX_BYTES;
 use crate::kv::{
-    Budget, Code, Db, DbIndex, Error, ExecutionBudget, FeatureLevel, Mutation, Reply, STEPS_MAX, SizeLimits,
-    Statement, Store, TOKEN_MAX_BYTES, User,
+    Budget, Code, Db, DbIndex, Error, ExecutionBudget, FeatureLevel, Mutation, Reply, STEPS_MAX, Scope,
+    SizeLimits, Statement, Store, TOKEN_MAX_BYTES, User,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -51,6 +51,23 @@ pub(crate) enum Unsupported {
     Needs(Feature),
     /// Only the owner would be allowed to do this, and the level has no owners.
     Denied(Error),
+}
+
+impl Mutation {
+    /// The keys that it protects from eviction even if it changes nothing. The revision of a key that it overwrites
+    /// shows when that was used, but not how often.
+    pub(crate) fn used_keys(&self, store: &Store) -> impl Iterator<Item = &Bytes> {
+        let scope = match self {
+            // The node that runs a script records its commands, unless it has an older release.
+            Mutation::Script(script) if store.level() < FeatureLevel::V6 => Scope::Keys(&script.keys),
+            Mutation::Script(_) => Scope::Keys(&[]),
+            _ if self.has(ONLY_REMOVES) || self.carries_all() && !store.policies().count_uses() => {
+                Scope::Keys(&[])
+            }
+            _ => self.scope(),
+        };
+        scope.keys()
+    }
 }
 
 impl Write {
@@ -142,22 +159,19 @@ impl Write {
         &self.mutation
     }
 
-    /// Visits the keys that it protects from eviction even if it changes nothing. Of a script, only those that it
-    /// declares are known.
-    pub(crate) fn visit_used_keys(&self, visit: &mut impl FnMut(DbIndex, &Bytes)) {
+    /// Visits the [`Mutation::used_keys`] of the write and of each of its steps.
+    pub(crate) fn visit_used_keys(
+        &self,
+        store: &Store,
+        visit: &mut impl FnMut(DbIndex, &mut dyn Iterator<Item = &Bytes>),
+    ) {
         let mut db = self.db;
-        let visit_write = |write: &Mutation, db: DbIndex, visit: &mut dyn FnMut(DbIndex, &Bytes)| match write
-        {
-            Mutation::Script(script) => script.keys.iter().for_each(|key| visit(db, key)),
-            _ if write.carries_all() || write.has(ONLY_REMOVES) => {}
-            _ => write.scope().keys().for_each(|key| visit(db, key)),
-        };
-        visit_write(&self.mutation, db, visit);
+        visit(db, &mut self.mutation.used_keys(store));
         for step in self.mutation.steps().iter().take(STEPS_MAX) {
             match step {
-                Statement::Read(read) => read.used_keys().for_each(|key| visit(db, key)),
+                Statement::Read(read) => visit(db, &mut read.used_keys()),
                 Statement::Write(write) => {
-                    visit_write(write, db, visit);
+                    visit(db, &mut write.used_keys(store));
                     db = write.selects().unwrap_or(db);
                 }
             }

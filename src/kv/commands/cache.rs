@@ -107,7 +107,7 @@ impl WriteOp for EvictKeys {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::{EventFilter, Excess, Restore, Write};
+    use crate::kv::{Candidates, EventFilter, Excess, Restore, Write};
 
     fn apply(store: &mut Store, mutation: impl Into<Mutation>) -> Reply {
         store.apply_write(store.applied() + 1, 1000, &Write::new(mutation.into(), None))
@@ -146,7 +146,7 @@ mod tests {
         };
         EvictKeys {
             chosen_at: store.applied(),
-            keys: store.victims(excess, |_, _| 0),
+            keys: store.victims(excess, &mut Candidates::default(), |_, _| (0, 0)),
         }
     }
 
@@ -203,15 +203,33 @@ mod tests {
             data_bytes: 500,
             memory_bytes: 0,
         };
-        let keys = store.victims(
-            excess,
-            |_, key| if key < &b"1100"[..] { store.applied() } else { 0 },
-        );
+        let keys = store.victims(excess, &mut Candidates::default(), |_, key| {
+            (0, if key < &b"1100"[..] { store.applied() } else { 0 })
+        });
         let victims = numbers(&EvictKeys { chosen_at: 0, keys });
         assert!(
             victims.len() > 50 && victims.iter().all(|n| (1100..1400).contains(n)),
             "{victims:?}"
         );
+    }
+
+    #[test]
+    fn a_candidate_is_kept_for_the_next_choice_unless_it_is_used_meanwhile() {
+        let mut store = store_with((1000..4000).map(|n| format!("1 SET {n} v")));
+        let mut candidates = Candidates::default();
+        let mut choose = |read_below: &[u8]| {
+            apply(&mut store, Mutation::parse("INCR n"));
+            let excess = Excess {
+                data_bytes: 1,
+                memory_bytes: 0,
+            };
+            let uses = |_, key: &[u8]| (0, if key < read_below { store.applied() } else { 0 });
+            let keys = store.victims(excess, &mut candidates, uses);
+            numbers(&EvictKeys { chosen_at: 0, keys })[0]
+        };
+        let chosen = Vec::from_iter((0..200).map(|_| choose(b"")));
+        assert!(chosen[50..].iter().all(|n| *n < 1100), "{chosen:?}");
+        assert!(choose(b"2000") >= 2000);
     }
 
     #[test]

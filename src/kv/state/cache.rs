@@ -1,32 +1,13 @@
-//! The settings `maxmemory`, `maxmemory-policy` and `cache-databases`, and the choice of the keys to evict.
-//!
-//! Only the leader chooses, and it logs the keys. The order may therefore change without a feature level.
+//! The settings `maxmemory`, `maxmemory-policy` and `cache-databases`, and which keys they allow to evict.
 
-use std::collections::BTreeMap;
-
-use bytes::Bytes;
-
-use crate::base::rng::Rng;
 use crate::kv::codec::fields::Reader;
 use crate::kv::codec::{Field, enum_field, struct_field};
-use crate::kv::keyspace::key::Key;
 use crate::kv::keyspace::notify::EventClass;
 use crate::kv::keyspace::{Keyspace, Record, hash_words};
 use crate::kv::state::store::footprint;
 use crate::kv::{DbIndex, DbMut, DbSet, Malformed, Store};
 
-/// The most keys for one entry. Choosing them takes a few milliseconds at most.
-const VICTIMS_MAX: usize = 512;
-
-/// Of this many random keys, the least recently used one is evicted.
-const SAMPLES_PER_VICTIM: usize = 8;
-
-/// A few victims are chosen from this many keys, so that a key that was just used is never the oldest by chance.
-const SAMPLES_MIN: usize = 64;
-
-type Candidate<'a> = (DbIndex, &'a Key, &'a Record);
-
-/// `maxmemory-policy`. The LFU and random policies evict like the LRU policy for the same keys.
+/// `maxmemory-policy`. The random policies evict like the LRU policy for the same keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Policy {
     VolatileLru,
@@ -72,6 +53,14 @@ impl Policy {
             self,
             Policy::VolatileLru | Policy::VolatileLfu | Policy::VolatileRandom | Policy::VolatileTtl
         )
+    }
+
+    pub(crate) fn depends_on_reads(self) -> bool {
+        !matches!(self, Policy::NoEviction | Policy::VolatileTtl)
+    }
+
+    pub(crate) fn counts_uses(self) -> bool {
+        matches!(self, Policy::VolatileLfu | Policy::AllKeysLfu)
     }
 
     fn covers(self, record: &Record) -> bool {
@@ -123,6 +112,30 @@ impl Eviction {
     }
 }
 
+/// The policy of each database.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Policies {
+    policy: Option<Policy>,
+    databases: Option<DbSet>,
+}
+
+impl Policies {
+    #[inline]
+    pub(crate) fn of(&self, db: DbIndex) -> Policy {
+        let eviction = Eviction {
+            policy: self.policy,
+            ..Eviction::default()
+        };
+        eviction.policy_of(self.databases.as_ref(), db)
+    }
+
+    /// Whether the caches, which share one policy, evict by frequency.
+    #[inline]
+    pub(crate) fn count_uses(&self) -> bool {
+        self.policy.is_some_and(Policy::counts_uses)
+    }
+}
+
 /// What an eviction must free of [`Store::bytes`] and of [`Store::footprint`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Excess {
@@ -165,9 +178,12 @@ impl Store {
         self.settings.eviction.policy_of(self.settings.cache.as_ref(), db)
     }
 
-    /// Whether the order of eviction in this database depends on reads.
-    pub(crate) fn evicts_by_recency(&self, db: DbIndex) -> bool {
-        !matches!(self.policy_of(db), Policy::NoEviction | Policy::VolatileTtl)
+    #[inline]
+    pub(crate) fn policies(&self) -> Policies {
+        Policies {
+            policy: self.settings.eviction.policy,
+            databases: self.settings.cache,
+        }
     }
 
     pub(in crate::kv) fn set_cache(&mut self, databases: DbSet) {
@@ -231,34 +247,8 @@ impl Store {
         }
     }
 
-    /// The next keys to evict in order to free the excess. One call may not free all of it. `last_read` returns the
-    /// index at which a key was last read.
-    pub(crate) fn victims(
-        &self,
-        mut excess: Excess,
-        last_read: impl Fn(DbIndex, &[u8]) -> u64,
-    ) -> Vec<(DbIndex, Bytes)> {
-        let sampled = match self.settings.eviction.policy {
-            Some(Policy::VolatileTtl) => Vec::new(),
-            _ => self.least_recent_samples(excess, last_read),
-        };
-        // Sampling can miss a few keys with a TTL among many hashes whose fields have one.
-        let by_expiry = sampled.is_empty().then(|| self.by_expiry()).into_iter().flatten();
-        let mut victims = Vec::new();
-        for (db, key, record) in sampled.into_iter().chain(by_expiry).take(VICTIMS_MAX) {
-            let bytes = (key.as_slice().len() + record.bytes()) as u64;
-            excess.data_bytes = excess.data_bytes.saturating_sub(bytes);
-            excess.memory_bytes = excess.memory_bytes.saturating_sub(footprint(1, bytes));
-            victims.push((db, Bytes::copy_from_slice(key.as_slice())));
-            if excess == Excess::default() {
-                break;
-            }
-        }
-        victims
-    }
-
     /// The databases that have keys to evict, with the number of those keys.
-    fn caches(&self) -> impl Iterator<Item = (DbIndex, &Keyspace, usize)> {
+    pub(super) fn caches(&self) -> impl Iterator<Item = (DbIndex, &Keyspace, usize)> {
         let databases = self.databases.iter().filter(|(db, _)| self.may_evict_from(*db));
         databases.filter_map(|(db, keys)| {
             let len = match self.policy_of(db).is_volatile() {
@@ -267,48 +257,6 @@ impl Store {
             };
             (len > 0).then_some((db, keys, len))
         })
-    }
-
-    /// Merges the keys of all caches that have a TTL, earliest first.
-    fn by_expiry(&self) -> impl Iterator<Item = Candidate<'_>> {
-        let mut queues: Vec<_> = self
-            .caches()
-            .map(|(db, keys, _)| (db, keys.by_expiry().peekable()))
-            .collect();
-        let merged = std::iter::from_fn(move || {
-            let heads = queues
-                .iter_mut()
-                .filter_map(|(db, queue)| Some((queue.peek()?.0, *db, queue)));
-            let (_, db, queue) = heads.min_by_key(|(deadline, ..)| *deadline)?;
-            queue.next().map(|(_, key, record)| (db, key, record))
-        });
-        let examined = merged.take(VICTIMS_MAX * SAMPLES_PER_VICTIM);
-        examined.filter(|(.., record)| record.lifetime().expiry.is_some())
-    }
-
-    /// Samples each cache in proportion to its keys, and returns those that were used longest ago.
-    fn least_recent_samples(
-        &self,
-        excess: Excess,
-        last_read: impl Fn(DbIndex, &[u8]) -> u64,
-    ) -> Vec<Candidate<'_>> {
-        let len = self.caches().map(|(.., len)| len).sum::<usize>().max(1);
-        let mean_bytes = (self.cache_bytes() / len as u64).max(1);
-        let count = excess.data_bytes.max(excess.memory_bytes).div_ceil(mean_bytes);
-        let wanted = (count.min(VICTIMS_MAX as u64) as usize * SAMPLES_PER_VICTIM).max(SAMPLES_MIN);
-        let (mut rng, mut samples) = (Rng::new(self.applied), BTreeMap::new());
-        for (db, keys, own_len) in self.caches() {
-            let policy = self.policy_of(db);
-            // Rounding at random keeps a database with a few keys from being sampled in every call.
-            let draws = (wanted * own_len + rng.below(len as u64) as usize) / len;
-            let drawn = (0..draws).filter_map(|_| keys.sample(&mut rng, policy.is_volatile()));
-            for (key, record) in drawn.filter(|(_, record)| policy.covers(record)) {
-                let used_at = record.revision().max(last_read(db, key.as_slice()));
-                samples.insert((used_at, db, key), (db, key, record));
-            }
-        }
-        let count = samples.len().div_ceil(SAMPLES_PER_VICTIM);
-        samples.into_values().take(count).collect()
     }
 }
 

@@ -31,6 +31,7 @@ pub(super) mod stored_users;
 pub(super) mod timed;
 pub(super) mod unconfirmed;
 pub(super) mod user;
+pub(super) mod victims;
 pub(super) mod view;
 pub(super) mod waiter;
 pub(super) mod waiters;

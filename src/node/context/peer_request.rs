@@ -27,6 +27,10 @@ pub enum PeerRequest {
     Waiters(WaiterChanges),
     /// Record the hashes of the cached keys that a member has read. Any member serves it. Needs feature level 5.
     Reads(Bytes),
+    /// Replaces `Reads` from feature level 6, with the time and the count of each key.
+    Uses(Bytes),
+    /// Return a page of all such records, from this segment on. Any member serves it.
+    UsesFrom(u8),
 }
 
 const WRITE: u8 = 1;
@@ -41,6 +45,8 @@ const SYNC_TIME: u8 = 9;
 const REPLICATION: u8 = 20;
 const WAITERS: u8 = 21;
 const READS: u8 = 22;
+const USES: u8 = 23;
+const USES_FROM: u8 = 24;
 /// A diagnostic call, which `diagnostics` decodes and serves even under overload.
 pub const PROBE: u8 = 32;
 /// A request about clients and subscriptions, which the driver passes to the client layer.
@@ -74,6 +80,11 @@ impl PeerRequest {
                 bytes.put_u8(READS);
                 bytes.put_slice(hashes);
             }
+            PeerRequest::Uses(records) => {
+                bytes.put_u8(USES);
+                bytes.put_slice(records);
+            }
+            PeerRequest::UsesFrom(segment) => put_head(&mut bytes, USES_FROM, (*segment).into()),
             PeerRequest::Verify => bytes.put_u8(VERIFY),
             PeerRequest::SyncTime => bytes.put_u8(SYNC_TIME),
             PeerRequest::Replication(index) => put_head(&mut bytes, REPLICATION, index.0),
@@ -98,6 +109,10 @@ impl PeerRequest {
                 .map(PeerRequest::Waiters)
                 .map_err(|error| error.to_string()),
             Some(&READS) => Ok(PeerRequest::Reads(bytes.slice(1..))),
+            Some(&USES) => Ok(PeerRequest::Uses(bytes.slice(1..))),
+            Some(&USES_FROM) => u8::try_from(number(bytes)?)
+                .map(PeerRequest::UsesFrom)
+                .map_err(|error| error.to_string()),
             Some(&VERIFY) => Ok(PeerRequest::Verify),
             Some(&SYNC_TIME) => Ok(PeerRequest::SyncTime),
             Some(&REPLICATION) => Ok(PeerRequest::Replication(Index(number(bytes)?))),
@@ -115,7 +130,7 @@ pub fn is_write(request: &Bytes) -> bool {
 
 /// Whether any member serves the request, not only the leader.
 pub fn is_for_any_member(request: &Bytes) -> bool {
-    matches!(request.first(), Some(&(HASH_AT | READS)))
+    matches!(request.first(), Some(&(HASH_AT | READS | USES | USES_FROM)))
 }
 
 /// Appends the kind and the first argument.
@@ -192,6 +207,8 @@ mod tests {
             PeerRequest::Spare(NodeId(3)),
             PeerRequest::Waiters(WaiterChanges::default()),
             PeerRequest::Reads(Bytes::from_static(&[7; 16])),
+            PeerRequest::Uses(Bytes::from_static(&[1; 13])),
+            PeerRequest::UsesFrom(9),
         ];
         for request in requests {
             assert_eq!(PeerRequest::decode(&request.encode()), Ok(request));

@@ -34,7 +34,7 @@ use tokio::sync::Notify;
 
 use crate::base::lock;
 use crate::kv::{Code, Cursor, DbIndex, Error, Event, History, Store};
-use crate::node::memory::Ledger;
+use crate::node::memory::{Ledger, Recency};
 
 pub use archive::Archive;
 pub(crate) use broker::{Broker, Subscription};
@@ -65,6 +65,7 @@ pub(crate) struct Feeds {
     tracker: Tracker,
     commands: ClientCommands,
     stale_readers: StaleReaders,
+    recency: Recency,
     shared: Arc<Mutex<Shared>>,
 }
 
@@ -114,6 +115,7 @@ impl Feeds {
             tracker,
             commands,
             stale_readers,
+            recency: Recency::default(),
             shared: Arc::new(Mutex::new(Shared {
                 unnotified: history.end(),
                 history,
@@ -130,6 +132,10 @@ impl Feeds {
 
     pub fn tracker(&self) -> &Tracker {
         &self.tracker
+    }
+
+    pub fn recency(&self) -> &Recency {
+        &self.recency
     }
 
     pub fn stale_readers(&self) -> &StaleReaders {

@@ -218,6 +218,7 @@ impl<C> Replica<C> {
             let acknowledged = self.own_writes.progress().acknowledged;
             self.tracked.before_changes(&self.cx, acknowledged, own);
         }
+        self.reads.feeds().recency().on_applied(&self.cx.store);
         self.reads.feeds().record(&mut self.cx.store);
         self.discard_garbage(index, host);
         self.reads.views().on_applied(keys.abs_diff(self.cx.store.len()));

@@ -101,7 +101,7 @@ impl<C> Replica<C> {
         in_flight: &mut InFlight,
         host: &mut impl Host<CallId = C>,
     ) {
-        if self.cx.store.has_cache() {
+        if self.reads.feeds().recency().is_active() {
             self.touch_keys(&task);
         }
         let earlier = *in_flight;
@@ -330,6 +330,7 @@ impl<C> Replica<C> {
                 .on_response(&self.cx, sequence, result.as_ref().ok())
             && !self.rebuilds.on_response(&self.cx, sequence, &result)
             && !self.applied_by.on_response(sequence, &result)
+            && !self.on_page(sequence, &result)
         {
             self.router.on_response(&self.cx, &self.stages, sequence, result);
         }
@@ -383,8 +384,15 @@ impl<C> Replica<C> {
                 );
             }
             PeerRequest::Reads(hashes) => {
-                self.on_reads(&hashes);
+                self.reads.feeds().recency().on_hashes(&hashes);
                 origin.reply(Reply::Ok, host);
+            }
+            PeerRequest::Uses(records) => {
+                self.reads.feeds().recency().on_records(&records);
+                origin.reply(Reply::Ok, host);
+            }
+            PeerRequest::UsesFrom(segment) => {
+                origin.reply(Reply::Value(self.reads.feeds().recency().page(segment)), host)
             }
             PeerRequest::Verify => self.verifications.start(&mut self.cx, deadline, origin, host),
             PeerRequest::Spare(id) => origin.reply(self.rebuilds.grant(&mut self.cx, id), host),

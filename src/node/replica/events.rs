@@ -1,6 +1,7 @@
 //! Events from the transport and the disk, and the health review that some of them trigger.
 
 use super::Replica;
+use super::recency::Page;
 use crate::node::api::Stamp;
 use crate::node::cluster::{
     allowed_level, assign_slots, delayed_write, has_slow_log, learn_time_from, raise_level, review_disks,
@@ -44,6 +45,7 @@ impl<C> Replica<C> {
     pub fn on_connected(&mut self, peer: NodeId, incarnation: u64) {
         self.roster.connected(peer);
         self.applied_by.forget(peer);
+        self.copies.insert(peer, Page::Wanted(0));
         self.diagnostics.on_connected(&self.cx, peer);
         self.cx.peers.connected(peer);
         self.health.report_now();
@@ -67,6 +69,7 @@ impl<C> Replica<C> {
         self.diagnostics.on_unreachable(&self.cx, peer);
         self.cx.follow_leader_time();
         self.cx.peers.forget_report(peer);
+        self.copies.remove(&peer);
         self.health.review_now();
     }
 
@@ -224,7 +227,6 @@ impl<C> Replica<C> {
         let needs_space = self.needs_space();
         self.space.review(&mut self.cx, needs_space);
         review_disks(&mut self.cx, &self.space);
-        self.review_recency();
         self.cx.review_quorum_memory();
         self.compaction.shortcut_backlogs(&self.cx);
         if raise_level(&mut self.cx) {

@@ -1,14 +1,12 @@
-//! Feeds the ledger with what only the replica knows, and shares the reads of cached keys with the other members.
+//! Feeds the ledger with what only the replica knows.
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use super::Replica;
-use crate::kv::{DbIndex, Defragmentation, FeatureLevel};
-use crate::node::api::{MemoryReport, Task};
-use crate::node::context::{Host, PeerRequest};
-use crate::node::memory::{Account, Ledger, Limit, Recency, Sample, Usage};
+use crate::kv::Defragmentation;
+use crate::node::api::MemoryReport;
+use crate::node::context::Host;
+use crate::node::memory::{Account, Ledger, Limit, Sample, Usage};
 use crate::node::requests::Admission;
 
 impl<C> Replica<C> {
@@ -58,7 +56,7 @@ impl<C> Replica<C> {
             resident_bytes: 0,
             state_bytes: self.cx.store.footprint().saturating_sub(saved_bytes),
             saved_bytes,
-            recency_bytes: self.recency.bytes(),
+            recency_bytes: self.reads.feeds().recency().bytes(),
             log_bytes: self.cx.raft.log_bytes() as u64,
             history_bytes: self.reads.feeds().with_history(|history| history.memory_bytes()) as u64,
             parked_bytes: self.sequencer.bytes() as u64,
@@ -104,59 +102,5 @@ impl<C> Replica<C> {
         // The pass moves nothing that a copy of the state shares.
         self.scripts.drop_speculation(host);
         pass.step(&mut self.cx.store)
-    }
-
-    /// Records the keys of a cache that a request uses. A write that changes a key needs no record, but most may not.
-    #[inline(never)]
-    pub(super) fn touch_keys(&mut self, task: &Task) {
-        let (store, recency, now) = (&self.cx.store, &mut self.recency, self.cx.now.ticks);
-        recency.fit(store.len());
-        let mut touch = |db: DbIndex, key: &Bytes| {
-            if store.evicts_by_recency(db) {
-                recency.touch(db, key, store.applied(), now);
-            }
-        };
-        match task {
-            Task::Read(read, db, ..) => read.used_keys().for_each(|key| touch(*db, key)),
-            Task::Write(write) | Task::Script(write, _) => write.visit_used_keys(&mut touch),
-            _ => {}
-        }
-    }
-
-    /// Sends the recent reads to the other members. Nothing depends on their responses.
-    #[inline]
-    pub(super) fn share_reads(&mut self, host: &mut impl Host<CallId = C>) {
-        let Some(batch) = self.recency.take_batch(self.cx.now.ticks) else {
-            return;
-        };
-        if self.cx.store.level() >= FeatureLevel::V5 {
-            let (request, deadline) = (
-                PeerRequest::Reads(batch.into()).encode(),
-                self.cx.request_deadline(),
-            );
-            for id in self
-                .cx
-                .raft
-                .membership()
-                .others(self.cx.raft.id())
-                .collect::<Vec<_>>()
-            {
-                self.cx.call(id, request.clone(), deadline, host);
-            }
-        }
-    }
-
-    pub(super) fn on_reads(&mut self, batch: &[u8]) {
-        if self.cx.store.has_cache() {
-            self.recency.fit(self.cx.store.len());
-            self.recency.on_batch(batch, self.cx.store.applied());
-        }
-    }
-
-    /// Frees the table of reads once the cluster evicts nothing.
-    pub(super) fn review_recency(&mut self) {
-        if !self.cx.store.has_cache() {
-            self.recency = Recency::default();
-        }
     }
 }

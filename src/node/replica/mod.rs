@@ -13,6 +13,7 @@ mod events;
 mod founding;
 mod memory;
 mod readiness;
+mod recency;
 mod reply_pace;
 mod rescue;
 mod scripts;
@@ -38,7 +39,6 @@ use crate::node::diagnostics::Diagnostics;
 use crate::node::feeds::Feeds;
 use crate::node::integrity::{Divergence, Rebuilds, Verifications};
 use crate::node::membership::{Changes, Joining, LeaderTasks, Roster};
-use crate::node::memory::Recency;
 use crate::node::requests::{
     Admission, Blocked, InboundStreams, OwnWrites, Reads, Registrar, Router, TrackedRequests, Transfers,
     read_stopped,
@@ -74,7 +74,7 @@ pub struct Replica<C> {
     inbound: InboundStreams,
     sequencer: Sequencer<C>,
     admission: Admission,
-    recency: Recency,
+    copies: recency::Copies,
     scripts: Scripts,
     unlogged: Unlogged<C>,
     local_scripts: LocalScripts,
@@ -137,7 +137,7 @@ impl<C> Replica<C> {
             inbound: InboundStreams::default(),
             sequencer: Sequencer::new(),
             admission: Admission::new(cx.memory.ledger()),
-            recency: Recency::default(),
+            copies: recency::Copies::new(),
             scripts: Scripts::default(),
             unlogged: Unlogged::new(),
             local_scripts: LocalScripts::default(),
@@ -206,6 +206,7 @@ impl<C> Replica<C> {
     /// Advances the clocks. Call it first in each iteration. Timers fire in `work`, after the inputs are handled.
     pub fn tick(&mut self, now: Now) {
         self.cx.tick(now);
+        self.update_recency();
         if self.cx.raft.leader().is_some() {
             self.roster.saw_leader(now.ticks);
         }
@@ -218,7 +219,7 @@ impl<C> Replica<C> {
             self.router.deadline(cx),
             self.own_writes.deadline(cx),
             self.sequencer.deadline(cx),
-            self.recency.deadline(),
+            self.reads.feeds().recency().deadline(),
             self.reads.deadline(cx),
             self.blocked.deadline(),
             self.blocked.acceptance_deadline(cx),
@@ -283,6 +284,8 @@ impl<C> Replica<C> {
         host: &mut impl Host<CallId = C>,
     ) -> Result<bool, UnreadableEntry> {
         self.apply_all(committed, host)?;
+        self.update_recency();
+        self.copy_uses(host);
         self.reply_pace.poll(&mut self.cx, self.slow_entry.is_started());
         self.slow_entry.poll(&mut self.cx);
         self.reads
@@ -336,7 +339,7 @@ impl<C> Replica<C> {
             self.expiry.advance(&mut log, &self.outages, backlog);
             self.redelivery.advance(&mut log, &self.outages);
             let next = self.sequencer.first_to_evict_for(&log);
-            self.admission.evict(&mut log, &self.recency, next);
+            self.admission.evict(&mut log, self.reads.feeds().recency(), next);
         } else if self.cx.is_stalled() {
             self.outages.advance(&self.cx, backlog, held_since);
             self.expiry.on_script_stalling();
@@ -385,7 +388,9 @@ impl<C> Replica<C> {
             self.cx.follow_leader_time();
         }
         self.watch_health(host);
-        self.share_reads(host);
+        if self.reads.feeds().recency().is_active() {
+            self.share_uses(host);
+        }
         self.router.time_out(&self.cx, host);
         self.reads.time_out(&mut self.cx, self.unlogged.len() > 0);
         self.advance_queue(host);

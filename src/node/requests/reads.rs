@@ -8,7 +8,9 @@ use super::errors::{read_stopped, unavailable};
 use super::held_reads::{HeldReads, has_overdue, omits_overdue};
 use super::inline_reads::InlineReads;
 use super::read_queue::{Read, ReadKind, ReadQueue, WriteProgress};
-use crate::kv::{Budget, Code, DbIndex, LOOKUP_BATCH_SIZE, Reply, Scope, Shard, Store, User, Write};
+use crate::kv::{
+    self, Budget, Code, DbIndex, Describe, LOOKUP_BATCH_SIZE, Reply, Scope, Shard, Store, User, Write,
+};
 use crate::node::api::{Answers, Outcome, ReadMode, Views};
 use crate::node::context::{Context, Local};
 use crate::node::feeds::{Feeds, Freshness};
@@ -179,6 +181,9 @@ impl Reads {
                         if shard.is_none_or(|shard| owns(shard, &read, &value))
                             && !omits_overdue(cx, &read) =>
                     {
+                        if let Some(key) = read.key() {
+                            self.feeds.recency().on_get(&cx.store, DbIndex::ZERO, key, &value);
+                        }
                         read.local.reply(value)
                     }
                     _ => self.serve(cx, is_diverged, read),
@@ -255,7 +260,7 @@ impl Reads {
     fn serve_from(&mut self, store: &Store, cx: &Context, is_diverged: bool, read: Read) {
         match read.kind {
             ReadKind::Read(query, db, user) => {
-                match self.inline.read(store.db(db), &query, &user, cx.time_ms()) {
+                match self.read_inline(store, db, &query, &user, cx.time_ms()) {
                     Some(reply) => read.local.reply(reply),
                     None => {
                         let view = self
@@ -277,6 +282,32 @@ impl Reads {
                 self.start_feed(cx, is_diverged, db, prefix, from, read.local)
             }
         }
+    }
+
+    /// Returns `None` if the read is too large. Its keys count as used in any case.
+    #[inline]
+    fn read_inline(
+        &mut self,
+        store: &Store,
+        db: DbIndex,
+        query: &kv::Read,
+        user: &User,
+        now_ms: u64,
+    ) -> Option<Reply> {
+        let recency = self.feeds.recency();
+        if let Some(describe) = query.as_op::<Describe>() {
+            let reply = store
+                .db(db)
+                .read_within(&describe.to_read(), user, now_ms, &mut Budget::unlimited());
+            return Some(recency.describe(describe, db, reply));
+        }
+        let reply = self.inline.read(store.db(db), query, user, now_ms);
+        match (query, &reply) {
+            _ if !recency.is_active() => {}
+            (kv::Read::Get(get), Some(reply)) => recency.on_get(store, db, &get.key, reply),
+            _ => recency.touch(store, db, query.used_keys()),
+        }
+        reply
     }
 
     fn capture_state(&mut self, store: &Store, cx: &Context, write: Arc<Write>, local: Local) {

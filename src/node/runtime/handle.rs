@@ -23,7 +23,7 @@ use crate::node::api::{
 };
 use crate::node::cluster::{Directory, HostCheck};
 use crate::node::feeds::{Broker, ClientCommands, Feeds, StaleReader, StaleReaders, Tracker};
-use crate::node::memory::{Ledger, Limit};
+use crate::node::memory::{Ledger, Limit, Recency};
 use crate::raft::Membership;
 use crate::storage::{Deletions, HistoryExtent};
 
@@ -296,6 +296,11 @@ impl Node {
     /// level as further databases.
     pub(crate) fn reports_scripts(&self) -> bool {
         self.databases() > 1
+    }
+
+    /// `None` until the state is loaded.
+    pub(crate) fn recency(&self) -> Option<&Recency> {
+        self.shared.feeds.get().map(Feeds::recency)
     }
 
     /// Reads the node's recent changes; see [`Feeds::with_history`]. `None` until the state is loaded.

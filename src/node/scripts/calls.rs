@@ -13,6 +13,7 @@ use crate::kv::{
 };
 use crate::node::api::scan_cursor::Cursors;
 use crate::node::feeds::{Broker, CallCounts, ClientCommands};
+use crate::node::memory::Recency;
 use crate::script;
 
 /// What one script can reach.
@@ -22,6 +23,7 @@ pub struct Calls<'a, 'd> {
     pub grants: Option<&'a Grants>,
     pub broker: &'a Broker,
     pub commands: &'a ClientCommands,
+    pub recency: &'a Recency,
     pub cursors: &'a Mutex<Cursors>,
     pub report: &'a mut Report,
     pub tally: &'a mut Tally,
@@ -108,6 +110,13 @@ impl Calls<'_, '_> {
     }
 
     fn execute(&mut self, statement: Statement) -> Result<Reply, Error> {
+        if self.recency.is_active() {
+            let (store, db) = (self.draft.store(), self.draft.selected());
+            match &statement {
+                Statement::Read(read) => self.recency.touch(store, db, read.used_keys()),
+                Statement::Write(write) => self.recency.touch(store, db, write.used_keys(store)),
+            }
+        }
         let Scope::Channel { name, is_sharded, .. } = statement.scope() else {
             return self.timer.command(|| self.draft.execute(statement));
         };
@@ -169,7 +178,10 @@ impl Calls<'_, '_> {
             Request::Wait { is_synced: false, .. } => Reply::Integer(0),
             Request::Wait { is_synced: true, .. } => Reply::List(vec![Reply::Integer(0); 2]),
             Request::Info(sections) => server::info(self.draft.store(), self.draft.selected(), &sections),
-            Request::Describe(describe) => describe.finish(self.execute(describe.to_read().into())?),
+            Request::Describe(describe) => {
+                let reply = self.execute(describe.to_read().into())?;
+                self.recency.describe(&describe, self.draft.selected(), reply)
+            }
             Request::Topics(query) => {
                 let grants = self.grants;
                 let is_visible = |channel: &[u8]| grants.is_none_or(|grants| may_inspect(grants, channel));

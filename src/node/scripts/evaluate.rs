@@ -14,6 +14,7 @@ use crate::kv::{
 use crate::node::api::scan_cursor::Cursors;
 use crate::node::context::{Context, Host};
 use crate::node::feeds::{Broker, ClientCommands, Feeds};
+use crate::node::memory::Recency;
 use crate::script::{self, Invocation, Outcome};
 
 /// What scripts use besides the state.
@@ -22,6 +23,7 @@ pub struct Services {
     pub broker: Broker,
     pub commands: ClientCommands,
     pub cursors: Arc<Mutex<Cursors>>,
+    pub recency: Recency,
     pub latest_time: LatestTime,
 }
 
@@ -30,6 +32,7 @@ impl Services {
         Services {
             broker: feeds.broker().clone(),
             commands: feeds.commands().clone(),
+            recency: feeds.recency().clone(),
             ..Services::default()
         }
     }
@@ -180,6 +183,7 @@ impl<'a> Run<'a> {
             grants: self.grants,
             broker: &self.services.broker,
             commands: &self.services.commands,
+            recency: &self.services.recency,
             cursors: &self.services.cursors,
             report: &mut self.report,
             tally: &mut self.tally,
@@ -237,6 +241,7 @@ pub fn effects_of(store: &Store, feeds: &Feeds, request: &Write, time_ms: u64) -
         request,
         &Services {
             commands: feeds.commands().clone(),
+            recency: feeds.recency().clone(),
             ..Services::default()
         },
         &mut timer.until(Default::default()),

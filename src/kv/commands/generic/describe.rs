@@ -2,6 +2,7 @@
 //!
 //! In a transaction at the base feature level the read is logged as a `GET`, and the connection describes the string.
 
+use super::metadata::Revision;
 use crate::kv::commands::prelude::*;
 use crate::kv::{FeatureLevel, Get, ValueType};
 
@@ -33,11 +34,11 @@ impl<A: From<Describe> + 'static> CommandSpec<A> {
             .parser(|args| describe(args, Property::References)),
         spec("IDLETIME", 3, NO_FLAGS, &[Key::Inspect.at(2)])
             .syntax("key")
-            .summary("returns 0, or _ if absent: key accesses are not reported")
+            .summary("returns the seconds since the last use of the key, or _ if absent")
             .parser(|args| describe(args, Property::IdleTime)),
         spec("FREQ", 3, NO_FLAGS, &[Key::Inspect.at(2)])
             .syntax("key")
-            .summary("not supported: key accesses are not reported")
+            .summary("returns the logarithmic count of uses under an LFU policy, or _ if absent")
             .parser(|args| describe(args, Property::Frequency)),
         Self::HELP,
     ];
@@ -69,7 +70,7 @@ pub(crate) enum Property {
     Memory,
     Encoding,
     References,
-    /// These two depend only on whether the key exists, and are logged as `References`.
+    /// These two are not replicated. They are logged as `REV`, and the node derives them from the revision.
     IdleTime,
     Frequency,
 }
@@ -83,22 +84,26 @@ fn describe<A: From<Describe>>(args: &Args<'_>, property: Property) -> Result<A,
 }
 
 impl Describe {
+    pub(crate) fn is_idle_time(&self) -> bool {
+        matches!(self.property, Property::IdleTime)
+    }
+
     pub(crate) fn to_read(&self) -> Read {
-        let property = match self.property {
-            Property::IdleTime | Property::Frequency => Property::References,
-            property => property,
-        };
-        Describe {
-            property,
-            ..self.clone()
+        match self.property {
+            Property::IdleTime | Property::Frequency => Revision {
+                key: self.key.clone(),
+            }
+            .into(),
+            _ => self.clone().into(),
         }
-        .into()
     }
 
     /// Converts the store's reply, or that of the `GET`, into the client's.
     pub(crate) fn finish(&self, reply: Reply) -> Reply {
         match reply {
             Reply::Value(string) => self.of(ValueType::String, string.len(), FeatureLevel::BASE),
+            Reply::Integer(0) => Reply::Nil,
+            Reply::Integer(_) => self.of(ValueType::String, 0, FeatureLevel::BASE),
             Reply::List(mut description) => match (description.pop(), self.property) {
                 (Some(_), Property::IdleTime | Property::Frequency) => {
                     self.of(ValueType::String, 0, FeatureLevel::BASE)

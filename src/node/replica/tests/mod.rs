@@ -16,6 +16,7 @@ mod overdue;
 mod priority;
 mod readiness;
 mod reads;
+mod recency;
 mod replicas;
 mod round_trips;
 mod script_reads;

@@ -73,9 +73,7 @@ impl Eviction {
             return;
         }
         let chosen_at = cx.store.applied();
-        let keys = cx
-            .store
-            .victims(excess, |db, key| recency.last_read(db, key, chosen_at));
+        let keys = recency.victims(&cx.store, excess);
         if !keys.is_empty()
             && let Ok(entry) = cx.propose(EvictKeys { chosen_at, keys })
         {

@@ -1,0 +1,83 @@
+//! What the members know about the uses of keys.
+
+use super::scripts::{call, cluster, command, eval};
+use super::*;
+use crate::kv::{Mutation, Policy, SetEviction, SetSettings};
+
+fn object(world: &mut World, id: u64, property: &str, key: &str) -> i64 {
+    let source = "return redis.call('OBJECT', ARGV[1], KEYS[1])";
+    match call(world, id, command(&["EVAL_RO", source, "1", key, property])) {
+        Reply::Integer(number) => number,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn idle_times_start_with_the_first_request_and_end_with_any_use() {
+    let mut world = cluster(|_| {});
+    call(
+        &mut world,
+        1,
+        command(&["MSET", "a", "1", "b", "1", "c", "1", "d", "1"]),
+    );
+    world.pass(3000);
+    assert!(!world.machine(2).reads.feeds().recency().is_active());
+    assert_eq!(object(&mut world, 2, "IDLETIME", "a"), 0);
+    world.restart(3);
+    for operation in [
+        command(&["EXISTS", "a"]),
+        command(&["GET", "b"]),
+        eval("return redis.call('GET', 'c')"),
+        command(&["SET", "d", "2"]),
+    ] {
+        world.pass(5000);
+        call(&mut world, 3, operation);
+    }
+    let idle = ["a", "b", "c", "d"].map(|key| object(&mut world, 2, "IDLETIME", key));
+    assert_eq!(
+        idle.map(|seconds| (seconds + 1) / 5 * 5),
+        [20, 10, 5, 0],
+        "{idle:?}"
+    );
+}
+
+#[test]
+fn counts_outlast_a_rolling_restart_fall_each_minute_and_end_with_their_key() {
+    let mut world = cluster(|_| {});
+    let setting = SetEviction {
+        others: SetSettings::default(),
+        policy: Some(Policy::AllKeysLfu),
+        max_memory_bytes: None,
+    };
+    let task = kv::Write::new(Mutation::from(setting), None).into();
+    let (replica, effects) = world.nodes.get_mut(&1).unwrap();
+    replica.submit_tasks(
+        crate::node::Tasks::new(vec![(7, task)], mpsc::unbounded_channel().0, Stamp::default()),
+        effects,
+    );
+    // Their records take more than one page.
+    let keys = Vec::from_iter((0..7000).map(|n| n.to_string()));
+    for (name, repeats) in [("MSET", 2), ("MGET", 1)] {
+        for part in keys.chunks(500) {
+            let arguments = part.iter().flat_map(|key| vec![key.as_str(); repeats]);
+            call(
+                &mut world,
+                2,
+                command(&Vec::from_iter([name].into_iter().chain(arguments))),
+            );
+        }
+    }
+    for id in [3, 2, 1] {
+        world.restart(id);
+        world.wait_for_leader();
+        world.pass(1000);
+    }
+    for key in &keys[6970..] {
+        assert_eq!(object(&mut world, 1, "FREQ", key), 6);
+    }
+    call(&mut world, 3, command(&["DEL", "6998"]));
+    call(&mut world, 3, command(&["SET", "6998", "v"]));
+    assert_eq!(object(&mut world, 1, "FREQ", "6998"), 5);
+    world.pass(60_000);
+    assert_eq!(object(&mut world, 1, "FREQ", "6999"), 5);
+}
