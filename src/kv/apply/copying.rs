@@ -21,8 +21,8 @@ use crate::kv::keyspace::SHARE_FROM_BYTES;
 use crate::kv::ops::WriteOp;
 use crate::kv::ops::budget::{BLOCK_BYTES, PREPAID_BLOCKS};
 use crate::kv::ops::flags::{
-    ADDS_RECORDS, EDITS_MIDDLE, EDITS_PENDING, EDITS_STRING, ONLY_REMOVES, RENAMES, RETURNS_OLD_VALUE,
-    RETURNS_VALUES, UNKNOWN_MEMORY,
+    EDITS_MIDDLE, EDITS_PENDING, EDITS_STRING, ONLY_REMOVES, RENAMES, RETURNS_OLD_VALUE, RETURNS_VALUES,
+    UNKNOWN_MEMORY,
 };
 use crate::kv::types::Collection;
 use crate::kv::types::stream::{DELIVERY_BYTES, NODE_MAX_BYTES};
@@ -217,7 +217,7 @@ impl Db<'_> {
         let ends = |block_bytes: u64| (block_bytes, bytes.min(2 * block_bytes));
         match collection {
             // One new element, or a field's TTL, can convert all of it to the paged form.
-            _ if collection.is_packed() && (op.has(ADDS_RECORDS) || !op.has(ONLY_REMOVES)) => {
+            _ if collection.is_packed() && !op.has(ONLY_REMOVES) => {
                 let index_bytes = collection.index_bytes() as u64;
                 (copied.elements, copied.index) = ((bytes, bytes), (index_bytes, index_bytes));
             }

@@ -187,6 +187,18 @@ fn a_large_packed_set_has_the_order_and_the_cursors_of_a_paged_one() {
                 store = restored(&paged, 1000);
             }
         }
+        let ids = String::from_iter((0..2000).map(|n| format!(" {n}")));
+        for (line, packed) in [
+            (format!("SADD u{ids}"), false),
+            ("SPOP u 1990".into(), true),
+            ("DUMP u".into(), true),
+        ] {
+            assert_eq!(
+                observe(&mut store, &line, true),
+                observe(&mut paged, &line, false)
+            );
+            assert_eq!(is_packed(&store, "u"), Some(packed));
+        }
     }
     assert!(forms.contains(&(true, Some(true))) && forms.contains(&(true, Some(false))));
 }
