@@ -1,4 +1,6 @@
 //! A connection's part in the bounds on requests of over [`LARGE_BYTES`]: their budget, and their admission.
+//!
+//! While the node paces its log, every write beyond the connection's allowance needs that admission.
 
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::SemaphorePermit;
@@ -107,6 +109,13 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         self.start(request);
     }
 
+    /// Whether it is a write that must wait for the log's rate, or has done so.
+    #[inline]
+    pub(super) fn is_paced(&self, request: &Request) -> bool {
+        write_bytes(request, self.dispatcher.open_transaction_bytes()) > ALLOWANCE_BYTES
+            && (self.admission.is_some() || self.service.node.ledger().log_ahead_ms() > 0)
+    }
+
     /// Returns whether an exclusive request may start. If not, [`Connection::admit_deferred`] must run first.
     #[cold]
     pub(super) fn use_admission(&mut self, request: &Request) -> bool {
@@ -115,7 +124,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 admission.is_used = true;
                 true
             }
-            _ => write_bytes(request, self.dispatcher.open_transaction_bytes()) <= LARGE_BYTES,
+            _ => write_bytes(request, self.dispatcher.open_transaction_bytes()) <= ALLOWANCE_BYTES,
         }
     }
 
@@ -124,7 +133,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         let transaction_bytes = self.dispatcher.open_transaction_bytes();
         let deferred = self.input.deferred_mut();
         let bytes = deferred.map_or(0, |request| write_bytes(request, transaction_bytes));
-        if bytes <= LARGE_BYTES || !self.pipeline.is_empty() {
+        if bytes <= ALLOWANCE_BYTES || !self.pipeline.is_empty() {
             return false;
         }
         self.admission = None;

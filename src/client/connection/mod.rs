@@ -409,6 +409,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
     #[inline]
     fn needs_exclusion(&self, request: &Request) -> bool {
         match &request.action {
+            _ if self.is_paced(request) => true,
             Ok(Action::Block(_)) => true,
             Ok(Action::Local(command)) if local::is_exclusive(command, self.service) => true,
             Ok(Action::Transaction(_)) => {

@@ -123,15 +123,19 @@ impl Service {
 
     /// Waits until a large write of this size may be submitted. Callers are served in order. They wait in their
     /// connections, so that they do not queue ahead of small writes in the log or fill the leader's limit on
-    /// uncommitted entries.
+    /// uncommitted entries. For the same reason, they wait here while the log is ahead of its rate.
     pub(super) async fn admit_large_write(&self, bytes: usize) -> Option<SemaphorePermit<'_>> {
         // With little free memory, each byte takes several permits.
         let weight = (LARGE_WRITES_MAX_BYTES as usize).div_ceil(self.large_requests.unpaced_bytes().max(1));
         let permits = u32::try_from(bytes.saturating_mul(weight)).unwrap_or(u32::MAX);
-        self.large_writes
+        let permit = self
+            .large_writes
             .acquire_many(permits.min(LARGE_WRITES_MAX_BYTES))
-            .await
-            .ok()
+            .await;
+        if let ahead_ms @ 1.. = self.node.ledger().log_ahead_ms() {
+            tokio::time::sleep(std::time::Duration::from_millis(ahead_ms)).await;
+        }
+        permit.ok()
     }
 
     pub(crate) fn node(&self) -> &Node {

@@ -13,6 +13,9 @@ use crate::wire::member::Allowance;
 /// Near the limit, new entries or replies may take all free memory in this time.
 pub const TURNOVER_MS: u64 = 500;
 
+/// How far they may run ahead of that rate.
+pub const BURST_MS: u64 = TURNOVER_MS / 4;
+
 /// The part of the cache that is evicted after each review while the quorum needs a full follower that reports no
 /// target.
 const LEGACY_EVICTION_ONE_IN: u64 = 128;
@@ -21,7 +24,7 @@ const LEGACY_EVICTION_ONE_IN: u64 = 128;
 #[derive(Clone, Copy, Debug)]
 pub struct QuorumMemory {
     free_bytes: u64,
-    /// The same, but unlimited for a follower that is not tight.
+    /// The same, but unlimited for a follower that is not tight. A follower has its leader's figure here.
     paced_bytes: u64,
     available_bytes: u64,
     spare_bytes: u64,
@@ -52,6 +55,13 @@ fn least(own: Option<u64>, reported: u64) -> Option<u64> {
 
 fn free_bytes(report: &Report) -> u64 {
     report.allowance.allocation_bytes.saturating_mul(2)
+}
+
+fn paced_bytes(report: &Report) -> u64 {
+    match report.memory_tight || report.memory_full {
+        true => free_bytes(report),
+        false => u64::MAX,
+    }
 }
 
 /// Release 0.1.3 reports only what is free.
@@ -146,7 +156,11 @@ impl Context {
     /// Call it when the members' reports may have changed.
     pub fn review_quorum_memory(&mut self) {
         if !self.raft.is_leader() {
-            self.quorum_memory = QuorumMemory::default();
+            let leader = self.raft.leader().and_then(|id| self.peers.report(id));
+            self.quorum_memory = QuorumMemory {
+                paced_bytes: leader.map_or(u64::MAX, paced_bytes),
+                ..QuorumMemory::default()
+            };
             return;
         }
         let is_active = |id| id == self.raft.id() || self.raft.is_active(id);
@@ -155,10 +169,7 @@ impl Context {
             !self.raft.has_quorum(|id| is_active(id) && !is_full(id)) && self.raft.has_quorum(is_active);
         self.quorum_memory = QuorumMemory {
             free_bytes: self.quorum_bytes(free_bytes),
-            paced_bytes: self.quorum_bytes(|report| match report.memory_tight || report.memory_full {
-                true => free_bytes(report),
-                false => u64::MAX,
-            }),
+            paced_bytes: self.quorum_bytes(paced_bytes),
             available_bytes: self.quorum_bytes(|report| match report.memory_retained {
                 true => free_bytes(report),
                 false => spare_bytes(report),

@@ -28,7 +28,7 @@ pub use host::{Host, Now, Received, SnapshotEvent};
 use log_end::LogEnd;
 use log_time::LogClock;
 use memory::QuorumMemory;
-pub use memory::TURNOVER_MS;
+pub use memory::{BURST_MS, TURNOVER_MS};
 pub use open_log::OpenLog;
 pub use options::{APPLY_WRITTEN_BYTES, Options, Settings};
 pub use origin::{Local, Origin};

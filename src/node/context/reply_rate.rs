@@ -8,12 +8,9 @@
 //! of the request timeout, with the writes behind it, and a large reply then becomes `BUSY`.
 
 use super::Context;
-use super::memory::TURNOVER_MS;
+use super::memory::{BURST_MS, TURNOVER_MS};
 use crate::kv::Reply;
 use crate::raft::Ticks;
-
-/// How far replies may run ahead of the rate.
-const BURST_MS: u64 = TURNOVER_MS / 4;
 
 #[derive(Debug, Default)]
 pub struct ReplyRate {

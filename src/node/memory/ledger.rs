@@ -54,6 +54,7 @@ pub(crate) struct Ledger {
     accounts: [AtomicU64; Account::ALL.len()],
     free_bytes: AtomicI64,
     is_saving: AtomicBool,
+    log_ahead_ms: AtomicU64,
     /// The following fields are as of the last sample.
     spare_bytes: AtomicU64,
     floor_bytes: AtomicU64,
@@ -75,6 +76,7 @@ impl Default for Ledger {
             accounts: Default::default(),
             free_bytes: AtomicI64::new(UNLIMITED_BYTES.cast_signed()),
             is_saving: AtomicBool::new(false),
+            log_ahead_ms: AtomicU64::new(0),
             spare_bytes: AtomicU64::new(UNLIMITED_BYTES),
             floor_bytes: AtomicU64::new(0),
             request_min_bytes: AtomicU64::new(0),
@@ -114,6 +116,17 @@ impl Ledger {
 
     pub(crate) fn set_saving(&self, is_saving: bool) {
         self.is_saving.store(is_saving, Relaxed);
+    }
+
+    /// How far the log is ahead of its permitted rate. A large write waits that long in its connection.
+    #[inline]
+    pub(crate) fn log_ahead_ms(&self) -> u64 {
+        self.log_ahead_ms.load(Relaxed)
+    }
+
+    #[inline]
+    pub(crate) fn set_log_ahead_ms(&self, ms: u64) {
+        self.log_ahead_ms.store(ms, Relaxed);
     }
 
     /// What remains below the ceiling now, but at least the floor.

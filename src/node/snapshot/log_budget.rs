@@ -12,15 +12,22 @@
 //!
 //! Followers report their memory only once a second, so the same rate limiter keeps writes within the memory of a
 //! tight leader or quorum.
+//!
+//! A pause of the leader delays every write, because none may overtake another. So every node measures its own log
+//! against the rate for memory, and while the log is ahead, large writes wait in their connections. The leader pauses
+//! only if the log still gets more than [`BURST_MS`] ahead.
 
 use crate::base::limits::{EXECUTION_MAX_BYTES, REPLY_MAX_BYTES};
-use crate::node::context::{Context, TURNOVER_MS};
+use crate::node::context::{BURST_MS, Context, TURNOVER_MS};
 use crate::node::memory::MemoryState;
 use crate::raft::{AppendPolicy, Ticks};
 use crate::wire::member::WriteDelay;
 
 /// Parked writes are retried at this granularity, so a pause may end this much late. The next one is shorter for it.
 const PAUSE_CREDIT_MS: u64 = 20;
+
+/// About what a leader reserves for each byte of an entry in flight.
+const RESERVED_COPIES: u64 = 4;
 
 /// What an entry may take on the disk beyond its size: each batch fills whole sectors.
 const PADDING_MAX_BYTES: u64 = 512;
@@ -82,10 +89,14 @@ fn bound_log(cx: &mut Context, is_writing_snapshot: bool) {
 /// Even a write that adds no data takes memory until its copies are freed. That takes a moment, or as long as a
 /// snapshot's view keeps replaced data alive, or a follower needs the log.
 #[inline]
-fn memory_rate(cx: &Context, is_writing_snapshot: bool) -> Option<(u64, WriteDelay)> {
-    let paced_bytes = cx.paced_bytes().filter(|_| cx.raft.is_leader())?;
+fn memory_rate(cx: &Context, appended: u64, is_writing_snapshot: bool) -> Option<(u64, WriteDelay)> {
+    let mut paced_bytes = cx.paced_bytes()?;
+    if !cx.raft.is_leader() {
+        // The leader's rate is lower by what it has reserved for these entries, up to their share.
+        paced_bytes -= (RESERVED_COPIES * appended).min(paced_bytes / 2);
+    }
     let turnover = paced_bytes.saturating_mul(cx.options.request_timeout_ms) / TURNOVER_MS;
-    let retained = match cx.memory.is_tight() {
+    let retained = match cx.memory.is_tight() && cx.raft.is_leader() {
         true if is_writing_snapshot => cx.memory.snapshot_headroom().zip(Some(WriteDelay::Snapshot)),
         true if cx.raft.has_follower_catching_up() => cx.memory.free_bytes().zip(Some(WriteDelay::CatchUp)),
         _ => None,
@@ -104,7 +115,7 @@ pub struct LogBudget {
     used_bytes: u64,
     /// When the bytes appended so far are paid for at the permitted rate.
     paid_at_us: u64,
-    /// What limits that rate, if anything does.
+    /// On a leader, what limits that rate, if anything does.
     cause: Option<WriteDelay>,
 }
 
@@ -139,7 +150,9 @@ impl LogBudget {
         let in_log =
             (is_writing_snapshot && is_tight && cx.raft.is_leader()).then_some((left, WriteDelay::Log));
         bound_log(cx, is_writing_snapshot);
-        let rates = in_log.into_iter().chain(memory_rate(cx, is_writing_snapshot));
+        let rates = in_log
+            .into_iter()
+            .chain(memory_rate(cx, appended, is_writing_snapshot));
         match rates.min_by_key(|(bytes, _)| *bytes) {
             None => (self.paid_at_us, self.cause) = (0, None),
             Some((left, cause)) if appended > 0 => {
@@ -148,10 +161,25 @@ impl LogBudget {
             }
             Some(_) => {}
         }
+        self.cause.take_if(|_| !cx.raft.is_leader());
+        let ahead_ms = (self.paid_at_us / 1000).saturating_sub(cx.now.ticks.0);
+        cx.memory.ledger().set_log_ahead_ms(ahead_ms);
     }
 
     pub fn pause(&self) -> Option<(Ticks, WriteDelay)> {
-        self.cause.map(|cause| (Ticks(self.paid_at_us / 1000), cause))
+        self.cause.map(|cause| {
+            (
+                Ticks(self.paid_at_us.saturating_sub(self.burst_us()) / 1000),
+                cause,
+            )
+        })
+    }
+
+    fn burst_us(&self) -> u64 {
+        match self.cause {
+            Some(WriteDelay::Memory) => BURST_MS * 1000,
+            _ => 0,
+        }
     }
 
     /// Permits the rate that would use up the `left` bytes in one request timeout. The rate falls as they do, but no
@@ -163,6 +191,6 @@ impl LogBudget {
         let cost_us = appended.saturating_mul(timeout_us).div_ceil(left.max(1));
         self.paid_at_us = from_us
             .saturating_add(cost_us)
-            .min(now_us.saturating_add(timeout_us / 4));
+            .min(now_us.saturating_add(timeout_us / 4 + self.burst_us()));
     }
 }

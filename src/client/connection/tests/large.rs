@@ -126,6 +126,30 @@ async fn large_writes_wait_for_admission_while_other_requests_proceed() {
 }
 
 #[tokio::test]
+async fn only_large_writes_wait_while_the_log_is_ahead_of_its_rate() {
+    let options = Options {
+        request_timeout: Duration::from_secs(600),
+        ..Options::default()
+    };
+    let (fake, request) = (Fake::start(options, Duration::ZERO), set(20_000));
+    let ledger = fake.service.node().ledger();
+    ledger.set_log_ahead_ms(600_000);
+    let (mut single, mut transaction) = (fake.connect(), fake.connect());
+    single.write_all(request.as_bytes()).await.unwrap();
+    transaction
+        .write_all(format!("MULTI\n{request}EXEC\n").as_bytes())
+        .await
+        .unwrap();
+    for reply in ["+OK", "+QUEUED"] {
+        assert_eq!(read_line(&mut transaction).await, reply);
+    }
+    assert_eq!(fake.talk("INCR n\nSTRLEN k\n").await, ":1\r\n:0\r\n");
+    ledger.set_log_ahead_ms(1);
+    let output = fake.talk(format!("{request}{request}APPEND k x\n")).await;
+    assert_eq!(output, "+OK\r\n+OK\r\n:20001\r\n");
+}
+
+#[tokio::test]
 async fn an_abandoned_upload_is_closed_and_releases_its_memory() {
     let options = Options {
         stall_timeout: Duration::from_millis(100),

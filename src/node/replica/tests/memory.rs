@@ -96,12 +96,31 @@ fn large_overwrites_are_paced_only_near_the_limit() {
     let (mut world, value) = (with_budget(), "v".repeat(1_100_000));
     for (resident_bytes, is_paced) in [(0, false), (LIMIT, true)] {
         world.machine(1).hold_memory(resident_bytes, LIMIT);
-        let mut inboxes = [(); 2].map(|()| submit(&mut world, 1, command(&["SET", "k", &value])));
+        let mut inboxes = [(); 4].map(|()| submit(&mut world, 1, command(&["SET", "k", &value])));
         world.settle();
-        world.pass(20);
-        assert_eq!(inboxes[1].is_empty(), is_paced);
+        world.pass(40);
+        assert_eq!(inboxes[3].is_empty(), is_paced);
         world.pass(200);
         assert!(inboxes.iter_mut().all(|inbox| answer(inbox) == Some(Reply::Ok)));
+    }
+}
+
+#[test]
+fn a_large_writer_that_keeps_to_the_rate_of_its_node_delays_no_small_write() {
+    for id in [1, 2] {
+        let (mut world, value) = (with_budget(), "v".repeat(1_000_000));
+        world.machine(1).hold_memory(LIMIT / 20 * 19, LIMIT);
+        world.pass(2100);
+        for _ in 0..10 {
+            for (key, value) in [("large", value.as_str()), ("small", "v")] {
+                let mut inbox = submit(&mut world, id, command(&["SET", key, value]));
+                world.settle();
+                assert_eq!(answer(&mut inbox), Some(Reply::Ok), "{key} on {id}");
+            }
+            let ahead_ms = world.machine(id).cx.memory.ledger().log_ahead_ms();
+            assert!(ahead_ms > 0, "on {id}");
+            world.pass(ahead_ms.next_multiple_of(10));
+        }
     }
 }
 
@@ -237,7 +256,7 @@ fn large_replies_do_not_delay_a_read_only_script_with_a_small_one() {
 #[test]
 fn a_resent_script_that_is_rejected_after_a_stall_is_told_of_its_first_attempt() {
     let mut world = with_budget();
-    let mut first = submit(&mut world, 1, eval(SLOW_LARGE_WRITE));
+    let mut first = submit(&mut world, 1, eval(&SLOW_LARGE_WRITE.replace("2^19", "2^20")));
     world.pass(5000);
     let mut second = submit(&mut world, 1, eval(SLOW_LARGE_WRITE));
     world.pass(3920);
@@ -263,7 +282,7 @@ fn every_node_says_for_a_while_why_writes_were_delayed() {
     let (mut world, value) = (with_budget(), "v".repeat(1_100_000));
     assert_eq!(write_delay(&mut world, 1), None);
     world.machine(1).hold_memory(LIMIT, LIMIT);
-    let _inboxes = [(); 3].map(|()| submit(&mut world, 1, command(&["DELIFEQ", "k", &value])));
+    let _inboxes = [(); 5].map(|()| submit(&mut world, 1, command(&["DELIFEQ", "k", &value])));
     world.pass(1500);
     for id in [1, 2] {
         assert!(write_delay(&mut world, id).unwrap().contains("little memory"));

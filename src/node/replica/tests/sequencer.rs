@@ -324,8 +324,8 @@ fn a_write_that_times_out_in_the_queue_gets_busy_with_the_reason() {
         scene.world.machine(1).cx.options.request_timeout_ms = 2000;
         scene.world.machine(id).cx.options.request_timeout_ms = 2000;
         scene.pass(2000);
-        // Each pauses the log for half a second.
-        (0..4).for_each(|_| scene.send_bytes(1_100_000));
+        // Each takes half a second at the permitted rate.
+        (0..5).for_each(|_| scene.send_bytes(1_100_000));
         let late = submit(&mut scene.world, id, command(&["INCR", "count"]));
         let Reply::Error(error) = scene.reply(late) else {
             panic!("no error on node {id}")
