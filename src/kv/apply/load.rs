@@ -9,6 +9,7 @@ use crate::kv::keyspace::Lifetime;
 use crate::kv::rdb::{self, Clock};
 use crate::kv::types::batch::Batch;
 use crate::kv::types::value::Value;
+use crate::kv::types::{Collection, ListBuilder};
 use crate::kv::{
     Budget, DATABASES_DEFAULT, DATABASES_MAX, DbIndex, Error, FeatureLevel, Item, Mutation, Reply, Store,
     User, err,
@@ -24,6 +25,7 @@ pub(crate) struct Loader {
     db: DbIndex,
     /// What [`Loader::add`] has built since the last key. A collection starts in the batch.
     batch: Batch,
+    list: Option<ListBuilder>,
     value: Option<Value>,
 }
 
@@ -38,6 +40,7 @@ impl Loader {
             now_ms,
             db: DbIndex::ZERO,
             batch: Batch::default(),
+            list: None,
             value: None,
         }
     }
@@ -54,7 +57,18 @@ impl Loader {
 
     /// Adds a part of the next key's value.
     pub(crate) fn add(&mut self, item: Item<'_>) -> Result<(), Error> {
-        if self.value.is_none() && self.batch.push(&item) {
+        if self.value.is_none() && self.list.is_none() && self.batch.push(&item) {
+            return Ok(());
+        }
+        if let Item::ListElement(element) = &item {
+            Budget::unlimited().insert(element, &[])?;
+            let list = self.list.get_or_insert_default();
+            if let Some(Collection::List(start)) = self.batch.take() {
+                start
+                    .range(0..start.len())
+                    .for_each(|earlier| list.push(&earlier));
+            }
+            list.push(element);
             return Ok(());
         }
         self.end_batch();
@@ -131,7 +145,8 @@ impl Loader {
     }
 
     fn end_batch(&mut self) {
-        if let Some(collection) = self.batch.take() {
+        let list = self.list.take().map(|list| Collection::List(list.finish()));
+        if let Some(collection) = list.or_else(|| self.batch.take()) {
             self.value = Some(Value::Collection(collection));
         }
     }

@@ -243,6 +243,34 @@ impl Paged {
     }
 }
 
+/// Builds a list that is too large for the packed form, without searching its pages for each element.
+#[derive(Default)]
+pub(in crate::kv) struct ListBuilder {
+    items: Builder,
+    summary: Summary,
+    /// What a link covers of the last element.
+    last: Option<Vec<u8>>,
+}
+
+impl ListBuilder {
+    pub(in crate::kv) fn push(&mut self, element: &[u8]) {
+        self.items.push(element);
+        self.summary += Summary::element(element.len(), xxh3_64(element));
+        self.summary += link(self.last.as_deref(), element);
+        let covered: &[u8] = element.get(..LINK_BYTES).unwrap_or(element);
+        covered.clone_into(self.last.get_or_insert_default());
+    }
+
+    pub(in crate::kv) fn finish(self) -> List {
+        let paged = Paged {
+            items: self.items.finish(),
+            summary: self.summary,
+            was_large: false,
+        };
+        List(Form::Paged(paged.into()))
+    }
+}
+
 fn link(previous: Option<&[u8]>, next: &[u8]) -> Summary {
     let hash = |element: &[u8], seed| xxh3_64_with_seed(element.get(..LINK_BYTES).unwrap_or(element), seed);
     let digest = hash(next, previous.map_or(1, |previous| hash(previous, 0)));

@@ -43,7 +43,7 @@ use stream::Stream;
 
 pub(super) use element::Element;
 pub(crate) use item::Item;
-pub(super) use list::List;
+pub(super) use list::{List, ListBuilder};
 #[cfg(test)]
 pub(super) use packed::{COPIES as PACKED_COPIES, IS_DISABLED as IS_PACKING_DISABLED};
 pub(crate) use score::Score;
