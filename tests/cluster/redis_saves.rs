@@ -1,5 +1,6 @@
 //! Under the name `redis-server`, saves and clean stops leave files on which real servers start.
 
+mod reloads;
 mod turns;
 mod volume;
 

@@ -15,6 +15,13 @@ pub(crate) fn release_empty_pages() {
     unsafe { libmimalloc_sys::mi_collect(false) }
 }
 
+/// Also returns all free pages to the system. That takes too long for a thread that serves clients.
+#[allow(unsafe_code)]
+pub(crate) fn purge() {
+    // SAFETY: may be called by any thread at any time.
+    unsafe { libmimalloc_sys::mi_collect(true) }
+}
+
 /// Receives a worker's next job, and releases its empty pages if none comes soon. `None` once all senders are gone.
 pub(crate) fn next_job<T>(queue: &Receiver<T>) -> Option<T> {
     match queue.recv_timeout(IDLE) {

@@ -22,7 +22,7 @@ use linux as system;
 #[cfg(not(target_os = "linux"))]
 use portable as system;
 
-pub(crate) use heap::{next_job, release_empty_pages};
+pub(crate) use heap::{next_job, purge, release_empty_pages};
 pub(crate) use posix::{ProcessStats, Ready, Watched, exit_on_signals_as_init, host_name, is_ignored};
 pub use system::disable_huge_pages;
 pub(crate) use system::{

@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail, ensure};
 use rustix::fs::{FlockOperation, flock};
 
 use super::flags::Flags;
-use super::volume::{Source, any_append_only, any_redis_file};
+use super::volume::{Source, all_append_only, any_redis_file};
 use super::{applied, load, volatile};
 use crate::cmd::transfer::tally::keys;
 use crate::cmd::warn;
@@ -19,7 +19,7 @@ use crate::config::{Persistence, Settings};
 use crate::kv::Store;
 use crate::node::write_snapshot;
 use crate::raft::Index;
-use crate::server::redis_files::{Current, Found};
+use crate::server::redis_files::{Current, Found, append_only_files};
 use crate::server::{Prepared, Startup};
 use crate::storage::fs::{RealFs, durable_rename};
 use crate::storage::volatile::mark_if_new;
@@ -65,14 +65,14 @@ fn run(flags: &Flags, settings: &Settings) -> Result<Option<Store>> {
     );
     volatile::discard_if_corrupt(settings)?;
     let found = Found::read(persistence);
-    let source = match is_used(data_dir) {
+    let (source, inherited) = match is_used(data_dir) {
         true => changed_source(&found, persistence, settings)?,
-        false => first_source(persistence, settings)?,
+        false => (first_source(persistence, settings)?, Store::new()),
     };
     let Some(source) = source else {
         return Ok(None);
     };
-    let store = load::read(&source, persistence, settings)?;
+    let store = load::read(&source, persistence, settings)?.inherit(&inherited);
     load::warn_of_limits(&store, flags.max_memory_bytes, flags.effective_policy(), settings);
     install(&store, &found, data_dir)?;
     warn(format_args!("loaded {}", keys(store.len() as u64)));
@@ -100,14 +100,10 @@ fn lock(dir: &Path) -> Result<File> {
 fn first_source(persistence: &Persistence, settings: &Settings) -> Result<Option<Source>> {
     let (source, data_dir) = (Source::find(persistence)?, &settings.config.node.data_dir);
     if !source.as_ref().is_some_and(|source| source.is_append_only)
-        && let Some(file) = any_append_only(persistence)
+        && let Some(file) = all_append_only(persistence).next()
     {
-        let file = file.display();
-        ensure!(
-            !persistence.appendonly,
-            "no manifest lists {file}; restore the manifest, or move the append-only files away"
-        );
-        let notice = format!("{file} is read only with --appendonly yes");
+        ensure!(!persistence.appendonly, unlisted(&file));
+        let notice = format!("{} is read only with --appendonly yes", file.display());
         ensure!(
             source.is_some(),
             "{notice}; add that, or move the append-only files away to start empty"
@@ -136,14 +132,33 @@ fn first_source(persistence: &Persistence, settings: &Settings) -> Result<Option
     Ok(Some(source))
 }
 
-/// What must replace the data directory.
-fn changed_source(found: &Found, persistence: &Persistence, settings: &Settings) -> Result<Option<Source>> {
+fn unlisted(file: &Path) -> String {
+    format!(
+        "no manifest lists {}; restore the manifest, or move the append-only files away",
+        file.display()
+    )
+}
+
+/// What must replace the data directory, and what the new state inherits from it.
+fn changed_source(
+    found: &Found,
+    persistence: &Persistence,
+    settings: &Settings,
+) -> Result<(Option<Source>, Store)> {
     let data_dir = &settings.config.node.data_dir;
+    // A save would overwrite Redis's commands. One that was interrupted leaves no commands, only a base.
+    if persistence.appendonly
+        && append_only_files(persistence).is_ok_and(|files| files.is_empty())
+        && let Some(file) =
+            all_append_only(persistence).find(|file| file.extension().is_some_and(|end| end == "aof"))
+    {
+        bail!(unlisted(&file));
+    }
     let obstacle = match found.compare(data_dir)? {
-        Current::Ours => return Ok(None),
+        Current::Ours => return Ok((None, Store::new())),
         Current::Neither => "raftline has writes that they lack",
-        Current::Redis if !is_single(settings) => "only a single node loads them",
-        Current::Redis
+        Current::Redis(_) if !is_single(settings) => "only a single node loads them",
+        Current::Redis(_)
             if persistence
                 .dir
                 .canonicalize()?
@@ -151,7 +166,7 @@ fn changed_source(found: &Found, persistence: &Persistence, settings: &Settings)
         {
             "they are inside the data directory"
         }
-        Current::Redis => return Source::find(persistence),
+        Current::Redis(inherited) => return Ok((Source::find(persistence)?, *inherited)),
     };
     let names = [
         &persistence.dbfilename,
@@ -182,7 +197,7 @@ fn install(store: &Store, found: &Found, data_dir: &Path) -> Result<()> {
     }
     let header = seed_header(Index(store.applied()));
     let _ = write_snapshot(&seed(&staging)?, &header, &store.view(), || true)?;
-    found.record_load(&staging, store)?;
+    found.record_load(&staging, data_dir, store)?;
     if is_used(data_dir) {
         let mut names = (1..u32::MAX).map(|number| data_dir.with_extension(format!("replaced-{number}")));
         let old = names

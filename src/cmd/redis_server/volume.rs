@@ -39,18 +39,18 @@ impl fmt::Display for Source {
     }
 }
 
-/// An append-only file with the configured name that is not empty, whether or not a manifest lists it.
-pub(super) fn any_append_only(persistence: &Persistence) -> Option<PathBuf> {
+/// The append-only files with the configured name that are not empty, whether or not a manifest lists them.
+pub(super) fn all_append_only(persistence: &Persistence) -> impl Iterator<Item = PathBuf> {
     let name = &persistence.appendfilename;
     let parts = list(&persistence.dir.join(&persistence.appenddirname));
-    let is_own = |path: &PathBuf| {
+    let is_own = move |path: &PathBuf| {
         path.file_name()
             .is_some_and(|own| own.to_string_lossy().starts_with(name))
     };
     parts
         .filter(is_own)
         .chain([persistence.dir.join(name)])
-        .find(|path| has_content(path))
+        .filter(|path| has_content(path))
 }
 
 /// A file in this directory or one below it that looks like Redis's, whatever its flags were.

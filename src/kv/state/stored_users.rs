@@ -193,6 +193,20 @@ impl Store {
         &self.users
     }
 
+    /// Takes the users of a state that this one replaces, and the settings that Redis's directives cannot restore.
+    pub(crate) fn inherit(mut self, old: &Store) -> Store {
+        self.users = Arc::clone(&old.users);
+        if let Some(patterns) = old.unconfirmed.patterns() {
+            self.unconfirmed.set_patterns(&patterns.text);
+        }
+        let (new, old) = (&mut self.settings, &old.settings);
+        new.added_databases = new.added_databases.max(old.added_databases);
+        if old.cache.is_some() {
+            (new.cache, new.eviction.policy) = (old.cache, old.eviction.policy);
+        }
+        self
+    }
+
     /// Creates the user if necessary, and applies all rules or none.
     pub(in crate::kv) fn set_user(&mut self, name: &Bytes, rules: &[UserRule]) -> Result<(), &'static str> {
         let new = || StoredUser {

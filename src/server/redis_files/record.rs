@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::manifest::append_only_files;
+use crate::base::platform::purge;
 use crate::config::Persistence;
 use crate::kv::{ExpireDue, LogEntry, Store};
 use crate::node::read_snapshot;
@@ -38,7 +39,7 @@ pub(super) struct Version {
     pub digest: Option<u64>,
 }
 
-/// Each list has one version, except that a save adds the new one before it replaces the files.
+/// Each list has one version, or none if the files are unknown. A save adds the new one before it replaces the files.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Record {
@@ -120,12 +121,11 @@ impl Record {
 }
 
 /// Which copy has all writes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Current {
     /// Redis's files are as recorded or absent, or there is no record.
     Ours,
-    /// Only Redis's files have changed.
-    Redis,
+    /// Only Redis's files have changed. The state has only what the next one [inherits](Store::inherit).
+    Redis(Box<Store>),
     /// Both copies have changed.
     Neither,
 }
@@ -135,15 +135,17 @@ pub(crate) struct Found {
     dump: Option<u64>,
     /// Also `None` without `appendonly`.
     append_only: Option<u64>,
+    /// The append-only files without `appendonly`.
+    ignored: Option<u64>,
     is_valkey: bool,
 }
 
 impl Found {
     pub(crate) fn read(persistence: &Persistence) -> Found {
         let dump = dump_file(persistence);
-        let logs = match persistence.appendonly {
-            true => append_only_files(persistence),
-            false => Ok(Vec::new()),
+        let (logs, ignored) = match persistence.appendonly {
+            true => (append_only_files(persistence), Ok(Vec::new())),
+            false => (Ok(Vec::new()), append_only_files(persistence)),
         };
         let mut magic = [0; 6];
         let first = logs.iter().flatten().chain(&dump).next();
@@ -151,6 +153,7 @@ impl Found {
         Found {
             is_valkey: matches!(read, Some(Ok(()))) && magic == *b"VALKEY",
             append_only: hash(&logs),
+            ignored: hash(&ignored),
             dump: hash(&Ok(dump)),
         }
     }
@@ -163,21 +166,28 @@ impl Found {
     fn to_record(&self) -> Record {
         Record {
             dump: vec![unread(self.dump)],
-            append_only: vec![unread(self.append_only)],
+            append_only: Vec::from_iter(self.ignored.is_none().then(|| unread(self.append_only))),
             is_valkey: self.is_valkey,
             ..Record::default()
         }
     }
 
-    /// Records that the files were loaded into `store`, which is the state of this data directory.
-    pub(crate) fn record_load(&self, data_dir: &Path, store: &Store) -> Result<()> {
+    /// Records that the files were loaded into `store`, whose directory `staging` will replace `data_dir`.
+    pub(crate) fn record_load(&self, staging: &Path, data_dir: &Path, store: &Store) -> Result<()> {
         let mut record = self.to_record();
         record.is_final = true;
         let versions = record.dump.iter_mut().chain(&mut record.append_only);
         for version in versions.filter(|version| version.hash == self.source()) {
             version.digest = Some(store.data_digest());
         }
-        record.write(data_dir)
+        // Files that the node has already read or written must not pass for new ones once `appendonly` is set.
+        if self.ignored.is_some()
+            && let Some(old) = Record::read(data_dir)?
+        {
+            record.append_only = old.append_only;
+            record.append_only.retain(|version| version.hash == self.ignored);
+        }
+        record.write(staging)
     }
 
     /// Compares the files with a data directory that a node has used. Changes nothing.
@@ -189,11 +199,23 @@ impl Found {
             "{dir} mixes files from different times. {remedy}"
         );
         let Some(record) = Record::read(data_dir)? else {
+            if self.source().is_some() {
+                tracing::warn!(
+                    "{dir} has no record of Redis's files, so they are not read. If Redis has run here since raftline \
+                     first did, its writes are missing; the first save keeps its files in before-raftline"
+                );
+            }
             return Ok(Current::Ours);
         };
         let is_new = |hash: Option<u64>, known: &[Version]| {
             hash.is_some() && known.iter().all(|version| version.hash != hash)
         };
+        if is_new(self.ignored, &record.append_only) {
+            tracing::warn!(
+                "the append-only files may have writes that raftline lacks; as in Redis, they are read only with \
+                 --appendonly yes"
+            );
+        }
         let is_append_only = self.append_only.is_some();
         if !is_new(self.source(), record.versions(is_append_only)) {
             if is_new(self.dump, &record.dump) {
@@ -204,14 +226,14 @@ impl Found {
             }
             return Ok(Current::Ours);
         }
-        match record
-            .digest(is_append_only)
-            .map(|digest| has_only(data_dir, digest))
-        {
-            Some(Ok(true)) => Ok(Current::Redis),
-            Some(Ok(false)) | None => Ok(Current::Neither),
-            Some(Err(error)) => Err(anyhow!("{error:#}. {remedy}")),
-        }
+        let Some(digest) = record.digest(is_append_only) else {
+            return Ok(Current::Neither);
+        };
+        let state = unchanged_state(data_dir, digest).map_err(|error| anyhow!("{error:#}. {remedy}"))?;
+        let inherited = state.map(|old| Box::new(Store::new().inherit(&old)));
+        // The load does not reuse all pages of the old state, and may need the whole container.
+        purge();
+        Ok(inherited.map_or(Current::Neither, Current::Redis))
     }
 }
 
@@ -224,9 +246,9 @@ pub(crate) fn archive_remedy(data_dir: &Path) -> String {
     )
 }
 
-/// Whether a stopped node's data has this digest, or had it until keys expired. The data of a cluster can change
+/// A stopped node's state, if its data has this digest or had it until keys expired. The data of a cluster can change
 /// without this node.
-fn has_only(data_dir: &Path, digest: u64) -> Result<bool> {
+fn unchanged_state(data_dir: &Path, digest: u64) -> Result<Option<Store>> {
     let (storage, recovered) = open_frozen(data_dir)?;
     let snapshot = recovered.snapshot.as_ref();
     let mut members = snapshot.map_or(1, |snapshot| snapshot.header().membership.addresses.len());
@@ -255,7 +277,7 @@ fn has_only(data_dir: &Path, digest: u64) -> Result<bool> {
     };
     storage.read_applied(&mut apply)?;
     recovered.entries.into_iter().try_for_each(apply)?;
-    Ok(is_same && members <= 1)
+    Ok((is_same && members <= 1).then_some(store))
 }
 
 /// Without a file, Redis starts empty.

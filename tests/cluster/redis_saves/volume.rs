@@ -21,7 +21,7 @@ const REDIS_FILES: [&str; 2] = ["dump.rdb", "appendonlydir"];
 pub struct Volume {
     dir: TempDir,
     host: Host,
-    flags: &'static [&'static str],
+    pub flags: &'static [&'static str],
     pub variables: Vec<(&'static str, String)>,
 }
 
