@@ -132,7 +132,11 @@ impl Users {
             let limits = limits.get(&user.name).cloned().unwrap_or_default();
             let before = before.iter().find(|account| account.name == user.name);
             if let Some(declared) = limits.declared {
-                let mut account = self.compile(user.name, rights_of(&declared), hashes_of(&declared), before);
+                let rights = Rights {
+                    is_from_redis: true,
+                    ..rights_of(&declared)
+                };
+                let mut account = self.compile(user.name, rights, hashes_of(&declared), before);
                 account.declared = Some(declared);
                 return Arc::new(account);
             }
@@ -142,6 +146,7 @@ impl Users {
                 channels: limits.channels,
                 databases: limits.databases,
                 commands: user.commands,
+                is_from_redis: false,
             };
             let hashes = [user.password].into_iter().chain(limits.more_passwords);
             Arc::new(self.compile(user.name, rights, hashes, before))
@@ -357,6 +362,7 @@ fn rights_of(user: &StoredUser) -> Rights {
         channels: Some(user.channels.iter().map(text).collect()),
         databases: (!user.databases.is_empty()).then(|| user.databases.iter().copied().collect()),
         commands: user.commands.iter().filter_map(rule).collect(),
+        is_from_redis: false,
     }
 }
 

@@ -12,6 +12,8 @@ use crate::client::commands::login::DEFAULT_USER;
 use crate::client::commands::{self, err};
 use crate::kv::{DbIndex, DeleteUsers, Error, KeyAccess, Mutation, SetUser, SetUserV4, StoredUser, UserRule};
 
+const MODULE_CATEGORIES: &str = "bloom cms cuckoo json search tdigest timeseries topk";
+
 impl Users {
     /// Validates a change, and returns its write.
     pub(crate) fn write_for(&self, change: &UserChange) -> Result<Mutation, Error> {
@@ -82,6 +84,12 @@ pub(crate) fn declare_user(
                 subcommands
                     .map(|sub| parse_command(format!("{}pubsub|{}", char::from(*sign), sub.name).as_bytes()))
                     .collect()
+            }
+            // The categories of Redis 8's modules have no commands here.
+            [b'+' | b'-', b'@', name @ ..]
+                if MODULE_CATEGORIES.split(' ').any(|own| own.as_bytes() == name) =>
+            {
+                Ok(Vec::new())
             }
             _ => parse_rule(text),
         };

@@ -32,9 +32,18 @@ pub(super) struct Rights {
     /// `None` allows all.
     pub(super) databases: Option<BTreeSet<DbIndex>>,
     pub(super) commands: Vec<Rule>,
+    /// Whether `commands` come from a file of Redis, and mean what they do there.
+    pub(super) is_from_redis: bool,
 }
 
 impl Rights {
+    fn allows(&self, entry: Entry) -> bool {
+        match self.is_from_redis {
+            true => rule::allows_in_redis(&self.commands, entry),
+            false => rule::allows(&self.commands, entry),
+        }
+    }
+
     pub(super) fn channel_patterns(&self) -> &[String] {
         self.channels.as_ref().unwrap_or(&self.keys)
     }
@@ -63,12 +72,10 @@ struct Allowed {
 }
 
 impl Allowed {
-    fn new(rules: &[Rule], spec: &'static CommandSpec) -> Allowed {
-        let subs = Entry::family(spec)
-            .skip(1)
-            .filter(|sub| rule::allows(rules, *sub));
+    fn new(user: &Rights, spec: &'static CommandSpec) -> Allowed {
+        let subs = Entry::family(spec).skip(1).filter(|sub| user.allows(*sub));
         Allowed {
-            command: rule::allows(rules, Entry::command(spec)),
+            command: user.allows(Entry::command(spec)),
             subcommands: subs.map(|sub| sub.own().name).collect(),
         }
     }
@@ -92,7 +99,7 @@ impl Permissions {
         let allowed: Vec<Allowed> = commands::sorted()
             .iter()
             .copied()
-            .map(|spec| Allowed::new(rules, spec))
+            .map(|spec| Allowed::new(user, spec))
             .collect();
         // In the order of `HELP`, so that a script finds the common commands first.
         let all = || {
@@ -122,14 +129,15 @@ impl Permissions {
             user.databases.clone(),
         );
         let is_denied_by_name =
-            |entry| rules.iter().any(|rule| rule.names_subcommand(entry)) && !rule::allows(rules, entry);
+            |entry| rules.iter().any(|rule| rule.names_subcommand(entry)) && !user.allows(entry);
         Permissions {
             grants: Arc::new(grants.with_partial_keys(partial.collect())),
             has_all_commands: all().all(|(spec, own)| own.is_all_of(spec)),
             reads_keys: commands::specs()
                 .flat_map(Entry::family)
-                .any(|entry| reads_keys(entry) && rule::allows(rules, entry)),
-            lists_functions: !Entry::find(b"function|list").is_some_and(is_denied_by_name),
+                .any(|entry| reads_keys(entry) && user.allows(entry)),
+            lists_functions: !user.is_from_redis
+                && !Entry::find(b"function|list").is_some_and(is_denied_by_name),
             commands: allowed,
         }
     }

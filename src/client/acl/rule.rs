@@ -3,6 +3,8 @@
 //! The last rule that applies to a command wins. Without one, a command is denied unless it is *open*: it neither
 //! accesses keys nor is for operators. Release 0.1.2 could not deny an open command, and its rules keep their meaning.
 //! So only its name and `-@connection` deny one, and `+client` does not allow `CLIENT KILL`.
+//!
+//! Rules from a file of Redis have none of these exceptions: see [`allows_in_redis`].
 
 use std::fmt;
 
@@ -71,16 +73,12 @@ impl Rule {
 
     fn applies_to(self, entry: Entry) -> bool {
         let is_in = |name| categories(entry).any(|own| own == name);
-        let is_denied_with = |category| {
-            let mut others = entry.own().denied_with.iter();
-            others.any(|other| other.strip_prefix('@') == Some(category))
-        };
         // What allows an open command does not allow its administrative subcommands.
         let is_withheld = self.allows && entry.has(flag::ADMIN) && is_open(Entry::command(entry.spec));
         match self.target {
             RuleTarget::All => self.allows || !is_open(entry),
             RuleTarget::Category(name @ "connection") => is_in(name) && !is_withheld,
-            RuleTarget::Category(name) if !self.allows && is_denied_with(name) => true,
+            RuleTarget::Category(name) if !self.allows && is_denied_with(entry, name) => true,
             RuleTarget::Category(name) => is_in(name) && (self.allows || !is_open(entry)),
             RuleTarget::Command(_) if self.names(entry) => !is_withheld,
             RuleTarget::Command(id) => !self.allows && entry.spec.denied_with.contains(&name_of(id)),
@@ -128,6 +126,24 @@ pub(super) fn allows(rules: &[Rule], entry: Entry) -> bool {
     let last = rules.iter().rev().find(|rule| rule.applies_to(entry));
     // As in Redis, what works before `AUTH` cannot be denied.
     entry.has(flag::NO_AUTH) || is_discovery || last.map_or(is_open(entry), |rule| rule.allows)
+}
+
+/// Like [`allows`], with Redis's categories and without open commands, apart from the wrappers.
+pub(super) fn allows_in_redis(rules: &[Rule], entry: Entry) -> bool {
+    let is_wrapper = entry.spec.wraps.is_some();
+    let last = rules.iter().rev().find(|rule| match rule.target {
+        RuleTarget::Category(name) => {
+            categories::is_in_redis_category(entry, name) || !rule.allows && is_denied_with(entry, name)
+        }
+        RuleTarget::All => true,
+        _ => rule.names(entry) || rule.applies_to(entry),
+    });
+    entry.has(flag::NO_AUTH) || last.map_or(is_wrapper, |rule| rule.allows)
+}
+
+fn is_denied_with(entry: Entry, category: &str) -> bool {
+    let mut others = entry.own().denied_with.iter();
+    others.any(|other| other.strip_prefix('@') == Some(category))
 }
 
 /// `ONCE` and `SEQ` are open, because the wrapped command is checked too.

@@ -51,6 +51,28 @@ pub(crate) fn categories(entry: Entry) -> impl Iterator<Item = &'static str> {
         .map(|(name, _)| *name)
 }
 
+/// Whether Redis has it in this category. Released rules depend on the differences, so [`categories`] keeps them.
+pub(crate) fn is_in_redis_category(entry: Entry, category: &str) -> bool {
+    let group = entry.spec.group;
+    match (category, entry.spec.name) {
+        ("write", "FUNCTION") => matches!(entry.own().name, "LOAD" | "DELETE" | "FLUSH" | "RESTORE"),
+        ("read", "MEMORY") => entry.own().name == "USAGE",
+        ("read" | "write", _)
+            if matches!(group, "scripting" | "transactions" | "cluster") || entry.has(PUBSUB) =>
+        {
+            false
+        }
+        ("dangerous" | "slow", "INFO")
+        | ("admin" | "dangerous", "ROLE")
+        | ("fast", "BZPOPMIN" | "BZPOPMAX")
+        | ("blocking", "WAIT" | "WAITAOF")
+        | ("read", "LOLWUT") => true,
+        ("fast", "INFO") | ("slow", "BZPOPMIN" | "BZPOPMAX") | ("admin" | "dangerous", "CLUSTER") => false,
+        ("admin" | "dangerous", "ACL") if entry.own().name == "SAVE" => true,
+        _ => categories(entry).any(|own| own == category),
+    }
+}
+
 /// `ACL CAT`: all categories, or the commands of one.
 pub(super) fn list(name: Option<&str>) -> Result<Reply, Error> {
     let Some(name) = name else {
