@@ -4,6 +4,7 @@
 //! connections keep their configuration, and new ones use the new files.
 
 mod certificate;
+mod lenient;
 
 use std::fmt;
 use std::io::{self, ErrorKind};
@@ -14,17 +15,20 @@ use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
+use tokio_rustls::rustls::client::WantsClientCert;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
+use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio_rustls::rustls::{
-    self, ClientConfig, ClientConnection, InvalidMessage, RootCertStore, ServerConfig,
+    self, ClientConfig, ClientConnection, ConfigBuilder, InvalidMessage, RootCertStore, ServerConfig,
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use crate::base::{address::split_address, lock};
 use certificate::{Certificates, explain};
+use lenient::Lenient;
 
 const KEY_TYPES: &str = "ECDSA P-256 or P-384, Ed25519, or RSA with 2048 to 4096 bits";
 
@@ -188,6 +192,29 @@ impl TlsClient {
             .with_safe_default_protocol_versions()
             .map_err(|error| TlsError::new("ca", ca, error))?
             .with_root_certificates(roots(ca)?);
+        TlsClient::with_identity(builder, identity)
+    }
+
+    /// Like [`TlsClient::load`], but accepts any host name, and without `ca` any certificate.
+    pub(crate) fn load_lenient(
+        ca: Option<&Path>,
+        identity: Option<(&Path, &Path)>,
+    ) -> anyhow::Result<TlsClient> {
+        let verifier = Lenient {
+            trusted: ca.map(|ca| certificates("ca", ca)).transpose()?,
+            algorithms: provider().signature_verification_algorithms,
+        };
+        let builder = ClientConfig::builder_with_provider(provider())
+            .with_safe_default_protocol_versions()?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier));
+        Ok(TlsClient::with_identity(builder, identity)?)
+    }
+
+    fn with_identity(
+        builder: ConfigBuilder<ClientConfig, WantsClientCert>,
+        identity: Option<(&Path, &Path)>,
+    ) -> Result<TlsClient, TlsError> {
         let config = match identity {
             Some((cert, key)) => builder
                 .with_client_auth_cert(certificates("cert", cert)?, private_key(key)?)
@@ -249,8 +276,9 @@ impl Keys {
         };
         let chain = certificates("cert", cert)?;
         let trusted = ca.as_deref().map(|ca| certificates("ca", ca)).transpose()?;
-        let config = builder.with_single_cert(chain.clone(), private_key(key)?);
-        let config = config.map_err(|error| key_pair_error(cert, key, &error))?;
+        let pair =
+            key_pair(chain.clone(), private_key(key)?).map_err(|error| key_pair_error(cert, key, &error))?;
+        let config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(pair)));
         let client = ca.as_deref().map(|ca| TlsClient::load(ca, Some((cert, key))));
         Ok(Keys {
             acceptor: Arc::new(config).into(),
@@ -258,6 +286,24 @@ impl Keys {
             client: client.transpose()?,
         })
     }
+}
+
+/// Also takes an X.509 v1 certificate, as from `openssl x509 -req`. Most Redis clients accept one, but rustls cannot
+/// read its public key.
+fn key_pair(
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+) -> Result<CertifiedKey, rustls::Error> {
+    let pair = CertifiedKey::new(chain, provider().key_provider.load_private_key(key)?);
+    let keys = pair
+        .cert
+        .first()
+        .and_then(certificate::parse)
+        .zip(pair.key.public_key());
+    if !keys.is_some_and(|(own, key)| *own.public_key().raw == *key) {
+        pair.keys_match()?;
+    }
+    Ok(pair)
 }
 
 /// Uses ring, which needs only a C compiler to build. It is deprecated because it has no post-quantum algorithms yet.

@@ -8,6 +8,7 @@ mod modes;
 use std::env;
 use std::ffi::OsString;
 use std::io::{self, IsTerminal, Write};
+use std::net::IpAddr;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 
@@ -26,7 +27,8 @@ use crate::cmd::{Failure, runtime, tell};
 use crate::net::{Stream, TlsClient, unix};
 
 const SUPPORTED: &str = "-h, -p, -s, -a, -n, -u, -e, -x, --user, --pass, --raw, --no-raw, --no-auth-warning, \
-                         --tls, --cacert, --cert, --key, --scan, --pattern, --count, --pipe, --rdb and --eval";
+                         --tls, --insecure, --cacert, --cert, --key, --scan, --pattern, --count, --pipe, --rdb \
+                         and --eval";
 
 /// The options that replace the sending of commands.
 enum Mode {
@@ -39,9 +41,23 @@ enum Mode {
 #[derive(Default)]
 struct TlsOptions {
     is_on: bool,
+    is_insecure: bool,
     ca: Option<PathBuf>,
     cert: Option<PathBuf>,
     key: Option<PathBuf>,
+}
+
+impl TlsOptions {
+    fn load(&self, host: &str) -> Result<TlsClient> {
+        let identity = self.cert.as_deref().zip(self.key.as_deref());
+        let is_local = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+        match self.ca.as_deref() {
+            _ if self.is_insecure => TlsClient::load_lenient(None, identity),
+            // Redis's client checks no name, so a certificate rarely has the address that the health check uses.
+            Some(ca) if is_local => TlsClient::load_lenient(Some(ca), identity),
+            ca => Ok(TlsClient::load(ca.unwrap_or(SYSTEM_CA.as_ref()), identity)?),
+        }
+    }
 }
 
 struct Options {
@@ -95,18 +111,8 @@ impl Options {
             options.set(&flag, &mut rest).context(shown)?;
         }
         options.command = rest.collect();
-        if let TlsOptions {
-            is_on: true,
-            ca,
-            cert,
-            key,
-        } = &options.tls_options
-        {
-            let identity = cert.as_deref().zip(key.as_deref());
-            options.tls = Some(TlsClient::load(
-                ca.as_deref().unwrap_or(SYSTEM_CA.as_ref()),
-                identity,
-            )?);
+        if options.tls_options.is_on {
+            options.tls = Some(options.tls_options.load(&options.host)?);
         }
         Ok(options)
     }
@@ -129,6 +135,7 @@ impl Options {
             b"-u" => self.set_url(&text(value()?))?,
             b"-s" => self.socket = Some(path(value()?)),
             b"--tls" => self.tls_options.is_on = true,
+            b"--insecure" => self.tls_options.is_insecure = true,
             b"--cacert" => self.tls_options.ca = Some(path(value()?)),
             b"--cert" => self.tls_options.cert = Some(path(value()?)),
             b"--key" => self.tls_options.key = Some(path(value()?)),

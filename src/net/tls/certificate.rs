@@ -215,7 +215,7 @@ fn lacks_usage(usage: &str) -> String {
     format!("the certificate's extendedKeyUsage does not include {usage}; issue one that does")
 }
 
-fn parse<'a>(der: &'a CertificateDer<'static>) -> Option<X509Certificate<'a>> {
+pub(super) fn parse<'a>(der: &'a CertificateDer<'static>) -> Option<X509Certificate<'a>> {
     x509_parser::parse_x509_certificate(der)
         .ok()
         .map(|(_, certificate)| certificate)
