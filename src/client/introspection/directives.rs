@@ -43,6 +43,11 @@ const GUARDED: &[(&str, &str, &str)] = &[
         "*redisbloom.so* *redisearch.so* *rejson.so* *redistimeseries.so*",
         "raftline cannot load modules",
     ),
+    (
+        "appendfsync",
+        "always everysec no",
+        "expected one of always, everysec, no",
+    ),
     ("import-mode", "no", "expiry and eviction cannot be suspended"),
     (
         "shutdown-on-sigint shutdown-on-sigterm",
@@ -58,32 +63,66 @@ const GUARDED: &[(&str, &str, &str)] = &[
     ("tls-protocols", "*tlsv1.2*", "TLS 1.2 cannot be turned off"),
 ];
 
-/// Patterns of the names that tune what raftline lacks or does in its own way, by topic.
+/// The names that tune what raftline lacks or does in its own way, by topic. Only modules have patterns, which would
+/// also accept a misspelling such as `aof-load-truncate`.
 const NO_EFFECT: &[&str] = &[
     // Encodings and memory.
-    "*-max-listpack-* *-max-ziplist-* set-max-intset-entries list-compress-depth hll-sparse-max-bytes array-* \
-     stream-node-max-bytes stream-idmp-* activedefrag active-defrag-* activerehashing active-expire-effort hash-seed \
-     lazyfree-* lfu-* maxmemory-samples maxmemory-eviction-tenacity jemalloc-bg-thread disable-thp",
+    "hash-max-listpack-entries hash-max-listpack-value list-max-listpack-size set-max-listpack-entries \
+     set-max-listpack-value zset-max-listpack-entries zset-max-listpack-value hash-max-ziplist-entries \
+     hash-max-ziplist-value list-max-ziplist-entries list-max-ziplist-size list-max-ziplist-value \
+     zset-max-ziplist-entries zset-max-ziplist-value set-max-intset-entries list-compress-depth hll-sparse-max-bytes \
+     array-slice-size array-sparse-kmax array-sparse-kmin stream-node-max-bytes stream-idmp-duration \
+     stream-idmp-maxsize activedefrag active-defrag-cycle-max active-defrag-cycle-min active-defrag-cycle-us \
+     active-defrag-ignore-bytes active-defrag-max-scan-fields active-defrag-threshold-lower \
+     active-defrag-threshold-upper activerehashing active-expire-effort hash-seed lazyfree-lazy-eviction \
+     lazyfree-lazy-expire lazyfree-lazy-server-del lazyfree-lazy-user-del lazyfree-lazy-user-flush lfu-decay-time \
+     lfu-log-factor maxmemory-samples maxmemory-eviction-tenacity jemalloc-bg-thread disable-thp",
     // How Redis writes its files.
-    "appendfsync no-appendfsync-on-rewrite auto-aof-rewrite-* aof-* rdb-* rdbchecksum rdbcompression \
-     stop-writes-on-bgsave-error sanitize-dump-payload key-load-delay loading-process-events-interval-bytes",
+    "no-appendfsync-on-rewrite auto-aof-rewrite-min-size auto-aof-rewrite-percentage aof-disable-auto-gc \
+     aof-load-broken aof-load-broken-max-size aof-load-corrupt-tail-max-size aof-rewrite-cpulist \
+     aof-rewrite-incremental-fsync aof-timestamp-enabled aof-use-rdb-preamble rdb-del-sync-files rdb-key-save-delay \
+     rdb-save-incremental-fsync rdb-version-check rdbchecksum rdbcompression stop-writes-on-bgsave-error \
+     sanitize-dump-payload key-load-delay loading-process-events-interval-bytes",
     // Replication and Redis Cluster.
-    "repl-* replica-* slave-* masterauth masteruser primaryauth primaryuser min-*-max-lag propagation-error-behavior \
-     dual-channel-replication-enabled shutdown-timeout bind-source-addr availability-zone cluster-* slot-migration-*",
+    "repl-backlog-size repl-backlog-ttl repl-disable-tcp-nodelay repl-diskless-load repl-diskless-sync \
+     repl-diskless-sync-delay repl-diskless-sync-max-replicas repl-mptcp repl-ping-replica-period \
+     repl-ping-slave-period repl-timeout replica-announce-ip replica-announce-port replica-announced \
+     replica-full-sync-buffer-limit replica-ignore-disk-write-errors replica-ignore-maxmemory replica-lazy-flush \
+     replica-priority replica-read-only replica-serve-stale-data slave-announce-ip slave-announce-port \
+     slave-ignore-maxmemory slave-lazy-flush slave-priority slave-read-only slave-serve-stale-data masterauth \
+     masteruser primaryauth primaryuser min-replicas-max-lag min-slaves-max-lag propagation-error-behavior \
+     dual-channel-replication-enabled shutdown-timeout bind-source-addr availability-zone \
+     cluster-allow-pubsubshard-when-down cluster-allow-reads-when-down cluster-allow-replica-migration \
+     cluster-announce-bus-port cluster-announce-client-ipv4 cluster-announce-client-ipv6 cluster-announce-client-port \
+     cluster-announce-client-tls-port cluster-announce-hostname cluster-announce-human-nodename cluster-announce-ip \
+     cluster-announce-port cluster-announce-tls-port cluster-blacklist-ttl cluster-compatibility-sample-ratio \
+     cluster-config-file cluster-config-save-behavior cluster-databases cluster-link-sendbuf-limit \
+     cluster-manual-failover-timeout cluster-migration-barrier cluster-node-timeout cluster-ping-interval \
+     cluster-port cluster-preferred-endpoint-type cluster-replica-no-failover cluster-replica-validity-factor \
+     cluster-require-full-coverage cluster-slave-no-failover cluster-slave-validity-factor \
+     cluster-slot-migration-handoff-max-lag-bytes cluster-slot-migration-log-max-len \
+     cluster-slot-migration-write-pause-timeout cluster-slot-stats-enabled slot-migration-max-failover-repl-bytes",
     // Connections.
-    "tcp-backlog mptcp rdma-* max-new-*-per-cycle client-output-buffer-limit client-query-buffer-limit \
-     proto-max-bulk-len maxmemory-clients extended-redis-compatibility",
-    "tls-ca-cert-dir tls-ciphers tls-ciphersuites tls-prefer-server-ciphers tls-dh-params-file tls-session-* \
-     tls-client-* tls-cluster tls-replication tls-key-file-pass tls-auto-reload-interval",
+    "tcp-backlog mptcp rdma-bind rdma-completion-vector rdma-rx-size max-new-connections-per-cycle \
+     max-new-tls-connections-per-cycle client-output-buffer-limit client-query-buffer-limit proto-max-bulk-len \
+     maxmemory-clients extended-redis-compatibility",
+    "tls-ca-cert-dir tls-ciphers tls-ciphersuites tls-prefer-server-ciphers tls-dh-params-file tls-session-cache-size \
+     tls-session-cache-timeout tls-session-caching tls-client-cert-file tls-client-key-file tls-client-key-file-pass \
+     tls-cluster tls-replication tls-key-file-pass tls-auto-reload-interval",
     // The process.
-    "hz dynamic-hz io-threads* events-per-io-thread lookahead prefetch-batch-max-size *cpulist oom-score-adj* \
-     set-proc-title proc-title-template locale-collate",
+    "hz dynamic-hz io-threads io-threads-do-reads events-per-io-thread lookahead prefetch-batch-max-size \
+     aof_rewrite_cpulist bgsave-cpulist bgsave_cpulist bio-cpulist bio_cpulist server-cpulist server_cpulist \
+     oom-score-adj oom-score-adj-values set-proc-title proc-title-template locale-collate",
     // Logs and diagnostics.
-    "always-show-logo syslog-* log-format log-timestamp-format hide-user-data-from-log ignore-warnings crash-* \
-     latency-* commandlog-* slowlog-entry-* acllog-max-len key-memory-histograms watchdog-period debug-context \
-     use-exit-on-panic enable-debug-* enable-module-command enable-protected-configs",
+    "always-show-logo syslog-enabled syslog-facility syslog-ident log-format log-timestamp-format \
+     hide-user-data-from-log ignore-warnings crash-log-enabled crash-memcheck-enabled latency-monitor-threshold \
+     latency-tracking latency-tracking-info-percentiles commandlog-large-reply-max-len \
+     commandlog-large-request-max-len commandlog-reply-larger-than commandlog-request-larger-than \
+     slowlog-entry-max-argc slowlog-entry-max-string-len acllog-max-len key-memory-histograms watchdog-period \
+     debug-context use-exit-on-panic enable-debug-assert enable-debug-command enable-module-command \
+     enable-protected-configs",
     // Scripts, and the modules of Redis 8.
-    "lua-replicate-commands lua-enable-*-api search-* ts-* bf-* cf-* vset-*",
+    "lua-replicate-commands lua-enable-deprecated-api lua-enable-insecure-api search-* ts-* bf-* cf-* vset-*",
 ];
 
 /// Validates a directive, whose name is in lower case. Returns `None` if it is unknown. No error quotes `text`.
