@@ -3,10 +3,11 @@
 //! An empty file marks it. Opening the directory with `fsync` removes the mark for good. So does any start
 //! of a release that does not know the mark, because its name ends in `.tmp`.
 
+use std::fs::File;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use super::datadir::{LOG_DIR_NAME, VOLATILE_NAME, create_dir, sync, sync_dir};
+use super::datadir::{LOG_DIR_NAME, SNAPSHOTS_DIR_NAME, VOLATILE_NAME, create_dir, sync, sync_dir};
 use super::fs::{Fs, RealFs};
 use super::{DiskError, Identity, OpenError, PersistError, Storage, has_node_data, open_frozen};
 
@@ -28,6 +29,25 @@ pub(crate) fn mark_if_new(dir: &Path) -> Result<(), DiskError> {
     let mut file = RealFs.create(&path).map_err(DiskError::with("create", &path))?;
     sync(&mut file, &path, true)?;
     sync_dir(&RealFs, &log_dir, true)
+}
+
+/// Makes the writes so far durable, while the node runs.
+pub(crate) fn sync_if_marked(dir: &Path) -> Result<(), DiskError> {
+    if !is_marked(dir) {
+        return Ok(());
+    }
+    // A segment that is deleted meanwhile is in a snapshot, so those come last.
+    for dir in [LOG_DIR_NAME, SNAPSHOTS_DIR_NAME].map(|name| dir.join(name)) {
+        for name in RealFs.list(&dir).map_err(DiskError::with("list", &dir))? {
+            let path = dir.join(name);
+            match File::open(&path).and_then(|file| file.sync_all()) {
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                synced => synced.map_err(DiskError::with("sync", &path))?,
+            }
+        }
+        sync_dir(&RealFs, &dir, true)?;
+    }
+    sync_dir(&RealFs, dir, true)
 }
 
 /// Verifies a marked directory without changing it. Returns what is corrupt, if anything.

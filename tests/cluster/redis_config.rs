@@ -8,9 +8,11 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use rustix::process::{Pid, Signal, kill_process};
 use support::cluster::Host;
 use support::datasets::Product;
+use support::disk::fail_syncs;
 use support::process::KillOnDrop;
 use support::tools::raftline;
 use support::wait::{SOON, wait_for, wait_until};
@@ -211,6 +213,10 @@ fn an_error_names_its_line_and_no_password() {
         ("user a on hunter2", "", "c:1: user: rule 2"),
         ("user a\nuser a", "", "c:2: user: this user is declared twice"),
         ("requirepass hunter2", "--aclfile c", "c:1: expected `user`"),
+        ("aof-load-truncate no", "", "c:1: unknown directive"),
+        ("tls-client-auth yes", "", "c:1: unknown directive"),
+        ("cluster-enable yes", "", "c:1: unknown directive"),
+        ("", "--appendfsync alway", "expected one of"),
         ("include c", "", "more than 16 nested files"),
         ("include absent", "", "c:1: include: cannot read"),
         ("slaveof primary.invalid 1", "", "c:1: slaveof: a node cannot"),
@@ -268,6 +274,127 @@ fn declared_users_have_the_rights_that_redis_gives_them() {
 }
 
 #[test]
+fn declared_rules_allow_the_commands_that_they_do_in_redis() {
+    let cases = [
+        ("+get", "SELECT 1", false),
+        ("+get", "FUNCTION LIST", false),
+        ("+get +select", "SELECT 1", true),
+        ("+@read", "EVAL_RO 'return 1' 0", false),
+        ("+@read", "PUBSUB NUMPAT", false),
+        ("+@write", "EVAL 'return 1' 0", false),
+        ("+@write", "PUBLISH a m", false),
+        ("+@write", "SCRIPT FLUSH", false),
+        ("+@write", "FUNCTION FLUSH", true),
+        ("+@all -@write", "EVAL 'return 1' 0", true),
+        ("+@all -@write", "PUBLISH a m", true),
+        ("+@all -@write", "FUNCTION FLUSH", false),
+        ("+@all -@dangerous", "INFO", false),
+        ("+@all -@transaction", "MULTI", false),
+        ("+client", "CLIENT LIST", true),
+    ];
+    let users = cases
+        .iter()
+        .enumerate()
+        .map(|(at, (rules, ..))| format!("user u{at} on nopass ~* &* {rules}\n"));
+    let users = String::from_iter(users);
+    for program in programs() {
+        let site = Site::new(&users);
+        let _server = site.start_as(&program, "", "");
+        for (at, (rules, line, is_allowed)) in cases.into_iter().enumerate() {
+            let replies = site.call(&format!("AUTH u{at} x\n{line}"));
+            assert_eq!(
+                !replies.contains("NOPERM"),
+                is_allowed,
+                "{program:?}: {rules}: {line}: {replies}"
+            );
+        }
+    }
+}
+
+#[test]
+fn acl_save_fails_if_the_file_lacks_a_user() {
+    for (flags, expected) in [("--aclfile u", "ERR the ACL file was not written"), ("", "OK")] {
+        let site = Site::new("");
+        site.write("u", "user a on >pw +@json");
+        let _server = site.start(flags);
+        assert_replies(
+            &site,
+            &raftline(),
+            &[("ACL SAVE", "OK"), ("ACL SETUSER b on\nACL SAVE", expected)],
+        );
+    }
+}
+
+#[test]
+fn appendonly_can_be_turned_on_at_runtime() {
+    for next in programs() {
+        let site = Site::new("");
+        let mut server = site.start("");
+        assert_eq!(site.call("SET a 1\nCONFIG SET appendonly yes save ''"), "OK\nOK");
+        assert_eq!(site.get("appendonly"), "yes");
+        wait_for("the rewrite", SOON, || {
+            site.call("INFO persistence").find("aof_rewrite_in_progress:0")
+        });
+        assert!(site.path("appendonlydir/appendonly.aof.manifest").exists());
+        site.call("SET b 2");
+        kill_process(Pid::from_child(&server.0), Signal::TERM).unwrap();
+        assert!(wait_for("the exit", SOON, || server.0.try_wait().unwrap()).success());
+        let _server = site.start_as(&next, "--appendonly yes", "");
+        assert_eq!(site.call("MGET a b\nCONFIG SET appendonly no"), "1\n2\nOK");
+        assert_eq!(site.get("appendonly"), "no");
+    }
+}
+
+#[test]
+fn without_persistence_only_a_save_promises_durability() {
+    let site = Site::new("save ''");
+    let server = site.start("");
+    assert!(site.call("CONFIG SET appendonly yes").contains("not synced"));
+    let Some(_fault) = fail_syncs(server.0.id(), &site.path("raftline/log/0000000001.log")) else {
+        return;
+    };
+    assert_replies(&site, &raftline(), &[("SET k v", "OK"), ("SAVE", "ERR")]);
+    assert!(!site.path("dump.rdb").exists());
+}
+
+#[test]
+fn health_checks_pass_with_the_certificates_that_redis_accepts() {
+    let (host, authority, other) = (Host::reserve(), Authority::new(), Authority::new());
+    let (ip, port) = (host.address(0).ip(), host.address(0).port());
+    authority.files_for("redis".into());
+    let [cert, key, ca] = ["cert.pem", "key.pem", "ca.pem"].map(|name| authority.path(name));
+    let site = Site::new(&format!(
+        "bind {ip}\ntls-port {port}\ntls-cert-file {cert}\ntls-key-file {key}\ntls-auth-clients no"
+    ));
+    let ping = |options: &str| site.cli(&format!("-h {ip} -p {port} --tls {options}"), "PING");
+    let server = site.start("");
+    for (trusted, expected) in [(&ca, "PONG"), (&cert, "PONG"), (&other.path("ca.pem"), "")] {
+        assert_eq!(ping(&format!("--cacert {trusted}")), expected, "{trusted}");
+    }
+    drop(server);
+
+    // rcgen writes only X.509 v3, so this sets the version field to v1.
+    let pair = rcgen::generate_simple_self_signed(Vec::new()).unwrap();
+    let mut der = pair.cert.der().to_vec();
+    let at = der
+        .windows(5)
+        .position(|bytes| bytes == [0xa0, 3, 2, 1, 2])
+        .unwrap();
+    der[at + 4] = 0;
+    let text = BASE64_STANDARD.encode(der);
+    fs::write(
+        cert,
+        format!("-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n"),
+    )
+    .unwrap();
+    // The key is still that of the previous certificate.
+    site.failure("", 2);
+    fs::write(key, pair.signing_key.serialize_pem()).unwrap();
+    let _server = site.start("");
+    assert_eq!(ping("--insecure"), "PONG");
+}
+
+#[test]
 fn a_renamed_command_has_only_its_new_name() {
     for program in programs() {
         let site = Site::new(
@@ -309,7 +436,6 @@ fn stored_settings_follow_the_file() {
             ["databases", "notify-keyspace-events", "stream-node-max-entries"].map(|name| site.get(name)),
             expected
         );
-        assert!(site.call("CONFIG SET appendonly yes").starts_with("ERR"));
     }
 }
 

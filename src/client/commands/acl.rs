@@ -8,7 +8,7 @@ use super::{
 };
 use crate::client::protocol::reply::value;
 use crate::kv::flag::*;
-use crate::kv::{Aggregation, Error, Fanout, Reply, USER_RULES_MAX};
+use crate::kv::{Aggregation, Error, Fanout, USER_RULES_MAX};
 
 pub(super) const SUBCOMMANDS: &[CommandSpec] = &[
     subcommand("WHOAMI", 2)
@@ -53,7 +53,7 @@ pub(super) const SUBCOMMANDS: &[CommandSpec] = &[
     subcommand("SAVE", 2)
         .routed(Fanout::AllNodes, Aggregation::AllSucceeded)
         .summary("does nothing, because every change is durable")
-        .parser(|_| reply_with(Reply::Ok)),
+        .parser(|_| administer(Administration::SaveUsers)),
     subcommand("CAT", -2)
         .syntax("[category]")
         .summary("lists the command categories, or the commands in one category")

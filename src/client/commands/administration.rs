@@ -26,6 +26,8 @@ pub(crate) enum Administration {
     /// ACL LOG, with the maximum number of entries.
     Denials(usize),
     ResetDenials,
+    /// ACL SAVE.
+    SaveUsers,
     /// With lowercase patterns.
     ConfigGet(Vec<Vec<u8>>),
     /// With lowercase names.

@@ -45,6 +45,7 @@ pub(crate) fn execute(
         Administration::ChangeUsers(_) => {
             return Err(err("internal error: a change to users must be a write"));
         }
+        Administration::SaveUsers => save_users(service)?.into(),
         Administration::Denials(count) => service.denials.newest(count, service.node.unix_time()).into(),
         Administration::ResetDenials => {
             service.denials.clear();
@@ -104,6 +105,24 @@ fn histograms(service: &Service, names: &[String]) -> Reply {
     let seen = service.commands.seen();
     let wanted = seen.filter(|(name, stat)| stat.timed_calls() > 0 && is_wanted(name));
     map(wanted.map(|(name, stat)| (name, histogram(stat))))
+}
+
+/// Stored users are durable already. In the ACL file, they would become users of the configuration, which `ACL DELUSER`
+/// cannot revoke.
+fn save_users(service: &Service) -> Result<Reply, Error> {
+    let file = service
+        .settings
+        .fixed
+        .get()
+        .and_then(|fixed| fixed.get("aclfile"));
+    service.adopt_applied_users();
+    if file.is_some_and(|path| !path.is_empty()) && service.users.has_stored() {
+        return Err(err(
+            "the ACL file was not written: the users of ACL SETUSER are stored with raftline's data; add them to the \
+             file before you return to Redis",
+        ));
+    }
+    Ok(Reply::Ok)
 }
 
 fn save_in_background(service: &Arc<Service>, rewrites_log: bool) -> Result<Response, Error> {

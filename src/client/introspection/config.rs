@@ -100,7 +100,11 @@ const fn busy_threshold(name: &'static str) -> Setting {
 
 const SETTINGS: &[Setting] = &[
     fixed("appendfsync", |service| fsync(service, "always", "no")),
-    fixed("appendonly", |_| "yes".into()),
+    // `parse` handles changes of this and of `save`, whose values are no numbers.
+    fixed("appendonly", |service| {
+        let is_on = service.saves.is_append_only() || !service.saves.has_files();
+        if is_on { "yes" } else { "no" }.into()
+    }),
     busy_threshold("busy-reply-threshold"),
     fixed("cluster-enabled", |_| "no".into()),
     fixed("databases", |service| service.node.databases().to_string()),
@@ -147,7 +151,6 @@ const SETTINGS: &[Setting] = &[
     fixed("proto-max-bulk-len", |service| {
         service.options.max_request_bytes.to_string()
     }),
-    // `parse` handles changes, because the value is no number.
     fixed("save", |service| {
         let rules = lock(&service.saves.rules);
         Vec::from_iter(
@@ -258,6 +261,7 @@ pub(crate) fn set(service: &Service, pairs: &[(String, String)]) -> Result<Reply
         match change {
             Change::Number(set, number) => (set.store)(service, number),
             Change::SaveRules(rules) => *lock(&service.saves.rules) = rules,
+            Change::AppendOnly(is_on) => service.saves.set_append_only(is_on),
         }
     }
     Ok(Reply::Ok)
@@ -271,6 +275,7 @@ pub(super) fn check(service: &Service, pairs: &[(String, String)]) -> Result<(),
 enum Change {
     Number(Set, i64),
     SaveRules(Vec<(u64, u64)>),
+    AppendOnly(bool),
 }
 
 /// Parses the value of `save` into pairs of seconds and changes. The last number of changes defaults to 1.
@@ -283,10 +288,10 @@ pub(crate) fn parse_save_rules(text: &str) -> Option<Vec<(u64, u64)>> {
 }
 
 fn parse(service: &Service, pairs: &[(String, String)]) -> Result<Vec<Change>, Error> {
-    let (rules, pairs): (Vec<_>, Vec<_>) = pairs
+    let (for_files, pairs): (Vec<_>, Vec<_>) = pairs
         .iter()
         .filter(|(name, text)| !is_fixed_at(service, name, text))
-        .partition(|(name, _)| name == "save" && service.saves.has_files());
+        .partition(|(name, _)| matches!(name.as_str(), "save" | "appendonly") && service.saves.has_files());
     let names = pairs.iter().map(|(name, _)| changeable(service, name));
     let sets: Vec<Set> = names.collect::<Result<_, _>>()?;
     let numbers = sets.iter().zip(pairs).map(|(set, (name, text))| {
@@ -296,12 +301,23 @@ fn parse(service: &Service, pairs: &[(String, String)]) -> Result<Vec<Change>, E
             .then_some(Change::Number(*set, number))
             .ok_or_else(|| failure(name, set.expected))
     });
-    let rules = rules.iter().map(|(name, text)| {
-        parse_save_rules(text)
+    let for_files = for_files
+        .iter()
+        .map(|(name, text)| parse_for_files(service, name, text).map_err(|why| failure(name, why)));
+    numbers.chain(for_files).collect()
+}
+
+fn parse_for_files(service: &Service, name: &str, text: &str) -> Result<Change, &'static str> {
+    match (name, text.to_ascii_lowercase().as_str()) {
+        ("save", _) => parse_save_rules(text)
             .map(Change::SaveRules)
-            .ok_or_else(|| failure(name, "Invalid save parameters"))
-    });
-    numbers.chain(rules).collect()
+            .ok_or("Invalid save parameters"),
+        (_, "yes") if service.saves.is_volatile() => Err(
+            "persistence is off, so writes are not synced: restart with --appendonly yes, which keeps the data",
+        ),
+        (_, text @ ("yes" | "no")) => Ok(Change::AppendOnly(text == "yes")),
+        _ => Err("argument must be 'yes' or 'no'"),
+    }
 }
 
 /// Whether a setting that cannot change already has this value.

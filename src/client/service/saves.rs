@@ -31,6 +31,12 @@ pub(crate) struct Saves {
 struct State {
     in_progress: bool,
     last_failed: bool,
+    /// The `appendonly` directive.
+    is_append_only: bool,
+    /// Whether `appendonly` was turned on, and the save that follows has not begun.
+    is_rewrite_scheduled: bool,
+    /// Whether the node runs with persistence turned off.
+    is_volatile: bool,
     /// The [`DataVersion`] of Redis's files, as far as it is known.
     digest: Option<u64>,
     changes: Option<u64>,
@@ -39,11 +45,31 @@ struct State {
 
 impl Saves {
     /// From now on, each save sends a request to the result.
-    pub(crate) fn write_files(&self) -> mpsc::Receiver<SaveRequest> {
+    pub(crate) fn write_files(&self, is_append_only: bool, is_volatile: bool) -> mpsc::Receiver<SaveRequest> {
         let (sender, requests) = mpsc::channel(1);
         self.files.get_or_init(|| sender);
-        lock(&self.state).written_at_s = Some(unix_time().as_secs());
+        let mut state = lock(&self.state);
+        (state.is_append_only, state.is_volatile) = (is_append_only, is_volatile);
+        state.written_at_s = Some(unix_time().as_secs());
         requests
+    }
+
+    pub(crate) fn is_volatile(&self) -> bool {
+        lock(&self.state).is_volatile
+    }
+
+    pub(crate) fn is_append_only(&self) -> bool {
+        lock(&self.state).is_append_only
+    }
+
+    /// As in Redis, turning it on schedules a save that writes the append-only files.
+    pub(crate) fn set_append_only(&self, is_on: bool) {
+        let mut state = lock(&self.state);
+        (state.is_append_only, state.is_rewrite_scheduled) = (is_on, is_on);
+    }
+
+    pub(crate) fn is_rewrite_scheduled(&self) -> bool {
+        lock(&self.state).is_rewrite_scheduled
     }
 
     pub(crate) fn has_files(&self) -> bool {
@@ -77,9 +103,10 @@ impl Saves {
             .map_err(|text| Error::new(Code::Err, text))
     }
 
-    /// Whether a background save is running.
+    /// Whether a background save is running or scheduled.
     pub(crate) fn in_progress(&self) -> bool {
-        lock(&self.state).in_progress
+        let state = lock(&self.state);
+        state.in_progress || state.is_rewrite_scheduled
     }
 
     /// Also true before the first save.
@@ -89,7 +116,10 @@ impl Saves {
 
     /// Starts a background save, unless one is running.
     pub(crate) fn begin(&self) -> bool {
-        !std::mem::replace(&mut lock(&self.state).in_progress, true)
+        let mut state = lock(&self.state);
+        let was_running = std::mem::replace(&mut state.in_progress, true);
+        state.is_rewrite_scheduled &= was_running;
+        !was_running
     }
 
     pub(crate) fn end(&self, succeeded: bool) {

@@ -214,7 +214,6 @@ fn reported(flags: &Flags) -> BTreeMap<&'static str, String> {
         ("aof-load-truncated", yes(files.aof_load_truncated)),
         ("appenddirname", files.appenddirname.clone()),
         ("appendfilename", files.appendfilename.clone()),
-        ("appendonly", yes(files.appendonly)),
         ("bind", flags.bind.join(" ")),
         ("dbfilename", files.dbfilename.clone()),
         (

@@ -22,6 +22,7 @@ use crate::config::{Config, Extensions, Persistence};
 use crate::kv::{DataVersion, Import, Reply};
 use crate::node::{HeldView, Node, NodeError, Operation, Outcome, ReadMode, Rescue, Task, yield_to_requests};
 use crate::storage::fs::{Fs, RealFs};
+use crate::storage::volatile;
 
 const RULE_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a rule's save has failed, as in Redis.
@@ -53,6 +54,9 @@ impl Saver {
         let persistence = extensions.persistence.clone()?;
         *lock(&service.saves.rules) =
             Vec::from_iter(persistence.save.iter().map(|rule| (rule.seconds, rule.changes)));
+        let requests = service
+            .saves
+            .write_files(persistence.appendonly, extensions.is_volatile);
         let saver = Arc::new(Saver {
             persistence,
             data_dir: config.node.data_dir.clone(),
@@ -63,7 +67,7 @@ impl Saver {
             stop: CancellationToken::new(),
             saved_at: Instant::now().into(),
         });
-        tokio::spawn(Arc::clone(&saver).serve(service.saves.write_files()));
+        tokio::spawn(Arc::clone(&saver).serve(requests));
         Some(saver)
     }
 
@@ -114,7 +118,8 @@ impl Saver {
             let seconds = self.saved_at.lock().await.elapsed().as_secs();
             let is_due = |&(after, changes): &(u64, u64)| (after <= seconds).then_some(changes);
             let least = lock(&saves.rules).iter().filter_map(is_due).min();
-            if least.is_some() && saves.changes(self.version().await) >= least && saves.begin() {
+            let has_due_rule = least.is_some() && saves.changes(self.version().await) >= least;
+            if (has_due_rule || saves.is_rewrite_scheduled()) && saves.begin() {
                 let has_succeeded =
                     self.check_space().await.inspect_err(report).is_ok() && self.save(false).await.is_ok();
                 saves.end(has_succeeded);
@@ -128,7 +133,7 @@ impl Saver {
 
     /// A save that no client has requested must not take the space that writes need.
     async fn check_space(&self) -> Result<()> {
-        let copies = 1 + u64::from(self.persistence.appendonly);
+        let copies = 1 + u64::from(self.service.saves.is_append_only());
         let (bytes, dir) = (
             self.catch_up().await?.bytes() * copies,
             self.persistence.dir.clone(),
@@ -157,7 +162,9 @@ impl Saver {
 
     pub(in crate::server) fn saves_at_stop(&self) -> bool {
         self.has_started.load(Relaxed)
-            && (self.persistence.appendonly || !lock(&self.service.saves.rules).is_empty())
+            && (self.persistence.appendonly
+                || self.service.saves.is_append_only()
+                || !lock(&self.service.saves.rules).is_empty())
     }
 
     /// Makes the last save, once the clients have left. It includes the entries that the node has not applied, because
@@ -193,13 +200,17 @@ impl Saver {
                 self.stop.clone()
             },
         };
-        replacement.persistence.appendonly |= rewrites_log;
+        // The next server follows the directive, whatever CONFIG SET has changed.
+        replacement.persistence.appendonly =
+            rewrites_log || self.service.saves.is_append_only() || is_final && self.persistence.appendonly;
         let write = move || {
             if !is_final {
                 yield_to_requests();
             }
             let store = state.into_store()?;
             ensure!(store.import().is_none(), Import::NOTICE);
+            // After a power failure, the node would prefer an intact but older log to these files.
+            volatile::sync_if_marked(&replacement.data_dir)?;
             let version = store.data_version();
             replacement.run(store).map(|()| version)
         };

@@ -34,6 +34,16 @@ pub fn kill_at_rename(pid: u32, number: u32) -> Option<KillOnDrop> {
     inject(pid, "/^rename", &format!("signal=KILL:when={number}"), &[])
 }
 
+/// Fails the syncs of one file, until the result is dropped.
+pub fn fail_syncs(pid: u32, path: &Path) -> Option<KillOnDrop> {
+    inject(
+        pid,
+        "fdatasync,fsync",
+        "error=EIO",
+        &["-P", path.to_str().unwrap()],
+    )
+}
+
 fn inject(pid: u32, calls: &str, fault: &str, filter: &[&str]) -> Option<KillOnDrop> {
     let strace = Command::new("strace")
         .args(["-qq", "-o", "/dev/null", "-f", "-p", &pid.to_string()])
