@@ -1,6 +1,6 @@
 //! What fits into a small container, and how well a full cache serves, through a follower and on Valkey.
 //!
-//! Valkey's `maxmemory` is raftline's default limit: 80% of the container.
+//! In a container, Valkey's `maxmemory` is raftline's default limit: 80% of it.
 
 use std::path::Path;
 use std::thread;
@@ -23,6 +23,9 @@ const BATCH: u64 = 100;
 
 const PAGES: usize = 200_000;
 const READS: u64 = 400_000;
+
+const COUNTER: &str = "SET # 1 EX 3600";
+const COUNTERS: u64 = 2_000_000;
 
 pub fn run(arguments: &Arguments) {
     let is_wanted = |name: &str| name.contains(&arguments.only);
@@ -47,9 +50,63 @@ pub fn run(arguments: &Arguments) {
     for (name, load) in caches.into_iter().filter(|(name, _)| is_wanted(name)) {
         compare(arguments, name, SMALL, load);
     }
+    for (shape, command) in shapes() {
+        let name = format!("{shape} that fit in maxmemory 32mb");
+        if is_wanted(&name) {
+            under_maxmemory(arguments, &name, "noeviction", |server| {
+                fill_with(server, &command, u64::MAX)
+            });
+        }
+    }
+    let name = "MiB resident with maxmemory 32mb and small keys";
+    if is_wanted(name) {
+        under_maxmemory(arguments, name, "allkeys-lru", |server| {
+            assert_eq!(fill_with(server, COUNTER, COUNTERS), COUNTERS);
+            server.resident_bytes() / MIB
+        });
+    }
     if is_wanted("pages beside a queue") {
         pages_beside_a_queue(arguments);
     }
+}
+
+/// Commands that create the key `#`.
+fn shapes() -> [(&'static str, String); 7] {
+    let each = |count, element: fn(u64) -> String| String::from_iter((0..count).map(element));
+    [
+        ("counters with a TTL", COUNTER.into()),
+        ("values of 200 bytes", format!("SET # {}", "v".repeat(200))),
+        ("pages of 20 kB", format!("SET # {} EX 3600", "v".repeat(20_000))),
+        (
+            "hashes of 10 fields",
+            format!("HSET #{}", each(10, |n| format!(" field{n} value{n:015}"))),
+        ),
+        (
+            "sets of 100 ids",
+            format!("SADD #{}", each(100, |n| format!(" {}", 1_000_000 + n))),
+        ),
+        (
+            "sorted sets of 50 names",
+            format!("ZADD #{}", each(50, |n| format!(" {n} user:{n:06}"))),
+        ),
+        (
+            "lists of 20 jobs",
+            format!("RPUSH #{}", each(20, |n| format!(" job{n:097}"))),
+        ),
+    ]
+}
+
+/// Gives both servers the same `maxmemory`, and no container.
+fn under_maxmemory(arguments: &Arguments, name: &str, policy: &str, load: impl Fn(Server) -> u64) {
+    let pair = Pair::start(raftline::builder().program(&arguments.program));
+    let [ours, other] = pair.servers().map(|server| {
+        server.call(&["CONFIG", "SET", "maxmemory", "32mb", "maxmemory-policy", policy]);
+        load(server)
+    });
+    println!(
+        "{name}: {ours}, Valkey {other}, ratio {:.2}",
+        ours as f64 / other as f64
+    );
 }
 
 fn builder(program: &Path, container: u64) -> Builder {
@@ -94,9 +151,15 @@ fn set(key: &str, bytes: u64, ttl_s: &str) -> String {
 
 /// Writes values of 1 kB until there are `count`, or one is rejected. Returns their number.
 fn fill(server: Server, count: u64) -> u64 {
-    let (mut connection, value, mut stored) = (server.connect(), "v".repeat(1000), 0);
+    fill_with(server, &format!("SET # {}", "v".repeat(1000)), count)
+}
+
+/// The same with any command, in which `#` stands for the key.
+fn fill_with(server: Server, command: &str, count: u64) -> u64 {
+    let (mut connection, mut stored) = (server.connect(), 0);
     while stored < count {
-        let sets = (stored..stored + BATCH).map(|n| encode(&["SET", &format!("key:{n:012}"), &value]));
+        let lines = (stored..stored + BATCH).map(|n| command.replace('#', &format!("key:{n:012}")));
+        let sets = lines.map(|line| encode(&Vec::from_iter(line.split(' '))));
         match errors(&exchange(&mut connection, sets)) {
             0 => stored += BATCH,
             rejected => return stored + BATCH - rejected,

@@ -22,6 +22,9 @@ pub(crate) const EXECUTION_MAX_BYTES: usize = 1 << 30;
 /// The least, however little memory there is. A script that needs more leaves the event loop, where it has no budget.
 pub(crate) const EXECUTION_MIN_BYTES: usize = 4 << 20;
 
+/// At its peak, a script's data is in Lua's heap, the write commands, the entry, the state and the feed.
+pub(crate) const SCRIPT_COPIES: usize = 5;
+
 // Requests and connections
 
 /// The maximum length of a stored key. A longer one is absent.

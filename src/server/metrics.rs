@@ -75,14 +75,26 @@ pub(super) fn metrics(
     metrics
 }
 
+/// Alerts divide `raftline_bytes` by this, so a limit on memory is converted to that unit.
+fn allowed_data_bytes(node: &Node) -> u64 {
+    let (limit, counts) = (
+        node.resources().data_limit_bytes.unwrap_or(0),
+        node.cache_counts(),
+    );
+    match counts.eviction.max_memory.counts_memory && counts.data_bytes > 0 {
+        true => (limit as f64 * counts.data_bytes as f64 / counts.memory_bytes as f64) as u64,
+        false => limit,
+    }
+}
+
 fn register_resources(metrics: &mut Metrics, node: &Node, service: &Arc<Service>) {
     register! { metrics, node;
         /// Memory that counts against limits.max_resident_memory
         gauge memory_bytes = node.resources().memory_bytes.or_else(resident_bytes).unwrap_or(0);
         /// limits.max_resident_memory; 0 without a limit
         gauge memory_limit_bytes = node.resources().memory_limit_bytes.unwrap_or(0);
-        /// maxmemory or limits.max_memory, the limit on raftline_bytes; 0 without a limit
-        gauge data_limit_bytes = node.resources().data_limit_bytes.unwrap_or(0);
+        /// The raftline_bytes that maxmemory or limits.max_memory allows at the current overhead; 0 without a limit
+        gauge data_limit_bytes = allowed_data_bytes(&node);
         /// The part of raftline_bytes that may be evicted
         gauge cache_bytes = node.cache_counts().bytes;
         /// Keys that were evicted

@@ -423,6 +423,18 @@ fn data_beyond_a_limit_is_reported_before_the_node_serves() {
 }
 
 #[test]
+fn small_keys_all_stay_under_the_maxmemory_that_the_warning_names() {
+    let dump = rdb(21_000, "1");
+    let volume = Volume::with(&[("dump.rdb", &dump)]);
+    volume.serve("--maxmemory 1mb --maxmemory-policy allkeys-lru");
+    volume.assert_logged("it needs at least 3mb");
+    let volume = Volume::with(&[("dump.rdb", &dump)]);
+    let node = volume.serve("--maxmemory 3mb --maxmemory-policy allkeys-lru");
+    assert_eq!(node.run("SET a b; DBSIZE"), "OK; 21001");
+    assert!(node.run("INFO memory").contains("maxmemory_counts:memory"));
+}
+
+#[test]
 fn data_that_does_not_fit_into_memory_is_reported_with_a_size() {
     let volume = Volume::with(&[("dump.rdb", &rdb(80, &"v".repeat(1 << 20)))]);
     if let Ok(group) = Cgroup::create(64 << 20) {

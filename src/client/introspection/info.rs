@@ -3,7 +3,7 @@
 use crate::kv::{DatabaseSize, DbIndex};
 use crate::node::{Status, TopicKind, pending_discards};
 
-use super::memory::{info_fields, max_memory_bytes};
+use super::memory::{info_fields, max_memory};
 use super::pages::{last_save, leader_address, replicas_shown};
 use crate::base::address::split_address;
 use crate::base::platform::ProcessStats;
@@ -131,12 +131,18 @@ fn clients(status: &Status, service: &Service) -> Vec<String> {
 fn memory(status: &Status, service: &Service, db: DbIndex) -> Vec<String> {
     let resources = service.node.resources();
     let resident_limit = resources.memory_limit_bytes.unwrap_or(0);
-    let limit = Some(max_memory_bytes(service))
+    let max = max_memory(service);
+    // Programs divide `used_memory` by `maxmemory`, so both have the same unit.
+    let (used, unit) = match max.bytes > 0 && !max.counts_memory {
+        true => (status.bytes, "data"),
+        false => (service.node.cache_counts().memory_bytes, "memory"),
+    };
+    let limit = Some(max.bytes)
         .filter(|bytes| *bytes > 0)
         .unwrap_or(resident_limit);
     let mut section = vec![
-        format!("used_memory:{}", status.bytes),
-        format!("used_memory_human:{}", human(status.bytes)),
+        format!("used_memory:{used}"),
+        format!("used_memory_human:{}", human(used)),
         format!("used_memory_dataset:{}", status.bytes),
         format!("mem_clients_normal:{}", service.budgeted_bytes()),
         format!("maxmemory:{limit}"),
@@ -145,6 +151,7 @@ fn memory(status: &Status, service: &Service, db: DbIndex) -> Vec<String> {
             "maxmemory_policy:{}",
             service.node.cache_counts().policy_of(db).name()
         ),
+        format!("maxmemory_counts:{unit}"),
         format!("max_resident_memory:{resident_limit}"),
         format!("lazyfree_pending_objects:{}", pending_discards()),
     ];

@@ -3,12 +3,12 @@
 use indicatif::HumanBytes;
 
 use crate::client::Service;
+use crate::kv::MaxMemory;
 use crate::node::{Resources, Status};
 
-/// The limit on the size of keys and values that is in effect; 0 is none.
-pub(super) fn max_memory_bytes(service: &Service) -> u64 {
+pub(super) fn max_memory(service: &Service) -> MaxMemory {
     let eviction = service.node.cache_counts().eviction;
-    eviction.max_memory_or(service.options.max_memory_bytes)
+    eviction.max_memory.or(service.options.max_memory_bytes)
 }
 
 /// The fields of `INFO memory` for the state and the accounts.
@@ -38,10 +38,11 @@ pub(super) fn doctor(status: &Status, service: &Service) -> Vec<String> {
         ),
         None => "This process has no limits.max_resident_memory.".into(),
     }];
-    lines.push(match max_memory_bytes(service) {
+    lines.push(match max_memory(service).bytes {
         0 => format!("Keys and values take {data}."),
         limit => format!(
-            "Keys and values take {data} of the {} that maxmemory allows.",
+            "Keys and values take {} of the {} that maxmemory allows.",
+            HumanBytes(resources.data_bytes),
             HumanBytes(limit)
         ),
     });

@@ -12,8 +12,8 @@ use super::volume::Source;
 use crate::base::platform::{ResidentMemory, available_memory_bytes, unix_time};
 use crate::cmd::warn;
 use crate::config::{Persistence, Settings};
-use crate::kv::{FeatureLevel, Loader, Policy, Store};
-use crate::node::{Limit, MemoryState, eviction_target, index_at};
+use crate::kv::{FeatureLevel, Loader, MaxMemory, Policy, Store};
+use crate::node::{Limit, MemoryState, index_at, max_memory_for};
 
 /// Also the input between two measurements of the memory.
 const BUFFER_BYTES: usize = 32 << 10;
@@ -71,24 +71,23 @@ pub(super) fn read(source: &Source, persistence: &Persistence, settings: &Settin
 
 /// Warns if a node with this state, `maxmemory` and policy will evict keys or reject writes.
 pub(super) fn warn_of_limits(store: &Store, max_memory_bytes: u64, policy: Policy, settings: &Settings) {
-    let configured = Some(max_memory_bytes).filter(|bytes| *bytes > 0);
-    let max_bytes = configured
-        .or(settings.config.limits.max_memory)
-        .unwrap_or(u64::MAX);
-    let (allowed_bytes, state, effect) = match policy {
-        Policy::NoEviction => (max_bytes, MemoryState::Full, "reject writes that add data"),
+    let max =
+        MaxMemory::set_at(store.level(), max_memory_bytes).or(settings.config.limits.max_memory.unwrap_or(0));
+    let used_bytes = max.used_bytes(store);
+    let (needed_bytes, state, effect) = match policy {
+        Policy::NoEviction => (used_bytes, MemoryState::Full, "reject writes that add data"),
         _ => (
-            eviction_target(max_bytes),
+            max_memory_for(used_bytes),
             MemoryState::Tight,
             "evict keys as maxmemory-policy allows",
         ),
     };
-    let used_bytes = store.bytes();
-    if used_bytes > allowed_bytes {
+    if (1..=needed_bytes).contains(&max.bytes) {
         warn(format_args!(
-            "the node will {effect}: the data takes {}, and maxmemory is {}",
+            "the node will {effect}: the data takes {}, and maxmemory is {}; it needs at least {}mb",
             HumanBytes(used_bytes),
-            HumanBytes(max_bytes)
+            HumanBytes(max.bytes),
+            (needed_bytes >> 20) + 1
         ));
     }
     if let Some(limit) = Limit::resolve(settings.extensions.max_resident_memory, available_memory_bytes())

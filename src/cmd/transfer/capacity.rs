@@ -7,12 +7,12 @@ use anyhow::{Result, ensure};
 use indicatif::HumanBytes;
 
 use super::record::Record;
-use super::server::{Cluster, Server, info_number};
+use super::server::{Cluster, Server, info_field, info_number};
 use super::stream::Part;
 use crate::cmd::remote::request;
 use crate::cmd::{say, warn};
 use crate::kv::{Item, MemoryEstimate, Score, ValueType};
-use crate::node::Limit;
+use crate::node::{Limit, eviction_target};
 
 /// The resident memory of a node besides its keys: the program, the least log, and the allocator's free blocks.
 const PROCESS_BYTES: u64 = 40_000_000;
@@ -78,7 +78,7 @@ fn borrowed(bytes: &[u8]) -> Cow<'_, [u8]> {
 /// The memory for keys, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Need {
-    /// A lower bound, for both limits.
+    /// A lower bound on the data. Small collections can take less memory than that.
     least: u64,
     /// Estimates, for each limit.
     data: u64,
@@ -134,15 +134,18 @@ impl Need {
     /// Fails if the keys cannot fit, and warns if they may not.
     pub(super) fn check(self, cluster: &mut Cluster) -> Result<()> {
         let (info, shard) = (cluster.read(request!["INFO", "memory"])?, cluster.location());
-        for (name, limit, used, estimate) in [
-            ("max_memory", "maxmemory", "used_memory_dataset", self.data),
-            (
-                "max_resident_memory",
-                "max_resident_memory",
-                "used_memory_rss",
-                self.resident,
-            ),
-        ] {
+        let stored = match info_field(&info, "maxmemory_counts") {
+            Some("memory") => ("maxmemory", "maxmemory", "used_memory", self.resident),
+            _ => ("limits.max_memory", "maxmemory", "used_memory_dataset", self.data),
+        };
+        let resident = (
+            "limits.max_resident_memory",
+            "max_resident_memory",
+            "used_memory_rss",
+            self.resident,
+        );
+        let evicts = info_field(&info, "maxmemory_policy").is_some_and(|policy| policy != "noeviction");
+        for (name, limit, used, estimate) in [stored, resident] {
             // Without a limit on the data, `maxmemory` repeats the one on resident memory.
             let is_repeated = limit == "maxmemory"
                 && info_number(&info, limit) == info_number(&info, "max_resident_memory");
@@ -151,16 +154,21 @@ impl Need {
             };
             let free = |used| HumanBytes(limit.saturating_sub(info_number(&info, used).unwrap_or(0)));
             // A node near its limit gives up a part of the memory that is not data.
-            let (at_most, now) = (free("used_memory_dataset"), free(used));
+            let (at_most, now) = (free("used_memory"), free(used));
+            let least = self.least.min(estimate);
             ensure!(
-                self.least <= at_most.0,
-                "the new keys need over {}, and limits.{name} leaves {at_most}{shard}",
-                HumanBytes(self.least)
+                least <= at_most.0,
+                "the new keys need over {}, and {name} leaves {at_most}{shard}",
+                HumanBytes(least)
             );
             if estimate > now.0 {
                 warn(format_args!(
-                    "the keys may not fit: they need about {}, and limits.{name} leaves {now}{shard}",
+                    "the keys may not fit: they need about {}, and {name} leaves {now}{shard}",
                     HumanBytes(estimate)
+                ));
+            } else if evicts && limit - now.0 + estimate > eviction_target(limit) {
+                warn(format_args!(
+                    "keys may be evicted: the new ones nearly reach {name}{shard}"
                 ));
             }
         }

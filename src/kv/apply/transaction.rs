@@ -7,6 +7,7 @@
 //! Later entries wait for this one, and every node holds its reply in memory. A short step can be expensive (`APPEND`
 //! or `GET` on a large value), so every node counts the same costs and rejects a step that would exceed the bounds.
 
+use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
 use bytes::Bytes;
@@ -120,10 +121,18 @@ impl Exec<'_> {
             .filter(|cost| cost.is_estimate())
             .max_by_key(|cost| cost.copies());
         let source = estimate.map_or(Source::Arguments, |cost| cost.source);
+        // The edits of one string share their padding.
+        let mut paddings = BTreeMap::new();
         let growth = db
             .locate(self.writes())
             .zip(costs)
             .fold(0, |sum: usize, ((db, step), cost)| {
+                if cost.padding > 0 {
+                    let padding = paddings
+                        .entry((db.index(), step.scope().keys().next()))
+                        .or_default();
+                    *padding = cost.padding.max(*padding);
+                }
                 let growth = match cost.source {
                     Source::Copied(key) => return sum.saturating_add(key + longest.min(largest)),
                     Source::Arguments if is_next => step.cost(db, true).growth,
@@ -133,7 +142,9 @@ impl Exec<'_> {
                 sum.saturating_add(growth)
             });
         // Each step accounts for its own processed bytes when it runs.
-        Cost::new(growth, 0).with_source(source)
+        Cost::new(growth, 0)
+            .with_source(source)
+            .with_padding(paddings.values().sum())
     }
 
     pub(super) fn execute(&self, db: &mut DbMut<'_>, budget: &mut Budget, user: &User) -> Reply {

@@ -7,8 +7,9 @@ use bytes::Bytes;
 use crate::kv::apply::control::level_too_low;
 use crate::kv::keyspace::hash_words;
 use crate::kv::ops::budget::WorkLimit;
-use crate::kv::ops::flags::ONLY_REMOVES;
+use crate::kv::ops::flags::{ADDS_NO_DATA, EDITS_STRING, ONLY_REMOVES};
 use crate::kv::ops::{Cost, Feature};
+use crate::kv::state::store::footprint;
 use crate::kv::state::user::NAME_MAX_BYTES;
 use crate::kv::{
     Budget, Code, Db, DbIndex, Error, ExecutionBudget, FeatureLevel, Mutation, Reply, STEPS_MAX, Scope,
@@ -142,6 +143,20 @@ impl Write {
     #[inline]
     pub(crate) fn cost(&self, store: &Store, is_next: bool) -> Cost {
         self.mutation.cost(self.db(store), is_next)
+    }
+
+    /// The memory beyond [`Cost::growth`] if all the keys that it names are new.
+    pub(crate) fn key_overhead_bytes(&self) -> u64 {
+        let steps = self.mutation.steps().iter().filter_map(Statement::mutation);
+        let adding = steps
+            .chain([&self.mutation])
+            .filter(|write| !write.has(ADDS_NO_DATA));
+        footprint(adding.map(|write| write.scope().keys().count() as u64).sum(), 0)
+    }
+
+    /// Whether it can extend a string with zeros.
+    pub(crate) fn edits_string(&self) -> bool {
+        self.mutation.any_part_has(EDITS_STRING)
     }
 
     /// A cost that is right only about [`Cost::copies`] and [`Cost::is_estimate`], and is cheaper for a transaction.

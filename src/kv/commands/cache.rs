@@ -49,7 +49,7 @@ impl WriteOp for SetEviction {
             store.set_policy(policy, Some(index).filter(|_| self.others.cache.is_none()));
         }
         if let Some(bytes) = self.max_memory_bytes {
-            store.settings.eviction.max_memory_bytes = bytes;
+            store.set_max_memory(bytes);
         }
         Ok(Reply::Ok)
     }
@@ -73,7 +73,7 @@ impl ReadOp for GetCacheDatabases {
 
 impl ReadOp for GetEviction {
     fn run(&self, db: Db<'_>, _: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
-        let (store, bytes) = (db.store(), db.store().eviction().max_memory_bytes);
+        let (store, bytes) = (db.store(), db.store().eviction().max_memory.bytes);
         let own = [
             (bytes > 0).then(|| ("maxmemory", bytes.to_string().into())),
             Some(("maxmemory-policy", store.policy_of(db.index()).name().into())),
@@ -302,6 +302,24 @@ mod tests {
             let channel = store.messages().first().map(|message| message.channel.clone());
             assert_eq!(channel, is_evicted.then(|| "__keyevent@1__:evicted".into()));
         }
+    }
+
+    #[test]
+    fn the_unit_of_maxmemory_is_hashed_and_kept_in_snapshots() {
+        let sums = [false, true].map(|counts_memory| {
+            let (mut store, mut restore) = (Store::at_latest_level(), Restore::new());
+            store.settings.eviction.max_memory = crate::kv::MaxMemory {
+                bytes: 1000,
+                counts_memory,
+            };
+            store
+                .view()
+                .chunks()
+                .for_each(|chunk| restore.push(chunk).unwrap());
+            assert_eq!(restore.finish().unwrap().eviction(), store.eviction());
+            store.sum()
+        });
+        assert_ne!(sums[0], sums[1]);
     }
 
     #[test]

@@ -24,7 +24,8 @@ use crate::base::rng::Rng;
 use crate::kv::reply::double::{format_17_digits, format_double};
 use crate::kv::types::Score;
 use crate::kv::{
-    Code, Db, Error, ExecutionBudget, FeatureLevel, REMEMBERED_MAX_BYTES, Reply, SizeLimits, Store,
+    BEYOND_MAX_MEMORY, Code, Db, Error, ExecutionBudget, FeatureLevel, REMEMBERED_MAX_BYTES, Reply,
+    SizeLimits, Store,
 };
 
 const VISIT_BYTES: usize = 64;
@@ -302,7 +303,15 @@ impl Budget {
         let available = |limit: NonZeroU64| limit.get().saturating_sub(db.store().bytes());
         match self.memory_limit.map(available) {
             Some(available) if db.put_growth(key, bytes, true) as u64 > available => {
-                Err(Error::new(Code::Oom, OUT_OF_MEMORY))
+                let counts_memory = db.store().eviction().max_memory.counts_memory;
+                Err(Error::new(
+                    Code::Oom,
+                    if counts_memory {
+                        BEYOND_MAX_MEMORY
+                    } else {
+                        OUT_OF_MEMORY
+                    },
+                ))
             }
             _ => Ok(()),
         }

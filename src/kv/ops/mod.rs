@@ -164,6 +164,8 @@ impl Feature {
 pub(crate) struct Cost {
     /// The growth of `Store::bytes`, which the leader checks against `max_memory`.
     pub(crate) growth: usize,
+    /// The zeros that an [edit](Cost::edit) adds beyond `growth` in the current state. A cache makes space for them.
+    pub(crate) padding: usize,
     /// The values read or written. This decides which steps of a transaction run, so it is frozen once released.
     pub(super) processed: usize,
     pub(super) source: Source,
@@ -205,6 +207,7 @@ impl Cost {
     pub(super) const fn new(growth: usize, processed: usize) -> Cost {
         Cost {
             growth,
+            padding: 0,
             processed,
             source: Source::Arguments,
             source_bytes: 0,
@@ -242,6 +245,10 @@ impl Cost {
     /// Whether `growth` depends on entries that are not applied yet, so that the write must check `max_memory` again.
     pub(crate) fn is_estimate(self) -> bool {
         matches!(self.source, Source::Copied(_) | Source::Edited(_))
+    }
+
+    pub(super) fn with_padding(self, padding: usize) -> Cost {
+        Cost { padding, ..self }
     }
 
     pub(super) fn with_reach(self, reach: u64) -> Cost {

@@ -51,7 +51,7 @@
 //!
 //! **Cache.** From level 4, a chunk of kind 61 precedes the records unless `cache-databases` is empty:
 //! `count │ numbers`. From level 5, a chunk of kind 64 follows it once `maxmemory-policy` or `maxmemory` is set:
-//! `0, or 1 and the policy │ bytes`.
+//! `0, or 1 and the policy │ bytes`. From level 6, it ends with the byte 1 if those bytes count memory.
 //!
 //! **Shard.** From level 4, a chunk of kind 62 follows the head of a shard: `first slot │ last slot │ whether it is
 //! fenced │ skipped IDs`. From level 5, its roster follows as one string in chunks of kind 63, unless it is empty.

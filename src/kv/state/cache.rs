@@ -1,11 +1,11 @@
 //! The settings `maxmemory`, `maxmemory-policy` and `cache-databases`, and which keys they allow to evict.
 
 use crate::kv::codec::fields::Reader;
-use crate::kv::codec::{Field, enum_field, struct_field};
+use crate::kv::codec::{Field, enum_field};
 use crate::kv::keyspace::notify::EventClass;
 use crate::kv::keyspace::{Keyspace, Record, hash_words};
 use crate::kv::state::store::footprint;
-use crate::kv::{DbIndex, DbMut, DbSet, Malformed, Store};
+use crate::kv::{DbIndex, DbMut, DbSet, Malformed, MaxMemory, Store};
 
 /// `maxmemory-policy`. The random policies evict like the LRU policy for the same keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,30 +73,37 @@ impl Policy {
 pub(crate) struct Eviction {
     /// `None` until it is set, which means `allkeys-lru` for `cache-databases`.
     pub(in crate::kv) policy: Option<Policy>,
-    /// `maxmemory`. Unless it is 0, it replaces each node's `limits.max_memory`.
-    pub(crate) max_memory_bytes: u64,
+    pub(crate) max_memory: MaxMemory,
 }
 
-struct_field!(Eviction: policy, max_memory_bytes);
-
-impl Eviction {
-    /// The limit on the size of keys and values, given a node's `limits.max_memory`; 0 is none.
-    #[inline]
-    pub(crate) fn max_memory_or(self, configured_bytes: u64) -> u64 {
-        match self.max_memory_bytes {
-            0 => configured_bytes,
-            bytes => bytes,
-        }
+/// It ends its chunk of a snapshot, so the unit can be absent, as it is at level 5.
+impl Field for Eviction {
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.policy.encode(out);
+        self.max_memory.bytes.encode(out);
+        out.extend(self.max_memory.counts_memory.then_some(1));
     }
 
+    fn decode(reader: &mut Reader) -> Result<Eviction, Malformed> {
+        let (policy, bytes) = (reader.field()?, reader.field()?);
+        let counts_memory = !reader.is_empty() && reader.flag()?;
+        Ok(Eviction {
+            policy,
+            max_memory: MaxMemory { bytes, counts_memory },
+        })
+    }
+}
+
+impl Eviction {
     /// Adds these settings to a hash. The defaults leave it as it was at level 4.
     pub(in crate::kv) fn mix_into(self, weight: u64) -> u64 {
         match self == Eviction::default() {
             true => weight,
             false => hash_words([
                 weight,
-                self.policy.map_or(0, |policy| policy as u64 + 1),
-                self.max_memory_bytes,
+                self.policy.map_or(0, |policy| policy as u64 + 1)
+                    | u64::from(self.max_memory.counts_memory) << 8,
+                self.max_memory.bytes,
             ]),
         }
     }
@@ -147,6 +154,9 @@ pub(crate) struct Excess {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct CacheCounts {
     pub(crate) bytes: u64,
+    /// Of the whole state.
+    pub(crate) data_bytes: u64,
+    pub(crate) memory_bytes: u64,
     /// The keys that were evicted since the store was created.
     pub(crate) evicted: u64,
     pub(crate) eviction: Eviction,
@@ -208,7 +218,7 @@ impl Store {
         self.may_evict_from(db) && self.policy_of(db).covers(record)
     }
 
-    pub(in crate::kv) fn may_evict_from(&self, db: DbIndex) -> bool {
+    pub(crate) fn may_evict_from(&self, db: DbIndex) -> bool {
         self.import().is_none() && self.policy_of(db) != Policy::NoEviction
     }
 
@@ -241,6 +251,8 @@ impl Store {
     pub(crate) fn cache_counts(&self) -> CacheCounts {
         CacheCounts {
             bytes: self.cache_bytes(),
+            data_bytes: self.bytes(),
+            memory_bytes: self.memory_bytes(),
             evicted: self.journal.evicted,
             eviction: self.settings.eviction,
             databases: self.settings.cache,

@@ -16,6 +16,7 @@ pub(super) mod lease;
 pub(super) mod libraries;
 pub(super) mod library;
 mod mark;
+pub(super) mod max_memory;
 pub(super) mod offers;
 mod overdue;
 pub(super) mod ownership;

@@ -87,7 +87,7 @@ impl Store {
                 "maxmemory-policy",
                 self.has_cache() && self.settings.eviction.policy.is_some(),
             ),
-            ("maxmemory", self.settings.eviction.max_memory_bytes > 0),
+            ("maxmemory", self.settings.eviction.max_memory.bytes > 0),
             ("databases", self.settings.added_databases > 0),
             (
                 "stream-node-max-entries",

@@ -7,8 +7,8 @@ use super::request::{Answers, Operation, ReadMode};
 use super::task::{Task, Tasks};
 use crate::base::slot::SlotRange;
 use crate::kv::{
-    DbIndex, Dedup, Error, Fence, Mutation, Reply, SetRedeliverKeys, SetSettings, SettleReceipts, Statement,
-    User, Write, err,
+    DbIndex, Dedup, Error, Fence, Mutation, Reply, SetEviction, SetRedeliverKeys, SetSettings,
+    SettleReceipts, Statement, User, Write, err,
 };
 
 /// An operation of any feature level. For tests only; not part of the stable API.
@@ -55,6 +55,20 @@ impl AnyOperation {
             ..SetSettings::default()
         };
         AnyOperation(Write::new(settings.into_mutation(), None).into())
+    }
+
+    /// `CONFIG SET cache-databases` with `maxmemory`.
+    pub fn set_limited_cache(number: u16, max_bytes: u64) -> AnyOperation {
+        let cache = Some(DbIndex::new(number).into_iter().collect());
+        let settings = SetEviction {
+            others: SetSettings {
+                cache,
+                ..SetSettings::default()
+            },
+            policy: None,
+            max_memory_bytes: Some(max_bytes),
+        };
+        AnyOperation(Write::new(settings.into(), None).into())
     }
 
     /// Removes the receipt from a reply, as a connection does. Returns the write that confirms the reply's delivery,

@@ -10,7 +10,7 @@ pub struct Resources {
     pub memory_bytes: Option<u64>,
     pub memory_limit_bytes: Option<u64>,
     pub memory: Option<MemoryReport>,
-    /// What counts against `limits.max_memory`.
+    /// What counts against `maxmemory` or `limits.max_memory`.
     pub data_bytes: u64,
     pub data_limit_bytes: Option<u64>,
     /// The latest measurement, by which the node decides whether it is low on space.

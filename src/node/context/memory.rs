@@ -5,7 +5,8 @@
 
 use super::Context;
 use crate::base::limits::EXECUTION_MIN_BYTES;
-use crate::node::memory::Account;
+use crate::kv::MaxMemory;
+use crate::node::memory::{Account, blind_eviction_bytes};
 use crate::raft::NodeId;
 use crate::transport::Report;
 use crate::wire::member::Allowance;
@@ -15,10 +16,6 @@ pub const TURNOVER_MS: u64 = 500;
 
 /// How far they may run ahead of that rate.
 pub const BURST_MS: u64 = TURNOVER_MS / 4;
-
-/// The part of the cache that is evicted after each review while the quorum needs a full follower that reports no
-/// target.
-const LEGACY_EVICTION_ONE_IN: u64 = 128;
 
 /// What the followers' latest reports allow a leader. `u64::MAX` is no limit, as on any other node.
 #[derive(Clone, Copy, Debug)]
@@ -70,10 +67,9 @@ fn spare_bytes(report: &Report) -> u64 {
 }
 
 impl Context {
-    /// The limit on the size of keys and values; 0 is none.
     #[inline]
-    pub fn max_memory_bytes(&self) -> u64 {
-        self.store.eviction().max_memory_or(self.options.max_memory_bytes)
+    pub(crate) fn max_memory(&self) -> MaxMemory {
+        self.store.eviction().max_memory.or(self.options.max_memory_bytes)
     }
 
     /// What one entry may store: half of the free memory, because building a result can take twice its size. The entry
@@ -187,7 +183,7 @@ impl Context {
             .filter(|(id, _)| self.raft.membership().is_voter(*id));
         let targets = voters.filter_map(|(_, received)| {
             let smaller = || {
-                let evicted = self.store.cache_bytes().div_ceil(LEGACY_EVICTION_ONE_IN);
+                let evicted = blind_eviction_bytes(self.store.cache_bytes());
                 self.store.footprint().saturating_sub(evicted)
             };
             let report = &received.report;

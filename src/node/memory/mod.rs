@@ -2,10 +2,22 @@
 //!
 //! | Module | Responsibility |
 //! | --- | --- |
-//! | `policy` | Every threshold and fraction of the limit |
+//! | `policy` | The thresholds and fractions of this limit and of `maxmemory` |
 //! | `ledger` | The accounts, the free memory and the rule for sharing it. Connections use it from their threads. |
 //! | `usage` | Turns samples of the resident size into the free memory, the lasting memory and the state |
 //! | `recency` | When keys were last read, for eviction |
+//!
+//! The example is a node with a limit of 80 MiB, and so a ceiling of 90. Its state takes 40, its overhead 10, gaps 4
+//! and unread replies 6. Another 8 are about to be freed, and entries in flight have reserved 2.
+//!
+//! | Figure | Definition | Decides | Example |
+//! | --- | --- | --- | --- |
+//! | Used | The resident size, less the log and history that can give way | Pacing, disconnects | 68 |
+//! | Lasting | What stays in use without requests, such as the state and the overhead | `OOM`, eviction | 50 |
+//! | Free | The ceiling, less what is used or reserved | What can be allocated now | 20 |
+//! | Spare | The ceiling, less the lasting memory and the gaps | Whether a request can ever fit | 36 |
+//! | Available | Spare, less what other work holds or has reserved | Whether a request must wait | 28 |
+//! | Share | Half of what would be free without one kind of work | How far that work may grow | 13 for replies |
 
 mod ledger;
 mod policy;
@@ -13,6 +25,8 @@ mod recency;
 mod usage;
 
 pub(crate) use ledger::{Account, Ledger, Reservation};
-pub(crate) use policy::{Limit, MemoryState};
+pub(crate) use policy::{
+    Limit, MemoryState, blind_eviction_bytes, eviction_margin, eviction_target, max_memory_for, waiting_bound,
+};
 pub use recency::Recency;
 pub use usage::{Sample, Usage};

@@ -1,8 +1,9 @@
-//! Every threshold and fraction of `limits.max_resident_memory`. No other file computes with that limit.
+//! The thresholds and fractions of `limits.max_resident_memory` and of `maxmemory`. The rule for sharing the free
+//! memory is in `ledger`, and `context::memory` extends it to a quorum.
 
 use std::fmt;
 
-use crate::base::limits::EXECUTION_MIN_BYTES;
+use crate::base::limits::{EXECUTION_MIN_BYTES, SCRIPT_COPIES};
 use crate::base::units;
 
 // The thresholds, in thousandths of the limit.
@@ -27,16 +28,21 @@ const FLOOR_ONE_IN: u64 = 32;
 const TRICKLE_ONE_IN: u64 = 1024;
 /// The smallest execution budget.
 const EXECUTION_ONE_IN: u64 = 24;
-/// At its peak, a script's data is in Lua's heap, the write commands, the entry, the state and the feed.
-const SCRIPT_COPIES: u64 = 5;
 /// The leader holds the requests of every node, and their entries.
 const REQUEST_COPIES: u64 = 4;
+
+/// Eviction keeps this part of `maxmemory` free. A cache may exceed its resident target by as much before writes wait.
+const MARGIN_ONE_IN: u64 = 16;
+/// Writes wait once less than this part of `maxmemory` is free. It covers scripts, whose growth is not known yet.
+const WAITING_ONE_IN: u64 = 64;
+/// See [`blind_eviction_bytes`].
+const BLIND_EVICTION_ONE_IN: u64 = 128;
 
 const _: () = {
     // See `Limit::within`.
     assert!(CONTAINER / 5 * 4 == FULL);
     // A full node has its buffers and the smallest script.
-    assert!(FULL + FULL / FLOOR_ONE_IN + SCRIPT_COPIES * FULL / EXECUTION_ONE_IN <= CONTAINER);
+    assert!(FULL + FULL / FLOOR_ONE_IN + SCRIPT_COPIES as u64 * FULL / EXECUTION_ONE_IN <= CONTAINER);
     // At the ceiling, requests, replies and entries each still get the floor.
     assert!(CEILING + 3 * FULL / FLOOR_ONE_IN <= CONTAINER);
 };
@@ -147,7 +153,7 @@ impl Limit {
 
     /// The execution budget that this much free memory allows.
     pub(super) fn execution_bytes(self, free_bytes: u64) -> u64 {
-        (free_bytes / SCRIPT_COPIES).max(self.0 / EXECUTION_ONE_IN)
+        (free_bytes / SCRIPT_COPIES as u64).max(self.0 / EXECUTION_ONE_IN)
     }
 
     /// What one request, reply or message may take even on a full node: twice the smallest execution budget.
@@ -160,6 +166,35 @@ impl fmt::Display for Limit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&units::size(self.0 >> 20 << 20))
     }
+}
+
+pub(crate) fn eviction_margin(bytes: u64) -> u64 {
+    bytes / MARGIN_ONE_IN
+}
+
+/// The size beyond which a cache with this `maxmemory` evicts.
+pub(crate) fn eviction_target(max_bytes: u64) -> u64 {
+    max_bytes - eviction_margin(max_bytes)
+}
+
+/// The `maxmemory` that has this target.
+pub(crate) fn max_memory_for(target_bytes: u64) -> u64 {
+    target_bytes + target_bytes / (MARGIN_ONE_IN - 1)
+}
+
+/// The size beyond which writes wait for an eviction.
+pub(crate) fn waiting_bound(max_bytes: u64) -> u64 {
+    max_bytes - max_bytes / WAITING_ONE_IN
+}
+
+/// What is evicted after each review while the quorum needs a full follower that reports no target.
+pub(crate) fn blind_eviction_bytes(cache_bytes: u64) -> u64 {
+    cache_bytes.div_ceil(BLIND_EVICTION_ONE_IN)
+}
+
+/// What the log and the history may take beside a state with this `maxmemory`.
+pub(super) fn buffers_beside(max_bytes: u64) -> u64 {
+    (max_bytes / BUFFERS_ONE_IN).max(EXECUTION_MIN_BYTES as u64)
 }
 
 /// The parts of the log and of the history.

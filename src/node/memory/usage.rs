@@ -1,11 +1,5 @@
 //! Derives from samples of the resident size what is free now, and what will stay in use.
 //!
-//! | Figure | Includes | Decides |
-//! | --- | --- | --- |
-//! | Used | The resident size, less the log and history that can give way | Free memory, pacing, disconnects |
-//! | Lasting | The state, the subscriptions and the overhead | `OOM` and eviction |
-//! | Spare | What is free beside the lasting memory and the gaps | Whether one request can ever fit |
-//!
 //! The *overhead* is what no account explains: the program, fragmentation, and the error in the size of the state. It
 //! is the minimum over a second or two, so memory that is about to be freed rejects and evicts nothing. It does not
 //! rise while a snapshot, a script or a node that catches up holds memory for longer.
@@ -18,8 +12,9 @@
 use std::sync::Arc;
 
 use super::ledger::{Account, Ledger, Reservation};
-use super::policy::{Limit, MemoryState, split_buffers, unpaced};
+use super::policy::{Limit, MemoryState, buffers_beside, split_buffers, unpaced};
 use crate::base::units;
+use crate::kv::MaxMemory;
 use crate::raft::Ticks;
 
 /// A minimum covers between one and two of these.
@@ -80,6 +75,7 @@ pub struct Usage {
     overhead_bytes: u64,
     gap_bytes: u64,
     buffer_bytes: u64,
+    buffer_max_bytes: u64,
     period_end: Ticks,
     least_overhead: RecentMin,
     least_used: RecentMin,
@@ -102,6 +98,7 @@ impl Usage {
             overhead_bytes: 0,
             gap_bytes: 0,
             buffer_bytes: u64::MAX,
+            buffer_max_bytes: u64::MAX,
             period_end: Ticks(0),
             least_overhead: RecentMin::default(),
             least_used: RecentMin::default(),
@@ -262,7 +259,16 @@ impl Usage {
 
     /// The most for the applied log, and for the feed history.
     pub fn buffer_bytes(&self) -> (usize, usize) {
-        split_buffers(self.buffer_bytes)
+        split_buffers(self.buffer_bytes.min(self.buffer_max_bytes))
+    }
+
+    /// Scales the log and the history with `maxmemory`.
+    pub(crate) fn limit_buffers(&mut self, max: MaxMemory) {
+        self.buffer_max_bytes = if max.counts_memory {
+            buffers_beside(max.bytes)
+        } else {
+            u64::MAX
+        };
     }
 
     fn lasting_bytes(&self, state_bytes: u64) -> u64 {

@@ -228,6 +228,7 @@ impl<C> Replica<C> {
         self.space.review(&mut self.cx, needs_space);
         review_disks(&mut self.cx, &self.space);
         self.cx.review_quorum_memory();
+        self.review_buffers();
         self.compaction.shortcut_backlogs(&self.cx);
         if raise_level(&mut self.cx) {
             // The new level may allow a correction, which must precede the next write.

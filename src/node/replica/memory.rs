@@ -36,6 +36,16 @@ impl<C> Replica<C> {
         feeds.limit_subscriptions(memory.ledger());
     }
 
+    /// Applies a new `maxmemory` to the log and the history, also on a node that measures nothing.
+    pub(super) fn review_buffers(&mut self) {
+        let memory = &mut self.cx.memory;
+        let before = memory.buffer_bytes();
+        memory.limit_buffers(self.cx.store.eviction().max_memory);
+        if memory.buffer_bytes() != before {
+            self.reads.feeds().limit_history(memory.buffer_bytes().1, false);
+        }
+    }
+
     /// The same for a use that has lasted.
     #[cfg(test)]
     pub(in crate::node) fn hold_memory(&mut self, resident_bytes: u64, limit_bytes: u64) {
@@ -51,11 +61,10 @@ impl<C> Replica<C> {
 
     fn sample(&self) -> Sample {
         let (topic_bytes, message_bytes) = self.reads.feeds().subscription_bytes();
-        let saved_bytes = self.cx.store.saved_bytes();
         Sample {
             resident_bytes: 0,
-            state_bytes: self.cx.store.footprint().saturating_sub(saved_bytes),
-            saved_bytes,
+            state_bytes: self.cx.store.memory_bytes(),
+            saved_bytes: self.cx.store.saved_bytes(),
             recency_bytes: self.reads.feeds().recency().bytes(),
             log_bytes: self.cx.raft.log_bytes() as u64,
             history_bytes: self.reads.feeds().with_history(|history| history.memory_bytes()) as u64,

@@ -58,8 +58,8 @@ impl<C> Replica<C> {
             memory_bytes: memory.used_bytes(),
             memory_limit_bytes: memory.limit().map(Limit::shown_bytes),
             memory: Some(self.memory_report()),
-            data_bytes: self.cx.store.bytes(),
-            data_limit_bytes: Some(self.cx.max_memory_bytes()).filter(|bytes| *bytes > 0),
+            data_bytes: self.cx.max_memory().used_bytes(&self.cx.store),
+            data_limit_bytes: Some(self.cx.max_memory().bytes).filter(|bytes| *bytes > 0),
             disk_free_bytes: Some(self.space.free_bytes()).filter(|bytes| *bytes < u64::MAX),
             disk_total_bytes: self.space.size_bytes(),
             disk_reserve_bytes: options.min_free_space_bytes,
@@ -160,9 +160,10 @@ impl<C> Replica<C> {
                 .flat_map(|joining| joining.list_problems(&self.cx)),
         );
         self.disk_problems(&mut problems);
-        let (bytes, limit) = (self.cx.store.bytes(), self.cx.max_memory_bytes());
+        let max = self.cx.max_memory();
+        let (bytes, limit) = (max.used_bytes(&self.cx.store), max.bytes);
         if limit > 0 && bytes >= limit - limit / 20 {
-            let (setting, remedy) = match self.cx.store.eviction().max_memory_bytes {
+            let (setting, remedy) = match self.cx.store.eviction().max_memory.bytes {
                 0 => ("limits.max_memory", "on all nodes"),
                 _ => ("maxmemory", "with CONFIG SET"),
             };

@@ -13,7 +13,7 @@ mod transfers;
 mod waiters;
 mod writes;
 
-pub use admission::{Admission, awaits_memory, capacity_error, disk_error, eviction_target, overload_error};
+pub use admission::{Admission, awaits_memory, capacity_error, disk_error, overload_error};
 pub use blocked::{Blocked, Command as BlockedCommand, Registrar};
 pub use errors::{not_leader, read_stopped, unavailable, undecodable};
 pub use read_queue::{Read, ReadKind};

@@ -112,6 +112,26 @@ fn large_pages_take_the_same_memory_on_every_node_and_never_stop_a_queue() {
     assert_all_fit(&cluster);
 }
 
+fn send_failing_requests(client: &mut Client) {
+    for command in ["EVAL_RO", "EVAL"] {
+        assert_lacks_memory(client, &format!("{command} \"return #string.rep('v', 2e8)\" 0"));
+    }
+    assert_lacks_memory(client, &format!("SET large {}", "v".repeat(40 << 20)));
+}
+
+#[test]
+fn under_maxmemory_a_failed_request_evicts_no_key_at_all() {
+    let cluster = start_with_defaults(CONTAINER_BYTES);
+    let mut client = use_as_cache(&cluster);
+    put(&mut client, "CONFIG SET maxmemory 8mb");
+    write_pages(&mut client, 0..500, 20_000);
+    let before = settled_evictions(&mut client);
+    send_failing_requests(&mut client);
+    assert_eq!(client.call("SETRANGE k 8000000 v").unwrap().code(), Some("OOM"));
+    assert!(before > 0);
+    assert_eq!(settled_evictions(&mut client), before);
+}
+
 #[test]
 fn a_batch_or_a_large_value_evicts_about_its_size_and_a_failed_request_nothing() {
     let cluster = start_with_defaults(CONTAINER_BYTES);
@@ -130,13 +150,7 @@ fn a_batch_or_a_large_value_evicts_about_its_size_and_a_failed_request_nothing()
     );
 
     let before = settled_evictions(&mut client);
-    for command in ["EVAL_RO", "EVAL"] {
-        assert_lacks_memory(
-            &mut client,
-            &format!("{command} \"return #string.rep('v', 2e8)\" 0"),
-        );
-    }
-    assert_lacks_memory(&mut client, &format!("SET large {}", "v".repeat(40 << 20)));
+    send_failing_requests(&mut client);
     // The code and the stacks that the first scripts make resident displace a few hundred keys.
     let evicted = settled_evictions(&mut client) - before;
     assert!(evicted < 1000, "{evicted} of {full}");

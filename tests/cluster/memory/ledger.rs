@@ -96,7 +96,7 @@ fn what_was_deleted_can_be_used_for_values_of_another_size() {
     );
     let (keys, bytes) = (
         info_number(&mut client, "db0:keys"),
-        info_number(&mut client, "used_memory"),
+        info_number(&mut client, "used_memory_dataset"),
     );
     pipeline(
         &mut client,
@@ -116,7 +116,7 @@ fn small_collections_count_with_the_memory_of_their_packed_form() {
     let mut client = cluster.client(1);
     let members: String = (0..100).map(|n| format!(" {n} {}", 1_000_000 + n)).collect();
     pipeline(&mut client, (0..2000).map(|n| format!("ZADD key:{n}{members}")));
-    let [data, state] = ["used_memory", "mem_state"].map(|field| info_number(&mut client, field));
+    let [data, state] = ["used_memory_dataset", "mem_state"].map(|field| info_number(&mut client, field));
     assert!(state < data / 2, "{state} of {data}");
 }
 

@@ -7,12 +7,11 @@
 //! Below feature level 5 a member may parse all commands at once, so everything counts in full. Each command beyond the
 //! fixed limits then also counts its parsed form.
 
-use crate::base::limits::{EXECUTION_MAX_BYTES, EXECUTION_MIN_BYTES};
+use crate::base::limits::{EXECUTION_MAX_BYTES, EXECUTION_MIN_BYTES, SCRIPT_COPIES};
 use crate::kv::apply::encoding::FIXED_FIELDS_BYTES;
 use crate::kv::ops::flags::ADDS_NO_DATA;
 use crate::kv::{Error, ExecutionBudget, FeatureLevel, Mutation, STEPS_MAX, SizeLimits, err};
 
-const STORED_COPIES: usize = 5;
 const PASSING_COPIES: usize = 2;
 
 /// The record of a change, in the journal and in the feed history. A message takes about as much.
@@ -69,10 +68,10 @@ impl Charges {
             let copies = if write.has(ADDS_NO_DATA) {
                 PASSING_COPIES
             } else {
-                STORED_COPIES
+                SCRIPT_COPIES
             };
             // The allowance for fixed fields would double a short command.
-            1 + (copies * (length - FIXED_FIELDS_BYTES) + events * EVENT_BYTES) / STORED_COPIES
+            1 + (copies * (length - FIXED_FIELDS_BYTES) + events * EVENT_BYTES) / SCRIPT_COPIES
         } else if self.commands > STEPS_MAX || self.keys > WRITTEN_KEYS_MAX {
             length + PARSED_COMMAND_BYTES + keys * PARSED_KEY_BYTES
         } else {
@@ -87,7 +86,7 @@ impl Charges {
         if !self.counts_copies() {
             return self.check_length(self.counted_bytes + reply_bytes);
         }
-        self.check_length(self.counted_bytes + reply_bytes / STORED_COPIES * PASSING_COPIES)?;
+        self.check_length(self.counted_bytes + reply_bytes / SCRIPT_COPIES * PASSING_COPIES)?;
         check(self.length + reply_bytes, EXECUTION_MAX_BYTES, ENTRY_UNIT)
     }
 

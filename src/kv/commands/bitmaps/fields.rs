@@ -236,12 +236,11 @@ fn written_len(steps: &[(Integer, Action)]) -> usize {
 
 fn edit_cost(db: Db<'_>, key: &[u8], steps: &[(Integer, Action)]) -> Cost {
     let len = written_len(steps).min(db.store().size_limits().value_bytes);
-    let growth = db
-        .put_growth(key, len, true)
-        .min(key.len() + steps.len() * size_of::<u128>());
+    let added = db.put_growth(key, len, true);
+    let growth = added.min(key.len() + steps.len() * size_of::<u128>());
     // An earlier step of a transaction may delete or replace the string, so it may have to be made again.
     let work = len.max(db.length(key)) + (steps.len() + 1) * 2 * WRITE_OVERHEAD_BYTES;
-    Cost::edit(growth, work)
+    Cost::edit(growth, work).with_padding(added - growth)
 }
 
 /// Returns the result of each step.

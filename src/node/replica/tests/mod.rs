@@ -10,6 +10,7 @@ mod gating;
 mod leases;
 mod levels;
 mod log_budget;
+mod max_memory;
 mod memory;
 mod once;
 mod overdue;

@@ -5,27 +5,20 @@
 //!
 //! Other data can squeeze the cache until it is smaller than that margin. The leader then evicts only at the limits
 //! themselves, as Redis does. It would otherwise evict each new key at once, such as a lock.
+//!
+//! A lower `maxmemory` leaves an excess that no write has caused. Until that is evicted, writes go by an *interim
+//! limit*, so each waits only for its own size. That limit starts at the size of the state and falls by the growth of
+//! every write, so the state shrinks under any load.
 
-use super::memory::threatens_resident_limit;
-use crate::kv::{EvictKeys, Excess};
+use super::memory::{awaits_earlier_terms, expected_growth, key_overhead_bytes, threatens_resident_limit};
+use crate::kv::{EvictKeys, Excess, MaxMemory, Write};
 use crate::node::context::{Context, OpenLog};
-use crate::node::memory::Recency;
+use crate::node::memory::{Recency, eviction_margin, eviction_target, waiting_bound};
 use crate::node::requests::writes::Proposal;
 use crate::raft::{EntryId, Ticks};
 
-/// Eviction keeps this part of `max_memory` free. The state may exceed its target by as much before writes wait.
-const MARGIN_ONE_IN: u64 = 16;
-
-/// Writes wait once less than this part of `max_memory` is free. It covers scripts, whose growth is not known yet.
-const WAITING_ONE_IN: u64 = 64;
-
 /// More than the time between two reports.
 const RECOVERY_MS: u64 = 1500;
-
-/// The size beyond which a cache with this `max_memory` evicts.
-pub fn eviction_target(max_bytes: u64) -> u64 {
-    max_bytes - max_bytes / MARGIN_ONE_IN
-}
 
 /// The last eviction that this leader knows of.
 #[derive(Debug, Default)]
@@ -35,6 +28,10 @@ pub struct Eviction {
     is_squeezed: bool,
     /// Until then, a node that is full may only need to close its gaps, and to report that.
     recovery_end: Ticks,
+    /// The setting that `interim_bytes` belongs to.
+    max: MaxMemory,
+    /// The interim limit, or 0.
+    interim_bytes: u64,
 }
 
 impl Eviction {
@@ -56,12 +53,12 @@ impl Eviction {
                 term: cx.raft.term(),
                 ..EntryId::default()
             };
-            self.recovery_end = cx.now.ticks.after(RECOVERY_MS);
+            (self.recovery_end, self.max) = (cx.now.ticks.after(RECOVERY_MS), MaxMemory::default());
         }
-        let max_bytes = cx.max_memory_bytes();
-        let targets = (eviction_target(max_bytes), cx.cache_target_bytes());
+        self.review_interim_limit(cx);
+        let targets = targets(cx);
         self.is_squeezed = excess(cx, 0, reserved, targets) != Excess::default()
-            && cx.store.cache_bytes() < cx.store.bytes() / MARGIN_ONE_IN;
+            && is_small_cache(cx, cx.store.cache_bytes());
         let growth = next.and_then(|next| {
             let growth = self.awaited_growth(cx, reserved, next)?;
             next.evicted_bytes = self.evicted_for(cx, next, growth);
@@ -81,6 +78,49 @@ impl Eviction {
         }
     }
 
+    fn review_interim_limit(&mut self, cx: &Context) {
+        let max = cx.max_memory();
+        let (is_new, used_bytes) = (
+            std::mem::replace(&mut self.max, max) != max,
+            max.used_bytes(&cx.store),
+        );
+        if max.bytes == 0 || used_bytes <= waiting_bound(max.bytes) || !cx.store.has_victims() {
+            self.interim_bytes = 0;
+        } else if is_new {
+            self.interim_bytes = used_bytes;
+            tracing::warn!(
+                used_bytes,
+                limit_bytes = max.bytes,
+                "the data has reached maxmemory; evicting keys"
+            );
+        } else if used_bytes <= max.bytes {
+            self.interim_bytes = self.interim_bytes.min(max.bytes);
+        }
+    }
+
+    #[inline]
+    fn interim_bytes(&self, cx: &Context) -> u64 {
+        match self.interim_bytes {
+            bytes @ 1.. if self.max == cx.max_memory() && cx.store.has_victims() => bytes,
+            _ => 0,
+        }
+    }
+
+    /// The `max_memory` that the next write must stay within.
+    #[inline]
+    pub fn limit(&self, cx: &Context) -> MaxMemory {
+        let max = cx.max_memory();
+        MaxMemory {
+            bytes: max.bytes.max(self.interim_bytes(cx)),
+            ..max
+        }
+    }
+
+    #[inline]
+    pub fn on_admitted(&mut self, growth: u64) {
+        self.interim_bytes = self.interim_bytes.saturating_sub(growth);
+    }
+
     /// If a write should wait for an eviction, returns its growth. It does not if it would be rejected anyway.
     pub fn awaited_growth<C>(&self, cx: &Context, reserved: u64, proposal: &Proposal<C>) -> Option<u64> {
         let write = &proposal.write;
@@ -88,28 +128,30 @@ impl Eviction {
             // Its cost takes too long to compute. Its effects are admitted like those of a script.
             return None;
         }
-        let max_bytes = cx.max_memory_bytes();
+        let max_bytes = cx.max_memory().bytes;
         let growth = match write.cost(&cx.store, false) {
-            _ if write.mutation().has_script() => write.mutation().size_hint(),
+            _ if write.mutation().has_script() => write.mutation().size_hint() as u64,
             // The estimate for a result can be far too high, so it counts only if it could reject the write.
             cost if cost.copies()
-                && !threatens_resident_limit(cx, write.mutation())
-                && excess(cx, cost.growth as u64, reserved, (max_bytes, None)).data_bytes == 0 =>
+                && !threatens_resident_limit(cx, write)
+                && excess(cx, expected_growth(cx, write, cost), reserved, (max_bytes, None))
+                    == Excess::default() =>
             {
                 0
             }
-            cost => cost.growth,
-        } as u64;
+            cost => expected_growth(cx, write, cost).saturating_add(cost.padding as u64),
+        };
         // A request that needs the evicted memory for its copies gets no margin.
         let has_margin = cx.spare_bytes() >= Some(write.mutation().request_bytes());
-        let margin = |bytes: u64| if has_margin { bytes / MARGIN_ONE_IN } else { 0 };
+        let margin = |bytes: u64| if has_margin { eviction_margin(bytes) } else { 0 };
         let bounds = match self.is_squeezed || !cx.store.has_victims() {
             true => limits(cx),
             false => (
-                max_bytes - max_bytes / WAITING_ONE_IN,
+                waiting_bound(max_bytes),
                 cx.cache_target_bytes().map(|bytes| bytes + margin(bytes)),
             ),
         };
+        let bounds = (bounds.0.max(self.interim_bytes(cx)), bounds.1);
         let fits = |spare: u64| {
             let free_bytes = spare.saturating_add(self.evicted_for(cx, proposal, growth));
             write
@@ -117,11 +159,22 @@ impl Eviction {
                 .peak_bytes(write.mutation(), free_bytes)
                 .is_ok()
         };
+        let is_short = || {
+            let expected = cx
+                .store
+                .footprint()
+                .saturating_add(reserved)
+                .saturating_add(growth);
+            is_any_full(cx)
+                || excess(cx, growth, reserved, bounds) != Excess::default()
+                || threatens_resident_limit(cx, write) && !cx.memory.fits(expected)
+        };
         let waits = growth > 0
-            && (is_any_full(cx) || excess(cx, growth, reserved, bounds) != Excess::default())
+            && is_short()
             && self.can_make_space(cx, growth, reserved)
+            && outgrown_limit(cx, write).is_none()
             && cx.spare_bytes().is_none_or(fits);
-        waits.then_some(growth)
+        (waits || awaits_earlier_terms(cx, write)).then_some(growth)
     }
 
     /// The part of a write's growth that is evicted for it, now or earlier.
@@ -144,13 +197,62 @@ impl Eviction {
             && self.entry.term == cx.raft.term()
             && self.recovery_end <= cx.now.ticks
             && Some(cx.store.footprint()) <= cx.cache_target_bytes();
-        let excess = excess(cx, growth, 0, (cx.max_memory_bytes(), cx.memory.capacity_bytes()));
+        let excess = excess(cx, growth, 0, (cx.max_memory().bytes, cx.memory.capacity_bytes()));
         let is_filling = u64::from(reserved > 0);
         cx.store.has_cache()
             && !stays_full
             && excess.data_bytes < cx.store.cache_bytes() + is_filling
             && excess.memory_bytes < cx.store.cache_footprint() + is_filling
     }
+}
+
+/// A limit on the state.
+#[derive(Clone, Copy, Debug)]
+pub enum Bound {
+    MaxMemory,
+    Resident,
+}
+
+/// The limit whose target a write to a cache exceeds alone. The leader would evict every key, and then the new one.
+pub fn outgrown_limit(cx: &Context, write: &Write) -> Option<Bound> {
+    if !cx.store.may_evict_from(write.database()) {
+        return None;
+    }
+    let outgrown = |is_next| {
+        let cost = write.cost(&cx.store, is_next);
+        let growth = cost.growth.saturating_add(cost.padding) as u64;
+        let (max_bytes, resident_bytes) = targets(cx);
+        let exceeds = |bounds| {
+            let excess = excess(
+                cx,
+                growth.saturating_add(key_overhead_bytes(cx, write)),
+                0,
+                bounds,
+            );
+            excess != Excess::default()
+                && (excess.data_bytes > cx.store.cache_bytes()
+                    || excess.memory_bytes > cx.store.cache_footprint())
+        };
+        let bounds = [
+            (Bound::MaxMemory, (max_bytes, None)),
+            (Bound::Resident, (0, resident_bytes)),
+        ];
+        let (bound, _) = bounds.into_iter().find(|(_, bounds)| exceeds(*bounds))?;
+        (growth > 0 && !cost.copies() && !is_small_cache(cx, growth)).then_some(bound)
+    };
+    // Only the second needs lookups.
+    outgrown(false).and_then(|_| outgrown(true))
+}
+
+/// Whether a cache of this size would be smaller than the margin, beside the data that is never evicted.
+fn is_small_cache(cx: &Context, bytes: u64) -> bool {
+    let kept_bytes = cx.store.bytes().saturating_sub(cx.store.cache_bytes());
+    bytes < eviction_margin(kept_bytes.saturating_add(bytes))
+}
+
+/// Where eviction keeps the state, by `max_memory` and by the resident limits.
+fn targets(cx: &Context) -> (u64, Option<u64>) {
+    (eviction_target(cx.max_memory().bytes), cx.cache_target_bytes())
 }
 
 /// Whether this node or its quorum rejects all growth, whatever the size of the state.
@@ -161,21 +263,32 @@ fn is_any_full(cx: &Context) -> bool {
 /// The most that the data and the whole state may take. A follower reports only its target.
 fn limits(cx: &Context) -> (u64, Option<u64>) {
     match cx.are_followers_full() {
-        true => (cx.max_memory_bytes(), cx.cache_target_bytes()),
-        false => (cx.max_memory_bytes(), cx.memory.capacity_bytes()),
+        true => (cx.max_memory().bytes, cx.cache_target_bytes()),
+        false => (cx.max_memory().bytes, cx.memory.capacity_bytes()),
     }
 }
 
-/// By how much the data and the whole state would exceed these bounds. 0 is no bound on the data.
-fn excess(cx: &Context, growth: u64, reserved: u64, (data, memory): (u64, Option<u64>)) -> Excess {
+/// By how much the state would exceed a bound in the unit of `max_memory`, where 0 is none, and one on its footprint.
+fn excess(cx: &Context, growth: u64, reserved: u64, (max_bytes, memory): (u64, Option<u64>)) -> Excess {
     let total = growth.saturating_add(reserved);
     // Reservations include rough estimates, which reject few writes far from the resident limit.
     let resident = if cx.is_memory_scarce() { total } else { growth };
     let beyond = |bytes: u64, growth, bound: Option<u64>| {
         bound.map_or(0, |bound| bytes.saturating_add(growth).saturating_sub(bound))
     };
+    let max = cx.max_memory();
+    let of_max = beyond(
+        max.used_bytes(&cx.store),
+        total,
+        Some(max_bytes).filter(|bytes| *bytes > 0),
+    );
+    let (data_bytes, memory_bytes) = if max.counts_memory {
+        (0, of_max)
+    } else {
+        (of_max, 0)
+    };
     Excess {
-        data_bytes: beyond(cx.store.bytes(), total, Some(data).filter(|bytes| *bytes > 0)),
-        memory_bytes: beyond(cx.store.footprint(), resident, memory),
+        data_bytes,
+        memory_bytes: memory_bytes.max(beyond(cx.store.footprint(), resident, memory)),
     }
 }

@@ -9,9 +9,9 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::eviction::Eviction;
+use super::eviction::{Bound, Eviction, outgrown_limit};
 use crate::base::limits::{EXECUTION_MIN_BYTES, LARGE_BYTES, NEW_NAMES_MAX_BYTES, RECORDS_MAX_BYTES};
-use crate::kv::{Code, Cost, FeatureLevel, Impact, Mutation, Reply, Write};
+use crate::kv::{BEYOND_MAX_MEMORY, Code, Cost, FeatureLevel, Impact, MaxMemory, Mutation, Reply, Write};
 use crate::node::context::Context;
 use crate::node::memory::{Account, Ledger, MemoryState, Reservation};
 use crate::node::requests::writes::Proposal;
@@ -30,7 +30,7 @@ const MEASURE_MS: u64 = 20;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Demand {
     /// What it may add to the data; 0 if no limit applies to it.
-    growth_bytes: u64,
+    pub growth_bytes: u64,
     /// The memory for replicating and applying it; 0 for a short write that copies little.
     pub peak_bytes: u64,
 }
@@ -46,14 +46,39 @@ pub struct ReservedMemory {
     /// The largest result in flight, which a later write may copy.
     largest_result_bytes: u64,
     paused_until: Ticks,
-    /// The smallest size of the state since it was found full.
-    full_at_bytes: Option<u64>,
-    /// The smallest footprint since then, and the smallest memory of the state in its packed form.
-    full_at_memory: Option<(u64, u64)>,
-    /// The size of the new names that were admitted since then.
-    name_bytes: u64,
+    full: Option<Full>,
     /// The work of checking replies since the event loop last yielded for it.
     read_work: u64,
+}
+
+/// What has happened since the state was found full.
+#[derive(Clone, Copy, Debug)]
+struct Full {
+    /// The least size of the data, with the writes in flight.
+    data_bytes: u64,
+    /// The least footprint, and the least memory of the state in its packed form.
+    footprint: u64,
+    memory_bytes: u64,
+    /// The size of the new names that were admitted.
+    name_bytes: u64,
+}
+
+impl Full {
+    const NEW: Full = Full {
+        data_bytes: u64::MAX,
+        footprint: u64::MAX,
+        memory_bytes: u64::MAX,
+        name_bytes: 0,
+    };
+
+    /// Whether the writes have taken much memory by changing the form of small collections. That adds no data, but can
+    /// multiply their memory.
+    fn has_unpacked_much(&mut self, cx: &Context) -> bool {
+        let (footprint, memory) = (cx.store.footprint(), cx.store.memory_bytes());
+        (self.footprint, self.memory_bytes) = (self.footprint.min(footprint), self.memory_bytes.min(memory));
+        let unpacked_bytes = (memory - self.memory_bytes).saturating_sub(footprint - self.footprint);
+        cx.memory.is_tight() && cx.memory.is_significant(unpacked_bytes)
+    }
 }
 
 impl ReservedMemory {
@@ -64,9 +89,7 @@ impl ReservedMemory {
             entries: ledger.open(Account::Entries),
             largest_result_bytes: 0,
             paused_until: Ticks(0),
-            full_at_bytes: None,
-            full_at_memory: None,
-            name_bytes: 0,
+            full: None,
             read_work: 0,
         }
     }
@@ -98,7 +121,7 @@ impl ReservedMemory {
 
     pub fn clear(&mut self) {
         self.applied(Index(u64::MAX));
-        (self.full_at_bytes, self.full_at_memory, self.name_bytes) = (None, None, 0);
+        self.full = None;
     }
 
     /// The peak of a write that builds a result. A short command such as `SUNIONSTORE` can allocate hundreds of
@@ -140,11 +163,22 @@ impl ReservedMemory {
         eviction: &Eviction,
         evicted_bytes: u64,
     ) -> Result<Demand, Reply> {
-        let growth_bytes = cost.map_or(0, |cost| cost.growth as u64);
+        let growth_bytes = cost.map_or(0, |cost| expected_growth(cx, write, cost));
+        // Without its eviction, the entry would fail.
+        let padded_bytes = cost
+            .filter(|cost| cost.padding > 0)
+            .map(|cost| growth_bytes.saturating_add(cost.padding as u64))
+            .filter(|bytes| eviction.can_make_space(cx, *bytes, self.growth_bytes));
         let (checked, why) = match cx.store.revocation_error(write) {
             Some(error) => (Err(error), "this write revokes too many keys at once"),
             None => (
-                self.check_capacity(cx, write, growth_bytes, eviction, evicted_bytes),
+                self.check_capacity(
+                    cx,
+                    write,
+                    padded_bytes.unwrap_or(growth_bytes),
+                    eviction,
+                    evicted_bytes,
+                ),
                 "there is no capacity for this write",
             ),
         };
@@ -174,14 +208,29 @@ impl ReservedMemory {
         eviction: &Eviction,
         evicted_bytes: u64,
     ) -> Result<u64, Reply> {
+        let max = eviction.limit(cx);
         let exceeded = (growth > 0)
-            .then(|| self.exceeded_limit(cx, write, growth))
+            .then(|| self.exceeded_limit(cx, max, write, growth))
             .flatten();
         let too_long = cx.store.caching_error(write, &mut self.read_work);
         let peak = too_long.map_or_else(|| check_peak(cx, write, evicted_bytes), Err);
+        if cx.store.has_cache()
+            && let Some(bound) = outgrown_limit(cx, write)
+        {
+            let text = match bound {
+                Bound::MaxMemory => max_memory_text(cx),
+                Bound::Resident => {
+                    "this write exceeds what limits.max_resident_memory leaves for the cache; nothing was written"
+                }
+            };
+            return peak.and(Err(Reply::error(Code::Oom, text)));
+        }
+        // Only writes in flight exceed the limit, and the entries that are not applied yet may turn eviction on.
+        let is_undecided = exceeded.is_some()
+            && !cx.has_applied_in_term()
+            && reached_limit(cx, max, write, growth).is_none();
         match exceeded {
-            // Only writes in flight exceed the limit, and the entries that are not applied yet may turn eviction on.
-            Some(_) if !cx.has_applied_in_term() && reached_limit(cx, write, growth).is_none() => {
+            _ if is_undecided || awaits_earlier_terms(cx, write) => {
                 let text = "the new leader is still applying its log; nothing was written, try again";
                 Err(Reply::error(Code::Busy, text))
             }
@@ -191,7 +240,7 @@ impl ReservedMemory {
             // A script cannot wait once it has run. As in Redis, the eviction follows it.
             Some(_)
                 if !write.mutation().is_effects()
-                    || reached_limit(cx, write, self.growth_bytes).is_some() =>
+                    || reached_limit(cx, max, write, self.growth_bytes).is_some() =>
             {
                 let text = "the leader is still evicting keys; nothing was written, try again";
                 peak.and(Err(Reply::error(Code::Busy, text)))
@@ -212,9 +261,15 @@ impl ReservedMemory {
     }
 
     /// The error text for the limit that rejects a write that may add up to `growth` bytes, if any does.
-    fn exceeded_limit(&mut self, cx: &Context, write: &Write, growth: u64) -> Option<&'static str> {
-        let Some(text) = reached_limit(cx, write, self.growth_bytes.saturating_add(growth)) else {
-            (self.full_at_bytes, self.full_at_memory, self.name_bytes) = (None, None, 0);
+    fn exceeded_limit(
+        &mut self,
+        cx: &Context,
+        max: MaxMemory,
+        write: &Write,
+        growth: u64,
+    ) -> Option<&'static str> {
+        let Some(text) = reached_limit(cx, max, write, self.growth_bytes.saturating_add(growth)) else {
+            self.full = None;
             return None;
         };
         self.adds_to_full_state(cx, write).then_some(text)
@@ -223,14 +278,19 @@ impl ReservedMemory {
     fn adds_to_full_state(&mut self, cx: &Context, write: &Write) -> bool {
         let mutation = write.mutation();
         let expected = cx.store.bytes() + self.growth_bytes;
-        let full_at = self.full_at_bytes.map_or(expected, |bytes| bytes.min(expected));
+        let full = self.full.get_or_insert(Full::NEW);
+        let full_at = full.data_bytes.min(expected);
         // Until then, the entries of earlier leaders may still add to the state.
-        self.full_at_bytes = cx.has_applied_in_term().then_some(full_at);
+        full.data_bytes = if cx.has_applied_in_term() {
+            full_at
+        } else {
+            u64::MAX
+        };
         // Writes in flight could shrink what it overwrites, but the limit is then exceeded by at most their bytes.
         if mutation.carries_all() {
             return mutation.growth(write.db(&cx.store), true) > 0;
         }
-        if self.has_unpacked_much(cx) && (mutation.adds_records() || !mutation.only_removes()) {
+        if full.has_unpacked_much(cx) && (mutation.adds_records() || !mutation.only_removes()) {
             return true;
         }
         match write.db(&cx.store).impact(mutation, is_next(cx), &cx.trials) {
@@ -242,25 +302,14 @@ impl ReservedMemory {
             Impact::Rearranges { name_bytes: 0 } | Impact::Replaces => false,
             Impact::Rearranges { name_bytes } => {
                 // Either bounds the names: the growth also counts pending entries, and the sum also deleted names.
-                let used = cx.store.bytes().saturating_sub(full_at).min(self.name_bytes);
+                let used = cx.store.bytes().saturating_sub(full_at).min(full.name_bytes);
                 let is_rejected = used + name_bytes > NEW_NAMES_MAX_BYTES;
-                self.name_bytes += if is_rejected { 0 } else { name_bytes };
+                full.name_bytes += if is_rejected { 0 } else { name_bytes };
                 is_rejected
             }
             Impact::TakesJob => expected > full_at + RECORDS_MAX_BYTES,
             Impact::Adds => true,
         }
-    }
-
-    /// Whether the writes on a full node have taken much memory by changing the form of small collections. That adds
-    /// no data, but can multiply their memory.
-    fn has_unpacked_much(&mut self, cx: &Context) -> bool {
-        let footprint = cx.store.footprint();
-        let memory = footprint.saturating_sub(cx.store.saved_bytes());
-        let least = self.full_at_memory.get_or_insert((footprint, memory));
-        *least = (least.0.min(footprint), least.1.min(memory));
-        let unpacked_bytes = (memory - least.1).saturating_sub(footprint - least.0);
-        cx.memory.is_tight() && cx.memory.is_significant(unpacked_bytes)
     }
 
     /// Whether an earlier attempt of this write may be in the log and not applied yet.
@@ -272,23 +321,95 @@ impl ReservedMemory {
 }
 
 /// The error text for the first limit that the state would exceed with `growth` more bytes.
-fn reached_limit(cx: &Context, write: &Write, growth: u64) -> Option<&'static str> {
-    let limit = cx.max_memory_bytes();
-    Some(if limit > 0 && cx.store.bytes().saturating_add(growth) > limit {
-        match cx.store.eviction().max_memory_bytes {
-            0 => "keys and values have reached limits.max_memory; nothing was written; delete keys first",
-            _ => "keys and values have reached maxmemory; nothing was written; delete keys first",
-        }
-    } else if threatens_resident_limit(cx, write.mutation())
-        && !cx.memory.fits(cx.store.footprint().saturating_add(growth))
-    {
-        "the leader has reached limits.max_resident_memory; nothing was written; delete keys first"
-    } else if cx.are_followers_full() {
-        "a follower that the quorum needs has reached limits.max_resident_memory; nothing was written; delete keys \
+fn reached_limit(cx: &Context, max: MaxMemory, write: &Write, growth: u64) -> Option<&'static str> {
+    Some(
+        if max.bytes > 0 && max.used_bytes(&cx.store).saturating_add(growth) > max.bytes {
+            max_memory_text(cx)
+        } else if threatens_resident_limit(cx, write)
+            && !cx.memory.fits(cx.store.footprint().saturating_add(growth))
+        {
+            "the leader has reached limits.max_resident_memory; nothing was written; delete keys first"
+        } else if cx.are_followers_full() {
+            "a follower that the quorum needs has reached limits.max_resident_memory; nothing was written; delete keys \
          first"
+        } else {
+            return None;
+        },
+    )
+}
+
+fn max_memory_text(cx: &Context) -> &'static str {
+    match cx.store.eviction().max_memory.bytes {
+        0 => "keys and values have reached limits.max_memory; nothing was written; delete keys first",
+        _ => BEYOND_MAX_MEMORY,
+    }
+}
+
+/// What the leader reserves for a write, and evicts before it.
+#[inline]
+pub fn expected_growth(cx: &Context, write: &Write, cost: Cost) -> u64 {
+    let (growth, mutation) = (cost.growth as u64, write.mutation());
+    // A result may yet exceed its allocation limit, so its eviction follows it. `max_memory` allows no such excess.
+    if growth > RESULT_MIN_BYTES
+        && cx.max_memory().bytes == 0
+        && builds_result(mutation, Some(cost))
+        && !pads(write, cost)
+        && cx
+            .allocation_bytes()
+            .is_some_and(|bytes| bytes.min(growth) < cx.store.cache_footprint())
+    {
+        return growth.min(RESULT_MIN_BYTES.max(mutation.size_hint() as u64));
+    }
+    if growth == 0 {
+        0
     } else {
-        return None;
-    })
+        growth.saturating_add(key_overhead_bytes(cx, write))
+    }
+}
+
+/// What the keys of a write may count against `max_memory` beyond their size.
+#[inline]
+pub fn key_overhead_bytes(cx: &Context, write: &Write) -> u64 {
+    if cx.max_memory().counts_memory {
+        write.key_overhead_bytes()
+    } else {
+        0
+    }
+}
+
+/// Whether what the write stores beyond its arguments is zeros.
+fn pads(write: &Write, cost: Cost) -> bool {
+    !cost.copies() && write.edits_string()
+}
+
+/// What a write to a cluster with a cache may store beyond the allocation limit. The leader has evicted for its zeros,
+/// and they take no memory to build.
+fn granted_bytes(cx: &Context, write: &Write, reserved: u64) -> u64 {
+    let cost = cx.store.has_cache().then(|| write.cost(&cx.store, true));
+    let Some(cost) = cost.filter(|cost| pads(write, *cost)) else {
+        return 0;
+    };
+    // The entry subtracts the growth from the writes in flight.
+    let bytes = reserved.saturating_add(cost.growth.saturating_add(cost.padding) as u64);
+    if cx.memory.fits(cx.store.footprint().saturating_add(bytes)) {
+        bytes
+    } else {
+        0
+    }
+}
+
+/// A cache admits a transaction with `SETRANGE` by its growth, as it does the command alone.
+#[inline]
+fn is_padded_transaction(cx: &Context, write: &Write) -> bool {
+    cx.store.has_cache()
+        && write.mutation().has_amplifying_step()
+        && pads(write, write.kind_of_cost(&cx.store))
+}
+
+/// Whether the entries of earlier leaders, whose growth is unknown, could use up what the write is granted.
+#[inline]
+pub fn awaits_earlier_terms(cx: &Context, write: &Write) -> bool {
+    is_padded_transaction(cx, write) && !cx.has_applied_in_term() && cx.allocation_bytes().is_some()
 }
 
 /// Fails if the write would cache its reply, and the cached replies have taken their share. A write that adds no data
@@ -367,33 +488,40 @@ pub fn builds_result(mutation: &Mutation, cost: Option<Cost>) -> bool {
 /// What a write costs, or `None` if no limit on memory applies to it.
 #[inline]
 pub fn limited_cost(cx: &Context, write: &Write) -> Option<Cost> {
-    let has_limit = cx.max_memory_bytes() > 0;
-    (has_limit || threatens_resident_limit(cx, write.mutation()))
+    let has_limit = cx.max_memory().bytes > 0;
+    (has_limit || threatens_resident_limit(cx, write))
         .then(|| write.cost(&cx.store, !has_limit || is_next(cx)))
 }
 
 /// The write with the limits that every node checks when it applies it, or `None` if it needs none. `cost` is from
 /// [`limited_cost`], and `builds_result` says that only applying the write shows how much it stores.
 #[inline]
-pub fn with_limits(cx: &Context, write: &Write, cost: Option<Cost>, builds_result: bool) -> Option<Write> {
+pub fn with_limits(
+    cx: &Context,
+    write: &Write,
+    cost: Option<Cost>,
+    builds_result: bool,
+    eviction: &Eviction,
+    reserved: u64,
+) -> Option<Write> {
     let limited = cost.filter(|cost| cost.is_estimate()).and_then(|cost| {
-        let max_bytes = match cx.max_memory_bytes() {
-            // The eviction follows a script.
-            bytes @ 1.. if write.mutation().is_effects() => bytes.saturating_add(cx.store.cache_bytes()),
-            bytes => bytes,
-        };
-        write.with_memory_limit(max_bytes, cost, cx.log_level())
+        let max = Some(eviction.limit(cx)).filter(|max| max.bytes > 0)?;
+        // The entry counts keys and values alone, because only they are the same on every node.
+        let data_bytes = max
+            .bytes
+            .saturating_add(cx.store.bytes())
+            .saturating_sub(max.used_bytes(&cx.store));
+        write.with_memory_limit(data_bytes.max(1), cost, cx.log_level())
     });
     if (builds_result || !write.mutation().is_base())
         && cx.log_level() >= FeatureLevel::V4
         && let Some(bytes) = cx.allocation_bytes()
         && (builds_result || write.db(&cx.store).may_exceed(write.mutation(), bytes))
     {
-        return Some(
-            limited
-                .unwrap_or_else(|| write.clone())
-                .with_allocation_limit(&cx.store, bytes),
-        );
+        return Some(limited.unwrap_or_else(|| write.clone()).with_allocation_limit(
+            &cx.store,
+            bytes.saturating_add(granted_bytes(cx, write, reserved)),
+        ));
     }
     limited
 }
@@ -401,8 +529,8 @@ pub fn with_limits(cx: &Context, write: &Write, cost: Option<Cost>, builds_resul
 /// Whether a write is checked against the limit on resident memory. Far from that limit, most are not: what a command
 /// carries is in memory already, and the estimate for a stored result can be many times its real size.
 #[inline]
-pub fn threatens_resident_limit(cx: &Context, mutation: &Mutation) -> bool {
-    cx.is_memory_scarce() || mutation.amplifies()
+pub fn threatens_resident_limit(cx: &Context, write: &Write) -> bool {
+    cx.is_memory_scarce() || write.mutation().amplifies() || is_padded_transaction(cx, write)
 }
 
 /// Whether an entry that is proposed now is applied next.

@@ -35,7 +35,6 @@ use crate::wire::member::WriteDelay;
 use disk::check_space;
 pub use disk::disk_error;
 use eviction::Eviction;
-pub use eviction::eviction_target;
 pub use load::{capacity_error, overload_error};
 pub use memory::awaits_memory;
 use memory::{ReservedMemory, builds_result, limited_cost, with_limits};
@@ -109,7 +108,14 @@ impl Admission {
             .then(|| cost.unwrap_or_else(|| write.kind_of_cost(&cx.store)))
             .filter(|cost| cost.is_estimate());
         let builds_result = builds_result(mutation, estimate.or(cost));
-        let limited = with_limits(cx, write, cost, builds_result);
+        let limited = with_limits(
+            cx,
+            write,
+            cost,
+            builds_result,
+            &self.eviction,
+            self.memory.growth_bytes(),
+        );
         let tag = proposal.proposer.tag();
         let entry =
             encoded.unwrap_or_else(|| cx.encode_write(limited.as_ref().unwrap_or(write), time_ms, tag));
@@ -120,6 +126,7 @@ impl Admission {
                 if estimate.is_some_and(Cost::copies) || builds_result && mutation.has_amplifying_step() {
                     demand.peak_bytes += self.memory.result_bytes(cx, write);
                 }
+                self.eviction.on_admitted(demand.growth_bytes);
                 self.memory.proposed(id.index, demand, write.retry_id());
                 if let Some(until) = self.memory.pause(cx) {
                     self.pause(cx, until);

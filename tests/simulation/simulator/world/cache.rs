@@ -1,5 +1,5 @@
-//! The cache workload: clients overfill a cache database under a small `max_memory`, or under unequal limits on
-//! resident memory. Long scripts stall the log meanwhile, and exceed a small execution budget.
+//! The cache workload: clients overfill a cache database under a small `max_memory` or `maxmemory`, or under unequal
+//! limits on resident memory. Long scripts stall the log meanwhile, and exceed a small execution budget.
 //!
 //! The other workloads check that their keys survive, and the state hash that all nodes evict the same ones. After the
 //! faults, the full cache must take every write, also a burst that has waited behind a script.
@@ -36,6 +36,9 @@ const RESIDENT_LIMIT_BYTES: u64 = 600_000;
 /// or its burst.
 const FIRST_FILLING_SEED: u64 = 200_000;
 
+/// What remains of `maxmemory` after the faults.
+const LOWERED_PERCENT: u64 = 70;
+
 /// More values than fit in the margin that eviction keeps free.
 const BURST: usize = 8;
 /// The `max_pending` that admits them.
@@ -44,16 +47,16 @@ const BURST_PENDING: usize = 100;
 /// The errors that a fault can explain.
 const TEMPORARY: [Code; 4] = [Code::Busy, Code::ClusterDown, Code::ReadOnly, Code::TryAgain];
 
-/// `SETRANGE` may store only half of the free memory, which can be less than the largest values here.
-const OVER_ALLOCATION: &str = "the result would exceed limits.max_resident_memory";
-/// It may always store this much.
-const ALWAYS_ALLOCATED_BYTES: u64 = 30_000;
+/// Returns the memory of the leader's state.
+const USED_MEMORY: &str = "return tonumber(redis.call('INFO', 'memory'):match('used_memory:(%d+)'))";
 
 pub struct Cache {
     rng: Rng,
     is_used: bool,
     /// The limit on resident memory, or 0 if `max_memory` bounds the cache.
     resident_limit_bytes: u64,
+    /// Whether `maxmemory` takes the place of that limit.
+    has_maxmemory: bool,
     /// A larger cache must fill in the same time.
     value_bytes: u64,
     /// The attempts to make the database a cache, until one succeeds.
@@ -73,6 +76,7 @@ impl Cache {
         Cache {
             is_used,
             resident_limit_bytes,
+            has_maxmemory: resident_limit_bytes > 0 && seed >= FIRST_FILLING_SEED && seed % 3 == 1,
             value_bytes,
             rng,
             settings: Some(Vec::new()),
@@ -95,9 +99,12 @@ impl Cache {
         MAX_MEMORY_BYTES.max(self.resident_limit_bytes / 2 * 3)
     }
 
-    /// The size of the values that must not be rejected.
-    fn certain_bytes(&self) -> u64 {
-        self.value_bytes.min(ALWAYS_ALLOCATED_BYTES)
+    /// Makes the database a cache. `maxmemory` gets this part of the limit, if the run uses it.
+    fn setting(&self, percent: u64) -> AnyOperation {
+        match self.has_maxmemory {
+            true => AnyOperation::set_limited_cache(DB, self.resident_limit_bytes / 100 * percent),
+            false => AnyOperation::set_cache_database(DB),
+        }
     }
 
     /// A simulated disk drops a transfer at one chunk in fifty, so a snapshot must have fewer.
@@ -133,7 +140,9 @@ impl World {
     /// Call it before the nodes start.
     pub(super) fn begin_cache(&mut self) {
         if self.has_cache() {
+            self.cache.has_maxmemory &= self.setup.max_feature_level.is_none();
             match self.cache.resident_limit_bytes {
+                _ if self.cache.has_maxmemory => {}
                 0 => self.setup.max_memory_bytes = MAX_MEMORY_BYTES,
                 bytes => self.setup.resident_limit_bytes = bytes,
             }
@@ -158,7 +167,7 @@ impl World {
             .settings
             .take_if(|attempts| attempts.iter_mut().any(has_succeeded));
         if self.cache.settings.is_some() {
-            let inbox = self.submit(id, AnyOperation::set_cache_database(DB));
+            let inbox = self.submit(id, self.cache.setting(100));
             self.cache.settings.get_or_insert_default().push(inbox);
         } else if self.cache.rng.one_in(40) {
             self.submit_long_script(id);
@@ -219,7 +228,7 @@ impl World {
                 Ok(Outcome::Reply(Reply::List(_))) => written += 1,
                 Ok(Outcome::Reply(Reply::Error(error))) if error.code != Code::UnknownResult => {
                     assert!(
-                        TEMPORARY.contains(&error.code) || error.text.starts_with(OVER_ALLOCATION),
+                        TEMPORARY.contains(&error.code),
                         "a cache makes space: write {key} got {error}"
                     );
                     assert!(
@@ -243,8 +252,8 @@ impl World {
         self.stabilize_network();
         self.agree();
         // The faults may have defeated every earlier attempt.
-        let (id, bytes) = (self.any_member(), self.cache.certain_bytes());
-        let mut inbox = self.submit(id, AnyOperation::set_cache_database(DB));
+        let (id, bytes) = (self.any_member(), self.cache.value_bytes);
+        let mut inbox = self.submit(id, self.cache.setting(LOWERED_PERCENT));
         assert_eq!(self.await_job_reply(id, &mut inbox), Some(Reply::Ok));
         self.say(Mark::World, |_| "the cache is filled".into());
         let count = (self.cache.max_bytes() / bytes) as usize;
@@ -269,6 +278,7 @@ impl World {
                 self.expect_stored(id, inbox, "a full cache takes a burst behind a script");
             }
         }
+        self.check_used_memory();
         self.agree();
         self.check_reservations();
         let Reply::List(left) = self.read_settled("KEYS fill*", 0, DB) else {
@@ -284,7 +294,7 @@ impl World {
             self.run_until(self.now + MS);
         }
         let outcome = inbox.try_recv().map(|answer| answer.outcome);
-        let stored = Reply::List(vec![Reply::Integer(self.cache.certain_bytes().cast_signed())]);
+        let stored = Reply::List(vec![Reply::Integer(self.cache.value_bytes.cast_signed())]);
         assert!(
             matches!(&outcome, Ok(Outcome::Reply(reply)) if *reply == stored),
             "{property}: node {id} replies {outcome:?}"
@@ -293,6 +303,25 @@ impl World {
         assert!(
             limit == 0 || bytes <= limit,
             "the data stays within max_memory: it has {bytes} of {limit} bytes"
+        );
+    }
+
+    fn check_used_memory(&mut self) {
+        if !self.cache.has_maxmemory {
+            return;
+        }
+        let (id, script) = (
+            self.any_member(),
+            AnyOperation::parse(&["EVAL", USED_MEMORY, "0"], ReadMode::Quorum),
+        );
+        let mut inbox = self.submit(id, script.expect("a valid command"));
+        let (reply, limit) = (
+            self.await_job_reply(id, &mut inbox),
+            self.cache.resident_limit_bytes / 100 * LOWERED_PERCENT,
+        );
+        assert!(
+            matches!(reply, Some(Reply::Integer(used)) if (limit / 2..=limit).contains(&used.cast_unsigned())),
+            "a full cache takes most of maxmemory, and no more: {reply:?} of {limit} bytes"
         );
     }
 

@@ -1,0 +1,65 @@
+//! The limit on the size of the state, and its two units.
+//!
+//! `maxmemory` counts memory, as in Redis. `limits.max_memory` counts keys and values alone, and so does a `maxmemory`
+//! that was stored below feature level 6, until it gets another value. An upgrade therefore evicts nothing.
+
+use crate::kv::{FeatureLevel, Store};
+
+/// Redis's text. Programs match on it.
+pub(crate) const BEYOND_MAX_MEMORY: &str = "command not allowed when used memory > 'maxmemory'.";
+
+/// The limit that is in effect on a node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct MaxMemory {
+    /// 0 is no limit.
+    pub(crate) bytes: u64,
+    /// Whether it limits [`Store::memory_bytes`] instead of [`Store::bytes`].
+    pub(crate) counts_memory: bool,
+}
+
+impl MaxMemory {
+    /// What `maxmemory` means if it gets this value at this level.
+    pub(crate) fn set_at(level: FeatureLevel, bytes: u64) -> MaxMemory {
+        MaxMemory {
+            bytes,
+            counts_memory: bytes > 0 && level >= FeatureLevel::V6,
+        }
+    }
+
+    /// `maxmemory` replaces a node's `limits.max_memory`, unless it is 0.
+    #[inline]
+    pub(crate) fn or(self, configured_bytes: u64) -> MaxMemory {
+        match self.bytes {
+            0 => MaxMemory {
+                bytes: configured_bytes,
+                counts_memory: false,
+            },
+            _ => self,
+        }
+    }
+
+    /// What counts against it.
+    #[inline]
+    pub(crate) fn used_bytes(self, store: &Store) -> u64 {
+        if self.counts_memory {
+            store.memory_bytes()
+        } else {
+            store.bytes()
+        }
+    }
+}
+
+impl Store {
+    /// The memory of the state on this node. It differs between nodes, so no entry's effect may depend on it.
+    #[inline]
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        self.footprint().saturating_sub(self.saved_bytes())
+    }
+
+    /// Applications and start scripts repeat their settings, so the same value keeps its unit.
+    pub(in crate::kv) fn set_max_memory(&mut self, bytes: u64) {
+        if bytes != self.settings.eviction.max_memory.bytes {
+            self.settings.eviction.max_memory = MaxMemory::set_at(self.level(), bytes);
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! What `maxmemory` counts, and how much the leader evicts for a write. Node 1 leads.
+
+use super::execution::with_budget;
+use super::scripts::{call, command, submit};
+use super::*;
+use crate::kv::{BEYOND_MAX_MEMORY, FeatureLevel};
+use crate::node::AnyOperation;
+
+const RESIDENT_LIMIT: u64 = 64 << 20;
+
+/// Commands with `; ` between them are a transaction.
+fn operation(line: &str) -> AnyOperation {
+    let steps = Vec::from_iter(line.split("; ").map(|step| Vec::from_iter(step.split(' '))));
+    match &steps[..] {
+        [args] => command(args),
+        _ => AnyOperation::transaction(&Vec::from_iter(steps.iter().map(Vec::as_slice))).unwrap(),
+    }
+}
+
+fn run(world: &mut World, line: &str) -> Reply {
+    let mut inbox = submit(world, 1, operation(line));
+    world.pass(300);
+    answer(&mut inbox).unwrap()
+}
+
+/// The tests write to database 0.
+fn configure(world: &mut World, cache: u16, max_bytes: u64) {
+    assert_eq!(
+        call(world, 1, AnyOperation::set_limited_cache(cache, max_bytes)),
+        Reply::Ok
+    );
+}
+
+fn store_counters(world: &mut World, count: usize) {
+    let pairs: String = (0..count).map(|n| format!(" {n} 1")).collect();
+    assert_eq!(run(world, &format!("MSET{pairs}")), Reply::Ok);
+}
+
+fn evicted(world: &mut World) -> u64 {
+    world.machine(1).cx.store.cache_counts().evicted
+}
+
+#[test]
+fn a_pipeline_of_small_keys_stops_at_their_memory() {
+    let mut world = with_budget();
+    configure(&mut world, 1, 3000);
+    let mut inboxes = Vec::from_iter((0..40).map(|n| submit(&mut world, 1, operation(&format!("INCR {n}")))));
+    world.pass(100);
+    assert_eq!(
+        answer(&mut inboxes[39]),
+        Some(Reply::error(Code::Oom, BEYOND_MAX_MEMORY))
+    );
+    assert!((2000..=3000).contains(&world.machine(1).resources().data_bytes));
+    assert_eq!(
+        run(&mut world, "SETBIT bits 16000 1"),
+        Reply::error(Code::Oom, BEYOND_MAX_MEMORY)
+    );
+}
+
+#[test]
+fn small_sets_count_with_their_packed_form() {
+    let mut world = with_budget();
+    configure(&mut world, 1, 20_000);
+    let ids: String = (1_000_000..1_000_100).map(|id| format!(" {id}")).collect();
+    for key in 0..25 {
+        assert_eq!(run(&mut world, &format!("SADD {key}{ids}")), Reply::Integer(100));
+    }
+    assert!(world.machine(1).status().bytes > 30_000 && !world.has_problem(1, "maxmemory"));
+    assert_eq!(run(&mut world, "COPY 0 copy"), Reply::Integer(1));
+}
+
+#[test]
+fn a_value_from_level_5_counts_data_until_it_changes() {
+    let mut world = World::new(1, |_| {});
+    world.machine(1).cx.settings.max_feature_level = Some(5);
+    world.wait_for_leader();
+    world.pass(200);
+    configure(&mut world, 0, 20_000);
+    store_counters(&mut world, 1000);
+    world.machine(1).cx.settings.max_feature_level = None;
+    world.pass(2000);
+    assert_eq!(world.machine(1).cx.store.level(), FeatureLevel::LATEST);
+    configure(&mut world, 0, 20_000);
+    assert_eq!(evicted(&mut world), 0);
+    configure(&mut world, 0, 20_001);
+    world.pass(500);
+    assert!((150..250).contains(&world.machine(1).status().keys));
+}
+
+#[test]
+fn the_log_and_the_history_scale_with_maxmemory() {
+    let mut world = with_budget();
+    let unlimited = world.machine(2).cx.memory.buffer_bytes();
+    for (max_bytes, expected) in [
+        (48 << 20, (6 << 20, 2 << 20)),
+        (1000, (3 << 20, 1 << 20)),
+        (0, unlimited),
+    ] {
+        configure(&mut world, 0, max_bytes);
+        world.pass(1100);
+        assert_eq!(world.machine(2).cx.memory.buffer_bytes(), expected);
+    }
+}
+
+#[test]
+fn after_a_lower_limit_writes_wait_only_for_their_own_size_and_the_state_still_shrinks() {
+    let mut world = with_budget();
+    store_counters(&mut world, 10_000);
+    let _inbox = submit(&mut world, 1, AnyOperation::set_limited_cache(0, 96_000));
+    while evicted(&mut world) == 0 {
+        assert!(world.round());
+    }
+    let write = |n| operation(&format!("SETRANGE new{n} 30000 v"));
+    let mut inboxes = Vec::from_iter((0..45).map(|n| submit(&mut world, 1, write(n))));
+    for (n, expected) in [(0, 700_000..960_000), (40, 0..96_000)] {
+        while inboxes[n].is_empty() {
+            assert!(world.round());
+        }
+        let used = world.machine(1).cx.store.memory_bytes();
+        assert!(expected.contains(&used), "{used} after write {n}");
+    }
+    world.pass(100);
+    assert!(
+        inboxes
+            .iter_mut()
+            .all(|inbox| answer(inbox) == Some(Reply::Integer(30_001)))
+    );
+}
+
+/// A full cache of about 60 values of 1 MB, under `maxmemory` or else under the resident limit.
+fn full_cache(max_bytes: u64) -> World {
+    let mut world = with_budget();
+    configure(&mut world, 0, max_bytes);
+    for n in 0..65 {
+        call(&mut world, 1, operation(&format!("SETRANGE {n} 999999 v")));
+    }
+    if max_bytes == 0 {
+        for _ in 0..2 {
+            world.machine(1).hold_memory(0, RESIDENT_LIMIT);
+            world.pass(300);
+        }
+    }
+    assert!(evicted(&mut world) > 0);
+    world
+}
+
+#[test]
+fn a_full_cache_evicts_the_size_of_a_large_write_and_serves_it() {
+    for max_bytes in [0, 64_000_000] {
+        for line in [
+            "SETBIT k 100000000 1",
+            "SETBIT k 99999999 1; SETBIT k 100000000 1",
+            "SETRANGE k 12500000 v; EXPIRE k 99",
+        ] {
+            let mut world = full_cache(max_bytes);
+            let before = evicted(&mut world);
+            run(&mut world, line);
+            assert_eq!(run(&mut world, "STRLEN k"), Reply::Integer(12_500_001), "{line}");
+            assert!((12..=13).contains(&(evicted(&mut world) - before)), "{line}");
+        }
+    }
+}
+
+#[test]
+fn a_write_beyond_the_target_of_a_cache_evicts_nothing() {
+    for max_bytes in [0, 64_000_000] {
+        let mut world = full_cache(max_bytes);
+        let before = evicted(&mut world);
+        for line in [
+            "SETRANGE k 62000000 v",
+            "SETBIT k 496000000 1",
+            "SETRANGE a 31000000 v; SETRANGE b 31000000 v",
+        ] {
+            assert_eq!(code(Some(run(&mut world, line))), Some(Code::Oom), "{line}");
+            assert_eq!(evicted(&mut world), before, "{line}");
+        }
+    }
+}
+
+#[test]
+fn a_result_beyond_its_allocation_limit_evicts_nothing() {
+    let mut world = full_cache(0);
+    assert_eq!(
+        run(&mut world, "SETRANGE k 19999999 v"),
+        Reply::Integer(20_000_000)
+    );
+    let before = evicted(&mut world);
+    assert_eq!(code(Some(run(&mut world, "COPY k copy"))), Some(Code::Oom));
+    assert_eq!(evicted(&mut world), before);
+}
