@@ -41,22 +41,24 @@ impl Store {
     ) -> Vec<(DbIndex, Bytes)> {
         let (spared, counts_uses) = (std::mem::take(&mut candidates.0), self.policies().count_uses());
         let mut ranked = BTreeMap::new();
-        if self.settings.eviction.policy != Some(Policy::VolatileTtl) {
-            let spared = spared
-                .iter()
-                .filter_map(|(db, key)| Some((*db, key, self.db(*db).stored(key.as_slice())?)));
-            for (db, key, record) in spared.chain(self.samples(excess)) {
-                if self.may_evict(db, record) {
-                    let (count, used_at) = uses(db, key.as_slice());
-                    let rank = (counts_uses.then_some(count), used_at.max(record.revision()));
-                    ranked.insert((rank, db, key), (db, key, record));
-                }
+        let spared = spared
+            .iter()
+            .filter_map(|(db, key)| Some((*db, key, self.db(*db).stored(key.as_slice())?)));
+        for (db, key, record) in spared.chain(self.samples(excess)) {
+            if self.may_evict(db, record) {
+                let (count, used_at) = uses(db, key.as_slice());
+                let rank = (counts_uses.then_some(count), used_at.max(record.revision()));
+                ranked.insert((rank, db, key), (db, key, record));
             }
         }
-        let coldest = ranked
-            .values()
-            .copied()
-            .take(ranked.len().div_ceil(SAMPLES_PER_VICTIM));
+        let mut ranked = Vec::from_iter(ranked.into_values());
+        let share = ranked.len().div_ceil(SAMPLES_PER_VICTIM);
+        if self.settings.eviction.policy == Some(Policy::VolatileTtl) {
+            // The newest share stays. Long TTLs would otherwise fill the cache, and every other key be evicted at once.
+            ranked.truncate((ranked.len() - share).max(1));
+            ranked.sort_by_key(|(.., record)| record.lifetime().expiry);
+        }
+        let coldest = ranked.iter().copied().take(share);
         // Sampling can miss a few keys with a TTL among many hashes whose fields have one.
         let by_expiry = ranked.is_empty().then(|| self.by_expiry()).into_iter().flatten();
         let mut victims = Vec::new();
@@ -75,7 +77,7 @@ impl Store {
                 break;
             }
         }
-        let next = ranked.values().skip(victims.len()).take(SAMPLES_MIN);
+        let next = ranked.iter().skip(victims.len()).take(SAMPLES_MIN);
         candidates
             .0
             .extend(next.map(|(db, key, _)| (*db, Key::clone(key))));
