@@ -678,7 +678,10 @@ impl<'a> Dispatcher<'a> {
                 }
                 None => (Continuation::for_read(&read), self.read(read, mode)),
             },
-            Action::Describe(describe) => (Continuation::UncountedRead, self.read(describe.into(), mode)),
+            Action::Describe(describe) => {
+                let task = self.read(describe.clone().into(), mode);
+                (Continuation::Describe(Box::new(describe)), task)
+            }
             Action::View(read) => {
                 let task = match scan::extent(&self.service.cursors, &read) {
                     Some(range) => Task::Listing(Box::new(range), db, mode),

@@ -21,7 +21,7 @@ use crate::client::protocol::reply::Response;
 use crate::client::service::{
     Service, mode::RedisMode, quantum::Quantum, registry::Client, slowlog, stats::Completion,
 };
-use crate::kv::{Budget, Code, DbIndex, Error, Get, History, Mutation, Read, Reply, Scope};
+use crate::kv::{Budget, Code, DbIndex, Describe, Error, Get, History, Mutation, Read, Reply, Scope};
 use crate::node::{Feed, HeldView, Outcome};
 
 pub(super) struct Request {
@@ -182,6 +182,7 @@ pub(super) enum Continuation {
     Read,
     /// Reply with the substring between these offsets.
     Slice(i64, i64),
+    Describe(Box<Describe>),
     /// A read whose reply does not count as keyspace hits and misses.
     UncountedRead,
     /// Start a feed under the permissions that were checked for the request.
@@ -292,6 +293,7 @@ impl Continuation {
                     Err(response) => State::Ready(response),
                 }
             }
+            (Self::Describe(describe), Outcome::Reply(reply)) => State::Ready(describe.finish(reply).into()),
             (Self::Read | Self::UncountedRead | Self::Block, Outcome::View(view)) => large_read(view),
             (Self::Slice(start, end), Outcome::View(view)) => sliced_view(service, view, start, end),
             (Self::Exec(exec), Outcome::Reply(reply)) => executed(service, reply, *exec),

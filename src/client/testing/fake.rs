@@ -10,9 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use crate::kv::{
-    Budget, DATABASES_DEFAULT, DbIndex, Describe, History, Reply, Statement, Store, User, Write,
-};
+use crate::kv::{Budget, DATABASES_DEFAULT, DbIndex, History, Reply, Statement, Store, User, Write};
 use crate::node::{
     Answer, Feeds, Member, MemberProgress, Node, Operation, Outcome, Queue, ReadMode, Role, Stamp, Status,
     Task, Tasks, TrackedReads, Views,
@@ -126,11 +124,7 @@ async fn drive(
                 Task::Write(write) | Task::Script(write, _) => apply(&mut store, &feeds, &write),
                 Task::Read(read, db, user, _) => {
                     let budget = &mut Budget::for_reads(store.work_limit(None));
-                    let db = store.db(db);
-                    Outcome::Reply(match read.as_op::<Describe>() {
-                        Some(op) => op.finish(db.read_within(&op.to_read(), &user, NOW_MS, budget)),
-                        None => db.read_within(&read, &user, NOW_MS, budget),
-                    })
+                    Outcome::Reply(store.db(db).read_within(&read, &user, NOW_MS, budget))
                 }
                 Task::Census(request, _) => census(peer.get(), &request),
                 Task::Inspect(_) | Task::Rescue(_) | Task::SyncTime => Outcome::Reply(Reply::Ok),

@@ -299,7 +299,11 @@ impl Reads {
             let reply = store
                 .db(db)
                 .read_within(&describe.to_read(), user, now_ms, &mut Budget::unlimited());
-            return Some(recency.describe(describe, db, reply));
+            // The connection expects a list, as from the store.
+            return Some(match recency.describe(describe, db, reply) {
+                error @ Reply::Error(_) => error,
+                description => Reply::List(vec![description]),
+            });
         }
         let reply = self.inline.read(store.db(db), query, user, now_ms);
         match (query, &reply) {

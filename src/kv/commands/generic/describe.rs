@@ -104,12 +104,7 @@ impl Describe {
             Reply::Value(string) => self.of(ValueType::String, string.len(), FeatureLevel::BASE),
             Reply::Integer(0) => Reply::Nil,
             Reply::Integer(_) => self.of(ValueType::String, 0, FeatureLevel::BASE),
-            Reply::List(mut description) => match (description.pop(), self.property) {
-                (Some(_), Property::IdleTime | Property::Frequency) => {
-                    self.of(ValueType::String, 0, FeatureLevel::BASE)
-                }
-                (description, _) => description.unwrap_or(Reply::Nil),
-            },
+            Reply::List(mut description) => description.pop().unwrap_or(Reply::Nil),
             reply => reply,
         }
     }
