@@ -73,7 +73,9 @@ fn assert_hot_keys_outlast(client: &mut Client, evictions: u64) {
 fn locks_among_persistent_keys_outlast_old_pages() {
     let (_cluster, mut client) = start("volatile-lru");
     let orders = |part| String::from_iter((0..500).map(|n| format!(" order:{} v", part * 500 + n)));
-    pipeline(&mut client, (0..100).map(|part| format!("MSET{}", orders(part))));
+    for part in 0..100 {
+        put(&mut client, &format!("MSET{}", orders(part)));
+    }
     write(&mut client, "cache", 0..2000);
     limit_to(&mut client, 100);
     for round in 50..70 {
@@ -148,7 +150,7 @@ fn under_lfu_keys_that_are_often_read_or_written_outlast_a_scan() {
         format!("MGET{}", keys(0..100, "")),
         format!("MSET{}", keys(100..HOT_KEYS, " v")),
     ] {
-        pipeline(&mut client, vec![line; 250]);
+        (0..25).for_each(|_| pipeline(&mut client, vec![line.clone(); 10]));
     }
     let mut leader = cluster.client(cluster.leader());
     wait_for("the count to reach the leader", SOON, || {
