@@ -167,13 +167,13 @@ pub(crate) enum NodeRequest {
 impl Queue {
     /// If it succeeds, EXEC will count the command instead of its `trace`.
     fn push(&mut self, action: Action, trace: &mut Trace) -> Result<(), Error> {
-        let (position, step) = (self.len, self.steps.len());
+        let (position, step, db) = (self.len, self.steps.len(), self.selected);
         self.len += 1;
         match action {
             // There will be no EXEC, and what is kept may be a small part of a large buffer.
             _ if self.has_failed && !matches!(action, Action::Unfeed) => {}
             Action::Write(mutation) if mutation.may_be_step() => {
-                self.selected = mutation.selects().or(self.selected);
+                self.selected = mutation.selects().or(db);
                 self.parts
                     .extend(receivers(&mutation).map(|part| (position, part)));
                 self.steps.push(Statement::Write(mutation));
@@ -181,8 +181,7 @@ impl Queue {
             Action::Read(read) if !read.is_listing() => self.steps.push(Statement::Read(read)),
             Action::Describe(describe) => {
                 self.steps.push(Statement::Read(describe.to_read()));
-                self.parts
-                    .push((position, Part::describe(describe, self.selected)));
+                self.parts.push((position, Part::describe(describe, db)));
             }
             Action::Respond(Response::Reply(reply)) if !matches!(reply, Reply::List(_)) => {
                 self.parts.push((position, Part::Reply(reply)));
