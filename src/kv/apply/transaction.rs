@@ -15,6 +15,7 @@ use bytes::Bytes;
 use crate::base::limits::{CACHED_READS_WORK, STEP_REPLIES_BYTES};
 pub use crate::base::limits::{STEPS_MAX, TRANSACTION_MAX_BYTES};
 use crate::kv::commands::leases::RevokeLease;
+use crate::kv::commands::strings::SetRange;
 use crate::kv::ops::budget::WorkLimit;
 use crate::kv::ops::flags::CREATES_NO_KEY;
 use crate::kv::ops::{Cost, Source};
@@ -123,21 +124,29 @@ impl Exec<'_> {
         let source = estimate.map_or(Source::Arguments, |cost| cost.source);
         // The edits of one string share their padding.
         let mut paddings = BTreeMap::new();
+        // The most that one `SETRANGE` adds to each string, which covers the others until a step may move the string.
+        let mut extensions = BTreeMap::new();
         let growth = db
             .locate(self.writes())
             .zip(costs)
             .fold(0, |sum: usize, ((db, step), cost)| {
+                let key = || (db.index(), step.scope().keys().next());
                 if cost.padding > 0 {
-                    let padding = paddings
-                        .entry((db.index(), step.scope().keys().next()))
-                        .or_default();
+                    let padding = paddings.entry(key()).or_default();
                     *padding = cost.padding.max(*padding);
                 }
-                let growth = match cost.source {
+                let mut growth = match cost.source {
                     Source::Copied(key) => return sum.saturating_add(key + longest.min(largest)),
                     Source::Arguments if is_next => step.cost(db, true).growth,
                     Source::Arguments | Source::Computed | Source::Moved | Source::Edited(_) => cost.growth,
                 };
+                if step.is::<SetRange>() {
+                    let counted: &mut usize = extensions.entry(key()).or_default();
+                    growth = growth.saturating_sub(*counted);
+                    *counted += growth;
+                } else if cost.source == Source::Moved {
+                    extensions.clear();
+                }
                 longest = longest.saturating_add(growth);
                 sum.saturating_add(growth)
             });

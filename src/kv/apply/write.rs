@@ -69,6 +69,12 @@ impl Mutation {
         };
         scope.keys()
     }
+
+    /// The keys that it names, unless it adds no data.
+    fn growing_keys(&self) -> impl Iterator<Item = &Bytes> {
+        let adds_data = !self.has(ADDS_NO_DATA);
+        self.scope().keys().take_while(move |_| adds_data)
+    }
 }
 
 impl Write {
@@ -148,10 +154,11 @@ impl Write {
     /// The memory beyond [`Cost::growth`] if all the keys that it names are new.
     pub(crate) fn key_overhead_bytes(&self) -> u64 {
         let steps = self.mutation.steps().iter().filter_map(Statement::mutation);
-        let adding = steps
-            .chain([&self.mutation])
-            .filter(|write| !write.has(ADDS_NO_DATA));
-        footprint(adding.map(|write| write.scope().keys().count() as u64).sum(), 0)
+        // Many steps of a transaction can name one key.
+        let mut hashes = Vec::from_iter(steps.flat_map(Mutation::growing_keys).map(|key| xxh3_64(key)));
+        hashes.sort_unstable();
+        hashes.dedup();
+        footprint((hashes.len() + self.mutation.growing_keys().count()) as u64, 0)
     }
 
     /// Whether it can extend a string with zeros.

@@ -26,7 +26,8 @@ mod usage;
 
 pub(crate) use ledger::{Account, Ledger, Reservation};
 pub(crate) use policy::{
-    Limit, MemoryState, blind_eviction_bytes, eviction_margin, eviction_target, max_memory_for, waiting_bound,
+    Limit, MemoryState, blind_eviction_bytes, cached_reply_share, eviction_margin, eviction_target,
+    max_memory_for, waiting_bound,
 };
 pub use recency::Recency;
 pub use usage::{Sample, Usage};

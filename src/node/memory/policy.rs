@@ -187,6 +187,11 @@ pub(crate) fn waiting_bound(max_bytes: u64) -> u64 {
     max_bytes - max_bytes / WAITING_ONE_IN
 }
 
+/// What cached replies may take of this `maxmemory`, as of the resident limit. No eviction or deletion frees them.
+pub(crate) fn cached_reply_share(max_bytes: u64) -> u64 {
+    max_bytes / 2
+}
+
 /// What is evicted after each review while the quorum needs a full follower that reports no target.
 pub(crate) fn blind_eviction_bytes(cache_bytes: u64) -> u64 {
     cache_bytes.div_ceil(BLIND_EVICTION_ONE_IN)

@@ -188,3 +188,40 @@ fn a_result_beyond_its_allocation_limit_evicts_nothing() {
     assert_eq!(code(Some(run(&mut world, "COPY k copy"))), Some(Code::Oom));
     assert_eq!(evicted(&mut world), before);
 }
+
+#[test]
+fn a_transaction_counts_the_overhead_of_each_key_once() {
+    let mut world = with_budget();
+    configure(&mut world, 0, 20_000);
+    store_counters(&mut world, 100);
+    run(&mut world, &["APPEND a v; APPEND b v"; 80].join("; "));
+    assert_eq!(run(&mut world, "STRLEN b"), Reply::Integer(80));
+    assert_eq!(evicted(&mut world), 0);
+}
+
+#[test]
+fn the_ranges_of_one_string_count_once_unless_it_moves() {
+    let mut world = with_budget();
+    configure(&mut world, 0, 20_000);
+    let ranges = Vec::from_iter((1..=50).map(|n| format!("SETRANGE k {} v", n * 100)));
+    run(&mut world, &ranges.join("; "));
+    assert_eq!(run(&mut world, "STRLEN k"), Reply::Integer(5001));
+    let moved = run(&mut world, "SETRANGE a 12000 v; RENAME a b; SETRANGE a 12000 v");
+    assert_eq!(code(Some(moved)), Some(Code::Oom));
+    assert_eq!(evicted(&mut world), 0);
+}
+
+#[test]
+fn cached_replies_leave_a_part_of_maxmemory_to_the_keys() {
+    let mut world = with_budget();
+    configure(&mut world, 0, 20_000);
+    store_counters(&mut world, 5);
+    let replies = Vec::from_iter((0..70).map(|n| {
+        let write = operation("INCR n").once(n.to_string().into(), 600_000);
+        call(&mut world, 1, write)
+    }));
+    assert_eq!(replies[30], Reply::Integer(31));
+    assert_eq!(code(replies.last().cloned()), Some(Code::Oom));
+    assert_eq!(run(&mut world, "SET k v"), Reply::Ok);
+    assert_eq!(evicted(&mut world), 0);
+}

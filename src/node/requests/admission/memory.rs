@@ -13,7 +13,7 @@ use super::eviction::{Bound, Eviction, outgrown_limit};
 use crate::base::limits::{EXECUTION_MIN_BYTES, LARGE_BYTES, NEW_NAMES_MAX_BYTES, RECORDS_MAX_BYTES};
 use crate::kv::{BEYOND_MAX_MEMORY, Code, Cost, FeatureLevel, Impact, MaxMemory, Mutation, Reply, Write};
 use crate::node::context::Context;
-use crate::node::memory::{Account, Ledger, MemoryState, Reservation};
+use crate::node::memory::{Account, Ledger, MemoryState, Reservation, cached_reply_share};
 use crate::node::requests::writes::Proposal;
 use crate::raft::{Index, Ticks};
 
@@ -416,18 +416,26 @@ pub fn awaits_earlier_terms(cx: &Context, write: &Write) -> bool {
 /// is exempt until the node is critical, because the tools delete keys under `ONCE`.
 #[inline]
 fn check_cached_replies(cx: &Context, write: &Write) -> Result<(), Reply> {
-    // A cache can exceed the capacity until the next eviction.
-    let kept_bytes = || cx.store.footprint().saturating_sub(cx.store.cache_footprint());
-    if write.retry_id().is_none()
-        || cx
-            .memory
-            .may_cache_reply(kept_bytes(), cx.store.cached_reply_bytes())
-        || cx.memory.state() < MemoryState::Critical && write.cost(&cx.store, false).growth == 0
-    {
+    if write.retry_id().is_none() {
         return Ok(());
     }
-    let text = "the replies remembered for ONCE and SEQ have reached their share of limits.max_resident_memory; \
-                nothing was written; try again when older ones have expired";
+    // A cache can exceed the capacity until the next eviction.
+    let kept_bytes = cx.store.footprint().saturating_sub(cx.store.cache_footprint());
+    let (reply_bytes, max) = (cx.store.cached_reply_bytes(), cx.max_memory());
+    let limit = if !cx.memory.may_cache_reply(kept_bytes, reply_bytes) {
+        "limits.max_resident_memory"
+    } else if max.counts_memory && reply_bytes > cached_reply_share(max.bytes) {
+        "maxmemory"
+    } else {
+        return Ok(());
+    };
+    if cx.memory.state() < MemoryState::Critical && write.cost(&cx.store, false).growth == 0 {
+        return Ok(());
+    }
+    let text = format!(
+        "the replies remembered for ONCE and SEQ have reached their share of {limit}; nothing was written; try again \
+         when older ones have expired"
+    );
     Err(Reply::error(Code::Oom, text))
 }
 
