@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use ::raftline::base::rng::Rng;
 use support::cluster::{Builder, Cluster};
+use support::process::raise_file_limit;
 use support::resp::{Connection, Reply};
 use support::wait::{SOON, let_pass, wait_until};
 
@@ -65,6 +66,11 @@ pub fn run(arguments: &Arguments) {
             server.resident_bytes() / MIB
         });
     }
+    let name = "MiB resident with 8,000 idle connections";
+    if is_wanted(name) {
+        raise_file_limit();
+        compare(arguments, name, 128 * MIB, idle_connections);
+    }
     if is_wanted("pages beside a queue") {
         pages_beside_a_queue(arguments);
     }
@@ -115,7 +121,8 @@ fn builder(program: &Path, container: u64) -> Builder {
 
 fn follower_of(cluster: &Cluster) -> Server {
     let mut server = Server::leader_of(cluster);
-    server.address = cluster.client_address(cluster.follower());
+    let follower = cluster.follower();
+    (server.address, server.pid) = (cluster.client_address(follower), cluster.pid(follower));
     server
 }
 
@@ -166,6 +173,18 @@ fn fill_with(server: Server, command: &str, count: u64) -> u64 {
         }
     }
     stored
+}
+
+/// Each connection has written once.
+fn idle_connections(server: Server) -> f64 {
+    let open = |n| {
+        let mut connection = server.connect();
+        call(&mut connection, &["SET", &format!("key:{n}"), "v"]);
+        connection
+    };
+    let _idle = Vec::from_iter((0..8000).map(open));
+    let_pass(Duration::from_secs(3));
+    server.resident_bytes() as f64 / MIB as f64
 }
 
 /// Makes the server a cache, and writes one and a half containers of values whose size `bytes` chooses.

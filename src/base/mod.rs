@@ -29,3 +29,18 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
+
+/// Appends to a list whose final length untrusted input has announced. Doubling would leave as much freed memory behind
+/// as a long list takes, whereas capacity that is never filled takes none.
+#[inline]
+pub(crate) fn push_expecting<T>(list: &mut Vec<T>, item: T, final_len: usize) {
+    if list.len() == list.capacity() {
+        // The last step is the largest.
+        let mut capacity = final_len;
+        while capacity > 16 * list.len().max(1) {
+            capacity = capacity.div_ceil(16);
+        }
+        list.reserve(capacity.saturating_sub(list.len()));
+    }
+    list.push(item);
+}

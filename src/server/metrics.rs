@@ -151,7 +151,7 @@ fn client_metrics(service: &Arc<Service>) -> Metrics {
     register! { metrics, service;
         /// Client connections accepted
         counter client_connections_received = service.counters().connections_received();
-        /// Client connections rejected because of limits.max_connections
+        /// Client connections rejected because of limits.max_connections or memory
         counter client_connections_rejected = service.counters().connections_rejected();
         /// Requests read from clients
         counter client_commands = service.counters().commands();

@@ -1,8 +1,10 @@
 //! Nodes with little memory stay below their container's size, which the kernel enforces where it can.
 
+mod arguments;
 mod backlogs;
 mod cache;
 mod clients;
+mod connections;
 mod ledger;
 mod recency;
 mod traces;
@@ -12,6 +14,7 @@ use std::process::Command;
 use raftline::kv::FeatureLevel;
 use support::client::{Client, Reply};
 use support::cluster::Cluster;
+use support::process::memory_bytes;
 use support::tools::raftline;
 use support::wait::{SOON, wait_until};
 use support::workload::{put, put_eventually};
@@ -39,6 +42,13 @@ fn start_with_defaults(container_bytes: u64) -> Cluster {
     let cluster = Cluster::builder(3).memory_cap(container_bytes).alone().start();
     cluster.await_level(FeatureLevel::LATEST.0);
     cluster
+}
+
+/// A container that leaves as much memory as 128 MiB do beside the 18 MiB of a release's program.
+fn small_container_bytes() -> u64 {
+    let cluster = Cluster::start(1);
+    put_eventually(&mut cluster.client(1), "SET k v");
+    (128 << 20) + memory_bytes(cluster.pid(1), "RssFile:").saturating_sub(18 << 20) / 4 * 5
 }
 
 /// Sends the lines in batches. None may fail.
@@ -167,7 +177,12 @@ fn many_short_elements_and_a_transaction_with_large_replies_count_against_the_fr
     }
     assert_lacks_memory(&mut client, "EXEC");
     let members: String = (0..500_000).map(|n| format!(" {n}")).collect();
-    assert_lacks_memory(&mut client, &format!("SADD s{members}"));
+    assert_eq!(
+        retry(&mut client, &format!("SADD s{members}")),
+        Reply::Integer(500_000)
+    );
+    let scored: String = (0..500_000).map(|n| format!(" 1 {n:020}")).collect();
+    assert_lacks_memory(&mut client, &format!("ZADD z{scored}"));
     assert_all_fit(&cluster);
 }
 

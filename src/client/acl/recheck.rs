@@ -11,7 +11,7 @@ use super::auth::Access;
 use crate::base::lock;
 use crate::client::commands;
 use crate::client::protocol::codec::decode_arguments;
-use crate::kv::{Argv, Code, DbIndex, Error, Store};
+use crate::kv::{Code, DbIndex, Error, Store};
 use crate::node::Permit;
 
 /// The longest request that the event loop matches against new permissions. If it gets to a longer one before the
@@ -47,7 +47,7 @@ impl Recheck {
             let text = "the user's permissions have changed; nothing was done, try again";
             return Err(Error::new(Code::TryAgain, text));
         }
-        let argv: Argv = decode_arguments(&self.text).into_iter().collect();
+        let argv = decode_arguments(&self.text);
         let action = access.parse(commands::lookup_request(&argv), &argv)?;
         if let Some(permissions) = access.permissions() {
             permissions.check_in(self.db, &action)?;

@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::{CommandId, absent, at, find, lookup_request};
 use crate::client::protocol::resp;
-use crate::kv::Argv;
+use crate::kv::{Argv, Span};
 use crate::node::{Node, Renames};
 
 /// Gives a command another name, or none if `new` is empty.
@@ -67,7 +67,7 @@ fn restore(renames: &Renames, argv: &mut Argv, position: usize) -> Option<()> {
             let argument = if at == position { name } else { &argument };
             resp::encode_bulk(argument, &mut text);
             let end = text.len() - "\r\n".len();
-            ranges.push(end - argument.len()..end);
+            ranges.push(Span::new(end - argument.len()..end));
         }
         *argv = Argv {
             text: Bytes::from(text),

@@ -1,25 +1,32 @@
 //! Keeps a connection's buffers within the [shared budget](crate::client::service::budget).
+//!
+//! Empty buffers count in the ledger. A connection frees them once it has been idle for a moment, or at once while
+//! those of all connections exceed their share.
 
 use std::io;
+use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::Connection;
 use super::output::Output;
 use super::request::Request;
-use crate::base::limits::{ALLOWANCE_BYTES, LARGE_BYTES, READ_AHEAD_MAX_BYTES};
+use crate::base::limits::{LARGE_BYTES, READ_AHEAD_MAX_BYTES};
 use crate::client::commands::{Action, Local, ViewRead};
 use crate::client::service::budget::counted;
 use crate::kv::{Code, Error, err};
-use crate::node::MemoryState;
+use crate::node::Account;
+
+/// How long a connection is idle before it frees its buffers. A busy one would need them again for the next batch.
+pub(super) const SHRINK_AFTER: Duration = Duration::from_millis(200);
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     /// Sizes the buffers for the next read, and returns how many bytes it may take.
     #[inline]
     pub(super) fn prepare_read(&mut self, may_read: bool) -> usize {
         let (node, is_idle) = (&self.service.node, self.pipeline.is_empty());
-        if self.may_shrink() && node.ledger().state() >= MemoryState::Tight {
+        if self.may_shrink() && node.ledger().has_excess_buffers() {
             self.shrink();
         }
         let bytes = may_read.then(|| self.may_read(self.input.read_size(node.piece_bytes())));
@@ -27,21 +34,46 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             Some(0) if is_idle => self.input.compact(),
             _ => self.input.reserve(bytes.unwrap_or(0), is_idle),
         }
-        self.has_grown |= self.buffers_bytes() > ALLOWANCE_BYTES;
+        if self.may_shrink() && self.buffers_bytes() as u64 > self.buffers.bytes() {
+            self.on_grown();
+        }
         bytes.unwrap_or(0)
     }
 
+    #[cold]
+    fn on_grown(&mut self) {
+        self.count_buffers(Account::Buffers);
+        self.shrink_timer
+            .get_or_insert_with(|| Box::pin(sleep(SHRINK_AFTER)));
+    }
+
+    pub(super) fn on_shrink_timer(&mut self, last_active: Instant) {
+        match &mut self.shrink_timer {
+            Some(timer) if last_active.elapsed() < SHRINK_AFTER => {
+                timer.as_mut().reset(last_active + SHRINK_AFTER);
+            }
+            _ => self.shrink(),
+        }
+    }
+
+    #[inline]
     pub(super) fn may_shrink(&self) -> bool {
-        self.has_grown
-            && self.pipeline.is_empty()
+        (self.pipeline.is_empty() || self.blocked.is_some())
             && self.input.buffered_bytes() == 0
             && self.output.unsent().is_empty()
     }
 
-    pub(super) fn shrink(&mut self) {
+    fn shrink(&mut self) {
         self.input.shrink();
         self.pipeline.shrink();
-        (self.output, self.has_grown) = (Output::default(), false);
+        (self.output, self.shrink_timer) = (Output::default(), None);
+        // A blocked connection keeps the channel for its reply.
+        self.count_buffers(Account::Connections);
+    }
+
+    fn count_buffers(&mut self, account: Account) {
+        self.buffers = self.service.node.ledger().open(account);
+        self.buffers.set(self.buffers_bytes() as u64);
     }
 
     pub(super) fn buffers_bytes(&self) -> usize {

@@ -9,6 +9,7 @@ use super::deferred::Deferred;
 use super::handshake::{HANDSHAKE_MAX, Probe};
 use super::hangup::TOOL_HANDSHAKE;
 use super::input::{Input, Phase};
+use super::large_request::check_parsing;
 use super::local;
 use super::monitor::Monitor;
 use super::output::Output;
@@ -40,7 +41,7 @@ use crate::client::scan;
 use crate::client::service::{Service, audit, denials::Denial, quantum::Quantum, registry::Client};
 use crate::kv::{
     Argv, Blocking, Code, DbIndex, Dedup, Error, Get, Mutation, Read, Reply, Revisions, Shard, Slice,
-    TRANSACTION_MAX_BYTES, User, Write,
+    TRANSACTION_MAX_BYTES, User, Write, flag,
 };
 use crate::node::{
     Answer, Invalidations, Operation, Outcome, Permit, ReadMode, Report, Rescue, Stage, Stamp, Task, stopping,
@@ -250,7 +251,7 @@ impl<'a> Dispatcher<'a> {
     #[cold]
     fn check_deferred(&self, input: &mut Input) {
         if let Some(request) = input.deferred_mut().filter(|request| request.action.is_ok()) {
-            let argv: Argv = decode_arguments(request.trace.text()).into_iter().collect();
+            let argv = decode_arguments(request.trace.text());
             if let Err(error) = self
                 .session
                 .access()
@@ -426,6 +427,19 @@ impl<'a> Dispatcher<'a> {
         self.redirection.moves_subscriptions(&self.session, self.service)
     }
 
+    #[inline]
+    fn parse(&self, command: Option<commands::CommandId>, argv: &mut Argv) -> Result<Action, Error> {
+        check_parsing(self.service, command, argv)?;
+        let may_block = command
+            .and_then(commands::at)
+            .is_some_and(|spec| spec.has(flag::BLOCKING));
+        if (may_block || self.transaction.is_open()) && argv.text.len() <= LARGE_BYTES {
+            // A blocked or queued command lives long, and a slice would keep the whole buffer alive.
+            argv.text = Bytes::copy_from_slice(&argv.text);
+        }
+        self.session.access().parse(command, argv)
+    }
+
     /// Returns the deferred request, or parses the next one.
     #[inline]
     pub(super) fn next_request(&mut self, input: &mut Input, output: &mut Output) -> Option<Request> {
@@ -436,12 +450,8 @@ impl<'a> Dispatcher<'a> {
         let (protocol, action, text) = loop {
             break match input.decode().transpose()? {
                 Ok(Frame::Request(protocol, mut argv)) => {
-                    if self.transaction.is_open() && argv.text.len() <= LARGE_BYTES {
-                        // A queued command lives long, and a slice would keep the whole buffer alive.
-                        argv.text = Bytes::copy_from_slice(&argv.text);
-                    }
                     (arguments, command) = (argv.len(), lookup_renamed(&self.service.node, &mut argv));
-                    let mut action = self.session.access().parse(command, &argv);
+                    let mut action = self.parse(command, &mut argv);
                     self.check_routing(&mut action, command, protocol, &argv);
                     match action {
                         Ok(Action::Write(_) | Action::Read(_)) if !self.service.monitors.is_active() => {}
@@ -534,7 +544,9 @@ impl<'a> Dispatcher<'a> {
         pipeline: &mut Pipeline,
         push: &Push,
     ) -> bool {
+        let mut bytes = request.in_flight_bytes();
         let (is_valid, arguments, mut trace) = (request.action.is_ok(), request.arguments, request.trace);
+        trace.shorten(arguments);
         let ends_feed = request.action.as_ref().is_ok_and(ends_feed);
         // In RESP2 a client cannot distinguish a list from an event.
         let has_resp2_feed = push.is_active()
@@ -554,7 +566,6 @@ impl<'a> Dispatcher<'a> {
         };
         let begins_feed = matches!(started, Ok(Continuation::Feed(_)));
         let ends_feed = ends_feed && !matches!(started, Err(Response::Reply(Reply::Error(_))));
-        let mut bytes = request.bytes + arguments * (size_of::<Bytes>() + size_of::<Reply>());
         let (state, must_yield) = match started {
             Ok(Continuation::Deferred(deferred)) => self.defer(deferred, &mut trace),
             Ok(

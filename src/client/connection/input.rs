@@ -1,12 +1,15 @@
 //! The receiving side of a connection: its read buffer, its decoder, and whether it still accepts requests.
 
+use std::future::poll_fn;
 use std::io;
+use std::pin::Pin;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, timeout};
 use tokio_util::codec::Decoder;
+use tokio_util::io::poll_read_buf;
 
 use super::read_ahead::ReadAhead;
 use super::request::Request;
@@ -43,6 +46,8 @@ pub(super) struct Input {
     codec: Codec,
     buffer: BytesMut,
     read_bytes: usize,
+    /// Whether it has no buffer until input arrives.
+    is_shrunk: bool,
     /// A parsed request that waits for earlier ones to complete.
     deferred: Option<Box<Request>>,
     starved_since: Option<Instant>,
@@ -55,6 +60,7 @@ impl Input {
             codec: Codec::new(limits(options, access)),
             buffer: BytesMut::new(),
             read_bytes: READ_MIN_BYTES,
+            is_shrunk: true,
             deferred: None,
             starved_since: None,
         }
@@ -94,9 +100,13 @@ impl Input {
         self.buffer.is_empty() && !self.has_deferred()
     }
 
+    /// The same as [`Self::buffered_bytes`], with the positions of the arguments that have arrived.
+    pub(super) fn arriving_bytes(&self) -> usize {
+        self.buffer.len() + self.codec.table_bytes()
+    }
+
     pub(super) fn memory_bytes(&self) -> usize {
-        let bytes = |request: &Request| request.bytes + request.arguments * size_of::<Bytes>();
-        self.buffer.len() + self.deferred.as_deref().map_or(0, bytes)
+        self.arriving_bytes() + self.deferred.as_deref().map_or(0, Request::memory_bytes)
     }
 
     /// Excludes requests that were split off the buffer, although they may still share its allocation.
@@ -106,7 +116,8 @@ impl Input {
 
     /// Frees the buffer, which must be empty.
     pub(super) fn shrink(&mut self) {
-        (self.buffer, self.read_bytes) = (BytesMut::new(), READ_MIN_BYTES);
+        (self.buffer, self.read_bytes, self.is_shrunk) = (BytesMut::new(), READ_MIN_BYTES, true);
+        self.codec.shrink();
     }
 
     /// Frees the spare capacity behind the start of a request, because thousands of connections may wait with one.
@@ -140,7 +151,7 @@ impl Input {
     /// nothing until they have their replies, and then the old buffer can be reused.
     pub(super) fn reserve(&mut self, bytes: usize, is_idle: bool) {
         let spare_bytes = self.buffer.capacity() - self.buffer.len();
-        if spare_bytes < bytes && (is_idle || spare_bytes <= bytes / 4) {
+        if spare_bytes < bytes && !self.is_shrunk && (is_idle || spare_bytes <= bytes / 4) {
             self.grow(bytes);
         }
     }
@@ -170,7 +181,18 @@ impl Input {
     }
 
     pub(super) async fn read(&mut self, stream: &mut (impl AsyncRead + Unpin)) -> io::Result<usize> {
-        stream.read_buf(&mut self.buffer).await
+        poll_fn(|context| {
+            if self.is_shrunk {
+                self.buffer.reserve(READ_MIN_BYTES);
+            }
+            let read = poll_read_buf(Pin::new(&mut *stream), context, &mut self.buffer);
+            self.is_shrunk &= self.buffer.is_empty();
+            if self.is_shrunk {
+                self.buffer = BytesMut::new();
+            }
+            read
+        })
+        .await
     }
 
     pub(super) fn on_read(&mut self, bytes: usize) {

@@ -2,17 +2,19 @@
 //!
 //! While the node paces its log, every write beyond the connection's allowance needs that admission.
 
+use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::SemaphorePermit;
 use tokio::time::{sleep, timeout};
 
 use super::Connection;
-use super::request::{Request, Trace};
+use super::request::{Request, Trace, packs_elements};
 use crate::base::limits::{LARGE_BYTES, REQUEST_MAX_BYTES};
-use crate::client::commands::{self, Action, TransactionAction};
+use crate::client::commands::{self, Action, CommandId, TransactionAction};
+use crate::client::protocol::codec::EXCEEDS_MEMORY;
 use crate::client::service::Service;
 use crate::client::service::budget::{ALLOWANCE_BYTES, Overdraft, TURN};
-use crate::kv::{Error, err};
+use crate::kv::{Argv, Error, err};
 use crate::node::MemoryState;
 
 /// A connection that holds a large request or an overdraft is closed after this many stall timeouts without input,
@@ -37,7 +39,7 @@ pub(super) async fn capacity(service: &Service, is_large: bool, is_idle: bool) -
         budget.available().await;
     } else if is_idle {
         let must_wait = || budget.is_over() || service.node.ledger().state() == MemoryState::Critical;
-        return Some(budget.overdraft(must_wait).await);
+        return Some(Box::pin(budget.overdraft(must_wait)).await);
     } else {
         sleep(TURN).await;
     }
@@ -90,7 +92,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
     pub(super) fn receives_too_much(&self) -> bool {
         self.large.is_some()
             && self.blocked.is_none()
-            && self.input.buffered_bytes() > self.service.node.ledger().request_max_bytes()
+            && self.input.arriving_bytes() > self.service.node.ledger().request_max_bytes()
     }
 
     /// Rejects the request that is arriving. A large one is skipped; otherwise input stops.
@@ -165,7 +167,25 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
 
 #[cold]
 pub(super) fn exceeds_free_memory() -> Error {
-    err("receiving a request of this size would exceed limits.max_resident_memory; nothing was done")
+    err(EXCEEDS_MEMORY)
+}
+
+/// Fails if a request has too many arguments to be parsed in the free memory.
+#[inline]
+pub(super) fn check_parsing(service: &Service, command: Option<CommandId>, argv: &Argv) -> Result<(), Error> {
+    let bytes = || {
+        // Packed elements are the request's first copy, for which the ledger leaves room.
+        let handles = if packs_elements(command) {
+            0
+        } else {
+            argv.len() * size_of::<Bytes>()
+        };
+        argv.text.len() + size_of_val(argv.ranges.as_slice()) + handles
+    };
+    match argv.text.len() > ALLOWANCE_BYTES && bytes() > service.node.ledger().request_max_bytes() {
+        true => Err(exceeds_free_memory()),
+        false => Ok(()),
+    }
 }
 
 /// The size of the write that a request submits to the node, given the size of the open transaction.

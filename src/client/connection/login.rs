@@ -22,7 +22,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         {
             let mut run = pin!(self.run(shutdown));
             if let Some(limit) = limit
-                && let Ok(ended) = timeout(limit, &mut run).await
+                && let Ok(ended) = Box::pin(timeout(limit, &mut run)).await
             {
                 return ended;
             }

@@ -48,13 +48,13 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{AbortHandle, Abortable, Aborted};
+use futures::future::{AbortHandle, Abortable, Aborted, OptionFuture};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::task::yield_now;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, Sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use crate::base::limits::LARGE_BYTES;
+use crate::base::limits::{ALLOWANCE_BYTES, LARGE_BYTES};
 use crate::client::acl::auth::Access;
 use crate::client::commands::tracking::TrackingAction;
 use crate::client::commands::{Action, ConnectionAction};
@@ -64,6 +64,7 @@ use crate::client::service::budget::Share;
 use crate::net::SendQueue;
 use crate::node::{Account, Reservation};
 use blocking::Wait;
+use buffers::SHRINK_AFTER;
 use dispatch::Dispatcher;
 use input::{Input, Phase};
 use large_request::{Admission, exceeds_free_memory};
@@ -76,9 +77,6 @@ use read_ahead::ReadAhead;
 use request::Request;
 use session::Session;
 use subscriber::Subscriber;
-
-/// How long a connection is idle before it frees its buffers. A busy one would need them again for the next batch.
-const SHRINK_AFTER: Duration = Duration::from_millis(200);
 
 /// How long to wait for replies after `shutdown`. The node sends them all before it stops.
 const DRAIN_MAX: Duration = Duration::from_secs(5);
@@ -122,7 +120,7 @@ pub(super) async fn serve_stream<S: AsyncRead + AsyncWrite + Unpin>(
     let ended = Abortable::new(connection.run_with_login_deadline(&shutdown), killable).await;
     let ended = match ended {
         Ok(ended) => ended,
-        Err(Aborted) if registered.client().is_evicted() => connection.close_evicted().await,
+        Err(Aborted) if registered.client().is_evicted() => Box::pin(connection.close_evicted()).await,
         Err(Aborted) => {
             service.counters.on_killed();
             Err(io::Error::new(
@@ -166,8 +164,10 @@ struct Connection<'a, S> {
     /// Held from the time that a request becomes large until the connection has released its memory.
     large: Option<Box<Share<'a>>>,
     admission: Option<Box<Admission<'a>>>,
-    /// Whether the buffers have outgrown the connection's allowance.
-    has_grown: bool,
+    /// The most that the empty buffers have taken since they were freed.
+    buffers: Reservation,
+    /// It runs on across requests, because starting a timer for each would slow them down.
+    shrink_timer: Option<Pin<Box<Sleep>>>,
     /// Whether it holds a part of the memory for large replies.
     sends_large_read: bool,
     opened: Instant,
@@ -197,7 +197,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             replies: service.node.ledger().open(Account::Replies),
             large: None,
             admission: None,
-            has_grown: false,
+            buffers: service.node.ledger().open(Account::Buffers),
+            shrink_timer: None,
             sends_large_read: false,
             opened: Instant::now(),
         }
@@ -338,7 +339,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 return Err(timed_out("idle for too long"));
             }
             () = elapsed(poll_at, Duration::ZERO), if poll_at.is_some() => {}
-            () = elapsed(None, SHRINK_AFTER), if may_shrink => self.shrink(),
+            Some(()) = OptionFuture::from(self.shrink_timer.as_mut()), if may_shrink => {
+                self.on_shrink_timer(*last_active);
+            }
             () = elapsed(None, SHRINK_AFTER), if self.is_waiter && is_idle => self.set_waiter(false),
             () = elapsed(None, DRAIN_MAX), if phase == Phase::Draining => {
                 return Err(timed_out("the connection ended before the reply arrived"));
@@ -357,6 +360,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             return;
         }
         self.dispatcher.refresh_access(&mut self.input);
+        if self.input.buffered_bytes() > ALLOWANCE_BYTES {
+            let max_bytes = self.service.node.ledger().request_max_bytes();
+            self.input.codec().limit_memory(max_bytes);
+        }
         self.pipeline.begin_batch(
             self.service.node.orders_pipelines(),
             self.reservation.available_bytes(),
@@ -456,9 +463,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
 }
 
 /// Sleeps until `duration` after `since`, or after now. Creates the timer lazily, because `select!` builds even the
-/// futures that it does not poll.
+/// futures that it does not poll. The box keeps unused timers out of the task.
 async fn elapsed(since: Option<Instant>, duration: Duration) {
-    sleep_until(since.unwrap_or_else(Instant::now) + duration).await;
+    Box::pin(sleep_until(since.unwrap_or_else(Instant::now) + duration)).await;
 }
 
 fn timed_out(what: &'static str) -> io::Error {

@@ -17,6 +17,17 @@ use crate::node::{Answer, InFlight, Stamp, Task, Tasks};
 /// The limit on pending writes that return values. No budget counts a replaced value until its reply arrives.
 const EXCHANGES_MAX: usize = 64;
 
+/// What Tokio allocates for a channel and its first block of messages.
+const CHANNEL_BYTES: usize = 3 << 10;
+
+type Channel = (mpsc::UnboundedSender<Answer>, mpsc::UnboundedReceiver<Answer>);
+
+#[inline]
+fn open(channel: &mut Option<Channel>) -> &mut Channel {
+    // Bounded by PIPELINE_REQUESTS_MAX: each request in flight has one reply.
+    channel.get_or_insert_with(mpsc::unbounded_channel)
+}
+
 pub(super) struct Slot {
     pub(super) encoding: Encoding,
     /// Whether CLIENT REPLY suppresses the reply.
@@ -52,8 +63,8 @@ pub(super) struct Pipeline {
     batch: Vec<(u64, Task)>,
     /// The length of the last batch, which predicts the next.
     batch_len: usize,
-    sender: mpsc::UnboundedSender<Answer>,
-    inbox: mpsc::UnboundedReceiver<Answer>,
+    /// For the replies. An idle connection has none.
+    channel: Option<Channel>,
     received: Vec<Answer>,
 }
 
@@ -72,8 +83,6 @@ struct Pending {
 impl Pipeline {
     pub(super) fn new() -> Pipeline {
         static NEXT_NUMBER: AtomicU32 = AtomicU32::new(1);
-        // Bounded by PIPELINE_REQUESTS_MAX: each request in flight has one reply.
-        let (sender, inbox) = mpsc::unbounded_channel();
         Pipeline {
             number: NEXT_NUMBER.fetch_add(1, Relaxed),
             slots: VecDeque::new(),
@@ -84,8 +93,7 @@ impl Pipeline {
             window: Window::default(),
             batch: Vec::new(),
             batch_len: 0,
-            sender,
-            inbox,
+            channel: None,
             received: Vec::new(),
         }
     }
@@ -107,26 +115,30 @@ impl Pipeline {
     }
 
     pub(super) fn allocated_bytes(&self) -> usize {
-        self.slots.capacity() * size_of::<Slot>() + self.received.capacity() * size_of::<Answer>()
+        self.slots.capacity() * size_of::<Slot>()
+            + self.received.capacity() * size_of::<Answer>()
+            + self.channel.as_ref().map_or(0, |_| CHANNEL_BYTES)
     }
 
-    /// Frees the queues, which must be empty.
+    /// Frees what the requests in flight do not need.
     pub(super) fn shrink(&mut self) {
-        (self.slots, self.received) = (VecDeque::new(), Vec::new());
+        self.slots.shrink_to_fit();
+        self.received.shrink_to_fit();
+        self.channel.take_if(|_| self.slots.is_empty());
     }
 
     /// Drops all requests and replies, and accepts no more replies.
     pub(super) fn abort(&mut self) {
         self.slots.clear();
         (self.bytes, self.window) = (0, Window::default());
-        self.inbox.close();
+        open(&mut self.channel).1.close();
         while self.try_receive().is_some() {}
     }
 
     /// Takes the replies that have yet to arrive, once the connection has ended.
     pub(super) fn take_inbox(&mut self) -> mpsc::UnboundedReceiver<Answer> {
         // Bounded, because it has no sender.
-        std::mem::replace(&mut self.inbox, mpsc::unbounded_channel().1)
+        std::mem::replace(&mut open(&mut self.channel).1, mpsc::unbounded_channel().1)
     }
 
     /// Whether a complete request is a write that was executed, or whose outcome is unknown.
@@ -218,7 +230,7 @@ impl Pipeline {
         self.batch_len = requests.len();
         (self.batch_len > 0).then(|| Tasks {
             requests,
-            answers: self.sender.clone(),
+            answers: open(&mut self.channel).0.clone(),
             at: Stamp::default(),
             in_flight: self.overlap.before_batch(),
             tracked: None,
@@ -226,12 +238,13 @@ impl Pipeline {
     }
 
     pub(super) fn try_receive(&mut self) -> Option<Answer> {
-        self.inbox.try_recv().ok()
+        self.channel.as_mut()?.1.try_recv().ok()
     }
 
     /// Waits for replies from the node, and keeps them for [`Self::drain_received`]. Cancel safe.
-    pub(super) fn receive_many(&mut self) -> impl Future<Output = usize> {
-        self.inbox.recv_many(&mut self.received, PIPELINE_REQUESTS_MAX)
+    pub(super) async fn receive_many(&mut self) -> usize {
+        let (_, inbox) = open(&mut self.channel);
+        inbox.recv_many(&mut self.received, PIPELINE_REQUESTS_MAX).await
     }
 
     pub(super) fn drain_received(&mut self, mut handle: impl FnMut(&mut Pipeline, Answer)) {

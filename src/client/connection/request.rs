@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use tokio::time::Instant;
 
 use super::deferred::Deferred;
@@ -12,16 +12,19 @@ use super::local;
 use super::receivers::Receivers;
 use super::session::Session;
 use super::transaction::{Part, QueuedCommands, Transaction, with_parts};
-use crate::base::limits::INLINE_REPLY_MAX_BYTES;
+use crate::base::limits::{INLINE_REPLY_MAX_BYTES, LARGE_BYTES};
 use crate::client::acl::auth::Access;
 use crate::client::census::Rounds;
 use crate::client::commands::{self, Action, Local, ViewRead, err};
 use crate::client::protocol::codec::{Protocol, decode_arguments};
 use crate::client::protocol::reply::Response;
+use crate::client::protocol::resp;
 use crate::client::service::{
     Service, mode::RedisMode, quantum::Quantum, registry::Client, slowlog, stats::Completion,
 };
-use crate::kv::{Budget, Code, DbIndex, Describe, Error, Get, History, Mutation, Read, Reply, Scope};
+use crate::kv::{
+    Argv, Budget, Code, DbIndex, Describe, Error, Get, History, Mutation, Read, Reply, Scope, flag,
+};
 use crate::node::{Feed, HeldView, Outcome};
 
 pub(super) struct Request {
@@ -33,7 +36,36 @@ pub(super) struct Request {
     pub(super) trace: Trace,
 }
 
+pub(super) fn packs_elements(command: Option<commands::CommandId>) -> bool {
+    command
+        .and_then(commands::at)
+        .is_some_and(|spec| spec.has(flag::PACKS))
+}
+
 impl Request {
+    /// The text and the parsed command.
+    #[inline]
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.trace.request_memory(self.bytes, self.arguments)
+    }
+
+    /// The same with its reply, which may have an element for each argument.
+    #[inline]
+    pub(super) fn in_flight_bytes(&self) -> usize {
+        // The leader reserves the reply to a large write.
+        let is_reserved = self.bytes > LARGE_BYTES
+            && self
+                .action
+                .as_ref()
+                .is_ok_and(|action| action.mutation().is_some());
+        self.memory_bytes()
+            + if is_reserved {
+                0
+            } else {
+                self.arguments * size_of::<Reply>()
+            }
+    }
+
     /// Input that could not be decoded.
     pub(super) fn invalid(protocol: Protocol, error: Error, now: Instant) -> Request {
         Request {
@@ -64,6 +96,28 @@ impl Trace {
             text,
             start,
         }
+    }
+
+    /// See [`Request::memory_bytes`].
+    #[inline]
+    pub(super) fn request_memory(&self, bytes: usize, arguments: usize) -> usize {
+        match self.is_packed(bytes, arguments) {
+            true => 2 * bytes,
+            false => bytes + arguments * size_of::<Bytes>(),
+        }
+    }
+
+    /// Keeps only what the slow log shows of the text, which a packed command does not need once it has started.
+    #[inline]
+    pub(super) fn shorten(&mut self, arguments: usize) {
+        if self.text.len() > LARGE_BYTES && self.is_packed(self.text.len(), arguments) {
+            self.text = loggable_text(&self.text);
+        }
+    }
+
+    #[inline]
+    fn is_packed(&self, bytes: usize, arguments: usize) -> bool {
+        Argv::is_worth_packing(bytes, arguments) && packs_elements(self.command)
     }
 
     pub(super) fn wrapping(self, wrapped: Option<commands::CommandId>) -> Trace {
@@ -107,7 +161,7 @@ impl Trace {
             .command()
             .into_iter()
             .flat_map(|spec| spec.fixed_keys.positions(arguments.len()));
-        positions.filter_map(|at| arguments.get(at).cloned()).collect()
+        positions.filter_map(|at| arguments.owned(at)).collect()
     }
 
     /// Records the result and frees the request's text. `is_valid` is false if it was rejected before execution.
@@ -138,7 +192,7 @@ impl Trace {
             service.commands.on_ended(wrapped, ending, None);
         }
         if micros >= service.settings.slow_micros() {
-            let argv = || slowlog::loggable_arguments(decode_arguments(&self.text));
+            let argv = || slowlog::loggable_arguments(&self.text);
             service.slowlog().keep(argv, micros, client);
         }
         self.text = Bytes::new();
@@ -311,6 +365,16 @@ impl Continuation {
             _ => State::Ready(wrong_outcome()),
         }
     }
+}
+
+#[cold]
+fn loggable_text(request: &Bytes) -> Bytes {
+    let (shown, mut text) = (slowlog::loggable_arguments(request), BytesMut::new());
+    resp::head(b'*', shown.len() as u64, &mut text);
+    for argument in shown {
+        resp::encode_bulk(&argument, &mut text);
+    }
+    text.freeze()
 }
 
 pub(super) fn wrong_outcome() -> Response {

@@ -23,7 +23,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 use tokio::time::timeout;
 
 use super::{Access, Connection, SHRINK_AFTER, Session};
-use crate::base::limits::ALLOWANCE_BYTES;
 use crate::client::testing::fake::Fake;
 use crate::client::{Counters, Ends, Options, PasswordHash, Rule, Service, User, serve_connection};
 use crate::node::{Node, ReadMode, Stage, reply_loading};
@@ -470,7 +469,7 @@ async fn the_idle_timeout_can_change_while_the_node_runs() {
 
 /// There may be ten thousand of them, and each may have sent a long pipeline once.
 #[tokio::test]
-async fn idle_connections_keep_no_large_buffers() {
+async fn idle_connections_keep_no_buffers() {
     let fake = fake();
     let (service, mode) = (&fake.service, ReadMode::Quorum);
     let registered = service
@@ -488,7 +487,7 @@ async fn idle_connections_keep_no_large_buffers() {
         read = client.read_exact(&mut replies) => drop(read.unwrap()),
     }
     let shrinks = async {
-        while connection.buffers_bytes() > ALLOWANCE_BYTES {
+        while connection.buffers_bytes() > 0 {
             let _ = timeout(SHRINK_AFTER * 2, connection.run(&fake.shutdown)).await;
         }
     };
@@ -1162,5 +1161,5 @@ async fn the_task_of_a_connection_stays_small() {
         ends,
         fake.shutdown.clone(),
     );
-    assert!(size_of_val(&task) < 8 << 10, "{}", size_of_val(&task));
+    assert!(size_of_val(&task) < 4 << 10, "{}", size_of_val(&task));
 }

@@ -327,7 +327,7 @@ impl Transaction {
             Action::Respond(response) if response.is_list() => bytes + response.bytes(),
             _ => bytes,
         };
-        let memory_bytes = bytes + arguments * size_of::<Bytes>() + size_of::<Statement>();
+        let memory_bytes = trace.request_memory(bytes, arguments) + size_of::<Statement>();
         let bytes = self.bytes.saturating_add(bytes + arguments * STEP_BYTES);
         let Some(queue) = &mut self.queue else {
             return Ok(err("internal error: cannot queue a command without MULTI").into());

@@ -90,8 +90,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 }
                 State::Ready(response) => self.put(encoding, &response).await?,
                 State::Slice(slice) => self.put_slice(encoding, &slice).await?,
-                State::LargeRead(view, read) => self.put_large_read(encoding, view, *read).await?,
-                State::View(view, read) => self.put_view(encoding, view, read).await?,
+                State::LargeRead(view, read) => Box::pin(self.put_large_read(encoding, view, *read)).await?,
+                State::View(view, read) => Box::pin(self.put_view(encoding, view, read)).await?,
             }
             self.pinning.release(ticket);
             if is_tracking {
@@ -163,7 +163,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
 
     async fn put_view(&mut self, encoding: Encoding, view: HeldView, read: Box<ViewRead>) -> io::Result<()> {
         match *read {
-            ViewRead::Backup { .. } => Box::pin(self.put_backup(encoding, view)).await,
+            ViewRead::Backup { .. } => self.put_backup(encoding, view).await,
             _ if view.shard().is_some_and(|shard| shard.is_fenced) => {
                 self.put(encoding, &Shard::fenced().into()).await
             }
@@ -173,7 +173,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             }
             ViewRead::Scan(step) => self.put_scan(encoding, view, step).await,
             ViewRead::RandomKey => self.put_random_key(encoding, view).await,
-            ViewRead::Slot { slot, listed } => Box::pin(self.put_slot(encoding, view, slot, listed)).await,
+            ViewRead::Slot { slot, listed } => self.put_slot(encoding, view, slot, listed).await,
         }
     }
 
@@ -355,7 +355,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         while !self.output.unsent().is_empty() {
             let written = match poll!(pin!(self.stream.write(self.output.unsent()))) {
                 Poll::Ready(written) => written?,
-                Poll::Pending => match self.write_stalled().await? {
+                Poll::Pending => match Box::pin(self.write_stalled()).await? {
                     Some(written) => written,
                     None => return Ok(()),
                 },
@@ -374,7 +374,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         // TLS may have buffered some of the output.
         match poll!(pin!(self.stream.flush())) {
             Poll::Ready(flushed) => flushed,
-            Poll::Pending => self.write_stalled().await.map(drop),
+            Poll::Pending => Box::pin(self.write_stalled()).await.map(drop),
         }
     }
 

@@ -1,5 +1,6 @@
 //! Accepts client connections.
 
+mod memory;
 mod threads;
 
 use std::io::{self, Write};
@@ -25,6 +26,7 @@ use crate::client::KEEPALIVE;
 use crate::client::connection::{Ends, serve_stream};
 use crate::client::protocol::codec::TLS;
 use crate::client::service::Service;
+use memory::Admission;
 use threads::Threads;
 
 /// The timeout of the TLS handshake.
@@ -36,6 +38,7 @@ const REJECT_TIMEOUT: Duration = Duration::from_millis(100);
 /// The default for how many rejected connections may stay open for that long.
 const REJECTED_MAX: usize = 64;
 
+/// Libraries compare the whole text, so it cannot say that memory is the reason.
 const TOO_MANY_CLIENTS: &str = "max number of clients reached";
 
 /// Limits unsent data in the kernel. With more, writes to a slow reader could block for minutes and look like a stall.
@@ -62,6 +65,7 @@ pub(crate) async fn serve_bounded(
     let acceptor = Acceptor::over(sockets, service.options().max_connections);
     let (connections, rejection) = (TaskTracker::new(), TaskTracker::new());
     let mut threads = Threads::start(service.options().threads);
+    let mut admission = Admission::default();
     loop {
         let Accepted { stream, from, slot } = tokio::select! {
             accepted = acceptor.accept() => accepted,
@@ -77,7 +81,8 @@ pub(crate) async fn serve_bounded(
         let tls = service.options().tls.clone().filter(|_| !is_plain());
         // CONFIG SET maxclients may have lowered the limit.
         let slot = slot.filter(|_| acceptor.open() <= service.settings.max_connections());
-        let Some(slot) = slot else {
+        let memory = shutdown.run_until_cancelled(admission.reserve(&service, tls.is_some()));
+        let Some(slot) = slot.zip(memory.await.flatten()).map(Box::new) else {
             service.counters().on_rejected();
             if tls.is_some() {
                 continue;
@@ -153,7 +158,8 @@ async fn serve_one(
         local: path.clone().or(local.ok()).unwrap_or_default(),
     };
     let secured = tokio::select! {
-        secured = secure(tls, stream) => secured,
+        // Boxed, because the handshake is larger than the rest of the task.
+        secured = Box::pin(secure(tls, stream)) => secured,
         () = shutdown.cancelled() => None,
     };
     if let Some(stream) = secured {

@@ -13,16 +13,15 @@ mod telnet;
 mod tests;
 
 use std::io;
-use std::ops::Range;
 
 use bytes::{Buf, Bytes, BytesMut};
 use tokio_util::codec::{Decoder, Encoder};
 
-use super::line;
+use super::line::{self, LineError};
 use super::reply::{Encoding, Response};
 use super::resp;
 pub(super) use crate::base::limits::SKIPPED_MAX_BYTES;
-use crate::kv::Argv;
+use crate::kv::{Argv, Span};
 use editor::{Event, LineEditor};
 use skip::Skip;
 use telnet::Decline;
@@ -35,6 +34,9 @@ pub(super) const NAME_MAX_BYTES: usize = 32;
 
 /// The largest argument table that is kept for the next request.
 const RECYCLED_ARGUMENTS_MAX: usize = 64;
+
+pub(crate) const EXCEEDS_MEMORY: &str =
+    "receiving a request of this size would exceed limits.max_resident_memory; nothing was done";
 
 /// The size limits of a request.
 #[derive(Clone, Copy, Debug)]
@@ -133,7 +135,9 @@ pub(crate) struct Codec {
     /// The RESP request that is arriving.
     partial: resp::Partial,
     /// The positions of its arguments so far. Empty between requests.
-    ranges: Vec<Range<usize>>,
+    ranges: Vec<Span>,
+    /// See [`Codec::limit_memory`].
+    memory_max_bytes: usize,
     /// The rejected request that is still arriving.
     skip: Option<Box<Skip>>,
 }
@@ -146,6 +150,7 @@ impl Codec {
             editor: LineEditor::default(),
             partial: resp::Partial::default(),
             ranges: Vec::new(),
+            memory_max_bytes: usize::MAX,
             skip: None,
         }
     }
@@ -153,6 +158,36 @@ impl Codec {
     /// Changes the limits, starting with the next request.
     pub(crate) fn set_limits(&mut self, limits: Limits) {
         self.limits = limits;
+    }
+
+    /// Limits a line together with the positions of its arguments. Unlike those in RESP, they are all found at once.
+    pub(crate) fn limit_memory(&mut self, bytes: usize) {
+        self.memory_max_bytes = bytes;
+    }
+
+    /// The memory for the positions of the arguments that have arrived.
+    pub(crate) fn table_bytes(&self) -> usize {
+        size_of_val(self.ranges.as_slice())
+    }
+
+    pub(crate) fn shrink(&mut self) {
+        self.ranges.shrink_to_fit();
+    }
+
+    #[cold]
+    fn invalid_line(&mut self, text: &[u8], error: &LineError) -> Frame {
+        let name = std::mem::take(&mut self.ranges)
+            .first()
+            .and_then(|name| text.get(name.range()));
+        match error {
+            LineError::TooManyArguments(max) if *max < self.limits.arguments_max => {
+                let name = name
+                    .filter(|name| name.len() <= NAME_MAX_BYTES)
+                    .unwrap_or_default();
+                Oversized::frame(Protocol::Line, name, EXCEEDS_MEMORY.into())
+            }
+            _ => Frame::Invalid(error.explain(text)),
+        }
     }
 
     /// Takes back a request's allocation, so that decoding the next one needs none. Returns the request's text.
@@ -277,9 +312,10 @@ impl Decoder for Codec {
                         Event::Empty => continue,
                         Event::Incomplete => break,
                     };
-                    if let Err(error) = line::split(&mut text, self.limits.arguments_max, &mut self.ranges) {
-                        self.ranges = Vec::new();
-                        return Ok(Some(Frame::Invalid(error.explain(&text))));
+                    let fitting = self.memory_max_bytes.saturating_sub(text.len()) / size_of::<Span>();
+                    let max = self.limits.arguments_max.min(fitting.max(1));
+                    if let Err(error) = line::split(&mut text, max, &mut self.ranges) {
+                        return Ok(Some(self.invalid_line(&text, &error)));
                     }
                     (Protocol::Line, text)
                 }
@@ -318,11 +354,11 @@ impl Encoder<(Encoding, &Response)> for Codec {
 }
 
 /// Recovers the arguments of a decoded request from its text, which they may keep alive.
-pub(crate) fn decode_arguments(text: &Bytes) -> Vec<Bytes> {
-    if !text.starts_with(b"*") {
-        // The line must not pass through the editor twice. Its unescaped arguments follow an LF.
-        let line = text.split(|byte| *byte == b'\n').next().unwrap_or_default();
-        return line::to_arguments(&text.slice_ref(line), line.len()).unwrap_or_default();
+pub(crate) fn decode_arguments(text: &Bytes) -> Argv {
+    let mut ranges = Vec::new();
+    if let Some(mut text) = line_of(text) {
+        let split = line::split(&mut text, usize::MAX, &mut ranges);
+        return split.map(|()| Argv { text, ranges }).unwrap_or_default();
     }
     let limits = Limits {
         request_max_bytes: text.len(),
@@ -330,11 +366,23 @@ pub(crate) fn decode_arguments(text: &Bytes) -> Vec<Bytes> {
         arguments_max: text.len(),
         skips_oversized: false,
     };
-    let mut ranges = Vec::new();
-    match resp::Partial::default().decode(text, &limits, &mut ranges) {
-        Ok(_) => ranges.into_iter().map(|range| text.slice(range)).collect(),
-        Err(_) => Vec::new(),
-    }
+    let decoded = resp::Partial::default().decode(text, &limits, &mut ranges);
+    let text = text.clone();
+    decoded.map(|_| Argv { text, ranges }).unwrap_or_default()
+}
+
+/// Recovers up to `max` arguments, and counts all.
+pub(crate) fn first_arguments(text: &Bytes, max: usize) -> (Vec<Bytes>, usize) {
+    let found = match line_of(text) {
+        Some(line) => line::first_arguments(&line, max).ok(),
+        None => resp::first_arguments(text, max),
+    };
+    found.unwrap_or_default()
+}
+
+/// A decoded line must not pass through the editor twice. Its unescaped arguments follow an LF.
+fn line_of(text: &Bytes) -> Option<Bytes> {
+    (!text.starts_with(b"*")).then(|| text.slice(..memchr::memchr(b'\n', text).unwrap_or(text.len())))
 }
 
 fn quoted_control(column: usize) -> Frame {

@@ -16,7 +16,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use memchr::memchr2;
 
 use crate::base::escape;
-use crate::kv::{Reply, Shape};
+use crate::base::push_expecting;
+use crate::kv::{Reply, Shape, Span};
 
 /// U+FEFF in UTF-8, which some editors write at the start of a file.
 pub(crate) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
@@ -71,11 +72,7 @@ impl fmt::Display for LineError {
 
 /// Finds the arguments of a line that has no terminator. Arguments with escapes are unescaped and appended to `line`,
 /// after an LF.
-pub(crate) fn split(
-    line: &mut Bytes,
-    arguments_max: usize,
-    ranges: &mut Vec<Range<usize>>,
-) -> Result<(), LineError> {
+pub(crate) fn split(line: &mut Bytes, arguments_max: usize, ranges: &mut Vec<Span>) -> Result<(), LineError> {
     let mut behind = Vec::new();
     let mut at = 0;
     loop {
@@ -87,7 +84,11 @@ pub(crate) fn split(
             return Err(LineError::TooManyArguments(arguments_max));
         }
         let (range, end) = argument(line, at, &mut behind)?;
-        ranges.push(range);
+        push_expecting(
+            ranges,
+            Span::new(range),
+            arguments_max.min(line.len().div_ceil(2)),
+        );
         at = end;
     }
     if !behind.is_empty() {
@@ -101,7 +102,18 @@ pub(crate) fn to_arguments(line: &Bytes, arguments_max: usize) -> Result<Vec<Byt
     let mut ranges = Vec::new();
     let mut text = line.clone();
     split(&mut text, arguments_max, &mut ranges)?;
-    Ok(ranges.into_iter().map(|range| text.slice(range)).collect())
+    Ok(ranges.into_iter().map(|span| text.slice(span.range())).collect())
+}
+
+/// Up to `max` of them, and the number of all.
+pub(super) fn first_arguments(line: &Bytes, max: usize) -> Result<(Vec<Bytes>, usize), LineError> {
+    let (mut at, mut count, mut kept) = (blanks(line), 0, 0);
+    while at < line.len() {
+        let (_, end) = argument(line, at, &mut Vec::new())?;
+        kept = if count < max { end } else { kept };
+        (at, count) = (end + blanks(line.get(end..).unwrap_or_default()), count + 1);
+    }
+    Ok((to_arguments(&line.slice(..kept), max)?, count))
 }
 
 /// Whether the line is the start of an HTTP request, or what a browser can be made to send to any port.

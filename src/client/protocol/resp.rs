@@ -5,9 +5,10 @@
 
 use std::ops::Range;
 
-use bytes::{BufMut, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::kv::{Error, Reply, Shape, parse_integer};
+use crate::base::push_expecting;
+use crate::kv::{Error, Reply, Shape, Span, parse_integer};
 
 use super::codec::{Limits, NAME_MAX_BYTES, SKIPPED_MAX_BYTES};
 
@@ -49,7 +50,7 @@ impl Partial {
         &mut self,
         buffer: &[u8],
         limits: &Limits,
-        ranges: &mut Vec<Range<usize>>,
+        ranges: &mut Vec<Span>,
     ) -> Result<usize, Halt> {
         let count = match self.count {
             Some(count) => count,
@@ -66,7 +67,7 @@ impl Partial {
                     self.checked_argument_len(len, limits)?
                 }
             };
-            ranges.push(self.argument(buffer, len)?);
+            push_expecting(ranges, Span::new(self.argument(buffer, len)?), count);
         }
         Ok(std::mem::take(self).at)
     }
@@ -163,6 +164,17 @@ pub(super) fn opening(request: &[u8]) -> Result<Opening<'_>, Halt> {
         count,
         name,
     })
+}
+
+/// Up to `max` arguments of a complete request, and the number of all.
+pub(super) fn first_arguments(request: &Bytes, max: usize) -> Option<(Vec<Bytes>, usize)> {
+    let Opening { head_len, count, .. } = opening(request).ok()?;
+    let mut rest = request.get(head_len..)?;
+    let next = |_| {
+        let (len, at) = bulk_head(rest).ok()?;
+        Some(request.slice_ref(rest.split_off(..at + len + 2)?.get(at..at + len)?))
+    };
+    Some(((0..count.min(max)).map(next).collect::<Option<_>>()?, count))
 }
 
 /// Reads the header of a bulk string. Returns the string's length and the header's.
@@ -354,8 +366,6 @@ fn encode_text(kind: u8, text: &str, out: &mut BytesMut) {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-
     use super::*;
     use crate::kv::Code;
 
@@ -370,7 +380,7 @@ mod tests {
         let mut ranges = Vec::new();
         let argument = |place| Bytes::copy_from_slice(&bytes[place]);
         match Partial::default().decode(bytes, &LIMITS, &mut ranges) {
-            Ok(_) => Ok(Some(ranges.into_iter().map(argument).collect())),
+            Ok(_) => Ok(Some(ranges.into_iter().map(Span::range).map(argument).collect())),
             Err(Halt::Incomplete) => Ok(None),
             Err(Halt::Invalid(error) | Halt::TooLarge(error)) => Err(error),
         }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::registry::Client;
 use crate::base::platform::unix_time;
 use crate::client::commands::secrets::has_secret;
+use crate::client::protocol::codec::first_arguments;
 use crate::client::protocol::reply::{Response, value};
 use crate::kv::Reply;
 
@@ -113,14 +114,15 @@ impl Slowlog {
 }
 
 /// Truncates a command's arguments for the log. Commands that contain a password are omitted.
-pub(crate) fn loggable_arguments(mut argv: Vec<Bytes>) -> Vec<Bytes> {
+pub(crate) fn loggable_arguments(request: &Bytes) -> Vec<Bytes> {
+    let (mut argv, count) = first_arguments(request, ARGUMENTS_MAX);
     if has_secret(&argv) {
         return Vec::new();
     }
-    if argv.len() <= ARGUMENTS_MAX {
+    if count <= ARGUMENTS_MAX {
         return argv;
     }
-    let more = argv.len() - (ARGUMENTS_MAX - 1);
+    let more = count - (ARGUMENTS_MAX - 1);
     argv.truncate(ARGUMENTS_MAX - 1);
     argv.push(Bytes::from(format!("... ({more} more arguments)")));
     argv
@@ -203,14 +205,10 @@ mod tests {
 
     #[test]
     fn passwords_are_not_logged_and_long_commands_are_truncated() {
-        let argv = |line: &str| {
-            line.split(' ')
-                .map(|argument| Bytes::from(argument.to_owned()))
-                .collect()
-        };
-        assert!(loggable_arguments(argv("auth secret")).is_empty());
-        assert!(loggable_arguments(argv("HELLO 3 AUTH me secret")).is_empty());
-        let kept = loggable_arguments(argv(&["DEL"; 40].join(" ")));
+        let argv = |line: &str| Bytes::from(line.to_owned());
+        assert!(loggable_arguments(&argv("auth secret")).is_empty());
+        assert!(loggable_arguments(&argv("HELLO 3 AUTH me secret")).is_empty());
+        let kept = loggable_arguments(&argv(&["DEL"; 40].join(" ")));
         assert_eq!((kept.len(), &kept[31][..]), (32, &b"... (9 more arguments)"[..]));
     }
 }

@@ -13,7 +13,7 @@ use std::io::{BufRead, Read};
 use anyhow::{Context, Result, ensure};
 
 use crate::base::escape::excerpt;
-use crate::kv::{Argv, parse_integer};
+use crate::kv::{Argv, Span, parse_integer};
 
 /// A sign, 19 digits, CR and LF.
 const HEADER_MAX_BYTES: u64 = 22;
@@ -83,8 +83,12 @@ impl<R: BufRead> Reader<R> {
                 text.ends_with(b"\r\n"),
                 "an argument has the wrong length; {REPAIR}"
             );
+            ensure!(
+                u32::try_from(text.len()).is_ok(),
+                "a command is longer than 4 GiB"
+            );
             self.offset += length + 2;
-            ranges.push(start..text.len() - 2);
+            ranges.push(Span::new(start..text.len() - 2));
         }
         let text = text.into();
         Ok(Some(Argv { text, ranges }))

@@ -4,29 +4,35 @@
 //! them. Scattered changes, even deletions, can therefore double a large table. Only the leader uses the estimate, so
 //! it needs no feature level.
 //!
-//! The request counts four times its length, but less for large strings and more for short ones. Each key, field,
+//! The request counts four times its length, but less for large strings and more for short ones, and
+//! [`item_bytes`] for each element. That covers what it stores of them.
+//!
+//! Each key, field,
 //! member or pending entry that it changes counts up to one block, as does each change in the middle of a list, and
 //! each ID of `XDEL` counts one stream node. That is capped at the size of those collections and of the map. Popped
 //! elements count three times. `DELPREFIX` counts each key that it finds. See `string_copies` for strings.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::string_copies::StringCopies;
 use crate::base::limits::{EXECUTION_MIN_BYTES, LARGE_BYTES, PREFIX_KEYS_MAX};
 use crate::kv::commands::database::SwapDatabases;
+use crate::kv::commands::generic::deletion::Delete;
 use crate::kv::commands::generic::keys::DeletePrefix;
 use crate::kv::keyspace::SHARE_FROM_BYTES;
+use crate::kv::keyspace::notify::EventClass;
 use crate::kv::ops::WriteOp;
-use crate::kv::ops::budget::{BLOCK_BYTES, PREPAID_BLOCKS};
+use crate::kv::ops::budget::{BLOCK_BYTES, ELEMENT_MEMORY_BYTES, OUT_OF_RESIDENT_MEMORY, PREPAID_BLOCKS};
 use crate::kv::ops::flags::{
-    EDITS_MIDDLE, EDITS_PENDING, EDITS_STRING, ONLY_REMOVES, RENAMES, RETURNS_OLD_VALUE, RETURNS_VALUES,
-    UNKNOWN_MEMORY,
+    ADDS_ITEMS, EDITS_MIDDLE, EDITS_PENDING, EDITS_STRING, HASHES_ITEMS, ONLY_REMOVES, PACKED, RENAMES,
+    RETURNS_OLD_VALUE, RETURNS_VALUES, SORTS_ITEMS, UNKNOWN_MEMORY,
 };
 use crate::kv::types::Collection;
 use crate::kv::types::stream::{DELIVERY_BYTES, NODE_MAX_BYTES};
-use crate::kv::{COPIED_MAX_BYTES, Db, Error, Mutation, SizeLimits, Statement, err};
+use crate::kv::{COPIED_MAX_BYTES, Code, Db, Error, Mutation, SizeLimits, Statement, err};
 
 /// A key's share of a leaf, which is about as large as a block.
 const KEY_BYTES: u64 = 80;
@@ -49,7 +55,13 @@ const REPLY_COPIES: u64 = 3;
 /// The least for each key that a request names, with the record of its change.
 const NAMED_KEY_BYTES: u64 = 384;
 
-/// The same for a key that `DELPREFIX` finds. A long name is copied twice.
+/// A key that is only deleted, watched or read has two handles, and a record or a reply.
+const MENTION_BYTES: u64 = 112;
+
+/// The most that a connection counts for an argument besides its content: its framing and its handle.
+const HELD_ARGUMENT_BYTES: u64 = 40;
+
+/// The least for a key that `DELPREFIX` finds. A long name is copied twice.
 const FOUND_KEY_BYTES: u64 = NAMED_KEY_BYTES / 2;
 
 /// For each part of a collection, the bytes that a command copies and the most that any number of commands can.
@@ -71,7 +83,12 @@ impl Db<'_> {
             // The script's budget has covered it.
             return Ok(0);
         }
-        self.check_memory(write, write.request_bytes(), free_bytes)
+        let mut request_bytes = write.request_bytes();
+        if request_bytes > 0 && self.reports(EventClass::Generic) {
+            let deletions = commands(write).filter_map(Mutation::as_op::<Delete>);
+            request_bytes += NAMED_KEY_BYTES * deletions.map(|delete| delete.keys.len() as u64).sum::<u64>();
+        }
+        self.check_memory(write, request_bytes, free_bytes)
     }
 
     /// The same for one command of a script, whose allocation limit is half of the free memory.
@@ -148,6 +165,7 @@ impl Db<'_> {
     #[inline(never)]
     fn copied_bytes(self, write: &Mutation) -> u64 {
         let (mut keys, mut collections) = (Vec::new(), BTreeMap::new());
+        let (mut ends, map_bytes) = (0, self.store().len() as u64 * KEY_BYTES);
         // Where each swapped database is now.
         let mut origins = BTreeMap::new();
         // Any key of an earlier `RENAME` or `MOVE` may name all that has moved.
@@ -156,6 +174,12 @@ impl Db<'_> {
         for (db, write) in self.locate(commands(write)) {
             let origin = |index| origins.get(&index).copied().unwrap_or(index);
             let db = self.store().db(origin(db.index()));
+            if let Some(Delete { keys }) = write.as_op()
+                && !write.is_short()
+            {
+                ends += db.run_ends(keys, (map_bytes / BLOCK_BYTES + 1).saturating_sub(ends));
+                continue;
+            }
             keys.extend(write.scope().keys().map(|key| (xxh3_64(key), db.index())));
             strings.add(db, write);
             let Mutation::Op(op) = write else { continue };
@@ -194,7 +218,24 @@ impl Db<'_> {
             + strings.bytes()
             + found_bytes
             + blocks(later_changes).saturating_mul(2).min(moved_bytes)
-            + blocks(keys.len() as u64).min(self.store().len() as u64 * KEY_BYTES)
+            + blocks(keys.len() as u64 + ends).min(map_bytes)
+    }
+
+    /// Counts the ends of each run of keys that are neighbours in the map, as `KEYS` lists them, up to `max`.
+    /// Deleting a run frees the leaves that it has copied in between.
+    fn run_ends(self, mut keys: &[Bytes], max: u64) -> u64 {
+        let mut ends = 0;
+        while let Some(first) = keys.first().filter(|_| ends < max) {
+            let pairs = self.with_prefix_from(b"", first).zip(keys);
+            let len = pairs
+                .take_while(|((stored, _), named)| *stored == named.as_ref())
+                .count();
+            (keys, ends) = (
+                keys.get(len.max(1)..).unwrap_or_default(),
+                ends + len.clamp(1, 2) as u64,
+            );
+        }
+        ends
     }
 
     fn copied_of(self, key: &[u8], op: &dyn WriteOp, reach: u64) -> Option<Copied> {
@@ -265,13 +306,74 @@ impl Mutation {
     /// The memory of all copies of the request; 0 for a short one.
     #[inline]
     pub(crate) fn request_bytes(&self) -> u64 {
-        if self.size_hint() <= SHORT_COMMAND_BYTES {
-            return 0;
+        if self.is_short() {
+            0
+        } else {
+            self.long_request_bytes()
         }
-        let (mut keys, mut total) = (0, 0);
+    }
+
+    #[inline]
+    fn is_short(&self) -> bool {
+        self.size_hint() <= SHORT_COMMAND_BYTES
+    }
+
+    /// The part of that which its connection and a queue may have counted already.
+    #[inline]
+    pub(crate) fn held_bytes(&self) -> u64 {
+        let bytes = self.size_hint();
+        let of_arguments = |command: &Mutation| {
+            command.items() as u64 * HELD_ARGUMENT_BYTES / if command.has(PACKED) { 2 } else { 1 }
+        };
+        2 * bytes as u64
+            + if bytes > SHORT_COMMAND_BYTES {
+                commands(self).map(of_arguments).sum()
+            } else {
+                0
+            }
+    }
+
+    /// Fails if the elements that it carries exceed this allocation limit, as they would on every node.
+    pub(crate) fn check_allocation(&self, limit_bytes: u64) -> Result<(), Error> {
+        let charge = |command: &Mutation| match command {
+            // The hint includes up to six bytes for each element.
+            Mutation::Op(op) if op.has(ADDS_ITEMS) => {
+                let keys: usize = op.scope().keys().map(|key| key.len() + 3).sum();
+                op.items() as u64 * (ELEMENT_MEMORY_BYTES - 6) + (op.size_hint() - keys) as u64
+            }
+            _ => 0,
+        };
+        match self.is_short() || commands(self).map(charge).sum::<u64>() <= limit_bytes {
+            true => Ok(()),
+            false => Err(Error::new(Code::Oom, OUT_OF_RESIDENT_MEMORY)),
+        }
+    }
+
+    fn long_request_bytes(&self) -> u64 {
+        let (mut keys, mut total, mut items) = (0, 0, 0);
+        if let Mutation::Transaction { watched, steps } = self {
+            let reads = steps.iter().filter_map(|step| match step {
+                Statement::Read(read) => Some((read.op().size_hint(), read.op().items().max(1))),
+                Statement::Write(_) => None,
+            });
+            for (bytes, count) in reads.chain(watched.iter().map(|watch| (watch.key.len(), 1))) {
+                items += REQUEST_COPIES * bytes as u64 + MENTION_BYTES * count as u64;
+            }
+        }
         for command in commands(self) {
             let (count, bytes) = (command.scope().keys().count() as u64, command.size_hint() as u64);
-            keys += count;
+            match command {
+                _ if count > 1 && command.is::<Delete>() => {
+                    // The state keeps no copy.
+                    items += MENTION_BYTES * count + (REQUEST_COPIES - 1) * bytes;
+                    continue;
+                }
+                Mutation::Op(op) => {
+                    keys += count;
+                    items += item_bytes(&**op) * (op.items() as u64).saturating_sub(count);
+                }
+                _ => keys += count,
+            }
             total += match command.carries_all() {
                 true if count == 1 && bytes > LARGE_BYTES as u64 => LARGE_STRING_HALF_COPIES * bytes / 2,
                 true if bytes > 3 * count * COPIED_MAX_BYTES as u64 / 2 => REQUEST_COPIES * bytes,
@@ -279,7 +381,7 @@ impl Mutation {
                 false => REQUEST_COPIES * bytes,
             };
         }
-        total.max(NAMED_KEY_BYTES * keys)
+        total.max(NAMED_KEY_BYTES * keys) + items
     }
 
     /// The memory of the new version of a string that it edits or moves, given its `Cost::processed`.
@@ -290,6 +392,22 @@ impl Mutation {
             _ => processed,
         }
     }
+}
+
+/// The memory for each element of a command besides the copies of its strings: its place in the collection and, unless
+/// it is packed, its handles and its reply.
+fn item_bytes(op: &dyn WriteOp) -> u64 {
+    let prices = [
+        (SORTS_ITEMS, ELEMENT_MEMORY_BYTES),
+        (HASHES_ITEMS, 24),
+        // The size hint has enough to spare for a list.
+        (PACKED, 0),
+        (ONLY_REMOVES, MENTION_BYTES),
+    ];
+    prices
+        .into_iter()
+        .find(|(flags, _)| op.has(*flags))
+        .map_or(2 * MENTION_BYTES, |(_, bytes)| bytes)
 }
 
 /// The number of elements that a command names.
@@ -346,7 +464,8 @@ mod tests {
             ("ZREMRANGEBYSCORE z 0 4000".into(), true),
             (["ZPOPMIN z 1000"; 5].join("; "), false),
             ("ZMPOP 2 absent z MIN COUNT 1000".into(), false),
-            (format!("DEL{}", each(" #", 110)), false),
+            (format!("DEL{}", each(" # absent", 110)), false),
+            (format!("DEL{}", each(" #", 5000)), true),
             (
                 "ZPOPMIN z 10; LTRIM l 1000 -1; LREM l 0 a; XTRIM x MAXLEN 9".into(),
                 true,

@@ -2,6 +2,8 @@
 
 use bytes::Bytes;
 
+use crate::base::push_expecting;
+
 /// Whatever stores a shorter value copies it. A slice would keep a whole frame of entries alive, so small values could
 /// retain hundreds of times their size.
 const COPY_BELOW_BYTES: usize = 64 << 10;
@@ -230,7 +232,11 @@ impl Reader {
             }
             self.list_budget_bytes = Some(budget - bytes);
         }
-        (0..count).map(|_| item(self)).collect()
+        let mut list = Vec::new();
+        for _ in 0..count {
+            push_expecting(&mut list, item(self)?, count as usize);
+        }
+        Ok(list)
     }
 
     /// Consumes up to `length` bytes.

@@ -2,6 +2,7 @@
 
 mod field;
 pub(super) mod fields;
+mod items;
 pub(super) mod line;
 pub(super) mod reply;
 
@@ -9,6 +10,7 @@ pub use fields::Malformed;
 pub use reply::{decode_reply, encode_reply};
 
 pub(super) use field::{Field, enum_field, struct_field};
+pub(super) use items::{Item, Items};
 
 use fields::{put_bytes, put_number};
 

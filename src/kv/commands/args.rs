@@ -7,25 +7,48 @@ use std::ops::{Range, RangeBounds};
 use bytes::Bytes;
 
 use crate::base::escape;
+use crate::kv::codec::{Item, Items};
 use crate::kv::commands::spec::CommandInfo;
 use crate::kv::{Code, DbIndex, Error, parse_integer};
+
+/// The position of an argument, in half the size of a range. No request reaches 4 GiB.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Span(u32, u32);
+
+impl Span {
+    #[inline]
+    pub(crate) fn new(range: Range<usize>) -> Span {
+        Span(range.start as u32, range.end as u32)
+    }
+
+    #[inline]
+    pub(crate) fn range(self) -> Range<usize> {
+        self.0 as usize..self.1 as usize
+    }
+}
 
 /// The arguments of a request, as ranges of its buffer. This avoids an allocation or reference count per argument.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Argv {
     pub(crate) text: Bytes,
     /// All lie within `text` once the request is complete.
-    pub(crate) ranges: Vec<Range<usize>>,
+    pub(crate) ranges: Vec<Span>,
 }
 
 impl Argv {
+    /// Whether copying the arguments of such a request takes less memory than a handle for each, and is no slower.
+    #[inline]
+    pub(crate) fn is_worth_packing(bytes: usize, arguments: usize) -> bool {
+        arguments > 16 && bytes < arguments * size_of::<Bytes>()
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.ranges.len()
     }
 
     #[inline]
     pub(crate) fn get(&self, at: usize) -> Option<&[u8]> {
-        self.text.get(self.ranges.get(at)?.clone())
+        self.text.get(self.ranges.get(at)?.range())
     }
 
     /// Compares an argument with a keyword, ignoring case.
@@ -37,11 +60,11 @@ impl Argv {
     /// Returns an owned argument, which keeps the whole buffer alive.
     #[inline]
     pub(crate) fn owned(&self, at: usize) -> Option<Bytes> {
-        Some(self.text.slice(self.ranges.get(at)?.clone()))
+        Some(self.text.slice(self.ranges.get(at)?.range()))
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = Bytes> {
-        self.ranges.iter().map(|range| self.text.slice(range.clone()))
+        self.ranges.iter().map(|span| self.text.slice(span.range()))
     }
 
     /// Returns the arguments from this position on, as a request.
@@ -57,7 +80,7 @@ impl FromIterator<Bytes> for Argv {
     fn from_iter<T: IntoIterator<Item = Bytes>>(arguments: T) -> Argv {
         let (mut text, mut ranges) = (Vec::with_capacity(64), Vec::new());
         for argument in arguments {
-            ranges.push(text.len()..text.len() + argument.len());
+            ranges.push(Span::new(text.len()..text.len() + argument.len()));
             text.extend_from_slice(&argument);
         }
         let text = text.into();
@@ -108,6 +131,35 @@ impl<'a> Args<'a> {
 
     pub(crate) fn rest(&self, from: usize) -> Vec<Bytes> {
         self.argv.iter().skip(from).collect()
+    }
+
+    /// Parses an item at every `step`th position, starting at `from`.
+    #[inline]
+    pub(in crate::kv) fn items<T: Item>(
+        &self,
+        from: usize,
+        step: usize,
+        item: impl Fn(usize) -> Result<T, Error>,
+    ) -> Result<Items<T>, Error> {
+        debug_assert!(self.spec.has(super::flag::PACKS));
+        let bytes = self.argv.text.len();
+        let encoded_bytes = Argv::is_worth_packing(bytes, self.len()).then_some(bytes);
+        Items::collect((from..self.len()).step_by(step).map(item), encoded_bytes)
+    }
+
+    /// The key of a command with [`Args::items`]. Beside packed ones, it must not keep the request's text alive.
+    #[inline]
+    pub(in crate::kv) fn key(&self) -> Bytes {
+        match Argv::is_worth_packing(self.argv.text.len(), self.len()) {
+            true => Bytes::copy_from_slice(self.bytes(1)),
+            false => self.owned(1),
+        }
+    }
+
+    /// The arguments after the key.
+    #[inline]
+    pub(in crate::kv) fn elements(&self) -> Result<Items<Bytes>, Error> {
+        self.items(2, 1, |at| Ok(self.owned(at)))
     }
 
     /// Compares an argument with a keyword, ignoring case.

@@ -35,3 +35,5 @@ pub(crate) const OPTIONAL_KEYS: Flags = 1 << 15;
 pub(crate) const WHOLE_KEYSPACE: Flags = 1 << 16;
 /// Changes something of which each shard has a copy, so Cluster clients send it to every master.
 pub(crate) const CHANGES_ALL_SHARDS: Flags = 1 << 17;
+/// Its parser packs the elements, with `Args::items`.
+pub(crate) const PACKS: Flags = 1 << 18;

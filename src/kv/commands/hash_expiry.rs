@@ -425,7 +425,7 @@ impl WriteOp for HashSetExpire {
         }
         db.edit::<Hashes>(&self.key, "hset", |hash| {
             if self.expiry == NewExpiry::Clear || hash.expiring_len() == 0 {
-                tables::set_fields(hash, &self.pairs);
+                tables::set_fields(hash, self.pairs.iter().map(|(field, value)| (&**field, &**value)));
             } else {
                 for (field, value) in &self.pairs {
                     hash.insert_keeping_expiry(field, value);

@@ -8,11 +8,11 @@ use crate::kv::types::decimal::{Decimal, DecimalError};
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const HASHES: &'static [Self] = &[
-        spec("HSET", -4, WRITE | DENY_OOM | FAST, &[Key::Update.at(1)])
+        spec("HSET", -4, WRITE | DENY_OOM | FAST | PACKS, &[Key::Update.at(1)])
             .syntax("key field value …")
             .summary("sets fields of a hash; returns the number of new fields")
             .parser(|args| set(args, true)),
-        spec("HMSET", -4, WRITE | DENY_OOM | FAST, &[Key::Update.at(1)])
+        spec("HMSET", -4, WRITE | DENY_OOM | FAST | PACKS, &[Key::Update.at(1)])
             .syntax("key field value …")
             .summary("like HSET, but returns +OK")
             .parser(|args| set(args, false)),
@@ -23,11 +23,11 @@ impl<A: Parsed> CommandSpec<A> {
                 let [key, field, value] = [1, 2, 3].map(|at| args.owned(at));
                 write(HashSetIfAbsent { key, field, value })
             }),
-        spec("HDEL", -3, WRITE | FAST, &[Key::Delete.at(1)])
+        spec("HDEL", -3, WRITE | FAST | PACKS, &[Key::Delete.at(1)])
             .syntax("key field …")
             .summary("deletes fields; returns the number deleted")
             .parser(|args| {
-                let (key, fields) = (args.owned(1), args.rest(2));
+                let (key, fields) = (args.key(), args.elements()?);
                 write(HashDelete { key, fields })
             }),
         spec("HINCRBY", 4, WRITE | DENY_OOM | FAST, &[Key::Modify.at(1)])
@@ -95,12 +95,12 @@ impl<A: Parsed> CommandSpec<A> {
 
 operations! {
     writes {
-        110 => V2("HSET") HashSet { key: Bytes, pairs: Vec<(Bytes, Bytes)>, counts: bool }
-            in Scope::Key(key), BOUND_BY_FIELDS;
+        110 => V2("HSET") HashSet { key: Bytes, pairs: Items<(Bytes, Bytes)>, counts: bool }
+            in Scope::Key(key), BOUND_BY_FIELDS | HASHES_ITEMS;
         111 => V2("HSETNX") HashSetIfAbsent { key: Bytes, field: Bytes, value: Bytes }
             in Scope::Key(key), BOUND_BY_FIELDS;
-        112 => V2("HDEL") HashDelete { key: Bytes, fields: Vec<Bytes> }
-            in Scope::Key(key), ONLY_REMOVES | BOUND_BY_FIELDS;
+        112 => V2("HDEL") HashDelete { key: Bytes, fields: Items<Bytes> }
+            in Scope::Key(key), ONLY_REMOVES | BOUND_BY_FIELDS | PACKED;
         113 => V2("HINCRBY") HashIncrement { key: Bytes, field: Bytes, by: i64 } in Scope::Key(key), BOUND_BY_FIELDS;
         114 => V2("HINCRBYFLOAT") HashIncrementFloat { key: Bytes, field: Bytes, by: Bytes } in Scope::Key(key);
     }
@@ -117,24 +117,21 @@ fn set<A: Parsed>(args: &Args<'_>, counts: bool) -> Result<A, Error> {
     if args.len() % 2 == 1 {
         return Err(args.wrong_arity());
     }
-    let pairs = (2..args.len())
-        .step_by(2)
-        .map(|at| (args.owned(at), args.owned(at + 1)));
-    let (key, pairs) = (args.owned(1), pairs.collect());
+    let (key, pairs) = (
+        args.key(),
+        args.items(2, 2, |at| Ok((args.owned(at), args.owned(at + 1))))?,
+    );
     write(HashSet { key, pairs, counts })
 }
 
 impl WriteOp for HashSet {
     fn cost(&self, _: Db<'_>, _: bool) -> Cost {
-        growth(
-            &self.key,
-            self.pairs.iter().map(|(field, value)| field.len() + value.len()),
-        )
+        growth_by(&self.key, &self.pairs, 0)
     }
 
     fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let hash = db.collection::<Hashes>(&self.key)?;
-        for (field, value) in &self.pairs {
+        for (field, value) in self.pairs.iter() {
             budget.insert(field, value)?;
             // The old value is hashed to remove it from the digest.
             budget.spend(hash.get(field).map_or(0, Element::len))?;
@@ -144,7 +141,7 @@ impl WriteOp for HashSet {
         }
         let mut added = 0;
         db.edit::<Hashes>(&self.key, "hset", |hash| {
-            added = tables::set_fields(hash, &self.pairs);
+            added = tables::set_fields(hash, self.pairs.iter());
             self.pairs.len()
         });
         Ok(if self.counts { integer(added) } else { Reply::Ok })
@@ -209,7 +206,7 @@ impl WriteOp for HashSetIfAbsent {
 
 impl WriteOp for HashDelete {
     fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
-        tables::remove::<Hashes>(db, &self.key, "hdel", &self.fields, budget)
+        tables::remove::<Hashes>(db, &self.key, "hdel", self.fields.iter(), budget)
     }
 }
 

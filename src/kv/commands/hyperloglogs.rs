@@ -14,11 +14,11 @@ const SPARSE_BYTE_WORK: usize = 8;
 
 impl<A: Parsed> CommandSpec<A> {
     pub(super) const HYPERLOGLOGS: &'static [Self] = &[
-        spec("PFADD", -2, WRITE | DENY_OOM | FAST, &[Key::Insert.at(1)])
+        spec("PFADD", -2, WRITE | DENY_OOM | FAST | PACKS, &[Key::Insert.at(1)])
             .syntax("key [element …]")
             .summary("adds elements to a HyperLogLog; returns 1 if it changed, otherwise 0")
             .parser(|args| {
-                let (key, elements) = (args.owned(1), args.rest(2));
+                let (key, elements) = (args.key(), args.elements()?);
                 write(AddDistinct { key, elements })
             }),
         spec("PFCOUNT", -2, READ, &[Key::Refresh.rest(1)])
@@ -46,7 +46,7 @@ impl<A: Parsed> CommandSpec<A> {
 
 operations! {
     writes {
-        70 => V3("PFADD") AddDistinct { key: Bytes, elements: Vec<Bytes> } in Scope::Key(key);
+        70 => V3("PFADD") AddDistinct { key: Bytes, elements: Items<Bytes> } in Scope::Key(key), PACKED;
         // The first key is the destination.
         71 => V3("PFMERGE") MergeDistinct { keys: Vec<Bytes> } in Scope::Keys(keys), CREATES_FIRST_KEY;
         72 => V3("PFDEBUG") MakeDense { key: Bytes } in Scope::Key(key);

@@ -4,7 +4,7 @@ pub(super) use bytes::Bytes;
 
 pub(super) use crate::kv::codec::fields::Reader;
 pub(super) use crate::kv::codec::line::Line;
-pub(super) use crate::kv::codec::{Field, enum_field, struct_field};
+pub(super) use crate::kv::codec::{Field, Items, enum_field, struct_field};
 pub(super) use crate::kv::flag::*;
 pub(super) use crate::kv::keyspace::notify::EventClass;
 pub(super) use crate::kv::keyspace::{Lifetime, Record, string_of, value_or_nil};

@@ -7,18 +7,18 @@ use crate::base::rng::Rng;
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const SETS: &'static [Self] = &[
-        spec("SADD", -3, WRITE | DENY_OOM | FAST, &[Key::Insert.at(1)])
+        spec("SADD", -3, WRITE | DENY_OOM | FAST | PACKS, &[Key::Insert.at(1)])
             .syntax("key member …")
             .summary("adds members to a set; returns the number of new members")
             .parser(|args| {
-                let (key, members) = (args.owned(1), args.rest(2));
+                let (key, members) = (args.key(), args.elements()?);
                 write(SetAdd { key, members })
             }),
-        spec("SREM", -3, WRITE | FAST, &[Key::Delete.at(1)])
+        spec("SREM", -3, WRITE | FAST | PACKS, &[Key::Delete.at(1)])
             .syntax("key member …")
             .summary("removes members; returns the number removed")
             .parser(|args| {
-                let (key, members) = (args.owned(1), args.rest(2));
+                let (key, members) = (args.key(), args.elements()?);
                 write(SetRemove { key, members })
             }),
         spec("SPOP", -2, WRITE | FAST, &[Key::Pop.at(1)])
@@ -107,9 +107,10 @@ impl<A: Parsed> CommandSpec<A> {
 
 operations! {
     writes {
-        160 => V2("SADD") SetAdd { key: Bytes, members: Vec<Bytes> } in Scope::Key(key), BOUND_BY_ARGUMENTS;
-        161 => V2("SREM") SetRemove { key: Bytes, members: Vec<Bytes> }
-            in Scope::Key(key), ONLY_REMOVES | BOUND_BY_ARGUMENTS;
+        160 => V2("SADD") SetAdd { key: Bytes, members: Items<Bytes> }
+            in Scope::Key(key), BOUND_BY_ARGUMENTS | HASHES_ITEMS;
+        161 => V2("SREM") SetRemove { key: Bytes, members: Items<Bytes> }
+            in Scope::Key(key), ONLY_REMOVES | BOUND_BY_ARGUMENTS | PACKED;
         162 => V2("SPOP") SetPop { key: Bytes, count: Option<u64> } in Scope::Key(key), RETURNS_VALUES | ONLY_REMOVES;
         163 => V2("SMOVE") SetMove { from: Bytes, to: Bytes, member: Bytes } in Scope::TwoKeys(from, to), MOVES;
         164 => V2("SUNIONSTORE, SINTERSTORE or SDIFFSTORE") SetStore { keys: Vec<Bytes>, operator: Operator }
@@ -124,7 +125,7 @@ operations! {
 
 impl WriteOp for SetAdd {
     fn cost(&self, _: Db<'_>, _: bool) -> Cost {
-        growth(&self.key, self.members.iter().map(Bytes::len))
+        growth_by(&self.key, &self.members, 0)
     }
 
     fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
@@ -135,7 +136,7 @@ impl WriteOp for SetAdd {
         let entries = self
             .members
             .iter()
-            .map(|member| (Element::from(&**member), Element::default()));
+            .map(|member| (Element::from(member), Element::default()));
         let add = |set: &mut Table| set.insert_all(entries, None);
         Ok(integer(db.edit::<Sets>(&self.key, "sadd", add)))
     }
@@ -143,7 +144,7 @@ impl WriteOp for SetAdd {
 
 impl WriteOp for SetRemove {
     fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
-        tables::remove::<Sets>(db, &self.key, "srem", &self.members, budget)
+        tables::remove::<Sets>(db, &self.key, "srem", self.members.iter(), budget)
     }
 }
 
@@ -162,7 +163,7 @@ impl WriteOp for SetPop {
             budget.output(member.len())?;
             members.push(Bytes::copy_from_slice(&member));
         }
-        tables::remove::<Sets>(db, &self.key, "spop", &members, budget)?;
+        tables::remove::<Sets>(db, &self.key, "spop", members.iter().map(Bytes::as_ref), budget)?;
         let mut members = members.into_iter().map(Reply::Value);
         Ok(if self.count.is_some() {
             Reply::set(members)

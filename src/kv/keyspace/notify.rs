@@ -133,8 +133,13 @@ impl Outbox {
     }
 
     #[inline]
+    pub(in crate::kv) fn reports(&self, class: EventClass) -> bool {
+        self.filter.has(1 << class as u32)
+    }
+
+    #[inline]
     pub(in crate::kv) fn notify(&mut self, db: DbIndex, class: EventClass, event: &'static str, key: &[u8]) {
-        if self.filter.has(1 << class as u32) {
+        if self.reports(class) {
             self.publish_event(db, event, key);
         }
     }

@@ -40,11 +40,11 @@ const TOO_MUCH_TIME: &str = "work limit exceeded; raise limits.max_execution_tim
 const TOO_LONG: &str = "reply too large; request fewer elements at once; nothing was done";
 const TOO_LONG_TO_CACHE: &str = "the reply is too long to be remembered; nothing was done";
 const OUT_OF_MEMORY: &str = "the result would exceed limits.max_memory; nothing was written";
-const OUT_OF_RESIDENT_MEMORY: &str =
+pub(in crate::kv) const OUT_OF_RESIDENT_MEMORY: &str =
     "the result would exceed limits.max_resident_memory; nothing was written";
 
 /// The memory of a stored element besides its content. It covers both indexes of a sorted set.
-const ELEMENT_MEMORY_BYTES: u64 = 96;
+pub(in crate::kv) const ELEMENT_MEMORY_BYTES: u64 = 96;
 
 /// The size of a collection's block, which a change copies while another state shares it.
 pub(in crate::kv) const BLOCK_BYTES: u64 = 2048;

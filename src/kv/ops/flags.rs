@@ -66,6 +66,15 @@ pub(in crate::kv) const CREATES_FIRST_KEY: OpFlags = 1 << 25;
 /// The same, except for the second.
 pub(in crate::kv) const CREATES_SECOND_KEY: OpFlags = 1 << 26;
 
+/// Its elements are `Items`, so they need no handles.
+pub(in crate::kv) const PACKED: OpFlags = 1 << 27;
+/// It stores those items.
+pub(in crate::kv) const ADDS_ITEMS: OpFlags = 1 << 28 | PACKED;
+/// The same, in a hash or a set.
+pub(in crate::kv) const HASHES_ITEMS: OpFlags = 1 << 29 | ADDS_ITEMS;
+/// The same, in a sorted set.
+pub(in crate::kv) const SORTS_ITEMS: OpFlags = 1 << 30 | ADDS_ITEMS;
+
 /// Returns `flags` if the condition holds, and otherwise none.
 #[inline]
 pub(in crate::kv) fn when(condition: bool, flags: OpFlags) -> OpFlags {

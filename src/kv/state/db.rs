@@ -107,6 +107,11 @@ impl<'a> Db<'a> {
             .take_while(move |(key, _)| key.starts_with(prefix))
     }
 
+    /// Whether events of this class cause notifications.
+    pub(in crate::kv) fn reports(self, class: EventClass) -> bool {
+        self.store().journal.outbox.reports(class)
+    }
+
     /// The record that a write is certain to replace. `is_next` says that no other write is applied before it.
     #[inline]
     pub(in crate::kv) fn overwritten(self, key: &[u8], is_next: bool) -> Option<&'a Record> {
@@ -302,6 +307,11 @@ impl DbMut<'_> {
     /// Removes a key without a notification.
     pub(in crate::kv) fn remove(&mut self, key: &[u8]) {
         self.keys().remove(key);
+    }
+
+    /// Allocates the records for this many changes, and for their database, at once.
+    pub(in crate::kv) fn reserve_changes(&mut self, count: usize) {
+        self.store.journal.changes.list.reserve(count + 1);
     }
 
     /// Removes a key, if it exists, and reports `del`.

@@ -64,14 +64,12 @@ impl SortedSet {
     }
 
     /// Inserts each member whose old and new score meet the condition. Returns the number of new members.
-    pub(in crate::kv) fn insert_all(
+    pub(in crate::kv) fn insert_all<'a>(
         &mut self,
-        members: &[(impl AsRef<[u8]>, Score)],
+        members: impl ExactSizeIterator<Item = (&'a [u8], Score)>,
         mut condition: impl FnMut(Option<Score>, Score) -> bool,
     ) -> usize {
-        let entries = members
-            .iter()
-            .map(|(member, score)| (Element::from(member.as_ref()), Element::word(score.to_bytes())));
+        let entries = members.map(|(member, score)| (Element::from(member), Element::word(score.to_bytes())));
         let mut holds = |old: Option<&[u8]>, new: &[u8]| {
             Score::from_bytes(new).is_some_and(|new| condition(old.and_then(Score::from_bytes), new))
         };
@@ -79,8 +77,11 @@ impl SortedSet {
     }
 
     /// Returns how many of the members were present.
-    pub(in crate::kv) fn remove_all(&mut self, members: &[impl AsRef<[u8]>]) -> usize {
-        self.0.remove_all(members.iter(), drop)
+    pub(in crate::kv) fn remove_all(
+        &mut self,
+        members: impl ExactSizeIterator<Item = impl AsRef<[u8]>>,
+    ) -> usize {
+        self.0.remove_all(members, drop)
     }
 
     pub(in crate::kv) fn remove_range(&mut self, ranks: Range<usize>) {

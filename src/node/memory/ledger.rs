@@ -33,10 +33,16 @@ pub(crate) enum Account {
     Entries,
     /// What scripts on a worker thread have reserved.
     Scripts,
+    /// What open connections take even when they are idle.
+    Connections,
+    /// The kernel's memory for them. It is not resident, but a container is charged for it.
+    Sockets,
+    /// The empty buffers that connections keep for their next requests.
+    Buffers,
 }
 
 impl Account {
-    pub(crate) const ALL: [(Account, &'static str); 8] = [
+    pub(crate) const ALL: [(Account, &'static str); 11] = [
         (Account::State, "state"),
         (Account::Log, "log"),
         (Account::History, "history"),
@@ -45,6 +51,9 @@ impl Account {
         (Account::Subscriptions, "subscriptions"),
         (Account::Entries, "entries"),
         (Account::Scripts, "scripts"),
+        (Account::Connections, "connections"),
+        (Account::Sockets, "sockets"),
+        (Account::Buffers, "buffers"),
     ];
 }
 
@@ -59,6 +68,7 @@ pub(crate) struct Ledger {
     spare_bytes: AtomicU64,
     floor_bytes: AtomicU64,
     request_min_bytes: AtomicU64,
+    connections_max_bytes: AtomicU64,
     state: AtomicU8,
 }
 
@@ -80,6 +90,7 @@ impl Default for Ledger {
             spare_bytes: AtomicU64::new(UNLIMITED_BYTES),
             floor_bytes: AtomicU64::new(0),
             request_min_bytes: AtomicU64::new(0),
+            connections_max_bytes: AtomicU64::new(UNLIMITED_BYTES),
             state: AtomicU8::new(0),
         }
     }
@@ -201,6 +212,28 @@ impl Ledger {
         self.held(Account::Entries) + self.held(Account::Scripts)
     }
 
+    pub(super) fn connection_bytes(&self) -> u64 {
+        self.held(Account::Connections) + self.held(Account::Sockets)
+    }
+
+    /// Whether another connection fits. Connections always get the floor, so that a full node can be drained.
+    pub(crate) fn admits_connection(&self) -> bool {
+        let held = self.connection_bytes();
+        held < self.floor_bytes.load(Relaxed)
+            || held < self.connections_max_bytes.load(Relaxed) && !self.is_exhausted()
+    }
+
+    pub(super) fn limit_connections(&self, bytes: u64) {
+        self.connections_max_bytes.store(bytes, Relaxed);
+    }
+
+    /// Whether connections must free their buffers as soon as those are empty.
+    #[inline]
+    pub(crate) fn has_excess_buffers(&self) -> bool {
+        let held = self.held(Account::Buffers);
+        held > self.unpaced_share(held)
+    }
+
     /// Whether large replies arrive faster than their clients read them, on a node that cannot afford that.
     #[inline]
     pub(crate) fn has_unread_replies(&self) -> bool {
@@ -286,6 +319,6 @@ mod tests {
             (0, 40 << 20)
         );
         let positions = Account::ALL.map(|(account, _)| account as usize);
-        assert!(positions.into_iter().eq(0..8));
+        assert!(positions.into_iter().eq(0..Account::ALL.len()));
     }
 }

@@ -12,8 +12,8 @@
 //!
 //! | Figure | Definition | Decides | Example |
 //! | --- | --- | --- | --- |
-//! | Used | The resident size, less the log and history that can give way | Pacing, disconnects | 68 |
-//! | Lasting | What stays in use without requests, such as the state and the overhead | `OOM`, eviction | 50 |
+//! | Used | The resident size and the sockets, less the log and history that can give way | Pacing, disconnects | 68 |
+//! | Lasting | What stays in use without requests, such as state, connections and overhead | `OOM`, eviction | 50 |
 //! | Free | The ceiling, less what is used or reserved | What can be allocated now | 20 |
 //! | Spare | The ceiling, less the lasting memory and the gaps | Whether a request can ever fit | 36 |
 //! | Available | Spare, less what other work holds or has reserved | Whether a request must wait | 28 |

@@ -74,6 +74,7 @@ pub struct Usage {
     unexplained_bytes: u64,
     overhead_bytes: u64,
     gap_bytes: u64,
+    connection_bytes: u64,
     buffer_bytes: u64,
     buffer_max_bytes: u64,
     period_end: Ticks,
@@ -97,6 +98,7 @@ impl Usage {
             unexplained_bytes: 0,
             overhead_bytes: 0,
             gap_bytes: 0,
+            connection_bytes: 0,
             buffer_bytes: u64::MAX,
             buffer_max_bytes: u64::MAX,
             period_end: Ticks(0),
@@ -132,7 +134,7 @@ impl Usage {
         let is_passing = sample.is_retaining || held(Account::Scripts) > 0;
         let (buffers, resident) = (
             sample.log_bytes + sample.history_bytes,
-            sample.resident_bytes.max(sample.state_bytes),
+            sample.resident_bytes.max(sample.state_bytes) + held(Account::Sockets),
         );
         self.buffer_bytes = limit.buffer_bytes(resident.saturating_sub(buffers) + reserved);
         let yielding = buffers.min(self.buffer_bytes).saturating_sub(limit.floor_bytes());
@@ -141,7 +143,15 @@ impl Usage {
         self.settle(now, limit, sample, is_passing);
         (self.limit, self.sample) = (Some(limit), sample);
 
+        self.connection_bytes = self.ledger.connection_bytes();
         let lasting = self.lasting_bytes(sample.state_bytes);
+        // Connections alone leave the floor for data, and a node that is full has the floor for new ones.
+        let (full, floor) = (limit.start_of(MemoryState::Full), limit.floor_bytes());
+        let alone = full.saturating_sub(floor + self.overhead_bytes);
+        let beside_data = full
+            .saturating_add(floor)
+            .saturating_sub(lasting - self.connection_bytes);
+        self.ledger.limit_connections(alone.min(beside_data));
         self.state = match self.used_bytes.max(lasting) {
             bytes if bytes >= limit.start_of(MemoryState::Critical) => MemoryState::Critical,
             _ if lasting >= limit.start_of(MemoryState::Full) => MemoryState::Full,
@@ -272,7 +282,9 @@ impl Usage {
     }
 
     fn lasting_bytes(&self, state_bytes: u64) -> u64 {
-        state_bytes.saturating_add(self.sample.recency_bytes + self.sample.topic_bytes + self.overhead_bytes)
+        state_bytes.saturating_add(
+            self.sample.recency_bytes + self.sample.topic_bytes + self.connection_bytes + self.overhead_bytes,
+        )
     }
 
     /// The size of the replicated state at which the lasting memory reaches this threshold.

@@ -13,7 +13,7 @@ use std::rc::Rc;
 
 use mlua::{Function, IntoLua, LightUserData, Lua, ffi};
 
-use crate::kv::{Argv, format_double};
+use crate::kv::{Argv, Span, format_double};
 use crate::script::runtime::{Call, Context, Fallible, Fault, Module, VALUE_STEPS};
 
 /// Lua's limit on the stack of a C function, which holds its arguments and results.
@@ -106,7 +106,7 @@ fn command(context: &Context, args: Arguments<'_>) -> Fallible<Argv> {
         }
         context.ensure_fits(text.len())?;
         context.charge_bytes(text.len() - start)?;
-        ranges.push(start..text.len());
+        ranges.push(Span::new(start..text.len()));
     }
     Ok(Argv {
         text: text.into(),

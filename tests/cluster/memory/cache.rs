@@ -167,3 +167,21 @@ fn a_batch_or_a_large_value_evicts_about_its_size_and_a_failed_request_nothing()
     });
     assert_all_fit(&cluster);
 }
+
+#[test]
+fn a_full_cache_serves_a_large_set_and_a_bitmap() {
+    let cluster = start_with_defaults(CONTAINER_BYTES);
+    let mut client = use_as_cache(&cluster);
+    write_pages(&mut client, 0..5000, 20_000);
+    settled_evictions(&mut client);
+    let full = keys(&mut client);
+    let ids: String = (0..100_000).map(|id| format!(" {id}")).collect();
+    assert_eq!(
+        client.call(&format!("SADD ids{ids}")).unwrap(),
+        Reply::Integer(100_000)
+    );
+    assert_eq!(client.call("SETBIT bits 100000000 1").unwrap(), Reply::Integer(0));
+    assert_eq!(client.call("EXISTS ids bits").unwrap(), Reply::Integer(2));
+    assert!(keys(&mut client) > full / 2, "{} of {full}", keys(&mut client));
+    assert_all_fit(&cluster);
+}

@@ -29,7 +29,11 @@ fn decode(input: &[u8]) -> Vec<String> {
     }
     let describe = |frame: Result<Frame, ProtocolError>| match frame {
         Ok(Frame::Request(protocol, argv)) => {
-            assert_eq!(decode_arguments(&argv.text), argv.iter().collect::<Vec<_>>());
+            assert!(decode_arguments(&argv.text).iter().eq(argv.iter()));
+            assert_eq!(
+                first_arguments(&argv.text, 2),
+                (argv.iter().take(2).collect(), argv.len())
+            );
             let argv: Vec<_> = argv
                 .iter()
                 .map(|argument| argument.escape_ascii().to_string())

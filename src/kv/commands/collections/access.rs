@@ -2,6 +2,7 @@
 
 use std::sync::LazyLock;
 
+use crate::kv::codec::Item;
 use crate::kv::commands::prelude::*;
 use crate::kv::types::stream::Stream;
 use crate::kv::types::value::Value;
@@ -152,4 +153,12 @@ impl DbMut<'_> {
 pub(in crate::kv::commands) fn growth(key: &[u8], lengths: impl IntoIterator<Item = usize>) -> Cost {
     let elements: usize = lengths.into_iter().map(|length| length + ELEMENT_BYTES).sum();
     Cost::new(key.len() + elements, 0)
+}
+
+/// The same for items, each of which stores `fixed_bytes` besides its strings.
+pub(in crate::kv::commands) fn growth_by(key: &[u8], items: &Items<impl Item>, fixed_bytes: usize) -> Cost {
+    Cost::new(
+        key.len() + items.string_bytes() + items.len() * (fixed_bytes + ELEMENT_BYTES),
+        0,
+    )
 }

@@ -1,6 +1,7 @@
 //! Arguments that several families share. The error texts are Redis's.
 
 use super::prelude::*;
+use crate::kv::codec::Item;
 
 pub(in crate::kv::commands) const NOT_POSITIVE: &str = "value is out of range, must be positive";
 pub(in crate::kv::commands) const INVALID_COUNT: &str = "syntax error: COUNT must be a positive integer";
@@ -64,6 +65,19 @@ impl Args<'_> {
         } else {
             Ok((keys, end, count))
         }
+    }
+}
+
+impl Item for Score {
+    type Ref<'a> = Score;
+
+    fn borrowed(&self) -> Score {
+        *self
+    }
+
+    #[inline]
+    fn split_off<'a>(input: &mut &'a [u8]) -> Option<Self::Ref<'a>> {
+        Score::from_bytes(input.split_off(..Score::BYTES)?)
     }
 }
 

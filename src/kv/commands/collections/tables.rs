@@ -318,30 +318,31 @@ fn distinct_below(len: usize, count: usize, mut rng: Rng) -> impl Iterator<Item 
 }
 
 /// Sets fields, which lose their expiries. Returns the number of new ones.
-pub(in crate::kv::commands) fn set_fields(hash: &mut Table, pairs: &[(Bytes, Bytes)]) -> usize {
-    let entries = pairs
-        .iter()
-        .map(|(field, value)| (Element::from(&**field), Element::from(&**value)));
+pub(in crate::kv::commands) fn set_fields<'a>(
+    hash: &mut Table,
+    pairs: impl ExactSizeIterator<Item = Pair<'a>>,
+) -> usize {
+    let entries = pairs.map(|(field, value)| (Element::from(field), Element::from(value)));
     hash.insert_all(entries, None)
 }
 
 /// Executes `HDEL` or `SREM`.
-pub(in crate::kv::commands) fn remove<F: Family<Data = Table>>(
+pub(in crate::kv::commands) fn remove<'a, F: Family<Data = Table>>(
     db: &mut DbMut<'_>,
     key: &[u8],
     event: &'static str,
-    names: &[Bytes],
+    names: impl ExactSizeIterator<Item = &'a [u8]> + Clone,
     budget: &mut Budget,
 ) -> Result<Reply, Error> {
     let table = db.collection::<F>(key)?;
-    for name in names {
+    for name in names.clone() {
         budget.lookup(name)?;
         budget.spend(table.get(name).map_or(0, Element::len))?;
     }
     if table.due_len(db.read().time_ms()) > 0 {
-        db.expire_fields(key, names.iter());
+        db.expire_fields(key, names.clone());
     }
-    Ok(integer(db.edit::<F>(key, event, |table| {
-        table.remove_all(names.iter(), drop)
-    })))
+    Ok(integer(
+        db.edit::<F>(key, event, |table| table.remove_all(names, drop)),
+    ))
 }

@@ -52,6 +52,9 @@ operations! {
 impl WriteOp for Delete {
     fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
         let mut count = 0usize;
+        if self.has(DELETES_IN_BULK) {
+            db.reserve_changes(self.keys.len());
+        }
         for key in &self.keys {
             if db.get_for_write(key).is_some() {
                 db.delete(key);

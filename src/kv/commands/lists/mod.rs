@@ -9,22 +9,32 @@ const ENDS: [&str; 2] = ["LEFT", "RIGHT"];
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const LISTS: &'static [Self] = &[
-        spec("LPUSH", -3, WRITE | DENY_OOM | FAST, &[Key::Insert.at(1)])
+        spec("LPUSH", -3, WRITE | DENY_OOM | FAST | PACKS, &[Key::Insert.at(1)])
             .syntax("key element …")
             .summary("prepends elements to a list; returns its new length")
             .parser(|args| push(args, End::Front, false)),
-        spec("RPUSH", -3, WRITE | DENY_OOM | FAST, &[Key::Insert.at(1)])
+        spec("RPUSH", -3, WRITE | DENY_OOM | FAST | PACKS, &[Key::Insert.at(1)])
             .syntax("key element …")
             .summary("appends elements to a list; returns its new length")
             .parser(|args| push(args, End::Back, false)),
-        spec("LPUSHX", -3, WRITE | DENY_OOM | FAST, &[Key::Insert.at(1)])
-            .syntax("key element …")
-            .summary("like LPUSH, but only if the list exists")
-            .parser(|args| push(args, End::Front, true)),
-        spec("RPUSHX", -3, WRITE | DENY_OOM | FAST, &[Key::Insert.at(1)])
-            .syntax("key element …")
-            .summary("like RPUSH, but only if the list exists")
-            .parser(|args| push(args, End::Back, true)),
+        spec(
+            "LPUSHX",
+            -3,
+            WRITE | DENY_OOM | FAST | PACKS,
+            &[Key::Insert.at(1)],
+        )
+        .syntax("key element …")
+        .summary("like LPUSH, but only if the list exists")
+        .parser(|args| push(args, End::Front, true)),
+        spec(
+            "RPUSHX",
+            -3,
+            WRITE | DENY_OOM | FAST | PACKS,
+            &[Key::Insert.at(1)],
+        )
+        .syntax("key element …")
+        .summary("like RPUSH, but only if the list exists")
+        .parser(|args| push(args, End::Back, true)),
         spec("LPOP", -2, WRITE | FAST, &[Key::Pop.at(1)])
             .syntax("key [count]")
             .summary("removes and returns the first elements, or _ if there are none")
@@ -55,8 +65,8 @@ impl<A: Parsed> CommandSpec<A> {
 
 operations! {
     writes {
-        140 => V2("LPUSH or RPUSH") ListPush { key: Bytes, end: End, if_present: bool, elements: Vec<Bytes> }
-            in Scope::Key(key), BOUND_BY_ARGUMENTS | SPARES_RESERVED;
+        140 => V2("LPUSH or RPUSH") ListPush { key: Bytes, end: End, if_present: bool, elements: Items<Bytes> }
+            in Scope::Key(key), BOUND_BY_ARGUMENTS | SPARES_RESERVED | ADDS_ITEMS;
         141 => V2("LPOP or RPOP") ListPop { key: Bytes, end: End, count: Option<u64> }
             in Scope::Key(key), RETURNS_VALUES | ONLY_REMOVES | BOUND_BY_KEYS;
         142 => V2("LMPOP") ListMultiPop { keys: Vec<Bytes>, end: End, count: u64 }
@@ -69,16 +79,16 @@ operations! {
 
 fn push<A: Parsed>(args: &Args<'_>, end: End, if_present: bool) -> Result<A, Error> {
     write(ListPush {
-        key: args.owned(1),
+        key: args.key(),
         end,
         if_present,
-        elements: args.rest(2),
+        elements: args.elements()?,
     })
 }
 
 impl WriteOp for ListPush {
     fn cost(&self, _: Db<'_>, _: bool) -> Cost {
-        growth(&self.key, self.elements.iter().map(Bytes::len))
+        growth_by(&self.key, &self.elements, 0)
     }
 
     fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
@@ -89,7 +99,9 @@ impl WriteOp for ListPush {
         self.elements
             .iter()
             .try_for_each(|element| budget.insert(element, &[]))?;
-        Ok(integer(len + push_all(db, &self.key, self.end, &self.elements)))
+        Ok(integer(
+            len + push_all(db, &self.key, self.end, self.elements.iter()),
+        ))
     }
 
     fn describe(&self, line: &mut Line) {
@@ -97,14 +109,26 @@ impl WriteOp for ListPush {
         let suffix = if self.if_present { "X" } else { "" };
         line.word(format_args!("{side}PUSH{suffix}"))
             .string(&self.key)
-            .strings(&self.elements);
+            .strings(self.elements.iter());
     }
 }
 
-pub(super) fn push_all(db: &mut DbMut<'_>, key: &[u8], end: End, elements: &[Bytes]) -> usize {
+pub(super) fn push_all(
+    db: &mut DbMut<'_>,
+    key: &[u8],
+    end: End,
+    elements: impl IntoIterator<Item: AsRef<[u8]>, IntoIter: ExactSizeIterator>,
+) -> usize {
+    /// More than a packed list holds.
+    const BATCH: usize = 1024;
+    let (mut elements, at_front) = (elements.into_iter(), end == End::Front);
     db.edit::<Lists>(key, end.choose("lpush", "rpush"), |list| {
-        list.push_all(elements, end == End::Front);
-        elements.len()
+        let count = elements.len();
+        while elements.len() > 1 {
+            list.push_all(&Vec::from_iter(elements.by_ref().take(BATCH)), at_front);
+        }
+        list.push_all(elements.next().as_slice(), at_front);
+        count
     })
 }
 

@@ -10,7 +10,7 @@ use super::collections::tables::{self, Kind};
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const SORTED_SETS: &'static [Self] = &[
-        spec("ZADD", -4, WRITE | DENY_OOM | FAST, &[Key::Update.at(1)])
+        spec("ZADD", -4, WRITE | DENY_OOM | FAST | PACKS, &[Key::Update.at(1)])
             .syntax("key [NX|XX] [GT|LT] [CH] [INCR] score member …")
             .summary("sets the scores of members of a sorted set; returns the number of new members")
             .parser(|args| add(args, false)),
@@ -18,11 +18,11 @@ impl<A: Parsed> CommandSpec<A> {
             .syntax("key increment member")
             .summary("adds to the member's score; returns the new score")
             .parser(|args| add(args, true)),
-        spec("ZREM", -3, WRITE | FAST, &[Key::Delete.at(1)])
+        spec("ZREM", -3, WRITE | FAST | PACKS, &[Key::Delete.at(1)])
             .syntax("key member …")
             .summary("removes members; returns the number removed")
             .parser(|args| {
-                let (key, members) = (args.owned(1), args.rest(2));
+                let (key, members) = (args.key(), args.elements()?);
                 write(SortedRemove { key, members })
             }),
         spec("ZPOPMIN", -2, WRITE | FAST, &[Key::Pop.at(1)])
@@ -70,12 +70,13 @@ impl<A: Parsed> CommandSpec<A> {
 
 operations! {
     writes {
-        120 => V2("ZADD") SortedAdd { key: Bytes, only: Conditions, counts_updates: bool, members: Vec<(Bytes, Score)> }
-            in Scope::Key(key), BOUND_BY_ARGUMENTS | SPARES_RESERVED;
+        120 => V2("ZADD")
+            SortedAdd { key: Bytes, only: Conditions, counts_updates: bool, members: Items<(Bytes, Score)> }
+            in Scope::Key(key), BOUND_BY_ARGUMENTS | SPARES_RESERVED | SORTS_ITEMS;
         121 => V2("ZINCRBY") SortedIncrement { key: Bytes, only: Conditions, member: Bytes, by: Score }
             in Scope::Key(key), BOUND_BY_ARGUMENTS | SPARES_RESERVED;
-        122 => V2("ZREM") SortedRemove { key: Bytes, members: Vec<Bytes> }
-            in Scope::Key(key), ONLY_REMOVES | BOUND_BY_ARGUMENTS;
+        122 => V2("ZREM") SortedRemove { key: Bytes, members: Items<Bytes> }
+            in Scope::Key(key), ONLY_REMOVES | BOUND_BY_ARGUMENTS | PACKED;
         123 => V2("ZPOPMIN or ZPOPMAX") SortedPop { key: Bytes, end: End, count: Option<u64> }
             in Scope::Key(key), RETURNS_VALUES | ONLY_REMOVES;
         124 => V2("ZMPOP") SortedMultiPop { keys: Vec<Bytes>, end: End, count: u64 }
@@ -137,7 +138,7 @@ fn add<A: Parsed>(args: &Args<'_>, mut increments: bool) -> Result<A, Error> {
         return Err(args.syntax(args.len()));
     }
     only.validate()?;
-    let key = args.owned(1);
+    let key = args.key();
     if increments {
         if args.len() > at + 2 {
             return Err(err("INCR option supports a single increment-element pair"));
@@ -149,14 +150,11 @@ fn add<A: Parsed>(args: &Args<'_>, mut increments: bool) -> Result<A, Error> {
             by: args.score(at)?,
         });
     }
-    let members = (at..args.len())
-        .step_by(2)
-        .map(|at| Ok((args.owned(at + 1), args.score(at)?)));
     write(SortedAdd {
         key,
         only,
         counts_updates,
-        members: members.collect::<Result<_, Error>>()?,
+        members: args.items(at, 2, |at| Ok((args.owned(at + 1), args.score(at)?)))?,
     })
 }
 
@@ -168,10 +166,7 @@ fn pay(member: &[u8], budget: &mut Budget) -> Result<(), Error> {
 
 impl WriteOp for SortedAdd {
     fn cost(&self, _: Db<'_>, _: bool) -> Cost {
-        growth(
-            &self.key,
-            self.members.iter().map(|(member, _)| member.len() + Score::BYTES),
-        )
+        growth_by(&self.key, &self.members, Score::BYTES)
     }
 
     fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
@@ -181,7 +176,7 @@ impl WriteOp for SortedAdd {
             .try_for_each(|(member, _)| pay(member, budget))?;
         let (mut added, mut changed) = (0, 0);
         db.edit::<SortedSets>(&self.key, "zadd", |set| {
-            added = set.insert_all(&self.members, |old, score| {
+            added = set.insert_all(self.members.iter(), |old, score| {
                 let changes = self.only.allow(old, score) && old != Some(score);
                 changed += usize::from(changes);
                 changes
@@ -203,7 +198,7 @@ impl WriteOp for SortedAdd {
         line.word("ZADD")
             .string(&self.key)
             .each(options, |line, (name, is_set)| is_set.describe(name, line))
-            .each(&self.members, |line, (member, score)| {
+            .each(self.members.iter(), |line, (member, score)| {
                 line.word(score.get()).string(member)
             });
     }
@@ -234,7 +229,7 @@ impl WriteOp for SortedRemove {
     fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         db.collection::<SortedSets>(&self.key)?;
         budget.without_allocation(|budget| self.members.iter().try_for_each(|member| pay(member, budget)))?;
-        let remove = |set: &mut SortedSet| set.remove_all(&self.members);
+        let remove = |set: &mut SortedSet| set.remove_all(self.members.iter());
         Ok(integer(db.edit::<SortedSets>(&self.key, "zrem", remove)))
     }
 }

@@ -10,7 +10,9 @@
 //! limit*, so each waits only for its own size. That limit starts at the size of the state and falls by the growth of
 //! every write, so the state shrinks under any load.
 
-use super::memory::{awaits_earlier_terms, expected_growth, key_overhead_bytes, threatens_resident_limit};
+use super::memory::{
+    awaits_earlier_terms, check_allocation, expected_growth, key_overhead_bytes, threatens_resident_limit,
+};
 use crate::kv::{EvictKeys, Excess, MaxMemory, Write};
 use crate::node::context::{Context, OpenLog};
 use crate::node::memory::{Recency, eviction_margin, eviction_target, waiting_bound};
@@ -158,6 +160,7 @@ impl Eviction {
                 .db(&cx.store)
                 .peak_bytes(write.mutation(), free_bytes)
                 .is_ok()
+                && check_allocation(cx, write).is_ok()
         };
         let is_short = || {
             let expected = cx

@@ -2,7 +2,7 @@
 //!
 //! A write whose size shows only when it runs gets an *allocation limit* in its entry, beyond which it fails with
 //! `OOM`. These are scripts, commands that store a result or edit a bitmap or a HyperLogLog, `COPY`, `RESTORE`, `LREM`
-//! of several elements, requests of over 256 KiB on collections, and transactions with such a command or with `MOVE`,
+//! of several elements, and transactions with such a command or with `MOVE`,
 //! `SETRANGE`, `XREADGROUP` or `XAUTOCLAIM`. The limit is half of the free memory, or 1/64 of the memory limit if that
 //! is more. The growth from writes in flight can lower it to 32 KiB. `kv::apply::copying` estimates all other writes.
 
@@ -442,11 +442,10 @@ fn check_cached_replies(cx: &Context, write: &Write) -> Result<(), Reply> {
 /// Returns the peak of the write. Fails with `BUSY` if that would fit without other work, and with `ERR` otherwise.
 #[inline]
 fn check_peak(cx: &Context, write: &Write, evicted_bytes: u64) -> Result<u64, Reply> {
-    // Its connection holds it, and so may a queue.
-    let own_bytes = 2 * write.mutation().size_hint() as u64;
-    let Some(available) = cx.available_bytes(own_bytes) else {
+    let Some(available) = cx.available_bytes(write.mutation().held_bytes()) else {
         return Ok(0);
     };
+    check_allocation(cx, write)?;
     let peak = |free: u64| {
         write
             .db(&cx.store)
@@ -460,6 +459,21 @@ fn check_peak(cx: &Context, write: &Write, evicted_bytes: u64) -> Result<u64, Re
             false => Reply::Error(error),
         }
     })
+}
+
+/// Fails if a transaction needs an allocation limit that its own elements exceed.
+#[inline]
+pub fn check_allocation(cx: &Context, write: &Write) -> Result<(), Reply> {
+    let mutation = write.mutation();
+    if !mutation.steps().is_empty()
+        && let Some(bytes) = cx.allocation_bytes()
+        && let Err(error) = mutation.check_allocation(bytes)
+        && (builds_result(mutation, Some(write.kind_of_cost(&cx.store)))
+            || write.db(&cx.store).may_exceed(mutation, bytes))
+    {
+        return Err(Reply::Error(error));
+    }
+    Ok(())
 }
 
 /// Whether a large write should wait for memory that is about to be freed. Later writes wait too, so it does not wait
@@ -479,17 +493,12 @@ pub fn awaits_memory<C>(cx: &Context, proposal: &Proposal<C>) -> bool {
 /// Whether only applying the write shows how much memory it takes. A script's effects were checked when it ran.
 #[inline]
 pub fn builds_result(mutation: &Mutation, cost: Option<Cost>) -> bool {
-    /// Short elements take many times their length.
-    const UNLIMITED_MAX_BYTES: usize = 256 << 10;
     let is_estimate = cost.is_some_and(Cost::is_estimate);
     match mutation {
         Mutation::Set(_) => false,
         _ if mutation.has_amplifying_step() => true,
         _ if mutation.is_base() => is_estimate && mutation.amplifies(),
-        _ => {
-            !mutation.is_effects()
-                && (is_estimate || mutation.amplifies() || mutation.size_hint() > UNLIMITED_MAX_BYTES)
-        }
+        _ => !mutation.is_effects() && (is_estimate || mutation.amplifies()),
     }
 }
 

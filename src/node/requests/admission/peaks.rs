@@ -194,6 +194,28 @@ fn no_admitted_write_allocates_more_than_was_free() {
 }
 
 #[test]
+fn the_estimate_covers_what_a_long_request_stores() {
+    let store = Store::at_latest_level();
+    for line in [
+        "RPUSH k[ #]",
+        "SADD k[ m#]",
+        "HSET k[ # #]",
+        "ZADD k[ # #]",
+        "XADD k *[ # #]",
+        "HSETEX k EX 9 FIELDS 60000[ # #]",
+    ] {
+        let mutation = expand(line, LEN);
+        // The request and its entry are in memory too.
+        let (estimate, copies) = (mutation.request_bytes(), 2 * mutation.size_hint() as u64);
+        let (peak, has_succeeded) = apply(&store, &mutation, estimate);
+        assert!(
+            has_succeeded && peak + copies <= estimate,
+            "{line}: {peak} and {copies} of {estimate}"
+        );
+    }
+}
+
+#[test]
 fn every_command_that_changes_keys_is_measured() {
     let commands = WRITES.iter().flat_map(|line| line.split("; "));
     let names =

@@ -8,7 +8,7 @@ use crate::kv::types::geohash::Point;
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const GEO: &'static [Self] = &[
-        spec("GEOADD", -5, WRITE | DENY_OOM, &[Key::Update.at(1)])
+        spec("GEOADD", -5, WRITE | DENY_OOM | PACKS, &[Key::Update.at(1)])
             .syntax("key [NX|XX] [CH] longitude latitude member …")
             .summary("sets the positions of members of a sorted set; returns the number of new members")
             .parser(add),
@@ -124,15 +124,15 @@ fn add<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
     if at == args.len() || !(args.len() - at).is_multiple_of(3) {
         return Err(args.syntax(args.len()));
     }
-    let members = (at..args.len()).step_by(3).map(|at| {
+    let members = args.items(at, 3, |at| {
         let score = Score::new(point(coordinates(args, at)?).to_score());
         Ok((args.owned(at + 2), score.unwrap_or_default()))
     });
     write(SortedAdd {
-        key: args.owned(1),
+        key: args.key(),
         only,
         counts_updates,
-        members: members.collect::<Result<_, Error>>()?,
+        members: members?,
     })
 }
 
