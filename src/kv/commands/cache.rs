@@ -218,6 +218,19 @@ mod tests {
     }
 
     #[test]
+    fn under_volatile_ttl_a_few_large_new_keys_go_before_many_with_a_longer_ttl() {
+        let sessions = (1000..3000).map(|n| format!("1 SET {n} v EX 99999"));
+        let pages = (3000..3100).map(|n| format!("1 SET {n} {} EX 60", "v".repeat(10_000)));
+        let mut store = store_with(sessions.chain(pages));
+        apply(&mut store, policy("volatile-ttl"));
+        let victims = numbers(&eviction(&store, 50_000));
+        assert!(
+            victims.len() == 5 && victims.iter().all(|n| *n >= 3000),
+            "{victims:?}"
+        );
+    }
+
+    #[test]
     fn a_candidate_is_kept_for_the_next_choice_unless_it_is_used_meanwhile() {
         let mut store = store_with((1000..4000).map(|n| format!("1 SET {n} v")));
         let mut candidates = Candidates::default();

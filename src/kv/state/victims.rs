@@ -55,7 +55,14 @@ impl Store {
         let share = ranked.len().div_ceil(SAMPLES_PER_VICTIM);
         if self.settings.eviction.policy == Some(Policy::VolatileTtl) {
             // The newest share stays. Long TTLs would otherwise fill the cache, and every other key be evicted at once.
-            ranked.truncate((ranked.len() - share).max(1));
+            // It is a share of the memory, because a few new keys can hold most of that.
+            let size = |(_, key, record): &Candidate<'_>| {
+                footprint(1, (key.as_slice().len() + record.bytes()) as u64)
+            };
+            let mut spared_bytes = ranked.iter().map(size).sum::<u64>() / SAMPLES_PER_VICTIM as u64;
+            while let Some(newest) = ranked.pop_if(|newest| size(newest) <= spared_bytes) {
+                spared_bytes -= size(&newest);
+            }
             ranked.sort_by_key(|(.., record)| record.lifetime().expiry);
         }
         let coldest = ranked.iter().copied().take(share);
