@@ -252,7 +252,7 @@ impl Store {
         CacheCounts {
             bytes: self.cache_bytes(),
             data_bytes: self.bytes(),
-            memory_bytes: self.memory_bytes(),
+            memory_bytes: self.used_memory_bytes(),
             evicted: self.journal.evicted,
             eviction: self.settings.eviction,
             databases: self.settings.cache,

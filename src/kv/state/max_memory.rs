@@ -13,7 +13,7 @@ pub(crate) const BEYOND_MAX_MEMORY: &str = "command not allowed when used memory
 pub(crate) struct MaxMemory {
     /// 0 is no limit.
     pub(crate) bytes: u64,
-    /// Whether it limits [`Store::memory_bytes`] instead of [`Store::bytes`].
+    /// Whether it limits [`Store::used_memory_bytes`] instead of [`Store::bytes`].
     pub(crate) counts_memory: bool,
 }
 
@@ -42,7 +42,7 @@ impl MaxMemory {
     #[inline]
     pub(crate) fn used_bytes(self, store: &Store) -> u64 {
         if self.counts_memory {
-            store.memory_bytes()
+            store.used_memory_bytes()
         } else {
             store.bytes()
         }
@@ -54,6 +54,13 @@ impl Store {
     #[inline]
     pub(crate) fn memory_bytes(&self) -> u64 {
         self.footprint().saturating_sub(self.saved_bytes())
+    }
+
+    /// The same without the script cache, which has its own bound. Scripts never expire, so generated ones would
+    /// displace all keys under a small `maxmemory`, and then block all writes.
+    #[inline]
+    pub(crate) fn used_memory_bytes(&self) -> u64 {
+        self.memory_bytes().saturating_sub(self.scripts.bytes())
     }
 
     /// Applications and start scripts repeat their settings, so the same value keeps its unit.

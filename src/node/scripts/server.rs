@@ -239,7 +239,7 @@ pub fn info(store: &Store, db: DbIndex, requested: &[String]) -> Reply {
         (
             "Memory",
             vec![
-                format!("used_memory:{}", store.memory_bytes()),
+                format!("used_memory:{}", store.used_memory_bytes()),
                 format!("maxmemory_policy:{}", store.policy_of(db).name()),
             ],
         ),

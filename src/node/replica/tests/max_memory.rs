@@ -1,7 +1,7 @@
 //! What `maxmemory` counts, and how much the leader evicts for a write. Node 1 leads.
 
 use super::execution::with_budget;
-use super::scripts::{call, command, submit};
+use super::scripts::{call, command, eval, submit};
 use super::*;
 use crate::kv::{BEYOND_MAX_MEMORY, FeatureLevel};
 use crate::node::AnyOperation;
@@ -223,5 +223,17 @@ fn cached_replies_leave_a_part_of_maxmemory_to_the_keys() {
     assert_eq!(replies[30], Reply::Integer(31));
     assert_eq!(code(replies.last().cloned()), Some(Code::Oom));
     assert_eq!(run(&mut world, "SET k v"), Reply::Ok);
+    assert_eq!(evicted(&mut world), 0);
+}
+
+#[test]
+fn generated_scripts_neither_evict_keys_nor_block_writes() {
+    let mut world = with_budget();
+    configure(&mut world, 0, 20_000);
+    for n in 1..=30 {
+        let script = eval(&format!("return redis.call('INCR', 'n') --{n:01000}"));
+        assert_eq!(call(&mut world, 1, script), Reply::Integer(n));
+    }
+    assert!(world.machine(1).cx.store.memory_bytes() > 20_000);
     assert_eq!(evicted(&mut world), 0);
 }
