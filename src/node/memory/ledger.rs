@@ -68,6 +68,7 @@ pub(crate) struct Ledger {
     spare_bytes: AtomicU64,
     floor_bytes: AtomicU64,
     request_min_bytes: AtomicU64,
+    connections_min_bytes: AtomicU64,
     connections_max_bytes: AtomicU64,
     state: AtomicU8,
 }
@@ -90,6 +91,7 @@ impl Default for Ledger {
             spare_bytes: AtomicU64::new(UNLIMITED_BYTES),
             floor_bytes: AtomicU64::new(0),
             request_min_bytes: AtomicU64::new(0),
+            connections_min_bytes: AtomicU64::new(0),
             connections_max_bytes: AtomicU64::new(UNLIMITED_BYTES),
             state: AtomicU8::new(0),
         }
@@ -216,15 +218,17 @@ impl Ledger {
         self.held(Account::Connections) + self.held(Account::Sockets)
     }
 
-    /// Whether another connection fits. Connections always get the floor, so that a full node can be drained.
+    /// Whether another connection fits.
     pub(crate) fn admits_connection(&self) -> bool {
         let held = self.connection_bytes();
-        held < self.floor_bytes.load(Relaxed)
+        held < self.connections_min_bytes.load(Relaxed)
             || held < self.connections_max_bytes.load(Relaxed) && !self.is_exhausted()
     }
 
-    pub(super) fn limit_connections(&self, bytes: u64) {
-        self.connections_max_bytes.store(bytes, Relaxed);
+    /// Connections always get `min_bytes`, and up to `max_bytes` while memory is free.
+    pub(super) fn limit_connections(&self, min_bytes: u64, max_bytes: u64) {
+        self.connections_min_bytes.store(min_bytes, Relaxed);
+        self.connections_max_bytes.store(max_bytes, Relaxed);
     }
 
     /// Whether connections must free their buffers as soon as those are empty.

@@ -75,6 +75,8 @@ pub struct Usage {
     overhead_bytes: u64,
     gap_bytes: u64,
     connection_bytes: u64,
+    /// The same when the node was last neither full nor critical.
+    fitting_connection_bytes: u64,
     buffer_bytes: u64,
     buffer_max_bytes: u64,
     period_end: Ticks,
@@ -99,6 +101,7 @@ impl Usage {
             overhead_bytes: 0,
             gap_bytes: 0,
             connection_bytes: 0,
+            fitting_connection_bytes: 0,
             buffer_bytes: u64::MAX,
             buffer_max_bytes: u64::MAX,
             period_end: Ticks(0),
@@ -145,23 +148,31 @@ impl Usage {
 
         self.connection_bytes = self.ledger.connection_bytes();
         let lasting = self.lasting_bytes(sample.state_bytes);
-        // Connections alone leave the floor for data, and a node that is full has the floor for new ones.
-        let (full, floor) = (limit.start_of(MemoryState::Full), limit.floor_bytes());
-        let alone = full.saturating_sub(floor + self.overhead_bytes);
-        let beside_data = full
-            .saturating_add(floor)
-            .saturating_sub(lasting - self.connection_bytes);
-        self.ledger.limit_connections(alone.min(beside_data));
         self.state = match self.used_bytes.max(lasting) {
             bytes if bytes >= limit.start_of(MemoryState::Critical) => MemoryState::Critical,
             _ if lasting >= limit.start_of(MemoryState::Full) => MemoryState::Full,
             bytes if bytes >= limit.start_of(MemoryState::Tight) => MemoryState::Tight,
             _ => MemoryState::Normal,
         };
+        self.limit_connections(limit, lasting - self.connection_bytes);
         let spare = limit.free_beside(lasting + self.gap_bytes);
         let free = limit.free_beside(self.used_bytes + reserved);
         self.ledger
             .record(limit, self.state, free, spare.max(free).max(0).cast_unsigned());
+    }
+
+    /// Connections alone leave the floor for data. However far the data then grows, they keep what they had and get the
+    /// floor more, so that clients can reconnect and an operator can drain the node.
+    fn limit_connections(&mut self, limit: Limit, other_bytes: u64) {
+        if self.state < MemoryState::Full {
+            self.fitting_connection_bytes = self.connection_bytes;
+        }
+        let (full, floor) = (limit.start_of(MemoryState::Full), limit.floor_bytes());
+        let alone = full.saturating_sub(floor + self.overhead_bytes).max(floor);
+        let kept = self.fitting_connection_bytes + floor;
+        let beside_data = full.saturating_add(floor).saturating_sub(other_bytes);
+        self.ledger
+            .limit_connections(alone.min(kept), alone.min(beside_data));
     }
 
     /// Divides the unexplained memory into overhead, gaps and what is passing.
@@ -406,6 +417,26 @@ mod tests {
         };
         assert_eq!(sizes(node.run(9000, retaining)), (Some(900), Some(800)));
         assert_eq!(sizes(node.run(3000, sample(850, 700))), (Some(850), Some(750)));
+    }
+
+    /// A leader with fewer connections can fill a follower beyond its limit.
+    #[test]
+    fn clients_can_reconnect_to_a_node_that_data_has_overfilled() {
+        for state_bytes in [900, 1000, 1050] {
+            let mut node = Node::new();
+            let mut connections = node.0.ledger().open(Account::Connections);
+            connections.set(100);
+            node.run(3000, sample(600, 500));
+            for (held, admits) in [(100, true), (0, true), (100, true), (130, true), (131, false)] {
+                connections.set(held);
+                let usage = node.run(3000, sample(state_bytes + held, state_bytes));
+                assert_eq!(
+                    usage.ledger().admits_connection(),
+                    admits,
+                    "{held} beside {state_bytes}"
+                );
+            }
+        }
     }
 
     #[test]
