@@ -76,8 +76,9 @@ fn mention_redis_data(data_dir: &Path) {
         && let Some(file) = any_redis_file(data_dir)
     {
         tracing::warn!(
-            "this node starts without the keys in {}; load a current dump with `raftline import FILE`",
-            file.display()
+            "this node starts without the keys in {}; after a SAVE in Redis, load them with `raftline import {}`",
+            file.display(),
+            data_dir.join("dump.rdb").display()
         );
     }
 }
