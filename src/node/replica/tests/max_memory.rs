@@ -58,6 +58,18 @@ fn a_pipeline_of_small_keys_stops_at_their_memory() {
 }
 
 #[test]
+fn small_keys_that_are_never_evicted_leave_the_rest_to_the_cache() {
+    let mut world = with_budget();
+    store_counters(&mut world, 1000);
+    let kept_bytes = world.machine(1).cx.store.used_memory_bytes();
+    configure(&mut world, 1, kept_bytes + kept_bytes / 20);
+    let page = command(&["SET", "page", &"x".repeat(kept_bytes as usize / 50)]);
+    assert_eq!(call(&mut world, 1, page.in_database(1).unwrap()), Reply::Ok);
+    world.pass(300);
+    assert_eq!(evicted(&mut world), 0);
+}
+
+#[test]
 fn small_sets_count_with_their_packed_form() {
     let mut world = with_budget();
     configure(&mut world, 1, 20_000);

@@ -59,8 +59,8 @@ impl Eviction {
         }
         self.review_interim_limit(cx);
         let targets = targets(cx);
-        self.is_squeezed = excess(cx, 0, reserved, targets) != Excess::default()
-            && is_small_cache(cx, cx.store.cache_bytes());
+        self.is_squeezed =
+            excess(cx, 0, reserved, targets) != Excess::default() && is_small_cache(cx, cache_size(cx));
         let growth = next.and_then(|next| {
             let growth = self.awaited_growth(cx, reserved, next)?;
             next.evicted_bytes = self.evicted_for(cx, next, growth);
@@ -249,8 +249,19 @@ pub fn outgrown_limit(cx: &Context, write: &Write) -> Option<Bound> {
 
 /// Whether a cache of this size would be smaller than the margin, beside the data that is never evicted.
 fn is_small_cache(cx: &Context, bytes: u64) -> bool {
-    let kept_bytes = cx.store.bytes().saturating_sub(cx.store.cache_bytes());
+    let kept_bytes = cx
+        .max_memory()
+        .used_bytes(&cx.store)
+        .saturating_sub(cache_size(cx));
     bytes < eviction_margin(kept_bytes.saturating_add(bytes))
+}
+
+/// The evictable keys, in the unit of `max_memory`.
+fn cache_size(cx: &Context) -> u64 {
+    match cx.max_memory().counts_memory {
+        true => cx.store.cache_footprint(),
+        false => cx.store.cache_bytes(),
+    }
 }
 
 /// Where eviction keeps the state, by `max_memory` and by the resident limits.
