@@ -300,7 +300,7 @@ fn key_pair(
         .first()
         .and_then(certificate::parse)
         .zip(pair.key.public_key());
-    if !keys.is_some_and(|(own, key)| *own.public_key().raw == *key) {
+    if keys.is_none_or(|(own, key)| *own.public_key().raw != *key) {
         pair.keys_match()?;
     }
     Ok(pair)

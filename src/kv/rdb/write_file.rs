@@ -39,7 +39,7 @@ pub(crate) fn write_file<E>(store: &Store, dialect: Dialect, sink: Sink<'_, E>) 
         out.put(&[opcode::LIBRARY]);
         out.put_string(&library.code);
     }
-    for db in view.databases().iter().filter(|db| db.map.len() > 0) {
+    for db in view.databases().iter().filter(|db| !db.map.is_empty()) {
         out.put(&[opcode::DATABASE]);
         put_length(out.buffer(), db.index.get().into());
         for (key, record) in db
