@@ -52,7 +52,7 @@ pub(super) const SUBCOMMANDS: &[CommandSpec] = &[
         .parser(log),
     subcommand("SAVE", 2)
         .routed(Fanout::AllNodes, Aggregation::AllSucceeded)
-        .summary("does nothing, because every change is durable")
+        .summary("does nothing: changes are durable. Fails if an aclfile lacks them")
         .parser(|_| administer(Administration::SaveUsers)),
     subcommand("CAT", -2)
         .syntax("[category]")
