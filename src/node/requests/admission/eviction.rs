@@ -10,9 +10,7 @@
 //! limit*, so each waits only for its own size. That limit starts at the size of the state and falls by the growth of
 //! every write, so the state shrinks under any load.
 
-use super::memory::{
-    awaits_earlier_terms, check_allocation, expected_growth, key_overhead_bytes, threatens_resident_limit,
-};
+use super::memory::{check_allocation, expected_growth, key_overhead_bytes, threatens_resident_limit};
 use crate::kv::{EvictKeys, Excess, MaxMemory, Write};
 use crate::node::context::{Context, OpenLog};
 use crate::node::memory::{Recency, eviction_margin, eviction_target, waiting_bound};
@@ -177,7 +175,7 @@ impl Eviction {
             && self.can_make_space(cx, growth, reserved)
             && outgrown_limit(cx, write).is_none()
             && cx.spare_bytes().is_none_or(fits);
-        (waits || awaits_earlier_terms(cx, write)).then_some(growth)
+        waits.then_some(growth)
     }
 
     /// The part of a write's growth that is evicted for it, now or earlier.

@@ -401,7 +401,8 @@ fn granted_bytes(cx: &Context, write: &Write, reserved: u64) -> u64 {
 /// A cache admits a transaction with `SETRANGE` by its growth, as it does the command alone.
 #[inline]
 fn is_padded_transaction(cx: &Context, write: &Write) -> bool {
-    cx.store.has_cache()
+    // The entries that a new leader has yet to apply may turn eviction on.
+    (cx.store.has_cache() || !cx.has_applied_in_term())
         && write.mutation().has_amplifying_step()
         && pads(write, write.kind_of_cost(&cx.store))
 }

@@ -37,7 +37,7 @@ pub use disk::disk_error;
 use eviction::Eviction;
 pub use load::{capacity_error, overload_error};
 pub use memory::awaits_memory;
-use memory::{ReservedMemory, builds_result, limited_cost, with_limits};
+use memory::{ReservedMemory, awaits_earlier_terms, builds_result, limited_cost, with_limits};
 
 /// The leader's account of the writes that it has admitted. Only it pauses writes.
 #[derive(Debug)]
@@ -66,7 +66,8 @@ impl Admission {
     #[inline]
     pub fn awaits_eviction<C>(&self, cx: &Context, proposal: &Proposal<C>) -> bool {
         let reserved = self.memory.growth_bytes();
-        cx.store.has_cache() && self.eviction.awaited_growth(cx, reserved, proposal).is_some()
+        awaits_earlier_terms(cx, &proposal.write)
+            || cx.store.has_cache() && self.eviction.awaited_growth(cx, reserved, proposal).is_some()
     }
 
     /// Proposes an eviction if memory is short, also for the `next` write.
