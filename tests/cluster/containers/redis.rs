@@ -167,7 +167,7 @@ fn check_clients(node: &Container) {
         ("redis-cli -e ping", "NOAUTH"),
         ("redis-cli -p 1 ping", "Connection refused"),
         ("redis-cli -a pw -n 99999 flushdb", "SELECT failed"),
-        ("redis-cli --tls ping", "--tls"),
+        ("redis-cli --bigkeys", "--bigkeys"),
     ] {
         assert!(shell(node, line).unwrap_err().contains(expected), "{line}");
     }
