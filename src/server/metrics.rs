@@ -64,10 +64,7 @@ pub(super) fn metrics(
         gauge tls_peer_expiry_timestamp_seconds = expiry(tls.peer.as_ref());
     }
     metrics.stages(Arc::clone(node.stages()));
-    let (help, source) = (
-        "Time for which writes have waited on this node as the leader",
-        node.clone(),
-    );
+    let (help, source) = ("Time for which writes have waited on this node", node.clone());
     metrics.durations("write_delay_seconds", help, "reason", move || {
         source.resources().write_delay_ms
     });

@@ -134,6 +134,7 @@ impl Service {
             .await;
         if let ahead_ms @ 1.. = self.node.ledger().log_ahead_ms() {
             tokio::time::sleep(std::time::Duration::from_millis(ahead_ms)).await;
+            self.node.ledger().on_paced(ahead_ms);
         }
         permit.ok()
     }

@@ -19,7 +19,7 @@ pub struct Resources {
     /// `storage.min_free_space`.
     pub disk_reserve_bytes: u64,
     pub leases: u64,
-    /// For how long each reason has delayed writes while this node led.
+    /// For how long each reason has delayed writes on this node.
     #[serde(skip)]
     pub write_delay_ms: Vec<(&'static str, u64)>,
     /// On a leader, the nodes that keep accepting the elements for their blocked clients late.

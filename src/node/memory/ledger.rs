@@ -64,6 +64,7 @@ pub(crate) struct Ledger {
     free_bytes: AtomicI64,
     is_saving: AtomicBool,
     log_ahead_ms: AtomicU64,
+    paced_ms: AtomicU64,
     /// The following fields are as of the last sample.
     spare_bytes: AtomicU64,
     floor_bytes: AtomicU64,
@@ -88,6 +89,7 @@ impl Default for Ledger {
             free_bytes: AtomicI64::new(UNLIMITED_BYTES.cast_signed()),
             is_saving: AtomicBool::new(false),
             log_ahead_ms: AtomicU64::new(0),
+            paced_ms: AtomicU64::new(0),
             spare_bytes: AtomicU64::new(UNLIMITED_BYTES),
             floor_bytes: AtomicU64::new(0),
             request_min_bytes: AtomicU64::new(0),
@@ -140,6 +142,17 @@ impl Ledger {
     #[inline]
     pub(crate) fn set_log_ahead_ms(&self, ms: u64) {
         self.log_ahead_ms.store(ms, Relaxed);
+    }
+
+    /// Records that a write has waited for the log's rate in its connection.
+    pub(crate) fn on_paced(&self, ms: u64) {
+        self.paced_ms.fetch_max(ms, Relaxed);
+    }
+
+    /// The longest such wait since the last call.
+    #[inline]
+    pub(crate) fn take_paced_ms(&self) -> Option<u64> {
+        (self.paced_ms.load(Relaxed) > 0).then(|| self.paced_ms.swap(0, Relaxed))
     }
 
     /// What remains below the ceiling now, but at least the floor.

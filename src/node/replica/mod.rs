@@ -320,6 +320,8 @@ impl<C> Replica<C> {
         let more_to_drop = self.compaction.advance(&mut self.cx, conditions, feeds, host);
         self.admission
             .end_iteration(&mut self.cx, self.compaction.pause());
+        self.sequencer
+            .count_paced(&self.cx, self.admission.pause_reason());
         self.scripts.end_iteration(&self.cx, host);
         let more_scripts = self.sequencer.awaits_slice(&self.cx, &self.scripts);
         self.diagnostics.observe(&mut self.cx, &self.stages);

@@ -50,6 +50,8 @@ pub struct Holds {
     counted_at: Ticks,
     /// The reason for the last noticeable wait, and its time.
     noticed: Option<(WriteDelay, Ticks)>,
+    /// The end of the last wait that is in the totals.
+    waited_until: Ticks,
 }
 
 impl Default for Holds {
@@ -59,6 +61,7 @@ impl Default for Holds {
             totals: Totals::default(),
             counted_at: Ticks(0),
             noticed: None,
+            waited_until: Ticks(0),
         }
     }
 }
@@ -76,7 +79,7 @@ impl Holds {
 
     pub fn recent(&self, cx: &Context) -> Option<WriteDelay> {
         let (reason, at) = self.noticed?;
-        (cx.raft.is_leader() && cx.now.ticks.since(at) < REPORTED_MS).then_some(reason)
+        (cx.now.ticks.since(at) < REPORTED_MS).then_some(reason)
     }
 
     pub fn begin(&mut self, cx: &Context, reason: WriteDelay) {
@@ -95,9 +98,20 @@ impl Holds {
         let elapsed_ms = now.since(std::mem::replace(&mut self.counted_at, now));
         if let Some((arrival, total)) = arrival.zip(self.totals.0.get_mut(self.reason.index())) {
             *total += elapsed_ms;
+            self.waited_until = now;
             if *total > arrival.of(self.reason) + NOTICEABLE_MS {
                 self.noticed = Some((self.reason, now));
             }
+        }
+    }
+
+    /// Adds a wait in a connection that has just ended, as far as no other wait covers it.
+    pub fn count_paced(&mut self, now: Ticks, reason: WriteDelay, ms: u64) {
+        if let Some(total) = self.totals.0.get_mut(reason.index()) {
+            *total += ms.min(now.since(std::mem::replace(&mut self.waited_until, now)));
+        }
+        if ms > NOTICEABLE_MS {
+            self.noticed = Some((reason, now));
         }
     }
 

@@ -101,6 +101,14 @@ impl<C> Sequencer<C> {
         self.holds.recent(cx)
     }
 
+    /// Counts the large writes that have waited for the log's rate before they reached the queue.
+    #[inline]
+    pub fn count_paced(&mut self, cx: &Context, reason: WriteDelay) {
+        if let Some(ms) = cx.memory.ledger().take_paced_ms() {
+            self.holds.count_paced(cx.now.ticks, reason, ms);
+        }
+    }
+
     /// For how many milliseconds each reason has held the queue, by its label.
     pub fn delay_totals(&self) -> Vec<(&'static str, u64)> {
         Vec::from(WriteDelay::ALL.map(|reason| (reason.label(), self.holds.totals().of(reason))))

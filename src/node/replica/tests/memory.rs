@@ -278,6 +278,24 @@ fn write_delay(world: &mut World, id: u64) -> Option<String> {
 }
 
 #[test]
+fn a_follower_reports_and_counts_the_waits_in_its_connections() {
+    let mut world = with_budget();
+    world.pass(100);
+    for ms in [40, 30] {
+        world.machine(2).cx.memory.ledger().on_paced(ms);
+    }
+    world.pass(100);
+    assert!(write_delay(&mut world, 2).unwrap().contains("little memory"));
+    assert!(
+        world
+            .machine(2)
+            .resources()
+            .write_delay_ms
+            .contains(&("memory", 40))
+    );
+}
+
+#[test]
 fn every_node_says_for_a_while_why_writes_were_delayed() {
     let (mut world, value) = (with_budget(), "v".repeat(1_100_000));
     assert_eq!(write_delay(&mut world, 1), None);
