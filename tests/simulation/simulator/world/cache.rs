@@ -227,8 +227,9 @@ impl World {
             match inbox.try_recv().map(|answer| answer.outcome) {
                 Ok(Outcome::Reply(Reply::List(_))) => written += 1,
                 Ok(Outcome::Reply(Reply::Error(error))) if error.code != Code::UnknownResult => {
+                    // A leader that is cut off may not know that its successor has raised the level.
                     assert!(
-                        TEMPORARY.contains(&error.code),
+                        TEMPORARY.contains(&error.code) || error.text.contains("needs feature level"),
                         "a cache makes space: write {key} got {error}"
                     );
                     assert!(
