@@ -24,6 +24,8 @@ pub struct Freshness {
     last_ms: Option<u64>,
     /// When the open feeds end unless the pending probe completes.
     feeds_deadline: Option<Ticks>,
+    /// During a stall, the time that was left until that deadline.
+    left_ms: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,6 +47,7 @@ impl Freshness {
             start: Ticks(0),
             last_ms: None,
             feeds_deadline: None,
+            left_ms: None,
         }
     }
 
@@ -69,7 +72,7 @@ impl Freshness {
         if matches!(self.probe, Probe::AwaitingApply(index, _) if index <= applied) {
             self.last_ms = Some(now.since(self.start));
             self.start = now.max(self.start.after(self.timeout_ms.div_ceil(PROBES_PER_TIMEOUT)));
-            (self.probe, self.feeds_deadline) = (Probe::Idle, None);
+            (self.probe, self.feeds_deadline, self.left_ms) = (Probe::Idle, None, None);
         }
     }
 
@@ -92,8 +95,15 @@ impl Freshness {
         }
     }
 
-    /// Starts a probe if one is due. Returns the reason if the open feeds must end.
-    pub fn check(&mut self, raft: &mut Raft, now: Ticks, has_feeds: bool) -> Option<&'static str> {
+    /// Starts a probe if one is due. Returns the reason if the open feeds must end. The time of a stall does not count,
+    /// because no other node is more current then.
+    pub fn check(
+        &mut self,
+        raft: &mut Raft,
+        now: Ticks,
+        has_feeds: bool,
+        is_stalled: bool,
+    ) -> Option<&'static str> {
         if self.probe == Probe::Idle && self.start <= now {
             raft.read(TICKET);
             (self.probe, self.start) = (Probe::AwaitingQuorum, now);
@@ -102,16 +112,24 @@ impl Freshness {
             Probe::AwaitingApply(..) if has_feeds => "this node has fallen behind the cluster",
             Probe::AwaitingQuorum if has_feeds => "this node cannot reach a leader with a quorum",
             _ => {
-                self.feeds_deadline = None;
+                (self.feeds_deadline, self.left_ms) = (None, None);
                 return None;
             }
         };
-        let timeout = now.after(self.timeout_ms);
-        if *self.feeds_deadline.get_or_insert(timeout) > now {
+        if is_stalled {
+            self.left_ms = self
+                .feeds_deadline
+                .take()
+                .map(|at| at.since(now))
+                .or(self.left_ms);
+            return None;
+        }
+        let left_ms = self.left_ms.take().unwrap_or(self.timeout_ms);
+        if *self.feeds_deadline.get_or_insert(now.after(left_ms)) > now {
             return None;
         }
         // The probe stays pending. Feeds opened later can read the local history until it times out again.
-        self.feeds_deadline = Some(timeout);
+        self.feeds_deadline = Some(now.after(self.timeout_ms));
         Some(reason)
     }
 }

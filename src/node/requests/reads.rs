@@ -361,10 +361,8 @@ impl Reads {
     pub fn end_stale_feeds(&mut self, cx: &mut Context, has_blocked: bool) -> Option<&'static str> {
         let has_clients = has_blocked || self.feeds.tracker().is_active();
         let has_feeds = has_clients || self.feeds.len() + self.feeds.broker().subscribers() > 0;
-        let now = cx.now.ticks;
-        // During a stall, no other node is more current.
-        let may_end = has_feeds && !cx.is_stalled();
-        let reason = self.freshness.check(&mut cx.raft, now, may_end);
+        let (now, is_stalled) = (cx.now.ticks, cx.is_stalled());
+        let reason = self.freshness.check(&mut cx.raft, now, has_feeds, is_stalled);
         let reason = reason.or((has_feeds && cx.store.is_fenced()).then_some(Shard::FENCED))?;
         self.feeds.redirect(Code::ClusterDown, reason);
         Some(reason)
