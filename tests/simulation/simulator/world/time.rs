@@ -34,6 +34,8 @@ pub struct Timekeeping {
     appended_at: BTreeMap<(Term, Index), u64>,
     /// The log time of the committed state.
     log_ms: u64,
+    /// The feature level before the entries that are checked next.
+    level: FeatureLevel,
     /// The write at which log time was furthest behind the fastest clock allowed, with its log time and true time.
     slowest: Option<(EntryId, u64, u64)>,
 }
@@ -45,6 +47,7 @@ impl Timekeeping {
             is_synchronized: rng.one_in(6),
             appended_at: BTreeMap::new(),
             log_ms: 0,
+            level: FeatureLevel::BASE,
             slowest: None,
             rng,
         }
@@ -121,7 +124,8 @@ impl World {
                 .or_insert(self.now);
         }
         // Level 1 cannot record a lag, and the clock of a sole voter is a majority.
-        let is_promised = self.readers.store().level() >= FeatureLevel::V2
+        let is_promised = std::mem::replace(&mut self.time.level, self.readers.store().level())
+            >= FeatureLevel::V2
             && !self
                 .uneven
                 .wrong_clock
