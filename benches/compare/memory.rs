@@ -69,7 +69,7 @@ pub fn run(arguments: &Arguments) {
     let name = "MiB resident with 8,000 idle connections";
     if is_wanted(name) {
         raise_file_limit();
-        compare(arguments, name, 128 * MIB, idle_connections);
+        compare(arguments, name, SMALL, idle_connections);
     }
     if is_wanted("pages beside a queue") {
         pages_beside_a_queue(arguments);
