@@ -490,3 +490,19 @@ fn scores_may_be_hexadecimal_but_sort_reads_them_only_from_level_3() {
         assert_eq!(run(&mut store, "LLEN sorted"), Reply::Integer(sorted));
     }
 }
+
+#[test]
+fn sets_of_any_form_intersect_and_differ_alike() {
+    use super::waiters::{read, write};
+    for (first, second) in [(4, 300), (100, 300), (300, 300), (300, 3000), (3000, 300)] {
+        let ids = |count, step| String::from_iter((0..count).map(|n| format!(" {}", n * step)));
+        let store = &mut store_with(&format!("SADD a{}; SADD b{}", ids(first, 1), ids(second, 2)));
+        let common = (first / 2).min(second);
+        assert_eq!(
+            read(store, "SINTERCARD 11 a b b b b b b b b b b"),
+            common.to_string()
+        );
+        write(store, "SDIFFSTORE d a b");
+        assert_eq!(read(store, "SCARD d"), (first - common).to_string());
+    }
+}

@@ -5,6 +5,9 @@ use super::prelude::*;
 /// A union of up to this many members is in byte order. Level 2 depends on that, and allows no more.
 const SORTED_UNION_MAX: usize = 256 << 10;
 
+/// The most operands that are decoded for their lookups, which no budget covers.
+const DECODED_MAX: usize = 8;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Operator {
     Union,
@@ -153,11 +156,22 @@ impl<'a> Operands<'a> {
     /// Keeps the members of the first operand that are in all others, or in none.
     fn filter(&self, in_all: bool, limit: u64, budget: &mut Budget) -> Result<Vec<Scored<'a>>, Error> {
         let mut members = Vec::new();
+        let count = self.operands.first().map_or(0, |first| first.table.len());
+        let others = self.operands.iter().skip(1);
+        let getters = Vec::from_iter(
+            others
+                .clone()
+                .take(DECODED_MAX)
+                .map(|other| other.table.getter(count)),
+        );
         'members: for (member, mut score) in self.operands.iter().take(1).flat_map(Operand::members) {
             budget.visit(&member)?;
-            for other in self.operands.iter().skip(1) {
+            for (n, other) in others.clone().enumerate() {
                 budget.lookup(&member)?;
-                match (other.table.get(&member), in_all) {
+                let value = getters
+                    .get(n)
+                    .map_or_else(|| other.table.get(&member), |get| get(&member));
+                match (value, in_all) {
                     (Some(value), true) => score = self.aggregate.apply(score, other.weighted(&value)),
                     (None, false) => {}
                     _ => continue 'members,

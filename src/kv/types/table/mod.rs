@@ -99,6 +99,25 @@ impl Table {
         }
     }
 
+    /// [`Table::get`] for about `count` names. A large packed set is decoded once if the searches would decode more.
+    pub(in crate::kv) fn getter<'a>(&'a self, count: usize) -> impl Fn(&[u8]) -> Option<Element<'a>> {
+        let pays = matches!(self.0, Form::Packed(_))
+            && !self.is_small()
+            && count > self.len() / self.len().ilog2() as usize;
+        let decoded = pays.then(|| Vec::from_iter(self.iter().map(|entry| (Table::hash(&entry.0), entry))));
+        move |name| {
+            let Some(decoded) = &decoded else {
+                return self.get(name);
+            };
+            let hash = Table::hash(name);
+            let rest = decoded
+                .iter()
+                .skip(decoded.partition_point(|(own, _)| *own < hash));
+            let mut candidates = rest.take_while(|(own, _)| *own == hash);
+            candidates.find_map(|(_, (own, value))| (**own == *name).then_some(*value))
+        }
+    }
+
     /// Whether a scan returns it whole.
     pub(in crate::kv) fn is_small(&self) -> bool {
         self.len() <= paged::SMALL_MAX
