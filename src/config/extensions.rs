@@ -43,7 +43,7 @@ pub struct Extensions {
     pub fixed_snapshot_interval: bool,
     /// `listen.allow_unauthenticated_clients`: a client port without `[auth]` is intended, so there is no warning.
     pub allow_unauthenticated_clients: bool,
-    /// `listen.allow_plaintext_peers`: a peer port without TLS is intended, so there is no warning and no peer password.
+    /// `listen.allow_plaintext_peers`: a peer port without TLS is intended, so there is no warning or peer password.
     pub allow_plaintext_peers: bool,
     /// `listen.unix_socket` and `listen.unix_socket_mode`.
     pub(crate) unix_socket: Option<SocketFile>,
