@@ -35,7 +35,8 @@ fn keys(client: &mut Client) -> i64 {
     }
 }
 
-/// `evicted_keys`, once it has not changed for longer than the interval at which members report their memory.
+/// `evicted_keys`, once it has stopped changing. What a member frees after a load can count as overhead until its
+/// allocator returns it. The member measures that over two seconds, and reports it within another.
 fn settled_evictions(client: &mut Client) -> u64 {
     let mut last = (0, Instant::now());
     wait_for("eviction to end", SOON, || {
@@ -43,7 +44,7 @@ fn settled_evictions(client: &mut Client) -> u64 {
         if evicted != last.0 {
             last = (evicted, Instant::now());
         }
-        (last.1.elapsed() > Duration::from_millis(1500)).then_some(evicted)
+        (last.1.elapsed() > Duration::from_secs(5)).then_some(evicted)
     })
 }
 
