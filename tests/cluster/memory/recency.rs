@@ -7,7 +7,7 @@ use raftline::kv::FeatureLevel;
 use support::client::{Client, Reply};
 use support::cluster::Cluster;
 use support::tools::{raftline, skip};
-use support::wait::{SOON, wait_for};
+use support::wait::{SOON, let_pass, wait_for};
 use support::workload::{put, put_eventually};
 
 use super::{info_number, pipeline};
@@ -57,7 +57,7 @@ fn limit_to(client: &mut Client, percent: u64) {
 
 /// Lets the last reads reach the other nodes, which no command shows under LRU. They are sent within 20 ms.
 fn await_batch() {
-    std::thread::sleep(std::time::Duration::from_millis(200));
+    let_pass(std::time::Duration::from_millis(200));
 }
 
 #[track_caller]

@@ -6,7 +6,7 @@ use support::client::Reply;
 use support::process::memory_bytes;
 use support::tools::raftline;
 
-use super::volume::{APPEND_ONLY, Volume};
+use super::volume::{APPEND_ONLY, Volume, assert_exits};
 
 /// A volume on which a node has set `k` and stopped.
 fn stopped_with(value: &str, flags: &'static [&'static str]) -> Volume {
@@ -23,15 +23,6 @@ fn appended() -> Volume {
     let command = "*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$3\r\nnew\r\n";
     fs::write(volume.path("appendonlydir/appendonly.aof.1.incr.aof"), command).unwrap();
     volume
-}
-
-#[track_caller]
-fn assert_exits(volume: &Volume, reason: &str) {
-    let output = volume
-        .connect(volume.spawn(&raftline()))
-        .err()
-        .expect("the node serves");
-    assert!(output.contains(reason), "{output}");
 }
 
 #[test]

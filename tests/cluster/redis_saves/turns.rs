@@ -11,19 +11,10 @@ use support::disk::kill_at_rename;
 use support::tools::raftline;
 use support::wait::{SOON, wait_for};
 
-use super::volume::{APPEND_ONLY, BEHIND, Server, Volume};
+use super::volume::{APPEND_ONLY, BEHIND, Server, Volume, assert_exits};
 
 const BOTH_CHANGED: &str = "raftline has writes that they lack";
 const ARCHIVE_REMEDY: &str = "then loads the last save";
-
-#[track_caller]
-fn assert_exits(volume: &Volume, reason: &str) {
-    let output = volume
-        .connect(volume.spawn(&raftline()))
-        .err()
-        .expect("the node serves");
-    assert!(output.contains(reason), "{output}");
-}
 
 fn remove_data_directory(volume: &Volume) {
     fs::remove_dir_all(volume.path("raftline")).unwrap();

@@ -11,6 +11,7 @@ use support::client::{Client, Reply};
 use support::cluster::Host;
 use support::datasets::{call, connect, show};
 use support::process::KillOnDrop;
+use support::tools::raftline;
 use support::wait::{SOON, wait_for, wait_until};
 use tempfile::{NamedTempFile, TempDir};
 
@@ -188,4 +189,13 @@ impl Server {
     pub fn stop(&mut self) {
         assert!(self.terminate().success(), "{}", self.log());
     }
+}
+
+#[track_caller]
+pub fn assert_exits(volume: &Volume, reason: &str) {
+    let output = volume
+        .connect(volume.spawn(&raftline()))
+        .err()
+        .expect("the node serves");
+    assert!(output.contains(reason), "{output}");
 }
