@@ -23,6 +23,7 @@ mod restore;
 mod retention;
 mod rewind;
 mod serve;
+mod shell;
 mod split;
 mod status;
 mod survivor;

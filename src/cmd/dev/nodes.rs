@@ -16,6 +16,7 @@ use super::control::{Action, Control};
 use super::directory::Directory;
 use crate::base::slot::SlotRange;
 use crate::cmd::say;
+use crate::cmd::shell::shell_word;
 use crate::node::Faults;
 use crate::storage::is_in_use;
 
@@ -283,8 +284,8 @@ impl Node {
         }
         text.push_str(&format!(
             "\n  to start it again: {} serve --config {}",
-            quoted(program),
-            quoted(&self.config)
+            shell_word(program.display()),
+            shell_word(self.config.display())
         ));
         text
     }
@@ -344,14 +345,4 @@ fn last_lines(file: &Path, count: usize) -> Vec<String> {
     let mut lines: Vec<_> = text.lines().rev().take(count).map(String::from).collect();
     lines.reverse();
     lines
-}
-
-/// Quotes a path for a shell.
-fn quoted(path: &Path) -> String {
-    let text = path.display().to_string();
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+".contains(c);
-    match text.chars().all(is_plain) {
-        true => text,
-        false => format!("'{}'", text.replace('\'', "'\\''")),
-    }
 }

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 
+use crate::cmd::shell::shell_word;
 use crate::storage::fs::{RealFs, durable_rename};
 
 pub(super) struct Files {
@@ -34,14 +35,7 @@ impl Files {
 
     /// The path as one word for a shell.
     pub(super) fn quoted(&self, name: &str) -> String {
-        let path = self.path(name).display().to_string();
-        match path
-            .chars()
-            .all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c))
-        {
-            true => path,
-            false => format!("'{}'", path.replace('\'', r"'\''")),
-        }
+        shell_word(self.path(name).display())
     }
 
     /// Reads a file that an earlier run wrote.

@@ -15,6 +15,7 @@ use super::server::{Cluster, Fields, Server, info_field};
 use super::users::{Commands, Users};
 use crate::base::words::printable;
 use crate::cmd::remote::{Reply, request};
+use crate::cmd::shell::shell_word;
 use crate::cmd::{NodeArguments, warn};
 
 const EVENTS: &str = "notify-keyspace-events";
@@ -107,7 +108,7 @@ impl Settings {
             |letter| current.contains(letter) || (current.contains('A') && ALL_EVENTS.contains(letter));
         let missing: String = known.chars().filter(|letter| !is_on(*letter)).collect();
         if !missing.is_empty() {
-            let (cli, value) = (&self.cli, shell_word(&(current + &missing)));
+            let (cli, value) = (&self.cli, shell_word(current + &missing));
             lines.push(format!(
                 "keyspace notifications; run: {cli} CONFIG SET {EVENTS} {value}"
             ));
@@ -225,14 +226,4 @@ fn common_setting(shards: &mut [&mut Cluster], name: &'static str) -> Result<Str
     }
     ensure!(values.len() <= 1, "the shards differ in {name}");
     Ok(values.pop_first().unwrap_or_default())
-}
-
-pub(super) fn shell_word(text: &str) -> String {
-    match text
-        .bytes()
-        .all(|byte| byte.is_ascii_alphanumeric() || b"+-@=_.,:/".contains(&byte))
-    {
-        true => text.into(),
-        false => format!("'{}'", text.replace('\'', r"'\''")),
-    }
 }

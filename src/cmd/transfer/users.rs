@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use anyhow::{Context, Result, bail, ensure};
 
 use super::import::Routes;
-use super::settings::shell_word;
 use crate::client::exact_rules;
 use crate::cmd::remote::Reply;
+use crate::cmd::shell::shell_word;
 
 /// The categories of each `command` and `command|subcommand` of a server, with their `@`.
 pub(super) struct Commands(HashMap<String, Vec<String>>);
@@ -136,8 +136,8 @@ impl Users {
         if !user.others.contains(&"&*") && ["subscribe", "psubscribe"].into_iter().any(wanted) {
             notes += "Unlike in Redis, it can subscribe to notifications about the keys that it may read. ";
         }
-        let mut words = Vec::from_iter(user.others.iter().map(|rule| shell_word(rule)));
-        words.extend(commands.iter().map(|rule| shell_word(rule)));
+        let mut words = Vec::from_iter(user.others.iter().map(shell_word));
+        words.extend(commands.iter().map(shell_word));
         words.extend(
             databases.map(|all| format!("db={}", Vec::from_iter(all.iter().map(u32::to_string)).join(","))),
         );
