@@ -32,7 +32,8 @@ pub(in crate::cmd) struct Url {
 impl Url {
     /// Errors do not quote the URL, because it may contain a password.
     pub(in crate::cmd) fn parse(text: &str) -> Result<Url> {
-        let Some((scheme @ ("redis" | "rediss"), rest)) = text.split_once("://") else {
+        let Some((scheme @ ("redis" | "rediss" | "valkey" | "valkeys"), rest)) = text.split_once("://")
+        else {
             bail!(SYNTAX)
         };
         let (login, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
@@ -46,7 +47,7 @@ impl Url {
         let decode = |text| percent_decode(text).context("write % as %25 in the URL");
         Ok(Url {
             address: addresses.find(|address| is_address(address, 1)).context(SYNTAX)?,
-            tls: scheme == "rediss",
+            tls: matches!(scheme, "rediss" | "valkeys"),
             user: decode(user)?,
             password: decode(password)?,
             database: if database.is_empty() {

@@ -289,3 +289,11 @@ fn a_redis_url_has_a_default_port_and_errors_hide_its_password() {
         assert!(!format!("{:#}", Url::parse(url).err().unwrap()).contains("secret"));
     }
 }
+
+#[test]
+fn a_url_can_have_the_schemes_of_valkey() {
+    for (text, is_tls) in [("valkey://a/1", false), ("valkeys://a", true)] {
+        let url = Url::parse(text).unwrap();
+        assert_eq!((url.address(), url.tls), ("a:6379", is_tls));
+    }
+}
