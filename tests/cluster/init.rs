@@ -88,7 +88,7 @@ impl Deployment {
         self.nodes.last().unwrap().id()
     }
 
-    fn kill_all(&mut self) {
+    pub fn kill_all(&mut self) {
         for mut node in self.nodes.drain(..) {
             node.kill().ok();
             node.wait().ok();

@@ -45,17 +45,30 @@ pub(super) fn with_members(configuration: &str, list: &str) -> anyhow::Result<St
 }
 
 /// Replaces an address in `RAFTLINE_ADDR`. The new one comes last, because its node does not serve yet.
-pub(super) fn with_address(environment: &str, old: &Host, new: &Host) -> String {
-    const START: &str = "export RAFTLINE_ADDR=";
+pub(super) fn with_address(environment: &str, old: &Host, new: &Host) -> anyhow::Result<String> {
+    const NAME: &str = "RAFTLINE_ADDR=";
     let (old, new) = (old.client(), new.client());
-    let edit = |line: &str| match line.strip_prefix(START) {
-        Some(list) => {
-            let listed = list.trim().trim_matches(['\'', '"']).split(',');
-            let kept = listed.filter(|address| *address != old && *address != new);
-            let addresses: Vec<&str> = kept.chain([new.as_str()]).collect();
-            format!("{START}'{}'\n", addresses.join(","))
-        }
-        None => format!("{line}\n"),
+    let edit = |line: &str| {
+        let assignment = line
+            .split_once(NAME)
+            .filter(|(start, _)| matches!(start.trim(), "" | "export"));
+        let Some((start, value)) = assignment else {
+            return Ok(format!("{line}\n"));
+        };
+        let (list, rest) = literal(value).context("write RAFTLINE_ADDR as a plain list on one line")?;
+        let kept = list
+            .split(',')
+            .filter(|address| !["", old.as_str(), new.as_str()].contains(address));
+        let addresses: Vec<&str> = kept.chain([new.as_str()]).collect();
+        Ok(format!("{start}{NAME}'{}'{rest}\n", addresses.join(",")))
     };
     environment.lines().map(edit).collect()
+}
+
+/// Splits shell text into its first word, without quotes, and the rest. `None` if only a shell can evaluate that word.
+fn literal(text: &str) -> Option<(&str, &str)> {
+    let (word, rest) = text.split_at(text.find([' ', '\t', ';']).unwrap_or(text.len()));
+    let unquoted = |quote: char| word.strip_prefix(quote)?.strip_suffix(quote);
+    let word = unquoted('\'').or_else(|| unquoted('"')).unwrap_or(word);
+    (!word.contains(['\'', '"', '$', '`', '\\'])).then_some((word, rest))
 }

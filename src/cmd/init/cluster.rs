@@ -44,7 +44,7 @@ pub(super) struct Cluster {
     users: String,
     /// Whether the nodes that this run adds get their keys from a split.
     #[serde(skip)]
-    awaits_split: bool,
+    pub(super) awaits_split: bool,
     /// Nodes that are known to be initial members of their shard.
     #[serde(skip)]
     founders: Vec<u64>,
@@ -87,6 +87,15 @@ impl Node {
     /// The name of its configuration file.
     pub(super) fn configuration_file(&self) -> String {
         format!("{}/raftline.toml", self.directory())
+    }
+
+    /// Whether it has some of the slots of another shard, or with `None` of the cluster without shards.
+    fn is_part_of(&self, whole: Option<SlotRange>) -> bool {
+        let range = whole.unwrap_or(SlotRange::ALL);
+        self.slots != whole
+            && self
+                .slots
+                .is_some_and(|part| range.contains(part.first) && range.contains(part.last))
     }
 
     fn record(&self) -> String {
@@ -226,7 +235,7 @@ impl Cluster {
         Ok(true)
     }
 
-    /// Fails unless one shard has exactly these slots. A cluster without shards has all.
+    /// Fails unless one shard has exactly these slots, and has no parts yet. A cluster without shards has all.
     pub(super) fn check_shard(&self, slots: SlotRange) -> anyhow::Result<()> {
         let mut known: Vec<_> = self
             .nodes
@@ -239,6 +248,13 @@ impl Cluster {
             known.contains(&slots),
             "--split needs the slots of one shard: {}",
             names.join(", ")
+        );
+        let parts = self.nodes.iter().filter(|node| node.is_part_of(Some(slots)));
+        let ids = Vec::from_iter(parts.map(|node| node.id.to_string())).join(",");
+        ensure!(
+            ids.is_empty(),
+            "nodes {ids} already have parts of slots {slots}. If the split has not begun, correct one with --replace, \
+             or stop them all and run --forget {ids} first"
         );
         Ok(())
     }
@@ -304,7 +320,11 @@ impl Cluster {
         self.nodes.push(new.clone());
         self.forget(files, id)?;
         let list = member_list(self.members(old.slots));
-        if !self
+        // The old shard is forgotten only after its split.
+        self.awaits_split = self.nodes.iter().any(|node| old.is_part_of(node.slots));
+        if self.awaits_split && !is_alone {
+            self.auto_join &= self.members(old.slots).count() >= AUTO_JOIN_NODES_MIN;
+        } else if !self
             .members(old.slots)
             .any(|node| self.founders.contains(&node.id))
         {
@@ -320,7 +340,8 @@ impl Cluster {
             }
         }
         if files.path(ADMIN_FILE).exists() {
-            let text = bundle::with_address(&files.read(ADMIN_FILE)?, &old.host, host);
+            let text = bundle::with_address(&files.read(ADMIN_FILE)?, &old.host, host)
+                .with_context(|| format!("cannot update {}", files.path(ADMIN_FILE).display()))?;
             files.rewrite(ADMIN_FILE, text);
         }
         Ok((old, new))

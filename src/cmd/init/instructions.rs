@@ -85,6 +85,10 @@ pub(super) fn replaced(
             member_list(others.iter().copied().chain([new]))
         );
     }
+    if cluster.awaits_split {
+        lists += "If this shard still waits for raftline split, skip the RAFT commands. Instead, restart its nodes \
+                  with the new list of members.\n";
+    }
     format!(
         "{}\nThen, on this machine:\n  . {}{commands}\n\n{lists}\n\
          {ADMIN_FILE} has the new address. Give it to your clients in place of {}.\n\
@@ -129,7 +133,7 @@ fn add_command(address_flag: &str, Node { id, host, .. }: &Node) -> String {
 }
 
 /// `has_all_parts` says that the nodes cover the slots of the old shard.
-pub(super) fn split(files: &Files, nodes: &[Node], has_all_parts: bool) -> String {
+pub(super) fn split(files: &Files, nodes: &[Node], has_all_parts: bool, has_new_names: bool) -> String {
     let firsts = nodes
         .chunk_by(|a, b| a.slots == b.slots)
         .filter_map(<[Node]>::first);
@@ -140,9 +144,10 @@ pub(super) fn split(files: &Files, nodes: &[Node], has_all_parts: bool) -> Strin
     };
     format!(
         "{}\nThe nodes wait for their keys. {condition}, on this machine:\n  . {}\n  raftline split{firsts}{others}\n\n\
-         Afterwards, replace the old shard's hosts in RAFTLINE_ADDR in {ADMIN_FILE}, and --forget its nodes.",
+         Afterwards, replace the old shard's hosts in RAFTLINE_ADDR in {ADMIN_FILE}, and --forget its nodes.{}",
         start(files, nodes),
-        files.quoted(ADMIN_FILE)
+        files.quoted(ADMIN_FILE),
+        if has_new_names { NEW_NAMES } else { "" }
     )
 }
 

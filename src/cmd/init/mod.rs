@@ -139,7 +139,7 @@ fn split(files: &mut Files, arguments: &Arguments, slots: SlotRange, count: usiz
         (2..=usize::from(slots.last - slots.first) + 1).contains(&count),
         "--shards must be at least 2, and at most the number of slots in {slots}"
     );
-    cluster.add_names(files, &arguments.extra_name)?;
+    let has_new_names = cluster.add_names(files, &arguments.extra_name)?;
     let mut nodes = Vec::new();
     for (number, hosts) in arguments.hosts.chunks(arguments.hosts.len() / count).enumerate() {
         let founders = cluster.add(files, hosts, Some(slots.part(number, count)));
@@ -149,7 +149,7 @@ fn split(files: &mut Files, arguments: &Arguments, slots: SlotRange, count: usiz
     for node in &nodes {
         cluster.bundle(files, &authority, node)?;
     }
-    Ok(instructions::split(files, &nodes, true))
+    Ok(instructions::split(files, &nodes, true, has_new_names))
 }
 
 fn add(files: &mut Files, arguments: &Arguments) -> anyhow::Result<String> {
@@ -164,7 +164,7 @@ fn add(files: &mut Files, arguments: &Arguments) -> anyhow::Result<String> {
         cluster.bundle(files, &authority, node)?;
     }
     if is_split {
-        return Ok(instructions::split(files, &nodes, false));
+        return Ok(instructions::split(files, &nodes, false, has_new_names));
     }
     Ok(instructions::added(
         files,

@@ -146,3 +146,29 @@ fn replacements_alone_cannot_found_a_cluster() {
     let joining = it.sh(0, "grep -lx 'join = true' prod/node-*/raftline.toml");
     assert_eq!(joining, "prod/node-6/raftline.toml");
 }
+
+#[test]
+fn an_edited_list_of_addresses_is_updated_or_rejected() {
+    let it = Deployment::new();
+    it.sh(0, "raftline init --dir first $N1 $N2 $N3");
+    let replace = |line: &str| {
+        format!(
+            "rm -rf prod; cp -r first prod; echo \"{line}\" >prod/admin.env; raftline init --dir prod --replace 3 $N4"
+        )
+    };
+    for line in [
+        "export RAFTLINE_ADDR='$N1,$N3' # it's kept",
+        "  RAFTLINE_ADDR=$N3,$N1; : kept",
+    ] {
+        it.sh(0, &replace(line));
+        it.sh(
+            0,
+            r#"grep -q 'kept$' prod/admin.env; . prod/admin.env; [ "$RAFTLINE_ADDR" = "$N1,$N4" ]"#,
+        );
+    }
+    assert!(
+        it.sh(1, &replace(r"export RAFTLINE_ADDR=\$HOSTS"))
+            .contains("plain list")
+    );
+    it.sh(0, "[ ! -e prod/node-4 ]");
+}
