@@ -1,6 +1,7 @@
 //! Changes for all shards while one of them is down.
 
 use support::client::Reply;
+use support::resp::{self, Connection};
 
 use super::{await_reply, run, single_nodes};
 use crate::backup::tool;
@@ -58,4 +59,30 @@ fn slots_without_an_owner_count_as_down_and_do_not_keep_a_change_from_the_other_
         assert_eq!(shard.call(1, "ACL GETUSER app"), Reply::Nothing);
     }
     assert_eq!(shards[0].call(1, "ACL DELUSER app").code(), Some("UNKNOWNRESULT"));
+}
+
+#[test]
+fn only_the_handshake_of_a_tool_suppresses_the_error() {
+    let mut shards = single_nodes(2);
+    shards[1].kill_9(1);
+    await_reply(&shards[0], 1, "SCRIPT FLUSH", "is down");
+    let address = shards[0].client_address(1);
+    let (code, said) = tool(&["cli", "--addr", &address.to_string(), "SCRIPT", "FLUSH"]);
+    assert_eq!(code, Some(0), "{said}");
+
+    // The tools of 0.1.1 began like this, and so can a library.
+    let mut library = Connection::tcp(address).unwrap();
+    let [.., reply] = [
+        "*2\r\n$5\r\nHELLO\r\n$1\r\n3\r\n",
+        "*1\r\n$7\r\nCOMMAND\r\n",
+        "*2\r\n$6\r\nSCRIPT\r\n$5\r\nFLUSH\r\n",
+    ]
+    .map(|request| {
+        library.send(request.as_bytes()).unwrap();
+        library.receive().unwrap()
+    });
+    assert!(
+        matches!(&reply, resp::Reply::Line(b'-', text) if text.starts_with(b"UNKNOWNRESULT")),
+        "{reply:?}"
+    );
 }
