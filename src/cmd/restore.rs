@@ -14,7 +14,7 @@ use super::{Failure, backup_error, progress, tell, warn};
 use crate::base::slot::SlotRange;
 use crate::base::words::counted;
 use crate::kv::Store;
-use crate::node::{seed_state, write_snapshot};
+use crate::node::{has_skipped, seed_state, write_snapshot};
 use crate::raft::Index;
 use crate::storage::{lock_unused, seed, seed_header};
 
@@ -51,6 +51,9 @@ pub(super) struct Arguments {
     /// Takes part of the slots although the backup precedes RAFT FENCE; only to replace a shard that is lost
     #[arg(long, requires = "slots")]
     unfenced: bool,
+    /// Makes an unsharded cluster from a backup with all slots, as when a split is abandoned
+    #[arg(long, conflicts_with = "slots")]
+    unsharded: bool,
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
@@ -93,6 +96,12 @@ fn select_slots(store: Store, arguments: &Arguments) -> anyhow::Result<Store> {
     let wanted = match (arguments.slots, store.shard()) {
         (Some(wanted), _) => wanted,
         (None, None) => return Ok(store),
+        (None, Some(_)) if arguments.unsharded => SlotRange::ALL,
+        (None, Some(shard)) if shard.slots == SlotRange::ALL => bail!(
+            "this is a backup of a shard with slots {}: name with --slots those that no other shard has taken since, \
+             or pass --unsharded if none has",
+            shard.slots
+        ),
         (None, Some(shard)) => bail!(
             "this is a backup of a shard with slots {}: name with --slots those that no other shard has taken since",
             shard.slots
@@ -119,7 +128,17 @@ fn select_slots(store: Store, arguments: &Arguments) -> anyhow::Result<Store> {
             split.describe()
         ));
     }
-    Ok(store.into_shard(wanted))
+    if !arguments.unsharded {
+        return Ok(store.into_shard(wanted));
+    }
+    let (applied, store) = (store.applied(), store.into_unsharded());
+    // Its index would be decades ahead of the clock, which later restores rely on.
+    ensure!(
+        !has_skipped(store.applied() - applied),
+        "this shard has issued lease IDs that are too high for an unsharded cluster: restore it with --slots, or load \
+         the file with raftline import"
+    );
+    Ok(store)
 }
 
 /// Reads a backup through a temporary file in the data directory, which may be a container's only writable place.

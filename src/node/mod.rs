@@ -71,4 +71,4 @@ pub use runtime::{
 };
 pub(crate) use scripts::{Report, ServerRequest, is_known_to_scripts, script_reruns};
 pub use snapshot::{Filled, Incoming, Outgoing, SnapshotError, Stored, read_snapshot, write_snapshot};
-pub(crate) use snapshot::{index_at, seed_state};
+pub(crate) use snapshot::{has_skipped, index_at, seed_state};

@@ -144,6 +144,16 @@ impl Store {
         self
     }
 
+    /// The state of a new unsharded cluster. There, the ID of a lease or a session is its index, so the index moves
+    /// past all IDs so far.
+    pub(crate) fn into_unsharded(self) -> Store {
+        let mut store = self.into_shard(SlotRange::ALL);
+        store.applied = store.last_id();
+        (store.settings.shard, store.settings.id_offset) = (None, 0);
+        store.split = Bytes::new();
+        store
+    }
+
     /// Removes all waiters, and returns the elements that were offered to them.
     fn return_offers(&mut self) {
         let first_from = |node| {
