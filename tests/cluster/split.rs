@@ -1,6 +1,7 @@
 //! The split of a shard by hand, with a fence, a backup and restores.
 
 mod command;
+mod operator;
 
 use support::client::Reply;
 use support::cluster::Cluster;
@@ -130,6 +131,6 @@ fn a_split_keeps_every_key_once_with_rising_fencing_tokens() {
         }
     });
     let (code, said) = tool(&["export", "--addr", &address, &path("old.rdb")]);
-    assert!(code == Some(1) && said.contains("--stale"), "{said}");
+    assert!(code == Some(0) && said.contains("current shards"), "{said}");
     succeed(&["export", "--stale", "--addr", &address, &path("old.rdb")]);
 }

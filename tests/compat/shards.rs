@@ -128,6 +128,19 @@ fn cluster_clients_lose_no_write_in_a_split() {
 }
 
 #[test]
+fn an_unattended_split_stops_for_a_sentinel_client_but_not_for_a_cluster_client() {
+    let Some(installation) = Installation::find() else {
+        return;
+    };
+    let shards = Cluster::builder(1).start_for_split();
+    shards[0].await_level(raftline::kv::FeatureLevel::LATEST.0);
+    let mut script = installation.command_for("split.py", &shards[0], &[1]);
+    script.arg(support::tools::raftline()).args(["split", "--addr"]);
+    script.args(shards.iter().map(|shard| shard.client_address(1).to_string()));
+    assert!(script.status().unwrap().success());
+}
+
+#[test]
 fn a_shard_has_the_routing_tips_of_redis() {
     let Some(installation) = Installation::find() else {
         return;

@@ -67,7 +67,7 @@ fn run_tool(shards: &[Cluster]) -> Duration {
     let addresses = shards.iter().map(|shard| shard.client_address(1).to_string());
     let start = Instant::now();
     let status = Command::new(raftline())
-        .args(["split", "--addr"])
+        .args(["split", "--yes", "--addr"])
         .args(addresses)
         .status();
     assert!(status.unwrap().success());

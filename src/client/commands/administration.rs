@@ -21,6 +21,8 @@ pub(crate) enum Administration {
     Users(Box<UserQuery>),
     /// RAFT SPLIT USERS: the lines of ACL LIST for the users of the configuration.
     ConfiguredUsers,
+    /// RAFT SPLIT CLIENTS.
+    ClientKinds,
     /// The connection turns it into a write once it has checked the caller's permissions.
     ChangeUsers(Box<UserChange>),
     /// ACL LOG, with the maximum number of entries.
@@ -72,6 +74,7 @@ impl Administration {
         match self {
             Administration::Users(query) => matches!(**query, UserQuery::Get(_) | UserQuery::DryRun(..)),
             Administration::ConfiguredUsers
+            | Administration::ClientKinds
             | Administration::ChangeUsers(_)
             | Administration::Denials(_)
             | Administration::ResetDenials => true,

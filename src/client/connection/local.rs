@@ -146,6 +146,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 if pages::must_disconnect(&page, &status, service, client) {
                     return Err(io::ErrorKind::ConnectionAborted.into());
                 }
+                if let Page::Discovery(query) = &page
+                    && !self.dispatcher.session().has_tool_handshake()
+                {
+                    service.clients.on_discovery(query);
+                }
                 polling::settle(&page, status, service, client).await
             }
             Resumed(Local::History(query), _) => {

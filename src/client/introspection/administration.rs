@@ -5,7 +5,7 @@ use crate::client::Service;
 use crate::client::commands::administration::{Administration, Filter, UserQuery};
 use crate::client::commands::err;
 use crate::client::protocol::reply::{Response, map};
-use crate::client::service::registry::Client;
+use crate::client::service::{mode::RedisMode, registry::Client};
 use crate::kv::{Error, Reply};
 use crate::node::Outcome;
 use std::sync::Arc;
@@ -42,6 +42,7 @@ pub(crate) fn execute(
             service.users.inspect(&query)?.into()
         }
         Administration::ConfiguredUsers => service.users.list_configured().into(),
+        Administration::ClientKinds => client_kinds(service).into(),
         Administration::ChangeUsers(_) => {
             return Err(err("internal error: a change to users must be a write"));
         }
@@ -139,4 +140,11 @@ fn save_in_background(service: &Arc<Service>, rewrites_log: bool) -> Result<Resp
         service.saves.end(saved.is_ok());
     });
     Ok(Reply::Text(format!("{started} started").into()).into())
+}
+
+fn client_kinds(service: &Service) -> Reply {
+    let (has_asked_sentinel, has_loaded_slots) = service.clients.discoveries();
+    let hides_slots = service.redis_mode() == RedisMode::Standalone && service.node.shard().is_none();
+    let flags = [has_asked_sentinel, has_loaded_slots, hides_slots];
+    Reply::List(flags.map(|flag| Reply::Integer(flag.into())).into())
 }

@@ -11,6 +11,7 @@ use futures::future::AbortHandle;
 use super::persona::Persona;
 use crate::base::lock;
 use crate::client::commands::administration::Filter;
+use crate::client::commands::discovery::Discovery;
 use crate::client::commands::tracking::TrackingOptions;
 use crate::kv::DbIndex;
 use crate::node::{Invalidations, ReadMode};
@@ -25,6 +26,8 @@ pub(crate) struct Registry {
 struct Clients {
     last_id: u64,
     by_id: BTreeMap<u64, Arc<Client>>,
+    has_asked_sentinel: bool,
+    has_loaded_slots: bool,
 }
 
 /// The state of a client that other connections can see.
@@ -151,6 +154,19 @@ impl Registry {
     pub(crate) fn continue_after(&self, id: u64) {
         let mut clients = lock(&self.clients);
         clients.last_id = clients.last_id.max(id);
+    }
+
+    /// Notes how an application finds the members. It may close that connection at once.
+    pub(crate) fn on_discovery(&self, query: &Discovery) {
+        let mut clients = lock(&self.clients);
+        clients.has_asked_sentinel |= query.is_sentinel();
+        clients.has_loaded_slots |= matches!(query, Discovery::Slots | Discovery::Shards | Discovery::Nodes);
+    }
+
+    /// Whether any application has used Sentinel since the start, and whether any has loaded the slots.
+    pub(crate) fn discoveries(&self) -> (bool, bool) {
+        let clients = lock(&self.clients);
+        (clients.has_asked_sentinel, clients.has_loaded_slots)
     }
 
     /// The ID of the newest client, which may have left.

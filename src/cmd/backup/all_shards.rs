@@ -2,7 +2,7 @@
 
 use anyhow::{Result, anyhow, ensure};
 
-use super::{Client, Target, Wanted};
+use super::{CONNECT_TIMEOUT, Client, Target, Wanted};
 use crate::base::slot::SlotRange;
 use crate::cmd::remote::{Affinity, Download, Shard};
 use crate::cmd::retention::{Directory, NewBackup};
@@ -44,6 +44,27 @@ pub(super) fn back_up(nodes: &NodeArguments, directory: &Directory) -> Result<Ve
     }
     let problems = problems.join("; ");
     Err(anyhow!("the backup is incomplete, so no earlier one was deleted: {problems}").into())
+}
+
+/// Whether other shards have replaced that of the first address. A scheduled job must then not save its old keys.
+pub(super) fn has_replaced_shard(nodes: &NodeArguments) -> Result<bool, Failure> {
+    let (client, affinity) = (Client::new(nodes)?, Affinity::anchored(&nodes.addr));
+    let check = async |address: &str| {
+        let mut link = client.connect(address, &affinity).await?;
+        if affinity.slots().is_none() {
+            return anyhow::Ok(false);
+        }
+        let shards = Shard::list(&mut link, CONNECT_TIMEOUT).await?;
+        Ok(Shard::check_coverage(&shards).is_ok() && !shards.iter().any(|shard| shard.is_own))
+    };
+    let is_replaced = nodes.addr.iter().find_map(|address| {
+        let checking = async { tokio::time::timeout(CONNECT_TIMEOUT, check(address)).await };
+        client.runtime.block_on(checking).ok()?.ok()
+    }) == Some(true);
+    if is_replaced {
+        warn("--addr starts in a shard that was replaced, so all current shards are backed up instead");
+    }
+    Ok(is_replaced)
 }
 
 /// The shards that the first working node lists, or `None` for a cluster without shards.

@@ -103,7 +103,7 @@ pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
     };
     let failed = |action| format!("cannot {action} {}", directory.display());
     let target = Directory::create(directory).with_context(|| failed("create"))?;
-    let written = match arguments.all_shards {
+    let written = match arguments.all_shards || all_shards::has_replaced_shard(&arguments.nodes)? {
         true => all_shards::back_up(&arguments.nodes, &target)?,
         false => Vec::from_iter(back_up(&arguments.nodes, Target::Directory(&target))?),
     };

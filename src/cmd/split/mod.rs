@@ -7,24 +7,30 @@
 //! A trial copy precedes the fence. It measures each part exactly, however the keys are spread over the slots, and
 //! exercises every permission and limit that the real copy needs.
 
+mod clients;
 mod copy;
 mod nodes;
 mod plan;
 
+use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
 use futures::future::join_all;
 use indicatif::{HumanBytes, HumanCount};
+use rustix::process::Signal;
 
 use self::copy::{Purpose, copy};
 use self::nodes::{Credentials, Rejected, any, require, survey};
 use self::plan::{Part, Plan, check_unowned};
 use super::remote::{Request, request};
+use super::shell::{ask, shell_word};
 use super::{Failure, NodeArguments, address, positive_duration, progress, runtime, say, tell, warn};
+use crate::base::platform::is_ignored;
 use crate::base::words::counted;
 use crate::node::SplitStep;
+use crate::server::Signals;
 use crate::transport::ClusterId;
 
 /// How long the checks wait for nodes that have just started, and the end for the shards to find each other.
@@ -47,6 +53,9 @@ bundles. The shard that is split is the one that has all their slots. Old and ne
 After its checks and a trial copy, the command fences the old shard, which then never serves again. The keys are
 unavailable until the new shards have their copies. If the command is interrupted, run it again.
 
+Afterwards, only Redis Cluster clients work. The command lists the connected clients, and asks before the fence. Without
+a terminal it continues, unless it knows that a connected client would stop working.
+
 Examples:
   raftline split --addr a1 --check c1 d1
   raftline split --addr a1 c1 d1")]
@@ -59,6 +68,9 @@ pub(super) struct Arguments {
     /// Only run the checks and the trial copy
     #[arg(long)]
     check: bool,
+    /// Do not ask, and continue even if connected clients will stop working
+    #[arg(long)]
+    yes: bool,
     /// The new nodes form another deployment, so the other shards do not redirect clients to them
     #[arg(long)]
     separate: bool,
@@ -76,35 +88,47 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     tell(summary?)
 }
 
-async fn split(arguments: &Arguments, credentials: &Credentials) -> Result<String> {
-    let (limit, short) = (arguments.timeout, arguments.timeout.min(SETTLE_TIMEOUT));
+async fn split(arguments: &Arguments, credentials: &Credentials) -> Result<String, Failure> {
+    let short = arguments.timeout.min(SETTLE_TIMEOUT);
     let find = async || Plan::find(&arguments.nodes.addr, &arguments.new, credentials).await;
     let mut plan = retry(short, find).await.context(UNCHANGED)?;
     let slots = plan.slots;
-    let unfinished =
-        || format!("the split is unfinished, and slots {slots} may be unavailable: run it again");
-    if plan.has_begun() {
-        ensure!(
-            !arguments.check,
-            "slots {slots} are already fenced for a split: run it without --check"
-        );
-        say(format_args!("continuing the split of slots {slots}"));
-    } else {
+    if !plan.has_begun() {
         check(&mut plan, arguments.separate, short)
             .await
             .context(UNCHANGED)?;
-        if arguments.check {
-            return Ok(format!("all checks have passed; {UNCHANGED}"));
-        }
-        say(format_args!("fencing slots {slots}"));
-        let fenced = retry(limit, async || fence(&mut plan).await).await;
-        fenced.map_err(|error| match error.is::<Rejected>() {
-            true => error.context(UNCHANGED),
-            false => error.context(unfinished()),
-        })?;
+        get_consent(&mut plan, arguments, short)
+            .await
+            .context(UNCHANGED)?;
     }
-    finish(&mut plan, limit).await.with_context(unfinished)?;
-    if let Err(error) = retry(short, async || check_routes(&mut plan, arguments.separate).await).await {
+    if arguments.check {
+        return match plan.has_begun() {
+            true => {
+                Err(anyhow!("slots {slots} are already fenced for a split: run it without --check").into())
+            }
+            false => Ok(format!("all checks have passed; {UNCHANGED}")),
+        };
+    }
+    let unfinished = format!("the split is unfinished, and slots {slots} may be unavailable: run it again");
+    let signals = [Signal::INT, Signal::TERM]
+        .into_iter()
+        .filter(|signal| !is_ignored(*signal));
+    let mut signals = Signals::listen(&Vec::from_iter(signals))?;
+    let ended = tokio::select! {
+        result = move_keys(&mut plan, arguments.timeout, &unfinished) => Ok(result?),
+        signal = signals.next() => Err(signal),
+    };
+    if let Err(signal) = ended {
+        let command = Vec::from_iter(std::env::args_os().map(|argument| shell_word(argument.display())));
+        warn(format_args!("{unfinished}:\n  {}", command.join(" ")));
+        return Err(Failure::Exit(128 + signal.as_raw() as u8));
+    }
+    let routes = retry(short, async || check_routes(&mut plan, arguments.separate).await);
+    let routes = tokio::select! {
+        result = routes => result,
+        _ = signals.next() => Err(anyhow!("the check of the routes was interrupted")),
+    };
+    if let Err(error) = routes {
         warn(format_args!("{error:#}; check shard.seeds with raftline status"));
     }
     let mut old: Vec<_> = plan.old.iter().map(|node| node.address.as_str()).collect();
@@ -113,6 +137,43 @@ async fn split(arguments: &Arguments, credentials: &Credentials) -> Result<Strin
         "the split of slots {slots} is complete; the old nodes can be stopped: {}",
         old.join(", ")
     ))
+}
+
+async fn get_consent(plan: &mut Plan<'_>, arguments: &Arguments, limit: Duration) -> Result<()> {
+    let breaks_clients = clients::report(plan).await;
+    if arguments.yes {
+        return Ok(());
+    }
+    if arguments.check || !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+        ensure!(
+            !breaks_clients,
+            "connected clients would stop working: switch them to Cluster mode, or pass --yes"
+        );
+        return Ok(());
+    }
+    ensure!(
+        ask("The old nodes will never serve again. Split?")?,
+        "the split was declined"
+    );
+    // The operator may have taken hours.
+    retry(limit, async || plan.check(arguments.separate).await)
+        .await
+        .map(drop)
+}
+
+/// The steps during which the keys are unavailable.
+async fn move_keys(plan: &mut Plan<'_>, limit: Duration, unfinished: &str) -> Result<()> {
+    if plan.has_begun() {
+        say(format_args!("continuing the split of slots {}", plan.slots));
+    } else {
+        say(format_args!("fencing slots {}", plan.slots));
+        let fenced = retry(limit, async || fence(plan).await).await;
+        fenced.map_err(|error| match error.is::<Rejected>() {
+            true => error.context(UNCHANGED),
+            false => error.context(unfinished.to_owned()),
+        })?;
+    }
+    finish(plan, limit).await.context(unfinished.to_owned())
 }
 
 /// Repeats an attempt until it succeeds, is [`Rejected`], or has failed for `limit`.

@@ -32,8 +32,9 @@ const COLUMNS: [&str; 9] = [
 #[command(after_help = "\
 Any node reports on all members, and names the other shards.
 The next address is tried if a node is down or has no quorum.
+After a split, the old nodes lead to the current shards, and their own problems do not count.
 
-Exit codes: 0 healthy, or replaced by a split; 1 a problem, or no member replied; 2 invalid arguments.")]
+Exit codes: 0 healthy; 1 a problem, or no member replied; 2 invalid arguments.")]
 pub(super) struct Arguments {
     #[command(flatten)]
     nodes: NodeArguments,
@@ -54,14 +55,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
         login: login.as_ref(),
         limit: arguments.timeout,
     };
-    let report = runtime.block_on(async {
-        let affinity = Affinity::default();
-        let report = nodes.report(&affinity).await?;
-        anyhow::Ok(match affinity.slots() {
-            Some(slots) if !report.is_split => shards::report(nodes, &affinity, slots, report).await,
-            _ => report,
-        })
-    });
+    let report = runtime.block_on(shards::report(nodes));
     // A name lookup that hangs must not delay the exit.
     runtime.shutdown_background();
     let report = report?;
@@ -141,7 +135,7 @@ struct Report {
     warnings: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     shards: Vec<ShardReport>,
-    /// Whether other shards have replaced this one, so that its problems no longer matter.
+    /// Whether other shards have replaced the first that replied, so that its problems no longer matter.
     #[serde(rename = "split_complete", skip_serializing_if = "std::ops::Not::not")]
     is_split: bool,
 }
@@ -270,7 +264,7 @@ impl fmt::Display for Report {
         for text in &self.warnings {
             writeln!(out, "WARNING: {}", printable(text))?;
         }
-        if self.is_split {
+        if self.is_split && self.shards.is_empty() {
             return write!(out, "{}: these nodes can be stopped", Split::COMPLETE);
         }
         let health = self.verdict();

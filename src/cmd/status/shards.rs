@@ -17,10 +17,48 @@ pub(super) struct ShardReport {
     report: Report,
 }
 
-/// Extends the report of the shard that replied to all shards.
-pub(super) async fn report(nodes: Nodes<'_>, affinity: &Affinity, slots: SlotRange, own: Report) -> Report {
+/// Reports on the cluster that replies first, or on all shards of its deployment.
+pub(super) async fn report(nodes: Nodes<'_>) -> anyhow::Result<Report> {
+    let affinity = Affinity::default();
+    let own = nodes.report(&affinity).await?;
+    let Some(slots) = affinity.slots() else {
+        return Ok(own);
+    };
+    let listed = list(nodes, &affinity).await;
+    if !own.is_split {
+        return Ok(extend(nodes, &affinity, slots, own, listed).await);
+    }
+    let old = Vec::from_iter(own.members.iter().map(|member| member.address.clone()));
+    let rest = nodes
+        .addresses
+        .iter()
+        .skip(1)
+        .filter(|address| !old.contains(address));
+    let addresses = &Vec::from_iter(rest.cloned());
+    let mut all = match listed? {
+        listed if listed.iter().any(|shard| slots.contains(shard.slots.first)) => {
+            extend(nodes, &affinity, slots, own, Ok(listed)).await
+        }
+        // After `split --separate`, only the other addresses can lead to the new shards.
+        _ if addresses.is_empty() => return Ok(own),
+        _ => Box::pin(report(Nodes { addresses, ..nodes })).await?,
+    };
+    all.warnings.push(format!(
+        "the split of slots {slots} is complete, so these nodes can be stopped and removed from --addr: {}",
+        old.join(", ")
+    ));
+    Ok(all)
+}
+
+/// Extends the report of the shard that replied to the `listed` shards.
+async fn extend(
+    nodes: Nodes<'_>,
+    affinity: &Affinity,
+    slots: SlotRange,
+    own: Report,
+    listed: anyhow::Result<Vec<Shard>>,
+) -> Report {
     let mut all = own.clone();
-    let listed = list(nodes, affinity).await;
     let problem = match &listed {
         Ok(shards) => Shard::check_coverage(shards).err().map(|error| error.to_string()),
         Err(error) => Some(format!("cannot list the shards: {error:#}")),
@@ -38,7 +76,10 @@ pub(super) async fn report(nodes: Nodes<'_>, affinity: &Affinity, slots: SlotRan
         )
     });
     let mut reports = join_all(others).await;
-    reports.push((slots, own));
+    match reports.first().filter(|_| own.is_split) {
+        Some((_, first)) => all.health = first.health,
+        None => reports.push((slots, own)),
+    }
     reports.sort_by_key(|(slots, _)| slots.first);
     let is_down =
         |report: &Report| matches!(report.health, ClusterHealth::Leaderless | ClusterHealth::NoQuorum);

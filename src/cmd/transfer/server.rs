@@ -10,7 +10,7 @@ use tokio::runtime::Runtime;
 use super::record::{quoted, unix_ms};
 use crate::base::slot::{SLOTS, SlotRange};
 use crate::cmd::remote::{BackupDenied, Caller, Download, Reply, Request, Shard, request};
-use crate::cmd::{Failure, NodeArguments, runtime};
+use crate::cmd::{Failure, NodeArguments, runtime, warn};
 use crate::kv::FeatureLevel;
 
 /// The time limit for one request, including retries.
@@ -153,9 +153,7 @@ impl Cluster {
             return Ok(vec![cluster]);
         }
         if !shards.iter().any(|shard| shard.is_own) {
-            let text =
-                "--addr is in a shard that owns no slots; name another, or export its own keys with --stale";
-            return Err(anyhow::Error::msg(text).into());
+            warn("--addr starts in a shard that was replaced, so the current shards are used instead");
         }
         let connect = |shard: &Shard| {
             let runtime = runtime()?;
@@ -166,7 +164,7 @@ impl Cluster {
         shards.iter().map(connect).collect()
     }
 
-    fn new(caller: Caller, runtime: Runtime, slots: Option<SlotRange>) -> Cluster {
+    pub(super) fn new(caller: Caller, runtime: Runtime, slots: Option<SlotRange>) -> Cluster {
         let mut cluster = Cluster {
             slots,
             caller,

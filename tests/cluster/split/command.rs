@@ -15,10 +15,10 @@ use super::{KEYS, from_owners};
 use crate::backup::tool;
 use crate::init::Deployment;
 
-const COMPLETE: &str = "is complete; the old nodes can be stopped";
+pub(super) const COMPLETE: &str = "is complete; the old nodes can be stopped";
 
 /// Shard 0 has all slots and [`KEYS`] counters at 1, and shards 1 and 2 wait for its halves.
-fn prepare(nodes: u64) -> Shards {
+pub(super) fn prepare(nodes: u64) -> Shards {
     let mut shards = Cluster::builder(nodes).start_shards(1);
     assert_eq!(from_owners(&shards, "ONCE t# INCR #"), [1; KEYS]);
     shards.add_waiting("0-8191");
@@ -26,7 +26,7 @@ fn prepare(nodes: u64) -> Shards {
     shards
 }
 
-fn arguments(shards: &[Cluster], old: usize, parts: &[usize], options: &str) -> Vec<String> {
+pub(super) fn arguments(shards: &[Cluster], old: usize, parts: &[usize], options: &str) -> Vec<String> {
     let list = |index: usize| {
         let addresses = shards[index].addresses();
         Vec::from_iter(addresses.iter().map(ToString::to_string)).join(",")
@@ -44,7 +44,7 @@ fn arguments(shards: &[Cluster], old: usize, parts: &[usize], options: &str) -> 
         .collect()
 }
 
-fn expect(arguments: &[String], code: i32, text: &str) {
+pub(super) fn expect(arguments: &[String], code: i32, text: &str) {
     let (found, said) = tool(&Vec::from_iter(arguments.iter().map(String::as_str)));
     assert!(
         found == Some(code) && said.contains(text),
@@ -55,7 +55,12 @@ fn expect(arguments: &[String], code: i32, text: &str) {
 /// Runs the tool, and kills it at the first line for which `goes_on` returns `false`. Returns whether it has succeeded.
 fn follow(arguments: &[String], mut goes_on: impl FnMut(&str) -> bool) -> bool {
     let mut command = Command::new(raftline());
-    let mut child = command.args(arguments).stdout(Stdio::piped()).spawn().unwrap();
+    let mut child = command
+        .args(arguments)
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
     if !lines.all(|line| goes_on(&line.unwrap())) {
         child.kill().unwrap();
@@ -64,7 +69,7 @@ fn follow(arguments: &[String], mut goes_on: impl FnMut(&str) -> bool) -> bool {
 }
 
 /// The request with which the tool would fence shard 0 for these parts.
-fn fence_command(shards: &[Cluster], parts: [usize; 2]) -> String {
+pub(super) fn fence_command(shards: &[Cluster], parts: [usize; 2]) -> String {
     let json = vec![shards[0].call(1, "RAFT SPLIT INFO")];
     let info: serde_json::Value = serde_json::from_str(&Reply::List(json).into_texts()[0]).unwrap();
     let id: [u8; 16] = serde_json::from_value(info["cluster_id"].clone()).unwrap();
@@ -165,11 +170,10 @@ fn the_parts_keep_the_whole_state_and_the_old_nodes_report_the_end() {
     );
     let keys = shards[1].answering(1).keys + shards[2].answering(1).keys;
     assert_eq!(keys, KEYS as u64 + 10);
-    let (code, said) = status(&shards[0]);
-    assert!(
-        code == Some(0) && said.contains("these nodes can be stopped"),
-        "{said}"
-    );
+    wait_until("healthy parts", SOON, || match status(&shards[0]) {
+        (Some(0), said) if said.contains("these nodes can be stopped") => Ok(()),
+        other => Err(other),
+    });
     expect(&split, 0, COMPLETE);
     assert_eq!(from_owners(&shards, "INCR #"), [3; KEYS]);
 }
@@ -445,9 +449,8 @@ fn a_secured_cluster_from_init_is_split_under_writes() {
     for key in acknowledged.into_inner().unwrap() {
         assert_eq!(keys.matches(&key).count(), 1, "{key}: {keys}");
     }
-    let said = it.sh(0, ". prod/admin.env; raftline status");
-    assert!(said.ends_with("these nodes can be stopped"), "{said}");
-    it.wait_for(". prod/admin.env; raftline status --addr $N2", "is healthy");
+    it.wait_for(". prod/admin.env; raftline status", "these nodes can be stopped");
+    it.wait_for(". prod/admin.env; raftline status", "is healthy");
 }
 
 #[test]

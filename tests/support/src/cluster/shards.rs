@@ -14,6 +14,22 @@ pub struct Shards {
 }
 
 impl Builder {
+    /// Starts an unsharded cluster, at index 0, and two shards that wait for its halves.
+    pub fn start_for_split(self) -> Shards {
+        let _slot = Slot::shared();
+        let old = self.clone().launch(Host::reserve());
+        old.leader();
+        let seeds = format!("seeds = [\"{}\"]", old.peer_address(1));
+        let mut shards = Shards {
+            clusters: vec![old],
+            builder: self.set("shard", &seeds),
+            _slot,
+        };
+        shards.add_waiting("0-8191");
+        shards.add_waiting("8192-16383");
+        shards
+    }
+
     /// Starts `count` such clusters with equal shares of the slots, and waits until all nodes know all shards. The
     /// seeds are the nodes of the first shard.
     pub fn start_shards(self, count: usize) -> Shards {

@@ -1,0 +1,38 @@
+"""An application on an unsharded cluster keeps working: the split waits until it has moved from Sentinel to Cluster."""
+
+import os
+import subprocess
+import sys
+
+import redis
+
+from common import HOST, NODES, PORT
+
+
+def split():
+    return subprocess.Popen(sys.argv[1:], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True)
+
+
+cluster = redis.RedisCluster(HOST, PORT)
+sentinel = redis.Sentinel(NODES)
+master = sentinel.master_for(os.environ["SERVICE"])
+master.mset({"a": 1, "b": 2})
+tool = split()
+output = tool.communicate()[0]
+assert tool.returncode == 1 and "redis-py on" in output and "WILL STOP WORKING" in output, output
+assert master.mget("a", "b") == [b"1", b"2"]
+for client in [master, *sentinel.sentinels]:
+    client.connection_pool.disconnect()
+
+# Leaves only a connection that has never sent CLUSTER.
+cluster.disconnect_connection_pools()
+acknowledged = cluster.incr("a")
+tool = split()
+while tool.poll() is None:
+    try:
+        acknowledged = cluster.incr("a")
+    except (redis.RedisError, redis.exceptions.RedisClusterException) as error:
+        print(repr(error), file=sys.stderr)
+assert tool.returncode == 0, tool.communicate()
+assert cluster.incr("a") == acknowledged + 1
+assert cluster.get("b") == b"2"
