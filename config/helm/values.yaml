@@ -5,8 +5,8 @@
 nameOverride: ""
 fullnameOverride: ""
 
-# The image's name in your registry.
-image: raftline:local
+# The image's name in your registry. The default is raftline:VERSION in a released chart, and otherwise raftline:local.
+# image: registry.example.com/raftline:VERSION
 # For images that name no registry. The default is global.imageRegistry.
 imageRegistry: ""
 imagePullPolicy: ""
@@ -41,6 +41,8 @@ backup:
   after: {}
   # More volumes for that container.
   volumes: []
+  # For restore=fetch: any image with sh, sleep, ls, tail and cat.
+  fetchImage: busybox:1.37
 
 # For all pods. A spread constraint or anti-affinity term without a labelSelector applies to the pods of one shard.
 nodeSelector: {}
@@ -71,5 +73,6 @@ serviceAccount:
 # More variables for the nodes, such as {RAFTLINE_LOG__FORMAT: json}.
 env: {}
 
-# For `helm template`: renders only new volumes, and pods that restore a backup into them.
+# For `helm template`: `true` renders only new volumes, and pods that restore a backup into them.
+# `fetch` renders only pods from which `kubectl exec` can read the scheduled backups.
 restore: false

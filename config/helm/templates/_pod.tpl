@@ -92,7 +92,8 @@ securityContext:
 {{- end }}
 
 {{- define "raftline.container" -}}
-image: {{ include "raftline.image" (dict "root" . "image" .Values.image) | quote }}
+{{- $image := .Values.image | default (print "raftline:" (.Chart.AppVersion | default "local")) -}}
+image: {{ include "raftline.image" (dict "root" . "image" $image) | quote }}
 {{- with .Values.imagePullPolicy }}
 imagePullPolicy: {{ . }}
 {{- end }}

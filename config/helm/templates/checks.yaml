@@ -23,7 +23,7 @@
 {{- end }}
 
 {{- if and .Values.restore .Release.IsUpgrade }}
-  {{- fail "restore=true would stop all nodes; use it only with `helm template`" }}
+  {{- fail (printf "restore=%v would stop all nodes; use it only with `helm template`" .Values.restore) }}
 {{- end }}
 
 {{- $sets := dict }}

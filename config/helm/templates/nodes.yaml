@@ -95,7 +95,8 @@ spec:
             {{- end }}
             {{- range $variable, $value := $.Values.env }}
             - name: {{ quote $variable }}
-              value: {{ quote $value }}
+              {{- /* Helm reads numbers as floats, and `quote` alone would print a million as 1e+06. */}}
+              value: {{ kindIs "string" $value | ternary $value (toJson $value) | quote }}
             {{- end }}
           ports:
             - {name: client, containerPort: 7238}

@@ -1,17 +1,51 @@
+{{- /*
+The pods that restore do not mount the claim with the scheduled backups. It attaches to one machine in one zone, so all
+new volumes would be created there. Another pod mounts it, and the file passes through kubectl.
+*/}}
 {{- if .Values.restore }}
+{{- $task := kindIs "bool" .Values.restore | ternary "restore" "fetch" }}
 {{- range $shard := include "raftline.shards" . | fromYamlArray }}
-{{- $labels := dict "app.kubernetes.io/name" (print (include "raftline.name" $) "-restore") "restores" $shard.name }}
+{{- $labels := dict "app.kubernetes.io/name" (print (include "raftline.name" $) "-" $task) "restores" $shard.name }}
 {{- $pod := dict "root" $ "labels" $labels }}
 {{- if ($.Values.serviceAccount).create }}
-{{- $_ := set $pod "account" (print "restore-" $shard.name) }}
+{{- $_ := set $pod "account" (print $task "-" $shard.name) }}
 ---
-# The release's own account does not exist yet, and Helm would not adopt it.
+# The release's own account may not exist yet, and Helm would not adopt it.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
   {{- $account := dict "root" $ "name" $pod.account "labels" $labels }}
   {{- include "raftline.metadata" (set $account "annotations" $.Values.serviceAccount.annotations) | nindent 2 }}
 {{- end }}
+{{- if eq $task "fetch" }}
+---
+apiVersion: v1
+kind: Pod
+metadata:
+  name: fetch-{{ $shard.name }}
+  {{- include "raftline.podMetadata" $pod | nindent 2 }}
+spec:
+  {{- include "raftline.pod" $pod | nindent 2 }}
+  {{- include "raftline.placement" (set $pod "isJob" true) | nindent 2 }}
+  restartPolicy: Never
+  # As process 1, sleep ignores SIGTERM.
+  terminationGracePeriodSeconds: 1
+  containers:
+    - name: fetch
+      image: {{ include "raftline.image" (dict "root" $ "image" $.Values.backup.fetchImage) | quote }}
+      # A forgotten pod must release the claim, or no backup could run on another machine.
+      command: [sleep]
+      args: ["21600"]
+      resources:
+        requests: {cpu: 100m, memory: 64Mi}
+        limits: {memory: 64Mi}
+      {{- include "raftline.containerSecurity" $ | nindent 6 }}
+      volumeMounts:
+        - {name: backups, mountPath: /backups, readOnly: true}
+  volumes:
+    - name: backups
+      persistentVolumeClaim: {claimName: {{ $shard.name }}-backup}
+{{- else }}
 {{- range $ordinal := until (len $shard.members) }}
 ---
 # The StatefulSet finds this claim by its name.
@@ -52,6 +86,7 @@ spec:
   volumes:
     - name: data
       persistentVolumeClaim: {claimName: {{ $claim.name }}}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -6,12 +6,12 @@ mod template;
 mod values;
 
 use std::fs::{self, File};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 use support::tools::require_tool;
 
-use super::engine::{Container, Engine, quote, sh, with_engine};
+use super::engine::{Container, Engine, quote, sh, with_engine, with_image};
 use super::procedures::{documented, kubectl};
 use super::{NAMESPACE, StatefulSet, cli, create_secrets, pod, poll, wait_for_voters, yaml};
 
@@ -100,11 +100,35 @@ fn start(engine: &mut Engine, objects: &[Value], sets: &[&str]) -> Vec<Container
     pods
 }
 
+/// Fetches scheduled backups with the manual's commands, and returns the file. The Redis image stands in for BusyBox's.
+fn fetch_oldest_then_newest(engine: &Engine) -> PathBuf {
+    let objects = render(engine, "restore=fetch");
+    let spec = &pod::object(&objects, "Pod", "fetch-raftline")["spec"];
+    let fetched = engine.path("monday.raftline");
+    with_image(Some("redis"), |busybox| {
+        let pod = busybox.start(pod::spec(engine, &objects, "fetch-raftline", spec));
+        poll("the pod", || pod.exec(&["ls", "/backups"]));
+        let listing = kubectl(engine, &pod, documented("ls -l"));
+        let oldest = listing
+            .split_whitespace()
+            .find(|word| word.ends_with(".raftline"))
+            .unwrap();
+        kubectl(engine, &pod, &documented("/NAME").replace("NAME", oldest));
+        let stored = engine.path("raftline-backup").join(oldest);
+        assert_eq!(fs::read(&fetched).unwrap(), fs::read(stored).unwrap());
+        kubectl(engine, &pod, documented("tail"));
+    });
+    fetched
+}
+
 #[test]
 #[ignore = "slow"]
 fn a_scheduled_backup_is_restored_into_shards_with_tls() {
     const VALUES: &str = "replicas=2,tls.clientSecret=client,tls.peerSecret=peer,backup.schedule=@daily";
-    if !require_tool("helm") || !require_tool("openssl") {
+    if !["helm", "openssl", "busybox", "gosu", "tini"]
+        .into_iter()
+        .all(require_tool)
+    {
         return;
     }
     // The address comes from the pod's variables.
@@ -118,19 +142,18 @@ fn a_scheduled_backup_is_restored_into_shards_with_tls() {
         create_certificate(engine, "peer");
         let objects = render(engine, VALUES);
         let pods = start(engine, &objects, &["raftline"]);
+        let job = &pod::object(&objects, "CronJob", "raftline-backup")["spec"]["jobTemplate"];
+        let spec = pod::spec(engine, &objects, "job", &job["spec"]["template"]["spec"]);
+        engine.start(spec.clone()).wait();
         // The slots are 15495 and 3300.
         call(&pods[0], "MSET a high b low");
         call(&pods[0], "RAFT FENCE 0-16383");
-        let job = &pod::object(&objects, "CronJob", "raftline-backup")["spec"]["jobTemplate"];
-        let spec = pod::spec(engine, &objects, "job", &job["spec"]["template"]["spec"]);
         engine.start(spec).wait();
         drop(pods);
 
-        let files = fs::read_dir(engine.path("raftline-backup")).unwrap();
-        let backup = files
-            .map(|file| file.unwrap().path())
-            .find(|path| path.is_file())
-            .unwrap();
+        let interrupted = "raftline-backup/backup-9999-01-01T000000.000Z.raftline.tmp";
+        fs::write(engine.path(interrupted), "").unwrap();
+        let backup = fetch_oldest_then_newest(engine);
         let objects = render(engine, &format!("{VALUES},shards=2,restore=true"));
         for node in ["s0-0", "s0-1", "s1-0", "s1-1"] {
             restore(engine, &objects, &format!("raftline-{node}"), &backup);

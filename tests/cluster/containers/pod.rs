@@ -20,6 +20,9 @@ pub fn spec(engine: &Engine, objects: &[Value], name: &str, pod: &Value) -> Spec
     let mut spec = engine.image.clone();
     (spec.host_name, spec.dns_name) = (name.into(), name.into());
     spec.user = format!("{}:{}", security["runAsUser"], security["runAsGroup"]);
+    if let Some(command) = container.get("command") {
+        spec.entrypoint = serde_json::from_value(command.clone()).unwrap();
+    }
     spec.arguments = serde_json::from_value(container["args"].clone()).unwrap();
     for variable in container["env"].as_array().into_iter().flatten() {
         if let Some(value) = value(engine, objects, &spec, variable) {

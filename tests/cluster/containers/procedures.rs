@@ -20,23 +20,20 @@ pub fn documented(text: &str) -> &'static str {
         .expect(text)
 }
 
-/// Runs a `kubectl exec` command, whose redirection names a file of the engine. The default address of a tool is the
-/// pod's own node, because the pod has its own network.
-pub fn kubectl(engine: &Engine, pod: &Container, line: &str) {
+/// Runs a `kubectl exec` command in the engine's directory, and returns its output. The default address of a tool is
+/// the pod's own node, because the pod has its own network.
+pub fn kubectl(engine: &Engine, pod: &Container, line: &str) -> String {
     let (flags, command) = line.split_once(" -- ").unwrap();
-    let output = match &command.split(' ').collect::<Vec<_>>()[..] {
-        [arguments @ .., "<", file] if flags.contains(" -i ") => {
-            let file = File::open(engine.path(file)).unwrap();
-            pod.command(arguments).stdin(file).output()
-        }
-        [arguments @ .., ">", file] => {
-            let file = File::create(engine.path(file)).unwrap();
-            pod.command(arguments).stdout(file).output()
-        }
-        arguments => pod.command(arguments).output(),
-    };
-    let output = output.unwrap();
+    assert!(flags.contains(" -i ") || !command.contains(" < "), "{line}");
+    let enter = pod.command(&["--"]);
+    let mut shell = Command::new("/bin/sh");
+    shell.args(["-c", &format!("\"$@\" {command}"), "sh"]);
+    shell.arg(enter.get_program()).args(enter.get_args());
+    let variables = enter.get_envs().map(|(name, value)| (name, value.unwrap()));
+    shell.env_clear().envs(variables).current_dir(engine.path(""));
+    let output = shell.output().unwrap();
     assert!(output.status.success(), "{line}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
 }
 
 fn start_pods(engine: &mut Engine) -> [Container; 3] {
@@ -77,8 +74,12 @@ fn a_pod_imports_a_file_and_undoes_a_deletion() {
         kubectl(engine, pod, documented("< keys.jsonl"));
         assert_eq!(cli(pod, &["FLUSHALL"]), "OK");
         assert_eq!(cli(pod, &["SET", "new", "2"]), "OK");
-        kubectl(engine, pod, documented("undo last --dry-run"));
-        kubectl(engine, pod, documented("undo last --yes"));
+        let deletions = kubectl(engine, pod, documented("raftline undo"));
+        let row = deletions.lines().find(|row| row.contains("FLUSHALL")).unwrap();
+        let id = row.split_whitespace().next().unwrap();
+        for step in ["undo ID --dry-run", "undo ID --yes"] {
+            kubectl(engine, pod, &documented(step).replace("ID", id));
+        }
         assert_eq!(cli(pod, &["MGET", "old", "new"]), "1\n2");
     });
 }

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::template::{Chart, example, id, of_kind, pod_of};
 use crate::containers::pod::object;
-use crate::containers::{list, named};
+use crate::containers::{list, named, text};
 
 #[test]
 fn a_job_uses_each_backup_claim_until_it_is_bound() {
@@ -28,6 +28,33 @@ fn a_job_uses_each_backup_claim_until_it_is_bound() {
     claim["status"] = json!({"phase": "Bound"});
     chart.connect("a", &[claim]);
     assert_eq!(claims(&chart.render(RELEASE, "")), ["a-s1-backup"]);
+}
+
+#[test]
+fn a_fetch_mounts_the_backups_of_each_shard_and_touches_no_other_object() {
+    const RELEASE: &str =
+        "a --set shards=2,backup.schedule=@daily,serviceAccount.create=true,imageRegistry=example.com";
+    let Some(chart) = Chart::new() else { return };
+    let [running, restoring, fetching] =
+        ["false", "true", "fetch"].map(|mode| chart.render(RELEASE, format!("restore: {mode}")));
+    for shard in ["a-s0", "a-s1"] {
+        let job = pod_of(object(&running, "CronJob", &format!("{shard}-backup"))).unwrap();
+        let spec = &object(&fetching, "Pod", &format!("fetch-{shard}"))["spec"];
+        assert_eq!(spec["volumes"], json!([job["spec"]["volumes"][0]]));
+        assert_eq!(spec["containers"][0]["volumeMounts"][0]["readOnly"], true);
+        assert_eq!(spec["containers"][0]["image"], "example.com/busybox:1.37");
+        object(&fetching, "ServiceAccount", text(&spec["serviceAccountName"]));
+    }
+    for item in &fetching {
+        assert_eq!(item["metadata"]["labels"]["app.kubernetes.io/name"], "a-fetch");
+        assert!(
+            running
+                .iter()
+                .chain(&restoring)
+                .all(|other| id(other) != id(item))
+        );
+    }
+    chart.assert_rejects("a --is-upgrade", "restore: fetch", "would stop all nodes");
 }
 
 #[test]

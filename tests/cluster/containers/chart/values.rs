@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::template::{Chart, example, id, of_kind, pod_of, selects};
 use crate::containers::pod::object;
-use crate::containers::{list, text};
+use crate::containers::{list, named, text};
 
 /// The objects of a release with two shards and backups, and those for its restore.
 fn running_and_restoring(chart: &Chart, values: &str) -> [Vec<Value>; 2] {
@@ -223,6 +223,27 @@ fn names_stay_strings_and_a_global_secret_needs_no_list() {
         object(&objects, "ServiceAccount", "123")["metadata"]["name"]
     );
     assert_eq!(pod["spec"]["imagePullSecrets"], json!([{"name": "all"}]));
+}
+
+/// The value of a variable of the nodes in the release `a`.
+fn variable<'a>(objects: &'a [Value], name: &str) -> Option<&'a str> {
+    let pod = pod_of(object(objects, "StatefulSet", "a")).unwrap();
+    named(&pod["spec"]["containers"][0]["env"], &json!(name)).map(|found| text(&found["value"]))
+}
+
+#[test]
+fn numbers_and_booleans_in_env_keep_their_spelling() {
+    let Some(chart) = Chart::new() else { return };
+    for value in ["0", "17179869184", "0.5", "false", "a<b"] {
+        let objects = chart.render(
+            &format!("a --set env.FLAG={value}"),
+            format!("env: {{FILE: {value}}}"),
+        );
+        assert_eq!(
+            ["FLAG", "FILE"].map(|name| variable(&objects, name)),
+            [Some(value); 2]
+        );
+    }
 }
 
 #[test]
