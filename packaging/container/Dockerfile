@@ -2,7 +2,9 @@
 # For the image that stands in for Redis's, add --target redis.
 # For a trial, add --build-arg PGO=no: it compiles once, without profile-guided optimization.
 
-FROM docker.io/library/rust:1-trixie AS build
+FROM docker.io/library/rust:1.95-bookworm AS build
+# The images take their libraries from this stage, and the tag of an earlier Rust release gets no security updates.
+RUN apt-get update && apt-get upgrade -y
 WORKDIR /src
 COPY . .
 ARG PGO=yes
