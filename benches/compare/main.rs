@@ -5,6 +5,7 @@
 //! compare                                    # all suites
 //! compare strings --only 16KiB --rounds 7    # some of the loads
 //! compare apps --only BullMQ                 # needs RAFTLINE_COMPAT: see tests/compat/install.sh
+//! compare apps --delay 1                     # 1 ms between the nodes and for each sync; needs strace
 //! compare memory                             # small containers and full caches; not among all suites
 //! compare --rtt 0,2,20 --plot network.svg    # a delay between the nodes
 //! compare --baseline old/raftline            # another build of raftline
@@ -12,7 +13,7 @@
 //!
 //! The servers are three raftline nodes, one `valkey-server` (or else `redis-server`) with `appendfsync always`, three
 //! `etcd` nodes, and a minimal replicated log (`floor`). They take each load in turn, and the output shows medians.
-//! The apps suite adds such a server with two replicas.
+//! The apps suite gives that server two replicas, and adds a second such set with `appendfsync everysec`.
 //!
 //! `raftline bench` generates the string loads, except for etcd, which this process drives over gRPC. Both use one
 //! thread and keep the same number of requests in flight.
@@ -58,6 +59,9 @@ struct Arguments {
     /// Instead of the suites, compare with etcd at these round-trip times between nodes
     #[arg(long, value_name = "MS", value_delimiter = ',')]
     rtt: Vec<u64>,
+    /// In the apps suite, add this time to each round trip between nodes, and to each sync
+    #[arg(long, value_name = "MS", default_value_t = 0, conflicts_with = "rtt")]
+    delay: u64,
     /// Compare the apps, strings, commands and memory suites with this raftline binary instead of the other servers
     #[arg(long, value_name = "FILE", conflicts_with_all = ["rtt", "plot"])]
     baseline: Option<PathBuf>,

@@ -52,7 +52,7 @@ fn measure(arguments: &Arguments, rtt: Duration) -> Latencies {
 /// Times one pipeline that alternates between writes and reads. etcd has no ordered pipelines to compare with.
 fn mixed_pipelines(rtt: Duration) {
     const PAIRS: usize = 50;
-    let cluster = raftline::cluster(rtt);
+    let cluster = raftline::with_round_trip(raftline::builder(), rtt);
     let pipeline: Vec<String> = (0..PAIRS).map(|n| format!("SET a {n}\nGET a")).collect();
     for (role, id) in [("leader", cluster.leader()), ("follower", cluster.follower())] {
         let mut client = cluster.client(id);

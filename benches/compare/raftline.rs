@@ -12,17 +12,17 @@ pub fn builder() -> Builder {
 }
 
 /// Starts the nodes. Unless `rtt` is zero, they reach each other through a relay with that round-trip time.
-pub fn cluster(rtt: Duration) -> Cluster {
+pub fn with_round_trip(builder: Builder, rtt: Duration) -> Cluster {
     if rtt.is_zero() {
-        return builder().start();
+        return builder.start();
     }
-    let cluster = builder().proxied().start();
+    let cluster = builder.proxied().start();
     cluster.proxy().set_round_trip(rtt);
     cluster
 }
 
 pub fn start(rtt: Duration) -> Subject {
-    subject("raftline, 3 nodes", cluster(rtt))
+    subject("raftline, 3 nodes", with_round_trip(builder(), rtt))
 }
 
 /// Starts the nodes from another build of raftline.

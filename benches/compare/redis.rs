@@ -1,4 +1,4 @@
-//! Valkey, or else Redis, which replies when a write is on its own disk.
+//! Valkey, or else Redis.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -20,14 +20,18 @@ pub fn program(name: &str) -> String {
     which(&valkey).map_or_else(|| format!("redis-{name}"), |_| valkey)
 }
 
-/// `None` where there is no server.
+/// Starts a server that syncs every write. `None` where there is no server.
 pub fn spawn(folder: &Path) -> Option<(Process, SocketAddr)> {
+    spawn_program(program("server").as_ref(), "always", folder)
+}
+
+fn spawn_program(program: &Path, appendfsync: &str, folder: &Path) -> Option<(Process, SocketAddr)> {
     let folder = folder.join("redis");
     std::fs::create_dir(&folder).unwrap();
     let port = free_ports();
-    let child = Command::new(program("server"))
+    let child = Command::new(program)
         .args(["--port", &port.to_string(), "--save", ""])
-        .args(["--appendonly", "yes", "--appendfsync", "always", "--dir"])
+        .args(["--appendonly", "yes", "--appendfsync", appendfsync, "--dir"])
         .arg(&folder)
         .stdout(Stdio::null())
         .spawn();
@@ -43,10 +47,11 @@ pub struct Replicated {
 }
 
 impl Replicated {
-    pub fn start() -> Replicated {
+    pub fn start(program: &Path, appendfsync: &str) -> Replicated {
         let nodes = [(); 3].map(|()| {
             let directory = tempfile::tempdir().unwrap();
-            let (process, address) = spawn(directory.path()).expect("the server is on the PATH");
+            let (process, address) =
+                spawn_program(program, appendfsync, directory.path()).expect("the server is on the PATH");
             (process, address, directory)
         });
         let ([primary, replicas @ ..], port) = (

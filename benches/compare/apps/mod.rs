@@ -1,5 +1,5 @@
-//! Stock job queues, a lock and a rate limiter, through raftline's leader, through a follower, on Valkey with two
-//! replicas, and on one Valkey.
+//! Stock job queues, a lock, a rate limiter and web requests, through raftline's leader, through a follower, and on
+//! Valkey with two replicas, which syncs either every write or every second.
 //!
 //! Each workload is a script in this directory. It reads lines, and prints one line of JSON for each:
 //!
@@ -8,26 +8,29 @@
 //! | `run HOST PORT N` | Adds N jobs of 200 bytes, then runs N jobs | `seconds`, `latencies`, and the IDs in `done` |
 //! | `fill HOST PORT N` | Stores a backlog of N jobs, mostly by copying one that the library has added | Ignored |
 //!
-//! A latency is that of adding a job, acquiring a lock or checking a limit. With a backlog, the oldest jobs run.
+//! A latency is that of adding a job, acquiring a lock, checking a limit or serving a request. With a backlog, the
+//! oldest jobs run.
 
+mod delays;
 mod idle;
 pub mod paired;
 mod script;
 
 use std::net::SocketAddr;
 
+use support::cluster::Cluster;
 use support::process::cpu_time;
 use support::scripts::Installation;
 
+use self::delays::Delays;
 use self::script::Script;
 use crate::redis::Replicated;
-use crate::servers::Pair;
-use crate::{Arguments, median, raftline, redis};
+use crate::{Arguments, median, redis};
 
 const BACKLOG: usize = 100_000;
 
 /// The name, the script and the jobs of a round, which takes a second or two.
-const APPS: [(&str, &str, usize); 7] = [
+const APPS: [(&str, &str, usize); 8] = [
     ("BullMQ", "bullmq_jobs.cjs", 3000),
     ("Sidekiq", "sidekiq_jobs.rb", 2000),
     ("Celery", "celery_jobs.py", 300),
@@ -35,6 +38,7 @@ const APPS: [(&str, &str, usize); 7] = [
     ("Laravel", "laravel_jobs.php", 500),
     ("lock", "lock.py", 1000),
     ("rate limiter", "rate_limiter.cjs", 10_000),
+    ("web", "web.py", 100),
 ];
 
 /// The name, the script, the jobs of a round and the backlog of each selected workload.
@@ -61,34 +65,30 @@ struct Sample {
 
 const LEADER: usize = 0;
 const FOLLOWER: usize = 1;
-const OTHER: usize = 2;
-const SINGLE: usize = 3;
+const ALWAYS: usize = 2;
+const EVERYSEC: usize = 3;
 
-/// The leader, a follower, the primary of the other server, and one without replicas, all newly started.
+/// The leader, a follower and two primaries of the other server, all newly started.
 struct Servers {
-    pair: Pair,
+    cluster: Cluster,
     term: u64,
     addresses: [SocketAddr; 4],
     pids: [u32; 4],
-    _replicated: Replicated,
+    _replicated: [Replicated; 2],
 }
 
 impl Servers {
-    fn start(arguments: &Arguments) -> Servers {
-        let pair = Pair::start(raftline::builder().program(&arguments.program));
-        let ([leader, single], cluster) = (pair.servers(), &pair.cluster);
-        let (follower, replicated) = (cluster.follower(), Replicated::start());
-        let (primary, primary_pid) = replicated.primary();
+    fn start(arguments: &Arguments, delays: &Delays) -> Servers {
+        let cluster = delays.raftline(&arguments.program);
+        let replicated = ["always", "everysec"].map(|appendfsync| delays.valkey(appendfsync));
+        let node = |id| (cluster.client_address(id), cluster.pid(id));
+        let [always, everysec] = replicated.each_ref().map(Replicated::primary);
+        let all = [node(cluster.leader()), node(cluster.follower()), always, everysec];
         Servers {
             term: cluster.whole().term,
-            addresses: [
-                leader.address,
-                cluster.client_address(follower),
-                primary,
-                single.address,
-            ],
-            pids: [leader.pid, cluster.pid(follower), primary_pid, single.pid],
-            pair,
+            addresses: all.map(|(address, _)| address),
+            pids: all.map(|(_, pid)| pid),
+            cluster,
             _replicated: replicated,
         }
     }
@@ -108,34 +108,27 @@ impl Servers {
         }
     }
 
-    /// Runs the rounds, in each of which the addresses take turns. A ratio is the median of the rounds' ratios.
+    /// Runs the rounds, in each of which the addresses take turns. Prints medians, and their ratios.
     fn compare(&self, name: &str, rounds: u32, mut sample: impl FnMut(SocketAddr) -> Sample) {
         let rounds: Vec<[Sample; 4]> = (0..rounds).map(|_| self.addresses.map(&mut sample)).collect();
+        let rate = |at: usize| median(rounds.iter().map(|round| round[at].rate));
+        let p99 = |at: usize| median(rounds.iter().map(|round| round[at].p99_ms));
+        let cpu = |at: usize, of: usize| median(rounds.iter().map(|round| round[at].cpu_us[of]));
         for (node, role) in [(LEADER, "leader"), (FOLLOWER, "follower")] {
-            let of = |value: fn(&Sample, &Sample) -> f64| {
-                median(rounds.iter().map(|round| value(&round[node], &round[OTHER])))
-            };
             println!(
-                "{name:<24}{role:<9}{:>15}{:>7.2}{:>16}{:>16.0}{:>10.0}{:>8.0}{:>7.2}{:>12.2}",
-                format!(
-                    "{:.0} ({:.0})",
-                    of(|ours, _| ours.rate),
-                    of(|_, other| other.rate)
-                ),
-                of(|ours, other| ours.rate / other.rate),
-                format!(
-                    "{:.1} ({:.1})",
-                    of(|ours, _| ours.p99_ms),
-                    of(|_, other| other.p99_ms)
-                ),
-                of(|ours, _| ours.cpu_us[LEADER]),
-                of(|ours, _| ours.cpu_us[FOLLOWER]),
-                of(|_, other| other.cpu_us[OTHER]),
-                of(|ours, other| ours.cpu_us[LEADER].max(ours.cpu_us[FOLLOWER]) / other.cpu_us[OTHER]),
-                median(rounds.iter().map(|round| round[node].rate / round[SINGLE].rate)),
+                "{name:<24}{role:<9}{:>15}{:>7.2}{:>16}{:>16.0}{:>10.0}{:>8.0}{:>7.2}{:>10.0}{:>7.2}",
+                format!("{:.0} ({:.0})", rate(node), rate(ALWAYS)),
+                rate(node) / rate(ALWAYS),
+                format!("{:.1} ({:.1})", p99(node), p99(ALWAYS)),
+                cpu(node, LEADER),
+                cpu(node, FOLLOWER),
+                cpu(ALWAYS, ALWAYS),
+                cpu(node, LEADER).max(cpu(node, FOLLOWER)) / cpu(ALWAYS, ALWAYS),
+                rate(EVERYSEC),
+                rate(node) / rate(EVERYSEC),
             );
         }
-        if self.pair.cluster.whole().term != self.term {
+        if self.cluster.whole().term != self.term {
             println!("{name}: these rows are invalid, because the cluster held an election");
         }
     }
@@ -147,11 +140,11 @@ pub fn run(arguments: &Arguments) {
     };
     println!(
         "The other server is {} with two replicas. The CPU ratio is that of the busier node to the primary. The last \
-         column is the ratio of the rate to that of a server without replicas.",
+         two columns compare the rate with `appendfsync everysec`, and the others with `always`.",
         redis::program("server")
     );
     println!(
-        "{:<24}{:<9}{:>15}{:>7}{:>16}{:>16}{:>10}{:>8}{:>7}{:>12}",
+        "{:<24}{:<9}{:>15}{:>7}{:>16}{:>16}{:>10}{:>8}{:>7}{:>10}{:>7}",
         "raftline (other server)",
         "through",
         "jobs/s",
@@ -161,12 +154,14 @@ pub fn run(arguments: &Arguments) {
         "follower",
         "other",
         "ratio",
-        "to single"
+        "everysec",
+        "ratio"
     );
+    let delays = Delays::new(arguments);
     for (name, file, jobs, backlog) in workloads(arguments) {
-        let servers = Servers::start(arguments);
+        let servers = Servers::start(arguments, &delays);
         let mut script = Script::start(&installation, file);
-        for server in [LEADER, OTHER, SINGLE] {
+        for server in [LEADER, ALWAYS, EVERYSEC] {
             script.prepare(servers.addresses[server], jobs, backlog);
         }
         servers.compare(&name, arguments.rounds, |address| {
@@ -175,7 +170,7 @@ pub fn run(arguments: &Arguments) {
     }
     let name = format!("{} idle workers", idle::WORKERS);
     if name.contains(&arguments.only) {
-        let servers = Servers::start(arguments);
+        let servers = Servers::start(arguments, &delays);
         servers.compare(&name, arguments.rounds, |address| {
             let mut workers = idle::Workers::start(address);
             // A client's first wait is logged, unlike those that follow a timeout.

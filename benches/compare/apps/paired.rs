@@ -5,9 +5,10 @@ use std::path::Path;
 use support::process::cpu_time;
 use support::scripts::Installation;
 
+use super::delays::Delays;
 use super::script::Script;
 use super::workloads;
-use crate::{Arguments, median, raftline};
+use crate::{Arguments, median};
 
 pub fn run(arguments: &Arguments, baseline: &Path) {
     let Some(installation) = Installation::find() else {
@@ -20,9 +21,9 @@ pub fn run(arguments: &Arguments, baseline: &Path) {
         "{:<24}{:<9}{:>9}{:>7}{:>11}",
         "", "through", "jobs/s", "ratio", "CPU ratio"
     );
+    let delays = Delays::new(arguments);
     for (name, file, jobs, backlog) in workloads(arguments) {
-        let clusters =
-            [&arguments.program, baseline].map(|program| raftline::builder().program(program).start());
+        let clusters = [&arguments.program, baseline].map(|program| delays.raftline(program));
         let mut script = Script::start(&installation, file);
         for cluster in &clusters {
             cluster.whole();
