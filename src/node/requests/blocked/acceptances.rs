@@ -8,6 +8,12 @@
 //!
 //! An acceptance can wait at the leader behind that of a failed node. If the client leaves meanwhile, the node cancels
 //! the waiter, and the log still decides which of the two comes first.
+//!
+//! Even the leader accepts an offer only after the push is committed, although settling it in the same batch would save
+//! a commit. The first commit shows that the disks and the quorum work, so a fault endangers only the jobs that are
+//! being settled when it begins. Otherwise it would endanger every job that is offered while it lasts. A leader that
+//! gets no responses would settle jobs that its successor commits and that it cannot deliver, and a worker that gives
+//! up during a disk stall would still take one.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -7,6 +7,67 @@ impl World {
     fn log_end(&mut self) -> u64 {
         self.machine(1).raft().log().last().index.0
     }
+
+    /// Accepts and settles the offer that the last entry will make to the leader's only waiter. No node does that: it
+    /// shows what waiting for the commit of the push prevents.
+    fn settle_in_the_same_batch(&mut self) {
+        let (replica, effects) = self.nodes.get_mut(&1).unwrap();
+        let waiter = replica.cx.store.waiters().of_node(1).next().unwrap();
+        let store = replica
+            .scripts
+            .end_of_log(&replica.cx, &replica.services, effects);
+        let id = store.unwrap().waiters().offer_of(waiter).unwrap();
+        assert!(replica.cx.raft.commit_index().0 < id.index);
+        assert!(replica.blocked.accept_early(&replica.cx.store, id));
+        OpenLog::interrupting(&mut replica.cx)
+            .propose(kv::SettleOffer { id })
+            .unwrap();
+    }
+}
+
+#[test]
+fn a_leader_that_cannot_commit_takes_no_job_for_its_own_waiter() {
+    for (is_early, left) in [(false, "job"), (true, "")] {
+        let mut world = start_at(6);
+        let mut worker = world.block(1, "BLPOP q 0");
+        world.pass(100);
+        world.loses = |envelope| envelope.to == NodeId(1);
+        world.pass(100);
+        let mut producer = Client(submit(&mut world, 2, parse("RPUSH q job")));
+        world.carry(2);
+        if is_early {
+            world.settle_in_the_same_batch();
+        }
+        world.pass(100);
+        world.cut = vec![1];
+        let leader = world.wait_for_leader();
+        world.pass(1000);
+        assert_eq!([producer.text(), worker.text()], ["1", "waits"]);
+        assert_eq!(world.text(leader, "LRANGE q 0 -1"), left);
+    }
+}
+
+#[test]
+fn a_worker_that_leaves_while_the_push_waits_for_the_disks_takes_no_job() {
+    for (nodes, is_early, left) in [(1, false, "job"), (3, false, "job"), (1, true, ""), (3, true, "")] {
+        let mut world = if nodes == 1 {
+            World::with_leader(1, |_| {}).0
+        } else {
+            start_at(6)
+        };
+        let worker = world.block(1, "BLMOVE q running LEFT RIGHT 0");
+        world.pass(100);
+        world.paused_disks = vec![1, 2, 3];
+        let mut producer = Client(submit(&mut world, 1, parse("RPUSH q job")));
+        if is_early {
+            world.settle_in_the_same_batch();
+        }
+        world.pass(300);
+        drop(worker);
+        world.paused_disks.clear();
+        world.pass(2000);
+        assert_eq!([producer.text(), world.text(1, "LRANGE q 0 -1")], ["1", left]);
+    }
 }
 
 #[test]
