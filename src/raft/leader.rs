@@ -337,6 +337,7 @@ impl Raft {
             }
             progress.session = session;
             progress.has_responded = false;
+            progress.is_intact = false;
             // It may be another process, with another configuration.
             progress.promises_lease = false;
             progress.restart();

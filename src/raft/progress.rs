@@ -24,6 +24,8 @@ pub struct Progress {
     pub last_response: Ticks,
     /// Whether the follower has responded on the current connection.
     pub has_responded: bool,
+    /// Whether it has reported on the current connection that it is not recovering.
+    pub is_intact: bool,
     /// When a response last made `match_index` grow.
     grew_at: Ticks,
     /// The latest ReadIndex round that the follower has confirmed.
@@ -157,6 +159,7 @@ impl Progress {
             session,
             last_response: now,
             has_responded: false,
+            is_intact: false,
             grew_at: now,
             read_round: 0,
             promises_lease: false,

@@ -4,6 +4,9 @@
 //! starts a heartbeat round, and responds once a quorum confirms that round or a later one. This proves that no newer
 //! leader had committed anything when the request arrived. A response also serves the server's earlier requests.
 //!
+//! A follower's request counts as its confirmation, for that request only. With three voters the leader therefore
+//! responds at once, without a round. `docs/internals/raft.md` has the safety argument.
+//!
 //! Requests and rounds are paced alike: the next one starts when none is in flight, or after a short interval. A fast
 //! network therefore gets large batches, and on a slow one a read does not wait for the previous round trip.
 //!
@@ -16,7 +19,7 @@
 //! The interval is 1 ms, plus 1 ms for every eight in flight. If a server's last request took less than 2 ms, its next
 //! one waits 3 ms longer, because overlapping them would mainly shrink the batches.
 //! `src/node/replica/tests/round_trips.rs` asserts the resulting round trips: among 16 concurrent clients, a read
-//! takes at most 1.3 at the leader and 2.4 at a follower.
+//! takes at most 1.3 on any of three nodes.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -169,15 +172,13 @@ impl Raft {
     /// Sends a request for the waiting reads and, on the leader, starts a round for the queued requests.
     pub(super) fn flush_reads(&mut self) {
         self.request_read_index();
-        let is_ready = self.has_committed_in_term();
+        let is_ready = self.may_choose_read_index();
         let commit_index = self.commit_index;
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
-        // Requests wait until the leader has committed in its term and so knows the commit index. They also wait during
-        // a transfer, when it may already have been replaced.
         let is_due = leader.rounds.next_round_at().is_some_and(|at| at <= self.now);
-        if is_ready && leader.transfer.is_none() && is_due {
+        if is_ready && is_due {
             leader.start_round(self.now);
             let rounds = &mut leader.rounds;
             let requests = std::mem::take(&mut rounds.queued);
@@ -254,13 +255,13 @@ impl Raft {
     pub(super) fn on_read_index(&mut self, from: NodeId, request_id: u64, request: ReadIndex) {
         if matches!(self.role, Role::Leader(_)) {
             self.note_recovering(from, request.recovering);
-            self.queue_read_request(
-                from,
-                ReadRequest {
-                    request_id,
-                    id: request.id,
-                },
-            );
+            let id = request.id;
+            let request = ReadRequest { request_id, id };
+            if self.is_confirmed_by_request(from) {
+                self.respond_to_read(from, request, self.commit_index);
+            } else {
+                self.queue_read_request(from, request);
+            }
         } else {
             let response = ReadIndexResponse {
                 id: request.id,
@@ -268,6 +269,34 @@ impl Raft {
             };
             self.send(from, request_id, Message::ReadIndexResponse(response));
         }
+    }
+
+    /// Whether a request that this peer sent in the current term proves, without a round, that no newer leader had been
+    /// elected by then. That serves only the reads which the peer had received before.
+    pub(crate) fn is_confirmed_by_request(&self, requester: NodeId) -> bool {
+        self.may_choose_read_index() && self.has_quorum_with(requester, None)
+    }
+
+    /// Requests wait until the leader has committed in its term and so knows the commit index. They also wait during a
+    /// transfer, when it may already have been replaced.
+    fn may_choose_read_index(&self) -> bool {
+        self.has_committed_in_term() && !self.is_transferring()
+    }
+
+    /// Whether this leader, the requester and the servers that have confirmed `round` are a quorum.
+    fn has_quorum_with(&self, requester: NodeId, round: Option<u64>) -> bool {
+        let Role::Leader(leader) = &self.role else {
+            return false;
+        };
+        let counts = leader
+            .quorum_progress(requester)
+            .is_some_and(|progress| progress.is_intact);
+        let confirms = |id| {
+            id == self.options.id
+                || id == requester && counts
+                || round.is_some_and(|round| round <= leader.confirmed_round(id))
+        };
+        quorum::majority_value(self.memberships.latest(), confirms) == Some(true)
     }
 
     fn queue_read_request(&mut self, from: NodeId, request: ReadRequest) {
@@ -314,6 +343,30 @@ impl Raft {
         for round in rounds {
             for (peer, request) in round.requests {
                 self.respond_to_read(peer, request, round.read_index);
+            }
+        }
+        self.confirm_with_requesters();
+    }
+
+    /// Responds to the requests whose round lacks only the confirmation of the requester.
+    fn confirm_with_requesters(&mut self) {
+        let Role::Leader(leader) = &self.role else {
+            return;
+        };
+        let mut confirmed = Vec::new();
+        for (at, round) in leader.rounds.pending.iter().enumerate() {
+            for peer in round.requests.keys().filter(|peer| **peer != self.options.id) {
+                if self.has_quorum_with(*peer, Some(round.number)) {
+                    confirmed.push((at, *peer, round.read_index));
+                }
+            }
+        }
+        for (at, peer, read_index) in confirmed {
+            if let Role::Leader(leader) = &mut self.role
+                && let Some(round) = leader.rounds.pending.get_mut(at)
+                && let Some(request) = round.requests.remove(&peer)
+            {
+                self.respond_to_read(peer, request, read_index);
             }
         }
     }

@@ -146,9 +146,10 @@ impl Raft {
     pub(super) fn update_recovery_status(&mut self, from: NodeId, session: u64, is_recovering: bool) {
         let counts = !is_recovering && !self.has_other_incarnation(from);
         if let Role::Leader(leader) = &mut self.role
-            && let Some(progress) = leader.progress.get(&from)
+            && let Some(progress) = leader.progress.get_mut(&from)
             && progress.session == session
         {
+            progress.is_intact = counts;
             if !counts {
                 self.note_recovering(from, true);
             } else {

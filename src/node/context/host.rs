@@ -77,6 +77,13 @@ pub trait Host {
     /// Abandons a call.
     fn cancel(&mut self, sequence: u64);
 
+    /// The peer that made a call. If the host does not name it, a forwarded write that changes nothing takes one more
+    /// round trip.
+    #[doc(hidden)]
+    fn caller_of(&self, _call: &Self::CallId) -> Option<NodeId> {
+        None
+    }
+
     /// Responds to a peer's call.
     fn answer(&mut self, call: Self::CallId, reply: Bytes);
 

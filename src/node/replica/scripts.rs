@@ -90,13 +90,23 @@ impl<C> Replica<C> {
                 return self.append(proposal, Some((&effects, None)), time_ms, host);
             }
         };
+        // The stream is current, so the peer sent the script in this term.
+        let is_confirmed = matches!(&caller, Caller::Peer(call)
+            if host.caller_of(call).is_some_and(|peer| self.cx.raft.is_confirmed_by_request(peer)));
         self.unlogged.push(Held {
             caller,
             reply,
             after: self.cx.raft.log().last(),
-            ticket: self.reads.request_ticket(),
+            ticket: if is_confirmed {
+                0
+            } else {
+                self.reads.request_ticket()
+            },
             deadline: proposal.deadline,
         });
+        if is_confirmed {
+            self.advance_unlogged(host);
+        }
     }
 
     /// Sends the held replies that this entry confirms. Call it before the entry is applied.

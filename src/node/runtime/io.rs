@@ -106,6 +106,10 @@ impl Host for Io {
         self.transport.cancel(sequence);
     }
 
+    fn caller_of(&self, call: &CallId) -> Option<NodeId> {
+        Some(call.peer)
+    }
+
     fn answer(&mut self, call: CallId, reply: Bytes) {
         if !self.transport.answer(call, reply) {
             // Otherwise the caller would wait for its whole timeout. Without a connection this is dropped too.

@@ -2,7 +2,8 @@
 //!
 //! Such a script is a read of the state at the end of the leader's log. Its reply waits until that end is committed,
 //! and until a quorum has confirmed, after the script arrived, that this node still leads. The confirmation is a
-//! ReadIndex round, or the commit of a later entry of the same term.
+//! ReadIndex round, or the commit of a later entry of the same term. A follower that forms a quorum with the leader has
+//! confirmed its own script by sending it (`docs/internals/raft.md`).
 //!
 //! A script still takes an entry under `ONCE` or `SEQ`, and if its source is not cached yet. So it does if a key is
 //! due, because only an entry advances the time by which keys expire, and if its connection has reads in flight,
@@ -36,32 +37,35 @@ pub struct Held<C> {
     pub reply: Reply,
     /// The last entry that the script saw.
     pub after: EntryId,
-    /// The read ticket that confirms it.
+    /// The read ticket that confirms it, or 0 if it needs none.
     pub ticket: u64,
     pub deadline: Ticks,
 }
 
-/// Sorted by entry and by ticket alike.
 #[derive(Debug)]
 pub struct Unlogged<C> {
-    held: VecDeque<Held<C>>,
+    /// Both are in the order of arrival. They are separate so that a peer does not wait for this node's rounds.
+    own: VecDeque<Held<C>>,
+    forwarded: VecDeque<Held<C>>,
     bytes: usize,
 }
 
 impl<C> Unlogged<C> {
     pub fn new() -> Self {
         Unlogged {
-            held: VecDeque::new(),
+            own: VecDeque::new(),
+            forwarded: VecDeque::new(),
             bytes: 0,
         }
     }
 
     pub fn len(&self) -> usize {
-        self.held.len()
+        self.own.len() + self.forwarded.len()
     }
 
     pub fn deadline(&self) -> Option<Ticks> {
-        self.held.front().map(|first| first.deadline)
+        let firsts = self.own.front().into_iter().chain(self.forwarded.front());
+        firsts.map(|first| first.deadline).min()
     }
 
     pub fn has_capacity(&self) -> bool {
@@ -70,7 +74,10 @@ impl<C> Unlogged<C> {
 
     pub fn push(&mut self, held: Held<C>) {
         self.bytes += held.reply.memory_bytes();
-        self.held.push_back(held);
+        match held.caller {
+            Caller::Own(_) => self.own.push_back(held),
+            Caller::Peer(_) => self.forwarded.push_back(held),
+        }
     }
 
     /// Removes the first reply if this committed entry confirms it.
@@ -95,9 +102,11 @@ impl<C> Unlogged<C> {
     }
 
     #[inline]
-    fn pop_if(&mut self, condition: impl FnOnce(&Held<C>) -> bool) -> Option<Held<C>> {
-        self.held.front().is_some_and(condition).then_some(())?;
-        let first = self.held.pop_front()?;
+    fn pop_if(&mut self, condition: impl Fn(&Held<C>) -> bool) -> Option<Held<C>> {
+        let mut queues = [&mut self.own, &mut self.forwarded].into_iter();
+        let first = queues
+            .find(|queue| queue.front().is_some_and(&condition))?
+            .pop_front()?;
         self.bytes -= first.reply.memory_bytes();
         Some(first)
     }

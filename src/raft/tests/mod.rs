@@ -11,6 +11,7 @@ mod members;
 mod operator;
 mod paper;
 mod random;
+mod reads;
 mod regressions;
 mod resending;
 mod scripts;

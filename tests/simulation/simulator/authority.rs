@@ -4,18 +4,38 @@
 
 use std::collections::BTreeMap;
 
-use raftline::raft::{Envelope, Message, NodeId, Raft, Term};
+use raftline::raft::{
+    AppendEntriesResponse, Envelope, HeartbeatResponse, Membership, Message, NodeId, Raft, Term,
+};
 
-use crate::simulator::node::Node;
+use crate::simulator::node::{CallId, Node};
+
+/// The first bytes of a write stream's messages.
+const APPLIED: u8 = 70;
+const SCRIPT: u8 = 73;
+const LONE_SCRIPT: u8 = 74;
 
 #[derive(Default)]
 pub struct Authority {
     /// When each node sent its first leader message of a term.
     leaders: BTreeMap<(Term, NodeId), u64>,
-    /// When a follower last responded, by follower and leader.
+    /// When a follower that was not recovering last responded, by follower and leader.
     responded_us: BTreeMap<(NodeId, NodeId), u64>,
-    /// When each ReadIndex request was first sent, by sender and ID.
-    requested_us: BTreeMap<(NodeId, u64), u64>,
+    /// The boot in which each node last did so.
+    intact_in: BTreeMap<u64, u64>,
+    /// The first copy of each ReadIndex request, by sender and ID.
+    reads: BTreeMap<(NodeId, u64), Request>,
+    /// The forwarded writes that may need no entry, by sender, connection and sequence number.
+    calls: BTreeMap<(u64, u64, u64), Request>,
+    /// Each node's membership, and when it last changed.
+    memberships: BTreeMap<NodeId, (Membership, u64)>,
+}
+
+#[derive(Clone, Copy)]
+struct Request {
+    sent_us: u64,
+    /// The sender and its term, unless it was recovering.
+    supporter: Option<(NodeId, Term)>,
 }
 
 impl Authority {
@@ -25,17 +45,57 @@ impl Authority {
             Message::AppendEntries(_) | Message::Heartbeat(_) | Message::InstallSnapshot(_) => {
                 self.leaders.entry((envelope.term, from)).or_insert(now_us);
             }
-            Message::AppendEntriesResponse(_) | Message::HeartbeatResponse(_) => {
+            Message::AppendEntriesResponse(AppendEntriesResponse {
+                recovering: false,
+                session: 1..,
+                ..
+            })
+            | Message::HeartbeatResponse(HeartbeatResponse {
+                recovering: false,
+                session: 1..,
+                ..
+            }) => {
+                self.intact_in.insert(from.0, sender.boot);
                 self.responded_us.insert((from, to), now_us);
             }
             Message::ReadIndex(request) => {
-                self.requested_us.entry((from, request.id)).or_insert(now_us);
+                self.reads.entry((from, request.id)).or_insert(Request {
+                    sent_us: now_us,
+                    supporter: (!request.recovering).then_some((from, envelope.term)),
+                });
             }
             Message::ReadIndexResponse(response) if response.read_index.is_some() => {
                 let raft = sender.process.as_ref().expect("it sends").machine.raft();
-                self.check_read(raft, self.requested_us[&(to, response.id)]);
+                self.check_read(raft, self.reads[&(to, response.id)]);
             }
             _ => {}
+        }
+    }
+
+    pub fn on_call(
+        &mut self,
+        sender: &Node,
+        (connection, sequence): (u64, u64),
+        term: Term,
+        request: &[u8],
+        now_us: u64,
+    ) {
+        if let (Some(process), [SCRIPT | LONE_SCRIPT, ..]) = (&sender.process, request) {
+            // A node that finds its directory rolled back while it runs counts until the leader hears of that.
+            let counts = !process.machine.raft().is_recovering()
+                || self.intact_in.get(&sender.id) == Some(&sender.boot);
+            let request = Request {
+                sent_us: now_us,
+                supporter: counts.then_some((NodeId(sender.id), term)),
+            };
+            self.calls.insert((sender.id, connection, sequence), request);
+        }
+    }
+
+    pub fn on_answer(&mut self, leader: &Node, call: CallId, response: &[u8]) {
+        let request = self.calls.remove(&(call.caller, call.connection, call.sequence));
+        if let (Some(request), Some(process), [APPLIED, ..]) = (request, &leader.process, response) {
+            self.check_read(process.machine.raft(), request);
         }
     }
 
@@ -44,24 +104,40 @@ impl Authority {
     pub fn on_script_read(&self, raft: &Raft, requested_us: u64) {
         let elected_us = self.leaders.get(&(raft.term(), raft.id()));
         if elected_us.is_some_and(|elected_us| *elected_us < requested_us) {
-            self.check_read(raft, requested_us);
+            self.check_read(
+                raft,
+                Request {
+                    sent_us: requested_us,
+                    supporter: None,
+                },
+            );
         }
     }
 
-    /// A read index needs responses that a quorum sent after it was requested (Diss. 6.4).
-    fn check_read(&self, raft: &Raft, requested_us: u64) {
+    /// A read index needs responses that a quorum sent after it was requested (Diss. 6.4). The request itself stands
+    /// for a response of its sender.
+    fn check_read(&self, raft: &Raft, Request { sent_us, supporter }: Request) {
         // The quorum may have been that of the previous membership.
+        let is_unchanged = |(membership, since_us): &(Membership, u64)| {
+            membership == raft.membership() && *since_us < sent_us
+        };
         let may_have_changed =
-            || !raft.is_leader() || raft.status().committed_membership != raft.membership();
+            || !raft.is_leader() || !self.memberships.get(&raft.id()).is_some_and(is_unchanged);
+        let confirms =
+            |voter, responded_us| responded_us >= sent_us || supporter == Some((voter, raft.term()));
         assert!(
-            self.has_quorum(raft, |_, responded_us| responded_us >= requested_us) || may_have_changed(),
-            "a quorum confirms each read: none has responded to node {} since {requested_us} us",
+            self.has_quorum(raft, confirms) || may_have_changed(),
+            "a quorum confirms each read: none has responded to node {} since {sent_us} us",
             raft.id()
         );
     }
 
-    pub fn observe(&self, node: &Node, nodes: &BTreeMap<u64, Node>, drift_max_ppm: u64, now_us: u64) {
+    pub fn observe(&mut self, node: &Node, nodes: &BTreeMap<u64, Node>, drift_max_ppm: u64, now_us: u64) {
         let raft = node.process.as_ref().expect("it had a turn").machine.raft();
+        let known = self.memberships.entry(raft.id()).or_default();
+        if known.0 != *raft.membership() {
+            *known = (raft.membership().clone(), now_us);
+        }
         if let Some(leader) = raft.leader().filter(|_| !raft.is_leader()) {
             assert!(
                 self.leaders.contains_key(&(raft.term(), leader)),

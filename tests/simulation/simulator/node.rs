@@ -317,6 +317,9 @@ impl Host for Effects {
     fn cancel(&mut self, sequence: u64) {
         self.list.push(Effect::Cancel(sequence));
     }
+    fn caller_of(&self, call: &CallId) -> Option<NodeId> {
+        Some(NodeId(call.caller))
+    }
     fn answer(&mut self, call: CallId, reply: Bytes) {
         self.list.push(Effect::Answer(call, reply));
     }

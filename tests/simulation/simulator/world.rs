@@ -675,6 +675,7 @@ impl World {
                         ..
                     } = call;
                     self.forwarding.on_response(call, &reply);
+                    self.checker.authority.on_answer(&self.nodes[&id], call, &reply);
                     self.say(Mark::Message, |_| {
                         format!("node {id} answers order {sequence} of {caller}")
                     });
@@ -846,6 +847,11 @@ impl World {
         let Some(connection) = self.network.dialed(from, to) else {
             return self.input(from, Input::Answer(sequence, Err(CallError::NotSent)));
         };
+        // On other networks, a restarted node can hear from a leader that has not yet reconnected to it.
+        if self.network.style.is_tcp {
+            let authority = &mut self.checker.authority;
+            authority.on_call(&self.nodes[&from], (connection, sequence), term, &order, self.now);
+        }
         self.disturb_call(from, to);
         // Occasionally the socket stalls until the connection closes.
         if self.network.may_stall && self.rng.one_in(200) && self.network.stall(connection) {

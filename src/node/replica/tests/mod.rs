@@ -237,6 +237,9 @@ impl Host for Effects {
     fn cancel(&mut self, sequence: u64) {
         self.calls.retain(|(_, other, ..)| *other != sequence);
     }
+    fn caller_of(&self, call: &(u64, u64)) -> Option<NodeId> {
+        Some(NodeId(call.0))
+    }
     fn answer(&mut self, call: (u64, u64), reply: Bytes) {
         self.answers.push((call, reply));
     }

@@ -3,7 +3,8 @@
 use std::collections::VecDeque;
 use std::mem::swap;
 
-use super::streams::{counted, incr, pairs, replies};
+use super::scripts::{command, eval, submit};
+use super::streams::{Inbox, counted, incr, pairs, replies};
 use super::*;
 
 const ROUND_TRIP_MS: u64 = 20;
@@ -41,20 +42,28 @@ impl Distant {
         }
     }
 
+    fn swap_output(&mut self, id: u64, traffic: &mut Traffic) {
+        let (_, effects) = self.world.nodes.get_mut(&id).unwrap();
+        swap(&mut effects.sent, &mut traffic.sent);
+        swap(&mut effects.calls, &mut traffic.calls);
+        swap(&mut effects.answers, &mut traffic.answers);
+    }
+
     /// Advances by one millisecond.
     fn step(&mut self) {
         self.work();
-        let mut traffic = self.links.pop_front().unwrap();
-        for ((_, effects), traffic) in self.world.nodes.values_mut().zip(&mut traffic) {
-            swap(&mut effects.sent, &mut traffic.sent);
-            swap(&mut effects.calls, &mut traffic.calls);
-            swap(&mut effects.answers, &mut traffic.answers);
-        }
-        self.links.push_back(traffic);
+        let mut leaving = <[Traffic; 3]>::default();
+        (1..)
+            .zip(&mut leaving)
+            .for_each(|(id, traffic)| self.swap_output(id, traffic));
+        self.links.push_back(leaving);
         self.world.now.ticks = self.world.now.ticks.after(1);
         self.world.now.wall_ms += 1;
-        for id in 1..=3 {
+        for (id, mut arriving) in (1..).zip(self.links.pop_front().unwrap()) {
+            // What the node has sent in response to an earlier arrival stays for the next step.
+            self.swap_output(id, &mut arriving);
             self.world.carry(id);
+            self.swap_output(id, &mut arriving);
         }
         self.work();
     }
@@ -62,7 +71,11 @@ impl Distant {
     /// Runs a pipeline, and returns its round trips and replies.
     fn run(&mut self, via: u64, operations: Vec<Operation>) -> (f64, Vec<Reply>) {
         let count = operations.len();
-        let mut inbox = self.world.pipeline(via, operations);
+        let inbox = self.world.pipeline(via, operations);
+        self.wait(inbox, count)
+    }
+
+    fn wait(&mut self, mut inbox: Inbox, count: usize) -> (f64, Vec<Reply>) {
         let elapsed_ms = (1..5000).find(|_| {
             self.step();
             inbox.len() == count
@@ -108,7 +121,55 @@ fn concurrent_reads_do_not_wait_for_each_other() {
     let at_leader = cluster.slowest_read(cluster.leader);
     assert!((1.0..=1.3).contains(&at_leader), "{at_leader}");
     let at_follower = cluster.slowest_read(1 + cluster.leader % 3);
-    assert!((2.0..=2.4).contains(&at_follower), "{at_follower}");
+    assert!((1.0..=1.3).contains(&at_follower), "{at_follower}");
+}
+
+/// The follower has not heard of the commit, and learns it from the response.
+#[test]
+fn a_follower_reads_the_latest_write_in_one_round_trip() {
+    let mut cluster = Distant::new();
+    let leader = cluster.leader;
+    for n in ["1", "2", "3"] {
+        cluster.run(leader, vec![incr()]);
+        assert_eq!(cluster.run(1 + leader % 3, vec![get("n")]), (1.0, vec![value(n)]));
+    }
+}
+
+#[test]
+fn a_script_that_changes_nothing_takes_one_round_trip_through_a_follower() {
+    let mut cluster = Distant::new();
+    let (leader, follower) = (cluster.leader, 1 + cluster.leader % 3);
+    let start =
+        |cluster: &mut Distant, via| submit(&mut cluster.world, via, eval("return redis.call('GET', 'n')"));
+    let uncached = start(&mut cluster, follower);
+    assert_eq!(cluster.wait(uncached, 1), (2.0, vec![Reply::Nil]));
+    cluster.run(leader, vec![incr()]);
+    // The leader's own script is still waiting for its round when the follower's arrives.
+    let [own, forwarded] = [leader, follower].map(|via| start(&mut cluster, via));
+    (1..ROUND_TRIP_MS).for_each(|_| cluster.step());
+    assert_eq!((own.len(), forwarded.len()), (0, 0));
+    cluster.step();
+    for mut inbox in [own, forwarded] {
+        assert_eq!(answer(&mut inbox), Some(value("1")));
+    }
+}
+
+/// `requests::blocked::acceptances` explains the second one.
+#[test]
+fn a_push_reaches_a_worker_on_the_leader_in_two_commits() {
+    let mut cluster = Distant::new();
+    let leader = cluster.leader;
+    let worker = submit(
+        &mut cluster.world,
+        leader,
+        command(&["BLPOP", "q", "0"]).blocking(1),
+    );
+    (0..5 * ROUND_TRIP_MS).for_each(|_| cluster.step());
+    let _producer = submit(&mut cluster.world, leader, command(&["RPUSH", "q", "job"]));
+    assert_eq!(
+        cluster.wait(worker, 1),
+        (2.0, vec![Reply::List(vec![value("q"), value("job")])])
+    );
 }
 
 /// What one request costs the leader.
@@ -220,7 +281,8 @@ fn read_requests_are_paced_and_bounded() {
         let (mut world, leader) = World::with_leader(3, |options| options.max_pending = 1000);
         let follower = 1 + leader % 3;
         let mut inbox = world.ask(follower, get("n"));
-        world.round();
+        let (machine, effects) = world.nodes.get_mut(&follower).unwrap();
+        machine.work(effects).unwrap();
         world.now.ticks = world.now.ticks.after(if is_fast { 0 } else { 5 });
         world.settle();
         assert_eq!(answer(&mut inbox), Some(Reply::Nil));
