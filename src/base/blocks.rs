@@ -60,6 +60,7 @@ impl<T> Blocks<T> {
     }
 
     /// Appends an element.
+    #[inline]
     pub fn push_back(&mut self, element: T) {
         let (block, _) = self.locate(self.len);
         if block == self.blocks.len() {
@@ -116,6 +117,25 @@ impl<T> Blocks<T> {
             .skip(slot)
     }
 
+    /// Converts up to `count` elements from this position on. Copying block by block is cheaper than iterating.
+    pub(crate) fn map_from<U>(
+        &self,
+        position: usize,
+        count: usize,
+        convert: impl Fn(&T) -> U + Copy,
+    ) -> Vec<U> {
+        let mut converted = Vec::with_capacity(count);
+        while converted.len() < count {
+            let (block, slot) = self.locate(position + converted.len());
+            let Some(block) = self.blocks.get(block).filter(|block| slot < block.len()) else {
+                break;
+            };
+            let end = block.len().min(slot + count - converted.len());
+            converted.extend(block.range(slot..end).map(convert));
+        }
+        converted
+    }
+
     /// Returns the position of the first element for which `is_before` is false. All elements for which it is true must
     /// come first.
     pub fn partition_point(&self, is_before: impl Fn(&T) -> bool) -> usize {
@@ -140,6 +160,10 @@ mod tests {
         let position = rng.below(model.len() as u64 + 3) as usize;
         assert_eq!(blocks.get(position), model.get(position));
         assert!(blocks.iter_from(position).eq(model.iter().skip(position)));
+        for count in [0, 1, BLOCK, 2 * BLOCK + 1] {
+            let expected = model.iter().skip(position).take(count);
+            assert!(blocks.map_from(position, count, Clone::clone).iter().eq(expected));
+        }
         let value = model.front().unwrap_or(&0) + rng.below(model.len() as u64 + 3);
         assert_eq!(
             blocks.partition_point(|element| *element < value),

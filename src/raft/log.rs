@@ -65,6 +65,7 @@ impl Log {
         log
     }
 
+    #[inline]
     fn push(&mut self, entry: Entry) {
         let last = self.last;
         assert!(
@@ -143,12 +144,11 @@ impl Log {
     /// If that would replace an entry at or below `commit_index`; the log is then as before.
     pub fn merge(
         &mut self,
-        mut entries: Vec<Entry>,
+        entries: Vec<Entry>,
         commit_index: Index,
     ) -> Result<Option<Index>, CommittedConflict> {
         let held = entries.iter().take_while(|entry| self.holds(entry.id)).count();
-        let fresh = entries.split_off(held);
-        let Some(first) = fresh.first().map(|entry| entry.id) else {
+        let Some(first) = entries.get(held).map(|entry| entry.id) else {
             return Ok(None);
         };
         if first.index <= commit_index {
@@ -159,7 +159,7 @@ impl Log {
             return Err(CommittedConflict { ours, theirs: first });
         }
         self.truncate(self.position(first.index).unwrap_or(0));
-        for entry in fresh {
+        for entry in entries.into_iter().skip(held) {
             self.push(entry);
         }
         Ok(Some(first.index))
@@ -178,10 +178,7 @@ impl Log {
             self.last_index_within(limit).max(from)
         };
         let count = (last.0 + 1 - from.0) as usize;
-        let mut entries = Vec::with_capacity(count);
-        let held = self.held.iter_from(start).take(count);
-        held.for_each(|held| entries.push(held.entry.clone()));
-        entries
+        self.held.map_from(start, count, |held| held.entry.clone())
     }
 
     /// The size of the entries after `after`, up to `to`, as far as they are held.

@@ -426,7 +426,7 @@ impl Raft {
 
     /// Performs the leader's automatic membership steps.
     pub(super) fn continue_change(&mut self) {
-        self.was_member |= self.memberships.had(self.options.id, self.commit_index);
+        self.was_member = self.was_member || self.memberships.had(self.options.id, self.commit_index);
         self.observe_learners();
         self.notify_removed_servers();
         if !self.has_committed_in_term() || self.is_transferring() {

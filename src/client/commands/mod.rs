@@ -104,18 +104,18 @@ const BUCKET_COUNT: usize = 1021;
 /// Looks up a command's index by name, ignoring case.
 pub(crate) fn lookup(name: &[u8]) -> Option<CommandId> {
     /// Indexed by [`bucket`], which leaves few names to compare.
-    static BUCKETS: LazyLock<Vec<Vec<CommandId>>> = LazyLock::new(|| {
+    static BUCKETS: LazyLock<Vec<Vec<(&str, CommandId)>>> = LazyLock::new(|| {
         let mut buckets = vec![Vec::new(); BUCKET_COUNT];
         for (id, spec) in (0..).map(CommandId).zip(sorted()) {
             if let Some(ids) = buckets.get_mut(bucket(spec.name.as_bytes())) {
-                ids.push(id);
+                ids.push((spec.name, id));
             }
         }
         buckets
     });
-    let is_named = |spec: &CommandSpec| spec.name.as_bytes().eq_ignore_ascii_case(name);
-    let mut buckets = BUCKETS.get(bucket(name))?.iter().copied();
-    buckets.find(|id| at(*id).is_some_and(is_named))
+    let mut candidates = BUCKETS.get(bucket(name))?.iter();
+    let found = candidates.find(|(own, _)| own.as_bytes().eq_ignore_ascii_case(name));
+    found.map(|(_, id)| *id)
 }
 
 /// Hashes the length and the low five bits of the first and last letters, which are the same in either case.

@@ -81,6 +81,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     }
 
     /// Reports the memory that this connection holds to the shared budget, and to the ledger.
+    #[inline]
     pub(super) fn update_budget(&mut self) {
         let requests = self.input.memory_bytes() + self.dispatcher.memory_bytes();
         let replies = self.pipeline.memory_bytes() + self.output.unsent().len();

@@ -402,7 +402,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
     }
 
     /// Returns whether the connection must yield before it starts another request.
-    #[inline]
+    #[inline(always)]
     fn start(&mut self, mut request: Request) -> bool {
         self.dispatcher.check_database(&mut request);
         let (input, pipeline) = (&mut self.input, &mut self.pipeline);

@@ -184,7 +184,7 @@ impl Trace {
             Some(_) => Completion::Rejected,
         };
         let took = now.saturating_duration_since(self.start);
-        let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+        let micros = took.as_secs() * 1_000_000 + u64::from(took.subsec_micros());
         if let Some(command) = self.command {
             service.commands.on_ended(command, ending, Some(micros));
         }

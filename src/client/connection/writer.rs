@@ -88,6 +88,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                     Box::pin(sharing::share_values(&mut reply)).await;
                     self.put(encoding, &reply.into()).await?;
                 }
+                State::Ready(Response::Reply(Reply::Value(value))) if value.len() <= CHUNK_BYTES => {
+                    encoding.put_value(&value, self.output.buffer());
+                    self.flush_if_full().await?;
+                }
                 State::Ready(response) => self.put(encoding, &response).await?,
                 State::Slice(slice) => self.put_slice(encoding, &slice).await?,
                 State::LargeRead(view, read) => Box::pin(self.put_large_read(encoding, view, *read)).await?,

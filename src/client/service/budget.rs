@@ -147,7 +147,15 @@ pub(crate) fn counted(held: usize) -> usize {
 
 impl Share<'_> {
     /// Sets the number of bytes that the connection holds.
+    #[inline]
     pub(crate) fn set(&mut self, held: usize) {
+        match counted(self.held.max(held)) {
+            0 if self.overdraft.is_none() => self.held = held,
+            _ => self.set_counted(held),
+        }
+    }
+
+    fn set_counted(&mut self, held: usize) {
         let (before, now) = (counted(self.held), counted(held));
         // An overdraft is for one request, and the start of the next may have arrived with it.
         self.overdraft
