@@ -122,7 +122,10 @@ async fn await_replicas(node: &Node, wanted: i64, is_synced: bool, known: &mut i
         index = stored.index;
         let (mut complete, mut catching_up) = (stored.complete, stored.catching_up);
         if !is_synced {
-            let applied = ask(Task::Applied(index)).await?;
+            let Some(applied) = ask(Task::Applied(index)).await else {
+                sleep(PAUSE_MAX).await;
+                continue;
+            };
             (complete, catching_up) = (
                 complete.min(applied.complete),
                 catching_up.max(applied.catching_up),
@@ -134,5 +137,33 @@ async fn await_replicas(node: &Node, wanted: i64, is_synced: bool, known: &mut i
         }
         sleep(pause).await;
         pause = PAUSE_MAX.min(pause * 2);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::{Code, Reply};
+    use crate::node::{Answer, Stamp};
+
+    #[tokio::test]
+    async fn wait_asks_again_if_either_of_its_requests_gets_busy() {
+        for rejected in [0, 1] {
+            let (node, mut queue) = Node::channel(1);
+            tokio::spawn(async move {
+                let mut numbers = 0..;
+                while let Some(tasks) = queue.recv_tasks().await {
+                    let outcome = Outcome::Reply(match numbers.next() == Some(rejected) {
+                        true => Reply::error(Code::Busy, "too many requests"),
+                        false => Reply::List([7, 2, 0].map(Reply::Integer).into()),
+                    });
+                    let (ticket, at) = (0, Stamp::default());
+                    tasks.answers.send(Answer { ticket, outcome, at }).unwrap();
+                }
+            });
+            let mut known = 0;
+            await_replicas(&node, 2, false, &mut known).await;
+            assert_eq!(known, 2, "request {rejected}");
+        }
     }
 }
