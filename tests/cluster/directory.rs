@@ -138,7 +138,7 @@ fn a_failed_shard_affects_only_its_keys_and_stays_listed_until_it_is_replaced() 
         assert_eq!(shard.call(1, "GET a").code(), Some("CLUSTERDOWN"));
         assert!(shard.readyz(1).starts_with("HTTP/1.1 200"));
     }
-    for command in ["SCAN 0", "KEYS *", "FLUSHDB", "FLUSHALL"] {
+    for command in ["SCAN 0", "KEYS *", "DBSIZE", "FLUSHDB", "FLUSHALL"] {
         await_reply(&shards[0], 1, command, "covers slots 10922-16383");
         run(&mut shards[1].client(1), command);
     }

@@ -9,7 +9,7 @@ use crate::kv::{DATABASES_DEFAULT, DATABASES_MAX, DbSet, EventFilter};
 
 impl<A: Parsed> CommandSpec<A> {
     pub(super) const DATABASE: &'static [Self] = &[
-        spec("DBSIZE", 1, READ | FAST, &[])
+        spec("DBSIZE", 1, READ | FAST | WHOLE_KEYSPACE, &[])
             .routed(Fanout::AllShards, Aggregation::Sum)
             .summary("returns the number of keys in the current database")
             .parser(|_| read(Size {})),
