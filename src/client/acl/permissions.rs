@@ -18,7 +18,8 @@ use crate::node::{Delivery, SWITCH_MASTER, TopicKind};
 
 use crate::client::commands::administration::Administration;
 use crate::client::commands::{
-    self, Action, CommandId, CommandSpec, ConnectionAction, Entry, Local, Selection, ViewRead, flag,
+    self, Action, CommandId, CommandSpec, ConnectionAction, Entry, HistoryQuery, Local, Selection, ViewRead,
+    flag,
 };
 
 /// The rules of one user.
@@ -277,8 +278,7 @@ impl Permissions {
             Action::Local(Local::Administer(command)) if command.needs_all_rights() => {
                 self.check_all_rights("manage users")
             }
-            // The history holds all that a backup does.
-            Action::Local(Local::History(_)) => self.grants.check_scope(Scope::Everything),
+            Action::Local(Local::History(query)) => self.check_history(query),
             // These show other users' arguments.
             Action::Local(Local::Administer(Administration::SlowlogGet(_)))
             | Action::Connection(ConnectionAction::Monitor) => self.grants.check_scope(Scope::Everything),
@@ -295,6 +295,17 @@ impl Permissions {
                 .scope()
                 .map_or(Ok(()), |scope| self.grants.check_request(spec, argv, scope)),
         }
+    }
+
+    /// The files of the history hold all that a backup does, and the published messages.
+    fn check_history(&self, query: &HistoryQuery) -> Result<(), Error> {
+        self.grants.check_scope(Scope::Everything)?;
+        if matches!(query, HistoryQuery::Read { .. }) && self.grants.check_channel_pattern(b"*").is_err() {
+            let action =
+                "read the history: that needs all channels (&*), because it holds published messages";
+            return Err(self.user().denied(action));
+        }
+        Ok(())
     }
 
     fn check_view(&self, read: &ViewRead) -> Result<(), Error> {
@@ -466,6 +477,26 @@ mod tests {
         assert_ne!(check(&only_writes, "RAFT FENCE 0-16383"), "");
         let named = permissions(&["+all", "-@write", "+raft|fence"], &["*"]);
         assert_eq!(check(&named, "RAFT FENCE 0-16383"), "");
+    }
+
+    #[test]
+    fn reading_the_history_needs_all_channels_and_a_backup_needs_none() {
+        const READ: &str = "RAFT BACKUP READ 0000000001.log 0 65536";
+        for (channels, may_read) in [(&[][..], false), (&["news.*", "?"], false), (&["*"], true)] {
+            let rights = Rights {
+                keys: vec!["*".into()],
+                channels: Some(channels.iter().map(ToString::to_string).collect()),
+                commands: vec![Rule::parse("+raft|backup").unwrap()],
+                ..Rights::default()
+            };
+            let user = Permissions::new("app", &rights);
+            assert_eq!(check(&user, READ).is_empty(), may_read, "{channels:?}");
+            for line in ["RAFT BACKUP", "RAFT BACKUP STALE", "RAFT BACKUP DELETIONS"] {
+                assert_eq!(check(&user, line), "", "{line}");
+            }
+        }
+        // The backup login that `init` wrote up to 0.1.4.
+        assert_eq!(check(&permissions(&["+raft"], &["*"]), READ), "");
     }
 
     #[test]
