@@ -25,6 +25,8 @@ const LEADERLESS_GRACE: Duration = Duration::from_secs(10);
 const CATCH_UP_GRACE: Duration = Duration::from_secs(600);
 /// The start timeout that a node requests, in microseconds, each time it finds that it is not ready.
 const EXTENSION_US: u32 = 60_000_000;
+/// The stop timeout that a node requests beyond `node.stop_delay`. It equals the unit's `TimeoutStopSec`.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time between two updates of the status line.
 const STATUS_INTERVAL: Duration = Duration::from_secs(2);
 /// systemd discards notifications above 4096 bytes.
@@ -161,6 +163,14 @@ impl Systemd {
     /// Sends STOPPING with the reason.
     pub fn stopping(&self, why: &str) {
         self.notify(&[NotifyState::Stopping, NotifyState::Status(why)]);
+    }
+
+    /// Extends the stop timeout by `node.stop_delay`, so that the unit suits every value.
+    pub(crate) fn delay_stop(&self, delay: Duration) {
+        if !delay.is_zero() {
+            let timeout_us = u32::try_from((delay + STOP_TIMEOUT).as_micros()).unwrap_or(u32::MAX);
+            self.notify(&[NotifyState::ExtendTimeoutUsec(timeout_us)]);
+        }
     }
 
     fn ready(&self, status: &str) {

@@ -242,6 +242,22 @@ fn changes_that_need_a_restart_are_identified() {
 }
 
 #[test]
+fn the_keys_for_a_planned_stop_are_checked_and_need_a_restart() {
+    let parse = |name: &str, value: &str| Settings::parse("c.toml", GOOD, [(name.into(), value.into())]);
+    let delay = |value| parse("RAFTLINE_NODE__STOP_DELAY", value);
+    let users = |value| parse("RAFTLINE_SHARD__CLUSTER_USERS", value);
+    let default = delay("auto").unwrap();
+    assert_eq!(default.needs_restart(&delay("0").unwrap()), ["node.stop_delay"]);
+    assert_eq!(
+        default.needs_restart(&users("*").unwrap()),
+        ["shard.cluster_users"]
+    );
+    assert_eq!(users("a, b").unwrap(), users("['a', 'b']").unwrap());
+    assert_eq!(users("").unwrap(), users("[]").unwrap());
+    assert!(delay("11m").is_err() && users("a b").is_err());
+}
+
+#[test]
 fn a_priority_is_bounded_and_needs_a_restart() {
     let parse =
         |value: &str| Settings::parse("c.toml", GOOD, [("RAFTLINE_NODE__PRIORITY".into(), value.into())]);

@@ -59,12 +59,16 @@ pub struct Extensions {
     pub(crate) own_member: Option<Member>,
     /// `node.priority`.
     pub(crate) priority: u32,
+    /// `node.stop_delay`; `None` is `"auto"`.
+    pub(crate) stop_delay: Option<Duration>,
     /// `shard.slots`.
     pub(crate) slots: Option<SlotRange>,
     /// `shard.seeds`.
     pub(crate) shard_seeds: Vec<String>,
     /// `shard.await_split`.
     pub(crate) awaits_split: bool,
+    /// `shard.cluster_users`, if it is set.
+    pub(crate) cluster_users: Option<Vec<String>>,
     /// `redis.mode`.
     pub(crate) redis_mode: RedisMode,
     /// `limits.tcp_keepalive`; `None` is the default.
@@ -140,9 +144,11 @@ impl Extensions {
             tcp_keepalive,
             redis_mode,
             priority,
+            stop_delay,
             slots,
             shard_seeds,
             awaits_split,
+            cluster_users,
             unix_socket,
             allow_unauthenticated_clients: _,
             allow_plaintext_peers: _,
@@ -162,12 +168,10 @@ impl Extensions {
             log_share_bytes: _,
             persistence: _,
         } = newer;
+        let interval_differs = self.fixed_snapshot_interval != *fixed_snapshot_interval;
         let keys = [
             ("cluster.max_feature_level", self.max_feature_level != *level),
-            (
-                "storage.fixed_snapshot_interval",
-                self.fixed_snapshot_interval != *fixed_snapshot_interval,
-            ),
+            ("storage.fixed_snapshot_interval", interval_differs),
             ("limits.max_resident_memory", self.max_resident_memory != *memory),
             ("limits.max_execution_time", self.max_execution_time != *time),
             ("limits.request_timeout", self.is_timeout_set != *is_set),
@@ -176,9 +180,11 @@ impl Extensions {
             ("storage.history", self.history != *history),
             ("limits.tcp_keepalive", self.tcp_keepalive != *tcp_keepalive),
             ("node.priority", self.priority != *priority),
+            ("node.stop_delay", self.stop_delay != *stop_delay),
             ("shard.slots", self.slots != *slots),
             ("shard.seeds", self.shard_seeds != *shard_seeds),
             ("shard.await_split", self.awaits_split != *awaits_split),
+            ("shard.cluster_users", self.cluster_users != *cluster_users),
             ("listen.unix_socket", self.unix_socket != *unix_socket),
             ("redis.mode", self.redis_mode != *redis_mode),
         ];

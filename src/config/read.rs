@@ -48,8 +48,12 @@ const DAY: Duration = Duration::from_secs(86_400);
 
 /// Reads the whole configuration; returns `None` if a required key is missing or invalid.
 pub(super) fn config(source: &mut Source, extensions: &mut Extensions) -> Option<Config> {
-    let mut table = source.section("node", &["id", "name", "advertise", "data_dir", "priority"]);
+    let mut table = source.section(
+        "node",
+        &["id", "name", "advertise", "data_dir", "priority", "stop_delay"],
+    );
     extensions.priority = count(source, &mut table, "priority", 0..=1000, 0) as u32;
+    extensions.stop_delay = span_or_auto(source, &mut table, "stop_delay", Duration::ZERO..=10 * MINUTE);
     let data_dir = data_dir(source, &mut table);
     let listen = listen(source, extensions);
     let ports = Ports::of(&listen);
@@ -390,11 +394,12 @@ fn limits(source: &mut Source, extensions: &mut Extensions) -> Limits {
 }
 
 fn shard(source: &mut Source, extensions: &mut Extensions) {
-    let mut table = source.section("shard", &["slots", "seeds", "await_split"]);
+    let mut table = source.section("shard", &["slots", "seeds", "await_split", "cluster_users"]);
     extensions.slots = source.read(&mut table, "slots", SlotRange::SYNTAX, |item| {
         SlotRange::parse(item.string()?)
     });
     extensions.awaits_split = flag(source, &mut table, "await_split", false);
+    extensions.cluster_users = cluster_users(source, &mut table);
     let Some(item) = source.take(&mut table, "seeds") else {
         return;
     };
@@ -410,6 +415,23 @@ fn shard(source: &mut Source, extensions: &mut Extensions) {
             None => source.reject(seed, "the peer address of a node, as HOST:PORT"),
         }
     }
+}
+
+fn cluster_users(source: &mut Source, table: &mut Table) -> Option<Vec<String>> {
+    let item = source.take(table, "cluster_users")?;
+    let users = item
+        .split_at_commas()
+        .or_else(|| source.list(&item, "a list of user names"))?;
+    let mut names = Vec::new();
+    for user in &users {
+        match user.string() {
+            // An empty variable is an empty list.
+            Some("") => {}
+            Some(name) if is_user_name(name) => names.push(name.into()),
+            _ => source.reject(user, "a user name, or \"*\" for all users"),
+        }
+    }
+    Some(names)
 }
 
 fn redis_mode(source: &mut Source) -> RedisMode {

@@ -76,7 +76,7 @@ pub(super) fn assemble(parts: Parts) -> Running {
     resources::install(&node, &service, tls.clone());
     let metrics = metrics(&node, &service, &transport, &tls);
     let health = Health::install(&node, &config, tls.clone(), &service, &transport);
-    let redirection = departure::start(config.node.id, &node, &service, &transport);
+    let withdrawal = withdrawal(&config, &service, extensions.stop_delay);
 
     let (stop_clients, stop_node) = (CancellationToken::new(), CancellationToken::new());
     let census = client::serve_census(Arc::clone(&service), config.node.id, stop_node.clone());
@@ -103,22 +103,15 @@ pub(super) fn assemble(parts: Parts) -> Running {
     // A separate task, because waking the future that the runtime blocks on costs an eventfd write and an epoll call,
     // even from its own thread.
     let run = tokio::spawn(run);
-    let clients_end = end_clients(clients, stop_clients);
-    let ended = until_ended(
-        node.clone(),
-        run,
-        redirection,
-        clients_end,
-        saver.clone(),
-        stop,
-        stop_node,
-    );
+    let clients_end = end_clients(clients, stop_clients.clone());
+    let ended = until_ended(run, withdrawal, clients_end, saver.clone(), stop, stop_node);
     Running {
         node,
         service,
         metrics,
         health,
         saver,
+        closing: stop_clients,
         ended: Box::pin(ended),
     }
 }
@@ -166,6 +159,7 @@ fn configure(service: &Service, config: &Config, extensions: &Extensions) {
     service.set_login_timeout(extensions.login_timeout());
     service.set_keepalive(extensions.tcp_keepalive());
     service.set_redis_mode(extensions.redis_mode);
+    service.set_cluster_users(extensions.cluster_users.clone().unwrap_or_default());
     extensions.directives.apply(service);
 }
 
@@ -176,12 +170,30 @@ async fn end_clients<T>(listener: JoinHandle<T>, stop: CancellationToken) {
     }
 }
 
-/// Waits until the node exits by itself, or stops it gracefully once `stop` is cancelled. `redirection` sends Cluster
-/// clients to the leader, and `clients_end` closes the client connections.
+/// The first part of a graceful stop, in which the node is not ready, but still serves or redirects its clients.
+fn withdrawal(
+    config: &Config,
+    service: &Arc<Service>,
+    stop_delay: Option<Duration>,
+) -> impl Future<Output = ()> + use<> {
+    let node = service.node().clone();
+    let departure = departure::start(config.node.id, service, stop_delay);
+    async move {
+        node.begin_to_stop();
+        transfer_leadership(&node).await;
+        departure.await;
+        // The node may have been elected meanwhile. The default delay leaves no time for this within `STOP_MAX`.
+        if stop_delay.is_some_and(|delay| !delay.is_zero()) {
+            transfer_leadership(&node).await;
+        }
+    }
+}
+
+/// Waits until the node exits by itself, or stops it gracefully once `stop` is cancelled. `clients_end` closes the
+/// client connections.
 async fn until_ended(
-    node: Node,
     mut run: JoinHandle<Result<(), NodeError>>,
-    redirection: impl Future<Output = ()>,
+    withdrawal: impl Future<Output = ()>,
     clients_end: impl Future<Output = ()>,
     saver: Option<Arc<Saver>>,
     stop: CancellationToken,
@@ -192,9 +204,7 @@ async fn until_ended(
     let mut saved = Ok(());
     let graceful = async {
         stop.cancelled().await;
-        node.begin_to_stop();
-        transfer_leadership(&node).await;
-        redirection.await;
+        withdrawal.await;
         // Do not wait for a client that does not read its replies.
         let _ = timeout(CLIENT_DRAIN_TIMEOUT, clients_end.clone()).await;
         if let Some(saver) = saver {
@@ -408,7 +418,6 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_may_be_stopped_while_it_is_marked_to_be_rebuilt() {
-        let (node, _) = Node::channel(1);
         let (stop, stop_node) = (CancellationToken::new(), CancellationToken::new());
         let stopped = stop_node.clone();
         let run = tokio::spawn(async move {
@@ -416,7 +425,7 @@ mod tests {
             Err(NodeError::Rebuild)
         });
         stop.cancel();
-        let ended = until_ended(node, run, async {}, async {}, None, stop, stop_node).await;
+        let ended = until_ended(run, async {}, async {}, None, stop, stop_node).await;
         assert!(matches!(ended, Err(ServerError::Node(NodeError::Rebuild))));
     }
 }

@@ -1,101 +1,75 @@
 //! Decides when a shard's node redirects its Cluster clients: once another node has taken its place as the leader, and
-//! before it exits.
+//! before it exits. Also keeps any stopping node in service for `node.stop_delay`.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::timeout;
 
 use crate::client::{Departure, Service};
-use crate::node::{Node, share_cluster_clients};
+use crate::node::Node;
 use crate::raft::NodeId;
-use crate::transport::Transport;
 
-/// How long the other nodes may take to name their Cluster clients.
-const SHARING_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a stopping node stays for its Cluster clients. The other shards learn of a new leader within a third of it.
+/// The default of `node.stop_delay` on a shard. The other shards learn of a new leader within a third of it.
 const REDIRECTION_TIME: Duration = Duration::from_millis(1500);
 
-struct Redirector {
-    id: NodeId,
-    node: Node,
-    service: Arc<Service>,
-    transport: Arc<OnceLock<Arc<Transport>>>,
-}
-
-/// Starts to follow the leadership. Await the result before the node closes its connections. It completes at once
-/// unless this is a shard.
+/// Starts to follow the leadership. Await the result before the node closes its connections.
 pub(super) fn start(
     id: NodeId,
-    node: &Node,
     service: &Arc<Service>,
-    transport: &Arc<OnceLock<Arc<Transport>>>,
+    stop_delay: Option<Duration>,
 ) -> impl Future<Output = ()> + use<> {
-    let redirector = Arc::new(Redirector {
-        id,
-        node: node.clone(),
-        service: Arc::clone(service),
-        transport: Arc::clone(transport),
-    });
+    let service = Arc::clone(service);
     // A `JoinSet` also ends the task if the node exits by itself, which drops the result.
     let mut follower = JoinSet::new();
-    follower.spawn(Arc::clone(&redirector).follow_leadership());
+    follower.spawn(follow_leadership(id, Arc::clone(&service)));
     async move {
         // Otherwise it could replace `Stopping` with `Demoted`.
         follower.shutdown().await;
-        redirector.leave().await;
+        let delay = stop_delay.unwrap_or_else(|| default_delay(id, service.node()));
+        if !delay.is_zero() {
+            tracing::info!(
+                delay_ms = delay.as_millis(),
+                "waiting for clients to move to other nodes"
+            );
+            let _ = timeout(delay, keep_redirecting(id, &service)).await;
+        }
     }
 }
 
-impl Redirector {
-    async fn follow_leadership(self: Arc<Self>) {
-        let mut has_led_last = false;
-        loop {
-            self.node.directory().leader_changed.notified().await;
-            let Some(leads) = self.leader().map(|leader| leader == self.id) else {
-                continue;
-            };
-            match (std::mem::replace(&mut has_led_last, leads), leads) {
-                (false, true) => self.service.set_departure(self.id, None),
-                (true, false) => self.depart(Departure::Demoted).await,
-                _ => {}
-            }
+async fn follow_leadership(id: NodeId, service: Arc<Service>) {
+    let mut has_led_last = false;
+    loop {
+        service.node().directory().leader_changed.notified().await;
+        let Some(leads) = leader(service.node()).map(|leader| leader == id) else {
+            continue;
+        };
+        if std::mem::replace(&mut has_led_last, leads) != leads {
+            service.set_departure(id, (!leads).then_some(Departure::Demoted));
         }
     }
+}
 
-    async fn leave(&self) {
-        if self.node.shard().is_none() {
-            return;
-        }
-        let deadline = Instant::now() + REDIRECTION_TIME;
-        // This also leaves the other nodes with what only this one knows.
-        self.depart(Departure::Stopping).await;
-        if self.leader().is_some_and(|leader| leader != self.id) && !self.node.directory().clients.is_empty()
-        {
-            tracing::info!("redirecting Cluster clients to the leader");
-            // A connection that checked before the leader was known has found no destination.
-            self.service.reconsider_departure();
-            sleep_until(deadline).await;
-        }
+/// A connection looks for the leader once for each announcement, so each new leader needs another.
+async fn keep_redirecting(id: NodeId, service: &Service) {
+    loop {
+        service.set_departure(id, Some(Departure::Stopping));
+        service.node().directory().leader_changed.notified().await;
     }
+}
 
-    /// Redirects the clients that this node knows at once, and the others as the other nodes name them.
-    async fn depart(&self, departure: Departure) {
-        self.service.set_departure(self.id, Some(departure));
-        if let Some(transport) = self.transport.get() {
-            let reconsider = || self.service.reconsider_departure();
-            // A node that hangs must not delay the exit.
-            let _ = timeout(
-                SHARING_TIMEOUT,
-                share_cluster_clients(&self.node, transport, &reconsider),
-            )
-            .await;
-        }
+/// Zero unless this is a shard with another running member.
+fn default_delay(id: NodeId, node: &Node) -> Duration {
+    let map = node.directory().map();
+    let mut members = map.own().into_iter().flat_map(|own| &own.members);
+    match members.any(|member| member.id != id && member.is_up) {
+        true => REDIRECTION_TIME,
+        false => Duration::ZERO,
     }
+}
 
-    /// `None` during an election, and without shards.
-    fn leader(&self) -> Option<NodeId> {
-        Some(self.node.directory().map().own()?.running_leader()?.id)
-    }
+/// `None` during an election, and without shards.
+fn leader(node: &Node) -> Option<NodeId> {
+    Some(node.directory().map().own()?.running_leader()?.id)
 }

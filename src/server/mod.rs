@@ -71,7 +71,7 @@ use self::reload::Reloader;
 pub(crate) use self::signals::Signals;
 pub(crate) use self::startup::{Change, Prepared, Startup};
 
-/// The longest graceful stop; with what comes before and after it, a stop takes less than 5 s.
+/// The longest graceful stop, beyond a configured `node.stop_delay`. With the exit, that is less than 5 s.
 const STOP_MAX: Duration = Duration::from_millis(4500);
 
 /// Why a server exited, other than by a requested stop.
@@ -124,6 +124,8 @@ struct Running {
     metrics: Metrics,
     health: Arc<Health>,
     saver: Option<Arc<Saver>>,
+    /// Cancelled when a stopping node closes its client port. Health checks get a reply until then.
+    closing: CancellationToken,
     /// Completes when all parts have stopped: after `stop` was cancelled, or with the error that stopped them.
     ended: Pin<Box<dyn Future<Output = Result<(), ServerError>>>>,
 }
@@ -182,7 +184,7 @@ async fn serve(
     let exposure = listeners
         .exposure(tls.peer.is_some())
         .map_err(ServerError::Start)?;
-    for warning in config.warnings().iter().chain(&exposure.warnings(settings)) {
+    for warning in settings.warnings().iter().chain(&exposure.warnings(settings)) {
         tracing::warn!("{warning}");
     }
     let systemd = Arc::new(Systemd::from_environment());
@@ -206,7 +208,7 @@ async fn serve(
     let reloader = Reloader::new(config_file, settings, exposure, tls, &running);
     let hangups = Notify::new();
     let mut reloads = pin!(reloader.run(&hangups, logging, &systemd));
-    let mut ended = start_admin(running, listeners.admin, budget.admin, settings, stop.clone());
+    let mut ended = start_admin(running, listeners.admin, budget.admin, settings);
     let reason = loop {
         tokio::select! {
             ended = ended.as_mut() => return ended,
@@ -221,21 +223,24 @@ async fn serve(
     tracing::info!("{reason}: shutting down");
     reporter.abort();
     systemd.stopping(reason);
+    let delay = settings.extensions.stop_delay.unwrap_or_default();
+    systemd.delay_stop(delay);
     stop.cancel();
-    stopped(ended, signals, saver.as_deref()).await
+    stopped(ended, signals, STOP_MAX + delay, saver.as_deref()).await
 }
 
-/// Waits for the graceful stop, until `STOP_MAX` or another SIGINT. As in Redis, a last save has no time limit.
+/// Waits for the graceful stop, until `limit` or another SIGINT. As in Redis, a last save has no time limit.
 async fn stopped(
     ended: impl Future<Output = Result<(), ServerError>>,
     mut signals: Signals,
+    limit: Duration,
     saver: Option<&Saver>,
 ) -> Result<(), ServerError> {
     let start = Instant::now();
     let limit = if saver.is_some_and(Saver::saves_at_stop) {
         Duration::MAX
     } else {
-        STOP_MAX
+        limit
     };
     let interrupted = async { while signals.next().await != Signal::INT {} };
     tokio::select! {
@@ -260,13 +265,12 @@ fn start_admin(
     listener: Option<TcpListener>,
     connections_max: usize,
     settings: &Settings,
-    stop: CancellationToken,
 ) -> Pin<Box<dyn Future<Output = Result<(), ServerError>>>> {
     let options = admin::Options {
         connections_max,
         ..admin::Options::default()
     };
-    let is_dev = settings.extensions.faults_from_stdin;
+    let (is_dev, stop) = (settings.extensions.faults_from_stdin, running.closing);
     let serve = |listener| admin::serve_node(listener, running.node, running.metrics, options, is_dev, stop);
     let admin = listener.map(serve).map(tokio::spawn);
     let ended = running.ended;

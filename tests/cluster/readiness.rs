@@ -68,6 +68,35 @@ fn no_check_passes_while_a_node_replays_its_log() {
 }
 
 #[test]
+fn a_stopping_node_serves_for_its_stop_delay_and_is_not_ready() {
+    // This is longer than the time limit on the rest of a stop.
+    let mut cluster = Cluster::builder(3)
+        .steady()
+        .set("node", "stop_delay = '6s'")
+        .start();
+    let id = cluster.leader();
+    wait_until_ready(&cluster, id);
+    let (mut client, started) = (cluster.client(id), Instant::now());
+    cluster.begin_to_terminate(id);
+    cluster.told(id, &["waiting for clients to move"]);
+    let readiness = cluster.readyz(id);
+    assert!(
+        readiness.starts_with("HTTP/1.1 503") && readiness.contains("shutting down"),
+        "{readiness}"
+    );
+    assert!(cluster.http(id, "/healthz").starts_with("HTTP/1.1 200"));
+    put(&mut client, "SET old 1");
+    put(&mut cluster.client(id), "SET new 1");
+    cluster.make_leader(id);
+    assert!(cluster.ended(id).success());
+    assert!(started.elapsed() >= Duration::from_secs(6));
+    assert_eq!(
+        cluster.log_lines(id, &["raftline::server", "leadership transfer"]),
+        2
+    );
+}
+
+#[test]
 fn the_next_volume_can_be_replaced_as_soon_as_a_node_is_ready() {
     let mut cluster = Cluster::builder(3).auto_join().start().flushed();
     put(&mut cluster.client(1), "SET k v");

@@ -49,9 +49,24 @@ async function ioredis() {
   });
 }
 
-async function nodeRedis() {
+function nodeCluster() {
   const rootNodes = nodes().map((socket) => ({ socket }));
-  const client = await quiet(createCluster({ rootNodes, defaults: { password, socket: { tls: true, ca } } })).connect();
+  return quiet(createCluster({ rootNodes, defaults: { password, socket: { tls: true, ca } } })).connect();
+}
+
+async function pausing() {
+  const client = await nodeCluster();
+  for (;;) {
+    await Promise.all(TAGS.map((tag) => client.incr(`${tag}pausing`))).then(
+      () => console.log("pausing"),
+      (error) => console.error(`pausing: ${error}`),
+    );
+    await sleep(3000); // Twice the default of node.stop_delay.
+  }
+}
+
+async function nodeRedis() {
+  const client = await nodeCluster();
   const heard = new Set();
   await client.subscribe("news", (message) => heard.add(message));
   await repeat("node-redis", client, heard, {
@@ -83,4 +98,5 @@ async function bullmq() {
 process.stdin.resume();
 ioredis();
 nodeRedis();
+pausing();
 bullmq();

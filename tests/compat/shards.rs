@@ -57,8 +57,8 @@ fn cluster_clients_use_secured_shards_while_leaders_are_killed() {
 /// The program for redis-rs subscribes on plain connections to its seeds, which fail while such a node is down. So the
 /// seeds are in another shard.
 ///
-/// The leader stops after a transfer, as a master of Redis Cluster does after `CLUSTER FAILOVER`. SIGTERM alone reaches
-/// only the clients that send a command in time, which depends on the machine's speed.
+/// The leader stops after a transfer, as a master of Redis Cluster does after `CLUSTER FAILOVER`. The default
+/// `node.stop_delay` reaches only the clients that send a command in time, which depends on the machine's speed.
 #[test]
 #[ignore = "slow"]
 fn cluster_clients_have_no_error_in_a_rolling_restart() {
@@ -67,6 +67,7 @@ fn cluster_clients_have_no_error_in_a_rolling_restart() {
     };
     for (seeds, restarted) in [(0, 1..3), (1, 0..1)] {
         let mut clients = setup.clients(&shards[seeds]);
+        clients.await_rounds_of(&["plain", "sentinel"]);
         for shard in &mut shards[restarted] {
             let leader = shard.leader();
             for id in shard.ids_without(leader).into_iter().chain([leader]) {
@@ -82,28 +83,31 @@ fn cluster_clients_have_no_error_in_a_rolling_restart() {
                 shard.caught_up(id);
             }
         }
-        clients.await_rounds();
-        assert_eq!(clients.failed_commands(), [""; 0]);
+        clients.assert_no_error(&["plain", "sentinel"]);
         clients.finish(shards[seeds].client_address(1));
     }
 }
 
-/// The unit and the chart send only SIGTERM. A client that is idle meanwhile can get a connection error.
+/// The unit and the chart send only SIGTERM.
 #[test]
 #[ignore = "slow"]
-fn cluster_clients_lose_no_write_when_sigterm_alone_stops_each_node() {
-    let Some((setup, mut shards)) = Setup::start() else {
+fn clients_have_no_error_when_sigterm_alone_stops_each_node() {
+    const OTHERS: [&str; 3] = ["plain", "sentinel", "pausing"];
+    let Some((setup, mut shards)) = Setup::with_stop_delay("7s") else {
         return;
     };
     let mut clients = setup.clients(&shards[0]);
+    clients.await_rounds_of(&OTHERS);
     for shard in &mut shards[1..] {
         for id in shard.ids() {
             assert!(shard.terminate(id).0.success());
             clients.await_rounds();
+            clients.await_rounds_of(&["sentinel", "pausing"]);
             shard.restart(id);
             shard.caught_up(id);
         }
     }
+    clients.assert_no_error(&OTHERS);
     clients.finish(shards[0].client_address(1));
 }
 

@@ -25,6 +25,9 @@ use raftline::kv::Store;
 use raftline::node::write_snapshot;
 use raftline::raft::Index;
 use raftline::storage::{seed, seed_header};
+use rustix::process::{Pid, Signal, kill_process};
+use support::cluster::Host;
+use support::process::KillOnDrop;
 use support::tools::require_tool;
 use tempfile::TempDir;
 
@@ -71,6 +74,35 @@ fn a_node_of_a_new_cluster_is_ready_without_the_others() {
         node.wait().unwrap();
         assert!(said.starts_with("READY=1\nSTATUS=listening;"), "{said}");
     }
+}
+
+#[test]
+fn a_node_extends_the_stop_timeout_by_its_stop_delay() {
+    let (directory, host) = (TempDir::new().unwrap(), Host::reserve());
+    let socket = directory.path().join("notify");
+    let manager = UnixDatagram::bind(&socket).unwrap();
+    manager.set_read_timeout(Some(SOON)).unwrap();
+    let await_message = |start: &str| {
+        let mut datagram = [0; 1000];
+        while !datagram.starts_with(start.as_bytes()) {
+            manager.recv(&mut datagram).unwrap();
+        }
+    };
+    let node = Command::new(support::tools::raftline())
+        .args(["serve", "--data-dir"])
+        .arg(directory.path().join("data"))
+        .env("RAFTLINE_LISTEN__CLIENT", host.address(0).to_string())
+        .env("RAFTLINE_LISTEN__PEER", host.address(1).to_string())
+        .env("RAFTLINE_LISTEN__ADMIN", host.address(2).to_string())
+        .env("RAFTLINE_NODE__STOP_DELAY", "10m")
+        .env("NOTIFY_SOCKET", &socket)
+        .stderr(Stdio::null())
+        .spawn();
+    let node = KillOnDrop(node.unwrap());
+    await_message("READY=1\n");
+    kill_process(Pid::from_child(&node.0), Signal::TERM).unwrap();
+    await_message("STOPPING=1\n");
+    await_message("EXTEND_TIMEOUT_USEC=610000000\n");
 }
 
 /// The configuration of one of three nodes, on whatever ports are free.

@@ -1,15 +1,14 @@
 //! Sends the Cluster clients of a shard's node to the leader, when the node has stopped leading or is about to exit.
 //!
 //! Any node can serve them. But many libraries reload the slots only after `MOVED`, so they would stay on this node
-//! until it is gone, and then fail. Other clients cannot follow `MOVED`, so a connection gets it only on evidence:
+//! until it is gone, and then fail. Other clients cannot follow `MOVED`, so a connection gets it in only two cases:
 //!
 //! - It has loaded the slots itself.
-//! - Its *program* has, on any node: a connection from the same IP address, with the same library and user. That is the
-//!   only sign of go-redis and node-redis. [`needs_redirection`] says for which libraries it counts.
+//! - `shard.cluster_users` names its user, and its library [needs it](needs_redirection). Most libraries load the slots
+//!   on one connection and send commands on others, which look exactly like those of their plain clients.
 //!
-//! A plain client can share its program with a Cluster client. A connection that stays is therefore served again after
-//! [`PATIENCE`]. Until then all its commands on keys are redirected, which keeps the order of a pipeline. Reads under
-//! `READONLY` are meant for a replica, and are always served.
+//! All its commands on keys are then redirected, which keeps the order of a pipeline. A former leader that keeps
+//! running serves it again after [`PATIENCE`]. Reads under `READONLY` are meant for a replica, and are always served.
 //!
 //! A redirection neither begins nor ends within a transaction, because go-redis would resend only a part of it. Nor
 //! does it begin after WATCH, which the client would leave behind. A library that cannot follow it there has its
@@ -18,17 +17,14 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
-use xxhash_rust::xxh3::xxh3_64;
 
 use super::session::Session;
 use super::slots::moved;
 use super::transaction::Transaction;
-use crate::base::address::split_address;
-use crate::base::platform::unix_time;
 use crate::client::commands::discovery::Discovery;
 use crate::client::commands::{self, Action, CommandId, Local, Page, TransactionAction, flag};
 use crate::client::service::persona::{needs_redirection, redirects_transactions};
-use crate::client::service::{Service, registry::Client};
+use crate::client::service::{Service, departures::Departure};
 use crate::kv::{Error, Shard};
 
 /// Other shards name the former leader until their next poll, so a client may return a few times before it moves.
@@ -40,8 +36,15 @@ pub(super) struct Redirection {
     has_loaded_slots: bool,
     /// The changes of the node's departure that it has considered.
     seen: u64,
-    /// The leader's client address, and when the connection is served again.
-    target: Option<Box<(String, Instant)>>,
+    target: Option<Box<Target>>,
+}
+
+#[derive(Debug)]
+struct Target {
+    /// The leader's client address.
+    leader: String,
+    /// When the connection is served again; `None` on a node that is about to exit.
+    until: Option<Instant>,
 }
 
 /// What decides whether a command is redirected.
@@ -66,18 +69,16 @@ impl Routed {
 impl Redirection {
     /// Notes a RESP request that loads the slots. An operator's `redis-cli`, which has no name, also sends `NODES`.
     #[inline]
-    pub(super) fn observe(&mut self, action: &Action, session: &Session, service: &Service) {
+    pub(super) fn observe(&mut self, action: &Action, session: &Session) {
         if let Action::Local(Local::Page(Page::Discovery(query))) = action
             && !session.is_tool()
             && match **query {
                 Discovery::Slots | Discovery::Shards => true,
-                Discovery::Nodes => is_named(session.client()),
+                Discovery::Nodes => !session.client().details().library_name.is_empty(),
                 _ => false,
             }
         {
             self.has_loaded_slots = true;
-            let entry = (program(session.client()), unix_time().as_secs());
-            service.node.directory().clients.extend([entry].into_iter());
         }
     }
 
@@ -102,53 +103,38 @@ impl Redirection {
             return None;
         }
         if !transaction.has_commands() {
-            self.target.take_if(|target| target.1 <= Instant::now());
+            self.target
+                .take_if(|target| target.until.is_some_and(|until| until <= Instant::now()));
             let changes = service.departures.changes();
             if !transaction.is_watching() && std::mem::replace(&mut self.seen, changes) != changes {
-                let leader = self.destination(session, service);
-                self.target = leader.map(|leader| Box::new((leader, Instant::now() + PATIENCE)));
+                self.target = self.destination(session, service).map(Box::new);
             }
         }
-        let (leader, _) = self.target.as_deref()?;
+        let Target { leader, .. } = self.target.as_deref()?;
         if routed.is_watch {
-            // This node serves the connection again later, and its client may not have read this reply.
+            // This node may serve the connection again later, and its client may not have read this reply.
             transaction.on_watch_rejected();
         }
         Some(moved(routed.slot, leader))
     }
 
-    /// Whether the client subscribes to a shard channel again on the leader, if this node ends the subscription. A
-    /// plain client would drop the channel, so a missing name is not enough.
+    /// Whether the client subscribes to a shard channel again on the leader, if this node ends the subscription.
     pub(super) fn moves_subscriptions(&self, session: &Session, service: &Service) -> bool {
-        (self.has_loaded_slots || is_named(session.client())) && self.destination(session, service).is_some()
+        self.destination(session, service).is_some()
     }
 
-    /// The leader's address, if this is a Cluster client that should move there.
-    fn destination(&self, session: &Session, service: &Service) -> Option<String> {
-        let (client, directory) = (session.client(), service.node.directory());
-        let (departure, node) = service.departures.of_client(client.id)?;
-        let may_infer = needs_redirection(&client.details().library_name, departure);
-        let follows = self.has_loaded_slots || may_infer && directory.clients.contains(program(client));
-        let map = directory.map();
+    /// `None` unless this is a Cluster client that should move to the leader.
+    fn destination(&self, session: &Session, service: &Service) -> Option<Target> {
+        let (departure, node) = service.departures.of_client(session.client().id)?;
+        let follows = self.has_loaded_slots || {
+            let details = session.client().details();
+            service.departures.is_cluster_user(&details.user) && needs_redirection(&details.library_name)
+        };
+        let map = service.node.directory().map();
         let leader = map.own()?.running_leader()?;
-        (follows && !session.is_tool() && leader.id != node).then(|| leader.client.clone())
+        (follows && !session.is_tool() && leader.id != node).then(|| Target {
+            leader: leader.client.clone(),
+            until: (departure == Departure::Demoted).then(|| Instant::now() + PATIENCE),
+        })
     }
-}
-
-fn is_named(client: &Client) -> bool {
-    !client.details().library_name.is_empty()
-}
-
-/// A hash of what the connections of one program have in common. Nodes compare it, so its input must not change.
-fn program(client: &Client) -> u64 {
-    // A listener on all IPv6 addresses sees IPv4 addresses in this form.
-    let host = split_address(&client.address).0.trim_start_matches("::ffff:");
-    let details = client.details();
-    let parts = [
-        host,
-        &details.library_name,
-        &details.library_version,
-        &details.user,
-    ];
-    xxh3_64(parts.join(" ").as_bytes())
 }

@@ -1,7 +1,7 @@
 //! Which connections must send their Cluster clients to the leader. See `connection::redirection`.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, OnceLock};
 
 use super::Service;
 use crate::base::lock;
@@ -18,16 +18,24 @@ pub(crate) enum Departure {
 
 #[derive(Debug, Default)]
 pub(crate) struct Departures {
-    /// Counts the changes of `current` and of the known Cluster clients. A connection needs no lock until the next one.
+    /// Counts the changes of `current` and of the leader. A connection needs no lock until the next one.
     changes: AtomicU64,
     /// With this node's ID, and that of its newest client at the time.
     current: Mutex<Option<(Departure, NodeId, u64)>>,
+    /// `shard.cluster_users`.
+    cluster_users: OnceLock<Vec<String>>,
 }
 
 impl Departures {
     #[inline]
     pub(crate) fn changes(&self) -> u64 {
         self.changes.load(Ordering::Acquire)
+    }
+
+    /// Whether the operator has declared that all clients of this user follow `MOVED`.
+    pub(crate) fn is_cluster_user(&self, user: &str) -> bool {
+        let mut names = self.cluster_users.get().into_iter().flatten();
+        names.any(|name| name == "*" || name == user)
     }
 
     /// The departure that concerns this client, and this node's ID.
@@ -38,15 +46,15 @@ impl Departures {
 }
 
 impl Service {
-    /// Starts to redirect Cluster clients from this `node` to its leader, or ends that.
+    /// Only the first call has an effect.
+    pub(crate) fn set_cluster_users(&self, names: Vec<String>) {
+        self.departures.cluster_users.get_or_init(|| names);
+    }
+
+    /// Starts to redirect Cluster clients from this `node` to its present leader, or ends that.
     pub(crate) fn set_departure(&self, node: NodeId, departure: Option<Departure>) {
         let newest = self.clients.last_id();
         *lock(&self.departures.current) = departure.map(|departure| (departure, node, newest));
-        self.reconsider_departure();
-    }
-
-    /// Makes the connections check again whether they belong to Cluster clients.
-    pub(crate) fn reconsider_departure(&self) {
         self.departures.changes.fetch_add(1, Ordering::Release);
         self.clients.wake_blocked();
     }

@@ -5,7 +5,6 @@
 //!
 //! The rules for StackExchange.Redis and rueidis follow the sources of those libraries, which the tests do not run.
 
-use super::departures::Departure;
 use super::mode::RedisMode::{self, Auto, Cluster, Standalone};
 use Trait::{
     DropsWhenCutOff, FailsPingInOutage, ForSeveralAddresses, FreshReads, Master, NoCluster, NoSentinel,
@@ -116,16 +115,10 @@ const RULES: &[Rule] = &[
     },
 ];
 
-/// Whether a connection of this library is redirected because its program has loaded the slots. That can hit a plain
-/// client on the same host, so it is done only if the library's Cluster client would otherwise fail.
-pub(crate) fn needs_redirection(name: &str, departure: Departure) -> bool {
-    match name.split('(').next() {
-        // They reload the slots and retry when they lose a connection. redis-py does not, for DEL and EXISTS.
-        Some("ioredis" | "iovalkey" | "jedis") => false,
-        // A missing name is weak evidence.
-        Some("") => departure == Departure::Stopping,
-        _ => true,
-    }
+/// Whether the library's Cluster client fails if its node exits without a redirection. The exceptions reload the slots
+/// and retry when they lose a connection. redis-py does not, for DEL and EXISTS.
+pub(crate) fn needs_redirection(name: &str) -> bool {
+    !matches!(name.split('(').next(), Some("ioredis" | "iovalkey" | "jedis"))
 }
 
 /// Whether the library follows `MOVED` after MULTI. redis-rs fails instead, and so does phpredis, which sends no name.

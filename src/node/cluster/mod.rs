@@ -2,7 +2,6 @@
 
 mod backlog;
 mod clocks;
-mod cluster_clients;
 mod directory;
 mod expiry;
 mod failover;

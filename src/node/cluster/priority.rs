@@ -70,7 +70,7 @@ impl Priorities {
         }
     }
 
-    fn is_stopping(&self) -> bool {
+    pub(in crate::node) fn is_stopping(&self) -> bool {
         self.is_stopping.load(Ordering::Relaxed)
     }
 

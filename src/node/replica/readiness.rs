@@ -28,7 +28,9 @@ impl<C> Replica<C> {
              campaign until it completes, and leads only if no other can; check the disk and its connection"
                 .into()
         });
+        let stopping = self.priorities.is_stopping();
         [
+            stopping.then(|| "this node is shutting down: stop no other node until it is back".into()),
             self.standing_problem(raft),
             diverged,
             stalled,

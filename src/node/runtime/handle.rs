@@ -370,7 +370,7 @@ impl Node {
             .get_or_init(|| MemoryLimit { limit, purge });
     }
 
-    /// Withdraws this node's priority, so that no leader prefers it as a successor.
+    /// Makes this node not ready, and withdraws its priority, so that no leader prefers it as a successor.
     pub(crate) fn begin_to_stop(&self) {
         self.shared.is_stopping.store(true, Ordering::Relaxed);
     }

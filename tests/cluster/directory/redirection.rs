@@ -3,9 +3,10 @@
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::thread;
+use std::time::Duration;
 
-use support::cluster::Cluster;
-use support::wait::{SOON, wait_for};
+use support::cluster::{Cluster, Shards};
+use support::wait::{SOON, let_pass, wait_for};
 
 use super::run;
 use crate::users::await_blocked;
@@ -19,6 +20,13 @@ impl Resp {
         stream.set_read_timeout(Some(SOON)).unwrap();
         let mut client = Resp(BufReader::new(stream));
         assert_eq!(client.call(&format!("CLIENT SETINFO LIB-NAME {library}")), "+OK");
+        client
+    }
+
+    /// A connection of the user that [`with_cluster_user`] declares.
+    fn of_cluster_user(cluster: &Cluster, id: u64, library: &str) -> Resp {
+        let mut client = Resp::of_library(cluster, id, library);
+        assert_eq!(client.call("AUTH routed secret"), "+OK");
         client
     }
 
@@ -51,20 +59,50 @@ impl Resp {
     }
 }
 
+/// One shard, whose `shard.cluster_users` names one of two users.
+fn with_cluster_user(stop_delay: &str) -> Shards {
+    let shards = Cluster::builder(3)
+        .steady()
+        .set("shard", "cluster_users = ['routed']")
+        .set("node", &format!("stop_delay = '{stop_delay}'"))
+        .start_shards(1);
+    run(
+        &mut shards[0].client(1),
+        "ACL SETUSER routed on >secret ~* &* +@all",
+    );
+    shards[0].whole();
+    shards
+}
+
+#[test]
+fn a_connection_is_not_redirected_because_another_has_loaded_the_slots() {
+    let mut shards = Cluster::builder(3).steady().start_shards(1);
+    let shard = &mut shards[0];
+    let (old, new) = (shard.leader(), shard.follower());
+    let [mut routed, mut plain] = ["redis-py"; 2].map(|library| Resp::of_library(shard, old, library));
+    routed.call("CLUSTER SLOTS");
+    routed.send("BLPOP {b}q 0");
+    await_blocked(&mut shard.client(old), 1);
+    shard.make_leader(new);
+    assert!(routed.receive().starts_with("-MOVED"));
+    assert_eq!(plain.call("SET b 1"), "+OK");
+    plain.send("BLPOP {b}q 0");
+    await_blocked(&mut shard.client(old), 1);
+    assert!(shard.terminate(old).0.success());
+    assert_eq!(plain.receive(), "");
+    assert_eq!(shard.log_lines(old, &["shard.cluster_users is not set"]), 1);
+}
+
 #[test]
 fn a_former_leader_redirects_only_cluster_clients() {
-    let shards = Cluster::builder(3).steady().start_shards(2);
+    let shards = with_cluster_user("auto");
     let (shard, old, new) = (&shards[0], shards[0].leader(), shards[0].follower());
-    let connect = |library| Resp::of_library(shard, old, library);
-    // These programs load the slots from another shard, on a connection that they close.
-    for library in ["go-redis", "redis-py", "ioredis", "redis-rs", ""] {
-        Resp::of_library(&shards[1], 1, library).call("CLUSTER SLOTS");
-    }
+    let connect = |library| Resp::of_cluster_user(shard, old, library);
     let [mut writer, mut worker, mut reader, mut queuing, mut watching] = ["go-redis"; 5].map(connect);
     let [mut direct, mut plain_worker] = ["ioredis"; 2].map(connect);
     let mut python = connect("redis-py");
-    let mut plain = ["node-redis", "ioredis", ""].map(connect);
-    let mut on_follower = Resp::of_library(shard, 6 - old - new, "go-redis");
+    let mut plain = ["go-redis", "redis-py", ""].map(|library| Resp::of_library(shard, old, library));
+    let mut on_follower = Resp::of_cluster_user(shard, 6 - old - new, "go-redis");
     let mut fragile = connect("redis-rs");
     let mut person = shard.client(old);
     run(&mut person, "CLUSTER SLOTS");
@@ -122,17 +160,14 @@ fn a_former_leader_redirects_only_cluster_clients() {
 
 #[test]
 fn a_node_redirects_cluster_clients_before_it_exits() {
-    let mut shards = Cluster::builder(3).steady().start_shards(1);
+    let mut shards = with_cluster_user("auto");
     let shard = &mut shards[0];
-    // Only the node that stops first has seen these programs load the slots.
     let first = shard.follower();
-    for library in ["node-redis", "redis-py", "ioredis", ""] {
-        Resp::of_library(shard, first, library).call("CLUSTER SLOTS");
-    }
     for id in [first, shard.leader()] {
-        let connect = |library| Resp::of_library(shard, id, library);
+        let connect = |library| Resp::of_cluster_user(shard, id, library);
         let [mut worker, mut subscriber] = ["node-redis"; 2].map(connect);
-        let [mut plain_worker, mut plain_subscriber] = ["other"; 2].map(connect);
+        let [mut plain_worker, mut plain_subscriber] =
+            ["node-redis"; 2].map(|library| Resp::of_library(shard, id, library));
         let [mut unnamed, mut python, mut plain] = ["", "redis-py", "ioredis"].map(connect);
         for subscriber in [&mut subscriber, &mut plain_subscriber] {
             assert_eq!(subscriber.call("SSUBSCRIBE b"), "ssubscribe b :1");
@@ -155,7 +190,26 @@ fn a_node_redirects_cluster_clients_before_it_exits() {
         shard.restart(id);
         shard.whole();
     }
-    assert_eq!(shard.log_lines(first, &["redirecting Cluster clients"]), 1);
+    assert_eq!(shard.log_lines(first, &["waiting for clients to move"]), 1);
+}
+
+#[test]
+fn a_stopping_node_redirects_to_each_new_leader_for_the_whole_stop_delay() {
+    let shards = with_cluster_user("10m");
+    let (shard, id) = (&shards[0], shards[0].follower());
+    let mut client = Resp::of_cluster_user(shard, id, "go-redis");
+    shard.begin_to_terminate(id);
+    for leader in shard.ids_without(id) {
+        shard.make_leader(leader);
+        let moved = format!("-MOVED 3300 {}", shard.client_address(leader));
+        wait_for("a redirection", SOON, || {
+            (client.call("INCR b") == moved).then_some(())
+        });
+    }
+    // A former leader would serve the connection again by then.
+    let_pass(Duration::from_millis(3200));
+    assert!(client.call("INCR b").starts_with("-MOVED"));
+    assert_eq!(Resp::of_library(shard, id, "go-redis").call("SET b 1"), "+OK");
 }
 
 #[test]
@@ -170,5 +224,5 @@ fn an_unsharded_cluster_redirects_no_client_and_does_not_wait_for_any() {
     await_blocked(&mut cluster.client(old), 1);
     assert!(cluster.terminate(old).0.success());
     assert_eq!(client.receive(), "");
-    assert_eq!(cluster.log_lines(old, &["redirecting Cluster clients"]), 0);
+    assert_eq!(cluster.log_lines(old, &["waiting for clients to move"]), 0);
 }

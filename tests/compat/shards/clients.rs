@@ -6,6 +6,9 @@
 //! subscription is reported as `NAME subscription: error`, because it is not a failed command.
 //!
 //! A client exits on a wrong reply. That includes a counter that does not grow, which shows a lost write.
+//!
+//! Three more clients only count on every shard, and matter only to the tests that name them. `plain` and `sentinel`
+//! cannot follow `MOVED`, and have a user of their own. `pausing` is a Cluster client that is idle most of the time.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read};
@@ -33,8 +36,8 @@ const CLIENTS: [&str; 7] = [
     "bullmq",
 ];
 const PASSWORD: &str = "root";
-const USERS: &str = "[[auth.users]]\nname = 'default'\nkeys = ['*']\nchannels = ['*']\ncommands = ['+all']\n\
-                     password_hash = '4813494d137e1631bba301d5acab6e7bb7aa74ce1185d456565ef51d737677b2'\n";
+const RIGHTS: &str = "keys = ['*']\nchannels = ['*']\ncommands = ['+all']\n\
+                      password_hash = '4813494d137e1631bba301d5acab6e7bb7aa74ce1185d456565ef51d737677b2'\n";
 /// A hash tag of each shard.
 const TAGS: [&str; 3] = ["{a}", "{b}", "{c}"];
 
@@ -48,6 +51,10 @@ pub struct Setup {
 impl Setup {
     /// Starts the shards. Returns `None`, and reports a skipped test, if a client is not installed.
     pub fn start() -> Option<(Setup, Shards)> {
+        Setup::with_stop_delay("auto")
+    }
+
+    pub fn with_stop_delay(stop_delay: &str) -> Option<(Setup, Shards)> {
         let installation =
             Installation::find().filter(|_| require_tool("php") && require_tool("redis-cli"))?;
         let Ok(clients) = env::var("RAFTLINE_CLIENTS") else {
@@ -59,7 +66,7 @@ impl Setup {
             redis_rs: format!("{clients}/redis-rs/debug/shards"),
             directory: TempDir::new().unwrap(),
         };
-        let shards = secured_shards(&setup.ca());
+        let shards = secured_shards(&setup.ca(), stop_delay);
         Some((setup, shards))
     }
 
@@ -135,8 +142,12 @@ pub struct Clients<'a> {
 impl Clients<'_> {
     /// Waits for two rounds of each client, because the first may have begun earlier.
     pub fn await_rounds(&mut self) {
-        let before = CLIENTS.map(|client| self.rounds_of(client));
-        for (client, before) in CLIENTS.into_iter().zip(before) {
+        self.await_rounds_of(&CLIENTS);
+    }
+
+    pub fn await_rounds_of(&mut self, clients: &[&str]) {
+        let before = Vec::from_iter(clients.iter().map(|client| self.rounds_of(client)));
+        for (client, before) in clients.iter().zip(before) {
             wait_for(client, SOON, || {
                 self.programs
                     .iter_mut()
@@ -153,11 +164,18 @@ impl Clients<'_> {
         self.rounds.get(client).copied().unwrap_or(0)
     }
 
+    /// Checks that the busy Cluster clients and these `others` still work, and that none of their commands has failed.
+    pub fn assert_no_error(&mut self, others: &[&str]) {
+        self.await_rounds_of(&[&CLIENTS, others].concat());
+        assert_eq!(self.failed_commands(others), [""; 0]);
+    }
+
     /// The commands that have failed since the last call.
-    pub fn failed_commands(&self) -> Vec<String> {
+    fn failed_commands(&self, others: &[&str]) -> Vec<String> {
         let is_failure = |line: &String| {
-            line.split_once(": ")
-                .is_some_and(|(name, _)| name == "feeder" || CLIENTS.contains(&name))
+            line.split_once(": ").is_some_and(|(name, _)| {
+                name == "feeder" || CLIENTS.contains(&name) || others.contains(&name)
+            })
         };
         self.errors
             .try_iter()
@@ -189,7 +207,7 @@ impl Clients<'_> {
 /// Shows the remaining errors, which may explain a failed test.
 impl Drop for Clients<'_> {
     fn drop(&mut self) {
-        self.failed_commands();
+        self.failed_commands(&[]);
     }
 }
 
@@ -198,7 +216,7 @@ fn forward(output: impl Read + Send + 'static, to: Sender<String>) {
     thread::spawn(move || lines.try_for_each(|line| to.send(line)));
 }
 
-fn secured_shards(ca: &Path) -> Shards {
+fn secured_shards(ca: &Path, stop_delay: &str) -> Shards {
     let (ca_key, node_key) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
     let mut authority = CertificateParams::default();
     authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -213,6 +231,7 @@ fn secured_shards(ca: &Path) -> Shards {
     let (cert, key) = (ca.with_file_name("cert.pem"), ca.with_file_name("key.pem"));
     fs::write(&cert, certificate.pem()).unwrap();
     fs::write(&key, node_key.serialize_pem()).unwrap();
+    let users = ["default", "plain"].map(|name| format!("[[auth.users]]\nname = '{name}'\n{RIGHTS}"));
     // On a busy machine, requests could time out, which is an error for a client.
     Cluster::builder(3)
         .alone()
@@ -221,6 +240,8 @@ fn secured_shards(ca: &Path) -> Shards {
             "tls",
             &format!("peer = {{ cert = {cert:?}, key = {key:?}, ca = {ca:?} }}"),
         )
-        .users(USERS, &format!("AUTH {PASSWORD}"))
+        .set("node", &format!("stop_delay = '{stop_delay}'"))
+        .set("shard", "cluster_users = ['default']")
+        .users(&users.concat(), &format!("AUTH {PASSWORD}"))
         .start_shards(3)
 }

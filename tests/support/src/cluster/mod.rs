@@ -302,6 +302,11 @@ impl Cluster {
         (self.exit_status(id), start.elapsed())
     }
 
+    /// Sends SIGTERM. [`Cluster::ended`] waits for the exit.
+    pub fn begin_to_terminate(&self, id: u64) {
+        self.signal(id, Signal::TERM);
+    }
+
     /// Sends SIGSTOP and waits until the process has stopped.
     pub fn stop(&mut self, id: u64) {
         self.signal(id, Signal::STOP);
