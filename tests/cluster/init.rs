@@ -503,6 +503,12 @@ fn init_writes_secured_shards_that_can_grow() {
         saved.contains("slots-0-8191") && saved.contains("slots-8192-16383"),
         "{saved}"
     );
+    for request in ["FENCE 0-8191", "REMOVE 1", "BACKUP READ 0000000001.log 0 65536"] {
+        let error = it.sh(1, &format!("{environment}; raftline cli RAFT {request}"));
+        assert!(error.contains("NOPERM"), "{request}: {error}");
+    }
+    let checked = it.sh(0, "raftline check-config prod/node-1/raftline.toml");
+    assert!(!checked.contains("shard.cluster_users is not set"), "{checked}");
     for slots in ["", "--slots 8000-9000"] {
         let error = it.sh(1, &format!("raftline init --dir prod --add $N3 {slots}"));
         assert!(error.contains("0-8191, 8192-16383"), "{error}");

@@ -16,6 +16,8 @@ use crate::config::{Settings, is_name};
 pub(super) const ADMIN_FILE: &str = "admin.env";
 const CLUSTER_FILE: &str = "cluster.toml";
 const USERS_FILE: &str = "users.toml";
+const CLUSTER_USERS: &str =
+    "cluster_users = [\"*\"] # must not cover the users of plain or Sentinel clients\n";
 
 /// Keeps a certificate well below the 64 KiB that clients accept in a handshake.
 const EXTRA_NAMES_MAX: usize = 100;
@@ -129,7 +131,8 @@ impl Cluster {
             name: name.into(),
             users: user("admin", &admin_password, "+all")?
                 + "\n"
-                + &user("backup", &backup_password, "+raft")?,
+                + &user("backup", &backup_password, "+raft|backup")?
+                + "channels = []\n",
             backup_password,
             auto_join: size >= AUTO_JOIN_NODES_MIN,
             nodes,
@@ -424,7 +427,13 @@ impl Cluster {
             } else {
                 ""
             };
-            format!("\n[shard]\nslots = \"{slots}\"\nseeds = {seeds:?}\n{split}")
+            // A plain client can use all keys only while there is a single shard.
+            let routed = if slots == SlotRange::ALL {
+                ""
+            } else {
+                CLUSTER_USERS
+            };
+            format!("\n[shard]\nslots = \"{slots}\"\nseeds = {seeds:?}\n{routed}{split}")
         });
         let [client, peer, admin] = node.host.listeners();
         let (id, name, users) = (node.id, &self.name, &self.users);

@@ -461,7 +461,7 @@ fn a_new_node_that_lacks_a_configured_user_fails_the_checks() {
     it.start(1);
     it.sh(
         0,
-        "sed 's/backup/other/' prod/users.toml > users; cat users > prod/users.toml",
+        "sed '/^name/s/backup/other/' prod/users.toml > users; cat users > prod/users.toml",
     );
     it.sh(0, "raftline init --dir prod --split 0-16383 $N2 $N3");
     (2..=3).for_each(|id| _ = it.start(id));
