@@ -168,7 +168,10 @@ fn prune_series(
     kept: &mut Vec<Backup>,
 ) -> io::Result<PathBuf> {
     let (mut next, mut oldest, mut readable) = (latest.origin(), latest.path.clone(), 1);
-    for (backup, newer) in others.into_iter().zip(1usize..) {
+    for (mut backup, newer) in others.into_iter().zip(1usize..) {
+        if readable < keep {
+            backup.verify();
+        }
         let (origin, path) = (backup.origin(), &backup.path);
         // A corrupt file must not displace a good one.
         let is_surplus = origin.map_or(newer, |_| readable) >= keep;
@@ -192,7 +195,7 @@ fn prune_series(
                 "compared with {}, this backup {loss}",
                 path.display()
             )),
-            None if is_surplus => remove(path)?,
+            None if is_surplus && !matches!(backup.contents, Contents::Unknown) => remove(path)?,
             _ => {}
         }
         // Each backup is compared with the next one that can be read.
@@ -207,6 +210,9 @@ fn prune_kept(mut kept: Vec<Backup>) -> io::Result<()> {
     let excess = kept.len().saturating_sub(KEPT_MAX);
     kept.sort_by(|a, b| a.path.cmp(&b.path));
     kept.pop();
+    if excess > 0 {
+        kept.iter_mut().for_each(Backup::verify);
+    }
     kept.sort_by_key(|backup| backup.origin().map(|origin| origin.keys));
     for Backup { path, .. } in kept.iter().take(excess) {
         remove(path)?;
@@ -278,6 +284,24 @@ impl Backup {
             Ok(None) | Err(_) => Contents::Unknown,
         };
         Backup { path, contents }
+    }
+
+    /// Reads all of it, before it counts as a replacement for an older backup.
+    fn verify(&mut self) {
+        let read = open_backup(&self.path).and_then(|mut reader| {
+            while reader.next_chunk()?.is_some() {}
+            Ok(())
+        });
+        let (contents, reason) = match read {
+            Ok(()) => return,
+            Err(OpenError::Damage(_)) => (Contents::Corrupt, "it is corrupt".into()),
+            Err(error) => (Contents::Unknown, error.to_string()),
+        };
+        warn(format_args!(
+            "{} does not count for --keep: {reason}",
+            self.path.display()
+        ));
+        self.contents = contents;
     }
 
     fn origin(&self) -> Option<Origin> {
@@ -417,6 +441,34 @@ mod tests {
                 .ends_with("backup-2000-01-01T000000.000Z.raftline")
         );
         assert_eq!(fs::read_dir(path.path()).unwrap().count(), 3);
+    }
+
+    #[test]
+    fn a_backup_that_cannot_be_read_to_its_end_displaces_none() {
+        let faults: [fn(&Path, Vec<u8>); 3] = [
+            |path, bytes| fs::write(path, &bytes[..bytes.len() - 1]).unwrap(),
+            |path, mut bytes| {
+                *bytes.last_mut().unwrap() ^= 1;
+                fs::write(path, bytes).unwrap();
+            },
+            |path, _| {
+                fs::remove_file(path)
+                    .and_then(|()| std::os::unix::fs::symlink(path, path))
+                    .unwrap()
+            },
+        ];
+        for fault in faults {
+            let path = tempfile::tempdir().unwrap();
+            let [surplus, good, bad] =
+                [2000, 2001, 2002].map(|year| back_up(&in_year(path.path(), year), 1, 9).path);
+            fault(&bad, fs::read(&bad).unwrap());
+            let directory = in_year(path.path(), 2003);
+            directory.prune(&[back_up(&directory, 1, 9)], 2).unwrap();
+            assert_eq!(
+                [surplus, good, bad].map(|path| path.symlink_metadata().is_ok()),
+                [false, true, true]
+            );
+        }
     }
 
     #[test]
