@@ -8,24 +8,25 @@ use bytes::BufMut;
 
 /// Appends `bytes`, escaped, to `out`.
 pub fn escape(bytes: &[u8], out: &mut impl BufMut) {
-    escape_with(bytes, out, false);
+    escape_with(bytes, out, false, char::is_control);
 }
 
 /// Appends `bytes` to `out` as one double-quoted argument.
 pub fn quote(bytes: &[u8], out: &mut impl BufMut) {
     out.put_u8(b'"');
-    escape_with(bytes, out, true);
+    escape_with(bytes, out, true, char::is_control);
     out.put_u8(b'"');
 }
 
-/// Escapes `bytes` for use in a message, truncating them after `max` bytes.
+/// Escapes `bytes` for use in a message, truncating them after `max` bytes. It also escapes the characters that
+/// change the direction of text, with which one name can look like another.
 pub fn excerpt(bytes: &[u8], max: usize) -> String {
     let (shown, more) = match bytes.get(..max) {
         Some(start) if start.len() < bytes.len() => (start, "…"),
         _ => (bytes, ""),
     };
     let mut out = Vec::with_capacity(shown.len() + more.len());
-    escape(shown, &mut out);
+    escape_with(shown, &mut out, false, |c| c.is_control() || is_bidi_control(c));
     out.extend_from_slice(more.as_bytes());
     // Escaping leaves only valid UTF-8.
     String::from_utf8_lossy(&out).into_owned()
@@ -66,7 +67,11 @@ pub(crate) fn lookalike(text: &str) -> Option<String> {
     })
 }
 
-fn escape_with(bytes: &[u8], out: &mut impl BufMut, quotes: bool) {
+fn is_bidi_control(character: char) -> bool {
+    matches!(character, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+fn escape_with(bytes: &[u8], out: &mut impl BufMut, quotes: bool, needs_hex: fn(char) -> bool) {
     if every(bytes, |b| is_plain(b, quotes)) {
         out.put_slice(bytes);
         return;
@@ -81,7 +86,7 @@ fn escape_with(bytes: &[u8], out: &mut impl BufMut, quotes: bool) {
                 '\t' => out.put_slice(b"\\t"),
                 '\\' => out.put_slice(b"\\\\"),
                 '"' if quotes => out.put_slice(b"\\\""),
-                c if c.is_control() => escape_bytes(encoded, out),
+                c if needs_hex(c) => escape_bytes(encoded, out),
                 _ => out.put_slice(encoded),
             }
         }
