@@ -141,6 +141,14 @@ impl Users {
         })
     }
 
+    pub(crate) fn may_read_history(&self, name: &str) -> bool {
+        let argv = ["RAFT", "BACKUP", "READ", "file", "0", "0"].map(bytes::Bytes::from);
+        matches!(
+            self.dry_run(name.as_bytes(), &argv.into_iter().collect()),
+            Ok(Reply::Ok)
+        )
+    }
+
     fn names(&self) -> Vec<String> {
         self.list(
             |account| account.map_or(DEFAULT_USER, |account| &account.name).to_owned(),

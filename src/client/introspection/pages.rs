@@ -1,9 +1,9 @@
 //! Replies that are built from the node's status, such as STATUS, RAFT MEMBERS and ROLE.
 
 use std::fmt::Write;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::base::words::{counted, printable};
+use crate::base::words::counted;
 use crate::kv::{Error, Reply, integer};
 use crate::node::{Member, MemberProgress, Role, Status, Versions};
 use crate::raft::Index;
@@ -27,7 +27,7 @@ pub(crate) fn render(page: &Page, status: &Status, service: &Service, client: &C
             let db = client.details().db;
             Response::Page(info(sections, status, service, service.persona(client), db))
         }
-        Page::Status => strings(overview(status, service)).into(),
+        Page::Status => strings(overview(status, service, client)).into(),
         Page::Json => value(status.to_json_with(Some(&service.node.versions()))).into(),
         Page::Members => {
             let members = status.members.iter().map(|member| entry(status, member));
@@ -227,7 +227,7 @@ fn memory_stats(status: &Status, service: &Service) -> Response {
 }
 
 /// STATUS: a summary of this node and its cluster.
-fn overview(status: &Status, service: &Service) -> Vec<String> {
+fn overview(status: &Status, service: &Service, client: &Client) -> Vec<String> {
     let leader = match status.leader {
         Some(leader) if leader == status.node => "this node leads".into(),
         Some(leader) => format!("node {leader} leads"),
@@ -262,7 +262,7 @@ fn overview(status: &Status, service: &Service) -> Vec<String> {
             status.pending
         ),
     ];
-    page.extend(deletion_line(service));
+    page.extend(deletion_line(service, client));
     page.extend(status.members.iter().map(|member| member_line(status, member)));
     page.push(versions_line(status, &service.node.versions()));
     let resources = service.node.resources();
@@ -300,23 +300,11 @@ fn versions_line(status: &Status, versions: &Versions) -> String {
     )
 }
 
-/// The latest bulk deletion, for an hour. It is not a problem, because it may well be intended.
-fn deletion_line(service: &Service) -> Option<String> {
-    const RECENT: Duration = Duration::from_secs(3600);
-    let deletion = service.node.deletions().latest()?;
-    let age = service
-        .node
-        .unix_time()
-        .saturating_sub(Duration::from_millis(deletion.time_ms));
-    (age < RECENT).then(|| {
-        format!(
-            "bulk deletion: {} of {} by {} at {}; see raftline undo",
-            printable(&deletion.command),
-            counted(deletion.keys, "key"),
-            printable(&deletion.user),
-            timestamp(deletion.time_ms)
-        )
-    })
+/// The latest bulk deletion, for a user who may undo it.
+fn deletion_line(service: &Service, client: &Client) -> Option<String> {
+    let (deletion, user) = (service.node.deletions().latest()?, client.details().user.clone());
+    let line = deletion.notice(service.node.unix_time().as_millis() as u64, true);
+    line.filter(|_| service.users.may_read_history(&user))
 }
 
 fn history_line(extent: Option<HistoryExtent>) -> String {

@@ -156,8 +156,13 @@ struct Row {
 }
 
 impl Report {
-    fn new(view: &ClusterView, warnings: Vec<String>) -> Report {
+    fn new(view: &ClusterView, mut warnings: Vec<String>) -> Report {
         let views = view.members.iter().filter_map(|member| member.view.as_ref());
+        let latest = views
+            .clone()
+            .filter(|view| view.deletion.is_some())
+            .max_by_key(|view| view.applied);
+        warnings.extend(latest.and_then(|view| view.deletion.clone()));
         let is_split = views
             .flat_map(|view| &view.problems)
             .any(|text| text.starts_with(Split::COMPLETE));

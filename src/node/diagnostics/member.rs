@@ -6,10 +6,13 @@ use super::event::Event;
 use super::links::{LinkView, Links};
 use super::samples::Sample;
 use super::trace::Traced;
+use crate::base::units::timestamp;
+use crate::base::words::{counted, printable};
 use crate::node::api::{Cursor, Member, Resources, Status};
 use crate::node::cluster::{ShardView, versions};
 use crate::node::context::Context;
 use crate::raft::{Index, NodeId};
+use crate::storage::Deletion;
 
 const TAIL_ENTRIES: u64 = 48;
 const REQUESTS_MAX: usize = 8;
@@ -37,6 +40,9 @@ pub struct MemberView {
     pub keys: u64,
     pub bytes: u64,
     pub problems: Vec<String>,
+    /// The line of `STATUS` on a recent bulk deletion. It omits the user, because the admin port needs no login.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) deletion: Option<String>,
     /// `None` for a member that runs an older release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<Resources>,
@@ -86,6 +92,21 @@ struct RequestView {
     last_index: u64,
 }
 
+impl Deletion {
+    /// A line for operators, for an hour. It is not a problem, because the deletion may well be intended.
+    pub(crate) fn notice(&self, unix_ms: u64, names_user: bool) -> Option<String> {
+        const RECENT_MS: u64 = 3_600_000;
+        let user = if names_user {
+            format!(" by {}", self.user)
+        } else {
+            String::new()
+        };
+        let (command, keys, time) = (&self.command, counted(self.keys, "key"), timestamp(self.time_ms));
+        let line = format!("bulk deletion: {command} of {keys}{user} at {time}; see raftline undo");
+        (unix_ms.saturating_sub(self.time_ms) < RECENT_MS).then(|| printable(&line))
+    }
+}
+
 impl MemberView {
     pub(super) fn new(
         cx: &Context,
@@ -127,6 +148,7 @@ impl MemberView {
             keys: status.keys,
             bytes: status.bytes,
             problems: status.problems,
+            deletion: None,
             resources: Some(resources),
             peers: status.members.into_iter().map(peer).collect(),
             history,

@@ -21,6 +21,7 @@ use crate::node::api::{Cursor, Inspection, Resources, Stages, Status};
 use crate::node::cluster::HostCheck;
 use crate::node::context::{Context, Host, Local};
 use crate::raft::NodeId;
+use crate::storage::Deletions;
 pub use census::CENSUS_TIMEOUT_MS;
 use census::Censuses;
 pub use links::LinkState;
@@ -51,6 +52,7 @@ pub(super) struct Diagnostics {
     surveys: Surveys,
     censuses: Censuses,
     host_check: HostCheck,
+    pub deletions: Deletions,
 }
 
 impl Diagnostics {
@@ -64,6 +66,7 @@ impl Diagnostics {
             surveys: Surveys::default(),
             censuses: Censuses::default(),
             host_check: HostCheck::default(),
+            deletions: Deletions::default(),
         }
     }
 
@@ -166,6 +169,10 @@ impl Diagnostics {
         self.host_check.measure(&mut resources);
         let mut view = MemberView::new(cx, status, resources, &self.links, self.history(cursor));
         view.shards = self.host_check.directory.map().views();
+        view.deletion = self
+            .deletions
+            .latest()
+            .and_then(|deletion| deletion.notice(cx.now.wall_ms, false));
         if cursor.is_some() {
             self.trace.keep_on(cx.now.ticks);
             self.links.ping_if_due(cx, host);

@@ -54,14 +54,14 @@ function verdictOf(frame) {
 }
 
 /**
- * Lists a problem once, even if several members report it with different durations.
+ * Lists a problem or a recent bulk deletion once, even if several members report it with different durations.
  * @param {Frame} frame
  */
 function problemsOf(frame) {
   /** @type {Map<string, { text: string, ids: number[] }>} */
   const groups = new Map();
   for (const { id, view } of frame.members) {
-    for (const text of view?.problems ?? []) {
+    for (const text of view?.problems.concat(view.deletion ?? []) ?? []) {
       const key = text.replace(/ for \d+ s/, "");
       groups.set(key, { text, ids: [...(groups.get(key)?.ids ?? []), id] });
     }

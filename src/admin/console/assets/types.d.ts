@@ -44,6 +44,7 @@ interface MemberView {
   keys: number;
   bytes: number;
   problems: string[];
+  deletion?: string;
   resources?: Resources;
   shards?: ShardView[];
   peers: { id: number; link: Link | null; progress: Progress | null }[];
