@@ -7,6 +7,7 @@ mod matrix;
 mod peers;
 mod shards;
 mod tooling;
+mod undo;
 
 use std::time::Duration;
 

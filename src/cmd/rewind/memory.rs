@@ -8,6 +8,7 @@ use std::env;
 use std::fs::File;
 use std::os::unix::process::CommandExt;
 use std::process::{self, Command};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
@@ -37,8 +38,10 @@ pub(super) fn supervise<T>(
 ) -> Result<T> {
     let original = env::var(ON_DISK).ok().and_then(|text| text.parse().ok());
     if let Some(original) = original {
-        let file = heap_file(0)?;
-        platform::allocate_from_file(&file).context("cannot map a temporary file")?;
+        static IS_MAPPED: AtomicBool = AtomicBool::new(false);
+        if !IS_MAPPED.swap(true, Ordering::Relaxed) {
+            platform::allocate_from_file(&heap_file(0)?).context("cannot map a temporary file")?;
+        }
         if let Until::Time(time_ms) = &mut until {
             *time_ms = original;
         }

@@ -143,7 +143,7 @@ pub(super) fn within_memory<T>(outcome: &str, work: impl FnOnce() -> anyhow::Res
     memory::supervise(Until::Revision(0), outcome, |_| work())
 }
 
-/// Returns the keys that the entry at `revision` deleted in bulk, if any. `fs` has a data directory as its root.
+/// Returns the keys that the entry at `revision` deleted, if any. `fs` has a data directory as its root.
 pub(super) fn deleted_at<F: Fs>(fs: &F, revision: u64) -> anyhow::Result<Option<Deleted>> {
     let (dir, before) = (Path::new(""), revision.saturating_sub(1));
     let attempt = || {
@@ -162,10 +162,36 @@ pub(super) fn deleted_at<F: Fs>(fs: &F, revision: u64) -> anyhow::Result<Option<
     with_retries(|| true, attempt)
 }
 
+/// Applies the later entries, at least up to `latest`.
+pub(super) fn follow<F: Fs>(fs: &F, deleted: &mut Deleted, latest: u64) -> anyhow::Result<()> {
+    let attempt = || {
+        let (history, mut outcome) = (open(fs.clone(), Path::new(""))?, Ok(()));
+        let read = history.read_committed(Index(deleted.applied()), Index(latest), |entry| {
+            outcome = deleted.follow(match entry.payload {
+                Payload::Command(bytes) => Some(bytes),
+                Payload::Noop | Payload::Membership(_) => None,
+            });
+            outcome
+                .as_ref()
+                .map_or(ControlFlow::Break(()), |()| ControlFlow::Continue(()))
+        });
+        outcome?;
+        if deleted.applied() < latest {
+            read.map_err(unreadable)?;
+            bail!(
+                "this node's history ends at revision {} of {latest}",
+                deleted.applied()
+            );
+        }
+        Ok(())
+    };
+    with_retries(|| true, attempt)
+}
+
 /// A running node may not have marked an entry as committed yet, or may replace the files that an attempt has listed.
 fn with_retries<T>(
     may_succeed: impl Fn() -> bool,
-    attempt: impl Fn() -> anyhow::Result<T>,
+    mut attempt: impl FnMut() -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
     let deadline = Instant::now() + PATIENCE;
     loop {

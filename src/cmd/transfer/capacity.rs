@@ -9,7 +9,7 @@ use indicatif::HumanBytes;
 use super::record::Record;
 use super::server::{Cluster, Server, info_field, info_number};
 use super::stream::Part;
-use crate::cmd::remote::request;
+use crate::cmd::remote::{Reply, request};
 use crate::cmd::{say, warn};
 use crate::kv::{Item, MemoryEstimate, Score, ValueType};
 use crate::node::{Limit, eviction_target};
@@ -37,8 +37,7 @@ fn data_bytes(record: &Record) -> u64 {
 /// The resident memory for the content of a record.
 fn resident_bytes(record: &Record) -> u64 {
     let mut estimate = MemoryEstimate::default();
-    let width = 1 + usize::from(matches!(record.kind, ValueType::Hash | ValueType::SortedSet));
-    for element in record.items.chunks(width) {
+    for element in record.items.chunks(record.width()) {
         estimate.add(&match (record.kind, element) {
             (ValueType::String, [string]) => Item::String(borrowed(string)),
             (ValueType::List, [element]) => Item::ListElement(borrowed(element)),
@@ -69,6 +68,10 @@ fn resident_bytes(record: &Record) -> u64 {
         });
     }
     estimate.bytes()
+}
+
+fn evicts(info: &Reply) -> bool {
+    info_field(info, "maxmemory_policy").is_some_and(|policy| policy != "noeviction")
 }
 
 fn borrowed(bytes: &[u8]) -> Cow<'_, [u8]> {
@@ -131,6 +134,28 @@ impl Need {
         ));
     }
 
+    /// Fails if, by the estimate, the cluster would evict other keys for these.
+    pub(super) fn check_no_eviction(self, cluster: &mut Cluster) -> Result<()> {
+        let info = cluster.read(request!["INFO", "memory"])?;
+        let Some(limit @ 1..) = info_number(&info, "maxmemory").filter(|_| evicts(&info)) else {
+            return Ok(());
+        };
+        let estimate = match info_field(&info, "maxmemory_counts") {
+            Some("memory") => self.resident,
+            _ => self.data,
+        };
+        let free = eviction_target(limit).saturating_sub(info_number(&info, "used_memory").unwrap_or(0));
+        ensure!(
+            estimate <= free,
+            "the keys would evict newer ones: they need about {}, and maxmemory leaves {}{}; raise it, or choose fewer \
+             keys with --prefix",
+            HumanBytes(estimate),
+            HumanBytes(free),
+            cluster.location()
+        );
+        Ok(())
+    }
+
     /// Fails if the keys cannot fit, and warns if they may not.
     pub(super) fn check(self, cluster: &mut Cluster) -> Result<()> {
         let (info, shard) = (cluster.read(request!["INFO", "memory"])?, cluster.location());
@@ -144,7 +169,6 @@ impl Need {
             "used_memory_rss",
             self.resident,
         );
-        let evicts = info_field(&info, "maxmemory_policy").is_some_and(|policy| policy != "noeviction");
         for (name, limit, used, estimate) in [stored, resident] {
             // Without a limit on the data, `maxmemory` repeats the one on resident memory.
             let is_repeated = limit == "maxmemory"
@@ -166,7 +190,7 @@ impl Need {
                     "the keys may not fit: they need about {}, and {name} leaves {now}{shard}",
                     HumanBytes(estimate)
                 ));
-            } else if evicts && limit - now.0 + estimate > eviction_target(limit) {
+            } else if evicts(&info) && limit - now.0 + estimate > eviction_target(limit) {
                 warn(format_args!(
                     "keys may be evicted: the new ones nearly reach {name}{shard}"
                 ));

@@ -1,4 +1,4 @@
-//! Chosen keys of rebuilt states, which `raftline undo` keeps in a temporary file and then imports.
+//! Holds what `raftline undo` has chosen from a rebuilt state, and writes it to one cluster or shard.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, BufWriter, Seek, Write};
@@ -8,85 +8,142 @@ use anyhow::{Context, Result};
 
 use super::file::temporary;
 use super::jsonl::{self, Parsed};
-use super::loader::Policy;
-use super::loaders::Loaders;
+use super::loader::{Loader, Policy};
 use super::record::Record;
-use super::server::Cluster;
+use super::server::{Cluster, Server};
 use super::{backup, tally};
-use crate::cmd::{Failure, NodeArguments, progress};
-use crate::kv::View;
+use crate::base::slot::SlotRange;
+use crate::cmd::remote::{Caller, Request, request};
+use crate::cmd::{progress, runtime};
+use crate::kv::{ValueType, View};
 
 const CANNOT_USE: &str = "cannot use a temporary file; check the free space in TMPDIR";
 
-/// Records as JSON Lines. An empty line ends those of one state.
+/// Passes every key to `sink`.
+pub(in crate::cmd) fn read_state(state: &View, sink: &mut dyn FnMut(Record) -> Result<()>) -> Result<()> {
+    let mut chunks = state.chunks();
+    backup::read(|| Ok(chunks.next()), sink).map(drop)
+}
+
+/// The commands that add a chunk to a key that may exist.
+pub(in crate::cmd) struct Merge {
+    pub chunk: Record,
+    pub commands: Vec<Request>,
+}
+
 pub(in crate::cmd) struct Extract {
-    file: File,
+    /// Whole keys as JSON Lines: strings and hashes, and then the other types. They are written in this order, so that
+    /// a worker finds the job of each ID that it pops.
+    files: [BufWriter<File>; 2],
     keys: u64,
-    overwrite: bool,
-    leased_ttl: Option<Duration>,
+    /// See [`Loader::mark_batches`].
+    marker: Option<String>,
+    pub merges: Vec<Merge>,
+    /// The rest depends on the result of these merges. If there are any, only they are written.
+    pub id_counters: Vec<Merge>,
+}
+
+fn holds_jobs(record: &Record) -> bool {
+    matches!(record.kind, ValueType::String | ValueType::Hash)
 }
 
 impl Extract {
-    pub(in crate::cmd) fn new(overwrite: bool, leased_ttl: Option<Duration>) -> Result<Extract> {
+    pub(in crate::cmd) fn new(marker: Option<String>) -> Result<Extract> {
         Ok(Extract {
-            file: temporary()?,
+            files: [temporary()?, temporary()?].map(BufWriter::new),
             keys: 0,
-            overwrite,
-            leased_ttl,
+            marker,
+            merges: Vec::new(),
+            id_counters: Vec::new(),
         })
     }
 
-    /// Adds the keys for which `route` names a destination. It gets the database and the name of each key once.
-    pub(in crate::cmd) fn add(
-        &mut self,
-        state: &View,
-        route: &mut dyn FnMut(u32, &[u8]) -> Option<u32>,
-    ) -> Result<()> {
-        let (mut out, mut chunks) = (BufWriter::new(&self.file), state.chunks());
-        let (mut is_first, mut destination) = (true, None);
-        let mut sink = |record: Record| {
-            if std::mem::replace(&mut is_first, !record.more) {
-                destination = route(record.database, &record.key);
-                self.keys += u64::from(destination.is_some());
-            }
-            let write = |database| jsonl::write(&Record { database, ..record }, &mut out);
-            destination.map_or(Ok(()), write).context(CANNOT_USE)
-        };
-        backup::read(|| Ok(chunks.next()), &mut sink)?;
-        out.write_all(b"\n")
-            .and_then(|()| out.flush())
+    pub(in crate::cmd) fn add(&mut self, chunk: &Record) -> Result<()> {
+        self.keys += u64::from(!chunk.more);
+        let [first, second] = &mut self.files;
+        jsonl::write(chunk, if holds_jobs(chunk) { first } else { second }).context(CANNOT_USE)
+    }
+
+    /// Must follow the last [`Extract::add`].
+    pub(in crate::cmd) fn finish(&mut self) -> Result<()> {
+        self.files
+            .iter_mut()
+            .try_for_each(Write::flush)
             .context(CANNOT_USE)
     }
 
-    /// Imports the states in order, and reports the skipped keys. Returns the number of the others.
-    pub(in crate::cmd) fn import(&self, nodes: &NodeArguments, dry_run: bool) -> Result<u64, Failure> {
+    fn load(&self, loader: &mut Loader, dry_run: bool) -> Result<()> {
+        let merge = |loader: &mut Loader, merge: &Merge| loader.merge(&merge.chunk, &merge.commands);
+        self.id_counters.iter().try_for_each(|one| merge(loader, one))?;
+        if !dry_run && !self.id_counters.is_empty() {
+            return loader.flush();
+        }
+        let bar = progress::bar(if dry_run { "comparing" } else { "restoring" }, self.keys);
+        for (mut file, is_first) in self.files.iter().map(BufWriter::get_ref).zip([true, false]) {
+            file.rewind().context(CANNOT_USE)?;
+            for line in BufReader::new(file).split(b'\n') {
+                if let Parsed::Record(record) = jsonl::parse(&line.context(CANNOT_USE)?)? {
+                    bar.inc(u64::from(!record.more));
+                    loader.load(record)?;
+                }
+            }
+            let mut merges = self
+                .merges
+                .iter()
+                .filter(|one| holds_jobs(&one.chunk) == is_first);
+            merges.try_for_each(|one| merge(loader, one))?;
+            loader.flush()?;
+        }
+        Ok(())
+    }
+}
+
+/// Where extracts go, and how. Both methods report the keys that they skip, and return the number of the others.
+pub(in crate::cmd) struct Destination<'a> {
+    pub caller: &'a Caller,
+    pub slots: Option<SlotRange>,
+    pub overwrite: bool,
+    pub leased_ttl: Option<Duration>,
+}
+
+impl Destination<'_> {
+    /// Writes nothing. Fails unless all keys can be written without evicting others.
+    pub(in crate::cmd) fn check<'e>(&self, mut extracts: impl Iterator<Item = &'e Extract>) -> Result<u64> {
+        let mut loader = self.loader(true)?;
+        for request in [request!["INFO", "memory"], request!["EXISTS", "key"]] {
+            let reply = loader.cluster().read(request)?;
+            if reply.code() == Some(b"NOPERM") {
+                reply.into_result()?;
+            }
+        }
+        let loaded = extracts.try_for_each(|extract| extract.load(&mut loader, true));
+        let checked = loaded
+            .and_then(|()| loader.check_no_eviction())
+            .and_then(|()| loader.check_obstacles());
+        let count = loader.close();
+        checked.map(|()| count)
+    }
+
+    /// Also returns whether it has skipped a key because that exists.
+    pub(in crate::cmd) fn write(&self, extract: &Extract) -> Result<(u64, bool)> {
+        let mut loader = self.loader(false)?;
+        if let Some(marker) = &extract.marker {
+            loader.mark_batches(marker);
+        }
+        let result = extract.load(&mut loader, false);
+        let (has_conflicts, count) = (loader.has_conflicts(), loader.close());
+        result.with_context(|| format!("wrote {}", tally::keys(count)))?;
+        Ok((count, has_conflicts))
+    }
+
+    fn loader(&self, dry_run: bool) -> Result<Loader> {
         let policy = Policy {
             overwrite: self.overwrite,
             dry_run,
             leased_ttl: self.leased_ttl,
         };
-        let mut loaders = Loaders::new(Cluster::connect(nodes, "undo")?, policy)?;
-        let result = self.load(&mut loaders, if dry_run { "comparing" } else { "restoring" });
-        let count = loaders.close();
-        result.with_context(|| match dry_run {
-            true => "nothing was restored".into(),
-            false => format!("the undo stopped after {}; run it again", tally::keys(count)),
-        })?;
-        Ok(count)
-    }
-
-    fn load(&self, loaders: &mut Loaders, action: &'static str) -> Result<()> {
-        let (bar, mut file) = (progress::bar(action, self.keys), &self.file);
-        file.rewind().context(CANNOT_USE)?;
-        for line in BufReader::new(file).split(b'\n') {
-            let line = line.context(CANNOT_USE)?;
-            if line.is_empty() {
-                loaders.flush()?;
-            } else if let Parsed::Record(record) = jsonl::parse(&line)? {
-                bar.inc(u64::from(!record.more));
-                loaders.load(record)?;
-            }
-        }
-        Ok(())
+        let runtime = runtime()?;
+        let caller = runtime.block_on(self.caller.connect_again())?;
+        Loader::new(Cluster::new(caller, runtime, self.slots), policy)
     }
 }

@@ -47,6 +47,8 @@ enum Step {
     Refresh,
     /// Returns nil or 0 if the key exists.
     Publish,
+    /// The last command of a merge.
+    Merge,
     /// `EXISTS` in a dry run, for a key that needs this memory.
     Probe(Need),
 }
@@ -90,6 +92,9 @@ pub(super) struct Loader {
     staged: Option<Staging>,
     /// Whether the staged hash has a field that keeps it from vanishing when its other fields expire.
     has_placeholder: bool,
+    /// The key that the last command of each batch names.
+    marker: Option<Staging>,
+    has_conflicts: bool,
     imported: u64,
     tally: Tally,
 }
@@ -125,6 +130,8 @@ impl Loader {
             current: Current::Empty,
             staged: None,
             has_placeholder: false,
+            marker: None,
+            has_conflicts: false,
             imported: 0,
             tally: Tally::new(policy.dry_run),
         })
@@ -193,6 +200,36 @@ impl Loader {
             }
         }
         Ok(())
+    }
+
+    /// Sends commands that add a chunk to an existing key. They run after those of all earlier calls.
+    pub(super) fn merge(&mut self, chunk: &Record, commands: &[Request]) -> Result<()> {
+        self.select(chunk.database)?;
+        if self.policy.dry_run {
+            self.need += Need::of(chunk);
+            self.imported += u64::from(!chunk.more);
+            return self.cluster.check_request_size(&chunk.key, chunk.request_bytes());
+        }
+        self.prepare(chunk, commands.iter().cloned());
+        if let Some((_, step)) = self.steps.last_mut().filter(|_| !chunk.more) {
+            *step = Step::Merge;
+        }
+        if self.batch_bytes >= BATCH_BYTES {
+            self.flush()?;
+        }
+        Ok(())
+    }
+
+    /// Ends each transaction with the `DEL` of an absent key with this prefix, which identifies it in the history.
+    pub(super) fn mark_batches(&mut self, prefix: &str) {
+        let mut marker = Staging(format!("{prefix}{PADDING}").into());
+        marker.move_to_slot(self.cluster.slots().map_or(0, |slots| slots.first));
+        self.marker = Some(marker);
+    }
+
+    /// Whether a write has found that its key exists.
+    pub(super) fn has_conflicts(&self) -> bool {
+        self.has_conflicts
     }
 
     /// Counts a key as skipped, once for all its chunks.
@@ -385,6 +422,10 @@ impl Loader {
             self.commands
                 .push([request!["DEL"], take(&mut self.leftovers)].concat());
         }
+        if let Some(marker) = &self.marker {
+            self.steps.push((marker.0.clone(), Step::Prepare));
+            self.commands.push(marker.command("DEL"));
+        }
         self.batch_bytes = 0;
         let transaction = Transaction {
             database: self.database.unwrap_or(0),
@@ -431,13 +472,16 @@ impl Loader {
         match step {
             Step::Prepare => {}
             Step::Refresh => ensure!(!is_zero, "its staging key expired or was deleted"),
-            Step::Publish if is_zero => self.tally.skip(key, EXISTS),
+            Step::Publish if is_zero => {
+                self.has_conflicts = true;
+                self.tally.skip(key, EXISTS);
+            }
             Step::Probe(_) if !is_zero && !self.policy.overwrite => self.tally.skip(key, EXISTS),
             Step::Probe(need) if is_zero => {
                 self.need += need;
                 self.imported += 1;
             }
-            Step::Publish | Step::Probe(_) => self.imported += 1,
+            Step::Publish | Step::Merge | Step::Probe(_) => self.imported += 1,
         }
         Ok(())
     }
@@ -445,6 +489,11 @@ impl Loader {
     /// At the end of a dry run, prints what the data needs, including the keys that are present already.
     pub(super) fn report_size(&self) {
         self.total_need.report(&self.cluster);
+    }
+
+    /// At the end of a dry run, fails if the import would probably evict keys.
+    pub(super) fn check_no_eviction(&mut self) -> Result<()> {
+        self.need.check_no_eviction(&mut self.cluster)
     }
 
     /// At the end of a dry run, fails if the import would.

@@ -28,7 +28,7 @@ mod rdb_reader;
 #[cfg(test)]
 mod rdb_tests;
 mod rdb_writer;
-mod record;
+pub(super) mod record;
 pub(super) mod redis;
 mod redis_writer;
 mod scan;

@@ -23,7 +23,7 @@ pub(super) const FIELD_EXPIRY_MAX_MS: u64 = (1 << 46) - 1;
 
 /// A key, or one chunk of a collection.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Record {
+pub(in crate::cmd) struct Record {
     pub database: u32,
     pub key: Bytes,
     pub kind: ValueType,
@@ -32,7 +32,7 @@ pub(super) struct Record {
     /// The Unix times at which fields of a hash expire.
     pub field_expiries: BTreeMap<Bytes, u64>,
     /// The content of a stream, which has no items.
-    pub parts: Vec<Part>,
+    pub(super) parts: Vec<Part>,
     pub expires_at_ms: Option<u64>,
     /// Whether the key was attached to a lease.
     pub leased: bool,
@@ -57,6 +57,17 @@ impl Record {
 
     pub(super) fn is_empty(&self) -> bool {
         self.items.is_empty() && self.parts.is_empty()
+    }
+
+    /// The number of items for each element.
+    pub(in crate::cmd) fn width(&self) -> usize {
+        1 + usize::from(matches!(self.kind, ValueType::Hash | ValueType::SortedSet))
+    }
+
+    /// A string has one element, and a stream its entries.
+    pub(in crate::cmd) fn elements(&self) -> u64 {
+        let entries = self.parts.iter().filter(|part| matches!(part, Part::Entry(_)));
+        (self.items.len() / self.width() + entries.count()) as u64
     }
 
     pub(super) fn check_limits(&self, limits: &SizeLimits) -> Result<()> {
@@ -111,7 +122,7 @@ impl Record {
         if self.parts.is_empty() && self.field_expiries.is_empty() && weight(&self.items) <= CHUNK_BYTES {
             return vec![self];
         }
-        let width = 1 + usize::from(matches!(self.kind, ValueType::Hash | ValueType::SortedSet));
+        let width = self.width();
         let (items, expiries, parts) = (
             take(&mut self.items),
             take(&mut self.field_expiries),
@@ -158,10 +169,10 @@ pub(super) fn weight(items: &[Bytes]) -> usize {
 }
 
 /// A key or other input, for a message.
-pub(super) fn quoted(bytes: &[u8]) -> String {
+pub(in crate::cmd) fn quoted(bytes: &[u8]) -> String {
     format!("'{}'", excerpt(bytes, 80))
 }
 
-pub(super) fn unix_ms() -> u64 {
+pub(in crate::cmd) fn unix_ms() -> u64 {
     unix_time().as_millis() as u64
 }

@@ -15,8 +15,8 @@ use crate::storage::Deletion;
 
 /// How many deletions the list has without `--all`.
 const LISTED_MAX: usize = 20;
-/// How far apart the shards may run one client's flush.
-const FLUSH_SPREAD_MS: u64 = 10_000;
+/// How far apart the shards may run one client's request.
+const SPREAD_MS: u64 = 10_000;
 
 /// What the user calls a deletion.
 #[derive(Clone, Copy, Debug)]
@@ -27,6 +27,10 @@ pub(super) enum Id {
 }
 
 impl Id {
+    pub(super) fn may_be_in(self, shard: SlotRange) -> bool {
+        !matches!(self, Id::Revision(Some(slots), _) if slots != shard)
+    }
+
     pub(super) fn parse(text: &str) -> Result<Id, String> {
         let id = match text.split_once(':') {
             None if text == "last" => Some(Id::Last),
@@ -46,14 +50,24 @@ impl Id {
 pub(super) struct Choice<'a> {
     pub(super) members: &'a Members,
     pub(super) revision: u64,
+    /// Whether `last` has chosen it only because it resembles the latest deletion of another shard.
+    pub(super) is_inferred: bool,
 }
 
 impl<'a> Choice<'a> {
-    fn listed(self) -> Option<&'a Deletion> {
+    fn new(members: &'a Members, revision: u64) -> Choice<'a> {
+        Choice {
+            members,
+            revision,
+            is_inferred: false,
+        }
+    }
+
+    pub(super) fn listed(self) -> Option<&'a Deletion> {
         self.members.deletions.get(&self.revision)
     }
 
-    fn id(self) -> String {
+    pub(super) fn id(self) -> String {
         match self.members.slots {
             Some(slots) => format!("{slots}:{}", self.revision),
             None => self.revision.to_string(),
@@ -76,29 +90,35 @@ fn all_listed(shards: &[Members]) -> Vec<(Choice<'_>, &Deletion)> {
     let mut all = Vec::new();
     for members in shards {
         let listed = members.deletions.iter();
-        all.extend(listed.map(|(&revision, deletion)| (Choice { members, revision }, deletion)));
+        all.extend(listed.map(|(&revision, deletion)| (Choice::new(members, revision), deletion)));
     }
     all.sort_by_key(|(_, deletion)| deletion.time_ms);
     all
 }
 
-/// The latest deletion. A client sends a flush to each shard, so that includes the same flush on the others.
+/// The latest deletion. A client sends a flush or `DELPREFIX` to each shard, so that includes those of the others.
 fn last(shards: &[Members]) -> Result<Vec<Choice<'_>>> {
     let mut latest = Vec::new();
     for members in shards {
         let listed = members.deletions.last_key_value();
-        latest.extend(listed.map(|(&revision, deletion)| (Choice { members, revision }, deletion)));
+        latest.extend(listed.map(|(&revision, deletion)| (Choice::new(members, revision), deletion)));
     }
     let newest = latest.iter().max_by_key(|(_, deletion)| deletion.time_ms);
     let &(choice, newest) = newest.context("the history has no bulk deletion")?;
-    if !newest.command.starts_with("FLUSH") {
+    if newest.command == "DEL" {
         return Ok(vec![choice]);
     }
     latest.retain(|(_, other)| {
         (&other.command, &other.user) == (&newest.command, &newest.user)
-            && newest.time_ms - other.time_ms <= FLUSH_SPREAD_MS
+            && newest.time_ms - other.time_ms <= SPREAD_MS
     });
-    Ok(latest.into_iter().map(|(choice, _)| choice).collect())
+    Ok(latest
+        .into_iter()
+        .map(|(other, _)| Choice {
+            is_inferred: other.members.slots != choice.members.slots,
+            ..other
+        })
+        .collect())
 }
 
 /// Each deletion once, and those of one shard oldest first.
@@ -110,13 +130,15 @@ pub(super) fn choose<'a>(shards: &'a [Members], ids: &[Id]) -> Result<Vec<Choice
             Id::Revision(slots, revision) => {
                 let members = shards.iter().find(|members| members.slots == slots);
                 let members = members.with_context(|| match slots {
-                    Some(slots) => format!("no shard has exactly the slots {slots}"),
+                    Some(slots) => format!("no shard has exactly the slots {slots}, or it is down"),
                     None => format!("{revision} names no shard; use an ID that raftline undo lists"),
                 })?;
-                chosen.push(Choice { members, revision });
+                chosen.push(Choice::new(members, revision));
             }
         }
     }
+    // Of two equal choices, the map keeps the later.
+    chosen.sort_by_key(|choice| !choice.is_inferred);
     let order = |choice: &Choice<'_>| (choice.members.slots.map(|slots| slots.first), choice.revision);
     let unique: BTreeMap<_, _> = chosen.into_iter().map(|one| (order(&one), one)).collect();
     Ok(unique.into_values().collect())

@@ -7,17 +7,20 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail};
 use tokio::runtime::Runtime;
 
+use super::choice::Id;
 use super::files::RemoteFs;
 use crate::base::slot::SlotRange;
 use crate::base::words::printable;
-use crate::cmd::remote::{Caller, Reply, request};
-use crate::cmd::rewind::deleted_at;
+use crate::cmd::remote::{Caller, Reply, Shard, request};
+use crate::cmd::rewind::{deleted_at, follow};
 use crate::cmd::{Failure, NodeArguments, runtime, warn};
 use crate::kv::Deleted;
 use crate::storage::Deletion;
 
 /// The time limit for finding the members, including retries.
 const DISCOVERY_LIMIT: Duration = Duration::from_secs(30);
+/// How long a shard that is down delays the recovery of the others.
+const SHARD_LIMIT: Duration = Duration::from_secs(12);
 /// How long one member may take to connect, or to list its deletions.
 const MEMBER_LIMIT: Duration = Duration::from_secs(5);
 
@@ -28,29 +31,36 @@ pub(super) struct Members {
     pub(super) deletions: BTreeMap<u64, Deletion>,
     /// The positions of the members that have sent their lists.
     working: Vec<usize>,
-    caller: Caller,
+    pub(super) caller: Caller,
     runtime: Arc<Runtime>,
 }
 
 impl Members {
-    /// Fails unless a member of each shard replies.
-    pub(super) fn of_all_shards(nodes: &NodeArguments) -> Result<Vec<Members>, Failure> {
+    /// The working shards that `ids` concern, or all if there are no IDs. Also returns whether a shard is missing.
+    pub(super) fn of_shards(nodes: &NodeArguments, ids: &[Id]) -> Result<(Vec<Members>, bool), Failure> {
         let runtime = Arc::new(runtime()?);
         let mut caller = runtime.block_on(nodes.connect("undo", 0, DISCOVERY_LIMIT))?;
         runtime.block_on(caller.discover_members());
-        let shards = runtime.block_on(caller.shards())?;
-        if shards.is_empty() {
-            return Ok(vec![Members::survey(caller, None, &runtime)?]);
-        }
-        let mut all = Vec::new();
+        let Some(mut shards) = runtime.block_on(caller.listed_shards())? else {
+            return Ok((vec![Members::survey(caller, None, &runtime)?], false));
+        };
+        let has_gap = Shard::check_coverage(&shards)
+            .inspect_err(|error| warn(error))
+            .is_err();
+        shards.retain(|shard| ids.is_empty() || ids.iter().any(|id| id.may_be_in(shard.slots)));
+        let mut working = Vec::new();
         for shard in &shards {
-            let context = || format!("the shard {}", shard.slots);
-            let caller = runtime
-                .block_on(caller.connect_shard(shard))
-                .with_context(context)?;
-            all.push(Members::survey(caller, Some(shard.slots), &runtime).with_context(context)?);
+            let caller = runtime.block_on(async {
+                let connected = tokio::time::timeout(SHARD_LIMIT, caller.connect_shard(shard)).await;
+                Ok(connected.ok().context("no member replies")??)
+            });
+            match caller.and_then(|caller| Members::survey(caller, Some(shard.slots), &runtime)) {
+                Ok(members) => working.push(members),
+                Err(error) => warn(format_args!("skipped the shard {}: {error:#}", shard.slots)),
+            }
         }
-        Ok(all)
+        let is_partial = has_gap || working.len() < shards.len();
+        Ok((working, is_partial))
     }
 
     fn survey(caller: Caller, slots: Option<SlotRange>, runtime: &Arc<Runtime>) -> Result<Members> {
@@ -79,35 +89,57 @@ impl Members {
         })
     }
 
-    /// Replays the history of the first member that has this revision.
+    /// Replays the history of the first member that has this revision and all later ones.
     pub(super) fn deleted_at(&self, revision: u64) -> Result<Deleted> {
         let mut problems = Vec::new();
         for &at in &self.working {
             match self.replay(at, revision) {
                 Ok(deleted) => {
-                    return deleted.with_context(|| format!("revision {revision} is not a bulk deletion"));
+                    return deleted.with_context(|| format!("revision {revision} deleted no key"));
                 }
                 Err(error) => problems.push(format!("{}: {error:#}", self.caller.address_at(at))),
             }
         }
         let problems = problems.join("\n");
         bail!(
-            "no member can supply the history before revision {revision}; import a backup instead:\n{problems}"
+            "no member can supply the history around revision {revision}; import a backup instead:\n{problems}"
         )
     }
 
     fn replay(&self, at: usize, revision: u64) -> Result<Option<Deleted>> {
         let link = self.runtime.block_on(self.caller.open_link(at, MEMBER_LIMIT))?;
         let fs = RemoteFs::new(Arc::clone(&self.runtime), link);
-        deleted_at(&fs, revision).map_err(|error| fs.failure().map_or(error, |failure| anyhow!(failure)))
+        let explain = |error| fs.failure().map_or(error, |failure| anyhow!(failure));
+        let mut deleted = deleted_at(&fs, revision).map_err(explain)?;
+        if let Some(deleted) = &mut deleted {
+            // This member may lag.
+            let commit = |at: &usize| self.runtime.block_on(commit_index(&self.caller, *at)).ok();
+            let latest = self.working.iter().filter_map(commit).max();
+            follow(
+                &fs,
+                deleted,
+                latest.context("no member reports its latest revision")?,
+            )
+            .map_err(explain)?;
+        }
+        Ok(deleted)
     }
 }
 
-async fn list(caller: &Caller, at: usize) -> Result<Vec<Deletion>> {
+async fn ask(caller: &Caller, at: usize, subject: &'static str) -> Result<Reply> {
     let mut link = caller.open_link(at, MEMBER_LIMIT).await?;
-    let reply = link
-        .call(&request!["RAFT", "BACKUP", "DELETIONS"], Some(MEMBER_LIMIT))
-        .await?;
+    Ok(link
+        .call(&request!["RAFT", "BACKUP", subject], Some(MEMBER_LIMIT))
+        .await?)
+}
+
+async fn commit_index(caller: &Caller, at: usize) -> Result<u64> {
+    let [_, _, commit] = ask(caller, at, "POSITION").await?.into_array()?;
+    Ok(commit.into_integer()?.unsigned_abs())
+}
+
+async fn list(caller: &Caller, at: usize) -> Result<Vec<Deletion>> {
+    let reply = ask(caller, at, "DELETIONS").await?;
     if reply.code() == Some(b"ERR") {
         bail!(
             "raftline undo needs a server of a later release than 0.1.3; on the node, use raftline backup --data-dir \

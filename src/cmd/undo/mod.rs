@@ -1,48 +1,58 @@
 //! `raftline undo`: lists the recent bulk deletions, and restores the keys of some.
 //!
-//! A node only sends parts of its `files`. The tool replays them up to the deletion, keeps the deleted keys in a
-//! temporary file, and imports that: first as a dry run, and then with the user's consent.
+//! A node only sends parts of its `files`. The tool replays them up to the present, and makes a `plan` from the deleted
+//! keys and from what later requests did to them. It checks the plan in a dry run, and then writes with the user's
+//! consent. Its own writes are in the history too, so a repeated undo writes nothing twice.
 
+mod bullmq;
 mod choice;
 mod files;
 mod members;
+mod merge;
+mod plan;
+mod remedy;
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::ffi::OsString;
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
 
-use self::choice::{Choice, Id, Listing, choose};
+use self::choice::{Id, Listing, choose};
 use self::members::Members;
+use self::plan::Plan;
 use super::rewind::within_memory;
-use super::transfer::extract::Extract;
+use super::shell::ask;
+use super::transfer::extract::Destination;
 use super::transfer::tally::keys;
-use super::{Failure, NodeArguments, positive_duration, progress, tell};
-use crate::base::escape::excerpt;
-use crate::kv::DbIndex;
+use super::{Failure, NodeArguments, positive_duration, tell};
 
 const NOT_RESTORED: &str = "nothing was restored";
-/// How many keys of a database the plan names, and how much of each.
-const EXAMPLES_MAX: usize = 3;
-const EXAMPLE_MAX_BYTES: usize = 60;
+const STOPPED: &str = "the undo stopped; run it again";
+/// How often a deletion is planned and written, if clients create its keys between the two.
+const ATTEMPTS_MAX: u32 = 5;
+const RIGHTS: &str =
+    "~* &* +raft|backup +@write +@transaction +@connection +exists +info +session +seq +cluster";
 
 /// Arguments of `raftline undo`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-A bulk deletion is FLUSHALL, FLUSHDB, DELPREFIX, or a DEL or UNLINK of 1,000 keys or more. Only the keys that it removed
-come back. The command first shows them and asks, and it skips those that exist again. Clients can keep running, and an
-interrupted undo can be run again.
+Stop the writers first. The list has FLUSHALL, FLUSHDB, DELPREFIX, and each DEL or UNLINK of 1,000 keys or more; any
+other revision that deleted keys is an ID too. The command shows its plan and asks. It holds back the keys that clients
+have written or removed since, and an interrupted undo can be run again.
 
-The user must be allowed to run RAFT BACKUP and to write the keys. The earlier state is rebuilt on this machine, which
-needs as much memory as a node; if memory is short, it works in TMPDIR.
+Run it as an administrator. The earlier state is rebuilt on this machine, which needs as much memory as a node; if
+memory is short, it works in TMPDIR.
+
+Exit codes: 0 complete; 1 failed, or incomplete, with the command that continues; 2 invalid arguments.
 
 Examples:
   raftline undo                          list the recent bulk deletions
   raftline undo 4711                     restore the keys of one
-  raftline undo last --yes               of the latest, without asking; a flush includes every shard that ran it
+  raftline undo last --yes               of the latest, on every shard that ran it, without asking
+  raftline undo last --merge             also into the queues and counters that are in use again
   raftline undo last --into-db 9         into a spare database, beside the current keys")]
 pub(super) struct Arguments {
     #[command(flatten)]
@@ -59,7 +69,10 @@ pub(super) struct Arguments {
     /// Show what would be restored, and write nothing
     #[arg(long, requires = "ids", conflicts_with = "yes")]
     dry_run: bool,
-    /// Replace keys that were written since, instead of skipping them
+    /// Add the deleted content to the collections and counters that are in use again
+    #[arg(long, requires = "ids", conflicts_with_all = ["overwrite", "into_db"])]
+    merge: bool,
+    /// Restore every key as it was, even if clients have written or removed it since
     #[arg(long, requires = "ids")]
     overwrite: bool,
     /// Restore only the keys that start with this text
@@ -76,76 +89,120 @@ pub(super) struct Arguments {
     leased_ttl: Option<Duration>,
 }
 
+impl Arguments {
+    fn destination<'a>(&self, members: &'a Members) -> Destination<'a> {
+        Destination {
+            caller: &members.caller,
+            slots: members.slots,
+            overwrite: self.overwrite,
+            leased_ttl: self.leased_ttl,
+        }
+    }
+}
+
 pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let shards = Members::of_all_shards(&arguments.nodes)?;
+    undo(arguments).map_err(|failure| match failure {
+        Failure::Work(error) if format!("{error:#}").contains("NOPERM") => {
+            anyhow!("{error:#}\nan undo needs these rights: {RIGHTS}").into()
+        }
+        failure => failure,
+    })
+}
+
+fn undo(arguments: &Arguments) -> Result<(), Failure> {
+    let (shards, lacks_shard) = Members::of_shards(&arguments.nodes, &arguments.ids)?;
     if arguments.ids.is_empty() {
         let (shards, is_complete) = (shards.as_slice(), arguments.all);
-        return tell(Listing { shards, is_complete });
+        tell(Listing { shards, is_complete })?;
+        return if lacks_shard {
+            Err(anyhow!("this list lacks a shard").into())
+        } else {
+            Ok(())
+        };
     }
-    let mut chosen = choose(&shards, &arguments.ids).context(NOT_RESTORED)?;
-    // Of a key that was deleted twice, the later value must win.
-    if !arguments.overwrite {
-        chosen.reverse();
-    }
-    let (extract, plan) =
-        within_memory(NOT_RESTORED, || extract(&chosen, arguments)).context(NOT_RESTORED)?;
-    drop(shards);
-    tell(plan.join("\n"))?;
-    let count = extract.import(&arguments.nodes, true)?;
+    let mut plans = within_memory(NOT_RESTORED, || plan(&shards, arguments)).context(NOT_RESTORED)?;
+    plans.iter().try_for_each(tell)?;
+    let count = check(&plans, arguments).context(NOT_RESTORED)?;
     let manner = if arguments.overwrite {
         ", and overwrite newer values"
     } else {
         ""
     };
     tell(format_args!("would restore {}{manner}", keys(count)))?;
-    if arguments.dry_run || count == 0 {
-        return Ok(());
+    if !arguments.dry_run && count > 0 {
+        if !arguments.yes {
+            confirm()?;
+        }
+        let count = write(&mut plans, arguments).context(STOPPED)?;
+        tell(format_args!("restored {}", keys(count)))?;
     }
-    if !arguments.yes {
-        confirm()?;
+    let remedies = remedy::all(&plans, arguments, lacks_shard).join("\n");
+    match (remedies.is_empty(), arguments.dry_run) {
+        (true, _) => Ok(()),
+        (false, true) => tell(format_args!("the recovery would be incomplete\n{remedies}")),
+        (false, false) => Err(anyhow!("the recovery is incomplete\n{remedies}").into()),
     }
-    let count = extract.import(&arguments.nodes, false)?;
-    tell(format_args!("restored {}", keys(count)))
 }
 
-/// Collects the deleted keys, and the lines that describe them. Memory holds one state at a time.
-fn extract(chosen: &[Choice<'_>], arguments: &Arguments) -> Result<(Extract, Vec<String>)> {
-    let _spinner = progress::spinner("reading the history");
-    let mut extract = Extract::new(arguments.overwrite, arguments.leased_ttl)?;
-    let prefix = arguments.prefix.as_deref().unwrap_or_default().as_encoded_bytes();
-    let (mut plan, mut only_source) = (Vec::new(), None);
-    for choice in chosen {
-        let deleted = choice.members.deleted_at(choice.revision)?;
-        let mut found = BTreeMap::<u32, (u64, Vec<String>)>::new();
-        extract.add(&deleted.before(), &mut |db, key| {
-            let db = u32::from(deleted.database_of(DbIndex::new(db)?, key)?.get());
-            if !key.starts_with(prefix) || arguments.from_db.is_some_and(|only| only != db) {
-                return None;
-            }
-            let (count, examples) = found.entry(db).or_default();
-            *count += 1;
-            if examples.len() < EXAMPLES_MAX {
-                examples.push(format!("'{}'", excerpt(key, EXAMPLE_MAX_BYTES)));
-            }
-            Some(arguments.into_db.unwrap_or(db))
-        })?;
-        plan.push(choice.to_string());
-        for (db, (count, examples)) in found {
-            ensure!(
-                arguments.into_db.is_none() || *only_source.get_or_insert(db) == db,
-                "--into-db would mix the keys of several databases; choose one with --from-db"
-            );
-            let into = arguments.into_db.map(|db| format!(", for database {db}"));
-            let rest = if count > examples.len() as u64 {
-                ", …"
-            } else {
-                ""
-            };
-            let (count, into, examples) = (keys(count), into.unwrap_or_default(), examples.join(", "));
-            plan.push(format!("  {count} of database {db}{into}: {examples}{rest}"));
+/// The plans of a shard are adjacent. Memory holds the states of one deletion at a time.
+fn plan<'a>(shards: &'a [Members], arguments: &'a Arguments) -> Result<Vec<Plan<'a>>> {
+    let mut chosen = choose(shards, &arguments.ids)?;
+    // Of a key that was deleted twice, the later value must win.
+    if !arguments.overwrite {
+        chosen.reverse();
+    }
+    let plans = chosen.into_iter().map(|choice| Plan::new(choice, arguments));
+    let mut plans = plans.collect::<Result<Vec<_>>>()?;
+    let named = plans.iter().filter(|plan| !plan.choice.is_inferred);
+    let prefixes: Vec<_> = named.map(|plan| plan.prefixes.clone()).collect();
+    plans.retain(|plan| prefixes.contains(&plan.prefixes));
+    let sources: BTreeSet<_> = plans.iter().flat_map(|plan| plan.databases(None)).collect();
+    ensure!(
+        arguments.into_db.is_none() || sources.len() <= 1,
+        "--into-db would mix the keys of several databases; choose one with --from-db"
+    );
+    Ok(plans)
+}
+
+/// Returns the number of keys that [`write`] would restore.
+fn check(plans: &[Plan<'_>], arguments: &Arguments) -> Result<u64> {
+    let mut count = 0;
+    for of_shard in plans.chunk_by(|a, b| a.choice.members.slots == b.choice.members.slots) {
+        if let [first, ..] = of_shard {
+            let extracts = of_shard.iter().map(|plan| &plan.extract);
+            count += arguments.destination(first.choice.members).check(extracts)?;
         }
     }
-    Ok((extract, plan))
+    Ok(count)
+}
+
+/// Returns the number of restored keys. Replaces each plan that has become outdated.
+fn write<'a>(plans: &mut [Plan<'a>], arguments: &'a Arguments) -> Result<u64> {
+    let holds_back = !arguments.overwrite && arguments.into_db.is_none();
+    let (mut total, mut written_shards) = (0, BTreeSet::new());
+    for plan in plans {
+        let (choice, destination) = (plan.choice, arguments.destination(plan.choice.members));
+        let plan_again = || within_memory(STOPPED, || Plan::new(choice, arguments));
+        let follows_merge = arguments.merge && !written_shards.insert(destination.slots);
+        // Clients may have written while the user read the plan.
+        if holds_back && (!arguments.yes || follows_merge) {
+            *plan = plan_again()?;
+            destination.check([&plan.extract].into_iter())?;
+        }
+        for attempt in 1.. {
+            let (count, has_conflicts) = destination.write(&plan.extract)?;
+            total += count;
+            if !(holds_back && has_conflicts) && plan.extract.id_counters.is_empty() {
+                break;
+            }
+            ensure!(
+                attempt < ATTEMPTS_MAX,
+                "clients keep creating the deleted keys; stop them"
+            );
+            *plan = plan_again()?;
+        }
+    }
+    Ok(total)
 }
 
 fn confirm() -> Result<(), Failure> {
@@ -153,11 +210,8 @@ fn confirm() -> Result<(), Failure> {
         let error = anyhow!("{NOT_RESTORED}: there is no terminal to ask on; pass --yes");
         return Err(Failure::Usage(error));
     }
-    write!(io::stderr(), "Restore them? [y/N] ")?;
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer)?;
-    match answer.trim().to_lowercase().as_str() {
-        "y" | "yes" => Ok(()),
-        _ => Err(anyhow!(NOT_RESTORED).into()),
+    match ask("Restore them?")? {
+        true => Ok(()),
+        false => Err(anyhow!(NOT_RESTORED).into()),
     }
 }

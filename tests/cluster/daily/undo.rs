@@ -143,7 +143,7 @@ fn only_the_keys_of_the_bulk_deletion_come_back() {
     );
     assert_keys(&cluster, 9, r#"["b"]"#);
     undo(&cluster, r"2 keys of database 0: '\x1b[2J\n'");
-    expect(&cluster, "raftline undo 2 --yes", 1, &["is not a bulk deletion"]);
+    expect(&cluster, "raftline undo 2 --yes", 1, &["deleted no key"]);
     expect(&cluster, "raftline undo 0-9:2 --yes", 1, &["no shard has"]);
 }
 
@@ -185,6 +185,308 @@ fn a_flush_is_undone_on_every_shard() {
     expect(second, "raftline undo last --yes", 0, &["restored 2 keys"]);
     assert_eq!(first.call(1, "GET b"), Reply::text("1"));
     assert_eq!(second.call(1, "GET a"), Reply::text("2"));
+}
+
+/// Runs an undo that must be incomplete, and then the command that it prints.
+#[track_caller]
+fn undo_and_complete(cluster: &Cluster, options: &str, plan: &str) {
+    let (code, said) = run(cluster, 1, &format!("raftline undo last --yes {options}"));
+    assert!(code == 1 && said.contains(plan), "{said}");
+    expect(cluster, said.lines().last().unwrap(), 0, &[]);
+}
+
+#[track_caller]
+fn assert_reply(cluster: &Cluster, request: &str, json: &str) {
+    assert_eq!(
+        run(cluster, 1, &format!("raftline cli --json {request}")),
+        (0, json.into())
+    );
+}
+
+#[test]
+fn keys_that_were_removed_or_drained_since_stay_gone() {
+    let cluster = Cluster::start(1);
+    send(
+        &cluster,
+        &[
+            "MSET coupon old session ada ended 1 touched 1 x\u{202e}y 1",
+            "RPUSH jobs a",
+            "FLUSHDB",
+        ],
+    );
+    send(
+        &cluster,
+        &["SET coupon new", "DEL coupon", "DEL session", "EXPIRE ended 0"],
+    );
+    send(
+        &cluster,
+        &[
+            "RPOP jobs",
+            "EXPIRE touched 5000",
+            "SET touched 2 XX",
+            "DELPREFIX t",
+            "FLUSHALL",
+        ],
+    );
+    let plan = [
+        "3 keys removed since, held back: 'coupon', 'ended', 'session'",
+        "restored 3 keys",
+    ];
+    expect(&cluster, "raftline undo last --yes", 0, &plan);
+    assert_reply(
+        &cluster,
+        "MGET coupon session ended touched",
+        r#"[null,null,null,"1"]"#,
+    );
+    assert_eq!(cluster.call(1, "RPOP jobs"), Reply::text("a"));
+    let plan = [
+        r"restored before, held back: 'jobs', 'touched', 'x\xe2\x80\xaey'",
+        "restore 0 keys",
+    ];
+    expect(&cluster, "raftline undo last --yes --merge", 0, &plan);
+}
+
+#[test]
+fn a_merge_adds_each_deleted_element_once() {
+    let cluster = Cluster::start(1);
+    let numbers = |count| (0..count).map(|n: u32| n.to_string()).collect::<Vec<_>>();
+    let long = format!("RPUSH long {}", numbers(5000).join(" "));
+    send(
+        &cluster,
+        &[
+            &long,
+            "LPUSH jobs a b a c",
+            "SADD admins ann bob",
+            "EXPIRE admins 5000",
+            "SET count 10",
+        ],
+    );
+    send(
+        &cluster,
+        &[
+            "HSET hash a old b old c old n 10",
+            "ZADD scores 1 a 2 b 3 c",
+            "FLUSHDB",
+        ],
+    );
+    send(
+        &cluster,
+        &[
+            "RPUSH long 5000",
+            "LPUSH jobs d",
+            "LREM jobs 1 b",
+            "SREM admins bob",
+            "INCR count",
+        ],
+    );
+    send(
+        &cluster,
+        &[
+            "HSET hash a new",
+            "HDEL hash b",
+            "HINCRBY hash n 1",
+            "ZINCRBY scores 5 a",
+            "ZADD scores 9 b",
+        ],
+    );
+    undo_and_complete(&cluster, "--prefix j", "1 key in use again, 3 elements lost");
+    assert_reply(&cluster, "RPOP jobs 9", r#"["a","a","c","d"]"#);
+    undo_and_complete(&cluster, "", "5 keys in use again, 5,006 elements lost");
+    expect(
+        &cluster,
+        "raftline undo last --yes --merge",
+        0,
+        &["restore 0 keys"],
+    );
+    assert_reply(
+        &cluster,
+        "LRANGE long 0 -1",
+        &serde_json::to_string(&numbers(5001)).unwrap(),
+    );
+    assert_reply(&cluster, "SMEMBERS admins", r#"["ann"]"#);
+    assert!(matches!(cluster.call(1, "TTL admins"), Reply::Integer(4000..)));
+    assert_reply(&cluster, "HMGET hash a b c n", r#"["new",null,"old","11"]"#);
+    assert_reply(&cluster, "ZRANGEBYSCORE scores 6 6", r#"["a"]"#);
+    assert_reply(&cluster, "ZRANGE scores 0 -1", r#"["c","a","b"]"#);
+    assert_eq!(cluster.call(1, "GET count"), Reply::text("11"));
+}
+
+#[test]
+fn a_merge_that_has_stopped_continues() {
+    let cluster = Cluster::start(1);
+    let numbers: Vec<_> = (0..=5000).map(|n: u32| n.to_string()).collect();
+    send(
+        &cluster,
+        &[
+            &format!("RPUSH list {}", numbers[..5000].join(" ")),
+            "SADD set a",
+            "FLUSHDB",
+        ],
+    );
+    send(
+        &cluster,
+        &[
+            "RPUSH list 5000",
+            "SADD set b",
+            "ACL SETUSER op on >secret ~* &* +@all -sadd",
+        ],
+    );
+    expect(
+        &cluster,
+        "RAFTLINE_PASSWORD=secret raftline undo last --yes --merge --user op",
+        1,
+        &["run it again"],
+    );
+    assert!(matches!(cluster.call(1, "LLEN list"), Reply::Integer(2..=5001)));
+    undo_and_complete(&cluster, "", "lost without --merge");
+    assert_reply(
+        &cluster,
+        "LRANGE list 0 -1",
+        &serde_json::to_string(&numbers).unwrap(),
+    );
+    assert_reply(&cluster, "SCARD set", "2");
+}
+
+#[test]
+fn a_stream_that_is_in_use_again_returns_in_another_database() {
+    let cluster = Cluster::start(1);
+    send(
+        &cluster,
+        &[
+            "XADD log * a 1",
+            "XADD log * a 2",
+            "FLUSHDB",
+            "XADD log * a 3",
+            "SELECT 1",
+            "SET a 1",
+        ],
+    );
+    undo_and_complete(&cluster, "--merge", "2 elements lost even with --merge");
+    assert_reply(&cluster, "--db 2 XLEN log", "2");
+    assert_reply(&cluster, "XLEN log", "1");
+}
+
+#[test]
+fn an_undo_evicts_nothing() {
+    let cluster = Cluster::start(1);
+    let fill = |prefix: &str, count: u32, ttl: &str| {
+        let script =
+            format!("for n = 1, 100 do redis.call('SET', ARGV[1] .. n, string.rep('x', 1000){ttl}) end");
+        (0..count / 100).for_each(|n| send(&cluster, &[&format!(r#"EVAL "{script}" 0 {prefix}:{n}:"#)]));
+    };
+    send(
+        &cluster,
+        &["CONFIG SET maxmemory 4mb maxmemory-policy volatile-lru"],
+    );
+    fill("old", 3000, "");
+    send(&cluster, &["FLUSHDB"]);
+    fill("session", 2000, ", 'EX', 5000");
+    expect(
+        &cluster,
+        "raftline undo last --yes",
+        1,
+        &["nothing was restored: the keys would evict"],
+    );
+    assert_reply(&cluster, "DBSIZE", "2000");
+    send(&cluster, &["CONFIG SET maxmemory 8mb"]);
+    expect(&cluster, "raftline undo last --yes", 0, &[]);
+    assert_reply(&cluster, "DBSIZE", "5000");
+}
+
+#[test]
+fn any_revision_that_deleted_keys_can_be_undone() {
+    let cluster = Cluster::start(1);
+    send(
+        &cluster,
+        &["RPUSH jobs a b", "MULTI", "DEL jobs", "SET witness 1", "EXEC"],
+    );
+    let plan = ["not a listed bulk deletion", "restored 1 key"];
+    expect(
+        &cluster,
+        "raftline undo $(raftline cli REV witness) --yes",
+        0,
+        &plan,
+    );
+    assert_reply(&cluster, "LLEN jobs", "2");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_prefix_is_undone_on_the_working_shards_that_deleted_it() {
+    let mut shards = Cluster::builder(1).start_shards(2);
+    send(&shards[0], &["SET user/{b} 1"]);
+    send(&shards[1], &["MSET user/{a} 2 temp/{a} 3"]);
+    let delete = "raftline cli --all-shards DELPREFIX user/";
+    expect(
+        &shards[0],
+        &format!("{delete}; raftline undo last --yes"),
+        0,
+        &["restored 2 keys"],
+    );
+    expect(
+        &shards[0],
+        "raftline cli DEL 'user/{a}'; raftline cli --all-shards DELPREFIX temp/",
+        0,
+        &[],
+    );
+    expect(
+        &shards[0],
+        &format!("{delete}; raftline undo last --dry-run"),
+        0,
+        &["would restore 1 key"],
+    );
+    let (_, id) = run(
+        &shards[0],
+        1,
+        "raftline undo | grep -o '^0-8191:[0-9]*' | tail -1",
+    );
+    shards[1].kill_9(1);
+    expect(
+        &shards[0],
+        "raftline undo last --yes",
+        1,
+        &["restored 1 key", "once the missing shard works"],
+    );
+    expect(
+        &shards[0],
+        &format!("raftline undo {id} --yes --overwrite"),
+        0,
+        &["restored 1 key"],
+    );
+}
+
+#[test]
+fn a_flush_is_shown_to_those_who_may_undo_it_and_the_rights_are_named() {
+    let cluster = Cluster::start(1);
+    send(
+        &cluster,
+        &[
+            "SET a 1",
+            "SELECT 1",
+            "RPUSH b 1",
+            "FLUSHALL",
+            "ACL SETUSER op on >secret ~shop/* +get +status",
+        ],
+    );
+    let as_user = |command: &str| {
+        run(
+            &cluster,
+            1,
+            &format!("RAFTLINE_USER=op RAFTLINE_PASSWORD=secret raftline {command}"),
+        )
+    };
+    let (line, (code, page)) = ("bulk deletion: FLUSHALL of 2 keys", as_user("cli STATUS"));
+    assert!(code == 0 && !page.contains(line), "{page}");
+    assert!(cluster.http(1, "/cluster").contains(&format!("{line} at")));
+    expect(&cluster, "raftline status", 0, &[line]);
+    send(&cluster, &["ACL SETUSER op ~* &* +raft|backup +@write"]);
+    assert!(as_user("cli STATUS").1.contains(line));
+    let (code, said) = as_user("undo last --yes");
+    let (_, rights) = said.split_once("needs these rights: ").expect(&said);
+    assert_eq!(code, 1);
+    send(&cluster, &[&format!("ACL SETUSER op reset on >secret {rights}")]);
+    let (code, said) = as_user("undo last --yes");
+    assert!(code == 0 && said.ends_with("restored 2 keys"), "{said}");
 }
 
 #[test]

@@ -1,0 +1,96 @@
+//! Keeps the deleted jobs of a BullMQ queue apart from newer jobs that have the same IDs.
+//!
+//! BullMQ numbers its jobs with a counter, which starts again after a deletion. If it had reached `a`, and has since
+//! reached `b`, a merge sets it to `a + b`. That leaves `min(a, b)` IDs unused: one for each ID that two jobs have.
+
+use bytes::Bytes;
+
+use crate::cmd::transfer::record::Record;
+use crate::kv::{DbIndex, Deleted, DeletedKey, Fate, ValueType};
+
+/// The keys of a queue whose elements are job IDs.
+const STATES: [&str; 9] = [
+    "wait",
+    "paused",
+    "prioritized",
+    "delayed",
+    "waiting-children",
+    "active",
+    "stalled",
+    "completed",
+    "failed",
+];
+
+pub(super) struct Queue<'a> {
+    deleted: &'a Deleted,
+    /// Such as `bull:mail:`.
+    prefix: Bytes,
+    counter: DeletedKey<'a>,
+}
+
+impl<'a> Queue<'a> {
+    /// The deleted queue to which a key belongs.
+    pub(super) fn of(deleted: &'a Deleted, db: DbIndex, key: &Bytes) -> Option<Queue<'a>> {
+        let mut colons = key.iter().enumerate().filter(|(_, byte)| **byte == b':');
+        colons.find_map(|(at, _)| {
+            let prefix = key.slice(..=at);
+            let find = |name: &str, kind| {
+                deleted
+                    .key(db, &[&prefix, name.as_bytes()].concat())
+                    .filter(|key| key.kind() == kind)
+            };
+            find("events", ValueType::Stream)?;
+            find("meta", ValueType::Hash)?;
+            let counter = find("id", ValueType::String)?;
+            Some(Queue {
+                deleted,
+                prefix,
+                counter,
+            })
+        })
+    }
+
+    /// Whether further jobs would overwrite restored ones.
+    pub(super) fn reuses_ids(&self) -> bool {
+        self.counter.fate() == Fate::Mergeable
+    }
+
+    pub(super) fn is_counter(&self, key: &[u8]) -> bool {
+        key.get(self.prefix.len()..) == Some(b"id")
+    }
+
+    /// Replaces the reused IDs in a chunk of one of its keys, and returns the fate of the result.
+    pub(super) fn renumber(&self, record: &mut Record, fate: Fate) -> Fate {
+        let name = record.key.slice(self.prefix.len()..);
+        let id = name.split(|byte| *byte == b':').next().unwrap_or_default();
+        if let Some(new) = self.new_id(id) {
+            record.key = [self.prefix.clone(), new, name.slice(id.len()..)].concat().into();
+            return match self.deleted.is_restored(self.counter.db, &record.key) {
+                true => Fate::Restored,
+                false => Fate::Untouched,
+            };
+        }
+        if STATES.iter().any(|state| name == *state) {
+            let width = record.width();
+            for id in record.items.iter_mut().step_by(width) {
+                *id = self.new_id(id).unwrap_or_else(|| id.clone());
+            }
+        }
+        match (name.as_ref(), fate) {
+            // No job depends on past notifications.
+            (b"events", Fate::Unmergeable) => Fate::Replaced,
+            // Pausing and resuming rename the list of the newer jobs.
+            (b"wait" | b"paused", Fate::Removed | Fate::Replaced) if self.counter.counts().is_some() => {
+                Fate::Mergeable
+            }
+            _ => fate,
+        }
+    }
+
+    fn new_id(&self, text: &[u8]) -> Option<Bytes> {
+        let (deleted, newer) = self.counter.counts()?;
+        let id: u64 = str::from_utf8(text).ok()?.parse().ok()?;
+        let is_reused = (1..=deleted.min(newer)).contains(&id) && id.to_string().as_bytes() == text;
+        is_reused.then(|| deleted.max(newer).saturating_add(id).to_string().into())
+    }
+}

@@ -1,0 +1,217 @@
+//! Decides for each key of one deletion whether it returns, and describes the result.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::mem::take;
+
+use anyhow::Result;
+use bytes::Bytes;
+use indicatif::HumanCount;
+
+use super::Arguments;
+use super::bullmq::Queue;
+use super::choice::Choice;
+use super::merge::merges;
+use crate::base::words::counted;
+use crate::cmd::progress;
+use crate::cmd::transfer::extract::{Extract, read_state};
+use crate::cmd::transfer::record::{Record, quoted, unix_ms};
+use crate::cmd::transfer::tally::keys;
+use crate::kv::{DbIndex, Deleted, DeletedKey, Fate};
+
+/// How many keys a line names. A dry run names more of those that have changed since.
+const EXAMPLES_MAX: usize = 3;
+const DRY_RUN_EXAMPLES_MAX: usize = 100;
+
+/// The keys of one line.
+#[derive(Default)]
+struct Group {
+    keys: u64,
+    elements: u64,
+    examples: Vec<String>,
+}
+
+impl Group {
+    fn add(&mut self, chunk: &Record, elements: u64, examples_max: usize) {
+        self.elements += elements;
+        self.keys += u64::from(!chunk.more);
+        if !chunk.more && self.examples.len() < examples_max {
+            self.examples.push(quoted(&chunk.key));
+        }
+    }
+
+    fn names(&self) -> String {
+        let rest = if self.keys > self.examples.len() as u64 {
+            ", …"
+        } else {
+            ""
+        };
+        self.examples.join(", ") + rest
+    }
+}
+
+pub(super) struct Plan<'a> {
+    pub(super) choice: Choice<'a>,
+    pub(super) extract: Extract,
+    /// What the deletion named. A flush has the empty prefix.
+    pub(super) prefixes: BTreeSet<Bytes>,
+    /// The databases that have keys now.
+    pub(super) occupied: Vec<u32>,
+    arguments: &'a Arguments,
+    /// By database. `None` has all of its deleted keys.
+    groups: BTreeMap<(u32, Option<Fate>), Group>,
+    /// Those of the current key, if it is mergeable.
+    chunks: Vec<Record>,
+    unix_ms: u64,
+}
+
+impl<'a> Plan<'a> {
+    /// Reads the history up to the present.
+    pub(super) fn new(choice: Choice<'a>, arguments: &'a Arguments) -> Result<Plan<'a>> {
+        let _spinner = progress::spinner("reading the history");
+        let deleted = choice.members.deleted_at(choice.revision)?;
+        let mut plan = Plan {
+            choice,
+            extract: Extract::new(arguments.into_db.is_none().then(|| deleted.marker()))?,
+            prefixes: deleted.prefixes(),
+            occupied: deleted.occupied().map(|db| db.get().into()).collect(),
+            arguments,
+            groups: BTreeMap::new(),
+            chunks: Vec::new(),
+            unix_ms: unix_ms(),
+        };
+        read_state(&deleted.before(), &mut |chunk| plan.add(chunk, &deleted))?;
+        plan.extract.finish()?;
+        Ok(plan)
+    }
+
+    fn add(&mut self, mut chunk: Record, deleted: &Deleted) -> Result<()> {
+        let arguments = self.arguments;
+        let origin = DbIndex::new(chunk.database);
+        let Some((origin, key)) = origin.and_then(|db| Some((db, deleted.key(db, &chunk.key)?))) else {
+            return Ok(());
+        };
+        let db = u32::from(key.db.get());
+        let prefix = arguments.prefix.as_deref().unwrap_or_default();
+        if !chunk.key.starts_with(prefix.as_encoded_bytes())
+            || arguments.from_db.is_some_and(|only| only != db)
+        {
+            return Ok(());
+        }
+        self.groups
+            .entry((db, None))
+            .or_default()
+            .add(&chunk, 0, EXAMPLES_MAX);
+        chunk.database = arguments.into_db.unwrap_or(db);
+        if chunk.database != db {
+            return self.extract.add(&chunk);
+        }
+        if arguments.overwrite {
+            self.count(key.fate(), &chunk, 0);
+            return self.extract.add(&chunk);
+        }
+        chunk.expires_at_ms = chunk
+            .expires_at_ms
+            .into_iter()
+            .chain(key.trace.expires_at_ms)
+            .min();
+        let queue = Queue::of(deleted, origin, &chunk.key);
+        let fate = queue
+            .as_ref()
+            .map_or(key.fate(), |queue| queue.renumber(&mut chunk, key.fate()));
+        let has_expired = chunk.expires_at_ms.is_some_and(|time| time <= self.unix_ms);
+        match fate {
+            Fate::Untouched if !arguments.merge && queue.as_ref().is_some_and(Queue::reuses_ids) => {
+                self.count(Fate::Mergeable, &chunk, chunk.elements());
+            }
+            Fate::Untouched => self.extract.add(&chunk)?,
+            Fate::Mergeable | Fate::Unmergeable if has_expired => self.count(Fate::Replaced, &chunk, 0),
+            Fate::Mergeable => {
+                let issues_ids = queue.is_some_and(|queue| queue.is_counter(&chunk.key));
+                self.add_mergeable(chunk, &key, issues_ids);
+            }
+            fate => self.count(fate, &chunk, chunk.elements()),
+        }
+        Ok(())
+    }
+
+    fn add_mergeable(&mut self, chunk: Record, key: &DeletedKey<'_>, issues_ids: bool) {
+        let last = (!chunk.more).then(|| chunk.clone());
+        self.chunks.push(chunk);
+        let Some(last) = last else { return };
+        let (merges, elements) = merges(take(&mut self.chunks), key);
+        self.count(
+            if elements == 0 {
+                Fate::Replaced
+            } else {
+                Fate::Mergeable
+            },
+            &last,
+            elements,
+        );
+        match (self.arguments.merge, issues_ids) {
+            (true, true) => self.extract.id_counters.extend(merges),
+            (true, false) => self.extract.merges.extend(merges),
+            (false, _) => {}
+        }
+    }
+
+    fn count(&mut self, fate: Fate, chunk: &Record, elements: u64) {
+        let examples_max = if self.arguments.dry_run {
+            DRY_RUN_EXAMPLES_MAX
+        } else {
+            EXAMPLES_MAX
+        };
+        let group = self.groups.entry((chunk.database, Some(fate))).or_default();
+        group.add(chunk, elements, examples_max);
+    }
+
+    /// The databases with keys of this fate, or with any deleted keys.
+    pub(super) fn databases(&self, fate: Option<Fate>) -> impl Iterator<Item = u32> {
+        self.groups
+            .keys()
+            .filter(move |(_, own)| *own == fate)
+            .map(|(db, _)| *db)
+    }
+}
+
+impl fmt::Display for Plan<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.choice)?;
+        for ((db, fate), group) in &self.groups {
+            let (count, names) = (keys(group.keys), group.names());
+            let cause = match fate {
+                None => {
+                    let into = self.arguments.into_db.map(|db| format!(", for database {db}"));
+                    write!(
+                        f,
+                        "\n  {count} of database {db}{}: {names}",
+                        into.unwrap_or_default()
+                    )?;
+                    continue;
+                }
+                Some(Fate::Untouched) => continue,
+                Some(Fate::Restored) => "restored before",
+                Some(Fate::Removed) => "removed since",
+                Some(Fate::Replaced) => "written since",
+                Some(Fate::Mergeable | Fate::Unmergeable) => "in use again",
+            };
+            let elements = counted(HumanCount(group.elements), "element");
+            let effect = match fate {
+                _ if self.arguments.overwrite => "to get the deleted value again".into(),
+                Some(Fate::Mergeable) if self.arguments.merge => format!("{elements} to merge"),
+                Some(Fate::Mergeable) => format!("{elements} lost without --merge"),
+                Some(Fate::Unmergeable) => format!("{elements} lost even with --merge"),
+                _ => "held back".into(),
+            };
+            write!(f, "\n    {count} {cause}, {effect}: {names}")?;
+        }
+        if self.choice.listed().is_none() {
+            f.write_str(
+                "\n  this is not a listed bulk deletion, so the history may lack later removals that found nothing: a \
+                 key that a client has revoked since can return",
+            )?;
+        }
+        Ok(())
+    }
+}
