@@ -21,6 +21,11 @@ shards: 1
 # The nodes of each shard.
 replicas: 3
 
+# The seconds for which a pod keeps serving after SIGTERM, while Kubernetes and the clients move away from it.
+stopDelaySeconds: 10
+# With shards: the users who connect only with Redis Cluster clients, which a stopping pod redirects.
+clusterUsers: ["*"]
+
 # For each node. `storage` and `storageClass` are fixed at installation.
 memory: 1Gi
 cpu: 500m

@@ -112,6 +112,7 @@ spec:
         maxSkew: 1
         topologyKey: topology.kubernetes.io/zone
         whenUnsatisfiable: ScheduleAnyway
+      terminationGracePeriodSeconds: 40
       containers:
         - name: raftline
           image: "raftline:local"
@@ -149,6 +150,8 @@ spec:
             - name: SLOTS
               valueFrom:
                 configMapKeyRef: {name: raftline-slots, key: raftline}
+            - name: "RAFTLINE_NODE__STOP_DELAY"
+              value: "10s"
           ports:
             - {name: client, containerPort: 7238}
             - {name: peer, containerPort: 7239}

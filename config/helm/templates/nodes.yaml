@@ -9,6 +9,17 @@
     {{- $seeds = append $seeds (print . ":7239") }}
   {{- end }}
 {{- end }}
+{{- $env := dict }}
+{{- /* An upgrade of the chart may keep an earlier image, which does not start with variables that it does not know. */}}
+{{- if not (regexMatch `:v?0\.1\.[0-4]\b` (.Values.image | default "")) }}
+  {{- with .Values.stopDelaySeconds }}
+    {{- $_ := set $env "RAFTLINE_NODE__STOP_DELAY" (print . "s") }}
+  {{- end }}
+  {{- if and $isSharded .Values.clusterUsers }}
+    {{- $_ := set $env "RAFTLINE_SHARD__CLUSTER_USERS" (join "," .Values.clusterUsers) }}
+  {{- end }}
+{{- end }}
+{{- $env = mergeOverwrite $env (.Values.env | default dict) }}
 # The hash slots of each StatefulSet. One that is not listed cannot start, so it never serves in place of the data.
 apiVersion: v1
 kind: ConfigMap
@@ -47,6 +58,7 @@ spec:
     spec:
       {{- include "raftline.pod" $pod | nindent 6 }}
       {{- include "raftline.placement" $pod | nindent 6 }}
+      terminationGracePeriodSeconds: {{ add 30 $.Values.stopDelaySeconds }}
       containers:
         - name: raftline
           {{- include "raftline.container" $ | nindent 10 }}
@@ -93,7 +105,7 @@ spec:
             - name: RAFTLINE_TLS__PEER
               value: '{ cert = "/tls/peer/tls.crt", key = "/tls/peer/tls.key", ca = "/tls/peer/ca.crt" }'
             {{- end }}
-            {{- range $variable, $value := $.Values.env }}
+            {{- range $variable, $value := $env }}
             - name: {{ quote $variable }}
               {{- /* Helm reads numbers as floats, and `quote` alone would print a million as 1e+06. */}}
               value: {{ kindIs "string" $value | ternary $value (toJson $value) | quote }}

@@ -8,6 +8,7 @@ mod values;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
+use rustix::process::Signal;
 use serde_json::Value;
 use support::tools::require_tool;
 
@@ -69,6 +70,29 @@ fn one_node_grows_to_three_and_is_rescued_after_losing_two() {
         let pods = [0, 1, 2].map(|ordinal| set.start(engine, ordinal));
         wait_for_voters(&pods[2], 3);
         assert_eq!(cli(&pods[2], &["GET", "precious"]), "data");
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_pod_that_got_sigterm_is_not_ready_but_serves_new_clients() {
+    if !require_tool("helm") {
+        return;
+    }
+    with_engine(|engine| {
+        create_secrets(engine);
+        let set = StatefulSet::find(&render(engine, "stopDelaySeconds=600"), "raftline");
+        let [pod, ..] = &[0, 1, 2].map(|ordinal| set.start(engine, ordinal));
+        wait_for_voters(pod, 3);
+        pod.signal(Signal::TERM);
+        poll("the end of readiness", || {
+            match set.probe(pod, "readinessProbe") {
+                Err(response) if response.starts_with("HTTP/1.1 503") => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
+        });
+        set.probe(pod, "livenessProbe").unwrap();
+        assert_eq!(cli(pod, &["INCR", "writes"]), "1");
     });
 }
 

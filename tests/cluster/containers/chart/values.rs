@@ -225,9 +225,9 @@ fn names_stay_strings_and_a_global_secret_needs_no_list() {
     assert_eq!(pod["spec"]["imagePullSecrets"], json!([{"name": "all"}]));
 }
 
-/// The value of a variable of the nodes in the release `a`.
+/// The value of a variable of the first StatefulSet.
 fn variable<'a>(objects: &'a [Value], name: &str) -> Option<&'a str> {
-    let pod = pod_of(object(objects, "StatefulSet", "a")).unwrap();
+    let pod = pod_of(of_kind(objects, "StatefulSet")[0]).unwrap();
     named(&pod["spec"]["containers"][0]["env"], &json!(name)).map(|found| text(&found["value"]))
 }
 
@@ -243,6 +243,33 @@ fn numbers_and_booleans_in_env_keep_their_spelling() {
             ["FLAG", "FILE"].map(|name| variable(&objects, name)),
             [Some(value); 2]
         );
+    }
+}
+
+#[test]
+fn the_settings_for_a_rollout_reach_only_images_that_know_them() {
+    const NAMES: [&str; 2] = ["RAFTLINE_NODE__STOP_DELAY", "RAFTLINE_SHARD__CLUSTER_USERS"];
+    let Some(chart) = Chart::new() else { return };
+    for (values, expected, grace_s) in [
+        ("shards: 1", [Some("10s"), None], 40),
+        ("shards: 2, image: 'a:0.1.10'", [Some("10s"), Some("*")], 40),
+        ("shards: 2, image: 'a:0.1.4'", [None, None], 40),
+        (
+            "shards: 2, stopDelaySeconds: 90, clusterUsers: [a, b]",
+            [Some("90s"), Some("a,b")],
+            120,
+        ),
+        (
+            "shards: 2, stopDelaySeconds: 0, clusterUsers: []",
+            [None, None],
+            30,
+        ),
+        ("env: {RAFTLINE_NODE__STOP_DELAY: 0s}", [Some("0s"), None], 40),
+    ] {
+        let objects = chart.render("a", format!("{{{values}}}"));
+        assert_eq!(NAMES.map(|name| variable(&objects, name)), expected, "{values}");
+        let pod = pod_of(of_kind(&objects, "StatefulSet")[0]).unwrap();
+        assert_eq!(pod["spec"]["terminationGracePeriodSeconds"], grace_s);
     }
 }
 
