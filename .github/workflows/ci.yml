@@ -36,9 +36,21 @@ jobs:
         with:
           node-version: 20
           package-manager-cache: false
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - run: git config --global --add safe.directory "$PWD"
       - run: rustup component add clippy rustfmt
+      # The tools and the released binaries. These files pin their versions.
+      - uses: actions/cache@v5
+        with:
+          path: ~/.cache/raftline-ci
+          key: >-
+            tools-${{ env.MODE }}-${{ hashFiles('.github/workflows/ci.yml', '.ci/install', '.ci/packaging',
+            '.ci/release-checks', 'tests/compat/install.sh', 'tests/*/requirements.txt', 'tests/*/package.json') }}
+      # The compiled dependencies. A cache cannot change once it is saved, and `full` builds more.
+      - uses: Swatinem/rust-cache@v2
+        with:
+          key: ${{ env.MODE }}
+          save-if: ${{ github.ref == 'refs/heads/main' }}
       - run: .ci/run "$MODE"

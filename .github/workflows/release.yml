@@ -26,7 +26,7 @@ jobs:
       - run: rustup component add llvm-tools
       - run: cargo install --locked cargo-deb@3.8.0
       - run: packaging/build-release "$GITHUB_REF_NAME" dist packages
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: packages-${{ matrix.runner }}
           path: dist
@@ -41,7 +41,7 @@ jobs:
         with:
           persist-credentials: false
       - run: packaging/build-release "$GITHUB_REF_NAME" dist images
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: images-${{ matrix.runner }}
           path: dist
@@ -55,7 +55,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v5
+      - uses: actions/download-artifact@v8
         with:
           path: dist
           pattern: "{packages,images}-*"
