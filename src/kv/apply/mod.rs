@@ -11,6 +11,7 @@ pub(super) mod entry;
 pub(super) mod impact;
 pub(super) mod load;
 pub(super) mod mutation;
+mod noop;
 pub(super) mod pace;
 pub(super) mod read;
 mod returns;

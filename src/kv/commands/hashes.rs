@@ -190,6 +190,11 @@ fn put(
 }
 
 impl WriteOp for HashSetIfAbsent {
+    fn is_noop(&self, db: Db<'_>) -> bool {
+        db.collection::<Hashes>(&self.key)
+            .is_ok_and(|hash| hash.get(&self.field).is_some())
+    }
+
     fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         growth(&self.key, [self.field.len() + self.value.len()])
     }
@@ -205,6 +210,11 @@ impl WriteOp for HashSetIfAbsent {
 }
 
 impl WriteOp for HashDelete {
+    fn is_noop(&self, db: Db<'_>) -> bool {
+        db.collection::<Hashes>(&self.key)
+            .is_ok_and(|hash| self.fields.iter().all(|field| hash.get(field).is_none()))
+    }
+
     fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         tables::remove::<Hashes>(db, &self.key, "hdel", self.fields.iter(), budget)
     }

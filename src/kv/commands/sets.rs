@@ -124,6 +124,11 @@ operations! {
 }
 
 impl WriteOp for SetAdd {
+    fn is_noop(&self, db: Db<'_>) -> bool {
+        db.collection::<Sets>(&self.key)
+            .is_ok_and(|set| self.members.iter().all(|member| set.get(member).is_some()))
+    }
+
     fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         growth_by(&self.key, &self.members, 0)
     }
@@ -143,6 +148,11 @@ impl WriteOp for SetAdd {
 }
 
 impl WriteOp for SetRemove {
+    fn is_noop(&self, db: Db<'_>) -> bool {
+        db.collection::<Sets>(&self.key)
+            .is_ok_and(|set| self.members.iter().all(|member| set.get(member).is_none()))
+    }
+
     fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         tables::remove::<Sets>(db, &self.key, "srem", self.members.iter(), budget)
     }

@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 use crate::kv::codec::fields::Reader;
 use crate::kv::codec::line::Line;
-use crate::kv::ops::flags::{ADDS_NO_DATA, KEEPS_DATA, MOVES, OpFlags};
+use crate::kv::ops::flags::{ADDS_NO_DATA, CREATES_SECOND_KEY, KEEPS_DATA, MOVES, OpFlags};
 use crate::kv::{
     Blocking, Budget, Db, DbMut, Error, FeatureLevel, Malformed, Mutation, Read, Reply, Scope, SizeLimits,
     User,
@@ -95,6 +95,17 @@ pub(crate) trait WriteOp: Operation + Any {
             Scope::TwoKeys(from, to) if self.has(MOVES) => from != to && db.get(from).is_some(),
             scope => !self.has(KEEPS_DATA) && scope.keys().any(|key| db.get(key).is_some()),
         }
+    }
+
+    /// Whether it is expected to change nothing, so that it may need no entry. It takes about one lookup for each
+    /// argument. See `apply::noop`.
+    fn is_noop(&self, db: Db<'_>) -> bool {
+        let sources = if self.has(CREATES_SECOND_KEY) {
+            1
+        } else {
+            usize::MAX
+        };
+        self.has(ADDS_NO_DATA) && self.scope().keys().take(sources).all(|key| db.get(key).is_none())
     }
 
     /// The operation itself, if a plain request for it waits for an element.

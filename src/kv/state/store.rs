@@ -324,7 +324,8 @@ impl Store {
     }
 
     /// Whether feeds or subscribers would learn anything from the last entry.
-    pub(in crate::kv) fn has_events(&self) -> bool {
+    #[inline]
+    pub(crate) fn has_events(&self) -> bool {
         !self.journal.changes.is_empty() || !self.messages().is_empty()
     }
 

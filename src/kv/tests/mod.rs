@@ -8,6 +8,7 @@ mod effects;
 mod hash_expiry;
 mod import;
 mod long_keys;
+mod noops;
 mod offers;
 mod packing;
 mod redelivery;

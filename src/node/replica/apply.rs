@@ -218,8 +218,7 @@ impl<C> Replica<C> {
             let acknowledged = self.own_writes.progress().acknowledged;
             self.tracked.before_changes(&self.cx, acknowledged, own);
         }
-        self.reads.feeds().recency().on_applied(&self.cx.store);
-        self.reads.feeds().record(&mut self.cx.store);
+        self.record_changes();
         self.discard_garbage(index, host);
         self.reads.views().on_applied(keys.abs_diff(self.cx.store.len()));
         self.divergence.on_applied(index, self.cx.store.hash());
@@ -237,6 +236,14 @@ impl<C> Replica<C> {
         }
         self.wake_readers(host);
         Ok(())
+    }
+
+    /// The feeds go last, because they take the changes of the entry.
+    #[inline]
+    fn record_changes(&mut self) {
+        self.reads.feeds().recency().on_applied(&self.cx.store);
+        self.noops.on_applied(&self.cx.store);
+        self.reads.feeds().record(&mut self.cx.store);
     }
 
     #[inline]

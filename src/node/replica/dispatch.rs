@@ -112,7 +112,10 @@ impl<C> Replica<C> {
             Task::Write(write) if write.mutation().has_script() => {
                 self.write_script(write, local, earlier, host)
             }
-            Task::Write(write) => self.write(write, WriteKind::Logged, local, host),
+            Task::Write(write) => {
+                let kind = self.kind_of(&write, earlier);
+                self.write(write, kind, local, host)
+            }
             Task::Script(write, mode) => self.read_script(write, mode, local, in_flight, host),
             Task::Read(read, db, user, mode) => {
                 self.query(ReadKind::Read(read, db, user), mode, local, in_flight)

@@ -12,6 +12,7 @@ mod dispatch;
 mod events;
 mod founding;
 mod memory;
+mod noops;
 mod readiness;
 mod recency;
 mod reply_pace;
@@ -77,6 +78,7 @@ pub struct Replica<C> {
     copies: recency::Copies,
     scripts: Scripts,
     unlogged: Unlogged<C>,
+    noops: noops::Noops,
     local_scripts: LocalScripts,
     services: Services,
     slow_entry: SlowEntry,
@@ -140,6 +142,7 @@ impl<C> Replica<C> {
             copies: recency::Copies::new(),
             scripts: Scripts::default(),
             unlogged: Unlogged::new(),
+            noops: noops::Noops::default(),
             local_scripts: LocalScripts::default(),
             services: Services::new(&feeds),
             slow_entry: SlowEntry::default(),
@@ -322,6 +325,7 @@ impl<C> Replica<C> {
             .end_iteration(&mut self.cx, self.compaction.pause());
         self.sequencer
             .count_paced(&self.cx, self.admission.pause_reason());
+        self.noops.end_iteration();
         self.scripts.end_iteration(&self.cx, host);
         let more_scripts = self.sequencer.awaits_slice(&self.cx, &self.scripts);
         self.diagnostics.observe(&mut self.cx, &self.stages);

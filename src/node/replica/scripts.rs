@@ -25,7 +25,7 @@ impl<C> Replica<C> {
         let kind = match self.cx.store.level() {
             // Only an entry tells this node when to serve the connection's earlier reads.
             level if earlier.reads || level < FeatureLevel::V3 => WriteKind::Logged,
-            level if earlier.writes || level < FeatureLevel::V5 => WriteKind::Script,
+            level if earlier.writes || level < FeatureLevel::V5 => WriteKind::Skippable,
             _ => WriteKind::LoneScript,
         };
         self.write(write, kind, local, host);
@@ -70,7 +70,7 @@ impl<C> Replica<C> {
         }
     }
 
-    /// Holds the reply to a script that changed nothing, or logs it if the sender needs an entry.
+    /// Holds the reply to a write that changed nothing, or logs it if the sender needs an entry.
     fn hold_or_append(
         &mut self,
         proposal: Proposal<C>,
@@ -150,7 +150,7 @@ impl<C> Replica<C> {
         }
     }
 
-    /// Runs the scripts that the leader skipped before this node's write at `position`, which is applied next. Their
+    /// Runs the writes that the leader skipped before this node's write at `position`, which is applied next. Their
     /// replies are late or lost, and this is the last state that they may see. `time_ms` is the time of that write.
     #[inline]
     pub(super) fn recover_skipped(&mut self, position: u64, time_ms: u64, host: &mut impl Host<CallId = C>) {

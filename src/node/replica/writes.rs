@@ -169,12 +169,30 @@ impl<C> Replica<C> {
             self.return_queued(host);
             return self.return_for_retry(proposal, host);
         }
-        self.log_waiters();
-        let (sequencer, mut parts) = self.sequencer_with_parts();
-        match sequencer.try_new(&proposal, &mut parts, host) {
+        let decision = if proposal.kind.may_skip_log() && self.registrar.defers_only_polls(&self.cx) {
+            self.decide_before_waiters(&proposal, host)
+        } else {
+            self.log_waiters();
+            self.decide(&proposal, host)
+        };
+        match decision {
             Some(decision) => self.carry_out(proposal, decision, host),
-            None => sequencer.push(proposal, &parts),
+            None => {
+                let (sequencer, parts) = self.sequencer_with_parts();
+                sequencer.push(proposal, &parts);
+            }
         }
+    }
+
+    /// Returns `None` if a new write has to wait.
+    #[inline]
+    pub(super) fn decide(
+        &mut self,
+        proposal: &Proposal<C>,
+        host: &mut impl Host<CallId = C>,
+    ) -> Option<Decision> {
+        let (sequencer, mut parts) = self.sequencer_with_parts();
+        sequencer.try_new(proposal, &mut parts, host)
     }
 
     /// Passes on the queued writes that are ready or have timed out.
@@ -213,6 +231,7 @@ impl<C> Replica<C> {
     #[inline]
     fn carry_out(&mut self, proposal: Proposal<C>, decision: Decision, host: &mut impl Host<CallId = C>) {
         match decision {
+            Decision::Append if proposal.kind.may_skip_log() => self.append_unless_noop(proposal, host),
             Decision::Append => return self.append(proposal, None, self.cx.time_ms(), host),
             Decision::Replace(run) => self.append_run(proposal, run, host),
             Decision::Reply(reply) => self.reject(proposal.proposer, reply, host),

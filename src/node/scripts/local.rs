@@ -141,7 +141,7 @@ impl LocalScripts {
     }
 
     /// Runs a script on this state at once. Returns its reply if it was quick, changed nothing, and read no key that is
-    /// due at `due_ms`.
+    /// due at `due_ms`. A write without scripts, whose reply was lost, runs at the time of the state.
     pub fn try_now(
         &mut self,
         write: &Write,
@@ -151,6 +151,9 @@ impl LocalScripts {
         services: &Services,
         host: &mut impl Host,
     ) -> Option<Reply> {
+        if !write.mutation().has_script() {
+            return store.noop_reply(write, store.time_ms(), &mut 0);
+        }
         if !self.usage.is_below(RECOVERY_SLICES) {
             return None;
         }

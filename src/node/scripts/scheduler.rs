@@ -17,7 +17,7 @@ use crate::base::limits::{LARGE_BYTES, TRANSACTION_MAX_BYTES};
 use crate::kv::{EntryEncoder, Error, Evaluation, Prepared, Reply, Store, Write};
 use crate::node::context::{Context, Host, OpenLog};
 use crate::node::requests::Proposal;
-use crate::raft::{EntryId, Ticks};
+use crate::raft::{EntryId, Index, Ticks};
 
 #[derive(Debug, Default)]
 pub struct Scripts {
@@ -56,6 +56,13 @@ impl Scripts {
     /// Drops the speculative state, which the next script builds again.
     pub fn drop_speculation(&mut self, host: &mut impl Host) {
         self.speculation.discard(host);
+    }
+
+    /// The same, if it would have to apply the entry at this index.
+    pub fn drop_speculation_before(&mut self, index: Index, host: &mut impl Host) {
+        if self.speculation.is_before(index) {
+            self.speculation.discard(host);
+        }
     }
 
     /// Replaces the result that is kept for an entry in the log.

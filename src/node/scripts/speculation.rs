@@ -78,6 +78,10 @@ impl Speculation {
         self.term == cx.raft.term() && cx.store.applied() < self.awaited
     }
 
+    pub fn is_before(&self, index: Index) -> bool {
+        self.store.as_ref().is_some_and(|store| store.applied() < index.0)
+    }
+
     /// Discards the copy if it holds the effects of a script that did not get into the log.
     pub fn discard_if_ahead(&mut self, cx: &Context, host: &mut impl Host) {
         if self

@@ -1,4 +1,5 @@
-//! The leader's replies to scripts that changed nothing, and so take no entry.
+//! The leader's replies to scripts that changed nothing, and so take no entry. Other writes that change nothing
+//! (`replica::noops`) count as scripts here.
 //!
 //! Such a script is a read of the state at the end of the leader's log. Its reply waits until that end is committed,
 //! and until a quorum has confirmed, after the script arrived, that this node still leads. The confirmation is a

@@ -104,6 +104,10 @@ impl Deletions {
             .retain(|revision, _| *revision > earliest);
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        lock(&self.0).by_revision.is_empty()
+    }
+
     /// Oldest first.
     pub(crate) fn list(&self) -> Vec<Deletion> {
         lock(&self.0).by_revision.values().cloned().collect()

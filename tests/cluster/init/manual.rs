@@ -81,7 +81,7 @@ impl Deployment {
         self.wait_for("rm -rf data-1 && echo deleted", "deleted");
         // The node notices at its next disk write.
         self.wait_for(
-            ". prod/admin.env; raftline cli --timeout 1s DEL absent || true; raftline cli --addr $N1 STATUS",
+            ". prod/admin.env; raftline cli --timeout 1s PUBLISH probe 1 || true; raftline cli --addr $N1 STATUS",
             "PROBLEM: the data directory of this node was removed",
         );
     }

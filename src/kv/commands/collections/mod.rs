@@ -9,4 +9,4 @@ pub(super) mod arguments;
 pub(super) mod live;
 pub(super) mod position;
 pub(super) mod prelude;
-pub(super) mod tables;
+pub(in crate::kv) mod tables;

@@ -69,6 +69,10 @@ impl WriteOp for Delete {
 }
 
 impl WriteOp for DeleteIfEqual {
+    fn is_noop(&self, db: Db<'_>) -> bool {
+        !self.finds_keys(db)
+    }
+
     fn cost(&self, db: Db<'_>, _: bool) -> Cost {
         Cost::new(0, db.length(&self.key))
     }

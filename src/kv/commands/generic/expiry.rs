@@ -104,6 +104,14 @@ fn expire_condition(args: &Args<'_>) -> Result<ExpireCondition, Error> {
 }
 
 impl WriteOp for Expire {
+    fn is_noop(&self, db: Db<'_>) -> bool {
+        let old = db
+            .get(&self.key)
+            .map(|record| record.lifetime().expiry.map(NonZeroU64::get));
+        old.zip(db.resolve(self.at))
+            .is_none_or(|(old, at_ms)| !self.condition.holds(old, at_ms))
+    }
+
     fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
         let (key, at, condition) = (&self.key, self.at, self.condition);
         let Some(at_ms) = db.read().resolve(at) else {
@@ -153,6 +161,11 @@ enum_field!(ExpireCondition, "unknown condition";
     0 => Always, 1 => IfNone, 2 => IfSome, 3 => IfLater, 4 => IfEarlier, 5 => IfSomeAndEarlier);
 
 impl WriteOp for Persist {
+    fn is_noop(&self, db: Db<'_>) -> bool {
+        db.get(&self.key)
+            .is_none_or(|record| record.lifetime().expiry.is_none())
+    }
+
     fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
         Ok(Reply::Integer(db.persist(&self.key).into()))
     }

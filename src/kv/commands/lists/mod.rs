@@ -87,6 +87,10 @@ fn push<A: Parsed>(args: &Args<'_>, end: End, if_present: bool) -> Result<A, Err
 }
 
 impl WriteOp for ListPush {
+    fn is_noop(&self, db: Db<'_>) -> bool {
+        self.if_present && db.get(&self.key).is_none()
+    }
+
     fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         growth_by(&self.key, &self.elements, 0)
     }

@@ -165,6 +165,15 @@ fn pay(member: &[u8], budget: &mut Budget) -> Result<(), Error> {
 }
 
 impl WriteOp for SortedAdd {
+    fn is_noop(&self, db: Db<'_>) -> bool {
+        db.collection::<SortedSets>(&self.key).is_ok_and(|set| {
+            self.members.iter().all(|(member, score)| {
+                let old = set.score(member);
+                old == Some(score) || !self.only.allow(old, score)
+            })
+        })
+    }
+
     fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         growth_by(&self.key, &self.members, Score::BYTES)
     }
@@ -226,6 +235,11 @@ impl WriteOp for SortedIncrement {
 }
 
 impl WriteOp for SortedRemove {
+    fn is_noop(&self, db: Db<'_>) -> bool {
+        db.collection::<SortedSets>(&self.key)
+            .is_ok_and(|set| self.members.iter().all(|member| set.score(member).is_none()))
+    }
+
     fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         db.collection::<SortedSets>(&self.key)?;
         budget.without_allocation(|budget| self.members.iter().try_for_each(|member| pay(member, budget)))?;

@@ -200,6 +200,12 @@ fn remove<A: Parsed>(args: &Args<'_>, by: By) -> Result<A, Error> {
 }
 
 impl WriteOp for SortedRemoveRange {
+    fn is_noop(&self, db: Db<'_>) -> bool {
+        db.collection::<SortedSets>(&self.key)
+            .and_then(|set| self.interval.ranks(set, End::Front, &mut Budget::unlimited()))
+            .is_ok_and(|ranks| ranks.is_empty())
+    }
+
     fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         Cost::NONE.with_reach(u64::MAX)
     }

@@ -73,6 +73,11 @@ fn delete_each<A: Parsed>(args: &Args<'_>, group: Option<Bytes>) -> Result<A, Er
 }
 
 impl WriteOp for StreamAcknowledge {
+    fn is_noop(&self, db: Db<'_>) -> bool {
+        let found = db.group(&self.key, &self.group).ok().flatten();
+        found.is_none_or(|(_, group)| self.ids.iter().all(|id| group.delivery(*id).is_none()))
+    }
+
     fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         if db.read().group(&self.key, &self.group)?.is_none() {
             return Ok(integer(0));
@@ -86,6 +91,11 @@ impl WriteOp for StreamAcknowledge {
 }
 
 impl WriteOp for StreamDelete {
+    fn is_noop(&self, db: Db<'_>) -> bool {
+        let stream = db.stream(&self.key).ok().flatten();
+        stream.is_none_or(|stream| self.ids.iter().all(|id| stream.get(*id).is_none()))
+    }
+
     fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         if db.read().stream(&self.key)?.is_none() {
             return Ok(integer(0));

@@ -208,6 +208,11 @@ impl WriteOp for StreamAdd {
 }
 
 impl WriteOp for StreamTrim {
+    fn is_noop(&self, db: Db<'_>) -> bool {
+        let stream = db.stream(&self.key).ok().flatten();
+        stream.is_none_or(|stream| stream.trim_reach(&self.trim, 0) == Some(0))
+    }
+
     fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         Cost::NONE.with_reach(u64::MAX)
     }

@@ -7,7 +7,7 @@
 mod access;
 mod arguments;
 pub(super) mod claims;
-pub(super) mod deletion;
+pub(in crate::kv) mod deletion;
 pub(in crate::kv) mod delivery;
 pub(in crate::kv) mod entries;
 pub(super) mod groups;

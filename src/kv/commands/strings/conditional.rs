@@ -153,6 +153,13 @@ pub(super) fn set<A: Parsed>(
 }
 
 impl WriteOp for SetIf {
+    fn is_noop(&self, db: Db<'_>) -> bool {
+        let fails = |value| !self.comparison.is_of_digest && self.comparison.holds(value) == Ok(false);
+        db.get(&self.key)
+            .and_then(Record::string)
+            .map_or(self.comparison.wants_equal, fails)
+    }
+
     fn cost(&self, db: Db<'_>, is_next: bool) -> Cost {
         let (key, length) = (&self.key, self.value.len());
         Cost::new(
@@ -187,6 +194,10 @@ fn delete<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
 }
 
 impl WriteOp for DeleteIf {
+    fn is_noop(&self, db: Db<'_>) -> bool {
+        !self.finds_keys(db)
+    }
+
     fn cost(&self, db: Db<'_>, _: bool) -> Cost {
         Cost::new(0, self.comparison.processed(db, &self.key))
     }
@@ -234,6 +245,11 @@ fn multi_set<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
 }
 
 impl WriteOp for MultiSetExpiring {
+    fn is_noop(&self, db: Db<'_>) -> bool {
+        self.if_exist
+            .is_some_and(|wanted| self.pairs.iter().any(|(key, _)| db.get(key).is_some() != wanted))
+    }
+
     fn cost(&self, db: Db<'_>, is_next: bool) -> Cost {
         pairs_cost(db, &self.pairs, is_next)
     }

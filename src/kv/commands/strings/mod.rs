@@ -319,6 +319,12 @@ fn set_flags(expiry: SetExpiry, answer: SetAnswer) -> OpFlags {
 
 impl WriteOp for Set {
     #[inline]
+    fn is_noop(&self, db: Db<'_>) -> bool {
+        !matches!(self.condition, Condition::Always)
+            && !self.condition.holds(db.get(&self.key), db.swapped_at())
+    }
+
+    #[inline]
     fn cost(&self, db: Db<'_>, is_next: bool) -> Cost {
         let length = self.value.len();
         Cost::new(db.put_growth(&self.key, length, is_next), length)
@@ -497,6 +503,10 @@ impl WriteOp for MultiSet {
 }
 
 impl WriteOp for MultiSetIfAbsent {
+    fn is_noop(&self, db: Db<'_>) -> bool {
+        self.pairs.iter().any(|(key, _)| db.get(key).is_some())
+    }
+
     fn cost(&self, db: Db<'_>, is_next: bool) -> Cost {
         pairs_cost(db, &self.pairs, is_next)
     }

@@ -12,6 +12,7 @@ mod levels;
 mod log_budget;
 mod max_memory;
 mod memory;
+mod noops;
 mod once;
 mod overdue;
 mod priority;

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::mem::swap;
 
+use super::noops::line;
 use super::scripts::{command, eval, submit};
 use super::streams::{Inbox, counted, incr, pairs, replies};
 use super::*;
@@ -29,6 +30,10 @@ impl Distant {
         let (world, leader) = World::with_leader(3, |options| options.max_pending = 1000);
         let links = (1..ROUND_TRIP_MS / 2).map(|_| Default::default()).collect();
         Distant { world, leader, links }
+    }
+
+    fn last_index(&mut self) -> u64 {
+        self.world.machine(self.leader).raft().log().last().index.0
     }
 
     fn work(&mut self) {
@@ -170,6 +175,51 @@ fn a_push_reaches_a_worker_on_the_leader_in_two_commits() {
         cluster.wait(worker, 1),
         (2.0, vec![Reply::List(vec![value("q"), value("job")])])
     );
+}
+
+#[test]
+fn a_write_that_changes_nothing_costs_as_much_as_a_read() {
+    let mut cluster = Distant::new();
+    let leader = cluster.leader;
+    let mut cost = |via, text| {
+        (0..200).for_each(|_| cluster.step());
+        let (before, inbox) = (cluster.last_index(), submit(&mut cluster.world, via, line(text)));
+        let (round_trips, replies) = cluster.wait(inbox, 1);
+        assert!(!matches!(replies[0], Reply::Error(_)), "{replies:?}");
+        (round_trips.round(), cluster.last_index() - before)
+    };
+    assert_eq!(cost(leader, "SET k v; ZADD z 5 m"), (1.0, 1));
+    for via in [leader, 1 + leader % 3] {
+        for text in [
+            "RPOP q",
+            "LMOVE q r LEFT LEFT",
+            "ZPOPMIN q",
+            "SET k w NX",
+            "DEL q",
+            "ZREMRANGEBYSCORE z 0 4",
+            "LPOP q; ZREM z n; GET k",
+        ] {
+            assert_eq!(cost(via, text), (1.0, 0), "{text} via {via}");
+        }
+    }
+}
+
+#[test]
+fn overlapping_polls_leave_the_log_soon_after_a_write() {
+    for offset in 0..2 {
+        let mut cluster = Distant::new();
+        let via = 1 + (cluster.leader + 2 + offset) % 3;
+        submit(&mut cluster.world, via, line("SET k v"));
+        let [first, later] = [(); 2].map(|()| {
+            let before = cluster.last_index();
+            for _ in 0..5 * ROUND_TRIP_MS {
+                submit(&mut cluster.world, via, line("LPOP q"));
+                cluster.step();
+            }
+            cluster.last_index() - before
+        });
+        assert!(first > 1 && later == 0, "{first}, {later}");
+    }
 }
 
 /// What one request costs the leader.

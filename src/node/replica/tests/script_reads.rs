@@ -28,14 +28,14 @@ fn prepared() -> World {
     world
 }
 
-fn pipeline(world: &mut World, id: u64, operations: Vec<AnyOperation>) -> Inbox {
+pub(super) fn pipeline(world: &mut World, id: u64, operations: Vec<AnyOperation>) -> Inbox {
     let (answers, inbox) = mpsc::unbounded_channel();
     let (replica, effects) = world.nodes.get_mut(&id).unwrap();
     replica.submit_any((0..).zip(operations).collect(), answers, effects);
     inbox
 }
 
-fn last_index(world: &mut World) -> u64 {
+pub(super) fn last_index(world: &mut World) -> u64 {
     world.machine(1).raft().log().last().index.0
 }
 

@@ -79,6 +79,15 @@ impl Admission {
         }
     }
 
+    /// Whether the disk and the memory permit a small write. It reserves nothing.
+    pub fn admits(&mut self, cx: &Context, space: &Space, write: &Write) -> bool {
+        let (error, cost) = (
+            disk_error(cx, space, write).or_else(|| unassigned_error(cx)),
+            limited_cost(cx, write),
+        );
+        error.is_none() && self.memory.admit(cx, write, cost, &self.eviction, 0).is_ok()
+    }
+
     /// Appends a write if every limit permits it. Returns `None` if it has to wait for the next leader.
     /// `write` is that of the proposal, or its effects. `encoded` is the entry, if a worker has made it already.
     #[inline]

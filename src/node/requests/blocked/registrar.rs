@@ -161,6 +161,15 @@ impl Registrar {
         self.deferred.is_some()
     }
 
+    /// Whether all deferred changes are those of polling waiters, which a write without an effect may precede.
+    #[inline]
+    pub fn defers_only_polls(&self, cx: &Context) -> bool {
+        let can_wait = |deferred: &Deferred| {
+            deferred.due.is_none() && deferred.evicted.is_empty() && deferred.cancelled.is_empty()
+        };
+        self.deferred.as_ref().is_some_and(can_wait) && cx.store.level() >= FeatureLevel::V6
+    }
+
     /// The nodes that have recently been slow to accept their offers.
     pub fn slow_nodes(&self, now: Ticks) -> Vec<u64> {
         self.slow_nodes.list(now)

@@ -22,7 +22,7 @@ const WRITE: u8 = 70;
 const CLOSE: u8 = 71;
 const RETURNED: u8 = 72;
 /// From feature level 3.
-const SCRIPT: u8 = 73;
+const SKIPPABLE: u8 = 73;
 /// From feature level 5.
 const LONE_SCRIPT: u8 = 74;
 
@@ -52,9 +52,9 @@ pub struct Header {
 pub enum WriteKind {
     /// It needs an entry.
     Logged,
-    /// It has scripts, and needs no entry if they change nothing.
-    Script,
-    /// The same, and its client has the replies to all its earlier requests.
+    /// It needs no entry if it changes nothing. It has scripts, or its sender expects it to change nothing.
+    Skippable,
+    /// The same for a script whose client has the replies to all its earlier requests.
     LoneScript,
 }
 
@@ -94,7 +94,7 @@ impl Header {
         let StreamId { sender, number } = self.stream;
         let kind = match self.kind {
             WriteKind::Logged => WRITE,
-            WriteKind::Script => SCRIPT,
+            WriteKind::Skippable => SKIPPABLE,
             WriteKind::LoneScript => LONE_SCRIPT,
         };
         let mut out = encode(kind, &[sender, number, self.offset, self.position]);
@@ -113,7 +113,7 @@ impl StreamRequest {
             number: number()?,
         };
         match kind {
-            WRITE | SCRIPT | LONE_SCRIPT => {
+            WRITE | SKIPPABLE | LONE_SCRIPT => {
                 let (offset, position) = (number()?, number()?);
                 Some(StreamRequest::Write(
                     Header {
@@ -121,7 +121,7 @@ impl StreamRequest {
                         offset,
                         position,
                         kind: match kind {
-                            SCRIPT => WriteKind::Script,
+                            SKIPPABLE => WriteKind::Skippable,
                             LONE_SCRIPT => WriteKind::LoneScript,
                             _ => WriteKind::Logged,
                         },

@@ -290,7 +290,7 @@ impl Outbound {
     }
 
     /// Call it before the write at `position` is applied, with the connections whose reads are served then. Earlier
-    /// writes of these connections and of its own have no entry, and cannot be resent. So the scripts among them get
+    /// writes of these connections and of its own have no entry, and cannot be resent. So the skippable ones get
     /// their reply from `run`, which receives the number of the call, or else keep waiting for the leader's.
     #[cold]
     pub fn settle_before<'a>(
@@ -435,6 +435,9 @@ impl Outbound {
             {
                 // The leader skips only writes that it rejects or that change nothing. A retry would be out of order.
                 let text = match attempt.pending.kind.may_skip_log() {
+                    true if !attempt.pending.write.mutation().has_script() => {
+                        "the leader's reply to this write was lost; nothing was written"
+                    }
                     true => "the leader's reply to this script was lost; nothing was written",
                     false => "the leader rejected this write, and its reply was lost; nothing was written",
                 };

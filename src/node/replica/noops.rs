@@ -1,0 +1,147 @@
+//! Replies without an entry to writes that change nothing, from feature level 6.
+//!
+//! The client's node marks a write that it expects to change nothing in its applied state. The leader tries a marked
+//! write on the state at the end of its log, when it would append it. If nothing changes, the write is a read of that
+//! state, and takes the path of a script that changes nothing (`scripts::unlogged`).
+//!
+//! - **Linearizability.** The reply is the one that an entry in this place would get. It is sent once the log is
+//!   committed that far, and a quorum has confirmed the leader since the write arrived.
+//! - **Membership changes and transfers.** That confirmation is a read's, with the same quorums. A leader that is
+//!   transferring tries no write, and one that is deposed drops the replies that it holds.
+//! - **At most one outcome.** The leader either appends an attempt or holds its reply. The sender makes another attempt
+//!   only after it has given up that reply. A write under `ONCE` or `SEQ` always takes an entry, for its cached reply.
+//! - **Mixed releases.** No entry changes its meaning. Only a sender that can recover a lost reply marks a write, and a
+//!   leader may always ignore the mark.
+//!
+//! A marked write still takes an entry behind an unmarked one that is not applied yet. It has to wait for that commit
+//! anyway, and finding the state at the end of the log would run ordinary writes twice. Marked entries are no such
+//! obstacle, or else frequent polls would keep each other in the log.
+//!
+//! A removal also takes an entry while a bulk deletion can be undone, so that `raftline undo` does not restore what the
+//! application has removed since.
+
+use std::collections::BTreeSet;
+
+use super::Replica;
+use crate::kv::{Evaluation, FeatureLevel, Reply, Store, Write};
+use crate::node::api::InFlight;
+use crate::node::context::Host;
+use crate::node::requests::{Proposal, WriteKind};
+use crate::node::scripts::Run;
+use crate::node::sequencer::Decision;
+use crate::raft::{EntryId, Index};
+
+/// Beyond this many polling scripts, all are forgotten.
+const POLLS_MAX: usize = 1024;
+
+#[derive(Debug, Default)]
+pub(super) struct Noops {
+    /// Whether the last applied entry changed a key or published a message.
+    is_changing: bool,
+    /// The entries after this index, up to `last_marked`, are all marked writes.
+    marked_after: Index,
+    last_marked: EntryId,
+    /// The work of this iteration's trials.
+    work: u64,
+    /// The code hashes of the scripts that changed nothing when they last met deferred waiters.
+    polls: BTreeSet<u64>,
+}
+
+impl Noops {
+    /// Call it before the entry's changes are recorded.
+    #[inline]
+    pub(super) fn on_applied(&mut self, store: &Store) {
+        self.is_changing = store.has_events();
+    }
+
+    #[inline]
+    pub(super) fn end_iteration(&mut self) {
+        self.work = 0;
+    }
+}
+
+impl<C> Replica<C> {
+    /// Marks a write without scripts, whose client has the `earlier` requests in flight.
+    #[inline]
+    pub(super) fn kind_of(&self, write: &Write, earlier: InFlight) -> WriteKind {
+        let store = &self.cx.store;
+        // Under a load of ordinary writes, the prediction would be wasted.
+        let is_busy = self.noops.is_changing && store.applied() < self.cx.raft.log().last().index.0;
+        // Only an entry tells this node when to serve the connection's earlier reads.
+        let needs_entry = earlier.reads || store.level() < FeatureLevel::V6;
+        match is_busy || needs_entry || !store.predicts_noop(write) {
+            true => WriteKind::Logged,
+            false => WriteKind::Skippable,
+        }
+    }
+
+    /// Holds the reply to a marked write, or else appends it.
+    #[inline(never)]
+    pub(super) fn append_unless_noop(&mut self, proposal: Proposal<C>, host: &mut impl Host<CallId = C>) {
+        let (time_ms, last) = (self.cx.time_ms(), self.cx.raft.log().last());
+        if self.noops.last_marked != last {
+            self.noops.marked_after = last.index;
+        }
+        if let Some(reply) = self.try_noop(&proposal.write, time_ms, host) {
+            return self.append_run(proposal, Run::Evaluated(Evaluation::Read(reply), time_ms), host);
+        }
+        self.log_waiters();
+        self.append(proposal, None, time_ms, host);
+        self.noops.last_marked = self.cx.raft.log().last();
+    }
+
+    fn try_noop(&mut self, write: &Write, time_ms: u64, host: &mut impl Host<CallId = C>) -> Option<Reply> {
+        let cx = &self.cx;
+        // Applying paces the work and the replies of entries.
+        let has_capacity = self.noops.work < cx.options.apply_written_bytes
+            && self.unlogged.has_capacity()
+            && !cx.memory.ledger().has_unread_replies();
+        if cx.store.applied() < self.noops.marked_after.0
+            || !has_capacity
+            || !self.deletions.is_empty() && write.is_removal()
+            || !self.admission.admits(cx, &self.space, write)
+        {
+            return None;
+        }
+        self.scripts
+            .drop_speculation_before(self.noops.marked_after, host);
+        let store = self.scripts.end_of_log(cx, &self.services, host)?;
+        store.noop_reply(write, time_ms, &mut self.noops.work)
+    }
+
+    /// Decides on a new write that may need no entry, while the leader defers new waiters. They must precede the next
+    /// entry, but logging them for each poll would keep an idle cluster writing. A polling script that does write is
+    /// discarded, and runs again after them.
+    #[inline(never)]
+    pub(super) fn decide_before_waiters(
+        &mut self,
+        proposal: &Proposal<C>,
+        host: &mut impl Host<CallId = C>,
+    ) -> Option<Decision> {
+        let mutation = proposal.write.mutation();
+        if !mutation.has_script() {
+            return self.decide(proposal, host);
+        }
+        let code = mutation.code_hash();
+        let is_poll = self.noops.polls.remove(&code);
+        if !is_poll {
+            self.log_waiters();
+        }
+        let decision = self.decide(proposal, host)?;
+        match &decision {
+            Decision::Replace(Run::Evaluated(Evaluation::Read(_), _)) => {
+                if self.noops.polls.len() == POLLS_MAX {
+                    self.noops.polls.clear();
+                }
+                self.noops.polls.insert(code);
+            }
+            Decision::Replace(_) if is_poll => {
+                self.scripts.discard_unlogged(&self.cx, host);
+                self.log_waiters();
+                return self.decide(proposal, host);
+            }
+            _ => {}
+        }
+        Some(decision)
+    }
+}

@@ -1,0 +1,132 @@
+//! Writes without scripts that change nothing, and polls while clients wait.
+
+use super::script_reads::{last_index, pipeline};
+use super::scripts::{call, cluster, command, eval, submit};
+use super::streams::replies;
+use super::*;
+use crate::node::AnyOperation;
+
+pub(super) fn line(text: &str) -> AnyOperation {
+    let commands = Vec::from_iter(text.split("; ").map(|step| Vec::from_iter(step.split(' '))));
+    match &commands[..] {
+        [single] => command(single),
+        steps => AnyOperation::transaction(&Vec::from_iter(steps.iter().map(Vec::as_slice))).unwrap(),
+    }
+}
+
+fn entries(world: &mut World, operation: AnyOperation) -> u64 {
+    let before = last_index(world);
+    call(world, 1, operation);
+    last_index(world) - before
+}
+
+#[test]
+fn a_retry_of_an_empty_pop_under_once_takes_no_later_element() {
+    let world = &mut cluster(|_| {});
+    let pop = || line("LPOP q").once("t".into(), 10_000);
+    assert_eq!(call(world, 2, pop()), Reply::Nil);
+    call(world, 1, line("RPUSH q a"));
+    assert_eq!(call(world, 2, pop()), Reply::Nil);
+}
+
+#[test]
+fn a_pipeline_keeps_its_order_whenever_the_leader_is_partitioned() {
+    for (via, rounds) in (1..=2).flat_map(|via| (0..5).map(move |rounds| (via, rounds))) {
+        let world = &mut cluster(|_| {});
+        let lines = ["DEL n", "INCR n", "DEL n", "DEL n", "EXISTS n", "DEL n", "INCR n"];
+        let mut inbox = pipeline(world, via, lines.map(line).into());
+        for _ in 0..rounds {
+            world.round();
+        }
+        world.cut = vec![1];
+        world.wait_for_leader();
+        world.cut.clear();
+        world.pass(1000);
+        let expected = [0, 1, 1, 0, 0, 0, 1].map(Reply::Integer);
+        assert_eq!(replies(&mut inbox), expected, "via {via}, after {rounds} rounds");
+    }
+}
+
+#[test]
+fn a_deposed_leader_does_not_report_an_empty_queue() {
+    let world = &mut cluster(|_| {});
+    world.cut = vec![1];
+    let mut inbox = submit(world, 1, line("LPOP q"));
+    let leader = world.wait_for_leader();
+    call(world, leader, line("RPUSH q a"));
+    world.cut.clear();
+    world.pass(1000);
+    assert_eq!(answer(&mut inbox), Some(value("a")));
+}
+
+#[test]
+fn a_write_whose_reply_is_lost_takes_no_effect_after_its_successor() {
+    let world = &mut cluster(|_| {});
+    let mut inbox = pipeline(world, 2, ["LPOP q", "DEL n", "INCR n"].map(line).into());
+    let calls = world.take_calls(2);
+    world.deliver_one_way(&calls[..2]);
+    let _pushed = submit(world, 1, line("RPUSH q a"));
+    world.deliver_one_way(&calls[2..]);
+    world.fail_calls(2, &calls);
+    world.pass(200);
+    let all = replies(&mut inbox);
+    assert_eq!(code(all.first().cloned()), Some(Code::TryAgain));
+    assert_eq!(all[1..], [0, 1].map(Reply::Integer));
+    assert_eq!(call(world, 2, line("EXISTS q n")), Reply::Integer(2));
+}
+
+#[test]
+fn a_removal_takes_an_entry_while_a_deletion_can_be_undone() {
+    let world = &mut cluster(|_| {});
+    call(world, 1, line("SET k v"));
+    call(world, 1, line("FLUSHALL"));
+    let lines = [
+        "DEL k",
+        "LPOP q; HDEL h f",
+        "EXPIRE k 1",
+        "LPOP q",
+        "RPOPLPUSH q r",
+        "SET k v XX",
+    ];
+    assert_eq!(lines.map(|text| entries(world, line(text))), [1, 1, 1, 0, 0, 0]);
+    world.machine(1).deletions.forget_through(u64::MAX);
+    assert_eq!(lines.map(|text| entries(world, line(text))), [0; 6]);
+}
+
+#[test]
+fn a_full_state_rejects_a_write_that_would_change_nothing() {
+    let world = &mut cluster(|_| {});
+    call(world, 1, line("SADD s a"));
+    call(world, 1, AnyOperation::set_limited_cache(1, 1));
+    assert_eq!(code(Some(call(world, 1, line("SET k v XX")))), Some(Code::Oom));
+    assert_eq!(entries(world, line("LPOP q")), 0);
+}
+
+#[test]
+fn polls_leave_waiters_out_of_the_log_but_never_overtake_them() {
+    let world = &mut cluster(|_| {});
+    let poll = || eval("return redis.call('RPOPLPUSH', 'due', 'q')");
+    call(world, 1, poll());
+    // The first round shows that the waiter polls, and the second that the script does.
+    for expected in [2, 2, 0, 0] {
+        let before = last_index(world);
+        let _waiter = submit(world, 2, line("BLPOP q 0.5").blocking(1));
+        world.pass(50);
+        assert_eq!(entries(world, line("LPOP other")), 0);
+        call(world, 1, poll());
+        world.pass(600);
+        assert_eq!(last_index(world) - before, expected);
+    }
+    call(world, 1, line("RPUSH due a b"));
+    let mut waiter = submit(world, 2, line("BLPOP q 60").blocking(1));
+    world.pass(50);
+    assert!(world.machine(1).registrar.has_deferred());
+    let mut inbox = pipeline(world, 1, vec![poll(), line("LPOP q"), line("LLEN due")]);
+    assert!(!world.machine(1).registrar.has_deferred());
+    world.pass(200);
+    assert_eq!(replies(&mut inbox), [value("b"), Reply::Nil, Reply::Integer(1)]);
+    assert_eq!(
+        answer(&mut waiter),
+        Some(Reply::List(vec![value("q"), value("b")]))
+    );
+}
