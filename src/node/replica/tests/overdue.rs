@@ -114,6 +114,24 @@ fn a_read_of_a_due_key_keeps_its_place_in_a_pipeline() {
 }
 
 #[test]
+fn a_pipelined_read_does_not_wait_for_a_key_that_falls_due_after_it_arrived() {
+    let mut world = with_budget();
+    call(&mut world, 1, command(&["SET", "token", "v", "PX", "200"]));
+    call(&mut world, 1, command(&["SET", "later", "v", "PX", "400"]));
+    // The entry that removes `token` commits only once `later` is due too, and a script holds up the next one.
+    world.paused_disks = vec![1, 2, 3];
+    world.pass(150);
+    let mut reads = pipeline(&mut world, 1, &[&["GET", "token"], &["GET", "later"]]);
+    world.pass(20);
+    let _script = submit(&mut world, 1, eval(SLOW));
+    world.pass(300);
+    assert_eq!(replies(&mut reads), []);
+    world.paused_disks.clear();
+    world.pass(100);
+    assert_eq!(replies(&mut reads), [Reply::Nil, value("v")]);
+}
+
+#[test]
 fn keys_expire_while_the_write_of_a_follower_is_delayed() {
     for has_lease in [false, true] {
         let mut world = with_token();
