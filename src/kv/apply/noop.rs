@@ -4,12 +4,9 @@
 //! runs the same code as applying does. So a wrong prediction costs time or an entry, but never a wrong reply.
 
 use crate::kv::commands::collections::tables::TableSample;
-use crate::kv::commands::lists::ListMove;
-use crate::kv::commands::sets::SetPop;
-use crate::kv::commands::streams::deletion::StreamAcknowledge;
+use crate::kv::commands::generic::intent::Intent;
 use crate::kv::ops::WriteOp;
 use crate::kv::ops::budget::LOOKUP_BYTES;
-use crate::kv::ops::flags::ADDS_NO_DATA;
 use crate::kv::{Db, Mutation, Reply, Scope, Statement, Store, Write};
 
 /// The work of a prediction, and again of a trial, in the unit of [`Budget`](crate::kv::Budget): about 250 lookups.
@@ -96,12 +93,17 @@ impl Store {
 impl Write {
     /// Whether it would remove, move or expire particular data if that existed. A poll of a queue does not count.
     pub(crate) fn is_removal(&self) -> bool {
-        self.mutation.parts().any(|part| {
-            let is_poll = part.popped_from().is_some()
-                || part.is::<ListMove>()
-                || part.is::<SetPop>()
-                || part.is::<StreamAcknowledge>();
-            part.has(ADDS_NO_DATA) && !is_poll && part.selects().is_none()
+        self.mutation.parts().any(|part| match Intent::of(&part, 0) {
+            Intent::Delete
+            | Intent::Expire(_)
+            | Intent::Remove(_)
+            | Intent::RemoveSome(..)
+            | Intent::Trim => true,
+            Intent::Replace
+            | Intent::Add(_)
+            | Intent::Push { .. }
+            | Intent::Increment { .. }
+            | Intent::Edit => false,
         })
     }
 }

@@ -38,7 +38,7 @@ pub(super) mod routing;
 pub(super) mod scripts;
 pub(super) mod serving;
 pub(super) mod sessions;
-pub(super) mod sets;
+mod sets;
 pub(super) mod shard;
 mod sorted_sets;
 pub(super) mod spec;

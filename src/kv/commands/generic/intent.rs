@@ -1,4 +1,4 @@
-//! What a write means for an earlier value of its key, which `raftline undo` may restore. No node runs this.
+//! What a write means for an earlier value of its key, which `raftline undo` may restore.
 
 use bytes::Bytes;
 
