@@ -6,13 +6,10 @@ use super::event::Event;
 use super::links::{LinkView, Links};
 use super::samples::Sample;
 use super::trace::Traced;
-use crate::base::units::timestamp;
-use crate::base::words::{counted, printable};
 use crate::node::api::{Cursor, Member, Resources, Status};
 use crate::node::cluster::{ShardView, versions};
 use crate::node::context::Context;
 use crate::raft::{Index, NodeId};
-use crate::storage::Deletion;
 
 const TAIL_ENTRIES: u64 = 48;
 const REQUESTS_MAX: usize = 8;
@@ -90,21 +87,6 @@ struct ProgressView {
 struct RequestView {
     id: u64,
     last_index: u64,
-}
-
-impl Deletion {
-    /// A line for operators, for an hour. It is not a problem, because the deletion may well be intended.
-    pub(crate) fn notice(&self, unix_ms: u64, names_user: bool) -> Option<String> {
-        const RECENT_MS: u64 = 3_600_000;
-        let user = if names_user {
-            format!(" by {}", self.user)
-        } else {
-            String::new()
-        };
-        let (command, keys, time) = (&self.command, counted(self.keys, "key"), timestamp(self.time_ms));
-        let line = format!("bulk deletion: {command} of {keys}{user} at {time}; see raftline undo");
-        (unix_ms.saturating_sub(self.time_ms) < RECENT_MS).then(|| printable(&line))
-    }
 }
 
 impl MemberView {

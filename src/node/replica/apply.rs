@@ -75,7 +75,8 @@ impl<C> Replica<C> {
     }
 
     /// Adds the bulk deletions that it applies to this list.
-    pub(in crate::node) fn with_deletions(self, deletions: Deletions) -> Replica<C> {
+    pub(in crate::node) fn with_deletions(mut self, deletions: Deletions) -> Replica<C> {
+        self.diagnostics.deletions = deletions.clone();
         Replica { deletions, ..self }
     }
 

@@ -41,7 +41,6 @@ impl<C> Replica<C> {
     /// Includes the problems that the host finds in every status.
     pub(in crate::node) fn with_host_check(mut self, check: HostCheck) -> Replica<C> {
         self.diagnostics.set_host_check(check.clone());
-        self.diagnostics.deletions = self.deletions.clone();
         self.health.set_host_check(check);
         self
     }

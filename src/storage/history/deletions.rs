@@ -12,6 +12,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::base::lock;
+use crate::base::units::timestamp;
+use crate::base::words::{counted, printable};
 use crate::kv::{BulkDeletion, FeatureLevel, LogEntry, Store};
 use crate::storage::fs::{File, Fs, RealFs, durable_rename};
 
@@ -49,6 +51,19 @@ impl Deletion {
             command: deletion.command.into(),
             keys: deletion.keys as u64,
         }
+    }
+
+    /// A line for operators, for an hour. It is not a problem, because the deletion may well be intended.
+    pub(crate) fn notice(&self, unix_ms: u64, names_user: bool) -> Option<String> {
+        const RECENT_MS: u64 = 3_600_000;
+        let user = if names_user {
+            format!(" by {}", self.user)
+        } else {
+            String::new()
+        };
+        let (command, keys, time) = (&self.command, counted(self.keys, "key"), timestamp(self.time_ms));
+        let line = format!("bulk deletion: {command} of {keys}{user} at {time}; see raftline undo");
+        (unix_ms.saturating_sub(self.time_ms) < RECENT_MS).then(|| printable(&line))
     }
 }
 
