@@ -253,7 +253,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         };
         let error = match (subscriber.error(), self.input.phase()) {
             (Some(error), _) => error.clone(),
-            (None, Phase::Draining) => Subscription::ended(Code::ReadOnly, "the node is shutting down"),
+            (None, Phase::Draining) => Subscription::ended(Code::ReadOnly, Error::STOPPING),
             (None, _) => return,
         };
         self.service.counters.on_error(&error);

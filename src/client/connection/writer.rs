@@ -331,7 +331,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     /// Tells the client why its feed ended, if it failed or the node is shutting down.
     pub(super) async fn write_feed_error(&mut self) -> io::Result<()> {
         if self.input.phase() == Phase::Draining {
-            let text = "the node is shutting down: the feed ends; resume it on another node";
+            let text = format!("{}: the feed ends; resume it on another node", Error::STOPPING);
             self.push
                 .fail(Error::new(Code::ReadOnly, text), &self.service.counters);
         }

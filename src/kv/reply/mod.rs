@@ -40,6 +40,13 @@ pub struct Error {
 }
 
 impl Error {
+    /// Starts a `READONLY` that is due to shutdown.
+    pub(crate) const STOPPING: &str = "the node is shutting down";
+    // These start the `CLUSTERDOWN` of a node outside its cluster. The tools of all releases match on them.
+    pub(crate) const REMOVED: &str = "this node was removed from its cluster";
+    pub(crate) const NOT_ADDED: &str = "this node is waiting to be added to a cluster";
+    pub(crate) const NOT_JOINED: &str = "this node is waiting to found or join a cluster";
+
     /// An error of this class, with this sentence.
     pub fn new(code: Code, text: impl Into<Cow<'static, str>>) -> Error {
         let text = text.into();

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::words::counted;
-use crate::kv::Code;
+use crate::kv::{Code, Error};
 use crate::node::context::{Context, Host, list};
 use crate::node::feeds::Feeds;
 use crate::raft::{Addresses, FollowerStatus, Index, Membership, NodeId, Status, Term, Ticks};
@@ -205,7 +205,7 @@ impl Roster {
         let removed = cx.raft.is_removed();
         if removed && !self.logged_removal {
             tracing::warn!("{}", removal_notice(cx));
-            feeds.redirect(Code::ClusterDown, "this node was removed from its cluster");
+            feeds.redirect(Code::ClusterDown, Error::REMOVED);
         }
         self.logged_removal = removed;
     }

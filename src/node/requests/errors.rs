@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use crate::kv::{Code, Reply};
+use crate::kv::{Code, Error, Reply};
 use crate::node::context::Context;
 
 /// A non-leader's reply to a forwarded request. Do not reword: the sender, which may run 0.1.0, compares it to retry.
@@ -50,11 +50,11 @@ pub fn too_many_parked() -> Reply {
 }
 
 pub fn read_stopped() -> Reply {
-    Reply::error(Code::ReadOnly, "the node is shutting down; nothing was read")
+    Reply::error(Code::ReadOnly, format!("{}; nothing was read", Error::STOPPING))
 }
 
 pub fn removed() -> Reply {
-    let text = "this node was removed from its cluster; use another node; nothing was done";
+    let text = format!("{}; use another node; nothing was done", Error::REMOVED);
     Reply::error(Code::ClusterDown, text)
 }
 
@@ -68,17 +68,20 @@ pub fn undecodable(reason: &impl Display) -> Reply {
 #[inline]
 pub fn unavailable(cx: &Context, is_diverged: bool) -> Option<Reply> {
     if cx.raft.is_removed() {
-        let text = "this node was removed from its cluster and no longer serves requests; use another node; \
-             nothing was done";
+        let text = format!(
+            "{} and no longer serves requests; use another node; nothing was done",
+            Error::REMOVED
+        );
         return Some(Reply::error(Code::ClusterDown, text));
     }
     if cx.waits_to_be_added() {
         if cx.settings.auto_join {
-            let text = "this node is waiting to found or join a cluster: STATUS shows why; nothing was done";
+            let text = format!("{}: STATUS shows why; nothing was done", Error::NOT_JOINED);
             return Some(Reply::error(Code::ClusterDown, text));
         }
         let text = format!(
-            "this node is waiting to be added to a cluster: run {} on a member; nothing was done",
+            "{}: run {} on a member; nothing was done",
+            Error::NOT_ADDED,
             cx.add_command(cx.raft.id())
         );
         return Some(Reply::error(Code::ClusterDown, text));

@@ -9,7 +9,7 @@ use super::held_reads::{HeldReads, has_overdue, omits_overdue};
 use super::inline_reads::InlineReads;
 use super::read_queue::{Read, ReadKind, ReadQueue, WriteProgress};
 use crate::kv::{
-    self, Budget, Code, DbIndex, Describe, LOOKUP_BATCH_SIZE, Reply, Scope, Shard, Store, User, Write,
+    self, Budget, Code, DbIndex, Describe, Error, LOOKUP_BATCH_SIZE, Reply, Scope, Shard, Store, User, Write,
 };
 use crate::node::api::{Answers, Outcome, ReadMode, Views};
 use crate::node::context::{Context, Local};
@@ -389,7 +389,7 @@ impl Reads {
             }
             for (read, is_confirmed) in overdue {
                 let text = if is_removed {
-                    "this node was removed from its cluster; use another node; nothing was read"
+                    &format!("{}; use another node; nothing was read", Error::REMOVED)
                 } else if cx.raft.leader().is_none() {
                     "no leader is known; nothing was read"
                 } else if is_confirmed {
@@ -397,7 +397,7 @@ impl Reads {
                 } else {
                     "no quorum confirmed the leader in time; nothing was read"
                 };
-                read.local.reply(Reply::error(Code::ClusterDown, text));
+                read.local.reply(Reply::error(Code::ClusterDown, text.to_owned()));
             }
         }
     }
@@ -408,6 +408,6 @@ impl Reads {
         for local in reads.chain(self.scripts.drain(..).map(|script| script.local)) {
             local.reply(read_stopped());
         }
-        self.feeds.redirect(Code::ReadOnly, "the node is shutting down");
+        self.feeds.redirect(Code::ReadOnly, Error::STOPPING);
     }
 }

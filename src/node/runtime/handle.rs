@@ -440,12 +440,12 @@ pub(crate) fn reply_loading(submission: Tasks) {
 
 /// The error for a request that arrives during shutdown.
 pub fn stopping() -> Error {
-    Error::new(Code::ReadOnly, "the node is shutting down; nothing was done")
+    Error::new(Code::ReadOnly, format!("{}; nothing was done", Error::STOPPING))
 }
 
 /// Whether the error is due to shutdown. Its code also stands for full disks.
 pub(crate) fn is_stopping(error: &Error) -> bool {
-    error.code == Code::ReadOnly && error.text.starts_with("the node is shutting down")
+    error.code == Code::ReadOnly && error.text.starts_with(Error::STOPPING)
 }
 
 /// Closes the queue and rejects the requests that the driver has not processed.

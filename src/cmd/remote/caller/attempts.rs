@@ -12,6 +12,7 @@
 use std::time::Duration;
 
 use crate::cmd::remote::Reply;
+use crate::kv::Error;
 
 /// The pause after the first failed round; it doubles up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(50);
@@ -20,12 +21,13 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Slightly less than the shortest `limits.once_window`, because the last attempt takes time too.
 const TOKEN_RETRY_LIMIT: Duration = Duration::from_secs(50);
 
-/// How the errors of a node outside its cluster start.
-const NON_MEMBER: [&[u8]; 3] = [
-    b"CLUSTERDOWN this node was removed",
-    b"CLUSTERDOWN this node is waiting to be added",
-    b"CLUSTERDOWN this node is waiting to found or join",
-];
+/// Whether the error is that of a node outside its cluster.
+fn is_from_non_member(error: &[u8]) -> bool {
+    let text = error.strip_prefix(b"CLUSTERDOWN ").unwrap_or_default();
+    [Error::REMOVED, Error::NOT_ADDED, Error::NOT_JOINED]
+        .iter()
+        .any(|start| text.starts_with(start.as_bytes()))
+}
 
 /// When a command may be retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +62,7 @@ impl Outcome<'_> {
     pub(super) fn of(reply: &Reply) -> Outcome<'_> {
         match reply {
             _ if reply.is_import_rejection() => Outcome::Importing,
-            Reply::Error(text) if NON_MEMBER.iter().any(|start| text.starts_with(start)) => Outcome::Removed,
+            Reply::Error(text) if is_from_non_member(text) => Outcome::Removed,
             _ => Outcome::Error(reply.code().unwrap_or_default()),
         }
     }

@@ -286,8 +286,7 @@ impl Blocked {
 
     /// Replies to all clients, for shutdown. All submitted tasks must have their replies.
     pub fn stop(&mut self, store: &Store, now: Ticks) {
-        let error =
-            |outcome: &str| Reply::error(Code::ReadOnly, format!("the node is shutting down; {outcome}"));
+        let error = |outcome: &str| Reply::error(Code::ReadOnly, format!("{}; {outcome}", Error::STOPPING));
         self.fail_each(store, error);
         self.receive(store, now);
         while let Some(&id) = self.waiters.keys().next() {
