@@ -1,10 +1,10 @@
 //! The directory of a `dev` cluster, which holds each node's configuration, data and log.
 
-use std::fs::{self, DirBuilder};
-use std::os::unix::fs::DirBuilderExt;
-use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
-use std::{env, fmt, io, process};
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::time::Duration;
+use std::{fmt, io};
 
 use anyhow::{Context, anyhow};
 
@@ -179,11 +179,11 @@ impl fmt::Display for Directory {
 
 /// Creates a new directory that only this user can read.
 fn temporary() -> io::Result<Directory> {
-    let unique = SystemTime::UNIX_EPOCH
-        .elapsed()
-        .map_or(0, |age| age.subsec_nanos());
-    let path = Path::new(&env::temp_dir()).join(format!("raftline-dev-{}-{unique}", process::id()));
-    DirBuilder::new().mode(0o700).create(&path)?;
+    let path = tempfile::Builder::new()
+        .prefix("raftline-dev-")
+        .permissions(Permissions::from_mode(0o700))
+        .tempdir()?
+        .keep();
     Ok(Directory {
         path,
         is_temporary: true,

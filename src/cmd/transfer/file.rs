@@ -1,10 +1,8 @@
 //! Reads and validates an input file in any of the supported formats.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::hash::{BuildHasher, RandomState};
+use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -57,16 +55,12 @@ fn spool(mut input: impl Read) -> Result<File> {
 
 /// Creates a private file without a name in `TMPDIR`.
 pub(in crate::cmd) fn temporary() -> Result<File> {
-    let path = std::env::temp_dir().join(format!("raftline-{:x}", RandomState::new().hash_one(0)));
-    let mut options = File::options();
-    let file = options
-        .read(true)
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(&path);
-    file.and_then(|file| fs::remove_file(&path).map(|()| file))
-        .with_context(|| format!("cannot create the temporary file {}", path.display()))
+    tempfile::tempfile().with_context(|| {
+        format!(
+            "cannot create a temporary file in {}",
+            std::env::temp_dir().display()
+        )
+    })
 }
 
 /// Passes every record to `sink`, from the start of the input. Stops at the first invalid one. Returns the
