@@ -17,6 +17,7 @@ use super::output::{Output, WRITE_BYTES};
 use super::request::{Slice, State};
 use super::{Connection, Phase, large_read, sharing, timed_out};
 use crate::base::limits::{LARGE_BYTES, READ_AHEAD_MAX_BYTES};
+use crate::client::acl::auth::Access;
 use crate::client::commands::{ScanStep, ViewRead, err};
 use crate::client::protocol::codec::Protocol;
 use crate::client::protocol::reply::{CHUNK_BYTES, Encoding, Response};
@@ -25,7 +26,7 @@ use crate::client::scan::range::{RangeEncoder, random, random_key};
 use crate::client::scan::{self, Cursor};
 use crate::client::service::pins::{Held, PinGuard};
 use crate::kv::{Code, Error, Event, Read, Reply, Shard};
-use crate::node::HeldView;
+use crate::node::{Feed, HeldView};
 
 /// Nothing tells a blocked stream that the budget lets it read ahead again.
 const READ_AHEAD_RETRY: Duration = Duration::from_millis(500);
@@ -62,12 +63,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             match slot.state {
                 State::Waiting(_) => {}
                 State::Feed(feed, access) if !self.push.is_active() => {
-                    let interval = self.service.options.mark_interval;
-                    self.push.start(feed, encoding, access, interval);
-                    // CLIENT REPLY silences the `+OK` but not the events, as with SUBSCRIBE in Redis.
-                    if !slot.is_silent {
-                        self.put(encoding, &Reply::Ok.into()).await?;
-                    }
+                    Box::pin(self.start_feed(encoding, feed, access, slot.is_silent)).await?
                 }
                 // Boxed, so that it does not enlarge the task of every connection.
                 State::Deferred(deferred) => {
@@ -103,6 +99,22 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             }
         }
         self.flush().await.map(|()| count)
+    }
+
+    async fn start_feed(
+        &mut self,
+        encoding: Encoding,
+        feed: Feed,
+        access: Box<Access>,
+        is_silent: bool,
+    ) -> io::Result<()> {
+        let interval = self.service.options.mark_interval;
+        self.push.start(feed, encoding, access, interval);
+        // CLIENT REPLY silences the `+OK` but not the events, as with SUBSCRIBE in Redis.
+        if !is_silent {
+            self.put(encoding, &Reply::Ok.into()).await?;
+        }
+        Ok(())
     }
 
     pub(super) async fn put(&mut self, encoding: Encoding, response: &Response) -> io::Result<()> {
