@@ -4,19 +4,19 @@ use anyhow::{Result, anyhow, ensure};
 
 use super::{CONNECT_TIMEOUT, Client, Target, Wanted};
 use crate::base::slot::SlotRange;
-use crate::cmd::remote::{Affinity, Download, Shard};
+use crate::cmd::remote::{Affinity, Download, Shard, request};
 use crate::cmd::retention::{Directory, NewBackup};
-use crate::cmd::{Failure, NodeArguments, warn};
+use crate::cmd::warn;
 
 /// Fails unless every slot gets a backup. A missing or failed shard does not keep the others from theirs.
-pub(super) fn back_up(nodes: &NodeArguments, directory: &Directory) -> Result<Vec<NewBackup>, Failure> {
-    let (client, affinity, target) = (
-        Client::new(nodes)?,
-        Affinity::default(),
-        Target::Directory(directory),
-    );
-    let Some(shards) = discover(&client, &nodes.addr, &affinity)? else {
-        let backup = client.back_up(&nodes.addr, &affinity, target, Wanted::Unsharded)?;
+pub(super) fn back_up(
+    client: &Client,
+    addresses: &[String],
+    directory: &Directory,
+) -> Result<Vec<NewBackup>> {
+    let (affinity, target) = (Affinity::default(), Target::Directory(directory));
+    let Some(shards) = discover(client, addresses, &affinity)? else {
+        let backup = client.back_up(addresses, &affinity, target, Wanted::Unsharded)?;
         return Ok(Vec::from_iter(backup));
     };
     let mut problems = Vec::from_iter(
@@ -43,28 +43,34 @@ pub(super) fn back_up(nodes: &NodeArguments, directory: &Directory) -> Result<Ve
         return Ok(written);
     }
     let problems = problems.join("; ");
-    Err(anyhow!("the backup is incomplete, so no earlier one was deleted: {problems}").into())
+    Err(anyhow!(
+        "the backup is incomplete, so no earlier one was deleted: {problems}"
+    ))
 }
 
 /// Whether other shards have replaced that of the first address. A scheduled job must then not save its old keys.
-pub(super) fn has_replaced_shard(nodes: &NodeArguments) -> Result<bool, Failure> {
-    let (client, affinity) = (Client::new(nodes)?, Affinity::anchored(&nodes.addr));
+pub(super) fn has_replaced_shard(client: &Client, addresses: &[String]) -> bool {
+    let affinity = Affinity::anchored(addresses);
     let check = async |address: &str| {
         let mut link = client.connect(address, &affinity).await?;
-        if affinity.slots().is_none() {
+        let Some(slots) = affinity.slots() else {
             return anyhow::Ok(false);
+        };
+        if !Shard::is_replaced(link.call(&request!["STATUS"], None).await?)? {
+            return Ok(false);
         }
+        // After `split --separate`, the node does not list the new shards.
         let shards = Shard::list(&mut link, CONNECT_TIMEOUT).await?;
-        Ok(Shard::check_coverage(&shards).is_ok() && !shards.iter().any(|shard| shard.is_own))
+        Ok(shards.iter().any(|shard| slots.contains(shard.slots.first)))
     };
-    let is_replaced = nodes.addr.iter().find_map(|address| {
+    let is_replaced = addresses.iter().find_map(|address| {
         let checking = async { tokio::time::timeout(CONNECT_TIMEOUT, check(address)).await };
         client.runtime.block_on(checking).ok()?.ok()
     }) == Some(true);
     if is_replaced {
         warn("--addr starts in a shard that was replaced, so all current shards are backed up instead");
     }
-    Ok(is_replaced)
+    is_replaced
 }
 
 /// The shards that the first working node lists, or `None` for a cluster without shards.

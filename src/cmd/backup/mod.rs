@@ -81,6 +81,7 @@ pub(super) struct Arguments {
 }
 
 pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
+    let addresses = &arguments.nodes.addr;
     let Some(directory) = &arguments.dir else {
         let file = arguments.file.unwrap_or_default();
         if is_stdout(&file) && io::stdout().is_terminal() {
@@ -91,7 +92,7 @@ pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
         match arguments.data_dir {
             Some(data_dir) => back_up_directory(&data_dir, arguments.until, &file)?,
             None if arguments.stale => back_up_survivor(&arguments.nodes, &file)?,
-            None => _ = back_up(&arguments.nodes, Target::File(&file))?,
+            None => _ = back_up(&Client::new(&arguments.nodes)?, addresses, Target::File(&file))?,
         }
         if arguments.stale {
             warn(
@@ -103,9 +104,10 @@ pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
     };
     let failed = |action| format!("cannot {action} {}", directory.display());
     let target = Directory::create(directory).with_context(|| failed("create"))?;
-    let written = match arguments.all_shards || all_shards::has_replaced_shard(&arguments.nodes)? {
-        true => all_shards::back_up(&arguments.nodes, &target)?,
-        false => Vec::from_iter(back_up(&arguments.nodes, Target::Directory(&target))?),
+    let client = Client::new(&arguments.nodes)?;
+    let written = match arguments.all_shards || all_shards::has_replaced_shard(&client, addresses) {
+        true => all_shards::back_up(&client, addresses, &target)?,
+        false => Vec::from_iter(back_up(&client, addresses, Target::Directory(&target))?),
     };
     let keep = arguments.keep.map_or(usize::MAX, NonZeroUsize::get);
     Ok(target
@@ -228,12 +230,16 @@ impl Wanted {
     }
 }
 
-fn back_up(nodes: &NodeArguments, target: Target<'_>) -> Result<Option<NewBackup>, Failure> {
-    let affinity = Affinity::anchored(&nodes.addr);
-    Ok(Client::new(nodes)?.back_up(&nodes.addr, &affinity, target, Wanted::AnyShard)?)
+fn back_up(client: &Client, addresses: &[String], target: Target<'_>) -> anyhow::Result<Option<NewBackup>> {
+    client.back_up(
+        addresses,
+        &Affinity::anchored(addresses),
+        target,
+        Wanted::AnyShard,
+    )
 }
 
-/// Connects to nodes with the user's credentials.
+/// Connects to nodes with the user's credentials. A run has only one, because they may come from a pipe.
 struct Client {
     runtime: Runtime,
     login: Option<Request>,

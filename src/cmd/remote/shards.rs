@@ -8,7 +8,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::link::{Link, request};
+use super::resp::Reply;
 use crate::base::slot::{SLOTS, SlotRange};
+use crate::kv::Split;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::cmd) struct Shard {
@@ -85,6 +87,13 @@ impl Shard {
             .collect();
         shards.sort_by_key(|shard| shard.slots.first);
         shards
+    }
+
+    /// Whether a reply to `STATUS` says that other shards have the keys of the node's shard. That they own its slots is
+    /// not enough, because they may have started empty.
+    pub(in crate::cmd) fn is_replaced(status: Reply) -> Result<bool> {
+        let (lines, start) = (status.into_strings()?, format!("PROBLEM: {}", Split::COMPLETE));
+        Ok(lines.iter().any(|line| line.starts_with(start.as_bytes())))
     }
 
     /// Fails unless each slot has exactly one owner. The error names every gap and overlap.

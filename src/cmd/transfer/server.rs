@@ -153,6 +153,11 @@ impl Cluster {
             return Ok(vec![cluster]);
         }
         if !shards.iter().any(|shard| shard.is_own) {
+            let status = first.block_on(caller.call(&request!["STATUS"]));
+            if !Shard::is_replaced(status.map_err(anyhow::Error::from)?)? {
+                let text = "--addr is in a shard that owns no slots; name another, or export its own keys with --stale";
+                return Err(anyhow::Error::msg(text).into());
+            }
             warn("--addr starts in a shard that was replaced, so the current shards are used instead");
         }
         let connect = |shard: &Shard| {
