@@ -1,10 +1,11 @@
 //! What a split does to the applications of the old shard.
 //!
-//! The pooled connections of a Cluster client look like those of a plain client, and the node from which it loaded the
-//! slots may have restarted since. A lack of `CLUSTER` commands therefore proves nothing. A client counts as broken
+//! The pooled connections of a Cluster client look like those of a plain client. A client therefore counts as broken
 //! only if one of these holds:
 //!
 //! - The last command of one of its connections was `SENTINEL`.
+//! - It names its library, and no member has served the slots. That also hits a Cluster client that loaded them only
+//!   before a restart, but a needless stop costs a `--yes`, and the fence is final. The tools may have no name.
 //! - The members have served `SENTINEL`, and none has served the slots. Some libraries close that connection.
 //! - All members have `redis.mode = "standalone"`, with which no Cluster client can start.
 
@@ -29,6 +30,7 @@ struct Program {
     /// Both addresses of each. With `redis.mode = "standalone"`, every member lists it.
     connections: BTreeSet<String>,
     uses_sentinel: bool,
+    names_library: bool,
 }
 
 #[derive(Default)]
@@ -54,9 +56,11 @@ pub(super) async fn report(plan: &mut Plan<'_>) -> bool {
         usage(node).await.inspect_err(failed).unwrap_or_default()
     }))
     .await;
+    let members: Option<Vec<Kinds>> = usages.iter().map(|usage| usage.kinds).collect();
     // The clients of a deployment can load the slots from another shard.
-    let are_all_broken = plan.slots == SlotRange::ALL && excludes_cluster_clients(&usages);
-    let is_broken = |program: &Program| are_all_broken || program.uses_sentinel;
+    let members = members.as_deref().filter(|_| plan.slots == SlotRange::ALL);
+    let is_broken =
+        |program: &Program| program.uses_sentinel || members.is_some_and(|all| lacks_slots(program, all));
     let mut programs = Vec::from_iter(programs(&usages));
     programs.sort_by_key(|(_, program)| !is_broken(program));
     say("after the split, only Redis Cluster clients work; plain and Sentinel clients get MOVED");
@@ -90,12 +94,10 @@ pub(super) async fn report(plan: &mut Plan<'_>) -> bool {
     programs.iter().any(|(_, program)| is_broken(program))
 }
 
-fn excludes_cluster_clients(usages: &[Usage]) -> bool {
-    let all: Option<Vec<Kinds>> = usages.iter().map(|usage| usage.kinds).collect();
-    all.is_some_and(|all| {
-        all.iter().all(|node| node.hides_slots)
-            || all.iter().any(|node| node.has_asked_sentinel) && !all.iter().any(|node| node.has_loaded_slots)
-    })
+fn lacks_slots(program: &Program, members: &[Kinds]) -> bool {
+    let is_application = program.names_library || members.iter().any(|node| node.has_asked_sentinel);
+    members.iter().all(|node| node.hides_slots)
+        || is_application && !members.iter().any(|node| node.has_loaded_slots)
 }
 
 /// Groups the lines of `CLIENT LIST`, without those of tools and health checks.
@@ -120,6 +122,7 @@ fn programs(usages: &[Usage]) -> BTreeMap<String, Program> {
             .connections
             .insert([field("addr"), field("laddr")].join(" "));
         program.uses_sentinel |= command == "sentinel";
+        program.names_library = !field("lib-name").is_empty();
     }
     programs
 }

@@ -55,6 +55,44 @@ fn a_client_that_would_stop_working_needs_consent() {
 }
 
 #[test]
+fn a_library_needs_consent_until_a_client_has_loaded_the_slots() {
+    let shards = unsharded(Cluster::builder(1));
+    let split = arguments(&shards, 0, &[1, 2], "");
+    let mut client = shards[0].client(1);
+    put_eventually(&mut client, "CLIENT SETINFO LIB-NAME redis-py");
+    expect(&split, 1, "WILL STOP WORKING");
+    assert_eq!(client.call("GET a").unwrap(), Reply::text("1"));
+    assert_eq!(shards[0].call(1, "CLUSTER SLOTS").code(), None);
+    expect(&split, 0, COMPLETE);
+}
+
+#[test]
+fn the_tools_do_not_take_an_empty_shard_for_the_successor_of_a_fenced_one() {
+    let (mut shards, it) = (Cluster::builder(1).start_shards(1), Deployment::new());
+    put_eventually(&mut shards[0].client(1), "SET a 1");
+    put_eventually(&mut shards[0].client(1), "RAFT FENCE 0-16383");
+    let old = shards[0].client_address(1);
+    for slots in ["0-8191", "8192-16383"] {
+        shards.add(slots);
+        it.wait_for(&format!("raftline cli --addr {old} CLUSTER NODES"), slots);
+    }
+    let said = it.sh(0, &format!("raftline backup --addr {old} --dir daily"));
+    assert!(said.contains("0-16383.raftline: 1 key"), "{said}");
+    let error = it.sh(1, &format!("raftline export --addr {old} saved.jsonl"));
+    assert!(error.contains("--stale"), "{error}");
+}
+
+#[test]
+fn a_backup_that_checks_for_a_split_reads_its_credentials_once() {
+    let mut it = Deployment::new();
+    it.sh(0, "raftline init --dir prod $N1");
+    it.start(1);
+    it.wait_for(". prod/admin.env; raftline cli SET a 1", "OK");
+    let backup = ". prod/admin.env; cat prod/ca.pem | raftline backup --ca /dev/stdin --dir daily";
+    assert!(it.sh(0, backup).contains("1 key"));
+}
+
+#[test]
 fn an_interrupted_split_prints_the_command_that_continues_it() {
     let (mut shards, it) = (prepare(2), Deployment::new());
     put_eventually(&mut shards[0].client(1), &fence_command(&shards, [1, 2]));
