@@ -12,8 +12,9 @@
 {{- $env := dict }}
 {{- /* An upgrade of the chart may keep an earlier image, which does not start with variables that it does not know. */}}
 {{- if not (regexMatch `:v?0\.1\.[0-4]\b` (.Values.image | default "")) }}
-  {{- with .Values.stopDelaySeconds }}
-    {{- $_ := set $env "RAFTLINE_NODE__STOP_DELAY" (print . "s") }}
+  {{- /* The clients of a single node cannot move, and the delay would keep its next pod from starting. */}}
+  {{- if and .Values.stopDelaySeconds (gt (int .Values.replicas) 1) }}
+    {{- $_ := set $env "RAFTLINE_NODE__STOP_DELAY" (print .Values.stopDelaySeconds "s") }}
   {{- end }}
   {{- if and $isSharded .Values.clusterUsers }}
     {{- $_ := set $env "RAFTLINE_SHARD__CLUSTER_USERS" (join "," .Values.clusterUsers) }}

@@ -251,6 +251,7 @@ fn the_settings_for_a_rollout_reach_only_images_that_know_them() {
     const NAMES: [&str; 2] = ["RAFTLINE_NODE__STOP_DELAY", "RAFTLINE_SHARD__CLUSTER_USERS"];
     let Some(chart) = Chart::new() else { return };
     for (values, expected, grace_s) in [
+        ("replicas: 1", [None, None], 40),
         ("shards: 1", [Some("10s"), None], 40),
         ("shards: 2, image: 'a:0.1.10'", [Some("10s"), Some("*")], 40),
         ("shards: 2, image: 'a:0.1.4'", [None, None], 40),
