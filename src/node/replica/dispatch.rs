@@ -315,7 +315,7 @@ impl<C> Replica<C> {
         } else {
             PeerRequest::decode(request).map_or(self.cx.now.ticks, |request| deadline_for(&self.cx, &request))
         };
-        if self.router.waiters().has_parked() || self.cx.holds_requests() {
+        if self.router.pending().has_parked() || self.cx.holds_requests() {
             self.route(request.clone(), deadline, origin, host);
         } else {
             self.execute_encoded(request, deadline, origin, host);

@@ -307,7 +307,7 @@ impl<C> Replica<C> {
         let retired = self.cx.raft.is_removed() && self.is_idle();
         let (cx, feeds) = (&mut self.cx, self.reads.feeds());
         let is_awaited =
-            |id| self.router.waiters().is_forwarded_to(id) || self.own_writes.is_forwarded_to(id);
+            |id| self.router.pending().is_forwarded_to(id) || self.own_writes.is_forwarded_to(id);
         self.roster.sync(cx, is_awaited, retired, host);
         self.roster.notice_removal(cx, feeds);
         if cx.raft.has_committed_in_term() {
@@ -499,7 +499,7 @@ impl<C> Replica<C> {
 
     pub(in crate::node) fn pending(&self) -> usize {
         let requests = self.transfers.len() + self.changes.len() + self.verifications.len();
-        let writes = self.router.waiters().len() + self.own_writes.len() + self.sequencer.len();
+        let writes = self.router.pending().len() + self.own_writes.len() + self.sequencer.len();
         let reads = self.reads.len() + self.local_scripts.len() + self.unlogged.len();
         writes + reads + requests + self.compaction.waiting()
     }

@@ -60,7 +60,7 @@ impl<C> Replica<C> {
     /// Runs after entries are applied, because they show which writes must be sent again.
     pub(super) fn advance_writes(&mut self, host: &mut impl Host<CallId = C>) {
         self.advance_queue(host);
-        self.own_writes.advance(&mut self.cx, self.router.waiters(), host);
+        self.own_writes.advance(&mut self.cx, self.router.pending(), host);
         if !self.own_writes.returns.is_idle() {
             for (write, local) in self.own_writes.returns.next_round(&self.cx) {
                 self.write(write, WriteKind::Logged, local, host);
@@ -79,7 +79,7 @@ impl<C> Replica<C> {
     pub(super) fn held_since(&self) -> Option<Ticks> {
         let parked = [
             self.own_writes.first_parked_deadline(),
-            self.router.waiters().first_parked_deadline(),
+            self.router.pending().first_parked_deadline(),
         ];
         let parked = parked
             .into_iter()
@@ -306,7 +306,7 @@ impl<C> Replica<C> {
             Proposer::Own(attempt) => self.own_writes.on_returned(attempt),
             Proposer::Peer(call, _, header) => self.return_to_peer(call, header, host),
             // It has waited in the queue, and parking it now could put it after a later write of its connection.
-            Proposer::Direct(origin) if self.router.waiters().has_parked() => {
+            Proposer::Direct(origin) if self.router.pending().has_parked() => {
                 let text =
                     "the leader began to change while this write was queued; nothing was written, try again";
                 origin.reply(Reply::error(Code::TryAgain, text), host);

@@ -5,12 +5,12 @@ mod blocked;
 mod errors;
 mod held_reads;
 mod inline_reads;
+mod pending;
 mod read_queue;
 mod reads;
 mod router;
 mod tracked;
 mod transfers;
-mod waiters;
 mod writes;
 
 pub use admission::{Admission, awaits_memory, capacity_error, disk_error, overload_error};

@@ -9,7 +9,7 @@ use super::errors::{
     NOT_LEADER, covered_by_snapshot, never_sent, not_leader, removed, too_many_parked, unknown,
     unknown_outcome,
 };
-use super::waiters::{Forwarded, Overdue, Parked, Waiters};
+use super::pending::{Forwarded, Overdue, Parked, PendingWrites};
 use crate::kv::{self, Code, Reply};
 use crate::node::api::{Stage, Stages};
 use crate::node::cluster::{Forward, readable_by};
@@ -27,7 +27,7 @@ const GRACE_MS: u64 = 100;
 /// caller to execute, because this node leads.
 #[derive(Debug)]
 pub struct Router<C> {
-    waiters: Waiters<C>,
+    pending: PendingWrites<C>,
     /// The term and leader for which the deadlines of forwarded requests were last shortened.
     noticed_leader: Option<(Term, NodeId)>,
     /// When parked requests are retried, and the leader that they were last tried with.
@@ -38,20 +38,20 @@ pub struct Router<C> {
 impl<C> Router<C> {
     pub fn new() -> Self {
         Router {
-            waiters: Waiters::default(),
+            pending: PendingWrites::default(),
             noticed_leader: None,
             retry_parked_at: Ticks(0),
             tried_leader: None,
         }
     }
 
-    pub fn waiters(&self) -> &Waiters<C> {
-        &self.waiters
+    pub fn pending(&self) -> &PendingWrites<C> {
+        &self.pending
     }
 
     pub fn deadline(&self, cx: &Context) -> Option<Ticks> {
-        let retry = self.waiters.has_parked().then_some(self.retry_parked_at);
-        self.waiters
+        let retry = self.pending.has_parked().then_some(self.retry_parked_at);
+        self.pending
             .deadline()
             .map(|at| cx.postponed(at))
             .into_iter()
@@ -61,7 +61,7 @@ impl<C> Router<C> {
 
     /// When the oldest write that is forwarded outside a stream arrived.
     pub fn first_sent_at(&self, cx: &Context) -> Option<Ticks> {
-        let first = self.waiters.first_forwarded_write()?;
+        let first = self.pending.first_forwarded_write()?;
         Some(Ticks(
             first.deadline.0.saturating_sub(cx.options.request_timeout_ms),
         ))
@@ -72,13 +72,13 @@ impl<C> Router<C> {
     }
 
     pub fn on_proposed(&mut self, id: EntryId, deadline: Ticks, origin: Origin<C>) {
-        self.waiters.proposed(id, deadline, origin);
+        self.pending.proposed(id, deadline, origin);
     }
 
     /// Returns the caller that waits for this entry, and fails the writes that it has replaced.
     #[inline]
     pub fn on_applied(&mut self, id: EntryId, host: &mut impl Host<CallId = C>) -> Option<Origin<C>> {
-        let (own, replaced) = self.waiters.applied(id);
+        let (own, replaced) = self.pending.applied(id);
         for origin in replaced {
             let text = "another leader's entry replaced this write; nothing was written";
             origin.reply(Reply::error(Code::TryAgain, text), host);
@@ -88,7 +88,7 @@ impl<C> Router<C> {
 
     /// Fails the proposed writes that the leader's snapshot covers.
     pub fn on_replaced(&mut self, last: EntryId, host: &mut impl Host<CallId = C>) {
-        for origin in self.waiters.covered(last.index) {
+        for origin in self.pending.covered(last.index) {
             origin.reply(covered_by_snapshot(), host);
         }
     }
@@ -96,18 +96,18 @@ impl<C> Router<C> {
     /// When the oldest write that this leader has proposed for a caller times out.
     #[inline]
     pub fn first_proposed_deadline(&mut self) -> Option<Ticks> {
-        self.waiters.first_proposed_deadline()
+        self.pending.first_proposed_deadline()
     }
 
     /// Whether a new request must wait for earlier ones, so that a connection's writes keep their order.
     #[inline]
     pub fn has_backlog(&self, cx: &Context) -> bool {
-        self.waiters.has_parked() || self.awaits_former_leader(cx)
+        self.pending.has_parked() || self.awaits_former_leader(cx)
     }
 
     /// Whether a former leader may still return a write, which then goes first. Lasts at most [`GRACE_MS`].
     fn awaits_former_leader(&self, cx: &Context) -> bool {
-        let first = self.waiters.first_forwarded_write();
+        let first = self.pending.first_forwarded_write();
         let now = cx.leader_in_term();
         first.is_some_and(|first| now.is_some_and(|now| now != (first.term, first.to)))
     }
@@ -122,7 +122,7 @@ impl<C> Router<C> {
         origin: Origin<C>,
         host: &mut impl Host<CallId = C>,
     ) -> Option<Parked<C>> {
-        if !self.waiters.has_capacity() && is_write(&request) {
+        if !self.pending.has_capacity() && is_write(&request) {
             origin.reply(too_many_parked(), host);
             return None;
         }
@@ -136,7 +136,7 @@ impl<C> Router<C> {
 
     /// Removes the parked requests for a retry, if the leader has changed or enough time has passed.
     pub fn take_retries(&mut self, cx: &Context) -> Option<impl Iterator<Item = Parked<C>> + use<C>> {
-        if !self.waiters.has_parked() {
+        if !self.pending.has_parked() {
             return None;
         }
         let leader = cx.leader_in_term();
@@ -145,11 +145,11 @@ impl<C> Router<C> {
         }
         self.retry_parked_at = cx.now.ticks.after(RETRY_MS);
         // A forwarded write is older than the last parked one. It may be returned, and then goes first.
-        if self.waiters.first_forwarded_write().is_some() {
+        if self.pending.first_forwarded_write().is_some() {
             return None;
         }
         self.tried_leader = leader;
-        Some(self.waiters.take_parked())
+        Some(self.pending.take_parked())
     }
 
     /// Routes a request from [`Router::take_retries`] again.
@@ -161,7 +161,7 @@ impl<C> Router<C> {
         host: &mut impl Host<CallId = C>,
     ) -> Option<Parked<C>> {
         // A small request must not overtake a large one of the same connection that could not be sent.
-        if self.waiters.has_parked() && matches!(parked.origin, Origin::Local(_)) {
+        if self.pending.has_parked() && matches!(parked.origin, Origin::Local(_)) {
             self.park(cx, parked);
             return None;
         }
@@ -209,7 +209,7 @@ impl<C> Router<C> {
                 local,
                 since: cx.now.at,
             };
-            self.waiters.forwarded(sequence, forwarded);
+            self.pending.forwarded(sequence, forwarded);
         } else {
             let origin = Origin::Local(local);
             self.park(cx, Parked { origin, ..parked });
@@ -227,7 +227,7 @@ impl<C> Router<C> {
             if id != cx.raft.id() {
                 tracing::info!(leader = %id, term = %cx.raft.term(), "another node leads");
             }
-            self.waiters.shorten_deadlines(id, cx.now.ticks.after(GRACE_MS));
+            self.pending.shorten_deadlines(id, cx.now.ticks.after(GRACE_MS));
             return true;
         }
         false
@@ -240,11 +240,11 @@ impl<C> Router<C> {
     }
 
     fn park(&mut self, cx: &Context, parked: Parked<C>) {
-        if !self.waiters.has_parked() {
+        if !self.pending.has_parked() {
             self.tried_leader = cx.leader_in_term();
             self.retry_parked_at = cx.now.ticks.after(RETRY_MS);
         }
-        self.waiters.park(parked);
+        self.pending.park(parked);
     }
 
     /// Handles the leader's reply to a forwarded request, or the reason why there is none.
@@ -255,7 +255,7 @@ impl<C> Router<C> {
         sequence: u64,
         result: Result<Bytes, CallError>,
     ) {
-        let Some(call) = self.waiters.take_forwarded(sequence) else {
+        let Some(call) = self.pending.take_forwarded(sequence) else {
             return;
         };
         let is_done = result.is_ok() && is_write(&call.request);
@@ -288,13 +288,13 @@ impl<C> Router<C> {
 
     /// Fails the requests whose deadline has passed.
     pub fn time_out(&mut self, cx: &Context, host: &mut impl Host<CallId = C>) {
-        while let Some(overdue) = self.waiters.take_overdue(cx.overdue()) {
+        while let Some(overdue) = self.pending.take_overdue(cx.overdue()) {
             fail(cx, overdue, host);
         }
     }
 
     pub fn stop(&mut self, cx: &Context, host: &mut impl Host<CallId = C>) {
-        for waiting in self.waiters.take_all() {
+        for waiting in self.pending.take_all() {
             fail(cx, waiting, host);
         }
     }

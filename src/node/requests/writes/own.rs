@@ -14,9 +14,9 @@ use crate::node::api::{Answers, Stage, Stages};
 use crate::node::cluster::is_held_below;
 use crate::node::context::{Context, Host, Local};
 use crate::node::requests::errors::{never_sent, removed, too_many_parked};
+use crate::node::requests::pending::PendingWrites;
 use crate::node::requests::read_queue::WriteProgress;
 use crate::node::requests::router::RETRY_MS;
-use crate::node::requests::waiters::Waiters;
 use crate::raft::{EntryId, Index, NodeId, Term, Ticks};
 use crate::transport::CallError;
 
@@ -386,7 +386,7 @@ impl OwnWrites {
     }
 
     /// Parks the writes of a stream that has ended, and runs the timers.
-    pub fn advance<C>(&mut self, cx: &mut Context, direct: &Waiters<C>, host: &mut impl Host) {
+    pub fn advance<C>(&mut self, cx: &mut Context, direct: &PendingWrites<C>, host: &mut impl Host) {
         let now = cx.now.ticks;
         self.backoff.take_if(|(_, until)| *until <= now);
         for write in self
@@ -415,7 +415,7 @@ impl OwnWrites {
         self.fail_parked(cx.overdue(), || never_sent(cx));
     }
 
-    fn choose_mode<C>(&mut self, cx: &Context, direct: &Waiters<C>) {
+    fn choose_mode<C>(&mut self, cx: &Context, direct: &PendingWrites<C>) {
         if cx.store.level() >= FeatureLevel::V2 {
             if !direct.has_local_write() {
                 self.mode = Mode::Streams;

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use crate::base::limits::REQUEST_MAX_BYTES;
 use crate::kv::Write;
 use crate::node::context::Context;
-use crate::node::requests::waiters::PARKED_MAX_BYTES;
+use crate::node::requests::pending::PARKED_MAX_BYTES;
 
 /// Parked writes outlive their connection and its buffer budget, so they are counted here.
 #[derive(Debug)]

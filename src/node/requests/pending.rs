@@ -47,9 +47,9 @@ pub struct Forwarded {
     pub since: Stamp,
 }
 
-/// All pending writes. The caller bounds them by `max_pending` and [`has_capacity`](Waiters::has_capacity).
+/// All pending writes. The caller bounds them by `max_pending` and [`has_capacity`](PendingWrites::has_capacity).
 #[derive(Debug)]
-pub struct Waiters<C> {
+pub struct PendingWrites<C> {
     /// Sorted by index and term, because a later leader may propose another entry at the same index. Changes occur at
     /// the ends, except for timeouts and for proposals after this node is re-elected.
     proposed: VecDeque<(EntryKey, Origin<C>)>,
@@ -95,9 +95,9 @@ pub enum Overdue<C> {
     Parked(Parked<C>),
 }
 
-impl<C> Default for Waiters<C> {
+impl<C> Default for PendingWrites<C> {
     fn default() -> Self {
-        Waiters {
+        PendingWrites {
             proposed: VecDeque::new(),
             forwarded: BTreeMap::new(),
             parked: BTreeMap::new(),
@@ -108,7 +108,7 @@ impl<C> Default for Waiters<C> {
     }
 }
 
-impl<C> Waiters<C> {
+impl<C> PendingWrites<C> {
     pub fn len(&self) -> usize {
         self.proposed.len() + self.forwarded.len() + self.parked.len()
     }
@@ -346,50 +346,50 @@ mod tests {
     }
 
     #[test]
-    fn an_applied_entry_resolves_its_waiter_and_displaces_others_at_its_index() {
-        let mut waiters = Waiters::default();
+    fn an_applied_entry_resolves_its_write_and_displaces_others_at_its_index() {
+        let mut pending = PendingWrites::default();
         for (n, id) in [id(5, 1), id(6, 1), id(6, 3), id(7, 3)].into_iter().enumerate() {
-            waiters.proposed(id, Ticks(10), Origin::Remote(n as u32));
+            pending.proposed(id, Ticks(10), Origin::Remote(n as u32));
         }
-        let (own, replaced) = waiters.applied(id(5, 2));
+        let (own, replaced) = pending.applied(id(5, 2));
         assert!(own.is_none());
         assert_eq!(remotes(replaced), [0]);
-        let (own, replaced) = waiters.applied(id(6, 3));
+        let (own, replaced) = pending.applied(id(6, 3));
         assert_eq!(
             (remotes(own.into_iter().collect()), remotes(replaced)),
             (vec![2], vec![1])
         );
-        assert_eq!(waiters.len(), 1);
+        assert_eq!(pending.len(), 1);
     }
 
     #[test]
-    fn a_snapshot_covers_the_waiters_up_to_its_index() {
-        let mut waiters = Waiters::default();
+    fn a_snapshot_covers_the_writes_up_to_its_index() {
+        let mut pending = PendingWrites::default();
         for (n, id) in [id(5, 1), id(6, 3), id(7, 1)].into_iter().enumerate() {
-            waiters.proposed(id, Ticks(10), Origin::Remote(n as u32));
+            pending.proposed(id, Ticks(10), Origin::Remote(n as u32));
         }
-        assert_eq!(remotes(waiters.covered(Index(6))), [0, 1]);
-        assert_eq!(waiters.len(), 1);
+        assert_eq!(remotes(pending.covered(Index(6))), [0, 1]);
+        assert_eq!(pending.len(), 1);
     }
 
     #[test]
     fn overdue_writes_expire_on_time_even_if_registered_out_of_order() {
-        let mut waiters = Waiters::default();
-        waiters.proposed(id(1, 1), Ticks(10), Origin::Remote(1));
-        waiters.proposed(id(2, 1), Ticks(30), Origin::Remote(2));
-        waiters.proposed(id(3, 1), Ticks(20), Origin::Remote(3));
+        let mut pending = PendingWrites::default();
+        pending.proposed(id(1, 1), Ticks(10), Origin::Remote(1));
+        pending.proposed(id(2, 1), Ticks(30), Origin::Remote(2));
+        pending.proposed(id(3, 1), Ticks(20), Origin::Remote(3));
         // RAFT ADD … VOTER may take longer than the write behind it.
         for (sequence, deadline, n) in [(1, 60, 5), (2, 5, 4)] {
-            waiters.park(Parked {
+            pending.park(Parked {
                 sequence,
                 deadline: Ticks(deadline),
                 request: Bytes::new(),
                 origin: Origin::Remote(n),
             });
         }
-        assert_eq!(waiters.deadline(), Some(Ticks(5)));
+        assert_eq!(pending.deadline(), Some(Ticks(5)));
         let mut overdue = Vec::new();
-        while let Some(next) = waiters.take_overdue(Ticks(20)) {
+        while let Some(next) = pending.take_overdue(Ticks(20)) {
             match next {
                 Overdue::Proposed(Origin::Remote(n))
                 | Overdue::Parked(Parked {
@@ -402,14 +402,14 @@ mod tests {
             }
         }
         assert_eq!(overdue, [4, 1, 3]);
-        assert_eq!(waiters.len(), 2);
+        assert_eq!(pending.len(), 2);
     }
 
     /// This node has led in terms 1 and 3; its entries 6 and 7 of term 1 were replaced by another leader's, and it
     /// proposed its own in their place.
     #[test]
     fn only_writes_with_the_same_deadline_expire_together() {
-        let mut waiters = Waiters::default();
+        let mut pending = PendingWrites::default();
         let proposed = [
             (5, 1, 10),
             (6, 1, 10),
@@ -419,11 +419,11 @@ mod tests {
             (8, 3, 20),
         ];
         for (n, (index, term, deadline)) in proposed.into_iter().enumerate() {
-            waiters.proposed(id(index, term), Ticks(deadline), Origin::Remote(n as u32));
+            pending.proposed(id(index, term), Ticks(deadline), Origin::Remote(n as u32));
         }
-        assert!(waiters.applied(id(5, 1)).0.is_some());
+        assert!(pending.applied(id(5, 1)).0.is_some());
         let mut given_up_at = |now| {
-            let overdue = std::iter::from_fn(|| waiters.take_overdue(Ticks(now)));
+            let overdue = std::iter::from_fn(|| pending.take_overdue(Ticks(now)));
             let origins = overdue.map(|overdue| match overdue {
                 Overdue::Proposed(origin) => origin,
                 other => panic!("{other:?}"),
@@ -433,35 +433,35 @@ mod tests {
         assert_eq!(given_up_at(9), [0; 0]);
         assert_eq!(given_up_at(19), [1, 2]);
         assert_eq!(given_up_at(20), [3, 4, 5]);
-        assert_eq!((waiters.len(), waiters.deadline()), (0, None));
+        assert_eq!((pending.len(), pending.deadline()), (0, None));
     }
 
     #[test]
     fn the_first_proposed_write_is_the_oldest_that_waits() {
-        let mut waiters = Waiters::default();
-        assert_eq!(waiters.first_proposed_deadline(), None);
-        waiters.proposed(id(1, 1), Ticks(10), Origin::Remote(1));
-        waiters.proposed(id(2, 1), Ticks(20), Origin::Remote(2));
-        assert_eq!(waiters.first_proposed_deadline(), Some(Ticks(10)));
-        waiters.applied(id(1, 1));
-        assert_eq!(waiters.first_proposed_deadline(), Some(Ticks(20)));
-        waiters.applied(id(2, 1));
-        assert_eq!(waiters.first_proposed_deadline(), None);
+        let mut pending = PendingWrites::default();
+        assert_eq!(pending.first_proposed_deadline(), None);
+        pending.proposed(id(1, 1), Ticks(10), Origin::Remote(1));
+        pending.proposed(id(2, 1), Ticks(20), Origin::Remote(2));
+        assert_eq!(pending.first_proposed_deadline(), Some(Ticks(10)));
+        pending.applied(id(1, 1));
+        assert_eq!(pending.first_proposed_deadline(), Some(Ticks(20)));
+        pending.applied(id(2, 1));
+        assert_eq!(pending.first_proposed_deadline(), None);
     }
 
     #[test]
     fn parked_writes_keep_their_order_when_one_is_requeued() {
-        let mut waiters: Waiters<u32> = Waiters::default();
+        let mut pending: PendingWrites<u32> = PendingWrites::default();
         for sequence in [2, 3, 1] {
             let origin = Origin::Remote(sequence as u32);
-            waiters.park(Parked {
+            pending.park(Parked {
                 sequence,
                 deadline: Ticks(5),
                 request: Bytes::new(),
                 origin,
             });
         }
-        let request: Vec<u64> = waiters.take_parked().map(|parked| parked.sequence).collect();
+        let request: Vec<u64> = pending.take_parked().map(|parked| parked.sequence).collect();
         assert_eq!(request, [1, 2, 3]);
     }
 }
