@@ -18,9 +18,10 @@
 //! obstacle, or else frequent polls would keep each other in the log.
 //!
 //! A removal also takes an entry while a bulk deletion can be undone, so that `raftline undo` does not restore what the
-//! application has removed since.
+//! application has removed since. A leader whose history is too short assumes that another member has such a deletion.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use super::Replica;
 use crate::kv::{Evaluation, FeatureLevel, Reply, Store, Write};
@@ -30,6 +31,7 @@ use crate::node::requests::{Proposal, WriteKind};
 use crate::node::scripts::Run;
 use crate::node::sequencer::Decision;
 use crate::raft::{EntryId, Index};
+use crate::storage::HISTORY_DEFAULT;
 
 /// Beyond this many polling scripts, all are forgotten.
 const POLLS_MAX: usize = 1024;
@@ -45,6 +47,8 @@ pub(super) struct Noops {
     work: u64,
     /// The code hashes of the scripts that changed nothing when they last met deferred waiters.
     polls: BTreeSet<u64>,
+    /// The cluster time from which this node knows all bulk deletions, unless it knows them from the start.
+    history_start_ms: Option<u64>,
 }
 
 impl Noops {
@@ -98,7 +102,7 @@ impl<C> Replica<C> {
             && !cx.memory.ledger().has_unread_replies();
         if cx.store.applied() < self.noops.marked_after.0
             || !has_capacity
-            || !self.deletions.is_empty() && write.is_removal()
+            || self.may_have_deletion(time_ms) && write.is_removal()
             || !self.admission.admits(cx, &self.space, write)
         {
             return None;
@@ -107,6 +111,19 @@ impl<C> Replica<C> {
             .drop_speculation_before(self.noops.marked_after, host);
         let store = self.scripts.end_of_log(cx, &self.services, host)?;
         store.noop_reply(write, time_ms, &mut self.noops.work)
+    }
+
+    /// Records that this node's history starts with a state of this cluster time, which is 0 for the empty state.
+    pub(in crate::node) fn on_history_start(&mut self, time_ms: u64) {
+        self.noops.history_start_ms = (time_ms > 0).then_some(time_ms);
+    }
+
+    /// Whether some member may have a bulk deletion in its history.
+    fn may_have_deletion(&self, time_ms: u64) -> bool {
+        let now_ms = self.cx.store.unix_ms(time_ms);
+        let window = self.cx.settings.history.unwrap_or(HISTORY_DEFAULT);
+        let is_recent = |start_ms| Duration::from_millis(now_ms.saturating_sub(start_ms)) < window;
+        self.noops.history_start_ms.is_some_and(is_recent) || !self.deletions.is_empty()
     }
 
     /// Decides on a new write that may need no entry, while the leader defers new waiters. They must precede the next

@@ -251,7 +251,10 @@ impl Driver {
                 }
                 Done::FreeSpace(bytes) => self.replica.on_free_space(bytes, &mut self.io),
                 Done::DiskSize(bytes) => self.replica.on_disk_size(bytes),
-                Done::History(extent) => self.queue.publish_history(extent),
+                Done::History(extent) => {
+                    self.replica.on_history_start(extent.earliest.time_ms);
+                    self.queue.publish_history(extent);
+                }
                 Done::DirectoryGone => self.replica.on_folder_gone(),
                 Done::MarkedRebuild => {
                     self.replica.on_rebuild_marked();

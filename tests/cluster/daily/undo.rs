@@ -28,6 +28,37 @@ fn assert_keys(cluster: &Cluster, db: u32, expected: &str) {
 }
 
 #[test]
+fn a_removal_counts_under_a_leader_that_missed_the_flush() {
+    let mut cluster = small_log(3).start();
+    cluster.whole();
+    cluster.make_leader(1);
+    wait_for_page(&cluster, 1, "all is well");
+    send(&cluster, &["MSET kept 1 first 1 second 1"]);
+    cluster.kill_9(3);
+    send(&cluster, &["FLUSHDB"]);
+    churn(&cluster, 1, 600, 1000);
+    for id in [1, 2] {
+        put_eventually(&mut cluster.client(id), "RAFT SNAPSHOT");
+        wait_for_history(&cluster, id);
+    }
+    // Node 3 first installs a snapshot, and then starts from it.
+    for removal in ["DEL first", "DEL second"] {
+        cluster.restart(3);
+        cluster.whole();
+        cluster.make_leader(3);
+        send(&cluster, &["GET kept", removal]);
+        cluster.make_leader(1);
+        cluster.kill_9(3);
+    }
+    expect(
+        &cluster,
+        "raftline undo last --yes",
+        0,
+        &["2 keys removed since", "restored 1 key"],
+    );
+}
+
+#[test]
 fn a_flush_is_undone_after_restarts_and_beside_writers() {
     let mut cluster = small_log(3).start();
     cluster.whole();
