@@ -68,18 +68,20 @@ impl<C> Replica<C> {
         if let Some(reads) = submission.tracked.take() {
             return self.submit_tracked(submission, *reads, host);
         }
-        self.submit_untracked(submission, host);
+        self.submit_untracked(submission, true, host);
     }
 
-    /// Returns what the caller's next request follows.
+    /// Returns what the caller's next request follows. `is_whole` is false for a part of a batch.
     pub(super) fn submit_untracked(
         &mut self,
         submission: Tasks,
+        is_whole: bool,
         host: &mut impl Host<CallId = C>,
     ) -> InFlight {
         self.stages
             .record_n(Stage::Queue, submission.at, self.cx.now.at, submission.writes());
         let mut in_flight = submission.in_flight;
+        let is_alone = is_whole && submission.requests.len() == 1;
         // `repeat_n` saves the last clone.
         let answers = std::iter::repeat_n(submission.answers, submission.requests.len());
         for ((ticket, task), answers) in submission.requests.into_iter().zip(answers) {
@@ -88,7 +90,7 @@ impl<C> Replica<C> {
                 local.reply(error);
                 continue;
             }
-            self.start_task(task, local, &mut in_flight, host);
+            self.start_task(task, is_alone, local, &mut in_flight, host);
         }
         in_flight
     }
@@ -97,6 +99,7 @@ impl<C> Replica<C> {
     fn start_task(
         &mut self,
         task: Task,
+        is_alone: bool,
         local: Local,
         in_flight: &mut InFlight,
         host: &mut impl Host<CallId = C>,
@@ -113,7 +116,7 @@ impl<C> Replica<C> {
                 self.write_script(write, local, earlier, host)
             }
             Task::Write(write) => {
-                let kind = self.kind_of(&write, earlier);
+                let kind = self.kind_of(&write, is_alone, earlier);
                 self.write(write, kind, local, host)
             }
             Task::Script(write, mode) => self.read_script(write, mode, local, in_flight, host),

@@ -13,6 +13,10 @@
 //! - **Mixed releases.** No entry changes its meaning. Only a sender that can recover a lost reply marks a write, and a
 //!   leader may always ignore the mark.
 //!
+//! Only a write that its connection submits alone is marked. If its reply is lost, a later request of the connection
+//! has taken effect, and the write would have had an effect by then, the sender can only reply `TRYAGAIN`. Tracking
+//! clients share one reply channel, and so count as one pipeline.
+//!
 //! A marked write still takes an entry behind an unmarked one that is not applied yet. It has to wait for that commit
 //! anyway, and finding the state at the end of the log would run ordinary writes twice. Marked entries are no such
 //! obstacle, or else frequent polls would keep each other in the log.
@@ -67,13 +71,13 @@ impl Noops {
 impl<C> Replica<C> {
     /// Marks a write without scripts, whose client has the `earlier` requests in flight.
     #[inline]
-    pub(super) fn kind_of(&self, write: &Write, earlier: InFlight) -> WriteKind {
+    pub(super) fn kind_of(&self, write: &Write, is_alone: bool, earlier: InFlight) -> WriteKind {
         let store = &self.cx.store;
         // Under a load of ordinary writes, the prediction would be wasted.
         let is_busy = self.noops.is_changing && store.applied() < self.cx.raft.log().last().index.0;
         // Only an entry tells this node when to serve the connection's earlier reads.
         let needs_entry = earlier.reads || store.level() < FeatureLevel::V6;
-        match is_busy || needs_entry || !store.predicts_noop(write) {
+        match !is_alone || is_busy || needs_entry || !store.predicts_noop(write) {
             true => WriteKind::Logged,
             false => WriteKind::Skippable,
         }

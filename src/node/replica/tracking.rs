@@ -25,7 +25,7 @@ impl<C> Replica<C> {
             let mut single = Tasks::new(vec![(local.ticket, task)], local.answers, submission.at);
             single.in_flight = in_flight;
             let position = self.own_writes.next_position();
-            in_flight = self.submit_untracked(single, host);
+            in_flight = self.submit_untracked(single, false, host);
             if is_write {
                 let is_numbered = self.own_writes.is_active() && self.own_writes.next_position() > position;
                 self.tracked

@@ -2,9 +2,9 @@
 
 use super::script_reads::{last_index, pipeline};
 use super::scripts::{call, cluster, command, eval, submit};
-use super::streams::replies;
+use super::streams::{Inbox, replies};
 use super::*;
-use crate::node::AnyOperation;
+use crate::node::{AnyOperation, Tasks};
 
 pub(super) fn line(text: &str) -> AnyOperation {
     let commands = Vec::from_iter(text.split("; ").map(|step| Vec::from_iter(step.split(' '))));
@@ -12,6 +12,19 @@ pub(super) fn line(text: &str) -> AnyOperation {
         [single] => command(single),
         steps => AnyOperation::transaction(&Vec::from_iter(steps.iter().map(Vec::as_slice))).unwrap(),
     }
+}
+
+/// Submits each request of one connection as a batch of its own, without waiting for replies.
+fn one_by_one(world: &mut World, id: u64, operations: Vec<AnyOperation>) -> Inbox {
+    let (answers, inbox) = mpsc::unbounded_channel();
+    let (replica, effects) = world.nodes.get_mut(&id).unwrap();
+    let mut in_flight = Default::default();
+    for request in (0..).zip(operations) {
+        let mut tasks = Tasks::of_any(vec![request], answers.clone());
+        tasks.in_flight = in_flight;
+        in_flight = replica.submit_untracked(tasks, true, effects);
+    }
+    inbox
 }
 
 fn entries(world: &mut World, operation: AnyOperation) -> u64 {
@@ -34,7 +47,7 @@ fn a_pipeline_keeps_its_order_whenever_the_leader_is_partitioned() {
     for (via, rounds) in (1..=2).flat_map(|via| (0..5).map(move |rounds| (via, rounds))) {
         let world = &mut cluster(|_| {});
         let lines = ["DEL n", "INCR n", "DEL n", "DEL n", "EXISTS n", "DEL n", "INCR n"];
-        let mut inbox = pipeline(world, via, lines.map(line).into());
+        let mut inbox = one_by_one(world, via, lines.map(line).into());
         for _ in 0..rounds {
             world.round();
         }
@@ -61,8 +74,18 @@ fn a_deposed_leader_does_not_report_an_empty_queue() {
 
 #[test]
 fn a_write_whose_reply_is_lost_takes_no_effect_after_its_successor() {
+    assert_eq!(code(lost_pop(one_by_one)), Some(Code::TryAgain));
+}
+
+#[test]
+fn the_log_replaces_the_lost_replies_of_a_pipeline() {
+    assert_eq!(lost_pop(pipeline), Some(Reply::Nil));
+}
+
+/// The reply to an empty pop whose response is lost, if a push comes between it and its successor.
+fn lost_pop(send: fn(&mut World, u64, Vec<AnyOperation>) -> Inbox) -> Option<Reply> {
     let world = &mut cluster(|_| {});
-    let mut inbox = pipeline(world, 2, ["LPOP q", "DEL n", "INCR n"].map(line).into());
+    let mut inbox = send(world, 2, ["LPOP q", "DEL n", "INCR n"].map(line).into());
     let calls = world.take_calls(2);
     world.deliver_one_way(&calls[..2]);
     let _pushed = submit(world, 1, line("RPUSH q a"));
@@ -70,9 +93,9 @@ fn a_write_whose_reply_is_lost_takes_no_effect_after_its_successor() {
     world.fail_calls(2, &calls);
     world.pass(200);
     let all = replies(&mut inbox);
-    assert_eq!(code(all.first().cloned()), Some(Code::TryAgain));
     assert_eq!(all[1..], [0, 1].map(Reply::Integer));
     assert_eq!(call(world, 2, line("EXISTS q n")), Reply::Integer(2));
+    all.first().cloned()
 }
 
 #[test]
@@ -91,6 +114,18 @@ fn a_removal_takes_an_entry_while_a_deletion_can_be_undone() {
     assert_eq!(lines.map(|text| entries(world, line(text))), [1, 1, 1, 0, 0, 0]);
     world.machine(1).deletions.forget_through(u64::MAX);
     assert_eq!(lines.map(|text| entries(world, line(text))), [0; 6]);
+}
+
+#[test]
+fn a_removal_takes_an_entry_until_the_history_is_long_enough() {
+    let world = &mut cluster(|_| {});
+    let leader = world.machine(1);
+    leader.cx.settings.history = Some(std::time::Duration::from_secs(1));
+    let now_ms = leader.cx.time_ms();
+    leader.on_history_start(now_ms);
+    assert_eq!(["DEL k", "LPOP q"].map(|text| entries(world, line(text))), [1, 0]);
+    world.pass(1000);
+    assert_eq!(entries(world, line("DEL k")), 0);
 }
 
 #[test]
@@ -121,7 +156,7 @@ fn polls_leave_waiters_out_of_the_log_but_never_overtake_them() {
     let mut waiter = submit(world, 2, line("BLPOP q 60").blocking(1));
     world.pass(50);
     assert!(world.machine(1).registrar.has_deferred());
-    let mut inbox = pipeline(world, 1, vec![poll(), line("LPOP q"), line("LLEN due")]);
+    let mut inbox = one_by_one(world, 1, vec![poll(), line("LPOP q"), line("LLEN due")]);
     assert!(!world.machine(1).registrar.has_deferred());
     world.pass(200);
     assert_eq!(replies(&mut inbox), [value("b"), Reply::Nil, Reply::Integer(1)]);
