@@ -207,12 +207,14 @@ fn prune_series(
 
 /// Beyond [`KEPT_MAX`], deletes those with the fewest keys, but never the newest.
 fn prune_kept(mut kept: Vec<Backup>) -> io::Result<()> {
+    if kept.len() > KEPT_MAX {
+        kept.iter_mut().for_each(Backup::verify);
+        // One that cannot be read now may be intact.
+        kept.retain(|backup| !matches!(backup.contents, Contents::Unknown));
+    }
     let excess = kept.len().saturating_sub(KEPT_MAX);
     kept.sort_by(|a, b| a.path.cmp(&b.path));
     kept.pop();
-    if excess > 0 {
-        kept.iter_mut().for_each(Backup::verify);
-    }
     kept.sort_by_key(|backup| backup.origin().map(|origin| origin.keys));
     for Backup { path, .. } in kept.iter().take(excess) {
         remove(path)?;
