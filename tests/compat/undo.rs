@@ -13,15 +13,26 @@ use support::workload::put;
 
 use crate::upgraded;
 
+#[derive(Clone, Copy, PartialEq)]
+enum Queue {
+    Waiting,
+    Working,
+    PausedBeforeFlush,
+    PausedAfterFlush,
+}
+
 /// The application adds a job for each line of its input, and starts a worker on the line `work`. It logs `added N` and
 /// `ran N` to the file `LOG`.
-fn assert_every_job_runs_once(application: &str, backlog: usize, works_during_undo: bool) {
+fn assert_every_job_runs_once(application: &str, backlog: usize, queue: Queue) {
     let Some(installation) = Installation::find() else {
         return;
     };
     let cluster = upgraded(Cluster::start(1));
     let log = cluster.folder().join("jobs");
     let mut command = installation.command_for(application, &cluster, &[1]);
+    if matches!(queue, Queue::PausedBeforeFlush | Queue::PausedAfterFlush) {
+        command.env("PAUSES", "1");
+    }
     let process = KillOnDrop(command.env("LOG", &log).stdin(Stdio::piped()).spawn().unwrap());
     let tell = |line: &str| writeln!(process.0.stdin.as_ref().unwrap(), "{line}").unwrap();
     let await_log = |verb: &str, first: usize, last: usize| {
@@ -43,11 +54,18 @@ fn assert_every_job_runs_once(application: &str, backlog: usize, works_during_un
         (first..=last).for_each(|job| tell(&job.to_string()));
         await_log("added ", 1, last);
     };
+    let call = |method: &str, count| {
+        tell(method);
+        await_log(&format!("{method} "), 1, count);
+    };
 
     add(1, backlog);
+    if queue == Queue::PausedBeforeFlush {
+        call("pause", 1);
+    }
     put(&mut cluster.client(1), "FLUSHDB");
     add(backlog + 1, backlog + 1);
-    if works_during_undo {
+    if queue == Queue::Working {
         tell("work");
         await_log("ran ", backlog + 1, backlog + 1);
     }
@@ -59,9 +77,20 @@ fn assert_every_job_runs_once(application: &str, backlog: usize, works_during_un
         .filter(|line| line.contains(&address))
         .expect(&said);
     add(backlog + 2, backlog + 3);
+    if queue == Queue::PausedBeforeFlush {
+        assert!(shell(completion, 1).contains("pause it first"));
+        call("pause", 2);
+    } else if queue == Queue::PausedAfterFlush {
+        call("pause", 1);
+        assert!(shell(completion, 1).contains("resume it first"));
+        call("resume", 1);
+    }
     shell(completion, 0);
     add(backlog + 4, backlog + 4);
-    if !works_during_undo {
+    if queue == Queue::PausedBeforeFlush {
+        call("resume", 1);
+    }
+    if queue != Queue::Working {
         tell("work");
     }
     await_log("ran ", 1, backlog + 4);
@@ -88,20 +117,26 @@ fn shell(script: &str, code: i32) -> String {
 
 #[test]
 fn bullmq_with_newer_jobs_waiting() {
-    assert_every_job_runs_once("undo_bullmq.cjs", 100, false);
+    assert_every_job_runs_once("undo_bullmq.cjs", 100, Queue::Waiting);
 }
 
 #[test]
 fn bullmq_with_a_running_worker() {
-    assert_every_job_runs_once("undo_bullmq.cjs", 100, true);
+    assert_every_job_runs_once("undo_bullmq.cjs", 100, Queue::Working);
 }
 
 #[test]
 fn bullmq_with_more_newer_jobs_than_deleted_ones() {
-    assert_every_job_runs_once("undo_bullmq.cjs", 2, false);
+    assert_every_job_runs_once("undo_bullmq.cjs", 2, Queue::Waiting);
+}
+
+#[test]
+fn bullmq_with_a_paused_queue() {
+    assert_every_job_runs_once("undo_bullmq.cjs", 5, Queue::PausedBeforeFlush);
+    assert_every_job_runs_once("undo_bullmq.cjs", 5, Queue::PausedAfterFlush);
 }
 
 #[test]
 fn rq_with_a_running_worker() {
-    assert_every_job_runs_once("undo_rq.py", 30, true);
+    assert_every_job_runs_once("undo_rq.py", 30, Queue::Working);
 }

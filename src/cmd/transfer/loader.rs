@@ -493,7 +493,13 @@ impl Loader {
 
     /// At the end of a dry run, fails if the import would probably evict keys.
     pub(super) fn check_no_eviction(&mut self) -> Result<()> {
-        self.need.check_no_eviction(&mut self.cluster)
+        // The values that it replaces may be far smaller.
+        let need = if self.policy.overwrite {
+            self.total_need
+        } else {
+            self.need
+        };
+        need.check_no_eviction(&mut self.cluster)
     }
 
     /// At the end of a dry run, fails if the import would.

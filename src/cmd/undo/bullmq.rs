@@ -3,9 +3,10 @@
 //! BullMQ numbers its jobs with a counter, which starts again after a deletion. If it had reached `a`, and has since
 //! reached `b`, a merge sets it to `a + b`. That leaves `min(a, b)` IDs unused: one for each ID that two jobs have.
 
+use anyhow::{Result, bail};
 use bytes::Bytes;
 
-use crate::cmd::transfer::record::Record;
+use crate::cmd::transfer::record::{Record, quoted};
 use crate::kv::{DbIndex, Deleted, DeletedKey, Fate, ValueType};
 
 /// The keys of a queue whose elements are job IDs.
@@ -26,6 +27,7 @@ pub(super) struct Queue<'a> {
     /// Such as `bull:mail:`.
     prefix: Bytes,
     counter: DeletedKey<'a>,
+    meta: DeletedKey<'a>,
 }
 
 impl<'a> Queue<'a> {
@@ -40,12 +42,13 @@ impl<'a> Queue<'a> {
                     .filter(|key| key.kind() == kind)
             };
             find("events", ValueType::Stream)?;
-            find("meta", ValueType::Hash)?;
+            let meta = find("meta", ValueType::Hash)?;
             let counter = find("id", ValueType::String)?;
             Some(Queue {
                 deleted,
                 prefix,
                 counter,
+                meta,
             })
         })
     }
@@ -57,6 +60,21 @@ impl<'a> Queue<'a> {
 
     pub(super) fn is_counter(&self, key: &[u8]) -> bool {
         key.get(self.prefix.len()..) == Some(b"id")
+    }
+
+    /// Fails if restoring this key could leave jobs in both `wait` and `paused`. BullMQ 5 resumes a queue by renaming
+    /// one over the other.
+    pub(super) fn check_pause(&self, key: &[u8]) -> Result<()> {
+        let name = key.get(self.prefix.len()..).unwrap_or_default();
+        let (state, remedy) = match (name, self.meta.has_again(b"paused")) {
+            (b"wait", true) if !self.meta.had(b"paused") => ("running", "resume"),
+            (b"paused", false) if self.counter.counts().is_some() => ("paused", "pause"),
+            _ => return Ok(()),
+        };
+        bail!(
+            "the BullMQ queue {} was {state} when it was deleted; {remedy} it first, or it can lose jobs",
+            quoted(&self.prefix)
+        )
     }
 
     /// Replaces the reused IDs in a chunk of one of its keys, and returns the fate of the result.

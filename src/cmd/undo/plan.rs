@@ -124,36 +124,40 @@ impl<'a> Plan<'a> {
             Fate::Untouched if !arguments.merge && queue.as_ref().is_some_and(Queue::reuses_ids) => {
                 self.count(Fate::Mergeable, &chunk, chunk.elements());
             }
-            Fate::Untouched => self.extract.add(&chunk)?,
-            Fate::Mergeable | Fate::Unmergeable if has_expired => self.count(Fate::Replaced, &chunk, 0),
-            Fate::Mergeable => {
-                let issues_ids = queue.is_some_and(|queue| queue.is_counter(&chunk.key));
-                self.add_mergeable(chunk, &key, issues_ids);
+            Fate::Untouched => {
+                queue.map_or(Ok(()), |queue| queue.check_pause(&chunk.key))?;
+                self.extract.add(&chunk)?;
             }
+            Fate::Mergeable | Fate::Unmergeable if has_expired => self.count(Fate::Replaced, &chunk, 0),
+            Fate::Mergeable => self.add_mergeable(chunk, &key, queue.as_ref())?,
             fate => self.count(fate, &chunk, chunk.elements()),
         }
         Ok(())
     }
 
-    fn add_mergeable(&mut self, chunk: Record, key: &DeletedKey<'_>, issues_ids: bool) {
+    fn add_mergeable(
+        &mut self,
+        chunk: Record,
+        key: &DeletedKey<'_>,
+        queue: Option<&Queue<'_>>,
+    ) -> Result<()> {
         let last = (!chunk.more).then(|| chunk.clone());
         self.chunks.push(chunk);
-        let Some(last) = last else { return };
+        let Some(last) = last else { return Ok(()) };
         let (merges, elements) = merges(take(&mut self.chunks), key);
-        self.count(
-            if elements == 0 {
-                Fate::Replaced
-            } else {
-                Fate::Mergeable
-            },
-            &last,
-            elements,
-        );
-        match (self.arguments.merge, issues_ids) {
-            (true, true) => self.extract.id_counters.extend(merges),
-            (true, false) => self.extract.merges.extend(merges),
-            (false, _) => {}
+        if elements == 0 {
+            self.count(Fate::Replaced, &last, 0);
+            return Ok(());
         }
+        self.count(Fate::Mergeable, &last, elements);
+        if self.arguments.merge {
+            queue.map_or(Ok(()), |queue| queue.check_pause(&last.key))?;
+            match queue.is_some_and(|queue| queue.is_counter(&last.key)) {
+                true => self.extract.id_counters.extend(merges),
+                false => self.extract.merges.extend(merges),
+            }
+        }
+        Ok(())
     }
 
     fn count(&mut self, fate: Fate, chunk: &Record, elements: u64) {

@@ -95,7 +95,7 @@ impl Write {
     pub(crate) fn is_removal(&self) -> bool {
         self.mutation.parts().any(|part| match Intent::of(&part, 0) {
             Intent::Delete
-            | Intent::Expire(_)
+            | Intent::Expire(..)
             | Intent::Remove(_)
             | Intent::RemoveSome(..)
             | Intent::Trim => true,

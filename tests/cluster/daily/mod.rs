@@ -13,6 +13,7 @@ mod slots;
 mod status;
 mod transfer;
 mod undo;
+mod undo_conflicts;
 
 use std::fs;
 use std::process::{Command, Stdio};

@@ -93,7 +93,7 @@ impl Deleted {
         let mut changed = BTreeSet::new();
         for (db, key, change) in changes(&self.current) {
             changed.insert((db, key));
-            if matches!(change, Change::Expire(_)) && self.deleted_from(db, key).is_some() {
+            if matches!(change, Change::Expire(_) | Change::Fill(_)) && self.deleted_from(db, key).is_some() {
                 traces.entry((db, key.into())).or_default().is_superseded = true;
             }
         }
@@ -201,14 +201,19 @@ impl Deleted {
     }
 }
 
-/// The changes to single keys in the last entry.
+/// The keys that the last entry changed, except those that left with their whole database.
 fn changes(store: &Store) -> impl Iterator<Item = (DbIndex, &[u8], &Change)> {
     let mut db = DbIndex::ZERO;
-    store.changes().iter().filter_map(move |change| {
+    store.changes().iter().flat_map(move |change| {
         if let Change::Database(next) = change {
             db = *next;
         }
-        Some((db, change.key()?.as_slice(), change))
+        let swapped_in = match change {
+            Change::Fill(keys) => Some(keys.iter().map(|(key, _)| key)),
+            _ => None,
+        };
+        let keys = swapped_in.into_iter().flatten().chain(change.key());
+        keys.map(move |key| (db, key.as_slice(), change))
     })
 }
 

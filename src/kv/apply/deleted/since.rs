@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use crate::kv::commands::generic::intent::Intent;
 use crate::kv::keyspace::Record;
 use crate::kv::types::Collection;
-use crate::kv::{DbIndex, Moment, ValueType};
+use crate::kv::{DbIndex, ExpireCondition, Moment, ValueType};
 
 /// Whether a deleted value can return.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,8 +65,9 @@ impl Trace {
         let is_own = outcome.author == Author::ThisUndo;
         match intent {
             Intent::Delete => self.is_superseded = true,
-            Intent::Expire(_) if outcome.current.is_some() => {}
-            Intent::Expire(at) => {
+            Intent::Expire(_, condition)
+                if outcome.current.is_some() || !may_shorten(outcome.deleted, condition) => {}
+            Intent::Expire(at, _) => {
                 self.expires_at_ms = at.map(|at| match at {
                     Moment::In(ms) => outcome.unix_ms.saturating_add_signed(ms),
                     Moment::At(ms) => ms.try_into().unwrap_or(0),
@@ -153,6 +154,11 @@ impl DeletedKey<'_> {
         self.current.is_some()
     }
 
+    /// Whether the deleted value had this field or member.
+    pub(crate) fn had(&self, element: &[u8]) -> bool {
+        contains(Some(self.deleted), element) == Some(true)
+    }
+
     /// Whether the current value has this field or member.
     pub(crate) fn has_again(&self, element: &[u8]) -> bool {
         contains(self.current, element) == Some(true)
@@ -166,6 +172,11 @@ impl DeletedKey<'_> {
             _ => Some((deleted, self.trace.merged_count?.checked_sub(deleted)?)),
         }
     }
+}
+
+/// Whether an `EXPIRE` with this condition could have made the record expire earlier.
+fn may_shorten(record: Option<&Record>, condition: ExpireCondition) -> bool {
+    record.is_some_and(|record| condition.holds(record.lifetime().expiry.map(u64::from), 0))
 }
 
 fn count(record: &Record) -> Option<u64> {

@@ -145,7 +145,7 @@ impl WriteOp for Expire {
 
 impl ExpireCondition {
     /// Whether an expiry of `at_ms` replaces `old_ms`.
-    pub(in crate::kv::commands) fn holds(self, old_ms: Option<u64>, at_ms: u64) -> bool {
+    pub(in crate::kv) fn holds(self, old_ms: Option<u64>, at_ms: u64) -> bool {
         match self {
             ExpireCondition::Always => true,
             ExpireCondition::IfNone => old_ms.is_none(),

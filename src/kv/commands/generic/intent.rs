@@ -7,7 +7,7 @@ use super::expiry::{Expire, Persist};
 use super::keys::{Move, Rename};
 use super::serialization::RestoreKey;
 use crate::kv::commands::collections::position::End;
-use crate::kv::commands::hash_expiry::HashGetDelete;
+use crate::kv::commands::hash_expiry::{HashExpire, HashGetDelete};
 use crate::kv::commands::hashes::{HashDelete, HashIncrement, HashIncrementFloat, HashSet, HashSetIfAbsent};
 use crate::kv::commands::hyperloglogs::MergeDistinct;
 use crate::kv::commands::lists::ListPush;
@@ -20,13 +20,13 @@ use crate::kv::commands::streams::entries::StreamTrim;
 use crate::kv::commands::strings::conditional::{DeleteIf, SetIf};
 use crate::kv::commands::strings::counters::{Increment, IncrementFloat};
 use crate::kv::ops::flags::{ADDS_NO_DATA, CREATES_FIRST_KEY, CREATES_SECOND_KEY};
-use crate::kv::{Moment, Mutation, Scope};
+use crate::kv::{ExpireCondition, Moment, Mutation, Scope};
 
 /// An element is a field, a member, or an element of a list. A string has one, with the empty name.
 pub(in crate::kv) enum Intent<'a> {
     Delete,
     Replace,
-    Expire(Option<Moment>),
+    Expire(Option<Moment>, ExpireCondition),
     Remove(Vec<&'a [u8]>),
     /// `LREM` with a limit.
     RemoveSome(&'a [u8], u64),
@@ -71,9 +71,11 @@ impl<'a> Intent<'a> {
         } else if sets || stores || renames || write.is::<RestoreKey>() {
             Some(Intent::Replace)
         } else if write.is::<Persist>() {
-            Some(Intent::Expire(None))
+            Some(Intent::Expire(None, ExpireCondition::Always))
         } else {
-            write.as_op().map(|op: &Expire| Intent::Expire(Some(op.at)))
+            write
+                .as_op()
+                .map(|op: &Expire| Intent::Expire(Some(op.at), op.condition))
         }
     }
 
@@ -87,6 +89,12 @@ impl<'a> Intent<'a> {
         let named = by_type! { op;
             HashDelete => Intent::Remove(op.fields.iter().collect()),
             HashGetDelete => Intent::Remove(op.fields.iter().map(Bytes::as_ref).collect()),
+            HashExpire => match (op.at, op.condition) {
+                (Moment::In(..=0), ExpireCondition::Always) => {
+                    Intent::Remove(op.fields.iter().map(Bytes::as_ref).collect())
+                }
+                _ => Intent::Edit,
+            },
             SetRemove => Intent::Remove(op.members.iter().collect()),
             SortedRemove => Intent::Remove(op.members.iter().collect()),
             SetMove => if position == 0 { Intent::Remove(vec![&op.member]) } else { Intent::Edit },

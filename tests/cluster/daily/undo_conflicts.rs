@@ -1,0 +1,51 @@
+//! `raftline undo` after later requests whose meaning depends on the deleted value.
+
+use support::client::Reply;
+use support::cluster::Cluster;
+use support::workload::put;
+
+use super::expect;
+
+/// A cluster that has run these requests, which semicolons separate.
+fn after(requests: &str) -> Cluster {
+    let cluster = Cluster::start(1);
+    for request in requests.split("; ") {
+        assert_eq!(cluster.call(1, request).code(), None, "{request}");
+    }
+    cluster
+}
+
+#[test]
+fn an_expiry_counts_if_it_would_have_applied() {
+    let cluster = after(
+        "MSET gt 1 xx 1 nx 1; HSET h a 1 b 2; FLUSHDB; \
+         EXPIRE gt 0 GT; EXPIRE xx 0 XX; EXPIRE nx 0 NX; HEXPIRE h 0 FIELDS 1 a",
+    );
+    let script =
+        "raftline undo last --yes --merge; raftline cli --json KEYS '*'; raftline cli --json HKEYS h";
+    expect(&cluster, script, 0, &[r#"["gt","h","xx"]"#, r#"["b"]"#]);
+}
+
+#[test]
+fn a_copy_that_was_swapped_in_is_not_merged() {
+    let cluster = after("RPUSH jobs a b; FLUSHDB");
+    expect(&cluster, "raftline undo last --yes --into-db 9", 0, &[]);
+    put(&mut cluster.client(1), "SWAPDB 0 9");
+    expect(&cluster, "raftline undo last --yes --merge", 0, &[]);
+    assert_eq!(cluster.call(1, "LLEN jobs"), Reply::Integer(2));
+}
+
+#[test]
+fn overwriting_a_smaller_value_evicts_nothing() {
+    let cluster = after(
+        "SETRANGE big 900000 x; FLUSHDB; SET big 1; SETRANGE session 900000 x; EXPIRE session 5000; \
+         CONFIG SET maxmemory 1500000 maxmemory-policy volatile-lru",
+    );
+    expect(
+        &cluster,
+        "raftline undo last --yes --overwrite",
+        1,
+        &["would evict"],
+    );
+    assert_eq!(cluster.call(1, "EXISTS session"), Reply::Integer(1));
+}
