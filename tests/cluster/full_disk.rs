@@ -158,7 +158,7 @@ fn a_write_waits_when_another_process_fills_the_disk() {
     // Too large for a spare segment. The node may notice the full disk first and reject it; then try again.
     let set = large_set(0, 1_040_000);
     wait_until("a write that is waiting", SOON, || {
-        put(&mut client, "SET kept value");
+        put_eventually(&mut client, "SET kept value");
         disks[0].fill();
         match client.call(&set).unwrap() {
             reply if reply.code() == Some("UNKNOWNRESULT") => Ok(()),

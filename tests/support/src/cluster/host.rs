@@ -14,11 +14,14 @@ impl Host {
     /// Derives the IP address from the process ID and the ports from a counter, so that neither other tests nor
     /// outgoing connections from 127.0.0.1 take a port while its node is down.
     pub fn reserve() -> Host {
-        static NEXT_PORT: AtomicU16 = AtomicU16::new(10_000);
+        const FIRST_PORT: u16 = 10_000;
+        static RESERVED: AtomicU16 = AtomicU16::new(0);
         let [_, high, middle, low] = std::process::id().to_be_bytes();
         let ip = Ipv4Addr::new(127, 64 + high % 64, middle, low);
         loop {
-            let first = NEXT_PORT.fetch_add(PORTS, Ordering::Relaxed);
+            // A long suite starts over, when its first hosts have ended.
+            let first = FIRST_PORT
+                + RESERVED.fetch_add(1, Ordering::Relaxed) % ((u16::MAX - FIRST_PORT) / PORTS) * PORTS;
             if let Some(host) = Host::probe(ip, first..first + PORTS) {
                 return host;
             }
