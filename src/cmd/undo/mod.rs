@@ -90,6 +90,10 @@ pub(super) struct Arguments {
 }
 
 impl Arguments {
+    fn names_last(&self) -> bool {
+        self.ids.iter().any(|id| matches!(id, Id::Last))
+    }
+
     fn destination<'a>(&self, members: &'a Members) -> Destination<'a> {
         Destination {
             caller: &members.caller,
@@ -132,6 +136,8 @@ fn undo(arguments: &Arguments) -> Result<(), Failure> {
     if !arguments.dry_run && count > 0 {
         if !arguments.yes {
             confirm()?;
+        } else if lacks_shard && arguments.names_last() {
+            return Err(anyhow!("{NOT_RESTORED}: {}", remedy::for_unknown_last(&plans)).into());
         }
         let count = write(&mut plans, arguments).context(STOPPED)?;
         tell(format_args!("restored {}", keys(count)))?;

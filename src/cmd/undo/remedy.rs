@@ -46,10 +46,19 @@ pub(super) fn all(plans: &[Plan<'_>], arguments: &Arguments, lacks_shard: bool) 
             ));
         }
     }
-    if lacks_shard && arguments.ids.iter().any(|id| matches!(id, super::Id::Last)) {
+    if lacks_shard && arguments.names_last() {
         remedies.push("once the missing shard works, run this command again".into());
     }
     remedies
+}
+
+/// The error for `last` if nobody reads the plan, which may be that of an earlier, intended deletion.
+pub(super) fn for_unknown_last(plans: &[Plan<'_>]) -> String {
+    let ids: Vec<_> = plans.iter().map(|plan| plan.choice.id()).collect();
+    format!(
+        "the latest deletion may be on the missing shard; if the plan is right, replace last with {}",
+        ids.join(" ")
+    )
 }
 
 /// Repeats the options that choose the cluster and the keys.

@@ -476,11 +476,11 @@ fn a_prefix_is_undone_on_the_working_shards_that_deleted_it() {
         &shards[0],
         "raftline undo last --yes",
         1,
-        &["restored 1 key", "once the missing shard works"],
+        &["nothing was restored", &format!("replace last with {id}")],
     );
     expect(
         &shards[0],
-        &format!("raftline undo {id} --yes --overwrite"),
+        &format!("raftline undo {id} --yes"),
         0,
         &["restored 1 key"],
     );
