@@ -17,6 +17,9 @@ use crate::page::{files, read, report, root};
 
 const END: &str = "<!-- end -->";
 
+/// The flags that the page lists once, for all subcommands that connect to a cluster.
+const CONNECTION_FLAGS: [&str; 5] = ["--addr", "--user", "--ca", "--cert", "--key"];
+
 /// A row of a table, and the selectors that can claim it, the most specific first.
 struct Row {
     selectors: Vec<String>,
@@ -89,12 +92,37 @@ fn flags_match_the_usage() {
     let overview = usage(&["-h"]);
     let (_, list) = overview.split_once("Commands:\n").unwrap();
     let names = list.lines().map_while(|line| line.split_whitespace().next());
-    let sections: Vec<String> = names
-        .filter(|name| *name != "help")
-        .map(|name| format!("## raftline {name}\n\n```text\n{}\n```", usage(&[name, "-h"])))
-        .collect();
+    let cli = usage(&["cli", "-h"]);
+    let shared = CONNECTION_FLAGS.map(|flag| {
+        let mut lines = cli.lines();
+        lines
+            .find(|line| line.split_whitespace().next() == Some(flag))
+            .expect(flag)
+    });
+    let mut sections = vec![format!(
+        "## Connection flags\n\n```text\n{}\n```",
+        shared.join("\n")
+    )];
+    for name in names.filter(|name| *name != "help") {
+        sections.push(subcommand_section(name, &usage(&[name, "-h"]), &shared));
+    }
     assert_eq!(markers("flags").len(), 1);
     check("flags", |_| sections.join("\n\n"));
+}
+
+/// Replaces the `shared` lines with a link. A flag that this subcommand describes differently stays.
+fn subcommand_section(name: &str, usage: &str, shared: &[&str]) -> String {
+    let is_shared = |line: &&str| {
+        shared
+            .iter()
+            .any(|flag| flag.split_whitespace().eq(line.split_whitespace()))
+    };
+    let (omitted, own): (Vec<_>, Vec<_>) = usage.lines().partition(is_shared);
+    let mut section = format!("## raftline {name}\n\n```text\n{}\n```", own.join("\n"));
+    if !omitted.is_empty() {
+        section += "\n\nIt also takes the [connection flags](#connection-flags).";
+    }
+    section
 }
 
 /// Puts each row into the table with its most specific selector.
