@@ -476,8 +476,9 @@ fn check_log(in_log: &BTreeMap<u64, u64>, operations: &mut [Operation]) {
         };
         let (certain, perhaps) = told.entry(value).or_default();
         match operation.outcome {
-            Outcome::Done(_) => *certain += 1,
-            Outcome::Unknown => *perhaps += 1,
+            done if certainly_written(operation.action, done).is_some() => *certain += 1,
+            // A write whose condition fails needs no entry.
+            Outcome::Done(_) | Outcome::Unknown => *perhaps += 1,
             Outcome::Failed => {}
         }
         if operation.outcome == Outcome::Unknown && !in_log.contains_key(&value) {
