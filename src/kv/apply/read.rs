@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::kv::commands::database::Size;
-use crate::kv::commands::generic::metadata::Exists;
+use crate::kv::commands::generic::metadata::{Exists, Touch};
 use crate::kv::commands::strings::MultiGet;
 use crate::kv::ops::flags::{ONLY_INSPECTS, UNMETERED};
 use crate::kv::ops::{Caller, Operation, ReadOp};
@@ -46,12 +46,14 @@ impl Read {
         matches!(self, Read::Op(op) if matches!(op.scope(), Scope::Listing | Scope::Owned(_)))
     }
 
-    /// The number of keys of `MGET` or `EXISTS`, whose lookups no budget counts.
+    /// The number of keys of `MGET`, `EXISTS` or `TOUCH`, whose lookups no budget counts.
     #[inline]
     pub(crate) fn unmetered_keys(&self) -> usize {
         match self {
             Read::Op(op) => match op.scope() {
-                Scope::Keys(keys) if self.is::<MultiGet>() || self.is::<Exists>() => keys.len(),
+                Scope::Keys(keys) if self.is::<MultiGet>() || self.is::<Exists>() || self.is::<Touch>() => {
+                    keys.len()
+                }
                 _ => 0,
             },
             Read::Get(_) | Read::Barrier => 0,

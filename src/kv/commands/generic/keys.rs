@@ -1,7 +1,7 @@
 //! Commands that work on keys regardless of their values: `RENAME`, `COPY`, `MOVE`, `DELPREFIX` and `TOUCH`.
 
 use crate::base::limits::{PREFIX_KEYS_MAX, PREFIX_KEYS_MAX_BYTES};
-use crate::kv::commands::generic::metadata::Exists;
+use crate::kv::commands::generic::metadata::Touch;
 use crate::kv::commands::prelude::*;
 use crate::kv::keyspace::key::Key as StoredKey;
 use crate::kv::ops::budget::Visited;
@@ -51,8 +51,8 @@ impl<A: Parsed> CommandSpec<A> {
         spec("TOUCH", -2, READ | FAST, &[Key::Inspect.rest(1)])
             .routed(Fanout::ByKey, Aggregation::Sum)
             .syntax("key …")
-            .summary("the same as EXISTS: both mark the keys as recently used")
-            .parser(|args| read(Exists { keys: args.rest(1) })),
+            .summary("marks the keys as recently used; returns how many exist")
+            .parser(|args| read(Touch { keys: args.rest(1) })),
     ];
 }
 

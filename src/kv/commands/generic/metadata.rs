@@ -1,5 +1,6 @@
 //! Reads of a key's metadata: `EXISTS`, `TYPE`, `REV`, and the revisions for `WATCH`.
 
+use crate::kv::Read;
 use crate::kv::commands::prelude::*;
 
 impl<A: Parsed> CommandSpec<A> {
@@ -31,11 +32,28 @@ operations! {
     }
 }
 
+// The client's node records the use of the keys, so the log has this as `EXISTS`.
+operations!(@define Read Touch { keys: Vec<Bytes> });
+operations!(@operation 3 BASE "TOUCH" Touch [keys: Vec<Bytes>] Scope::Keys(keys), UNMETERED | BOUND_BY_ARGUMENTS);
+
+fn count_present(db: Db<'_>, keys: &[Bytes]) -> Reply {
+    integer(keys.iter().filter(|key| db.get(key).is_some()).count())
+}
+
 impl ReadOp for Exists {
     fn run(&self, db: Db<'_>, _: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
-        Ok(integer(
-            self.keys.iter().filter(|key| db.get(key).is_some()).count(),
-        ))
+        Ok(count_present(db, &self.keys))
+    }
+}
+
+impl ReadOp for Touch {
+    fn run(&self, db: Db<'_>, _: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
+        Ok(count_present(db, &self.keys))
+    }
+
+    fn substitute(&self) -> Option<Read> {
+        let keys = self.keys.clone();
+        Some(Exists { keys }.into())
     }
 }
 

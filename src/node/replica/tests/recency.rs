@@ -39,6 +39,8 @@ fn idle_times_start_with_the_first_request_and_end_with_any_use() {
         [20, 10, 5, 0],
         "{idle:?}"
     );
+    call(&mut world, 2, command(&["TOUCH", "a"]));
+    assert_eq!(object(&mut world, 2, "IDLETIME", "a"), 0);
 }
 
 #[test]
