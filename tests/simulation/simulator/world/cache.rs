@@ -269,6 +269,7 @@ impl World {
         {
             // A random slow entry can take a whole request timeout.
             self.node(leader).entry_cost = Some((Index(0), MS));
+            self.agree();
             self.start_slow_scripts(leader, 1, self.setup.request_timeout_ms * MS / 10);
             self.run_until(self.now + MS);
             let burst: [_; BURST] = std::array::from_fn(|n| {
