@@ -60,7 +60,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has used 80% of limits.max_memory. Delete keys or raise it."
+          summary: "{{ $labels.instance }} has used 80% of maxmemory or limits.max_memory. Delete keys or raise it."
       - alert: RaftlineMemoryNearLimit
         expr: >-
           raftline_memory_bytes / (raftline_memory_limit_bytes > 0) > 0.8
@@ -92,7 +92,7 @@ groups:
         expr: increase(raftline_client_errors_oom_total[5m]) > 0
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} rejects writes. Delete keys or raise limits.max_memory."
+          summary: "{{ $labels.instance }} rejects writes. Delete keys or raise the limit that the error names."
       - alert: RaftlineConnectionsRejected
         expr: increase(raftline_client_connections_rejected_total[5m]) > 0
         labels: {severity: warning}

@@ -170,7 +170,7 @@ fn client_metrics(service: &Arc<Service>) -> Metrics {
         counter client_over_budget = service.counters().over_budget();
         /// BUSY replies: limits.max_pending was reached, or the node was overloaded
         counter client_errors_busy = service.counters().errors_of(Code::Busy);
-        /// OOM replies: over limits.max_memory or limits.max_resident_memory
+        /// OOM replies: over maxmemory, limits.max_memory or limits.max_resident_memory
         counter client_errors_oom = service.counters().errors_of(Code::Oom);
         /// UNKNOWNRESULT replies: the outcome did not arrive within limits.request_timeout, or the quorum was lost
         counter client_errors_unknown_result = service.counters().errors_of(Code::UnknownResult);

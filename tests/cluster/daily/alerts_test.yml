@@ -100,7 +100,7 @@ tests:
         alertname: RaftlineOutOfMemory
         exp_alerts:
           - exp_labels: {severity: critical, job: raftline, instance: a}
-            exp_annotations: {summary: "a rejects writes. Delete keys or raise limits.max_memory."}
+            exp_annotations: {summary: "a rejects writes. Delete keys or raise the limit that the error names."}
   - interval: 1m
     input_series:
       - series: 'raftline_client_connections_rejected_total{job="raftline",instance="a"}'
@@ -213,7 +213,7 @@ tests:
         alertname: RaftlineDataNearLimit
         exp_alerts:
           - exp_labels: {severity: warning, job: raftline, instance: a}
-            exp_annotations: {summary: "a has used 80% of limits.max_memory. Delete keys or raise it."}
+            exp_annotations: {summary: "a has used 80% of maxmemory or limits.max_memory. Delete keys or raise it."}
   - interval: 1m
     input_series:
       - series: 'raftline_memory_bytes{job="raftline",instance="a"}'
