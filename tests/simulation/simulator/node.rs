@@ -356,6 +356,8 @@ pub struct Process {
     pub done: Vec<Done>,
     pub inputs: Vec<Input>,
     pub submissions: Vec<Requests>,
+    /// Those of connections that have reads in flight.
+    pub pipelined: Vec<Requests>,
     /// What connections have submitted.
     pub batches: Vec<AnyBatch>,
     /// When the next event loop iteration runs.
@@ -545,6 +547,7 @@ impl Node {
             done: vec![Done::FreeSpace(self.free_bytes_max)],
             inputs: Vec::new(),
             submissions: Vec::new(),
+            pipelined: Vec::new(),
             batches: Vec::new(),
             turn_at: u64::MAX,
         });
@@ -709,6 +712,9 @@ impl Node {
             .extend(machine.advance_joining().into_iter().map(Effect::Join));
         for submission in process.submissions.drain(..) {
             machine.submit_any(submission.requests, submission.answers, effects);
+        }
+        for submission in process.pipelined.drain(..) {
+            machine.submit_pipelined(submission.requests, submission.answers, effects);
         }
         for batch in process.batches.drain(..) {
             machine.submit_batch(batch, effects);

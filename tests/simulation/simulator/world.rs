@@ -36,6 +36,7 @@ mod groups;
 mod histories;
 mod jobs;
 mod joining;
+mod noops;
 mod operator;
 mod readiness;
 mod redelivery;
@@ -1599,6 +1600,7 @@ impl World {
         let evicted_keys = evicted_keys + self.check_full_cache();
         let due_reads = self.check_deadlines();
         self.check_disk_pause();
+        self.check_noops();
         self.check_readiness();
         self.clients.give_up(self.now);
         let mut history = std::mem::take(&mut self.clients.history);
