@@ -145,7 +145,11 @@ impl AnyOperation {
 
 impl From<Operation> for AnyOperation {
     fn from(operation: Operation) -> AnyOperation {
-        AnyOperation(operation.into())
+        AnyOperation(match operation {
+            // As a connection submits it.
+            Operation::Write(command) => Write::from(command).into(),
+            other => other.into(),
+        })
     }
 }
 
