@@ -71,11 +71,8 @@ fn assert_every_job_runs_once(application: &str, backlog: usize, queue: Queue) {
     }
     let address = cluster.client_address(1).to_string();
     let said = shell(&format!("raftline undo last --yes --addr {address}"), 1);
-    let completion = said
-        .lines()
-        .last()
-        .filter(|line| line.contains(&address))
-        .expect(&said);
+    let completion = said.lines().last().unwrap_or_default();
+    assert!(completion.contains(&address), "{said}");
     add(backlog + 2, backlog + 3);
     if queue == Queue::PausedBeforeFlush {
         assert!(shell(completion, 1).contains("pause it first"));
