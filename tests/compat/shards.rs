@@ -120,9 +120,10 @@ fn cluster_clients_lose_no_write_in_a_split() {
     let parts = ["5461-7999", "8000-10921"].map(|slots| shards.add_waiting(slots));
     let mut clients = setup.clients(&shards[0]);
     let addresses = [1, parts[0], parts[1]].map(|shard| shards[shard].client_address(1).to_string());
+    // The plain and Sentinel clients are connected too.
     let output = setup
         .raftline()
-        .args(["split", "--addr"])
+        .args(["split", "--yes", "--addr"])
         .args(addresses)
         .output()
         .unwrap();
