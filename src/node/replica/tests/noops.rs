@@ -48,13 +48,7 @@ fn a_pipeline_keeps_its_order_whenever_the_leader_is_partitioned() {
         let world = &mut cluster(|_| {});
         let lines = ["DEL n", "INCR n", "DEL n", "DEL n", "EXISTS n", "DEL n", "INCR n"];
         let mut inbox = one_by_one(world, via, lines.map(line).into());
-        for _ in 0..rounds {
-            world.round();
-        }
-        world.cut = vec![1];
-        world.wait_for_leader();
-        world.cut.clear();
-        world.pass(1000);
+        world.depose_after(1, rounds);
         let expected = [0, 1, 1, 0, 0, 0, 1].map(Reply::Integer);
         assert_eq!(replies(&mut inbox), expected, "via {via}, after {rounds} rounds");
     }

@@ -123,13 +123,7 @@ fn a_pipeline_keeps_its_order_whenever_the_leader_is_partitioned() {
             via,
             vec![eval(GET), incr(), eval(GET), incr(), eval(GET)],
         );
-        for _ in 0..rounds {
-            world.round();
-        }
-        world.cut = vec![1];
-        world.wait_for_leader();
-        world.cut.clear();
-        world.pass(1000);
+        world.depose_after(1, rounds);
         let expected = [
             value("1"),
             Reply::Integer(2),

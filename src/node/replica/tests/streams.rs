@@ -81,6 +81,17 @@ impl World {
         }
     }
 
+    /// Partitions the leader after this many rounds, until the others have replaced it. Then lets it catch up.
+    pub(super) fn depose_after(&mut self, leader: u64, rounds: usize) {
+        for _ in 0..rounds {
+            self.round();
+        }
+        self.cut = vec![leader];
+        self.wait_for_leader();
+        self.cut.clear();
+        self.pass(1000);
+    }
+
     pub(super) fn fail_calls(&mut self, id: u64, calls: &[(NodeId, u64, Term, Bytes)]) {
         calls
             .iter()
