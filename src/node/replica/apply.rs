@@ -76,6 +76,8 @@ impl<C> Replica<C> {
 
     /// Adds the bulk deletions that it applies to this list.
     pub(in crate::node) fn with_deletions(mut self, deletions: Deletions) -> Replica<C> {
+        // Until the history is listed, the list may lack a deletion of any time.
+        self.on_history_start(u64::MAX);
         self.diagnostics.deletions = deletions.clone();
         Replica { deletions, ..self }
     }

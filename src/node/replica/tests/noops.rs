@@ -123,6 +123,17 @@ fn a_removal_takes_an_entry_until_the_history_is_long_enough() {
 }
 
 #[test]
+fn a_removal_takes_an_entry_until_the_history_is_listed() {
+    let world = &mut cluster(|_| {});
+    let (leader, effects) = world.nodes.remove(&1).unwrap();
+    let started = leader.with_deletions(Default::default());
+    world.nodes.insert(1, (started, effects));
+    assert_eq!(["DEL k", "LPOP q"].map(|text| entries(world, line(text))), [1, 0]);
+    world.machine(1).on_history_start(0);
+    assert_eq!(entries(world, line("DEL k")), 0);
+}
+
+#[test]
 fn a_full_state_rejects_a_write_that_would_change_nothing() {
     let world = &mut cluster(|_| {});
     call(world, 1, line("SADD s a"));
