@@ -65,6 +65,9 @@ impl<C> Replica<C> {
     }
 
     pub(in crate::node) fn submit_tasks(&mut self, mut submission: Tasks, host: &mut impl Host<CallId = C>) {
+        if let Some(queue) = self.noops.queue_for(&submission) {
+            return queue.push(submission);
+        }
         if let Some(reads) = submission.tracked.take() {
             return self.submit_tracked(submission, *reads, host);
         }
@@ -115,10 +118,7 @@ impl<C> Replica<C> {
             Task::Write(write) if write.mutation().has_script() => {
                 self.write_script(write, local, earlier, host)
             }
-            Task::Write(write) => {
-                let kind = self.kind_of(&write, is_alone, earlier);
-                self.write(write, kind, local, host)
-            }
+            Task::Write(write) => self.write_plain(write, is_alone, local, earlier, host),
             Task::Script(write, mode) => self.read_script(write, mode, local, in_flight, host),
             Task::Read(read, db, user, mode) => {
                 self.query(ReadKind::Read(read, db, user), mode, local, in_flight)

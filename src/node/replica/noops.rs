@@ -13,9 +13,9 @@
 //! - **Mixed releases.** No entry changes its meaning. Only a sender that can recover a lost reply marks a write, and a
 //!   leader may always ignore the mark.
 //!
-//! Only a write that its connection submits alone is marked. If its reply is lost, a later request of the connection
-//! has taken effect, and the write would have had an effect by then, the sender can only reply `TRYAGAIN`. Tracking
-//! clients share one reply channel, and so count as one pipeline.
+//! The log cannot replace a lost reply, so the sender must be able to send the write again. A write is therefore marked
+//! only if it is its connection's only request in flight, and that connection's next requests wait for its reply.
+//! Tracking clients share one reply channel, and so count as one pipeline.
 //!
 //! A marked write still takes an entry behind an unmarked one that is not applied yet. It has to wait for that commit
 //! anyway, and finding the state at the end of the log would run ordinary writes twice. Marked entries are no such
@@ -24,13 +24,14 @@
 //! A removal also takes an entry while a bulk deletion can be undone, so that `raftline undo` does not restore what the
 //! application has removed since. A leader whose history is too short assumes that another member has such a deletion.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::Replica;
 use crate::kv::{Evaluation, FeatureLevel, Reply, Store, Write};
-use crate::node::api::InFlight;
-use crate::node::context::Host;
+use crate::node::api::{Answers, InFlight, Tasks};
+use crate::node::context::{Host, Local};
 use crate::node::requests::{Proposal, WriteKind};
 use crate::node::scripts::Run;
 use crate::node::sequencer::Decision;
@@ -53,6 +54,16 @@ pub(super) struct Noops {
     polls: BTreeSet<u64>,
     /// The cluster time from which this node knows all bulk deletions, unless it knows them from the start.
     history_start_ms: Option<u64>,
+    /// The marked writes of this node's clients that are in flight, oldest first.
+    marked: VecDeque<Marked>,
+}
+
+#[derive(Debug)]
+struct Marked {
+    position: u64,
+    connection: Answers,
+    /// What the connection has submitted since. Its pipeline limits bound these, so they wait only while it is open.
+    successors: Vec<Tasks>,
 }
 
 impl Noops {
@@ -66,20 +77,71 @@ impl Noops {
     pub(super) fn end_iteration(&mut self) {
         self.work = 0;
     }
+
+    /// The queue in which these tasks must wait, if their connection has a marked write in flight.
+    #[inline]
+    pub(super) fn queue_for(&mut self, tasks: &Tasks) -> Option<&mut Vec<Tasks>> {
+        tasks.in_flight.writes.then_some(())?;
+        let mut marked = self.marked.iter_mut();
+        let write = marked.rfind(|write| write.connection.same_channel(&tasks.answers))?;
+        Some(&mut write.successors)
+    }
+
+    /// Rejects the tasks that wait, for shutdown.
+    pub(super) fn stop(&mut self, error: &Reply) {
+        for tasks in self.marked.drain(..).flat_map(|write| write.successors) {
+            for (ticket, _) in tasks.requests {
+                let answers = tasks.answers.clone();
+                Local { answers, ticket }.reply(error.clone());
+            }
+        }
+    }
 }
 
 impl<C> Replica<C> {
-    /// Marks a write without scripts, whose client has the `earlier` requests in flight.
+    /// Accepts a write without scripts, whose client has the `earlier` requests in flight, and decides on its mark.
     #[inline]
-    pub(super) fn kind_of(&self, write: &Write, is_alone: bool, earlier: InFlight) -> WriteKind {
+    pub(super) fn write_plain(
+        &mut self,
+        write: Arc<Write>,
+        is_alone: bool,
+        local: Local,
+        earlier: InFlight,
+        host: &mut impl Host<CallId = C>,
+    ) {
         let store = &self.cx.store;
         // Under a load of ordinary writes, the prediction would be wasted.
         let is_busy = self.noops.is_changing && store.applied() < self.cx.raft.log().last().index.0;
         // Only an entry tells this node when to serve the connection's earlier reads.
-        let needs_entry = earlier.reads || store.level() < FeatureLevel::V6;
-        match !is_alone || is_busy || needs_entry || !store.predicts_noop(write) {
-            true => WriteKind::Logged,
-            false => WriteKind::Skippable,
+        let is_pipelined = !is_alone || earlier.reads || earlier.writes;
+        if is_pipelined || is_busy || store.level() < FeatureLevel::V6 || !store.predicts_noop(&write) {
+            return self.write(write, WriteKind::Logged, local, host);
+        }
+        let (position, connection) = (self.own_writes.next_position(), local.answers.clone());
+        self.write(write, WriteKind::Skippable, local, host);
+        // A write that is rejected at once takes no position.
+        if position < self.own_writes.next_position() {
+            self.noops.marked.push_back(Marked {
+                position,
+                connection,
+                successors: Vec::new(),
+            });
+        }
+    }
+
+    /// Starts the tasks that no longer wait for a marked write.
+    #[inline]
+    pub(super) fn start_successors(&mut self, host: &mut impl Host<CallId = C>) {
+        let completed = self.own_writes.progress().completed;
+        let is_over = |write: &Marked| {
+            write.position < completed || !write.successors.is_empty() && write.connection.is_closed()
+        };
+        while let Some(at) = self.noops.marked.iter().position(is_over)
+            && let Some(write) = self.noops.marked.remove(at)
+        {
+            for tasks in write.successors {
+                self.submit_tasks(tasks, host);
+            }
         }
     }
 

@@ -9,7 +9,7 @@ use crate::kv::{Code, FeatureLevel, Reply, Write};
 use crate::node::context::{Host, Local, Origin, PeerRequest};
 use crate::node::requests::{
     Header, Proposal, Proposer, StreamRequest, StreamResponse, WriteKind, capacity_error, disk_error,
-    overload_error, undecodable,
+    never_sent, overload_error, undecodable,
 };
 use crate::node::sequencer::{Decision, Parts, Sequencer};
 use crate::raft::{Term, Ticks};
@@ -72,6 +72,7 @@ impl<C> Replica<C> {
         while let Some(proposal) = self.own_writes.send_parked(&mut self.cx, host) {
             self.propose(proposal, host);
         }
+        self.start_successors(host);
     }
 
     /// On a leader, the arrival of the oldest write that is not in the log yet, whatever it waits for.
@@ -95,6 +96,7 @@ impl<C> Replica<C> {
         self.return_queued(host);
         self.abandon_unlogged(Ticks(u64::MAX), host);
         self.own_writes.stop(&self.cx, host);
+        self.noops.stop(&never_sent(&self.cx));
     }
 
     pub(super) fn overload_error(&mut self) -> Option<Reply> {

@@ -4,7 +4,7 @@ use super::script_reads::{last_index, pipeline};
 use super::scripts::{call, cluster, command, eval, submit};
 use super::streams::{Inbox, replies};
 use super::*;
-use crate::node::{AnyOperation, Tasks};
+use crate::node::{AnyOperation, InFlight, Tasks};
 
 pub(super) fn line(text: &str) -> AnyOperation {
     let commands = Vec::from_iter(text.split("; ").map(|step| Vec::from_iter(step.split(' '))));
@@ -18,11 +18,13 @@ pub(super) fn line(text: &str) -> AnyOperation {
 fn one_by_one(world: &mut World, id: u64, operations: Vec<AnyOperation>) -> Inbox {
     let (answers, inbox) = mpsc::unbounded_channel();
     let (replica, effects) = world.nodes.get_mut(&id).unwrap();
-    let mut in_flight = Default::default();
+    let mut in_flight = InFlight::default();
     for request in (0..).zip(operations) {
         let mut tasks = Tasks::of_any(vec![request], answers.clone());
         tasks.in_flight = in_flight;
-        in_flight = replica.submit_untracked(tasks, true, effects);
+        in_flight.writes |= tasks.writes() > 0;
+        in_flight.reads |= tasks.writes() == 0;
+        replica.submit_tasks(tasks, effects);
     }
     inbox
 }
@@ -67,29 +69,46 @@ fn a_deposed_leader_does_not_report_an_empty_queue() {
 }
 
 #[test]
-fn a_write_whose_reply_is_lost_takes_no_effect_after_its_successor() {
-    assert_eq!(code(lost_pop(one_by_one)), Some(Code::TryAgain));
+fn a_write_whose_reply_is_lost_runs_again_before_its_successors() {
+    for (successor, reply) in [("RPUSH q b", 1), ("LLEN q", 0), ("DEL q", 0)] {
+        let expected = [value("a"), Reply::Integer(reply)];
+        assert_eq!(lost_pop(one_by_one, successor), expected, "{successor}");
+    }
 }
 
 #[test]
 fn the_log_replaces_the_lost_replies_of_a_pipeline() {
-    assert_eq!(lost_pop(pipeline), Some(Reply::Nil));
+    assert_eq!(lost_pop(pipeline, "RPUSH q b"), [Reply::Nil, Reply::Integer(2)]);
 }
 
-/// The reply to an empty pop whose response is lost, if a push comes between it and its successor.
-fn lost_pop(send: fn(&mut World, u64, Vec<AnyOperation>) -> Inbox) -> Option<Reply> {
+/// The replies to an empty pop and its successor, if a push follows the pop and the leader's responses are lost.
+fn lost_pop(send: fn(&mut World, u64, Vec<AnyOperation>) -> Inbox, successor: &str) -> Vec<Reply> {
     let world = &mut cluster(|_| {});
-    let mut inbox = send(world, 2, ["LPOP q", "DEL n", "INCR n"].map(line).into());
+    let mut inbox = send(world, 2, ["LPOP q", successor].map(line).into());
+    let mut other = submit(world, 2, line("INCR n"));
     let calls = world.take_calls(2);
-    world.deliver_one_way(&calls[..2]);
+    world.deliver_one_way(&calls[..1]);
     let _pushed = submit(world, 1, line("RPUSH q a"));
-    world.deliver_one_way(&calls[2..]);
+    world.deliver_one_way(&calls[1..]);
+    world.pass(200);
+    assert_eq!(answer(&mut other), Some(Reply::Integer(1)));
     world.fail_calls(2, &calls);
     world.pass(200);
-    let all = replies(&mut inbox);
-    assert_eq!(all[1..], [0, 1].map(Reply::Integer));
-    assert_eq!(call(world, 2, line("EXISTS q n")), Reply::Integer(2));
-    all.first().cloned()
+    replies(&mut inbox)
+}
+
+#[test]
+fn successors_stop_waiting_when_their_connection_closes_or_the_node_stops() {
+    let world = &mut cluster(|_| {});
+    let [closed, mut open] = [(); 2].map(|()| one_by_one(world, 2, ["LPOP q", "INCR n"].map(line).into()));
+    let calls = world.take_calls(2);
+    world.deliver_one_way(&calls);
+    drop(closed);
+    world.pass(200);
+    assert_eq!(call(world, 1, line("GET n")), value("1"));
+    let (replica, effects) = world.nodes.get_mut(&2).unwrap();
+    replica.stop(effects);
+    assert_eq!(code(replies(&mut open).get(1).cloned()), Some(Code::ClusterDown));
 }
 
 #[test]
