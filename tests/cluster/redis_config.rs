@@ -349,7 +349,6 @@ fn appendonly_can_be_turned_on_at_runtime() {
 fn without_persistence_only_a_save_promises_durability() {
     let site = Site::new("save ''");
     let server = site.start("");
-    assert!(site.call("CONFIG SET appendonly yes").contains("not synced"));
     let Some(_fault) = fail_syncs(server.0.id(), &site.path("raftline/log/0000000001.log")) else {
         return;
     };

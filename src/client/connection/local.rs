@@ -15,7 +15,7 @@ use crate::client::census;
 use crate::client::commands::administration::Administration;
 use crate::client::commands::{self, Action, CommandId, Local, Page, err};
 use crate::client::introspection::info::info_while_loading;
-use crate::client::introspection::{administration, pages, polling, pubsub, replicated};
+use crate::client::introspection::{administration, config, pages, polling, pubsub, replicated};
 use crate::client::protocol::reply::{Encoding, Response};
 use crate::client::service::{Service, mode::RedisMode, registry::Client};
 use crate::kv::{Code, Error, Reply, flag};
@@ -35,6 +35,7 @@ pub(super) fn is_exclusive(command: &Local, service: &Service) -> bool {
         ) => true,
         Local::Page(page) => matches!(page, Page::Wait { .. } | Page::Discovery(_)),
         Local::Administer(Administration::ConfigGet(patterns)) => replicated::is_selected(service, patterns),
+        Local::Administer(command) if starts_syncing(command, service) => true,
         Local::Administer(Administration::ConfigSet(pairs)) => replicated::is_changed(service, pairs),
         Local::Administer(command) => lists_all_members(command, service),
     }
@@ -69,6 +70,11 @@ pub(super) fn restrict_while_loading(
 
 fn lists_all_members(command: &Administration, service: &Service) -> bool {
     matches!(command, Administration::ListClients(_)) && service.redis_mode() == RedisMode::Standalone
+}
+
+fn starts_syncing(command: &Administration, service: &Service) -> bool {
+    let starts = |pair| config::starts_syncing(service, pair);
+    matches!(command, Administration::ConfigSet(pairs) if pairs.iter().any(starts))
 }
 
 /// What the node must do before the command runs.
@@ -113,6 +119,10 @@ pub(super) fn resume(
 ) -> Result<Resumed, Response> {
     match (command, outcome) {
         (command @ Local::Administer(Administration::Save), _) => Ok(Resumed(command, None)),
+        (Local::Administer(command), outcome) if starts_syncing(&command, service) => {
+            administration::execute(service, command.clone(), outcome, client)?;
+            Ok(Resumed(Local::Administer(command), None))
+        }
         (Local::Administer(command), outcome) if !lists_all_members(&command, service) => {
             Err(administration::execute(service, command, outcome, client).unwrap_or_else(Response::from))
         }
@@ -161,7 +171,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 let saved = Box::pin(service.saves.save(&service.node, false)).await;
                 saved.map_or_else(Response::from, |()| Reply::Ok.into())
             }
-            resumed => self.inspect(resumed).await,
+            resumed => self.reply_to_local(resumed).await,
         }))
     }
 
@@ -194,12 +204,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 confirmations.extend(all);
                 Ok(Reply::List(first.into()).into())
             }
-            resumed => Ok(self.inspect(resumed).await),
+            resumed => Ok(self.reply_to_local(resumed).await),
         }
     }
 
-    /// The reply to a command that changes nothing.
-    async fn inspect(&mut self, resumed: Resumed) -> Response {
+    /// Finishes a command that does the same in a pipeline and in a transaction.
+    async fn reply_to_local(&mut self, resumed: Resumed) -> Response {
         let (service, (session, quantum)) = (self.service, self.dispatcher.session_and_quantum());
         match resumed {
             Resumed(Local::Page(page), Some(Outcome::Status(status))) => {
@@ -211,6 +221,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             Resumed(Local::Administer(Administration::ListClients(filter)), _) => {
                 let lines = census::clients(service, &filter, quantum).await;
                 lines.map_or_else(Response::from, Response::Lines)
+            }
+            Resumed(Local::Administer(Administration::ConfigSet(_)), _) => {
+                match Box::pin(service.node.sync_switch().turn_on()).await {
+                    Some(()) => Reply::Ok.into(),
+                    None => err("writes are not synced: the disk has failed, or the node is stopping").into(),
+                }
             }
             _ => wrong_outcome(),
         }

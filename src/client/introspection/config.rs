@@ -224,7 +224,7 @@ const SETTINGS: &[Setting] = &[
 ];
 
 fn fsync(service: &Service, on: &str, off: &str) -> String {
-    if service.options.fsync { on } else { off }.into()
+    if service.syncs() { on } else { off }.into()
 }
 
 fn to_i64(count: usize) -> i64 {
@@ -291,6 +291,7 @@ fn parse(service: &Service, pairs: &[(String, String)]) -> Result<Vec<Change>, E
     let (for_files, pairs): (Vec<_>, Vec<_>) = pairs
         .iter()
         .filter(|(name, text)| !is_fixed_at(service, name, text))
+        .filter(|pair| pair.0 == "appendonly" || !starts_syncing(service, pair))
         .partition(|(name, _)| matches!(name.as_str(), "save" | "appendonly") && service.saves.has_files());
     let names = pairs.iter().map(|(name, _)| changeable(service, name));
     let sets: Vec<Set> = names.collect::<Result<_, _>>()?;
@@ -303,21 +304,26 @@ fn parse(service: &Service, pairs: &[(String, String)]) -> Result<Vec<Change>, E
     });
     let for_files = for_files
         .iter()
-        .map(|(name, text)| parse_for_files(service, name, text).map_err(|why| failure(name, why)));
+        .map(|(name, text)| parse_for_files(name, text).map_err(|why| failure(name, why)));
     numbers.chain(for_files).collect()
 }
 
-fn parse_for_files(service: &Service, name: &str, text: &str) -> Result<Change, &'static str> {
+fn parse_for_files(name: &str, text: &str) -> Result<Change, &'static str> {
     match (name, text.to_ascii_lowercase().as_str()) {
         ("save", _) => parse_save_rules(text)
             .map(Change::SaveRules)
             .ok_or("Invalid save parameters"),
-        (_, "yes") if service.saves.is_volatile() => Err(
-            "persistence is off, so writes are not synced: restart with --appendonly yes, which keeps the data",
-        ),
         (_, text @ ("yes" | "no")) => Ok(Change::AppendOnly(text == "yes")),
         _ => Err("argument must be 'yes' or 'no'"),
     }
+}
+
+/// Whether this pair asks a node without persistence to sync. [`set`] accepts it, and leaves that to its caller.
+pub(crate) fn starts_syncing(service: &Service, (name, text): &(String, String)) -> bool {
+    matches!(
+        (name.as_str(), text.to_ascii_lowercase().as_str()),
+        ("appendonly", "yes") | ("appendfsync", "always") | ("storage.fsync", "true")
+    ) && service.saves.is_volatile()
 }
 
 /// Whether a setting that cannot change already has this value.
@@ -334,30 +340,25 @@ pub(super) fn setter(name: &str) -> Option<Set> {
 }
 
 fn changeable(service: &Service, name: &str) -> Result<Set, Error> {
-    if service
-        .settings
-        .fixed
-        .get()
-        .is_some_and(|fixed| fixed.contains_key(name))
-    {
-        return Err(failure(
-            name,
-            "this setting cannot be changed at runtime: change the directive and restart the server",
-        ));
+    if let Some(set) = setter(name) {
+        return Ok(set);
     }
-    let Some(setting) = SETTINGS.iter().find(|setting| setting.name == name) else {
-        let text = format!("Unknown option or number of arguments for CONFIG SET - '{name}'");
-        return Err(err(text));
+    let remedy = match (service.settings.fixed.get(), file_key(name)) {
+        (Some(fixed), _) if fixed.contains_key(name) => "change the directive and restart the server".into(),
+        _ if SETTINGS.iter().all(|setting| setting.name != name) => {
+            let text = format!("Unknown option or number of arguments for CONFIG SET - '{name}'");
+            return Err(err(text));
+        }
+        // `redis-server` reads no configuration file of raftline's.
+        (_, Some(key)) if service.saves.has_files() => {
+            let variable = key.replace('.', "__").to_ascii_uppercase();
+            format!("set RAFTLINE_{variable} in the environment and restart the server")
+        }
+        (_, Some(key)) => format!("set {key} in the configuration file and restart the node"),
+        (_, None) => "its value is fixed in raftline".into(),
     };
-    setting.set.ok_or_else(|| {
-        let remedy = file_key(name).map_or("its value is fixed in raftline".into(), |key| {
-            format!("set {key} in the configuration file and restart the node")
-        });
-        failure(
-            name,
-            &format!("this setting cannot be changed at runtime: {remedy}"),
-        )
-    })
+    let why = format!("this setting cannot be changed at runtime: {remedy}");
+    Err(failure(name, &why))
 }
 
 /// The key of the configuration file that determines a fixed setting.

@@ -227,7 +227,7 @@ fn persistence(status: &Status, service: &Service) -> Vec<String> {
         format!("rdb_last_save_time:{}", last_save(status, service)),
         format!("rdb_last_bgsave_status:{result}"),
         // Redisson then confirms each lock with WAITAOF instead of WAIT.
-        format!("aof_enabled:{}", u8::from(service.options.fsync)),
+        format!("aof_enabled:{}", u8::from(service.syncs())),
         format!("aof_rewrite_in_progress:{}", u8::from(saves.in_progress())),
         "aof_rewrite_scheduled:0".into(),
         format!("aof_last_bgrewrite_status:{result}"),

@@ -187,11 +187,7 @@ pub(super) fn replicas(status: &Status, besides_first: bool) -> i64 {
 
 /// The reply to WAIT, or to WAITAOF, whose two numbers add up to the members that have synced the writes.
 pub(super) fn wait_reply(replicas: i64, is_synced: bool, service: &Service) -> Response {
-    let copies = if service.options.fsync {
-        [1, replicas]
-    } else {
-        [0, 0]
-    };
+    let copies = if service.syncs() { [1, replicas] } else { [0, 0] };
     match is_synced {
         true => Reply::List(copies.map(Reply::Integer).into()).into(),
         false => Reply::Integer(replicas).into(),

@@ -266,6 +266,11 @@ impl Service {
         self.settings.max_connections()
     }
 
+    /// Whether each write is synced before it is acknowledged.
+    pub(super) fn syncs(&self) -> bool {
+        self.options.fsync || self.node.sync_switch().is_on()
+    }
+
     pub(super) fn uptime(&self) -> Duration {
         self.started.elapsed()
     }

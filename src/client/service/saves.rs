@@ -35,7 +35,7 @@ struct State {
     is_append_only: bool,
     /// Whether `appendonly` was turned on, and the save that follows has not begun.
     is_rewrite_scheduled: bool,
-    /// Whether the node runs with persistence turned off.
+    /// Whether the node has started with persistence turned off.
     is_volatile: bool,
     /// The [`DataVersion`] of Redis's files, as far as it is known.
     digest: Option<u64>,

@@ -9,6 +9,7 @@ use tokio::sync::mpsc;
 use super::availability::Availability;
 use super::census::{CensusCall, CensusQueue};
 use super::memory::MemoryLimit;
+use super::persist::SyncSwitch;
 use super::pressure::Pressure;
 use super::users::AppliedUsers;
 use crate::base::lock;
@@ -48,6 +49,7 @@ pub(crate) struct Shared {
     pub(super) is_stopping: Arc<AtomicBool>,
     pub(super) memory_limit: Arc<OnceLock<MemoryLimit>>,
     pub(super) ledger: Arc<Ledger>,
+    pub(super) sync_switch: Arc<SyncSwitch>,
     /// The feature level of the applied state; 0 until it is loaded.
     pub(crate) level: Arc<AtomicU32>,
     pub(crate) broker: Broker,
@@ -234,6 +236,10 @@ impl Node {
     /// As recent as [`Node::database_sizes`].
     pub(crate) fn data_version(&self) -> DataVersion {
         *lock(&self.shared.data_version)
+    }
+
+    pub(crate) fn sync_switch(&self) -> &SyncSwitch {
+        &self.shared.sync_switch
     }
 
     /// The resources that the replica knows, as of the latest reply to [`Operation::Status`].

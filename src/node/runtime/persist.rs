@@ -3,13 +3,14 @@
 mod mark_schedule;
 mod worker;
 
-use std::sync::mpsc;
+use std::sync::{Arc, Mutex, OnceLock, Weak, mpsc};
 use std::thread;
 use std::time::Duration;
 
-use tokio::sync::mpsc as async_mpsc;
+use tokio::sync::{mpsc as async_mpsc, watch};
 
 use self::worker::Worker;
+use crate::base::lock;
 use crate::node::api::Stamp;
 use crate::raft::{Batch, EntryId};
 use crate::storage::fs::Fs;
@@ -18,7 +19,7 @@ use crate::storage::{Committed, HistoryExtent, ObsoleteFiles, PersistError, Spar
 /// A handle to the disk thread. Its queue holds at most one batch and a few small jobs.
 #[derive(Debug)]
 pub struct Disk {
-    jobs: mpsc::Sender<Job>,
+    jobs: Arc<mpsc::Sender<Job>>,
     thread: thread::JoinHandle<()>,
 }
 
@@ -67,6 +68,40 @@ pub enum Job {
     MarkRebuild,
     /// Record that the resync is complete.
     ClearRecovering,
+    /// See [`Storage::start_syncing`]. The channel then gets `true`.
+    StartSyncing(watch::Sender<bool>),
+}
+
+/// Lets any thread make a volatile node sync. It submits at most one job.
+#[derive(Debug, Default)]
+pub(crate) struct SyncSwitch {
+    /// Weak, because the disk thread runs until its queue is closed.
+    jobs: OnceLock<Weak<mpsc::Sender<Job>>>,
+    is_on: Mutex<Option<watch::Receiver<bool>>>,
+}
+
+impl SyncSwitch {
+    pub(super) fn connect(&self, disk: &Disk) {
+        self.jobs.get_or_init(|| Arc::downgrade(&disk.jobs));
+    }
+
+    /// Waits until every acknowledged write is durable. Returns `None` if the disk thread is not running, or fails.
+    pub(crate) async fn turn_on(&self) -> Option<()> {
+        let jobs = self.jobs.get()?;
+        let submit = || {
+            let (done, is_on) = watch::channel(false);
+            if let Some(jobs) = jobs.upgrade() {
+                let _ = jobs.send(Job::StartSyncing(done));
+            }
+            is_on
+        };
+        let mut is_on = lock(&self.is_on).get_or_insert_with(submit).clone();
+        is_on.wait_for(|is_on| *is_on).await.ok().map(drop)
+    }
+
+    pub(crate) fn is_on(&self) -> bool {
+        lock(&self.is_on).as_ref().is_some_and(|is_on| *is_on.borrow())
+    }
 }
 
 const PREPARE_RETRY: Duration = Duration::from_secs(10);
@@ -91,6 +126,7 @@ impl Disk {
                 let _ = done.send(Done::Failed(error.to_string()));
             }
         })?;
+        let jobs = Arc::new(jobs);
         Ok((Disk { jobs, thread }, results))
     }
 

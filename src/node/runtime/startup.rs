@@ -107,6 +107,7 @@ fn start_io(
     snapshots: SnapshotThreads,
     queue: &Queue,
 ) -> std::io::Result<Io> {
+    queue.shared.sync_switch.connect(&disk);
     Ok(Io {
         clock,
         transport,

@@ -7,6 +7,7 @@ pub(super) mod join_record;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 use super::error::{DiskError, OpenError};
 use super::fs::{File, Fs};
@@ -22,6 +23,24 @@ pub(super) const VERSION: u32 = 3;
 
 /// The oldest readable version.
 pub(super) const VERSION_MIN: u32 = 1;
+
+/// Whether writes are synced. The threads that write to one directory share it, so that it can be turned on for all.
+#[derive(Clone, Debug)]
+pub(super) struct Fsync(Arc<AtomicBool>);
+
+impl Fsync {
+    pub(super) fn new(is_on: bool) -> Fsync {
+        Fsync(Arc::new(is_on.into()))
+    }
+
+    pub(super) fn is_on(&self) -> bool {
+        self.0.load(SeqCst)
+    }
+
+    pub(super) fn turn_on(&self) {
+        self.0.store(true, SeqCst);
+    }
+}
 
 /// Makes what was written durable, unless the node runs without fsync.
 pub(super) fn sync<F: File>(file: &mut F, path: &Path, fsync: bool) -> Result<(), DiskError> {

@@ -44,7 +44,7 @@ impl<'a, F: Fs> DataDir<'a, F> {
         let wal_options = WalOptions {
             dir: dir.join(LOG_DIR_NAME),
             segment_size_bytes: segment_size(options.segment_size_bytes),
-            fsync: options.fsync,
+            fsync: datadir::Fsync::new(options.fsync),
         };
         Ok(DataDir {
             fs,
@@ -163,13 +163,7 @@ impl<'a, F: Fs> DataDir<'a, F> {
 
     /// Reads the snapshots and the log, and prepares the log for appending.
     fn recover(&self, identity: Identity) -> Result<Opened<F>, OpenError> {
-        let DataDir {
-            fs,
-            options,
-            wal_options,
-            lock,
-            ..
-        } = self;
+        let (fs, options, wal_options, lock) = (&self.fs, self.options, &self.wal_options, &self.lock);
         let snapshots_dir = self.snapshots_dir();
         let names = list(fs, &snapshots_dir)?;
         self.make_durable(&identity, &snapshots_dir, &names)?;
@@ -204,10 +198,12 @@ impl<'a, F: Fs> DataDir<'a, F> {
             torn: recovery.torn,
             set_aside: None,
         };
+        let mut snapshots = Snapshots::new(fs.clone(), snapshots_dir, options.fsync, Some(Arc::clone(lock)));
+        snapshots.fsync = self.wal_options.fsync.clone();
         let storage = Storage {
-            snapshots: Snapshots::new(fs.clone(), snapshots_dir, options.fsync, Some(Arc::clone(lock))),
+            snapshots,
             fs: fs.clone(),
-            options: (*options).clone(),
+            options: options.clone(),
             identity,
             wal,
             preparer: Some(preparer),

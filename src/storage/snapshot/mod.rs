@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::datadir::{ballast, sync, sync_dir};
+use super::datadir::{Fsync, ballast, sync, sync_dir};
 use super::error::{Damage, DiskError, OpenError};
 use super::fs::{File, Fs, RealFs, parent_of};
 use crate::raft::{EntryId, Index, SnapshotHeader, Term};
@@ -54,7 +54,7 @@ const CRC_BYTES: usize = 4;
 pub struct Snapshots<F: Fs = RealFs> {
     fs: F,
     pub(super) dir: PathBuf,
-    fsync: bool,
+    pub(super) fsync: Fsync,
     /// The free space that a snapshot must leave to the log; `None` outside a running node.
     log_share_bytes: Option<u64>,
     /// The data directory, if it is in one, stays locked until nothing writes to it any more.
@@ -66,7 +66,7 @@ impl<F: Fs> Clone for Snapshots<F> {
         Snapshots {
             fs: self.fs.clone(),
             dir: self.dir.clone(),
-            fsync: self.fsync,
+            fsync: self.fsync.clone(),
             log_share_bytes: self.log_share_bytes,
             _lock: self._lock.clone(),
         }
@@ -78,7 +78,7 @@ impl<F: Fs> Snapshots<F> {
         Snapshots {
             fs,
             dir,
-            fsync,
+            fsync: Fsync::new(fsync),
             log_share_bytes: None,
             _lock: lock,
         }
@@ -289,7 +289,7 @@ impl<F: Fs> SnapshotWriter<F> {
         if !self.is_complete {
             self.encoder.finish();
             self.flush()?;
-            sync(&mut self.file, &self.path, self.snapshots.fsync)?;
+            sync(&mut self.file, &self.path, self.snapshots.fsync.is_on())?;
             self.is_complete = true;
         }
         Ok(())
@@ -297,12 +297,15 @@ impl<F: Fs> SnapshotWriter<F> {
 
     /// Commits under another name in the same directory.
     pub(super) fn commit_as(mut self, path: &Path) -> Result<Committed, DiskError> {
+        let was_on = self.snapshots.fsync.is_on();
         self.complete()?;
         let Snapshots { fs, dir, fsync, .. } = &self.snapshots;
         let renamed = fs.rename(&self.path, path);
         renamed.map_err(DiskError::with("rename", &self.path))?;
         self.committed = true;
-        sync_dir(fs, dir, *fsync)?;
+        // `Storage::start_syncing` can miss a file that is being renamed.
+        sync(&mut self.file, path, !was_on && fsync.is_on())?;
+        sync_dir(fs, dir, fsync.is_on())?;
         Ok(Committed {
             last: self.last,
             size_bytes: self.written,
@@ -329,7 +332,7 @@ impl<F: Fs> SnapshotWriter<F> {
         self.written += length;
         self.unsynced += length;
         if self.unsynced >= SYNC_BYTES {
-            sync(&mut self.file, &self.path, self.snapshots.fsync)?;
+            sync(&mut self.file, &self.path, self.snapshots.fsync.is_on())?;
             self.unsynced = 0;
         }
         Ok(())

@@ -65,6 +65,44 @@ pub(super) fn check_content(reader: &mut SnapshotReader<SimFs>) -> EntryId {
     last
 }
 
+#[test]
+fn everything_survives_a_power_failure_once_syncing_has_started() {
+    for seed in 0..300 {
+        let (fs, mut rng) = (SimFs::new(), Rng::new(seed));
+        let unsynced = Options {
+            fsync: false,
+            ..options()
+        };
+        let (mut storage, _) = Storage::open(fs.clone(), &unsynced, 1).unwrap();
+        let (preparer, mut writer) = (storage.take_preparer().unwrap(), None);
+        let start = 1 + rng.below(30);
+        let end = start + rng.below(10);
+        for index in 1..=end {
+            storage.persist(&in_term(1, vec![entry(index, 1, 1500)])).unwrap();
+            preparer.prepare().unwrap();
+            if rng.one_in(4) {
+                let next = storage.snapshots().begin(&header(id(index, 1))).unwrap();
+                if let Some(committed) = writer.replace(next).map(|writer| writer.commit().unwrap()) {
+                    storage.adopt_snapshot(committed);
+                    storage.drop_head(committed.last).unwrap().remove().unwrap();
+                }
+            }
+            if index == start {
+                storage.start_syncing().unwrap();
+            }
+        }
+        drop((storage, preparer, writer));
+        fs.crash(seed);
+        let (_, found) = open(&fs).unwrap();
+        let covered = found.snapshot.map_or(0, |reader| reader.header().last.index.0);
+        let expected = Vec::from_iter((covered + 1..=end).map(|index| entry(index, 1, 1500)));
+        assert!(
+            found.entries == expected && found.damaged_snapshots.is_empty(),
+            "seed {seed}"
+        );
+    }
+}
+
 /// What a directory should hold.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Model {

@@ -20,7 +20,7 @@ use self::segment::{Name, Segment};
 use self::spares::Pool;
 use self::terms::Terms;
 use super::datadir::identity::Identity;
-use super::datadir::{ballast, sync, sync_dir};
+use super::datadir::{Fsync, ballast, sync, sync_dir};
 use super::error::{Damage, DiskError, OpenError, PersistError};
 use super::fs::{Fs, parent_of};
 use crate::raft::{Batch, Entry, EntryId, HardState, Index};
@@ -47,7 +47,7 @@ pub(crate) struct WalOptions {
     pub(super) dir: PathBuf,
     /// The length of a segment, unless a batch needs a longer one.
     pub(super) segment_size_bytes: u64,
-    pub(super) fsync: bool,
+    pub(super) fsync: Fsync,
 }
 
 impl WalOptions {
@@ -93,7 +93,7 @@ pub(super) fn create<F: Fs>(fs: &F, options: &WalOptions, identity: &Identity) -
         allocate(fs, options, &pool, sizes)
     })?;
     let header = header(size_bytes, identity, 1, End::default());
-    Segment::begin(fs, &spare, &options.dir, 1, &header, options.fsync)?;
+    Segment::begin(fs, &spare, &options.dir, 1, &header, options.fsync.is_on())?;
     Ok(())
 }
 
@@ -231,7 +231,7 @@ impl<F: Fs> Wal<F> {
         let from = Name::segment(dir, part.id);
         // Sync each rename, so that a crash cannot leave a gap in the log or turn a reused spare back into a segment.
         if keep(&from, part) {
-            sync_dir(&self.fs, dir, *fsync)?;
+            sync_dir(&self.fs, dir, fsync.is_on())?;
         } else {
             let usual = part.size_bytes == self.options.segment_size_bytes;
             let recycled = usual.then(|| self.pool.reserve_for_recycled(dir)).flatten();
@@ -241,7 +241,7 @@ impl<F: Fs> Wal<F> {
             };
             let renamed = self.fs.rename(&from, &to);
             renamed.map_err(DiskError::with("rename", &from))?;
-            sync_dir(&self.fs, dir, *fsync)?;
+            sync_dir(&self.fs, dir, fsync.is_on())?;
             match recycled {
                 Some(spare) => self.pool.put(spare),
                 None => self.obsolete.push(to),
@@ -406,7 +406,8 @@ impl<F: Fs> Wal<F> {
             self.next_batch,
             &mut self.sectors,
         );
-        self.active.append(&mut self.sectors, self.options.fsync)?;
+        self.active
+            .append(&mut self.sectors, self.options.fsync.is_on())?;
         self.end_batch();
         Ok(())
     }
@@ -414,8 +415,12 @@ impl<F: Fs> Wal<F> {
     fn write_long(&mut self, batch: &Batch) -> Result<(), DiskError> {
         let batch = format::LongBatch::new(batch.hard_state.as_ref(), &batch.entries);
         self.reserve(batch.sectors)?;
-        self.active
-            .append_long(batch, self.next_batch, &mut self.sectors, self.options.fsync)?;
+        self.active.append_long(
+            batch,
+            self.next_batch,
+            &mut self.sectors,
+            self.options.fsync.is_on(),
+        )?;
         self.end_batch();
         Ok(())
     }
@@ -468,8 +473,8 @@ impl<F: Fs> Wal<F> {
         };
         let id = self.active.id.saturating_add(1);
         let header = header(size_bytes, &self.identity, self.next_batch + 1, self.end);
-        let segment = Segment::begin(&self.fs, &spare, dir, id, &header, *fsync)?;
-        seal(&mut self.active, id, self.next_batch, *fsync)?;
+        let segment = Segment::begin(&self.fs, &spare, dir, id, &header, fsync.is_on())?;
+        seal(&mut self.active, id, self.next_batch, fsync.is_on())?;
         self.next_batch += 1;
         self.parts.push(SegmentInfo::new(id, &header));
         self.active = segment;

@@ -15,7 +15,7 @@ use std::time::Duration;
 use super::WalOptions;
 use super::segment::{Name, write};
 use crate::base::lock;
-use crate::storage::datadir::{has_size, has_space, sync_dir};
+use crate::storage::datadir::{Fsync, has_size, has_space, sync_dir};
 use crate::storage::error::DiskError;
 use crate::storage::fs::Fs;
 
@@ -252,10 +252,10 @@ fn make<F: Fs>(
     let path = pool.reserve(&options.dir);
     // A temporary name, so that recovery removes a partial file.
     let tmp = path.with_extension("tmp");
-    let made = write_zeroes(fs, &tmp, size_bytes, options.fsync, next_step, pool)
+    let made = write_zeroes(fs, &tmp, size_bytes, &options.fsync, next_step, pool)
         .and_then(|()| fs.rename(&tmp, &path).map_err(DiskError::with("rename", &tmp)))
         .map_err(DiskError::retryable_if_full)
-        .and_then(|()| sync_dir(fs, &options.dir, options.fsync));
+        .and_then(|()| sync_dir(fs, &options.dir, options.fsync.is_on()));
     if let Err(error) = made {
         // Gives the space back on a full disk. If that fails too, the next start removes it.
         for name in [&tmp, &path] {
@@ -271,7 +271,7 @@ fn write_zeroes<F: Fs>(
     fs: &F,
     path: &Path,
     size_bytes: u64,
-    fsync: bool,
+    fsync: &Fsync,
     mut next_step: impl FnMut(u64) -> u64,
     pool: &Pool,
 ) -> Result<(), DiskError> {
@@ -286,7 +286,7 @@ fn write_zeroes<F: Fs>(
             let closed = io::Error::other("the storage was closed");
             return Err(DiskError::with("finish", path)(closed));
         }
-        write(&mut file, step, at, fsync).map_err(DiskError::with("write", path))?;
+        write(&mut file, step, at, fsync.is_on()).map_err(DiskError::with("write", path))?;
         at += step.len() as u64;
     }
     Ok(())
@@ -334,7 +334,7 @@ mod tests {
         let options = WalOptions {
             dir: dir.into(),
             segment_size_bytes: 1 << 20,
-            fsync: true,
+            fsync: Fsync::new(true),
         };
         SparePreparer::new(fs.clone(), &options, Pool::new(Vec::new(), 1), Arc::new(()))
     }

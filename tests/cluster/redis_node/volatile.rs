@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use support::client::Reply;
+use support::disk::fail_syncs;
 use support::wait::{SOON, wait_for};
 use support::workload::put;
 
@@ -129,6 +130,47 @@ fn a_volume_that_has_synced_once_continues_to_and_is_never_discarded() {
     assert_durable_after(|server| server.flags.clear());
     assert_durable_after(|server| server.allow_peers(1));
     assert_durable_after(|server| server.variables.push(("RAFTLINE_STORAGE__FSYNC", "true".into())));
+}
+
+#[test]
+fn config_set_turns_the_syncs_on_for_good() {
+    for lines in [
+        "CONFIG SET appendonly yes",
+        "CONFIG SET appendfsync ALWAYS maxmemory 9mb",
+        "MULTI;CONFIG SET storage.fsync true;EXEC",
+    ] {
+        let mut server = Server::new(NO_PERSISTENCE);
+        let mut client = server.start();
+        put(&mut client, "SET k v");
+        let rejected = client.call("CONFIG SET appendfsync always timeout x").unwrap();
+        assert_eq!((rejected.code(), syncs(&mut client)), (Some("ERR"), false));
+        for line in lines.split(';').chain(lines.split(';')) {
+            assert_eq!(client.call(line).unwrap().code(), None, "{line}");
+        }
+        assert!(syncs(&mut client), "{lines}");
+        let advice = format!("{:?}", client.call("CONFIG SET appendfsync no"));
+        assert!(advice.contains("set RAFTLINE_STORAGE__FSYNC"), "{advice}");
+
+        let mut client = server.start();
+        assert!(syncs(&mut client));
+        assert_eq!(client.call("GET k").unwrap(), Reply::text("v"));
+        assert_corruption_is_fatal(&mut server);
+    }
+}
+
+#[test]
+fn config_set_succeeds_only_once_the_log_is_synced() {
+    let mut server = Server::new(NO_PERSISTENCE);
+    let (pid, mut client) = (server.spawn().0.id(), server.client());
+    let Some(_fault) = fail_syncs(pid, &server.path("raftline/log/0000000001.log")) else {
+        return;
+    };
+    assert_ne!(
+        client.call("CONFIG SET appendfsync always").ok(),
+        Some(Reply::ok())
+    );
+    server.wait_for_log("Input/output error");
+    assert!(server.path("raftline/log/volatile.tmp").exists());
 }
 
 /// `old` is a release that syncs whatever its flags say.

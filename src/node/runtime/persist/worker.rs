@@ -127,6 +127,12 @@ impl<F: Fs, R: Fn(ObsoleteFiles<F>)> Worker<F, R> {
             Job::SetClusterId(id) => self.writes.push_back(Write::ClusterId(id)),
             Job::MarkRebuild => self.writes.push_back(Write::MarkRebuild),
             Job::ClearRecovering => self.writes.push_back(Write::ClearRecovering),
+            Job::StartSyncing(done) => {
+                self.storage.start_syncing()?;
+                self.mark.flush(&mut self.storage);
+                tracing::info!("persistence is on: each write is synced from now on, also after a restart");
+                done.send_replace(true);
+            }
             Job::Adopt(committed, upto) => {
                 self.storage.adopt_snapshot(committed);
                 let snapshot = committed.last;
