@@ -57,7 +57,7 @@ pub(crate) use self::history::files as history_files;
 pub(crate) use self::history::reader::HistoryReader;
 pub(crate) use self::history::{HISTORY_DEFAULT, HistoryExtent, Point};
 pub use self::recovery::{Examined, examine};
-pub(crate) use self::recovery::{has_snapshot_beyond_log, open_frozen};
+pub(crate) use self::recovery::{has_snapshot_beyond_log, open_frozen, quarantine::remove_spares};
 pub(crate) use self::snapshot::history::HistoryFiles;
 pub use self::snapshot::{CHUNK_MAX_BYTES, Committed, SnapshotReader, SnapshotWriter, Snapshots};
 pub use self::wal::replay::Torn;

@@ -322,12 +322,15 @@ fn a_changed_dump_replaces_only_data_that_was_saved() {
     assert!(volume.path("raftline").exists());
 
     restore(&rdb(1, "second"));
+    fs::write(volume.path("raftline/log/0000000009.spare"), [0]).unwrap();
     assert_eq!(volume.serve("").run("GETSET 0 unsaved"), "second");
     volume.assert_logged("raftline.replaced-1");
+    assert!(!volume.path("raftline.replaced-1/log/0000000009.spare").exists());
     restore(&rdb(1, "third"));
     volume.fails("", "To keep raftline's data, move");
     fs::remove_file(volume.path("dump.rdb")).unwrap();
     assert_eq!(volume.serve("").run("GET 0"), "unsaved");
+    volume.assert_logged("raftline.replaced-*; delete");
 
     // This is also what a kill between the two renames leaves.
     restore(&rdb(1, "third"));

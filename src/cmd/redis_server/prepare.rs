@@ -8,11 +8,12 @@ use std::fs::{self, File};
 use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
+use indicatif::HumanBytes;
 use rustix::fs::{FlockOperation, flock};
 
 use super::flags::Flags;
-use super::volume::{Source, all_append_only, any_redis_file};
-use super::{applied, load, volatile};
+use super::volume::{self, Source, all_append_only, any_redis_file};
+use super::{applied, load, space, volatile};
 use crate::cmd::transfer::tally::keys;
 use crate::cmd::warn;
 use crate::config::{Persistence, Settings};
@@ -23,7 +24,7 @@ use crate::server::redis_files::{Current, Found, append_only_files};
 use crate::server::{Prepared, Startup};
 use crate::storage::fs::{RealFs, durable_rename};
 use crate::storage::volatile::mark_if_new;
-use crate::storage::{has_data_to_offer, has_node_data, is_in_use, seed, seed_header};
+use crate::storage::{has_data_to_offer, has_node_data, is_in_use, remove_spares, seed, seed_header};
 
 /// What the server does once its ports are bound.
 pub(super) fn startup(flags: Flags, settings: Settings) -> Startup {
@@ -32,6 +33,7 @@ pub(super) fn startup(flags: Flags, settings: Settings) -> Startup {
             || !matches!(Source::find(&flags.persistence), Ok(None)),
         prepare: Box::new(move || {
             let state = run(&flags, &settings)?.map(Box::new);
+            report_replaced(&settings.config.node.data_dir);
             if settings.extensions.is_volatile {
                 mark_if_new(&settings.config.node.data_dir)?;
             }
@@ -208,11 +210,27 @@ fn install(store: &Store, found: &Found, data_dir: &Path) -> Result<()> {
             "another server is using {}",
             data_dir.display()
         );
+        remove_spares(&RealFs, data_dir)?;
         rename(data_dir, &old)?;
         warn(format_args!(
-            "Redis's files have changed, and replace raftline's data; delete {} once you no longer need that",
+            "Redis's files have changed, and replace raftline's data, which is now in {}",
             old.display()
         ));
     }
     rename(&staging, data_dir)
+}
+
+/// Only the user may delete a replaced directory: after a restore of the wrong backup, it is the only copy of the data.
+fn report_replaced(data_dir: &Path) -> Option<()> {
+    let prefix = data_dir.with_extension("replaced-").display().to_string();
+    let paths = volume::list(data_dir.parent()?).filter(|path| path.to_string_lossy().starts_with(&prefix));
+    let size = HumanBytes(
+        paths
+            .map(|path| space::size_bytes(&path))
+            .reduce(u64::saturating_add)?,
+    );
+    warn(format_args!(
+        "older data takes {size} in {prefix}*; delete what you no longer need"
+    ));
+    Some(())
 }

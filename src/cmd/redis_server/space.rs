@@ -67,7 +67,7 @@ pub(super) fn fit(settings: &mut Settings, redis_dir: &Path, max_memory_bytes: u
 }
 
 /// The size of the files below `dir`.
-fn size_bytes(dir: &Path) -> u64 {
+pub(super) fn size_bytes(dir: &Path) -> u64 {
     let size = |entry: fs::DirEntry| match entry.metadata() {
         Ok(metadata) if metadata.is_dir() => size_bytes(&entry.path()),
         metadata => metadata.map_or(0, |metadata| metadata.len()),

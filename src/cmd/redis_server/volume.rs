@@ -63,7 +63,7 @@ fn has_content(path: &Path) -> bool {
     path.metadata().is_ok_and(|metadata| metadata.len() > 0)
 }
 
-fn list(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+pub(super) fn list(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     fs::read_dir(dir)
         .into_iter()
         .flatten()

@@ -242,7 +242,7 @@ impl<'a, F: Fs> DataDir<'a, F> {
         if identity.fsync_was_off {
             snapshot::sync_all(fs, snapshots_dir, names, fsync)?;
             // After a power failure, a spare may contain data from the segment that it had become.
-            quarantine::remove_spares(fs, &self.wal_options.dir)?;
+            quarantine::remove_spares(fs, &self.options.dir)?;
         }
         Ok(())
     }

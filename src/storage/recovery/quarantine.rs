@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use super::DataDir;
 use crate::raft::HardState;
 use crate::storage::datadir::identity::{self, Identity, LogState};
-use crate::storage::datadir::{ballast, create_dir, list, remove_files};
+use crate::storage::datadir::{LOG_DIR_NAME, ballast, create_dir, list, remove_files};
 use crate::storage::error::DiskError;
 use crate::storage::fs::Fs;
 use crate::storage::snapshot;
@@ -90,9 +90,10 @@ pub(crate) fn remove_obsolete<F: Fs>(fs: &F, dir: &Path) -> Result<(), DiskError
     })
 }
 
-/// Removes the spares of a log that stays.
+/// Removes the spares of a data directory whose log stays.
 pub(crate) fn remove_spares<F: Fs>(fs: &F, dir: &Path) -> Result<(), DiskError> {
-    remove(fs, dir, |name| matches!(Name::parse(name), Some(Name::Spare(_))))
+    let is_spare = |name: &str| matches!(Name::parse(name), Some(Name::Spare(_)));
+    remove(fs, &dir.join(LOG_DIR_NAME), is_spare)
 }
 
 fn is_data(name: &str) -> bool {
