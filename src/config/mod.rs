@@ -28,7 +28,7 @@ use crate::raft::NodeId;
 pub(crate) use check::MEMBERS_MAX;
 pub(crate) use exposure::Exposure;
 pub use extensions::Extensions;
-pub(crate) use persistence::{Persistence, SaveRule};
+pub(crate) use persistence::Persistence;
 pub(crate) use read::{is_name, is_user_name};
 pub(crate) use secret::{PASSWORD_MAX_BYTES, password_in, read_password};
 pub use settings::Settings;

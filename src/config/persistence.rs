@@ -11,21 +11,14 @@ pub(crate) struct Persistence {
     pub appenddirname: String,
     pub appendfilename: String,
     pub aof_load_truncated: bool,
-    pub save: Vec<SaveRule>,
+    /// A save is due when the last one is both this many seconds and this many changes ago.
+    pub save: Vec<(u64, u64)>,
     /// Not a directive: whether the server runs under the name `valkey-server`.
     pub is_valkey: bool,
 }
 
-/// A save is due when the last one is both this many seconds and this many changes ago.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct SaveRule {
-    pub seconds: u64,
-    pub changes: u64,
-}
-
 impl Default for Persistence {
     fn default() -> Persistence {
-        let rules = [(3600, 1), (300, 100), (60, 10_000)];
         Persistence {
             dir: ".".into(),
             dbfilename: "dump.rdb".into(),
@@ -34,7 +27,7 @@ impl Default for Persistence {
             appendfilename: "appendonly.aof".into(),
             aof_load_truncated: true,
             is_valkey: false,
-            save: Vec::from(rules.map(|(seconds, changes)| SaveRule { seconds, changes })),
+            save: vec![(3600, 1), (300, 100), (60, 10_000)],
         }
     }
 }

@@ -1,14 +1,14 @@
 //! The flags that are replicated settings. They apply when they change, so that a `CONFIG SET` survives a restart.
 
-use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write};
+use std::fs;
+use std::io::ErrorKind;
 use std::path::Path;
 
 use anyhow::{Context, Result};
 
 use super::flags::Flags;
 use crate::server::Change;
-use crate::storage::fs::{Fs, RealFs};
+use crate::server::redis_files::write_atomically;
 use crate::storage::volatile;
 
 /// In the data directory: the flags that were applied last. It is absent until there are any, and empty while they are
@@ -65,11 +65,6 @@ pub(super) fn change(flags: &Flags, data_dir: &Path) -> Option<Change> {
 }
 
 fn record(data_dir: &Path, text: &str) -> Result<()> {
-    let write = || -> io::Result<()> {
-        let mut file = File::create(data_dir.join(NAME))?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        RealFs.sync_dir(data_dir)
-    };
-    write().with_context(|| format!("cannot write {NAME} in {}", data_dir.display()))
+    write_atomically(&data_dir.join(NAME), text.as_bytes())
+        .with_context(|| format!("cannot write {NAME} in {}", data_dir.display()))
 }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::syntax::Directive;
 use super::users::Users;
 use crate::client::{DEFAULT_USER, Treatment, parse_save_rules, rename_command, treatment};
-use crate::config::{Persistence, SaveRule};
+use crate::config::Persistence;
 use crate::kv::{DATABASES_DEFAULT, DATABASES_MAX, EventFilter, NODE_MAX_ENTRIES, Policy};
 use crate::net::unix::SocketFile;
 use crate::node::Renames;
@@ -244,11 +244,7 @@ impl Flags {
         if !std::mem::replace(&mut self.has_save_rules, true) || rules.is_empty() {
             self.persistence.save.clear();
         }
-        self.persistence.save.extend(
-            rules
-                .into_iter()
-                .map(|(seconds, changes)| SaveRule { seconds, changes }),
-        );
+        self.persistence.save.extend(rules);
         Ok(())
     }
 

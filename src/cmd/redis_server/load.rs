@@ -7,11 +7,12 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use indicatif::HumanBytes;
 
+use super::flags::Flags;
 use super::replay::Replay;
 use super::volume::Source;
 use crate::base::platform::{ResidentMemory, available_memory_bytes, unix_time};
 use crate::cmd::warn;
-use crate::config::{Persistence, Settings};
+use crate::config::Settings;
 use crate::kv::{FeatureLevel, Loader, MaxMemory, Policy, Store};
 use crate::node::{Limit, MemoryState, index_at, max_memory_for};
 
@@ -20,7 +21,7 @@ const BUFFER_BYTES: usize = 32 << 10;
 
 /// Returns the first state of a new cluster. Its revisions follow the clock, as after a restore, so that they exceed
 /// those of a data directory that it replaces.
-pub(super) fn read(source: &Source, persistence: &Persistence, settings: &Settings) -> Result<Store> {
+pub(super) fn read(source: &Source, flags: &Flags, settings: &Settings) -> Result<Store> {
     let pin = settings.extensions.max_feature_level.map(FeatureLevel);
     let level = pin.map_or(FeatureLevel::LATEST, |pin| pin.min(FeatureLevel::LATEST));
     ensure!(
@@ -29,7 +30,8 @@ pub(super) fn read(source: &Source, persistence: &Persistence, settings: &Settin
     );
     let now_ms = unix_time().as_millis() as u64;
     let mut replay = Replay::new(Loader::new(level, index_at(now_ms).max(1), now_ms));
-    let mut meter = Meter::new(source, settings);
+    let limit = Limit::resolve(settings.extensions.max_resident_memory, available_memory_bytes());
+    let mut meter = Meter::new(source, limit);
     warn(format_args!(
         "loading {source} ({})",
         HumanBytes(meter.total_bytes)
@@ -47,7 +49,7 @@ pub(super) fn read(source: &Source, persistence: &Persistence, settings: &Settin
                 "it is truncated after byte {offset}, and is not the last file"
             );
             ensure!(
-                persistence.aof_load_truncated,
+                flags.persistence.aof_load_truncated,
                 "it is truncated after byte {offset}; to do without the rest, set aof-load-truncated to yes"
             );
             let (path, rest) = (path.display(), size_bytes.saturating_sub(offset));
@@ -66,15 +68,20 @@ pub(super) fn read(source: &Source, persistence: &Persistence, settings: &Settin
     }
     let mut cluster_id = [0; 16];
     getrandom::fill(&mut cluster_id).context("cannot get random bytes")?;
-    Ok(replay.loader.finish(cluster_id))
+    let store = replay.loader.finish(cluster_id);
+    warn_of_limits(&store, flags, settings, limit);
+    Ok(store)
 }
 
 /// Warns if a node with this state, `maxmemory` and policy will evict keys or reject writes.
-pub(super) fn warn_of_limits(store: &Store, max_memory_bytes: u64, policy: Policy, settings: &Settings) {
-    let max =
-        MaxMemory::set_at(store.level(), max_memory_bytes).or(settings.config.limits.max_memory.unwrap_or(0));
+fn warn_of_limits(store: &Store, flags: &Flags, settings: &Settings, limit: Option<Limit>) {
+    let max = MaxMemory::set_at(store.level(), flags.max_memory_bytes).or(settings
+        .config
+        .limits
+        .max_memory
+        .unwrap_or(0));
     let used_bytes = max.used_bytes(store);
-    let (needed_bytes, state, effect) = match policy {
+    let (needed_bytes, state, effect) = match flags.effective_policy() {
         Policy::NoEviction => (used_bytes, MemoryState::Full, "reject writes that add data"),
         _ => (
             max_memory_for(used_bytes),
@@ -90,7 +97,7 @@ pub(super) fn warn_of_limits(store: &Store, max_memory_bytes: u64, policy: Polic
             (needed_bytes >> 20) + 1
         ));
     }
-    if let Some(limit) = Limit::resolve(settings.extensions.max_resident_memory, available_memory_bytes())
+    if let Some(limit) = limit
         && let Ok(resident_bytes) = ResidentMemory::open().and_then(|mut memory| memory.bytes())
         && resident_bytes >= limit.start_of(state)
     {
@@ -113,12 +120,10 @@ struct Meter {
 }
 
 impl Meter {
-    fn new(source: &Source, settings: &Settings) -> Meter {
+    fn new(source: &Source, limit: Option<Limit>) -> Meter {
         // A higher limit than the container's allows for swap. Beyond a lower one, the node merely starts full.
-        let available = available_memory_bytes();
-        let limit = Limit::resolve(settings.extensions.max_resident_memory, available);
         let limit = limit
-            .zip(available)
+            .zip(available_memory_bytes())
             .map(|(limit, bytes)| limit.max(Limit::within(bytes)));
         let mut resident = ResidentMemory::open().ok();
         let sizes = source

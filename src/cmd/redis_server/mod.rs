@@ -51,17 +51,10 @@ pub(super) fn run(name: &str, given: &[OsString]) -> Result<(), Failure> {
         return Ok(process::restart(name, &arguments, &flags)?);
     }
     settings.extensions.peer_secret = peers::secret(&flags, &settings);
-    notes.extend(
-        flags
-            .persistence
-            .is_off()
-            .then(|| volatile::configure(&mut settings)),
-    );
-    notes.extend(space::fit(
-        &mut settings,
-        &flags.persistence.dir,
-        flags.max_memory_bytes,
-    ));
+    if flags.persistence.is_off() {
+        notes.push(volatile::configure(&mut settings));
+    }
+    notes.extend(space::fit(&mut settings, &flags));
     let _pid_file = process::settle(&flags);
     let logging = Logging::start(&settings.config.log).map_err(Failure::usage)?;
     if !prepare::is_single(&settings) && !applied::is_applied(&flags, &settings.config.node.data_dir) {

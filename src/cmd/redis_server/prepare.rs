@@ -60,11 +60,7 @@ fn run(flags: &Flags, settings: &Settings) -> Result<Option<Store>> {
         return Ok(None);
     }
     let _lock = is_single(settings).then(|| lock(&persistence.dir)).transpose()?;
-    ensure!(
-        !is_in_use(data_dir),
-        "another server is using {}",
-        data_dir.display()
-    );
+    ensure_stopped(data_dir)?;
     volatile::discard_if_corrupt(settings)?;
     let found = Found::read(persistence);
     let (source, inherited) = match is_used(data_dir) {
@@ -74,8 +70,7 @@ fn run(flags: &Flags, settings: &Settings) -> Result<Option<Store>> {
     let Some(source) = source else {
         return Ok(None);
     };
-    let store = load::read(&source, persistence, settings)?.inherit(&inherited);
-    load::warn_of_limits(&store, flags.max_memory_bytes, flags.effective_policy(), settings);
+    let store = load::read(&source, flags, settings)?.inherit(&inherited);
     install(&store, &found, data_dir)?;
     warn(format_args!("loaded {}", keys(store.len() as u64)));
     if store.is_empty() && source.is_append_only && persistence.dir.join(&persistence.dbfilename).exists() {
@@ -85,6 +80,22 @@ fn run(flags: &Flags, settings: &Settings) -> Result<Option<Store>> {
         ));
     }
     Ok(Some(store))
+}
+
+fn ensure_stopped(dir: &Path) -> Result<()> {
+    ensure!(!is_in_use(dir), "another server is using {}", dir.display());
+    Ok(())
+}
+
+pub(super) fn rename(from: &Path, to: &Path) -> Result<()> {
+    durable_rename(&RealFs, from, to).with_context(|| format!("cannot rename {}", from.display()))
+}
+
+pub(super) fn remove(dir: &Path) -> Result<()> {
+    match dir.exists() {
+        true => fs::remove_dir_all(dir).with_context(|| format!("cannot remove {}", dir.display())),
+        false => Ok(()),
+    }
 }
 
 fn lock(dir: &Path) -> Result<File> {
@@ -190,13 +201,8 @@ fn changed_source(
 }
 
 fn install(store: &Store, found: &Found, data_dir: &Path) -> Result<()> {
-    let rename = |from: &Path, to: &Path| {
-        durable_rename(&RealFs, from, to).with_context(|| format!("cannot rename {}", from.display()))
-    };
     let staging = data_dir.with_extension("loading");
-    if staging.exists() {
-        fs::remove_dir_all(&staging).with_context(|| format!("cannot remove {}", staging.display()))?;
-    }
+    remove(&staging)?;
     let header = seed_header(Index(store.applied()));
     let _ = write_snapshot(&seed(&staging)?, &header, &store.view(), || true)?;
     found.record_load(&staging, data_dir, store)?;
@@ -205,11 +211,7 @@ fn install(store: &Store, found: &Found, data_dir: &Path) -> Result<()> {
         let old = names
             .find(|name| !name.exists())
             .context("too many replaced directories")?;
-        ensure!(
-            !is_in_use(data_dir),
-            "another server is using {}",
-            data_dir.display()
-        );
+        ensure_stopped(data_dir)?;
         remove_spares(&RealFs, data_dir)?;
         rename(data_dir, &old)?;
         warn(format_args!(

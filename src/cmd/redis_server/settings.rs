@@ -50,10 +50,8 @@ fn client_hosts(flags: &Flags, notes: &mut Vec<String>) -> Result<Vec<SocketAddr
     const PROTECTED: &str = "protected mode admits only local clients, because there is no password";
     const REMEDY: &str = "set --requirepass, or --protected-mode no";
     let addresses = addresses::resolve(&flags.bind, 0)?;
-    if flags.requires_login() || addresses.iter().all(|address| address.ip().is_loopback()) {
-        return Ok(addresses);
-    }
-    if !is_protected(flags) {
+    let is_local = addresses.iter().all(|address| address.ip().is_loopback());
+    if is_local || flags.requires_login() || !is_protected(flags) {
         return Ok(addresses);
     }
     let local = addresses::loopback_only(&addresses);

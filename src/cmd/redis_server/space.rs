@@ -6,6 +6,7 @@
 use std::fs::{self, File};
 use std::path::Path;
 
+use super::flags::Flags;
 use super::settings::is_unset;
 use crate::base::platform;
 use crate::config::Settings;
@@ -16,10 +17,10 @@ const MIB: u64 = 1 << 20;
 /// A log that is not synced, or is in memory, gains nothing from large files. It has those of a volume of this size.
 const SMALL_VOLUME_BYTES: u64 = 256 * MIB;
 
-/// Returns a warning if the volume is too small for `max_memory_bytes` of data.
-pub(super) fn fit(settings: &mut Settings, redis_dir: &Path, max_memory_bytes: u64) -> Option<String> {
+/// Returns a warning if the volume is too small for `maxmemory` of data.
+pub(super) fn fit(settings: &mut Settings, flags: &Flags) -> Option<String> {
     let (config, extensions) = (&mut settings.config, &mut settings.extensions);
-    let data_dir = &config.node.data_dir;
+    let (data_dir, redis_dir) = (&config.node.data_dir, &flags.persistence.dir);
     // The node reports a directory that it cannot use.
     let existing = data_dir.ancestors().find(|dir| dir.exists())?;
     let mut volume = RealFs.disk_size_bytes(existing)?;
@@ -57,7 +58,7 @@ pub(super) fn fit(settings: &mut Settings, redis_dir: &Path, max_memory_bytes: u
     extensions.log_share_bytes = Some(volume / 4);
     extensions.skips_feed_history = for_log <= SMALL_VOLUME_BYTES;
     // Two snapshots, and the log between them.
-    (max_memory_bytes > volume / 3).then(|| {
+    (flags.max_memory_bytes > volume / 3).then(|| {
         format!(
             "{} has space for {} MiB, but can need three times --maxmemory; writes get READONLY when it is full",
             data_dir.display(),

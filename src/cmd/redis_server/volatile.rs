@@ -3,17 +3,14 @@
 //! The flags alone do not decide that. Release 0.1.4 synced in spite of them, and users may rely on it, so a data
 //! directory that has ever synced continues to. So does a node that can have peers, because Raft relies on it.
 
-use std::fs;
-use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 
-use super::prepare::is_single;
+use super::prepare::{is_single, remove, rename};
 use super::settings::is_unset;
 use crate::cmd::warn;
 use crate::config::Settings;
-use crate::storage::fs::{RealFs, durable_rename};
 use crate::storage::volatile;
 
 /// Turns syncing off if this node may. Returns the notice for the user.
@@ -53,15 +50,7 @@ pub(super) fn discard_if_corrupt(settings: &Settings) -> Result<()> {
             dir.display()
         ));
         // An interrupted removal could leave files without the mark.
-        durable_rename(&RealFs, dir, &discarded)
-            .with_context(|| format!("cannot rename {}", dir.display()))?;
+        rename(dir, &discarded)?;
     }
     remove(&discarded)
-}
-
-fn remove(dir: &Path) -> Result<()> {
-    match dir.exists() {
-        true => fs::remove_dir_all(dir).with_context(|| format!("cannot remove {}", dir.display())),
-        false => Ok(()),
-    }
 }

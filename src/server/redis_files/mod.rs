@@ -11,5 +11,5 @@ mod saver;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use manifest::Manifest;
 pub(crate) use manifest::append_only_files;
-pub(crate) use record::{Current, Found, archive_remedy};
+pub(crate) use record::{Current, Found, archive_remedy, write_atomically};
 pub(super) use saver::Saver;

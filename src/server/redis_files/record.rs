@@ -314,7 +314,7 @@ fn generations(data_dir: &Path) -> io::Result<Vec<String>> {
     Ok(names)
 }
 
-pub(super) fn write_atomically(path: &Path, content: &[u8]) -> io::Result<()> {
+pub(crate) fn write_atomically(path: &Path, content: &[u8]) -> io::Result<()> {
     let temporary = path.with_extension("tmp");
     let mut file = File::create(&temporary)?;
     file.write_all(content)?;

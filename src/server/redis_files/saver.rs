@@ -52,8 +52,7 @@ impl Saver {
         service: &Arc<Service>,
     ) -> Option<Arc<Saver>> {
         let persistence = extensions.persistence.clone()?;
-        *lock(&service.saves.rules) =
-            Vec::from_iter(persistence.save.iter().map(|rule| (rule.seconds, rule.changes)));
+        lock(&service.saves.rules).clone_from(&persistence.save);
         let requests = service
             .saves
             .write_files(persistence.appendonly, extensions.is_volatile);
