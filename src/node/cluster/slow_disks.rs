@@ -2,6 +2,9 @@
 //!
 //! A node waits while it hears a leader, and its own disk or the leader's log is slow. A leader without a quorum steps
 //! down, so a node that is cut off does not wait.
+//!
+//! A follower excuses its own disk for only one request timeout if the others commit without it. Its reads then fail,
+//! which moves its clients to a node that works.
 
 use super::Space;
 use crate::base::limits::{DISK_WAIT_MAX_MS, SLOW_WRITE_MS};
@@ -22,7 +25,8 @@ pub fn has_slow_log(cx: &Context, space: &Space) -> bool {
 
 /// Decides whether this node's requests wait for disks.
 pub fn review_disks(cx: &mut Context, space: &Space) {
-    let is_delayed = |leader| has_slow_log(cx, space) || reports_slow_log(cx, leader);
+    let is_left_behind = !cx.raft.is_leader() && cx.raft.disk_busy_ms() >= cx.options.request_timeout_ms;
+    let is_delayed = |leader| has_slow_log(cx, space) && !is_left_behind || reports_slow_log(cx, leader);
     // A learner, or a follower with a stalled disk, starts no election, so it keeps a leader that is silent.
     let is_recent = |at| cx.now.ticks.since(at) < 2 * cx.raft.election_timeout_ms();
     cx.set_waits_for_disk(

@@ -119,6 +119,25 @@ fn a_follower_that_is_cut_off_after_its_disk_has_stalled_stops_waiting() {
 }
 
 #[test]
+fn a_node_whose_disk_hangs_alone_fails_its_reads_after_two_timeouts() {
+    for id in [1, 2] {
+        let mut world = patient(3);
+        world.paused_disks = vec![id];
+        for _ in 0..3 {
+            call(&mut world, 3, command(&["INCR", "n"]));
+            world.pass(1000);
+        }
+        for timeout_ms in [5000, 4000] {
+            let mut read = submit(&mut world, id, command(&["GET", "n"]));
+            world.pass(timeout_ms - 500);
+            assert_eq!(answer(&mut read), None, "node {id}");
+            world.pass(1000);
+            assert_eq!(code(answer(&mut read)), Some(Code::ClusterDown), "node {id}");
+        }
+    }
+}
+
+#[test]
 fn reads_continue_when_expiry_has_filled_the_disks() {
     // The leader's last segment can be the first to fill up.
     for full in [vec![1], vec![1, 2, 3]] {
