@@ -13,7 +13,7 @@ use support::workload::{Writers, meanwhile};
 
 use crate::membership::wait_for_page;
 
-fn pause_all(cluster: &Cluster) -> Option<Vec<PausedDisk>> {
+pub(crate) fn pause_all(cluster: &Cluster) -> Option<Vec<PausedDisk>> {
     cluster
         .ids()
         .iter()

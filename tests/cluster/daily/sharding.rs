@@ -1,14 +1,16 @@
 //! The proxy configuration in `config/sharding`, with only its addresses replaced.
 
 use std::fs;
+use std::time::Duration;
 
-use support::client::Reply;
+use support::client::{Client, Reply};
 use support::cluster::{Cluster, Host};
 use support::process::KillOnDrop;
 use support::tools::require_tool;
-use support::wait::{SOON, wait_for, wait_until};
+use support::wait::{SOON, let_pass, wait_for, wait_until};
 
 use super::{run, spawn};
+use crate::stalls::pause_all;
 
 fn start_proxies(shards: &[Cluster; 2], host: &Host) -> [KillOnDrop; 2] {
     for name in ["haproxy.cfg", "nutcracker.yml"] {
@@ -47,6 +49,32 @@ fn node_in_use(shard: &Cluster) -> u64 {
     wait_for("the proxy's connection", SOON, || {
         shard.ids().into_iter().find(is_used)
     })
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_write_outlasts_a_pause_of_all_disks() {
+    if !["haproxy", "nutcracker"].into_iter().all(require_tool) {
+        return;
+    }
+    let (shards, host) = (
+        [(); 2].map(|()| Cluster::builder(3).steady().start()),
+        Host::reserve(),
+    );
+    let _proxies = start_proxies(&shards, &host);
+    let mut client = wait_for("the first shard", SOON, || {
+        let mut client = Client::connect(host.address(1), SOON).ok()?;
+        (client.call("RPUSH q job").ok()? == Reply::Integer(1)).then_some(client)
+    });
+    // HAProxy gives up a node that it has just started to check after fewer failures.
+    let_pass(Duration::from_secs(3));
+    let Some(paused) = pause_all(&shards[0]) else {
+        return;
+    };
+    client.send("LPOP q").unwrap();
+    let_pass(Duration::from_secs(5));
+    drop(paused);
+    assert_eq!(client.receive().unwrap(), Reply::text("job"));
 }
 
 #[test]
