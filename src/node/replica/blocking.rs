@@ -45,10 +45,6 @@ impl<C> Replica<C> {
         }
         self.blocked.time_out_acceptances(&self.cx);
         let mut has_submitted = self.submit_for_blocked(host);
-        for undo in self.blocked.take_returns() {
-            self.own_writes.returns.push(&mut self.cx, undo);
-            has_submitted = true;
-        }
         if let Some((changes, local)) = self.blocked.take_changes(self.cx.now.ticks) {
             match self.capacity_error() {
                 Some(error) => local.reply(error),

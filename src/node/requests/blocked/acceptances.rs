@@ -34,8 +34,6 @@ pub(super) struct Acceptances {
     deadlines: BTreeSet<(Ticks, u64)>,
     /// The accepted offers whose waits have ended, with their commands. Each stays only while it is open.
     abandoned: BTreeMap<u64, (OfferId, Write)>,
-    /// The writes that return their elements, until the end of the iteration.
-    returns: Vec<Write>,
 }
 
 #[derive(Debug)]
@@ -52,11 +50,10 @@ impl Acceptances {
         !self.abandoned.is_empty()
     }
 
-    /// Handles a reply that has no waiter.
-    pub(super) fn on_late_reply(&mut self, number: u64, reply: &Reply) {
-        let abandoned = self.abandoned.remove(&number);
-        self.returns
-            .extend(abandoned.and_then(|(_, pop)| pop.undo_pop(reply)));
+    /// The write that returns the elements of a reply that has no waiter, if any.
+    pub(super) fn undo_abandoned(&mut self, number: u64, reply: &Reply) -> Option<Write> {
+        let (_, pop) = self.abandoned.remove(&number)?;
+        pop.undo_pop(reply)
     }
 
     /// The replies to the entries of this state must have been handled.
@@ -153,11 +150,6 @@ impl Blocked {
             own.abandoned.insert(number, (acceptance.offer, pop));
         }
         own.remove(number)
-    }
-
-    /// The writes that undo the pops which were settled after their waits had ended, in the order of the pops.
-    pub fn take_returns(&mut self) -> Vec<Write> {
-        std::mem::take(&mut self.acceptances.returns)
     }
 
     /// Call it before the first entry of a term is applied. No entry of an earlier term can follow.

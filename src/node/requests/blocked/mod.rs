@@ -357,7 +357,9 @@ impl Blocked {
             return;
         }
         let Some(waiter) = self.waiters.get_mut(&id) else {
-            self.acceptances.on_late_reply(id, &reply);
+            if let Some(undo) = self.acceptances.undo_abandoned(id, &reply) {
+                self.outgoing.push((id, Task::Return(vec![undo])));
+            }
             return self.queues.release(id);
         };
         let phase = std::mem::replace(&mut waiter.phase, Phase::Syncing);
