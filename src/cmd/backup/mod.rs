@@ -141,7 +141,7 @@ fn back_up_directory(data_dir: &Path, until: Option<Until>, file: &Path) -> Resu
     Ok(())
 }
 
-fn is_stdout(file: &Path) -> bool {
+pub(super) fn is_stdout(file: &Path) -> bool {
     file == Path::new("-") || file == Path::new("/dev/stdout")
 }
 

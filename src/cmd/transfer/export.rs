@@ -23,6 +23,7 @@ use super::scan::scan;
 use super::server::{Cluster, Server, Unavailable, databases_with_keys, significant_skew_ms};
 use super::tally::{Tally, keys};
 use super::{backup, held, jsonl};
+use crate::cmd::backup::is_stdout;
 use crate::cmd::remote::{Caller, Download, Reply, request};
 use crate::cmd::{
     DatabaseArgument, Failure, NodeArguments, positive_duration, progress, runtime, survivor, tell, warn,
@@ -111,15 +112,11 @@ impl Arguments {
             "--target-ca requires a rediss:// URL"
         );
         ensure!(
-            !(is_rdb && is_standard_output(&self.target) && io::stdout().is_terminal()),
+            !(is_rdb && is_stdout(&self.target) && io::stdout().is_terminal()),
             "an RDB file is binary; name a file, or redirect the output"
         );
         Ok(url)
     }
-}
-
-fn is_standard_output(path: &Path) -> bool {
-    path == Path::new("-") || path == Path::new("/dev/stdout")
 }
 
 /// Where the keys come from.
@@ -205,7 +202,7 @@ pub(in crate::cmd) fn to_rdb(caller: Caller, runtime: Runtime, path: &Path) -> R
 }
 
 fn to_path(source: Source<'_>, format: Option<Format>, path: &Path) -> Result<(), Failure> {
-    let streamed = if is_standard_output(path) {
+    let streamed = if is_stdout(path) {
         to_file(source, format, io::stdout().lock())
     } else if path.exists() && !path.is_file() {
         let stream = File::create(path).with_context(|| format!("cannot open {}", path.display()));
