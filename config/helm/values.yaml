@@ -23,8 +23,9 @@ replicas: 3
 
 # The seconds for which a pod keeps serving after SIGTERM, while Kubernetes and the clients move away from it.
 stopDelaySeconds: 10
-# With shards: the users who connect only with Redis Cluster clients, which a stopping pod redirects.
-clusterUsers: ["*"]
+# With shards: the users who connect only with Redis Cluster clients, which a stopping pod redirects. By default,
+# it infers which clients those are.
+# clusterUsers: ["*"]
 
 # For each node. `storage` and `storageClass` are fixed at installation.
 memory: 1Gi

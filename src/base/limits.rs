@@ -210,6 +210,9 @@ pub(crate) const RECURSION_MAX: usize = 200;
 /// The shards that a node keeps in its directory.
 pub(crate) const SHARDS_MAX: usize = 256;
 
+/// The programs that a node remembers as Cluster clients.
+pub(crate) const CLUSTER_CLIENTS_MAX: usize = 4096;
+
 /// The published messages that wait to be relayed to other shards. The longest one fits.
 pub(crate) const RELAY_MAX_BYTES: usize = VALUE_MAX_BYTES + (16 << 20);
 

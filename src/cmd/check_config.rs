@@ -28,7 +28,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let certificate_warnings = check_certificates(config).map_err(Failure::usage)?;
     say(format_args!("{source}: OK: {}", config.summary()));
     let exposed = Exposure::configured(config).warnings(&settings);
-    for warning in settings
+    for warning in config
         .warnings()
         .iter()
         .chain(&exposed)

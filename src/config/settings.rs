@@ -17,19 +17,6 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// [`Config::warnings`], and those about the other keys.
-    pub(crate) fn warnings(&self) -> Vec<String> {
-        let mut warnings = self.config.warnings();
-        if !self.extensions.shard_seeds.is_empty() && self.extensions.cluster_users.is_none() {
-            warnings.push(
-                "shard.cluster_users is not set, so Cluster clients can get errors when this node stops. List their \
-                 users, or set it to [\"*\"] if all clients speak Redis Cluster, or to [] if none does"
-                    .into(),
-            );
-        }
-        warnings
-    }
-
     /// Reads `path` and the `RAFTLINE_SECTION__KEY` variables of this process.
     ///
     /// # Errors

@@ -76,7 +76,7 @@ pub(super) fn assemble(parts: Parts) -> Running {
     resources::install(&node, &service, tls.clone());
     let metrics = metrics(&node, &service, &transport, &tls);
     let health = Health::install(&node, &config, tls.clone(), &service, &transport);
-    let withdrawal = withdrawal(&config, &service, extensions.stop_delay);
+    let withdrawal = withdrawal(&config, &service, &transport, extensions.stop_delay);
 
     let (stop_clients, stop_node) = (CancellationToken::new(), CancellationToken::new());
     let census = client::serve_census(Arc::clone(&service), config.node.id, stop_node.clone());
@@ -159,7 +159,9 @@ fn configure(service: &Service, config: &Config, extensions: &Extensions) {
     service.set_login_timeout(extensions.login_timeout());
     service.set_keepalive(extensions.tcp_keepalive());
     service.set_redis_mode(extensions.redis_mode);
-    service.set_cluster_users(extensions.cluster_users.clone().unwrap_or_default());
+    if let Some(names) = &extensions.cluster_users {
+        service.set_cluster_users(names.clone());
+    }
     extensions.directives.apply(service);
 }
 
@@ -174,10 +176,11 @@ async fn end_clients<T>(listener: JoinHandle<T>, stop: CancellationToken) {
 fn withdrawal(
     config: &Config,
     service: &Arc<Service>,
+    transport: &Arc<OnceLock<Arc<Transport>>>,
     stop_delay: Option<Duration>,
 ) -> impl Future<Output = ()> + use<> {
     let node = service.node().clone();
-    let departure = departure::start(config.node.id, service, stop_delay);
+    let departure = departure::start(config.node.id, service, transport, stop_delay);
     async move {
         node.begin_to_stop();
         transfer_leadership(&node).await;

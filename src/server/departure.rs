@@ -1,16 +1,19 @@
 //! Decides when a shard's node redirects its Cluster clients: once another node has taken its place as the leader, and
 //! before it exits. Also keeps any stopping node in service for `node.stop_delay`.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::client::{Departure, Service};
-use crate::node::Node;
+use crate::node::{Node, share_cluster_clients};
 use crate::raft::NodeId;
+use crate::transport::Transport;
 
+/// How long the other nodes may take to name their Cluster clients.
+const SHARING_TIMEOUT: Duration = Duration::from_secs(1);
 /// The default of `node.stop_delay` on a shard. The other shards learn of a new leader within a third of it.
 const REDIRECTION_TIME: Duration = Duration::from_millis(1500);
 
@@ -18,27 +21,36 @@ const REDIRECTION_TIME: Duration = Duration::from_millis(1500);
 pub(super) fn start(
     id: NodeId,
     service: &Arc<Service>,
+    transport: &Arc<OnceLock<Arc<Transport>>>,
     stop_delay: Option<Duration>,
 ) -> impl Future<Output = ()> + use<> {
-    let service = Arc::clone(service);
+    let (service, transport) = (Arc::clone(service), Arc::clone(transport));
     // A `JoinSet` also ends the task if the node exits by itself, which drops the result.
     let mut follower = JoinSet::new();
-    follower.spawn(follow_leadership(id, Arc::clone(&service)));
+    follower.spawn(follow_leadership(
+        id,
+        Arc::clone(&service),
+        Arc::clone(&transport),
+    ));
     async move {
         // Otherwise it could replace `Stopping` with `Demoted`.
         follower.shutdown().await;
         let delay = stop_delay.unwrap_or_else(|| default_delay(id, service.node()));
-        if !delay.is_zero() {
-            tracing::info!(
-                delay_ms = delay.as_millis(),
-                "waiting for clients to move to other nodes"
-            );
-            let _ = timeout(delay, keep_redirecting(id, &service)).await;
-        }
+        let stay = async {
+            if !delay.is_zero() {
+                tracing::info!(
+                    delay_ms = delay.as_millis(),
+                    "waiting for clients to move to other nodes"
+                );
+                let _ = timeout(delay, keep_redirecting(id, &service)).await;
+            }
+        };
+        // This also leaves the other nodes with the clients that only this one knows.
+        tokio::join!(stay, share_clients(&service, &transport));
     }
 }
 
-async fn follow_leadership(id: NodeId, service: Arc<Service>) {
+async fn follow_leadership(id: NodeId, service: Arc<Service>, transport: Arc<OnceLock<Arc<Transport>>>) {
     let mut has_led_last = false;
     loop {
         service.node().directory().leader_changed.notified().await;
@@ -47,7 +59,19 @@ async fn follow_leadership(id: NodeId, service: Arc<Service>) {
         };
         if std::mem::replace(&mut has_led_last, leads) != leads {
             service.set_departure(id, (!leads).then_some(Departure::Demoted));
+            if !leads {
+                share_clients(&service, &transport).await;
+            }
         }
+    }
+}
+
+/// Redirects further clients as the other nodes name them.
+async fn share_clients(service: &Service, transport: &OnceLock<Arc<Transport>>) {
+    if let Some(transport) = service.node().shard().and(transport.get()) {
+        let reconsider = || service.reconsider_departure();
+        let sharing = share_cluster_clients(service.node(), transport, &reconsider);
+        let _ = timeout(SHARING_TIMEOUT, sharing).await;
     }
 }
 

@@ -184,7 +184,7 @@ async fn serve(
     let exposure = listeners
         .exposure(tls.peer.is_some())
         .map_err(ServerError::Start)?;
-    for warning in settings.warnings().iter().chain(&exposure.warnings(settings)) {
+    for warning in config.warnings().iter().chain(&exposure.warnings(settings)) {
         tracing::warn!("{warning}");
     }
     let systemd = Arc::new(Systemd::from_environment());

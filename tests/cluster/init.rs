@@ -507,8 +507,6 @@ fn init_writes_secured_shards_that_can_grow() {
         let error = it.sh(1, &format!("{environment}; raftline cli RAFT {request}"));
         assert!(error.contains("NOPERM"), "{request}: {error}");
     }
-    let checked = it.sh(0, "raftline check-config prod/node-1/raftline.toml");
-    assert!(!checked.contains("shard.cluster_users is not set"), "{checked}");
     for slots in ["", "--slots 8000-9000"] {
         let error = it.sh(1, &format!("raftline init --dir prod --add $N3 {slots}"));
         assert!(error.contains("0-8191, 8192-16383"), "{error}");

@@ -16,7 +16,7 @@
   {{- if and .Values.stopDelaySeconds (gt (int .Values.replicas) 1) }}
     {{- $_ := set $env "RAFTLINE_NODE__STOP_DELAY" (print .Values.stopDelaySeconds "s") }}
   {{- end }}
-  {{- if and $isSharded .Values.clusterUsers }}
+  {{- if and $isSharded (kindIs "slice" .Values.clusterUsers) }}
     {{- $_ := set $env "RAFTLINE_SHARD__CLUSTER_USERS" (join "," .Values.clusterUsers) }}
   {{- end }}
 {{- end }}

@@ -24,6 +24,7 @@ const PHRASES: &[(&str, &[u64])] = &phrases! {
     ("`SEQ` reply | $", REMEMBERED_MAX_BYTES),
     ("Cached replies | $", ANSWERS_MAX_BYTES),
     ("Shards that a node knows | # |", SHARDS_MAX),
+    ("remembers as Cluster clients | # |", CLUSTER_CLIENTS_MAX),
     ("relayed to other shards | $", RELAY_MAX_BYTES),
     ("Sessions | # |", SESSIONS_MAX),
     ("| Leases | # |", LEASES_MAX),

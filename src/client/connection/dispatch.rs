@@ -384,7 +384,7 @@ impl<'a> Dispatcher<'a> {
                 }
             }
             Ok(valid) if protocol == Protocol::Resp => {
-                self.redirection.observe(valid, &self.session);
+                self.redirection.observe(valid, &self.session, self.service);
                 if self.redirection.is_possible(self.service)
                     && let Some(error) =
                         Routed::of(valid, command, shard).and_then(|routed| self.redirect(routed))

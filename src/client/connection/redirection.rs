@@ -1,11 +1,13 @@
 //! Sends the Cluster clients of a shard's node to the leader, when the node has stopped leading or is about to exit.
 //!
 //! Any node can serve them. But many libraries reload the slots only after `MOVED`, so they would stay on this node
-//! until it is gone, and then fail. Other clients cannot follow `MOVED`, so a connection gets it in only two cases:
+//! until it is gone, and then fail. Other clients cannot follow `MOVED`, so a connection gets it in only three cases:
 //!
 //! - It has loaded the slots itself.
 //! - `shard.cluster_users` names its user, and its library [needs it](needs_redirection). Most libraries load the slots
 //!   on one connection and send commands on others, which look exactly like those of their plain clients.
+//! - Without that setting, its [`program`] has loaded the slots on any node, and its library needs it. That can hit a
+//!   plain client, so it ends after [`PATIENCE`].
 //!
 //! All its commands on keys are then redirected, which keeps the order of a pipeline. A former leader that keeps
 //! running serves it again after [`PATIENCE`]. Reads under `READONLY` are meant for a replica, and are always served.
@@ -17,14 +19,16 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::session::Session;
 use super::slots::moved;
 use super::transaction::Transaction;
+use crate::base::{address::split_address, platform::unix_time, slot::SlotRange};
 use crate::client::commands::discovery::Discovery;
 use crate::client::commands::{self, Action, CommandId, Local, Page, TransactionAction, flag};
 use crate::client::service::persona::{needs_redirection, redirects_transactions};
-use crate::client::service::{Service, departures::Departure};
+use crate::client::service::{Service, departures::Departure, registry::Client};
 use crate::kv::{Error, Shard};
 
 /// Other shards name the former leader until their next poll, so a client may return a few times before it moves.
@@ -43,7 +47,7 @@ pub(super) struct Redirection {
 struct Target {
     /// The leader's client address.
     leader: String,
-    /// When the connection is served again; `None` on a node that is about to exit.
+    /// When the connection is served again, if ever.
     until: Option<Instant>,
 }
 
@@ -69,16 +73,18 @@ impl Routed {
 impl Redirection {
     /// Notes a RESP request that loads the slots. An operator's `redis-cli`, which has no name, also sends `NODES`.
     #[inline]
-    pub(super) fn observe(&mut self, action: &Action, session: &Session) {
+    pub(super) fn observe(&mut self, action: &Action, session: &Session, service: &Service) {
         if let Action::Local(Local::Page(Page::Discovery(query))) = action
             && !session.is_tool()
             && match **query {
                 Discovery::Slots | Discovery::Shards => true,
-                Discovery::Nodes => !session.client().details().library_name.is_empty(),
+                Discovery::Nodes => is_named(session.client()),
                 _ => false,
             }
         {
             self.has_loaded_slots = true;
+            let entry = (program(session.client()), unix_time().as_secs());
+            service.node.directory().clients.extend([entry].into_iter());
         }
     }
 
@@ -118,23 +124,49 @@ impl Redirection {
         Some(moved(routed.slot, leader))
     }
 
-    /// Whether the client subscribes to a shard channel again on the leader, if this node ends the subscription.
+    /// Whether the client subscribes to a shard channel again on the leader, if this node ends the subscription. A
+    /// plain client would drop the channel, so a program without a library name is not enough.
     pub(super) fn moves_subscriptions(&self, session: &Session, service: &Service) -> bool {
-        self.destination(session, service).is_some()
+        self.destination(session, service)
+            .is_some_and(|target| target.until.is_none() || is_named(session.client()))
     }
 
     /// `None` unless this is a Cluster client that should move to the leader.
     fn destination(&self, session: &Session, service: &Service) -> Option<Target> {
-        let (departure, node) = service.departures.of_client(session.client().id)?;
-        let follows = self.has_loaded_slots || {
-            let details = session.client().details();
-            service.departures.is_cluster_user(&details.user) && needs_redirection(&details.library_name)
+        let (client, directory) = (session.client(), service.node.directory());
+        let (departure, node) = service.departures.of_client(client.id)?;
+        let is_stopping = departure == Departure::Stopping;
+        let known = match self.has_loaded_slots {
+            true => Some(true),
+            false if !needs_redirection(&client.details().library_name) => Some(false),
+            false => service.departures.is_cluster_user(&client.details().user),
         };
-        let map = service.node.directory().map();
+        // A missing name is weak evidence, and a single shard suits plain clients. Only an exit justifies that risk.
+        let may_infer = is_stopping || is_named(client) && service.node.shard()?.slots != SlotRange::ALL;
+        let follows = known.unwrap_or_else(|| may_infer && directory.clients.contains(program(client)));
+        let map = directory.map();
         let leader = map.own()?.running_leader()?;
         (follows && !session.is_tool() && leader.id != node).then(|| Target {
             leader: leader.client.clone(),
-            until: (departure == Departure::Demoted).then(|| Instant::now() + PATIENCE),
+            until: (!is_stopping || known.is_none()).then(|| Instant::now() + PATIENCE),
         })
     }
+}
+
+fn is_named(client: &Client) -> bool {
+    !client.details().library_name.is_empty()
+}
+
+/// A hash of what the connections of one program have in common. Nodes compare it, so its input must not change.
+fn program(client: &Client) -> u64 {
+    // A listener on all IPv6 addresses sees IPv4 addresses in this form.
+    let host = split_address(&client.address).0.trim_start_matches("::ffff:");
+    let details = client.details();
+    let parts = [
+        host,
+        &details.library_name,
+        &details.library_version,
+        &details.user,
+    ];
+    xxh3_64(parts.join(" ").as_bytes())
 }

@@ -18,7 +18,7 @@ pub(crate) enum Departure {
 
 #[derive(Debug, Default)]
 pub(crate) struct Departures {
-    /// Counts the changes of `current` and of the leader. A connection needs no lock until the next one.
+    /// Counts the changes of `current`, the leader and the known clients. A connection needs no lock until the next.
     changes: AtomicU64,
     /// With this node's ID, and that of its newest client at the time.
     current: Mutex<Option<(Departure, NodeId, u64)>>,
@@ -32,10 +32,10 @@ impl Departures {
         self.changes.load(Ordering::Acquire)
     }
 
-    /// Whether the operator has declared that all clients of this user follow `MOVED`.
-    pub(crate) fn is_cluster_user(&self, user: &str) -> bool {
-        let mut names = self.cluster_users.get().into_iter().flatten();
-        names.any(|name| name == "*" || name == user)
+    /// Whether the operator has declared that all clients of this user follow `MOVED`. `None` without the setting.
+    pub(crate) fn is_cluster_user(&self, user: &str) -> Option<bool> {
+        let names = self.cluster_users.get()?;
+        Some(names.iter().any(|name| name == "*" || name == user))
     }
 
     /// The departure that concerns this client, and this node's ID.
@@ -55,6 +55,11 @@ impl Service {
     pub(crate) fn set_departure(&self, node: NodeId, departure: Option<Departure>) {
         let newest = self.clients.last_id();
         *lock(&self.departures.current) = departure.map(|departure| (departure, node, newest));
+        self.reconsider_departure();
+    }
+
+    /// Makes the connections check again whether they belong to Cluster clients.
+    pub(crate) fn reconsider_departure(&self) {
         self.departures.changes.fetch_add(1, Ordering::Release);
         self.clients.wake_blocked();
     }

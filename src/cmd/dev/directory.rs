@@ -117,7 +117,7 @@ impl Directory {
             .map(|plan| format!("127.0.0.1:{}", plan.peer))
             .collect();
         let shard = plan.slots.map_or(String::new(), |slots| {
-            format!("[shard]\nslots = \"{slots}\"\nseeds = {seeds:?}\ncluster_users = [\"*\"]\n\n")
+            format!("[shard]\nslots = \"{slots}\"\nseeds = {seeds:?}\n\n")
         });
         let bind = plan.bind;
         let time = |ms: u64, factor: f64| units::duration(Duration::from_millis(ms).mul_f64(factor));

@@ -16,8 +16,6 @@ use crate::config::{Settings, is_name};
 pub(super) const ADMIN_FILE: &str = "admin.env";
 const CLUSTER_FILE: &str = "cluster.toml";
 const USERS_FILE: &str = "users.toml";
-const CLUSTER_USERS: &str =
-    "cluster_users = [\"*\"] # must not cover the users of plain or Sentinel clients\n";
 
 /// Keeps a certificate well below the 64 KiB that clients accept in a handshake.
 const EXTRA_NAMES_MAX: usize = 100;
@@ -427,13 +425,7 @@ impl Cluster {
             } else {
                 ""
             };
-            // A plain client can use all keys only while there is a single shard.
-            let routed = if slots == SlotRange::ALL {
-                ""
-            } else {
-                CLUSTER_USERS
-            };
-            format!("\n[shard]\nslots = \"{slots}\"\nseeds = {seeds:?}\n{routed}{split}")
+            format!("\n[shard]\nslots = \"{slots}\"\nseeds = {seeds:?}\n{split}")
         });
         let [client, peer, admin] = node.host.listeners();
         let (id, name, users) = (node.id, &self.name, &self.users);

@@ -17,6 +17,7 @@ use tokio::sync::Notify;
 use xxhash_rust::xxh3::xxh3_64;
 
 use self::trust::Standing;
+use super::cluster_clients::ClusterClients;
 use crate::base::slot::{SLOTS, SlotRange};
 use crate::base::{counter::Counter, lock};
 use crate::node::snapshot::has_skipped;
@@ -33,6 +34,7 @@ pub(crate) struct Directory {
     pub(in crate::node) grown: Notify,
     /// Notified when this shard may have another leader.
     pub(crate) leader_changed: Notify,
+    pub(crate) clients: ClusterClients,
     /// The bytes of polls and their responses, sent and received.
     pub(crate) bytes: Counter,
 }

@@ -2,6 +2,7 @@
 
 mod backlog;
 mod clocks;
+mod cluster_clients;
 mod directory;
 mod expiry;
 mod failover;

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use futures::{StreamExt, stream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -36,10 +37,13 @@ const RELAY_TIMEOUT: Duration = Duration::from_secs(15);
 const SEEDS_AT_ONCE: usize = 4;
 /// Otherwise one is tried in this many intervals, which finds a shard that overlaps.
 const SEED_INTERVALS: u64 = 20;
+/// How many nodes are asked for their Cluster clients at once.
+const SHARING_AT_ONCE: usize = 16;
 
-/// The first byte of a request. 2 is reserved: 0.1.4 sends it, and accepts that the link closes.
+/// The first byte of a request.
 const POLL: u8 = 0;
 const RELAY: u8 = 1;
+const CLIENTS: u8 = 2;
 
 /// Keeps the directory's record of this node's shard, and its roster, current.
 #[derive(Default)]
@@ -170,6 +174,37 @@ async fn keep_roster(node: Node) {
         }
         sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Exchanges the known Cluster clients with the running nodes of all shards, first those of this one. The caller limits
+/// the time. A node that fails, or is of an earlier release, is left out. `on_news` follows each response that
+/// names an unknown client.
+pub(crate) async fn share_cluster_clients(node: &Node, transport: &Transport, on_news: &(dyn Fn() + Sync)) {
+    let (directory, own_address) = (node.directory(), transport.own_address());
+    let own = directory.map().own().map(|own| own.id).unwrap_or_default();
+    let mut peers = Vec::new();
+    for shard in directory.map().all() {
+        let members = shard.members.iter();
+        let others = members.filter(|member| member.is_up && Some(&member.peer) != own_address.as_ref());
+        peers.extend(others.map(|member| (shard.id, member.peer.clone())));
+    }
+    peers.sort_by_key(|(id, _)| *id != own);
+    let share = |(id, peer): (ClusterId, String)| async move {
+        let exchange = async {
+            let mut link = transport.dial_shard(&peer).await?;
+            link.send(&[&[CLIENTS][..], &id, &own, &directory.clients.encode()].concat())
+                .await?;
+            link.receive().await
+        };
+        match exchange.await {
+            Ok((response, _permit)) if directory.clients.merge(&response) => on_news(),
+            Ok(_) => {}
+            Err(error) => tracing::debug!(%peer, %error, "a node has not named its Cluster clients"),
+        }
+    };
+    stream::iter(peers)
+        .for_each_concurrent(SHARING_AT_ONCE, share)
+        .await;
 }
 
 fn random_turn() -> usize {
@@ -512,6 +547,16 @@ impl Links {
                     .perform(Write::new(write.mutation().clone(), None).into())
                     .await;
                 Ok(vec![matches!(outcome, Some(Outcome::Reply(Reply::Ok))).into()])
+            }
+            Some((&CLIENTS, rest)) if rest.starts_with(&own) => {
+                let body = rest.get(own.len()..).and_then(<[u8]>::split_first_chunk);
+                let (_, theirs) = body
+                    .filter(|(id, _)| self.is_accepted(**id))
+                    .ok_or_else(not_a_member)?;
+                let clients = &self.node.directory().clients;
+                let response = clients.encode();
+                clients.merge(theirs);
+                Ok(response)
             }
             _ => Err(io::Error::other("an unknown request, or one for another shard")),
         }

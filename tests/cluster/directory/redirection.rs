@@ -75,8 +75,11 @@ fn with_cluster_user(stop_delay: &str) -> Shards {
 }
 
 #[test]
-fn a_connection_is_not_redirected_because_another_has_loaded_the_slots() {
-    let mut shards = Cluster::builder(3).steady().start_shards(1);
+fn with_the_setting_a_connection_is_not_redirected_because_another_has_loaded_the_slots() {
+    let mut shards = Cluster::builder(3)
+        .steady()
+        .set("shard", "cluster_users = []")
+        .start_shards(1);
     let shard = &mut shards[0];
     let (old, new) = (shard.leader(), shard.follower());
     let [mut routed, mut plain] = ["redis-py"; 2].map(|library| Resp::of_library(shard, old, library));
@@ -90,7 +93,36 @@ fn a_connection_is_not_redirected_because_another_has_loaded_the_slots() {
     await_blocked(&mut shard.client(old), 1);
     assert!(shard.terminate(old).0.success());
     assert_eq!(plain.receive(), "");
-    assert_eq!(shard.log_lines(old, &["shard.cluster_users is not set"]), 1);
+}
+
+#[test]
+fn without_the_setting_a_node_redirects_the_programs_that_have_loaded_the_slots() {
+    for count in [1, 2] {
+        let shards = Cluster::builder(3)
+            .steady()
+            .set("node", "stop_delay = '10m'")
+            .start_shards(count);
+        let (shard, old, new) = (&shards[0], shards[0].leader(), shards[0].follower());
+        // It loads them from another node, on a connection that it closes.
+        Resp::of_library(shards.last().unwrap(), new, "go-redis").call("CLUSTER SLOTS");
+        let [mut pooled, mut plain, mut direct, mut sibling] =
+            ["go-redis", "redis-py", "node-redis", "node-redis"]
+                .map(|library| Resp::of_library(shard, old, library));
+        direct.call("CLUSTER SLOTS");
+        let moved = format!("-MOVED 3300 {}", shard.client_address(new));
+        let await_reply = |client: &mut Resp, reply: &str| {
+            wait_for(reply, SOON, || (client.call("SET b 1") == reply).then_some(()));
+        };
+        shard.make_leader(new);
+        await_reply(&mut direct, &moved);
+        if count == 1 {
+            assert_eq!(sibling.call("SET b 1"), "+OK");
+            shard.begin_to_terminate(old);
+        }
+        await_reply(&mut pooled, &moved);
+        assert_eq!(plain.call("SET b 1"), "+OK");
+        await_reply(&mut pooled, "+OK");
+    }
 }
 
 #[test]

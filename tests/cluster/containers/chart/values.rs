@@ -253,8 +253,8 @@ fn the_settings_for_a_rollout_reach_only_images_that_know_them() {
     for (values, expected, grace_s) in [
         ("replicas: 1", [None, None], 40),
         ("shards: 1", [Some("10s"), None], 40),
-        ("shards: 2, image: 'a:0.1.10'", [Some("10s"), Some("*")], 40),
-        ("shards: 2, image: 'a:0.1.4'", [None, None], 40),
+        ("shards: 2, image: 'a:0.1.10'", [Some("10s"), None], 40),
+        ("shards: 2, image: 'a:0.1.4', clusterUsers: [a]", [None, None], 40),
         (
             "shards: 2, stopDelaySeconds: 90, clusterUsers: [a, b]",
             [Some("90s"), Some("a,b")],
@@ -262,7 +262,7 @@ fn the_settings_for_a_rollout_reach_only_images_that_know_them() {
         ),
         (
             "shards: 2, stopDelaySeconds: 0, clusterUsers: []",
-            [None, None],
+            [None, Some("")],
             30,
         ),
         ("env: {RAFTLINE_NODE__STOP_DELAY: 0s}", [Some("0s"), None], 40),
