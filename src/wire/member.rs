@@ -63,6 +63,8 @@ pub struct Report {
     pub reserve_depleted: bool,
     /// The member's disk is slow, or it is the leader and needs a slow disk for its quorum.
     pub(crate) slow_log: bool,
+    /// The member has begun a graceful stop.
+    pub(crate) stopping: bool,
     /// The member is behind in applying the log.
     pub(crate) apply_stalled: bool,
     /// The member has reached its limit on resident memory.
@@ -218,6 +220,7 @@ impl Report {
             read_only: self.read_only,
             reserve_depleted: self.reserve_depleted,
             slow_log: self.slow_log,
+            stopping: self.stopping,
             apply_stalled: self.apply_stalled,
             memory_full: self.memory_full,
             users_digest: self.users_digest,
@@ -247,6 +250,7 @@ impl Report {
             read_only: report.read_only,
             reserve_depleted: report.reserve_depleted,
             slow_log: report.slow_log,
+            stopping: report.stopping,
             apply_stalled: report.apply_stalled,
             memory_full: report.memory_full,
             users_digest: report.users_digest,

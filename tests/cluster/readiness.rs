@@ -70,7 +70,7 @@ fn no_check_passes_while_a_node_replays_its_log() {
 #[test]
 fn a_stopping_node_serves_for_its_stop_delay_and_is_not_ready() {
     // This is longer than the time limit on the rest of a stop.
-    let mut cluster = Cluster::builder(3)
+    let mut cluster = Cluster::builder(2)
         .steady()
         .set("node", "stop_delay = '6s'")
         .start();
@@ -87,13 +87,30 @@ fn a_stopping_node_serves_for_its_stop_delay_and_is_not_ready() {
     assert!(cluster.http(id, "/healthz").starts_with("HTTP/1.1 200"));
     put(&mut client, "SET old 1");
     put(&mut cluster.client(id), "SET new 1");
-    cluster.make_leader(id);
+    // The other node has no better successor.
+    cluster.begin_to_terminate(3 - id);
     assert!(cluster.ended(id).success());
     assert!(started.elapsed() >= Duration::from_secs(6));
     assert_eq!(
         cluster.log_lines(id, &["raftline::server", "leadership transfer"]),
         2
     );
+}
+
+#[test]
+fn leadership_is_not_transferred_to_a_stopping_node() {
+    let cluster = Cluster::builder(3)
+        .steady()
+        .set("node", "stop_delay = '10m'")
+        .start();
+    let (leader, stopping) = (cluster.leader(), cluster.follower());
+    cluster.begin_to_terminate(stopping);
+    let names_it = |request: &str| {
+        format!("{:?}", cluster.call(leader, request)).contains(&format!("node {stopping} is shutting down"))
+    };
+    wait_for("the node's report", SOON, || names_it("STATUS").then_some(()));
+    assert!(names_it(&format!("RAFT TRANSFER {stopping}")));
+    assert_eq!(cluster.leader(), leader);
 }
 
 #[test]

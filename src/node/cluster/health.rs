@@ -163,6 +163,7 @@ pub(super) fn defect(report: &Report) -> Option<&'static str> {
         (report.disk_stalled, "has a stalled disk"),
         (report.apply_stalled, "is behind in applying the log"),
         (report.diverged, "has diverged from the other members"),
+        (report.stopping, "is shutting down"),
     ];
     defects
         .into_iter()

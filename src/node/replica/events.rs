@@ -262,6 +262,7 @@ impl<C> Replica<C> {
             low_on_space: self.needs_space(),
             disk_stalled: self.cx.raft.is_disk_stalled(),
             slow_log: has_slow_log(&self.cx, &self.space),
+            stopping: self.priorities.is_stopping(),
             apply_stalled: self.is_behind(),
             diverged: self.is_diverged(),
             read_only: self.space.is_read_only(&self.cx),

@@ -418,6 +418,9 @@ pub struct Report {
     /// The sender's disk is slow, or it is the leader and needs a slow disk for its quorum.
     #[prost(bool, tag = "24")]
     pub slow_log: bool,
+    /// The sender has begun a graceful stop.
+    #[prost(bool, tag = "25")]
+    pub stopping: bool,
 }
 /// The sender has learned its cluster's id since the handshake. It may travel in either direction and gets no response.
 /// Since version 3.
