@@ -168,8 +168,9 @@ fn prune_series(
     kept: &mut Vec<Backup>,
 ) -> io::Result<PathBuf> {
     let (mut next, mut oldest, mut readable) = (latest.origin(), latest.path.clone(), 1);
+    let may_delete = others.len() >= keep;
     for (mut backup, newer) in others.into_iter().zip(1usize..) {
-        if readable < keep {
+        if may_delete && readable < keep {
             backup.verify();
         }
         let (origin, path) = (backup.origin(), &backup.path);

@@ -181,3 +181,21 @@ fn a_fenced_shard_is_missing_until_its_parts_serve_and_its_backups_outlast_it() 
         remaining.map(|slots| format!(".slots-{slots}.raftline"))
     );
 }
+
+#[test]
+fn older_backups_are_read_to_their_end_only_before_a_deletion() {
+    let home = Cluster::start(1);
+    back_up(&home, &home, &[]);
+    let corrupt_newest = || {
+        let path = home.folder().join("d").join(files(&home).pop().unwrap());
+        let mut bytes = fs::read(&path).unwrap();
+        *bytes.last_mut().unwrap() ^= 1;
+        fs::write(path, bytes).unwrap();
+    };
+    for (option, is_read) in [("", false), ("--keep 3", false), ("--keep 3", true)] {
+        corrupt_newest();
+        let script = format!("raftline backup --dir d {option} 2>&1 | grep 'it is corrupt'");
+        expect(&home, &script, if is_read { 0 } else { 1 }, &[]);
+    }
+    assert_eq!(files(&home).len(), 3);
+}
