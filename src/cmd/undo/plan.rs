@@ -149,6 +149,11 @@ impl<'a> Plan<'a> {
             self.count(Fate::Replaced, &last, 0);
             return Ok(());
         }
+        // Only the user can tell a rebuilt list from new jobs that look the same, as those of BullMQ do.
+        if queue.is_none() && key.seems_rebuilt() {
+            self.count(Fate::Unmergeable, &last, elements);
+            return Ok(());
+        }
         self.count(Fate::Mergeable, &last, elements);
         if self.arguments.merge {
             queue.map_or(Ok(()), |queue| queue.check_pause(&last.key))?;

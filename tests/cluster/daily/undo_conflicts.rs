@@ -36,6 +36,23 @@ fn a_copy_that_was_swapped_in_is_not_merged() {
 }
 
 #[test]
+fn a_list_that_the_application_has_rebuilt_is_not_merged() {
+    let cluster = after("RPUSH menu a b; RPUSH jobs a a; FLUSHDB; RPUSH menu b c a; RPUSH jobs a b");
+    for _ in 0..2 {
+        expect(
+            &cluster,
+            "raftline undo last --yes --merge",
+            1,
+            &["even with --merge: 'menu'\n", "--into-db 1"],
+        );
+        assert_eq!(
+            ["LLEN menu", "LLEN jobs"].map(|request| cluster.call(1, request)),
+            [3, 4].map(Reply::Integer)
+        );
+    }
+}
+
+#[test]
 fn overwriting_a_smaller_value_evicts_nothing() {
     let cluster = after(
         "SETRANGE big 900000 x; FLUSHDB; SET big 1; SETRANGE session 900000 x; EXPIRE session 5000; \

@@ -20,7 +20,7 @@ pub(crate) enum Fate {
     Replaced,
     /// A collection or counter that later writes have continued without the deleted content.
     Mergeable,
-    /// The same for a stream, or for a string such as a bitmap.
+    /// The same for a stream, a string such as a bitmap, or a list that [seems rebuilt](DeletedKey::seems_rebuilt).
     Unmergeable,
 }
 
@@ -162,6 +162,26 @@ impl DeletedKey<'_> {
     /// Whether the current value has this field or member.
     pub(crate) fn has_again(&self, element: &[u8]) -> bool {
         contains(self.current, element) == Some(true)
+    }
+
+    /// Whether this is a list into which clients have pushed all of its deleted elements again.
+    pub(crate) fn seems_rebuilt(&self) -> bool {
+        let (Some(Collection::List(deleted)), Some(Collection::List(current))) = (
+            self.deleted.collection(),
+            self.current.and_then(Record::collection),
+        ) else {
+            return false;
+        };
+        // Otherwise an interrupted merge may have pushed them.
+        if !self.trace.settled.is_empty() || current.len() < deleted.len() {
+            return false;
+        }
+        let [mut deleted, mut current] = [deleted, current].map(|list| {
+            let mut elements = Vec::from_iter(list.range(0..list.len()));
+            elements.sort_unstable();
+            elements.into_iter()
+        });
+        deleted.all(|element| current.any(|other| other == element))
     }
 
     /// For a counter that started again: its deleted value, and how far it has counted without that.
