@@ -57,6 +57,7 @@ pub(super) struct Plan<'a> {
     pub(super) prefixes: BTreeSet<Bytes>,
     /// The databases that have keys now.
     pub(super) occupied: Vec<u32>,
+    has_scripts: bool,
     arguments: &'a Arguments,
     /// By database. `None` has all of its deleted keys.
     groups: BTreeMap<(u32, Option<Fate>), Group>,
@@ -75,6 +76,7 @@ impl<'a> Plan<'a> {
             extract: Extract::new(arguments.into_db.is_none().then(|| deleted.marker()))?,
             prefixes: deleted.prefixes(),
             occupied: deleted.occupied().map(|db| db.get().into()).collect(),
+            has_scripts: deleted.has_scripts(),
             arguments,
             groups: BTreeMap::new(),
             chunks: Vec::new(),
@@ -215,12 +217,15 @@ impl fmt::Display for Plan<'_> {
             };
             write!(f, "\n    {count} {cause}, {effect}: {names}")?;
         }
-        if self.choice.listed().is_none() {
-            f.write_str(
-                "\n  this is not a listed bulk deletion, so the history may lack later removals that found nothing: a \
-                 key that a client has revoked since can return",
-            )?;
-        }
-        Ok(())
+        let cause = match self.choice.listed() {
+            None => "this is not a listed bulk deletion",
+            Some(_) if self.has_scripts => "clients use scripts",
+            Some(_) => return Ok(()),
+        };
+        write!(
+            f,
+            "\n  {cause}, so the history may lack later removals that found nothing: a key that a client has revoked \
+             since can return"
+        )
     }
 }

@@ -53,6 +53,20 @@ fn a_list_that_the_application_has_rebuilt_is_not_merged() {
 }
 
 #[test]
+fn the_plan_warns_that_a_script_may_have_revoked_a_key() {
+    let cluster = after("SET session ada; FLUSHDB");
+    let warning = "raftline undo last --dry-run | grep 'clients use scripts'";
+    expect(&cluster, warning, 1, &[]);
+    expect(
+        &cluster,
+        r#"raftline cli EVAL 'return redis.call("DEL", KEYS[1])' 1 session"#,
+        0,
+        &[],
+    );
+    expect(&cluster, warning, 0, &["can return"]);
+}
+
+#[test]
 fn overwriting_a_smaller_value_evicts_nothing() {
     let cluster = after(
         "SETRANGE big 900000 x; FLUSHDB; SET big 1; SETRANGE session 900000 x; EXPIRE session 5000; \

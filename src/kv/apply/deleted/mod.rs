@@ -156,6 +156,12 @@ impl Deleted {
         self.current.database_sizes().into_iter().map(|size| size.db)
     }
 
+    /// Whether clients use scripts, whose entries omit the commands that changed nothing.
+    pub(crate) fn has_scripts(&self) -> bool {
+        let counts = self.current.script_counts();
+        counts.scripts + counts.functions > 0
+    }
+
     /// Whether an undo of this deletion has written a key.
     pub(crate) fn is_restored(&self, db: DbIndex, key: &[u8]) -> bool {
         self.traces
