@@ -36,8 +36,6 @@ struct Program {
 #[derive(Default)]
 struct Usage {
     clients: String,
-    /// The commands in use that can name several keys.
-    commands: Vec<String>,
     /// The reply to `RAFT SPLIT CLIENTS`, which 0.1.4 lacks.
     kinds: Option<Kinds>,
 }
@@ -82,7 +80,8 @@ pub(super) async fn report(plan: &mut Plan<'_>) -> bool {
         say(
             "a command, transaction or script with keys of several slots gets CROSSSLOT; SWAPDB and SORT patterns fail",
         );
-        let used = BTreeSet::from_iter(usages.into_iter().flat_map(|usage| usage.commands));
+        let used = join_all(plan.old.iter_mut().map(commands)).await;
+        let used = BTreeSet::from_iter(used.into_iter().flat_map(Result::unwrap_or_default));
         if !used.is_empty() {
             say(format_args!(
                 "  check the keys of: {}",
@@ -131,7 +130,6 @@ async fn usage(node: &mut Node<'_>) -> Result<Usage> {
     let clients = node.call(&request!["CLIENT", "LIST"]).await?.into_bytes()?;
     Ok(Usage {
         clients: String::from_utf8_lossy(&clients).into(),
-        commands: commands(node).await.unwrap_or_default(),
         kinds: kinds(node).await.ok(),
     })
 }
@@ -150,6 +148,7 @@ async fn kinds(node: &mut Node<'_>) -> Result<Kinds> {
     })
 }
 
+/// The commands in use that can name several keys.
 async fn commands(node: &mut Node<'_>) -> Result<Vec<String>> {
     let stats = node.call(&request!["INFO", "commandstats"]).await?.into_bytes()?;
     let (stats, mut used) = (String::from_utf8_lossy(&stats), Vec::new());
