@@ -1,7 +1,7 @@
 //! The limit on the size of the state, and its two units.
 //!
 //! `maxmemory` counts memory, as in Redis. `limits.max_memory` counts keys and values alone, and so does a `maxmemory`
-//! that was stored below feature level 6, until it gets another value. An upgrade therefore evicts nothing.
+//! that was stored below feature level 6, until it is set to 0. Neither an upgrade nor a higher value evicts a key.
 
 use crate::kv::{FeatureLevel, Store};
 
@@ -18,7 +18,7 @@ pub(crate) struct MaxMemory {
 }
 
 impl MaxMemory {
-    /// What `maxmemory` means if it gets this value at this level.
+    /// What `maxmemory` means if it changes from 0 to this value at this level.
     pub(crate) fn set_at(level: FeatureLevel, bytes: u64) -> MaxMemory {
         MaxMemory {
             bytes,
@@ -63,10 +63,12 @@ impl Store {
         self.memory_bytes().saturating_sub(self.scripts.bytes())
     }
 
-    /// Applications and start scripts repeat their settings, so the same value keeps its unit.
+    /// A limit keeps its unit. Small keys take many times their size, so another unit could evict most of them.
     pub(in crate::kv) fn set_max_memory(&mut self, bytes: u64) {
-        if bytes != self.settings.eviction.max_memory.bytes {
-            self.settings.eviction.max_memory = MaxMemory::set_at(self.level(), bytes);
-        }
+        let old = self.settings.eviction.max_memory;
+        self.settings.eviction.max_memory = match old.bytes > 0 && bytes > 0 {
+            true => MaxMemory { bytes, ..old },
+            false => MaxMemory::set_at(self.level(), bytes),
+        };
     }
 }

@@ -82,7 +82,7 @@ fn small_sets_count_with_their_packed_form() {
 }
 
 #[test]
-fn a_value_from_level_5_counts_data_until_it_changes() {
+fn a_value_from_level_5_counts_data_until_it_is_set_to_zero() {
     let mut world = World::new(1, |_| {});
     world.machine(1).cx.settings.max_feature_level = Some(5);
     world.wait_for_leader();
@@ -92,9 +92,11 @@ fn a_value_from_level_5_counts_data_until_it_changes() {
     world.machine(1).cx.settings.max_feature_level = None;
     world.pass(2000);
     assert_eq!(world.machine(1).cx.store.level(), FeatureLevel::LATEST);
+    for max_bytes in [20_000, 40_000, 10_000, 0] {
+        configure(&mut world, 0, max_bytes);
+        assert_eq!(evicted(&mut world), 0, "{max_bytes}");
+    }
     configure(&mut world, 0, 20_000);
-    assert_eq!(evicted(&mut world), 0);
-    configure(&mut world, 0, 20_001);
     world.pass(500);
     assert!((150..250).contains(&world.machine(1).status().keys));
 }
