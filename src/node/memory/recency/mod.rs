@@ -65,12 +65,7 @@ struct State {
 }
 
 fn hash(db: DbIndex, key: &[u8]) -> u64 {
-    xxh3_64_with_seed(key, db.get().into())
-}
-
-/// The part of a hash that the table keeps.
-fn short(hash: u64) -> u32 {
-    (hash as u32).max(1)
+    xxh3_64_with_seed(key, db.get().into()).max(1)
 }
 
 impl State {
@@ -105,23 +100,19 @@ impl State {
     }
 
     fn touch(&mut self, hash: u64, index: u64, exists: impl FnOnce() -> bool) {
-        let Some(old) = self
-            .table
-            .get(short(hash))
-            .or_else(|| exists().then(Use::default))
-        else {
+        let Some(old) = self.table.get(hash).or_else(|| exists().then(Use::default)) else {
             return;
         };
         let new = self.next_use(old, index);
         if new != old {
-            self.table.set(short(hash), new);
+            self.table.set(hash, new);
             if (old.index <= self.open_batch() || new.count > old.count) && self.unsent.len() < KEYS_MAX {
                 self.unsent.push(hash);
             }
         }
     }
 
-    fn idle_seconds(&self, hash: u32, revision: u64) -> u32 {
+    fn idle_seconds(&self, hash: u64, revision: u64) -> u32 {
         let unwritten = self.timeline.age_seconds(revision, self.table.clock);
         unwritten.min(self.table.idle_seconds(hash).unwrap_or(u32::MAX))
     }
@@ -209,7 +200,7 @@ impl Recency {
             return lock(&self.0.state).table.clear();
         }
         for (db, key) in store.removed_keys().take(KEYS_MAX) {
-            lock(&self.0.state).table.remove(short(hash(db, key)));
+            lock(&self.0.state).table.remove(hash(db, key));
         }
     }
 
@@ -219,14 +210,14 @@ impl Recency {
             table, candidates, ..
         } = &mut *lock(&self.0.state);
         store.victims(excess, candidates, |db, key| {
-            let used = table.get(short(hash(db, key))).unwrap_or_default();
+            let used = table.get(hash(db, key)).unwrap_or_default();
             (used.count_at(table.clock), used.index)
         })
     }
 
     /// Like [`Describe::finish`], with the measured values for `OBJECT IDLETIME` and `OBJECT FREQ`.
     pub(crate) fn describe(&self, describe: &Describe, db: DbIndex, reply: Reply) -> Reply {
-        let (mut state, hash) = (lock(&self.0.state), short(hash(db, &describe.key)));
+        let (mut state, hash) = (lock(&self.0.state), hash(db, &describe.key));
         match reply {
             Reply::Integer(revision @ 1..) if describe.is_idle_time() => {
                 if !state.records(db) {
@@ -270,7 +261,7 @@ impl Recency {
             return Some(hashes.flat_map(u64::to_le_bytes).collect());
         }
         let mut batch = vec![u8::from(state.records_all)];
-        hashes.for_each(|hash| state.table.encode(short(hash), &mut batch));
+        hashes.for_each(|hash| state.table.encode(hash, &mut batch));
         Some(batch.into())
     }
 
@@ -289,12 +280,8 @@ impl Recency {
         let Some(mut state) = self.active() else {
             return;
         };
-        for hash in batch
-            .as_chunks()
-            .0
-            .iter()
-            .map(|hash| short(u64::from_le_bytes(*hash)))
-        {
+        for hash in batch.as_chunks().0 {
+            let hash = u64::from_le_bytes(*hash).max(1);
             let (old, index) = (
                 state.table.get(hash).unwrap_or_default(),
                 state.table.clock.applied,

@@ -74,15 +74,16 @@ impl Use {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Slot {
-    /// 0 if the slot is free.
-    hash: u32,
+    /// 0 if the slot is free. With fewer bits, deleting a key would often drop the record of another, which would then
+    /// seem idle.
+    hash: u64,
     index: u32,
     /// The count in the high byte, and the second in the others.
     stamp: u32,
 }
 
 impl Slot {
-    fn new(hash: u32, used: Use, clock: Clock) -> Slot {
+    fn new(hash: u64, used: Use, clock: Clock) -> Slot {
         Slot {
             hash,
             index: used.index as u32,
@@ -102,15 +103,13 @@ impl Slot {
     /// The members' clocks differ, so they exchange ages.
     fn encode(self, clock: Clock, out: &mut Vec<u8>) {
         let stamp = self.stamp & !SECONDS_MASK | clock.minus(self.stamp);
-        out.extend_from_slice(
-            [self.hash, self.index, stamp]
-                .map(u32::to_le_bytes)
-                .as_flattened(),
-        );
+        out.extend(self.hash.to_le_bytes());
+        out.extend([self.index, stamp].map(u32::to_le_bytes).as_flattened());
     }
 
-    fn decode(words: [[u8; 4]; 3], clock: Clock) -> Slot {
-        let [hash, index, stamp] = words.map(u32::from_le_bytes);
+    fn decode(record: &[u8; 16], clock: Clock) -> Slot {
+        let bits = u128::from_le_bytes(*record);
+        let (hash, index, stamp) = (bits as u64, (bits >> 64) as u32, (bits >> 96) as u32);
         Slot {
             hash,
             index,
@@ -119,9 +118,7 @@ impl Slot {
     }
 }
 
-/// Two cache lines, of which most lookups read only the first.
 #[derive(Clone, Copy, Debug, Default)]
-#[repr(C, align(64))]
 struct Bucket {
     slots: [Slot; BUCKET_SLOTS],
     /// The second of the latest use that was dropped. A key without a record may have been used until then.
@@ -133,7 +130,7 @@ impl Bucket {
         self.slots.iter().copied().filter(|slot| slot.hash != 0)
     }
 
-    fn slot_mut(&mut self, hash: u32) -> Option<&mut Slot> {
+    fn slot_mut(&mut self, hash: u64) -> Option<&mut Slot> {
         self.slots.iter_mut().find(|slot| slot.hash == hash)
     }
 
@@ -161,13 +158,13 @@ impl Bucket {
     }
 }
 
-fn segment_of(hash: u32) -> usize {
-    (hash >> 24) as usize
+fn segment_of(hash: u64) -> usize {
+    (hash >> 56) as usize
 }
 
 /// Buckets are in the order of their hashes.
-fn position(hash: u32, buckets: usize) -> usize {
-    ((u64::from(hash << 8) * buckets as u64) >> 32) as usize
+fn position(hash: u64, buckets: usize) -> usize {
+    (((hash << 8 >> 32) * buckets as u64) >> 32) as usize
 }
 
 /// It takes no memory until a key is used. No hash may be 0.
@@ -223,27 +220,27 @@ impl Table {
         }
     }
 
-    fn bucket(&self, hash: u32) -> Option<&Bucket> {
+    fn bucket(&self, hash: u64) -> Option<&Bucket> {
         let buckets = self.segments.get(segment_of(hash))?;
         buckets.get(position(hash, buckets.len()))
     }
 
-    fn bucket_mut(&mut self, hash: u32) -> Option<&mut Bucket> {
+    fn bucket_mut(&mut self, hash: u64) -> Option<&mut Bucket> {
         let buckets = self.segments.get_mut(segment_of(hash))?;
         let at = position(hash, buckets.len());
         buckets.get_mut(at)
     }
 
-    fn slot(&self, hash: u32) -> Option<&Slot> {
+    fn slot(&self, hash: u64) -> Option<&Slot> {
         self.bucket(hash)?.slots.iter().find(|slot| slot.hash == hash)
     }
 
-    pub fn get(&self, hash: u32) -> Option<Use> {
+    pub fn get(&self, hash: u64) -> Option<Use> {
         self.slot(hash).map(|slot| slot.get(self.clock))
     }
 
     /// For how long the key has certainly not been used. `None` if it never was.
-    pub fn idle_seconds(&self, hash: u32) -> Option<u32> {
+    pub fn idle_seconds(&self, hash: u64) -> Option<u32> {
         let second = self
             .slot(hash)
             .map(|slot| slot.stamp)
@@ -251,7 +248,7 @@ impl Table {
         Some(self.clock.minus(second))
     }
 
-    pub fn set(&mut self, hash: u32, used: Use) {
+    pub fn set(&mut self, hash: u64, used: Use) {
         let (record, clock) = (Slot::new(hash, used, self.clock), self.clock);
         if let Some(slot) = self.bucket_mut(hash).and_then(|bucket| bucket.slot_mut(hash)) {
             *slot = record;
@@ -272,14 +269,14 @@ impl Table {
         }
     }
 
-    pub fn remove(&mut self, hash: u32) {
+    pub fn remove(&mut self, hash: u64) {
         if let Some(slot) = self.bucket_mut(hash).and_then(|bucket| bucket.slot_mut(hash)) {
             *slot = Slot::default();
         }
     }
 
     /// Appends the record of this hash, if there is one.
-    pub fn encode(&self, hash: u32, out: &mut Vec<u8>) {
+    pub fn encode(&self, hash: u64, out: &mut Vec<u8>) {
         if let Some(slot) = self.slot(hash) {
             slot.encode(self.clock, out);
         }
@@ -295,13 +292,8 @@ impl Table {
     /// Adds the records that another member has encoded.
     pub fn merge(&mut self, records: &[u8]) {
         let clock = self.clock;
-        let records = records
-            .as_chunks()
-            .0
-            .as_chunks()
-            .0
-            .iter()
-            .map(|words| Slot::decode(*words, clock));
+        let (records, _) = records.as_chunks();
+        let records = records.iter().map(|record| Slot::decode(record, clock));
         for record in records.filter(|record| record.hash != 0) {
             let theirs = record.get(clock);
             let merged = self
@@ -313,11 +305,7 @@ impl Table {
 
     /// The same for whole segments. Their records are in order, and would overflow the buckets of a growing segment.
     pub fn merge_segments(&mut self, records: &[u8]) {
-        let segment = |record: &[u8; size_of::<Slot>()]| {
-            record
-                .first_chunk()
-                .map_or(0, |hash| segment_of(u32::from_le_bytes(*hash)))
-        };
+        let segment = |record: &[u8; 16]| segment_of(Slot::decode(record, Clock::default()).hash);
         for run in records
             .as_chunks()
             .0
@@ -343,8 +331,8 @@ mod tests {
     const KEYS: u64 = 40_000;
     const FIRST_INDEX: u64 = (5 << 32) - KEYS / 2;
 
-    fn hash(n: u64) -> u32 {
-        Rng::new(n).next_u64() as u32
+    fn hash(n: u64) -> u64 {
+        Rng::new(n).next_u64()
     }
 
     /// One key is used in each second, while both the index and the second wrap.

@@ -83,3 +83,28 @@ fn counts_outlast_a_rolling_restart_fall_each_minute_and_end_with_their_key() {
     world.pass(60_000);
     assert_eq!(object(&mut world, 1, "FREQ", "6999"), 5);
 }
+
+/// Node 2 measures idle times, and the key has not been used for five seconds.
+fn with_idle_key(write: &[&str], key: &str) -> World {
+    let mut world = cluster(|_| {});
+    call(&mut world, 1, command(write));
+    object(&mut world, 2, "IDLETIME", key);
+    world.pass(5000);
+    assert!(object(&mut world, 2, "IDLETIME", key) >= 4);
+    world
+}
+
+#[test]
+fn deleting_a_key_keeps_the_idle_time_of_one_with_a_similar_hash() {
+    let mut seen = std::collections::BTreeMap::new();
+    let [kept, deleted] = (0..u32::MAX)
+        .find_map(|n| {
+            let low_bits = xxhash_rust::xxh3::xxh3_64(n.to_string().as_bytes()) as u32;
+            Some([seen.insert(low_bits, n)?, n].map(|n| n.to_string()))
+        })
+        .unwrap();
+    let mut world = with_idle_key(&["MSET", &kept, "v", &deleted, "v"], &kept);
+    call(&mut world, 2, command(&["GET", &kept]));
+    call(&mut world, 2, command(&["DEL", &deleted]));
+    assert!(object(&mut world, 2, "IDLETIME", &kept) <= 1);
+}
