@@ -5,15 +5,16 @@ use std::num::NonZeroU64;
 use bytes::Bytes;
 
 use crate::kv::apply::control::level_too_low;
+use crate::kv::commands::generic::deletion::Delete;
 use crate::kv::keyspace::hash_words;
 use crate::kv::ops::budget::WorkLimit;
-use crate::kv::ops::flags::{ADDS_NO_DATA, EDITS_STRING, ONLY_REMOVES};
+use crate::kv::ops::flags::{ADDS_NO_DATA, EDITS_STRING};
 use crate::kv::ops::{Cost, Feature};
 use crate::kv::state::store::footprint;
 use crate::kv::state::user::NAME_MAX_BYTES;
 use crate::kv::{
-    Budget, Code, Db, DbIndex, Error, ExecutionBudget, FeatureLevel, Mutation, Reply, STEPS_MAX, Scope,
-    SizeLimits, Statement, Store, TOKEN_MAX_BYTES, User,
+    Budget, Code, Condition, Db, DbIndex, Error, ExecutionBudget, FeatureLevel, Mutation, Reply, STEPS_MAX,
+    Scope, SizeLimits, Statement, Store, TOKEN_MAX_BYTES, User,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -62,7 +63,8 @@ impl Mutation {
             // The node that runs a script records its commands, unless it has an older release.
             Mutation::Script(script) if store.level() < FeatureLevel::V6 => Scope::Keys(&script.keys),
             Mutation::Script(_) => Scope::Keys(&[]),
-            _ if self.has(ONLY_REMOVES) || self.carries_all() && !store.policies().count_uses() => {
+            Mutation::Set(set) if set.condition != Condition::Always => self.scope(),
+            _ if self.is::<Delete>() || self.carries_all() && !store.policies().count_uses() => {
                 Scope::Keys(&[])
             }
             _ => self.scope(),

@@ -108,3 +108,29 @@ fn deleting_a_key_keeps_the_idle_time_of_one_with_a_similar_hash() {
     call(&mut world, 2, command(&["DEL", &deleted]));
     assert!(object(&mut world, 2, "IDLETIME", &kept) <= 1);
 }
+
+#[test]
+fn a_command_that_changes_nothing_ends_the_idle_time() {
+    for (write, line) in [
+        ("SET k v", "SET k w NX GET"),
+        ("SET k v", "EXPIRE k 99 XX"),
+        ("SADD k a", "SREM k b"),
+        ("ZADD k 5 a", "ZREMRANGEBYSCORE k 0 1"),
+        (
+            "XGROUP CREATE k g 0 MKSTREAM",
+            "XREADGROUP GROUP g c BLOCK 1 STREAMS k >",
+        ),
+    ] {
+        let mut world = with_idle_key(&Vec::from_iter(write.split(' ')), "k");
+        // The first one creates the consumer.
+        for _ in 0..2 {
+            call(
+                &mut world,
+                3,
+                command(&Vec::from_iter(line.split(' '))).blocking(1),
+            );
+            assert!(object(&mut world, 2, "IDLETIME", "k") <= 1, "{line}");
+            world.pass(3000);
+        }
+    }
+}
