@@ -196,7 +196,7 @@ impl Restore {
 
     /// Roughly the memory that the state takes so far.
     pub(crate) fn memory_bytes(&self) -> u64 {
-        self.store.footprint().saturating_sub(self.store.saved_bytes())
+        self.store.memory_bytes()
     }
 
     pub(crate) fn take_contents(&mut self) -> Vec<Content> {

@@ -107,16 +107,6 @@ impl Eviction {
             ]),
         }
     }
-
-    /// The policy of a database, given `cache-databases`.
-    #[inline]
-    fn policy_of(self, cache: Option<&DbSet>, db: DbIndex) -> Policy {
-        match cache {
-            Some(cache) if cache.contains(db) => self.policy.unwrap_or(Policy::AllKeysLru),
-            Some(_) => Policy::NoEviction,
-            None => self.policy.unwrap_or(Policy::NoEviction),
-        }
-    }
 }
 
 /// The policy of each database.
@@ -129,11 +119,11 @@ pub(crate) struct Policies {
 impl Policies {
     #[inline]
     pub(crate) fn of(&self, db: DbIndex) -> Policy {
-        let eviction = Eviction {
-            policy: self.policy,
-            ..Eviction::default()
-        };
-        eviction.policy_of(self.databases.as_ref(), db)
+        match &self.databases {
+            Some(cache) if cache.contains(db) => self.policy.unwrap_or(Policy::AllKeysLru),
+            Some(_) => Policy::NoEviction,
+            None => self.policy.unwrap_or(Policy::NoEviction),
+        }
     }
 
     /// Whether the caches, which share one policy, evict by frequency.
@@ -160,12 +150,12 @@ pub(crate) struct CacheCounts {
     /// The keys that were evicted since the store was created.
     pub(crate) evicted: u64,
     pub(crate) eviction: Eviction,
-    databases: Option<DbSet>,
+    policies: Policies,
 }
 
 impl CacheCounts {
     pub(crate) fn policy_of(&self, db: DbIndex) -> Policy {
-        self.eviction.policy_of(self.databases.as_ref(), db)
+        self.policies.of(db)
     }
 }
 
@@ -185,7 +175,7 @@ impl Store {
     }
 
     pub(crate) fn policy_of(&self, db: DbIndex) -> Policy {
-        self.settings.eviction.policy_of(self.settings.cache.as_ref(), db)
+        self.policies().of(db)
     }
 
     #[inline]
@@ -255,7 +245,7 @@ impl Store {
             memory_bytes: self.used_memory_bytes(),
             evicted: self.journal.evicted,
             eviction: self.settings.eviction,
-            databases: self.settings.cache,
+            policies: self.policies(),
         }
     }
 
