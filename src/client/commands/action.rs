@@ -185,6 +185,8 @@ pub(crate) enum ConnectionAction {
     Replies(bool),
     /// CLIENT REPLY SKIP.
     SkipReply,
+    /// CLIENT NO-TOUCH ON, OFF.
+    NoTouch(bool),
     /// CLIENT SETNAME.
     SetName(String),
     /// CLIENT SETINFO: `lib-name` or `lib-ver`, and its value.

@@ -55,11 +55,11 @@ const SUBCOMMANDS: &[CommandSpec] = &[
     subcommand("NO-EVICT", 3)
         .syntax("ON|OFF")
         .summary("returns +OK and has no effect")
-        .parser(ignore_switch),
+        .parser(|args| is_on(args).and_then(|_| reply_with(Reply::Ok))),
     subcommand("NO-TOUCH", 3)
         .syntax("ON|OFF")
-        .summary("returns +OK and has no effect")
-        .parser(ignore_switch),
+        .summary("stops this connection's reads from counting as uses, except TOUCH and those in scripts")
+        .parser(|args| connection(ConnectionAction::NoTouch(is_on(args)?))),
     spec("UNBLOCK", -3, ADMIN, &[])
         .syntax("id [TIMEOUT|ERROR]")
         .summary("ends a client's blocking command; returns 1 if it was waiting, otherwise 0")
@@ -105,9 +105,9 @@ fn reply(args: &Args<'_>) -> Result<Action, Error> {
     }
 }
 
-fn ignore_switch(args: &Args<'_>) -> Result<Action, Error> {
+fn is_on(args: &Args<'_>) -> Result<bool, Error> {
     match args.is(2, "ON") || args.is(2, "OFF") {
-        true => reply_with(Reply::Ok),
+        true => Ok(args.is(2, "ON")),
         false => Err(err("syntax error")),
     }
 }

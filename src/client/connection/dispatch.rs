@@ -908,6 +908,7 @@ impl<'a> Dispatcher<'a> {
             return;
         };
         batch.tracked = tracked;
+        batch.in_flight.no_touch = self.session.no_touch;
         let node = &self.service.node;
         let (stages, writes) = (node.stages(), batch.writes());
         if writes > 0 {

@@ -34,7 +34,7 @@ impl Overlap {
         self.before_batch = InFlight {
             reads: pending.reads,
             writes: self.follows_write,
-            connection: pending.connection,
+            ..pending
         };
         self.unordered.take_if(|ticket| *ticket < first_ticket);
         while self.switches.front().is_some_and(|ticket| *ticket < first_ticket) {
@@ -92,6 +92,7 @@ mod tests {
         reads: true,
         writes: false,
         connection: 0,
+        no_touch: false,
     };
 
     /// Starts pairs of a write and a read.

@@ -179,6 +179,8 @@ impl Pipeline {
             // These are expensive to build. A lease may have many keys.
             Action::Local(Local::Page(_)) => true,
             Action::Read(read) => read.is_listing(),
+            // It applies to a whole batch.
+            Action::Connection(ConnectionAction::NoTouch(_)) => true,
             // These change the encoding of events, which would overtake the pending replies.
             Action::Connection(ConnectionAction::Reset | ConnectionAction::Hello { .. }) => has_feed,
             _ => false,
@@ -200,6 +202,7 @@ impl Pipeline {
             reads: self.pending.reads > 0,
             writes: self.pending.writes > 0,
             connection: self.number,
+            no_touch: false,
         };
         self.overlap.begin_batch(may_overlap, self.first_ticket, pending);
         self.batch = Vec::with_capacity(self.batch_len);

@@ -28,6 +28,8 @@ pub(crate) struct Session {
     /// Set by HELLO 3.
     resp3: bool,
     replies: Replies,
+    /// Set by CLIENT NO-TOUCH ON.
+    pub(super) no_touch: bool,
     /// Whether the client has sent READ.
     is_mode_explicit: bool,
     /// Set if it reads stale data because it sent READ or READONLY.
@@ -60,6 +62,7 @@ impl Session {
             default_mode: mode,
             resp3: false,
             replies: Replies::On,
+            no_touch: false,
             is_mode_explicit: false,
             stale_reader: None,
             began_with_masters: false,
@@ -171,6 +174,7 @@ impl Session {
             ConnectionAction::SetLibrary(LibraryField::Version, value) => {
                 self.client.details().library_version = value;
             }
+            ConnectionAction::NoTouch(is_on) => self.no_touch = is_on,
             ConnectionAction::Replies(true) => self.replies = Replies::On,
             ConnectionAction::Replies(false) => self.replies = Replies::Off,
             // This one and the next.
@@ -267,7 +271,7 @@ impl Session {
     fn reset(&mut self) {
         self.access.log_out();
         self.read_as(self.default_mode);
-        self.resp3 = false;
+        (self.resp3, self.no_touch) = (false, false);
         self.monitor = None;
         self.replies = Replies::On;
         let mut details = self.client.details();

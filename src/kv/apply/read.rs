@@ -10,9 +10,9 @@ use crate::kv::ops::{Caller, Operation, ReadOp};
 use crate::kv::{Budget, Db, Read, Reply, Scan, Scope, User, View, prefix_end};
 
 impl Read {
-    /// The keys that it protects from eviction.
-    pub(crate) fn used_keys(&self) -> impl Iterator<Item = &Bytes> {
-        let is_use = !self.op().has(ONLY_INSPECTS);
+    /// The keys that it protects from eviction. After `CLIENT NO-TOUCH ON`, only `TOUCH` has any.
+    pub(crate) fn used_keys(&self, no_touch: bool) -> impl Iterator<Item = &Bytes> {
+        let is_use = !self.op().has(ONLY_INSPECTS) && (!no_touch || self.is::<Touch>());
         self.scope().keys().filter(move |_| is_use)
     }
 

@@ -187,13 +187,14 @@ impl Write {
     pub(crate) fn visit_used_keys(
         &self,
         store: &Store,
+        no_touch: bool,
         visit: &mut impl FnMut(DbIndex, &mut dyn Iterator<Item = &Bytes>),
     ) {
         let mut db = self.db;
         visit(db, &mut self.mutation.used_keys(store));
         for step in self.mutation.steps().iter().take(STEPS_MAX) {
             match step {
-                Statement::Read(read) => visit(db, &mut read.used_keys()),
+                Statement::Read(read) => visit(db, &mut read.used_keys(no_touch)),
                 Statement::Write(write) => {
                     visit(db, &mut write.used_keys(store));
                     db = write.selects().unwrap_or(db);

@@ -86,6 +86,8 @@ pub(crate) struct InFlight {
     pub(crate) writes: bool,
     /// Identifies the caller. Callers that share a number may wait for each other's reads.
     pub(crate) connection: u32,
+    /// Whether the caller has sent `CLIENT NO-TOUCH ON`.
+    pub(crate) no_touch: bool,
 }
 
 impl Task {

@@ -108,7 +108,7 @@ impl<C> Replica<C> {
         host: &mut impl Host<CallId = C>,
     ) {
         if self.reads.feeds().recency().is_active() {
-            self.touch_keys(&task);
+            self.touch_keys(&task, in_flight.no_touch);
         }
         let earlier = *in_flight;
         if task.is_write() {
@@ -242,6 +242,7 @@ impl<C> Replica<C> {
             position: self.own_writes.next_position(),
             follows_writes: in_flight.writes,
             connection: in_flight.connection,
+            no_touch: in_flight.no_touch,
             is_stale: mode == ReadMode::Stale,
             follows_reads: std::mem::replace(&mut in_flight.reads, true),
         };

@@ -33,10 +33,10 @@ impl<C> Replica<C> {
 
     /// Records the keys that a write or a blocking command uses. Reads and scripts record theirs when they run.
     #[inline(never)]
-    pub(super) fn touch_keys(&self, task: &Task) {
+    pub(super) fn touch_keys(&self, task: &Task, no_touch: bool) {
         let (store, recency) = (&self.cx.store, self.reads.feeds().recency());
         if let Task::Write(write) | Task::Script(write, _) = task {
-            write.visit_used_keys(store, &mut |db, keys| recency.touch(store, db, keys));
+            write.visit_used_keys(store, no_touch, &mut |db, keys| recency.touch(store, db, keys));
         } else if let Task::Block { db, command, .. } = task {
             recency.touch(store, *db, command.sources());
         }

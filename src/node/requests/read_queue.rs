@@ -38,6 +38,8 @@ pub struct Read {
     pub connection: u32,
     /// Whether its read mode is `stale`.
     pub is_stale: bool,
+    /// See [`kv::Read::used_keys`].
+    pub no_touch: bool,
 }
 
 impl Read {
@@ -281,6 +283,7 @@ mod tests {
             follows_reads: true,
             connection: 0,
             is_stale: false,
+            no_touch: false,
         }
     }
 

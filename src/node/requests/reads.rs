@@ -181,7 +181,7 @@ impl Reads {
                         if shard.is_none_or(|shard| owns(shard, &read, &value))
                             && !omits_overdue(cx, &read) =>
                     {
-                        if let Some(key) = read.key() {
+                        if let Some(key) = read.key().filter(|_| !read.no_touch) {
                             self.feeds.recency().on_get(&cx.store, DbIndex::ZERO, key, &value);
                         }
                         read.local.reply(value)
@@ -260,7 +260,7 @@ impl Reads {
     fn serve_from(&mut self, store: &Store, cx: &Context, is_diverged: bool, read: Read) {
         match read.kind {
             ReadKind::Read(query, db, user) => {
-                match self.read_inline(store, db, &query, &user, cx.time_ms()) {
+                match self.read_inline(store, db, &query, &user, cx.time_ms(), read.no_touch) {
                     Some(reply) => read.local.reply(reply),
                     None => {
                         let view = self
@@ -284,7 +284,7 @@ impl Reads {
         }
     }
 
-    /// Returns `None` if the read is too large. Its keys count as used in any case.
+    /// Returns `None` if the read is too large. Its keys count as used even then.
     #[inline]
     fn read_inline(
         &mut self,
@@ -293,6 +293,7 @@ impl Reads {
         query: &kv::Read,
         user: &User,
         now_ms: u64,
+        no_touch: bool,
     ) -> Option<Reply> {
         let recency = self.feeds.recency();
         if let Some(describe) = query.as_op::<Describe>() {
@@ -308,8 +309,8 @@ impl Reads {
         let reply = self.inline.read(store.db(db), query, user, now_ms);
         match (query, &reply) {
             _ if !recency.is_active() => {}
-            (kv::Read::Get(get), Some(reply)) => recency.on_get(store, db, &get.key, reply),
-            _ => recency.touch(store, db, query.used_keys()),
+            (kv::Read::Get(get), Some(reply)) if !no_touch => recency.on_get(store, db, &get.key, reply),
+            _ => recency.touch(store, db, query.used_keys(no_touch)),
         }
         reply
     }

@@ -113,7 +113,7 @@ impl Calls<'_, '_> {
         if self.recency.is_active() {
             let (store, db) = (self.draft.store(), self.draft.selected());
             match &statement {
-                Statement::Read(read) => self.recency.touch(store, db, read.used_keys()),
+                Statement::Read(read) => self.recency.touch(store, db, read.used_keys(false)),
                 Statement::Write(write) => self.recency.touch(store, db, write.used_keys(store)),
             }
         }

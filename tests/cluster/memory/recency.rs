@@ -196,6 +196,25 @@ fn the_idle_time_covers_all_nodes_also_in_transactions_and_scripts() {
     cluster.whole();
 }
 
+#[test]
+fn no_touch_leaves_the_idle_time_running_until_it_ends() {
+    let (_cluster, mut client) = start("allkeys-lru");
+    put(&mut client, "MSET idle v before v touched v after v reset v");
+    wait_for("time to pass", SOON, || {
+        (integer(&mut client, "OBJECT IDLETIME idle") >= 3).then_some(())
+    });
+    let lines = "GET before; CLIENT NO-TOUCH ON; GET idle; STRLEN idle; MULTI; GET idle; EXEC; TOUCH touched; \
+                 CLIENT NO-TOUCH OFF; GET after; CLIENT NO-TOUCH ON; RESET; GET reset";
+    pipeline(&mut client, lines.split("; ").map(String::from));
+    for key in ["before", "touched", "after", "reset"] {
+        let seconds = integer(&mut client, &format!("OBJECT IDLETIME {key}"));
+        assert!(
+            integer(&mut client, "OBJECT IDLETIME idle") >= seconds + 2,
+            "{key}"
+        );
+    }
+}
+
 mod with_binary {
     use super::*;
 
