@@ -213,6 +213,7 @@ fn a_restarted_survivor_saves_everything_in_its_log() {
     let exports = selections.map(|flags| exported(&cluster, 3, flags));
     assert_eq!(exports.each_ref().map(Vec::len), [4, 1], "{exports:?}");
     run_on(&cluster, &[3], &["backup", text(&whole)]);
+    cluster.caught_up(3);
     cluster.ids().into_iter().for_each(|id| cluster.kill_9(id));
     run_on(
         &cluster,
@@ -247,6 +248,7 @@ fn a_stale_backup_takes_the_longest_log_of_one_cluster() {
     cluster.leader_among(&[2, 3, 4, 5]);
     put_eventually(&mut cluster.client(2), "SET late 1");
     assert_eq!(cluster.call(2, "GET late"), Reply::text("1"));
+    cluster.caught_up(2);
     (2..=5).for_each(|id| cluster.kill_9(id));
     cluster.wipe(3);
     for id in [1, 2] {

@@ -62,6 +62,25 @@ pub struct Status {
     pub feature_level: Option<u32>,
     #[serde(default)]
     pub problems: Vec<String>,
+    #[serde(default)]
+    members: Vec<Progress>,
+}
+
+/// What a leader knows to be on a member's disk.
+#[derive(Clone, Debug, Deserialize)]
+struct Progress {
+    id: u64,
+    #[serde(rename = "match")]
+    match_index: Option<u64>,
+}
+
+impl Status {
+    /// Whether this node is a leader that waits for member `id` to sync the entry at `index`. A node applies what the
+    /// others have committed without waiting for its own disk, so a kill can take an applied entry from its log.
+    fn awaits_sync(&self, id: u64, index: u64) -> bool {
+        let member = self.members.iter().find(|member| member.id == id);
+        member.is_some_and(|member| member.match_index.is_some_and(|synced| synced < index))
+    }
 }
 
 impl Cluster {
@@ -256,16 +275,19 @@ impl Cluster {
         self.ids_without(leader)[0]
     }
 
-    /// Waits until node `id` has applied all that was committed when this was called.
+    /// Waits until node `id` has applied and synced all that was committed when this was called.
     pub fn caught_up(&self, id: u64) {
         let leader = self.leader();
         let commit = wait_for("the leader's commit index", SOON, || self.status(leader)).commit;
         wait_for("a node that has caught up", SOON, || {
             self.status(id).filter(|s| s.applied >= commit)
         });
+        wait_for("a node that has synced its log", SOON, || {
+            self.status(leader).filter(|s| !s.awaits_sync(id, commit))
+        });
     }
 
-    /// Waits until every node runs and all have applied all of the same log; panics if they then differ.
+    /// Waits until every node runs and all have applied and synced the same log; panics if they then differ.
     pub fn whole(&self) -> Status {
         let statuses = wait_until("all nodes at the same index", SOON + SOON, || {
             let statuses: Vec<Status> = self
@@ -276,6 +298,9 @@ impl Cluster {
             let same = |s: &Status| {
                 (s.term, s.applied, s.last_index) == (statuses[0].term, statuses[0].applied, s.applied)
                     && s.leader.is_some()
+                    && !statuses
+                        .iter()
+                        .any(|leader| leader.awaits_sync(s.node, s.applied))
             };
             let well = statuses.len() == self.nodes.len() && statuses.iter().all(same);
             if well { Ok(statuses) } else { Err(statuses) }
