@@ -7,7 +7,9 @@
 //! ```
 //!
 //! The program injects the bugs into a copy of the source tree and runs itself from there. For each bug it tries the
-//! seed recorded in the table, then other seeds in order. The table is saved after each bug.
+//! seed recorded in the table, then alternates between other seeds and other schedules of the recorded one: any change
+//! to the product alters the schedule, but the settings that exposed a rare bug are still the likeliest to do so. The
+//! table is saved after each bug.
 //!
 //! It fails if a bug is missed, which means that the simulation is too gentle or that the bug is harmless.
 #![allow(
@@ -38,7 +40,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[derive(Parser)]
 struct Arguments {
-    /// Maximum number of seeds to search per bug.
+    /// Maximum number of other seeds, and of other schedules, to search per bug.
     #[arg(long, default_value_t = 5000)]
     seeds: u64,
     /// Number of bugs to search for in parallel.
@@ -180,12 +182,14 @@ fn find(mutant: Bug, recorded: Option<u64>, arguments: &Arguments) -> Result<(St
     let needs_memory_limit = ["memory", "admission"]
         .iter()
         .any(|area| mutant.area.contains(area));
-    let first = if needs_memory_limit || mutant.name.contains("Eviction") {
+    let first = if needs_memory_limit || mutant.name.contains("Evict") {
         200_000
     } else {
         0
     };
-    let others = (first..first + arguments.seeds)
+    let rescheduled = |n: u64| recorded.map(|seed| seed % world::SCHEDULE_STEP + n * world::SCHEDULE_STEP);
+    let others = (0..arguments.seeds)
+        .flat_map(|n| rescheduled(n).into_iter().chain([first + n]))
         .filter(|seed| Some(*seed) != recorded)
         .take_while(|_| start.elapsed().as_secs() < arguments.seconds);
     let scenario = match mutant.area {

@@ -70,6 +70,10 @@ const EVENTS_MAX: u64 = 20_000_000;
 /// A process that ended starts again within this time.
 const RESTART_US: u64 = 3000 * MS;
 
+/// Seeds that differ by a multiple of this have the same settings and kinds of faults, but another schedule of events.
+/// It is a multiple of 3, so that they also have the same number of nodes.
+pub const SCHEDULE_STEP: u64 = 3_000_000_000;
+
 /// A scheduled event.
 enum Event {
     /// The disk finishes its current job, or a step of it.
@@ -276,7 +280,10 @@ pub fn run_shard(seed: u64, trace: bool) -> Result<Report, String> {
 
 /// Runs one simulation. Panics if a check fails.
 fn run(seed: u64, nodes: u64, trace: bool) -> Report {
-    let mut world = World::new(seed, nodes, trace);
+    let mut world = World::new(seed % SCHEDULE_STEP, nodes, trace);
+    if seed >= SCHEDULE_STEP {
+        world.rng = Rng::new(Rng::new(seed).next_u64());
+    }
     world.begin();
     let chaos_us = (4000 + world.rng.below(12_000)) * MS;
     world.run_until(chaos_us + world.twists.longer_us());

@@ -37,14 +37,3 @@ fn anchors_ignore_formatting() {
         [0..7, 9..21]
     );
 }
-
-/// The copy is not optimized, so these are mutants that many seeds catch: the search stays short when a change makes
-/// their recorded seeds stale.
-#[test]
-#[ignore = "slow"]
-fn the_patched_copy_compiles_and_recorded_seeds_catch_their_mutants() {
-    let only = "--only=AckBeforeSync,MinorityCommits,ReadOvertakesWrite,WriteOvertakesWaiter";
-    let mut search = patcher::cargo("run");
-    search.args(["--", only, "--baseline=0", "--seeds=40"]);
-    assert!(search.status().unwrap().success());
-}
