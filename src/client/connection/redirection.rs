@@ -7,7 +7,7 @@
 //! - `shard.cluster_users` names its user, and its library [needs it](needs_redirection). Most libraries load the slots
 //!   on one connection and send commands on others, which look exactly like those of their plain clients.
 //! - Without that setting, its [`program`] has loaded the slots on any node, and its library needs it. That can hit a
-//!   plain client, so it ends after [`PATIENCE`].
+//!   plain client, so it ends after [`PATIENCE`], and is not repeated for a connection that has ignored it.
 //!
 //! All its commands on keys are then redirected, which keeps the order of a pipeline. A former leader that keeps
 //! running serves it again after [`PATIENCE`]. Reads under `READONLY` are meant for a replica, and are always served.
@@ -24,10 +24,10 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::session::Session;
 use super::slots::moved;
 use super::transaction::Transaction;
-use crate::base::{address::split_address, platform::unix_time, slot::SlotRange};
+use crate::base::{address::split_address, platform::unix_time};
 use crate::client::commands::discovery::Discovery;
 use crate::client::commands::{self, Action, CommandId, Local, Page, TransactionAction, flag};
-use crate::client::service::persona::{needs_redirection, redirects_transactions};
+use crate::client::service::persona::{needs_early_redirection, needs_redirection, redirects_transactions};
 use crate::client::service::{Service, departures::Departure, registry::Client};
 use crate::kv::{Error, Shard};
 
@@ -38,6 +38,8 @@ const PATIENCE: Duration = Duration::from_secs(3);
 #[derive(Debug, Default)]
 pub(super) struct Redirection {
     has_loaded_slots: bool,
+    /// It has used a slot here again after a whole redirection for that slot.
+    has_ignored_moved: bool,
     /// The changes of the node's departure that it has considered.
     seen: u64,
     target: Option<Box<Target>>,
@@ -49,6 +51,8 @@ struct Target {
     leader: String,
     /// When the connection is served again, if ever.
     until: Option<Instant>,
+    /// The slot of the latest `MOVED`.
+    slot: Option<u16>,
 }
 
 /// What decides whether a command is redirected.
@@ -109,14 +113,18 @@ impl Redirection {
             return None;
         }
         if !transaction.has_commands() {
-            self.target
+            let ended = self
+                .target
                 .take_if(|target| target.until.is_some_and(|until| until <= Instant::now()));
             let changes = service.departures.changes();
+            self.has_ignored_moved |=
+                self.seen == changes && ended.is_some_and(|target| target.slot == Some(routed.slot));
             if !transaction.is_watching() && std::mem::replace(&mut self.seen, changes) != changes {
                 self.target = self.destination(session, service).map(Box::new);
             }
         }
-        let Target { leader, .. } = self.target.as_deref()?;
+        let Target { leader, slot, .. } = self.target.as_deref_mut()?;
+        *slot = Some(routed.slot);
         if routed.is_watch {
             // This node may serve the connection again later, and its client may not have read this reply.
             transaction.on_watch_rejected();
@@ -141,14 +149,15 @@ impl Redirection {
             false if !needs_redirection(&client.details().library_name) => Some(false),
             false => service.departures.is_cluster_user(&client.details().user),
         };
-        // A missing name is weak evidence, and a single shard suits plain clients. Only an exit justifies that risk.
-        let may_infer = is_stopping || is_named(client) && service.node.shard()?.slots != SlotRange::ALL;
+        let may_infer = !self.has_ignored_moved
+            && (is_stopping || needs_early_redirection(&client.details().library_name));
         let follows = known.unwrap_or_else(|| may_infer && directory.clients.contains(program(client)));
         let map = directory.map();
         let leader = map.own()?.running_leader()?;
         (follows && !session.is_tool() && leader.id != node).then(|| Target {
             leader: leader.client.clone(),
             until: (!is_stopping || known.is_none()).then(|| Instant::now() + PATIENCE),
+            slot: None,
         })
     }
 }

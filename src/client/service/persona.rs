@@ -121,6 +121,12 @@ pub(crate) fn needs_redirection(name: &str) -> bool {
     !matches!(name.split('(').next(), Some("ioredis" | "iovalkey" | "jedis"))
 }
 
+/// Whether a guess that this is a Cluster client justifies a redirection by a node that keeps running. A missing name
+/// is weak evidence, and redis-py recovers by itself in most commands.
+pub(crate) fn needs_early_redirection(name: &str) -> bool {
+    !name.is_empty() && !is_named(name, "redis-py")
+}
+
 /// Whether the library follows `MOVED` after MULTI. redis-rs fails instead, and so does phpredis, which sends no name.
 pub(crate) fn redirects_transactions(name: &str) -> bool {
     !name.is_empty() && !is_named(name, "redis-rs")

@@ -103,25 +103,27 @@ fn without_the_setting_a_node_redirects_the_programs_that_have_loaded_the_slots(
             .set("node", "stop_delay = '10m'")
             .start_shards(count);
         let (shard, old, new) = (&shards[0], shards[0].leader(), shards[0].follower());
-        // It loads them from another node, on a connection that it closes.
-        Resp::of_library(shards.last().unwrap(), new, "go-redis").call("CLUSTER SLOTS");
-        let [mut pooled, mut plain, mut direct, mut sibling] =
-            ["go-redis", "redis-py", "node-redis", "node-redis"]
-                .map(|library| Resp::of_library(shard, old, library));
-        direct.call("CLUSTER SLOTS");
+        let [mut busy, mut pausing, mut python] = ["go-redis", "node-redis", "redis-py"].map(|library| {
+            // It loads them from another node, on a connection that it closes.
+            Resp::of_library(shards.last().unwrap(), new, library).call("CLUSTER SLOTS");
+            Resp::of_library(shard, old, library)
+        });
+        let mut plain = Resp::of_library(shard, old, "redis-rb");
         let moved = format!("-MOVED 3300 {}", shard.client_address(new));
         let await_reply = |client: &mut Resp, reply: &str| {
             wait_for(reply, SOON, || (client.call("SET b 1") == reply).then_some(()));
         };
         shard.make_leader(new);
-        await_reply(&mut direct, &moved);
-        if count == 1 {
-            assert_eq!(sibling.call("SET b 1"), "+OK");
-            shard.begin_to_terminate(old);
-        }
-        await_reply(&mut pooled, &moved);
-        assert_eq!(plain.call("SET b 1"), "+OK");
-        await_reply(&mut pooled, "+OK");
+        await_reply(&mut busy, &moved);
+        assert_eq!([python.call("SET b 1"), plain.call("SET b 1")], ["+OK"; 2]);
+        await_reply(&mut busy, "+OK");
+        assert_eq!(pausing.call("SET b 1"), moved);
+
+        shard.begin_to_terminate(old);
+        await_reply(&mut python, &moved);
+        // The first has ignored a redirection.
+        assert_eq!([busy.call("SET b 1"), plain.call("SET b 1")], ["+OK"; 2]);
+        await_reply(&mut python, "+OK");
     }
 }
 
