@@ -117,6 +117,12 @@ impl<'a> Plan<'a> {
             .into_iter()
             .chain(key.trace.expires_at_ms)
             .min();
+        for field in chunk.items.iter().step_by(2) {
+            if let Some(&time) = key.trace.field_expiries.get(&**field) {
+                let expiry = chunk.field_expiries.entry(field.clone()).or_insert(time);
+                *expiry = time.min(*expiry);
+            }
+        }
         let queue = Queue::of(deleted, origin, &chunk.key);
         let fate = queue
             .as_ref()

@@ -96,6 +96,7 @@ impl Write {
         self.mutation.parts().any(|part| match Intent::of(&part, 0) {
             Intent::Delete
             | Intent::Expire(..)
+            | Intent::ExpireFields(..)
             | Intent::Remove(_)
             | Intent::RemoveSome(..)
             | Intent::Trim => true,

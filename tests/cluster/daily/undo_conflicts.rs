@@ -27,6 +27,21 @@ fn an_expiry_counts_if_it_would_have_applied() {
 }
 
 #[test]
+fn the_expiries_of_getex_and_of_fields_count() {
+    let cluster = after(
+        "MSET past 1 future 1; HSET h a 1 b 1 c 1 d 1 e 1; HSET token a 1; FLUSHDB; \
+         GETEX past PXAT 1; GETEX future EXAT 9000000000; HPEXPIRE token 1 FIELDS 1 a; HPEXPIRE h 1 FIELDS 1 a; \
+         HGETEX h EX 9000 FIELDS 2 b c; HPERSIST h FIELDS 1 c; HPEXPIRE h 1 XX FIELDS 1 d",
+    );
+    let script = "raftline undo last --yes && raftline cli --json HPERSIST h FIELDS 5 a b c d e";
+    expect(&cluster, script, 0, &["[-2,1,-1,-1,-1]"]);
+    assert_eq!(
+        ["EXISTS past token", "PERSIST future"].map(|request| cluster.call(1, request)),
+        [0, 1].map(Reply::Integer)
+    );
+}
+
+#[test]
 fn a_copy_that_was_swapped_in_is_not_merged() {
     let cluster = after("RPUSH jobs a b; FLUSHDB");
     expect(&cluster, "raftline undo last --yes --into-db 9", 0, &[]);

@@ -41,6 +41,16 @@ pub(super) struct Outcome<'a> {
     pub(super) current: Option<&'a Record>,
 }
 
+impl Outcome<'_> {
+    /// In Unix milliseconds.
+    fn resolve(&self, at: Moment) -> u64 {
+        match at {
+            Moment::In(ms) => self.unix_ms.saturating_add_signed(ms),
+            Moment::At(ms) => ms.try_into().unwrap_or(0),
+        }
+    }
+}
+
 /// The summary of the later writes to one key.
 #[derive(Default)]
 pub(crate) struct Trace {
@@ -50,6 +60,8 @@ pub(crate) struct Trace {
     is_edited: bool,
     /// The expiry that a client tried to set while the key was absent.
     pub(crate) expires_at_ms: Option<u64>,
+    /// The same for the fields of a hash.
+    pub(crate) field_expiries: BTreeMap<Vec<u8>, u64>,
     /// How many copies of each element must not return: a client has removed or set it, or an undo has merged it.
     pub(crate) settled: BTreeMap<Vec<u8>, u64>,
     /// The elements that clients have incremented, and whether by a float.
@@ -68,11 +80,20 @@ impl Trace {
             Intent::Expire(_, condition)
                 if outcome.current.is_some() || !may_shorten(outcome.deleted, condition) => {}
             Intent::Expire(at, _) => {
-                self.expires_at_ms = at.map(|at| match at {
-                    Moment::In(ms) => outcome.unix_ms.saturating_add_signed(ms),
-                    Moment::At(ms) => ms.try_into().unwrap_or(0),
-                });
+                self.expires_at_ms = at.map(|at| outcome.resolve(at));
                 self.is_superseded |= self.expires_at_ms.is_some_and(|at| at <= outcome.unix_ms);
+            }
+            Intent::ExpireFields(fields, at, condition) => {
+                for field in fields
+                    .iter()
+                    .filter(|field| may_shorten_field(outcome.deleted, field, condition))
+                {
+                    match at.map(|at| outcome.resolve(at)) {
+                        Some(at) if at <= outcome.unix_ms => self.settle(vec![&**field], u64::MAX),
+                        Some(at) => _ = self.field_expiries.insert(field.to_vec(), at),
+                        None => _ = self.field_expiries.remove(&**field),
+                    }
+                }
             }
             Intent::Remove(mut elements) => {
                 elements.retain(|element| contains(outcome.deleted, element) != Some(false));
@@ -197,6 +218,14 @@ impl DeletedKey<'_> {
 /// Whether an `EXPIRE` with this condition could have made the record expire earlier.
 fn may_shorten(record: Option<&Record>, condition: ExpireCondition) -> bool {
     record.is_some_and(|record| condition.holds(record.lifetime().expiry.map(u64::from), 0))
+}
+
+/// The same for `HEXPIRE` and a field.
+fn may_shorten_field(record: Option<&Record>, field: &[u8], condition: ExpireCondition) -> bool {
+    matches!(
+        record.and_then(Record::collection),
+        Some(Collection::Hash(table)) if table.get(field).is_some() && condition.holds(table.expiry(field), 0)
+    )
 }
 
 fn count(record: &Record) -> Option<u64> {

@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 
-use super::deletion::{Delete, DeleteIfEqual, GetDelete};
+use super::deletion::{Delete, DeleteIfEqual, GetDelete, GetExpire};
 use super::expiry::{Expire, Persist};
 use super::keys::{Move, Rename};
 use super::serialization::RestoreKey;
 use crate::kv::commands::collections::position::End;
-use crate::kv::commands::hash_expiry::{HashExpire, HashGetDelete};
+use crate::kv::commands::hash_expiry::{HashExpire, HashGetDelete, HashGetExpire, HashPersist, NewExpiry};
 use crate::kv::commands::hashes::{HashDelete, HashIncrement, HashIncrementFloat, HashSet, HashSetIfAbsent};
 use crate::kv::commands::hyperloglogs::MergeDistinct;
 use crate::kv::commands::lists::ListPush;
@@ -27,6 +27,7 @@ pub(in crate::kv) enum Intent<'a> {
     Delete,
     Replace,
     Expire(Option<Moment>, ExpireCondition),
+    ExpireFields(&'a [Bytes], Option<Moment>, ExpireCondition),
     Remove(Vec<&'a [u8]>),
     /// `LREM` with a limit.
     RemoveSome(&'a [u8], u64),
@@ -72,6 +73,8 @@ impl<'a> Intent<'a> {
             Some(Intent::Replace)
         } else if write.is::<Persist>() {
             Some(Intent::Expire(None, ExpireCondition::Always))
+        } else if let Some(op) = write.as_op::<GetExpire>() {
+            Some(Intent::Expire(op.at, ExpireCondition::Always))
         } else {
             write
                 .as_op()
@@ -89,11 +92,12 @@ impl<'a> Intent<'a> {
         let named = by_type! { op;
             HashDelete => Intent::Remove(op.fields.iter().collect()),
             HashGetDelete => Intent::Remove(op.fields.iter().map(Bytes::as_ref).collect()),
-            HashExpire => match (op.at, op.condition) {
-                (Moment::In(..=0), ExpireCondition::Always) => {
-                    Intent::Remove(op.fields.iter().map(Bytes::as_ref).collect())
-                }
-                _ => Intent::Edit,
+            HashExpire => Intent::ExpireFields(&op.fields, Some(op.at), op.condition),
+            HashPersist => Intent::ExpireFields(&op.fields, None, ExpireCondition::Always),
+            HashGetExpire => match op.expiry {
+                NewExpiry::Keep => Intent::Edit,
+                NewExpiry::Clear => Intent::ExpireFields(&op.fields, None, ExpireCondition::Always),
+                NewExpiry::At(at) => Intent::ExpireFields(&op.fields, Some(at), ExpireCondition::Always),
             },
             SetRemove => Intent::Remove(op.members.iter().collect()),
             SortedRemove => Intent::Remove(op.members.iter().collect()),
