@@ -68,6 +68,13 @@ fn a_list_that_the_application_has_rebuilt_is_not_merged() {
 }
 
 #[test]
+fn a_list_that_the_application_has_begun_to_rebuild_is_not_merged() {
+    let cluster = after("RPUSH menu a b c; FLUSHDB; RPUSH menu a b");
+    expect(&cluster, "raftline undo last --yes --merge", 1, &["--into-db 1"]);
+    assert_eq!(cluster.call(1, "LLEN menu"), Reply::Integer(2));
+}
+
+#[test]
 fn the_plan_warns_that_a_script_may_have_revoked_a_key() {
     let cluster = after("SET session ada; FLUSHDB");
     let warning = "raftline undo last --dry-run | grep 'clients use scripts'";

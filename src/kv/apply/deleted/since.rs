@@ -185,7 +185,7 @@ impl DeletedKey<'_> {
         contains(self.current, element) == Some(true)
     }
 
-    /// Whether this is a list into which clients have pushed all of its deleted elements again.
+    /// Whether this is a list into which clients have pushed all of its deleted elements again, or only such elements.
     pub(crate) fn seems_rebuilt(&self) -> bool {
         let (Some(Collection::List(deleted)), Some(Collection::List(current))) = (
             self.deleted.collection(),
@@ -194,15 +194,17 @@ impl DeletedKey<'_> {
             return false;
         };
         // Otherwise an interrupted merge may have pushed them.
-        if !self.trace.settled.is_empty() || current.len() < deleted.len() {
+        if !self.trace.settled.is_empty() {
             return false;
         }
-        let [mut deleted, mut current] = [deleted, current].map(|list| {
+        let mut lists = [deleted, current];
+        lists.sort_by_key(|list| list.len());
+        let [mut shorter, mut longer] = lists.map(|list| {
             let mut elements = Vec::from_iter(list.range(0..list.len()));
             elements.sort_unstable();
             elements.into_iter()
         });
-        deleted.all(|element| current.any(|other| other == element))
+        shorter.all(|element| longer.any(|other| other == element))
     }
 
     /// For a counter that started again: its deleted value, and how far it has counted without that.
