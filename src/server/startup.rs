@@ -38,6 +38,8 @@ pub(crate) struct Prepared {
 /// A `CONFIG SET` of replicated settings.
 pub(crate) struct Change {
     pub pairs: Vec<(String, String)>,
+    /// Whether an earlier start has set the same values. The node then starts even if its disk is full.
+    pub is_repeated: bool,
     /// Called on another thread, with `false` before the write and with `true` after it.
     pub record: Box<dyn Fn(bool) -> Result<()> + Send>,
 }
@@ -95,7 +97,12 @@ pub(super) async fn run(
 
 async fn complete(service: &Service, change: Option<Change>) -> Result<()> {
     let is_single = until_serving(service.node()).await;
-    let Some(Change { mut pairs, record }) = change.filter(|_| is_single) else {
+    let Some(Change {
+        mut pairs,
+        is_repeated,
+        record,
+    }) = change.filter(|_| is_single)
+    else {
         return Ok(());
     };
     let record = spawn_blocking(move || record(false).map(|()| record)).await??;
@@ -111,6 +118,12 @@ async fn complete(service: &Service, change: Option<Change>) -> Result<()> {
             Some(Outcome::Reply(Reply::Error(error))) => match error.code {
                 Code::TryAgain | Code::Busy | Code::ClusterDown | Code::UnknownResult => {}
                 _ if is_stopping(&error) => {}
+                Code::ReadOnly if is_repeated => {
+                    tracing::warn!(
+                        "maxmemory and the other replicated settings keep their stored values: {error}"
+                    );
+                    return Ok(());
+                }
                 _ => bail!("cannot apply the changed settings: {error}"),
             },
             Some(_) => return spawn_blocking(move || record(true)).await?,

@@ -58,9 +58,14 @@ pub(super) fn change(flags: &Flags, data_dir: &Path) -> Option<Change> {
     let (before, text, dir) = (recorded(data_dir), text(flags), data_dir.to_owned());
     // The record is synced, but a volatile log can have lost the write.
     let may_be_lost = volatile::is_marked(data_dir) && data_dir.join(NAME).exists();
-    (before != text || may_be_lost).then(|| Change {
+    let is_repeated = before == text;
+    (!is_repeated || may_be_lost).then(|| Change {
         pairs: wanted(flags, |name| before.is_empty() || before.contains(name)),
-        record: Box::new(move |is_done| record(&dir, if is_done { &text } else { "" })),
+        is_repeated,
+        record: Box::new(move |is_done| match is_repeated {
+            true => Ok(()),
+            false => record(&dir, if is_done { &text } else { "" }),
+        }),
     })
 }
 

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use support::client::Client;
+use support::client::{Client, Reply};
 use support::process::memory_bytes;
 use support::workload::put;
 
@@ -26,6 +26,22 @@ fn on_tmpfs(flags: &str, size_mib: u64, test: impl FnOnce(&mut Server, &Tmpfs)) 
         let tmpfs = Tmpfs::mount(&server.path(""), size_mib).unwrap();
         test(&mut server, &tmpfs);
     }
+}
+
+#[test]
+fn without_persistence_a_node_restarts_on_a_full_volume() {
+    let flags = format!("{NO_PERSISTENCE} --maxmemory 1mb");
+    on_tmpfs(&flags, 64, |server, tmpfs| {
+        put(&mut server.start(), "SET k v");
+        for _ in 0..2 {
+            server.kill();
+            tmpfs.fill();
+            let mut client = server.start();
+            assert_eq!(client.call("GET k").unwrap(), Reply::text("v"));
+            let setting = client.call("CONFIG GET maxmemory").unwrap();
+            assert_eq!(setting.into_texts()[1], "1048576");
+        }
+    });
 }
 
 #[test]
