@@ -75,11 +75,8 @@ pub(super) fn read(source: &Source, flags: &Flags, settings: &Settings) -> Resul
 
 /// Warns if a node with this state, `maxmemory` and policy will evict keys or reject writes.
 fn warn_of_limits(store: &Store, flags: &Flags, settings: &Settings, limit: Option<Limit>) {
-    let max = MaxMemory::set_at(store.level(), flags.max_memory_bytes).or(settings
-        .config
-        .limits
-        .max_memory
-        .unwrap_or(0));
+    let configured = settings.config.limits.max_memory.unwrap_or(0);
+    let max = MaxMemory::set_at(store.level(), flags.max_memory_bytes, configured > 0).or(configured);
     let used_bytes = max.used_bytes(store);
     let (needed_bytes, state, effect) = match flags.effective_policy() {
         Policy::NoEviction => (used_bytes, MemoryState::Full, "reject writes that add data"),

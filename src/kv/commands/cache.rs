@@ -49,7 +49,7 @@ impl WriteOp for SetEviction {
             store.set_policy(policy, Some(index).filter(|_| self.others.cache.is_none()));
         }
         if let Some(bytes) = self.max_memory_bytes {
-            store.set_max_memory(bytes);
+            store.set_max_memory(bytes, budget.has_memory_limit());
         }
         Ok(Reply::Ok)
     }

@@ -1,7 +1,8 @@
 //! The limit on the size of the state, and its two units.
 //!
 //! `maxmemory` counts memory, as in Redis. `limits.max_memory` counts keys and values alone, and so does a `maxmemory`
-//! that was stored below feature level 6, until it is set to 0. Neither an upgrade nor a higher value evicts a key.
+//! that was stored below feature level 6 or has replaced `limits.max_memory`, until it is set to 0. Neither an upgrade
+//! nor a higher value evicts a key.
 
 use crate::kv::{FeatureLevel, Store};
 
@@ -18,11 +19,12 @@ pub(crate) struct MaxMemory {
 }
 
 impl MaxMemory {
-    /// What `maxmemory` means if it changes from 0 to this value at this level.
-    pub(crate) fn set_at(level: FeatureLevel, bytes: u64) -> MaxMemory {
+    /// What `maxmemory` means if it changes from 0 to this value at this level. `replaces_limit` says that
+    /// `limits.max_memory` was in effect.
+    pub(crate) fn set_at(level: FeatureLevel, bytes: u64, replaces_limit: bool) -> MaxMemory {
         MaxMemory {
             bytes,
-            counts_memory: bytes > 0 && level >= FeatureLevel::V6,
+            counts_memory: bytes > 0 && level >= FeatureLevel::V6 && !replaces_limit,
         }
     }
 
@@ -64,11 +66,11 @@ impl Store {
     }
 
     /// A limit keeps its unit. Small keys take many times their size, so another unit could evict most of them.
-    pub(in crate::kv) fn set_max_memory(&mut self, bytes: u64) {
+    pub(in crate::kv) fn set_max_memory(&mut self, bytes: u64, replaces_limit: bool) {
         let old = self.settings.eviction.max_memory;
         self.settings.eviction.max_memory = match old.bytes > 0 && bytes > 0 {
             true => MaxMemory { bytes, ..old },
-            false => MaxMemory::set_at(self.level(), bytes),
+            false => MaxMemory::set_at(self.level(), bytes, replaces_limit),
         };
     }
 }

@@ -522,7 +522,7 @@ pub fn with_limits(
     eviction: &Eviction,
     reserved: u64,
 ) -> Option<Write> {
-    let limited = cost.filter(|cost| cost.is_estimate()).and_then(|cost| {
+    let mut limited = cost.filter(|cost| cost.is_estimate()).and_then(|cost| {
         let max = Some(eviction.limit(cx)).filter(|max| max.bytes > 0)?;
         // The entry counts keys and values alone, because only they are the same on every node.
         let data_bytes = max
@@ -531,6 +531,9 @@ pub fn with_limits(
             .saturating_sub(max.used_bytes(&cx.store));
         write.with_memory_limit(data_bytes.max(1), cost, cx.log_level())
     });
+    if cx.options.max_memory_bytes > 0 && limited.is_none() {
+        limited = write.replacing_memory_limit(cx.log_level());
+    }
     if (builds_result || !write.mutation().is_base())
         && cx.log_level() >= FeatureLevel::V4
         && let Some(bytes) = cx.allocation_bytes()
