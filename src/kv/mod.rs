@@ -118,7 +118,7 @@ pub(crate) use ops::budget::Budget;
 pub(crate) use ops::execution::ExecutionBudget;
 pub(crate) use ops::grants::{Grants, KeyAccess};
 pub(crate) use ops::reserved::key_in_channel;
-pub(crate) use ops::scope::Scope;
+pub(crate) use ops::scope::{Scope, Used};
 pub(crate) use ops::script::{Reporting, ScriptAction, ScriptRequest};
 pub(crate) use ops::statement::{Get, Mutation, Read, Set, Statement, Watch};
 pub(crate) use reply::double::format_double;

@@ -4,16 +4,19 @@ use bytes::Bytes;
 
 use crate::kv::commands::database::Size;
 use crate::kv::commands::generic::metadata::{Exists, Touch};
+use crate::kv::commands::generic::sort::Sort;
 use crate::kv::commands::strings::MultiGet;
 use crate::kv::ops::flags::{ONLY_INSPECTS, UNMETERED};
 use crate::kv::ops::{Caller, Operation, ReadOp};
-use crate::kv::{Budget, Db, Read, Reply, Scan, Scope, User, View, prefix_end};
+use crate::kv::{Budget, Db, Read, Reply, Scan, Scope, Used, User, View, prefix_end};
 
 impl Read {
     /// The keys that it protects from eviction. After `CLIENT NO-TOUCH ON`, only `TOUCH` has any.
-    pub(crate) fn used_keys(&self, no_touch: bool) -> impl Iterator<Item = &Bytes> {
+    pub(crate) fn used_keys(&self, no_touch: bool) -> impl Iterator<Item = Used<'_>> {
         let is_use = !self.op().has(ONLY_INSPECTS) && (!no_touch || self.is::<Touch>());
-        self.scope().keys().filter(move |_| is_use)
+        let of_sort = self.as_op::<Sort>().into_iter().flat_map(Sort::uses_beyond_scope);
+        let named = self.scope().keys().map(Used::Key);
+        named.chain(of_sort).filter(move |_| is_use)
     }
 
     #[inline]

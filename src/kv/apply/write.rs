@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use crate::kv::apply::control::level_too_low;
 use crate::kv::commands::generic::deletion::Delete;
+use crate::kv::commands::generic::sort::SortStore;
 use crate::kv::keyspace::hash_words;
 use crate::kv::ops::budget::WorkLimit;
 use crate::kv::ops::flags::{ADDS_NO_DATA, EDITS_STRING};
@@ -14,7 +15,7 @@ use crate::kv::state::store::footprint;
 use crate::kv::state::user::NAME_MAX_BYTES;
 use crate::kv::{
     Budget, Code, Condition, Db, DbIndex, Error, ExecutionBudget, FeatureLevel, Mutation, Reply, STEPS_MAX,
-    Scope, SetEviction, SizeLimits, Statement, Store, TOKEN_MAX_BYTES, User,
+    Scope, SetEviction, SizeLimits, Statement, Store, TOKEN_MAX_BYTES, Used, User,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -58,7 +59,7 @@ pub(crate) enum Unsupported {
 impl Mutation {
     /// The keys that it protects from eviction even if it changes nothing. The revision of a key that it overwrites
     /// shows when that was used, but not how often.
-    pub(crate) fn used_keys(&self, store: &Store) -> impl Iterator<Item = &Bytes> {
+    pub(crate) fn used_keys(&self, store: &Store) -> impl Iterator<Item = Used<'_>> {
         let scope = match self {
             // The node that runs a script records its commands, unless it has an older release.
             Mutation::Script(script) if store.level() < FeatureLevel::V6 => Scope::Keys(&script.keys),
@@ -69,7 +70,8 @@ impl Mutation {
             }
             _ => self.scope(),
         };
-        scope.keys()
+        let of_sort = self.as_op().into_iter().flat_map(SortStore::uses_beyond_scope);
+        scope.keys().map(Used::Key).chain(of_sort)
     }
 
     /// The keys that it names, unless it adds no data.
@@ -201,7 +203,7 @@ impl Write {
         &self,
         store: &Store,
         no_touch: bool,
-        visit: &mut impl FnMut(DbIndex, &mut dyn Iterator<Item = &Bytes>),
+        visit: &mut impl FnMut(DbIndex, &mut dyn Iterator<Item = Used<'_>>),
     ) {
         let mut db = self.db;
         visit(db, &mut self.mutation.used_keys(store));

@@ -6,6 +6,14 @@ use crate::kv::ops::flags::{CREATES_FIRST_KEY, CREATES_NO_KEY, CREATES_SECOND_KE
 use crate::kv::state::ownership::Access;
 use crate::kv::{Code, DbIndex, KEY_MAX_BYTES, Reply, SizeLimits};
 
+/// What a command uses.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Used<'a> {
+    Key(&'a Bytes),
+    /// Some of the keys with this prefix. Finding out which would take as long as the command.
+    Prefix(&'a [u8]),
+}
+
 /// The longest channel on which a client can publish below level 4.
 const LEVEL_3_CHANNEL_MAX_BYTES: usize = KEY_MAX_BYTES + 64;
 

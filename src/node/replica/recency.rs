@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::Replica;
-use crate::kv::{FeatureLevel, Reply, decode_reply};
+use crate::kv::{FeatureLevel, Reply, Used, decode_reply};
 use crate::node::api::Task;
 use crate::node::context::{Host, PeerRequest};
 use crate::raft::NodeId;
@@ -38,7 +38,7 @@ impl<C> Replica<C> {
         if let Task::Write(write) | Task::Script(write, _) = task {
             write.visit_used_keys(store, no_touch, &mut |db, keys| recency.touch(store, db, keys));
         } else if let Task::Block { db, command, .. } = task {
-            recency.touch(store, *db, command.sources());
+            recency.touch(store, *db, command.sources().iter().map(Used::Key));
         }
     }
 

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use crate::kv::commands::collections::prelude::*;
 use crate::kv::keyspace::Record;
-use crate::kv::{FeatureLevel, Text};
+use crate::kv::{FeatureLevel, Text, Used};
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const SORT: &'static [Self] = &[
@@ -99,14 +99,34 @@ fn parse<A: Parsed>(args: &Args<'_>, may_store: bool) -> Result<A, Error> {
     }
 }
 
+impl Sort {
+    pub(in crate::kv) fn uses_beyond_scope(&self) -> impl Iterator<Item = Used<'_>> {
+        self.options.uses_beyond_scope(&self.key)
+    }
+}
+
+impl SortStore {
+    pub(in crate::kv) fn uses_beyond_scope(&self) -> impl Iterator<Item = Used<'_>> {
+        self.options.uses_beyond_scope(&self.key)
+    }
+}
+
 impl Options {
+    /// The text before the `*` of each pattern that has one.
+    fn prefixes(&self) -> impl Iterator<Item = &[u8]> {
+        let patterns = self.by.iter().chain(&self.gets);
+        patterns.filter_map(|pattern| pattern.get(..memchr::memchr(b'*', pattern)?))
+    }
+
+    /// With a pattern, the scope does not even name the source.
+    fn uses_beyond_scope<'a>(&'a self, key: &'a Bytes) -> impl Iterator<Item = Used<'a>> {
+        let source = self.prefixes().next().map(|_| Used::Key(key));
+        source.into_iter().chain(self.prefixes().map(Used::Prefix))
+    }
+
     /// A pattern can reach any key.
     fn widen<'a>(&self, named: Scope<'a>) -> Scope<'a> {
-        let has_pattern = self
-            .by
-            .iter()
-            .chain(&self.gets)
-            .any(|pattern| pattern.contains(&b'*'));
+        let has_pattern = self.prefixes().next().is_some();
         if has_pattern { Scope::AllKeys } else { named }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! This is a hint outside the replicated state: the leader chooses the keys to evict, and logs their names. Uses are
 //! ordered by log index, so they compare with the revision of a key's last write. Only existing keys get a record, and
-//! it ends with the key.
+//! it ends with the key. The prefix of a `SORT` pattern gets one too, which only bounds the idle times of its keys.
 //!
 //! A node sends the records that it has changed to all other members, so a new leader has the same table. It also
 //! copies the table of each member that connects, which restores what it has missed or lost in a restart.
@@ -21,7 +21,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::base::lock;
 use crate::base::rng::Rng;
-use crate::kv::{Candidates, DbIndex, Describe, Excess, FeatureLevel, Policies, Reply, Store};
+use crate::kv::{Candidates, DbIndex, Describe, Excess, FeatureLevel, Policies, Reply, Store, Used};
 use crate::raft::Ticks;
 use table::{BYTES_PER_KEY, Clock, Table, Use};
 use timeline::Timeline;
@@ -32,6 +32,8 @@ const BATCH_MS: u64 = 20;
 const BATCH_BYTES: usize = 64 << 10;
 /// The most keys that are recorded for one command, which can name a million, and the most in a batch.
 const KEYS_MAX: usize = 1 << 16;
+/// A longer prefix is cut, because an idle time takes one lookup for each length.
+const PREFIX_MAX_BYTES: usize = 64;
 
 /// Redis's count for a new key, which the table omits, and its default `lfu-log-factor`.
 const INITIAL_COUNT: u8 = 5;
@@ -66,6 +68,10 @@ struct State {
 
 fn hash(db: DbIndex, key: &[u8]) -> u64 {
     xxh3_64_with_seed(key, db.get().into()).max(1)
+}
+
+fn prefix_hash(db: DbIndex, prefix: &[u8]) -> u64 {
+    hash(db, prefix.get(..PREFIX_MAX_BYTES).unwrap_or(prefix)).swap_bytes()
 }
 
 impl State {
@@ -172,10 +178,15 @@ impl Recency {
     }
 
     /// Records a use of those keys that exist.
-    pub(crate) fn touch<'k>(&self, store: &Store, db: DbIndex, keys: impl IntoIterator<Item = &'k Bytes>) {
+    pub(crate) fn touch<'k>(&self, store: &Store, db: DbIndex, uses: impl Iterator<Item = Used<'k>>) {
         if let Some(mut state) = self.active().filter(|state| state.records(db)) {
-            for key in keys.into_iter().take(KEYS_MAX) {
-                state.touch(hash(db, key), store.applied(), || store.db(db).revision(key) > 0);
+            for used in uses.take(KEYS_MAX) {
+                match used {
+                    Used::Key(key) => {
+                        state.touch(hash(db, key), store.applied(), || store.db(db).revision(key) > 0);
+                    }
+                    Used::Prefix(prefix) => state.touch(prefix_hash(db, prefix), store.applied(), || true),
+                }
             }
         }
     }
@@ -223,7 +234,11 @@ impl Recency {
                 if !state.records(db) {
                     self.record_all(&mut state);
                 }
-                Reply::Integer(state.idle_seconds(hash, revision.unsigned_abs()).into())
+                let idle_seconds = (0..=PREFIX_MAX_BYTES)
+                    .map_while(|len| describe.key.get(..len))
+                    .filter_map(|prefix| Some(state.table.get(prefix_hash(db, prefix))?.idle_seconds))
+                    .fold(state.idle_seconds(hash, revision.unsigned_abs()), u32::min);
+                Reply::Integer(idle_seconds.into())
             }
             Reply::Integer(revision @ 1..) if state.policies.of(db).counts_uses() => {
                 let (count, idle_seconds) = match state.table.get(hash) {

@@ -110,6 +110,24 @@ fn deleting_a_key_keeps_the_idle_time_of_one_with_a_similar_hash() {
 }
 
 #[test]
+fn sort_ends_the_idle_time_of_its_source_and_of_the_keys_behind_its_patterns() {
+    let long = "p".repeat(100);
+    for (prefix, option, rest) in [
+        ("w:", "BY", &[][..]),
+        (long.as_str(), "GET", &["STORE", "to"][..]),
+    ] {
+        let (key, pattern) = (format!("{prefix}1"), format!("{prefix}*"));
+        let mut world = with_idle_key(&["MSET", &key, "1", "w", "1"], &key);
+        call(&mut world, 1, command(&["RPUSH", "ids", "1"]));
+        world.pass(5000);
+        let sort = [&["SORT", "ids", option, pattern.as_str()][..], rest].concat();
+        call(&mut world, 3, command(&sort));
+        let is_idle = ["ids", key.as_str(), "w"].map(|key| object(&mut world, 2, "IDLETIME", key) > 1);
+        assert_eq!(is_idle, [false, false, true], "{option}");
+    }
+}
+
+#[test]
 fn a_command_that_changes_nothing_ends_the_idle_time() {
     for (write, line) in [
         ("SET k v", "SET k w NX GET"),
