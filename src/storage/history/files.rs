@@ -6,9 +6,10 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::{DIR_NAME, is_history_file};
+use super::DIR_NAME;
 use crate::storage::datadir::{LOG_DIR_NAME, SNAPSHOTS_DIR_NAME, identity};
 use crate::storage::fs::{File, FrozenFs, Fs};
+use crate::storage::recovery::is_data_file;
 use crate::storage::snapshot;
 use crate::storage::wal::applied_mark;
 use crate::storage::wal::segment::Name;
@@ -26,7 +27,7 @@ pub(crate) fn list(dir: &Path, subdirectory: &str) -> io::Result<Vec<String>> {
         return Err(io::ErrorKind::NotFound.into());
     }
     let mut names = FrozenFs.list(&dir.join(subdirectory))?;
-    names.retain(|name| is_history_file(name));
+    names.retain(|name| is_data_file(name));
     Ok(names)
 }
 

@@ -20,6 +20,7 @@ use super::datadir::identity::LogState;
 use super::datadir::list;
 use super::error::{DiskError, OpenError};
 use super::fs::Fs;
+use super::recovery::is_data_file;
 use super::snapshot::{self, SnapshotReader};
 use super::wal::replay::SegmentInfo;
 use super::wal::segment::{Name, Segment};
@@ -103,10 +104,6 @@ impl KeptSnapshot {
 /// The cluster time of a snapshot's state, from its first chunk.
 fn time_of<F: Fs>(reader: &mut SnapshotReader<F>) -> Result<Option<u64>, OpenError> {
     Ok(reader.next_chunk()?.and_then(Restore::time_in_head))
-}
-
-fn is_history_file(name: &str) -> bool {
-    matches!(Name::parse(name), Some(Name::Segment(_))) || snapshot::parse(name).is_some()
 }
 
 impl Retention {
@@ -247,7 +244,7 @@ impl<F: Fs> Storage<F> {
             return;
         };
         let mut names = list(&self.fs, &history.dir).unwrap_or_default();
-        names.retain(|name| is_history_file(name));
+        names.retain(|name| is_data_file(name));
         // A rebuild discards a state that may be wrong, and numbers its segments from 1 again.
         let first_live = self.wal.first_segment().map_or(0, |part| part.id);
         let overlaps =
@@ -344,7 +341,7 @@ impl<F: Fs> Storage<F> {
         history.segments.clear();
         history.snapshots.clear();
         let names = list(&self.fs, &history.dir).unwrap_or_default();
-        let names = names.iter().filter(|name| is_history_file(name));
+        let names = names.iter().filter(|name| is_data_file(name));
         let mut files = names.map(|name| history.dir.join(name));
         let removed = files.by_ref().filter(|path| self.fs.remove(path).is_ok());
         let has_freed = removed.take(RELEASE_FILES).count() > 0;

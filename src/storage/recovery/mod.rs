@@ -24,6 +24,11 @@ use super::wal::{self, Wal, WalOptions, applied_mark};
 use super::{Options, Recovered, Storage};
 use crate::raft::{Batch, EntryId, HardState, Membership};
 
+/// Whether this names a log segment or a snapshot.
+pub(super) fn is_data_file(name: &str) -> bool {
+    matches!(Name::parse(name), Some(Name::Segment(_))) || snapshot::parse(name).is_some()
+}
+
 /// A data directory that is locked.
 pub(super) struct DataDir<'a, F: Fs> {
     pub(super) fs: F,

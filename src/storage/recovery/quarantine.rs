@@ -5,13 +5,12 @@
 
 use std::path::{Path, PathBuf};
 
-use super::DataDir;
+use super::{DataDir, is_data_file};
 use crate::raft::HardState;
 use crate::storage::datadir::identity::{self, Identity, LogState};
 use crate::storage::datadir::{LOG_DIR_NAME, ballast, create_dir, list, remove_files};
 use crate::storage::error::DiskError;
 use crate::storage::fs::Fs;
-use crate::storage::snapshot;
 use crate::storage::wal::segment::Name;
 
 /// Where corrupt logs and snapshots go, in the data directory.
@@ -29,7 +28,7 @@ pub(crate) fn begin<F: Fs>(
 ) -> Result<(), DiskError> {
     let (fs, quarantine_dir) = (&data_dir.fs, dir(data_dir));
     ballast::spend_on(fs, &data_dir.options.dir, || create_dir(fs, &quarantine_dir))?;
-    remove(fs, &quarantine_dir, is_data)?;
+    remove(fs, &quarantine_dir, is_data_file)?;
     identity.log = LogState::Leaving;
     identity.known = known;
     identity::write(fs, &data_dir.options.dir, identity)
@@ -41,7 +40,7 @@ pub(crate) fn finish<F: Fs>(data_dir: &DataDir<'_, F>, identity: &mut Identity) 
     create_dir(fs, &quarantine_dir)?;
     for from in [&data_dir.wal_options.dir, &data_dir.snapshots_dir()] {
         remove_obsolete(fs, from)?;
-        for name in list(fs, from)?.iter().filter(|name| is_data(name)) {
+        for name in list(fs, from)?.iter().filter(|name| is_data_file(name)) {
             let path = from.join(name);
             fs.rename(&path, &quarantine_dir.join(name))
                 .map_err(DiskError::with("move aside", &path))?;
@@ -60,7 +59,7 @@ pub(crate) fn finish<F: Fs>(data_dir: &DataDir<'_, F>, identity: &mut Identity) 
 pub(crate) fn is_any<F: Fs>(data_dir: &DataDir<'_, F>) -> Result<bool, DiskError> {
     Ok(list(&data_dir.fs, &dir(data_dir))?
         .iter()
-        .any(|name| is_data(name)))
+        .any(|name| is_data_file(name)))
 }
 
 /// Deletes a recovering node's log and snapshots. They are only copies, so the original quarantine is kept instead.
@@ -73,7 +72,7 @@ pub(crate) fn discard<F: Fs>(
     identity::write(&data_dir.fs, &data_dir.options.dir, identity)?;
     for from in [&data_dir.snapshots_dir(), &data_dir.wal_options.dir] {
         remove_obsolete(&data_dir.fs, from)?;
-        remove(&data_dir.fs, from, is_data)?;
+        remove(&data_dir.fs, from, is_data_file)?;
     }
     identity.fsync_was_off = !data_dir.options.fsync;
     identity::write(&data_dir.fs, &data_dir.options.dir, identity)
@@ -94,10 +93,6 @@ pub(crate) fn remove_obsolete<F: Fs>(fs: &F, dir: &Path) -> Result<(), DiskError
 pub(crate) fn remove_spares<F: Fs>(fs: &F, dir: &Path) -> Result<(), DiskError> {
     let is_spare = |name: &str| matches!(Name::parse(name), Some(Name::Spare(_)));
     remove(fs, &dir.join(LOG_DIR_NAME), is_spare)
-}
-
-fn is_data(name: &str) -> bool {
-    matches!(Name::parse(name), Some(Name::Segment(_))) || snapshot::parse(name).is_some()
 }
 
 /// Durably removes the files whose names match.
