@@ -32,10 +32,10 @@ use super::Replica;
 use crate::kv::{Evaluation, FeatureLevel, Reply, Store, Write};
 use crate::node::api::{Answers, InFlight, Tasks};
 use crate::node::context::{Host, Local};
-use crate::node::requests::{Proposal, WriteKind};
+use crate::node::requests::{Proposal, WriteKind, never_sent};
 use crate::node::scripts::Run;
 use crate::node::sequencer::Decision;
-use crate::raft::{EntryId, Index};
+use crate::raft::{EntryId, Index, Ticks};
 use crate::storage::HISTORY_DEFAULT;
 
 /// Beyond this many polling scripts, all are forgotten.
@@ -61,6 +61,7 @@ pub(super) struct Noops {
 #[derive(Debug)]
 struct Marked {
     position: u64,
+    deadline: Ticks,
     connection: Answers,
     /// What the connection has submitted since. Its pipeline limits bound these, so they wait only while it is open.
     successors: Vec<Tasks>,
@@ -123,6 +124,7 @@ impl<C> Replica<C> {
         if position < self.own_writes.next_position() {
             self.noops.marked.push_back(Marked {
                 position,
+                deadline: self.own_writes.last_deadline(),
                 connection,
                 successors: Vec::new(),
             });
@@ -130,6 +132,9 @@ impl<C> Replica<C> {
     }
 
     /// Starts the tasks that no longer wait for a marked write.
+    ///
+    /// If it has timed out, the writes among them fail too. With a timeout of their own they could still take effect,
+    /// and the connection could then not be closed for the client's library to send all of them again.
     #[inline]
     pub(super) fn start_successors(&mut self, host: &mut impl Host<CallId = C>) {
         let completed = self.own_writes.progress().completed;
@@ -139,7 +144,13 @@ impl<C> Replica<C> {
         while let Some(at) = self.noops.marked.iter().position(is_over)
             && let Some(write) = self.noops.marked.remove(at)
         {
-            for tasks in write.successors {
+            for mut tasks in write.successors {
+                if write.deadline <= self.cx.overdue() {
+                    for (ticket, _) in tasks.requests.extract_if(.., |(_, task)| task.is_write()) {
+                        let answers = tasks.answers.clone();
+                        Local { answers, ticket }.reply(never_sent(&self.cx));
+                    }
+                }
                 self.submit_tasks(tasks, host);
             }
         }

@@ -112,6 +112,22 @@ fn successors_stop_waiting_when_their_connection_closes_or_the_node_stops() {
 }
 
 #[test]
+fn later_writes_fail_with_a_write_that_times_out() {
+    let world = &mut cluster(|_| {});
+    world.cut = vec![2];
+    world.pass(2000);
+    let mut inbox = one_by_one(world, 2, ["DEL q", "RPUSH q a", "LLEN q"].map(line).into());
+    let timeout_ms = world.machine(2).cx.options.request_timeout_ms;
+    world.pass(timeout_ms + 100);
+    for _ in 0..2 {
+        assert_eq!(code(answer(&mut inbox)), Some(Code::ClusterDown));
+    }
+    world.cut.clear();
+    world.pass(1000);
+    assert_eq!(answer(&mut inbox), Some(Reply::Integer(0)));
+}
+
+#[test]
 fn a_removal_takes_an_entry_while_a_deletion_can_be_undone() {
     let world = &mut cluster(|_| {});
     call(world, 1, line("SET k v"));

@@ -107,6 +107,10 @@ impl OwnWrites {
         self.next_position
     }
 
+    pub fn last_deadline(&self) -> Ticks {
+        self.last_deadline
+    }
+
     pub fn progress(&self) -> WriteProgress {
         let first = self
             .stream
