@@ -29,6 +29,8 @@ pub struct Authority {
     calls: BTreeMap<(u64, u64, u64), Request>,
     /// Each node's membership, and when it last changed.
     memberships: BTreeMap<NodeId, (Membership, u64)>,
+    /// Since when a leader should have begun to retire.
+    removed_us: BTreeMap<NodeId, u64>,
 }
 
 #[derive(Clone, Copy)]
@@ -138,6 +140,7 @@ impl Authority {
         if known.0 != *raft.membership() {
             *known = (raft.membership().clone(), now_us);
         }
+        self.check_retirement(raft, now_us);
         if let Some(leader) = raft.leader().filter(|_| !raft.is_leader()) {
             assert!(
                 self.leaders.contains_key(&(raft.term(), leader)),
@@ -158,6 +161,22 @@ impl Authority {
                 "promises outlast the lease: that of node {} may last until {ends_us} us",
                 node.id
             );
+        }
+    }
+
+    /// A leader gives way once a membership in which it does not vote is committed (Diss. 4.2.2).
+    fn check_retirement(&mut self, raft: &Raft, now_us: u64) {
+        let id = raft.id();
+        let stays = raft.has_committed_in_term() && !raft.is_transferring();
+        let is_committed = || raft.status().membership_index <= raft.status().commit_index;
+        if stays && !raft.membership().is_voter(id) && is_committed() {
+            let since_us = *self.removed_us.entry(id).or_insert(now_us);
+            assert!(
+                now_us - since_us < 1_000_000,
+                "a removed leader retires: node {id} has led without a vote since {since_us} us"
+            );
+        } else {
+            self.removed_us.remove(&id);
         }
     }
 
