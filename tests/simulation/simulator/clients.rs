@@ -528,6 +528,10 @@ impl Clients {
                         panic!("one answer for each request: ticket {ticket} was answered twice")
                     });
                     waiting.note_written(ticket, &asked, &outcome);
+                    // Behind a write that may take no entry, the timeout starts with that write's reply.
+                    if matches!(asked, Asked::Register(_) | Asked::Other) {
+                        waiting.all_sent = waiting.all_sent.max(now);
+                    }
                     ended.push((asked, Some(outcome)));
                 }
                 Err(TryRecvError::Empty) => break,
