@@ -17,6 +17,7 @@
 )]
 
 #[cfg(test)]
+#[allow(dead_code)] // The tests only apply the replacements; the `mutants` example also builds the result.
 mod patcher;
 mod simulator;
 #[cfg(test)]
