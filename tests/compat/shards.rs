@@ -93,7 +93,11 @@ fn cluster_clients_have_no_error_in_a_rolling_restart() {
 #[ignore = "slow"]
 fn clients_have_no_error_when_sigterm_alone_stops_each_node() {
     const OTHERS: [&str; 3] = ["plain", "sentinel", "pausing"];
-    let Some((setup, mut shards)) = Setup::with_stop_delay("7s") else {
+    let settings = [
+        ("node", "stop_delay = '7s'"),
+        ("shard", "cluster_users = ['default']"),
+    ];
+    let Some((setup, mut shards)) = Setup::with_settings(&settings) else {
         return;
     };
     let mut clients = setup.clients(&shards[0]);

@@ -51,10 +51,11 @@ pub struct Setup {
 impl Setup {
     /// Starts the shards. Returns `None`, and reports a skipped test, if a client is not installed.
     pub fn start() -> Option<(Setup, Shards)> {
-        Setup::with_stop_delay("auto")
+        Setup::with_settings(&[])
     }
 
-    pub fn with_stop_delay(stop_delay: &str) -> Option<(Setup, Shards)> {
+    /// Each setting is a section and a line of it.
+    pub fn with_settings(settings: &[(&'static str, &str)]) -> Option<(Setup, Shards)> {
         let installation =
             Installation::find().filter(|_| require_tool("php") && require_tool("redis-cli"))?;
         let Ok(clients) = env::var("RAFTLINE_CLIENTS") else {
@@ -66,7 +67,7 @@ impl Setup {
             redis_rs: format!("{clients}/redis-rs/debug/shards"),
             directory: TempDir::new().unwrap(),
         };
-        let shards = secured_shards(&setup.ca(), stop_delay);
+        let shards = secured_shards(&setup.ca(), settings);
         Some((setup, shards))
     }
 
@@ -216,7 +217,7 @@ fn forward(output: impl Read + Send + 'static, to: Sender<String>) {
     thread::spawn(move || lines.try_for_each(|line| to.send(line)));
 }
 
-fn secured_shards(ca: &Path, stop_delay: &str) -> Shards {
+fn secured_shards(ca: &Path, settings: &[(&'static str, &str)]) -> Shards {
     let (ca_key, node_key) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
     let mut authority = CertificateParams::default();
     authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -232,16 +233,19 @@ fn secured_shards(ca: &Path, stop_delay: &str) -> Shards {
     fs::write(&cert, certificate.pem()).unwrap();
     fs::write(&key, node_key.serialize_pem()).unwrap();
     let users = ["default", "plain"].map(|name| format!("[[auth.users]]\nname = '{name}'\n{RIGHTS}"));
+    let builder = settings
+        .iter()
+        .fold(Cluster::builder(3), |builder, (section, line)| {
+            builder.set(section, line)
+        });
     // On a busy machine, requests could time out, which is an error for a client.
-    Cluster::builder(3)
+    builder
         .alone()
         .set("tls", &format!("client = {{ cert = {cert:?}, key = {key:?} }}"))
         .set(
             "tls",
             &format!("peer = {{ cert = {cert:?}, key = {key:?}, ca = {ca:?} }}"),
         )
-        .set("node", &format!("stop_delay = '{stop_delay}'"))
-        .set("shard", "cluster_users = ['default']")
         .users(&users.concat(), &format!("AUTH {PASSWORD}"))
         .start_shards(3)
 }
