@@ -141,6 +141,12 @@ fn undo(arguments: &Arguments) -> Result<(), Failure> {
         }
         let count = write(&mut plans, arguments).context(STOPPED)?;
         tell(format_args!("restored {}", keys(count)))?;
+        if arguments.merge {
+            tell("check any merged counter or list: what the application had rebuilt is now in it twice")?;
+        }
+        if plans.iter().any(|plan| plan.cause_of_unseen_removals().is_some()) {
+            tell("check the restored keys: one that a client had tried to remove may have returned")?;
+        }
     }
     let remedies = remedy::all(&plans, arguments, lacks_shard).join("\n");
     match (remedies.is_empty(), arguments.dry_run) {

@@ -190,6 +190,14 @@ impl<'a> Plan<'a> {
             .filter(move |(_, own)| *own == fate)
             .map(|(db, _)| *db)
     }
+
+    /// Why the undo may restore a key that a client has tried to remove since.
+    pub(super) fn cause_of_unseen_removals(&self) -> Option<&'static str> {
+        match self.choice.listed() {
+            None => Some("this is not a listed bulk deletion"),
+            Some(_) => self.has_scripts.then_some("clients use scripts"),
+        }
+    }
 }
 
 impl fmt::Display for Plan<'_> {
@@ -217,16 +225,20 @@ impl fmt::Display for Plan<'_> {
             let effect = match fate {
                 _ if self.arguments.overwrite => "to get the deleted value again".into(),
                 Some(Fate::Mergeable) if self.arguments.merge => format!("{elements} to merge"),
-                Some(Fate::Mergeable) => format!("{elements} lost without --merge"),
-                Some(Fate::Unmergeable) => format!("{elements} lost even with --merge"),
+                Some(Fate::Mergeable) => format!("{elements} left out without --merge"),
+                Some(Fate::Unmergeable) => format!("{elements} left out even with --merge"),
                 _ => "held back".into(),
             };
             write!(f, "\n    {count} {cause}, {effect}: {names}")?;
         }
-        let cause = match self.choice.listed() {
-            None => "this is not a listed bulk deletion",
-            Some(_) if self.has_scripts => "clients use scripts",
-            Some(_) => return Ok(()),
+        if !self.arguments.overwrite && self.databases(Some(Fate::Mergeable)).next().is_some() {
+            f.write_str(
+                "\n  --merge cannot tell rebuilt data from new work: it adds the deleted content to a counter or list \
+                 even if the application has rebuilt some of it",
+            )?;
+        }
+        let Some(cause) = self.cause_of_unseen_removals() else {
+            return Ok(());
         };
         write!(
             f,

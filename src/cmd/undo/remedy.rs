@@ -26,7 +26,7 @@ pub(super) fn all(plans: &[Plan<'_>], arguments: &Arguments, lacks_shard: bool) 
             arguments,
         );
         remedies.push(format!(
-            "to add the lost elements to the newer ones, run:\n  {command}"
+            "to add the deleted elements to the newer ones, run:\n  {command}"
         ));
     }
     let taken = plans

@@ -320,9 +320,9 @@ fn a_merge_adds_each_deleted_element_once() {
             "ZADD scores 9 b",
         ],
     );
-    undo_and_complete(&cluster, "--prefix j", "1 key in use again, 3 elements lost");
+    undo_and_complete(&cluster, "--prefix j", "1 key in use again, 3 elements left out");
     assert_reply(&cluster, "RPOP jobs 9", r#"["a","a","c","d"]"#);
-    undo_and_complete(&cluster, "", "5 keys in use again, 5,006 elements lost");
+    undo_and_complete(&cluster, "", "5 keys in use again, 5,006 elements left out");
     expect(
         &cluster,
         "raftline undo last --yes --merge",
@@ -369,7 +369,7 @@ fn a_merge_that_has_stopped_continues() {
         &["run it again"],
     );
     assert!(matches!(cluster.call(1, "LLEN list"), Reply::Integer(2..=5001)));
-    undo_and_complete(&cluster, "", "lost without --merge");
+    undo_and_complete(&cluster, "", "left out without --merge");
     assert_reply(
         &cluster,
         "LRANGE list 0 -1",
@@ -392,7 +392,7 @@ fn a_stream_that_is_in_use_again_returns_in_another_database() {
             "SET a 1",
         ],
     );
-    undo_and_complete(&cluster, "--merge", "2 elements lost even with --merge");
+    undo_and_complete(&cluster, "--merge", "2 elements left out even with --merge");
     assert_reply(&cluster, "--db 2 XLEN log", "2");
     assert_reply(&cluster, "XLEN log", "1");
 }

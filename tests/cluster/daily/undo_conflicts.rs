@@ -86,6 +86,21 @@ fn the_plan_warns_that_a_script_may_have_revoked_a_key() {
         &[],
     );
     expect(&cluster, warning, 0, &["can return"]);
+    expect(&cluster, "raftline undo last --yes", 0, &["may have returned"]);
+}
+
+#[test]
+fn the_undo_warns_that_a_merge_doubles_a_rebuilt_counter() {
+    let cluster = after("INCRBY total 5; FLUSHDB; INCRBY total 5");
+    let warning = "cannot tell rebuilt data from new work";
+    expect(&cluster, "raftline undo last --dry-run", 0, &[warning]);
+    expect(
+        &cluster,
+        "raftline undo last --yes --merge",
+        0,
+        &[warning, "in it twice"],
+    );
+    assert_eq!(cluster.call(1, "GET total"), Reply::text("10"));
 }
 
 #[test]
