@@ -42,6 +42,22 @@ fn the_expiries_of_getex_and_of_fields_count() {
 }
 
 #[test]
+fn an_expiry_is_extended_only_if_the_request_would_have_applied() {
+    let cluster = after(
+        "MSET ended 1 kept 1; HSET h ended 1 kept 1; FLUSHDB; PEXPIRE ended 1; HPEXPIRE h 1 FIELDS 1 ended; \
+         EXPIREAT kept 8000000000; EXPIREAT kept 9000000000 NX; \
+         HEXPIREAT h 8000000000 FIELDS 1 kept; HEXPIREAT h 9000000000 LT FIELDS 1 kept; \
+         BLPOP nothing 0.05; GETEX ended EX 9000; HEXPIRE h 9000 FIELDS 1 ended",
+    );
+    let script = "raftline undo last --yes --merge && raftline cli --json HEXPIRETIME h FIELDS 2 ended kept";
+    expect(&cluster, script, 0, &["[-2,8000000000]"]);
+    assert_eq!(
+        ["EXISTS ended", "EXPIRETIME kept"].map(|request| cluster.call(1, request)),
+        [0, 8_000_000_000].map(Reply::Integer)
+    );
+}
+
+#[test]
 fn a_copy_that_was_swapped_in_is_not_merged() {
     let cluster = after("RPUSH jobs a b; FLUSHDB");
     expect(&cluster, "raftline undo last --yes --into-db 9", 0, &[]);
@@ -86,6 +102,7 @@ fn the_plan_warns_that_a_script_may_have_revoked_a_key() {
         &[],
     );
     expect(&cluster, warning, 0, &["can return"]);
+    assert_eq!(cluster.call(1, "SCRIPT FLUSH").code(), None);
     expect(&cluster, "raftline undo last --yes", 0, &["may have returned"]);
 }
 

@@ -26,6 +26,8 @@ pub(crate) struct Deleted {
     selections: BTreeMap<DbIndex, Selection>,
     traces: Traces,
     empty_trace: Trace,
+    /// Whether a state between the entry and `current` had scripts.
+    had_scripts: bool,
 }
 
 type Traces = BTreeMap<(DbIndex, Vec<u8>), Trace>;
@@ -64,6 +66,7 @@ impl Deleted {
             selections,
             traces: Traces::new(),
             empty_trace: Trace::default(),
+            had_scripts: false,
         }))
     }
 
@@ -79,6 +82,7 @@ impl Deleted {
             self.current.advance(index);
             return Ok(());
         };
+        self.had_scripts = self.has_scripts();
         self.current.apply_entry(index, time_ms, &entry);
         if let Some(write) = entry.write() {
             let mut traces = std::mem::take(&mut self.traces);
@@ -159,7 +163,7 @@ impl Deleted {
     /// Whether clients use scripts, whose entries omit the commands that changed nothing.
     pub(crate) fn has_scripts(&self) -> bool {
         let counts = self.current.script_counts();
-        counts.scripts + counts.functions > 0
+        self.had_scripts || counts.scripts + counts.functions > 0
     }
 
     /// Whether an undo of this deletion has written a key.

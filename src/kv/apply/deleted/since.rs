@@ -49,6 +49,14 @@ impl Outcome<'_> {
             Moment::At(ms) => ms.try_into().unwrap_or(0),
         }
     }
+
+    /// The expiry after a request for `at`, where `earlier` is that of an earlier request. A past one is final.
+    fn expiry(&self, earlier: Option<u64>, at: Option<Moment>, condition: ExpireCondition) -> Option<u64> {
+        let at = at.map(|at| self.resolve(at));
+        earlier
+            .filter(|&time| time <= self.unix_ms || at.is_some_and(|at| !condition.holds(earlier, at)))
+            .or(at)
+    }
 }
 
 /// The summary of the later writes to one key.
@@ -79,8 +87,8 @@ impl Trace {
             Intent::Delete => self.is_superseded = true,
             Intent::Expire(_, condition)
                 if outcome.current.is_some() || !may_shorten(outcome.deleted, condition) => {}
-            Intent::Expire(at, _) => {
-                self.expires_at_ms = at.map(|at| outcome.resolve(at));
+            Intent::Expire(at, condition) => {
+                self.expires_at_ms = outcome.expiry(self.expires_at_ms, at, condition);
                 self.is_superseded |= self.expires_at_ms.is_some_and(|at| at <= outcome.unix_ms);
             }
             Intent::ExpireFields(fields, at, condition) => {
@@ -88,7 +96,7 @@ impl Trace {
                     .iter()
                     .filter(|field| may_shorten_field(outcome.deleted, field, condition))
                 {
-                    match at.map(|at| outcome.resolve(at)) {
+                    match outcome.expiry(self.field_expiries.get(&**field).copied(), at, condition) {
                         Some(at) if at <= outcome.unix_ms => self.settle(vec![&**field], u64::MAX),
                         Some(at) => _ = self.field_expiries.insert(field.to_vec(), at),
                         None => _ = self.field_expiries.remove(&**field),
