@@ -86,7 +86,7 @@ fn a_pop_returns_if_its_client_leaves_before_the_reply() {
                     cluster.call(1, &format!("CLIENT KILL ID {id}")),
                     Reply::Integer(1)
                 ),
-                false => drop(client),
+                false => client.close(),
             }
             assert_eq!(cluster.call(1, "LLEN q"), Reply::Integer(3));
             drop(paused);

@@ -16,7 +16,8 @@ impl Deployment {
         it
     }
 
-    /// Runs the two commands for this machine. The leader rejects a change while a member that it needs is slow.
+    /// Runs the two commands for this machine. The leader rejects a change while a member that it needs is slow,
+    /// and an election loses the reply to an addition, which can be repeated.
     fn follow(&self, instructions: &str) {
         let (_, steps) = instructions.split_once("on this machine:\n").unwrap();
         let steps = Vec::from_iter(steps.lines().take_while(|line| !line.is_empty()));
@@ -24,7 +25,8 @@ impl Deployment {
         for step in &steps[1..] {
             let output = wait_for("responsive members", SOON, || {
                 let output = self.sh(0, &format!("{}; {step} || true", steps[0]));
-                (!output.contains("has not responded")).then_some(output)
+                let is_unknown = output.starts_with("UNKNOWNRESULT") && step.contains("RAFT ADD");
+                (!output.contains("has not responded") && !is_unknown).then_some(output)
             });
             assert_eq!(output, "OK", "{step}");
         }

@@ -45,6 +45,11 @@ impl Client {
         })
     }
 
+    /// Ends the connection at once. After a drop, it stays open while another test's new process has a copy of it.
+    pub fn close(self) {
+        self.reader.get_ref().shutdown(std::net::Shutdown::Both).unwrap();
+    }
+
     /// Sends one request and waits for its reply.
     pub fn call(&mut self, line: &str) -> io::Result<Reply> {
         self.send(line)?;
