@@ -23,7 +23,7 @@ use crate::base::lock;
 use crate::base::rng::Rng;
 use crate::kv::{Candidates, DbIndex, Describe, Excess, FeatureLevel, Policies, Reply, Store, Used};
 use crate::raft::Ticks;
-use table::{BYTES_PER_KEY, Clock, Table, Use};
+use table::{BYTES_PER_KEY, Clock, PREFIX_BITS, Table, Use};
 use timeline::Timeline;
 
 /// How long uses are batched. Within a batch, a key is seldom sent twice.
@@ -71,7 +71,7 @@ fn hash(db: DbIndex, key: &[u8]) -> u64 {
 }
 
 fn prefix_hash(db: DbIndex, prefix: &[u8]) -> u64 {
-    hash(db, prefix.get(..PREFIX_MAX_BYTES).unwrap_or(prefix)).swap_bytes()
+    hash(db, prefix.get(..PREFIX_MAX_BYTES).unwrap_or(prefix)).swap_bytes() | PREFIX_BITS
 }
 
 impl State {
@@ -236,7 +236,7 @@ impl Recency {
                 }
                 let idle_seconds = (0..=PREFIX_MAX_BYTES)
                     .map_while(|len| describe.key.get(..len))
-                    .filter_map(|prefix| Some(state.table.get(prefix_hash(db, prefix))?.idle_seconds))
+                    .filter_map(|prefix| state.table.idle_seconds(prefix_hash(db, prefix)))
                     .fold(state.idle_seconds(hash, revision.unsigned_abs()), u32::min);
                 Reply::Integer(idle_seconds.into())
             }

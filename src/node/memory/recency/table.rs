@@ -3,6 +3,11 @@
 //! A hash selects a segment, and one bucket in it. Each segment is resized by itself, so no resize takes long. It grows
 //! when a bucket is full, as far as the number of keys allows. After that, the bucket drops its coldest record.
 
+use std::num::NonZeroU32;
+
+/// These bits select no bucket, and are all set in the hash of a prefix.
+pub(super) const PREFIX_BITS: u64 = (1 << 24) - 1;
+
 /// The first byte of a hash selects one.
 const SEGMENTS: usize = 256;
 const BUCKET_SLOTS: usize = 10;
@@ -122,7 +127,9 @@ impl Slot {
 struct Bucket {
     slots: [Slot; BUCKET_SLOTS],
     /// The second of the latest use that was dropped. A key without a record may have been used until then.
-    dropped_at: Option<u32>,
+    ///
+    /// Each [`kind`] has its own. A key has many prefixes, so the drops of other keys would shorten most idle times.
+    dropped_at: [Option<NonZeroU32>; 2],
 }
 
 impl Bucket {
@@ -146,16 +153,22 @@ impl Bucket {
         {
             std::mem::swap(coldest, &mut record);
         }
-        self.on_dropped(Some(record.stamp & SECONDS_MASK), clock);
+        // The high bits only make it nonzero, which keeps the bucket small.
+        let second = NonZeroU32::new(record.stamp | !SECONDS_MASK);
+        self.on_dropped([0, 1].map(|of| second.filter(|_| of == kind(record.hash))), clock);
     }
 
-    fn on_dropped(&mut self, second: Option<u32>, clock: Clock) {
-        self.dropped_at = self
-            .dropped_at
-            .into_iter()
-            .chain(second)
-            .min_by_key(|second| clock.minus(*second));
+    fn on_dropped(&mut self, seconds: [Option<NonZeroU32>; 2], clock: Clock) {
+        for (latest, second) in self.dropped_at.iter_mut().zip(seconds) {
+            let both = second.into_iter().chain(*latest);
+            *latest = both.min_by_key(|second| clock.minus(second.get()));
+        }
     }
+}
+
+/// 0 for the hash of a key, and 1 for that of a prefix.
+fn kind(hash: u64) -> usize {
+    usize::from(hash & PREFIX_BITS == PREFIX_BITS)
 }
 
 fn segment_of(hash: u64) -> usize {
@@ -241,10 +254,12 @@ impl Table {
 
     /// For how long the key has certainly not been used. `None` if it never was.
     pub fn idle_seconds(&self, hash: u64) -> Option<u32> {
-        let second = self
-            .slot(hash)
-            .map(|slot| slot.stamp)
-            .or(self.bucket(hash)?.dropped_at)?;
+        let dropped_at = self
+            .bucket(hash)?
+            .dropped_at
+            .get(kind(hash))?
+            .map(NonZeroU32::get);
+        let second = self.slot(hash).map(|slot| slot.stamp).or(dropped_at)?;
         Some(self.clock.minus(second))
     }
 
@@ -365,6 +380,23 @@ mod tests {
             assert_eq!(table.get(hash(n)).unwrap().index, FIRST_INDEX + n);
         }
         assert!((0..KEYS).all(|n| u64::from(table.idle_seconds(hash(n)).unwrap()) < KEYS - n));
+    }
+
+    #[test]
+    fn only_a_dropped_prefix_bounds_the_idle_time_of_a_prefix() {
+        let (mut table, prefix) = (Table::default(), |n| hash(n) | PREFIX_BITS);
+        table.set(prefix(0), Use::default());
+        table.clock = Clock {
+            applied: 1,
+            second: 7,
+        };
+        let later = Use {
+            index: 1,
+            ..Use::default()
+        };
+        (0..KEYS).for_each(|n| table.set(hash(n), later));
+        assert_eq!(table.get(prefix(0)), None);
+        assert_eq!([0, 1].map(|n| table.idle_seconds(prefix(n))), [Some(7), None]);
     }
 
     #[test]
