@@ -186,3 +186,18 @@ fn a_full_cache_serves_a_large_set_and_a_bitmap() {
     assert!(keys(&mut client) > full / 2, "{} of {full}", keys(&mut client));
     assert_all_fit(&cluster);
 }
+
+#[test]
+fn maxmemory_keeps_the_unit_of_the_configured_limit_beside_a_script() {
+    let cluster = Cluster::builder(1).set("limits", "max_memory = '64KiB'").start();
+    cluster.await_level(FeatureLevel::LATEST.0);
+    let mut client = cluster.client(1);
+    pipeline(&mut client, (0..4000).map(|n| format!("SET k{n} 1")));
+    let script = r#"EVAL "return 1" 0"#;
+    let setting = "CONFIG SET maxmemory 70000 notify-keyspace-events Ex";
+    for line in ["MULTI", setting, script, "EXEC", "SET more 1"] {
+        assert_eq!(client.call(line).unwrap().code(), None, "{line}");
+    }
+    let limit = client.call("CONFIG GET maxmemory").unwrap();
+    assert_eq!(limit.into_texts(), ["maxmemory", "70000"]);
+}
