@@ -58,6 +58,20 @@ fn an_expiry_is_extended_only_if_the_request_would_have_applied() {
 }
 
 #[test]
+fn a_condition_refers_to_the_expiry_that_was_requested_since() {
+    let cluster = after(
+        "SET k 1; HSET h f 1; RPUSH q a; FLUSHDB; EXPIREAT k 8000000000; EXPIREAT k 9000000000 GT; \
+         HEXPIREAT h 8000000000 FIELDS 1 f; HEXPIREAT h 9000000000 XX FIELDS 1 f; \
+         EXPIREAT q 8000000000; RPUSH q b; EXPIREAT q 9000000000; RPOP q",
+    );
+    let script = "raftline undo last --yes --merge && raftline cli --json HEXPIRETIME h FIELDS 1 f";
+    expect(&cluster, script, 0, &["[9000000000]"]);
+    for request in ["EXPIRETIME k", "EXPIRETIME q"] {
+        assert_eq!(cluster.call(1, request), Reply::Integer(9_000_000_000));
+    }
+}
+
+#[test]
 fn a_copy_that_was_swapped_in_is_not_merged() {
     let cluster = after("RPUSH jobs a b; FLUSHDB");
     expect(&cluster, "raftline undo last --yes --into-db 9", 0, &[]);

@@ -66,7 +66,7 @@ pub(crate) struct Trace {
     pub(super) is_superseded: bool,
     /// By something other than an increment.
     is_edited: bool,
-    /// The expiry that a client tried to set while the key was absent.
+    /// The expiry that a client tried to set while the key was absent, as later requests have changed it.
     pub(crate) expires_at_ms: Option<u64>,
     /// The same for the fields of a hash.
     pub(crate) field_expiries: BTreeMap<Vec<u8>, u64>,
@@ -86,17 +86,19 @@ impl Trace {
         match intent {
             Intent::Delete => self.is_superseded = true,
             Intent::Expire(_, condition)
-                if outcome.current.is_some() || !may_shorten(outcome.deleted, condition) => {}
+                if self.expires_at_ms.is_none()
+                    && (outcome.current.is_some() || !may_shorten(outcome.deleted, condition)) => {}
             Intent::Expire(at, condition) => {
                 self.expires_at_ms = outcome.expiry(self.expires_at_ms, at, condition);
                 self.is_superseded |= self.expires_at_ms.is_some_and(|at| at <= outcome.unix_ms);
             }
             Intent::ExpireFields(fields, at, condition) => {
-                for field in fields
-                    .iter()
-                    .filter(|field| may_shorten_field(outcome.deleted, field, condition))
-                {
-                    match outcome.expiry(self.field_expiries.get(&**field).copied(), at, condition) {
+                for field in fields {
+                    let earlier = self.field_expiries.get(&**field).copied();
+                    if earlier.is_none() && !may_shorten_field(outcome.deleted, field, condition) {
+                        continue;
+                    }
+                    match outcome.expiry(earlier, at, condition) {
                         Some(at) if at <= outcome.unix_ms => self.settle(vec![&**field], u64::MAX),
                         Some(at) => _ = self.field_expiries.insert(field.to_vec(), at),
                         None => _ = self.field_expiries.remove(&**field),
