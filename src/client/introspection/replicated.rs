@@ -49,11 +49,10 @@ fn needs_node(service: &Service, (name, text): &(String, String)) -> bool {
 }
 
 /// Whether CONFIG SET with these pairs is part of a transaction's entry. Any other runs after the transaction.
-///
-/// `maxmemory` needs an entry of its own: that of a transaction with a script cannot carry the unit of the limit.
 pub(crate) fn is_step(pairs: &[(String, String)]) -> bool {
-    let mut names = pairs.iter().map(|(name, _)| name.as_str());
-    names.clone().all(|name| name != MAX_MEMORY) && names.any(|name| is_replicated(name) && name != POLICY)
+    pairs
+        .iter()
+        .any(|(name, _)| is_replicated(name) && !is_for_eviction(name))
 }
 
 pub(crate) fn get_task(service: &Service, patterns: &[Vec<u8>], db: DbIndex, mode: ReadMode) -> Task {

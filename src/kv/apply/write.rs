@@ -146,7 +146,11 @@ impl Write {
     /// The new value must keep the unit of that setting, in which nodes can differ. Any memory limit in the entry tells
     /// them so, and this one rejects nothing.
     pub(crate) fn replacing_memory_limit(&self, level: FeatureLevel) -> Option<Write> {
-        (level >= FeatureLevel::V6 && self.mutation.is::<SetEviction>()).then(|| Write {
+        let steps = self.mutation.steps().iter().filter_map(Statement::mutation);
+        let mut parts = steps
+            .chain([&self.mutation])
+            .filter_map(|part| part.as_op::<SetEviction>());
+        (level >= FeatureLevel::V6 && parts.any(|part| part.max_memory_bytes.is_some())).then(|| Write {
             memory_limit: Some(NonZeroU64::MAX),
             ..self.clone()
         })

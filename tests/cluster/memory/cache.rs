@@ -193,11 +193,19 @@ fn maxmemory_keeps_the_unit_of_the_configured_limit_beside_a_script() {
     cluster.await_level(FeatureLevel::LATEST.0);
     let mut client = cluster.client(1);
     pipeline(&mut client, (0..4000).map(|n| format!("SET k{n} 1")));
-    let script = r#"EVAL "return 1" 0"#;
-    let setting = "CONFIG SET maxmemory 70000 notify-keyspace-events Ex";
-    for line in ["MULTI", setting, script, "EXEC", "SET more 1"] {
-        assert_eq!(client.call(line).unwrap().code(), None, "{line}");
+    for (others, code, limit) in [
+        ("notify-keyspace-events Ex", Some("ERR"), "65536"),
+        ("", None, "70000"),
+    ] {
+        let setting = format!("CONFIG SET maxmemory 70000 {others}");
+        for line in ["MULTI", &setting, r#"EVAL "return 1" 0"#] {
+            assert_eq!(client.call(line).unwrap().code(), None, "{line}");
+        }
+        assert_eq!(client.call("EXEC").unwrap().code(), code);
+        put(&mut client, "SET more 1");
+        assert_eq!(
+            client.call("CONFIG GET maxmemory").unwrap().into_texts()[1],
+            limit
+        );
     }
-    let limit = client.call("CONFIG GET maxmemory").unwrap();
-    assert_eq!(limit.into_texts(), ["maxmemory", "70000"]);
 }

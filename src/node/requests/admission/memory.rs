@@ -511,6 +511,17 @@ pub fn limited_cost(cx: &Context, write: &Write) -> Option<Cost> {
         .then(|| write.cost(&cx.store, !has_limit || is_next(cx)))
 }
 
+/// For a leader with `limits.max_memory`. The effects of a script cannot carry the unit of that setting, and a
+/// `maxmemory` in the other unit could evict most keys.
+pub fn check_unit(cx: &Context, request: &Write) -> Result<(), Reply> {
+    if request.mutation().has_script() && request.replacing_memory_limit(cx.log_level()).is_some() {
+        let text = "with limits.max_memory, maxmemory needs its own CONFIG SET in a transaction that runs a script; \
+             nothing was written";
+        return Err(Reply::error(Code::Err, text));
+    }
+    Ok(())
+}
+
 /// The write with the limits that every node checks when it applies it, or `None` if it needs none. `cost` is from
 /// [`limited_cost`], and `builds_result` says that only applying the write shows how much it stores.
 #[inline]
