@@ -90,7 +90,9 @@ pub(crate) use apply::scripts::draft::{Draft, Evaluation};
 pub(crate) use apply::scripts::prepared::Prepared;
 pub(crate) use apply::write::{Dedup, Unsupported};
 pub(crate) use commands::args::{Args, Argv, Span, err};
-pub(crate) use commands::cache::{EvictKeys, GetCacheDatabases, GetEviction, SetEviction};
+pub(crate) use commands::cache::{
+    EvictKeys, GetCacheDatabases, GetEviction, ReplaceMemoryLimit, SetEviction,
+};
 pub(crate) use commands::database::{Bootstrap, Select, SetSettings, flush_after_rejected_select};
 pub(crate) use commands::functions::{AddLibraries, library_codes};
 pub(crate) use commands::generic::describe::Describe;

@@ -35,6 +35,7 @@ use crate::client::commands::tracking::TrackingAction;
 use crate::client::commands::{
     self, Action, ConnectionAction, Kind, Local, RetryId, TopicQuery, TransactionAction, ViewRead, err,
 };
+use crate::client::introspection::replicated;
 use crate::client::protocol::codec::{Frame, Protocol, decode_arguments};
 use crate::client::protocol::reply::{Encoding, Response};
 use crate::client::scan;
@@ -525,9 +526,15 @@ impl<'a> Dispatcher<'a> {
     fn queue(&mut self, action: Action, bytes: usize, arguments: usize, trace: &mut Trace) -> Response {
         let (action, node) = (self.database.queue(action), &self.service.node);
         let (max_bytes, budget) = (node.ledger().request_max_bytes(), || node.execution_budget());
-        let queued = self
-            .transaction
-            .queue(action, bytes, arguments, trace, max_bytes, budget);
+        let has_own_limit = replicated::has_own_limit(self.service);
+        let queued = self.transaction.queue(
+            action,
+            (bytes, arguments),
+            trace,
+            has_own_limit,
+            max_bytes,
+            budget,
+        );
         queued.unwrap_or_else(|error| {
             self.database.on_temporary_error();
             error.into()

@@ -166,7 +166,7 @@ pub(crate) enum NodeRequest {
 
 impl Queue {
     /// If it succeeds, EXEC will count the command instead of its `trace`.
-    fn push(&mut self, action: Action, trace: &mut Trace) -> Result<(), Error> {
+    fn push(&mut self, action: Action, trace: &mut Trace, has_own_limit: bool) -> Result<(), Error> {
         let (position, step, db) = (self.len, self.steps.len(), self.selected);
         self.len += 1;
         match action {
@@ -206,7 +206,7 @@ impl Queue {
             Action::Local(Local::History(_) | Local::Administer(Administration::Save)) => {
                 return Err(not_allowed());
             }
-            Action::Local(command) => match replicated_step(&command)? {
+            Action::Local(command) => match replicated_step(&command, has_own_limit)? {
                 Some(step) => self.steps.push(step),
                 None => self.defer(position, Step::Local(command))?,
             },
@@ -312,13 +312,13 @@ impl Transaction {
     }
 
     /// Queues an action, given its request's size and number of arguments, and the memory that all steps may take.
-    /// `Err` is an error that more free memory would have prevented.
+    /// `Err` is an error that more free memory would have prevented. See also [`replicated::has_own_limit`].
     pub(super) fn queue(
         &mut self,
         action: Action,
-        bytes: usize,
-        arguments: usize,
+        (bytes, arguments): (usize, usize),
         trace: &mut Trace,
+        has_own_limit: bool,
         max_memory_bytes: usize,
         budget: impl FnOnce() -> Option<ExecutionBudget>,
     ) -> Result<Response, Error> {
@@ -360,7 +360,7 @@ impl Transaction {
         }
         self.bytes = bytes;
         self.memory_bytes += memory_bytes;
-        let result = queue.push(action, trace);
+        let result = queue.push(action, trace, has_own_limit);
         queue.has_failed |= result.is_err();
         Ok(result
             .map_or_else(Reply::Error, |()| Reply::Text("QUEUED".into()))
@@ -524,11 +524,11 @@ impl Transaction {
 }
 
 /// The statement for a CONFIG command that the state machine serves alone.
-fn replicated_step(command: &Local) -> Result<Option<Statement>, Error> {
+fn replicated_step(command: &Local, has_own_limit: bool) -> Result<Option<Statement>, Error> {
     match command {
         Local::Administer(Administration::ConfigGet(patterns)) => Ok(replicated::get_step(patterns)),
         Local::Administer(Administration::ConfigSet(pairs)) if replicated::is_step(pairs) => {
-            replicated::set_step(pairs).map(Some)
+            replicated::set_step(pairs, has_own_limit).map(Some)
         }
         _ => Ok(None),
     }
@@ -633,9 +633,14 @@ mod tests {
             action if transaction.queues(&action) => {
                 let trace = &mut Trace::new(None, Bytes::new(), tokio::time::Instant::now());
                 Err(transaction
-                    .queue(action, line.len() + 1, arguments.len(), trace, usize::MAX, || {
-                        None
-                    })
+                    .queue(
+                        action,
+                        (line.len() + 1, arguments.len()),
+                        trace,
+                        false,
+                        usize::MAX,
+                        || None,
+                    )
                     .unwrap_or_else(Response::from))
             }
             Action::Transaction(action) => transaction.perform(action),

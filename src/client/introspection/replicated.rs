@@ -9,7 +9,8 @@ use crate::client::protocol::reply::{Response, map};
 use crate::client::service::Service;
 use crate::kv::{
     DbIndex, DbSet, Error, EventFilter, FeatureLevel, GetCacheDatabases, GetEventFilter, GetEviction,
-    GetRedeliverKeys, Mutation, Policy, Read, Reply, SetEviction, SetSettings, Shape, Statement, User, Write,
+    GetRedeliverKeys, Mutation, Policy, Read, ReplaceMemoryLimit, Reply, SetEviction, SetSettings, Shape,
+    Statement, User, Write,
 };
 use crate::node::{ReadMode, Task};
 
@@ -99,7 +100,7 @@ pub(crate) fn finish_get(service: &Service, patterns: &[Vec<u8>], reply: Reply) 
 pub(crate) fn set_task(service: &Service, pairs: &[(String, String)], db: DbIndex) -> Result<Task, Error> {
     let (replicated, local): (Vec<_>, Vec<_>) =
         pairs.iter().cloned().partition(|pair| needs_node(service, pair));
-    let write = parse(&replicated)?;
+    let write = parse(&replicated, has_own_limit(service))?;
     config::check(service, &local)?;
     let has_policy = replicated.iter().any(|(name, _)| name == POLICY);
     Ok(Write::new(write, None)
@@ -132,16 +133,22 @@ pub(crate) fn get_step(patterns: &[Vec<u8>]) -> Option<Statement> {
 }
 
 /// CONFIG SET as a step of a transaction.
-pub(crate) fn set_step(pairs: &[(String, String)]) -> Result<Statement, Error> {
+pub(crate) fn set_step(pairs: &[(String, String)], has_own_limit: bool) -> Result<Statement, Error> {
     let mut names = pairs.iter().map(|(name, _)| name.as_str());
     if names.clone().all(is_replicated) {
-        return parse(pairs).map(Statement::Write);
+        return parse(pairs, has_own_limit).map(Statement::Write);
     }
     let name = names.find(|name| is_replicated(name)).unwrap_or(NAME);
     Err(config::failure(
         name,
         "inside a transaction it needs its own CONFIG SET",
     ))
+}
+
+/// Whether a new `maxmemory` must be told to keep the unit of this node's `limits.max_memory`. Below feature level 6,
+/// there is no other unit.
+pub(crate) fn has_own_limit(service: &Service) -> bool {
+    service.options.max_memory_bytes > 0 && service.node.level() >= FeatureLevel::V6
 }
 
 fn selects(patterns: &[Vec<u8>], name: &str) -> bool {
@@ -159,7 +166,7 @@ fn is_for_eviction(name: &str) -> bool {
 }
 
 /// One write that changes all of these replicated settings, or none.
-fn parse(pairs: &[(String, String)]) -> Result<Mutation, Error> {
+fn parse(pairs: &[(String, String)], has_own_limit: bool) -> Result<Mutation, Error> {
     let (mut settings, mut policy, mut max_memory_bytes) = (SetSettings::default(), None, None);
     for (name, text) in pairs {
         let failure = |why: &str| config::failure(name, why);
@@ -199,6 +206,12 @@ fn parse(pairs: &[(String, String)]) -> Result<Mutation, Error> {
     }
     Ok(match (policy, max_memory_bytes) {
         (None, None) => settings.into_mutation(),
+        (_, Some(bytes)) if has_own_limit => ReplaceMemoryLimit {
+            others: settings,
+            policy,
+            bytes,
+        }
+        .into(),
         _ => SetEviction {
             others: settings,
             policy,

@@ -15,7 +15,7 @@ use crate::kv::state::store::footprint;
 use crate::kv::state::user::NAME_MAX_BYTES;
 use crate::kv::{
     Budget, Code, Condition, Db, DbIndex, Error, ExecutionBudget, FeatureLevel, Mutation, Reply, STEPS_MAX,
-    Scope, SetEviction, SizeLimits, Statement, Store, TOKEN_MAX_BYTES, Used, User,
+    Scope, SizeLimits, Statement, Store, TOKEN_MAX_BYTES, Used, User,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -137,21 +137,6 @@ impl Write {
         let limit = NonZeroU64::new(bytes).filter(|_| level >= FeatureLevel::V2)?;
         cost.is_estimate().then(|| Write {
             memory_limit: Some(limit),
-            ..self.clone()
-        })
-    }
-
-    /// Returns this write for a leader that has `limits.max_memory`, or `None` if it cannot set `maxmemory`.
-    ///
-    /// The new value must keep the unit of that setting, in which nodes can differ. Any memory limit in the entry tells
-    /// them so, and this one rejects nothing.
-    pub(crate) fn replacing_memory_limit(&self, level: FeatureLevel) -> Option<Write> {
-        let steps = self.mutation.steps().iter().filter_map(Statement::mutation);
-        let mut parts = steps
-            .chain([&self.mutation])
-            .filter_map(|part| part.as_op::<SetEviction>());
-        (level >= FeatureLevel::V6 && parts.any(|part| part.max_memory_bytes.is_some())).then(|| Write {
-            memory_limit: Some(NonZeroU64::MAX),
             ..self.clone()
         })
     }

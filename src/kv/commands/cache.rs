@@ -14,6 +14,10 @@ operations! {
         223 => V5("CONFIG SET maxmemory or maxmemory-policy") SetEviction {
             others: SetSettings, policy: Option<Policy>, max_memory_bytes: Option<u64>
         } in Scope::Everything;
+        // The same from a node with `limits.max_memory`, whose unit the value keeps.
+        219 => V6("CONFIG SET maxmemory") ReplaceMemoryLimit {
+            others: SetSettings, policy: Option<Policy>, bytes: u64
+        } in Scope::Everything;
     }
     reads {
         210 => V4("CONFIG GET cache-databases") GetCacheDatabases { with_others: bool } in Scope::Keys(&[]), UNMETERED;
@@ -43,16 +47,39 @@ impl WriteOp for SetEviction {
     }
 
     fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, user: &User) -> Result<Reply, Error> {
-        self.others.run(db, budget, user)?;
-        let (index, store) = (db.read().index(), db.store_mut());
-        if let Some(policy) = self.policy {
-            store.set_policy(policy, Some(index).filter(|_| self.others.cache.is_none()));
-        }
+        set_with_policy(db, &self.others, self.policy, budget, user)?;
         if let Some(bytes) = self.max_memory_bytes {
-            store.set_max_memory(bytes, budget.has_memory_limit());
+            db.store_mut().set_max_memory(bytes, false);
         }
         Ok(Reply::Ok)
     }
+}
+
+impl WriteOp for ReplaceMemoryLimit {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
+        Cost::NONE
+    }
+
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, user: &User) -> Result<Reply, Error> {
+        set_with_policy(db, &self.others, self.policy, budget, user)?;
+        db.store_mut().set_max_memory(self.bytes, true);
+        Ok(Reply::Ok)
+    }
+}
+
+fn set_with_policy(
+    db: &mut DbMut<'_>,
+    others: &SetSettings,
+    policy: Option<Policy>,
+    budget: &mut Budget,
+    user: &User,
+) -> Result<(), Error> {
+    others.run(db, budget, user)?;
+    if let Some(policy) = policy {
+        let index = Some(db.read().index()).filter(|_| others.cache.is_none());
+        db.store_mut().set_policy(policy, index);
+    }
+    Ok(())
 }
 
 fn level_4_settings(store: &Store, with_others: bool) -> [Option<(&'static str, Bytes)>; 3] {

@@ -273,10 +273,6 @@ impl Budget {
         self.memory_limit = limit;
     }
 
-    pub(in crate::kv) fn has_memory_limit(&self) -> bool {
-        self.memory_limit.is_some()
-    }
-
     /// Limits the memory for all that the commands store. Overwriting gives none back, because the entry's journal and
     /// the state before it keep the old values.
     pub(in crate::kv) fn limit_allocation(&mut self, bytes: u64) {

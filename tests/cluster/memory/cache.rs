@@ -188,24 +188,27 @@ fn a_full_cache_serves_a_large_set_and_a_bitmap() {
 }
 
 #[test]
-fn maxmemory_keeps_the_unit_of_the_configured_limit_beside_a_script() {
-    let cluster = Cluster::builder(1).set("limits", "max_memory = '64KiB'").start();
+fn maxmemory_keeps_the_unit_of_the_configured_limit_also_beside_a_script() {
+    let limited = Cluster::builder(3).set("limits", "max_memory = '64KiB'");
+    let mut cluster = limited.steady().start();
     cluster.await_level(FeatureLevel::LATEST.0);
-    let mut client = cluster.client(1);
+    let follower = cluster.follower();
+    let mut client = cluster.client(follower);
     pipeline(&mut client, (0..4000).map(|n| format!("SET k{n} 1")));
-    for (others, code, limit) in [
-        ("notify-keyspace-events Ex", Some("ERR"), "65536"),
-        ("", None, "70000"),
+    let setting = "CONFIG SET maxmemory 70000 notify-keyspace-events Ex";
+    for lines in [
+        &[setting][..],
+        &["MULTI", setting, "EXEC"],
+        &["MULTI", setting, r#"EVAL "return 1" 0"#, "EXEC"],
     ] {
-        let setting = format!("CONFIG SET maxmemory 70000 {others}");
-        for line in ["MULTI", &setting, r#"EVAL "return 1" 0"#] {
-            assert_eq!(client.call(line).unwrap().code(), None, "{line}");
+        put(&mut client, "CONFIG SET maxmemory 0");
+        for line in lines.iter().chain(&["RPUSH more 1"]) {
+            assert_eq!(client.call(line).unwrap().code(), None, "{line} in {lines:?}");
         }
-        assert_eq!(client.call("EXEC").unwrap().code(), code);
-        put(&mut client, "SET more 1");
-        assert_eq!(
-            client.call("CONFIG GET maxmemory").unwrap().into_texts()[1],
-            limit
-        );
+        let limit = client.call("CONFIG GET maxmemory").unwrap();
+        assert_eq!(limit.into_texts(), ["maxmemory", "70000"]);
     }
+    cluster.kill_9(follower);
+    cluster.restart(follower);
+    assert_eq!(cluster.whole().keys, 4001);
 }

@@ -102,24 +102,6 @@ fn a_value_from_level_5_counts_data_until_it_is_set_to_zero() {
 }
 
 #[test]
-fn a_value_that_replaces_the_leaders_configured_limit_counts_data_on_every_node() {
-    let mut world = with_budget();
-    world.machine(1).cx.options.max_memory_bytes = 20_000;
-    store_counters(&mut world, 1000);
-    call(&mut world, 2, AnyOperation::set_limited_cache(0, 40_000));
-    world.restart(3);
-    world.pass(1000);
-    for id in 1..=3 {
-        let cx = &world.machine(id).cx;
-        let max = cx.max_memory();
-        assert_eq!(
-            (cx.store.len(), max.bytes, max.counts_memory),
-            (1000, 40_000, false)
-        );
-    }
-}
-
-#[test]
 fn the_log_and_the_history_scale_with_maxmemory() {
     let mut world = with_budget();
     let unlimited = world.machine(2).cx.memory.buffer_bytes();

@@ -511,17 +511,6 @@ pub fn limited_cost(cx: &Context, write: &Write) -> Option<Cost> {
         .then(|| write.cost(&cx.store, !has_limit || is_next(cx)))
 }
 
-/// For a leader with `limits.max_memory`. The effects of a script cannot carry the unit of that setting, and a
-/// `maxmemory` in the other unit could evict most keys.
-pub fn check_unit(cx: &Context, request: &Write) -> Result<(), Reply> {
-    if request.mutation().has_script() && request.replacing_memory_limit(cx.log_level()).is_some() {
-        let text = "with limits.max_memory, maxmemory needs its own CONFIG SET in a transaction that runs a script; \
-             nothing was written";
-        return Err(Reply::error(Code::Err, text));
-    }
-    Ok(())
-}
-
 /// The write with the limits that every node checks when it applies it, or `None` if it needs none. `cost` is from
 /// [`limited_cost`], and `builds_result` says that only applying the write shows how much it stores.
 #[inline]
@@ -533,7 +522,7 @@ pub fn with_limits(
     eviction: &Eviction,
     reserved: u64,
 ) -> Option<Write> {
-    let mut limited = cost.filter(|cost| cost.is_estimate()).and_then(|cost| {
+    let limited = cost.filter(|cost| cost.is_estimate()).and_then(|cost| {
         let max = Some(eviction.limit(cx)).filter(|max| max.bytes > 0)?;
         // The entry counts keys and values alone, because only they are the same on every node.
         let data_bytes = max
@@ -542,9 +531,6 @@ pub fn with_limits(
             .saturating_sub(max.used_bytes(&cx.store));
         write.with_memory_limit(data_bytes.max(1), cost, cx.log_level())
     });
-    if cx.options.max_memory_bytes > 0 && limited.is_none() {
-        limited = write.replacing_memory_limit(cx.log_level());
-    }
     if (builds_result || !write.mutation().is_base())
         && cx.log_level() >= FeatureLevel::V4
         && let Some(bytes) = cx.allocation_bytes()

@@ -105,9 +105,6 @@ impl Admission {
         if let Some(error) = disk_error(cx, space, write).or_else(|| unassigned_error(cx)) {
             return Err(error);
         }
-        if cx.options.max_memory_bytes > 0 {
-            memory::check_unit(cx, &proposal.write)?;
-        }
         if self.memory.should_yield(cx, write) {
             let until = cx.now.ticks.after(1);
             self.pause(cx, until);
