@@ -252,6 +252,11 @@ impl World {
         }
         self.stabilize_network();
         self.agree();
+        // A random slow entry can take a whole request timeout, and the writes behind it fill a small `max_pending`.
+        if let Some(leader) = self.newest_leader() {
+            self.node(leader).entry_cost = Some((Index(0), MS));
+        }
+        self.agree();
         // The faults may have defeated every earlier attempt.
         let (id, bytes) = (self.any_member(), self.cache.value_bytes);
         let mut inbox = self.submit(id, self.cache.setting(LOWERED_PERCENT));
@@ -267,8 +272,6 @@ impl World {
             .newest_leader()
             .filter(|_| self.setup.max_pending >= BURST_PENDING)
         {
-            // A random slow entry can take a whole request timeout.
-            self.node(leader).entry_cost = Some((Index(0), MS));
             self.agree();
             self.start_slow_scripts(leader, 1, self.setup.request_timeout_ms * MS / 10);
             self.run_until(self.now + MS);
