@@ -145,10 +145,9 @@ pub(crate) fn set_step(pairs: &[(String, String)], has_own_limit: bool) -> Resul
     ))
 }
 
-/// Whether a new `maxmemory` must be told to keep the unit of this node's `limits.max_memory`. Below feature level 6,
-/// there is no other unit.
+/// Whether this node has `limits.max_memory`, whose unit a new `maxmemory` keeps.
 pub(crate) fn has_own_limit(service: &Service) -> bool {
-    service.options.max_memory_bytes > 0 && service.node.level() >= FeatureLevel::V6
+    service.options.max_memory_bytes > 0
 }
 
 fn selects(patterns: &[Vec<u8>], name: &str) -> bool {

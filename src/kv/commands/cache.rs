@@ -3,7 +3,7 @@
 use super::database::SetSettings;
 use super::prelude::*;
 use super::redelivery::{event_setting, redelivery_setting, settings_reply};
-use crate::kv::{DbSet, FeatureLevel, Policy, Store};
+use crate::kv::{DbSet, FeatureLevel, Mutation, Policy, Store};
 
 operations! {
     writes {
@@ -64,6 +64,16 @@ impl WriteOp for ReplaceMemoryLimit {
         set_with_policy(db, &self.others, self.policy, budget, user)?;
         db.store_mut().set_max_memory(self.bytes, true);
         Ok(Reply::Ok)
+    }
+
+    /// A lower level has no other unit.
+    fn substitute(&self) -> Option<Mutation> {
+        let write = SetEviction {
+            others: self.others.clone(),
+            policy: self.policy,
+            max_memory_bytes: Some(self.bytes),
+        };
+        Some(write.into())
     }
 }
 

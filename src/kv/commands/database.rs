@@ -41,7 +41,7 @@ operations! {
         34 => V3("SWAPDB") SwapDatabases { first: DbIndex, second: DbIndex }
             in Scope::Databases(*first, *second), ADDS_NO_DATA | CONFLICTS_WITH_IMPORT | RENAMES;
         35 => V3("CONFIG SET databases") SetDatabases { count: u64 } in Scope::Everything;
-        209 => V4("CONFIG SET with several replicated settings") #[derive(Default)] SetSettings {
+        209 => V4("CONFIG SET with several replicated settings") #[derive(Clone, Default)] SetSettings {
             databases: Option<u64>, events: Option<EventFilter>, redeliver_keys: Option<Bytes>,
             node_entries: Option<u64>, cache: Option<DbSet>
         } in Scope::Everything;

@@ -113,7 +113,7 @@ pub(crate) trait WriteOp: Operation + Any {
         None
     }
 
-    /// A write of the base level that has the same effect in a cluster below this one's feature level.
+    /// A write of a lower level that has the same effect in a cluster below this one's feature level.
     fn substitute(&self) -> Option<Mutation> {
         None
     }
