@@ -225,10 +225,8 @@ impl ReservedMemory {
             };
             return peak.and(Err(Reply::error(Code::Oom, text)));
         }
-        // Only writes in flight exceed the limit, and the entries that are not applied yet may turn eviction on.
-        let is_undecided = exceeded.is_some()
-            && !cx.has_applied_in_term()
-            && reached_limit(cx, max, write, growth).is_none();
+        // The entries that are not applied yet take memory on every node, and may turn eviction on.
+        let is_undecided = exceeded.is_some() && !cx.has_applied_in_term();
         match exceeded {
             _ if is_undecided || awaits_earlier_terms(cx, write) => {
                 let text = "the new leader is still applying its log; nothing was written, try again";
