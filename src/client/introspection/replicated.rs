@@ -45,7 +45,7 @@ pub(crate) fn is_changed(service: &Service, pairs: &[(String, String)]) -> bool 
 fn needs_node(service: &Service, (name, text): &(String, String)) -> bool {
     is_replicated(name)
         && (!is_for_eviction(name)
-            || service.node.level() >= FeatureLevel::V5
+            || !service.node.lacks_level_5()
             || !config::is_fixed_at(service, name, text))
 }
 

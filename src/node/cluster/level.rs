@@ -91,6 +91,16 @@ pub fn is_held_below(cx: &Context, level: FeatureLevel) -> bool {
     ids.any(|id| cx.peers.is_legacy(id) || level_allowed_by(cx, id).is_some_and(|allowed| allowed < level))
 }
 
+/// Whether the cluster is below `level`. A node that has yet to apply its log, as after a restart, may not know.
+pub fn lacks_level(cx: &Context, level: FeatureLevel) -> bool {
+    let is_current = || {
+        cx.raft.leader().is_some()
+            && cx.has_applied_in_term()
+            && cx.store.applied() == cx.raft.log().last().index.0
+    };
+    cx.store.level() < level && (is_current() || is_held_below(cx, level))
+}
+
 /// The error for `what`, which needs a higher level than the cluster has. It names the members to attend to.
 pub fn level_error(cx: &Context, needed: FeatureLevel, what: &str) -> Reply {
     let ids = cx.raft.membership().addresses.keys();

@@ -23,9 +23,9 @@ use super::pressure::ThreadShare;
 use super::shards::OwnRecord;
 use super::{NodeError, Pulse};
 use crate::base::lock;
-use crate::kv::{Shard, StoredUsers};
+use crate::kv::{FeatureLevel, Shard, StoredUsers};
 use crate::node::api::Tasks;
-use crate::node::cluster::wall_clock_error_ms;
+use crate::node::cluster::{lacks_level, wall_clock_error_ms};
 use crate::node::context::{CENSUS, SnapshotEvent};
 use crate::node::replica::Replica;
 use crate::raft::{Message, Ticks};
@@ -333,6 +333,8 @@ impl Driver {
         shared.stream_node_entries.store(node_entries, Ordering::Relaxed);
         let store = &replica.context().store;
         shared.level.store(store.level().0, Ordering::Relaxed);
+        let lacks_level_5 = lacks_level(replica.context(), FeatureLevel::V5);
+        shared.lacks_level_5.store(lacks_level_5, Ordering::Relaxed);
         let shard = store
             .shard()
             .or_else(|| replica.context().awaited_slots().map(Shard::owning));

@@ -52,6 +52,7 @@ pub(crate) struct Shared {
     pub(super) sync_switch: Arc<SyncSwitch>,
     /// The feature level of the applied state; 0 until it is loaded.
     pub(crate) level: Arc<AtomicU32>,
+    pub(super) lacks_level_5: Arc<AtomicBool>,
     pub(crate) broker: Broker,
     commands: ClientCommands,
     pub(super) census: CensusQueue,
@@ -261,6 +262,11 @@ impl Node {
     /// The cluster may have a higher level by now, but never a lower one.
     pub(crate) fn level(&self) -> FeatureLevel {
         FeatureLevel(self.shared.level.load(Ordering::Relaxed))
+    }
+
+    /// False while this node cannot tell, whereas [`Node::level`] is then too low.
+    pub(crate) fn lacks_level_5(&self) -> bool {
+        self.shared.lacks_level_5.load(Ordering::Relaxed)
     }
 
     /// What this node's memory allows a transaction now; `None` if only the fixed limits apply.

@@ -232,3 +232,15 @@ fn maxmemory_replaces_the_configured_limit_at_level_5() {
     let limit = cluster.call(1, "CONFIG GET maxmemory");
     assert_eq!(limit.into_texts(), ["maxmemory", "70000"]);
 }
+
+#[test]
+fn a_restarted_node_does_not_pretend_to_have_turned_eviction_off() {
+    let mut cluster = Cluster::builder(3).steady().start();
+    cluster.await_level(FeatureLevel::LATEST.0);
+    put(&mut cluster.client(1), "CONFIG SET maxmemory-policy allkeys-lru");
+    (1..=3).for_each(|id| cluster.kill_9(id));
+    cluster.restart(1);
+    cluster.answering(1);
+    let reply = cluster.call(1, "CONFIG SET maxmemory-policy noeviction");
+    assert_eq!(reply.code(), Some("CLUSTERDOWN"));
+}
