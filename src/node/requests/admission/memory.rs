@@ -225,8 +225,10 @@ impl ReservedMemory {
             };
             return peak.and(Err(Reply::error(Code::Oom, text)));
         }
-        // The entries that are not applied yet take memory on every node, and may turn eviction on.
-        let is_undecided = exceeded.is_some() && !cx.has_applied_in_term();
+        // The applied state fits. The other entries take memory on every node, and may turn eviction on.
+        let is_undecided = exceeded.is_some()
+            && !cx.has_applied_in_term()
+            && reached_own_limit(cx, max, write, growth).is_none();
         match exceeded {
             _ if is_undecided || awaits_earlier_terms(cx, write) => {
                 let text = "the new leader is still applying its log; nothing was written, try again";
@@ -320,19 +322,20 @@ impl ReservedMemory {
 
 /// The error text for the first limit that the state would exceed with `growth` more bytes.
 fn reached_limit(cx: &Context, max: MaxMemory, write: &Write, growth: u64) -> Option<&'static str> {
-    Some(
-        if max.bytes > 0 && max.used_bytes(&cx.store).saturating_add(growth) > max.bytes {
-            max_memory_text(cx)
-        } else if threatens_resident_limit(cx, write)
-            && !cx.memory.fits(cx.store.footprint().saturating_add(growth))
-        {
-            "the leader has reached limits.max_resident_memory; nothing was written; delete keys first"
-        } else if cx.are_followers_full() {
-            "a follower that the quorum needs has reached limits.max_resident_memory; nothing was written; delete keys \
-         first"
-        } else {
-            return None;
-        },
+    let text = "a follower that the quorum needs has reached limits.max_resident_memory; nothing was written; delete keys \
+         first";
+    reached_own_limit(cx, max, write, growth).or_else(|| cx.are_followers_full().then_some(text))
+}
+
+/// The same without the followers.
+fn reached_own_limit(cx: &Context, max: MaxMemory, write: &Write, growth: u64) -> Option<&'static str> {
+    if max.bytes > 0 && max.used_bytes(&cx.store).saturating_add(growth) > max.bytes {
+        return Some(max_memory_text(cx));
+    }
+    let is_full =
+        threatens_resident_limit(cx, write) && !cx.memory.fits(cx.store.footprint().saturating_add(growth));
+    is_full.then_some(
+        "the leader has reached limits.max_resident_memory; nothing was written; delete keys first",
     )
 }
 
