@@ -114,7 +114,13 @@ pub(super) fn finish_set(
     mut pairs: Vec<(String, String)>,
     reply: Reply,
 ) -> Result<Reply, Error> {
-    if let Reply::Error(error) = reply {
+    // A node that did not know the level has also sent the values that a lower level has anyway.
+    let is_in_effect = |(name, text): &(String, String)| {
+        !is_replicated(name) || is_for_eviction(name) && config::is_fixed_at(service, name, text)
+    };
+    if let Reply::Error(error) = reply
+        && !(error.text.contains("needs feature level") && pairs.iter().all(is_in_effect))
+    {
         return Err(error);
     }
     pairs.retain(|(name, _)| !is_replicated(name));

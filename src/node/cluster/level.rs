@@ -93,11 +93,7 @@ pub fn is_held_below(cx: &Context, level: FeatureLevel) -> bool {
 
 /// Whether the cluster is below `level`. A node that has yet to apply its log, as after a restart, may not know.
 pub fn lacks_level(cx: &Context, level: FeatureLevel) -> bool {
-    let is_current = || {
-        cx.raft.leader().is_some()
-            && cx.has_applied_in_term()
-            && cx.store.applied() == cx.raft.log().last().index.0
-    };
+    let is_current = || cx.raft.leader().is_some() && cx.has_applied_in_term();
     cx.store.level() < level && (is_current() || is_held_below(cx, level))
 }
 
