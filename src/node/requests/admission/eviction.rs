@@ -45,6 +45,10 @@ impl Eviction {
         next: Option<&mut Proposal<C>>,
     ) {
         let is_in_flight = self.entry.term == cx.raft.term() && self.entry.index.0 > cx.store.applied();
+        if is_in_flight {
+            // No node can recover before the eviction is applied, however long its commit takes.
+            self.recovery_end = cx.now.ticks.after(RECOVERY_MS);
+        }
         if is_in_flight || !cx.raft.is_leader() || !cx.has_applied_in_term() {
             return;
         }
