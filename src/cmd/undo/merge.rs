@@ -55,6 +55,7 @@ pub(super) fn merges(mut chunks: Vec<Record>, key: &DeletedKey<'_>) -> (Vec<Merg
             }
         }
         if !commands.is_empty() {
+            // The deleted key's expiry would also remove the newer content.
             let expiry = chunk.expires_at_ms.filter(|_| !key.exists_again());
             commands
                 .extend(expiry.map(|time| request!["PEXPIREAT", chunk.key.clone(), time.to_string(), "NX"]));

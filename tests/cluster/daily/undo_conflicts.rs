@@ -72,6 +72,34 @@ fn a_condition_refers_to_the_expiry_that_was_requested_since() {
 }
 
 #[test]
+fn an_expiry_that_removes_the_newer_key_counts_as_a_removal() {
+    let cluster = after(
+        "SADD revoked a; SADD drained a; FLUSHDB; SADD revoked b; EXPIRE revoked 9000; EXPIRE revoked 0 XX; \
+         SADD drained b; EXPIRE drained 0 XX; SPOP drained",
+    );
+    let script = "raftline undo last --yes --merge && raftline cli --json KEYS '*'";
+    expect(&cluster, script, 0, &[r#"["drained"]"#]);
+}
+
+#[test]
+fn a_merge_keeps_the_expiry_of_the_newer_key() {
+    let cluster = after(
+        "SADD none a; SADD later a; EXPIREAT none 8000000000; EXPIREAT later 8000000000; FLUSHDB; \
+         SADD none b; SADD later b; EXPIREAT later 9000000000",
+    );
+    expect(
+        &cluster,
+        "raftline undo last --yes --merge",
+        0,
+        &["restored 2 keys"],
+    );
+    assert_eq!(
+        ["EXPIRETIME none", "EXPIRETIME later"].map(|request| cluster.call(1, request)),
+        [-1, 9_000_000_000].map(Reply::Integer)
+    );
+}
+
+#[test]
 fn a_copy_that_was_swapped_in_is_not_merged() {
     let cluster = after("RPUSH jobs a b; FLUSHDB");
     expect(&cluster, "raftline undo last --yes --into-db 9", 0, &[]);

@@ -85,6 +85,14 @@ impl Trace {
         let is_own = outcome.author == Author::ThisUndo;
         match intent {
             Intent::Delete => self.is_superseded = true,
+            // It has removed the newer key, whose expiry may have met a condition that the deleted one does not.
+            Intent::Expire(Some(at), _)
+                if outcome.has_changed
+                    && outcome.current.is_none()
+                    && outcome.resolve(at) <= outcome.unix_ms =>
+            {
+                self.is_superseded = true
+            }
             Intent::Expire(_, condition)
                 if self.expires_at_ms.is_none()
                     && (outcome.current.is_some() || !may_shorten(outcome.deleted, condition)) => {}
