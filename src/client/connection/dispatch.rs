@@ -79,7 +79,10 @@ impl<'a> Dispatcher<'a> {
         Dispatcher {
             service,
             session,
-            transaction: Transaction::new(service.options.max_request_bytes.max(TRANSACTION_MAX_BYTES)),
+            transaction: Transaction::new(
+                service.options.max_request_bytes.max(TRANSACTION_MAX_BYTES),
+                replicated::has_own_limit(service),
+            ),
             database: Database::default(),
             redirection: Redirection::default(),
             tracking: None,
@@ -526,15 +529,9 @@ impl<'a> Dispatcher<'a> {
     fn queue(&mut self, action: Action, bytes: usize, arguments: usize, trace: &mut Trace) -> Response {
         let (action, node) = (self.database.queue(action), &self.service.node);
         let (max_bytes, budget) = (node.ledger().request_max_bytes(), || node.execution_budget());
-        let has_own_limit = replicated::has_own_limit(self.service);
-        let queued = self.transaction.queue(
-            action,
-            (bytes, arguments),
-            trace,
-            has_own_limit,
-            max_bytes,
-            budget,
-        );
+        let queued = self
+            .transaction
+            .queue(action, (bytes, arguments), trace, max_bytes, budget);
         queued.unwrap_or_else(|error| {
             self.database.on_temporary_error();
             error.into()

@@ -53,6 +53,8 @@ const EARLY_MESSAGES_MAX: usize = 1024;
 #[derive(Debug)]
 pub(crate) struct Transaction {
     max_bytes: usize,
+    /// See [`replicated::has_own_limit`].
+    has_own_limit: bool,
     /// The buffered bytes, as counted for the bound.
     bytes: usize,
     /// The memory used, including a handle for each argument.
@@ -243,9 +245,10 @@ impl Queue {
 
 impl Transaction {
     /// An empty transaction with this size limit.
-    pub(crate) fn new(max_bytes: usize) -> Transaction {
+    pub(crate) fn new(max_bytes: usize, has_own_limit: bool) -> Transaction {
         Transaction {
             max_bytes,
+            has_own_limit,
             bytes: 0,
             memory_bytes: 0,
             queue: None,
@@ -312,13 +315,12 @@ impl Transaction {
     }
 
     /// Queues an action, given its request's size and number of arguments, and the memory that all steps may take.
-    /// `Err` is an error that more free memory would have prevented. See also [`replicated::has_own_limit`].
+    /// `Err` is an error that more free memory would have prevented.
     pub(super) fn queue(
         &mut self,
         action: Action,
         (bytes, arguments): (usize, usize),
         trace: &mut Trace,
-        has_own_limit: bool,
         max_memory_bytes: usize,
         budget: impl FnOnce() -> Option<ExecutionBudget>,
     ) -> Result<Response, Error> {
@@ -360,7 +362,7 @@ impl Transaction {
         }
         self.bytes = bytes;
         self.memory_bytes += memory_bytes;
-        let result = queue.push(action, trace, has_own_limit);
+        let result = queue.push(action, trace, self.has_own_limit);
         queue.has_failed |= result.is_err();
         Ok(result
             .map_or_else(Reply::Error, |()| Reply::Text("QUEUED".into()))
@@ -431,7 +433,7 @@ impl Transaction {
 
     /// Discards the queue and the watched keys.
     pub(crate) fn reset(&mut self) {
-        *self = Transaction::new(self.max_bytes);
+        *self = Transaction::new(self.max_bytes, self.has_own_limit);
     }
 
     /// Whether EXEC must first check the watched keys that were absent.
@@ -637,7 +639,6 @@ mod tests {
                         action,
                         (line.len() + 1, arguments.len()),
                         trace,
-                        false,
                         usize::MAX,
                         || None,
                     )
@@ -658,7 +659,7 @@ mod tests {
 
     #[test]
     fn a_queued_reply_counts_towards_the_limit() {
-        let mut transaction = Transaction::new(1000);
+        let mut transaction = Transaction::new(1000, false);
         assert_eq!(text(request(&mut transaction, "MULTI")), "Reply(Ok)");
         assert_eq!(text(request(&mut transaction, "PING")), "QUEUED");
         assert!(text(request(&mut transaction, "HELP")).contains("at most 1000 bytes"));
@@ -677,7 +678,7 @@ mod tests {
             "COPY a b",
             "DELPREFIX p",
         ] {
-            let mut transaction = Transaction::new(20_000);
+            let mut transaction = Transaction::new(20_000, false);
             let _ = request(&mut transaction, "MULTI");
             while text(request(&mut transaction, line)) == "QUEUED" {}
             transaction.queue.as_mut().unwrap().has_failed = false;
@@ -691,7 +692,7 @@ mod tests {
 
     #[test]
     fn a_failed_watch_aborts_exec() {
-        let mut transaction = Transaction::new(1000);
+        let mut transaction = Transaction::new(1000, false);
         let Ok(NodeRequest::Watch(keys)) = request(&mut transaction, "WATCH a b") else {
             panic!("asks for revisions")
         };
@@ -713,7 +714,7 @@ mod tests {
 
     #[test]
     fn watched_keys_and_queued_commands_are_bounded() {
-        let mut transaction = Transaction::new(100);
+        let mut transaction = Transaction::new(100, false);
         assert!(request(&mut transaction, "WATCH a b c").is_ok());
         assert!(text(request(&mut transaction, "WATCH d e f")).contains("at most 100 bytes"));
         let _ = request(&mut transaction, "UNWATCH");
@@ -729,7 +730,7 @@ mod tests {
 
     #[test]
     fn local_replies_keep_their_positions() {
-        let mut transaction = Transaction::new(1000);
+        let mut transaction = Transaction::new(1000, false);
         let lines = [
             "MULTI",
             "TIME",
