@@ -119,7 +119,7 @@ pub(super) fn finish_set(
         !is_replicated(name) || is_for_eviction(name) && config::is_fixed_at(service, name, text)
     };
     if let Reply::Error(error) = reply
-        && !(error.text.contains("needs feature level") && pairs.iter().all(is_in_effect))
+        && !(error.text.contains(Error::NEEDS_LEVEL) && pairs.iter().all(is_in_effect))
     {
         return Err(error);
     }

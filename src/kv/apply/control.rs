@@ -3,7 +3,7 @@
 use crate::kv::ops::budget::LOOKUP_BYTES;
 use crate::kv::reply::integer;
 use crate::kv::state::lease;
-use crate::kv::{Code, DbIndex, FeatureLevel, Reply, Store};
+use crate::kv::{Code, DbIndex, Error, FeatureLevel, Reply, Store};
 
 /// A log entry that a leader proposes itself. It has no encoding as a request, so it cannot be forwarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +57,6 @@ impl Store {
 
 /// The reply to an entry that precedes the level it needs. A correct leader never proposes one.
 pub(in crate::kv) fn level_too_low(needed: FeatureLevel) -> Reply {
-    let text = format!("this command needs feature level {needed}; nothing was done");
+    let text = format!("this command {} {needed}; nothing was done", Error::NEEDS_LEVEL);
     Reply::error(Code::Err, text)
 }

@@ -3,7 +3,7 @@
 //! The level is part of the replicated state and never decreases. The leader raises it when every member, learners
 //! included, currently reports that it allows a higher one.
 
-use crate::kv::{Code, Control, FeatureLevel, Reply};
+use crate::kv::{Code, Control, Error, FeatureLevel, Reply};
 use crate::node::api::Versions;
 use crate::node::context::{Context, OpenLog};
 use crate::raft::NodeId;
@@ -107,7 +107,8 @@ pub fn level_error(cx: &Context, needed: FeatureLevel, what: &str) -> Reply {
     };
     let level = cx.log_level();
     let text = format!(
-        "{what} needs feature level {needed} and the cluster is at level {level}: {remedy}; nothing was done"
+        "{what} {} {needed} and the cluster is at level {level}: {remedy}; nothing was done",
+        Error::NEEDS_LEVEL
     );
     Reply::error(code, text)
 }
