@@ -45,6 +45,9 @@ pub(super) struct Version {
 pub(super) struct Record {
     pub dump: Vec<Version>,
     pub append_only: Vec<Version>,
+    /// The hashes of the files that were beside the data directory before it had a record. Release 0.1.4 ignored those,
+    /// so a deployment may put them there at each start.
+    superseded: Vec<u64>,
     /// Whether no node has served since the files were read or written.
     pub is_final: bool,
     /// Whether a save has dealt with the user's own files.
@@ -73,8 +76,12 @@ impl Record {
         let Some(mut record) = Record::read(data_dir)? else {
             let found = Found::read(persistence);
             let is_final = found.source().is_none();
+            let hashes = [found.dump, found.append_only, found.ignored]
+                .into_iter()
+                .flatten();
             return Ok(Record {
                 is_final,
+                superseded: hashes.filter(|hash| *hash != UNREADABLE).collect(),
                 ..found.to_record()
             });
         };
@@ -122,7 +129,7 @@ impl Record {
 
 /// Which copy has all writes.
 pub(crate) enum Current {
-    /// Redis's files are as recorded or absent, or there is no record.
+    /// Redis's files are as recorded, superseded or absent, or there is no record.
     Ours,
     /// Only Redis's files have changed. The state has only what the next one [inherits](Store::inherit).
     Redis(Box<Store>),
@@ -190,7 +197,7 @@ impl Found {
         record.write(staging)
     }
 
-    /// Compares the files with a data directory that a node has used. Changes nothing.
+    /// Compares the files with a data directory that a node has used. Changes at most the record.
     pub(crate) fn compare(&self, data_dir: &Path) -> Result<Current> {
         let (dir, remedy) = (data_dir.display(), archive_remedy(data_dir));
         let generations = generations(data_dir).with_context(|| format!("cannot list {dir}"))?;
@@ -198,7 +205,7 @@ impl Found {
             generations.len() < 2 && !has_snapshot_beyond_log(data_dir),
             "{dir} mixes files from different times. {remedy}"
         );
-        let Some(record) = Record::read(data_dir)? else {
+        let Some(mut record) = Record::read(data_dir)? else {
             if self.source().is_some() {
                 tracing::warn!(
                     "{dir} has no record of Redis's files, so they are not read. If Redis has run here since raftline \
@@ -224,6 +231,26 @@ impl Found {
                      it; to restore a dump, also move the append-only files away"
                 );
             }
+            return Ok(Current::Ours);
+        }
+        if self
+            .source()
+            .is_some_and(|hash| record.superseded.contains(&hash))
+        {
+            tracing::warn!(
+                "Redis's files are again those from before the upgrade, so they are not read; to load them, move {dir} \
+                 away"
+            );
+            let versions = if is_append_only {
+                &mut record.append_only
+            } else {
+                &mut record.dump
+            };
+            (*versions, record.is_final) = (vec![unread(self.source())], false);
+            // A node must also start on a full disk.
+            record
+                .write(data_dir)
+                .unwrap_or_else(|error| tracing::warn!("{error:#}"));
             return Ok(Current::Ours);
         }
         let Some(digest) = record.digest(is_append_only) else {

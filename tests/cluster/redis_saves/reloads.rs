@@ -6,7 +6,7 @@ use support::client::Reply;
 use support::process::memory_bytes;
 use support::tools::raftline;
 
-use super::volume::{APPEND_ONLY, Volume, assert_exits};
+use super::volume::{APPEND_ONLY, BEHIND, Volume, assert_exits};
 
 /// A volume on which a node has set `k` and stopped.
 fn stopped_with(value: &str, flags: &'static [&'static str]) -> Volume {
@@ -103,6 +103,33 @@ fn a_node_without_a_record_says_where_the_writes_of_redis_are() {
     )
     .unwrap();
     assert_eq!(kept.start(&raftline()).value(), "new");
+}
+
+#[test]
+fn files_from_before_the_record_never_replace_the_data() {
+    for flags in [&[], APPEND_ONLY] {
+        let [volume, seed, backup] = ["own", "seed", "backup"].map(|value| stopped_with(value, flags));
+        fs::remove_file(volume.path("raftline/redis-record")).unwrap();
+        for _ in 0..3 {
+            volume.restore(&seed);
+            let mut node = volume.start(&raftline());
+            assert_eq!(node.value(), "own");
+            node.wait_for_log(BEHIND);
+            node.stop();
+        }
+        volume.restore(&backup);
+        assert_eq!(volume.start(&raftline()).value(), "backup");
+    }
+}
+
+#[test]
+fn append_only_files_from_before_the_record_do_not_stop_a_later_start() {
+    let mut volume = appended();
+    fs::remove_file(volume.path("raftline/redis-record")).unwrap();
+    volume.flags = &[];
+    volume.start(&raftline()).run("SET k own");
+    volume.flags = APPEND_ONLY;
+    assert_eq!(volume.start(&raftline()).value(), "own");
 }
 
 #[test]
