@@ -21,6 +21,9 @@ use crate::storage::owner;
 /// `no` turns protected mode off by default. The image sets it, because Redis's and Valkey's images are built so.
 const PROTECTED_MODE_VARIABLE: &str = "RAFTLINE_PROTECTED_MODE";
 
+/// The default data directory, within `dir`.
+pub(super) const DATA_DIR: &str = "raftline";
+
 /// Stands for no peer port.
 const NO_PEERS: &str = "127.0.0.1:0";
 
@@ -72,7 +75,7 @@ pub(super) fn settings(flags: &Flags, addresses: Vec<SocketAddr>) -> Result<Sett
     let dir = &flags.persistence.dir;
     let data_dir = match owner(dir) {
         Some(_) => dir.clone(),
-        None => dir.join("raftline"),
+        None => dir.join(DATA_DIR),
     };
     let client = addresses.first().unwrap_or(&LOCAL);
     // A member has a client port, even if it listens only on a Unix socket.

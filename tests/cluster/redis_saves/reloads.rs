@@ -133,6 +133,30 @@ fn append_only_files_from_before_the_record_do_not_stop_a_later_start() {
 }
 
 #[test]
+fn nodes_with_the_same_dir_do_not_replace_their_data_with_that_of_another() {
+    let mut volume = Volume::new(&[]);
+    let select = |volume: &mut Volume, name: &str| {
+        let path = volume.path(name).display().to_string();
+        volume.variables.push(("RAFTLINE_NODE__DATA_DIR", path));
+    };
+    for name in ["a", "a", "b"] {
+        select(&mut volume, name);
+        let mut node = volume.start(&raftline());
+        node.run(&format!("SET k {name}"));
+        node.stop();
+    }
+    select(&mut volume, "a");
+    assert_exits(&volume, "another node may have saved them");
+    fs::remove_file(volume.path("dump.rdb")).unwrap();
+    assert_eq!(volume.start(&raftline()).value(), "a");
+
+    select(&mut volume, "raftline");
+    volume.start(&raftline()).run("SET k default");
+    select(&mut volume, "b");
+    assert_exits(&volume, "belongs to another node");
+}
+
+#[test]
 #[ignore = "slow"]
 fn a_second_load_takes_no_more_memory_than_the_first() {
     let mut volume = Volume::new(&[]);
