@@ -108,7 +108,7 @@ const NO_EFFECT: &[&str] = &[
      maxmemory-clients extended-redis-compatibility",
     "tls-ca-cert-dir tls-ciphers tls-ciphersuites tls-prefer-server-ciphers tls-dh-params-file tls-session-cache-size \
      tls-session-cache-timeout tls-session-caching tls-client-cert-file tls-client-key-file tls-client-key-file-pass \
-     tls-cluster tls-replication tls-key-file-pass tls-auto-reload-interval",
+     tls-key-file-pass tls-auto-reload-interval",
     // The process.
     "hz dynamic-hz io-threads io-threads-do-reads events-per-io-thread lookahead prefetch-batch-max-size \
      aof_rewrite_cpulist bgsave-cpulist bgsave_cpulist bio-cpulist bio_cpulist server-cpulist server_cpulist \

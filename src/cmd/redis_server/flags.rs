@@ -55,6 +55,8 @@ pub(super) struct TlsFlags {
     pub ca: PathBuf,
     /// Whether clients need no certificate.
     pub admits_all: bool,
+    pub replication: bool,
+    pub cluster: bool,
 }
 
 #[derive(Default)]
@@ -126,6 +128,8 @@ impl Flags {
             "tls-key-file" => self.tls.key = path()?,
             "tls-ca-cert-file" => self.tls.ca = path()?,
             "tls-auth-clients" => self.tls.admits_all = line.choice(&["yes", "no", "optional"])? != "yes",
+            "tls-replication" => self.tls.replication = line.is_yes()?,
+            "tls-cluster" => self.tls.cluster = line.is_yes()?,
             "requirepass" => self.password = Some(line.one()?.clone()).filter(|text| !text.is_empty()),
             "user" => self.users.add(&line.values)?,
             "aclfile" => self.users.file = path()?,

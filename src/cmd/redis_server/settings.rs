@@ -107,6 +107,11 @@ pub(super) fn settings(flags: &Flags, addresses: Vec<SocketAddr>) -> Result<Sett
     apply_to_clients(flags, users, &mut settings)?;
     settings.extensions.client_addresses = addresses;
     settings.extensions.rejects_peers = settings.config.listen.peer == NO_PEERS;
+    let has_plain_peers = !settings.extensions.rejects_peers && settings.config.tls.peer.is_none();
+    ensure!(
+        !has_plain_peers || !flags.tls.replication && !flags.tls.cluster,
+        "tls-replication and tls-cluster do not encrypt the traffic between nodes; also set RAFTLINE_TLS__PEER"
+    );
     settings.extensions.persistence = Some(flags.persistence.clone());
     Ok(settings)
 }

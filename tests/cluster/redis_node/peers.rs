@@ -60,6 +60,17 @@ fn only_nodes_with_the_password_are_peers() {
     assert!(identity.unwrap().contains("fsync = always"));
 }
 
+#[test]
+fn a_request_for_encrypted_replication_allows_no_plain_peer_port() {
+    for flags in ["--tls-replication yes", "--tls-cluster yes"] {
+        let mut server = Server::new(&format!("{NO_PERSISTENCE} {flags}"));
+        put(&mut server.start(), "SET k v");
+        server.allow_peers(1);
+        server.spawn();
+        server.wait_for_log("do not encrypt the traffic between nodes");
+    }
+}
+
 /// `old` is a release that cannot prove the password.
 pub fn check_upgrade_from(old: &Path) {
     let mut servers = grow(old, PASSWORD);
