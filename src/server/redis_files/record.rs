@@ -46,7 +46,7 @@ pub(super) struct Record {
     pub dump: Vec<Version>,
     pub append_only: Vec<Version>,
     /// The hashes of the files that were beside the data directory before it had a record. Release 0.1.4 ignored those,
-    /// so a deployment may put them there at each start.
+    /// so their return can be a restore, or a deployment that copies them at each start.
     superseded: Vec<u64>,
     /// Whether no node has served since the files were read or written.
     pub is_final: bool,
@@ -81,7 +81,8 @@ impl Record {
                 .flatten();
             return Ok(Record {
                 is_final,
-                superseded: hashes.filter(|hash| *hash != UNREADABLE).collect(),
+                append_only: vec![unread(found.append_only.or(found.ignored))],
+                superseded: hashes.collect(),
                 ..found.to_record()
             });
         };
@@ -129,11 +130,11 @@ impl Record {
 
 /// Which copy has all writes.
 pub(crate) enum Current {
-    /// Redis's files are as recorded, superseded or absent, or there is no record.
+    /// Redis's files are as recorded or absent, or there is no record.
     Ours,
     /// Only Redis's files have changed. The state has only what the next one [inherits](Store::inherit).
     Redis(Box<Store>),
-    /// Both copies have changed.
+    /// Both copies have changed, or superseded files have returned.
     Neither,
 }
 
@@ -187,17 +188,17 @@ impl Found {
         for version in versions.filter(|version| version.hash == self.source()) {
             version.digest = Some(store.data_digest());
         }
+        let old = Record::read(data_dir)?.unwrap_or_default();
+        record.superseded = old.superseded;
         // Files that the node has already read or written must not pass for new ones once `appendonly` is set.
-        if self.ignored.is_some()
-            && let Some(old) = Record::read(data_dir)?
-        {
+        if self.ignored.is_some() {
             record.append_only = old.append_only;
             record.append_only.retain(|version| version.hash == self.ignored);
         }
         record.write(staging)
     }
 
-    /// Compares the files with a data directory that a node has used. Changes at most the record.
+    /// Compares the files with a data directory that a node has used. Changes nothing.
     pub(crate) fn compare(&self, data_dir: &Path) -> Result<Current> {
         let (dir, remedy) = (data_dir.display(), archive_remedy(data_dir));
         let generations = generations(data_dir).with_context(|| format!("cannot list {dir}"))?;
@@ -205,7 +206,7 @@ impl Found {
             generations.len() < 2 && !has_snapshot_beyond_log(data_dir),
             "{dir} mixes files from different times. {remedy}"
         );
-        let Some(mut record) = Record::read(data_dir)? else {
+        let Some(record) = Record::read(data_dir)? else {
             if self.source().is_some() {
                 tracing::warn!(
                     "{dir} has no record of Redis's files, so they are not read. If Redis has run here since raftline \
@@ -233,27 +234,10 @@ impl Found {
             }
             return Ok(Current::Ours);
         }
-        if self
+        let is_superseded = self
             .source()
-            .is_some_and(|hash| record.superseded.contains(&hash))
-        {
-            tracing::warn!(
-                "Redis's files are again those from before the upgrade, so they are not read; to load them, move {dir} \
-                 away"
-            );
-            let versions = if is_append_only {
-                &mut record.append_only
-            } else {
-                &mut record.dump
-            };
-            (*versions, record.is_final) = (vec![unread(self.source())], false);
-            // A node must also start on a full disk.
-            record
-                .write(data_dir)
-                .unwrap_or_else(|error| tracing::warn!("{error:#}"));
-            return Ok(Current::Ours);
-        }
-        let Some(digest) = record.digest(is_append_only) else {
+            .is_some_and(|hash| record.superseded.contains(&hash));
+        let Some(digest) = record.digest(is_append_only).filter(|_| !is_superseded) else {
             return Ok(Current::Neither);
         };
         let state = unchanged_state(data_dir, digest).map_err(|error| anyhow!("{error:#}. {remedy}"))?;

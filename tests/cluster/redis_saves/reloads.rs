@@ -6,7 +6,7 @@ use support::client::Reply;
 use support::process::memory_bytes;
 use support::tools::raftline;
 
-use super::volume::{APPEND_ONLY, BEHIND, Volume, assert_exits};
+use super::volume::{APPEND_ONLY, Volume, assert_exits};
 
 /// A volume on which a node has set `k` and stopped.
 fn stopped_with(value: &str, flags: &'static [&'static str]) -> Volume {
@@ -110,15 +110,14 @@ fn files_from_before_the_record_never_replace_the_data() {
     for flags in [&[], APPEND_ONLY] {
         let [volume, seed, backup] = ["own", "seed", "backup"].map(|value| stopped_with(value, flags));
         fs::remove_file(volume.path("raftline/redis-record")).unwrap();
-        for _ in 0..3 {
-            volume.restore(&seed);
+        for (files, value) in [(&seed, "own"), (&backup, "backup")] {
+            volume.restore(files);
             let mut node = volume.start(&raftline());
-            assert_eq!(node.value(), "own");
-            node.wait_for_log(BEHIND);
+            assert_eq!(node.value(), value);
             node.stop();
+            volume.restore(&seed);
+            assert_exits(&volume, "raftline has writes that they lack");
         }
-        volume.restore(&backup);
-        assert_eq!(volume.start(&raftline()).value(), "backup");
     }
 }
 
