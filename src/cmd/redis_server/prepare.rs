@@ -12,7 +12,6 @@ use indicatif::HumanBytes;
 use rustix::fs::{FlockOperation, flock};
 
 use super::flags::Flags;
-use super::settings::DATA_DIR;
 use super::volume::{self, Source, all_append_only, any_redis_file};
 use super::{applied, load, space, volatile};
 use crate::cmd::transfer::tally::keys;
@@ -54,28 +53,19 @@ fn is_used(data_dir: &Path) -> bool {
     has_node_data(data_dir) || has_data_to_offer(data_dir)
 }
 
-/// Whether a variable has moved the data directory, so that other nodes can have the same `dir`.
-fn is_elsewhere(data_dir: &Path, Persistence { dir, .. }: &Persistence) -> bool {
-    let real = |path: &Path| path.canonicalize().ok();
-    ![real(dir), real(&dir.join(DATA_DIR))].contains(&real(data_dir))
-}
-
 /// Returns the state of the data directory if it has loaded Redis's files.
 fn run(flags: &Flags, settings: &Settings) -> Result<Option<Store>> {
-    let (persistence, data_dir) = (&flags.persistence, &settings.config.node.data_dir);
-    let default_dir = persistence.dir.join(DATA_DIR);
-    ensure!(
-        !is_elsewhere(data_dir, persistence) || !is_used(&default_dir),
-        "{} belongs to another node, which would load this node's saves; give each node its own --dir, or move that \
-         directory away if it is unused",
-        default_dir.display()
-    );
+    let data_dir = &settings.config.node.data_dir;
     if settings.config.cluster.join && !is_used(data_dir) {
         return Ok(None);
     }
-    let _lock = is_single(settings).then(|| lock(&persistence.dir)).transpose()?;
+    // A node with data reads only the files that it saves.
+    let saved = settings.extensions.persistence.as_ref();
+    let files = || saved.filter(|_| is_used(data_dir)).unwrap_or(&flags.persistence);
+    let _lock = is_single(settings).then(|| lock(&files().dir)).transpose()?;
     ensure_stopped(data_dir)?;
     volatile::discard_if_corrupt(settings)?;
+    let persistence = files();
     let found = Found::read(persistence);
     let (source, inherited) = match is_used(data_dir) {
         true => changed_source(&found, persistence, settings)?,
@@ -183,9 +173,6 @@ fn changed_source(
     }
     let obstacle = match found.compare(data_dir)? {
         Current::Ours => return Ok((None, Store::new())),
-        _ if is_elsewhere(data_dir, persistence) => {
-            "another node may have saved them (each needs its own --dir)"
-        }
         Current::Neither => "raftline has writes that they lack",
         Current::Redis(_) if !is_single(settings) => "only a single node loads them",
         Current::Redis(_)
@@ -211,7 +198,7 @@ fn changed_source(
     );
     bail!(
         "Redis's files have changed since raftline last read or wrote them, and {obstacle}. To keep raftline's data, \
-         move {} away. To load Redis's data into a single node, move {} away",
+         move {} away. To load Redis's data into a single node, move {} away and start with the files in --dir",
         paths.join(" and "),
         data_dir.display()
     )

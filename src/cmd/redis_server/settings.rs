@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::env;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, ensure};
@@ -20,9 +20,6 @@ use crate::storage::owner;
 
 /// `no` turns protected mode off by default. The image sets it, because Redis's and Valkey's images are built so.
 const PROTECTED_MODE_VARIABLE: &str = "RAFTLINE_PROTECTED_MODE";
-
-/// The default data directory, within `dir`.
-pub(super) const DATA_DIR: &str = "raftline";
 
 /// Stands for no peer port.
 const NO_PEERS: &str = "127.0.0.1:0";
@@ -75,7 +72,7 @@ pub(super) fn settings(flags: &Flags, addresses: Vec<SocketAddr>) -> Result<Sett
     let dir = &flags.persistence.dir;
     let data_dir = match owner(dir) {
         Some(_) => dir.clone(),
-        None => dir.join(DATA_DIR),
+        None => dir.join("raftline"),
     };
     let client = addresses.first().unwrap_or(&LOCAL);
     // A member has a client port, even if it listens only on a Unix socket.
@@ -105,6 +102,13 @@ pub(super) fn settings(flags: &Flags, addresses: Vec<SocketAddr>) -> Result<Sett
     }
     let mut settings = Settings::with_environment("flags", &text)?;
     apply_to_clients(flags, users, &mut settings)?;
+    // Nodes whose data directories are set by a variable can share `dir`, and must not load each other's saves.
+    let mut persistence = flags.persistence.clone();
+    if real_path(&settings.config.node.data_dir) != real_path(&data_dir) {
+        persistence.dir.clone_from(&settings.config.node.data_dir);
+    }
+    let reported_dir = real_path(&persistence.dir).display().to_string();
+    settings.extensions.directives.fixed.insert("dir", reported_dir);
     settings.extensions.client_addresses = addresses;
     settings.extensions.rejects_peers = settings.config.listen.peer == NO_PEERS;
     let has_plain_peers = !settings.extensions.rejects_peers && settings.config.tls.peer.is_none();
@@ -112,8 +116,15 @@ pub(super) fn settings(flags: &Flags, addresses: Vec<SocketAddr>) -> Result<Sett
         !has_plain_peers || !flags.tls.replication && !flags.tls.cluster,
         "tls-replication and tls-cluster do not encrypt the traffic between nodes; also set RAFTLINE_TLS__PEER"
     );
-    settings.extensions.persistence = Some(flags.persistence.clone());
+    settings.extensions.persistence = Some(persistence);
     Ok(settings)
+}
+
+/// The canonical form of a path whose last component need not exist yet.
+fn real_path(path: &Path) -> PathBuf {
+    let path = std::path::absolute(path).unwrap_or_else(|_| path.into());
+    let by_parent = || Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?));
+    path.canonicalize().ok().or_else(by_parent).unwrap_or(path)
 }
 
 pub(super) fn is_unset(variable: &str) -> bool {
@@ -222,10 +233,6 @@ fn reported(flags: &Flags) -> BTreeMap<&'static str, String> {
         ("appendfilename", files.appendfilename.clone()),
         ("bind", flags.bind.join(" ")),
         ("dbfilename", files.dbfilename.clone()),
-        (
-            "dir",
-            path(files.dir.canonicalize().as_ref().unwrap_or(&files.dir)),
-        ),
         ("logfile", path(&flags.process.log_file)),
         ("loglevel", flags.log_level.into()),
         ("pidfile", path(&flags.process.pid_file)),
@@ -256,6 +263,14 @@ pub(super) fn ineffective(flags: &Flags, settings: &Settings) -> Vec<String> {
         notes.push(
             "no effect: --maxmemory-policy. As in Redis, nothing is evicted without --maxmemory".into(),
         );
+    }
+    if let Some(saved) = &settings.extensions.persistence
+        && saved.dir != flags.persistence.dir
+    {
+        notes.push(format!(
+            "with RAFTLINE_NODE__DATA_DIR, only the first start reads --dir; saves go to {}",
+            saved.dir.display()
+        ));
     }
     let addresses = &settings.extensions.client_addresses;
     let default = settings.extensions.user_limits.get(DEFAULT_USER);

@@ -132,27 +132,26 @@ fn append_only_files_from_before_the_record_do_not_stop_a_later_start() {
 }
 
 #[test]
-fn nodes_with_the_same_dir_do_not_replace_their_data_with_that_of_another() {
-    let mut volume = Volume::new(&[]);
-    let select = |volume: &mut Volume, name: &str| {
-        let path = volume.path(name).display().to_string();
-        volume.variables.push(("RAFTLINE_NODE__DATA_DIR", path));
-    };
-    for name in ["a", "a", "b"] {
-        select(&mut volume, name);
-        let mut node = volume.start(&raftline());
-        node.run(&format!("SET k {name}"));
-        node.stop();
+fn nodes_with_the_same_dir_keep_their_own_data_and_saves() {
+    let mut volume = stopped_with("first", &[]).backup();
+    for is_restart in [false, true] {
+        for (name, saves) in [("a", "a"), ("b", "b"), ("raftline", "")] {
+            let data_dir = volume.path(name).display().to_string();
+            volume.variables.push(("RAFTLINE_NODE__DATA_DIR", data_dir));
+            let mut node = volume.start(&raftline());
+            assert_eq!(node.value(), if is_restart { name } else { "first" });
+            node.run(&format!("SET k {name}"));
+            let saves = volume.path(saves).canonicalize().unwrap();
+            assert_eq!(
+                node.run("CONFIG GET dir").into_texts()[1],
+                saves.to_str().unwrap()
+            );
+            node.stop();
+            let copy = Volume::new(&[]);
+            fs::copy(saves.join("dump.rdb"), copy.path("dump.rdb")).unwrap();
+            assert_eq!(copy.start(&raftline()).value(), name);
+        }
     }
-    select(&mut volume, "a");
-    assert_exits(&volume, "another node may have saved them");
-    fs::remove_file(volume.path("dump.rdb")).unwrap();
-    assert_eq!(volume.start(&raftline()).value(), "a");
-
-    select(&mut volume, "raftline");
-    volume.start(&raftline()).run("SET k default");
-    select(&mut volume, "b");
-    assert_exits(&volume, "belongs to another node");
 }
 
 #[test]
