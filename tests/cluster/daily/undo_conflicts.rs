@@ -82,6 +82,15 @@ fn an_expiry_that_removes_the_newer_key_counts_as_a_removal() {
 }
 
 #[test]
+fn an_expiry_that_removes_the_newer_field_counts_as_a_removal() {
+    let cluster = after(
+        "HSET h f 1 g 1; HEXPIRE h 9000 FIELDS 2 f g; FLUSHDB; HINCRBY h f 2; HEXPIRE h 0 NX FIELDS 2 f g",
+    );
+    let script = "raftline undo last --yes --merge && raftline cli --json HKEYS h";
+    expect(&cluster, script, 0, &[r#"["g"]"#]);
+}
+
+#[test]
 fn a_merge_keeps_the_expiry_of_the_newer_key() {
     let cluster = after(
         "SADD none a; SADD later a; EXPIREAT none 8000000000; EXPIREAT later 8000000000; FLUSHDB; \

@@ -50,6 +50,11 @@ impl Outcome<'_> {
         }
     }
 
+    /// Whether a request for this expiry has removed newer content, which can meet a condition that the deleted fails.
+    fn has_removed(&self, at: Option<Moment>) -> bool {
+        self.has_changed && at.is_some_and(|at| self.resolve(at) <= self.unix_ms)
+    }
+
     /// The expiry after a request for `at`, where `earlier` is that of an earlier request. A past one is final.
     fn expiry(&self, earlier: Option<u64>, at: Option<Moment>, condition: ExpireCondition) -> Option<u64> {
         let at = at.map(|at| self.resolve(at));
@@ -85,12 +90,7 @@ impl Trace {
         let is_own = outcome.author == Author::ThisUndo;
         match intent {
             Intent::Delete => self.is_superseded = true,
-            // It has removed the newer key, whose expiry may have met a condition that the deleted one does not.
-            Intent::Expire(Some(at), _)
-                if outcome.has_changed
-                    && outcome.current.is_none()
-                    && outcome.resolve(at) <= outcome.unix_ms =>
-            {
+            Intent::Expire(at, _) if outcome.has_removed(at) && outcome.current.is_none() => {
                 self.is_superseded = true
             }
             Intent::Expire(_, condition)
@@ -102,6 +102,10 @@ impl Trace {
             }
             Intent::ExpireFields(fields, at, condition) => {
                 for field in fields {
+                    let is_gone = contains(outcome.current, field) != Some(true);
+                    if outcome.has_removed(at) && is_gone && self.incremented.contains_key(&**field) {
+                        self.settle(vec![&**field], u64::MAX);
+                    }
                     let earlier = self.field_expiries.get(&**field).copied();
                     if earlier.is_none() && !may_shorten_field(outcome.deleted, field, condition) {
                         continue;
