@@ -20,18 +20,14 @@ const SMALL_VOLUME_BYTES: u64 = 256 * MIB;
 /// Returns a warning if the volume is too small for `maxmemory` of data.
 pub(super) fn fit(settings: &mut Settings, flags: &Flags) -> Option<String> {
     let (config, extensions) = (&mut settings.config, &mut settings.extensions);
-    let (data_dir, redis_dir) = (&config.node.data_dir, &flags.persistence.dir);
+    let data_dir = &config.node.data_dir;
     // The node reports a directory that it cannot use.
     let existing = data_dir.ancestors().find(|dir| dir.exists())?;
     let mut volume = RealFs.disk_size_bytes(existing)?;
     let is_in_memory = !platform::is_on_disk(&File::open(existing).ok()?);
     let limit = Limit::resolve(extensions.max_resident_memory, platform::available_memory_bytes());
     if let Some(limit) = limit.filter(|_| is_in_memory) {
-        let own = if data_dir.starts_with(redis_dir) {
-            redis_dir
-        } else {
-            data_dir
-        };
+        let own = &extensions.persistence.as_ref()?.dir;
         let usable = volume.min(RealFs.free_space_bytes(existing).ok()? + size_bytes(own));
         let (process, files) = limit.share_with_files(usable);
         RealFs::withhold(usable - files);

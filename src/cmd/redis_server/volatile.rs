@@ -22,6 +22,13 @@ pub(super) fn configure(settings: &mut Settings) -> String {
         "this node can have peers".into()
     } else if config.storage.fsync && !is_unset("RAFTLINE_STORAGE__FSYNC") {
         "RAFTLINE_STORAGE__FSYNC is set".into()
+    } else if extensions
+        .persistence
+        .as_ref()
+        .is_some_and(|saved| saved.dir == *dir)
+    {
+        // They would be discarded with it.
+        "saves go to the data directory".into()
     } else if !matches!(dir.try_exists(), Ok(false)) && !volatile::is_marked(dir) {
         format!("{} may hold writes that were synced", dir.display())
     } else {

@@ -252,7 +252,7 @@ impl Found {
 pub(crate) fn archive_remedy(data_dir: &Path) -> String {
     format!(
         "If the volume was copied while the server ran, or a copy was unpacked over it, move {} away: a single node \
-         then loads the last save from Redis's files",
+         then loads the last save from Redis's files, which must be in --dir",
         data_dir.display()
     )
 }

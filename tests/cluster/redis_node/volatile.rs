@@ -133,6 +133,13 @@ fn a_volume_that_has_synced_once_continues_to_and_is_never_discarded() {
 }
 
 #[test]
+fn a_data_directory_that_holds_the_saves_is_synced() {
+    let mut server = Server::new(NO_PERSISTENCE);
+    server.variables.push(("RAFTLINE_NODE__DATA_DIR", "other".into()));
+    assert!(syncs(&mut server.start()));
+}
+
+#[test]
 fn config_set_turns_the_syncs_on_for_good() {
     for lines in [
         "CONFIG SET appendonly yes",
