@@ -102,19 +102,7 @@ impl Trace {
             }
             Intent::ExpireFields(fields, at, condition) => {
                 for field in fields {
-                    let is_gone = contains(outcome.current, field) != Some(true);
-                    if outcome.has_removed(at) && is_gone && self.incremented.contains_key(&**field) {
-                        self.settle(vec![&**field], u64::MAX);
-                    }
-                    let earlier = self.field_expiries.get(&**field).copied();
-                    if earlier.is_none() && !may_shorten_field(outcome.deleted, field, condition) {
-                        continue;
-                    }
-                    match outcome.expiry(earlier, at, condition) {
-                        Some(at) if at <= outcome.unix_ms => self.settle(vec![&**field], u64::MAX),
-                        Some(at) => _ = self.field_expiries.insert(field.to_vec(), at),
-                        None => _ = self.field_expiries.remove(&**field),
-                    }
+                    self.expire_field(field, at, condition, outcome);
                 }
             }
             Intent::Remove(mut elements) => {
@@ -153,6 +141,28 @@ impl Trace {
                 *self.incremented.entry(element.into()).or_default() |= is_float
             }
             Intent::Push { .. } | Intent::RemoveSome(..) | Intent::Edit => self.is_edited = true,
+        }
+    }
+
+    fn expire_field(
+        &mut self,
+        field: &[u8],
+        at: Option<Moment>,
+        condition: ExpireCondition,
+        outcome: &Outcome<'_>,
+    ) {
+        let is_gone = contains(outcome.current, field) != Some(true);
+        if outcome.has_removed(at) && is_gone && self.incremented.contains_key(field) {
+            return self.settle(vec![field], u64::MAX);
+        }
+        let earlier = self.field_expiries.get(field).copied();
+        if earlier.is_none() && !may_shorten_field(outcome.deleted, field, condition) {
+            return;
+        }
+        match outcome.expiry(earlier, at, condition) {
+            Some(at) if at <= outcome.unix_ms => self.settle(vec![field], u64::MAX),
+            Some(at) => _ = self.field_expiries.insert(field.to_vec(), at),
+            None => _ = self.field_expiries.remove(field),
         }
     }
 
