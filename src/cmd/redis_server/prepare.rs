@@ -61,11 +61,10 @@ fn run(flags: &Flags, settings: &Settings) -> Result<Option<Store>> {
     }
     // A node with data reads only the files that it saves.
     let saved = settings.extensions.persistence.as_ref();
-    let files = || saved.filter(|_| is_used(data_dir)).unwrap_or(&flags.persistence);
-    let _lock = is_single(settings).then(|| lock(&files().dir)).transpose()?;
+    let persistence = saved.filter(|_| is_used(data_dir)).unwrap_or(&flags.persistence);
+    let _lock = is_single(settings).then(|| lock(&persistence.dir)).transpose()?;
     ensure_stopped(data_dir)?;
     volatile::discard_if_corrupt(settings)?;
-    let persistence = files();
     let found = Found::read(persistence);
     let (source, inherited) = match is_used(data_dir) {
         true => changed_source(&found, persistence, settings)?,
@@ -128,7 +127,7 @@ fn first_source(persistence: &Persistence, settings: &Settings) -> Result<Option
         warn(notice);
     }
     let Some(source) = source else {
-        if let Some(file) = any_redis_file(&persistence.dir) {
+        if let Some(file) = any_redis_file(&persistence.dir).or_else(|| any_redis_file(data_dir)) {
             warn(format_args!(
                 "starting without keys, because no flag or directive names {}",
                 file.display()
@@ -182,6 +181,10 @@ fn changed_source(
                 .starts_with(data_dir.canonicalize()?) =>
         {
             "they are inside the data directory"
+        }
+        // The record describes that save, from before the directory was moved here.
+        Current::Redis(_) if data_dir.join(&persistence.dbfilename).exists() => {
+            "the data directory has its own save"
         }
         Current::Redis(inherited) => return Ok((Source::find(persistence)?, *inherited)),
     };

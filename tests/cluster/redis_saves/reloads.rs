@@ -155,6 +155,23 @@ fn nodes_with_the_same_dir_keep_their_own_data_and_saves() {
 }
 
 #[test]
+fn a_data_directory_that_moves_into_dir_is_not_replaced_by_the_old_dump() {
+    let mut volume = stopped_with("first", &[]).backup();
+    let data_dir = volume.path("other");
+    volume
+        .variables
+        .push(("RAFTLINE_NODE__DATA_DIR", data_dir.display().to_string()));
+    let mut node = volume.start(&raftline());
+    node.run("SET k own");
+    node.stop();
+    volume.variables.pop();
+    fs::rename(data_dir, volume.path("raftline")).unwrap();
+    assert_exits(&volume, "has its own save");
+    fs::remove_file(volume.path("dump.rdb")).unwrap();
+    assert_eq!(volume.start(&raftline()).value(), "own");
+}
+
+#[test]
 #[ignore = "slow"]
 fn a_second_load_takes_no_more_memory_than_the_first() {
     let mut volume = Volume::new(&[]);
