@@ -172,20 +172,15 @@ fn changed_source(
     }
     let obstacle = match found.compare(data_dir)? {
         Current::Ours => return Ok((None, Store::new())),
-        Current::Neither => "raftline has writes that they lack",
-        Current::Redis(_) if !is_single(settings) => "only a single node loads them",
-        Current::Redis(_)
-            if persistence
-                .dir
-                .canonicalize()?
-                .starts_with(data_dir.canonicalize()?) =>
+        _ if persistence
+            .dir
+            .canonicalize()?
+            .starts_with(data_dir.canonicalize()?) =>
         {
             "they are inside the data directory"
         }
-        // The record describes that save, from before the directory was moved here.
-        Current::Redis(_) if data_dir.join(&persistence.dbfilename).exists() => {
-            "the data directory has its own save"
-        }
+        Current::Neither => "raftline has writes that they lack",
+        Current::Redis(_) if !is_single(settings) => "only a single node loads them",
         Current::Redis(inherited) => return Ok((Source::find(persistence)?, *inherited)),
     };
     let names = [

@@ -37,6 +37,9 @@ pub(super) struct Version {
     pub hash: Option<u64>,
     /// The digest of the data in it, unless the node has neither read nor written it.
     pub digest: Option<u64>,
+    /// Whether it was saved into the data directory. Other files that the node finds later need not be newer then.
+    #[serde(default)]
+    pub is_inside: bool,
 }
 
 /// Each list has one version, or none if the files are unknown. A save adds the new one before it replaces the files.
@@ -134,7 +137,7 @@ pub(crate) enum Current {
     Ours,
     /// Only Redis's files have changed. The state has only what the next one [inherits](Store::inherit).
     Redis(Box<Store>),
-    /// Both copies have changed, or superseded files have returned.
+    /// Both copies have changed, or Redis's files may be a leftover.
     Neither,
 }
 
@@ -234,10 +237,14 @@ impl Found {
             }
             return Ok(Current::Ours);
         }
-        let is_superseded = self
+        let may_be_older = self
             .source()
-            .is_some_and(|hash| record.superseded.contains(&hash));
-        let Some(digest) = record.digest(is_append_only).filter(|_| !is_superseded) else {
+            .is_some_and(|hash| record.superseded.contains(&hash))
+            || record
+                .versions(is_append_only)
+                .iter()
+                .any(|version| version.is_inside);
+        let Some(digest) = record.digest(is_append_only).filter(|_| !may_be_older) else {
             return Ok(Current::Neither);
         };
         let state = unchanged_state(data_dir, digest).map_err(|error| anyhow!("{error:#}. {remedy}"))?;
@@ -294,7 +301,11 @@ fn unchanged_state(data_dir: &Path, digest: u64) -> Result<Option<Store>> {
 /// Without a file, Redis starts empty.
 fn unread(hash: Option<u64>) -> Version {
     let digest = hash.is_none().then(|| Store::new().data_digest());
-    Version { hash, digest }
+    Version {
+        hash,
+        digest,
+        is_inside: false,
+    }
 }
 
 /// The dump, if it exists.

@@ -66,7 +66,11 @@ impl Replacement {
                 .context(cannot("write", &dir.join(ORIGINALS)))?;
         }
 
-        let version = Version { hash, digest };
+        let version = Version {
+            hash,
+            digest,
+            is_inside: *dir == self.data_dir,
+        };
         record.dump.push(version);
         record.append_only.extend(logs.as_ref().map(|_| version));
         record.write(&self.data_dir)?;

@@ -166,9 +166,14 @@ fn a_data_directory_that_moves_into_dir_is_not_replaced_by_the_old_dump() {
     node.stop();
     volume.variables.pop();
     fs::rename(data_dir, volume.path("raftline")).unwrap();
-    assert_exits(&volume, "has its own save");
+    fs::remove_file(volume.path("raftline/dump.rdb")).unwrap();
+    assert_exits(&volume, "raftline has writes that they lack");
     fs::remove_file(volume.path("dump.rdb")).unwrap();
-    assert_eq!(volume.start(&raftline()).value(), "own");
+    let mut node = volume.start(&raftline());
+    assert_eq!(node.value(), "own");
+    node.stop();
+    volume.restore(&stopped_with("backup", &[]));
+    assert_eq!(volume.start(&raftline()).value(), "backup");
 }
 
 #[test]
