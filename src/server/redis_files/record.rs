@@ -37,7 +37,7 @@ pub(super) struct Version {
     pub hash: Option<u64>,
     /// The digest of the data in it, unless the node has neither read nor written it.
     pub digest: Option<u64>,
-    /// Whether it was saved into the data directory. Other files that the node finds later need not be newer then.
+    /// Whether it describes the data directory's own files. Those that the node later finds elsewhere may be older.
     #[serde(default)]
     pub is_inside: bool,
 }
@@ -76,6 +76,14 @@ impl Record {
 
     /// The record with which a node starts. It reads Redis's files only if there is none, or a save was interrupted.
     pub(super) fn resume(persistence: &Persistence, data_dir: &Path) -> Result<Record> {
+        let mut record = Record::read_or_derive(persistence, data_dir)?;
+        for version in record.dump.iter_mut().chain(&mut record.append_only) {
+            version.is_inside |= persistence.dir == data_dir;
+        }
+        Ok(record)
+    }
+
+    fn read_or_derive(persistence: &Persistence, data_dir: &Path) -> Result<Record> {
         let Some(mut record) = Record::read(data_dir)? else {
             let found = Found::read(persistence);
             let is_final = found.source().is_none();

@@ -221,7 +221,8 @@ impl Saver {
         let written = written.await;
         self.node.ledger().set_saving(false);
         self.service.saves.on_written(written??);
-        tracing::info!(dir = %self.persistence.dir.display(), elapsed_ms = start.elapsed().as_millis(), "saved Redis's files");
+        let dir = self.persistence.dir.display();
+        tracing::info!(%dir, elapsed_ms = start.elapsed().as_millis(), "saved Redis's files");
         Ok(())
     }
 

@@ -154,18 +154,27 @@ fn nodes_with_the_same_dir_keep_their_own_data_and_saves() {
     }
 }
 
-#[test]
-fn a_data_directory_that_moves_into_dir_is_not_replaced_by_the_old_dump() {
+/// A volume whose data directory was elsewhere while a node loaded the dump and ran these commands.
+fn moved_after(lines: &[&str]) -> Volume {
     let mut volume = stopped_with("first", &[]).backup();
     let data_dir = volume.path("other");
     volume
         .variables
         .push(("RAFTLINE_NODE__DATA_DIR", data_dir.display().to_string()));
     let mut node = volume.start(&raftline());
-    node.run("SET k own");
-    node.stop();
+    for line in lines {
+        node.run(line);
+    }
+    drop(node);
     volume.variables.pop();
     fs::rename(data_dir, volume.path("raftline")).unwrap();
+    volume
+}
+
+#[test]
+fn a_data_directory_that_moves_into_dir_is_not_replaced_by_the_old_dump() {
+    assert_exits(&moved_after(&["DEL k"]), "raftline has writes that they lack");
+    let volume = moved_after(&["SET k own", "SAVE"]);
     fs::remove_file(volume.path("raftline/dump.rdb")).unwrap();
     assert_exits(&volume, "raftline has writes that they lack");
     fs::remove_file(volume.path("dump.rdb")).unwrap();
