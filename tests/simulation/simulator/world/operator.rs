@@ -503,7 +503,8 @@ impl World {
                 _ => self.setup.request_timeout_ms * MS,
             };
             let timeout_us = node::slowest_us(timeout_us, self.setup.drift_max_ppm);
-            let longest = 2 * timeout_us + 500 * MS + paused;
+            // A forwarded request waits for slow disks, like that of any client.
+            let longest = 2 * timeout_us + (self.setup.disk_wait_ms + 500) * MS + paused;
             assert!(
                 self.now - ask.since <= longest,
                 "answers in time: node {} has not answered the operator for {} ms: {:?}",
