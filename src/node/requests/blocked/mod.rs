@@ -99,14 +99,23 @@ struct Waiter {
     needs_anchor: bool,
     /// Whether the local state is known to include all that was committed when the request arrived.
     has_synced: bool,
-    /// Whether the keys were found empty, and of the right type, after the request arrived.
+    /// Whether the keys were found of the right type, and without an element that it could take at once, after the
+    /// request arrived.
     has_blocked: bool,
+    /// Whether they were also found empty, which justifies a null reply at any later time.
+    has_found_empty: bool,
     deadline: Option<Ticks>,
     /// The reply to send unless the operation in flight yields an element.
     interruption: Option<Reply>,
 }
 
 impl Waiter {
+    /// Begins the wait in a state that was current after the request arrived.
+    fn block(&mut self, is_empty: bool) {
+        self.has_blocked = true;
+        self.has_found_empty |= is_empty;
+    }
+
     /// Whether the leader may have run a move for it that this node has not seen. Unlike a pop, that may not be undone,
     /// because a client can take the element from the destination.
     fn may_be_moved_for(&self, store: &Store) -> bool {
@@ -216,6 +225,7 @@ impl Blocked {
             needs_anchor,
             has_synced: false,
             has_blocked: false,
+            has_found_empty: false,
             deadline,
             interruption: None,
         };
@@ -368,6 +378,8 @@ impl Blocked {
             |error: &Error| matches!(error.code, Code::TryAgain | Code::ClusterDown | Code::Busy);
         match reply.shape() {
             Shape::Error(error) if is_temporary(error) && waiter.interruption.is_none() => {
+                // Otherwise a timeout before the retry would report keys as empty that never were.
+                waiter.has_blocked &= waiter.has_found_empty;
                 self.retries.insert((now.after(RETRY_MS), id));
             }
             Shape::Error(_) => self.finish(id, reply),
@@ -383,7 +395,7 @@ impl Blocked {
                 }
             }
             Shape::Null | Shape::NullArray => {
-                waiter.has_blocked = true;
+                waiter.block(true);
                 match waiter.interruption.take() {
                     Some(reply) => self.finish(id, reply),
                     None if waiter.command.is_ordered(store) => self.start_waiting(store, now, id, &reply),
@@ -423,7 +435,8 @@ impl Blocked {
                 return self.pop_now(store, id);
             }
         }
-        (waiter.phase, waiter.has_blocked) = (Phase::Waiting, true);
+        waiter.phase = Phase::Waiting;
+        waiter.block(!waiter.command.is_ready(store));
         // A timeout during the sync takes effect after the available elements are handed out.
         if waiter.interruption.take().is_some() {
             self.timeouts.insert((Ticks(0), id));

@@ -287,10 +287,12 @@ impl Blocked {
             }
             _ if !waiter.has_blocked && op.runs_at_once(db) => self.withdraw(number),
             _ => {
-                (waiter.has_synced, waiter.has_blocked) = (true, true);
+                let is_ready = waiter.command.is_ready(store);
+                waiter.has_synced = true;
+                waiter.block(!is_ready);
                 if waiter.interruption.is_some() {
                     self.withdraw(number);
-                } else if waiter.command.is_ready(store) {
+                } else if is_ready {
                     self.queues.join(number, &waiter.command);
                 }
             }
@@ -309,7 +311,8 @@ impl Blocked {
             {
                 match waiter.command.op.runs_at_once(store.db(waiter.command.db)) {
                     true => self.withdraw(id.number),
-                    false => waiter.has_blocked = !waiter.command.is_ready(store),
+                    false if waiter.command.is_ready(store) => {}
+                    false => waiter.block(true),
                 }
             }
         }

@@ -229,6 +229,30 @@ fn a_snapshot_wakes_the_first_connected_client_and_a_rejected_pop_is_retried() {
 }
 
 #[test]
+fn a_timeout_after_a_rejected_pop_gives_a_null_only_if_the_key_was_empty() {
+    let mut node = Node::new();
+    let mut early = node.block("BLPOP q 0.05");
+    node.write("RPUSH q a");
+    let mut pops = node.tasks();
+    // It waits only because the other client has claimed the element.
+    let mut late = node.block("BLPOP q 0.05");
+    node.write("RPUSH q b");
+    pops.extend(node.tasks());
+    assert_eq!(pops.len(), 2);
+    for (ticket, _) in pops {
+        node.respond(ticket, Reply::error(Code::Busy, "overloaded"));
+    }
+    for now in [0, 60, RETRY_MS] {
+        node.now = Ticks(now);
+        node.settle();
+    }
+    assert_eq!(
+        [early.reply(), late.reply()],
+        [Some(Reply::null_array()), popped("q", "a")]
+    );
+}
+
+#[test]
 fn a_change_wakes_every_reader_that_is_ready_without_a_write() {
     let mut node = Node::new();
     node.write("XADD s 1 f old");
