@@ -143,7 +143,7 @@ impl Raft {
     /// always accepted, or a full log could never be repaired.
     fn is_full_for(&self, request: &AppendEntries) -> bool {
         let (entries, last_index) = (&request.entries, self.log.last().index);
-        (!self.append_policy.allows(request) || self.log_is_full())
+        (self.are_appends_paused || !self.append_policy.allows(request) || self.log_is_full())
             && entries.last().is_some_and(|entry| entry.id.index > last_index)
             && entries
                 .iter()

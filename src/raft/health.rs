@@ -74,6 +74,11 @@ impl Raft {
         self.append_policy = policy;
     }
 
+    /// While this is set, a follower appends nothing, whatever its policy.
+    pub(crate) fn pause_appends(&mut self, is_paused: bool) {
+        self.are_appends_paused = is_paused;
+    }
+
     pub(crate) fn append_policy(&self) -> AppendPolicy {
         self.append_policy
     }

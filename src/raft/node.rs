@@ -138,6 +138,7 @@ pub struct Raft {
     disk_busy_bytes: u64,
     pub(super) succession: Succession,
     pub(super) append_policy: AppendPolicy,
+    pub(super) are_appends_paused: bool,
     /// The last ID assigned to an election, session or request. IDs are not reused, even across restarts.
     pub(super) numbers: u64,
     /// See [`Raft::take_journal`].
@@ -210,6 +211,7 @@ impl Raft {
             disk_busy_bytes: 0,
             succession: Succession::default(),
             append_policy: AppendPolicy::All,
+            are_appends_paused: false,
             journal: Vec::new(),
             options,
         };

@@ -20,7 +20,7 @@
 use crate::base::limits::{EXECUTION_MAX_BYTES, REPLY_MAX_BYTES};
 use crate::node::context::{BURST_MS, Context, TURNOVER_MS};
 use crate::node::memory::MemoryState;
-use crate::raft::{AppendPolicy, Ticks};
+use crate::raft::Ticks;
 use crate::wire::member::WriteDelay;
 
 /// Parked writes are retried at this granularity, so a pause may end this much late. The next one is shorter for it.
@@ -78,10 +78,7 @@ fn bound_log(cx: &mut Context, is_writing_snapshot: bool) {
     let is_bounded = is_critical || cx.memory.is_tight() && !cx.raft.has_follower_catching_up();
     cx.raft
         .limit_log_for_followers(is_bounded.then(|| cx.memory.buffer_bytes().0));
-    if is_critical && is_writing_snapshot && !cx.raft.is_leader() {
-        // `Space::review` resets the policy periodically, earlier in the iteration.
-        cx.raft.set_append_policy(AppendPolicy::Paused);
-    }
+    cx.raft.pause_appends(is_critical && is_writing_snapshot);
 }
 
 /// What the memory allows a leader to append in one request timeout.

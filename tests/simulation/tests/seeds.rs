@@ -122,7 +122,8 @@ fn automatic_joining_never_forms_two_clusters() {
 }
 
 /// Runs, as (seed, nodes), that once found a bug. The simulator has changed since, so they may no longer reach it.
-const KEPT: [(u64, u64); 64] = [
+const KEPT: [(u64, u64); 65] = [
+    (260_985, 3),
     (81_009, 3),
     (241_434, 3),
     (240_795, 3),
