@@ -378,8 +378,6 @@ impl Blocked {
             |error: &Error| matches!(error.code, Code::TryAgain | Code::ClusterDown | Code::Busy);
         match reply.shape() {
             Shape::Error(error) if is_temporary(error) && waiter.interruption.is_none() => {
-                // Otherwise a timeout before the retry would report keys as empty that never were.
-                waiter.has_blocked &= waiter.has_found_empty;
                 self.retries.insert((now.after(RETRY_MS), id));
             }
             Shape::Error(_) => self.finish(id, reply),
@@ -550,10 +548,11 @@ impl Blocked {
         let is_popping = matches!(waiter.phase, Phase::Popping | Phase::Accepting);
         let is_gone = waiter.local.answers.is_closed();
         let is_timeout = !is_gone && !matches!(reply, Reply::Error(_));
-        // A null reply says that the keys were empty, which is known only after the first sync. It also waits for the
+        // A null reply says that the keys were empty, which is known only after a sync. It also waits for the
         // withdrawal, so that the client's next push is not offered to it.
         let is_queued = matches!(waiter.phase, Phase::Registered | Phase::Withdrawing | Phase::Held);
-        if is_popping || is_timeout && (!waiter.has_blocked || is_queued) {
+        let needs_sync = !waiter.has_blocked || waiter.phase == Phase::Syncing && !waiter.has_found_empty;
+        if is_popping || is_timeout && (needs_sync || is_queued) {
             let is_error = |reply: &Reply| matches!(reply, Reply::Error(_));
             let is_new_error = is_error(&reply) && !waiter.interruption.as_ref().is_some_and(is_error);
             // Only an error ends the wait for an acceptance.
