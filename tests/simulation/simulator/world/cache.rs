@@ -195,7 +195,10 @@ impl World {
     }
 
     fn submit_long_script(&mut self, id: u64) {
-        let us = self.cache.rng.below(self.setup.request_timeout_ms * MS * 5 / 4);
+        let timeout_us = self.setup.request_timeout_ms * MS;
+        // Another client's script may get the delay, and must stay within the time limit on the fastest clock.
+        let max_us = timeout_us * 7 / 5 * 1_000_000 / (1_000_000 + self.setup.drift_max_ppm);
+        let us = self.cache.rng.below(timeout_us * 5 / 4).min(max_us);
         for node in self.nodes.values_mut().filter(|node| node.is_leader()) {
             node.delay_next_scripts(1, us);
         }
