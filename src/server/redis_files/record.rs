@@ -92,7 +92,6 @@ impl Record {
                 .flatten();
             return Ok(Record {
                 is_final,
-                append_only: vec![unread(found.append_only.or(found.ignored))],
                 superseded: hashes.collect(),
                 ..found.to_record()
             });
@@ -185,7 +184,7 @@ impl Found {
     fn to_record(&self) -> Record {
         Record {
             dump: vec![unread(self.dump)],
-            append_only: Vec::from_iter(self.ignored.is_none().then(|| unread(self.append_only))),
+            append_only: vec![unread(self.append_only.or(self.ignored))],
             is_valkey: self.is_valkey,
             ..Record::default()
         }
