@@ -25,12 +25,14 @@ impl FeatureLevel {
     /// Release 0.1.4. Adds reservations for waiters, eviction policies, packed collections and splits.
     pub const V5: FeatureLevel = FeatureLevel(5);
 
-    /// Release 0.1.5. Adds offers that settle in order. The lower levels are frozen, so every new or changed effect of
-    /// an entry requires this one.
+    /// Release 0.1.5. Adds offers that settle in order, the return of unsent pops, and `maxmemory` in real bytes.
     pub const V6: FeatureLevel = FeatureLevel(6);
 
+    /// Release 0.1.6. The lower levels are frozen, so every new or changed effect of an entry requires this one.
+    pub const V7: FeatureLevel = FeatureLevel(7);
+
     /// The highest level that this release supports.
-    pub const LATEST: FeatureLevel = FeatureLevel::V6;
+    pub const LATEST: FeatureLevel = FeatureLevel::V7;
 }
 
 impl Default for FeatureLevel {
