@@ -91,6 +91,8 @@ pub struct Extensions {
     pub(crate) rejects_peers: bool,
     /// Set by `redis-server` with a password: what peers must prove that they know.
     pub(crate) peer_secret: Option<JoinSecret>,
+    /// Set by `redis-server` if its peers have no other secret than the clients' passwords.
+    pub(crate) stores_peer_secret: bool,
     /// Set by `redis-server` with persistence turned off: see `storage::volatile`.
     pub(crate) is_volatile: bool,
     /// Set by `redis-server` where the saved feed history, of up to 32 MiB, would be larger than the log.
@@ -163,6 +165,7 @@ impl Extensions {
             directives: _,
             rejects_peers: _,
             peer_secret: _,
+            stores_peer_secret: _,
             is_volatile: _,
             skips_feed_history: _,
             log_share_bytes: _,

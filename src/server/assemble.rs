@@ -335,6 +335,7 @@ fn node_settings(config: &Config, extensions: &Extensions) -> node::Settings {
         is_volatile: extensions.is_volatile,
         skips_feed_history: extensions.skips_feed_history,
         peer_secret: extensions.peer_secret.clone(),
+        stores_peer_secret: extensions.stores_peer_secret,
         priority: extensions.priority,
         slots: extensions.slots,
         awaits_split: extensions.awaits_split,

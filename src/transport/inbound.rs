@@ -19,7 +19,7 @@ use super::connection::{Connection, Link, Side};
 use super::event::Permit;
 use super::handshake::{self, Established, HandshakeError};
 use super::members::Refusal;
-use super::{join, password, shards};
+use super::{join, password, shards, stored_secret};
 use crate::base::platform;
 use crate::base::words::nonzero;
 use crate::net::{Accepted, Acceptor, Stream};
@@ -95,18 +95,25 @@ async fn greet(
             None => Stream::Plain(stream),
         };
         let first = handshake::read_packet(&mut stream).await?;
-        if let (Packet::Join(opening), Some(password)) = (&first.0, &shared.password)
-            && opening.profile == password::OPENING
+        let password = &shared.password;
+        if let (Packet::Join(opening), Some(stored)) = (&first.0, &password.stored)
+            && opening.profile == stored_secret::OPENING
         {
-            password
-                .accept(&mut stream, opening, shared.options.node_id)
-                .await?;
-            let (hello, unread) = handshake::read_packet(&mut stream).await?;
-            return handshake::accept(&shared.identity(), stream, hello, unread)
-                .await
-                .map(Some);
+            let responded = stored_secret::respond(shared, stored, stream, opening);
+            return responded.await.map(|()| None);
         }
         match first {
+            (Packet::Join(opening), _)
+                if opening.profile == password::OPENING && password.accepts_proofs() =>
+            {
+                password
+                    .accept(&mut stream, &opening, shared.options.node_id)
+                    .await?;
+                let (hello, unread) = handshake::read_packet(&mut stream).await?;
+                handshake::accept(&shared.identity(), stream, hello, unread)
+                    .await
+                    .map(Some)
+            }
             (Packet::Join(opening), _) if opening.is_shard => {
                 shards::respond(shared, stream, &opening).await.map(|()| None)
             }

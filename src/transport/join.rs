@@ -44,6 +44,11 @@ impl JoinSecret {
         (bytes.len() >= JoinSecret::MIN_BYTES).then(|| JoinSecret(bytes.into()))
     }
 
+    /// Takes every byte of a random key.
+    pub(super) fn from_key(key: &[u8]) -> JoinSecret {
+        JoinSecret(key.into())
+    }
+
     fn key(&self) -> hmac::Key {
         hmac::Key::new(hmac::HMAC_SHA256, &self.0)
     }

@@ -17,7 +17,7 @@
 //! frame closes the connection.
 //!
 //! Reading order: `event`, `connection`, `outbox`, `shortcut`, `parts`, `slow_frames`, `calls`, `members`, `handshake`,
-//! `peer`, `inbound`, `existence`, `join`, `password`, `shards`.
+//! `peer`, `inbound`, `existence`, `join`, `password`, `stored_secret`, `shards`.
 //!
 //! Memory: `events_max_bytes` for queued events. Each connection has two lanes of `queue_max_bytes` (four times that
 //! for replies), `calls_max` calls, and buffers for about four frames of the maximum size plus 320 KiB. `inbound` and
@@ -45,6 +45,7 @@ mod restored;
 mod shards;
 mod shortcut;
 mod slow_frames;
+mod stored_secret;
 mod yielding;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -72,6 +73,7 @@ pub(crate) use self::password::PeerPassword;
 use self::peer::{Dialer, Member};
 pub(crate) use self::restored::Restored;
 pub(crate) use self::shards::ShardLink;
+pub(crate) use self::stored_secret::{RotationError, Secret, StoredSecret};
 use crate::base::words::nonzero;
 use crate::base::{counter::Counter, lock};
 use crate::net::{LogLimit, Resolver, SocketOptions, Tls};
@@ -231,7 +233,7 @@ pub struct Transport {
 #[derive(Debug)]
 struct Shared {
     options: Options,
-    password: Option<PeerPassword>,
+    password: PeerPassword,
     seed: u64,
     counters: Counters,
     corrupt_frames: Counter,
@@ -288,14 +290,14 @@ impl Transport {
         members: Members,
         seed: u64,
     ) -> (Transport, EventReceiver) {
-        Transport::start_on(options, Some(listener), None, members, seed)
+        Transport::start_on(options, Some(listener), PeerPassword::default(), members, seed)
     }
 
     /// Like [`Transport::start`]. Without a listener, no peer can connect.
     pub(crate) fn start_on(
         options: Options,
         listener: Option<TcpListener>,
-        password: Option<PeerPassword>,
+        password: PeerPassword,
         members: Members,
         seed: u64,
     ) -> (Transport, EventReceiver) {
@@ -518,10 +520,7 @@ impl Shared {
     /// The identity for a handshake with a peer that has proved no password.
     fn identity_without_proof(&self) -> Identity {
         Identity {
-            unproven_from_level: self
-                .password
-                .as_ref()
-                .map(|password| password.required_from_level),
+            unproven_from_level: (self.password.secret.as_ref()).map(|_| self.password.required_from_level),
             ..self.identity()
         }
     }

@@ -14,12 +14,13 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
-use super::Shared;
 use super::connection::{Connection, Link, Side};
 use super::event::{Event, Notice, Permit};
 use super::handshake::{self, Established, HandshakeError};
 use super::members::Refusal;
+use super::{Shared, password, stored_secret};
 use crate::base::words::nonzero;
 use crate::base::{lock, rng::Rng};
 use crate::net::{Endpoint, LogLimit, Resolver, Stream, slow_lookup};
@@ -134,8 +135,12 @@ impl Dialer {
 
     async fn dial(&self, endpoint: &Endpoint<'_>) -> Result<Established, HandshakeError> {
         let mut stream = self.shared.connect(endpoint).await?;
-        if let Some(password) = &self.shared.password {
-            if password.dial(&mut stream, self.peer).await.is_ok() {
+        if self.shared.password.is_set() {
+            let proved = self
+                .shared
+                .password
+                .dial(&mut stream, password::OPENING, self.peer);
+            if proved.await.is_ok() {
                 return handshake::dial(&self.shared.identity(), self.peer, stream).await;
             }
             // Only a handshake shows whether the peer is exempt, still loading its data, or misconfigured.
@@ -167,9 +172,12 @@ impl Dialer {
         self.shared
             .events
             .push(Event::Connected { peer, incarnation }, Some(connect_permit));
+        let sharing =
+            AbortOnDropHandle::new(tokio::spawn(stored_secret::share(Arc::clone(&self.shared), peer)));
         let end = Connection::new(&self.shared, &link)
             .run(stream, unread, disconnect_permit)
             .await;
+        drop(sharing);
         *lock(&self.member.link) = None;
         self.shared.on_end(&format!("node {peer}"), &end);
         self.log_change(&format!("disconnected: {end}"));

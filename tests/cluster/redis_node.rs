@@ -20,7 +20,7 @@ use tempfile::TempDir;
 const NO_PERSISTENCE: &str = "--save --appendonly no";
 
 /// A volume, and the server that runs on it.
-struct Server {
+pub struct Server {
     process: Option<KillOnDrop>,
     program: PathBuf,
     flags: String,

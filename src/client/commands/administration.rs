@@ -23,6 +23,8 @@ pub(crate) enum Administration {
     ConfiguredUsers,
     /// RAFT SPLIT CLIENTS.
     ClientKinds,
+    /// RAFT ROTATE.
+    RotatePeerSecret,
     /// The connection turns it into a write once it has checked the caller's permissions.
     ChangeUsers(Box<UserChange>),
     /// ACL LOG, with the maximum number of entries.

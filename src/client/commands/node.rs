@@ -7,7 +7,10 @@ use crate::kv::{Error, Fence, Write};
 use crate::node::{Inspection, MembershipChange, Operation, Rescue, Task};
 use crate::raft::{Addresses, NodeId};
 
-use super::{Action, Args, CommandSpec, HistoryQuery, Local, Page, ViewRead, err, spec, subcommand};
+use super::administration::Administration;
+use super::{
+    Action, Args, CommandSpec, HistoryQuery, Local, Page, ViewRead, administer, err, spec, subcommand,
+};
 
 pub(super) const SPECS: &[CommandSpec] = &[
     super::help::SPEC,
@@ -18,7 +21,7 @@ pub(super) const SPECS: &[CommandSpec] = &[
     spec("RAFT", -2, ADMIN, &[])
         .syntax(
             "STATUS|MEMBERS|CLUSTER|EVENTS|ADD|PROMOTE|REMOVE|TRANSFER|SNAPSHOT|\
-             BACKUP|VERIFY|REBUILD|SYNCTIME|FENCE|SPLIT|HELP",
+             BACKUP|VERIFY|REBUILD|SYNCTIME|ROTATE|FENCE|SPLIT|HELP",
         )
         .summary("manages the cluster; see RAFT HELP")
         .subcommands(SUBCOMMANDS),
@@ -90,6 +93,12 @@ const SUBCOMMANDS: &[CommandSpec] = &[
              committed",
         )
         .parser(|_| Ok(Action::Operate(Task::SyncTime))),
+    subcommand("ROTATE", 2)
+        .summary(
+            "replaces the secret by which the members of a redis-server cluster admit each other; +OK when all \
+             have stored it",
+        )
+        .parser(|_| administer(Administration::RotatePeerSecret)),
     subcommand("FENCE", 3)
         .denied_with(&["@write"])
         .syntax("first-last")

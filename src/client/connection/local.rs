@@ -118,7 +118,9 @@ pub(super) fn resume(
     client: &Client,
 ) -> Result<Resumed, Response> {
     match (command, outcome) {
-        (command @ Local::Administer(Administration::Save), _) => Ok(Resumed(command, None)),
+        (command @ Local::Administer(Administration::Save | Administration::RotatePeerSecret), _) => {
+            Ok(Resumed(command, None))
+        }
         (Local::Administer(command), outcome) if starts_syncing(&command, service) => {
             administration::execute(service, command.clone(), outcome, client)?;
             Ok(Resumed(Local::Administer(command), None))
@@ -227,6 +229,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                     Some(()) => Reply::Ok.into(),
                     None => err("writes are not synced: the disk has failed, or the node is stopping").into(),
                 }
+            }
+            Resumed(Local::Administer(Administration::RotatePeerSecret), _) => {
+                let rotated = Box::pin(service.node.rotate_peer_secret()).await;
+                rotated.map_or_else(Response::from, |()| Reply::Ok.into())
             }
             _ => wrong_outcome(),
         }

@@ -66,7 +66,9 @@ pub(crate) fn execute(
             Reply::Ok.into()
         }
         Administration::LatencyHistogram(names) => histograms(service, &names).into(),
-        Administration::Save => return Err(err("internal error: SAVE must wait in the pipeline")),
+        Administration::Save | Administration::RotatePeerSecret => {
+            return Err(err("internal error: the command must wait in the pipeline"));
+        }
         Administration::SaveInBackground => save_in_background(service, false)?,
         Administration::RewriteLog => save_in_background(service, true)?,
     })

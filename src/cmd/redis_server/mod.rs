@@ -50,7 +50,7 @@ pub(super) fn run(name: &str, given: &[OsString]) -> Result<(), Failure> {
     if !given.is_empty() && process::needs_restart(&flags) {
         return Ok(process::restart(name, &arguments, &flags)?);
     }
-    settings.extensions.peer_secret = peers::secret(&flags, &settings);
+    peers::protect(&flags, &mut settings);
     if flags.persistence.is_off() {
         notes.push(volatile::configure(&mut settings));
     }

@@ -2,15 +2,20 @@
 
 use super::flags::Flags;
 use crate::client::{DEFAULT_USER, sha256_hex};
-use crate::config::Settings;
+use crate::config::{Extensions, Settings};
 use crate::transport::JoinSecret;
 
-/// Nodes of different releases must come to the same result.
-pub(super) fn secret(flags: &Flags, settings: &Settings) -> Option<JoinSecret> {
-    let extensions = &settings.extensions;
-    if settings.config.tls.peer.is_some() || extensions.allow_plaintext_peers {
-        return None;
+/// Sets what peers must prove, unless TLS replaces the proof or the operator has turned it off.
+pub(super) fn protect(flags: &Flags, settings: &mut Settings) {
+    if settings.config.tls.peer.is_none() && !settings.extensions.allow_plaintext_peers {
+        let extensions = &mut settings.extensions;
+        extensions.peer_secret = secret(flags, extensions);
+        extensions.stores_peer_secret = extensions.join_secret.is_none();
     }
+}
+
+/// Nodes of different releases must come to the same result.
+fn secret(flags: &Flags, extensions: &Extensions) -> Option<JoinSecret> {
     let declared = || {
         extensions
             .user_limits

@@ -57,6 +57,8 @@ pub struct Settings {
     pub(crate) rejects_peers: bool,
     /// What peers must prove that they know.
     pub(crate) peer_secret: Option<JoinSecret>,
+    /// The members also admit each other by a secret that they store.
+    pub(crate) stores_peer_secret: bool,
     /// The data directory is one of `storage::volatile`. The node must remain the only member.
     pub(crate) is_volatile: bool,
     /// The feed history is not saved with snapshots, so a restart shortens it.

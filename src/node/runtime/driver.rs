@@ -18,6 +18,7 @@ use super::handle::{Queue, reject_all};
 use super::io::{Io, stop_threads};
 use super::joining::{JoinInput, JoinIo};
 use super::memory::MemoryGauge;
+use super::peer_password::may_create_secret;
 use super::persist::{Done, Job};
 use super::pressure::ThreadShare;
 use super::shards::OwnRecord;
@@ -29,7 +30,7 @@ use crate::node::cluster::{lacks_level, wall_clock_error_ms};
 use crate::node::context::{CENSUS, SnapshotEvent};
 use crate::node::replica::Replica;
 use crate::raft::{Message, Ticks};
-use crate::transport::{CallId, Event, EventReceiver, Notice};
+use crate::transport::{CallId, Event, EventReceiver, Notice, StoredSecret};
 
 /// The maximum number of inputs of one kind per iteration, so that no kind starves the others.
 const INPUTS_MAX: usize = 1024;
@@ -49,6 +50,8 @@ pub struct Driver {
     next_pulse: Instant,
     faults: Option<FaultInjector>,
     joins: Option<JoinIo>,
+    /// Until this node has first led a cluster that needs the secret.
+    stored_secret: Option<Arc<StoredSecret>>,
     memory: Option<MemoryGauge>,
     commit_mark: CommitSchedule,
     /// The users that were last published.
@@ -79,6 +82,7 @@ impl Driver {
                 .copied()
                 .and_then(MemoryGauge::open),
             joins: None,
+            stored_secret: None,
             commit_mark: CommitSchedule::default(),
             users: Arc::default(),
             own_record: OwnRecord::default(),
@@ -96,8 +100,12 @@ impl Driver {
         }
     }
 
-    pub fn with_joins(self, joins: Option<JoinIo>) -> Driver {
-        Driver { joins, ..self }
+    pub fn with_peers(self, joins: Option<JoinIo>, stored_secret: Option<Arc<StoredSecret>>) -> Driver {
+        Driver {
+            joins,
+            stored_secret,
+            ..self
+        }
     }
 
     /// Runs the event loop, then replies to all pending requests and stops the transport and the threads.
@@ -233,6 +241,12 @@ impl Driver {
             );
             self.update_handles();
             self.beat();
+            if let Some(secret) = self
+                .stored_secret
+                .take_if(|_| may_create_secret(self.replica.context()))
+            {
+                tokio::spawn(secret.create());
+            }
         }
         Ok(more == Some(true) || is_defragmenting)
     }

@@ -1,7 +1,7 @@
 //! The handle through which callers submit requests, and the queue that the driver reads.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU16, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 use tokio::sync::mpsc;
@@ -27,6 +27,7 @@ use crate::node::feeds::{Broker, ClientCommands, Feeds, StaleReader, StaleReader
 use crate::node::memory::{Ledger, Limit, Recency};
 use crate::raft::Membership;
 use crate::storage::{Deletions, HistoryExtent};
+use crate::transport::{RotationError, Transport};
 
 /// A handle to a running node; cheap to clone.
 #[derive(Clone, Debug)]
@@ -50,6 +51,8 @@ pub(crate) struct Shared {
     pub(super) memory_limit: Arc<OnceLock<MemoryLimit>>,
     pub(super) ledger: Arc<Ledger>,
     pub(super) sync_switch: Arc<SyncSwitch>,
+    /// Set once the state is loaded.
+    pub(super) transport: Arc<OnceLock<Weak<Transport>>>,
     /// The feature level of the applied state; 0 until it is loaded.
     pub(crate) level: Arc<AtomicU32>,
     pub(super) lacks_level_5: Arc<AtomicBool>,
@@ -241,6 +244,19 @@ impl Node {
 
     pub(crate) fn sync_switch(&self) -> &SyncSwitch {
         &self.shared.sync_switch
+    }
+
+    /// Replaces the secret that the members store.
+    pub(crate) async fn rotate_peer_secret(&self) -> Result<(), Error> {
+        let transport = self.shared.transport.get().ok_or_else(loading)?;
+        let rotated = transport.upgrade().ok_or_else(stopping)?.rotate_secret().await;
+        rotated.map_err(|error| match error {
+            RotationError::Rejected(cause) => Error::new(Code::Err, format!("{cause}; nothing was done")),
+            RotationError::Incomplete(cause) => Error::new(
+                Code::UnknownResult,
+                format!("this node has a new secret, but {cause}; run the command again"),
+            ),
+        })
     }
 
     /// The resources that the replica knows, as of the latest reply to [`Operation::Status`].
@@ -446,8 +462,12 @@ impl Node {
 }
 
 pub(crate) fn reply_loading(submission: Tasks) {
+    reject(submission, &loading());
+}
+
+fn loading() -> Error {
     let text = "the node is loading its data directory; nothing was done, try again soon";
-    reject(submission, &Error::new(Code::Loading, text));
+    Error::new(Code::Loading, text)
 }
 
 /// The error for a request that arrives during shutdown.

@@ -1,14 +1,24 @@
-//! Decides at startup whether releases that cannot prove the peer password are exempt from it.
+//! Decides at startup what peers must prove, and keeps the file of the members' stored secret.
+
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+use std::sync::Arc;
 
 use super::startup::Loaded;
 use crate::kv::{Control, FeatureLevel, decode_control};
-use crate::node::context::Settings;
+use crate::node::context::{Context, Settings};
 use crate::raft::{Entry, Membership, Payload};
 use crate::storage::Identity;
-use crate::transport::PeerPassword;
+use crate::storage::fs::{RealFs, durable_rename};
+use crate::transport::{PeerPassword, Secret, StoredSecret};
 
 /// Every release that supports this level can prove the password.
 const LEVEL: FeatureLevel = FeatureLevel::V6;
+
+/// In the data directory. It holds [`Secret::encode`], and only its owner can read it.
+const SECRET_NAME: &str = "peer-secret";
 
 /// Whether the log has raised the cluster to that level. A leader proposes it only after every member was upgraded, so
 /// the entry need not be committed.
@@ -28,19 +38,60 @@ pub(super) fn choose(
     is_upgraded: bool,
     identity: &Identity,
     members: &Membership,
-) -> Option<PeerPassword> {
-    let secret = settings.peer_secret.clone()?;
+    dir: &Path,
+) -> PeerPassword {
+    let secret = settings.peer_secret.clone();
     let has_peers = identity.cluster_id.is_some() && members.others(identity.node_id).next().is_some();
     let is_pinned = settings.max_feature_level.is_some_and(|pin| pin < LEVEL.0);
-    let has_exemption = !is_upgraded && (has_peers || is_pinned);
+    let has_exemption = secret.is_some() && !is_upgraded && (has_peers || is_pinned);
     if has_exemption {
         tracing::warn!(
             "the peer port admits releases before 0.1.5 without the password, until the cluster reaches feature \
              level {LEVEL}"
         );
     }
-    Some(PeerPassword {
+    PeerPassword {
         secret,
         required_from_level: if has_exemption { LEVEL.0 } else { 0 },
-    })
+        stored: settings.stores_peer_secret.then(|| open_secret(dir)),
+    }
+}
+
+/// Without a readable file, the node proves its password, and then gets the secret from another member.
+fn open_secret(dir: &Path) -> Arc<StoredSecret> {
+    let path = dir.join(SECRET_NAME);
+    let read =
+        fs::read(&path).and_then(|bytes| Ok(Secret::decode(&bytes).ok_or(io::ErrorKind::InvalidData)?));
+    if let Err(error) = &read
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        tracing::warn!(file = %path.display(), %error, "the members' secret is unreadable and is ignored");
+    }
+    StoredSecret::new(
+        read.ok(),
+        Box::new(move |secret| save_secret(&path, &secret.encode())),
+    )
+}
+
+fn save_secret(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    if fs::read(path).is_ok_and(|saved| saved == bytes) {
+        return Ok(());
+    }
+    let (temporary, mut options) = (path.with_extension("tmp"), OpenOptions::new());
+    let mut file = options
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(&temporary)?;
+    file.write_all(bytes)?;
+    file.sync_data()?;
+    durable_rename(&RealFs, &temporary, path)
+}
+
+/// Whether this node should create the cluster's first secret. If a new member did, it could replace the one that a
+/// stopped member needs to return.
+pub(super) fn may_create_secret(cx: &Context) -> bool {
+    let has_peers = || cx.raft.membership().others(cx.raft.id()).next().is_some();
+    cx.raft.is_leader() && cx.store.level() >= FeatureLevel::V7 && has_peers()
 }

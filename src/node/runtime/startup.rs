@@ -74,12 +74,14 @@ pub async fn run_with(
     let restored = Founding::new(identity.cluster_id, &loaded.store).restored(&raft);
     let members = Members::of(&raft, raft.membership().clone()).with_restored(restored);
     let listener = Some(listener).filter(|_| !settings.rejects_peers);
-    let password = peer_password::choose(&settings, is_upgraded, &identity, raft.membership());
+    let password = peer_password::choose(&settings, is_upgraded, &identity, raft.membership(), &dir);
+    let stored_secret = password.stored.clone();
     let (transport, events) =
         Transport::start_on(options.transport, listener, password, members, random_u64()?);
     let transport = Arc::new(transport);
     let joins = auto_join.then(|| JoinIo::start(&transport, dir, settings.join_secret.clone()));
     queue.shared.health_check.directory.map().awaits_split = settings.awaits_split;
+    queue.shared.transport.get_or_init(|| Arc::downgrade(&transport));
     counters(Arc::clone(&transport));
     let (snapshots, snapshot_events) =
         SnapshotThreads::start(storage.snapshots(), archive).map_err(no_thread)?;
@@ -97,7 +99,7 @@ pub async fn run_with(
         .measured_in(Arc::clone(&queue.shared.stages));
     let io = start_io(clock, transport, disk, snapshots, &queue).map_err(no_thread)?;
     let driver = Driver::new(replica, io, queue, events, done, snapshot_events, options.pulse);
-    driver.with_joins(joins).run(stop).await
+    driver.with_peers(joins, stored_secret).run(stop).await
 }
 
 fn start_io(

@@ -1,8 +1,10 @@
 //! The password also protects the peer port.
 
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use support::client::Reply;
+use support::client::{Client, Reply};
 use support::tools::raftline;
 use support::wait::{SOON, wait_for};
 use support::workload::{put, put_eventually};
@@ -10,6 +12,7 @@ use support::workload::{put, put_eventually};
 use super::{NO_PERSISTENCE, Server, syncs};
 
 const PASSWORD: &str = "--requirepass secret";
+const SECRET: &str = "raftline/peer-secret";
 const UNPROVEN: &str = "has not proved that it has the password";
 
 fn grow(program: &Path, flags: &str) -> [Server; 3] {
@@ -33,9 +36,25 @@ fn grow(program: &Path, flags: &str) -> [Server; 3] {
     servers
 }
 
-/// Restarts the last member with these flags. It must get no connection, in either direction.
+/// Waits until all members have the same secret, and returns it.
+fn stored_secret(servers: &[Server; 3]) -> Vec<u8> {
+    wait_for("one secret on all members", SOON, || {
+        let [first, second, third] = servers
+            .each_ref()
+            .map(|server| fs::read(server.path(SECRET)).ok());
+        first.filter(|first| [second, third].iter().all(|other| other.as_ref() == Some(first)))
+    })
+}
+
+/// Restarts the last member with these flags and without the stored secret.
 fn assert_excluded(servers: &mut [Server; 3], flags: &str) {
     servers[2].kill();
+    fs::remove_file(servers[2].path(SECRET)).ok();
+    assert_stays_out(servers, flags);
+}
+
+/// Starts the last member with these flags. It must get no connection, in either direction.
+fn assert_stays_out(servers: &mut [Server; 3], flags: &str) {
     servers[0].start();
     servers[2].flags = flags.into();
     servers[2].spawn();
@@ -56,8 +75,67 @@ fn only_nodes_with_the_password_are_peers() {
     servers[2].flags = PASSWORD.into();
     put_eventually(&mut servers[2].start(), "SET k w");
     // A node that has run without syncing would not repair itself.
-    let identity = std::fs::read_to_string(servers[0].path("raftline/raftline.identity"));
+    let identity = fs::read_to_string(servers[0].path("raftline/raftline.identity"));
     assert!(identity.unwrap().contains("fsync = always"));
+}
+
+#[test]
+fn passwords_change_one_node_at_a_time() {
+    let mut servers = grow(&raftline(), PASSWORD);
+    stored_secret(&servers);
+    let users = "--user default on >secret ~* +@all --user app on >more ~* +@all";
+    for (flags, password) in [("--requirepass new", "new"), ("", ""), (users, "secret")] {
+        for server in &mut servers {
+            server.flags = flags.into();
+            server.spawn();
+            wait_for("a write through the restarted node", SOON, || {
+                let mut client = Client::connect(server.host.address(0), SOON).ok()?;
+                client.call(&format!("AUTH {password}")).ok()?;
+                (client.call("SET k w").ok()? == Reply::ok()).then_some(())
+            });
+        }
+    }
+}
+
+#[test]
+fn a_rotation_excludes_the_former_secret_and_no_other_file_has_it() {
+    let mut servers = grow(&raftline(), PASSWORD);
+    let former = stored_secret(&servers);
+    put_eventually(&mut servers[1].client(), "RAFT ROTATE");
+    let secret = fs::read(servers[2].path(SECRET)).unwrap();
+    assert!(secret != former && secret == stored_secret(&servers));
+
+    let mut client = servers[0].client();
+    put_eventually(&mut client, "RAFT SNAPSHOT");
+    assert_eq!(
+        client.call("RAFT BACKUP READ peer-secret 0 99").unwrap(),
+        Reply::Nothing
+    );
+    let (key, mut paths) = (&secret[8..], vec![servers[0].path("")]);
+    while let Some(path) = paths.pop() {
+        match fs::read_dir(&path) {
+            Ok(entries) => paths.extend(entries.map(|entry| entry.unwrap().path())),
+            Err(_) if path.ends_with(SECRET) => {
+                assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600)
+            }
+            Err(_) => {
+                let content = fs::read(&path).unwrap_or_default();
+                assert!(memchr::memmem::find(&content, key).is_none(), "{path:?}");
+            }
+        }
+    }
+
+    servers[2].kill();
+    fs::write(servers[2].path(SECRET), former).unwrap();
+    assert_stays_out(&mut servers, "--requirepass other");
+    let reply = servers[0].client().call("RAFT ROTATE").unwrap();
+    assert_eq!(reply.code(), Some("ERR"), "{reply:?}");
+    assert_eq!(fs::read(servers[0].path(SECRET)).unwrap(), secret);
+
+    // The password admits it again, and it then gets the current secret.
+    servers[2].flags = PASSWORD.into();
+    servers[2].start();
+    assert_eq!(stored_secret(&servers), secret);
 }
 
 #[test]
@@ -71,8 +149,8 @@ fn a_request_for_encrypted_replication_allows_no_plain_peer_port() {
     }
 }
 
-/// `old` is a release that cannot prove the password.
-pub fn check_upgrade_from(old: &Path) {
+/// Returns the upgraded members, which have a stored secret.
+pub fn upgrade_from(old: &Path) -> [Server; 3] {
     let mut servers = grow(old, PASSWORD);
     for upgraded in 0..3 {
         servers[upgraded].program = raftline();
@@ -81,11 +159,14 @@ pub fn check_upgrade_from(old: &Path) {
             put_eventually(&mut server.client(), "SET k w");
         }
     }
-    wait_for("the next level", SOON, || {
-        let status = format!("{:?}", servers[0].client().call("STATUS"));
-        (!status.contains("feature level: 5")).then_some(())
-    });
+    stored_secret(&servers);
     assert_excluded(&mut servers, "");
+    servers
+}
+
+/// `old` is a release that cannot prove the password.
+pub fn check_upgrade_from(old: &Path) {
+    let mut servers = upgrade_from(old);
 
     // Claiming to be that release opens neither an upgraded node, even before it has a leader, nor a new one.
     servers.iter_mut().for_each(Server::kill);
