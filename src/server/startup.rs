@@ -1,6 +1,6 @@
 //! The start of a node under the name `redis-server`, from the binding of its ports until it serves.
 //!
-//! Health checks for Redis take PONG as proof that the data is loaded. So clients get `LOADING` until the data
+//! Health checks for Redis take PONG as proof that the data is loaded. So the service is loading until the data
 //! directory is prepared and read, and on a single node until the whole log and the flags are applied.
 
 use std::io::{self, Write};
@@ -18,7 +18,7 @@ use crate::client::{Service, config_set_task};
 use crate::kv::{Code, DbIndex, Reply, Store};
 use crate::node::{Node, NodeError, Operation, Outcome, Queue, is_stopping};
 
-/// Redis replies `LOADING` only during a long load, so some programs never expect it. Their connections wait this long.
+/// Redis replies `LOADING` only during a long load, so some programs expect PONG at once. Connections wait this long.
 const QUICK_START: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 

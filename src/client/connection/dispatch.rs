@@ -222,6 +222,11 @@ impl<'a> Dispatcher<'a> {
         self.now
     }
 
+    /// When the request timeout of the buffered requests ends.
+    pub(super) fn deadline(&self) -> Instant {
+        self.last_progress + self.service.options.request_timeout
+    }
+
     pub(super) fn tick(&mut self) -> Instant {
         self.now = Instant::now();
         self.now
@@ -354,7 +359,7 @@ impl<'a> Dispatcher<'a> {
         Ok(action)
     }
 
-    /// Replaces the action while the node is loading, or if a shard replies otherwise than an unsharded cluster.
+    /// Replaces the action if a shard replies otherwise than an unsharded cluster.
     #[inline]
     fn check_routing(
         &mut self,
@@ -363,9 +368,6 @@ impl<'a> Dispatcher<'a> {
         protocol: Protocol,
         argv: &Argv,
     ) {
-        if self.service.is_loading() {
-            local::restrict_while_loading(action, command, self.service);
-        }
         if let Some(shard) = self.service.node.shard() {
             self.check_on_shard(shard, action, command, protocol, argv);
         }

@@ -13,12 +13,12 @@ use super::dispatch::Dispatcher;
 use super::request::wrong_outcome;
 use crate::client::census;
 use crate::client::commands::administration::Administration;
-use crate::client::commands::{self, Action, CommandId, Local, Page, err};
+use crate::client::commands::{Local, Page, err};
 use crate::client::introspection::info::info_while_loading;
 use crate::client::introspection::{administration, config, pages, polling, pubsub, replicated};
 use crate::client::protocol::reply::{Encoding, Response};
 use crate::client::service::{Service, mode::RedisMode, registry::Client};
-use crate::kv::{Code, Error, Reply, flag};
+use crate::kv::{Code, Error, Reply};
 use crate::node::{Operation, Outcome, ReadMode, Task};
 
 /// A command that has yet to produce its reply, and the outcome of its task.
@@ -39,33 +39,6 @@ pub(super) fn is_exclusive(command: &Local, service: &Service) -> bool {
         Local::Administer(Administration::ConfigSet(pairs)) => replicated::is_changed(service, pairs),
         Local::Administer(command) => lists_all_members(command, service),
     }
-}
-
-/// Rejects an action unless Redis runs it during a load, and it needs no current state. `STATUS` tells why a start
-/// takes long.
-#[cold]
-pub(super) fn restrict_while_loading(
-    action: &mut Result<Action, Error>,
-    command: Option<CommandId>,
-    service: &Service,
-) {
-    let is_allowed = command
-        .and_then(commands::at)
-        .is_some_and(|spec| spec.has(flag::LOADING) || spec.name == "STATUS");
-    let loading = || {
-        Err(Error::new(
-            Code::Loading,
-            "Redis is loading the dataset in memory",
-        ))
-    };
-    *action = match action {
-        Ok(Action::Local(Local::Page(Page::Info(_)))) => {
-            Ok(Action::Respond(Response::Page(info_while_loading())))
-        }
-        Ok(Action::Local(local)) if is_exclusive(local, service) => loading(),
-        Ok(_) if !is_allowed => loading(),
-        _ => return,
-    };
 }
 
 fn lists_all_members(command: &Administration, service: &Service) -> bool {

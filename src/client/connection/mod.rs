@@ -17,6 +17,7 @@ mod input;
 mod invalidations;
 mod large_read;
 mod large_request;
+mod loading;
 mod local;
 mod login;
 mod messages;
@@ -171,6 +172,8 @@ struct Connection<'a, S> {
     /// Whether it holds a part of the memory for large replies.
     sends_large_read: bool,
     opened: Instant,
+    /// Until when the deferred request waits for the node to load its data.
+    load_deadline: Option<Instant>,
 }
 
 impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
@@ -201,6 +204,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             shrink_timer: None,
             sends_large_read: false,
             opened: Instant::now(),
+            load_deadline: None,
         }
     }
 
@@ -231,7 +235,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 last_active = self.dispatcher.on_written();
                 continue;
             }
-            if self.input.has_deferred() && (self.prepare_deferred().await || self.admit_deferred().await) {
+            if self.input.has_deferred()
+                && self.load_deadline.is_none()
+                && (self.prepare_deferred().await || self.admit_deferred().await)
+            {
                 continue;
             }
             if self.receives_too_much() && self.accepts_input() {
@@ -283,7 +290,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             .into_iter()
             .chain(abandoned)
             .min()
-            .filter(|_| !is_listening)
+            .filter(|_| !is_listening && self.load_deadline.is_none())
     }
 
     #[inline]
@@ -339,6 +346,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 return Err(timed_out("idle for too long"));
             }
             () = elapsed(poll_at, Duration::ZERO), if poll_at.is_some() => {}
+            () = loading::ended(service, self.load_deadline), if self.load_deadline.is_some() => self.on_load_wait(),
             Some(()) = OptionFuture::from(self.shrink_timer.as_mut()), if may_shrink => {
                 self.on_shrink_timer(*last_active);
             }
@@ -359,6 +367,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         if self.input.is_empty() {
             return;
         }
+        self.load_deadline = None;
         self.dispatcher.refresh_access(&mut self.input);
         if self.input.buffered_bytes() > ALLOWANCE_BYTES {
             let max_bytes = self.service.node.ledger().request_max_bytes();
@@ -373,6 +382,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         while self.pipeline.has_capacity()
             && let Some(mut request) = self.dispatcher.next_request(&mut self.input, &mut self.output)
         {
+            if self.service.is_loading() && self.awaits_load(&mut request) {
+                self.input.defer(request);
+                break;
+            }
             self.check_budget(&mut request);
             let is_exclusive = self.needs_exclusion(&request);
             let must_wait = |action| self.dispatcher.must_wait(action, &self.pipeline, &self.push);

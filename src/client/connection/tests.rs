@@ -1163,3 +1163,42 @@ async fn the_task_of_a_connection_stays_small() {
     );
     assert!(size_of_val(&task) < 4 << 10, "{}", size_of_val(&task));
 }
+
+#[tokio::test]
+async fn requests_other_than_ping_wait_for_a_load() {
+    let (fake, (mut client, server)) = (Fake::start(Options::default(), Duration::ZERO), duplex(4096));
+    fake.service.set_loading(true);
+    let (client_address, local) = ("client:1".into(), String::new());
+    let ends = Ends {
+        client: client_address,
+        local,
+    };
+    tokio::spawn(serve_connection(
+        fake.service.clone(),
+        server,
+        ends,
+        fake.shutdown.clone(),
+    ));
+    client.write_all(b"PING\nINCR n\nPING\n").await.unwrap();
+    assert!(read_line(&mut client).await.starts_with("-LOADING "));
+    fake.service.set_loading(false);
+    assert_eq!(
+        [read_line(&mut client).await, read_line(&mut client).await],
+        [":1", "+PONG"]
+    );
+}
+
+#[tokio::test]
+async fn a_load_that_outlasts_the_request_timeout_fails_the_waiting_requests() {
+    let request_timeout = Duration::from_millis(20);
+    let fake = Fake::start(
+        Options {
+            request_timeout,
+            ..Options::default()
+        },
+        Duration::ZERO,
+    );
+    fake.service.set_loading(true);
+    let replies = fake.talk("INCR n\nGET n\n").await;
+    assert_eq!(replies.matches("-LOADING ").count(), 2, "{replies}");
+}
