@@ -242,6 +242,29 @@ fn changes_that_need_a_restart_are_identified() {
 }
 
 #[test]
+fn an_optional_variable_sets_a_known_key_unless_the_plain_one_does() {
+    let parse = |variables: &[(&str, &str)]| {
+        let variables = variables
+            .iter()
+            .map(|(name, value)| (name.to_string(), value.to_string()));
+        Settings::parse("c.toml", GOOD, variables)
+    };
+    let (plain, optional) = ("RAFTLINE_NODE__STOP_DELAY", "OPTIONAL_RAFTLINE_NODE__STOP_DELAY");
+    let expected = parse(&[(plain, "7s")]).unwrap();
+    assert_eq!(
+        parse(&[(optional, "7s"), ("OPTIONAL_RAFTLINE_NODE__LATER", "1")]).unwrap(),
+        expected
+    );
+    assert_eq!(parse(&[(plain, "7s"), (optional, "1s")]).unwrap(), expected);
+    assert!(
+        parse(&[(optional, "soon")])
+            .unwrap_err()
+            .to_string()
+            .contains(optional)
+    );
+}
+
+#[test]
 fn the_keys_for_a_planned_stop_are_checked_and_need_a_restart() {
     let parse = |name: &str, value: &str| Settings::parse("c.toml", GOOD, [(name.into(), value.into())]);
     let delay = |value| parse("RAFTLINE_NODE__STOP_DELAY", value);

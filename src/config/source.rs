@@ -11,6 +11,8 @@ use super::ConfigError;
 
 /// Variables that have this prefix and contain [`SEPARATOR`] set keys.
 const PREFIX: &str = "RAFTLINE_";
+/// Before such a name, it marks a variable that a release without its key ignores. The plain variable overrides it.
+const OPTIONAL: &str = "OPTIONAL_";
 /// Separates the section from the key in a variable's name.
 const SEPARATOR: &str = "__";
 
@@ -67,6 +69,8 @@ pub(super) struct Source {
     root: Table,
     /// By section and key.
     environment: BTreeMap<(String, String), Item>,
+    /// The same for the optional variables.
+    optional: BTreeMap<(String, String), Item>,
     /// All variables with the prefix, by the rest of their name. Most are unrelated: Kubernetes sets `RAFTLINE_PORT`.
     others: BTreeMap<String, String>,
     /// The location of each key that was read, for checks across keys.
@@ -85,15 +89,19 @@ impl Source {
         let others = environment
             .iter()
             .filter_map(|(name, _)| Some((name.strip_prefix(PREFIX)?.to_ascii_lowercase(), name.clone())));
+        let variables = |marker| {
+            let items = environment
+                .iter()
+                .filter_map(|(name, value)| variable(marker, name, value));
+            items.collect()
+        };
         let mut source = Source {
             file: file.into(),
             others: others.collect(),
             line_ends: text.match_indices('\n').map(|(at, _)| at).collect(),
             root: Table::empty("", Location::File),
-            environment: environment
-                .into_iter()
-                .filter_map(|(name, value)| variable(name, value))
-                .collect(),
+            environment: variables(""),
+            optional: variables(OPTIONAL),
             locations: BTreeMap::new(),
             problems: Vec::new(),
         };
@@ -130,7 +138,8 @@ impl Source {
         };
         self.locations.insert(name.into(), table.location.clone());
         for key in known {
-            if let Some(item) = self.environment.remove(&(name.into(), (*key).into())) {
+            let place = (name.into(), (*key).into());
+            if let Some(item) = self.environment.remove(&place).or(self.optional.remove(&place)) {
                 table.items.insert((*key).into(), item);
             }
             if let Some(variable) = self.others.remove(&format!("{name}_{key}")) {
@@ -500,16 +509,19 @@ pub(super) fn is_key_variable(name: &str) -> bool {
 }
 
 /// The item that a variable sets, by section and key; `None` for variables that mean something else.
-fn variable(name: String, raw: String) -> Option<((String, String), Item)> {
-    let (section, key) = name.strip_prefix(PREFIX)?.split_once(SEPARATOR)?;
+fn variable(marker: &str, name: &str, raw: &str) -> Option<((String, String), Item)> {
+    let (section, key) = name
+        .strip_prefix(marker)?
+        .strip_prefix(PREFIX)?
+        .split_once(SEPARATOR)?;
     let (section, key) = (section.to_ascii_lowercase(), key.to_ascii_lowercase());
-    let value = DeValue::parse(&raw).ok();
+    let value = DeValue::parse(raw).ok();
     let value = value.map(|value| Value::from(value.get_ref()));
     let item = Item {
         key: format!("{section}.{key}"),
-        location: Location::Variable(name),
+        location: Location::Variable(name.into()),
         value,
-        raw: Some(raw),
+        raw: Some(raw.into()),
     };
     Some(((section, key), item))
 }

@@ -10,15 +10,13 @@
   {{- end }}
 {{- end }}
 {{- $env := dict }}
-{{- /* An upgrade of the chart may keep an earlier image, which does not start with variables that it does not know. */}}
-{{- if not (regexMatch `:v?0\.1\.[0-4]\b` (.Values.image | default "")) }}
-  {{- /* The clients of a single node cannot move, and the delay would keep its next pod from starting. */}}
-  {{- if and .Values.stopDelaySeconds (gt (int .Values.replicas) 1) }}
-    {{- $_ := set $env "RAFTLINE_NODE__STOP_DELAY" (print .Values.stopDelaySeconds "s") }}
-  {{- end }}
-  {{- if and $isSharded (kindIs "slice" .Values.clusterUsers) }}
-    {{- $_ := set $env "RAFTLINE_SHARD__CLUSTER_USERS" (join "," .Values.clusterUsers) }}
-  {{- end }}
+{{- /* An upgrade of the chart may keep an earlier image, which ignores an optional variable instead of failing. */}}
+{{- /* The clients of a single node cannot move, and the delay would keep its next pod from starting. */}}
+{{- if and .Values.stopDelaySeconds (gt (int .Values.replicas) 1) }}
+  {{- $_ := set $env "OPTIONAL_RAFTLINE_NODE__STOP_DELAY" (print .Values.stopDelaySeconds "s") }}
+{{- end }}
+{{- if and $isSharded (kindIs "slice" .Values.clusterUsers) }}
+  {{- $_ := set $env "OPTIONAL_RAFTLINE_SHARD__CLUSTER_USERS" (join "," .Values.clusterUsers) }}
 {{- end }}
 {{- $env = mergeOverwrite $env (.Values.env | default dict) }}
 # The hash slots of each StatefulSet. One that is not listed cannot start, so it never serves in place of the data.

@@ -247,14 +247,20 @@ fn numbers_and_booleans_in_env_keep_their_spelling() {
 }
 
 #[test]
-fn the_settings_for_a_rollout_reach_only_images_that_know_them() {
-    const NAMES: [&str; 2] = ["RAFTLINE_NODE__STOP_DELAY", "RAFTLINE_SHARD__CLUSTER_USERS"];
+fn the_settings_for_a_rollout_are_optional_for_any_image() {
+    const NAMES: [&str; 2] = [
+        "OPTIONAL_RAFTLINE_NODE__STOP_DELAY",
+        "OPTIONAL_RAFTLINE_SHARD__CLUSTER_USERS",
+    ];
     let Some(chart) = Chart::new() else { return };
     for (values, expected, grace_s) in [
         ("replicas: 1", [None, None], 40),
         ("shards: 1", [Some("10s"), None], 40),
-        ("shards: 2, image: 'a:0.1.10'", [Some("10s"), None], 40),
-        ("shards: 2, image: 'a:0.1.4', clusterUsers: [a]", [None, None], 40),
+        (
+            "shards: 2, image: 'a:prod', clusterUsers: [a]",
+            [Some("10s"), Some("a")],
+            40,
+        ),
         (
             "shards: 2, stopDelaySeconds: 90, clusterUsers: [a, b]",
             [Some("90s"), Some("a,b")],
@@ -265,10 +271,10 @@ fn the_settings_for_a_rollout_reach_only_images_that_know_them() {
             [None, Some("")],
             30,
         ),
-        ("env: {RAFTLINE_NODE__STOP_DELAY: 0s}", [Some("0s"), None], 40),
     ] {
         let objects = chart.render("a", format!("{{{values}}}"));
         assert_eq!(NAMES.map(|name| variable(&objects, name)), expected, "{values}");
+        assert_eq!(variable(&objects, "RAFTLINE_NODE__STOP_DELAY"), None);
         let pod = pod_of(of_kind(&objects, "StatefulSet")[0]).unwrap();
         assert_eq!(pod["spec"]["terminationGracePeriodSeconds"], grace_s);
     }
