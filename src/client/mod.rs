@@ -63,6 +63,7 @@ pub(crate) use protocol::{line, resp};
 pub(crate) use service::departures::Departure;
 pub(crate) use service::mode::RedisMode;
 pub(crate) use service::options::{KEEPALIVE, KEEPALIVE_MAX};
+pub(crate) use service::registry::programs::{client_field, program_id};
 pub(crate) use service::saves::SaveRequest;
 pub(crate) use service::traffic::Traffic;
 pub use service::{Service, counters::Counters, options::Options};

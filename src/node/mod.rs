@@ -46,7 +46,7 @@ pub use api::{AnyBatch, AnyOperation};
 pub(crate) use api::{Browse, CommandCalls, Cursor, Cursors, Inspection, Permit, Rescue, Resources};
 pub(crate) use api::{InFlight, Task, Tasks, TrackedReads, pending_discards, scan_cursor};
 pub(crate) use api::{SplitInfo, SplitStep};
-pub(crate) use cluster::{Replication, SWITCH_MASTER, ShardMap, uncovered};
+pub(crate) use cluster::{ClusterClients, Replication, SWITCH_MASTER, ShardMap, uncovered};
 pub use context::{
     APPLY_WRITTEN_BYTES, Host, Now, Options as MachineOptions, Received, Settings, SnapshotEvent,
 };

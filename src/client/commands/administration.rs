@@ -23,6 +23,8 @@ pub(crate) enum Administration {
     ConfiguredUsers,
     /// RAFT SPLIT CLIENTS.
     ClientKinds,
+    /// RAFT SPLIT PROGRAMS.
+    SlotLoaders,
     /// RAFT ROTATE.
     RotatePeerSecret,
     /// The connection turns it into a write once it has checked the caller's permissions.
@@ -77,6 +79,7 @@ impl Administration {
             Administration::Users(query) => matches!(**query, UserQuery::Get(_) | UserQuery::DryRun(..)),
             Administration::ConfiguredUsers
             | Administration::ClientKinds
+            | Administration::SlotLoaders
             | Administration::ChangeUsers(_)
             | Administration::Denials(_)
             | Administration::ResetDenials => true,

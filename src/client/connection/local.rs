@@ -134,7 +134,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 if let Page::Discovery(query) = &page
                     && !self.dispatcher.session().has_tool_handshake()
                 {
-                    service.clients.on_discovery(query);
+                    service.clients.on_discovery(query, client);
                 }
                 polling::settle(&page, status, service, client).await
             }

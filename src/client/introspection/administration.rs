@@ -43,6 +43,7 @@ pub(crate) fn execute(
         }
         Administration::ConfiguredUsers => service.users.list_configured().into(),
         Administration::ClientKinds => client_kinds(service).into(),
+        Administration::SlotLoaders => slot_loaders(service).into(),
         Administration::ChangeUsers(_) => {
             return Err(err("internal error: a change to users must be a write"));
         }
@@ -146,7 +147,17 @@ fn save_in_background(service: &Arc<Service>, rewrites_log: bool) -> Result<Resp
 
 fn client_kinds(service: &Service) -> Reply {
     let (has_asked_sentinel, has_loaded_slots) = service.clients.discoveries();
-    let hides_slots = service.redis_mode() == RedisMode::Standalone && service.node.shard().is_none();
-    let flags = [has_asked_sentinel, has_loaded_slots, hides_slots];
+    let flags = [has_asked_sentinel, has_loaded_slots, hides_slots(service)];
     Reply::List(flags.map(|flag| Reply::Integer(flag.into())).into())
+}
+
+fn slot_loaders(service: &Service) -> Reply {
+    let programs = service.clients.slot_loaders.list().into_iter();
+    let programs = programs.filter(|_| !hides_slots(service));
+    Reply::List(programs.map(|id| Reply::Integer(id.cast_signed())).collect())
+}
+
+/// Whether requests for the slots fail.
+fn hides_slots(service: &Service) -> bool {
+    service.redis_mode() == RedisMode::Standalone && service.node.shard().is_none()
 }

@@ -1,5 +1,7 @@
 //! The connected clients, for CLIENT LIST and CLIENT KILL.
 
+pub(crate) mod programs;
+
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,18 +10,21 @@ use std::time::Instant;
 
 use futures::future::AbortHandle;
 
+use self::programs::program_id;
 use super::persona::Persona;
-use crate::base::lock;
+use crate::base::{lock, platform::unix_time};
 use crate::client::commands::administration::Filter;
 use crate::client::commands::discovery::Discovery;
 use crate::client::commands::tracking::TrackingOptions;
 use crate::kv::DbIndex;
-use crate::node::{Invalidations, ReadMode};
+use crate::node::{ClusterClients, Invalidations, ReadMode};
 
 /// All connected clients by their id. Bounded by `limits.max_connections`.
 #[derive(Debug, Default)]
 pub(crate) struct Registry {
     clients: Mutex<Clients>,
+    /// The [`programs`] that have loaded the slots from this node.
+    pub(crate) slot_loaders: ClusterClients,
 }
 
 #[derive(Debug, Default)]
@@ -157,10 +162,15 @@ impl Registry {
     }
 
     /// Notes how an application finds the members. It may close that connection at once.
-    pub(crate) fn on_discovery(&self, query: &Discovery) {
+    pub(crate) fn on_discovery(&self, query: &Discovery, client: &Client) {
+        let loads_slots = matches!(query, Discovery::Slots | Discovery::Shards | Discovery::Nodes);
+        if loads_slots {
+            let program = (program_id(&client.line()), unix_time().as_secs());
+            self.slot_loaders.extend([program].into_iter());
+        }
         let mut clients = lock(&self.clients);
         clients.has_asked_sentinel |= query.is_sentinel();
-        clients.has_loaded_slots |= matches!(query, Discovery::Slots | Discovery::Shards | Discovery::Nodes);
+        clients.has_loaded_slots |= loads_slots;
     }
 
     /// Whether any application has used Sentinel since the start, and whether any has loaded the slots.

@@ -1,13 +1,10 @@
 //! What a split does to the applications of the old shard.
 //!
-//! The pooled connections of a Cluster client look like those of a plain client. A client therefore counts as broken
-//! only if one of these holds:
+//! A cluster that has all slots serves any client. Its split therefore needs consent, unless the members have recorded
+//! that each connected [program](program_id) has loaded the slots. That also stops a Cluster client that loaded them
+//! only before a restart, but a needless stop costs a `--yes`, and the fence is final.
 //!
-//! - The last command of one of its connections was `SENTINEL`.
-//! - It names its library, and no member has served the slots. That also hits a Cluster client that loaded them only
-//!   before a restart, but a needless stop costs a `--yes`, and the fence is final. The tools may have no name.
-//! - The members have served `SENTINEL`, and none has served the slots. Some libraries close that connection.
-//! - All members have `redis.mode = "standalone"`, with which no Cluster client can start.
+//! The clients of a deployment can load the slots from another shard. There, only a request to Sentinel counts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,6 +16,7 @@ use super::plan::Plan;
 use crate::base::address::split_address;
 use crate::base::slot::SlotRange;
 use crate::base::words::{counted, printable};
+use crate::client::{client_field, program_id};
 use crate::cmd::remote::{Reply, request};
 use crate::cmd::{say, warn};
 
@@ -29,42 +27,33 @@ const LISTED_MAX: usize = 20;
 struct Program {
     /// Both addresses of each. With `redis.mode = "standalone"`, every member lists it.
     connections: BTreeSet<String>,
-    uses_sentinel: bool,
-    names_library: bool,
+    /// Whether any of them is not known to belong to a Cluster client.
+    needs_consent: bool,
 }
 
 #[derive(Default)]
 struct Usage {
     clients: String,
-    /// The reply to `RAFT SPLIT CLIENTS`, which 0.1.4 lacks.
-    kinds: Option<Kinds>,
+    /// The programs that have loaded the slots. Releases before 0.1.6 record none.
+    loaders: Vec<u64>,
 }
 
-#[derive(Clone, Copy)]
-struct Kinds {
-    has_asked_sentinel: bool,
-    has_loaded_slots: bool,
-    hides_slots: bool,
-}
-
-/// Prints what will stop working. Returns whether that is known to include a connected client.
+/// Prints what will stop working. Returns whether that may include a connected client.
 pub(super) async fn report(plan: &mut Plan<'_>) -> bool {
     let usages = join_all(plan.old.iter_mut().map(async |node| {
         let failed = |error: &anyhow::Error| warn(format_args!("cannot list the clients of {error:#}"));
-        usage(node).await.inspect_err(failed).unwrap_or_default()
+        usage(node).await.inspect_err(failed).ok()
     }))
     .await;
-    let members: Option<Vec<Kinds>> = usages.iter().map(|usage| usage.kinds).collect();
-    // The clients of a deployment can load the slots from another shard.
-    let members = members.as_deref().filter(|_| plan.slots == SlotRange::ALL);
-    let is_broken =
-        |program: &Program| program.uses_sentinel || members.is_some_and(|all| lacks_slots(program, all));
-    let mut programs = Vec::from_iter(programs(&usages));
-    programs.sort_by_key(|(_, program)| !is_broken(program));
+    let serves_any_client = plan.slots == SlotRange::ALL;
+    let has_unlisted = serves_any_client && usages.iter().any(Option::is_none);
+    let usages = Vec::from_iter(usages.into_iter().flatten());
+    let mut programs = Vec::from_iter(programs(&usages, serves_any_client));
+    programs.sort_by_key(|(_, program)| !program.needs_consent);
     say("after the split, only Redis Cluster clients work; plain and Sentinel clients get MOVED");
     for (name, program) in programs.iter().take(LISTED_MAX) {
-        let verdict = match is_broken(program) {
-            true => "WILL STOP WORKING",
+        let verdict = match program.needs_consent {
+            true => "WILL STOP WORKING, unless it is a Cluster client",
             false => "check that it is a Cluster client",
         };
         let count = counted(program.connections.len(), "connection");
@@ -90,21 +79,15 @@ pub(super) async fn report(plan: &mut Plan<'_>) -> bool {
         }
     }
     say("raftline undo cannot restore what was deleted before the split");
-    programs.iter().any(|(_, program)| is_broken(program))
-}
-
-fn lacks_slots(program: &Program, members: &[Kinds]) -> bool {
-    let is_application = program.names_library || members.iter().any(|node| node.has_asked_sentinel);
-    members.iter().all(|node| node.hides_slots)
-        || is_application && !members.iter().any(|node| node.has_loaded_slots)
+    has_unlisted || programs.iter().any(|(_, program)| program.needs_consent)
 }
 
 /// Groups the lines of `CLIENT LIST`, without those of tools and health checks.
-fn programs(usages: &[Usage]) -> BTreeMap<String, Program> {
+fn programs(usages: &[Usage], serves_any_client: bool) -> BTreeMap<String, Program> {
+    let loaders = BTreeSet::from_iter(usages.iter().flat_map(|usage| &usage.loaders));
     let mut programs = BTreeMap::<_, Program>::new();
     for line in usages.iter().flat_map(|usage| usage.clients.lines()) {
-        let fields = BTreeMap::from_iter(line.split(' ').filter_map(|field| field.split_once('=')));
-        let field = |name: &str| fields.get(name).copied().unwrap_or_default();
+        let field = |name| client_field(line, name);
         let command = field("cmd").split('|').next().unwrap_or_default();
         let library = match (field("lib-name"), command) {
             ("raftline", _) | ("", "NULL" | "raft" | "client" | "info" | "command") => continue,
@@ -120,8 +103,8 @@ fn programs(usages: &[Usage]) -> BTreeMap<String, Program> {
         program
             .connections
             .insert([field("addr"), field("laddr")].join(" "));
-        program.uses_sentinel |= command == "sentinel";
-        program.names_library = !field("lib-name").is_empty();
+        program.needs_consent |=
+            command == "sentinel" || serves_any_client && !loaders.contains(&program_id(line));
     }
     programs
 }
@@ -130,22 +113,20 @@ async fn usage(node: &mut Node<'_>) -> Result<Usage> {
     let clients = node.call(&request!["CLIENT", "LIST"]).await?.into_bytes()?;
     Ok(Usage {
         clients: String::from_utf8_lossy(&clients).into(),
-        kinds: kinds(node).await.ok(),
+        loaders: loaders(node).await.unwrap_or_default(),
     })
 }
 
-async fn kinds(node: &mut Node<'_>) -> Result<Kinds> {
-    let flags = node
-        .call(&request!["RAFT", "SPLIT", "CLIENTS"])
+async fn loaders(node: &mut Node<'_>) -> Result<Vec<u64>> {
+    let programs = node
+        .call(&request!["RAFT", "SPLIT", "PROGRAMS"])
         .await?
-        .into_array()?;
-    let [has_asked_sentinel, has_loaded_slots, hides_slots] =
-        flags.map(|flag| matches!(flag, Reply::Integer(1)));
-    Ok(Kinds {
-        has_asked_sentinel,
-        has_loaded_slots,
-        hides_slots,
-    })
+        .into_list()?;
+    let id = |reply| match reply {
+        Reply::Integer(id) => Some(id.cast_unsigned()),
+        _ => None,
+    };
+    Ok(programs.into_iter().filter_map(id).collect())
 }
 
 /// The commands in use that can name several keys.

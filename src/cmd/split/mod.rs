@@ -54,7 +54,7 @@ After its checks and a trial copy, the command fences the old shard, which then 
 unavailable until the new shards have their copies. If the command is interrupted, run it again.
 
 Afterwards, only Redis Cluster clients work. The command lists the connected clients, and asks before the fence. Without
-a terminal it continues, unless it knows that a connected client would stop working.
+a terminal, it splits an unsharded cluster only if each connected program has loaded the slots.
 
 Examples:
   raftline split --addr a1 --check c1 d1
@@ -147,7 +147,7 @@ async fn get_consent(plan: &mut Plan<'_>, arguments: &Arguments, limit: Duration
     if arguments.check || !io::stdin().is_terminal() || !io::stderr().is_terminal() {
         ensure!(
             !breaks_clients,
-            "connected clients would stop working: switch them to Cluster mode, or pass --yes"
+            "connected clients may stop working: switch them to Cluster mode, or pass --yes"
         );
         return Ok(());
     }

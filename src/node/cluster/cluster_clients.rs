@@ -19,6 +19,10 @@ impl ClusterClients {
         lock(&self.0).contains_key(&program)
     }
 
+    pub(crate) fn list(&self) -> Vec<u64> {
+        lock(&self.0).keys().copied().collect()
+    }
+
     /// Adds programs with their times. Beyond the limit, the oldest are forgotten. Returns whether any was unknown.
     pub(crate) fn extend(&self, programs: impl Iterator<Item = (u64, u64)>) -> bool {
         let mut known = lock(&self.0);

@@ -22,6 +22,7 @@ mod space;
 
 pub use backlog::Backlog;
 pub use clocks::{ClockSync, learn_time_from, wall_clock_error_ms, would_advance_time};
+pub(crate) use cluster_clients::ClusterClients;
 pub(crate) use directory::{Directory, ShardMap, ShardView, uncovered};
 pub use expiry::Expiry;
 pub use failover::FailoverAnnouncer;

@@ -40,13 +40,8 @@ fn a_client_that_would_stop_working_needs_consent() {
         split("--check", 0, "all checks have passed");
         let mut client = shards[0].client(1);
         put_eventually(&mut client, "SET a 3");
-        if mode == "auto" {
-            split("--check", 0, "1 connection: check that it is a Cluster client");
-            // Like ioredis, which closes this connection.
-            let mut sentinel = shards[0].client(1);
-            sentinel.call("SENTINEL MASTERS").unwrap();
-            sentinel.call("QUIT").unwrap();
-        }
+        // Neither has a name, so nothing shows that the two connections belong to one program.
+        shards[0].call(1, "CLUSTER SLOTS");
         split("--check", 1, "WILL STOP WORKING");
         split("", 1, "pass --yes");
         assert_eq!(client.call("GET a").unwrap(), Reply::text("3"));
@@ -55,14 +50,20 @@ fn a_client_that_would_stop_working_needs_consent() {
 }
 
 #[test]
-fn a_library_needs_consent_until_a_client_has_loaded_the_slots() {
-    let shards = unsharded(Cluster::builder(1));
+fn each_program_needs_consent_until_it_has_loaded_the_slots() {
+    let shards = unsharded(Cluster::builder(3));
     let split = arguments(&shards, 0, &[1, 2], "");
-    let mut client = shards[0].client(1);
-    put_eventually(&mut client, "CLIENT SETINFO LIB-NAME redis-py");
+    let connect = |id, library| {
+        let mut client = shards[0].client(id);
+        put_eventually(&mut client, &format!("CLIENT SETINFO LIB-NAME {library}"));
+        client
+    };
+    let (mut named, mut unnamed) = (connect(1, "redis-py"), shards[0].client(1));
+    assert_eq!(unnamed.call("CLUSTER SLOTS").unwrap().code(), None);
+    assert_eq!(connect(1, "ioredis").call("CLUSTER SLOTS").unwrap().code(), None);
     expect(&split, 1, "WILL STOP WORKING");
-    assert_eq!(client.call("GET a").unwrap(), Reply::text("1"));
-    assert_eq!(shards[0].call(1, "CLUSTER SLOTS").code(), None);
+    assert_eq!(named.call("GET a").unwrap(), Reply::text("1"));
+    assert_eq!(connect(2, "redis-py").call("CLUSTER SLOTS").unwrap().code(), None);
     expect(&split, 0, COMPLETE);
 }
 
