@@ -27,6 +27,11 @@ pub fn is_address(text: &str, port_min: u16) -> bool {
     host_is_good && digits && port.parse::<u16>().is_ok_and(|port| port >= port_min)
 }
 
+/// Whether a tool's address names a Unix socket. A URL does not.
+pub(crate) fn is_socket_path(text: &str) -> bool {
+    text.contains('/') && !text.contains("://")
+}
+
 /// Splits `HOST:PORT`. The brackets around an IPv6 address are not part of the host.
 pub(crate) fn split_address(address: &str) -> (&str, &str) {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, "0"));

@@ -44,7 +44,7 @@ use clap::{Args, CommandFactory, Parser, Subcommand};
 use futures::future::select_ok;
 use tokio::runtime::Runtime;
 
-use crate::base::address::is_address;
+use crate::base::address::{is_address, is_socket_path};
 use crate::base::units::{DURATION_SYNTAX, parse_duration};
 use crate::base::words::plain_error;
 use crate::config::read_password;
@@ -132,6 +132,13 @@ fn address(text: &str) -> Result<String, String> {
         .find(|text| is_address(text, 1))
         .map(str::to_string)
         .ok_or_else(|| "expected a comma-separated list of HOST:PORT".into())
+}
+
+fn address_or_path(text: &str) -> Result<String, String> {
+    match is_socket_path(text) {
+        true => Ok(text.into()),
+        false => address(text),
+    }
 }
 
 fn duration(text: &str) -> Result<Duration, String> {
@@ -241,14 +248,14 @@ fn exit_code(result: Result<(), Failure>) -> ExitCode {
 /// The nodes that a tool talks to, as whom, and how.
 #[derive(Debug, Args)]
 struct NodeArguments {
-    /// Cluster nodes, tried in order; the default port is 7238
+    /// Cluster nodes, tried in order; the default port is 7238, and a path names a Unix socket
     #[arg(
         long,
         env = "RAFTLINE_ADDR",
         value_name = "HOST:PORT,…",
         value_delimiter = ',',
         default_value = "127.0.0.1:7238",
-        value_parser = address
+        value_parser = address_or_path
     )]
     addr: Vec<String>,
     /// User to authenticate as, with the password from RAFTLINE_PASSWORD or RAFTLINE_PASSWORD_FILE

@@ -16,7 +16,7 @@ use tokio::net::TcpStream;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use crate::base::lock;
+use crate::base::{address::is_socket_path, lock};
 
 /// How long a lookup may take before the last addresses are tried. Its result then serves the next attempt.
 const KNOWN_WAIT: Duration = Duration::from_secs(1);
@@ -67,6 +67,9 @@ impl Resolver {
             addresses,
             lookup_error,
         };
+        if is_socket_path(name) {
+            return Ok(endpoint(Vec::new(), None));
+        }
         if let Ok(address) = name.parse() {
             return Ok(endpoint(vec![address], None));
         }
@@ -132,7 +135,7 @@ pub(super) fn no_address() -> io::Error {
     io::Error::new(io::ErrorKind::NotFound, "the DNS lookup found no address")
 }
 
-/// A `host:port` and its addresses.
+/// A `host:port` and its addresses, or the path of a Unix socket.
 #[derive(Debug)]
 pub(crate) struct Endpoint<'a> {
     pub(crate) name: &'a str,
@@ -144,6 +147,9 @@ pub(crate) struct Endpoint<'a> {
 impl Endpoint<'_> {
     /// Connects to the first address that accepts. Each gets a share of `limit`, because one may silently drop packets.
     pub(crate) async fn connect(&self, limit: Duration) -> io::Result<TcpStream> {
+        if is_socket_path(self.name) {
+            return super::unix::connect(self.name.as_ref()).await;
+        }
         let share = limit / u32::try_from(self.addresses.len().max(1)).unwrap_or(1);
         let mut failure = no_address();
         for address in &self.addresses {

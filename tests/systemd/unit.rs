@@ -78,6 +78,34 @@ fn the_unit_starts_serves_survives_a_kill_and_stops() {
     }
 }
 
+#[test]
+fn applications_and_tools_reach_the_unix_socket_of_the_sample() {
+    if !can_run() {
+        return;
+    }
+    let sample = fs::read_to_string(crate::source("config/raftline.toml")).unwrap();
+    let path = sample
+        .split("# unix_socket = \"")
+        .nth(1)
+        .unwrap()
+        .split('"')
+        .next()
+        .unwrap();
+    let listen = format!("listen = {{ unix_socket = '{path}', unix_socket_mode = '666', ");
+    let machine = Machine::with_unit(&config(1, 1).replace("listen = { ", &listen));
+    machine.sh("systemctl start raftline");
+    let tool = |command| format!("setpriv --reuid nobody raftline {command} --addr {path}");
+    assert_eq!(machine.sh(&(tool("cli") + " MSET a 1 b 2")), "OK");
+    assert!(machine.sh(&tool("status")).contains("healthy"));
+    assert!(machine.sh(&(tool("backup") + " /tmp/backup")).contains("2 keys"));
+    machine.sh("raftline cli FLUSHALL");
+    assert!(
+        machine
+            .sh(&(tool("undo") + " last --yes"))
+            .contains("restored 2 keys")
+    );
+}
+
 /// RAFT REBUILD ends the process, and the unit's Restart= brings the node back.
 #[test]
 #[ignore = "slow"]

@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::resp::{BadReply, Decoder, Head, Reply, encode_requests};
 
+use crate::base::address::is_socket_path;
 use crate::net::{Endpoint, Resolver, SocketOptions, Stream, TlsClient};
 
 /// A command name and its arguments.
@@ -53,7 +54,7 @@ pub(in crate::cmd) struct Link {
 }
 
 impl Link {
-    /// Connects to `host:port`, with TLS if `tls` is given.
+    /// Connects to `host:port`, with TLS if `tls` is given, or to a Unix socket.
     ///
     /// # Errors
     /// An I/O error, or `TimedOut` after `limit`. The DNS lookup does not count toward it.
@@ -72,6 +73,10 @@ impl Link {
         limit: Duration,
     ) -> io::Result<Link> {
         let (stream, address) = (endpoint.connect(limit).await?, endpoint.name);
+        // A node's Unix socket has neither TCP's options nor TLS.
+        if is_socket_path(address) {
+            return Ok(Link::new(Stream::Plain(stream)));
+        }
         let options = SocketOptions {
             keepalive: KEEPALIVE / 2,
             user_timeout: Some(KEEPALIVE),
