@@ -81,7 +81,8 @@ releases! {
     #[ignore = "slow"] v0_1_1: "0.1.1", V2, "upgrade raftline";
     #[ignore = "slow"] v0_1_2: "0.1.2", V3, "upgrade raftline";
     #[ignore = "slow"] v0_1_3: "0.1.3", V4, "upgrade raftline";
-    v0_1_4: "0.1.4", V5, "upgrade raftline";
+    #[ignore = "slow"] v0_1_4: "0.1.4", V5, "upgrade raftline";
+    v0_1_5: "0.1.5", V6, "upgrade raftline";
 }
 
 impl Release {

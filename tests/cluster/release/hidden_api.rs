@@ -100,3 +100,11 @@ fn release_0_1_4() {
     let _: fn(&mut Replica<u64>, u64, u64) = Replica::on_resident_memory;
     let _: fn(&Replica<u64>) -> Vec<(&'static str, u64)> = Replica::memory_accounts;
 }
+
+#[test]
+fn release_0_1_5() {
+    fn _host<H: Host>() {
+        let _: fn(&H, &H::CallId) -> Option<raft::NodeId> = H::caller_of;
+    }
+    let _: fn(&mut Settings) -> &mut u64 = |settings| &mut settings.disk_wait_ms;
+}

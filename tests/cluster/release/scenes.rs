@@ -14,7 +14,7 @@ use support::wait::{SOON, wait_for, wait_until};
 use support::workload::{put, write_all};
 
 use super::stored::{copy, directory_of, install};
-use super::{Release, inspect, run, v0_1_3, v0_1_4};
+use super::{Release, inspect, run, v0_1_3, v0_1_4, v0_1_5};
 use crate::blocking::block;
 use crate::snapshots::small_log;
 
@@ -155,8 +155,20 @@ fn offers_in_the_snapshot_return() {
 
 #[test]
 fn reserved_elements_stay_in_their_keys_and_in_order() {
-    let in_log = Scene {
-        name: "reservations-in-log",
+    assert_order_is_kept(
+        &v0_1_4::RELEASE,
+        ["reservations-in-log", "reservations-in-snapshot"],
+    );
+}
+
+#[test]
+fn ordered_offers_return_in_order() {
+    assert_order_is_kept(&v0_1_5::RELEASE, ["offers-in-log", "offers-in-snapshot"]);
+}
+
+fn assert_order_is_kept(release: &Release, [in_log, in_snapshot]: [&'static str; 2]) {
+    let scene = Scene {
+        name: in_log,
         builder: small_log(1),
         write: leave_offers,
         options: &[],
@@ -165,13 +177,13 @@ fn reserved_elements_stay_in_their_keys_and_in_order() {
             assert_eq!(cluster.call(1, "LRANGE jobs 0 -1").into_texts(), ["1", "2", "3"]);
         },
     };
-    in_log.assert_opens_whole(&v0_1_4::RELEASE);
-    let in_snapshot = Scene {
-        name: "reservations-in-snapshot",
+    scene.assert_opens_whole(release);
+    let scene = Scene {
+        name: in_snapshot,
         write: leave_offers_in_snapshot,
-        ..in_log
+        ..scene
     };
-    in_snapshot.assert_opens_whole(&v0_1_4::RELEASE);
+    scene.assert_opens_whole(release);
 }
 
 /// Writes more to the cache than the memory limit allows, and returns the number of its keys.
@@ -220,14 +232,15 @@ fn a_cache_keeps_its_evictions_and_continues_to_evict() {
 
 #[test]
 fn a_stored_policy_keeps_its_evictions_and_continues_to_evict() {
-    Scene {
+    let scene = Scene {
         name: "policy",
         builder: small_log(1),
         write: |cluster| leave_evictions(cluster, "maxmemory 40kb maxmemory-policy volatile-lru"),
         options: &[],
         check: assert_evicts,
-    }
-    .assert_opens_whole(&v0_1_4::RELEASE);
+    };
+    scene.assert_opens_whole(&v0_1_4::RELEASE);
+    scene.assert_opens_whole(&v0_1_5::RELEASE);
 }
 
 /// The key `b` is in slots 0-8191, and `a` is not.
@@ -271,7 +284,7 @@ fn a_shard_keeps_its_slots_and_repeats_no_lease() {
         options: &["--slots", "0-8191"],
         check,
     };
-    for release in [&v0_1_3::RELEASE, &v0_1_4::RELEASE] {
+    for release in [&v0_1_3::RELEASE, &v0_1_4::RELEASE, &v0_1_5::RELEASE] {
         scene.assert_opens_whole(release);
         let backup = directory_of(release).join("shard/backup");
         assert_eq!(inspect(&raftline(), &backup)["slots"], "0-8191");

@@ -1,7 +1,8 @@
-//! The volume that release 0.1.4 left when it ran as `redis-server`.
+//! The volumes that releases have left when they ran as `redis-server`.
 //!
-//! It has the `dump.rdb` of Redis 7.4 that the release loaded, the later writes, and the eviction flags. The server was
-//! killed. Like the other [`stored`](super::stored) data, it is recorded if it is absent.
+//! Each has the `dump.rdb` of Redis 7.4 that the release loaded, the later writes, and the eviction flags. From 0.1.5,
+//! it also has a save of the release and its record. The server was killed with unsaved writes. Like the other
+//! [`stored`](super::stored) data, a volume is recorded if it is absent.
 
 use std::fs;
 use std::os::unix::process::CommandExt;
@@ -17,8 +18,7 @@ use support::wait::{SOON, wait_for};
 use support::workload::put;
 
 use super::stored::{copy, directory_of};
-use super::v0_1_4::RELEASE;
-use super::{assert_reads_as, inspect};
+use super::{Release, assert_reads_as, inspect, v0_1_4, v0_1_5};
 use crate::redis_node::{peers, volatile};
 
 fn serve(program: &Path, volume: &Path) -> (KillOnDrop, Client) {
@@ -42,9 +42,9 @@ fn serve(program: &Path, volume: &Path) -> (KillOnDrop, Client) {
     (server, client)
 }
 
-fn record(into: &Path) {
+fn record(release: &Release, into: &Path) {
     let redis = Product::Redis7.program().expect("recording needs Redis");
-    let old = RELEASE.binary().expect("recording needs the released binary");
+    let old = release.binary().expect("recording needs the released binary");
     let volume = into.join("data");
     fs::create_dir_all(&volume).unwrap();
     for (program, lines) in [
@@ -62,6 +62,7 @@ fn record(into: &Path) {
             &[
                 "SET changed raftline",
                 "RAFT SNAPSHOT",
+                "SAVE",
                 "DEL deleted",
                 "RPUSH jobs 2",
             ],
@@ -77,16 +78,26 @@ fn record(into: &Path) {
 }
 
 #[test]
-fn a_volume_that_the_release_has_used_stays_durable() {
-    match RELEASE.binary() {
+#[ignore = "slow"]
+fn a_volume_that_0_1_4_has_used_stays_durable() {
+    match v0_1_4::RELEASE.binary() {
         Some(old) => volatile::check_volumes_of(&old),
         None => skip("needs the released binaries; run .ci/release-checks upgrade"),
     }
 }
 
 #[test]
+fn a_cluster_that_grew_without_a_stored_secret_upgrades_one_node_at_a_time() {
+    match v0_1_5::RELEASE.binary() {
+        Some(old) => drop(peers::upgrade_from(&old)),
+        None => skip("needs the released binaries; run .ci/release-checks upgrade"),
+    }
+}
+
+#[test]
+#[ignore = "slow"]
 fn a_cluster_that_grew_without_a_peer_password_upgrades_one_node_at_a_time() {
-    match RELEASE.binary() {
+    match v0_1_4::RELEASE.binary() {
         Some(old) => peers::check_upgrade_from(&old),
         None => skip("needs the released binaries; run .ci/release-checks upgrade"),
     }
@@ -94,9 +105,15 @@ fn a_cluster_that_grew_without_a_peer_password_upgrades_one_node_at_a_time() {
 
 #[test]
 fn the_volume_has_the_writes_after_its_dump_and_its_eviction_settings() {
-    let stored = directory_of(&RELEASE).join("volume");
+    [v0_1_4::RELEASE, v0_1_5::RELEASE]
+        .iter()
+        .for_each(assert_opens_whole);
+}
+
+fn assert_opens_whole(release: &Release) {
+    let stored = directory_of(release).join("volume");
     if !stored.exists() {
-        record(&stored);
+        record(release, &stored);
         panic!(
             "recorded {}: commit it, and run this test again",
             stored.display()
