@@ -1,5 +1,6 @@
 //! The unit's life cycle, its status line and its journal.
 
+use std::collections::BTreeSet;
 use std::fs;
 
 use crate::machine::{Machine, can_run};
@@ -104,6 +105,91 @@ fn applications_and_tools_reach_the_unix_socket_of_the_sample() {
             .sh(&(tool("undo") + " last --yes"))
             .contains("restored 2 keys")
     );
+}
+
+/// The labels of `STATUS`, the names of the metrics that are not zero, and the values of the limits among them.
+fn facts(machine: &Machine) -> BTreeSet<String> {
+    machine.wait_for("raftline cli SET a 1; raftline cli STATUS", "feature level: 7");
+    let (status, metrics) = (
+        machine.sh("raftline cli STATUS"),
+        machine.sh("curl -sf 127.0.0.1:7240/metrics"),
+    );
+    let labels = status.lines().map(|line| line.split(':').next().unwrap());
+    let samples = metrics
+        .lines()
+        .filter(|line| !line.starts_with('#') && !line.contains('{'));
+    let samples = samples.filter_map(|line| match line.split_once(' ')? {
+        (name, _) if name.contains("limit") || name.contains("max") && !name.contains("seconds") => {
+            Some(line)
+        }
+        (name, value) => {
+            (!name.starts_with("process_") || name.contains("cpu") || value != "0").then_some(name)
+        }
+    });
+    labels.chain(samples).map(String::from).collect()
+}
+
+#[test]
+fn the_sandbox_hides_no_fact_from_the_node() {
+    if !can_run() {
+        return;
+    }
+    let machine =
+        Machine::with_unit(&config(1, 1).replace("listen = { ", "listen = { admin = '127.0.0.1:7240', "));
+    machine.sh("systemctl start raftline");
+    let inside = facts(&machine);
+    // As in the unit of 0.1.5, which users have copied.
+    machine.sh(
+        r"cd /etc/systemd/system; echo -e '[Service]\nProcSubset=pid' >>raftline.service
+        systemctl daemon-reload; systemctl restart raftline",
+    );
+    let in_earlier_unit = facts(&machine);
+    machine.sh("systemctl stop raftline
+        systemd-run -p LimitNOFILE=65536 raftline serve --config /etc/raftline/raftline.toml");
+    let outside = facts(&machine);
+    let limits = Vec::from_iter(
+        outside
+            .iter()
+            .filter(|fact| fact.contains("memory") && fact.contains("limit")),
+    );
+    assert!(limits.iter().any(|fact| !fact.ends_with(" 0")), "{limits:?}");
+    for facts in [inside, in_earlier_unit] {
+        assert_eq!(Vec::from_iter(facts.symmetric_difference(&outside)), [""; 0]);
+    }
+}
+
+#[test]
+fn a_node_that_has_outgrown_its_first_memory_limit_keeps_serving() {
+    const RAISED: &str = "limits.max_resident_memory is raised to the machine's 100MiB";
+    if !can_run() {
+        return;
+    }
+    // A release without a limit, on a machine with 100 MiB.
+    let machine = Machine::with_unit(&config(1, 1));
+    let restart = |variables: &str| {
+        machine.sh(&format!(
+            r"cd /etc/systemd/system; mkdir -p raftline.service.d; echo 'MemTotal: 102400 kB' >/etc/meminfo
+            echo -e '[Service]\nBindReadOnlyPaths=/etc/meminfo:/proc/meminfo\nEnvironment={variables}' \
+                >raftline.service.d/override.conf; systemctl daemon-reload; systemctl restart raftline"
+        ))
+    };
+    restart("RAFTLINE_LIMITS__MAX_RESIDENT_MEMORY=0 RAFTLINE_CLUSTER__MAX_FEATURE_LEVEL=6");
+    machine.wait_for("raftline cli STATUS", "feature level: 6");
+    machine.sh(
+        "for key in $(seq 56); do raftline cli SETRANGE $key 1048000 end; done; raftline cli RAFT SNAPSHOT",
+    );
+    for _ in 0..2 {
+        restart("");
+        machine.wait_for("raftline cli STATUS", "feature level: 7");
+        machine.wait_for("raftline cli STATUS", RAISED);
+        assert_eq!(
+            machine.sh("raftline cli SET a 1; raftline cli RAFT SNAPSHOT"),
+            "OK\nOK"
+        );
+    }
+    machine.sh("raftline cli FLUSHALL; raftline cli RAFT SNAPSHOT");
+    restart("");
+    assert!(!machine.sh("raftline cli STATUS").contains("PROBLEM"));
 }
 
 /// RAFT REBUILD ends the process, and the unit's Restart= brings the node back.

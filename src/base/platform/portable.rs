@@ -42,6 +42,11 @@ pub(crate) fn available_memory_bytes() -> Option<u64> {
     None
 }
 
+/// Unknown.
+pub(crate) fn machine_memory_bytes() -> Option<u64> {
+    None
+}
+
 /// Unknown, so `backup --until` always works in memory.
 pub(crate) fn memory_usage() -> Option<super::MemoryUsage> {
     None

@@ -226,6 +226,7 @@ fn the_fallback_rejects_abstract_sockets_and_never_skips_the_sync() {
     assert_eq!(error.to_string(), "abstract socket names need Linux");
     assert!(portable::reopen_direct(&tempfile::tempfile().unwrap()).is_none());
     assert_eq!(portable::available_memory_bytes(), None);
+    assert_eq!(portable::machine_memory_bytes(), None);
     assert_eq!(portable::memory_usage(), None);
     let file = tempfile::tempfile().unwrap();
     assert!(!portable::is_on_disk(&file) && portable::allocate_from_file(&file).is_err());

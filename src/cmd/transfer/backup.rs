@@ -230,7 +230,7 @@ mod tests {
 
     #[test]
     fn the_backups_of_all_releases_yield_their_keys() {
-        for release in ["0.1.0", "0.1.1", "0.1.2", "0.1.3", "0.1.4"] {
+        for release in ["0.1.0", "0.1.1", "0.1.2", "0.1.3", "0.1.4", "0.1.5"] {
             let path = format!("{}/tests/releases/{release}/backup", env!("CARGO_MANIFEST_DIR"));
             let open = || open_backup(Path::new(&path)).unwrap();
             let (store, mut keys) = (read_snapshot(open()).unwrap(), BTreeSet::new());

@@ -3,7 +3,7 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use super::directory::Directory;
 use crate::base::lock;
@@ -17,6 +17,7 @@ type Meter = Box<dyn Fn(&mut Resources) + Send>;
 #[derive(Clone, Default)]
 pub struct HostCheck {
     check: Arc<Mutex<Option<Check>>>,
+    lasting_problem: Arc<OnceLock<String>>,
     users_digest: Arc<AtomicU64>,
     meter: Arc<Mutex<Option<Meter>>>,
     pub(in crate::node) directory: Arc<Directory>,
@@ -25,6 +26,11 @@ pub struct HostCheck {
 impl HostCheck {
     pub fn set(&self, check: Check) {
         *lock(&self.check) = Some(check);
+    }
+
+    /// Reports this until the node stops.
+    pub(in crate::node) fn set_lasting_problem(&self, problem: String) {
+        self.lasting_problem.get_or_init(|| problem);
     }
 
     pub fn set_users_digest(&self, digest: u64) {
@@ -39,6 +45,7 @@ impl HostCheck {
     pub fn run(&self, membership: &Membership) -> Vec<String> {
         let check = lock(&self.check);
         let mut problems = check.as_ref().map(|check| check(membership)).unwrap_or_default();
+        problems.extend(self.lasting_problem.get().cloned());
         problems.extend(self.directory.map().problems());
         problems
     }

@@ -17,7 +17,7 @@ use super::faults::FaultInjector;
 use super::handle::{Queue, reject_all};
 use super::io::{Io, stop_threads};
 use super::joining::{JoinInput, JoinIo};
-use super::memory::MemoryGauge;
+use super::memory::{MemoryGauge, MemoryLimit};
 use super::peer_password::may_create_secret;
 use super::persist::{Done, Job};
 use super::pressure::ThreadShare;
@@ -75,12 +75,7 @@ impl Driver {
     ) -> Driver {
         Driver {
             faults: FaultInjector::start(replica.context()),
-            memory: queue
-                .shared
-                .memory_limit
-                .get()
-                .copied()
-                .and_then(MemoryGauge::open),
+            memory: None,
             joins: None,
             stored_secret: None,
             commit_mark: CommitSchedule::default(),
@@ -98,6 +93,11 @@ impl Driver {
             timer: Box::pin(tokio::time::sleep(Duration::ZERO)),
             idle_until: None,
         }
+    }
+
+    pub fn with_memory_limit(self, limit: Option<MemoryLimit>) -> Driver {
+        let memory = limit.and_then(MemoryGauge::open);
+        Driver { memory, ..self }
     }
 
     pub fn with_peers(self, joins: Option<JoinIo>, stored_secret: Option<Arc<StoredSecret>>) -> Driver {

@@ -11,6 +11,7 @@ use super::driver::Driver;
 use super::handle::{Queue, reply_loading};
 use super::io::Io;
 use super::joining::JoinIo;
+use super::memory::MemoryLimit;
 use super::persist::{Disk, Job};
 use super::replay::Replayed;
 use super::snapshot_workers::SnapshotThreads;
@@ -61,7 +62,10 @@ pub async fn run_with(
         loaded = load(options.storage, options.membership, auto_join, archive.clone(), state, &mut queue) => loaded?,
         () = stop.cancelled() => return Ok(()),
     };
-    let is_upgraded = peer_password::is_upgraded(&loaded);
+    let (is_upgraded, memory) = (
+        peer_password::is_upgraded(&loaded),
+        memory_limit(&queue, &loaded, &dir),
+    );
     let (mut storage, identity) = (loaded.storage, loaded.identity);
     (options.machine.cluster_id, options.machine.incarnation) = (identity.cluster_id, identity.incarnation);
     storage.set_reserve(options.machine.min_free_space_bytes);
@@ -99,7 +103,20 @@ pub async fn run_with(
         .measured_in(Arc::clone(&queue.shared.stages));
     let io = start_io(clock, transport, disk, snapshots, &queue).map_err(no_thread)?;
     let driver = Driver::new(replica, io, queue, events, done, snapshot_events, options.pulse);
-    driver.with_peers(joins, stored_secret).run(stop).await
+    driver
+        .with_memory_limit(memory)
+        .with_peers(joins, stored_secret)
+        .run(stop)
+        .await
+}
+
+fn memory_limit(queue: &Queue, loaded: &Loaded, dir: &Path) -> Option<MemoryLimit> {
+    let mut memory = *queue.shared.memory_limit.get()?;
+    if let Some(problem) = memory.fit_upgraded(loaded.store.level(), dir) {
+        tracing::warn!("{problem}");
+        queue.shared.health_check.set_lasting_problem(problem);
+    }
+    Some(memory)
 }
 
 fn start_io(

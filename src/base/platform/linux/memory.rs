@@ -51,28 +51,44 @@ impl ResidentMemory {
 
 /// The smallest of the machine's memory and the limits of this process's cgroup and its ancestors.
 pub(crate) fn available_memory_bytes() -> Option<u64> {
-    available_bytes(|path| fs::read_to_string(path).ok())
+    available_bytes(read_file)
+}
+
+fn read_file(path: &Path) -> Option<String> {
+    fs::read_to_string(path).ok()
 }
 
 fn available_bytes(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
     usages(read).iter().map(|usage| usage.limit).min()
 }
 
+/// The memory of the machine, whatever a cgroup allows.
+pub(crate) fn machine_memory_bytes() -> Option<u64> {
+    Some(machine_usage(&read_file).limit)
+}
+
 /// Of the machine and these cgroups, the one with the least free memory.
 pub(crate) fn memory_usage() -> Option<MemoryUsage> {
-    usages(|path| fs::read_to_string(path).ok())
-        .into_iter()
-        .min_by_key(|usage| usage.free)
+    usages(read_file).into_iter().min_by_key(|usage| usage.free)
+}
+
+/// A sandbox can hide `/proc/meminfo`, as systemd's `ProcSubset=pid` does. `sysinfo(2)` has the same total, but does not
+/// tell how much of the page cache is available.
+fn machine_usage(read: &impl Fn(&Path) -> Option<String>) -> MemoryUsage {
+    let info = read("/proc/meminfo".as_ref()).unwrap_or_default();
+    let limit = kibibytes_after(&info, "MemTotal:").unwrap_or_else(|| {
+        let system = rustix::system::sysinfo();
+        u64::try_from(u128::from(system.totalram) * u128::from(system.mem_unit)).unwrap_or(u64::MAX)
+    });
+    MemoryUsage {
+        limit,
+        free: kibibytes_after(&info, "MemAvailable:").unwrap_or(limit),
+    }
 }
 
 fn usages(read: impl Fn(&Path) -> Option<String>) -> Vec<MemoryUsage> {
     let text = |path: &Path| read(path).unwrap_or_default();
-    let [info, groups, mounts] =
-        ["/proc/meminfo", "/proc/self/cgroup", "/proc/self/mountinfo"].map(|path| text(path.as_ref()));
-    let machine = kibibytes_after(&info, "MemTotal:").map(|limit| MemoryUsage {
-        limit,
-        free: kibibytes_after(&info, "MemAvailable:").unwrap_or(limit),
-    });
+    let [groups, mounts] = ["/proc/self/cgroup", "/proc/self/mountinfo"].map(|path| text(path.as_ref()));
     let dirs = mounts.lines().filter_map(|mount| cgroup_dirs(mount, &groups));
     let limited = dirs.flatten().filter_map(|dir| {
         let stat = text(&dir.join("memory.stat"));
@@ -87,7 +103,7 @@ fn usages(read: impl Fn(&Path) -> Option<String>) -> Vec<MemoryUsage> {
             &stat,
         ))
     });
-    limited.chain(machine).collect()
+    limited.chain([machine_usage(&read)]).collect()
 }
 
 /// `stat` is the content of `memory.stat`.
@@ -263,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn without_proc_there_is_no_default() {
-        assert_eq!(available_bytes(|_| None), None);
+    fn without_proc_the_kernel_reports_the_same_total() {
+        assert_eq!(available_bytes(|_| None), machine_memory_bytes());
     }
 }

@@ -8,7 +8,8 @@ mod sockets;
 pub(crate) use files::{drop_cache, open_files, reopen_direct};
 pub use memory::disable_huge_pages;
 pub(crate) use memory::{
-    ResidentMemory, allocate_from_file, available_memory_bytes, is_on_disk, memory_usage,
+    ResidentMemory, allocate_from_file, available_memory_bytes, is_on_disk, machine_memory_bytes,
+    memory_usage,
 };
 pub(crate) use process::{
     Descendants, exit_with_parent, lower_thread_priority, own_executable, process_stats, time_with_suspend,
