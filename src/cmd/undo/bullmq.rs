@@ -7,7 +7,7 @@ use anyhow::{Result, bail};
 use bytes::Bytes;
 
 use crate::cmd::transfer::record::{Record, quoted};
-use crate::kv::{DbIndex, Deleted, DeletedKey, Fate, ValueType};
+use crate::kv::{DbIndex, Deleted, DeletedKey, Fate, IdRole, ValueType};
 
 /// The keys of a queue whose elements are job IDs.
 const STATES: [&str; 9] = [
@@ -53,13 +53,13 @@ impl<'a> Queue<'a> {
         })
     }
 
-    /// Whether further jobs would overwrite restored ones.
-    pub(super) fn reuses_ids(&self) -> bool {
-        self.counter.fate() == Fate::Mergeable
-    }
-
-    pub(super) fn is_counter(&self, key: &[u8]) -> bool {
-        key.get(self.prefix.len()..) == Some(b"id")
+    /// No ID collides, because [`Queue::renumber`] replaces those that were issued twice.
+    pub(super) fn role(&self, key: &[u8]) -> IdRole {
+        IdRole {
+            is_counter: key.get(self.prefix.len()..) == Some(b"id"),
+            awaits_counter: self.counter.fate() == Fate::Mergeable,
+            ..IdRole::default()
+        }
     }
 
     /// Fails if restoring this key could leave jobs in both `wait` and `paused`. BullMQ 5 resumes a queue by renaming

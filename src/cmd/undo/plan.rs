@@ -17,7 +17,7 @@ use crate::cmd::progress;
 use crate::cmd::transfer::extract::{Extract, read_state};
 use crate::cmd::transfer::record::{Record, quoted, unix_ms};
 use crate::cmd::transfer::tally::keys;
-use crate::kv::{DbIndex, Deleted, DeletedKey, Fate};
+use crate::kv::{DbIndex, Deleted, DeletedKey, Fate, IdRole, ReusedIds};
 
 /// How many keys a line names. A dry run names more of those that have changed since.
 const EXAMPLES_MAX: usize = 3;
@@ -63,6 +63,9 @@ pub(super) struct Plan<'a> {
     groups: BTreeMap<(u32, Option<Fate>), Group>,
     /// Those of the current key, if it is mergeable.
     chunks: Vec<Record>,
+    reused_ids: ReusedIds,
+    /// That of the current key, between its chunks.
+    role: Option<IdRole>,
     unix_ms: u64,
 }
 
@@ -80,6 +83,8 @@ impl<'a> Plan<'a> {
             arguments,
             groups: BTreeMap::new(),
             chunks: Vec::new(),
+            reused_ids: ReusedIds::of(&deleted),
+            role: None,
             unix_ms: unix_ms(),
         };
         read_state(&deleted.before(), &mut |chunk| plan.add(chunk, &deleted))?;
@@ -124,20 +129,43 @@ impl<'a> Plan<'a> {
             }
         }
         let queue = Queue::of(deleted, origin, &chunk.key);
-        let fate = queue
-            .as_ref()
-            .map_or(key.fate(), |queue| queue.renumber(&mut chunk, key.fate()));
+        let role = self.role.take().unwrap_or_else(|| match &queue {
+            Some(queue) => queue.role(&chunk.key),
+            None => self.reused_ids.role(&chunk.key, &key),
+        });
+        let has_more = chunk.more;
+        self.decide(chunk, &key, queue.as_ref(), &role)?;
+        self.role = has_more.then_some(role);
+        Ok(())
+    }
+
+    fn decide(
+        &mut self,
+        mut chunk: Record,
+        key: &DeletedKey<'_>,
+        queue: Option<&Queue<'_>>,
+        role: &IdRole,
+    ) -> Result<()> {
+        let fate = match (queue, key.fate()) {
+            (Some(queue), fate) => queue.renumber(&mut chunk, fate),
+            _ if role.collides => Fate::Colliding,
+            // A merge can leave elements out.
+            (None, Fate::Untouched) if !role.colliding_elements.is_empty() => Fate::Mergeable,
+            (None, fate) => fate,
+        };
         let has_expired = chunk.expires_at_ms.is_some_and(|time| time <= self.unix_ms);
         match fate {
-            Fate::Untouched if !arguments.merge && queue.as_ref().is_some_and(Queue::reuses_ids) => {
+            Fate::Untouched if !self.arguments.merge && role.awaits_counter => {
                 self.count(Fate::Mergeable, &chunk, chunk.elements());
             }
             Fate::Untouched => {
                 queue.map_or(Ok(()), |queue| queue.check_pause(&chunk.key))?;
                 self.extract.add(&chunk)?;
             }
-            Fate::Mergeable | Fate::Unmergeable if has_expired => self.count(Fate::Replaced, &chunk, 0),
-            Fate::Mergeable => self.add_mergeable(chunk, &key, queue.as_ref())?,
+            Fate::Mergeable | Fate::Unmergeable | Fate::Colliding if has_expired => {
+                self.count(Fate::Replaced, &chunk, 0)
+            }
+            Fate::Mergeable => self.add_mergeable(chunk, key, queue, role)?,
             fate => self.count(fate, &chunk, chunk.elements()),
         }
         Ok(())
@@ -145,27 +173,46 @@ impl<'a> Plan<'a> {
 
     fn add_mergeable(
         &mut self,
-        chunk: Record,
+        mut chunk: Record,
         key: &DeletedKey<'_>,
         queue: Option<&Queue<'_>>,
+        role: &IdRole,
     ) -> Result<()> {
+        let has_collisions = !role.colliding_elements.is_empty();
+        if has_collisions {
+            let (before, items) = (chunk.elements(), take(&mut chunk.items));
+            let collides = |element: &[Bytes]| {
+                element
+                    .first()
+                    .is_some_and(|name| role.colliding_elements.contains(&**name))
+            };
+            chunk.items = items
+                .chunks(chunk.width())
+                .filter(|element| !collides(element))
+                .flatten()
+                .cloned()
+                .collect();
+            self.count(Fate::Colliding, &chunk, before - chunk.elements());
+        }
         let last = (!chunk.more).then(|| chunk.clone());
         self.chunks.push(chunk);
         let Some(last) = last else { return Ok(()) };
         let (merges, elements) = merges(take(&mut self.chunks), key);
         if elements == 0 {
-            self.count(Fate::Replaced, &last, 0);
+            if !has_collisions {
+                self.count(Fate::Replaced, &last, 0);
+            }
             return Ok(());
         }
-        // Only the user can tell a rebuilt list from new jobs that look the same, as those of BullMQ do.
-        if queue.is_none() && key.seems_rebuilt() {
+        // Only the user can tell a rebuilt list from new jobs that look the same, unless their records differ.
+        if queue.is_none() && !has_collisions && key.seems_rebuilt() {
             self.count(Fate::Unmergeable, &last, elements);
             return Ok(());
         }
         self.count(Fate::Mergeable, &last, elements);
         if self.arguments.merge {
             queue.map_or(Ok(()), |queue| queue.check_pause(&last.key))?;
-            match queue.is_some_and(|queue| queue.is_counter(&last.key)) {
+            match role.is_counter {
                 true => self.extract.id_counters.extend(merges),
                 false => self.extract.merges.extend(merges),
             }
@@ -220,13 +267,14 @@ impl fmt::Display for Plan<'_> {
                 Some(Fate::Removed) => "removed since",
                 Some(Fate::Replaced) => "written since",
                 Some(Fate::Mergeable | Fate::Unmergeable) => "in use again",
+                Some(Fate::Colliding) => "with IDs that newer records have too",
             };
             let elements = counted(HumanCount(group.elements), "element");
             let effect = match fate {
                 _ if self.arguments.overwrite => "to get the deleted value again".into(),
                 Some(Fate::Mergeable) if self.arguments.merge => format!("{elements} to merge"),
                 Some(Fate::Mergeable) => format!("{elements} left out without --merge"),
-                Some(Fate::Unmergeable) => format!("{elements} left out even with --merge"),
+                Some(Fate::Unmergeable | Fate::Colliding) => format!("{elements} left out even with --merge"),
                 _ => "held back".into(),
             };
             write!(f, "\n    {count} {cause}, {effect}: {names}")?;

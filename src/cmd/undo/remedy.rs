@@ -35,7 +35,8 @@ pub(super) fn all(plans: &[Plan<'_>], arguments: &Arguments, lacks_shard: bool) 
     let taken: BTreeSet<_> = taken.collect();
     let mut spare = (1..).filter(|db| !taken.contains(db));
     for plan in plans {
-        for (from, into) in lost(plan, Fate::Unmergeable).into_iter().zip(&mut spare) {
+        let left_out = [Fate::Unmergeable, Fate::Colliding].map(|fate| lost(plan, fate));
+        for (from, into) in BTreeSet::from_iter(left_out.concat()).into_iter().zip(&mut spare) {
             let command = command(
                 &format!("{} --into-db {into}", plan.choice.id()),
                 Some(from),

@@ -141,6 +141,69 @@ fn a_list_that_the_application_has_begun_to_rebuild_is_not_merged() {
     assert_eq!(cluster.call(1, "LLEN menu"), Reply::Integer(2));
 }
 
+/// The requests with which an application adds a job for each name. `record` stores the job `N` with the name `V`.
+fn jobs(names: &str, record: &str) -> String {
+    let add = |(id, name): (u32, char)| {
+        let record = record
+            .replace('N', &id.to_string())
+            .replace('V', &name.to_string());
+        format!("INCR q:id; {record}; RPUSH queue {id}")
+    };
+    Vec::from_iter((1..).zip(names.chars()).map(add)).join("; ")
+}
+
+#[test]
+fn records_that_got_the_same_id_are_held_back_and_the_others_return() {
+    for (record, read) in [
+        ("HSET q:N data V", "HGET q:N data"),
+        ("SET q:N V", "GET q:N"),
+        ("HSET q:jobs N V", "HGET q:jobs N"),
+    ] {
+        let (old, new) = (jobs("abcd", record), jobs("xy", record));
+        let cluster = after(&format!("{old}; ZADD q:delayed 9 2 9 4; FLUSHDB; {new}"));
+        let data = |id: &str| cluster.call(1, &read.replace('N', id));
+        // The counter would issue the ID of a restored job again.
+        expect(&cluster, "raftline undo last --yes", 1, &["--merge"]);
+        assert_eq!(data("3"), Reply::Nothing);
+        for _ in 0..2 {
+            let texts = ["with IDs that newer records have too", "--into-db 1"];
+            expect(&cluster, "raftline undo last --yes --merge", 1, &texts);
+            let waiting = cluster.call(1, "LRANGE queue 0 -1").into_texts();
+            assert_eq!(waiting, ["3", "4", "1", "2"], "{record}");
+            assert_eq!(
+                ["1", "2", "3", "4"].map(data),
+                ["x", "y", "c", "d"].map(Reply::text)
+            );
+            assert_eq!(cluster.call(1, "ZRANGE q:delayed 0 -1").into_texts(), ["4"]);
+            assert_eq!(cluster.call(1, "GET q:id"), Reply::text("6"));
+        }
+    }
+}
+
+#[test]
+fn a_record_whose_successor_has_run_and_is_gone_is_reported() {
+    let record = "HSET q:N data V";
+    let (old, new) = (jobs("abc", record), jobs("x", record));
+    let cluster = after(&format!("{old}; FLUSHDB; {new}; LPOP queue; DEL q:1"));
+    expect(&cluster, "raftline undo last --yes --merge", 1, &["--into-db 1"]);
+    assert_eq!(cluster.call(1, "LRANGE queue 0 -1").into_texts(), ["2", "3"]);
+}
+
+#[test]
+fn records_merge_unless_a_counter_has_given_their_id_to_another() {
+    for since in [
+        "INCR next; HSET user:1 name ada",
+        "HSET user:1 name bob; INCR next",
+        "INCR next; HSET user:1 name bob; INCR next; INCR next",
+    ] {
+        let cluster = after(&format!(
+            "INCRBY next 5; HSET user:1 name ada mail a; FLUSHDB; {since}"
+        ));
+        expect(&cluster, "raftline undo last --yes --merge", 0, &[]);
+        assert_eq!(cluster.call(1, "HGET user:1 mail"), Reply::text("a"), "{since}");
+    }
+}
+
 #[test]
 fn the_plan_warns_that_a_script_may_have_revoked_a_key() {
     let cluster = after("SET session ada; FLUSHDB");

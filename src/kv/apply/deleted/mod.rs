@@ -1,12 +1,14 @@
 //! Finds the keys that one entry deleted, and follows them through later entries, for `raftline undo`. No node runs
 //! this.
 
+pub(in crate::kv) mod ids;
 pub(in crate::kv) mod since;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use self::ids::IdTrace;
 use self::since::{Author, DeletedKey, Outcome, Trace};
 use super::scripts::effects::Effects;
 use crate::kv::commands::generic::intent::Intent;
@@ -25,6 +27,7 @@ pub(crate) struct Deleted {
     /// By the database that held the keys before the entry.
     selections: BTreeMap<DbIndex, Selection>,
     traces: Traces,
+    ids: IdTrace,
     empty_trace: Trace,
     /// Whether a state between the entry and `current` had scripts.
     had_scripts: bool,
@@ -65,6 +68,7 @@ impl Deleted {
             after,
             selections,
             traces: Traces::new(),
+            ids: IdTrace::default(),
             empty_trace: Trace::default(),
             had_scripts: false,
         }))
@@ -85,15 +89,15 @@ impl Deleted {
         self.had_scripts = self.has_scripts();
         self.current.apply_entry(index, time_ms, &entry);
         if let Some(write) = entry.write() {
-            let mut traces = std::mem::take(&mut self.traces);
-            self.trace(write, &mut traces);
-            self.traces = traces;
+            let (mut traces, mut ids) = (std::mem::take(&mut self.traces), std::mem::take(&mut self.ids));
+            self.trace(write, &mut traces, &mut ids);
+            (self.traces, self.ids) = (traces, ids);
         }
         Ok(())
     }
 
     /// Records the write that was just applied. Its bulk deletions do not count: they may be the same mistake.
-    fn trace(&self, write: &Write, traces: &mut Traces) {
+    fn trace(&self, write: &Write, traces: &mut Traces, ids: &mut IdTrace) {
         let mut changed = BTreeSet::new();
         for (db, key, change) in changes(&self.current) {
             changed.insert((db, key));
@@ -113,17 +117,25 @@ impl Deleted {
                     _ => selected,
                 };
                 let (deleted, current) = (self.deleted_from(db, key), self.current.db(db).get(key));
+                let outcome = Outcome {
+                    author,
+                    has_changed: changed.contains(&(db, key.as_ref())),
+                    unix_ms: self.current.unix_ms(self.current.time_ms()),
+                    deleted,
+                    current,
+                };
                 // An undo may restore a key under another name.
-                if deleted.is_some() || author == Author::ThisUndo && current.is_some() {
-                    let outcome = Outcome {
-                        author,
-                        has_changed: changed.contains(&(db, key.as_ref())),
-                        unix_ms: self.current.unix_ms(self.current.time_ms()),
-                        deleted,
-                        current,
-                    };
-                    let trace = traces.entry((db, key.to_vec())).or_default();
-                    trace.add(Intent::of(step, position), &outcome);
+                let is_traced = deleted.is_some() || author == Author::ThisUndo && current.is_some();
+                let trace = is_traced.then(|| traces.entry((db, key.to_vec())).or_default());
+                let (intent, is_restored) = (
+                    Intent::of(step, position),
+                    trace.as_ref().is_some_and(|trace| trace.is_restored),
+                );
+                if author == Author::Application && outcome.has_changed && !is_restored {
+                    ids.add((db, key), &intent, &outcome, self.applied());
+                }
+                if let Some(trace) = trace {
+                    trace.add(intent, &outcome);
                 }
             }
         });
@@ -185,6 +197,12 @@ impl Deleted {
             deleted,
             current: self.current.db(db).get(key),
         })
+    }
+
+    /// Like [`Deleted::key`], by the database from which it was deleted.
+    fn key_in(&self, db: DbIndex, key: &[u8]) -> Option<DeletedKey<'_>> {
+        let mut keys = self.selections.keys().filter_map(|&origin| self.key(origin, key));
+        keys.find(|key| key.db == db)
     }
 
     fn deleted_from(&self, db: DbIndex, key: &[u8]) -> Option<&Record> {

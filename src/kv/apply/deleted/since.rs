@@ -22,6 +22,8 @@ pub(crate) enum Fate {
     Mergeable,
     /// The same for a stream, a string such as a bitmap, or a list that [seems rebuilt](DeletedKey::seems_rebuilt).
     Unmergeable,
+    /// It has, or lists, an ID that a newer record [has too](super::ids).
+    Colliding,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -262,7 +264,7 @@ fn may_shorten_field(record: Option<&Record>, field: &[u8], condition: ExpireCon
     )
 }
 
-fn count(record: &Record) -> Option<u64> {
+pub(super) fn count(record: &Record) -> Option<u64> {
     str::from_utf8(record.string()?.flat()?).ok()?.parse().ok()
 }
 
