@@ -191,8 +191,6 @@ impl Extensions {
             ("listen.unix_socket", self.unix_socket != *unix_socket),
             ("redis.mode", self.redis_mode != *redis_mode),
         ];
-        keys.into_iter()
-            .filter_map(|(key, differs)| differs.then_some(key))
-            .collect()
+        Vec::from_iter(keys.iter().filter_map(|&(key, differs)| differs.then_some(key)))
     }
 }

@@ -5,7 +5,7 @@
 //! | `INFO` | Any node | See `SplitInfo` |
 //! | `USERS` | Any node | `ACL LIST` without the stored users, which the copy brings |
 //! | `PROGRAMS` | Any node | The IDs of the programs that have loaded the slots from it |
-//! | `CLIENTS` | Any node | For the tool of 0.1.5: a client has used Sentinel; one has loaded the slots; they are hidden |
+//! | `CLIENTS` | Any node | For 0.1.5: a client has used Sentinel; one has loaded the slots; the node hides them |
 //! | `BARRIER` | Any node | A linearizable read that a fenced shard serves too |
 //! | `FENCE id slots address …` | The old shard | Fences the cluster with this ID, and records the parts |
 //! | `BEGIN n`, `CHUNK n data`, `VERIFY n`, `INSTALL n`, `DISCARD n` | A new node | See `SplitStep` |

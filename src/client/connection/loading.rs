@@ -1,7 +1,7 @@
 //! The requests that arrive while a node under the name `redis-server` loads its data.
 //!
-//! Redis loads faster, so many programs have never seen `LOADING`. Their requests wait for the load, for up to a request
-//! timeout. `PING` and `INFO` reply at once, because health checks and libraries use them to ask about the load.
+//! Redis loads faster, so many programs have never seen `LOADING`. Their requests wait for the load, for up to a
+//! request timeout. `PING` and `INFO` reply at once, because health checks and libraries ask with them.
 
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, timeout_at};

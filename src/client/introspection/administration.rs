@@ -44,9 +44,6 @@ pub(crate) fn execute(
         Administration::ConfiguredUsers => service.users.list_configured().into(),
         Administration::ClientKinds => client_kinds(service).into(),
         Administration::SlotLoaders => slot_loaders(service).into(),
-        Administration::ChangeUsers(_) => {
-            return Err(err("internal error: a change to users must be a write"));
-        }
         Administration::SaveUsers => save_users(service)?.into(),
         Administration::Denials(count) => service.denials.newest(count, service.node.unix_time()).into(),
         Administration::ResetDenials => {
@@ -67,8 +64,8 @@ pub(crate) fn execute(
             Reply::Ok.into()
         }
         Administration::LatencyHistogram(names) => histograms(service, &names).into(),
-        Administration::Save | Administration::RotatePeerSecret => {
-            return Err(err("internal error: the command must wait in the pipeline"));
+        Administration::ChangeUsers(_) | Administration::Save | Administration::RotatePeerSecret => {
+            return Err(err("internal error: the connection must execute this command"));
         }
         Administration::SaveInBackground => save_in_background(service, false)?,
         Administration::RewriteLog => save_in_background(service, true)?,

@@ -51,7 +51,7 @@ impl Bursts {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct MemoryLimit {
     pub(super) limit: Limit,
-    /// Set if an earlier release may have run here without a limit. It replaces `limit` for data that has outgrown that.
+    /// Set if an earlier release may have run here without a limit. It is for data that has outgrown `limit`.
     pub(super) raised: Option<Limit>,
     /// Asks the allocator to return free memory to the system. Must not block.
     pub(super) purge: fn(),

@@ -62,10 +62,8 @@ pub async fn run_with(
         loaded = load(options.storage, options.membership, auto_join, archive.clone(), state, &mut queue) => loaded?,
         () = stop.cancelled() => return Ok(()),
     };
-    let (is_upgraded, memory) = (
-        peer_password::is_upgraded(&loaded),
-        memory_limit(&queue, &loaded, &dir),
-    );
+    let is_upgraded = peer_password::is_upgraded(&loaded);
+    let memory = memory_limit(&queue, &loaded, &dir);
     let (mut storage, identity) = (loaded.storage, loaded.identity);
     (options.machine.cluster_id, options.machine.incarnation) = (identity.cluster_id, identity.incarnation);
     storage.set_reserve(options.machine.min_free_space_bytes);
@@ -103,11 +101,8 @@ pub async fn run_with(
         .measured_in(Arc::clone(&queue.shared.stages));
     let io = start_io(clock, transport, disk, snapshots, &queue).map_err(no_thread)?;
     let driver = Driver::new(replica, io, queue, events, done, snapshot_events, options.pulse);
-    driver
-        .with_memory_limit(memory)
-        .with_peers(joins, stored_secret)
-        .run(stop)
-        .await
+    let driver = driver.with_memory_limit(memory).with_peers(joins, stored_secret);
+    driver.run(stop).await
 }
 
 fn memory_limit(queue: &Queue, loaded: &Loaded, dir: &Path) -> Option<MemoryLimit> {

@@ -72,8 +72,8 @@ pub(crate) fn memory_usage() -> Option<MemoryUsage> {
     usages(read_file).into_iter().min_by_key(|usage| usage.free)
 }
 
-/// A sandbox can hide `/proc/meminfo`, as systemd's `ProcSubset=pid` does. `sysinfo(2)` has the same total, but does not
-/// tell how much of the page cache is available.
+/// A sandbox can hide `/proc/meminfo`, as systemd's `ProcSubset=pid` does. `sysinfo(2)` has the same total, but does
+/// not tell how much of the page cache is available.
 fn machine_usage(read: &impl Fn(&Path) -> Option<String>) -> MemoryUsage {
     let info = read("/proc/meminfo".as_ref()).unwrap_or_default();
     let limit = kibibytes_after(&info, "MemTotal:").unwrap_or_else(|| {

@@ -218,8 +218,8 @@ impl ReusedIds {
     }
 }
 
-/// Whether the deleted record with an ID that clients have written again differs from its successor. `None` if no record
-/// was deleted.
+/// Whether the deleted record with an ID that clients have written again differs from its successor. `None` if no
+/// record was deleted.
 fn collides(deleted: &Deleted, place: &Place, id: u64) -> Option<bool> {
     let id = id.to_string().into_bytes();
     let (key, field) = match place {
