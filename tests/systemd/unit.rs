@@ -114,7 +114,7 @@ fn facts(machine: &Machine) -> BTreeSet<String> {
         machine.sh("raftline cli STATUS"),
         machine.sh("curl -sf 127.0.0.1:7240/metrics"),
     );
-    let labels = status.lines().map(|line| line.split(':').next().unwrap());
+    let labels = status.lines().filter_map(|line| Some(line.split_once(':')?.0));
     let samples = metrics
         .lines()
         .filter(|line| !line.starts_with('#') && !line.contains('{'));
