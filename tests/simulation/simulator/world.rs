@@ -300,7 +300,8 @@ fn pinned_level(seed: u64) -> Option<u32> {
         (0, _, _) => Some(2),
         (_, 0, _) => Some(3),
         (_, _, 0) => Some(4),
-        (_, _, 1 | 2) => Some(5),
+        (_, _, 1) => Some(5),
+        (_, _, 2) => Some(6),
         _ => None,
     }
 }

@@ -65,7 +65,7 @@ impl World {
             }
         }
         self.at(500 * MS, Event::Uneven);
-        if matches!(self.setup.max_feature_level, Some(4 | 5)) && !self.uneven.rng.one_in(3) {
+        if matches!(self.setup.max_feature_level, Some(4..=6)) && !self.uneven.rng.one_in(3) {
             let at = (1500 + self.uneven.rng.below(1000)) * MS;
             self.at(at, Event::Unpin(1));
         }
