@@ -1,13 +1,15 @@
 //! Renders the parts of the reference that the binary declares, and fails if a page differs. `UPDATE=1` rewrites them.
 //!
-//! A generated part lies between `<!-- generated: KIND SELECTOR… -->` and `<!-- end -->`.
+//! A generated part lies between `<!-- generated: KIND ARGUMENT… -->` and `<!-- end -->`.
 //!
-//! | Kind | Source | Selectors |
+//! | Kind | Content | Source |
 //! | --- | --- | --- |
-//! | `commands` | `HELP` | A command's name, or `@group` for the commands of that group that no marker names |
-//! | `metrics` | `/metrics` | The first words of a name; the longest match wins |
-//! | `flags` | `raftline SUBCOMMAND -h` | None |
+//! | `names` | Every supported command and subcommand, by group | `HELP` |
+//! | `commands` | The syntax and the summary of the commands in the arguments | `HELP` |
+//! | `metrics` | The name of every metric | `/metrics` |
+//! | `subcommands` | Every subcommand, with its summary | `raftline -h` |
 
+use std::collections::BTreeSet;
 use std::process::Command;
 use std::{env, fs};
 
@@ -17,37 +19,53 @@ use crate::page::{files, read, report, root};
 
 const END: &str = "<!-- end -->";
 
-/// The flags that the page lists once, for all subcommands that connect to a cluster.
-const CONNECTION_FLAGS: [&str; 5] = ["--addr", "--user", "--ca", "--cert", "--key"];
+#[test]
+fn commands_match_help() {
+    let cluster = Cluster::builder(1).like_the_manual().start().flushed();
+    let groups = help(&cluster, "GROUPS");
+    let groups = groups.iter().filter(|line| line.starts_with('@'));
+    let rows = groups.map(|line| {
+        let group = word(line, 0);
+        let commands = help(&cluster, group);
+        let supported = commands.iter().filter(|line| !line.contains(" - not supported"));
+        let names = BTreeSet::from_iter(supported.map(|line| word(line, 0)));
+        let names = Vec::from_iter(names.iter().map(|name| with_subcommands(&cluster, name)));
+        format!("| `{group}` | {} |", names.join(", "))
+    });
+    let names = table("| Group | Commands |", rows);
+    check("names", |_| names.clone());
 
-/// A row of a table, and the selectors that can claim it, the most specific first.
-struct Row {
-    selectors: Vec<String>,
-    text: String,
+    check("commands", |names| {
+        let forms = names.iter().flat_map(|name| {
+            let (summary, subcommands) = describe(&cluster, name);
+            match subcommands.is_empty() {
+                true => vec![summary],
+                false => subcommands,
+            }
+        });
+        table("| Command | Description |", forms.map(|form| command_row(&form)))
+    });
 }
 
-#[test]
-fn command_tables_match_help() {
-    let cluster = Cluster::builder(1).like_the_manual().start().flushed();
-    let help = |topic: &str| cluster.call(1, &format!("HELP {topic}")).into_texts();
-    let first_word = |line: &str| line.split(' ').next().unwrap().to_owned();
-    let mut rows = Vec::new();
-    for group in help("GROUPS").iter().filter(|line| line.starts_with('@')) {
-        let group = first_word(group);
-        for name in help(&group).iter().map(|line| first_word(line)) {
-            let mut forms = help(&name);
-            let summary = forms.remove(0);
-            forms.retain(|form| !form.starts_with(&format!("{name} HELP ")));
-            if forms.is_empty() {
-                forms.push(summary);
-            }
-            rows.extend(forms.iter().map(|form| Row {
-                selectors: vec![name.clone(), group.clone()],
-                text: command_row(form),
-            }));
-        }
+fn help(cluster: &Cluster, topic: &str) -> Vec<String> {
+    cluster.call(1, &format!("HELP {topic}")).into_texts()
+}
+
+/// The help line of a command, and those of its subcommands other than `HELP`.
+fn describe(cluster: &Cluster, name: &str) -> (String, Vec<String>) {
+    let mut lines = help(cluster, name);
+    let summary = lines.remove(0);
+    lines.retain(|line| word(line, 1) != "HELP");
+    (summary, lines)
+}
+
+fn with_subcommands(cluster: &Cluster, name: &str) -> String {
+    let (_, subcommands) = describe(cluster, name);
+    let names = Vec::from_iter(subcommands.iter().map(|line| format!("`{}`", word(line, 1))));
+    match names.is_empty() {
+        true => format!("`{name}`"),
+        false => format!("`{name}` ({})", names.join(", ")),
     }
-    check_tables("commands", "| Command | Description |\n| --- | --- |", &rows);
 }
 
 /// `HELP` spells replies as the line protocol does.
@@ -55,118 +73,68 @@ fn command_row(help: &str) -> String {
     let help = help.replace('|', "\\|");
     let (syntax, summary) = help.split_once(" - ").unwrap();
     let summary = summary.replace(" _", " nil").replace("(_", "(nil");
-    let summary = summary.replace("+OK", "OK").replace("+PONG", "PONG");
+    let summary = summary.replace("+OK", "OK");
     let (initial, rest) = summary.split_at(1);
     format!("| `{syntax}` | {}{rest} |", initial.to_uppercase())
 }
 
 #[test]
-fn metric_tables_match_the_endpoint() {
+fn metrics_match_the_endpoint() {
     let cluster = Cluster::builder(1).like_the_manual().start().flushed();
     let response = cluster.http(1, "/metrics");
     let types = response.lines().filter_map(|line| line.strip_prefix("# TYPE "));
-    let rows = types.map(|line| {
-        let (name, kind) = line.split_once(' ').unwrap();
-        let start = format!("# HELP {name} ");
-        let help = response.lines().find_map(|line| line.strip_prefix(&start));
-        let prefixes = name.rmatch_indices('_').map(|(at, _)| &name[..at]);
-        Row {
-            selectors: [name].into_iter().chain(prefixes).map(String::from).collect(),
-            text: format!("| `{name}` | {kind} | {} |", help.unwrap().trim_end_matches('.')),
-        }
-    });
-    let heading = "| Metric | Type | Description |\n| --- | --- | --- |";
-    check_tables("metrics", heading, &rows.collect::<Vec<_>>());
+    let mut names = Vec::from_iter(types.map(|line| word(line, 0)));
+    names.sort_unstable();
+    check("metrics", |_| format!("```text\n{}\n```", names.join("\n")));
 }
 
 #[test]
-fn flags_match_the_usage() {
-    let usage = |arguments: &[&str]| {
-        // The usage shows the values of environment variables.
-        let mut command = Command::new(support::tools::raftline());
-        let output = command.env_clear().args(arguments).output().unwrap();
-        assert!(output.status.success(), "{output:?}");
-        let text = String::from_utf8(output.stdout).unwrap();
-        text.lines().map(str::trim_end).collect::<Vec<_>>().join("\n")
-    };
-    let overview = usage(&["-h"]);
-    let (_, list) = overview.split_once("Commands:\n").unwrap();
-    let names = list.lines().map_while(|line| line.split_whitespace().next());
-    let cli = usage(&["cli", "-h"]);
-    let shared = CONNECTION_FLAGS.map(|flag| {
-        let mut lines = cli.lines();
-        lines
-            .find(|line| line.split_whitespace().next() == Some(flag))
-            .expect(flag)
-    });
-    let mut sections = vec![format!(
-        "## Connection flags\n\n```text\n{}\n```",
-        shared.join("\n")
-    )];
-    for name in names.filter(|name| *name != "help") {
-        sections.push(subcommand_section(name, &usage(&[name, "-h"]), &shared));
-    }
-    assert_eq!(markers("flags").len(), 1);
-    check("flags", |_| sections.join("\n\n"));
+fn subcommands_match_the_usage() {
+    let output = Command::new(support::tools::raftline())
+        .arg("-h")
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let usage = String::from_utf8(output.stdout).unwrap();
+    let (_, list) = usage.split_once("Commands:\n").unwrap();
+    let subcommands = list.lines().map_while(|line| line.trim().split_once(' '));
+    let rows = subcommands
+        .filter(|(name, _)| *name != "help")
+        .map(|(name, summary)| format!("| `{name}` | {} |", summary.trim()));
+    let subcommands = table("| Subcommand | Purpose |", rows);
+    check("subcommands", |_| subcommands.clone());
 }
 
-/// Replaces the `shared` lines with a link. A flag that this subcommand describes differently stays.
-fn subcommand_section(name: &str, usage: &str, shared: &[&str]) -> String {
-    let is_shared = |line: &&str| {
-        shared
-            .iter()
-            .any(|flag| flag.split_whitespace().eq(line.split_whitespace()))
-    };
-    let (omitted, own): (Vec<_>, Vec<_>) = usage.lines().partition(is_shared);
-    let mut section = format!("## raftline {name}\n\n```text\n{}\n```", own.join("\n"));
-    if !omitted.is_empty() {
-        section += "\n\nIt also takes the [connection flags](#connection-flags).";
-    }
-    section
+fn word(line: &str, index: usize) -> &str {
+    line.split(' ').nth(index).unwrap()
 }
 
-/// Puts each row into the table with its most specific selector.
-fn check_tables(kind: &str, heading: &str, rows: &[Row]) {
-    let used: Vec<String> = markers(kind).concat();
-    let claim = |row: &Row| row.selectors.iter().find(|own| used.contains(own)).cloned();
-    let unclaimed = rows.iter().filter(|row| claim(row).is_none());
-    let idle = used
-        .iter()
-        .filter(|selector| rows.iter().all(|row| claim(row).as_ref() != Some(selector)));
-    let problems = unclaimed
-        .map(|row| format!("no marker selects {}", row.text))
-        .chain(idle.map(|selector| format!("{selector} selects no {kind}")));
-    report(&problems.collect::<Vec<_>>());
-
-    check(kind, |selectors| {
-        let own = rows.iter().filter(|row| selectors.contains(&claim(row).unwrap()));
-        own.fold(heading.to_owned(), |table, row| format!("{table}\n{}", row.text))
-    });
+/// A table of two columns.
+fn table(heading: &str, rows: impl Iterator<Item = String>) -> String {
+    rows.fold(format!("{heading}\n| --- | --- |"), |table, row| {
+        format!("{table}\n{row}")
+    })
 }
 
-/// The selectors of a line, if it is a marker of this kind.
+/// The arguments of a line, if it is a marker of this kind.
 fn marker(line: &str, kind: &str) -> Option<Vec<String>> {
     let inside = line.strip_prefix("<!-- generated: ")?.strip_suffix(" -->")?;
     let mut words = inside.split(' ');
     (words.next() == Some(kind)).then(|| words.map(String::from).collect())
 }
 
-fn markers(kind: &str) -> Vec<Vec<String>> {
-    let manual: String = files("docs", ".md").iter().map(|page| read(page)).collect();
-    manual.lines().filter_map(|line| marker(line, kind)).collect()
-}
-
-/// Compares each part of this kind with what `render` returns for its selectors.
+/// Compares each part of this kind with what `render` returns for its arguments. There must be at least one.
 fn check(kind: &str, render: impl Fn(&[String]) -> String) {
-    let mut problems = Vec::new();
+    let (mut problems, mut is_found) = (Vec::new(), false);
     for page in files("docs", ".md") {
         let actual = read(&page);
         let (mut lines, mut expected) = (actual.lines(), String::new());
         while let Some(line) = lines.next() {
             expected += &format!("{line}\n");
-            if let Some(selectors) = marker(line, kind) {
+            if let Some(arguments) = marker(line, kind) {
+                is_found = true;
                 assert!(lines.any(|line| line == END), "{page}: {line} has no end");
-                expected += &format!("\n{}\n\n{END}\n", render(&selectors));
+                expected += &format!("\n{}\n\n{END}\n", render(&arguments));
             }
         }
         if expected.lines().eq(actual.lines()) {
@@ -180,5 +148,6 @@ fn check(kind: &str, render: impl Fn(&[String]) -> String) {
             ));
         }
     }
+    assert!(is_found, "no page lists the {kind}");
     report(&problems);
 }

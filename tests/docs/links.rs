@@ -55,12 +55,9 @@ fn broken_links_are_detected() {
 }
 
 #[test]
-fn an_index_lists_every_page() {
+fn the_index_lists_every_page() {
     let mut listed = BTreeSet::from(["docs/README.md".to_owned()]);
-    for directory in ["docs", "docs/reference/commands"] {
-        let links = links(&format!("{directory}/README.md"));
-        listed.extend(links.iter().map(|link| format!("{directory}/{link}")));
-    }
+    listed.extend(links("docs/README.md").iter().map(|link| format!("docs/{link}")));
     let mut missing = files("docs", ".md");
     missing.retain(|page| !listed.contains(page));
     assert!(missing.is_empty(), "docs/README.md does not link to {missing:?}");
@@ -86,7 +83,7 @@ fn source_paths_in_the_manual_exist() {
 #[test]
 fn pages_named_in_the_source_exist() {
     let mut problems = Vec::new();
-    for suffix in [".rs", ".proto", ".toml", ".service"] {
+    for suffix in [".rs", ".proto", ".toml", ".service", ".yml", ".yaml"] {
         for file in SOURCE_DIRECTORIES
             .iter()
             .flat_map(|directory| files(directory, suffix))

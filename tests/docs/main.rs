@@ -7,11 +7,10 @@
 //! | `transcript` | Played on a new connection, in the format of `tests/transcripts` |
 //! | `transcript with users` | The same, on a node configured with the page's `[[auth.users]]` |
 //! | `console` with only `$ nc …` or `$ telnet …` | Typed into that program |
-//! | other `console` | Run by bash and compared with the output shown; `…` matches anything |
-//! | `bash` | Saved as a script, under the name that starts its second line |
+//! | other `console` | Run by bash beside a copy of `examples/*.sh`; in the output shown, `…` matches anything |
 //! | `toml` starting with `[node]` | Parsed as a complete configuration |
 //! | `python`, `js`, `rust`, `ruby`, `php`, `go` | Found by name and run by `tests/cluster/init/manual.rs` |
-//! | `java`, `csharp`, `sh`, `text`, `yaml`, other `toml` | Not run here |
+//! | `sh`, `text`, `yaml`, other `toml` | Not run here |
 //!
 //! Port 7238 and `/var/lib/raftline` are replaced by the test node's port and data directory. A reply of the form
 //! `:47xx` stands for a number chosen by the node.
@@ -67,12 +66,11 @@ fn play(blocks: &[Block]) -> usize {
             "transcript" => play_transcript(block, &cluster),
             "transcript with users" => play_transcript(block, &with_users),
             "console" => shell.play(block),
-            "bash" => shell.keep(block),
             "toml" if block.lines[0] == "[node]" => {
                 Config::parse(&block.place(), &block.lines.join("\n"), []).unwrap();
             }
             "python" | "js" | "rust" | "ruby" | "php" | "go" => continue,
-            "java" | "csharp" | "sh" | "text" | "toml" | "yaml" => continue,
+            "sh" | "text" | "toml" | "yaml" => continue,
             kind => panic!("{}: unknown kind of code block '{kind}'", block.place()),
         }
         played += 1;

@@ -28,7 +28,7 @@ pub fn files(directory: &str, suffix: &str) -> Vec<String> {
     found
 }
 
-/// Every page of the manual, and the mutation table.
+/// Every page of the manual, and the Markdown files beside the code.
 pub fn pages() -> Vec<String> {
     let outside = [
         "README.md",
@@ -36,6 +36,7 @@ pub fn pages() -> Vec<String> {
         "SECURITY.md",
         "benches/README.md",
         "config/sharding/README.md",
+        "src/raft/tests/hazards.md",
         "tests/mutants/mutation-table.md",
     ];
     let outside = outside.into_iter().map(String::from);

@@ -15,7 +15,7 @@ use support::transcript;
 use support::wait::wait_for;
 use tempfile::TempDir;
 
-use crate::page::Block;
+use crate::page::{Block, files, read};
 
 /// How long the commands of one block may take.
 const BLOCK_MAX: Duration = Duration::from_secs(60);
@@ -46,12 +46,17 @@ impl Shell {
     pub fn new(nodes: Vec<SocketAddr>, data_dir: PathBuf) -> Shell {
         let folder = TempDir::with_prefix("raftline-docs-").unwrap();
         let raftline = support::tools::raftline();
-        Shell {
+        let shell = Shell {
             nodes,
             data_dir,
             path: vec![raftline.parent().unwrap().to_owned()],
             folder,
+        };
+        fs::create_dir(shell.folder.path().join("examples")).unwrap();
+        for script in files("examples", ".sh") {
+            fs::write(shell.folder.path().join(&script), shell.here(&read(&script))).unwrap();
         }
+        shell
     }
 
     /// Prefers the programs in this directory to those in `PATH`.
@@ -101,11 +106,9 @@ impl Shell {
     /// Which programs these commands need, they or the files that they run, and are not there.
     fn missing(&self, commands: &[&str]) -> Vec<&'static str> {
         let mut text = commands.join("\n");
-        for file in fs::read_dir(self.folder.path()).unwrap() {
-            let file = file.unwrap();
-            if text.contains(&*file.file_name().to_string_lossy()) {
-                // A directory or a binary file is not a script.
-                text.push_str(&fs::read_to_string(file.path()).unwrap_or_default());
+        for script in files("examples", ".sh") {
+            if text.contains(&script) {
+                text.push_str(&read(&script));
             }
         }
         let words: Vec<&str> = text
