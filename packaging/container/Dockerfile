@@ -12,12 +12,11 @@ RUN { [ "$PGO" = no ] || rustup component add llvm-tools; } && packaging/build-o
 RUN packaging/container/make-root target/optimized/raftline /image
 
 FROM build AS build-redis
-RUN apt-get update && apt-get install -y --no-install-recommends busybox gosu tini
+RUN apt-get update && apt-get install -y --no-install-recommends busybox gosu netcat-openbsd procps tini
 RUN packaging/container/make-redis-root target/optimized/raftline /image-redis
 
 FROM scratch AS redis
 COPY --from=build-redis /image-redis/ /
-COPY --from=build-redis --chown=999:999 /image-redis/var/empty/ /data/
 ENV PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 # The root may be read-only.
 ENV TMPDIR=/data

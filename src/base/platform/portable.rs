@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::fs::{self, File};
 use std::os::fd::AsFd;
 use std::os::unix::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 use std::{env, io, thread};
@@ -88,10 +88,19 @@ pub(crate) fn process_stats() -> ProcessStats {
     cpu_times()
 }
 
+/// Always false, because there are no leases. A save can then replace a file to which Redis still appends.
+pub(crate) fn is_open_for_writing(_: &Path) -> bool {
+    false
+}
+
 /// Does nothing, because `setpriority` would slow down the whole process.
 pub(crate) fn lower_thread_priority(_: i32) -> io::Result<()> {
     Ok(())
 }
+
+/// Does nothing, so the name stays that of the executable.
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn set_process_name(_: &str) {}
 
 pub(crate) fn own_executable() -> io::Result<PathBuf> {
     env::current_exe()

@@ -37,6 +37,11 @@ macro_rules! contract {
             use crate::base::platform::$calls as calls;
 
             #[test]
+            fn a_file_without_a_writer_is_not_open_for_writing() {
+                assert!(!calls::is_open_for_writing(&env::current_exe().unwrap()));
+            }
+
+            #[test]
             fn the_clock_advances() {
                 let before = calls::time_with_suspend();
                 thread::sleep(Duration::from_millis(20));

@@ -55,7 +55,7 @@ pub(super) fn run(name: &str, given: &[OsString]) -> Result<(), Failure> {
         notes.push(volatile::configure(&mut settings));
     }
     notes.extend(space::fit(&mut settings, &flags));
-    let _pid_file = process::settle(&flags);
+    let _pid_file = process::settle(name, &flags);
     let logging = Logging::start(&settings.config.log).map_err(Failure::usage)?;
     if !prepare::is_single(&settings) && !applied::is_applied(&flags, &settings.config.node.data_dir) {
         notes.push(

@@ -16,6 +16,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use rustix::fs::{FlockOperation, flock};
 
 use super::flags::Flags;
+use crate::base::platform::set_process_name;
 use crate::cmd::warn;
 use crate::systemd::Systemd;
 
@@ -78,7 +79,9 @@ pub(super) struct PidFile {
 }
 
 /// Makes this process the server. As in Redis, a PID file that cannot be written is no error.
-pub(super) fn settle(flags: &Flags) -> Option<PidFile> {
+pub(super) fn settle(name: &str, flags: &Flags) -> Option<PidFile> {
+    // A restart has run the target of the link.
+    set_process_name(name);
     if detaches(flags) {
         // It fails only for the leader of a process group, which a spawned daemon is not.
         let _ = rustix::process::setsid();

@@ -1,14 +1,16 @@
 //! This process: its clock, statistics, parent and descendants.
 
+use std::ffi::CString;
 use std::path::PathBuf;
 use std::sync::LazyLock;
 use std::time::{Duration, SystemTime};
-use std::{fs, io};
+use std::{env, fs, io};
 
 use rustix::param::clock_ticks_per_second;
 use rustix::process::{
     Pid, Signal, getpid, set_child_subreaper, set_parent_process_death_signal, setpriority_process,
 };
+use rustix::thread::{SecureComputingMode, secure_computing_mode, set_name};
 use rustix::time::{ClockId, clock_gettime};
 
 use super::memory::{kibibytes_after, number_after};
@@ -52,9 +54,26 @@ fn stat_field(process: &str, number: usize) -> Option<String> {
     fields.split_whitespace().nth(number - 3).map(str::to_owned)
 }
 
-/// Sets the nice value of the calling thread alone.
+/// Sets the nice value of the calling thread alone. Fails under a systemd unit for Redis or Valkey that filters system
+/// calls, because Debian's kills the process for this one.
 pub(crate) fn lower_thread_priority(nice: i32) -> io::Result<()> {
+    let is_server = env::args_os()
+        .next()
+        .is_some_and(|name| name.as_encoded_bytes().ends_with(b"-server"));
+    if is_server
+        && env::var_os("INVOCATION_ID").is_some()
+        && matches!(secure_computing_mode(), Ok(SecureComputingMode::Filter))
+    {
+        return Err(io::ErrorKind::PermissionDenied.into());
+    }
     Ok(setpriority_process(None, nice)?)
+}
+
+/// Sets the name that `ps` and `pgrep` show. Call it on the main thread.
+pub(crate) fn set_process_name(name: &str) {
+    if let Ok(name) = CString::new(name) {
+        let _ = set_name(&name);
+    }
 }
 
 /// A path that runs this program, even if its file has been replaced.

@@ -1,5 +1,8 @@
 //! What scripts for the official images expect: their shell, paths and tools.
 
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+
 use super::{service, shell, up, with_image};
 
 #[test]
@@ -68,6 +71,8 @@ fn scripts_can_use_the_modes_of_redis_cli() {
                 "290",
             ),
             ("raftline status >&2", ""),
+            ("nc -z 127.0.0.1 6379 && getent passwd redis | cut -d: -f3", "999"),
+            ("pgrep -cx redis-server", "1"),
         ] {
             assert_eq!(shell(&node, line).unwrap(), expected, "{line}");
         }
@@ -81,6 +86,10 @@ fn scripts_can_use_the_modes_of_redis_cli() {
             let error = shell(&node, line).unwrap_err();
             assert!(error.contains(expected), "{line}: {error}");
         }
+        assert_eq!(
+            fs::metadata(engine.path("root/data")).unwrap().mode() & 0o7777,
+            0o1777
+        );
         // The variable may be meant for another server.
         let open = up(engine, service(engine, "open", &[]), "redis-cli -e dbsize");
         shell(&open, "REDISCLI_AUTH=pw raftline cli DBSIZE").unwrap();
