@@ -11,6 +11,7 @@ pub(crate) struct Persistence {
     pub appenddirname: String,
     pub appendfilename: String,
     pub aof_load_truncated: bool,
+    pub rdbcompression: bool,
     /// A save is due when the last one is both this many seconds and this many changes ago.
     pub save: Vec<(u64, u64)>,
     /// Not a directive: whether the server runs under the name `valkey-server`.
@@ -26,6 +27,7 @@ impl Default for Persistence {
             appenddirname: "appendonlydir".into(),
             appendfilename: "appendonly.aof".into(),
             aof_load_truncated: true,
+            rdbcompression: true,
             is_valkey: false,
             save: vec![(3600, 1), (300, 100), (60, 10_000)],
         }

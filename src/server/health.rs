@@ -97,15 +97,26 @@ impl Health {
                  fail: fix the error in this node's log"
             )
         }));
+        let Some(service) = self.service.upgrade() else {
+            return problems;
+        };
+        // As `redis-server`, a node has a built-in list, whose only entry is not the address of a grown member.
+        let is_built_in = service.saves.has_files() && file.config.cluster.members.len() <= 1;
         if let Some(transport) = self.transport.get().filter(|_| own.is_some()) {
             problems.extend(transport.problems());
-            problems.extend(ignored_members(&file.config, membership, |id| {
-                transport.is_reached(id)
-            }));
+            if !is_built_in {
+                problems.extend(ignored_members(&file.config, membership, |id| {
+                    transport.is_reached(id)
+                }));
+            }
         }
-        if let Some(service) = self.service.upgrade()
-            && service.counters().connections() >= service.max_connections() as u64
-        {
+        problems.extend(
+            [service.saves.problem(), service.replicas.problem()]
+                .into_iter()
+                .flatten()
+                .map(String::from),
+        );
+        if service.counters().connections() >= service.max_connections() as u64 {
             problems.push(format!(
                 "all {} client connections are in use, so new clients are rejected: check CLIENT LIST, or raise \
                  limits.max_connections",

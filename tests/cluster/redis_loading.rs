@@ -10,7 +10,7 @@ use support::client::{Client, Reply};
 use support::cluster::{Cgroup, Host};
 use support::datasets::{Product, assert_same_except, call, connect, fill, show};
 use support::process::KillOnDrop;
-use support::tools::raftline;
+use support::tools::{raftline, require_tool};
 use support::wait::{SOON, wait_for};
 use tempfile::TempDir;
 
@@ -354,7 +354,10 @@ fn ping_gets_loading_and_info_works_during_a_load() {
             .unwrap()
             .success()
     );
-    let mut node = volume.spawn(as_redis(&raftline()), "--requirepass pw");
+    let mut node = volume.spawn(
+        as_redis(&raftline()),
+        "--requirepass pw RAFTLINE_LIMITS__REQUEST_TIMEOUT=1s",
+    );
     assert!(
         node.run("AUTH pw; SELECT 3; CLIENT SETNAME app; INFO")
             .contains("loading:1")
@@ -426,15 +429,33 @@ fn data_beyond_a_limit_is_reported_before_the_node_serves() {
 }
 
 #[test]
-fn small_keys_all_stay_under_the_maxmemory_that_the_warning_names() {
+fn small_keys_all_stay_under_the_maxmemory_that_the_error_names() {
     let dump = rdb(21_000, "1");
     let volume = Volume::with(&[("dump.rdb", &dump)]);
-    volume.serve("--maxmemory 1mb --maxmemory-policy allkeys-lru");
-    volume.assert_logged("it needs at least 3mb");
-    let volume = Volume::with(&[("dump.rdb", &dump)]);
+    volume.fails(
+        "--maxmemory 1mb --maxmemory-policy allkeys-lru",
+        "it needs at least 3mb",
+    );
     let node = volume.serve("--maxmemory 3mb --maxmemory-policy allkeys-lru");
     assert_eq!(node.run("SET a b; DBSIZE"), "OK; 21001");
     assert!(node.run("INFO memory").contains("maxmemory_counts:memory"));
+}
+
+/// The filter of `strace` stands in for that of Debian's unit.
+#[test]
+fn a_unit_that_forbids_setpriority_does_not_kill_the_server() {
+    if !require_tool("strace") {
+        return;
+    }
+    let volume = Volume::with(&[("dump.rdb", &rdb(1, "v"))]);
+    std::os::unix::fs::symlink(raftline(), volume.path("redis-server")).unwrap();
+    let mut command = Command::new("strace");
+    command.args("-Dfqq --seccomp-bpf -e trace=setpriority".split(' '));
+    command.arg(volume.path("redis-server"));
+    let node = volume.spawn(command, "INVOCATION_ID=1");
+    assert_eq!(node.first_size(), Reply::Integer(1));
+    assert_eq!(node.run("SAVE"), "OK");
+    assert!(!volume.log().contains("setpriority("), "{}", volume.log());
 }
 
 #[test]

@@ -1,7 +1,9 @@
 //! Under the name `redis-server`, saves and clean stops leave files on which real servers start.
 
+mod formats;
 mod reloads;
 mod turns;
+mod unread;
 mod volume;
 
 use std::fs;
@@ -66,6 +68,46 @@ fn each_kind_of_save_has_the_writes_before_it() {
         }
         assert_eq!(fs::read_dir(volume.path("appendonlydir")).unwrap().count(), 3);
         assert!(!volume.path("before-raftline").exists());
+    }
+}
+
+#[test]
+fn the_backup_procedure_of_redis_copies_current_append_only_files() {
+    let volume = Volume::new(APPEND_ONLY);
+    let mut node = volume.start(&raftline());
+    for value in ["first", "second"] {
+        node.run(&format!("SET k {value}"));
+        node.run("CONFIG SET auto-aof-rewrite-percentage 0");
+        node.wait_for_info("aof_rewrite_in_progress:0");
+        let backup = Volume::new(APPEND_ONLY);
+        backup.copy_from(&volume, "appendonlydir");
+        assert_eq!(backup.start(&raftline()).value(), value);
+    }
+    node.run("CONFIG SET auto-aof-rewrite-percentage 80");
+    assert_eq!(
+        node.run("CONFIG GET auto-aof-rewrite-percentage").into_texts()[1],
+        "80"
+    );
+}
+
+#[test]
+fn the_last_save_is_logged_at_the_level_warning() {
+    let volume = Volume::new(&["--loglevel", "warning"]);
+    let mut node = volume.start(&raftline());
+    node.stop();
+    assert!(node.log().contains("saved Redis's files"));
+}
+
+#[test]
+fn a_redis_replica_is_reported() {
+    const REPLICA: &str = "a Redis replica";
+    let volume = Volume::new(&[]);
+    let node = volume.start(&raftline());
+    node.wait_for_status(REPLICA, false);
+    let (host, port) = (node.address.ip().to_string(), node.address.port().to_string());
+    if let Some(_replica) = datasets::Server::start(Product::Redis7, &["--replicaof", &host, &port]) {
+        node.wait_for_status(REPLICA, true);
+        node.wait_for_log(REPLICA);
     }
 }
 
@@ -135,6 +177,8 @@ fn a_member_saves_what_the_others_wrote_even_if_it_stops_without_a_quorum() {
     assert_eq!(volumes[1].backup().start(&redis).value(), "saved");
     leader.run("SET k last");
     drop(leader);
+    follower.wait_for_status("no leader for", true);
+    follower.wait_for_status("cluster.members", false);
     follower.stop();
     assert_eq!(volumes[1].start(&redis).value(), "last");
 }

@@ -443,7 +443,8 @@ impl<'a> Dispatcher<'a> {
             // A blocked or queued command lives long, and a slice would keep the whole buffer alive.
             argv.text = Bytes::copy_from_slice(&argv.text);
         }
-        self.session.access().parse(command, argv)
+        let action = self.session.access().parse(command, argv);
+        action.inspect_err(|error| self.service.replicas.on_rejected(argv, error))
     }
 
     /// Returns the deferred request, or parses the next one.

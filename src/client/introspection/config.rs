@@ -98,6 +98,9 @@ const fn busy_threshold(name: &'static str) -> Setting {
     }
 }
 
+/// A setting only under the name `redis-server`.
+const REWRITE_PERCENTAGE: &str = "auto-aof-rewrite-percentage";
+
 const SETTINGS: &[Setting] = &[
     fixed("appendfsync", |service| fsync(service, "always", "no")),
     // `parse` handles changes of this and of `save`, whose values are no numbers.
@@ -246,6 +249,9 @@ pub(crate) fn matching(service: &Service, patterns: &[Vec<u8>]) -> Vec<(String, 
 fn values(service: &Service, is_wanted: impl Fn(&str) -> bool) -> BTreeMap<&'static str, String> {
     let rows = SETTINGS.iter().filter(|setting| is_wanted(setting.name));
     let mut values = BTreeMap::from_iter(rows.map(|setting| (setting.name, (setting.get)(service))));
+    if service.saves.has_files() && is_wanted(REWRITE_PERCENTAGE) {
+        values.insert(REWRITE_PERCENTAGE, service.saves.rewrite_percentage().to_string());
+    }
     let fixed = service.settings.fixed.get().into_iter().flatten();
     values.extend(
         fixed
@@ -262,6 +268,7 @@ pub(crate) fn set(service: &Service, pairs: &[(String, String)]) -> Result<Reply
             Change::Number(set, number) => (set.store)(service, number),
             Change::SaveRules(rules) => *lock(&service.saves.rules) = rules,
             Change::AppendOnly(is_on) => service.saves.set_append_only(is_on),
+            Change::RewritePercentage(percentage) => service.saves.set_rewrite_percentage(percentage),
         }
     }
     Ok(Reply::Ok)
@@ -276,6 +283,7 @@ enum Change {
     Number(Set, i64),
     SaveRules(Vec<(u64, u64)>),
     AppendOnly(bool),
+    RewritePercentage(u32),
 }
 
 /// Parses the value of `save` into pairs of seconds and changes. The last number of changes defaults to 1.
@@ -290,9 +298,11 @@ pub(crate) fn parse_save_rules(text: &str) -> Option<Vec<(u64, u64)>> {
 fn parse(service: &Service, pairs: &[(String, String)]) -> Result<Vec<Change>, Error> {
     let (for_files, pairs): (Vec<_>, Vec<_>) = pairs
         .iter()
-        .filter(|(name, text)| !is_fixed_at(service, name, text))
+        .filter(|(name, text)| name == REWRITE_PERCENTAGE || !is_fixed_at(service, name, text))
         .filter(|pair| pair.0 == "appendonly" || !starts_syncing(service, pair))
-        .partition(|(name, _)| matches!(name.as_str(), "save" | "appendonly") && service.saves.has_files());
+        .partition(|(name, _)| {
+            matches!(name.as_str(), "save" | "appendonly" | REWRITE_PERCENTAGE) && service.saves.has_files()
+        });
     let names = pairs.iter().map(|(name, _)| changeable(service, name));
     let sets: Vec<Set> = names.collect::<Result<_, _>>()?;
     let numbers = sets.iter().zip(pairs).map(|(set, (name, text))| {
@@ -313,6 +323,8 @@ fn parse_for_files(name: &str, text: &str) -> Result<Change, &'static str> {
         ("save", _) => parse_save_rules(text)
             .map(Change::SaveRules)
             .ok_or("Invalid save parameters"),
+        (REWRITE_PERCENTAGE, _) => (text.parse().map(Change::RewritePercentage))
+            .map_err(|_| "argument couldn't be parsed into an integer"),
         (_, text @ ("yes" | "no")) => Ok(Change::AppendOnly(text == "yes")),
         _ => Err("argument must be 'yes' or 'no'"),
     }

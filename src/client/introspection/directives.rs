@@ -81,7 +81,7 @@ const NO_EFFECT: &[&str] = &[
     "no-appendfsync-on-rewrite auto-aof-rewrite-min-size auto-aof-rewrite-percentage aof-disable-auto-gc \
      aof-load-broken aof-load-broken-max-size aof-load-corrupt-tail-max-size aof-rewrite-cpulist \
      aof-rewrite-incremental-fsync aof-timestamp-enabled aof-use-rdb-preamble rdb-del-sync-files rdb-key-save-delay \
-     rdb-save-incremental-fsync rdb-version-check rdbchecksum rdbcompression stop-writes-on-bgsave-error \
+     rdb-save-incremental-fsync rdb-version-check rdbchecksum stop-writes-on-bgsave-error \
      sanitize-dump-payload key-load-delay loading-process-events-interval-bytes",
     // Replication and Redis Cluster.
     "repl-backlog-size repl-backlog-ttl repl-disable-tcp-nodelay repl-diskless-load repl-diskless-sync \

@@ -14,6 +14,7 @@ pub(super) mod pins;
 pub(super) mod quantum;
 pub(super) mod receipts;
 pub(super) mod registry;
+mod replicas;
 pub(super) mod saves;
 pub(super) mod settings;
 pub(super) mod slowlog;
@@ -54,6 +55,7 @@ pub struct Service {
     pub(super) monitors: monitors::Monitors,
     slowlog: Mutex<slowlog::Slowlog>,
     pub(crate) saves: saves::Saves,
+    pub(crate) replicas: replicas::Replicas,
     pub(super) history: history::HistoryServer,
     pub(super) budget: budget::Budget,
     /// What connections hold beyond [`LARGE_BYTES`](crate::base::limits::LARGE_BYTES).
@@ -106,6 +108,7 @@ impl Service {
             monitors: monitors::Monitors::default(),
             slowlog: Mutex::new(slowlog::Slowlog::new()),
             saves: saves::Saves::default(),
+            replicas: replicas::Replicas::default(),
             history: history::HistoryServer::new(),
             cursors: Mutex::default(),
             slot_counts: scan::slots::SlotCounts::default(),

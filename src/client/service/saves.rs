@@ -11,6 +11,9 @@ use crate::base::platform::unix_time;
 use crate::kv::{Code, DataVersion, Error, Reply};
 use crate::node::{Node, Operation, Outcome, stopping};
 
+const CHANGED_FILES: &str = "another program has changed Redis's files, and this node lacks those writes: \
+    stop any other server that uses the volume, and run SAVE, which keeps the changed files in before-raftline*";
+
 /// Asks the server to write Redis's files.
 #[derive(Debug)]
 pub(crate) struct SaveRequest {
@@ -41,6 +44,10 @@ struct State {
     digest: Option<u64>,
     changes: Option<u64>,
     written_at_s: Option<u64>,
+    /// Whether Redis's files have writes of another program.
+    has_other_writes: bool,
+    /// The last value that CONFIG SET has given `auto-aof-rewrite-percentage`.
+    rewrite_percentage: Option<u32>,
 }
 
 impl Saves {
@@ -66,6 +73,19 @@ impl Saves {
     pub(crate) fn set_append_only(&self, is_on: bool) {
         let mut state = lock(&self.state);
         (state.is_append_only, state.is_rewrite_scheduled) = (is_on, is_on);
+    }
+
+    /// Redis's procedure for a backup sets it to 0, waits until no rewrite is in progress, and copies the append-only
+    /// files. They must then have the earlier writes.
+    pub(crate) fn set_rewrite_percentage(&self, percentage: u32) {
+        let mut state = lock(&self.state);
+        state.rewrite_percentage = Some(percentage);
+        state.is_rewrite_scheduled |= percentage == 0 && state.is_append_only;
+    }
+
+    /// It has no other effect.
+    pub(crate) fn rewrite_percentage(&self) -> u32 {
+        lock(&self.state).rewrite_percentage.unwrap_or(100)
     }
 
     pub(crate) fn is_rewrite_scheduled(&self) -> bool {
@@ -128,8 +148,16 @@ impl Saves {
     }
 
     /// Sets the digest of the data in the files that the node has found.
-    pub(crate) fn resume(&self, digest: Option<u64>) {
-        lock(&self.state).digest = digest;
+    pub(crate) fn on_seen(&self, digest: Option<u64>, has_other_writes: bool) {
+        let mut state = lock(&self.state);
+        state.digest = digest;
+        if !std::mem::replace(&mut state.has_other_writes, has_other_writes) && has_other_writes {
+            tracing::warn!("{CHANGED_FILES}");
+        }
+    }
+
+    pub(crate) fn problem(&self) -> Option<&'static str> {
+        lock(&self.state).has_other_writes.then_some(CHANGED_FILES)
     }
 
     /// Changes count from this version on, unless there has been a save.
@@ -141,6 +169,7 @@ impl Saves {
         let mut state = lock(&self.state);
         (state.digest, state.changes) = (Some(version.digest), Some(version.changes));
         (state.written_at_s, state.last_failed) = (Some(unix_time().as_secs()), false);
+        state.has_other_writes = false;
     }
 
     /// When Redis's files were written, or else when the node started. `None` if it keeps no such files.

@@ -172,6 +172,7 @@ impl Flags {
             "appenddirname" => self.persistence.appenddirname = file_name()?,
             "appendfilename" => self.persistence.appendfilename = file_name()?,
             "aof-load-truncated" => self.persistence.aof_load_truncated = line.is_yes()?,
+            "rdbcompression" => self.persistence.rdbcompression = line.is_yes()?,
             "save" => self.add_save_rules(&line.joined())?,
             "maxmemory" => {
                 self.max_memory_bytes = size(line.text()?).context("expected a size such as 256mb or 2gb")?

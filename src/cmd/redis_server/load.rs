@@ -20,8 +20,8 @@ use crate::node::{Limit, MemoryState, index_at, max_memory_for};
 const BUFFER_BYTES: usize = 32 << 10;
 
 /// Returns the first state of a new cluster. Its revisions follow the clock, as after a restore, so that they exceed
-/// those of a data directory that it replaces.
-pub(super) fn read(source: &Source, flags: &Flags, settings: &Settings) -> Result<Store> {
+/// those of a data directory that it replaces. `is_own` says whether raftline has written the files.
+pub(super) fn read(source: &Source, is_own: bool, flags: &Flags, settings: &Settings) -> Result<Store> {
     let pin = settings.extensions.max_feature_level.map(FeatureLevel);
     let level = pin.map_or(FeatureLevel::LATEST, |pin| pin.min(FeatureLevel::LATEST));
     ensure!(
@@ -69,12 +69,19 @@ pub(super) fn read(source: &Source, flags: &Flags, settings: &Settings) -> Resul
     let mut cluster_id = [0; 16];
     getrandom::fill(&mut cluster_id).context("cannot get random bytes")?;
     let store = replay.loader.finish(cluster_id);
-    warn_of_limits(&store, flags, settings, limit);
+    check_limits(&store, is_own, flags, settings, limit)?;
     Ok(store)
 }
 
-/// Warns if a node with this state, `maxmemory` and policy will evict keys or reject writes.
-fn warn_of_limits(store: &Store, flags: &Flags, settings: &Settings, limit: Option<Limit>) {
+/// Warns if a node with this state, `maxmemory` and policy will evict keys or reject writes. Fails if it would at
+/// once evict keys that may have fitted in Redis.
+fn check_limits(
+    store: &Store,
+    is_own: bool,
+    flags: &Flags,
+    settings: &Settings,
+    limit: Option<Limit>,
+) -> Result<()> {
     let configured = settings.config.limits.max_memory.unwrap_or(0);
     let max = MaxMemory::set_at(store.level(), flags.max_memory_bytes, configured > 0).or(configured);
     let used_bytes = max.used_bytes(store);
@@ -87,12 +94,18 @@ fn warn_of_limits(store: &Store, flags: &Flags, settings: &Settings, limit: Opti
         ),
     };
     if (1..=needed_bytes).contains(&max.bytes) {
-        warn(format_args!(
-            "the node will {effect}: the data takes {}, and maxmemory is {}; it needs at least {}mb",
+        let sizes = format!(
+            "the data takes {}, and maxmemory is {}; it needs at least {}mb",
             HumanBytes(used_bytes),
             HumanBytes(max.bytes),
             (needed_bytes >> 20) + 1
-        ));
+        );
+        ensure!(
+            is_own || state == MemoryState::Full || used_bytes <= max.bytes,
+            "the node would evict keys at once: {sizes}. To have them evicted, lower maxmemory again after the first \
+             start. To start empty, move Redis's files away"
+        );
+        warn(format_args!("the node will {effect}: {sizes}"));
     }
     if let Some(limit) = limit
         && let Ok(resident_bytes) = ResidentMemory::open().and_then(|mut memory| memory.bytes())
@@ -104,6 +117,7 @@ fn warn_of_limits(store: &Store, flags: &Flags, settings: &Settings, limit: Opti
             HumanBytes(Limit::container_for(resident_bytes))
         ));
     }
+    Ok(())
 }
 
 /// Ends a load before the kernel does.

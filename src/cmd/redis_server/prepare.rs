@@ -20,11 +20,13 @@ use crate::config::{Persistence, Settings};
 use crate::kv::Store;
 use crate::node::write_snapshot;
 use crate::raft::Index;
-use crate::server::redis_files::{Current, Found, append_only_files};
+use crate::server::redis_files::{Current, Found, append_only_files, compare, record_load};
 use crate::server::{Prepared, Startup};
 use crate::storage::fs::{RealFs, durable_rename};
 use crate::storage::volatile::mark_if_new;
-use crate::storage::{has_data_to_offer, has_node_data, is_in_use, remove_spares, seed, seed_header};
+use crate::storage::{
+    has_data_to_offer, has_node_data, is_in_use, lock_unused, remove_spares, seed, seed_header,
+};
 
 /// What the server does once its ports are bound.
 pub(super) fn startup(flags: Flags, settings: Settings) -> Startup {
@@ -49,14 +51,21 @@ pub(super) fn is_single(settings: &Settings) -> bool {
     !cluster.join && !settings.extensions.auto_join && cluster.members.len() <= 1
 }
 
+/// False for the directory of a node that has only waited to be added.
 fn is_used(data_dir: &Path) -> bool {
-    has_node_data(data_dir) || has_data_to_offer(data_dir)
+    has_data_to_offer(data_dir) || has_node_data(data_dir) && lock_unused(data_dir).is_err()
 }
 
 /// Returns the state of the data directory if it has loaded Redis's files.
 fn run(flags: &Flags, settings: &Settings) -> Result<Option<Store>> {
     let data_dir = &settings.config.node.data_dir;
     if settings.config.cluster.join && !is_used(data_dir) {
+        if let Ok(Some(source)) = Source::find(&flags.persistence) {
+            warn(format_args!(
+                "a node that waits to be added does not load {source}. To serve that data, start it without the \
+                 RAFTLINE_CLUSTER__ variables, and then add the others"
+            ));
+        }
         return Ok(None);
     }
     // A node with data reads only the files that it saves.
@@ -66,6 +75,7 @@ fn run(flags: &Flags, settings: &Settings) -> Result<Option<Store>> {
     ensure_stopped(data_dir)?;
     volatile::discard_if_corrupt(settings)?;
     let found = Found::read(persistence);
+    warn_of_single_file(persistence);
     let (source, inherited) = match is_used(data_dir) {
         true => changed_source(&found, persistence, settings)?,
         false => (first_source(persistence, settings)?, Store::new()),
@@ -73,7 +83,7 @@ fn run(flags: &Flags, settings: &Settings) -> Result<Option<Store>> {
     let Some(source) = source else {
         return Ok(None);
     };
-    let store = load::read(&source, flags, settings)?.inherit(&inherited);
+    let store = load::read(&source, found.is_stamped(), flags, settings)?.inherit(&inherited);
     install(&store, &found, data_dir)?;
     warn(format_args!("loaded {}", keys(store.len() as u64)));
     if store.is_empty() && source.is_append_only && persistence.dir.join(&persistence.dbfilename).exists() {
@@ -83,6 +93,17 @@ fn run(flags: &Flags, settings: &Settings) -> Result<Option<Store>> {
         ));
     }
     Ok(Some(store))
+}
+
+/// Redis 6 knows no manifest, and starts a file of its own beside one.
+fn warn_of_single_file(persistence: &Persistence) {
+    let single = persistence.dir.join(&persistence.appendfilename);
+    if append_only_files(persistence).is_ok_and(|files| !files.contains(&single)) && single.exists() {
+        warn(format_args!(
+            "as in Redis 7, {} is not read beside a manifest; if Redis 6 has run here, its writes are in that file",
+            single.display()
+        ));
+    }
 }
 
 fn ensure_stopped(dir: &Path) -> Result<()> {
@@ -140,8 +161,14 @@ fn first_source(persistence: &Persistence, settings: &Settings) -> Result<Option
         is_single(settings),
         "only a single node loads {source}; start it without the RAFTLINE_CLUSTER__ variables, and then add the others"
     );
+    let is_empty = !fs::read_dir(data_dir).is_ok_and(|mut entries| entries.next().is_some());
+    let has_only_waited = has_node_data(data_dir)
+        && !persistence
+            .dir
+            .canonicalize()?
+            .starts_with(data_dir.canonicalize()?);
     ensure!(
-        !fs::read_dir(data_dir).is_ok_and(|mut entries| entries.next().is_some()),
+        is_empty || has_only_waited,
         "cannot load {source} into {}, which has other files; use a data directory that does not exist yet",
         data_dir.display()
     );
@@ -170,18 +197,10 @@ fn changed_source(
     {
         bail!(unlisted(&file));
     }
-    let obstacle = match found.compare(data_dir)? {
+    let obstacle = match compare(found, persistence, data_dir, is_single(settings))? {
         Current::Ours => return Ok((None, Store::new())),
-        _ if persistence
-            .dir
-            .canonicalize()?
-            .starts_with(data_dir.canonicalize()?) =>
-        {
-            "they are inside the data directory"
-        }
-        Current::Neither => "raftline has writes that they lack",
-        Current::Redis(_) if !is_single(settings) => "only a single node loads them",
         Current::Redis(inherited) => return Ok((Source::find(persistence)?, *inherited)),
+        Current::Neither(obstacle) => obstacle,
     };
     let names = [
         &persistence.dbfilename,
@@ -196,7 +215,8 @@ fn changed_source(
     );
     bail!(
         "Redis's files have changed since raftline last read or wrote them, and {obstacle}. To keep raftline's data, \
-         move {} away. To load Redis's data into a single node, move {} away and start with the files in --dir",
+         move {} away. To load Redis's data into a single node, move {} away, and start with the files in \
+         --dir and without the RAFTLINE_CLUSTER__ variables",
         paths.join(" and "),
         data_dir.display()
     )
@@ -207,8 +227,9 @@ fn install(store: &Store, found: &Found, data_dir: &Path) -> Result<()> {
     remove(&staging)?;
     let header = seed_header(Index(store.applied()));
     let _ = write_snapshot(&seed(&staging)?, &header, &store.view(), || true)?;
-    found.record_load(&staging, data_dir, store)?;
-    if is_used(data_dir) {
+    let is_used = is_used(data_dir);
+    record_load(found, store, &staging, is_used.then_some(data_dir))?;
+    if is_used || has_node_data(data_dir) {
         let mut names = (1..u32::MAX).map(|number| data_dir.with_extension(format!("replaced-{number}")));
         let old = names
             .find(|name| !name.exists())

@@ -238,6 +238,7 @@ fn reported(flags: &Flags) -> BTreeMap<&'static str, String> {
         ("pidfile", path(&flags.process.pid_file)),
         ("port", flags.port.to_string()),
         ("protected-mode", yes(is_protected(flags))),
+        ("rdbcompression", yes(files.rdbcompression)),
         ("tls-port", flags.tls.port.to_string()),
         ("unixsocket", path(&flags.socket.path)),
         ("unixsocketperm", format!("{:o}", flags.socket.mode.unwrap_or(0))),

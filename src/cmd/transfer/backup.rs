@@ -20,6 +20,7 @@ use super::record::Record;
 use crate::base::words::counted;
 use crate::cmd::file_kind::FileKind;
 use crate::cmd::{backup_error, warn};
+use crate::kv::rdb::Stamp;
 use crate::kv::{Content, Import, Item, Restore, Shard, Store, StreamId};
 use crate::storage::fs::FrozenFs;
 use crate::storage::{SnapshotReader, open_backup};
@@ -31,6 +32,7 @@ pub(super) struct Summary {
     /// Descriptions of what neither a record nor a library can carry.
     pub left_behind: Vec<String>,
     pub shard: Option<Shard>,
+    pub stamp: Option<Stamp>,
     is_importing: bool,
 }
 
@@ -55,6 +57,7 @@ impl Summary {
             libraries: libraries.collect(),
             left_behind: tables.chain(settings).collect(),
             shard: store.shard(),
+            stamp: Stamp::of(store),
             is_importing: store.import().is_some(),
         }
     }

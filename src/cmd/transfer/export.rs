@@ -29,6 +29,7 @@ use crate::cmd::{
     DatabaseArgument, Failure, NodeArguments, positive_duration, progress, runtime, survivor, tell, warn,
 };
 use crate::kv::DATABASES_DEFAULT;
+use crate::kv::rdb::Stamp;
 
 /// The number of databases that Redis has by default.
 const REDIS_DATABASES: u32 = 16;
@@ -168,6 +169,8 @@ struct Source<'a> {
     database: Option<u32>,
     leased_ttl: Option<Duration>,
     tally: Tally,
+    /// The revision of the last origin that was read from a backup.
+    stamp: Option<Stamp>,
 }
 
 pub(in crate::cmd) fn run(arguments: &Arguments) -> Result<(), Failure> {
@@ -178,6 +181,7 @@ pub(in crate::cmd) fn run(arguments: &Arguments) -> Result<(), Failure> {
         database: arguments.database.db,
         leased_ttl: arguments.leased_ttl,
         tally: Tally::default(),
+        stamp: None,
     };
     if let Some(url) = url {
         return to_server(source, &url, arguments);
@@ -197,6 +201,7 @@ pub(in crate::cmd) fn to_rdb(caller: Caller, runtime: Runtime, path: &Path) -> R
         database: None,
         leased_ttl: None,
         tally: Tally::default(),
+        stamp: None,
     };
     to_path(source, Some(Format::Rdb), path)
 }
@@ -279,13 +284,14 @@ fn write_lines(source: &mut Source<'_>, mut out: impl Write, counter: &ProgressB
 /// Returns the number of libraries.
 fn write_rdb(source: &mut Source<'_>, out: impl Write, counter: &ProgressBar) -> Result<usize> {
     let (mut writer, mut last_database, mut has_field_ttls) = (FileWriter::new(out)?, 0, false);
+    let has_one_origin = source.origins.len() == 1;
     let libraries = source.read_each(Source::read_for_redis, &mut |record| {
         counter.inc(u64::from(!record.more));
         last_database = record.database.max(last_database);
         has_field_ttls |= !record.field_expiries.is_empty();
         writer.write(&record)
     })?;
-    writer.finish(&libraries)?;
+    writer.finish(&libraries, source.stamp.filter(|_| has_one_origin))?;
     if last_database >= REDIS_DATABASES {
         let count = last_database + 1;
         let note = format!("to load this file, Redis needs the setting `databases {count}`");
@@ -425,6 +431,7 @@ impl Source<'_> {
             }
         };
         summary.report_left_behind();
+        self.stamp = summary.stamp;
         Ok(Some(summary.libraries))
     }
 

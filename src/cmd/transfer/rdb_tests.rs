@@ -30,7 +30,7 @@ fn write(records: &[Record], libraries: &[Library]) -> Vec<u8> {
     let mut bytes = Vec::new();
     let mut writer = FileWriter::new(&mut bytes).unwrap();
     records.iter().for_each(|record| writer.write(record).unwrap());
-    writer.finish(libraries).unwrap();
+    writer.finish(libraries, None).unwrap();
     bytes
 }
 

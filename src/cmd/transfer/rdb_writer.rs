@@ -15,7 +15,8 @@ use super::library::Library;
 use super::record::{FIELD_EXPIRY_MAX_MS, Record, quoted};
 use super::stream::Part;
 use crate::kv::rdb::{
-    CRC, Dialect, Format, GroupWriter, HEADER, NodeWriter, opcode, put_length, put_scored, put_string, seal,
+    CRC, Dialect, Format, GroupWriter, NodeWriter, Stamp, opcode, put_end, put_length, put_scored,
+    put_string, seal,
 };
 use crate::kv::{Score, StreamCounters, ValueType};
 
@@ -31,7 +32,9 @@ pub(super) struct FileWriter<W> {
 impl<W: Write> FileWriter<W> {
     pub(super) fn new(out: W) -> Result<FileWriter<W>> {
         let mut out = Summed(out, CRC.digest());
-        out.write_all(HEADER)?;
+        // Redis does not compare a file's types with its version. With this one, Valkey also loads a file unless a hash
+        // field has a TTL.
+        out.write_all(Dialect::Redis72.header().as_bytes())?;
         Ok(FileWriter {
             out,
             database: None,
@@ -64,13 +67,13 @@ impl<W: Write> FileWriter<W> {
         Ok(value.write_to(&mut self.out)?)
     }
 
-    pub(super) fn finish(mut self, libraries: &[Library]) -> Result<()> {
+    pub(super) fn finish(mut self, libraries: &[Library], stamp: Option<Stamp>) -> Result<()> {
         let mut tail = Vec::new();
         for library in libraries {
             tail.push(opcode::LIBRARY);
             put_string(&mut tail, &library.code);
         }
-        tail.push(opcode::END);
+        put_end(&mut tail, stamp);
         self.out.write_all(&tail)?;
         let Summed(mut out, digest) = self.out;
         out.write_all(&digest.finalize().to_le_bytes())?;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::primitives::{BYTE_WORK, put_length};
+use super::primitives::BYTE_WORK;
 use super::trailer::{TRAILER_BYTES, seal};
 use super::write::Output;
 use super::write_stream::{ALL, put_group};
@@ -47,18 +47,17 @@ pub(super) struct ValueWriter<'a, O> {
 }
 
 impl<O: Output> ValueWriter<'_, O> {
-    /// Returns the dialect that it has used, which for the expiries of hash fields is `latest`.
+    /// Returns the dialect that it has used, which for the expiries of hash fields is `latest`. A stream omits the
+    /// counters and times that `latest` lacks.
     pub(super) fn put(&mut self, record: &Record, latest: Dialect) -> Dialect {
         match record.collection() {
             Some(Collection::Hash(hash)) if hash.expiring_len() > 0 => self.put_expiring_hash(hash, latest),
+            Some(Collection::Stream(stream)) => self.put_stream(stream, stream_dialect(stream).min(latest)),
             Some(collection) => self.put_collection(collection),
             None => {
                 self.begin(Format::new(ValueType::String, Dialect::Redis26, None), 1);
                 match record.string() {
-                    Some(Text::Rope(rope)) => {
-                        put_length(self.out.buffer(), rope.len() as u64);
-                        rope.blocks().for_each(|block| self.out.put(block));
-                    }
+                    Some(Text::Rope(rope)) => self.out.put_parts(rope.len(), || rope.blocks()),
                     text => self.out.put_string(text.and_then(Text::flat).unwrap_or_default()),
                 }
                 Dialect::Redis26
@@ -99,7 +98,6 @@ impl<O: Output> ValueWriter<'_, O> {
 
     fn put_collection(&mut self, collection: &Collection) -> Dialect {
         let dialect = match collection {
-            Collection::Stream(stream) => return self.put_stream(stream),
             Collection::SortedSet(_) => Dialect::Redis4,
             _ => Dialect::Redis26,
         };
@@ -120,19 +118,8 @@ impl<O: Output> ValueWriter<'_, O> {
         dialect
     }
 
-    fn put_stream(&mut self, stream: &Stream) -> Dialect {
-        let mut consumers = stream.groups().flat_map(|(_, group)| group.consumers());
+    fn put_stream(&mut self, stream: &Stream, dialect: Dialect) -> Dialect {
         let counters = stream.counters();
-        let dialect = if consumers.any(|(_, consumer)| consumer.active_ms != Some(consumer.seen_ms)) {
-            Dialect::Redis72
-        } else if stream.groups().len() > 0
-            || counters.max_deleted_id != StreamId::ZERO
-            || counters.entries_added != stream.len() as u64
-        {
-            Dialect::Redis70
-        } else {
-            Dialect::Redis5
-        };
         // The number of nodes precedes them. A file encodes them twice, so that they need not wait in memory.
         let (format, mut nodes) = (Format::new(ValueType::Stream, dialect, None), Vec::new());
         let writer = if self.key.is_some() {
@@ -154,13 +141,29 @@ impl<O: Output> ValueWriter<'_, O> {
     }
 }
 
+/// The oldest dialect that keeps all counters and times of a stream.
+pub(super) fn stream_dialect(stream: &Stream) -> Dialect {
+    let mut consumers = stream.groups().flat_map(|(_, group)| group.consumers());
+    let counters = stream.counters();
+    if consumers.any(|(_, consumer)| consumer.active_ms != Some(consumer.seen_ms)) {
+        Dialect::Redis72
+    } else if stream.groups().len() > 0
+        || counters.max_deleted_id != StreamId::ZERO
+        || counters.entries_added != stream.len() as u64
+    {
+        Dialect::Redis70
+    } else {
+        Dialect::Redis5
+    }
+}
+
 /// Also returns the number of nodes.
 fn put_nodes(out: &mut impl Output, stream: &Stream) -> (NodeWriter, u64) {
     let mut writer = NodeWriter::default();
     for entry in stream.range(ALL) {
-        writer.push(out.buffer(), entry.id, || entry.fields());
+        writer.push(out, entry.id, || entry.fields());
     }
-    let count = writer.finish(out.buffer());
+    let count = writer.finish(out);
     (writer, count)
 }
 

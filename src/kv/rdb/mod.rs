@@ -7,7 +7,7 @@
 //! `primitives` has the lengths and strings, and `packed` the containers that Redis nests in a string. `read` turns
 //! every encoding of a value into a series of items, from which `restore` computes its size or builds it. `read_file`
 //! reads the values of a file in the same way, from bytes that its caller supplies. `write` encodes values, for `dump`
-//! and for exports. `write_file` writes a whole state.
+//! and for exports. `write_file` writes a whole state, which `stamp` identifies.
 //!
 //! All input is untrusted. No count in it sizes an allocation, and a [`Budget`] is paid before each
 //! step. Every replica decodes a logged payload, so what is accepted, and at what price, is part of the feature level.
@@ -23,6 +23,7 @@ mod read;
 mod read_file;
 mod read_stream;
 mod restore;
+mod stamp;
 pub(super) mod trailer;
 mod write;
 mod write_file;
@@ -34,9 +35,10 @@ pub(super) use dump::dump;
 pub(crate) use primitives::{put_length, put_string};
 pub(crate) use read_file::{FileEvent, file_version, read_file};
 pub(super) use restore::{extend, measure, restore};
+pub(crate) use stamp::{Stamp, put_end};
 pub(crate) use trailer::{CRC, VALKEY_VERSION, seal};
 pub(crate) use write::{Dialect, Format, put_scored};
-pub(crate) use write_file::{HEADER, write_file};
+pub(crate) use write_file::{file_dialect, write_file};
 pub(crate) use write_stream::{GroupWriter, NodeWriter};
 
 /// The type bytes, each of which names a type and its encoding.

@@ -10,7 +10,8 @@
 
 use std::borrow::Cow;
 
-use super::primitives::{Input, decimal, put_length};
+use super::primitives::{Input, decimal};
+use super::write::Output;
 use super::{bad, ensure};
 use crate::kv::Error;
 
@@ -158,15 +159,13 @@ impl ListpackWriter {
     }
 
     /// Writes these elements and then those of `rest`, as the string that holds their listpack.
-    pub(super) fn put_with(&self, rest: &ListpackWriter, out: &mut Vec<u8>) {
+    pub(super) fn put_with(&self, rest: &ListpackWriter, out: &mut impl Output) {
         const FRAME_BYTES: usize = 7;
         let bytes = FRAME_BYTES + self.bytes() + rest.bytes();
-        put_length(out, bytes as u64);
-        out.extend((bytes as u32).to_le_bytes());
-        out.extend(u16::try_from(self.len + rest.len).unwrap_or(MANY).to_le_bytes());
-        out.extend_from_slice(&self.elements);
-        out.extend_from_slice(&rest.elements);
-        out.push(END);
+        let size = (bytes as u32).to_le_bytes();
+        let len = u16::try_from(self.len + rest.len).unwrap_or(MANY).to_le_bytes();
+        let parts: [&[u8]; 5] = [&size, &len, &self.elements, &rest.elements, &[END]];
+        out.put_parts(bytes, || parts.into_iter());
     }
 }
 

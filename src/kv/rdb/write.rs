@@ -25,6 +25,28 @@ pub(crate) enum Dialect {
     Valkey9 = 80,
 }
 
+impl Dialect {
+    /// The first bytes of a file.
+    pub(crate) fn header(self) -> String {
+        match self {
+            Dialect::Valkey9 => format!("VALKEY{:03}", self as u16),
+            _ => format!("REDIS{:04}", self as u16),
+        }
+    }
+
+    /// What data needs a file of this dialect.
+    pub(crate) fn reason(self) -> &'static str {
+        match self {
+            Dialect::Redis26 | Dialect::Redis4 => "binary scores, from Redis 4",
+            Dialect::Redis5 => "streams, from Redis 5",
+            Dialect::Redis70 => "functions, from Redis 7.0",
+            Dialect::Redis72 => "the times of consumers, from Redis 7.2",
+            Dialect::Redis74 => "the TTLs of hash fields, from Redis 7.4",
+            Dialect::Valkey9 => "the TTLs of hash fields, from Valkey 9",
+        }
+    }
+}
+
 /// Where values are written: a vector, or a file that takes them in chunks.
 pub(crate) trait Output {
     /// For appending a bounded number of bytes.
@@ -35,8 +57,13 @@ pub(crate) trait Output {
     }
 
     fn put_string(&mut self, string: &[u8]) {
-        put_length(self.buffer(), string.len() as u64);
-        self.put(string);
+        self.put_parts(string.len(), || [string].into_iter());
+    }
+
+    /// Writes one string of `length` bytes. May call `parts` more than once.
+    fn put_parts<'a, I: Iterator<Item = &'a [u8]>>(&mut self, length: usize, parts: impl Fn() -> I) {
+        put_length(self.buffer(), length as u64);
+        parts().for_each(|part| self.put(part));
     }
 }
 

@@ -4,37 +4,68 @@ use std::num::NonZeroU64;
 
 use crc::{Digest, Table};
 
-use super::dump::ValueWriter;
+use super::dump::{ValueWriter, stream_dialect};
+use super::lzf::{BLOCK_MAX_BYTES, Compressor};
 use super::write::Output;
-use super::{CRC, Clock, Dialect, opcode, put_length};
+use super::{CRC, Clock, Dialect, Stamp, VALKEY_VERSION, opcode, put_end, put_length};
 use crate::kv::Store;
 use crate::kv::keyspace::Record;
 use crate::kv::state::timed::Timed;
-
-/// Redis does not compare a file's types with its version. With that of Redis 7.2, Valkey also loads a file unless a
-/// hash field has a TTL.
-pub(crate) const HEADER: &[u8] = b"REDIS0011";
-/// Valkey reads its own format for those TTLs only after this header, which Redis rejects.
-const VALKEY_HEADER: &[u8] = b"VALKEY080";
+use crate::kv::types::Collection;
 
 const CHUNK_BYTES: usize = 64 << 10;
 
+/// As in Redis, shorter strings are not compressed.
+const COMPRESSED_MIN_BYTES: usize = 21;
+/// Precedes the two lengths of a compressed string.
+const COMPRESSED: u8 = 0xc3;
+
 type Sink<'a, E> = &'a mut dyn FnMut(&[u8]) -> Result<(), E>;
 
-/// Passes the keys and the functions to `sink`. `dialect` matters only if a hash field has a TTL. A key with a lease
-/// expires when the lease would.
-pub(crate) fn write_file<E>(store: &Store, dialect: Dialect, sink: Sink<'_, E>) -> Result<(), E> {
+/// The dialect for a server that has written files of `version`, or the oldest later one that holds the data. Without
+/// a version, streams also keep the counters and times that an old server would not have.
+///
+/// The versions after 11 differ only in the TTLs of hash fields. A file without those gets 11, which both Redis and
+/// Valkey load. `is_valkey` selects Valkey's format for them whatever the version.
+pub(crate) fn file_dialect(store: &Store, version: Option<u16>, is_valkey: bool) -> Dialect {
+    let least = match version {
+        _ if store.libraries().next().is_some() && version < Some(10) => Dialect::Redis70,
+        Some(..=8) => Dialect::Redis4,
+        None | Some(9) => Dialect::Redis5,
+        Some(10) => Dialect::Redis70,
+        Some(11..) => Dialect::Redis72,
+    };
+    let needed = |collection: &Collection| match collection {
+        Collection::Hash(hash) if hash.expiring_len() == 0 => least,
+        Collection::Hash(_) if is_valkey || version >= Some(VALKEY_VERSION) => Dialect::Valkey9,
+        Collection::Hash(_) => Dialect::Redis74,
+        Collection::Stream(stream) if version.is_none() => stream_dialect(stream),
+        Collection::Stream(_) => Dialect::Redis5,
+        _ => least,
+    };
+    let view = store.view();
+    let records = view.databases().iter().flat_map(|db| &db.map);
+    let collections = records.filter_map(|(_, record)| record.collection());
+    collections.map(needed).fold(least, Dialect::max)
+}
+
+/// Passes the keys and the functions to `sink`, in a dialect from [`file_dialect`]. A key with a lease expires when the
+/// lease would.
+pub(crate) fn write_file<E>(
+    store: &Store,
+    dialect: Dialect,
+    compresses: bool,
+    sink: Sink<'_, E>,
+) -> Result<(), E> {
     let (view, clock) = (store.view(), Clock::of(store));
     let out = &mut Chunks {
         buffer: Vec::new(),
         checksum: CRC.digest(),
+        compressor: compresses.then(|| (Compressor::new(), Vec::new())),
         sink,
         error: None,
     };
-    let mut records = view.databases().iter().flat_map(|db| &db.map);
-    let is_valkey = dialect == Dialect::Valkey9
-        && records.any(|(_, record)| record.hash().is_some_and(|hash| hash.expiring_len() > 0));
-    out.put(if is_valkey { VALKEY_HEADER } else { HEADER });
+    out.put(dialect.header().as_bytes());
     for library in store.libraries() {
         out.put(&[opcode::LIBRARY]);
         out.put_string(&library.code);
@@ -56,7 +87,7 @@ pub(crate) fn write_file<E>(store: &Store, dialect: Dialect, sink: Sink<'_, E>) 
             out.error.take().map_or(Ok(()), Err)?;
         }
     }
-    out.put(&[opcode::END]);
+    put_end(out.buffer(), Stamp::of(store));
     out.flush();
     out.error.take().map_or(Ok(()), Err)?;
     (out.sink)(&out.checksum.clone().finalize().to_le_bytes())
@@ -75,6 +106,8 @@ fn expiry(store: &Store, record: &Record) -> Option<u64> {
 struct Chunks<'a, E> {
     buffer: Vec<u8>,
     checksum: Digest<'static, u64, Table<16>>,
+    /// With its output for one block.
+    compressor: Option<(Compressor, Vec<u8>)>,
     sink: Sink<'a, E>,
     /// After an error, the rest of the current value is dropped.
     error: Option<E>,
@@ -87,6 +120,36 @@ impl<E> Chunks<'_, E> {
             self.error = (self.sink)(&self.buffer).err();
         }
         self.buffer.clear();
+    }
+
+    /// Writes a string in compressed form if that is shorter, and returns whether it has.
+    fn put_compressed<'b, I: Iterator<Item = &'b [u8]>>(
+        &mut self,
+        (compressor, block): &mut (Compressor, Vec<u8>),
+        length: usize,
+        parts: impl Fn() -> I,
+    ) -> bool {
+        let blocks = || parts().flat_map(|part| part.chunks(BLOCK_MAX_BYTES));
+        // The size precedes the blocks. Several are compressed twice, so that they need not wait in memory.
+        let mut twin = blocks().nth(1).map(|_| compressor.clone());
+        let mut size = 0;
+        for plain in blocks() {
+            compressor.compress(plain, block);
+            size += block.len();
+        }
+        if size + 4 >= length {
+            return false;
+        }
+        self.put(&[COMPRESSED]);
+        put_length(self.buffer(), size as u64);
+        put_length(self.buffer(), length as u64);
+        for plain in blocks() {
+            if let Some(twin) = &mut twin {
+                twin.compress(plain, block);
+            }
+            self.put(block);
+        }
+        true
     }
 }
 
@@ -102,5 +165,17 @@ impl<E> Output for Chunks<'_, E> {
         bytes
             .chunks(CHUNK_BYTES)
             .for_each(|chunk| self.buffer().extend_from_slice(chunk));
+    }
+
+    fn put_parts<'b, I: Iterator<Item = &'b [u8]>>(&mut self, length: usize, parts: impl Fn() -> I) {
+        if let Some(mut compressor) = self.compressor.take_if(|_| length >= COMPRESSED_MIN_BYTES) {
+            let is_written = self.put_compressed(&mut compressor, length, &parts);
+            self.compressor = Some(compressor);
+            if is_written {
+                return;
+            }
+        }
+        put_length(self.buffer(), length as u64);
+        parts().for_each(|part| self.put(part));
     }
 }

@@ -4,7 +4,7 @@ use std::mem::take;
 
 use super::Dialect;
 use super::packed::ListpackWriter;
-use super::primitives::{put_length, put_string};
+use super::primitives::put_length;
 use super::read_stream::SAME_NAMES;
 use super::write::Output;
 use crate::kv::types::stream::{Counters, Group, NODE_MAX_ENTRIES, StreamId};
@@ -25,7 +25,7 @@ pub(crate) struct NodeWriter {
 
 impl NodeWriter {
     /// Writes the node if this entry fills it.
-    pub(crate) fn push<'a, I>(&mut self, out: &mut Vec<u8>, id: StreamId, fields: impl Fn() -> I)
+    pub(crate) fn push<'a, I>(&mut self, out: &mut impl Output, id: StreamId, fields: impl Fn() -> I)
     where
         I: Iterator<Item = (&'a [u8], &'a [u8])>,
     {
@@ -38,12 +38,12 @@ impl NodeWriter {
     }
 
     /// Writes the current node, and returns the number of nodes.
-    pub(crate) fn finish(&mut self, out: &mut Vec<u8>) -> u64 {
+    pub(crate) fn finish(&mut self, out: &mut impl Output) -> u64 {
         if self.node.len > 0 {
             let (node, mut counts) = (take(&mut self.node), ListpackWriter::default());
             counts.integer(node.len);
             counts.integer(0);
-            put_string(out, &raw_id(node.base));
+            out.put_string(&raw_id(node.base));
             counts.put_with(&node.body, out);
             self.nodes += 1;
         }

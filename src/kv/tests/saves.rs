@@ -4,7 +4,7 @@ use std::io::Read;
 
 use super::collections::{restored, run, store_with};
 use super::waiters::{CONSUMER, GROUP, apply_at, block, read, write};
-use crate::kv::rdb::{Dialect, FileEvent, read_file, write_file};
+use crate::kv::rdb::{Dialect, FileEvent, file_dialect, read_file, write_file};
 use crate::kv::{SetRedeliverKeys, Store};
 
 #[test]
@@ -47,7 +47,7 @@ fn a_key_expires_with_its_lease() {
     let (store, mut file, mut expiries) = (&mut store_with("SET plain v"), Vec::new(), Vec::new());
     run(store, "LEASE GRANT 7000");
     run(store, "SET leased v LEASE 2");
-    write_file(store, Dialect::Redis74, &mut |bytes| {
+    write_file(store, Dialect::Redis74, true, &mut |bytes| {
         std::io::Write::write_all(&mut file, bytes)
     })
     .unwrap();
@@ -73,16 +73,35 @@ fn large_values_take_no_memory_and_the_first_error_ends_the_file() {
             run(&mut store, &format!("{line} {value}"));
         }
     }
-    let save = |store: &Store, limit| {
+    let save = |store: &Store, compresses, limit| {
         let mut bytes = 0;
-        write_file(store, Dialect::Redis74, &mut |chunk| {
+        write_file(store, Dialect::Redis74, compresses, &mut |chunk| {
             assert!(bytes <= limit);
             bytes += chunk.len();
             (bytes <= limit).then_some(()).ok_or("full")
         })
     };
-    let counted = allocation_counter::measure(|| save(&store, usize::MAX).unwrap());
-    assert!(counted.bytes_max < 500_000, "{counted:?}");
-    assert_eq!(save(&store, 3_500_000), Err("full"));
+    for (compresses, limit) in [(false, usize::MAX), (true, 100_000)] {
+        let counted = allocation_counter::measure(|| save(&store, compresses, limit).unwrap());
+        assert!(counted.bytes_max < 500_000, "{counted:?}");
+    }
+    assert_eq!(save(&store, false, 3_500_000), Err("full"));
     assert_eq!(restored(&store, 50_000).data_digest(), store.data_digest());
+}
+
+#[test]
+fn a_file_has_the_version_that_was_read_or_the_oldest_that_holds_the_data() {
+    let versions = [None, Some(8), Some(9), Some(10), Some(11), Some(12), Some(80)];
+    for (lines, expected) in [
+        ("ZADD z 1 m; HSET h f v", [9, 8, 9, 10, 11, 11, 11]),
+        (GROUP, [10, 9, 9, 10, 11, 11, 11]),
+        ("HSET h f v; HEXPIRE h 9 FIELDS 1 f", [12, 12, 12, 12, 12, 12, 80]),
+    ] {
+        let store = store_with(lines);
+        assert_eq!(
+            versions.map(|version| file_dialect(&store, version, false) as u16),
+            expected,
+            "{lines}"
+        );
+    }
 }

@@ -74,9 +74,16 @@ impl Manifest {
     }
 
     /// Unused names for a base and an increment, and the text of a manifest that lists them.
-    pub(super) fn next(&self, prefix: &str) -> Result<([String; 2], String)> {
-        let sequence = self.sequence.saturating_add(1);
-        let names = ["base.rdb", "incr.aof"].map(|suffix| format!("{prefix}.{sequence}.{suffix}"));
+    pub(super) fn next(
+        &self,
+        prefix: &str,
+        is_taken: impl Fn(&str) -> bool,
+    ) -> Result<([String; 2], String)> {
+        let names = |sequence| ["base.rdb", "incr.aof"].map(|suffix| format!("{prefix}.{sequence}.{suffix}"));
+        let mut sequences = self.sequence.saturating_add(1)..=u64::MAX;
+        let sequence = sequences.find(|sequence| !names(*sequence).iter().any(|name| is_taken(name)));
+        let sequence = sequence.context("the manifest has the last number")?;
+        let names = names(sequence);
         let mut text = String::new();
         for (name, kind) in names.iter().zip(["b", "i"]) {
             ensure!(
@@ -93,12 +100,17 @@ impl Manifest {
     }
 }
 
+/// The append-only file of Redis 6.
+pub(super) fn single_file(persistence: &Persistence) -> PathBuf {
+    persistence.dir.join(&persistence.appendfilename)
+}
+
 /// The append-only files in the order in which Redis reads them, whatever `appendonly` says.
 pub(crate) fn append_only_files(persistence: &Persistence) -> Result<Vec<PathBuf>> {
     let (manifest, path) = (Manifest::read(persistence)?, Manifest::path(persistence));
     let files = Vec::from_iter(manifest.names().map(|name| path.with_file_name(name)));
     // Redis 6 has a single file. Redis 7 first lists it in a manifest, and then moves it.
-    let single = persistence.dir.join(&persistence.appendfilename);
+    let single = single_file(persistence);
     let is_unmoved = |file: &PathBuf| file.ends_with(&persistence.appendfilename) && !file.exists();
     Ok(match single.exists() && files.iter().all(is_unmoved) {
         true => vec![single],
@@ -116,8 +128,10 @@ mod tests {
             b"# note\nfile b seq 4 type i startoffset 9\r\nfile h seq 7 type h\ntype b seq 2 file \"a a\"\n";
         let manifest = Manifest::parse(text).unwrap();
         assert!(manifest.names().eq(["a a", "b"]));
-        let (names, text) = manifest.next("Jo's log").unwrap();
-        assert_eq!(names, ["Jo's log.8.base.rdb", "Jo's log.8.incr.aof"]);
+        let (names, text) = manifest
+            .next("Jo's log", |name| name.ends_with("8.incr.aof"))
+            .unwrap();
+        assert_eq!(names, ["Jo's log.9.base.rdb", "Jo's log.9.incr.aof"]);
         assert!(Manifest::parse(text.as_bytes()).unwrap().names().eq(&names));
     }
 

@@ -1,36 +1,30 @@
-//! Records which of Redis's files the node last read or wrote, and so decides which copy of the data is current.
+//! The record of Redis's files in the data directory: which the node has read, written or ignored, and their format.
 //!
-//! A file is known by a hash of its content, because copying a volume changes times and inodes. The data in it is known
-//! by [`Store::data_digest`]. The node's own state can be compared with that at any time, so no write updates the
-//! record, and it stays true while a release that does not know it uses the directory.
+//! The data in a file is known by [`Store::data_digest`]. The node's own state can be compared with that at any time,
+//! so no write updates the record, and it stays true while a release that does not know it uses the directory.
 //!
 //! Unpacking an archive over a newer volume restores the old record, but leaves newer snapshots and segments in place.
 //! An empty *generation file* therefore gets a new name with each record. A directory that has two is such a mixture.
 
 use std::fs::{self, File};
-use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
-use std::path::{Path, PathBuf};
+use std::io::{self, ErrorKind, Write};
+use std::path::Path;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::Xxh3;
 
+use super::content::{Content, Found};
 use super::manifest::append_only_files;
-use crate::base::platform::purge;
+use super::replace::ORIGINALS;
 use crate::config::Persistence;
-use crate::kv::{ExpireDue, LogEntry, Store};
-use crate::node::read_snapshot;
-use crate::raft::{Entry, Payload};
+use crate::kv::Store;
+use crate::kv::rdb::{Dialect, VALKEY_VERSION};
 use crate::storage::fs::{Fs, RealFs, durable_rename};
-use crate::storage::{has_snapshot_beyond_log, open_frozen};
 
 const NAME: &str = "redis-record";
 const GENERATION_PREFIX: &str = "redis-generation-";
 
-/// The hash of files that cannot be read. Whatever needs their content reports the reason.
-const UNREADABLE: u64 = 0;
-
-/// One content of the dump, or of all append-only files in a row.
+/// One content of the dump, or of the append-only files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Version {
     /// `None` if there is no such file.
@@ -42,25 +36,74 @@ pub(super) struct Version {
     pub is_inside: bool,
 }
 
-/// Each list has one version, or none if the files are unknown. A save adds the new one before it replaces the files.
+impl Version {
+    /// Without a file, Redis starts empty.
+    fn unread(content: Option<Content>) -> Version {
+        Version {
+            hash: content.map(|content| content.hash),
+            digest: content.is_none().then(|| Store::new().data_digest()),
+            is_inside: false,
+        }
+    }
+}
+
+/// What the last Redis on this volume can load.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Format {
+    /// The RDB version of its files. `None` if the node has seen only raftline's.
+    pub version: Option<u16>,
+    /// Whether it has one append-only file and no manifest, as before Redis 7.
+    pub is_single_file: bool,
+}
+
+impl Format {
+    /// The version of raftline's own files may only reflect their data, so for those, `before` still applies.
+    fn of(found: &Found, before: Format) -> Format {
+        let is_telling =
+            |content: &Content| content.stamp.is_none() || content.version >= Some(VALKEY_VERSION);
+        let [dump, append_only] = [found.dump, found.append_only].map(|content| content.filter(is_telling));
+        let by_layout = match found.is_single_file {
+            true => Some(Dialect::Redis5 as u16),
+            false => append_only.map(|_| Dialect::Redis70 as u16),
+        };
+        let versions = [dump, append_only].map(|content| content?.version);
+        let version = versions.into_iter().max().flatten().max(by_layout);
+        let is_old = version.map_or(before.is_single_file, |version| version < Dialect::Redis70 as u16);
+        Format {
+            version: version.or(before.version),
+            is_single_file: found.append_only.map_or(is_old, |_| found.is_single_file),
+        }
+    }
+}
+
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Record {
+    /// Each list has one version, or none if the files are unknown. A save adds the new one before it replaces the
+    /// files.
     pub dump: Vec<Version>,
     pub append_only: Vec<Version>,
     /// The hashes of the files that were beside the data directory before it had a record. Release 0.1.4 ignored those,
-    /// so their return can be a restore, or a deployment that copies them at each start.
-    superseded: Vec<u64>,
+    /// so a deployment may copy them at each start.
+    pub superseded: Vec<u64>,
+    /// The hash of the files from which the data directory was made.
+    pub loaded: Option<u64>,
+    /// The hashes of the latest files that the node has served beside, and has not read.
+    pub unread: Vec<u64>,
+    /// The revision of the last save or load.
+    pub revision: u64,
+    /// `None` in a record of release 0.1.5.
+    pub format: Option<Format>,
     /// Whether no node has served since the files were read or written.
     pub is_final: bool,
     /// Whether a save has dealt with the user's own files.
     pub has_kept_originals: bool,
-    /// Whether the user's files were in Valkey's own format.
-    pub is_valkey: bool,
+    /// All that release 0.1.5 recorded of the format.
+    is_valkey: bool,
 }
 
 impl Record {
-    fn read(data_dir: &Path) -> Result<Option<Record>> {
+    pub(super) fn read(data_dir: &Path) -> Result<Option<Record>> {
         let path = data_dir.join(NAME);
         match fs::read(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -74,38 +117,52 @@ impl Record {
         })
     }
 
-    /// The record with which a node starts. It reads Redis's files only if there is none, or a save was interrupted.
+    fn new(found: &Found, before: Format) -> Record {
+        Record {
+            dump: vec![Version::unread(found.dump)],
+            append_only: vec![Version::unread(found.append_only)],
+            format: Some(Format::of(found, before)),
+            ..Record::default()
+        }
+    }
+
+    /// The record with which a node starts. It reads Redis's files only if the record is absent, old or unfinished.
     pub(super) fn resume(persistence: &Persistence, data_dir: &Path) -> Result<Record> {
-        let mut record = Record::read_or_derive(persistence, data_dir)?;
+        let mut record = Record::read(data_dir)?.unwrap_or_else(|| {
+            let found = Found::read(persistence);
+            let contents = [found.dump, found.append_only].into_iter().flatten();
+            Record {
+                is_final: found.source().is_none(),
+                superseded: contents.map(|content| content.hash).collect(),
+                ..Record::new(&found, Format::default())
+            }
+        });
+        let has_dump = persistence.dir.join(&persistence.dbfilename).exists();
+        let has_logs = !append_only_files(persistence).is_ok_and(|files| files.is_empty());
+        if record.dump.len() > 1 || !has_dump {
+            record.is_final &= narrow(&mut record.dump, Content::of_dump(persistence));
+        }
+        if record.append_only.len() > 1 || !has_logs {
+            record.is_final &= narrow(&mut record.append_only, Content::of_append_only(persistence));
+        }
         for version in record.dump.iter_mut().chain(&mut record.append_only) {
             version.is_inside |= persistence.dir == data_dir;
         }
+        record.format = record
+            .format
+            .or_else(|| Some(record.original_format(persistence)));
         Ok(record)
     }
 
-    fn read_or_derive(persistence: &Persistence, data_dir: &Path) -> Result<Record> {
-        let Some(mut record) = Record::read(data_dir)? else {
-            let found = Found::read(persistence);
-            let is_final = found.source().is_none();
-            let hashes = [found.dump, found.append_only, found.ignored]
-                .into_iter()
-                .flatten();
-            return Ok(Record {
-                is_final,
-                superseded: hashes.collect(),
-                ..found.to_record()
-            });
-        };
-        let dump = (&mut record.dump, Ok(dump_file(persistence)));
-        for (versions, files) in [dump, (&mut record.append_only, append_only_files(persistence))] {
-            if versions.len() > 1 || files.as_ref().is_ok_and(Vec::is_empty) {
-                let hash = hash(&files);
-                let known = versions.iter().rfind(|version| version.hash == hash).copied();
-                record.is_final &= known.is_some();
-                *versions = Vec::from_iter(known.or(hash.is_none().then(|| unread(None))));
-            }
+    /// Release 0.1.5 always saved in one format, so only the files that it kept show that of Redis.
+    fn original_format(&self, persistence: &Persistence) -> Format {
+        let mut originals = persistence.clone();
+        if self.has_kept_originals && persistence.dir.join(ORIGINALS).exists() {
+            originals.dir.push(ORIGINALS);
         }
-        Ok(record)
+        let mut format = Format::of(&Found::read(&originals), Format::default());
+        format.version = format.version.max(self.is_valkey.then_some(VALKEY_VERSION));
+        format
     }
 
     pub(super) fn write(&self, data_dir: &Path) -> Result<()> {
@@ -121,12 +178,24 @@ impl Record {
         write().with_context(|| format!("cannot write {}", path.display()))
     }
 
-    fn versions(&self, is_append_only: bool) -> &[Version] {
+    pub(super) fn versions(&self, is_append_only: bool) -> &[Version] {
         if is_append_only {
             &self.append_only
         } else {
             &self.dump
         }
+    }
+
+    pub(super) fn lists(&self, content: Content, is_append_only: bool) -> bool {
+        let mut versions = self.versions(is_append_only).iter();
+        versions.any(|version| version.hash == Some(content.hash))
+    }
+
+    /// Whether the node has read or written this content.
+    pub(super) fn has_used(&self, content: Content) -> bool {
+        let versions = self.dump.iter().chain(&self.append_only);
+        let hashes = versions.filter_map(|version| version.digest.and(version.hash));
+        hashes.chain(self.loaded).any(|hash| hash == content.hash)
     }
 
     /// The digest of the data that Redis would start with, if that is certain.
@@ -138,206 +207,51 @@ impl Record {
     }
 }
 
-/// Which copy has all writes.
-pub(crate) enum Current {
-    /// Redis's files are as recorded or absent, or there is no record.
-    Ours,
-    /// Only Redis's files have changed. The state has only what the next one [inherits](Store::inherit).
-    Redis(Box<Store>),
-    /// Both copies have changed, or Redis's files may be a leftover.
-    Neither,
+/// Leaves only the version of this content. Returns whether there was one.
+fn narrow(versions: &mut Vec<Version>, content: Option<Content>) -> bool {
+    let actual = Version::unread(content);
+    let known = versions
+        .iter()
+        .rfind(|version| version.hash == actual.hash)
+        .copied();
+    *versions = Vec::from_iter(content.map_or(Some(actual), |_| known));
+    known.is_some()
 }
 
-/// The hashes of Redis's files at startup.
-pub(crate) struct Found {
-    dump: Option<u64>,
-    /// Also `None` without `appendonly`.
-    append_only: Option<u64>,
-    /// The append-only files without `appendonly`.
-    ignored: Option<u64>,
-    is_valkey: bool,
-}
-
-impl Found {
-    pub(crate) fn read(persistence: &Persistence) -> Found {
-        let dump = dump_file(persistence);
-        let (logs, ignored) = match persistence.appendonly {
-            true => (append_only_files(persistence), Ok(Vec::new())),
-            false => (Ok(Vec::new()), append_only_files(persistence)),
-        };
-        let mut magic = [0; 6];
-        let first = logs.iter().flatten().chain(&dump).next();
-        let read = first.map(|path| File::open(path)?.read_exact(&mut magic));
-        Found {
-            is_valkey: matches!(read, Some(Ok(()))) && magic == *b"VALKEY",
-            append_only: hash(&logs),
-            ignored: hash(&ignored),
-            dump: hash(&Ok(dump)),
-        }
-    }
-
-    /// The hash of what a start would load.
-    fn source(&self) -> Option<u64> {
-        self.append_only.or(self.dump)
-    }
-
-    fn to_record(&self) -> Record {
-        Record {
-            dump: vec![unread(self.dump)],
-            append_only: vec![unread(self.append_only.or(self.ignored))],
-            is_valkey: self.is_valkey,
-            ..Record::default()
-        }
-    }
-
-    /// Records that the files were loaded into `store`, whose directory `staging` will replace `data_dir`.
-    pub(crate) fn record_load(&self, staging: &Path, data_dir: &Path, store: &Store) -> Result<()> {
-        let mut record = self.to_record();
-        record.is_final = true;
-        let versions = record.dump.iter_mut().chain(&mut record.append_only);
-        for version in versions.filter(|version| version.hash == self.source()) {
-            version.digest = Some(store.data_digest());
-        }
-        let old = Record::read(data_dir)?.unwrap_or_default();
-        record.superseded = old.superseded;
-        // Files that the node has already read or written must not pass for new ones once `appendonly` is set.
-        if self.ignored.is_some() {
-            record.append_only = old.append_only;
-            record.append_only.retain(|version| version.hash == self.ignored);
-        }
-        record.write(staging)
-    }
-
-    /// Compares the files with a data directory that a node has used. Changes nothing.
-    pub(crate) fn compare(&self, data_dir: &Path) -> Result<Current> {
-        let (dir, remedy) = (data_dir.display(), archive_remedy(data_dir));
-        let generations = generations(data_dir).with_context(|| format!("cannot list {dir}"))?;
-        ensure!(
-            generations.len() < 2 && !has_snapshot_beyond_log(data_dir),
-            "{dir} mixes files from different times. {remedy}"
-        );
-        let Some(record) = Record::read(data_dir)? else {
-            if self.source().is_some() {
-                tracing::warn!(
-                    "{dir} has no record of Redis's files, so they are not read. If Redis has run here since raftline \
-                     first did, its writes are missing; the first save keeps its files in before-raftline"
-                );
-            }
-            return Ok(Current::Ours);
-        };
-        let is_new = |hash: Option<u64>, known: &[Version]| {
-            hash.is_some() && known.iter().all(|version| version.hash != hash)
-        };
-        if is_new(self.ignored, &record.append_only) {
-            tracing::warn!(
-                "the append-only files may have writes that raftline lacks; as in Redis, they are read only with \
-                 --appendonly yes"
-            );
-        }
-        let is_append_only = self.append_only.is_some();
-        if !is_new(self.source(), record.versions(is_append_only)) {
-            if is_new(self.dump, &record.dump) {
-                tracing::warn!(
-                    "the dump has changed, but with appendonly it is ignored, as in Redis, and the next save replaces \
-                     it; to restore a dump, also move the append-only files away"
-                );
-            }
-            return Ok(Current::Ours);
-        }
-        let may_be_older = self
-            .source()
-            .is_some_and(|hash| record.superseded.contains(&hash))
-            || record
-                .versions(is_append_only)
-                .iter()
-                .any(|version| version.is_inside);
-        let Some(digest) = record.digest(is_append_only).filter(|_| !may_be_older) else {
-            return Ok(Current::Neither);
-        };
-        let state = unchanged_state(data_dir, digest).map_err(|error| anyhow!("{error:#}. {remedy}"))?;
-        let inherited = state.map(|old| Box::new(Store::new().inherit(&old)));
-        // The load does not reuse all pages of the old state, and may need the whole container.
-        purge();
-        Ok(inherited.map_or(Current::Neither, Current::Redis))
-    }
-}
-
-/// What to do about a data directory whose files do not fit together.
-pub(crate) fn archive_remedy(data_dir: &Path) -> String {
-    format!(
-        "If the volume was copied while the server ran, or a copy was unpacked over it, move {} away: a single node \
-         then loads the last save from Redis's files, which must be in --dir",
-        data_dir.display()
-    )
-}
-
-/// A stopped node's state, if its data has this digest or had it until keys expired. The data of a cluster can change
-/// without this node.
-fn unchanged_state(data_dir: &Path, digest: u64) -> Result<Option<Store>> {
-    let (storage, recovered) = open_frozen(data_dir)?;
-    let snapshot = recovered.snapshot.as_ref();
-    let mut members = snapshot.map_or(1, |snapshot| snapshot.header().membership.addresses.len());
-    let mut store = recovered
-        .snapshot
-        .map(read_snapshot)
+/// Records that the files were loaded into `store`, whose directory `staging` will replace the one in `replaced`.
+pub(crate) fn record_load(
+    found: &Found,
+    store: &Store,
+    staging: &Path,
+    replaced: Option<&Path>,
+) -> Result<()> {
+    let old = replaced
+        .map(Record::read)
         .transpose()?
+        .flatten()
         .unwrap_or_default();
-    let mut is_same = store.data_digest() == digest;
-    let mut apply = |Entry { id, payload }| -> Result<()> {
-        if let Payload::Membership(membership) = &payload {
-            members = membership.addresses.len();
-        }
-        let Payload::Command(command) = payload else {
-            store.advance(id.index.0);
-            return Ok(());
-        };
-        let (before, (time_ms, entry)) = (store.data_digest(), LogEntry::decode(command)?);
-        store.apply_entry(id.index.0, time_ms, &entry);
-        let is_expiry = entry
-            .write()
-            .is_some_and(|write| write.mutation().is::<ExpireDue>());
-        let after = store.data_digest();
-        is_same = after == digest || is_same && (after == before || is_expiry);
-        Ok(())
+    let mut record = Record {
+        superseded: old.superseded,
+        loaded: found.source().map(|source| source.hash),
+        revision: store.applied(),
+        is_final: true,
+        ..Record::new(found, old.format.unwrap_or_default())
     };
-    storage.read_applied(&mut apply)?;
-    recovered.entries.into_iter().try_for_each(apply)?;
-    Ok((is_same && members <= 1).then_some(store))
-}
-
-/// Without a file, Redis starts empty.
-fn unread(hash: Option<u64>) -> Version {
-    let digest = hash.is_none().then(|| Store::new().data_digest());
-    Version {
-        hash,
-        digest,
-        is_inside: false,
+    let versions = record.dump.iter_mut().chain(&mut record.append_only);
+    for version in versions.filter(|version| version.hash == record.loaded) {
+        version.digest = Some(store.data_digest());
     }
+    // Files that the node has already read or written must not pass for new ones once `appendonly` is set.
+    if let Some(ignored) = found.append_only.filter(|_| !found.is_append_only) {
+        record.append_only = old.append_only;
+        record
+            .append_only
+            .retain(|version| version.hash == Some(ignored.hash));
+    }
+    record.write(staging)
 }
 
-/// The dump, if it exists.
-pub(super) fn dump_file(persistence: &Persistence) -> Vec<PathBuf> {
-    let path = persistence.dir.join(&persistence.dbfilename);
-    Vec::from_iter(path.exists().then_some(path))
-}
-
-/// Ignores names and empty files, which Redis can add without any write.
-fn hash(files: &Result<Vec<PathBuf>>) -> Option<u64> {
-    let mut hasher = Xxh3::new();
-    let add = |path| -> io::Result<()> {
-        let mut input = BufReader::with_capacity(1 << 16, File::open(path)?);
-        while let length @ 1.. = input.fill_buf()?.len() {
-            hasher.update(input.buffer());
-            input.consume(length);
-        }
-        Ok(())
-    };
-    let Ok(files) = files else { return Some(UNREADABLE) };
-    let read = files.iter().try_for_each(add);
-    (!files.is_empty()).then(|| read.map_or(UNREADABLE, |()| hasher.digest()))
-}
-
-fn generations(data_dir: &Path) -> io::Result<Vec<String>> {
+pub(super) fn generations(data_dir: &Path) -> io::Result<Vec<String>> {
     let mut names = RealFs.list(data_dir)?;
     names.retain(|name| name.starts_with(GENERATION_PREFIX));
     Ok(names)
@@ -349,4 +263,55 @@ pub(crate) fn write_atomically(path: &Path, content: &[u8]) -> io::Result<()> {
     file.write_all(content)?;
     file.sync_all()?;
     durable_rename(&RealFs, &temporary, path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::rdb::Stamp;
+
+    #[test]
+    fn the_format_is_that_of_the_last_redis() {
+        let redis = |version| {
+            Some(Content {
+                version,
+                ..Content::default()
+            })
+        };
+        let stamp = Some(Stamp {
+            cluster_id: [1; 16],
+            revision: 1,
+        });
+        let own = |version| {
+            Some(Content {
+                hash: 1,
+                version,
+                stamp,
+            })
+        };
+        let before = Format {
+            version: Some(8),
+            is_single_file: true,
+        };
+        for (dump, append_only, is_single_file, expected) in [
+            (redis(Some(9)), None, false, (9, true)),
+            (redis(Some(10)), None, false, (10, false)),
+            (None, redis(None), true, (9, true)),
+            (None, redis(None), false, (10, false)),
+            // Redis 7.4 has moved the file of Redis 6 into a manifest.
+            (redis(Some(12)), redis(Some(9)), false, (12, false)),
+            (own(Some(11)), None, false, (8, true)),
+            (own(Some(9)), own(Some(9)), false, (8, false)),
+            (own(Some(80)), None, false, (80, false)),
+        ] {
+            let found = Found {
+                dump,
+                append_only,
+                is_append_only: true,
+                is_single_file,
+            };
+            let format = Format::of(&found, before);
+            assert_eq!((format.version.unwrap(), format.is_single_file), expected);
+        }
+    }
 }

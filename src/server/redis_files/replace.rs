@@ -1,9 +1,9 @@
 //! Replaces Redis's files with those of a state.
 //!
 //! 1. Write the new files under names that Redis does not read.
-//! 2. At the first save, keep the user's files in [`ORIGINALS`].
+//! 2. Keep the old files in [`ORIGINALS`], if they are the user's first or the node has not read them.
 //! 3. Add the new version to the record.
-//! 4. Rename the manifest and the dump into place.
+//! 4. Rename the append-only files and the dump into place.
 //! 5. Drop the old version from the record, so that restoring it counts as a change.
 //!
 //! After a crash at any point, Redis finds complete files, and the record knows them.
@@ -12,18 +12,22 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail, ensure};
 use tokio_util::sync::CancellationToken;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::manifest::{Manifest, append_only_files};
-use super::record::{Record, Version, dump_file, write_atomically};
+use super::content::{Content, UNREADABLE, dump_file};
+use super::manifest::{Manifest, append_only_files, single_file};
+use super::record::{Record, Version, write_atomically};
+use crate::base::platform::is_open_for_writing;
+use crate::base::units;
 use crate::config::Persistence;
 use crate::kv::Store;
-use crate::kv::rdb::{Dialect, write_file};
+use crate::kv::rdb::{Dialect, Stamp, file_dialect, write_file};
 use crate::storage::fs::{Fs, RealFs, durable_rename};
 
-const ORIGINALS: &str = "before-raftline";
+/// The directory for the first files. Later ones have their hash after this name, so that each is kept only once.
+pub(super) const ORIGINALS: &str = "before-raftline";
 
 /// A sync of the log may have to wait for all unsynced data on its file system.
 const UNSYNCED_MAX_BYTES: usize = 4 << 20;
@@ -34,81 +38,176 @@ pub(super) struct Replacement {
     pub data_dir: PathBuf,
     /// See [`Record::is_final`].
     pub is_final: bool,
+    /// The free space that it must leave for writes, if no client has requested it.
+    pub reserve_bytes: Option<u64>,
     pub cancel: CancellationToken,
 }
 
 impl Replacement {
     pub(super) fn run(&self, mut store: Store) -> Result<()> {
-        let Persistence { dir, dbfilename, .. } = &self.persistence;
+        let Persistence {
+            dir,
+            dbfilename,
+            appendonly,
+            ..
+        } = &self.persistence;
         let mut record = Record::resume(&self.persistence, &self.data_dir)?;
         record.is_final = false;
-        let digest = Some(store.data_digest());
+        let (digest, revision, stamp) = (Some(store.data_digest()), store.applied(), Stamp::of(&store));
         store.return_revocable_pops()?;
+        let format = record.format.unwrap_or_default();
+        let dialect = file_dialect(&store, format.version, self.persistence.is_valkey);
+        self.old_logs()?;
+        self.check_space(&store, dialect)?;
 
         let (dump, temporary) = (dir.join(dbfilename), dir.join(format!("temp-{dbfilename}")));
-        let mut paths = vec![temporary.clone()];
-        let logs = self
-            .persistence
-            .appendonly
-            .then(|| self.begin_logs(&mut paths))
+        let base = appendonly
+            .then(|| self.temporary_base(format.is_single_file))
             .transpose()?;
-        let mut unused = Unused(paths.clone());
-        let dialect = match record.is_valkey || self.persistence.is_valkey {
-            true => Dialect::Valkey9,
-            false => Dialect::Redis74,
-        };
-        let hash = Some(
-            self.write(store, dialect, &paths)
-                .context(cannot("write", &temporary))?,
-        );
-        if !std::mem::replace(&mut record.has_kept_originals, true) {
-            self.keep_originals()
-                .context(cannot("write", &dir.join(ORIGINALS)))?;
-        }
+        let written = Unused(Vec::from_iter(
+            [temporary.clone()].into_iter().chain(base.clone()),
+        ));
+        let hash = self
+            .write(store, dialect, &written.0)
+            .context(cannot("write", &temporary))?;
+        let old_logs = self.old_logs()?;
+        self.keep(&mut record, &old_logs, stamp)
+            .context(cannot("write", &dir.join(ORIGINALS)))?;
 
         let version = Version {
-            hash,
+            hash: Some(hash),
             digest,
             is_inside: *dir == self.data_dir,
         };
         record.dump.push(version);
-        record.append_only.extend(logs.as_ref().map(|_| version));
+        record.append_only.extend(base.as_ref().map(|_| version));
         record.write(&self.data_dir)?;
-        if let Some((text, old)) = logs {
-            // The new base may be in use even if this fails.
-            unused.0.truncate(1);
-            let manifest = Manifest::path(&self.persistence);
-            write_atomically(&manifest, text.as_bytes()).context(cannot("replace", &manifest))?;
-            unused.0.extend(old);
+        if let Some(base) = base {
+            self.replace_logs(&base, format.is_single_file, old_logs)?;
             record.append_only = vec![version];
         }
         durable_rename(&RealFs, &temporary, &dump).context(cannot("replace", &dump))?;
-        (record.dump, record.is_final) = (vec![version], self.is_final);
+        (record.dump, record.revision, record.is_final) = (vec![version], revision, self.is_final);
+        record.unread.clear();
+        if let Some(read) = format.version.filter(|read| *read < dialect as u16) {
+            tracing::warn!(
+                "the server that wrote RDB version {read} here cannot load the new files: the data needs version {}, \
+                 for {}",
+                dialect as u16,
+                dialect.reason()
+            );
+        }
         record.write(&self.data_dir)
     }
 
-    /// Adds the next base file to `paths`. Returns the next manifest, and the files that it makes obsolete.
-    fn begin_logs(&self, paths: &mut Vec<PathBuf>) -> Result<(String, Vec<PathBuf>)> {
+    /// The append-only files that this save replaces.
+    fn old_logs(&self) -> Result<Vec<PathBuf>> {
+        let files = self
+            .persistence
+            .appendonly
+            .then(|| append_only_files(&self.persistence));
+        let files = files.transpose()?.unwrap_or_default();
+        // That server would go on writing to a deleted file, and lose those writes at its next start.
+        if let Some(file) = files.iter().find(|file| is_open_for_writing(file)) {
+            bail!("another server is appending to {}; stop it first", file.display());
+        }
+        Ok(files)
+    }
+
+    fn check_space(&self, store: &Store, dialect: Dialect) -> Result<()> {
+        let Some(reserve_bytes) = self.reserve_bytes else {
+            return Ok(());
+        };
+        let free_bytes = RealFs
+            .free_space_bytes(&self.persistence.dir)?
+            .saturating_sub(reserve_bytes);
+        let (copies, mut bytes) = (1 + u64::from(self.persistence.appendonly), 0);
+        // This usually spares a pass over the data.
+        if store.view().bytes() * copies <= free_bytes {
+            return Ok(());
+        }
+        self.encode(store, dialect, |chunk| {
+            bytes += chunk.len() as u64 * copies;
+            Ok(())
+        })?;
+        ensure!(
+            bytes <= free_bytes,
+            "the volume needs about {} of free space beyond storage.min_free_space",
+            units::size(bytes.next_multiple_of(1 << 20))
+        );
+        Ok(())
+    }
+
+    fn temporary_base(&self, is_single_file: bool) -> Result<PathBuf> {
+        let mut dir = self.persistence.dir.clone();
+        if !is_single_file {
+            dir.push(&self.persistence.appenddirname);
+            fs::create_dir_all(&dir).context(cannot("write", &dir))?;
+        }
+        Ok(dir.join(format!("temp-{}", self.persistence.appendfilename)))
+    }
+
+    /// Makes `base` all that Redis reads with `appendonly`, and deletes what it then no longer reads.
+    fn replace_logs(&self, base: &Path, is_single_file: bool, old: Vec<PathBuf>) -> Result<()> {
         let persistence = &self.persistence;
-        let dir = persistence.dir.join(&persistence.appenddirname);
-        let ([base, increment], text) = Manifest::read(persistence)?.next(&persistence.appendfilename)?;
-        // Without an increment in the manifest, Redis would append to any leftover that has the next name.
-        fs::create_dir_all(&dir)
-            .and_then(|()| self.create(&dir.join(increment))?.sync_all())
-            .context(cannot("write", &dir))?;
-        paths.push(dir.join(base));
-        Ok((text, append_only_files(persistence)?))
+        let (manifest, single) = (Manifest::path(persistence), single_file(persistence));
+        let delete_unlisted = |mut files: Vec<PathBuf>| {
+            let listed = append_only_files(persistence);
+            files.retain(|file| listed.as_ref().is_ok_and(|listed| !listed.contains(file)));
+            drop(Unused(files));
+        };
+        if is_single_file {
+            durable_rename(&RealFs, base, &single).context(cannot("replace", &single))?;
+            if let Some(dir) = manifest.parent().filter(|_| manifest.exists()) {
+                let removed = fs::remove_file(&manifest).and_then(|()| RealFs.sync_dir(dir));
+                removed.context(cannot("remove", &manifest))?;
+            }
+        } else {
+            let is_taken = |name: &str| {
+                manifest
+                    .with_file_name(name)
+                    .metadata()
+                    .is_ok_and(|file| file.len() > 0)
+            };
+            let (names, text) = Manifest::read(persistence)?.next(&persistence.appendfilename, is_taken)?;
+            let [new_base, increment] = names.map(|name| manifest.with_file_name(name));
+            // Without an increment in the manifest, Redis would append to any leftover that has the next name.
+            (self.create(&increment).and_then(|file| file.sync_all()))
+                .and_then(|()| durable_rename(&RealFs, base, &new_base))
+                .and_then(|()| write_atomically(&manifest, text.as_bytes()))
+                .inspect_err(|_| delete_unlisted(vec![new_base, increment]))
+                .context(cannot("replace", &manifest))?;
+        }
+        delete_unlisted(old);
+        Ok(())
     }
 
     /// Creates a file with the permissions of the dump. A leftover may be a link, so it is not truncated.
     fn create(&self, path: &Path) -> io::Result<File> {
         let _ = fs::remove_file(path);
         let file = File::create_new(path)?;
-        if let Some(dump) = dump_file(&self.persistence).first() {
+        if let Some(dump) = dump_file(&self.persistence) {
             // Some file systems have no permissions.
             let _ = file.set_permissions(dump.metadata()?.permissions());
         }
         Ok(file)
+    }
+
+    fn encode(
+        &self,
+        store: &Store,
+        dialect: Dialect,
+        mut sink: impl FnMut(&[u8]) -> io::Result<()>,
+    ) -> io::Result<()> {
+        write_file(
+            store,
+            dialect,
+            self.persistence.rdbcompression,
+            &mut |bytes| match self.cancel.is_cancelled() {
+                true => Err(io::Error::other("the node is shutting down")),
+                false => sink(bytes),
+            },
+        )
     }
 
     /// Writes the state to each path durably, and returns the hash of one file. They are not links, because copying a
@@ -119,10 +218,7 @@ impl Replacement {
             .map(|path| self.create(path))
             .collect::<Result<_, _>>()?;
         let (mut hasher, mut unsynced_bytes) = (Xxh3::new(), 0);
-        write_file(&store, dialect, &mut |bytes| {
-            if self.cancel.is_cancelled() {
-                return Err(io::Error::other("the node is shutting down"));
-            }
+        self.encode(&store, dialect, |bytes| {
             hasher.update(bytes);
             files.iter().try_for_each(|mut file| file.write_all(bytes))?;
             unsynced_bytes += bytes.len();
@@ -134,26 +230,66 @@ impl Replacement {
         })?;
         drop(store);
         files.iter().try_for_each(File::sync_all)?;
-        paths
-            .iter()
-            .filter_map(|path| path.parent())
-            .try_for_each(|dir| RealFs.sync_dir(dir))?;
         Ok(hasher.digest())
     }
 
-    /// Links or copies the files into a directory on which Redis can start, unless that exists.
-    fn keep_originals(&self) -> Result<()> {
-        let (persistence, dir) = (&self.persistence, &self.persistence.dir);
-        let mut files = dump_file(persistence);
-        // No save replaces a manifest that it cannot read.
-        files.extend(append_only_files(persistence).unwrap_or_default());
-        files.push(Manifest::path(persistence));
+    /// Keeps the files that this save replaces, if they are the user's first or the node has not read them.
+    fn keep(&self, record: &mut Record, old_logs: &[PathBuf], own: Option<Stamp>) -> Result<()> {
+        let persistence = &self.persistence;
+        let (dump, single) = (Vec::from_iter(dump_file(persistence)), single_file(persistence));
+        let is_single_file = persistence.appendonly && record.format.unwrap_or_default().is_single_file;
+        // Redis 6 writes this file even beside a manifest.
+        let unlisted =
+            Some(single).filter(|file| is_single_file && file.exists() && !old_logs.contains(file));
+        let groups = [&dump, old_logs, unlisted.as_slice()];
+        let is_export = |content: &Content| {
+            let is_newer = |(stamp, own): (Stamp, Stamp)| {
+                stamp.cluster_id == own.cluster_id
+                    && (record.revision..=own.revision).contains(&stamp.revision)
+            };
+            content.stamp.zip(own).is_some_and(is_newer) && !record.unread.contains(&content.hash)
+        };
+        let contents = groups.into_iter().filter_map(Content::of);
+        let unread = contents.filter(|content| !record.has_used(*content) && !is_export(content));
+        let hash = unread
+            .map(|content| content.hash)
+            .try_fold(None, |sum: Option<u64>, hash| {
+                let hash = if hash == UNREADABLE {
+                    getrandom::u64()?
+                } else {
+                    hash
+                };
+                io::Result::Ok(Some(hash.wrapping_add(sum.unwrap_or(0))))
+            })?;
+        let first = persistence.dir.join(ORIGINALS);
+        let target = match hash {
+            Some(hash) if record.has_kept_originals || first.exists() => {
+                persistence.dir.join(format!("{ORIGINALS}-{hash:016x}"))
+            }
+            None if record.has_kept_originals => return Ok(()),
+            _ => first,
+        };
+        let mut files = groups.concat();
+        files.extend(persistence.appendonly.then(|| Manifest::path(persistence)));
         files.retain(|file| file.exists());
-        let originals = dir.join(ORIGINALS);
-        if files.is_empty() || originals.exists() {
-            return Ok(());
+        if !files.is_empty() && !target.exists() {
+            self.link_into(&target, &files)?;
+            match hash {
+                Some(_) => tracing::warn!(
+                    "files that raftline has not read are kept in {}",
+                    target.display()
+                ),
+                None => tracing::info!("Redis's original files are kept in {}", target.display()),
+            }
         }
-        let staging = originals.with_extension("tmp");
+        record.has_kept_originals = true;
+        Ok(())
+    }
+
+    /// Links or copies the files into a new directory, on which Redis can start.
+    fn link_into(&self, target: &Path, files: &[PathBuf]) -> Result<()> {
+        let dir = &self.persistence.dir;
+        let staging = dir.join(ORIGINALS).with_extension("tmp");
         if staging.exists() {
             fs::remove_dir_all(&staging)?;
         }
@@ -162,15 +298,13 @@ impl Replacement {
             let parent = kept.parent().unwrap_or(&staging);
             fs::create_dir_all(parent)?;
             if fs::hard_link(file.canonicalize()?, &kept).is_err() {
-                fs::copy(&file, &kept)?;
+                fs::copy(file, &kept)?;
                 File::open(&kept)?.sync_all()?;
             }
             RealFs.sync_dir(parent)?;
         }
         RealFs.sync_dir(&staging)?;
-        durable_rename(&RealFs, &staging, &originals)?;
-        tracing::info!("Redis's original files are kept in {}", originals.display());
-        Ok(())
+        Ok(durable_rename(&RealFs, &staging, target)?)
     }
 }
 

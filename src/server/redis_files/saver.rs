@@ -3,6 +3,7 @@
 //! One save runs at a time, on its own thread, from a copy of the state. That copy keeps overwritten data alive, so the
 //! node paces writes near its memory limit as it does during a snapshot.
 
+use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -11,17 +12,18 @@ use std::{io, thread};
 
 use anyhow::{Context, Result, bail, ensure};
 use tokio::sync::{mpsc, oneshot};
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::record::Record;
 use super::replace::Replacement;
-use crate::base::{lock, units};
+use super::watch::Watch;
+use crate::base::lock;
 use crate::client::{SaveRequest, Service};
 use crate::config::{Config, Extensions, Persistence};
 use crate::kv::{DataVersion, Import, Reply};
 use crate::node::{HeldView, Node, NodeError, Operation, Outcome, ReadMode, Rescue, Task, yield_to_requests};
-use crate::storage::fs::{Fs, RealFs};
 use crate::storage::volatile;
 
 const RULE_INTERVAL: Duration = Duration::from_secs(1);
@@ -29,6 +31,8 @@ const RULE_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a stopping node tries to catch up with its cluster.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+
+const BEHIND_AT_STOP: &str = "the data directory has every write, but Redis's files are behind";
 
 pub(in crate::server) struct Saver {
     persistence: Persistence,
@@ -39,8 +43,22 @@ pub(in crate::server) struct Saver {
     has_started: AtomicBool,
     /// Cancelled when only the last save remains.
     stop: CancellationToken,
-    /// Held during a save. Has the time of the last successful one, or of the start.
-    saved_at: tokio::sync::Mutex<Instant>,
+    /// Held during a save, and during a check of the files.
+    turn: tokio::sync::Mutex<Turn>,
+}
+
+struct Turn {
+    /// The time of the last successful save, or of the start.
+    saved_at: Instant,
+    watch: Watch,
+}
+
+/// Why the node saves.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    Request { rewrites_log: bool },
+    Rule,
+    Stop,
 }
 
 impl Saver {
@@ -64,7 +82,11 @@ impl Saver {
             service: Arc::clone(service),
             has_started: AtomicBool::new(false),
             stop: CancellationToken::new(),
-            saved_at: Instant::now().into(),
+            turn: Turn {
+                saved_at: Instant::now(),
+                watch: Watch::default(),
+            }
+            .into(),
         });
         tokio::spawn(Arc::clone(&saver).serve(requests));
         Some(saver)
@@ -82,8 +104,9 @@ impl Saver {
         let (digest, may_be_behind) = resumed
             .inspect_err(|error| tracing::warn!("{error:#}"))
             .unwrap_or_default();
-        self.service.saves.resume(digest);
+        self.service.saves.on_seen(digest, false);
         tokio::spawn(async move {
+            self.watch(&mut *self.turn.lock().await).await;
             self.service.until_loaded().await;
             while self.catch_up().await.is_err() {
                 sleep(RULE_INTERVAL).await;
@@ -104,7 +127,7 @@ impl Saver {
     async fn serve(self: Arc<Self>, mut requests: mpsc::Receiver<SaveRequest>) {
         while let Some(SaveRequest { rewrites_log, done }) = requests.recv().await {
             let _ = done.send(
-                self.save(rewrites_log)
+                self.save(Cause::Request { rewrites_log })
                     .await
                     .map_err(|error| format!("{error:#}")),
             );
@@ -114,13 +137,15 @@ impl Saver {
     async fn follow_rules(&self) {
         let saves = &self.service.saves;
         while !self.stop.is_cancelled() {
-            let seconds = self.saved_at.lock().await.elapsed().as_secs();
+            let mut turn = self.turn.lock().await;
+            self.watch(&mut turn).await;
+            let seconds = turn.saved_at.elapsed().as_secs();
+            drop(turn);
             let is_due = |&(after, changes): &(u64, u64)| (after <= seconds).then_some(changes);
             let least = lock(&saves.rules).iter().filter_map(is_due).min();
             let has_due_rule = least.is_some() && saves.changes(self.version().await) >= least;
             if (has_due_rule || saves.is_rewrite_scheduled()) && saves.begin() {
-                let has_succeeded =
-                    self.check_space().await.inspect_err(report).is_ok() && self.save(false).await.is_ok();
+                let has_succeeded = self.save(Cause::Rule).await.is_ok();
                 saves.end(has_succeeded);
                 if !has_succeeded {
                     sleep(RETRY_INTERVAL).await;
@@ -130,32 +155,40 @@ impl Saver {
         }
     }
 
-    /// A save that no client has requested must not take the space that writes need.
-    async fn check_space(&self) -> Result<()> {
-        let copies = 1 + u64::from(self.service.saves.is_append_only());
-        let (bytes, dir) = (
-            self.catch_up().await?.bytes() * copies,
-            self.persistence.dir.clone(),
-        );
-        let free_bytes = tokio::task::spawn_blocking(move || RealFs.free_space_bytes(&dir)).await??;
-        ensure!(
-            bytes <= free_bytes.saturating_sub(self.reserve_bytes),
-            "the volume needs about {} of free space beyond storage.min_free_space",
-            units::size(bytes.next_multiple_of(1 << 20))
-        );
-        Ok(())
+    /// The directives with which to save or watch the files.
+    fn persistence(&self, is_append_only: bool) -> Persistence {
+        Persistence {
+            appendonly: is_append_only || self.service.saves.is_append_only(),
+            ..self.persistence.clone()
+        }
     }
 
-    async fn save(&self, rewrites_log: bool) -> Result<()> {
-        let mut saved_at = self.saved_at.lock().await;
+    /// Reports files that another program has changed.
+    async fn watch(&self, turn: &mut Turn) {
+        let (mut watch, persistence) = (turn.watch.clone(), self.persistence(false));
+        let data_dir = self.data_dir.clone();
+        let check = move || (watch.check(&persistence, &data_dir), watch);
+        let Ok((seen, watch)) = spawn_blocking(check).await else {
+            return;
+        };
+        turn.watch = watch;
+        match seen {
+            Ok(None) => {}
+            Ok(Some(seen)) => self.service.saves.on_seen(seen.digest, seen.has_other_writes),
+            Err(error) => tracing::warn!("{error:#}"),
+        }
+    }
+
+    async fn save(&self, cause: Cause) -> Result<()> {
+        let mut turn = self.turn.lock().await;
         let save = async {
             let caught_up = self.stop.run_until_cancelled(self.catch_up()).await;
             caught_up.context("the node is shutting down")??;
             let state = self.view(Task::Rescue(Rescue::Copy { has_tail: false })).await?;
-            self.write(state, rewrites_log, false).await
+            self.write(state, cause, &mut turn).await
         };
         save.await.inspect_err(report)?;
-        *saved_at = Instant::now();
+        turn.saved_at = Instant::now();
         Ok(())
     }
 
@@ -173,24 +206,35 @@ impl Saver {
         if !self.saves_at_stop() {
             return Ok(());
         }
-        let _turn = self.saved_at.lock().await;
+        let mut turn = self.turn.lock().await;
         let _ = timeout(CATCH_UP_TIMEOUT, self.catch_up()).await;
         let state = self.view(Task::Rescue(Rescue::Copy { has_tail: true })).await;
         // A node that is resyncing, or waits to be added, has nothing to save.
         let Ok(state) = state.inspect_err(report) else {
             return Ok(());
         };
-        self.write(state, false, true)
-            .await
-            .map_err(|error| NodeError::System {
-                what: "the data directory has every write, but Redis's files are behind",
+        match self.write(state, Cause::Stop, &mut turn).await {
+            // No save can ever succeed, as with a dump that is mounted to seed the data.
+            Err(error) if is_read_only(&error) => {
+                tracing::warn!("{BEHIND_AT_STOP}: {error:#}");
+                Ok(())
+            }
+            written => written.map_err(|error| NodeError::System {
+                what: BEHIND_AT_STOP,
                 error: io::Error::other(format!("{error:#}")),
-            })
+            }),
+        }
     }
 
-    async fn write(&self, state: HeldView, rewrites_log: bool, is_final: bool) -> Result<()> {
-        let mut replacement = Replacement {
-            persistence: self.persistence.clone(),
+    async fn write(&self, state: HeldView, cause: Cause, turn: &mut Turn) -> Result<()> {
+        self.watch(turn).await;
+        let is_final = cause == Cause::Stop;
+        // The next server follows the directive, whatever CONFIG SET has changed.
+        let is_append_only =
+            cause == Cause::Request { rewrites_log: true } || is_final && self.persistence.appendonly;
+        let replacement = Replacement {
+            persistence: self.persistence(is_append_only),
+            reserve_bytes: (cause == Cause::Rule).then_some(self.reserve_bytes),
             data_dir: self.data_dir.clone(),
             is_final,
             cancel: if is_final {
@@ -199,9 +243,6 @@ impl Saver {
                 self.stop.clone()
             },
         };
-        // The next server follows the directive, whatever CONFIG SET has changed.
-        replacement.persistence.appendonly =
-            rewrites_log || self.service.saves.is_append_only() || is_final && self.persistence.appendonly;
         let write = move || {
             if !is_final {
                 yield_to_requests();
@@ -221,8 +262,14 @@ impl Saver {
         let written = written.await;
         self.node.ledger().set_saving(false);
         self.service.saves.on_written(written??);
+        turn.watch.on_saved(&self.persistence(false));
         let dir = self.persistence.dir.display();
-        tracing::info!(%dir, elapsed_ms = start.elapsed().as_millis(), "saved Redis's files");
+        let elapsed_ms = start.elapsed().as_millis();
+        // Users look for this line before they return to Redis.
+        match is_final && !tracing::enabled!(tracing::Level::INFO) {
+            true => tracing::warn!(%dir, elapsed_ms, "saved Redis's files"),
+            false => tracing::info!(%dir, elapsed_ms, "saved Redis's files"),
+        }
         Ok(())
     }
 
@@ -243,6 +290,15 @@ impl Saver {
         self.node.ask(Operation::Status).await;
         self.node.data_version()
     }
+}
+
+/// A file that is a mount point cannot be replaced either.
+fn is_read_only(error: &anyhow::Error) -> bool {
+    let kind = error.downcast_ref().map(io::Error::kind);
+    matches!(
+        kind,
+        Some(ErrorKind::ReadOnlyFilesystem | ErrorKind::ResourceBusy)
+    )
 }
 
 fn report(error: &anyhow::Error) {

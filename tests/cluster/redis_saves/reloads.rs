@@ -110,13 +110,16 @@ fn files_from_before_the_record_never_replace_the_data() {
     for flags in [&[], APPEND_ONLY] {
         let [volume, seed, backup] = ["own", "seed", "backup"].map(|value| stopped_with(value, flags));
         fs::remove_file(volume.path("raftline/redis-record")).unwrap();
-        for (files, value) in [(&seed, "own"), (&backup, "backup")] {
+        for (files, value) in [
+            (&seed, "own"),
+            (&seed, "own"),
+            (&backup, "backup"),
+            (&seed, "backup"),
+        ] {
             volume.restore(files);
             let mut node = volume.start(&raftline());
             assert_eq!(node.value(), value);
             node.stop();
-            volume.restore(&seed);
-            assert_exits(&volume, "raftline has writes that they lack");
         }
     }
 }
@@ -173,11 +176,9 @@ fn moved_after(lines: &[&str]) -> Volume {
 
 #[test]
 fn a_data_directory_that_moves_into_dir_is_not_replaced_by_the_old_dump() {
-    assert_exits(&moved_after(&["DEL k"]), "raftline has writes that they lack");
+    assert_eq!(moved_after(&["DEL k"]).start(&raftline()).value(), "");
     let volume = moved_after(&["SET k own", "SAVE"]);
     fs::remove_file(volume.path("raftline/dump.rdb")).unwrap();
-    assert_exits(&volume, "raftline has writes that they lack");
-    fs::remove_file(volume.path("dump.rdb")).unwrap();
     let mut node = volume.start(&raftline());
     assert_eq!(node.value(), "own");
     node.stop();

@@ -11,7 +11,7 @@ use support::disk::kill_at_rename;
 use support::tools::raftline;
 use support::wait::{SOON, wait_for};
 
-use super::volume::{APPEND_ONLY, BEHIND, Server, Volume, assert_exits};
+use super::volume::{APPEND_ONLY, BEHIND, PRODUCTS, Server, Volume, assert_exits};
 
 const BOTH_CHANGED: &str = "raftline has writes that they lack";
 const ARCHIVE_REMEDY: &str = "then loads the last save";
@@ -28,37 +28,55 @@ struct Model {
     is_append_only: bool,
     ours: String,
     files: String,
-    /// Redis's files as raftline left them, and the value in them.
-    known: (Vec<u8>, String),
+    /// Redis's files as the node last read or wrote them, and the value in them if it knows that.
+    known: (Option<Vec<u8>>, Option<String>),
+    /// The files that were there when the record began.
+    superseded: Option<Vec<u8>>,
+    /// The files from which the data directory was made, and those that were saved from it.
+    own: Vec<Vec<u8>>,
     backups: Vec<(Volume, String)>,
 }
 
 impl Model {
     fn start_raftline(&mut self) -> Server {
-        if self.volume.redis_content() != self.known.0 {
-            let has_conflict = self.ours != self.known.1;
+        let content = self.volume.redis_content();
+        if content.is_some() && content != self.known.0 && content != self.superseded {
+            let is_saved = self.known.1.as_ref() == Some(&self.ours);
+            let has_conflict = !is_saved && !self.own.iter().any(|own| Some(own) == content.as_ref());
             if has_conflict {
                 assert_exits(&self.volume, BOTH_CHANGED);
             }
             if has_conflict && self.rng.bool() {
                 self.volume.restore(&Volume::new(&[]));
                 self.files.clear();
-            } else {
-                has_conflict.then(|| remove_data_directory(&self.volume));
+            } else if has_conflict || is_saved {
+                if has_conflict {
+                    remove_data_directory(&self.volume);
+                    self.superseded = None;
+                }
                 self.ours.clone_from(&self.files);
+                self.own.clear();
+                self.on_used();
             }
+        }
+        if self.volume.redis_content().is_none() {
+            self.on_used();
         }
         self.volume.start(&raftline())
     }
 
+    /// The node has read or written the files.
+    fn on_used(&mut self) {
+        self.known = (self.volume.redis_content(), Some(self.files.clone()));
+        self.own.extend(self.known.0.clone());
+    }
+
     fn run_raftline(&mut self) {
         let mut node = self.start_raftline();
-        if self.ours != self.files {
+        if self.ours != self.files && self.volume.redis_content() == self.known.0 {
             node.wait_for_log(BEHIND);
         }
         self.ours = self.work(&mut node, self.ours.clone(), false);
-        drop(node);
-        self.known = (self.volume.redis_content(), self.files.clone());
     }
 
     fn run_redis(&mut self, program: &Path) {
@@ -88,12 +106,14 @@ impl Model {
             if line.ends_with("SAVE") {
                 server.wait_for_info("rdb_bgsave_in_progress:0");
                 self.backups.push((self.volume.backup(), value.clone()));
+                (!is_redis).then(|| self.on_used());
             }
         }
         if self.rng.bool() {
             println!("seed {}:   stop", self.seed);
             server.stop();
             self.files.clone_from(&value);
+            (!is_redis).then(|| self.on_used());
         }
         value
     }
@@ -111,6 +131,48 @@ impl Model {
         copy.copy_from(&self.volume, ".");
         self.volume = copy;
     }
+
+    /// Makes the data directory one of release 0.1.4, which had no record and saved nothing.
+    fn upgrade(&mut self) {
+        let content = self.volume.redis_content();
+        if content.is_some() && fs::remove_file(self.volume.path("raftline/redis-record")).is_ok() {
+            self.backups.clear();
+            let mut node = self.volume.start(&raftline());
+            assert_eq!(node.value(), self.ours);
+            node.run("RAFT SNAPSHOT");
+            (self.known, self.superseded) = ((content.clone(), None), content);
+            self.own.clear();
+        }
+    }
+
+    /// Runs a node with its data directory at `name`, which must leave Redis's files alone. Returns its last value.
+    fn run_elsewhere(&mut self, name: &str, value: &str) -> String {
+        let (mut volume, before) = (self.volume.alias(), self.volume.redis_content());
+        let data_dir = volume.path(name).display().to_string();
+        volume.variables.push(("RAFTLINE_NODE__DATA_DIR", data_dir));
+        let (mut node, suffix) = (volume.start(&raftline()), format!("{},", self.rng.u32(..)));
+        assert_eq!(node.value(), value);
+        node.run(&format!("APPEND k {suffix}"));
+        self.rng.bool().then(|| node.stop());
+        assert!(volume.redis_content() == before);
+        value.to_owned() + &suffix
+    }
+
+    /// Moves the data directory away for one run, and then back.
+    fn move_directory(&mut self) {
+        let [own, moved] = ["raftline", "moved"].map(|name| self.volume.path(name));
+        if fs::rename(&own, &moved).is_ok() {
+            self.ours = self.run_elsewhere("moved", &self.ours.clone());
+            fs::rename(moved, own).unwrap();
+            self.known = (None, None);
+        }
+    }
+
+    /// Runs a new node that has the same `dir`.
+    fn share_directory(&mut self) {
+        let name = format!("neighbour-{}", self.rng.u32(..));
+        self.run_elsewhere(&name, &self.files.clone());
+    }
 }
 
 /// Runs the seeds at once, because they mostly wait for servers to start.
@@ -124,7 +186,7 @@ fn alternate(seeds: Range<u64>) {
 }
 
 fn run_seed(seed: u64) {
-    let product = [Product::Redis7, Product::Valkey, Product::Redis8][seed as usize % 3];
+    let product = PRODUCTS[seed as usize % 5];
     let Some(redis) = product.program() else { return };
     let is_append_only = seed % 2 == 1;
     let mut model = Model {
@@ -134,18 +196,30 @@ fn run_seed(seed: u64) {
         is_append_only,
         ours: String::new(),
         files: String::new(),
-        known: Default::default(),
+        known: (None, Some(String::new())),
+        superseded: None,
+        own: Vec::new(),
         backups: Vec::new(),
     };
+    // Only its own files show that a server needs a single append-only file.
+    if product == Product::Redis62 {
+        model.run_redis(&redis);
+        model.run_raftline();
+    }
     for _ in 0..16 {
-        let step = [
-            "raftline", "raftline", "raftline", "Redis", "Redis", "restore", "migrate",
-        ][model.rng.usize(..7)];
+        let others = ["restore", "restore", "migrate", "upgrade", "move", "share"];
+        let step = model
+            .rng
+            .choice([&["raftline"; 6][..], &["Redis"; 4], &others].concat())
+            .unwrap();
         println!("seed {seed}: {step}");
         match step {
             "raftline" => model.run_raftline(),
             "Redis" => model.run_redis(&redis),
             "restore" => model.restore(),
+            "upgrade" => model.upgrade(),
+            "move" => model.move_directory(),
+            "share" => model.share_directory(),
             _ => model.migrate(),
         }
     }
@@ -153,17 +227,19 @@ fn run_seed(seed: u64) {
 
 #[test]
 fn redis_and_raftline_alternate_on_one_volume() {
-    alternate(0..6);
+    alternate(0..10);
 }
 
 #[test]
 #[ignore = "slow"]
 fn redis_and_raftline_alternate_with_many_seeds() {
-    (6..60).step_by(6).for_each(|first| alternate(first..first + 6));
+    (10..70)
+        .step_by(10)
+        .for_each(|first| alternate(first..first + 10));
 }
 
 /// A volume on which Redis has set `k` to `old`.
-fn used_by(redis: &Path, flags: &'static [&'static str]) -> Volume {
+pub fn used_by(redis: &Path, flags: &'static [&'static str]) -> Volume {
     let volume = Volume::new(flags);
     let mut server = volume.start(redis);
     server.run("SET k old");

@@ -5,11 +5,12 @@ use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
+use std::sync::Arc;
 
 use rustix::process::{Pid, Signal, kill_process};
 use support::client::{Client, Reply};
 use support::cluster::Host;
-use support::datasets::{call, connect, show};
+use support::datasets::{Product, call, connect, show};
 use support::process::KillOnDrop;
 use support::tools::raftline;
 use support::wait::{SOON, wait_for, wait_until};
@@ -17,10 +18,17 @@ use tempfile::{NamedTempFile, TempDir};
 
 pub const APPEND_ONLY: &[&str] = &["--appendonly", "yes", "--appendfsync", "always"];
 pub const BEHIND: &str = "Redis's files are behind";
-const REDIS_FILES: [&str; 2] = ["dump.rdb", "appendonlydir"];
+const REDIS_FILES: [&str; 3] = ["dump.rdb", "appendonlydir", "appendonly.aof"];
+pub const PRODUCTS: [Product; 5] = [
+    Product::Redis62,
+    Product::Redis70,
+    Product::Redis7,
+    Product::Redis8,
+    Product::Valkey,
+];
 
 pub struct Volume {
-    dir: TempDir,
+    dir: Arc<TempDir>,
     host: Host,
     pub flags: &'static [&'static str],
     pub variables: Vec<(&'static str, String)>,
@@ -37,10 +45,18 @@ pub struct Server {
 impl Volume {
     pub fn new(flags: &'static [&'static str]) -> Volume {
         Volume {
-            dir: TempDir::new().unwrap(),
+            dir: Arc::new(TempDir::new().unwrap()),
             host: Host::reserve(),
             flags,
             variables: vec![("RAFTLINE_STORAGE__SEGMENT_SIZE", "1MiB".into())],
+        }
+    }
+
+    /// The same directory with another address, for a second server.
+    pub fn alias(&self) -> Volume {
+        Volume {
+            dir: Arc::clone(&self.dir),
+            ..Volume::new(self.flags)
         }
     }
 
@@ -136,14 +152,15 @@ impl Volume {
     }
 
     /// The bytes of the files that Redis would load.
-    pub fn redis_content(&self) -> Vec<u8> {
+    pub fn redis_content(&self) -> Option<Vec<u8>> {
         let Ok(manifest) = fs::read_to_string(self.path("appendonlydir/appendonly.aof.manifest")) else {
-            return fs::read(self.path("dump.rdb")).unwrap_or_default();
+            return ["appendonly.aof", "dump.rdb"]
+                .iter()
+                .find_map(|name| fs::read(self.path(name)).ok());
         };
         let names = manifest.lines().map(|line| line.split(' ').nth(1).unwrap());
-        names
-            .flat_map(|name| fs::read(self.path("appendonlydir").join(name)).unwrap())
-            .collect()
+        let bytes = names.flat_map(|name| fs::read(self.path("appendonlydir").join(name)).unwrap());
+        Some(bytes.collect())
     }
 }
 
@@ -168,6 +185,14 @@ impl Server {
         wait_until(line, SOON, || {
             let info = show(&call(connection, &[b"INFO", b"persistence"]));
             info.contains(&format!("{line}\\r")).then_some(()).ok_or(info)
+        });
+    }
+
+    pub fn wait_for_status(&self, text: &str, is_present: bool) {
+        let connection = &mut connect(self.address);
+        wait_until(text, SOON, || {
+            let status = show(&call(connection, &[b"STATUS"])).replace("\\'", "'");
+            (status.contains(text) == is_present).then_some(()).ok_or(status)
         });
     }
 

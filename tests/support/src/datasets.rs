@@ -65,6 +65,10 @@ const LIBRARY: &str = "#!lua name=lib\nredis.register_function('one', function()
 /// The servers that `tests/compat/install.sh` installs, and the system's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Product {
+    /// Redis 6.2.
+    Redis62,
+    /// Redis 7.0.
+    Redis70,
     /// Redis 7.4, the version that raftline reports.
     Redis7,
     /// Redis 8.8.
@@ -79,6 +83,8 @@ impl Product {
     /// Reports the test as skipped, and returns `None`, if the server is not installed.
     pub fn program(self) -> Option<PathBuf> {
         let path = match self {
+            Product::Redis62 => "redis62/bin/redis-server",
+            Product::Redis70 => "redis70/bin/redis-server",
             Product::Redis7 => "redis7/bin/redis-server",
             Product::Redis8 => "redis8/bin/redis-server",
             Product::Valkey => "valkey/bin/valkey-server",
