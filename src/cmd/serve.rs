@@ -188,15 +188,16 @@ fn describe(error: ServerError, settings: &Settings) -> (u8, String) {
         }
         _ => (1, None),
     };
-    let is_corrupt = matches!(error, ServerError::Node(NodeError::Open(OpenError::Damage(_))));
+    let needs_last_save = match &error {
+        // The last save loses more than a log without its end does.
+        ServerError::Node(NodeError::Open(OpenError::Damage(damage))) => !damage.is_lost_tail(),
+        _ => false,
+    };
     let hint = hint.map_or(String::new(), |hint| format!("; {hint}"));
     let text = format!("{:#}{hint}", anyhow::Error::new(error));
-    if is_corrupt && settings.extensions.persistence.is_some() {
+    if needs_last_save && settings.extensions.persistence.is_some() {
         let remedy = server::redis_files::archive_remedy(data_dir);
-        return (
-            code,
-            format!("cannot open {directory}. {remedy}. The cause: {text}"),
-        );
+        return (code, format!("cannot open {directory}. {remedy}. {text}"));
     }
     (code, text)
 }

@@ -53,6 +53,8 @@ pub struct Extensions {
     pub(super) max_execution_time: Option<Duration>,
     /// Whether `limits.request_timeout` names the default duration, which `Config` cannot tell from `"auto"`.
     pub(super) is_timeout_set: bool,
+    /// Whether `storage.snapshot_log_bytes` is given, which `Config` cannot tell from its default.
+    pub(crate) is_log_size_set: bool,
     /// `storage.history`; `None` is the default.
     pub(crate) history: Option<Duration>,
     /// This node's entry if it is not an initial member: from `node.advertise`, or by analogy with the listed hosts.
@@ -97,6 +99,8 @@ pub struct Extensions {
     pub(crate) is_volatile: bool,
     /// Set by `redis-server` where the saved feed history, of up to 32 MiB, would be larger than the log.
     pub(crate) skips_feed_history: bool,
+    /// Set by `redis-server` unless `storage.history` is given: the history of a cache follows its `maxmemory`.
+    pub(crate) bounds_cache_history: bool,
     /// Set by `redis-server`: the part of the volume that the log may fill while a snapshot is written.
     pub(crate) log_share_bytes: Option<u64>,
     /// Set by `redis-server`, and by nothing else.
@@ -131,14 +135,15 @@ impl Extensions {
         }
     }
 
-    /// The keys that differ in `newer` and take effect only after a restart.
+    /// The keys that differ in `newer` and take effect only after a restart. The pattern has no `..`, so a new field
+    /// must be classified before this compiles.
     pub(super) fn needs_restart(&self, newer: &Extensions) -> Vec<&'static str> {
-        // No `..` here: a new field must be classified before this compiles.
         let Extensions {
             max_feature_level: level,
             auto_join,
             join_secret,
             fixed_snapshot_interval,
+            is_log_size_set: has_size,
             history,
             max_resident_memory: memory,
             max_execution_time: time,
@@ -168,11 +173,12 @@ impl Extensions {
             stores_peer_secret: _,
             is_volatile: _,
             skips_feed_history: _,
+            bounds_cache_history: _,
             log_share_bytes: _,
             persistence: _,
         } = newer;
         let interval_differs = self.fixed_snapshot_interval != *fixed_snapshot_interval;
-        let keys = [
+        differing(&[
             ("cluster.max_feature_level", self.max_feature_level != *level),
             ("storage.fixed_snapshot_interval", interval_differs),
             ("limits.max_resident_memory", self.max_resident_memory != *memory),
@@ -180,6 +186,7 @@ impl Extensions {
             ("limits.request_timeout", self.is_timeout_set != *is_set),
             ("cluster.auto_join", self.auto_join != *auto_join),
             ("cluster.secret_file", self.join_secret != *join_secret),
+            ("storage.snapshot_log_bytes", self.is_log_size_set != *has_size),
             ("storage.history", self.history != *history),
             ("limits.tcp_keepalive", self.tcp_keepalive != *tcp_keepalive),
             ("node.priority", self.priority != *priority),
@@ -190,7 +197,10 @@ impl Extensions {
             ("shard.cluster_users", self.cluster_users != *cluster_users),
             ("listen.unix_socket", self.unix_socket != *unix_socket),
             ("redis.mode", self.redis_mode != *redis_mode),
-        ];
-        Vec::from_iter(keys.iter().filter_map(|&(key, differs)| differs.then_some(key)))
+        ])
     }
+}
+
+fn differing(keys: &[(&'static str, bool)]) -> Vec<&'static str> {
+    Vec::from_iter(keys.iter().filter_map(|&(key, differs)| differs.then_some(key)))
 }

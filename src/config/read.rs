@@ -331,10 +331,13 @@ fn storage(source: &mut Source, extensions: &mut Extensions) -> Storage {
         HISTORY_DEFAULT,
     );
     extensions.history = (history != HISTORY_DEFAULT).then_some(history);
+    let log_bytes = source.take(table, "snapshot_log_bytes");
+    let log_bytes = log_bytes.and_then(|item| size_in(source, &item, KIB..=SIZE_MAX));
+    extensions.is_log_size_set = log_bytes.is_some();
     Storage {
         fsync: flag(source, table, "fsync", true),
         segment_size: size(source, table, "segment_size", KIB..=4 * GIB, 64 * MIB),
-        snapshot_log_bytes: size(source, table, "snapshot_log_bytes", KIB..=SIZE_MAX, 256 * MIB),
+        snapshot_log_bytes: log_bytes.unwrap_or(256 * MIB),
         min_free_space: size(source, table, "min_free_space", 0..=SIZE_MAX, 256 * MIB),
     }
 }

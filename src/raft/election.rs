@@ -65,6 +65,14 @@ impl Raft {
         }
     }
 
+    /// Ends the first election timeout now if this server is the only member, because no other can lead.
+    pub(crate) fn campaign_if_alone(&mut self) {
+        let is_alone = self.membership().addresses.keys().eq([&self.options.id]);
+        if is_alone && let Role::Follower(follower) = &mut self.role {
+            follower.election_deadline = self.now;
+        }
+    }
+
     pub(super) fn on_election_timeout(&mut self) {
         let id = self.options.id;
         let may_campaign = self.may_vote()

@@ -14,7 +14,7 @@ use super::message::{Envelope, InstallSnapshot, InstallSnapshotResponse, Message
 use super::node::{Raft, Role};
 use super::progress::{Progress, State};
 use super::ready::Needs;
-use super::types::{EntryId, Index, NodeId, SnapshotHeader};
+use super::types::{Entry, EntryId, Index, NodeId, SnapshotHeader};
 
 /// Snapshot chunks waiting for the driver.
 #[derive(Debug, Default)]
@@ -49,6 +49,17 @@ impl Raft {
     /// The newest snapshot: of this server's own state, or the leader's; `last` is 0@0 if there is none.
     pub fn snapshot(&self) -> &SnapshotHeader {
         &self.snapshot
+    }
+
+    /// The last entry of the newest snapshot, and the later ones that were given to the disk. `None` if the log in
+    /// memory does not reach back that far.
+    pub(crate) fn submitted_after_snapshot(&self) -> Option<(EntryId, Vec<Entry>)> {
+        let last = self.snapshot.last;
+        let entries = || {
+            self.log
+                .slice(last.index.next(), self.durability.log_submitted(), usize::MAX)
+        };
+        (self.log.base().index <= last.index).then(|| (last, entries()))
     }
 
     /// The size of the log in memory, in bytes.

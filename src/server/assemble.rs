@@ -327,6 +327,8 @@ fn node_settings(config: &Config, extensions: &Extensions) -> node::Settings {
         max_feature_level: extensions.max_feature_level,
         faults_from_stdin: extensions.faults_from_stdin,
         fixed_snapshot_interval: extensions.fixed_snapshot_interval,
+        scales_log: !extensions.is_log_size_set && !extensions.fixed_snapshot_interval,
+        bounds_cache_history: extensions.bounds_cache_history,
         history: extensions.history,
         auto_join: extensions.auto_join,
         founds_unanimously: extensions.is_from_init && !extensions.auto_join,

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use super::fs::is_absent;
 use crate::raft::NodeId;
 
 /// An operation that the operating system rejected or failed.
@@ -31,7 +32,7 @@ impl DiskError {
 
     /// Whether there is no such file.
     pub fn is_missing(&self) -> bool {
-        self.error.kind() == io::ErrorKind::NotFound
+        is_absent(&self.error)
     }
 
     /// Marks a full disk as retryable. Only for errors on a temporary file that the next attempt writes from scratch.
@@ -120,14 +121,11 @@ pub enum OpenError {
 
     /// The data is corrupt, and there are no peers to resync from.
     #[error(
-        "{0}. Cannot start: the data directory is corrupt (this is not a torn write). No files were modified. \
-         Acknowledged entries and votes may be missing, and running without them could lose writes. Check the \
-         system log for disk errors, and keep a copy of the data directory for analysis. If a majority is \
-         running without this node, nothing is lost: raftline serve normally resyncs automatically; if it \
-         prints this error instead, start it with an empty data directory and run RAFT ADD with its id and \
-         addresses on another node. If no majority is running, keep the data directories of all nodes, and ask \
-         for help before changing any. To recover a single node, restore a backup into an empty directory with \
-         raftline restore"
+        "Cannot start: the data directory is corrupt (this is not a torn write). {remedy}. A member of a cluster loses \
+         nothing if a majority runs without it: start it with an empty data directory, and run RAFT ADD on another \
+         node. Without a majority, keep the data directories of all nodes. No files were modified; check the system \
+         log for disk errors. The cause: {0}",
+        remedy = .0.remedy()
     )]
     Damage(Damage),
 }
@@ -151,12 +149,35 @@ pub struct Damage {
     pub found: String,
 }
 
+/// How the description of a log that ends before its end mark begins.
+pub(super) const LOST_TAIL: &str = "the log is corrupt: it ends here";
+
+/// See `wal::end_mark`.
+pub(super) const END_MARK_NAME: &str = "end-mark.tmp";
+
 impl Damage {
     pub(super) fn new(path: &Path, offset: u64, found: impl Into<String>) -> Damage {
         Damage {
             path: path.to_path_buf(),
             offset,
             found: found.into(),
+        }
+    }
+
+    /// Whether only the end mark shows the damage, so that the rest of the log can be used.
+    pub(crate) fn is_lost_tail(&self) -> bool {
+        self.found.starts_with(LOST_TAIL)
+    }
+
+    /// What loses least on a single node.
+    fn remedy(&self) -> String {
+        const RESTORE: &str = "restore a backup into an empty directory with raftline restore";
+        match self.is_lost_tail() {
+            true => format!(
+                "To start a single node without its last writes, delete {}; or {RESTORE}",
+                self.path.with_file_name(END_MARK_NAME).display()
+            ),
+            false => format!("For a single node, {RESTORE}"),
         }
     }
 }

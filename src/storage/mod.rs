@@ -12,7 +12,7 @@
 //! **Corruption** makes [`Storage::open`] fail. [`Storage::open_or_set_aside`] instead quarantines the files and marks
 //! the node as recovering, so that it resyncs from its peers. The mark persists until [`Storage::clear_recovering`].
 //!
-//! The submodules, lowest first, are `fs`, `datadir`, `wal` and `snapshot`, `recovery`, and `history`.
+//! The submodules, lowest first, are `fs`, `datadir`, `wal` and `snapshot`, `recovery`, `history`, and `lost`.
 //! `docs/internals/disk-format.md` specifies the formats.
 
 pub mod fs;
@@ -25,6 +25,7 @@ mod error;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod history;
+mod lost;
 pub(crate) mod outline;
 mod recovery;
 mod snapshot;
@@ -55,9 +56,11 @@ pub use self::error::{Damage, DiskError, OpenError, PersistError};
 pub(crate) use self::history::deletions::{Deletion, Deletions};
 pub(crate) use self::history::files as history_files;
 pub(crate) use self::history::reader::HistoryReader;
-pub(crate) use self::history::{HISTORY_DEFAULT, HistoryExtent, Point};
+pub(crate) use self::history::{CacheBound, HISTORY_DEFAULT, HistoryExtent, Point};
 pub use self::recovery::{Examined, examine};
-pub(crate) use self::recovery::{has_snapshot_beyond_log, open_frozen, quarantine::remove_spares};
+pub(crate) use self::recovery::{
+    copy::mend_copy, has_snapshot_beyond_log, open_frozen, quarantine::remove_spares,
+};
 pub(crate) use self::snapshot::history::HistoryFiles;
 pub use self::snapshot::{CHUNK_MAX_BYTES, Committed, SnapshotReader, SnapshotWriter, Snapshots};
 pub use self::wal::replay::Torn;
@@ -127,6 +130,8 @@ pub struct Storage<F: Fs = RealFs> {
     is_volatile: bool,
     /// The disk error after which all writes are rejected.
     poisoned: Option<String>,
+    /// The file of the lock, in a running node. It shows whether the directory is still this one.
+    lock_file: Option<F::File>,
     _lock: Arc<F::Lock>,
 }
 

@@ -1,5 +1,8 @@
 //! Data directories that are corrupt, diverged, full, or discarded by RAFT REBUILD.
 
+mod copies;
+mod deleted;
+
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -359,20 +362,15 @@ fn without_disk_space_writes_are_rejected_and_the_rest_continues() {
     cluster.whole();
 }
 
-/// The removal fails if the node creates a file meanwhile.
-fn remove_while_running(cluster: &Cluster, id: u64) {
-    wait_for("the removal of the data directory", SOON, || {
-        fs::remove_dir_all(cluster.data_folder(id)).ok()
-    });
-}
-
 /// What it acknowledged from then on nobody could read again.
 #[test]
-fn a_node_whose_directory_was_removed_acknowledges_nothing_and_rejoins() {
+fn a_node_that_cannot_write_its_directory_again_acknowledges_nothing_and_rejoins() {
     let mut cluster = Cluster::start(3);
     write_one_by_one(&cluster, 20);
     let (leader, victim) = (cluster.leader(), cluster.follower());
-    remove_while_running(&cluster, victim);
+    let dir = cluster.data_folder(victim);
+    fs::rename(&dir, dir.with_extension("old")).unwrap();
+    fs::write(&dir, "").unwrap();
     wait_for("a node that misses its folder", SOON, || {
         put_eventually(&mut cluster.client(leader), "SET written 1");
         let page = cluster.page(victim);
@@ -390,6 +388,7 @@ fn a_node_whose_directory_was_removed_acknowledges_nothing_and_rejoins() {
     cluster.cont(other);
     cluster.leader_among(&[leader, other]);
     cluster.kill_9(victim);
+    fs::remove_file(dir).unwrap();
     cluster.restart(victim);
     let add = format!("{} VOTER", cluster.add_command(victim));
     change(&cluster, other, &add);

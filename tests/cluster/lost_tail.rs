@@ -49,7 +49,15 @@ fn a_single_node_does_not_start_until_the_loss_is_accepted() {
         );
         cluster.restart(1);
         assert_eq!(cluster.ended(1).code(), Some(1));
-        cluster.told(1, &["the log is corrupt", "raftline restore", MARK]);
+        cluster.told(
+            1,
+            &[
+                "the log is corrupt",
+                "without its last writes, delete",
+                "raftline restore",
+                MARK,
+            ],
+        );
         fs::remove_file(dir.join(MARK)).unwrap();
         cluster.restart(1);
         cluster.leader();

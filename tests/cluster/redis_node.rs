@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use support::client::Client;
-use support::cluster::Host;
+use support::cluster::{Cgroup, Host};
 use support::process::KillOnDrop;
 use support::tools::raftline;
 use support::wait::{SOON, wait_for};
@@ -25,6 +25,7 @@ pub struct Server {
     program: PathBuf,
     flags: String,
     variables: Vec<(&'static str, String)>,
+    cgroup: Option<Cgroup>,
     host: Host,
     directory: TempDir,
 }
@@ -36,6 +37,7 @@ impl Server {
             program: raftline(),
             flags: flags.into(),
             variables: Vec::new(),
+            cgroup: None,
             host: Host::reserve(),
             directory: TempDir::new().unwrap(),
         };
@@ -66,6 +68,12 @@ impl Server {
         let (address, mut command) = (self.host.address(0), Command::new(&self.program));
         let flags = format!("--bind {} --port {} {}", address.ip(), address.port(), self.flags);
         command.arg0("redis-server").args(flags.split_whitespace());
+        if let Some(cgroup) = &self.cgroup {
+            // A shell passes no other name than the program's.
+            let link = self.directory.path().join("redis-server");
+            let _ = std::os::unix::fs::symlink(&self.program, &link);
+            command = cgroup.wrap(Command::new(link).args(flags.split_whitespace()));
+        }
         command.current_dir(self.path("")).envs(self.variables.clone());
         command
             .stdout(Stdio::null())

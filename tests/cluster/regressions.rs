@@ -439,3 +439,11 @@ fn free_base_port() -> u16 {
     let free = |base: &u16| (0..30).all(|n| TcpListener::bind((Ipv4Addr::LOCALHOST, base + n)).is_ok());
     (first..32_000).step_by(40).find(free).expect("thirty free ports")
 }
+
+#[test]
+fn a_single_node_waits_for_no_election_timeout() {
+    let cluster = Cluster::builder(1)
+        .set("raft", "election_timeout = \"1h\"")
+        .start();
+    assert_eq!(cluster.call(1, "SET k v"), Reply::ok());
+}

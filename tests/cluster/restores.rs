@@ -2,9 +2,11 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use support::client::Reply;
 use support::cluster::Cluster;
+use support::tools::skip;
 use support::wait::{SOON, wait_for};
 use support::workload::put_eventually;
 
@@ -273,19 +275,45 @@ fn tokens_rise_across_restores_in_any_order() {
     assert!(tokens.is_sorted_by(|a, b| a < b && *b < 1 << 53), "{tokens:?}");
 }
 
+/// A directory whose files can be read, but that takes no new ones until this is dropped.
+struct Sealed(PathBuf);
+
+impl Sealed {
+    fn new(dir: PathBuf) -> Option<Sealed> {
+        let sealed = Sealed(dir);
+        // Permissions do not apply to root, and only root may set the attribute.
+        sealed.run("chmod u-w $0; chattr +i $0");
+        fs::write(sealed.0.join("probe"), "").is_err().then_some(sealed)
+    }
+
+    fn run(&self, script: &str) {
+        Command::new("sh")
+            .args(["-c", script])
+            .arg(&self.0)
+            .output()
+            .unwrap();
+    }
+}
+
+impl Drop for Sealed {
+    fn drop(&mut self) {
+        self.run("chattr -i $0; chmod u+w $0");
+    }
+}
+
 #[test]
 fn a_founding_survives_failed_snapshots_and_a_crash() {
     let mut cluster = Cluster::start(3);
     let file = backup(&cluster, "saved");
     stop_all(&mut cluster);
-    let move_snapshots = |cluster: &Cluster, id, from, to| {
-        let directory = cluster.data_folder(id);
-        fs::rename(directory.join(from), directory.join(to)).unwrap();
-    };
+    let mut sealed = Vec::new();
     for id in [1, 2] {
         restore_and_start(&mut cluster, &[id], &file);
         cluster.answering(id);
-        move_snapshots(&cluster, id, "snapshots", "away");
+        let Some(directory) = Sealed::new(cluster.data_folder(id).join("snapshots")) else {
+            return skip("this process cannot make a directory reject new files");
+        };
+        sealed.push(directory);
         cluster.stop(id);
     }
     [1, 2].into_iter().for_each(|id| cluster.cont(id));
@@ -295,9 +323,7 @@ fn a_founding_survives_failed_snapshots_and_a_crash() {
     // The next leader commits an entry of a later term after the cluster's id.
     let leader = cluster.leader_among(&[1, 2]);
     cluster.kill_9(leader);
-    [1, 2]
-        .into_iter()
-        .for_each(|id| move_snapshots(&cluster, id, "away", "snapshots"));
+    drop(sealed);
     cluster.restart(leader);
     let [token, _] = issue_tokens(&cluster, &[1, 2]);
     assert!(

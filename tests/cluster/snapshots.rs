@@ -222,3 +222,67 @@ fn raft_snapshot_replies_when_it_is_done() {
     let status = cluster.whole();
     assert!(status.keys == 50 && status.snapshot_index > 50, "{status:?}");
 }
+
+/// Writes `count` short values to one key.
+fn rewrite_one_key(cluster: &Cluster, count: usize) {
+    write_all(&mut cluster.client(1), (0..count).map(|n| format!("SET n {n}")));
+}
+
+#[test]
+fn a_node_without_followers_keeps_almost_no_applied_entries_in_memory() {
+    let cluster = Cluster::start(1);
+    churn(&cluster, 1, 400, 20_000);
+    wait_until("a short log", SOON, || {
+        let bytes = log_bytes(&cluster, 1);
+        (bytes < 1 << 20).then_some(()).ok_or(bytes)
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_small_state_keeps_a_long_log_only_for_a_follower_that_lacks_it() {
+    let mut cluster = Cluster::start(3);
+    let (leader, absent) = (cluster.leader(), cluster.follower());
+    cluster.kill_9(absent);
+    churn(&cluster, leader, 1500, 20_000);
+    let other = cluster
+        .ids_without(leader)
+        .into_iter()
+        .find(|id| *id != absent)
+        .unwrap();
+    let is_short = |cluster: &Cluster, id| (log_bytes(cluster, id) < 12 << 20).then_some(());
+    wait_for("a short log on the follower", SOON, || is_short(&cluster, other));
+    cluster.restart(absent);
+    cluster.whole();
+    assert_eq!(cluster.log_lines(absent, &["snapshot installed"]), 0);
+    wait_for("a short log on the leader", SOON, || is_short(&cluster, leader));
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_restart_applies_few_entries_to_a_small_state_unless_the_size_of_the_log_is_set() {
+    let mut cluster = Cluster::start(1);
+    rewrite_one_key(&cluster, 500_000);
+    let last = cluster.whole().applied;
+    cluster.terminate(1);
+    cluster.restart(1);
+    cluster.leader();
+    assert!(last - cluster.answering(1).snapshot_index < 240_000);
+    assert_eq!(cluster.call(1, "GET n"), Reply::text("499999"));
+    drop(cluster);
+
+    let cluster = Cluster::builder(1)
+        .set("storage", "snapshot_log_bytes = \"256MiB\"")
+        .start();
+    rewrite_one_key(&cluster, 300_000);
+    assert_eq!(cluster.answering(1).snapshot_index, 0);
+}
+
+/// The memory that the log takes.
+fn log_bytes(cluster: &Cluster, id: u64) -> u64 {
+    let page = cluster.http(id, "/metrics");
+    let value = page
+        .lines()
+        .find_map(|line| line.strip_prefix("raftline_memory_part_bytes{part=\"log\"} "));
+    value.unwrap().parse().unwrap()
+}

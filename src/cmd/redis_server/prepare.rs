@@ -25,7 +25,7 @@ use crate::server::{Prepared, Startup};
 use crate::storage::fs::{RealFs, durable_rename};
 use crate::storage::volatile::mark_if_new;
 use crate::storage::{
-    has_data_to_offer, has_node_data, is_in_use, lock_unused, remove_spares, seed, seed_header,
+    has_data_to_offer, has_node_data, is_in_use, lock_unused, mend_copy, remove_spares, seed, seed_header,
 };
 
 /// What the server does once its ports are bound.
@@ -73,6 +73,7 @@ fn run(flags: &Flags, settings: &Settings) -> Result<Option<Store>> {
     let persistence = saved.filter(|_| is_used(data_dir)).unwrap_or(&flags.persistence);
     let _lock = is_single(settings).then(|| lock(&persistence.dir)).transpose()?;
     ensure_stopped(data_dir)?;
+    mend_copy(data_dir)?;
     volatile::discard_if_corrupt(settings)?;
     let found = Found::read(persistence);
     warn_of_single_file(persistence);

@@ -1,7 +1,8 @@
 //! Scales the defaults of `[storage]`, which suit a dedicated disk, to the volume. The history follows the free space.
+//! A container sees the disk of its host, so the files of a cache follow its `maxmemory` too.
 //!
 //! The kernel charges files on a tmpfs to the container. They get a fixed share of its memory, which storage sees as
-//! the size of the volume, and the process gets the rest.
+//! the size of the volume, and the process gets the rest unless its limit is set.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -10,12 +11,15 @@ use super::flags::Flags;
 use super::settings::is_unset;
 use crate::base::platform;
 use crate::config::Settings;
+use crate::kv::Policy;
 use crate::node::Limit;
 use crate::storage::fs::{Fs, RealFs};
 
 const MIB: u64 = 1 << 20;
 /// A log that is not synced, or is in memory, gains nothing from large files. It has those of a volume of this size.
 const SMALL_VOLUME_BYTES: u64 = 256 * MIB;
+/// The least log between the snapshots of a cache: twice the feed history that each of them saves.
+const CACHE_LOG_MIN_BYTES: u64 = 32 * MIB;
 
 /// Returns a warning if the volume is too small for `maxmemory` of data.
 pub(super) fn fit(settings: &mut Settings, flags: &Flags) -> Option<String> {
@@ -25,32 +29,34 @@ pub(super) fn fit(settings: &mut Settings, flags: &Flags) -> Option<String> {
     let existing = data_dir.ancestors().find(|dir| dir.exists())?;
     let mut volume = RealFs.disk_size_bytes(existing)?;
     let is_in_memory = !platform::is_on_disk(&File::open(existing).ok()?);
-    let limit = Limit::resolve(extensions.max_resident_memory, platform::available_memory_bytes());
-    if let Some(limit) = limit.filter(|_| is_in_memory) {
+    let limit = Limit::resolve(None, platform::available_memory_bytes());
+    if let Some(limit) = limit.filter(|_| is_in_memory && extensions.max_resident_memory != Some(0)) {
         let own = &extensions.persistence.as_ref()?.dir;
         let usable = volume.min(RealFs.free_space_bytes(existing).ok()? + size_bytes(own));
         let (process, files) = limit.share_with_files(usable);
         RealFs::withhold(usable - files);
-        (extensions.max_resident_memory, volume) = (Some(process), files);
+        extensions.max_resident_memory.get_or_insert(process);
+        volume = files;
     }
     let for_log = match is_in_memory || extensions.is_volatile {
         true => volume.min(SMALL_VOLUME_BYTES),
         false => volume,
     };
+    let log_bytes = match flags.effective_policy() {
+        Policy::NoEviction => for_log / 16,
+        _ => (for_log / 16).min(flags.max_memory_bytes.max(CACHE_LOG_MIN_BYTES)),
+    };
     let storage = &mut config.storage;
     for (key, value, bytes) in [
         ("MIN_FREE_SPACE", &mut storage.min_free_space, volume / 16),
-        (
-            "SNAPSHOT_LOG_BYTES",
-            &mut storage.snapshot_log_bytes,
-            for_log / 16,
-        ),
-        ("SEGMENT_SIZE", &mut storage.segment_size, for_log / 64),
+        ("SNAPSHOT_LOG_BYTES", &mut storage.snapshot_log_bytes, log_bytes),
+        ("SEGMENT_SIZE", &mut storage.segment_size, log_bytes / 4),
     ] {
         if is_unset(&format!("RAFTLINE_STORAGE__{key}")) {
             *value = ((bytes / MIB).max(1) * MIB).min(*value);
         }
     }
+    extensions.bounds_cache_history = is_unset("RAFTLINE_STORAGE__HISTORY");
     extensions.log_share_bytes = Some(volume / 4);
     extensions.skips_feed_history = for_log <= SMALL_VOLUME_BYTES;
     // Two snapshots, and the log between them.

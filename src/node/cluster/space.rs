@@ -5,6 +5,8 @@
 //! Otherwise the cluster is read-only: the leader admits only deletes, moves and changes of expiry, and all nodes write
 //! those to their reserves. A follower may then catch up, but not into the last quarter.
 
+use std::path::PathBuf;
+
 use crate::kv::{Code, Reply};
 use crate::node::context::{Context, Host, list};
 use crate::raft::{AppendPolicy, NodeId, Ticks};
@@ -15,11 +17,39 @@ const MEASURE_INTERVAL_MS: u64 = 1000;
 /// The time between two measurements on an idle node: another process may fill the disk.
 const IDLE_INTERVAL_MS: u64 = 30_000;
 
-/// The problem to report if the data directory was removed.
-const GONE: &str = "the data directory of this node was removed, so it no longer acknowledges writes; if the \
-     other nodes form a majority, restart it and readmit it with RAFT ADD; otherwise it may hold the last copy \
-     of the keys: keep it running and save them with raftline backup, or, if that finds no quorum, read them \
-     after READ stale";
+/// How long lost files remain a problem after they are written again. Whatever deleted them is likely to return.
+const LOSS_REPORTED_MS: u64 = 600_000;
+
+/// The problem to report if the data directory was removed, and cannot be written again.
+const GONE: &str = "the data directory of this node was removed and cannot be written again, so the node does not \
+     acknowledge writes; fix the error in its log, and it continues; or, if the other nodes form a majority, \
+     restart it and readmit it with RAFT ADD; otherwise it may hold the last copy of the keys: keep it running and \
+     save them with raftline backup, or, if that finds no quorum, read them after READ stale";
+
+/// Files that were deleted or truncated under the node.
+#[derive(Debug)]
+struct Loss {
+    /// The first that was noticed.
+    path: PathBuf,
+    restored_at: Option<Ticks>,
+}
+
+impl Loss {
+    fn problem(&self, now: Ticks) -> Option<String> {
+        let state = match self.restored_at {
+            None => "is writing its data again, and writes wait for that",
+            Some(at) if now.since(at) < LOSS_REPORTED_MS => {
+                "has written its data again, but the history may be shorter"
+            }
+            Some(_) => return None,
+        };
+        Some(format!(
+            "files of this node were deleted or truncated while it ran, such as {}; it {state}: exclude the data \
+             directory from whatever cleans up files",
+            self.path.display()
+        ))
+    }
+}
 
 /// What is known about free space.
 #[derive(Debug)]
@@ -27,8 +57,9 @@ pub struct Space {
     /// The latest measurement.
     free_bytes: u64,
     size_bytes: Option<u64>,
-    /// The data directory was removed.
+    /// The data directory was removed, and cannot be written again.
     is_gone: bool,
+    loss: Option<Loss>,
     measured: Ticks,
     /// The most that was free since space became low; 0 while it is not.
     reserve_bytes: u64,
@@ -43,6 +74,7 @@ impl Space {
             free_bytes: u64::MAX,
             size_bytes: None,
             is_gone: false,
+            loss: None,
             measured: now,
             reserve_bytes: 0,
             blocking: Vec::new(),
@@ -88,6 +120,26 @@ impl Space {
         if !std::mem::replace(&mut self.is_gone, true) {
             tracing::error!("{GONE}");
         }
+    }
+
+    pub fn on_files_lost(&mut self, path: PathBuf, now: Ticks) {
+        let restored_at = None;
+        if let Some(problem) = self.loss.insert(Loss { path, restored_at }).problem(now) {
+            tracing::error!("{problem}");
+        }
+    }
+
+    pub fn on_files_restored(&mut self, now: Ticks) {
+        tracing::warn!("the lost files are written again, and the data directory is complete");
+        self.is_gone = false;
+        if let Some(loss) = &mut self.loss {
+            loss.restored_at = Some(now);
+        }
+    }
+
+    /// Whether lost files have yet to be written again.
+    pub fn lacks_files(&self) -> bool {
+        self.loss.as_ref().is_some_and(|loss| loss.restored_at.is_none())
     }
 
     /// Records a measurement of free space.
@@ -167,6 +219,7 @@ impl Space {
             // It counts as low on space, but the remedies for that would not help.
             return problems.push(GONE.into());
         }
+        problems.extend(self.loss.as_ref().and_then(|loss| loss.problem(cx.now.ticks)));
         if self.is_low(cx) {
             let remedy = match cx.raft.append_policy() == AppendPolicy::Paused {
                 true => "this node has stopped appending and is falling behind; add disk space",

@@ -45,6 +45,10 @@ pub struct Settings {
     pub(crate) faults_from_stdin: bool,
     /// `storage.fixed_snapshot_interval`: the interval between snapshots does not grow with the state.
     pub fixed_snapshot_interval: bool,
+    /// The operator has not chosen the size of the log, so a small state gets a small one.
+    pub(crate) scales_log: bool,
+    /// The history of a cache follows its `maxmemory`.
+    pub(crate) bounds_cache_history: bool,
     /// `storage.history`; `None` is the default.
     pub(crate) history: Option<std::time::Duration>,
     /// `cluster.auto_join`.

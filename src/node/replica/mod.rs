@@ -10,6 +10,7 @@ mod apply;
 mod blocking;
 mod dispatch;
 mod events;
+mod files;
 mod founding;
 mod memory;
 mod noops;

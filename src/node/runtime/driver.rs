@@ -1,5 +1,6 @@
 //! The event loop: waits for inputs, passes them all to the [`Replica`], and lets it work.
 
+mod files;
 mod reload;
 
 use std::pin::Pin;
@@ -111,7 +112,10 @@ impl Driver {
     /// Runs the event loop, then replies to all pending requests and stops the transport and the threads.
     pub async fn run(mut self, stop: CancellationToken) -> Result<(), NodeError> {
         let mut inputs = Inputs::default();
-        let result = self.event_loop(&mut inputs, stop).await;
+        let mut result = self.event_loop(&mut inputs, stop).await;
+        if result.is_ok() {
+            result = self.settle_files(&mut inputs).await;
+        }
         if let Some(last) = self.commit_mark.take(self.replica.context()) {
             self.io.disk.submit(Job::MarkCommitted(last));
         }
@@ -268,8 +272,12 @@ impl Driver {
                 Done::History(extent) => {
                     self.replica.on_history_start(extent.earliest.time_ms);
                     self.queue.publish_history(extent);
+                    self.bound_history();
                 }
-                Done::DirectoryGone => self.replica.on_folder_gone(),
+                Done::FilesLost(path) => self.replica.on_files_lost(path),
+                Done::NeedsSnapshot => self.replica.on_snapshot_needed(),
+                Done::DirectoryGone(reason) => self.replica.on_rewrite_failed(&reason),
+                Done::FilesRestored => self.replica.on_files_restored(),
                 Done::MarkedRebuild => {
                     self.replica.on_rebuild_marked();
                     return Err(NodeError::Rebuild);
@@ -312,7 +320,11 @@ impl Driver {
         if let SnapshotEvent::Received(received) = &event {
             self.io.disk.submit(Job::Received(received.committed));
         }
+        let is_adopted = matches!(event, SnapshotEvent::Adopted(_));
         self.replica.on_snapshot(event, &mut self.io);
+        if is_adopted {
+            self.on_adopted();
+        }
     }
 
     /// Returns whether there is more to do.

@@ -3,18 +3,21 @@
 mod mark_schedule;
 mod worker;
 
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock, Weak, mpsc};
 use std::thread;
 use std::time::Duration;
 
-use tokio::sync::{mpsc as async_mpsc, watch};
+use tokio::sync::{mpsc as async_mpsc, oneshot, watch};
 
 use self::worker::Worker;
 use crate::base::lock;
 use crate::node::api::Stamp;
-use crate::raft::{Batch, EntryId};
+use crate::raft::{Batch, Entry, EntryId};
 use crate::storage::fs::Fs;
-use crate::storage::{Committed, HistoryExtent, ObsoleteFiles, PersistError, SparePreparer, Storage};
+use crate::storage::{
+    CacheBound, Committed, HistoryExtent, ObsoleteFiles, PersistError, SparePreparer, Storage,
+};
 
 /// A handle to the disk thread. Its queue holds at most one batch and a few small jobs.
 #[derive(Debug)]
@@ -36,8 +39,14 @@ pub enum Done {
     DiskSize(u64),
     /// How far back the history reaches.
     History(HistoryExtent),
-    /// The data directory was removed. No further batch is persisted.
-    DirectoryGone,
+    /// This file, and maybe others, was deleted or truncated. No batch is persisted until [`Done::FilesRestored`].
+    FilesLost(PathBuf),
+    /// The lost files need a new snapshot, and then [`Job::RewriteLog`]. This repeats until they are written.
+    NeedsSnapshot,
+    /// The lost files cannot be written at the moment, for this reason.
+    DirectoryGone(String),
+    /// The data directory is complete again.
+    FilesRestored,
     /// The data directory is marked for a resync on the next start.
     MarkedRebuild,
     /// A write failed. The process must exit, because a retried fsync can report success for lost pages.
@@ -68,6 +77,13 @@ pub enum Job {
     MarkRebuild,
     /// Record that the resync is complete.
     ClearRecovering,
+    /// Look for lost files now. The channel is closed once any loss is reported.
+    CheckFiles(oneshot::Sender<()>),
+    /// Replace a log that has lost files: with the snapshot that ends at this entry, and the entries after it that all
+    /// batches so far have left in the log.
+    RewriteLog(EntryId, Vec<Entry>),
+    /// See [`Storage::bound_history`].
+    BoundHistory(Option<CacheBound>),
     /// See [`Storage::start_syncing`]. The channel then gets `true`.
     StartSyncing(watch::Sender<bool>),
 }
@@ -168,9 +184,9 @@ fn prepare<F: Fs>(preparer: &SparePreparer<F>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::{Entry, HardState, Index, NodeId, Payload, SnapshotHeader, Term};
-    use crate::storage::Options;
-    use crate::storage::fs::SimFs;
+    use crate::raft::{HardState, Index, NodeId, Payload, SnapshotHeader, Term};
+    use crate::storage::fs::{RealFs, SimFs};
+    use crate::storage::{Options, Snapshots};
 
     fn batch(index: u64) -> Batch {
         let (term, index) = (Term(1), Index(index));
@@ -316,33 +332,91 @@ mod tests {
         assert!(matches!(next_result(&mut results), Some(Done::Failed(_))));
     }
 
-    #[test]
-    fn a_write_that_finds_the_directory_removed_is_not_fatal() {
-        let parent = tempfile::tempdir().unwrap();
+    /// A disk thread on a real directory, whose log holds entries 1 to 3.
+    fn on_real_disk(
+        dir: &std::path::Path,
+    ) -> (Options, Snapshots, Disk, async_mpsc::UnboundedReceiver<Done>) {
         let options = Options {
-            dir: parent.path().join("data"),
+            dir: dir.join("data"),
             node_id: NodeId(1),
             segment_size_bytes: 8192,
             fsync: true,
         };
-        let (mut storage, _) = Storage::open(crate::storage::fs::RealFs, &options, 1).unwrap();
+        let (mut storage, _) = Storage::open(RealFs, &options, 1).unwrap();
         drop(storage.take_preparer());
-        std::fs::remove_dir_all(options.dir).unwrap();
+        (1..=2).for_each(|index| storage.persist(&batch(index)).unwrap());
+        let snapshots = storage.snapshots();
         let (disk, mut results) = Disk::start(storage, drop).unwrap();
-        for job in [
-            Job::SetClusterId([1; 16]),
-            Job::Persist(batch(1)),
-            Job::SetClusterId([2; 16]),
-        ] {
-            disk.submit(job);
-        }
+        disk.submit(Job::Persist(batch(3)));
+        assert!(matches!(next_result(&mut results), Some(Done::Persisted { .. })));
+        (options, snapshots, disk, results)
+    }
+
+    #[test]
+    fn a_removed_directory_is_written_again_with_the_vote_and_the_uncommitted_entries() {
+        let parent = tempfile::tempdir().unwrap();
+        let (options, snapshots, disk, mut results) = on_real_disk(parent.path());
+        std::fs::remove_dir_all(&options.dir).unwrap();
+        let hard_state = HardState {
+            term: Term(2),
+            vote: Some(NodeId(3)),
+        };
+        disk.submit(Job::Persist(Batch {
+            hard_state: Some(hard_state),
+            ..batch(4)
+        }));
+        assert!(matches!(next_result(&mut results), Some(Done::FilesLost(_))));
+        assert_eq!(next_result(&mut results), Some(Done::NeedsSnapshot));
+        let header = SnapshotHeader {
+            last: batch(2).entries[0].id,
+            ..SnapshotHeader::default()
+        };
+        let committed = snapshots.begin(&header).unwrap().commit().unwrap();
+        let tail = [batch(3).entries, batch(4).entries].concat();
+        disk.submit(Job::RewriteLog(committed.last, tail.clone()));
+        let mut rest =
+            std::iter::from_fn(|| next_result(&mut results)).filter(|done| *done != Done::NeedsSnapshot);
+        assert!(matches!(rest.next(), Some(Done::Persisted { .. })));
+        assert_eq!(rest.next(), Some(Done::FilesRestored));
         disk.stop();
-        let results: Vec<_> = std::iter::from_fn(|| results.try_recv().ok()).collect();
-        let is_wrong = |done| matches!(done, &Done::Failed(_) | &Done::Persisted { .. });
-        assert!(
-            results.contains(&Done::DirectoryGone) && !results.iter().any(is_wrong),
-            "{results:?}"
+        let (_, recovered) = Storage::open(RealFs, &options, 2).unwrap();
+        assert_eq!(
+            (recovered.identity.incarnation, recovered.hard_state),
+            (1, hard_state)
         );
+        assert_eq!(recovered.entries, tail);
+    }
+
+    #[test]
+    fn a_crash_before_the_data_is_written_again_keeps_the_term_and_counts_as_corruption() {
+        let parent = tempfile::tempdir().unwrap();
+        let (options, _, disk, mut results) = on_real_disk(parent.path());
+        std::fs::remove_dir_all(&options.dir).unwrap();
+        assert!(matches!(next_result(&mut results), Some(Done::FilesLost(_))));
+        assert_eq!(next_result(&mut results), Some(Done::NeedsSnapshot));
+        disk.stop();
+        let (_, recovered) = Storage::open_or_set_aside(RealFs, &options, 2, |_| true).unwrap();
+        assert!(recovered.recovering);
+        assert_eq!(
+            (recovered.identity.incarnation, recovered.hard_state.term),
+            (1, Term(1))
+        );
+    }
+
+    #[test]
+    fn a_directory_that_takes_the_place_of_a_removed_one_is_left_alone() {
+        let parent = tempfile::tempdir().unwrap();
+        let (options, _, disk, mut results) = on_real_disk(parent.path());
+        let other = parent.path().join("other");
+        std::fs::create_dir(&other).unwrap();
+        std::fs::write(other.join("lock"), "").unwrap();
+        std::fs::rename(&options.dir, parent.path().join("old")).unwrap();
+        std::fs::rename(other, &options.dir).unwrap();
+        disk.submit(Job::Persist(batch(4)));
+        assert!(matches!(next_result(&mut results), Some(Done::FilesLost(_))));
+        assert!(matches!(next_result(&mut results), Some(Done::DirectoryGone(_))));
+        disk.stop();
+        assert_eq!(RealFs.list(&options.dir).unwrap(), ["lock"]);
     }
 
     #[test]

@@ -72,7 +72,8 @@ pub async fn run_with(
     options.transport.cluster_id = identity.cluster_id;
     options.transport.incarnation = identity.incarnation;
     let clock = Clock::start();
-    let raft = replayed.resume(options.raft, loaded.recovered, clock.now().ticks);
+    let mut raft = replayed.resume(options.raft, loaded.recovered, clock.now().ticks);
+    raft.campaign_if_alone();
     let restored = Founding::new(identity.cluster_id, &loaded.store).restored(&raft);
     let members = Members::of(&raft, raft.membership().clone()).with_restored(restored);
     let listener = Some(listener).filter(|_| !settings.rejects_peers);
@@ -172,6 +173,7 @@ async fn load(
     let memory_limit = Arc::clone(&queue.shared.memory_limit);
     let deletions = queue.shared.deletions.clone();
     let open = move || {
+        storage::mend_copy(&storage.dir)?;
         let mut loaded = open_with(RealFs, &storage, incarnation, membership.clone(), true, state)?;
         let joining = auto_join.then(|| resume_joining(&storage.dir, membership, &mut loaded));
         let joining = joining.transpose().map_err(storage::OpenError::from)?;

@@ -4,6 +4,10 @@
 //! log does, however large the state is, and a restart replays a log of about the state's size. Short entries can
 //! take long to apply, so their work has a limit too.
 //!
+//! `storage.snapshot_log_bytes` is the least for that. Unless it is set, a small state gets its snapshot earlier, once
+//! the log outweighs it many times. Each entry then counts with the sector that it may fill, which also stands for the
+//! time that a restart needs for it.
+//!
 //! On a small volume, a snapshot is due when the log has used half of the space above the reserve, provided that it
 //! fits there too.
 //!
@@ -32,6 +36,12 @@ const RESERVED_COPIES: u64 = 4;
 /// What an entry may take on the disk beyond its size: each batch fills whole sectors.
 const PADDING_MAX_BYTES: u64 = 512;
 
+/// The log outweighs a state that it exceeds this many times.
+const OUTWEIGHING_TIMES: u64 = 16;
+
+/// It also outweighs the feed history, which is saved with each snapshot. A restart applies at most 240,000 entries.
+const OUTWEIGHING_MIN_BYTES: u64 = 128 << 20;
+
 /// The least work between two snapshots, in slices of the event loop: a few seconds.
 const WORK_MIN_SLICES: u64 = 1024;
 
@@ -59,13 +69,26 @@ pub fn snapshot_interval(cx: &Context, free_bytes: u64) -> u64 {
     }
 }
 
+/// The most that the log since the last snapshot may take on the disk.
+#[inline]
+fn padded_log_bytes(cx: &Context) -> u64 {
+    let entries = cx.store.applied().saturating_sub(cx.raft.snapshot().last.index.0);
+    (cx.raft.log_bytes_after_snapshot() as u64).saturating_add(entries.saturating_mul(PADDING_MAX_BYTES))
+}
+
+/// Whether a snapshot costs little beside the log that it would replace.
+#[inline]
+pub fn outweighs_state(cx: &Context) -> bool {
+    let least = cx.store.bytes().saturating_mul(OUTWEIGHING_TIMES);
+    cx.settings.scales_log && padded_log_bytes(cx) > least.max(OUTWEIGHING_MIN_BYTES)
+}
+
 /// Whether the log since the last snapshot may have taken half of the space that it can have. It must leave the
 /// reserve and space for a snapshot. If that no longer fits, taking it early would only enter the reserve sooner.
 #[inline]
-pub fn crowds_disk(cx: &Context, log_bytes: u64, free_bytes: u64) -> bool {
-    let entries = cx.store.applied().saturating_sub(cx.raft.snapshot().last.index.0);
+pub fn crowds_disk(cx: &Context, free_bytes: u64) -> bool {
     let left = free_bytes.checked_sub(cx.options.min_free_space_bytes.saturating_add(cx.store.bytes()));
-    left.is_some_and(|left| log_bytes + entries * PADDING_MAX_BYTES > left)
+    left.is_some_and(|left| padded_log_bytes(cx) > left)
 }
 
 /// Keeps the log from exhausting the memory of a tight node.

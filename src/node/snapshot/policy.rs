@@ -8,8 +8,11 @@
 //! of `storage.snapshot_log_bytes`, and at least 32 MiB while writes are heavy. While it sends a snapshot, it keeps up
 //! to twice that setting plus the data size. If that makes its memory critical, it drops the log, and the
 //! follower needs another snapshot.
+//!
+//! Unless that setting is given, a node with little data keeps that quarter only for a follower that lacks it. A node
+//! without followers keeps only the few entries that the console shows.
 
-use super::log_budget::{LogBudget, crowds_disk, snapshot_interval, work_interval};
+use super::log_budget::{LogBudget, crowds_disk, outweighs_state, snapshot_interval, work_interval};
 use crate::base::words::plain_error;
 use crate::kv::{Code, Reply, Store};
 use crate::node::context::{Context, Host, Local};
@@ -20,6 +23,13 @@ use crate::wire::member::WriteDelay;
 
 /// The pause after a failure before the next automatic snapshot.
 const RETRY_MS: u64 = 10_000;
+
+/// The least time before the snapshot of a state that its log outweighs, so that these do not slow heavy writes.
+const EARLY_INTERVAL_MS: u64 = 5000;
+
+/// The log in memory of a node without followers, and the least that a node with followers keeps by default.
+const ALONE_BYTES: usize = 256 << 10;
+const SCALED_MIN_BYTES: u64 = 8 << 20;
 
 /// The entries dropped from memory per iteration: less than a millisecond of work.
 const DROP_MAX: u64 = 4096;
@@ -74,6 +84,8 @@ pub struct Compaction {
     /// Why the last one failed, and when to try again.
     failure: Option<String>,
     not_before: Ticks,
+    /// When the log may next cause a snapshot by outweighing the state.
+    early_at: Ticks,
     /// The free space when the last failed snapshot started. With little more, the next one would fail too.
     failed_free_bytes: u64,
     /// The size of the state that the last snapshot failed to write; 0 after a success.
@@ -212,8 +224,9 @@ impl Compaction {
                 cx.raft.wants_snapshot()
                     || log_bytes > interval
                     || self.is_replay_slow(cx)
+                    || (self.early_at <= cx.now.ticks && outweighs_state(cx))
                     || self.skip_past.is_some()
-                    || (crowds_disk(cx, log_bytes, node.free_bytes) && self.has_obsolete_data(cx, log_bytes))
+                    || (crowds_disk(cx, node.free_bytes) && self.has_obsolete_data(cx, log_bytes))
             }
         }
     }
@@ -221,6 +234,20 @@ impl Compaction {
     /// Whether the entries since the newest snapshot take much longer to apply than the state takes to load.
     fn is_replay_slow(&self, cx: &Context) -> bool {
         cx.store.written_bytes().saturating_sub(self.work) > work_interval(cx)
+    }
+
+    /// Takes a snapshot even if the newest is current, because files are lost. An earlier one may have failed for that.
+    pub(in crate::node) fn replace_snapshot(&mut self, cx: &mut Context, node: Conditions) {
+        cx.raft.snapshot_lost(cx.raft.snapshot().last);
+        if !node.is_low_on_space {
+            self.not_before = cx.now.ticks;
+        }
+    }
+
+    /// Ends the wait for a snapshot of a state that its log outweighs. Returns whether such a snapshot is to come.
+    pub(in crate::node) fn hurry(&mut self, cx: &Context, node: Conditions) -> bool {
+        self.early_at = cx.now.ticks;
+        outweighs_state(cx) && self.failure.is_none() && self.is_due(cx, node)
     }
 
     /// Forgets the last failure. If a snapshot is still due, the next attempt shows whether it fits.
@@ -281,7 +308,8 @@ impl Compaction {
         let is_late = self.in_flight.is_none() && self.not_before > cx.now.ticks;
         let retry = (is_late && self.is_due(cx, node)).then_some(self.not_before);
         let waiting = self.waiting.iter().map(|waiting| waiting.deadline);
-        retry.into_iter().chain(waiting).min()
+        let early = (self.early_at > cx.now.ticks && outweighs_state(cx)).then_some(self.early_at);
+        retry.into_iter().chain(early).chain(waiting).min()
     }
 
     /// The time until which writes have to wait, so that neither the log nor the memory fills up, and the cause.
@@ -380,7 +408,8 @@ impl Compaction {
             return true;
         }
         // Drop a little extra, so that truncation is infrequent.
-        let upto = cx.raft.index_before_last_bytes(limit - limit / 16);
+        let extra = if is_alone(cx) { limit / 2 } else { limit / 16 };
+        let upto = cx.raft.index_before_last_bytes(limit - extra);
         self.truncation = Some(upto.min(may_drop_upto));
         true
     }
@@ -462,6 +491,7 @@ impl Compaction {
             self.prefer_smaller_snapshot(cx, in_flight.state_bytes);
             self.state_bytes = in_flight.state_bytes;
             self.work = in_flight.work;
+            self.early_at = cx.now.ticks.after(EARLY_INTERVAL_MS);
             self.truncation = Some(in_flight.keep_after.index);
             self.truncate_step(cx, host);
         }
@@ -486,6 +516,10 @@ impl Compaction {
     }
 }
 
+fn is_alone(cx: &Context) -> bool {
+    cx.raft.membership().addresses.keys().eq([&cx.raft.id()])
+}
+
 /// Whether a follower that responds still needs more than a quiet log is certain to keep.
 fn has_lagging_follower(cx: &Context) -> bool {
     let log = cx.raft.log();
@@ -500,7 +534,13 @@ fn has_lagging_follower(cx: &Context) -> bool {
 /// state.
 fn max_log_bytes_in_memory(cx: &Context, is_quiet: bool) -> usize {
     let limit = cx.options.snapshot_log_bytes;
-    let for_state = (cx.store.bytes() / 16).clamp(limit / 4, limit);
+    let least = match cx.settings.scales_log {
+        true => SCALED_MIN_BYTES
+            .max(cx.store.bytes())
+            .max(unreplicated_bytes(cx, |_| true) as u64),
+        false => u64::MAX,
+    };
+    let for_state = (cx.store.bytes() / 16).clamp(least.min(limit / 4), limit);
     let for_state = usize::try_from(for_state).unwrap_or(usize::MAX);
     let in_flight = cx.raft.max_bytes_under_way();
     let for_followers = if is_quiet {
@@ -508,23 +548,26 @@ fn max_log_bytes_in_memory(cx: &Context, is_quiet: bool) -> usize {
     } else {
         usize::MAX
     };
-    let wanted = for_state.max(for_followers.min(4 * in_flight));
+    let most = if is_alone(cx) { ALONE_BYTES } else { usize::MAX };
+    let wanted = for_state.max(for_followers.min(4 * in_flight)).min(most);
     match cx.memory.buffer_bytes().0 {
         bytes if bytes >= wanted.min(in_flight) => wanted.min(bytes),
         bytes => wanted
             .min(in_flight)
-            .min(bytes.max(unreplicated_bytes(cx).saturating_mul(2))),
+            .min(bytes.max(unreplicated_bytes(cx, |id| cx.raft.is_active(id)).saturating_mul(2))),
     }
 }
 
-/// The most of the log that an active follower lacks.
-fn unreplicated_bytes(cx: &Context) -> usize {
+/// The most of the log that one of the chosen followers lacks.
+fn unreplicated_bytes(cx: &Context, is_chosen: impl Fn(NodeId) -> bool) -> usize {
     let (raft, log) = (&cx.raft, cx.raft.log());
-    let active = raft
+    let chosen = raft
         .membership()
-        .others(raft.id())
-        .filter(|id| raft.is_active(*id));
-    let slowest = active
+        .addresses
+        .keys()
+        .copied()
+        .filter(|id| *id != raft.id() && is_chosen(*id));
+    let slowest = chosen
         .filter_map(|id| Some(raft.progress_of(id)?.match_index))
         .min();
     slowest.map_or(0, |index| {

@@ -3,6 +3,7 @@
 pub(super) mod ballast;
 pub(super) mod identity;
 pub(super) mod join_record;
+pub(super) mod origin;
 
 use std::io;
 use std::path::Path;
@@ -15,6 +16,7 @@ use super::fs::{File, Fs};
 pub(super) const LOCK_NAME: &str = "lock";
 pub(super) const LOG_DIR_NAME: &str = "log";
 pub(super) const SNAPSHOTS_DIR_NAME: &str = "snapshots";
+pub(super) const HISTORY_DIR_NAME: &str = "history";
 /// In the log's directory: see `storage::volatile`.
 pub(super) const VOLATILE_NAME: &str = "volatile.tmp";
 

@@ -78,6 +78,18 @@ pub trait Fs: Clone + Send + 'static {
         None
     }
 
+    /// Returns `false` if it is certain that there is no such file.
+    #[doc(hidden)]
+    fn exists(&self, path: &Path) -> bool {
+        !self.open(path).is_err_and(|error| is_absent(&error))
+    }
+
+    /// Returns a number that this file or directory keeps for life, and that a copy of it does not have.
+    #[doc(hidden)]
+    fn birth(&self, _path: &Path) -> Option<u128> {
+        None
+    }
+
     /// Locks a file, creating it if necessary. Returns `None` if another process holds the lock.
     ///
     /// # Errors
@@ -127,6 +139,20 @@ pub trait File: Send {
     /// # Errors
     /// Any I/O error.
     fn drop_cache(&self) -> io::Result<()>;
+
+    /// Returns `false` if it is certain that `path` does not name this file.
+    #[doc(hidden)]
+    fn is_at(&self, _path: &Path) -> bool {
+        true
+    }
+}
+
+/// Whether the error says that there is no such file.
+pub(super) fn is_absent(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+    )
 }
 
 /// Renames atomically and durably. The file's content must already be synced.

@@ -2,13 +2,14 @@
 
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::OnceLock;
+use std::time::UNIX_EPOCH;
 
-use rustix::fs::FlockOperation;
+use rustix::fs::{Access, FlockOperation};
 
-use super::{File, Fs, UNREADABLE, parent_of};
+use super::{File, Fs, UNREADABLE, is_absent, parent_of};
 use crate::base::platform;
 
 /// The real file system. New files are readable only by their owner, because they contain user data.
@@ -128,6 +129,21 @@ impl Fs for RealFs {
     fn disk_size_bytes(&self, path: &Path) -> Option<u64> {
         let stat = rustix::fs::statvfs(path).ok()?;
         Some(usable_bytes(stat.f_blocks, stat.f_frsize)).filter(|bytes| *bytes > 0)
+    }
+
+    fn exists(&self, path: &Path) -> bool {
+        // Not `stat`: once the times of a file have been read, Linux updates its inode at the next write.
+        !rustix::fs::access(path, Access::EXISTS).is_err_and(|error| is_absent(&error.into()))
+    }
+
+    fn birth(&self, path: &Path) -> Option<u128> {
+        let metadata = fs::metadata(path).ok()?;
+        let created = metadata
+            .created()
+            .ok()
+            .and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+        let created = created.filter(|time| !time.is_zero());
+        Some(created.map_or(metadata.ino().into(), |time| time.as_nanos()))
     }
 
     fn lock(&self, path: &Path) -> io::Result<Option<RealLock>> {
@@ -250,6 +266,14 @@ impl File for RealFile {
 
     fn drop_cache(&self) -> io::Result<()> {
         platform::drop_cache(&self.file)
+    }
+
+    fn is_at(&self, path: &Path) -> bool {
+        match (fs::metadata(path), self.file.metadata()) {
+            (Err(error), _) => !is_absent(&error),
+            (Ok(named), Ok(own)) => (named.dev(), named.ino()) == (own.dev(), own.ino()),
+            (Ok(_), Err(_)) => true,
+        }
     }
 }
 

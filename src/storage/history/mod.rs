@@ -7,6 +7,8 @@
 //! It uses only spare space: what is free beyond `storage.min_free_space` and a second copy of the log and the
 //! snapshots. It is given up before a write is rejected for lack of space, and when a snapshot does not fit. Segments
 //! that it holds cannot be reused, so each new one is zero-filled, which doubles the bytes written for the log.
+//!
+//! The history of a cache can also have a [`CacheBound`].
 
 pub(super) mod deletions;
 pub(crate) mod files;
@@ -16,8 +18,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use self::deletions::Deletions;
 use super::datadir::identity::LogState;
-use super::datadir::list;
+use super::datadir::{HISTORY_DIR_NAME as DIR_NAME, list};
 use super::error::{DiskError, OpenError};
 use super::fs::Fs;
 use super::recovery::is_data_file;
@@ -27,8 +30,6 @@ use super::wal::segment::{Name, Segment};
 use super::{ObsoleteFiles, Storage};
 use crate::kv::Restore;
 use crate::raft::{EntryId, Index};
-
-const DIR_NAME: &str = "history";
 
 /// The default of `storage.history`.
 pub(crate) const HISTORY_DEFAULT: Duration = Duration::from_secs(3600);
@@ -55,11 +56,19 @@ pub(crate) struct HistoryExtent {
     pub(crate) size_bytes: u64,
 }
 
+/// A limit on the size of a cache's history. It yields to the base that a bulk deletion within the window needs.
+#[derive(Clone, Debug)]
+pub(crate) struct CacheBound {
+    pub(crate) max_bytes: u64,
+    pub(crate) deletions: Deletions,
+}
+
 /// The files in `history/`.
 #[derive(Debug)]
 pub(super) struct Retention {
     dir: PathBuf,
     window: Duration,
+    cache_bound: Option<CacheBound>,
     /// The files of an earlier process that have not been read yet.
     unread: Vec<String>,
     segments: BTreeMap<u32, KeptSegment>,
@@ -152,8 +161,18 @@ impl Retention {
         segments.chain(snapshots).sum()
     }
 
-    /// Forgets the files that an operator has deleted.
-    fn forget_missing<F: Fs>(&mut self, fs: &F) {
+    /// Returns a file that something else has deleted.
+    pub(super) fn lost_file<F: Fs>(&self, fs: &F) -> Option<PathBuf> {
+        let segments = self.segments.keys().map(|id| Name::segment(&self.dir, *id));
+        let snapshots = self
+            .snapshots
+            .values()
+            .map(|kept| snapshot::path(&self.dir, kept.point.last));
+        segments.chain(snapshots).find(|path| !fs.exists(path))
+    }
+
+    /// Forgets the files that something else has deleted.
+    pub(super) fn forget_missing<F: Fs>(&mut self, fs: &F) {
         let Ok(names) = list(fs, &self.dir) else {
             return;
         };
@@ -207,14 +226,25 @@ impl Retention {
         bases
     }
 
-    /// Drops the oldest bases while a later one is old enough, or the files exceed `max_bytes`.
+    /// Drops the oldest bases while a later one is old enough, or the files exceed `max_bytes` or the cache's bound.
     fn shrink(&mut self, bases: &[Point], live: &SegmentInfo, now_ms: u64, max_bytes: u64) {
         let window_ms = u64::try_from(self.window.as_millis()).unwrap_or(u64::MAX);
-        let is_old = |base: &Point| base.time_ms.saturating_add(window_ms) <= now_ms;
-        let old = bases.iter().take_while(|base| is_old(base)).count();
-        for base in bases.iter().skip(old.saturating_sub(1)) {
+        let is_old = |time_ms: u64| time_ms.saturating_add(window_ms) <= now_ms;
+        let old = bases.iter().take_while(|base| is_old(base.time_ms)).count();
+        let bound = self.cache_bound.as_ref();
+        let cache_bytes = bound.map_or(u64::MAX, |bound| bound.max_bytes);
+        let mut deletions = bound.map(|bound| bound.deletions.list()).unwrap_or_default();
+        deletions.retain(|deletion| !is_old(deletion.time_ms));
+        for (position, base) in bases.iter().enumerate().skip(old.saturating_sub(1)) {
             self.start_at(base.last.index, live);
-            if self.size_bytes() <= max_bytes {
+            let (size_bytes, next) = (self.size_bytes(), bases.get(position + 1));
+            let revisions = base.last.index.next().0..=next.map_or(u64::MAX, |next| next.last.index.0);
+            let is_needed = || {
+                deletions
+                    .iter()
+                    .any(|deletion| revisions.contains(&deletion.revision))
+            };
+            if size_bytes <= max_bytes && (size_bytes <= cache_bytes || is_needed()) {
                 return;
             }
         }
@@ -228,6 +258,7 @@ impl<F: Fs> Storage<F> {
         self.history = Some(Retention {
             dir: self.options.dir.join(DIR_NAME),
             window,
+            cache_bound: None,
             unread: Vec::new(),
             segments: BTreeMap::new(),
             snapshots: BTreeMap::new(),
@@ -236,6 +267,13 @@ impl<F: Fs> Storage<F> {
             accepts_files: false,
             may_have_files: true,
         });
+    }
+
+    /// Sets or lifts the bound of a cache. It takes effect at the next trim.
+    pub(crate) fn bound_history(&mut self, bound: Option<CacheBound>) {
+        if let Some(history) = &mut self.history {
+            history.cache_bound = bound;
+        }
     }
 
     /// Lists the files that an earlier process has kept. Follow it with [`Storage::read_history_file`].
@@ -303,7 +341,6 @@ impl<F: Fs> Storage<F> {
 
     fn trim(&self, history: &mut Retention, now_ms: u64) -> Option<HistoryExtent> {
         let first = self.wal.first_segment().filter(|_| !history.window.is_zero())?;
-        history.forget_missing(&self.fs);
         // The remainder keeps `is_space_tight` false, so the history never displaces a snapshot or the log.
         let unused = self.free_space_bytes().ok()?.saturating_add(history.size_bytes());
         let needed = self.reserve_bytes.saturating_add(self.used_bytes());

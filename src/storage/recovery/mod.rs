@@ -1,5 +1,6 @@
 //! Opens a data directory: checks its identity, recovers its contents and handles corruption.
 
+pub(super) mod copy;
 pub(super) mod quarantine;
 pub(super) mod salvage;
 
@@ -220,6 +221,7 @@ impl<'a, F: Fs> DataDir<'a, F> {
             reserve_bytes: 0,
             is_volatile: names.iter().any(|name| name == datadir::VOLATILE_NAME),
             poisoned: None,
+            lock_file: None,
             _lock: Arc::clone(lock),
         };
         Ok((storage, recovered))

@@ -16,7 +16,7 @@ use crate::storage::wal::segment::Name;
 /// Where corrupt logs and snapshots go, in the data directory.
 const DIR_NAME: &str = "damaged";
 
-fn dir<F: Fs>(data_dir: &DataDir<'_, F>) -> PathBuf {
+pub(super) fn dir<F: Fs>(data_dir: &DataDir<'_, F>) -> PathBuf {
     data_dir.options.dir.join(DIR_NAME)
 }
 

@@ -18,12 +18,12 @@ use bytes::{Buf, BufMut};
 use super::segment::{self, Segment};
 use crate::raft::{HardState, Index, NodeId, Term};
 use crate::storage::datadir;
-use crate::storage::error::{Damage, DiskError};
+use crate::storage::error::{Damage, DiskError, END_MARK_NAME, LOST_TAIL};
 use crate::storage::fs::{File, Fs, parent_of};
 
 /// The file's name in the log directory. The extension makes release 0.1.0 delete it at start-up. That release does not
 /// maintain the mark and may replace the log, so a mark that survived a rollback could describe a different log.
-pub(crate) const NAME: &str = "end-mark.tmp";
+pub(crate) const NAME: &str = END_MARK_NAME;
 
 const MAGIC: &[u8; 8] = b"raftend\n";
 const RECORD_BYTES: usize = 52;
@@ -67,13 +67,10 @@ impl EndMark {
             return Ok(());
         }
         let found = format!(
-            "the log is corrupt: it ends here at entry {last} (batch {}), but was durable up to entry {} (batch {}). \
-             If this keeps the node from starting, restore a backup with raftline restore, or delete {} to accept the \
-             loss and start with the remaining entries",
+            "{LOST_TAIL} at entry {last} (batch {}), but was durable up to entry {} (batch {})",
             next_batch.saturating_sub(1),
             self.last_index,
             self.next_batch - 1,
-            segment.path.with_file_name(NAME).display(),
         );
         Err(Damage::new(&segment.path, segment::offset(segment.next), found))
     }
@@ -113,6 +110,16 @@ pub(crate) struct MarkWriter<F: Fs> {
 impl<F: Fs> MarkWriter<F> {
     pub(crate) fn new(path: PathBuf) -> MarkWriter<F> {
         MarkWriter { path, file: None }
+    }
+
+    /// The mark's path, if that no longer names the open file.
+    pub(crate) fn lost_file(&self) -> Option<PathBuf> {
+        (!self.file.as_ref()?.is_at(&self.path)).then(|| self.path.clone())
+    }
+
+    /// Makes the next write open the file again.
+    pub(crate) fn close(&mut self) {
+        self.file = None;
     }
 
     pub(crate) fn write(&mut self, fs: &F, record: &[u8], sync: bool) -> Result<(), DiskError> {

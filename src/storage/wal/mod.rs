@@ -4,6 +4,7 @@ pub(super) mod applied_mark;
 pub(super) mod end_mark;
 pub(super) mod format;
 pub(super) mod replay;
+mod rewrite;
 pub(super) mod segment;
 pub(super) mod spares;
 pub(super) mod terms;

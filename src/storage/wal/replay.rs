@@ -313,7 +313,7 @@ pub(crate) fn recover<F: Fs>(
             check_covered(dir, &replay, covered)?;
             check_end(fs, dir, identity, &active, &replay)?;
             if torn.is_some() {
-                erase_torn_tail(&mut active, until, fsync)?;
+                erase_tail(&mut active, until, fsync)?;
             }
             Ok(Recovery { active, replay, torn })
         }
@@ -493,7 +493,11 @@ pub(crate) fn seal<F: File>(
 }
 
 /// Durably erases a torn batch. The next batch gets the same number, so their sectors could otherwise be confused.
-fn erase_torn_tail<F: File>(segment: &mut Segment<F>, until: u32, fsync: bool) -> Result<(), DiskError> {
+pub(crate) fn erase_tail<F: File>(
+    segment: &mut Segment<F>,
+    until: u32,
+    fsync: bool,
+) -> Result<(), DiskError> {
     let zeroes = vec![0; WINDOW_SECTORS as usize * SECTOR_BYTES];
     let mut at = segment.next;
     while at < until {

@@ -92,6 +92,19 @@ impl<F: File> Segment<F> {
         header: &Header,
         fsync: bool,
     ) -> Result<Segment<F>, DiskError> {
+        let mut segment = Segment::format(fs, from, id, header, fsync)?;
+        segment.publish(fs, dir, fsync)?;
+        Ok(segment)
+    }
+
+    /// The first part of [`Segment::begin`], which leaves the file its name.
+    pub(crate) fn format<S: Fs<File = F>>(
+        fs: &S,
+        from: &Path,
+        id: u32,
+        header: &Header,
+        fsync: bool,
+    ) -> Result<Segment<F>, DiskError> {
         let mut file = fs.open(from).map_err(DiskError::with("open", from))?;
         // Sync the header before renaming, since a segment without one is corrupt. Write a whole page, or the kernel
         // would first read the rest, which may be unreadable.
@@ -99,16 +112,28 @@ impl<F: File> Segment<F> {
         page.resize(PAGE_SECTORS as usize * SECTOR_BYTES, 0);
         file.write_at(&page, 0).map_err(DiskError::with("write", from))?;
         sync(&mut file, from, fsync)?;
-        let path = Name::segment(dir, id);
-        fs.rename(from, &path).map_err(DiskError::with("rename", from))?;
-        sync_dir(fs, dir, fsync)?;
         Ok(Segment {
             file,
-            path,
+            path: from.into(),
             id,
             sectors: sectors_in(header.size_bytes),
             next: 1,
         })
+    }
+
+    /// Durably gives the file the name of its segment.
+    pub(crate) fn publish<S: Fs<File = F>>(
+        &mut self,
+        fs: &S,
+        dir: &Path,
+        fsync: bool,
+    ) -> Result<(), DiskError> {
+        let path = Name::segment(dir, self.id);
+        fs.rename(&self.path, &path)
+            .map_err(DiskError::with("rename", &self.path))?;
+        self.path = path;
+        sync_dir(fs, dir, fsync)?;
+        Ok(())
     }
 
     /// Opens a segment without validating it. Also returns the length of its file.

@@ -100,6 +100,12 @@ impl Pool {
         self.changed.notify_all();
     }
 
+    /// Forgets the spares for which `keep` returns `false`.
+    pub(crate) fn retain(&self, keep: impl Fn(&PathBuf) -> bool) {
+        self.state().ready.retain(keep);
+        self.changed.notify_all();
+    }
+
     /// Removes and returns the spares beyond `WANTED`.
     pub(crate) fn release(&self) -> Vec<PathBuf> {
         let mut state = self.state();

@@ -71,15 +71,13 @@ impl Deployment {
         self.nodes[id - 1].wait().unwrap();
     }
 
-    /// Writes keys, and then deletes the data directory of node 1 while it runs.
+    /// Writes keys, and then takes the data directory from node 1 while it runs, so that it cannot write it again.
     fn lose_the_data_directory(&self) {
         self.save("writes", WRITES);
         self.sh(0, &format!("{CLI} < writes; {CLI} RPUSH list $(seq 2500)"));
         // A linearizable read proves that the node has applied every write.
         assert_eq!(self.sh(0, &format!("{CLI} --addr $N1 DBSIZE")), "6");
-        // `rm` fails if the node creates or renames a file meanwhile.
-        self.wait_for("rm -rf data-1 && echo deleted", "deleted");
-        // The node notices at its next disk write.
+        self.sh(0, "mv data-1 taken && touch data-1 && rm -r taken");
         self.wait_for(
             ". prod/admin.env; raftline cli --timeout 1s PUBLISH probe 1 || true; raftline cli --addr $N1 STATUS",
             "PROBLEM: the data directory of this node was removed",

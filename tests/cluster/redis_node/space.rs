@@ -1,12 +1,16 @@
 //! Small volumes, and volumes in memory.
 
 use std::fs;
+use std::path::Path;
 
 use support::client::{Client, Reply};
+use support::cluster::Cgroup;
 use support::process::memory_bytes;
+use support::wait::{SOON, wait_until};
 use support::workload::put;
 
 use super::{NO_PERSISTENCE, Server};
+use crate::backup::tool;
 use crate::tmpfs::Tmpfs;
 
 /// Writes pages of 20 kB that do not compress, none of which may be rejected. Returns the maximum of `measure`.
@@ -72,15 +76,77 @@ fn the_process_and_its_files_on_a_tmpfs_fit_into_the_container() {
     for flags in [NO_PERSISTENCE, ""] {
         let flags = format!("{flags} --maxmemory 32mb --maxmemory-policy allkeys-lru");
         on_tmpfs(&flags, 8192, |server, tmpfs| {
-            // The default in a container of 256 MiB.
-            server
-                .variables
-                .push(("RAFTLINE_LIMITS__MAX_RESIDENT_MEMORY", "204MiB".into()));
+            let Ok(container) = Cgroup::create(256 << 20) else {
+                return support::tools::skip("this process may not create a memory cgroup");
+            };
+            server.cgroup = Some(container);
             let pid = server.spawn().0.id();
             let used_mib = || tmpfs.used_mib() + (memory_bytes(pid, "RssAnon") >> 20);
             let peak_mib = write_pages(&mut server.client(), 25_000, usize::MAX, used_mib);
             println!("{flags}: {peak_mib} MiB");
             assert!(peak_mib < 256);
         });
+    }
+}
+
+#[test]
+fn a_tmpfs_leaves_an_explicit_memory_limit_as_it_is() {
+    on_tmpfs("", 512, |server, _| {
+        server
+            .variables
+            .push(("RAFTLINE_LIMITS__MAX_RESIDENT_MEMORY", "100MiB".into()));
+        let info = format!("{:?}", server.start().call("INFO memory").unwrap());
+        assert!(info.contains("max_resident_memory:104857600"), "{info}");
+    });
+}
+
+fn size_mib(dir: &Path) -> u64 {
+    fn size_bytes(path: &Path) -> u64 {
+        match fs::read_dir(path) {
+            Ok(entries) => entries.flatten().map(|entry| size_bytes(&entry.path())).sum(),
+            Err(_) => fs::metadata(path).map_or(0, |metadata| metadata.len()),
+        }
+    }
+    size_bytes(dir) >> 20
+}
+
+/// Its history has a bound of 96 MiB.
+const CACHE: &str = "--maxmemory 16mb --maxmemory-policy allkeys-lru";
+
+/// Writes 300 MB to 20 keys.
+fn rewrite_pages(client: &mut Client) {
+    write_pages(client, 15_000, 20, || 0);
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_files_of_a_cache_follow_maxmemory_but_keep_a_flush() {
+    let mut server = Server::new(CACHE);
+    let mut client = server.start();
+    rewrite_pages(&mut client);
+    wait_until("a small volume", SOON, || {
+        let size = size_mib(&server.path(""));
+        (size < 200).then_some(()).ok_or(size)
+    });
+    put(&mut client, "SET flushed 1");
+    put(&mut client, "FLUSHALL");
+    rewrite_pages(&mut client);
+    let address = server.host.address(0).to_string();
+    let (_, output) = tool(&["undo", "last", "--yes", "--addr", &address]);
+    assert_eq!(client.call("GET flushed").unwrap(), Reply::text("1"), "{output}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_history_stays_whole_without_eviction_or_with_an_explicit_setting() {
+    for (variable, setting) in [(Some("1h"), "allkeys-lru"), (None, "noeviction")] {
+        let mut server = Server::new(CACHE);
+        server
+            .variables
+            .extend(variable.map(|time| ("RAFTLINE_STORAGE__HISTORY", time.into())));
+        let mut client = server.start();
+        put(&mut client, &format!("CONFIG SET maxmemory-policy {setting}"));
+        rewrite_pages(&mut client);
+        assert!(size_mib(&server.path("raftline/history")) > 200, "{setting}");
     }
 }

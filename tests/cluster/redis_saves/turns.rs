@@ -14,7 +14,6 @@ use support::wait::{SOON, wait_for};
 use super::volume::{APPEND_ONLY, BEHIND, PRODUCTS, Server, Volume, assert_exits};
 
 const BOTH_CHANGED: &str = "raftline has writes that they lack";
-const ARCHIVE_REMEDY: &str = "then loads the last save";
 
 fn remove_data_directory(volume: &Volume) {
     fs::remove_dir_all(volume.path("raftline")).unwrap();
@@ -352,13 +351,11 @@ fn archived() -> (Volume, Server, Volume) {
 }
 
 #[test]
-fn an_archive_whose_log_is_older_than_its_end_mark_says_how_to_start() {
+fn an_archive_whose_log_is_older_than_its_end_mark_starts() {
     let (volume, mut node, archive) = archived();
     node.run("SET k later");
     node.stop();
     archive.copy_from(&volume, "raftline/log/end-mark.tmp");
-    assert_exits(&archive, ARCHIVE_REMEDY);
-    remove_data_directory(&archive);
     assert_eq!(archive.start(&raftline()).value(), "saved");
 }
 

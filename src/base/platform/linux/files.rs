@@ -41,6 +41,9 @@ mod tests {
         let direct = reopen_direct(&file).unwrap();
         let flags = rustix::fs::fcntl_getfl(&direct).unwrap().bits().cast_signed();
         // `O_SYNC` is `O_DSYNC` and one more bit.
-        assert_eq!(flags & (libc::O_SYNC | libc::O_DIRECT), libc::O_DSYNC | libc::O_DIRECT);
+        assert_eq!(
+            flags & (libc::O_SYNC | libc::O_DIRECT),
+            libc::O_DSYNC | libc::O_DIRECT
+        );
     }
 }

@@ -106,7 +106,7 @@ fn the_log_is_evicted_from_memory_before_a_snapshot_is_due() {
 
 #[test]
 fn a_quiet_node_keeps_no_log_for_entries_in_flight() {
-    let (mut world, leader) = World::with_leader(1, |options| options.snapshot_log_bytes = 4 << 20);
+    let (mut world, leader) = World::with_leader(3, |options| options.snapshot_log_bytes = 4 << 20);
     for _ in 0..30 {
         let pairs = vec![("k".into(), vec![0; 100_000].into())];
         world.write(leader, Command::MultiSet { pairs });

@@ -1,13 +1,15 @@
 //! The disk thread's loop. Writes complete in order. One that finds the disk full waits and is retried, while the jobs
 //! that measure or free space overtake it.
 
+mod lost;
+
 use std::collections::VecDeque;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
-use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc::UnboundedSender;
 
+use self::lost::Files;
 use super::mark_schedule::MarkSchedule;
 use super::{Done, Job, Stamp, persist_batch};
 use crate::base::platform::unix_time;
@@ -16,9 +18,6 @@ use crate::storage::fs::Fs;
 use crate::storage::{Committed, ObsoleteFiles, PersistError, Storage};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-
-/// How long `rm -r` may take from a file of the log to the identity file, whose absence shows the removal.
-const REMOVAL_TIME: Duration = Duration::from_secs(2);
 
 /// A job that needs disk space.
 enum Write {
@@ -49,8 +48,9 @@ pub(super) struct Worker<F: Fs, R> {
     /// The latest snapshot from a leader. The batch that installs it may be queued behind one that is waiting.
     received: Option<Committed>,
     mark: MarkSchedule,
-    /// The data directory was removed.
-    is_gone: bool,
+    files: Files,
+    /// When the files are checked next, or written again if they are lost.
+    check_at: Instant,
 }
 
 impl<F: Fs, R: Fn(ObsoleteFiles<F>)> Worker<F, R> {
@@ -64,12 +64,16 @@ impl<F: Fs, R: Fn(ObsoleteFiles<F>)> Worker<F, R> {
             dropping: VecDeque::new(),
             mark: MarkSchedule::start()?,
             received: None,
-            is_gone: false,
+            files: Files::Whole,
+            check_at: Instant::now(),
         })
     }
 
     /// Works until the queue is closed. A write still waiting for space then was never acknowledged, and is dropped.
     pub(super) fn run(mut self, queue: &Receiver<Job>) -> Result<(), PersistError> {
+        if let Err(error) = self.storage.mark_running() {
+            tracing::warn!(%error, "failed to mark the node as running; a copy of its directory may not start");
+        }
         self.mark.flush(&mut self.storage);
         self.storage.open_history();
         self.trim_history();
@@ -79,17 +83,25 @@ impl<F: Fs, R: Fn(ObsoleteFiles<F>)> Worker<F, R> {
                 job => job.ok(),
             };
             match self.step(job) {
-                Err(error) if !self.is_caused_by_removal(&error) => return Err(error),
-                Err(_) => (self.writes, self.dropping, self.retry_at) = Default::default(),
-                Ok(()) => {}
+                // The process must not exit: it may hold the last copy of the state.
+                Err(PersistError::Disk(error)) if error.is_missing() => self.on_lost(error.path),
+                stepped => stepped?,
             }
         }
         self.mark.flush(&mut self.storage);
+        if self.files != Files::Lost
+            && let Err(error) = self.storage.mark_stopped()
+        {
+            tracing::debug!(%error, "failed to mark the node as stopped");
+        }
         Ok(())
     }
 
     fn step(&mut self, job: Option<Job>) -> Result<(), PersistError> {
         job.map_or(Ok(()), |job| self.accept(job))?;
+        if self.check_at <= Instant::now() {
+            self.check_files();
+        }
         self.write_pending()?;
         self.drop_one_segment()?;
         self.read_one_history_file();
@@ -99,26 +111,16 @@ impl<F: Fs, R: Fn(ObsoleteFiles<F>)> Worker<F, R> {
         Ok(())
     }
 
-    /// Whether the data directory was removed. The process must then not exit: it may hold the last copy of the state.
-    fn is_caused_by_removal(&mut self, error: &PersistError) -> bool {
-        if matches!(error, PersistError::Disk(error) if error.is_missing()) {
-            let deadline = Instant::now() + REMOVAL_TIME;
-            while self.storage.free_space_bytes().is_ok() && Instant::now() < deadline {
-                sleep(REMOVAL_TIME / 100);
-            }
-            self.report_free_space();
-        }
-        self.is_gone
-    }
-
     fn next_job(&self, queue: &Receiver<Job>) -> Result<Job, RecvTimeoutError> {
-        match self.mark.deadline().into_iter().chain(self.retry_at).min() {
-            _ if !self.dropping.is_empty() || self.storage.has_unread_history() => {
-                queue.recv_timeout(Duration::ZERO)
-            }
-            Some(deadline) => queue.recv_timeout(deadline.saturating_duration_since(Instant::now())),
-            None => Ok(queue.recv()?),
+        if !self.dropping.is_empty() || self.storage.has_unread_history() {
+            return queue.recv_timeout(Duration::ZERO);
         }
+        let deadlines = self.mark.deadline().into_iter().chain(self.retry_at);
+        queue.recv_timeout(
+            deadlines
+                .fold(self.check_at, Instant::min)
+                .saturating_duration_since(Instant::now()),
+        )
     }
 
     fn accept(&mut self, job: Job) -> Result<(), PersistError> {
@@ -133,17 +135,13 @@ impl<F: Fs, R: Fn(ObsoleteFiles<F>)> Worker<F, R> {
                 tracing::info!("persistence is on: each write is synced from now on, also after a restart");
                 done.send_replace(true);
             }
-            Job::Adopt(committed, upto) => {
-                self.storage.adopt_snapshot(committed);
-                let snapshot = committed.last;
-                let upto = if self.storage.is_space_tight() {
-                    snapshot
-                } else {
-                    upto
-                };
-                self.dropping.push_back(Dropping { snapshot, upto });
-            }
+            Job::Adopt(committed, upto) => self.adopt(committed, upto),
             Job::Received(committed) => self.received = Some(committed),
+            Job::CheckFiles(_checked) => self.check_files(),
+            Job::RewriteLog(base, entries) => self.rewrite_log(base, entries),
+            Job::BoundHistory(bound) => self.storage.bound_history(bound),
+            // The directory may be another node's now.
+            _ if self.files == Files::Lost => {}
             Job::MarkApplied(last) => {
                 // An outdated mark only makes the next start use more memory.
                 if let Err(error) = self.storage.mark_applied(last) {
@@ -176,8 +174,23 @@ impl<F: Fs, R: Fn(ObsoleteFiles<F>)> Worker<F, R> {
         Ok(())
     }
 
+    fn adopt(&mut self, committed: Committed, upto: EntryId) {
+        self.storage.adopt_snapshot(committed);
+        let snapshot = committed.last;
+        if self.files != Files::Whole {
+            return self.report(Done::Adopted(snapshot));
+        }
+        let upto = if self.storage.is_space_tight() {
+            snapshot
+        } else {
+            upto
+        };
+        self.dropping.push_back(Dropping { snapshot, upto });
+    }
+
     fn write_pending(&mut self) -> Result<(), PersistError> {
-        while self.retry_at.is_none_or(|at| at <= Instant::now())
+        while self.files == Files::Whole
+            && self.retry_at.is_none_or(|at| at <= Instant::now())
             && let Some(mut write) = self.writes.pop_front()
         {
             match self.write(&mut write) {
@@ -198,7 +211,12 @@ impl<F: Fs, R: Fn(ObsoleteFiles<F>)> Worker<F, R> {
                     let spares = self.storage.release_spares();
                     return self.reclaim(spares);
                 }
-                written => written?,
+                Err(error) => {
+                    // It is repeated if the cause is a lost file.
+                    self.writes.push_front(write);
+                    return Err(error);
+                }
+                Ok(()) => {}
             }
         }
         Ok(())
@@ -206,8 +224,6 @@ impl<F: Fs, R: Fn(ObsoleteFiles<F>)> Worker<F, R> {
 
     fn write(&mut self, write: &mut Write) -> Result<(), PersistError> {
         match write {
-            // It could never be read back, so it must not be reported as durable.
-            Write::Batch(_) if self.is_gone => Ok(()),
             Write::Batch(batch) => self.persist(batch),
             Write::ClusterId(id) => self.storage.set_cluster_id(*id),
             Write::MarkRebuild => self
@@ -232,14 +248,14 @@ impl<F: Fs, R: Fn(ObsoleteFiles<F>)> Worker<F, R> {
             batch.install = None;
         }
         self.storage.persist(batch)?;
+        // A batch that could never be read back is not durable.
+        self.storage.check_active_segment()?;
         let ended = Stamp::now();
         // Before the node admits the next batch: a new segment takes space, and so may others while the log is idle.
         if segment != self.storage.active_segment() || self.mark.deadline().is_none() {
             self.report_free_space();
         }
-        if !self.is_gone {
-            self.report(Done::Persisted { began, ended });
-        }
+        self.report(Done::Persisted { began, ended });
         self.mark.on_append();
         if segment != self.storage.active_segment() {
             self.trim_history();
@@ -255,8 +271,10 @@ impl<F: Fs, R: Fn(ObsoleteFiles<F>)> Worker<F, R> {
             // In this order: the next snapshot may have the name of one that is being removed.
             let obsolete = self.storage.drop_head(upto)?;
             self.reclaim(obsolete)?;
-            self.report(Done::Adopted(snapshot));
-            self.dropping.pop_front();
+            // If `reclaim` has found files lost, it has reported all snapshots.
+            if self.dropping.pop_front().is_some() {
+                self.report(Done::Adopted(snapshot));
+            }
         }
         Ok(())
     }
@@ -272,6 +290,9 @@ impl<F: Fs, R: Fn(ObsoleteFiles<F>)> Worker<F, R> {
 
     /// Removes the history that is too old or too large, and reports the extent of the rest.
     fn trim_history(&mut self) {
+        if self.files == Files::Lost {
+            return;
+        }
         self.release_history_if_in_reserve();
         let now_ms = u64::try_from(unix_time().as_millis()).unwrap_or(u64::MAX);
         let (files, extent) = self.storage.trim_history(now_ms);
@@ -308,6 +329,10 @@ impl<F: Fs, R: Fn(ObsoleteFiles<F>)> Worker<F, R> {
 
     /// Removes these files and, if space is tight, all redundant ones. Then reports the free space.
     fn reclaim(&mut self, obsolete: ObsoleteFiles<F>) -> Result<(), PersistError> {
+        if self.files != Files::Whole {
+            (self.remove)(obsolete);
+            return Ok(());
+        }
         self.trim_history();
         let is_urgent = self.retry_at.is_some() || self.storage.is_in_reserve();
         let is_tight = is_urgent || self.storage.is_space_tight();
@@ -344,6 +369,7 @@ impl<F: Fs, R: Fn(ObsoleteFiles<F>)> Worker<F, R> {
 
     fn report_free_space(&mut self) {
         match self.storage.free_space_bytes() {
+            _ if self.files == Files::Lost => {}
             // A quota, or a lack of inodes, does not show in the measurement.
             Ok(_) if self.retry_at.is_some() => self.report(Done::FreeSpace(0)),
             Ok(bytes) if bytes < self.storage.reserve_bytes() => {
@@ -354,10 +380,7 @@ impl<F: Fs, R: Fn(ObsoleteFiles<F>)> Worker<F, R> {
                 self.report(Done::FreeSpace(self.storage.free_space_bytes().unwrap_or(bytes)));
             }
             Ok(bytes) => self.report(Done::FreeSpace(bytes)),
-            Err(error) if error.is_missing() => {
-                self.is_gone = true;
-                self.report(Done::DirectoryGone);
-            }
+            Err(error) if error.is_missing() => self.on_lost(error.path),
             Err(error) => tracing::warn!(%error, "failed to measure free disk space"),
         }
     }

@@ -1,0 +1,68 @@
+//! The driver's part in keeping the data directory complete and small.
+
+use std::time::{Duration, Instant};
+
+use tokio::sync::oneshot::{self, error::TryRecvError};
+use tokio_util::sync::CancellationToken;
+
+use super::{Driver, Inputs, Job, NodeError};
+use crate::storage::CacheBound;
+
+/// How long a stop waits for a disk that may hang, for a snapshot that shortens the next start, and for lost files.
+const CHECK_MAX: Duration = Duration::from_millis(250);
+const SNAPSHOT_MAX: Duration = Duration::from_secs(1);
+const RESTORE_MAX: Duration = Duration::from_secs(3);
+
+/// How often it looks whether they are done.
+const SLICE: Duration = Duration::from_millis(2);
+
+impl Driver {
+    /// Call it before the log in memory is truncated past a snapshot that was just adopted.
+    pub(super) fn on_adopted(&self) {
+        if let Some((base, entries)) = self.replica.log_to_rewrite() {
+            self.io.disk.submit(Job::RewriteLog(base, entries));
+        }
+    }
+
+    /// Tells the disk thread whether the node is a cache. `CONFIG SET` can change that.
+    pub(super) fn bound_history(&self) {
+        if self.replica.context().settings.bounds_cache_history {
+            let deletions = self.io.deletions.clone();
+            let bound = self
+                .replica
+                .cache_history_bytes()
+                .map(|max_bytes| CacheBound { max_bytes, deletions });
+            self.io.disk.submit(Job::BoundHistory(bound));
+        }
+    }
+
+    /// Before a stop, keeps the event loop running until the data directory is complete and quick to load.
+    pub(super) async fn settle_files(&mut self, inputs: &mut Inputs) -> Result<(), NodeError> {
+        let (began, (sender, mut checked)) = (Instant::now(), oneshot::channel());
+        self.io.disk.submit(Job::CheckFiles(sender));
+        loop {
+            // Before the slice, which delivers what the check has reported.
+            let is_checked = checked.try_recv() != Err(TryRecvError::Empty);
+            let wants_snapshot = self.replica.snapshot_before_stop();
+            self.run_slice(inputs).await?;
+            let limit = match (self.replica.is_restoring_files(), is_checked, wants_snapshot) {
+                (true, _, _) => RESTORE_MAX,
+                (false, false, _) => CHECK_MAX,
+                (false, true, true) => SNAPSHOT_MAX,
+                (false, true, false) => Duration::ZERO,
+            };
+            if began.elapsed() >= limit {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn run_slice(&mut self, inputs: &mut Inputs) -> Result<(), NodeError> {
+        let end = CancellationToken::new();
+        let timer = async {
+            tokio::time::sleep(SLICE).await;
+            end.cancel();
+        };
+        tokio::join!(self.event_loop(inputs, end.clone()), timer).0
+    }
+}
