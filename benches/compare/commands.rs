@@ -143,7 +143,7 @@ fn print_row(name: &str, rounds: &Rounds<2>) {
         let [ours, other] = [0, 1].map(|n| rounds.median(|costs| value(&costs[n])));
         format!("{ours:.digits$} ({other:.digits$})")
     };
-    println!(
+    print_figures!(
         "{name:<28}{:>20}{:>7.2}{:>16}{:>16}{:>7.2}{:>10.1}",
         both(|cost| cost.rate, 0),
         rounds.median(|[ours, other]| ours.rate / other.rate),

@@ -7,6 +7,7 @@
 //! compare apps --only BullMQ                 # needs RAFTLINE_COMPAT: see tests/compat/install.sh
 //! compare apps --delay 1                     # 1 ms between the nodes and for each sync; needs strace
 //! compare memory                             # small containers and full caches; not among all suites
+//! compare --dir /mnt/ext4                    # the servers' files on another file system
 //! compare --rtt 0,2,20 --plot network.svg    # a delay between the nodes
 //! compare --baseline old/raftline            # another build of raftline
 //! ```
@@ -24,9 +25,17 @@
     clippy::indexing_slicing
 )]
 
+/// Prints a line of results, followed by the file system that they were measured on.
+macro_rules! print_figures {
+    ($($line:tt)*) => {
+        println!("{}  [{}]", format_args!($($line)*), *crate::file_system::NAME)
+    };
+}
+
 mod apps;
 mod commands;
 mod etcd;
+mod file_system;
 mod floor;
 mod grpc;
 mod memory;
@@ -37,6 +46,7 @@ mod redis;
 mod resp;
 mod servers;
 mod sizes;
+mod small;
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -56,6 +66,9 @@ struct Arguments {
     /// Run only the loads whose name contains this text
     #[arg(long, default_value = "")]
     only: String,
+    /// Where the servers keep their files [default: the temporary directory]
+    #[arg(long)]
+    dir: Option<PathBuf>,
     /// Instead of the suites, compare with etcd at these round-trip times between nodes
     #[arg(long, value_name = "MS", value_delimiter = ',')]
     rtt: Vec<u64>,
@@ -185,6 +198,10 @@ struct Subject {
 
 fn main() {
     let arguments = Arguments::parse();
+    if let Some(dir) = &arguments.dir {
+        let dir = dir.canonicalize().expect("--dir names a directory");
+        tempfile::env::override_temp_dir(&dir).unwrap();
+    }
     if !arguments.rtt.is_empty() {
         return network::run(&arguments);
     }
@@ -339,7 +356,7 @@ fn print_row(load: Load, rounds: &[Round]) {
     for other in &rates[1..] {
         print!(" {:>9.2}", rates[0] / other);
     }
-    println!(
+    print_figures!(
         " {:>16}",
         format!("p50 {:.0} µs", median(rounds.iter().map(|round| round.sync_us)))
     );

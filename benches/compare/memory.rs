@@ -13,7 +13,7 @@ use support::resp::{Connection, Reply};
 use support::wait::{SOON, let_pass, wait_until};
 
 use crate::servers::{Load, Pair, Rounds, Server, call, encode};
-use crate::{Arguments, raftline};
+use crate::{Arguments, raftline, small};
 
 const MIB: u64 = 1 << 20;
 const CONTAINERS: [u64; 3] = [256 * MIB, 512 * MIB, 1024 * MIB];
@@ -74,6 +74,7 @@ pub fn run(arguments: &Arguments) {
     if is_wanted("pages beside a queue") {
         pages_beside_a_queue(arguments);
     }
+    small::run(arguments);
 }
 
 /// Commands that create the key `#`.
@@ -109,7 +110,7 @@ fn under_maxmemory(arguments: &Arguments, name: &str, policy: &str, load: impl F
         server.call(&["CONFIG", "SET", "maxmemory", "32mb", "maxmemory-policy", policy]);
         load(server)
     });
-    println!(
+    print_figures!(
         "{name}: {ours}, Valkey {other}, ratio {:.2}",
         ours as f64 / other as f64
     );
@@ -132,20 +133,20 @@ fn compare(arguments: &Arguments, name: &str, container: u64, load: impl Fn(Serv
     valkey.call(&["CONFIG", "SET", "maxmemory", &(container / 5 * 4).to_string()]);
     let [ours, other] = [follower_of(&pair.cluster), valkey].map(load);
     let peak = pair.cluster.assert_within_memory_cap() / MIB;
-    println!(
+    print_figures!(
         "{name}: {ours:.0}, Valkey {other:.0}, ratio {:.2}; peak {peak} MiB",
         ours / other
     );
 }
 
 /// Sends the requests at once, and returns their replies.
-fn exchange(connection: &mut Connection, requests: impl IntoIterator<Item = String>) -> Vec<Reply> {
+pub fn exchange(connection: &mut Connection, requests: impl IntoIterator<Item = String>) -> Vec<Reply> {
     let requests = Vec::from_iter(requests);
     connection.send(requests.concat().as_bytes()).unwrap();
     requests.iter().map(|_| connection.receive().unwrap()).collect()
 }
 
-fn errors(replies: &[Reply]) -> u64 {
+pub fn errors(replies: &[Reply]) -> u64 {
     replies
         .iter()
         .filter(|reply| matches!(reply, Reply::Line(b'-', _)))
@@ -273,7 +274,7 @@ fn pages_beside_a_queue(arguments: &Arguments) {
         (10 * WRITES) as f64 / start.elapsed().as_secs_f64(),
         cluster.assert_within_memory_cap(),
     );
-    println!(
+    print_figures!(
         "pages beside a queue: {failed} errors at {rate:.0} pages a second; peak {} MiB",
         peak / MIB
     );
@@ -303,6 +304,8 @@ fn throughput(arguments: &Arguments, baseline: &Path) {
         });
         let ratio = rounds.median(|[ours, other]| ours.rate / other.rate);
         let rate = rounds.median(|[ours, _]| ours.rate);
-        println!("{percent}% of {most} values: {rate:.0} writes a second, {ratio:.2} of the baseline's");
+        print_figures!(
+            "{percent}% of {most} values: {rate:.0} writes a second, {ratio:.2} of the baseline's"
+        );
     }
 }

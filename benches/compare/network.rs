@@ -65,7 +65,7 @@ fn mixed_pipelines(rtt: Duration) {
             }
             start.elapsed().as_secs_f64() * 1e6
         });
-        println!(
+        print_figures!(
             "pipeline of {PAIRS} × (SET, GET), {role}: p50 {:.0} µs",
             median(times)
         );

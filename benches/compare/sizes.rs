@@ -89,7 +89,7 @@ pub fn keys(arguments: &Arguments) {
                 servers.map(|server| server.measure(load))
             });
             let [our_us, other_us] = [0, 1].map(|n| rounds.mean(|costs| costs[n].cpu_us));
-            println!(
+            print_figures!(
                 "{name}, {count} keys: bytes per key {ours}, after a restart {restarted}, other server {other}; \
                  CPU µs per request {our_us:.1}, other server {other_us:.1}"
             );
@@ -151,7 +151,7 @@ pub fn collections(arguments: &Arguments) {
             ours.call(&["DEL", "small"]);
             [single(SET, 10_000), single(&small, SMALL), single(large, LARGE)].map(|load| ours.measure(load))
         });
-        println!(
+        print_figures!(
             "{large}\n  rate with {SMALL} elements {:.2} of SET, with {LARGE} elements {:.2} of that; bytes per \
              element {our_bytes}, other server {other_bytes}",
             rounds.median(|[set, small, _]| small.rate / set.rate),

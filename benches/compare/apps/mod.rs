@@ -115,7 +115,7 @@ impl Servers {
         let p99 = |at: usize| median(rounds.iter().map(|round| round[at].p99_ms));
         let cpu = |at: usize, of: usize| median(rounds.iter().map(|round| round[at].cpu_us[of]));
         for (node, role) in [(LEADER, "leader"), (FOLLOWER, "follower")] {
-            println!(
+            print_figures!(
                 "{name:<24}{role:<9}{:>15}{:>7.2}{:>16}{:>16.0}{:>10.0}{:>8.0}{:>7.2}{:>10.0}{:>7.2}",
                 format!("{:.0} ({:.0})", rate(node), rate(ALWAYS)),
                 rate(node) / rate(ALWAYS),

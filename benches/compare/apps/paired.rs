@@ -54,7 +54,7 @@ pub fn run(arguments: &Arguments, baseline: &Path) {
                 pair
             };
             let rounds = Vec::from_iter((0..arguments.rounds as usize).map(round));
-            println!(
+            print_figures!(
                 "{name:<24}{role:<9}{:>9.0}{:>7.2}{:>11.2}",
                 median(rounds.iter().map(|[new, _]| jobs as f64 / new.0)),
                 median(rounds.iter().map(|[new, old]| old.0 / new.0)),
