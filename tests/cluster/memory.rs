@@ -6,6 +6,7 @@ mod cache;
 mod clients;
 mod connections;
 mod ledger;
+mod maxmemory;
 mod recency;
 mod traces;
 

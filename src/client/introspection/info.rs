@@ -137,9 +137,15 @@ fn memory(status: &Status, service: &Service, db: DbIndex) -> Vec<String> {
         true => (status.bytes, "data"),
         false => (service.node.cache_counts().memory_bytes, "memory"),
     };
-    let limit = Some(max.bytes)
+    // They expect `OOM` at 100%, so `maxmemory` is the first limit that the data will reach.
+    let of_process = resources
+        .headroom_bytes
+        .map(|bytes| used.saturating_add(bytes).max(1));
+    let limits = Some(max.bytes)
         .filter(|bytes| *bytes > 0)
-        .unwrap_or(resident_limit);
+        .into_iter()
+        .chain(of_process);
+    let limit = limits.min().unwrap_or(0);
     let mut section = vec![
         format!("used_memory:{used}"),
         format!("used_memory_human:{}", human(used)),
@@ -152,6 +158,7 @@ fn memory(status: &Status, service: &Service, db: DbIndex) -> Vec<String> {
             service.node.cache_counts().policy_of(db).name()
         ),
         format!("maxmemory_counts:{unit}"),
+        format!("maxmemory_setting:{}", max.bytes),
         format!("max_resident_memory:{resident_limit}"),
         format!("lazyfree_pending_objects:{}", pending_discards()),
     ];

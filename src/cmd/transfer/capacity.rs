@@ -11,7 +11,7 @@ use super::server::{Cluster, Server, info_field, info_number};
 use super::stream::Part;
 use crate::cmd::remote::{Reply, request};
 use crate::cmd::{say, warn};
-use crate::kv::{Item, MemoryEstimate, Score, ValueType};
+use crate::kv::{Item, KEY_OVERHEAD_BYTES, MemoryEstimate, Score, ValueType};
 use crate::node::{Limit, eviction_target};
 
 /// The resident memory of a node besides its keys: the program, the least log, and the allocator's free blocks.
@@ -20,6 +20,9 @@ const PROCESS_BYTES: u64 = 40_000_000;
 const DISK_FIXED_BYTES: u64 = 3 << 30;
 /// What `limits.max_memory` counts for an element besides its bytes.
 const ELEMENT_BYTES: usize = 8;
+/// The field of `INFO` for the limit on the data. Before release 0.1.6 it is absent, and `maxmemory` counts resident
+/// memory.
+const SETTING_FIELD: &str = "maxmemory_setting";
 
 /// A lower bound on what `limits.max_memory` counts for the content of a record.
 fn data_bytes(record: &Record) -> u64 {
@@ -85,6 +88,7 @@ pub(super) struct Need {
     least: u64,
     /// Estimates, for each limit.
     data: u64,
+    counted: u64,
     resident: u64,
 }
 
@@ -92,6 +96,7 @@ impl AddAssign for Need {
     fn add_assign(&mut self, other: Need) {
         self.least += other.least;
         self.data += other.data;
+        self.counted += other.counted;
         self.resident += other.resident;
     }
 }
@@ -102,6 +107,7 @@ impl Need {
         Need {
             least: 0,
             data: bytes,
+            counted: bytes,
             resident: bytes.saturating_add(bytes / 2),
         }
     }
@@ -109,13 +115,20 @@ impl Need {
     /// For a chunk of a value. The last one also counts the key.
     pub(super) fn of(chunk: &Record) -> Need {
         let (mut data, mut resident) = (data_bytes(chunk), resident_bytes(chunk));
+        let mut counted = if chunk.kind == ValueType::String {
+            data
+        } else {
+            resident
+        };
         if !chunk.more {
+            counted += chunk.key.len() as u64 + KEY_OVERHEAD_BYTES;
             data += chunk.key.len() as u64;
             resident += MemoryEstimate::of_key(&chunk.key, chunk.kind);
         }
         Need {
             least: data,
             data,
+            counted,
             resident,
         }
     }
@@ -141,6 +154,7 @@ impl Need {
             return Ok(());
         };
         let estimate = match info_field(&info, "maxmemory_counts") {
+            Some("memory") if info_number(&info, SETTING_FIELD) == Some(limit) => self.counted,
             Some("memory") => self.resident,
             _ => self.data,
         };
@@ -159,9 +173,13 @@ impl Need {
     /// Fails if the keys cannot fit, and warns if they may not.
     pub(super) fn check(self, cluster: &mut Cluster) -> Result<()> {
         let (info, shard) = (cluster.read(request!["INFO", "memory"])?, cluster.location());
+        let (field, counted) = match info_number(&info, SETTING_FIELD) {
+            Some(_) => (SETTING_FIELD, self.counted),
+            None => ("maxmemory", self.resident),
+        };
         let stored = match info_field(&info, "maxmemory_counts") {
-            Some("memory") => ("maxmemory", "maxmemory", "used_memory", self.resident),
-            _ => ("limits.max_memory", "maxmemory", "used_memory_dataset", self.data),
+            Some("memory") => ("maxmemory", field, "used_memory", counted),
+            _ => ("limits.max_memory", field, "used_memory_dataset", self.data),
         };
         let resident = (
             "limits.max_resident_memory",
@@ -170,7 +188,7 @@ impl Need {
             self.resident,
         );
         for (name, limit, used, estimate) in [stored, resident] {
-            // Without a limit on the data, `maxmemory` repeats the one on resident memory.
+            // Without a limit on the data, the `maxmemory` of an older release repeats the one on resident memory.
             let is_repeated = limit == "maxmemory"
                 && info_number(&info, limit) == info_number(&info, "max_resident_memory");
             let Some(limit @ 1..) = info_number(&info, limit).filter(|_| !is_repeated) else {

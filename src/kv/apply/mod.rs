@@ -18,6 +18,7 @@ mod returns;
 mod rollback;
 pub(super) mod scripts;
 mod serve;
+mod sources;
 mod string_copies;
 mod targets;
 pub(super) mod transaction;

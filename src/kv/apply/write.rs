@@ -11,11 +11,10 @@ use crate::kv::keyspace::hash_words;
 use crate::kv::ops::budget::WorkLimit;
 use crate::kv::ops::flags::{ADDS_NO_DATA, EDITS_STRING};
 use crate::kv::ops::{Cost, Feature};
-use crate::kv::state::store::footprint;
 use crate::kv::state::user::NAME_MAX_BYTES;
 use crate::kv::{
-    Budget, Code, Condition, Db, DbIndex, Error, ExecutionBudget, FeatureLevel, Mutation, Reply, STEPS_MAX,
-    Scope, SizeLimits, Statement, Store, TOKEN_MAX_BYTES, Used, User,
+    Budget, Code, Condition, Db, DbIndex, Error, ExecutionBudget, FeatureLevel, KEY_OVERHEAD_BYTES, Mutation,
+    Reply, STEPS_MAX, Scope, SizeLimits, Statement, Store, TOKEN_MAX_BYTES, Used, User,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -155,14 +154,14 @@ impl Write {
         self.mutation.cost(self.db(store), is_next)
     }
 
-    /// The memory beyond [`Cost::growth`] if all the keys that it names are new.
+    /// What `maxmemory` counts beyond [`Cost::growth`] if all the keys that it names are new.
     pub(crate) fn key_overhead_bytes(&self) -> u64 {
         let steps = self.mutation.steps().iter().filter_map(Statement::mutation);
         // Many steps of a transaction can name one key.
         let mut hashes = Vec::from_iter(steps.flat_map(Mutation::growing_keys).map(|key| xxh3_64(key)));
         hashes.sort_unstable();
         hashes.dedup();
-        footprint((hashes.len() + self.mutation.growing_keys().count()) as u64, 0)
+        (hashes.len() + self.mutation.growing_keys().count()) as u64 * KEY_OVERHEAD_BYTES
     }
 
     /// Whether it can extend a string with zeros.

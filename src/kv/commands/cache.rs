@@ -144,7 +144,7 @@ impl WriteOp for EvictKeys {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::{Candidates, EventFilter, Excess, Restore, Write};
+    use crate::kv::{Candidates, EventFilter, Excess, Restore, Sources, Write};
 
     fn apply(store: &mut Store, mutation: impl Into<Mutation>) -> Reply {
         store.apply_write(store.applied() + 1, 1000, &Write::new(mutation.into(), None))
@@ -178,12 +178,14 @@ mod tests {
 
     fn eviction(store: &Store, bytes: u64) -> EvictKeys {
         let excess = Excess {
-            data_bytes: bytes,
+            counted_bytes: bytes,
             memory_bytes: 0,
         };
         EvictKeys {
             chosen_at: store.applied(),
-            keys: store.victims(excess, &mut Candidates::default(), |_, _| (0, 0)),
+            keys: store.victims(excess, &Sources::default(), &mut Candidates::default(), |_, _| {
+                (0, 0)
+            }),
         }
     }
 
@@ -241,12 +243,15 @@ mod tests {
         let pages = (1000..2000).map(|n| format!("1 SET {n} v EX 3600"));
         let store = store_with(pages.chain(["1 SET 0 lock EX 9".into()]));
         let excess = Excess {
-            data_bytes: 500,
+            counted_bytes: 500,
             memory_bytes: 0,
         };
-        let keys = store.victims(excess, &mut Candidates::default(), |_, key| {
-            (0, if key < &b"1100"[..] { store.applied() } else { 0 })
-        });
+        let keys = store.victims(
+            excess,
+            &Sources::default(),
+            &mut Candidates::default(),
+            |_, key| (0, if key < &b"1100"[..] { store.applied() } else { 0 }),
+        );
         let victims = numbers(&EvictKeys { chosen_at: 0, keys });
         assert!(
             victims.len() > 50 && victims.iter().all(|n| (1100..1400).contains(n)),
@@ -274,11 +279,11 @@ mod tests {
         let mut choose = |read_below: &[u8]| {
             apply(&mut store, Mutation::parse("INCR n"));
             let excess = Excess {
-                data_bytes: 1,
+                counted_bytes: 1,
                 memory_bytes: 0,
             };
             let uses = |_, key: &[u8]| (0, if key < read_below { store.applied() } else { 0 });
-            let keys = store.victims(excess, &mut candidates, uses);
+            let keys = store.victims(excess, &Sources::default(), &mut candidates, uses);
             numbers(&EvictKeys { chosen_at: 0, keys })[0]
         };
         let chosen = Vec::from_iter((0..200).map(|_| choose(b"")));

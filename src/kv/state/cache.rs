@@ -5,7 +5,7 @@ use crate::kv::codec::{Field, enum_field};
 use crate::kv::keyspace::notify::EventClass;
 use crate::kv::keyspace::{Keyspace, Record, hash_words};
 use crate::kv::state::store::footprint;
-use crate::kv::{DbIndex, DbMut, DbSet, Malformed, MaxMemory, Store};
+use crate::kv::{DbIndex, DbMut, DbSet, KEY_OVERHEAD_BYTES, Malformed, MaxMemory, Store};
 
 /// `maxmemory-policy`. The random policies evict like the LRU policy for the same keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -133,11 +133,29 @@ impl Policies {
     }
 }
 
-/// What an eviction must free of [`Store::bytes`] and of [`Store::footprint`].
+/// An amount of the state that an eviction must free, or can free.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Excess {
-    pub(crate) data_bytes: u64,
+    /// In the unit of [`MaxMemory::used_bytes`].
+    pub(crate) counted_bytes: u64,
+    /// Of [`Store::footprint`].
     pub(crate) memory_bytes: u64,
+}
+
+impl Excess {
+    pub(crate) fn plus(self, other: Excess) -> Excess {
+        Excess {
+            counted_bytes: self.counted_bytes + other.counted_bytes,
+            memory_bytes: self.memory_bytes + other.memory_bytes,
+        }
+    }
+
+    pub(crate) fn less(self, other: Excess) -> Excess {
+        Excess {
+            counted_bytes: self.counted_bytes.saturating_sub(other.counted_bytes),
+            memory_bytes: self.memory_bytes.saturating_sub(other.memory_bytes),
+        }
+    }
 }
 
 /// What `INFO` and the metrics report.
@@ -224,18 +242,35 @@ impl Store {
             .sum()
     }
 
-    /// The memory that evicting all of that would free on this node.
-    pub(crate) fn cache_footprint(&self) -> u64 {
+    /// What evicting all of that would free on this node.
+    pub(crate) fn cache_size(&self) -> Excess {
         let of = |(_, keys, len): (DbIndex, &Keyspace, usize)| {
             let part = |bytes: u64| bytes / keys.len().max(1) as u64 * len as u64;
             let correction = keys.correction();
-            footprint(
+            let saved_bytes = part(correction.saved_bytes).min(self.saved_bytes());
+            self.freed_by(
                 len as u64,
-                evictable_bytes(keys, len) + part(correction.index_bytes),
+                evictable_bytes(keys, len),
+                part(correction.index_bytes),
+                saved_bytes,
             )
-            .saturating_sub(part(correction.saved_bytes).min(self.saved_bytes()))
         };
-        self.caches().map(of).sum()
+        self.caches().map(of).fold(Excess::default(), Excess::plus)
+    }
+
+    pub(crate) fn cache_footprint(&self) -> u64 {
+        self.cache_size().memory_bytes
+    }
+
+    /// What removing this many keys frees, whose names and values have this size.
+    pub(super) fn freed_by(&self, keys: u64, bytes: u64, index_bytes: u64, saved_bytes: u64) -> Excess {
+        Excess {
+            counted_bytes: match self.eviction().max_memory.counts_memory {
+                true => (keys * KEY_OVERHEAD_BYTES + bytes + index_bytes).saturating_sub(saved_bytes),
+                false => bytes,
+            },
+            memory_bytes: footprint(keys, bytes + index_bytes).saturating_sub(saved_bytes),
+        }
     }
 
     pub(crate) fn cache_counts(&self) -> CacheCounts {

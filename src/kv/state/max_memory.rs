@@ -3,8 +3,15 @@
 //! `maxmemory` counts memory, as in Redis. `limits.max_memory` counts keys and values alone, and so does a `maxmemory`
 //! that was stored below feature level 6 or has replaced `limits.max_memory`, until it is set to 0. Neither an upgrade
 //! nor a higher value evicts a key.
+//!
+//! A key counts what Redis needs for it, so a value that was chosen for Redis holds as many keys. The ordered map takes
+//! up to [`footprint`] for it, which `limits.max_resident_memory` covers.
 
+use super::store::footprint;
 use crate::kv::{FeatureLevel, Store};
+
+/// What `maxmemory` counts for a key besides its name and its value: Redis's entry and bucket.
+pub(crate) const KEY_OVERHEAD_BYTES: u64 = 32;
 
 /// Redis's text. Programs match on it.
 pub(crate) const BEYOND_MAX_MEMORY: &str = "command not allowed when used memory > 'maxmemory'.";
@@ -58,11 +65,14 @@ impl Store {
         self.footprint().saturating_sub(self.saved_bytes())
     }
 
-    /// The same without the script cache, which has its own bound. Scripts never expire, so generated ones would
-    /// displace all keys under a small `maxmemory`, and then block all writes.
+    /// The same as `maxmemory` counts it. That omits the script cache, which has its own bound. Scripts never expire, so
+    /// generated ones would displace all keys under a small `maxmemory`, and then block all writes.
     #[inline]
     pub(crate) fn used_memory_bytes(&self) -> u64 {
-        self.memory_bytes().saturating_sub(self.scripts.bytes())
+        let totals = self.databases.totals();
+        let (keys, bytes) = (totals.keys, totals.bytes + totals.index_bytes);
+        let of_tables = self.footprint() - footprint(keys, bytes) - self.scripts.bytes();
+        (of_tables + keys * KEY_OVERHEAD_BYTES + bytes).saturating_sub(self.saved_bytes())
     }
 
     /// A limit keeps its unit. Small keys take many times their size, so another unit could evict most of them.

@@ -2,7 +2,7 @@
 //!
 //! Only the leader chooses, and it logs the keys. The order may therefore change without a feature level.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
@@ -12,7 +12,7 @@ use crate::kv::keyspace::changes::Change;
 use crate::kv::keyspace::key::Key;
 use crate::kv::state::store::footprint;
 use crate::kv::types::Collection;
-use crate::kv::{DbIndex, Excess, Policy, Store};
+use crate::kv::{DbIndex, Excess, Policy, Store, Used};
 
 /// The most keys for one entry. Choosing them takes a few milliseconds at most.
 const VICTIMS_MAX: usize = 512;
@@ -30,12 +30,54 @@ type Candidate<'a> = (DbIndex, &'a Key, &'a Record);
 #[derive(Debug, Default)]
 pub(crate) struct Candidates(Vec<(DbIndex, Key)>);
 
+/// The keys that an eviction must leave, because the write that it makes space for reads them.
+#[derive(Debug, Default)]
+pub(crate) struct Sources<'a> {
+    keys: BTreeSet<(DbIndex, &'a [u8])>,
+    prefixes: BTreeSet<(DbIndex, &'a [u8])>,
+}
+
+impl<'a> Sources<'a> {
+    pub(in crate::kv) fn add(&mut self, db: DbIndex, uses: impl IntoIterator<Item = Used<'a>>) {
+        for used in uses {
+            match used {
+                Used::Key(key) => self.keys.insert((db, key)),
+                Used::Prefix(prefix) => self.prefixes.insert((db, prefix)),
+            };
+        }
+    }
+
+    fn contains(&self, db: DbIndex, key: &[u8]) -> bool {
+        self.keys.contains(&(db, key))
+            || (self.prefixes.iter()).any(|(other, prefix)| *other == db && key.starts_with(prefix))
+    }
+}
+
 impl Store {
+    /// The part of [`Store::cache_size`] that the named sources take.
+    pub(crate) fn cached_size_of(&self, sources: &Sources<'_>) -> Excess {
+        let sizes = sources.keys.iter().filter_map(|(db, key)| {
+            let record = self.db(*db).stored(key)?;
+            self.may_evict(*db, record).then(|| self.size_of_key(key, record))
+        });
+        sizes.fold(Excess::default(), Excess::plus)
+    }
+
+    fn size_of_key(&self, key: &[u8], record: &Record) -> Excess {
+        let correction = record
+            .collection()
+            .map(Collection::correction)
+            .unwrap_or_default();
+        let bytes = (key.len() + record.bytes()) as u64;
+        self.freed_by(1, bytes, correction.index_bytes, correction.saved_bytes)
+    }
+
     /// The next keys to evict in order to free the excess. One call may not free all of it. `uses` returns a key's
     /// count of uses, and the index of the last one.
     pub(crate) fn victims(
         &self,
         mut excess: Excess,
+        sources: &Sources<'_>,
         candidates: &mut Candidates,
         uses: impl Fn(DbIndex, &[u8]) -> (u8, u64),
     ) -> Vec<(DbIndex, Bytes)> {
@@ -45,7 +87,7 @@ impl Store {
             .iter()
             .filter_map(|(db, key)| Some((*db, key, self.db(*db).stored(key.as_slice())?)));
         for (db, key, record) in spared.chain(self.samples(excess)) {
-            if self.may_evict(db, record) {
+            if self.may_evict(db, record) && !sources.contains(db, key.as_slice()) {
                 let (count, used_at) = uses(db, key.as_slice());
                 let rank = (counts_uses.then_some(count), used_at.max(record.revision()));
                 ranked.insert((rank, db, key), (db, key, record));
@@ -68,17 +110,10 @@ impl Store {
         let coldest = ranked.iter().copied().take(share);
         // Sampling can miss a few keys with a TTL among many hashes whose fields have one.
         let by_expiry = ranked.is_empty().then(|| self.by_expiry()).into_iter().flatten();
+        let by_expiry = by_expiry.filter(|(db, key, _)| !sources.contains(*db, key.as_slice()));
         let mut victims = Vec::new();
         for (db, key, record) in coldest.chain(by_expiry).take(VICTIMS_MAX) {
-            let bytes = (key.as_slice().len() + record.bytes()) as u64;
-            let correction = record
-                .collection()
-                .map(Collection::correction)
-                .unwrap_or_default();
-            let freed_bytes =
-                footprint(1, bytes + correction.index_bytes).saturating_sub(correction.saved_bytes);
-            excess.data_bytes = excess.data_bytes.saturating_sub(bytes);
-            excess.memory_bytes = excess.memory_bytes.saturating_sub(freed_bytes);
+            excess = excess.less(self.size_of_key(key.as_slice(), record));
             victims.push((db, Bytes::copy_from_slice(key.as_slice())));
             if excess == Excess::default() {
                 break;
@@ -128,12 +163,9 @@ impl Store {
     /// Draws keys from all caches, so that each key that may be evicted is equally likely.
     fn samples(&self, excess: Excess) -> Vec<Candidate<'_>> {
         let len = self.caches().map(|(.., len)| len).sum::<usize>().max(1);
-        let mean_bytes = (self.cache_bytes() / len as u64).max(1);
-        let mean_footprint = (self.cache_footprint() / len as u64).max(1);
-        let count = excess
-            .data_bytes
-            .div_ceil(mean_bytes)
-            .max(excess.memory_bytes.div_ceil(mean_footprint));
+        let (size, mean) = (self.cache_size(), |bytes: u64| (bytes / len as u64).max(1));
+        let count = (excess.counted_bytes.div_ceil(mean(size.counted_bytes)))
+            .max(excess.memory_bytes.div_ceil(mean(size.memory_bytes)));
         let wanted = (count.min(VICTIMS_MAX as u64) as usize * SAMPLES_PER_VICTIM).max(SAMPLES_MIN);
         // A draw among the keys with a TTL can also find a hash whose fields have one, so those add to the draws.
         let sources = Vec::from_iter(self.caches().map(|(db, keys, len)| match len < keys.len() {

@@ -13,6 +13,9 @@ pub struct Resources {
     /// What counts against `maxmemory` or `limits.max_memory`.
     pub data_bytes: u64,
     pub data_limit_bytes: Option<u64>,
+    /// By how much the state can grow until `limits.max_resident_memory` rejects writes.
+    #[serde(skip)]
+    pub headroom_bytes: Option<u64>,
     /// The latest measurement, by which the node decides whether it is low on space.
     pub disk_free_bytes: Option<u64>,
     pub disk_total_bytes: Option<u64>,

@@ -72,6 +72,13 @@ impl Context {
         self.store.eviction().max_memory.or(self.options.max_memory_bytes)
     }
 
+    /// Whether that limit counts the growth of a write in advance, as `limits.max_memory` does. `maxmemory` admits any
+    /// write while the data is within it, as in Redis.
+    #[inline]
+    pub fn has_strict_limit(&self) -> bool {
+        self.options.max_memory_bytes > 0 && self.store.eviction().max_memory.bytes == 0
+    }
+
     /// What one entry may store: half of the free memory, because building a result can take twice its size. The entry
     /// itself subtracts what the entries before it store.
     #[inline]
@@ -117,6 +124,22 @@ impl Context {
     #[inline]
     pub fn are_followers_full(&self) -> bool {
         self.quorum_memory.is_full
+    }
+
+    /// By how much the state can grow until the resident memory of this node or of another stops writes.
+    pub fn headroom_bytes(&self) -> Option<u64> {
+        let leader = self.raft.leader().and_then(|id| self.peers.report(id));
+        if self.are_followers_full()
+            || leader.is_some_and(|report| report.memory_full)
+            || !self.memory.fits(0)
+        {
+            return Some(0);
+        }
+        Some(
+            self.memory
+                .capacity_bytes()?
+                .saturating_sub(self.store.footprint()),
+        )
     }
 
     /// Whether this node is tight, or the followers are full.

@@ -60,6 +60,7 @@ impl<C> Replica<C> {
             memory: Some(self.memory_report()),
             data_bytes: self.cx.max_memory().used_bytes(&self.cx.store),
             data_limit_bytes: Some(self.cx.max_memory().bytes).filter(|bytes| *bytes > 0),
+            headroom_bytes: self.cx.headroom_bytes(),
             disk_free_bytes: Some(self.space.free_bytes()).filter(|bytes| *bytes < u64::MAX),
             disk_total_bytes: self.space.size_bytes(),
             disk_reserve_bytes: options.min_free_space_bytes,

@@ -54,6 +54,11 @@ impl Checks {
             WriteDelay::Rename,
             self.renames.hide_size(cx, &proposal.write),
         )?;
+        first.wait_if(
+            cx,
+            WriteDelay::Memory,
+            admission.awaits_growth(cx, &proposal.write),
+        )?;
         first.wait_if(cx, WriteDelay::Eviction, admission.awaits_eviction(cx, proposal))?;
         first.wait_if(cx, WriteDelay::LargeWrite, awaits_memory(cx, proposal))?;
         first.wait_if(cx, WriteDelay::ReservedElement, self.precedence.holds(cx))

@@ -236,7 +236,9 @@ impl<C> Sequencer<C> {
     pub fn deadline(&self, cx: &Context) -> Option<Ticks> {
         let (first, soon) = (self.queue.front()?, cx.now.ticks.after(1));
         Some(match self.holds.reason() {
-            WriteDelay::Memory | WriteDelay::Snapshot | WriteDelay::CatchUp | WriteDelay::Log => {
+            WriteDelay::Memory | WriteDelay::Snapshot | WriteDelay::CatchUp | WriteDelay::Log
+                if cx.pauses_writes() =>
+            {
                 last_chance(cx, first.proposal.deadline)
                     .max(soon)
                     .min(cx.writes_paused_until)

@@ -217,7 +217,7 @@ fn a_dry_run_compares_the_memory_of_the_keys_with_maxmemory() {
     let cluster = Cluster::builder(1).start().flushed();
     let lines = (0..1000).map(|n| serde_json::json!({"key": n.to_string(), "value": "1"}).to_string() + "\n");
     fs::write(cluster.folder().join("input"), String::from_iter(lines)).unwrap();
-    for (bytes, warning) in [(50_000, "may not fit"), (100_000, "may be evicted")] {
+    for (bytes, warning) in [(30_000, "may not fit"), (37_000, "may be evicted")] {
         cluster.call(
             1,
             &format!("CONFIG SET maxmemory {bytes} maxmemory-policy allkeys-lru"),

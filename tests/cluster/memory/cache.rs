@@ -188,52 +188,6 @@ fn a_full_cache_serves_a_large_set_and_a_bitmap() {
 }
 
 #[test]
-fn maxmemory_keeps_the_unit_of_the_configured_limit_also_beside_a_script() {
-    let limited = Cluster::builder(3).set("limits", "max_memory = '64KiB'");
-    let mut cluster = limited.steady().start();
-    cluster.await_level(FeatureLevel::LATEST.0);
-    let mut client = cluster.client(cluster.follower());
-    pipeline(&mut client, (0..4000).map(|n| format!("SET k{n} 1")));
-    let setting = "CONFIG SET maxmemory 70000 notify-keyspace-events Ex";
-    for lines in [
-        &[setting][..],
-        &["MULTI", setting, "EXEC"],
-        &["MULTI", setting, r#"EVAL "return 1" 0"#, "EXEC"],
-    ] {
-        put(&mut client, "CONFIG SET maxmemory 0");
-        for line in lines.iter().chain(&["RPUSH more 1"]) {
-            assert_eq!(client.call(line).unwrap().code(), None, "{line} in {lines:?}");
-        }
-        let limit = client.call("CONFIG GET maxmemory").unwrap();
-        assert_eq!(limit.into_texts(), ["maxmemory", "70000"]);
-    }
-
-    // A node that restarts alone does not know the feature level yet.
-    put(&mut client, "CONFIG SET maxmemory 0");
-    (1..=3).for_each(|id| cluster.kill_9(id));
-    cluster.restart(1);
-    cluster.answering(1);
-    let mut client = cluster.client(1);
-    put(&mut client, "MULTI");
-    assert_eq!(client.call(setting).unwrap(), Reply::text("QUEUED"));
-    (2..=3).for_each(|id| cluster.restart(id));
-    cluster.whole();
-    assert_eq!(client.call("EXEC").unwrap().into_texts(), ["OK"]);
-    put(&mut client, "SET last 1");
-    assert_eq!(cluster.whole().keys, 4002);
-}
-
-#[test]
-fn maxmemory_replaces_the_configured_limit_at_level_5() {
-    let limited = Cluster::builder(1).set("limits", "max_memory = '64KiB'");
-    let cluster = limited.set("cluster", "max_feature_level = 5").start();
-    cluster.await_level(5);
-    put(&mut cluster.client(1), "CONFIG SET maxmemory 70000");
-    let limit = cluster.call(1, "CONFIG GET maxmemory");
-    assert_eq!(limit.into_texts(), ["maxmemory", "70000"]);
-}
-
-#[test]
 fn a_restarted_node_does_not_pretend_to_have_turned_eviction_off() {
     let mut cluster = Cluster::builder(3).steady().start();
     cluster.await_level(FeatureLevel::LATEST.0);

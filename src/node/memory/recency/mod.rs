@@ -21,7 +21,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::base::lock;
 use crate::base::rng::Rng;
-use crate::kv::{Candidates, DbIndex, Describe, Excess, FeatureLevel, Policies, Reply, Store, Used};
+use crate::kv::{Candidates, DbIndex, Describe, Excess, FeatureLevel, Policies, Reply, Sources, Store, Used};
 use crate::raft::Ticks;
 use table::{BYTES_PER_KEY, Clock, PREFIX_BITS, Table, Use};
 use timeline::Timeline;
@@ -216,11 +216,16 @@ impl Recency {
     }
 
     /// The next keys to evict. See [`Store::victims`].
-    pub(crate) fn victims(&self, store: &Store, excess: Excess) -> Vec<(DbIndex, Bytes)> {
+    pub(crate) fn victims(
+        &self,
+        store: &Store,
+        excess: Excess,
+        sources: &Sources<'_>,
+    ) -> Vec<(DbIndex, Bytes)> {
         let State {
             table, candidates, ..
         } = &mut *lock(&self.0.state);
-        store.victims(excess, candidates, |db, key| {
+        store.victims(excess, sources, candidates, |db, key| {
             let used = table.get(hash(db, key)).unwrap_or_default();
             (used.count_at(table.clock), used.index)
         })

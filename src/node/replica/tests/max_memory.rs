@@ -3,7 +3,7 @@
 use super::execution::with_budget;
 use super::scripts::{call, command, eval, submit};
 use super::*;
-use crate::kv::{BEYOND_MAX_MEMORY, FeatureLevel};
+use crate::kv::{BEYOND_MAX_MEMORY, FeatureLevel, Policy, SetEviction, Write};
 use crate::node::AnyOperation;
 
 const RESIDENT_LIMIT: u64 = 64 << 20;
@@ -44,13 +44,13 @@ fn evicted(world: &mut World) -> u64 {
 fn a_pipeline_of_small_keys_stops_at_their_memory() {
     let mut world = with_budget();
     configure(&mut world, 1, 3000);
-    let mut inboxes = Vec::from_iter((0..40).map(|n| submit(&mut world, 1, operation(&format!("INCR {n}")))));
+    let mut inboxes = Vec::from_iter((0..95).map(|n| submit(&mut world, 1, operation(&format!("INCR {n}")))));
     world.pass(100);
     assert_eq!(
-        answer(&mut inboxes[39]),
+        answer(&mut inboxes[94]),
         Some(Reply::error(Code::Oom, BEYOND_MAX_MEMORY))
     );
-    assert!((2000..=3000).contains(&world.machine(1).resources().data_bytes));
+    assert!((3001..3040).contains(&world.machine(1).resources().data_bytes));
     assert_eq!(
         run(&mut world, "SETBIT bits 16000 1"),
         Reply::error(Code::Oom, BEYOND_MAX_MEMORY)
@@ -98,7 +98,7 @@ fn a_value_from_level_5_counts_data_until_it_is_set_to_zero() {
     }
     configure(&mut world, 0, 20_000);
     world.pass(500);
-    assert!((150..250).contains(&world.machine(1).status().keys));
+    assert!((450..550).contains(&world.machine(1).status().keys));
 }
 
 #[test]
@@ -120,17 +120,17 @@ fn the_log_and_the_history_scale_with_maxmemory() {
 fn after_a_lower_limit_writes_wait_only_for_their_own_size_and_the_state_still_shrinks() {
     let mut world = with_budget();
     store_counters(&mut world, 10_000);
-    let _inbox = submit(&mut world, 1, AnyOperation::set_limited_cache(0, 96_000));
+    let _inbox = submit(&mut world, 1, AnyOperation::set_limited_cache(0, 64_000));
     while evicted(&mut world) == 0 {
         assert!(world.round());
     }
     let write = |n| operation(&format!("SETRANGE new{n} 30000 v"));
     let mut inboxes = Vec::from_iter((0..45).map(|n| submit(&mut world, 1, write(n))));
-    for (n, expected) in [(0, 700_000..960_000), (40, 0..96_000)] {
+    for (n, expected) in [(0, 250_000..370_000), (40, 0..94_100)] {
         while inboxes[n].is_empty() {
             assert!(world.round());
         }
-        let used = world.machine(1).cx.store.memory_bytes();
+        let used = world.machine(1).cx.store.used_memory_bytes();
         assert!(expected.contains(&used), "{used} after write {n}");
     }
     world.pass(100);
@@ -250,4 +250,118 @@ fn generated_scripts_neither_evict_keys_nor_block_writes() {
     }
     assert!(world.machine(1).cx.store.memory_bytes() > 20_000);
     assert_eq!(evicted(&mut world), 0);
+}
+
+/// A cache in database 0, under `maxmemory` or else under `limits.max_memory`.
+fn limited(max_bytes: u64, is_strict: bool) -> World {
+    let mut world = with_budget();
+    configure(&mut world, 0, if is_strict { 0 } else { max_bytes });
+    if is_strict {
+        (1..=3).for_each(|id| world.machine(id).cx.options.max_memory_bytes = max_bytes);
+    }
+    world
+}
+
+#[test]
+fn no_estimate_of_a_result_evicts_a_key() {
+    let ids: String = (0..500).map(|id| format!(" {id:036}")).collect();
+    for is_strict in [false, true] {
+        let mut world = limited(u64::MAX / 4, is_strict);
+        for line in ["SADD a", "SADD b", "SADD c", "SADD d", "RPUSH taken"] {
+            run(&mut world, &format!("{line}{ids}"));
+        }
+        let max = world.machine(1).resources().data_bytes * 3 / 2;
+        match is_strict {
+            true => world.machine(1).cx.options.max_memory_bytes = max,
+            false => configure(&mut world, 0, max),
+        }
+        let lines = [
+            ("SUNIONSTORE all a b c d", Reply::Integer(500)),
+            (
+                "SORT a ALPHA LIMIT 0 2 GET # GET # GET # STORE page",
+                Reply::Integer(6),
+            ),
+            ("COPY a taken", Reply::Integer(0)),
+            (
+                "SUNIONSTORE all a b; SDIFFSTORE none c d",
+                Reply::List(vec![Reply::Integer(500), Reply::Integer(0)]),
+            ),
+            ("SET k v", Reply::Ok),
+        ];
+        let inboxes = lines
+            .each_ref()
+            .map(|(line, _)| submit(&mut world, 1, operation(line)));
+        world.pass(300);
+        for (mut inbox, (line, expected)) in inboxes.into_iter().zip(lines) {
+            assert_eq!(answer(&mut inbox), Some(expected), "{line}, {is_strict}");
+        }
+        assert_eq!(evicted(&mut world), 0, "{is_strict}");
+    }
+}
+
+#[test]
+fn the_eviction_for_a_write_spares_its_sources() {
+    let value = "v".repeat(5000);
+    let policy = || SetEviction {
+        others: Default::default(),
+        policy: Some(Policy::VolatileTtl),
+        max_memory_bytes: None,
+    };
+    let script = format!("return redis.call('APPEND', KEYS[1], '{value}')");
+    let length = Reply::Integer(6000);
+    for (write, expected) in [
+        (operation(&format!("APPEND first {value}")), length.clone()),
+        (command(&["EVAL", &script, "1", "first"]), length),
+        (operation(&format!("SET first {value} NX")), Reply::Nil),
+        (
+            operation(&format!("SET other {value}; STRLEN first")),
+            Reply::List(vec![Reply::Ok, Reply::Integer(1000)]),
+        ),
+    ] {
+        let mut world = limited(20_000, true);
+        call(
+            &mut world,
+            1,
+            AnyOperation(Write::new(policy().into(), None).into()),
+        );
+        run(&mut world, &format!("SET first {value:.1000} EX 1000"));
+        for n in 0..17 {
+            run(&mut world, &format!("SET {n} {value:.1000} EX 9999"));
+        }
+        assert_eq!(call(&mut world, 1, write), expected);
+    }
+}
+
+#[test]
+fn a_write_that_only_its_own_key_could_make_space_for_gets_oom() {
+    let mut world = limited(20_000, true);
+    run(&mut world, "SETRANGE k 14999 v");
+    let reply = run(&mut world, &format!("APPEND k {}", "v".repeat(6000)));
+    assert_eq!((code(Some(reply)), evicted(&mut world)), (Some(Code::Oom), 0));
+}
+
+#[test]
+fn a_full_cache_serves_a_pipeline_of_large_edits() {
+    let mut world = full_cache(64_000_000);
+    let edit = |n| operation(&format!("SETBIT seen:{n} 20000000 1"));
+    let inboxes = Vec::from_iter((0..40).map(|n| submit(&mut world, 1, edit(n))));
+    while world.round() {
+        assert!(world.machine(1).cx.store.used_memory_bytes() < 66_600_000);
+    }
+    world.pass(500);
+    for mut inbox in inboxes {
+        assert_eq!(answer(&mut inbox), Some(Reply::Integer(0)));
+    }
+}
+
+#[test]
+fn without_eviction_the_write_that_passes_maxmemory_is_the_last() {
+    let mut world = with_budget();
+    configure(&mut world, 1, 20_000);
+    let lines = ["SETRANGE a 11999 v", "COPY a a2", "COPY a a3"];
+    let mut inboxes = lines.map(|line| submit(&mut world, 1, operation(line)));
+    world.pass(300);
+    let replies = inboxes.each_mut().map(|inbox| answer(inbox).unwrap());
+    let oom = Reply::error(Code::Oom, BEYOND_MAX_MEMORY);
+    assert_eq!(replies, [Reply::Integer(12_000), Reply::Integer(1), oom]);
 }

@@ -1,7 +1,9 @@
 //! Keeps a cache within `max_memory`, and the state at the size that the fullest voter's lasting memory allows.
 //!
-//! The leader evicts whatever exceeds these targets, which leave a margin. A write that would use up the margin first
-//! waits until the leader has evicted what it will store. A request that could never fit evicts nothing.
+//! The leader evicts whatever exceeds these targets, which leave a margin. Writes wait once the margin is used up.
+//! `maxmemory` goes by the applied state alone, so the eviction follows the write that causes it. Under the other
+//! limits, a write first waits until the leader has evicted what it is known to store. That eviction spares its sources,
+//! and a request that could never fit evicts nothing.
 //!
 //! Other data can squeeze the cache until it is smaller than that margin. The leader then evicts only at the limits
 //! themselves, as Redis does. It would otherwise evict each new key at once, such as a lock.
@@ -10,8 +12,8 @@
 //! limit*, so each waits only for its own size. That limit starts at the size of the state and falls by the growth of
 //! every write, so the state shrinks under any load.
 
-use super::memory::{check_allocation, expected_growth, key_overhead_bytes, threatens_resident_limit};
-use crate::kv::{EvictKeys, Excess, MaxMemory, Write};
+use super::memory::{check_allocation, counted_growth, expected_growth, threatens_resident_limit};
+use crate::kv::{EvictKeys, Excess, MaxMemory, Sources, Write};
 use crate::node::context::{Context, OpenLog};
 use crate::node::memory::{Recency, eviction_margin, eviction_target, waiting_bound};
 use crate::node::requests::writes::Proposal;
@@ -61,20 +63,26 @@ impl Eviction {
         }
         self.review_interim_limit(cx);
         let targets = targets(cx);
-        self.is_squeezed =
-            excess(cx, 0, reserved, targets) != Excess::default() && is_small_cache(cx, cache_size(cx));
-        let growth = next.and_then(|next| {
+        self.is_squeezed = excess(cx, 0, reserved, targets) != Excess::default()
+            && is_small_cache(cx, cx.store.cache_size().counted_bytes);
+        let awaited = next.and_then(|next| {
             let growth = self.awaited_growth(cx, reserved, next)?;
             next.evicted_bytes = self.evicted_for(cx, next, growth);
-            Some(growth)
+            Some((growth, next.write.sources()))
         });
         let targets = if self.is_squeezed { limits(cx) } else { targets };
-        let excess = excess(cx, growth.unwrap_or(0), reserved, targets);
-        if excess == Excess::default() || !cx.store.has_victims() {
-            return;
-        }
+        let victims = |growth, sources: &Sources| {
+            let excess = excess(cx, growth, reserved, targets);
+            let is_due = excess != Excess::default() && cx.store.has_victims();
+            is_due.then(|| recency.victims(&cx.store, excess, sources))
+        };
+        // If only the sources remain, they may still have to go for what earlier writes have stored.
+        let keys = awaited
+            .and_then(|(growth, sources)| victims(growth, &sources))
+            .filter(|keys| !keys.is_empty())
+            .or_else(|| victims(0, &Sources::default()))
+            .unwrap_or_default();
         let chosen_at = cx.store.applied();
-        let keys = recency.victims(&cx.store, excess);
         if !keys.is_empty()
             && let Ok(entry) = cx.propose(EvictKeys { chosen_at, keys })
         {
@@ -136,12 +144,8 @@ impl Eviction {
         let growth = match write.cost(&cx.store, false) {
             _ if write.mutation().has_script() => write.mutation().size_hint() as u64,
             // The estimate for a result can be far too high, so it counts only if it could reject the write.
-            cost if cost.copies()
-                && !threatens_resident_limit(cx, write)
-                && excess(cx, expected_growth(cx, write, cost), reserved, (max_bytes, None))
-                    == Excess::default() =>
-            {
-                0
+            cost if cost.copies() && !threatens_resident_limit(cx, write) => {
+                cost.growth.min(write.mutation().size_hint()) as u64
             }
             cost => expected_growth(cx, write, cost).saturating_add(cost.padding as u64),
         };
@@ -176,7 +180,7 @@ impl Eviction {
         };
         let waits = growth > 0
             && is_short()
-            && self.can_make_space(cx, growth, reserved)
+            && self.can_make_space(cx, write, growth, reserved)
             && outgrown_limit(cx, write).is_none()
             && cx.spare_bytes().is_none_or(fits);
         waits.then_some(growth)
@@ -197,17 +201,22 @@ impl Eviction {
 
     /// Whether the growth would fit after an eviction. An empty cache counts while writes are in flight, because a
     /// pipeline can fill it before its first write is applied.
-    pub fn can_make_space(&self, cx: &Context, growth: u64, reserved: u64) -> bool {
+    pub fn can_make_space(&self, cx: &Context, write: &Write, growth: u64, reserved: u64) -> bool {
         let stays_full = is_any_full(cx)
             && self.entry.term == cx.raft.term()
             && self.recovery_end <= cx.now.ticks
             && Some(cx.store.footprint()) <= cx.cache_target_bytes();
-        let excess = excess(cx, growth, 0, (cx.max_memory().bytes, cx.memory.capacity_bytes()));
-        let is_filling = u64::from(reserved > 0);
-        cx.store.has_cache()
-            && !stays_full
-            && excess.data_bytes < cx.store.cache_bytes() + is_filling
-            && excess.memory_bytes < cx.store.cache_footprint() + is_filling
+        if !cx.store.has_cache() || stays_full {
+            return false;
+        }
+        let limits = (cx.max_memory().bytes, cx.memory.capacity_bytes());
+        let mut cache = cx.store.cache_size();
+        if excess(cx, 0, 0, limits) == Excess::default() {
+            cache = cache.less(cx.store.cached_size_of(&write.sources()));
+        }
+        let (excess, is_filling) = (excess(cx, growth, 0, limits), u64::from(reserved > 0));
+        excess.counted_bytes < cache.counted_bytes + is_filling
+            && excess.memory_bytes < cache.memory_bytes + is_filling
     }
 }
 
@@ -227,22 +236,19 @@ pub fn outgrown_limit(cx: &Context, write: &Write) -> Option<Bound> {
         let cost = write.cost(&cx.store, is_next);
         let growth = cost.growth.saturating_add(cost.padding) as u64;
         let (max_bytes, resident_bytes) = targets(cx);
-        let exceeds = |bounds| {
-            let excess = excess(
-                cx,
-                growth.saturating_add(key_overhead_bytes(cx, write)),
-                0,
-                bounds,
-            );
-            excess != Excess::default()
-                && (excess.data_bytes > cx.store.cache_bytes()
-                    || excess.memory_bytes > cx.store.cache_footprint())
+        // Only the growth of a string is what `maxmemory` will count.
+        let is_exact = cx.has_strict_limit() || write.mutation().carries_all() || write.edits_string();
+        let used_bytes = cx.max_memory().used_bytes(&cx.store).saturating_add(growth);
+        let of_max = if is_exact && max_bytes > 0 {
+            used_bytes.saturating_sub(max_bytes)
+        } else {
+            0
         };
-        let bounds = [
-            (Bound::MaxMemory, (max_bytes, None)),
-            (Bound::Resident, (0, resident_bytes)),
-        ];
-        let (bound, _) = bounds.into_iter().find(|(_, bounds)| exceeds(*bounds))?;
+        let bound = match (of_max, excess(cx, growth, 0, (0, resident_bytes)).memory_bytes) {
+            (bytes @ 1.., _) if bytes > cx.store.cache_size().counted_bytes => Bound::MaxMemory,
+            (_, bytes @ 1..) if bytes > cx.store.cache_footprint() => Bound::Resident,
+            _ => return None,
+        };
         (growth > 0 && !cost.copies() && !is_small_cache(cx, growth)).then_some(bound)
     };
     // Only the second needs lookups.
@@ -254,16 +260,8 @@ fn is_small_cache(cx: &Context, bytes: u64) -> bool {
     let kept_bytes = cx
         .max_memory()
         .used_bytes(&cx.store)
-        .saturating_sub(cache_size(cx));
+        .saturating_sub(cx.store.cache_size().counted_bytes);
     bytes < eviction_margin(kept_bytes.saturating_add(bytes))
-}
-
-/// The evictable keys, in the unit of `max_memory`.
-fn cache_size(cx: &Context) -> u64 {
-    match cx.max_memory().counts_memory {
-        true => cx.store.cache_footprint(),
-        false => cx.store.cache_bytes(),
-    }
 }
 
 /// Where eviction keeps the state, by `max_memory` and by the resident limits.
@@ -292,19 +290,12 @@ fn excess(cx: &Context, growth: u64, reserved: u64, (max_bytes, memory): (u64, O
     let beyond = |bytes: u64, growth, bound: Option<u64>| {
         bound.map_or(0, |bound| bytes.saturating_add(growth).saturating_sub(bound))
     };
-    let max = cx.max_memory();
-    let of_max = beyond(
-        max.used_bytes(&cx.store),
-        total,
-        Some(max_bytes).filter(|bytes| *bytes > 0),
-    );
-    let (data_bytes, memory_bytes) = if max.counts_memory {
-        (0, of_max)
-    } else {
-        (of_max, 0)
-    };
     Excess {
-        data_bytes,
-        memory_bytes: memory_bytes.max(beyond(cx.store.footprint(), resident, memory)),
+        counted_bytes: beyond(
+            cx.max_memory().used_bytes(&cx.store),
+            counted_growth(cx, total),
+            Some(max_bytes).filter(|bytes| *bytes > 0),
+        ),
+        memory_bytes: beyond(cx.store.footprint(), resident, memory),
     }
 }

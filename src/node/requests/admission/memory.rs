@@ -1,5 +1,8 @@
 //! Decides whether the leader has the memory for a write, and reserves it until the entry is applied.
 //!
+//! No estimate rejects a write under `maxmemory`, which admits any while the applied state is within it. A write only
+//! waits while those in flight may take the state beyond it, so a pipeline stops where it would in Redis.
+//!
 //! A write whose size shows only when it runs gets an *allocation limit* in its entry, beyond which it fails with
 //! `OOM`. These are scripts, commands that store a result or edit a bitmap or a HyperLogLog, `COPY`, `RESTORE`, `LREM`
 //! of several elements, and transactions with such a command or with `MOVE`,
@@ -31,6 +34,8 @@ const MEASURE_MS: u64 = 20;
 pub struct Demand {
     /// What it may add to the data; 0 if no limit applies to it.
     pub growth_bytes: u64,
+    /// See [`unchecked_growth`].
+    pub unchecked_bytes: u64,
     /// The memory for replicating and applying it; 0 for a short write that copies little.
     pub peak_bytes: u64,
 }
@@ -41,6 +46,9 @@ pub struct ReservedMemory {
     /// With the index and the retry id.
     writes: VecDeque<(Index, Demand, Option<u64>)>,
     growth_bytes: u64,
+    unchecked_bytes: u64,
+    /// A bound on the largest term of that sum.
+    largest_unchecked_bytes: u64,
     /// The sum of the peaks.
     entries: Reservation,
     /// The largest result in flight, which a later write may copy.
@@ -86,6 +94,8 @@ impl ReservedMemory {
         ReservedMemory {
             writes: VecDeque::new(),
             growth_bytes: 0,
+            unchecked_bytes: 0,
+            largest_unchecked_bytes: 0,
             entries: ledger.open(Account::Entries),
             largest_result_bytes: 0,
             paused_until: Ticks(0),
@@ -103,6 +113,8 @@ impl ReservedMemory {
         if demand != Demand::default() || retry_id.is_some() {
             self.writes.push_back((index, demand, retry_id));
             self.growth_bytes += demand.growth_bytes;
+            self.largest_unchecked_bytes = demand.unchecked_bytes.max(self.largest_in_flight());
+            self.unchecked_bytes += demand.unchecked_bytes;
             self.entries.set(self.entries.bytes() + demand.peak_bytes);
         }
     }
@@ -115,6 +127,7 @@ impl ReservedMemory {
         {
             self.writes.pop_front();
             self.growth_bytes -= demand.growth_bytes;
+            self.unchecked_bytes -= demand.unchecked_bytes;
             self.entries.set(self.entries.bytes() - demand.peak_bytes);
         }
     }
@@ -122,6 +135,23 @@ impl ReservedMemory {
     pub fn clear(&mut self) {
         self.applied(Index(u64::MAX));
         self.full = None;
+    }
+
+    fn largest_in_flight(&self) -> u64 {
+        self.largest_unchecked_bytes.min(self.unchecked_bytes)
+    }
+
+    /// Whether only applying the writes in flight shows if the data is within `max`, and this write may add to it.
+    #[inline]
+    pub fn awaits_growth(&self, cx: &Context, eviction: &Eviction, write: &Write) -> bool {
+        if self.unchecked_bytes == 0 {
+            return false;
+        }
+        let (max, mutation) = (eviction.limit(cx), write.mutation());
+        let free_bytes = max.bytes.checked_sub(max.used_bytes(&cx.store));
+        let may_add = |cost: Cost| cost.growth > 0 || cost.copies();
+        free_bytes.is_some_and(|bytes| bytes < self.unchecked_bytes)
+            && (mutation.needs_evaluation() || may_add(write.cost(&cx.store, mutation.carries_all())))
     }
 
     /// The peak of a write that builds a result. A short command such as `SUNIONSTORE` can allocate hundreds of
@@ -168,7 +198,7 @@ impl ReservedMemory {
         let padded_bytes = cost
             .filter(|cost| cost.padding > 0)
             .map(|cost| growth_bytes.saturating_add(cost.padding as u64))
-            .filter(|bytes| eviction.can_make_space(cx, *bytes, self.growth_bytes));
+            .filter(|bytes| eviction.can_make_space(cx, write, *bytes, self.growth_bytes));
         let (checked, why) = match cx.store.revocation_error(write) {
             Some(error) => (Err(error), "this write revokes too many keys at once"),
             None => (
@@ -194,6 +224,9 @@ impl ReservedMemory {
         };
         Ok(Demand {
             growth_bytes,
+            unchecked_bytes: cost.map_or(0, |cost| {
+                unchecked_growth(cx, write, cost, self.largest_in_flight())
+            }),
             peak_bytes,
         })
     }
@@ -234,7 +267,7 @@ impl ReservedMemory {
                 let text = "the new leader is still applying its log; nothing was written, try again";
                 Err(Reply::error(Code::Busy, text))
             }
-            Some(text) if !eviction.can_make_space(cx, growth, self.growth_bytes) => {
+            Some(text) if !eviction.can_make_space(cx, write, growth, self.growth_bytes) => {
                 Err(Reply::error(Code::Oom, text))
             }
             // A script cannot wait once it has run. As in Redis, the eviction follows it.
@@ -329,7 +362,12 @@ fn reached_limit(cx: &Context, max: MaxMemory, write: &Write, growth: u64) -> Op
 
 /// The same without the followers.
 fn reached_own_limit(cx: &Context, max: MaxMemory, write: &Write, growth: u64) -> Option<&'static str> {
-    if max.bytes > 0 && max.used_bytes(&cx.store).saturating_add(growth) > max.bytes {
+    if max.bytes > 0
+        && max
+            .used_bytes(&cx.store)
+            .saturating_add(counted_growth(cx, growth))
+            > max.bytes
+    {
         return Some(max_memory_text(cx));
     }
     let is_full =
@@ -350,9 +388,12 @@ fn max_memory_text(cx: &Context) -> &'static str {
 #[inline]
 pub fn expected_growth(cx: &Context, write: &Write, cost: Cost) -> u64 {
     let (growth, mutation) = (cost.growth as u64, write.mutation());
-    // A result may yet exceed its allocation limit, so its eviction follows it. `max_memory` allows no such excess.
+    if may_exceed_strict_limit(cx, cost) {
+        return growth.min(mutation.size_hint() as u64);
+    }
+    // A result may yet exceed its allocation limit, so its eviction follows it.
     if growth > RESULT_MIN_BYTES
-        && cx.max_memory().bytes == 0
+        && !cx.has_strict_limit()
         && builds_result(mutation, Some(cost))
         && !pads(write, cost)
         && cx
@@ -361,21 +402,36 @@ pub fn expected_growth(cx: &Context, write: &Write, cost: Cost) -> u64 {
     {
         return growth.min(RESULT_MIN_BYTES.max(mutation.size_hint() as u64));
     }
-    if growth == 0 {
-        0
-    } else {
-        growth.saturating_add(key_overhead_bytes(cx, write))
-    }
+    growth
 }
 
-/// What the keys of a write may count against `max_memory` beyond their size.
+/// The part of a growth that counts against the limit on the data before it is applied.
 #[inline]
-pub fn key_overhead_bytes(cx: &Context, write: &Write) -> u64 {
-    if cx.max_memory().counts_memory {
+pub fn counted_growth(cx: &Context, growth: u64) -> u64 {
+    if cx.has_strict_limit() { growth } else { 0 }
+}
+
+/// Whether the write stores a result that may exceed `limits.max_memory` by what an eviction can then free.
+#[inline]
+fn may_exceed_strict_limit(cx: &Context, cost: Cost) -> bool {
+    cost.copies() && cx.has_strict_limit() && cx.store.has_victims()
+}
+
+/// An estimate of the growth that the limit on the data has not counted in advance. It only makes later writes wait.
+/// A result may be a copy of what a write in flight stores, which is up to `in_flight_bytes`.
+#[inline]
+fn unchecked_growth(cx: &Context, write: &Write, cost: Cost, in_flight_bytes: u64) -> u64 {
+    let (max, growth) = (cx.max_memory(), cost.growth.saturating_add(cost.padding) as u64);
+    let growth = growth.max(if cost.copies() { in_flight_bytes } else { 0 });
+    if growth == 0 || cx.has_strict_limit() && !may_exceed_strict_limit(cx, cost) {
+        return 0;
+    }
+    let overhead = if max.counts_memory {
         write.key_overhead_bytes()
     } else {
         0
-    }
+    };
+    growth.saturating_add(overhead).min(max.bytes.saturating_mul(2))
 }
 
 /// Whether what the write stores beyond its arguments is zeros.
@@ -523,15 +579,16 @@ pub fn with_limits(
     eviction: &Eviction,
     reserved: u64,
 ) -> Option<Write> {
-    let limited = cost.filter(|cost| cost.is_estimate()).and_then(|cost| {
-        let max = Some(eviction.limit(cx)).filter(|max| max.bytes > 0)?;
-        // The entry counts keys and values alone, because only they are the same on every node.
-        let data_bytes = max
-            .bytes
-            .saturating_add(cx.store.bytes())
-            .saturating_sub(max.used_bytes(&cx.store));
-        write.with_memory_limit(data_bytes.max(1), cost, cx.log_level())
-    });
+    let limited = cost
+        .filter(|cost| cost.is_estimate() && cx.has_strict_limit())
+        .and_then(|cost| {
+            let evictable_bytes = if cost.copies() { cx.store.cache_bytes() } else { 0 };
+            write.with_memory_limit(
+                eviction.limit(cx).bytes.saturating_add(evictable_bytes),
+                cost,
+                cx.log_level(),
+            )
+        });
     if (builds_result || !write.mutation().is_base())
         && cx.log_level() >= FeatureLevel::V4
         && let Some(bytes) = cx.allocation_bytes()

@@ -5,6 +5,7 @@
 //! | Time in the queues | `BUSY` on arrival | `load` |
 //! | Disk | `READONLY` | `disk` |
 //! | Memory that a cache holds | The write and later ones wait | `eviction` |
+//! | `maxmemory` that the entries in flight may use up | The write and later ones wait | `memory` |
 //! | Memory that other requests hold | The write and later ones wait; then `BUSY` | `memory` |
 //! | Memory that the entries in flight have reserved | Later writes wait | `memory` |
 //! | Memory | `OOM`, or `ERR` for a request that is too large | `memory` |
@@ -68,6 +69,12 @@ impl Admission {
         let reserved = self.memory.growth_bytes();
         awaits_earlier_terms(cx, &proposal.write)
             || cx.store.has_cache() && self.eviction.awaited_growth(cx, reserved, proposal).is_some()
+    }
+
+    /// Whether the write should wait until the size of the writes in flight is known.
+    #[inline]
+    pub fn awaits_growth(&self, cx: &Context, write: &Write) -> bool {
+        self.memory.awaits_growth(cx, &self.eviction, write)
     }
 
     /// Proposes an eviction if memory is short, also for the `next` write.

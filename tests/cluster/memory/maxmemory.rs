@@ -1,0 +1,186 @@
+//! `maxmemory` admits what Redis admits, keeps its unit, and is what monitors can divide `used_memory` by.
+
+use raftline::kv::FeatureLevel;
+use support::client::{Client, Reply};
+use support::cluster::Cluster;
+use support::wait::{SOON, wait_until};
+use support::workload::{put, put_eventually};
+
+use super::{info_number, pipeline, small_container_bytes};
+
+fn start(settings: &str) -> (Cluster, Client) {
+    let cluster = Cluster::start(1);
+    cluster.await_level(FeatureLevel::LATEST.0);
+    let mut client = cluster.client(1);
+    put(&mut client, &format!("CONFIG SET {settings}"));
+    (cluster, client)
+}
+
+#[track_caller]
+fn assert_integer(client: &mut Client, line: &str, expected: i64) {
+    assert_eq!(client.call(line).unwrap(), Reply::Integer(expected), "{line:.40}");
+}
+
+#[test]
+fn a_stored_result_is_complete_and_evicts_nothing() {
+    let ids = |range: std::ops::Range<usize>| String::from_iter(range.map(|id| format!(" {id:036}")));
+    for policy in ["allkeys-lru", "noeviction"] {
+        let (_cluster, mut client) = start(&format!("maxmemory 1700kb maxmemory-policy {policy}"));
+        let day = |n: usize| format!("SADD day:{n}{}{}", ids(0..690), ids(690 + n * 10..700 + n * 10));
+        pipeline(&mut client, (0..30).map(day));
+        let days = String::from_iter((0..30).map(|n| format!(" day:{n}")));
+        assert_integer(&mut client, &format!("SUNIONSTORE month{days}"), 990);
+        assert_integer(&mut client, "DBSIZE", 31);
+
+        put(&mut client, "FLUSHALL");
+        pipeline(&mut client, (0..22).map(|_| format!("RPUSH ids{}", ids(0..1000))));
+        assert_integer(&mut client, "SORT ids ALPHA LIMIT 0 10 STORE page", 10);
+        assert_integer(&mut client, "COPY ids page", 0);
+        assert_integer(&mut client, "LLEN ids", 22_000);
+        assert_eq!(info_number(&mut client, "evicted_keys"), 0, "{policy}");
+    }
+}
+
+#[test]
+fn a_full_cache_serves_a_pipeline_of_bitmaps() {
+    let (_cluster, mut client) = start("maxmemory 32mb maxmemory-policy allkeys-lru");
+    pipeline(
+        &mut client,
+        (0..2000).map(|n| format!("SETRANGE page:{n} 20000 v")),
+    );
+    pipeline(&mut client, (0..10).map(|n| format!("SETBIT seen:{n} 5000000 1")));
+    let names = String::from_iter((0..10).map(|n| format!(" seen:{n}")));
+    assert_integer(&mut client, &format!("EXISTS{names}"), 10);
+}
+
+#[test]
+fn eight_megabytes_hold_as_many_counters_as_in_redis() {
+    for policy in ["noeviction", "allkeys-lru"] {
+        let (_cluster, mut client) = start(&format!("maxmemory 8mb maxmemory-policy {policy}"));
+        for first in (0..157_000).step_by(1000) {
+            let pairs = String::from_iter((first..first + 1000).map(|n| format!(" counter:{n} 1")));
+            put(&mut client, &format!("MSET{pairs}"));
+        }
+        assert_integer(&mut client, "DBSIZE", 157_000);
+    }
+}
+
+#[test]
+fn used_memory_is_about_maxmemory_whichever_limit_rejects_writes() {
+    let cluster = Cluster::builder(1)
+        .memory_cap(small_container_bytes())
+        .alone()
+        .start();
+    cluster.await_level(FeatureLevel::LATEST.0);
+    let (mut client, mut count) = (cluster.client(1), 0);
+    for setting in ["8mb", "0", "1gb"] {
+        put(&mut client, &format!("CONFIG SET maxmemory {setting}"));
+        // The node may free some overhead after a rejection, and then admit more.
+        wait_until("OOM at about 100%", SOON, || {
+            loop {
+                count += 1;
+                let line = format!("SETRANGE k{count} 40000 v");
+                if client.call(&line).unwrap().code() == Some("OOM") {
+                    break;
+                }
+            }
+            let [used, max] = ["used_memory", "maxmemory"].map(|field| info_number(&mut client, field));
+            (used.abs_diff(max) < max / 50)
+                .then_some(())
+                .ok_or((setting, used, max))
+        });
+    }
+    put(&mut client, "FLUSHALL");
+    wait_until("free memory", SOON, || {
+        let max = info_number(&mut client, "maxmemory");
+        (max > 40 << 20).then_some(()).ok_or(max)
+    });
+}
+
+/// What limits the data before `maxmemory` is set.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Earlier {
+    Nothing,
+    Configured,
+    Stored,
+}
+
+const SETTING: &str = "CONFIG SET maxmemory 70000 notify-keyspace-events Ex";
+
+/// The ways in which a setting reaches the log.
+const PATHS: [&[&str]; 3] = [
+    &[SETTING],
+    &["MULTI", SETTING, "EXEC"],
+    &["MULTI", SETTING, r#"EVAL "return 1" 0"#, "EXEC"],
+];
+
+#[test]
+fn the_unit_follows_from_the_level_and_the_earlier_limit_on_every_path() {
+    let latest = FeatureLevel::LATEST.0;
+    for (level, earlier, unit) in [
+        (5, Earlier::Nothing, "data"),
+        (5, Earlier::Configured, "data"),
+        (5, Earlier::Stored, "data"),
+        (6, Earlier::Nothing, "memory"),
+        (6, Earlier::Configured, "data"),
+        (latest, Earlier::Nothing, "memory"),
+        (latest, Earlier::Configured, "data"),
+        (latest, Earlier::Stored, "memory"),
+    ] {
+        let configured = if earlier == Earlier::Configured {
+            "max_memory = '64KiB'"
+        } else {
+            ""
+        };
+        let builder = Cluster::builder(2).steady().set("limits", configured);
+        let mut cluster = builder
+            .set("cluster", &format!("max_feature_level = {level}"))
+            .start();
+        cluster.await_level(level);
+        let reset = |client: &mut Client| {
+            put_eventually(client, "CONFIG SET maxmemory 0");
+            if earlier == Earlier::Stored {
+                put(client, "CONFIG SET maxmemory 1gb");
+            }
+        };
+        let check = |client: &mut Client, path: &str| {
+            let limit = client.call("CONFIG GET maxmemory").unwrap().into_texts();
+            assert_eq!(limit, ["maxmemory", "70000"], "{level}, {earlier:?}, {path}");
+            wait_until("the unit in INFO", SOON, || {
+                let info = client.call("INFO memory").unwrap().into_texts();
+                let has = |line: &str| info.iter().any(|own| own == line);
+                let is_right = has("maxmemory:70000") && has(&format!("maxmemory_counts:{unit}"));
+                is_right.then_some(()).ok_or((level, earlier, path, info.clone()))
+            });
+        };
+        let mut client = cluster.client(cluster.follower());
+        for lines in PATHS {
+            reset(&mut client);
+            for line in lines {
+                assert_eq!(
+                    client.call(line).unwrap().code(),
+                    None,
+                    "{level}, {earlier:?}, {lines:?}"
+                );
+            }
+            check(&mut client, &lines.join("; "));
+        }
+
+        // A node that restarts alone does not know the feature level yet.
+        reset(&mut client);
+        (1..=2).for_each(|id| cluster.kill_9(id));
+        cluster.restart(1);
+        cluster.answering(1);
+        let mut client = cluster.client(1);
+        put(&mut client, "MULTI");
+        assert_eq!(client.call(SETTING).unwrap(), Reply::text("QUEUED"));
+        cluster.restart(2);
+        cluster.whole();
+        assert_eq!(
+            client.call("EXEC").unwrap().into_texts(),
+            ["OK"],
+            "{level}, {earlier:?}"
+        );
+        check(&mut client, "a restarted node");
+    }
+}
