@@ -326,6 +326,15 @@ impl Usage {
                 .is_none_or(|capacity| state_bytes <= capacity)
     }
 
+    /// Whether a state of this size would fit without the many connections of this node, but not with them.
+    pub fn is_crowded(&self, state_bytes: u64) -> bool {
+        let alone = self.limit.map(|limit| {
+            let other_bytes = self.lasting_bytes(0) - self.connection_bytes;
+            limit.start_of(MemoryState::Full).saturating_sub(other_bytes) + self.sample.saved_bytes
+        });
+        !self.fits(state_bytes) && self.is_significant(self.connection_bytes) && Some(state_bytes) <= alone
+    }
+
     /// Whether a state of this size may cache another reply. Cached replies take at most half of it, and stop growing
     /// on a full node unless they are few.
     pub fn may_cache_reply(&self, state_bytes: u64, reply_bytes: u64) -> bool {

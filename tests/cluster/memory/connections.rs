@@ -6,7 +6,7 @@ use support::process::{memory_bytes, raise_file_limit};
 use support::wait::{SOON, wait_until};
 use support::workload::{put, put_eventually};
 
-use super::{assert_all_fit, info_number, pipeline, small_container_bytes};
+use super::{assert_all_fit, info_number, pipeline, retry, small_container_bytes, start_with_defaults};
 
 fn start(container_bytes: u64) -> Cluster {
     raise_file_limit();
@@ -78,4 +78,31 @@ fn a_node_rejects_connections_that_it_has_no_memory_for() {
         });
         assert_all_fit(&cluster);
     }
+}
+
+#[test]
+fn a_queue_stops_growing_before_it_overfills_a_follower_with_many_connections() {
+    raise_file_limit();
+    let container_bytes = small_container_bytes();
+    let cluster = start_with_defaults(container_bytes);
+    let (mut producer, follower) = (cluster.client(cluster.leader()), cluster.follower());
+    let mut idle = Vec::from_iter((0..4000).map(|_| {
+        let mut client = cluster.client(follower);
+        assert_eq!(client.call("PING").unwrap(), Reply::text("PONG"));
+        client
+    }));
+    let push = format!("RPUSH jobs{}", format!(" {}", "v".repeat(4000)).repeat(10));
+    let mut replies = std::iter::repeat_with(|| producer.call(&push).unwrap());
+    let error = replies.find(|reply| reply.code() == Some("OOM"));
+    let observer = &mut idle[0];
+    let used = info_number(observer, "used_memory_rss_peak") + info_number(observer, "mem_sockets");
+    assert!(used < container_bytes, "{used} of {container_bytes}");
+    assert!(
+        format!("{error:?}").contains("a follower with many client connections"),
+        "{error:?}"
+    );
+    assert!(matches!(observer.call("LPOP jobs").unwrap(), reply if reply.code().is_none()));
+    drop(idle);
+    (0..100).for_each(|_| drop(retry(&mut producer, &push)));
+    assert_all_fit(&cluster);
 }
