@@ -17,15 +17,14 @@ use super::runtime::{Compiler, Context, Fallible, Limit, c_text, to_reply};
 use crate::kv::{Error, Reply, Sha};
 use chunks::Kind;
 pub(crate) use chunks::compilations;
+pub(super) use chunks::{bytecode_bytes, clear_bytecode, limit_bytecode};
 
 const CHUNK_NAME: &str = "@user_script";
 const LIBRARY_CHUNK_NAME: &str = "@user_function";
-/// The compiled code that one interpreter keeps. Each collection traverses it.
-const CHUNKS_MAX_BYTES: usize = 16 << 20;
 /// How many stack frames are searched for the line that failed.
 const FRAMES_MAX: usize = 16;
-/// The heap that an idle engine may keep besides its cache. It may keep as much as a larger cache takes, so that the
-/// cost of collections per script does not grow with the cache.
+/// The heap that an idle engine may keep besides its cache. It may keep half of what a larger cache takes, so that
+/// the cost of collections per script does not grow with the cache.
 const IDLE_BYTES_MAX: usize = 1 << 20;
 const ARGUMENTS_PER_POLL: usize = 64;
 /// The size of the heap, in percent of its live data, at which a collection starts. Each marks all libraries and cached
@@ -51,7 +50,7 @@ pub(super) struct Engine {
 }
 
 impl Engine {
-    pub(super) fn new() -> mlua::Result<Engine> {
+    pub(super) fn new(cache_bytes: usize) -> mlua::Result<Engine> {
         let lua = Lua::new_with(StdLib::STRING | StdLib::TABLE | StdLib::MATH, LuaOptions::new())?;
         lua.gc_set_mode(GcMode::Incremental(
             GcIncParams::default().pause(GC_PAUSE_PERCENT),
@@ -71,7 +70,7 @@ impl Engine {
             context,
             compiler,
             libraries,
-            chunks: Cache::new(CHUNKS_MAX_BYTES),
+            chunks: Cache::new(cache_bytes),
             globals,
             input_names: [lua.create_string("KEYS")?, lua.create_string("ARGV")?],
             xpcall,
@@ -169,10 +168,19 @@ impl Engine {
         Ok(Reply::Error(Error::custom(text)))
     }
 
+    pub(super) fn limit_cache(&mut self, bytes: usize) {
+        self.chunks.set_max_bytes(bytes);
+        self.lua.expire_registry_values();
+    }
+
+    pub(super) fn heap_bytes(&self) -> usize {
+        self.lua.used_memory()
+    }
+
     /// Frees what a large script left behind. Returns `false` if only dropping the engine can do that.
     pub(super) fn release_memory(&self) -> bool {
         let cached = self.chunks.bytes();
-        let is_small = || self.lua.used_memory() <= cached + cached.max(IDLE_BYTES_MAX);
+        let is_small = || self.lua.used_memory() <= cached + (cached / 2).max(IDLE_BYTES_MAX);
         is_small() || (self.lua.gc_collect().is_ok() && is_small())
     }
 }

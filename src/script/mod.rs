@@ -2,6 +2,9 @@
 //!
 //! Each thread keeps one interpreter. It is only a cache: a script cannot change what later scripts see, so callers
 //! own no engine state. The caller's [`Host`] executes commands and watches the clock.
+//!
+//! A node bounds the compiled code of its event loop, and the bytecode that all threads share. Other threads run only
+//! slow scripts, so they keep little, and load the rest from the bytecode.
 
 mod api;
 mod cache;
@@ -25,6 +28,8 @@ use runtime::{Limit, abort_reason};
 
 thread_local! {
     static ENGINE: Cell<Option<Box<Engine>>> = const { Cell::new(None) };
+    /// The compiled code that this thread's interpreter keeps.
+    static CACHE_BYTES: Cell<usize> = const { Cell::new(512 << 10) };
 }
 
 /// Runs a script, compiling it first unless it is cached.
@@ -47,10 +52,34 @@ pub(crate) fn register(
     with_engine(|engine| engine.register(code, budget, host))
 }
 
+/// Bounds [`code_bytes`]. Half is for this thread's compiled code, and a quarter each for its garbage and the bytecode.
+pub(crate) fn limit_code(bytes: usize) {
+    engine::limit_bytecode(bytes / 4);
+    CACHE_BYTES.set(bytes / 2);
+    if let Some(mut engine) = ENGINE.take() {
+        engine.limit_cache(bytes / 2);
+        ENGINE.set(engine.release_memory().then_some(engine));
+    }
+}
+
+/// Drops the bytecode and this thread's interpreter.
+pub(crate) fn flush_code() {
+    engine::clear_bytecode();
+    ENGINE.set(None);
+}
+
+/// The memory of the bytecode and of this thread's interpreter.
+pub(crate) fn code_bytes() -> usize {
+    let own = ENGINE.take();
+    let heap_bytes = own.as_ref().map_or(0, |engine| engine.heap_bytes());
+    ENGINE.set(own);
+    heap_bytes + engine::bytecode_bytes()
+}
+
 fn with_engine<T>(work: impl FnOnce(&mut Engine) -> Result<T, Error>) -> Result<T, Error> {
     let mut engine = match ENGINE.take() {
         Some(engine) => engine,
-        None => Box::new(Engine::new().map_err(|error| abort_reason(&error))?),
+        None => Box::new(Engine::new(CACHE_BYTES.get()).map_err(|error| abort_reason(&error))?),
     };
     let result = work(&mut engine);
     if engine.release_memory() {

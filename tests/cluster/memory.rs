@@ -4,6 +4,7 @@ mod arguments;
 mod backlogs;
 mod cache;
 mod clients;
+mod code;
 mod connections;
 mod ledger;
 mod maxmemory;

@@ -1,7 +1,7 @@
 //! `EVAL` and its variants, and `SCRIPT`. See `kv::scripts` for what becomes of a script request.
 
 use super::prelude::*;
-use crate::kv::state::script_cache::{SOURCE_MAX_BYTES, Scripts};
+use crate::kv::state::script_cache::SOURCE_MAX_BYTES;
 use crate::kv::{ScriptAction, ScriptRequest, Sha};
 
 impl<A: Parsed> CommandSpec<A> {
@@ -178,7 +178,7 @@ impl WriteOp for AddScript {
 
 impl WriteOp for FlushScripts {
     fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
-        db.store_mut().scripts = Scripts::default();
+        db.store_mut().flush_scripts();
         Ok(Reply::Ok)
     }
 }

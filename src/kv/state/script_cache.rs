@@ -58,6 +58,17 @@ impl Store {
         }
     }
 
+    pub(in crate::kv) fn flush_scripts(&mut self) {
+        self.scripts = Scripts::default();
+        self.journal.script_flushes += 1;
+    }
+
+    /// How often that has happened since this store was created.
+    #[inline]
+    pub(crate) fn script_flushes(&self) -> u64 {
+        self.journal.script_flushes
+    }
+
     pub(crate) fn script(&self, id: &Sha) -> Option<&Bytes> {
         self.scripts.get(&Key::new(&id.0)).map(|script| &script.source)
     }

@@ -39,10 +39,12 @@ pub(crate) enum Account {
     Sockets,
     /// The empty buffers that connections keep for their next requests.
     Buffers,
+    /// Compiled scripts and libraries. They give way to data, down to a minimum.
+    Code,
 }
 
 impl Account {
-    pub(crate) const ALL: [(Account, &'static str); 11] = [
+    pub(crate) const ALL: [(Account, &'static str); 12] = [
         (Account::State, "state"),
         (Account::Log, "log"),
         (Account::History, "history"),
@@ -54,6 +56,7 @@ impl Account {
         (Account::Connections, "connections"),
         (Account::Sockets, "sockets"),
         (Account::Buffers, "buffers"),
+        (Account::Code, "code"),
     ];
 }
 

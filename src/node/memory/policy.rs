@@ -31,6 +31,10 @@ const EXECUTION_ONE_IN: u64 = 24;
 /// The leader holds the requests of every node, and their entries.
 const REQUEST_COPIES: u64 = 4;
 
+/// The least for compiled scripts, which holds those of a large library, and the most.
+const CODE_MIN_BYTES: u64 = 6 << 20;
+pub(super) const CODE_MAX_BYTES: u64 = 32 << 20;
+
 /// Eviction keeps this part of `maxmemory` free. A cache may exceed its resident target by as much before writes wait.
 const MARGIN_ONE_IN: u64 = 16;
 /// Writes wait once less than this part of `maxmemory` is free. It covers scripts, whose growth is not known yet.
@@ -144,6 +148,12 @@ impl Limit {
     /// threshold, so they never make a node tight.
     pub(super) fn buffer_bytes(self, other_bytes: u64) -> u64 {
         (self.at(TIGHT).saturating_sub(other_bytes) / 2).clamp(self.floor_bytes(), self.0 / BUFFERS_ONE_IN)
+    }
+
+    /// What compiled scripts may take beside this lasting use of all else: a quarter of the distance to the first
+    /// threshold.
+    pub(super) fn code_bytes(self, other_bytes: u64) -> u64 {
+        (self.at(TIGHT).saturating_sub(other_bytes) / 4).clamp(CODE_MIN_BYTES, CODE_MAX_BYTES)
     }
 
     /// The most for the feed history.

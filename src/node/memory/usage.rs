@@ -12,7 +12,7 @@
 use std::sync::Arc;
 
 use super::ledger::{Account, Ledger, Reservation};
-use super::policy::{Limit, MemoryState, buffers_beside, split_buffers, unpaced};
+use super::policy::{CODE_MAX_BYTES, Limit, MemoryState, buffers_beside, split_buffers, unpaced};
 use crate::base::units;
 use crate::kv::MaxMemory;
 use crate::raft::Ticks;
@@ -34,6 +34,7 @@ pub struct Sample {
     /// Topics and tracked keys.
     pub topic_bytes: u64,
     pub message_bytes: u64,
+    pub code_bytes: u64,
     /// Whether a snapshot or a member that catches up keeps memory from being freed.
     pub is_retaining: bool,
 }
@@ -66,7 +67,7 @@ impl RecentMin {
 pub struct Usage {
     ledger: Arc<Ledger>,
     /// For the accounts of [`Sample`].
-    sampled: [Reservation; 5],
+    sampled: [Reservation; 6],
     limit: Option<Limit>,
     sample: Sample,
     state: MemoryState,
@@ -79,6 +80,7 @@ pub struct Usage {
     fitting_connection_bytes: u64,
     buffer_bytes: u64,
     buffer_max_bytes: u64,
+    code_max_bytes: u64,
     period_end: Ticks,
     least_overhead: RecentMin,
     least_used: RecentMin,
@@ -89,9 +91,9 @@ pub struct Usage {
 
 impl Usage {
     pub(crate) fn new(ledger: Arc<Ledger>) -> Usage {
-        use Account::{History, Log, Requests, State, Subscriptions};
+        use Account::{Code, History, Log, Requests, State, Subscriptions};
         Usage {
-            sampled: [State, Log, History, Requests, Subscriptions].map(|account| ledger.open(account)),
+            sampled: [State, Log, History, Requests, Subscriptions, Code].map(|account| ledger.open(account)),
             ledger,
             limit: None,
             sample: Sample::default(),
@@ -104,6 +106,7 @@ impl Usage {
             fitting_connection_bytes: 0,
             buffer_bytes: u64::MAX,
             buffer_max_bytes: u64::MAX,
+            code_max_bytes: CODE_MAX_BYTES,
             period_end: Ticks(0),
             least_overhead: RecentMin::default(),
             least_used: RecentMin::default(),
@@ -120,6 +123,7 @@ impl Usage {
             sample.history_bytes,
             sample.parked_bytes,
             sample.topic_bytes + sample.message_bytes,
+            sample.code_bytes,
         ];
         for (reservation, bytes) in self.sampled.iter_mut().zip(held) {
             reservation.set(bytes);
@@ -154,6 +158,7 @@ impl Usage {
             bytes if bytes >= limit.start_of(MemoryState::Tight) => MemoryState::Tight,
             _ => MemoryState::Normal,
         };
+        self.code_max_bytes = limit.code_bytes(lasting - sample.code_bytes);
         self.limit_connections(limit, lasting - self.connection_bytes);
         let spare = limit.free_beside(lasting + self.gap_bytes);
         let free = limit.free_beside(self.used_bytes + reserved);
@@ -283,6 +288,12 @@ impl Usage {
         split_buffers(self.buffer_bytes.min(self.buffer_max_bytes))
     }
 
+    /// The most for compiled scripts.
+    #[inline]
+    pub fn code_max_bytes(&self) -> usize {
+        self.code_max_bytes as usize
+    }
+
     /// Scales the log and the history with `maxmemory`.
     pub(crate) fn limit_buffers(&mut self, max: MaxMemory) {
         self.buffer_max_bytes = if max.counts_memory {
@@ -294,7 +305,11 @@ impl Usage {
 
     fn lasting_bytes(&self, state_bytes: u64) -> u64 {
         state_bytes.saturating_add(
-            self.sample.recency_bytes + self.sample.topic_bytes + self.connection_bytes + self.overhead_bytes,
+            self.sample.recency_bytes
+                + self.sample.topic_bytes
+                + self.sample.code_bytes
+                + self.connection_bytes
+                + self.overhead_bytes,
         )
     }
 

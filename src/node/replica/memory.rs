@@ -8,6 +8,7 @@ use crate::node::api::MemoryReport;
 use crate::node::context::Host;
 use crate::node::memory::{Account, Ledger, Limit, Sample, Usage};
 use crate::node::requests::Admission;
+use crate::script;
 
 impl<C> Replica<C> {
     /// Counts the memory of a new replica in this ledger.
@@ -20,14 +21,15 @@ impl<C> Replica<C> {
     /// Records a measurement of the process's resident memory, and its limit. Public for the simulator only.
     #[doc(hidden)]
     pub fn on_resident_memory(&mut self, resident_bytes: u64, limit_bytes: u64) {
-        self.record_memory(resident_bytes, Limit::new(limit_bytes));
+        // Compiled code belongs to the process, which simulated nodes share.
+        self.record_sample(self.sample(resident_bytes, 0), Limit::new(limit_bytes));
     }
 
     pub(in crate::node) fn record_memory(&mut self, resident_bytes: u64, limit: Limit) {
-        let sample = Sample {
-            resident_bytes,
-            ..self.sample()
-        };
+        self.record_sample(self.sample(resident_bytes, script::code_bytes()), limit);
+    }
+
+    fn record_sample(&mut self, sample: Sample, limit: Limit) {
         let (memory, store) = (&mut self.cx.memory, &self.cx.store);
         memory.record(self.cx.now.ticks, limit, sample);
         memory.warn(|| store.cache_footprint());
@@ -55,14 +57,15 @@ impl<C> Replica<C> {
 
     /// Brings the accounts up to date, which no measurement does on a node without a limit.
     pub(in crate::node) fn count_memory(&mut self) {
-        let sample = self.sample();
+        let sample = self.sample(0, script::code_bytes());
         self.cx.memory.count(&sample);
     }
 
-    fn sample(&self) -> Sample {
+    fn sample(&self, resident_bytes: u64, code_bytes: usize) -> Sample {
         let (topic_bytes, message_bytes) = self.reads.feeds().subscription_bytes();
         Sample {
-            resident_bytes: 0,
+            resident_bytes,
+            code_bytes: code_bytes as u64,
             state_bytes: self.cx.store.memory_bytes(),
             saved_bytes: self.cx.store.saved_bytes(),
             recency_bytes: self.reads.feeds().recency().bytes(),

@@ -18,6 +18,7 @@ use crate::kv::{EntryEncoder, Error, Evaluation, Prepared, Reply, Store, Write};
 use crate::node::context::{Context, Host, OpenLog};
 use crate::node::requests::Proposal;
 use crate::raft::{EntryId, Index, Ticks};
+use crate::script;
 
 #[derive(Debug, Default)]
 pub struct Scripts {
@@ -30,6 +31,9 @@ pub struct Scripts {
     speculation: Speculation,
     usage: Usage,
     slices: Backoff,
+    /// The bound on compiled code that is in effect, and the flushes that it has followed.
+    code_max_bytes: usize,
+    flushes: u64,
 }
 
 #[derive(Debug, Default)]
@@ -286,5 +290,12 @@ impl Scripts {
             let is_rejected = cx.raft.log().last() == *before;
             is_rejected || cx.store.applied() > before.index.0 || !cx.raft.is_leader()
         });
+        let (flushes, max_bytes) = (cx.store.script_flushes(), cx.memory.code_max_bytes());
+        if std::mem::replace(&mut self.flushes, flushes) != flushes {
+            script::flush_code();
+        }
+        if std::mem::replace(&mut self.code_max_bytes, max_bytes) != max_bytes {
+            script::limit_code(max_bytes);
+        }
     }
 }

@@ -15,8 +15,8 @@ use crate::script::flags::Flags;
 use crate::script::header;
 use crate::script::runtime::{Chunk, Fallible};
 
-/// Twice the size of the replicated cache of sources.
-const BYTECODE_MAX_BYTES: usize = 32 << 20;
+/// The bound until a node sets one.
+const BYTECODE_MAX_BYTES: usize = 8 << 20;
 
 type Bytecode = Arc<[u8]>;
 
@@ -26,6 +26,18 @@ static COMPILATIONS: AtomicU64 = AtomicU64::new(0);
 /// How many scripts and libraries this process has compiled.
 pub(crate) fn compilations() -> u64 {
     COMPILATIONS.load(Relaxed)
+}
+
+pub(in crate::script) fn limit_bytecode(max_bytes: usize) {
+    lock(&BYTECODE).set_max_bytes(max_bytes);
+}
+
+pub(in crate::script) fn clear_bytecode() {
+    lock(&BYTECODE).clear();
+}
+
+pub(in crate::script) fn bytecode_bytes() -> usize {
+    lock(&BYTECODE).bytes()
 }
 
 /// A library has another header and other globals than a script with the same text.

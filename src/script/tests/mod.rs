@@ -138,29 +138,30 @@ fn the_seed_determines_random_numbers() {
 #[test]
 fn the_cache_is_bounded() {
     let padding = "x".repeat(40_000);
+    super::limit_code(8 << 20);
     for number in 0..600 {
         assert_true(&format!(
-            "local _ = '{padding}{number}' return gcinfo() < 33 * 1024"
+            "local _ = '{padding}{number}' return gcinfo() < 7 * 1024"
         ));
     }
-    assert_true("collectgarbage() return gcinfo() < 17 * 1024");
+    assert_true("collectgarbage() return gcinfo() < 5 * 1024");
 }
 
 #[test]
 fn another_thread_needs_no_source_and_reports_the_same_line() {
     let source = "\n\nerror('shared')";
-    let first = eval(source);
-    let second = std::thread::spawn(|| {
-        run(
-            Invocation {
-                source: b"",
-                ..invocation(source)
-            },
-            &mut Echo::default(),
-        )
-    });
-    assert!(matches!(first, Outcome::Failed(_)));
-    assert_eq!(second.join().unwrap(), first);
+    let without_source = || {
+        let invocation = Invocation {
+            source: b"",
+            ..invocation(source)
+        };
+        run(invocation, &mut Echo::default())
+    };
+    // Other tests share the bytecode, and may displace it in between.
+    assert!((0..10).any(|_| {
+        let first = std::thread::spawn(|| eval(source)).join().unwrap();
+        matches!(first, Outcome::Failed(_)) && std::thread::spawn(without_source).join().unwrap() == first
+    }));
 }
 
 #[test]
