@@ -22,3 +22,10 @@ impl Counter {
         self.0.store(0, Ordering::Relaxed);
     }
 }
+
+/// Counts the lookups that find their key, and those that do not.
+#[derive(Debug, Default)]
+pub(crate) struct HitCounters {
+    pub(crate) hits: Counter,
+    pub(crate) misses: Counter,
+}

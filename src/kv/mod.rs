@@ -112,6 +112,7 @@ pub(crate) use commands::strings::{Slice, slice};
 pub(crate) use commands::users::{DeleteUsers, SetUser, SetUserV4};
 pub(crate) use commands::waiters::{AcceptOffer, Arrival, UpdateWaiters, WaiterChanges};
 pub(crate) use commands::{KeyListing, RangeRead, ScanStep, flag, specs};
+pub(crate) use keyspace::journal::Lookups;
 pub(crate) use keyspace::notify::{EventFilter, Message, RelayStamp};
 pub(crate) use keyspace::number::{DATABASES_DEFAULT, DATABASES_MAX, DbIndex, DbSet};
 pub(crate) use ops::Cost;

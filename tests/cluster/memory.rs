@@ -6,6 +6,7 @@ mod cache;
 mod clients;
 mod code;
 mod connections;
+mod hits;
 mod ledger;
 mod maxmemory;
 mod recency;

@@ -694,7 +694,7 @@ impl<'a> Dispatcher<'a> {
                     let whole = Get { key: key.clone() }.into();
                     (Continuation::Slice(*start, *end), self.read(whole, mode))
                 }
-                None => (Continuation::for_read(&read), self.read(read, mode)),
+                None => (Continuation::Read, self.read(read, mode)),
             },
             Action::Describe(describe) => {
                 let task = self.read(describe.clone().into(), mode);

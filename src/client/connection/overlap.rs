@@ -61,13 +61,9 @@ impl Overlap {
     #[inline]
     pub(super) fn on_task(&mut self, ticket: u64, task: &Task, continuation: &Continuation) {
         match (task, continuation) {
-            (
-                _,
-                Continuation::Read
-                | Continuation::Slice(..)
-                | Continuation::UncountedRead
-                | Continuation::Describe(_),
-            ) => self.follows_read = true,
+            (_, Continuation::Read | Continuation::Slice(..) | Continuation::Describe(_)) => {
+                self.follows_read = true
+            }
             (Task::Write(_), _) => {
                 self.follows_write = true;
                 if std::mem::take(&mut self.follows_read) {

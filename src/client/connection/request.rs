@@ -237,8 +237,6 @@ pub(super) enum Continuation {
     /// Reply with the substring between these offsets.
     Slice(i64, i64),
     Describe(Box<Describe>),
-    /// A read whose reply does not count as keyspace hits and misses.
-    UncountedRead,
     /// Start a feed under the permissions that were checked for the request.
     Feed(Box<Access>),
     /// Reply with this number of receivers.
@@ -253,14 +251,6 @@ pub(super) enum Continuation {
 }
 
 impl Continuation {
-    #[inline]
-    pub(super) fn for_read(read: &Read) -> Self {
-        match read.is_base() {
-            true => Self::Read,
-            false => Self::UncountedRead,
-        }
-    }
-
     pub(super) fn for_write(
         mutation: &Mutation,
         service: &Service,
@@ -348,19 +338,15 @@ impl Continuation {
                 }
             }
             (Self::Describe(describe), Outcome::Reply(reply)) => State::Ready(describe.finish(reply).into()),
-            (Self::Read | Self::UncountedRead | Self::Block, Outcome::View(view)) => large_read(view),
-            (Self::Slice(start, end), Outcome::View(view)) => sliced_view(service, view, start, end),
+            (Self::Read | Self::Block, Outcome::View(view)) => large_read(view),
+            (Self::Slice(start, end), Outcome::View(view)) => sliced_view(view, start, end),
             (Self::Exec(exec), Outcome::Reply(reply)) => executed(service, reply, *exec),
             (Self::Exec(exec), Outcome::Status(_)) => executed(service, Reply::List(vec![]), *exec),
             (Self::Watch(db, keys), Outcome::Reply(reply)) => {
                 let next_event = service.node.with_history(History::end);
                 State::Ready(transaction.on_watched(db, keys, reply, next_event))
             }
-            (Self::Slice(start, end), Outcome::Reply(reply)) => sliced(service, reply, start, end),
-            (Self::Read, Outcome::Reply(reply)) => {
-                count_lookups(service, &reply);
-                State::Ready(reply.into())
-            }
+            (Self::Slice(start, end), Outcome::Reply(reply)) => sliced(reply, start, end),
             (_, Outcome::Reply(reply)) => State::Ready(reply.into()),
             _ => State::Ready(wrong_outcome()),
         }
@@ -390,11 +376,10 @@ fn large_read(view: HeldView) -> State {
 }
 
 /// GETRANGE on a string that is too long to be copied whole.
-fn sliced_view(service: &Service, view: HeldView, start: i64, end: i64) -> State {
+fn sliced_view(view: HeldView, start: i64, end: i64) -> State {
     let Some(Read::Get(Get { key })) = view.read().cloned() else {
         return State::Ready(wrong_outcome());
     };
-    service.counters.on_lookup(true);
     let read = Read::from(crate::kv::Slice { key, start, end });
     let mut budget = Budget::new(usize::MAX, INLINE_REPLY_MAX_BYTES, 0);
     let reply = view.read_keys(&read, &mut budget);
@@ -422,8 +407,7 @@ fn executed(service: &Service, reply: Reply, Execution { parts, commands }: Exec
 }
 
 /// Turns the reply to a GET into that of GETRANGE.
-fn sliced(service: &Service, reply: Reply, start: i64, end: i64) -> State {
-    count_lookups(service, &reply);
+fn sliced(reply: Reply, start: i64, end: i64) -> State {
     match reply {
         Reply::Value(value) => {
             let part = crate::kv::slice(value.clone(), start, end);
@@ -431,14 +415,5 @@ fn sliced(service: &Service, reply: Reply, start: i64, end: i64) -> State {
         }
         Reply::Nil => State::Ready(Reply::Value(Bytes::new()).into()),
         error => State::Ready(error.into()),
-    }
-}
-
-fn count_lookups(service: &Service, reply: &Reply) {
-    match reply {
-        Reply::Value(_) => service.counters.on_lookup(true),
-        Reply::Nil => service.counters.on_lookup(false),
-        Reply::List(replies) => replies.iter().for_each(|reply| count_lookups(service, reply)),
-        _ => {}
     }
 }

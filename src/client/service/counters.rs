@@ -1,11 +1,11 @@
 //! Counters of the client port, for INFO and metrics.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::base::counter::Counter;
+use crate::base::counter::{Counter, HitCounters};
 use crate::base::lock;
 use crate::kv::{Code, Error};
 
@@ -26,6 +26,8 @@ macro_rules! counters {
             /// The part of `Code::Err` that clients see under other codes, such as `WRONGTYPE`.
             custom_errors: Mutex<BTreeMap<String, u64>>,
             command_rate: Rate,
+            /// The node counts these.
+            lookups: Arc<HitCounters>,
         }
 
         impl Counters {
@@ -52,10 +54,6 @@ counters! {
     stalled: on_stalled,
     /// Requests rejected because the shared memory budget was exceeded.
     over_budget: on_over_budget,
-    /// Reads of an existing key.
-    hits,
-    /// Reads of a missing key.
-    misses,
     /// Bytes read from clients.
     bytes_in,
     /// Bytes written to clients.
@@ -94,6 +92,23 @@ impl Rate {
 }
 
 impl Counters {
+    pub(super) fn new(lookups: Arc<HitCounters>) -> Counters {
+        Counters {
+            lookups,
+            ..Counters::default()
+        }
+    }
+
+    /// Reads of an existing key.
+    pub fn hits(&self) -> u64 {
+        self.lookups.hits.load()
+    }
+
+    /// Reads of a missing key.
+    pub fn misses(&self) -> u64 {
+        self.lookups.misses.load()
+    }
+
     /// Clients that are connected.
     pub fn connections(&self) -> u64 {
         self.connections.load(Ordering::Relaxed)
@@ -164,21 +179,13 @@ impl Counters {
             &self.connections_received,
             &self.connections_rejected,
             &self.commands,
-            &self.hits,
-            &self.misses,
+            &self.lookups.hits,
+            &self.lookups.misses,
             &self.bytes_in,
             &self.bytes_out,
         ];
         counters.into_iter().chain(&self.errors).for_each(Counter::reset);
         lock(&self.custom_errors).clear();
-    }
-
-    pub(crate) fn on_lookup(&self, found: bool) {
-        if found {
-            self.hits.add(1)
-        } else {
-            self.misses.add(1)
-        }
     }
 
     pub(crate) fn on_read(&self, bytes: usize) {

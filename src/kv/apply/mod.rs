@@ -10,6 +10,7 @@ pub(super) mod encoding;
 pub(super) mod entry;
 pub(super) mod impact;
 pub(super) mod load;
+mod lookups;
 pub(super) mod mutation;
 mod noop;
 pub(super) mod pace;

@@ -7,7 +7,7 @@ use crate::kv::commands::collections::tables::TableSample;
 use crate::kv::commands::generic::intent::Intent;
 use crate::kv::ops::WriteOp;
 use crate::kv::ops::budget::LOOKUP_BYTES;
-use crate::kv::{Db, Mutation, Reply, Scope, Statement, Store, Write};
+use crate::kv::{Db, Lookups, Mutation, Reply, Scope, Statement, Store, Write};
 
 /// The work of a prediction, and again of a trial, in the unit of [`Budget`](crate::kv::Budget): about 250 lookups.
 /// Both run on the event loop, so a larger write takes an entry.
@@ -73,8 +73,8 @@ impl Store {
         Prediction(WORK_MAX).of_write(self, write)
     }
 
-    /// The reply that the write would get as the next entry, if it would change nothing. Adds its effort to `work`.
-    pub(crate) fn noop_reply(&self, write: &Write, time_ms: u64, work: &mut u64) -> Option<Reply> {
+    /// The reply and the lookups of the write as the next entry, if it would change nothing. Adds its effort to `work`.
+    pub(crate) fn noop_reply(&self, write: &Write, time_ms: u64, work: &mut u64) -> Option<(Reply, Lookups)> {
         let mut prediction = Prediction(WORK_MAX);
         // A key that the write finds expired must stay so, and only an entry advances the log's time.
         let passes_deadline = time_ms > self.time_ms && self.time_before_expiry(time_ms) < time_ms;
@@ -86,7 +86,7 @@ impl Store {
         let (mark, mut budget) = (next.mark(), write.budget(self.work_limit(Some(WORK_MAX))));
         let reply = next.run_write(write, &mut budget);
         *work += (WORK_MAX - prediction.0) + (next.written_bytes() - self.written_bytes());
-        (!budget.is_exceeded() && next.rewind_to(mark)).then_some(reply)
+        (!budget.is_exceeded() && next.rewind_to(mark)).then(|| (reply, next.lookups()))
     }
 }
 

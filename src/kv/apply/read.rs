@@ -36,12 +36,6 @@ impl Read {
         }
     }
 
-    /// Whether it is an operation of the base feature level.
-    #[inline]
-    pub(crate) fn is_base(&self) -> bool {
-        !matches!(self, Read::Op(op) if op.feature().is_some())
-    }
-
     /// Whether the reply can be a long list however short the request is. A connection runs one such read at a time,
     /// and none in a transaction. Only such a reply depends on who reads.
     #[inline]

@@ -78,6 +78,8 @@ impl Exec<'_> {
         let mut checkpoint = may_roll_back.then(|| store.clone());
         let mut replies = Vec::with_capacity(self.steps.len());
         for step in self.steps {
+            let lookups = db.read().lookups_of(step);
+            db.store_mut().count_lookups(lookups);
             let reply = db.step(step, allowance, budget, user);
             if let Err(error) = db.read().store().check_step(&reply) {
                 if let Some(checkpoint) = checkpoint.take() {

@@ -360,6 +360,7 @@ impl Store {
         {
             return reply;
         }
+        self.count_lookups(write.db(self).lookups_of_write(&write.mutation));
         let reply = write
             .mutation
             .execute(&mut self.db_mut(write.db), budget, &write.user);

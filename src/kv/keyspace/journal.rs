@@ -1,5 +1,7 @@
 //! What writes leave behind besides the keys. None of it is part of the replicated state.
 
+use std::ops::AddAssign;
+
 use super::changes::Changes;
 use super::notify::{EventFilter, Outbox};
 use super::stored::Stored;
@@ -7,6 +9,39 @@ use crate::kv::types::value::Value;
 
 /// A removed collection of this size is freed in the background.
 const RETIRE_FROM_BYTES: usize = 32 << 10;
+
+/// Keyspace hits and misses. See `apply::lookups`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Lookups {
+    pub(crate) hits: u64,
+    pub(crate) misses: u64,
+}
+
+impl Lookups {
+    #[inline]
+    pub(crate) fn of(is_hit: bool) -> Lookups {
+        Lookups {
+            hits: is_hit.into(),
+            misses: (!is_hit).into(),
+        }
+    }
+}
+
+impl AddAssign for Lookups {
+    #[inline]
+    fn add_assign(&mut self, other: Lookups) {
+        self.hits += other.hits;
+        self.misses += other.misses;
+    }
+}
+
+impl FromIterator<bool> for Lookups {
+    fn from_iter<I: IntoIterator<Item = bool>>(results: I) -> Lookups {
+        let mut sum = Lookups::default();
+        results.into_iter().for_each(|is_hit| sum += Lookups::of(is_hit));
+        sum
+    }
+}
 
 /// The side effects of the current entry, and the counters of all entries so far.
 #[derive(Clone, Debug, Default)]
@@ -17,6 +52,8 @@ pub(in crate::kv) struct Journal {
     pub(in crate::kv) retired: Vec<Value>,
     /// Whether the entry may have put another consumer group in the place of one that has waiters.
     pub(in crate::kv) has_new_groups: bool,
+    /// Those of the entry's commands. A script's count where it runs, and not again with its effects.
+    pub(in crate::kv) lookups: Lookups,
     /// See [`Store::written_bytes`](crate::kv::Store::written_bytes).
     pub(in crate::kv) written_bytes: u64,
     /// The number of changes that were passed to the feed history.
@@ -37,6 +74,7 @@ impl Journal {
     pub(in crate::kv) fn begin_entry(&mut self, events: EventFilter) {
         self.retired.clear();
         self.has_new_groups = false;
+        self.lookups = Lookups::default();
         self.changes.forget();
         self.outbox.reset(events);
     }

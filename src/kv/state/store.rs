@@ -20,8 +20,8 @@ use crate::kv::state::stored_users::StoredUsers;
 use crate::kv::state::unconfirmed::Unconfirmed;
 use crate::kv::state::waiters::Waiters;
 use crate::kv::{
-    DatabaseSize, DbIndex, FeatureLevel, Garbage, LOOKUP_BATCH_SIZE, Message, RelayStamp, Reply, SizeLimits,
-    View,
+    DatabaseSize, DbIndex, FeatureLevel, Garbage, LOOKUP_BATCH_SIZE, Lookups, Message, RelayStamp, Reply,
+    SizeLimits, View,
 };
 
 /// The replicated state. A clone shares its memory, so cloning does not take longer for more keys.
@@ -292,6 +292,17 @@ impl Store {
     #[inline]
     pub(crate) fn messages(&self) -> &[Message] {
         self.journal.outbox.messages()
+    }
+
+    /// The keyspace hits and misses of the last entry.
+    #[inline]
+    pub(crate) fn lookups(&self) -> Lookups {
+        self.journal.lookups
+    }
+
+    #[inline]
+    pub(in crate::kv) fn count_lookups(&mut self, lookups: Lookups) {
+        self.journal.lookups += lookups;
     }
 
     /// Set if those messages come from another shard.

@@ -59,7 +59,7 @@ fn a_reply_without_an_entry_equals_applying_the_write() {
             time_ms += rng.below(3);
             let (write, template) = random_write(rng, &store);
             let (early, is_due) = (
-                store.noop_reply(&write, time_ms, &mut 0),
+                store.noop_reply(&write, time_ms, &mut 0).map(|(reply, _)| reply),
                 store.has_overdue(time_ms),
             );
             let is_exact = RECOGNIZED.split(',').any(|known| known == template)

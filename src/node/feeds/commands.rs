@@ -4,7 +4,8 @@ use std::fmt::Debug;
 use std::panic::RefUnwindSafe;
 use std::sync::{Arc, OnceLock};
 
-use crate::kv::CommandInfo;
+use crate::base::counter::HitCounters;
+use crate::kv::{CommandInfo, Lookups};
 
 /// The commands that connections can send.
 pub(crate) trait CommandTable: Debug + Send + Sync + RefUnwindSafe {
@@ -47,6 +48,7 @@ pub struct ClientCommands(Arc<Shared>);
 struct Shared {
     table: OnceLock<Arc<dyn CommandTable>>,
     renames: OnceLock<Renames>,
+    lookups: Arc<HitCounters>,
 }
 
 impl ClientCommands {
@@ -64,6 +66,21 @@ impl ClientCommands {
     #[inline]
     pub(crate) fn renames(&self) -> Option<&Renames> {
         self.0.renames.get()
+    }
+
+    /// The keyspace hits and misses of this node.
+    pub(crate) fn lookups(&self) -> &Arc<HitCounters> {
+        &self.0.lookups
+    }
+
+    #[inline]
+    pub(crate) fn count_lookups(&self, Lookups { hits, misses }: Lookups) {
+        if hits > 0 {
+            self.0.lookups.hits.add(hits);
+        }
+        if misses > 0 {
+            self.0.lookups.misses.add(misses);
+        }
     }
 
     /// `None` on a node that serves no connections.

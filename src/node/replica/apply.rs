@@ -216,6 +216,9 @@ impl<C> Replica<C> {
                 None
             }
         };
+        if own.is_some() {
+            self.services.commands.count_lookups(self.cx.store.lookups());
+        }
         self.on_internal_command(entry, host);
         if !self.tracked.is_idle() {
             let acknowledged = self.own_writes.progress().acknowledged;

@@ -187,7 +187,9 @@ impl<C> Replica<C> {
         self.scripts
             .drop_speculation_before(self.noops.marked_after, host);
         let store = self.scripts.end_of_log(cx, &self.services, host)?;
-        store.noop_reply(write, time_ms, &mut self.noops.work)
+        let (reply, lookups) = store.noop_reply(write, time_ms, &mut self.noops.work)?;
+        self.services.commands.count_lookups(lookups);
+        Some(reply)
     }
 
     /// Records that this node's history starts with a state of this cluster time, which is 0 for the empty state.

@@ -9,7 +9,8 @@ use super::held_reads::{HeldReads, has_overdue, omits_overdue};
 use super::inline_reads::InlineReads;
 use super::read_queue::{Read, ReadKind, ReadQueue, WriteProgress};
 use crate::kv::{
-    self, Budget, Code, DbIndex, Describe, Error, LOOKUP_BATCH_SIZE, Reply, Scope, Shard, Store, User, Write,
+    self, Budget, Code, DbIndex, Describe, Error, LOOKUP_BATCH_SIZE, Lookups, Reply, Scope, Shard, Store,
+    User, Write,
 };
 use crate::node::api::{Answers, Outcome, ReadMode, Views};
 use crate::node::context::{Context, Local};
@@ -171,6 +172,7 @@ impl Reads {
             !shard.is_fenced && !matches!(value, Reply::Nil)
                 || read.key().is_some_and(|key| shard.check(Scope::Key(key)).is_ok())
         };
+        let mut lookups = Lookups::default();
         while !reads.is_empty() {
             let batch = ..reads.len().min(LOOKUP_BATCH_SIZE);
             let mut values = cx.store.get_many_shared(reads.range(batch).filter_map(Read::key));
@@ -184,12 +186,14 @@ impl Reads {
                         if let Some(key) = read.key().filter(|_| !read.no_touch) {
                             self.feeds.recency().on_get(&cx.store, DbIndex::ZERO, key, &value);
                         }
+                        lookups += Lookups::of(!matches!(value, Reply::Nil));
                         read.local.reply(value)
                     }
                     _ => self.serve(cx, is_diverged, read),
                 }
             }
         }
+        self.feeds.commands().count_lookups(lookups);
     }
 
     /// Serves the reads that arrived before this node's write at `position`, which is applied next.
@@ -307,6 +311,8 @@ impl Reads {
             });
         }
         let reply = self.inline.read(store.db(db), query, user, now_ms);
+        let lookups = store.db(db).lookups_of_read(query, reply.as_ref());
+        self.feeds.commands().count_lookups(lookups);
         match (query, &reply) {
             _ if !recency.is_active() => {}
             (kv::Read::Get(get), Some(reply)) if !no_touch => recency.on_get(store, db, &get.key, reply),

@@ -103,7 +103,9 @@ fn run(
             Reply::List(replies.collect::<Result<_, _>>()?)
         }
     };
+    let lookups = run.draft.lookups();
     let evaluation = run.draft.finish(run.report.attach(reply))?;
+    services.commands.count_lookups(lookups);
     run.tally.publish(&services.commands);
     Ok(evaluation)
 }

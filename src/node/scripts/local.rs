@@ -152,7 +152,9 @@ impl LocalScripts {
         host: &mut impl Host,
     ) -> Option<Reply> {
         if !write.mutation().has_script() {
-            return store.noop_reply(write, store.time_ms(), &mut 0);
+            return store
+                .noop_reply(write, store.time_ms(), &mut 0)
+                .map(|(reply, _)| reply);
         }
         if !self.usage.is_below(RECOVERY_SLICES) {
             return None;

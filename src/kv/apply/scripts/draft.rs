@@ -11,7 +11,7 @@ use crate::kv::commands::scripts::AddScript;
 use crate::kv::ops::Operation;
 use crate::kv::state::sha::Sha;
 use crate::kv::{
-    Budget, Code, DbIndex, Error, ExecutionBudget, FeatureLevel, LEASE_KEYS_MAX, Mutation,
+    Budget, Code, DbIndex, Error, ExecutionBudget, FeatureLevel, LEASE_KEYS_MAX, Lookups, Mutation,
     REMEMBERED_MAX_BYTES, Reply, Scope, Select, Statement, Store, TRANSACTION_MAX_BYTES, Write,
     answer_too_long, decode_reply, encode_reply, err,
 };
@@ -60,6 +60,7 @@ pub(crate) struct Draft<'a> {
     writes: Commands,
     /// See [`Effects::has_pop`].
     has_pop: bool,
+    lookups: Lookups,
     initial_bytes: u64,
     initial_sum: u64,
     initial_time_ms: u64,
@@ -96,6 +97,7 @@ impl<'a> Draft<'a> {
             reads: Budget::for_reads(limit),
             writes: Commands::default(),
             has_pop: false,
+            lookups: Lookups::default(),
             reply_bytes: 0,
             processed_bytes: 0,
             revoked_keys: 0,
@@ -127,6 +129,11 @@ impl<'a> Draft<'a> {
         }
     }
 
+    /// The keyspace hits and misses of its commands.
+    pub(crate) fn lookups(&self) -> Lookups {
+        self.lookups
+    }
+
     pub(crate) fn store(&self) -> &Store {
         self.store
     }
@@ -152,6 +159,7 @@ impl<'a> Draft<'a> {
             let text = "Script attempted to access a non local key in a cluster node";
             return Ok(error.moved_slot().map_or(error, |_| err(text)).into());
         }
+        self.lookups += self.store.db(self.db).lookups_of(&statement);
         let mut write = match statement {
             Statement::Read(read) => {
                 self.check_due(read.scope())?;

@@ -13,7 +13,7 @@ pub(in crate::kv) mod entries;
 pub(super) mod groups;
 pub(super) mod info;
 pub(super) mod pending;
-pub(super) mod reading;
+pub(in crate::kv) mod reading;
 mod replies;
 pub(super) mod restoring;
 mod returned;
