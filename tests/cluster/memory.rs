@@ -43,8 +43,18 @@ fn start_in(nodes: u64, container_bytes: u64) -> Cluster {
 /// Three nodes with the default timeouts, from which the waits for memory derive. Those need the machine to themselves.
 fn start_with_defaults(container_bytes: u64) -> Cluster {
     let cluster = Cluster::builder(3).memory_cap(container_bytes).alone().start();
-    cluster.await_level(FeatureLevel::LATEST.0);
+    await_memory_unit(&cluster);
     cluster
+}
+
+/// Waits for a feature level at which `maxmemory` counts memory.
+fn await_memory_unit(cluster: &Cluster) {
+    for id in cluster.ids() {
+        wait_until("feature level 6", SOON, || {
+            let level = cluster.answering(id).feature_level;
+            (level >= Some(FeatureLevel::V6.0)).then_some(()).ok_or(level)
+        });
+    }
 }
 
 /// A container that leaves as much memory as 128 MiB do beside the 18 MiB of a release's program.

@@ -1,19 +1,18 @@
 //! Compiled scripts have an account, give way to data, and end with `SCRIPT FLUSH`.
 
-use raftline::kv::FeatureLevel;
 use support::client::Client;
 use support::cluster::Cluster;
 use support::wait::{SOON, wait_until};
 use support::workload::put;
 
-use super::{assert_all_fit, info_number, pipeline, small_container_bytes};
+use super::{assert_all_fit, await_memory_unit, info_number, pipeline, small_container_bytes};
 
 fn start() -> (Cluster, Client) {
     let cluster = Cluster::builder(1)
         .memory_cap(small_container_bytes())
         .alone()
         .start();
-    cluster.await_level(FeatureLevel::LATEST.0);
+    await_memory_unit(&cluster);
     let client = cluster.client(1);
     (cluster, client)
 }

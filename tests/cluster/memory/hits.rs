@@ -1,10 +1,9 @@
 //! `keyspace_hits` and `keyspace_misses` count what Redis counts.
 
-use raftline::kv::FeatureLevel;
 use support::cluster::Cluster;
 use support::workload::put;
 
-use super::{info_number, pipeline};
+use super::{await_memory_unit, info_number, pipeline};
 
 /// Commands with the hits and misses that Valkey 9.1 counts for them, in this order.
 const CASES: [(&str, u64, u64); 24] = [
@@ -49,7 +48,7 @@ const CASES: [(&str, u64, u64); 24] = [
 #[test]
 fn each_key_that_a_command_reads_counts_once_in_the_cluster() {
     let cluster = Cluster::builder(3).steady().start();
-    cluster.await_level(FeatureLevel::LATEST.0);
+    await_memory_unit(&cluster);
     let mut clients = [1, 2, 3].map(|id| cluster.client(id));
     let mut client = cluster.client(cluster.follower());
     for (lines, hits, misses) in CASES {

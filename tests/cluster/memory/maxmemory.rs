@@ -6,11 +6,11 @@ use support::cluster::Cluster;
 use support::wait::{SOON, wait_until};
 use support::workload::{put, put_eventually};
 
-use super::{info_number, pipeline, small_container_bytes};
+use super::{await_memory_unit, info_number, pipeline, small_container_bytes};
 
 fn start(settings: &str) -> (Cluster, Client) {
     let cluster = Cluster::start(1);
-    cluster.await_level(FeatureLevel::LATEST.0);
+    await_memory_unit(&cluster);
     let mut client = cluster.client(1);
     put(&mut client, &format!("CONFIG SET {settings}"));
     (cluster, client)
@@ -71,7 +71,7 @@ fn used_memory_is_about_maxmemory_whichever_limit_rejects_writes() {
         .memory_cap(small_container_bytes())
         .alone()
         .start();
-    cluster.await_level(FeatureLevel::LATEST.0);
+    await_memory_unit(&cluster);
     let (mut client, mut count) = (cluster.client(1), 0);
     for setting in ["8mb", "0", "1gb"] {
         put(&mut client, &format!("CONFIG SET maxmemory {setting}"));
