@@ -430,14 +430,14 @@ fn data_beyond_a_limit_is_reported_before_the_node_serves() {
 
 #[test]
 fn small_keys_all_stay_under_the_maxmemory_that_the_error_names() {
-    let dump = rdb(21_000, "1");
+    let dump = rdb(63_000, "1");
     let volume = Volume::with(&[("dump.rdb", &dump)]);
     volume.fails(
         "--maxmemory 1mb --maxmemory-policy allkeys-lru",
         "it needs at least 3mb",
     );
     let node = volume.serve("--maxmemory 3mb --maxmemory-policy allkeys-lru");
-    assert_eq!(node.run("SET a b; DBSIZE"), "OK; 21001");
+    assert_eq!(node.run("SET a b; DBSIZE"), "OK; 63001");
     assert!(node.run("INFO memory").contains("maxmemory_counts:memory"));
 }
 

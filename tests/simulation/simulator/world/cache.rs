@@ -318,6 +318,8 @@ impl World {
         if !self.cache.has_maxmemory {
             return;
         }
+        // The eviction follows the last write.
+        self.agree();
         let (id, script) = (
             self.any_member(),
             AnyOperation::parse(&["EVAL", USED_MEMORY, "0"], ReadMode::Quorum),
