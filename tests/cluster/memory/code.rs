@@ -34,10 +34,7 @@ fn await_code(client: &mut Client, max_bytes: u64) {
 #[test]
 fn generated_scripts_are_served_and_their_code_ends_with_a_flush() {
     let (cluster, mut client) = start();
-    pipeline(
-        &mut client,
-        (0..5000).map(|n| format!("SETRANGE data:{n} 3999 v")),
-    );
+    pipeline(&mut client, (0..5000).map(|n| format!("SET data:{n} {n:04000}")));
     pipeline(&mut client, (0..8000).map(generated));
     put(&mut client, "SET new v");
     assert!(info_number(&mut client, "mem_code") > 2 << 20);
@@ -51,7 +48,7 @@ fn generated_code_gives_way_to_data_and_a_large_library_stays_compiled() {
     let (cluster, mut client) = start();
     pipeline(&mut client, (0..1000).map(generated));
     assert!(info_number(&mut client, "mem_code") > 7 << 20);
-    let mut fills = (0..).map(|n| client.call(&format!("SETRANGE data:{n} 40000 v")).unwrap());
+    let mut fills = (0..).map(|n| client.call(&format!("SET data:{n} {n:040000}")).unwrap());
     fills.find(|reply| reply.code() == Some("OOM"));
     await_code(&mut client, 6 << 20);
     pipeline(&mut client, (0..100).map(|n| format!("DEL data:{n}")));

@@ -79,7 +79,7 @@ fn used_memory_is_about_maxmemory_whichever_limit_rejects_writes() {
         wait_until("OOM at about 100%", SOON, || {
             loop {
                 count += 1;
-                let line = format!("SETRANGE k{count} 40000 v");
+                let line = format!("SET k{count} {count:040000}");
                 if client.call(&line).unwrap().code() == Some("OOM") {
                     break;
                 }
