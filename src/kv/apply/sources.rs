@@ -26,6 +26,17 @@ impl Write {
     }
 }
 
+impl<'a> Sources<'a> {
+    fn add(&mut self, db: DbIndex, uses: impl IntoIterator<Item = Used<'a>>) {
+        for used in uses {
+            match used {
+                Used::Key(key) => self.keys.insert((db, key)),
+                Used::Prefix(prefix) => self.prefixes.insert((db, prefix)),
+            };
+        }
+    }
+}
+
 fn add_write<'a>(sources: &mut Sources<'a>, db: DbIndex, write: &'a Mutation) {
     match (write, write.scope()) {
         (Mutation::Set(set), _)

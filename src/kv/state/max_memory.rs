@@ -65,8 +65,8 @@ impl Store {
         self.footprint().saturating_sub(self.saved_bytes())
     }
 
-    /// The same as `maxmemory` counts it. That omits the script cache, which has its own bound. Scripts never expire, so
-    /// generated ones would displace all keys under a small `maxmemory`, and then block all writes.
+    /// The same as `maxmemory` counts it. That omits the script cache, which has its own bound. Scripts never expire,
+    /// so generated ones would displace all keys under a small `maxmemory`, and then block all writes.
     #[inline]
     pub(crate) fn used_memory_bytes(&self) -> u64 {
         let totals = self.databases.totals();

@@ -12,7 +12,7 @@ use crate::kv::keyspace::changes::Change;
 use crate::kv::keyspace::key::Key;
 use crate::kv::state::store::footprint;
 use crate::kv::types::Collection;
-use crate::kv::{DbIndex, Excess, Policy, Store, Used};
+use crate::kv::{DbIndex, Excess, Policy, Store};
 
 /// The most keys for one entry. Choosing them takes a few milliseconds at most.
 const VICTIMS_MAX: usize = 512;
@@ -33,20 +33,11 @@ pub(crate) struct Candidates(Vec<(DbIndex, Key)>);
 /// The keys that an eviction must leave, because the write that it makes space for reads them.
 #[derive(Debug, Default)]
 pub(crate) struct Sources<'a> {
-    keys: BTreeSet<(DbIndex, &'a [u8])>,
-    prefixes: BTreeSet<(DbIndex, &'a [u8])>,
+    pub(in crate::kv) keys: BTreeSet<(DbIndex, &'a [u8])>,
+    pub(in crate::kv) prefixes: BTreeSet<(DbIndex, &'a [u8])>,
 }
 
-impl<'a> Sources<'a> {
-    pub(in crate::kv) fn add(&mut self, db: DbIndex, uses: impl IntoIterator<Item = Used<'a>>) {
-        for used in uses {
-            match used {
-                Used::Key(key) => self.keys.insert((db, key)),
-                Used::Prefix(prefix) => self.prefixes.insert((db, prefix)),
-            };
-        }
-    }
-
+impl Sources<'_> {
     fn contains(&self, db: DbIndex, key: &[u8]) -> bool {
         self.keys.contains(&(db, key))
             || (self.prefixes.iter()).any(|(other, prefix)| *other == db && key.starts_with(prefix))

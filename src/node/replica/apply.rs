@@ -216,15 +216,12 @@ impl<C> Replica<C> {
                 None
             }
         };
-        if own.is_some() {
-            self.services.commands.count_lookups(self.cx.store.lookups());
-        }
         self.on_internal_command(entry, host);
         if !self.tracked.is_idle() {
             let acknowledged = self.own_writes.progress().acknowledged;
             self.tracked.before_changes(&self.cx, acknowledged, own);
         }
-        self.record_changes();
+        self.record_changes(own.is_some());
         self.discard_garbage(index, host);
         self.reads.views().on_applied(keys.abs_diff(self.cx.store.len()));
         self.divergence.on_applied(index, self.cx.store.hash());
@@ -246,7 +243,10 @@ impl<C> Replica<C> {
 
     /// The feeds go last, because they take the changes of the entry.
     #[inline]
-    fn record_changes(&mut self) {
+    fn record_changes(&mut self, is_own: bool) {
+        if is_own {
+            self.services.commands.count_lookups(self.cx.store.lookups());
+        }
         self.reads.feeds().recency().on_applied(&self.cx.store);
         self.noops.on_applied(&self.cx.store);
         self.reads.feeds().record(&mut self.cx.store);

@@ -2,8 +2,8 @@
 //!
 //! The leader evicts whatever exceeds these targets, which leave a margin. Writes wait once the margin is used up.
 //! `maxmemory` goes by the applied state alone, so the eviction follows the write that causes it. Under the other
-//! limits, a write first waits until the leader has evicted what it is known to store. That eviction spares its sources,
-//! and a request that could never fit evicts nothing.
+//! limits, a write first waits until the leader has evicted what it is known to store. That eviction spares its
+//! sources, and a request that could never fit evicts nothing.
 //!
 //! Other data can squeeze the cache until it is smaller than that margin. The leader then evicts only at the limits
 //! themselves, as Redis does. It would otherwise evict each new key at once, such as a lock.
