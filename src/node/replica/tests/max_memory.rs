@@ -43,14 +43,14 @@ fn evicted(world: &mut World) -> u64 {
 #[test]
 fn a_pipeline_of_small_keys_stops_at_their_memory() {
     let mut world = with_budget();
-    configure(&mut world, 1, 3000);
-    let mut inboxes = Vec::from_iter((0..95).map(|n| submit(&mut world, 1, operation(&format!("INCR {n}")))));
+    configure(&mut world, 1, 1000);
+    let mut inboxes = Vec::from_iter((0..40).map(|n| submit(&mut world, 1, operation(&format!("INCR {n}")))));
     world.pass(100);
     assert_eq!(
-        answer(&mut inboxes[94]),
+        answer(&mut inboxes[39]),
         Some(Reply::error(Code::Oom, BEYOND_MAX_MEMORY))
     );
-    assert!((3001..3040).contains(&world.machine(1).resources().data_bytes));
+    assert!((1001..1040).contains(&world.machine(1).resources().data_bytes));
     assert_eq!(
         run(&mut world, "SETBIT bits 16000 1"),
         Reply::error(Code::Oom, BEYOND_MAX_MEMORY)
