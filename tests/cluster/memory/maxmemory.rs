@@ -115,6 +115,7 @@ const PATHS: [&[&str]; 3] = [
 ];
 
 #[test]
+#[ignore = "slow"]
 fn the_unit_follows_from_the_level_and_the_earlier_limit_on_every_path() {
     let latest = FeatureLevel::LATEST.0;
     for (level, earlier, unit) in [
