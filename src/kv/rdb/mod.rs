@@ -35,10 +35,10 @@ pub(super) use dump::dump;
 pub(crate) use primitives::{put_length, put_string};
 pub(crate) use read_file::{FileEvent, file_version, read_file};
 pub(super) use restore::{extend, measure, restore};
-pub(crate) use stamp::{Stamp, put_end};
+pub(crate) use stamp::{Stamp, file_target, put_end};
 pub(crate) use trailer::{CRC, VALKEY_VERSION, seal};
 pub(crate) use write::{Dialect, Format, put_scored};
-pub(crate) use write_file::{file_dialect, write_file};
+pub(crate) use write_file::{FileFormat, file_dialect, write_file};
 pub(crate) use write_stream::{GroupWriter, NodeWriter};
 
 /// The type bytes, each of which names a type and its encoding.

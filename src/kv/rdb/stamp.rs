@@ -1,16 +1,20 @@
-//! The property that says which cluster has written a file, and at which revision.
+//! The properties that say which cluster has written a file, at which revision, and for which server.
 //!
 //! ```text
+//! after the header 0xfa │ "raftline-target" │ the RDB version of the volume's last Redis, in 4 digits; 0 if unknown
 //! end of a file    0xfa │ "raftline-origin" │ cluster ID ":" revision, in 32 and 16 hex digits │ 0xff │ CRC-64
 //! ```
 //!
-//! Redis ignores a property that it does not know. This one is last and has a fixed size, so a reader needs no pass
-//! over the file, and does not find it once Redis has appended a command.
+//! Redis ignores a property that it does not know. The origin is last and has a fixed size, so a reader needs no pass
+//! over the file, and does not find it once Redis has appended a command. The target is still there then. The header
+//! cannot replace it, because its version may only reflect the data.
 
 use super::{opcode, put_string};
 use crate::kv::Store;
 
 const NAME: &[u8] = b"raftline-origin";
+const TARGET_NAME: &[u8] = b"raftline-target";
+const HEADER_BYTES: usize = 9;
 const VALUE_BYTES: usize = 32 + 1 + 16;
 const CHECKSUM_BYTES: usize = 8;
 
@@ -42,6 +46,23 @@ impl Stamp {
         put_end(&mut expected, Some(stamp));
         tail.starts_with(&expected).then_some(stamp)
     }
+}
+
+/// Writes what follows the header of a save.
+pub(super) fn put_target(out: &mut Vec<u8>, version: Option<u16>) {
+    out.push(opcode::PROPERTY);
+    put_string(out, TARGET_NAME);
+    put_string(out, format!("{:04}", version.unwrap_or(0)).as_bytes());
+}
+
+/// The target of the save that starts with these bytes. The outer `None` is for any other file.
+pub(crate) fn file_target(head: &[u8]) -> Option<Option<u16>> {
+    let property = head.get(HEADER_BYTES..)?;
+    let digits = property.get(3 + TARGET_NAME.len()..)?.get(..4)?;
+    let version = Some(str::from_utf8(digits).ok()?.parse().ok()?).filter(|version| *version > 0);
+    let mut expected = Vec::new();
+    put_target(&mut expected, version);
+    property.starts_with(&expected).then_some(version)
 }
 
 /// Writes what lies between a file's data and its checksum.

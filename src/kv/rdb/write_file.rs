@@ -6,6 +6,7 @@ use crc::{Digest, Table};
 
 use super::dump::{ValueWriter, stream_dialect};
 use super::lzf::{BLOCK_MAX_BYTES, Compressor};
+use super::stamp::put_target;
 use super::write::Output;
 use super::{CRC, Clock, Dialect, Stamp, VALKEY_VERSION, opcode, put_end, put_length};
 use crate::kv::Store;
@@ -21,6 +22,16 @@ const COMPRESSED_MIN_BYTES: usize = 21;
 const COMPRESSED: u8 = 0xc3;
 
 type Sink<'a, E> = &'a mut dyn FnMut(&[u8]) -> Result<(), E>;
+
+/// How to write a file.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FileFormat {
+    /// From [`file_dialect`].
+    pub dialect: Dialect,
+    /// The version that was passed to that.
+    pub target: Option<u16>,
+    pub compresses: bool,
+}
 
 /// The dialect for a server that has written files of `version`, or the oldest later one that holds the data. Without
 /// a version, streams also keep the counters and times that an old server would not have.
@@ -49,14 +60,13 @@ pub(crate) fn file_dialect(store: &Store, version: Option<u16>, is_valkey: bool)
     collections.map(needed).fold(least, Dialect::max)
 }
 
-/// Passes the keys and the functions to `sink`, in a dialect from [`file_dialect`]. A key with a lease expires when the
-/// lease would.
-pub(crate) fn write_file<E>(
-    store: &Store,
-    dialect: Dialect,
-    compresses: bool,
-    sink: Sink<'_, E>,
-) -> Result<(), E> {
+/// Passes the keys and the functions to `sink`. A key with a lease expires when the lease would.
+pub(crate) fn write_file<E>(store: &Store, format: FileFormat, sink: Sink<'_, E>) -> Result<(), E> {
+    let FileFormat {
+        dialect,
+        target,
+        compresses,
+    } = format;
     let (view, clock) = (store.view(), Clock::of(store));
     let out = &mut Chunks {
         buffer: Vec::new(),
@@ -66,6 +76,7 @@ pub(crate) fn write_file<E>(
         error: None,
     };
     out.put(dialect.header().as_bytes());
+    put_target(out.buffer(), target);
     for library in store.libraries() {
         out.put(&[opcode::LIBRARY]);
         out.put_string(&library.code);

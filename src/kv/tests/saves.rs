@@ -42,12 +42,21 @@ fn the_elements_that_no_client_is_known_to_have_return_in_order() {
     assert_eq!(write(store, "XREADGROUP GROUP g other STREAMS s >"), "s 1-0 f v");
 }
 
+fn format(compresses: bool) -> crate::kv::rdb::FileFormat {
+    let (dialect, target) = (Dialect::Redis74, None);
+    crate::kv::rdb::FileFormat {
+        dialect,
+        target,
+        compresses,
+    }
+}
+
 #[test]
 fn a_key_expires_with_its_lease() {
     let (store, mut file, mut expiries) = (&mut store_with("SET plain v"), Vec::new(), Vec::new());
     run(store, "LEASE GRANT 7000");
     run(store, "SET leased v LEASE 2");
-    write_file(store, Dialect::Redis74, true, &mut |bytes| {
+    write_file(store, format(true), &mut |bytes| {
         std::io::Write::write_all(&mut file, bytes)
     })
     .unwrap();
@@ -75,7 +84,7 @@ fn large_values_take_no_memory_and_the_first_error_ends_the_file() {
     }
     let save = |store: &Store, compresses, limit| {
         let mut bytes = 0;
-        write_file(store, Dialect::Redis74, compresses, &mut |chunk| {
+        write_file(store, format(compresses), &mut |chunk| {
             assert!(bytes <= limit);
             bytes += chunk.len();
             (bytes <= limit).then_some(()).ok_or("full")

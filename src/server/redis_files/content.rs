@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::manifest::{append_only_files, single_file};
 use crate::config::Persistence;
-use crate::kv::rdb::{Stamp, file_version};
+use crate::kv::rdb::{Stamp, file_target, file_version};
 
 /// The hash of files that cannot be read. Whatever needs their content reports the reason.
 pub(super) const UNREADABLE: u64 = 0;
@@ -19,7 +19,7 @@ pub(super) const UNREADABLE: u64 = 0;
 pub(super) struct Content {
     /// Ignores names and empty files, which Redis can add without any write.
     pub hash: u64,
-    /// `None` unless it starts in the RDB format.
+    /// The RDB version of the Redis that has written it, or for which raftline has saved it.
     pub version: Option<u16>,
     /// `None` unless raftline has written all of it.
     pub stamp: Option<Stamp>,
@@ -46,10 +46,12 @@ impl Content {
 
     fn read(files: &[PathBuf]) -> io::Result<Content> {
         let (mut content, mut hasher, mut is_first) = (Content::default(), Xxh3::new(), true);
+        let mut target = None;
         for path in files {
             let (mut input, mut size_bytes) = (BufReader::with_capacity(1 << 16, File::open(path)?), 0);
             if is_first {
-                content.version = file_version(input.fill_buf()?);
+                let head = input.fill_buf()?;
+                (content.version, target) = (file_version(head), file_target(head));
             }
             while let length @ 1.. = input.fill_buf()?.len() {
                 hasher.update(input.buffer());
@@ -61,6 +63,8 @@ impl Content {
                 is_first = false;
             }
         }
+        // An export has a stamp, but no target.
+        content.version = target.unwrap_or(content.version.filter(|_| content.stamp.is_none()));
         content.hash = hasher.digest();
         Ok(content)
     }

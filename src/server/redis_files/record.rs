@@ -57,10 +57,9 @@ pub(super) struct Format {
 }
 
 impl Format {
-    /// The version of raftline's own files may only reflect their data, so for those, `before` still applies.
+    /// `before` still applies to files that raftline has written for no known server.
     fn of(found: &Found, before: Format) -> Format {
-        let is_telling =
-            |content: &Content| content.stamp.is_none() || content.version >= Some(VALKEY_VERSION);
+        let is_telling = |content: &Content| content.stamp.is_none() || content.version.is_some();
         let [dump, append_only] = [found.dump, found.append_only].map(|content| content.filter(is_telling));
         let by_layout = match found.is_single_file {
             true => Some(Dialect::Redis5 as u16),

@@ -23,7 +23,7 @@ use crate::base::platform::is_open_for_writing;
 use crate::base::units;
 use crate::config::Persistence;
 use crate::kv::Store;
-use crate::kv::rdb::{Dialect, Stamp, file_dialect, write_file};
+use crate::kv::rdb::{FileFormat, Stamp, file_dialect, write_file};
 use crate::storage::fs::{Fs, RealFs, durable_rename};
 
 /// The directory for the first files. Later ones have their hash after this name, so that each is kept only once.
@@ -57,8 +57,14 @@ impl Replacement {
         store.return_revocable_pops()?;
         let format = record.format.unwrap_or_default();
         let dialect = file_dialect(&store, format.version, self.persistence.is_valkey);
+        let (target, compresses) = (format.version, self.persistence.rdbcompression);
+        let encoding = FileFormat {
+            dialect,
+            target,
+            compresses,
+        };
         self.old_logs()?;
-        self.check_space(&store, dialect)?;
+        self.check_space(&store, encoding)?;
 
         let (dump, temporary) = (dir.join(dbfilename), dir.join(format!("temp-{dbfilename}")));
         let base = appendonly
@@ -68,7 +74,7 @@ impl Replacement {
             [temporary.clone()].into_iter().chain(base.clone()),
         ));
         let hash = self
-            .write(store, dialect, &written.0)
+            .write(store, encoding, &written.0)
             .context(cannot("write", &temporary))?;
         let old_logs = self.old_logs()?;
         self.keep(&mut record, &old_logs, stamp)
@@ -89,14 +95,7 @@ impl Replacement {
         durable_rename(&RealFs, &temporary, &dump).context(cannot("replace", &dump))?;
         (record.dump, record.revision, record.is_final) = (vec![version], revision, self.is_final);
         record.unread.clear();
-        if let Some(read) = format.version.filter(|read| *read < dialect as u16) {
-            tracing::warn!(
-                "the server that wrote RDB version {read} here cannot load the new files: the data needs version {}, \
-                 for {}",
-                dialect as u16,
-                dialect.reason()
-            );
-        }
+        warn_if_raised(encoding);
         record.write(&self.data_dir)
     }
 
@@ -114,7 +113,7 @@ impl Replacement {
         Ok(files)
     }
 
-    fn check_space(&self, store: &Store, dialect: Dialect) -> Result<()> {
+    fn check_space(&self, store: &Store, format: FileFormat) -> Result<()> {
         let Some(reserve_bytes) = self.reserve_bytes else {
             return Ok(());
         };
@@ -126,7 +125,7 @@ impl Replacement {
         if store.view().bytes() * copies <= free_bytes {
             return Ok(());
         }
-        self.encode(store, dialect, |chunk| {
+        self.encode(store, format, |chunk| {
             bytes += chunk.len() as u64 * copies;
             Ok(())
         })?;
@@ -196,29 +195,24 @@ impl Replacement {
     fn encode(
         &self,
         store: &Store,
-        dialect: Dialect,
+        format: FileFormat,
         mut sink: impl FnMut(&[u8]) -> io::Result<()>,
     ) -> io::Result<()> {
-        write_file(
-            store,
-            dialect,
-            self.persistence.rdbcompression,
-            &mut |bytes| match self.cancel.is_cancelled() {
-                true => Err(io::Error::other("the node is shutting down")),
-                false => sink(bytes),
-            },
-        )
+        write_file(store, format, &mut |bytes| match self.cancel.is_cancelled() {
+            true => Err(io::Error::other("the node is shutting down")),
+            false => sink(bytes),
+        })
     }
 
     /// Writes the state to each path durably, and returns the hash of one file. They are not links, because copying a
     /// backup over the dump would then change the base too.
-    fn write(&self, store: Store, dialect: Dialect, paths: &[PathBuf]) -> io::Result<u64> {
+    fn write(&self, store: Store, format: FileFormat, paths: &[PathBuf]) -> io::Result<u64> {
         let files: Vec<File> = paths
             .iter()
             .map(|path| self.create(path))
             .collect::<Result<_, _>>()?;
         let (mut hasher, mut unsynced_bytes) = (Xxh3::new(), 0);
-        self.encode(&store, dialect, |bytes| {
+        self.encode(&store, format, |bytes| {
             hasher.update(bytes);
             files.iter().try_for_each(|mut file| file.write_all(bytes))?;
             unsynced_bytes += bytes.len();
@@ -305,6 +299,17 @@ impl Replacement {
         }
         RealFs.sync_dir(&staging)?;
         Ok(durable_rename(&RealFs, &staging, target)?)
+    }
+}
+
+fn warn_if_raised(FileFormat { dialect, target, .. }: FileFormat) {
+    if let Some(read) = target.filter(|read| *read < dialect as u16) {
+        tracing::warn!(
+            "the server that wrote RDB version {read} here cannot load the new files: the data needs version {}, \
+             for {}",
+            dialect as u16,
+            dialect.reason()
+        );
     }
 }
 

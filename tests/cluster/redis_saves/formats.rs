@@ -92,6 +92,29 @@ fn data_that_the_old_server_cannot_hold_gets_a_later_version_and_a_warning() {
 }
 
 #[test]
+fn a_save_keeps_its_target_when_redis_appends_to_it_or_the_record_is_gone() {
+    let (Some(old), Some(valkey)) = (Product::Redis62.program(), Product::Valkey.program()) else {
+        return;
+    };
+    let volume = used_by(&valkey, &["--appendonly", "yes", "--save", ""]);
+    stop_after(&volume, &raftline(), &["HSET h f v"]);
+    stop_after(&volume, &valkey, &["HEXPIRE h 999 FIELDS 1 f"]);
+    stop_after(&volume, &raftline(), &["SET k new"]);
+    assert_eq!(volume.start(&valkey).value(), "new");
+
+    let volume = used_by(&old, &[]);
+    let group = [
+        "XADD s * a b",
+        "XGROUP CREATE s g 0",
+        "XREADGROUP GROUP g c STREAMS s >",
+    ];
+    stop_after(&volume, &raftline(), &group);
+    fs::remove_dir_all(volume.path("raftline")).unwrap();
+    stop_after(&volume, &raftline(), &["SET k new"]);
+    assert_eq!(volume.start(&old).value(), "new");
+}
+
+#[test]
 fn a_volume_of_redis_6_that_release_0_1_5_has_saved_gets_its_format_back() {
     let (Some(old), Some(newer)) = (Product::Redis62.program(), Product::Redis7.program()) else {
         return;
