@@ -11,9 +11,6 @@ use crate::base::platform::unix_time;
 use crate::kv::{Code, DataVersion, Error, Reply};
 use crate::node::{Node, Operation, Outcome, stopping};
 
-const CHANGED_FILES: &str = "another program has changed Redis's files, and this node lacks those writes: \
-    stop any other server that uses the volume, and run SAVE, which keeps the changed files in before-raftline*";
-
 /// Asks the server to write Redis's files.
 #[derive(Debug)]
 pub(crate) struct SaveRequest {
@@ -45,7 +42,7 @@ struct State {
     changes: Option<u64>,
     written_at_s: Option<u64>,
     /// Whether Redis's files have writes of another program.
-    has_other_writes: bool,
+    problem: Option<&'static str>,
     /// The last value that CONFIG SET has given `auto-aof-rewrite-percentage`.
     rewrite_percentage: Option<u32>,
 }
@@ -148,16 +145,18 @@ impl Saves {
     }
 
     /// Sets the digest of the data in the files that the node has found.
-    pub(crate) fn on_seen(&self, digest: Option<u64>, has_other_writes: bool) {
+    pub(crate) fn on_seen(&self, digest: Option<u64>, problem: Option<&'static str>) {
         let mut state = lock(&self.state);
         state.digest = digest;
-        if !std::mem::replace(&mut state.has_other_writes, has_other_writes) && has_other_writes {
-            tracing::warn!("{CHANGED_FILES}");
+        if std::mem::replace(&mut state.problem, problem) != problem
+            && let Some(problem) = problem
+        {
+            tracing::warn!("{problem}");
         }
     }
 
     pub(crate) fn problem(&self) -> Option<&'static str> {
-        lock(&self.state).has_other_writes.then_some(CHANGED_FILES)
+        lock(&self.state).problem
     }
 
     /// Changes count from this version on, unless there has been a save.
@@ -169,7 +168,7 @@ impl Saves {
         let mut state = lock(&self.state);
         (state.digest, state.changes) = (Some(version.digest), Some(version.changes));
         (state.written_at_s, state.last_failed) = (Some(unix_time().as_secs()), false);
-        state.has_other_writes = false;
+        state.problem = None;
     }
 
     /// When Redis's files were written, or else when the node started. `None` if it keeps no such files.

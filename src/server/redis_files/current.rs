@@ -52,6 +52,7 @@ struct Facts {
     revision: Option<Revision>,
     /// Whether the node has only the data that it last read from, or wrote to, this place.
     is_saved: bool,
+    has_keys: bool,
     is_single: bool,
     /// Whether the files are inside the data directory, which a load would rename.
     is_inside: bool,
@@ -74,6 +75,7 @@ impl Facts {
         };
         match (self.known, self.revision, obstacle) {
             (Known::Listed | Known::Superseded, ..) => Decision::Keep,
+            (_, Some(Revision::SinceLastSave), None) if !self.has_keys => Decision::Load,
             // An export, which may have only some keys. A member gets what its log lacks from the others.
             (_, Some(Revision::SinceLastSave), _) => Decision::Keep,
             (_, Some(Revision::BeyondLog), _) if !self.is_single => Decision::Keep,
@@ -116,6 +118,7 @@ pub(crate) fn compare(
         known: known(source, found.is_append_only, &record),
         revision: None,
         is_saved: false,
+        has_keys: true,
         is_single,
         is_inside: persistence
             .dir
@@ -132,7 +135,7 @@ pub(crate) fn compare(
         let digest = record.digest(found.is_append_only).filter(|_| !has_moved);
         let stopped = Stopped::read(data_dir, digest).map_err(|error| anyhow!("{error:#}. {remedy}"))?;
         facts.revision = revision(source, &record, &stopped.store);
-        facts.is_saved = stopped.has_digest;
+        (facts.is_saved, facts.has_keys) = (stopped.has_digest, !stopped.store.is_empty());
         facts.is_single &= stopped.members <= 1;
         inherited = inherited.inherit(&stopped.store);
         // The start does not reuse all pages of the old state, and may need the whole container.
@@ -264,15 +267,15 @@ mod tests {
     use super::*;
 
     /// The columns are a single node without and with unsaved writes, the same with the files inside its directory, and
-    /// those four for a member. The letters stand for keep, load and exit.
+    /// those four for a member. The letters stand for keep, load and exit; `e` loads only into a node without keys.
     #[test]
     fn every_combination_of_facts_has_the_expected_decision() {
         let revisions = [None, Some(BeforeLastSave), Some(SinceLastSave), Some(BeyondLog)];
         for (known, rows) in [
             (Known::Listed, ["KKKKKKKK"; 4]),
             (Known::Superseded, ["KKKKKKKK"; 4]),
-            (Known::Seen, ["LKKKKKKK", "LKKKKKKK", "KKKKKKKK", "LKKKKKKK"]),
-            (Known::No, ["LEEEEEEE", "LKKKEEEE", "KKKKKKKK", "LLEEKKKK"]),
+            (Known::Seen, ["LKKKKKKK", "LKKKKKKK", "eKKKKKKK", "LKKKKKKK"]),
+            (Known::No, ["LEEEEEEE", "LKKKEEEE", "eKKKKKKK", "LLEEKKKK"]),
         ] {
             for (revision, row) in revisions.into_iter().zip(rows) {
                 let letter = |column: u8| {
@@ -281,13 +284,16 @@ mod tests {
                         known,
                         revision,
                         is_saved,
+                        has_keys: true,
                         is_single,
                         is_inside: !is_outside,
                     };
-                    match facts.decide() {
-                        Decision::Keep => 'K',
-                        Decision::Load => 'L',
-                        Decision::Exit(_) => 'E',
+                    match [true, false].map(|has_keys| Facts { has_keys, ..facts }.decide()) {
+                        [Decision::Keep, Decision::Keep] => 'K',
+                        [Decision::Load, Decision::Load] => 'L',
+                        [Decision::Exit(_), Decision::Exit(_)] => 'E',
+                        [Decision::Keep, Decision::Load] => 'e',
+                        _ => '?',
                     }
                 };
                 assert_eq!(

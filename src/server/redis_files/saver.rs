@@ -104,7 +104,7 @@ impl Saver {
         let (digest, may_be_behind) = resumed
             .inspect_err(|error| tracing::warn!("{error:#}"))
             .unwrap_or_default();
-        self.service.saves.on_seen(digest, false);
+        self.service.saves.on_seen(digest, None);
         tokio::spawn(async move {
             self.watch(&mut *self.turn.lock().await).await;
             self.service.until_loaded().await;
@@ -174,7 +174,7 @@ impl Saver {
         turn.watch = watch;
         match seen {
             Ok(None) => {}
-            Ok(Some(seen)) => self.service.saves.on_seen(seen.digest, seen.has_other_writes),
+            Ok(Some(seen)) => self.service.saves.on_seen(seen.digest, seen.problem),
             Err(error) => tracing::warn!("{error:#}"),
         }
     }

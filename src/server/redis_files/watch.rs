@@ -12,6 +12,11 @@ use super::manifest::append_only_files;
 use super::record::Record;
 use crate::config::Persistence;
 
+const CHANGED: &str = "another program has changed Redis's files, and this node lacks those writes: \
+    stop any other server that uses the volume, and run SAVE, which keeps the changed files in before-raftline*";
+const IGNORED: &str = "Redis's files are an earlier copy of this node's data, and were not loaded: to restore them, \
+    move the data directory away and put them in place while the node is stopped; otherwise run SAVE";
+
 /// The inode, size and time of each file.
 type Metadata = Vec<(u64, u64, i64, i64)>;
 
@@ -25,8 +30,8 @@ pub(super) struct Watch {
 pub(super) struct Seen {
     /// The digest of the data that Redis would start with, if that is certain.
     pub digest: Option<u64>,
-    /// Whether the files may have writes that the node has never had.
-    pub has_other_writes: bool,
+    /// Set if Redis would start with data that an operator may expect here.
+    pub problem: Option<&'static str>,
 }
 
 impl Watch {
@@ -44,7 +49,7 @@ impl Watch {
         let [dump, logs] = [(Content::of_dump(persistence), false), (logs.flatten(), true)].map(
             |(content, is_append_only)| content.filter(|content| !record.lists(*content, is_append_only)),
         );
-        let is_listed = if persistence.appendonly { logs } else { dump }.is_none();
+        let source = if persistence.appendonly { logs } else { dump };
         let changed = || dump.into_iter().chain(logs);
         // A save may replace an export, but not a file that a start has ignored: that can be an attempt to restore it.
         let unread = changed().filter(|content| {
@@ -55,13 +60,12 @@ impl Watch {
             record.unread = unread;
             record.write(data_dir)?;
         }
+        let is_known =
+            |content: &Content| record.has_used(*content) || record.superseded.contains(&content.hash);
+        let unread = source.filter(|content| record.unread.contains(&content.hash) && !is_known(content));
         Ok(Some(Seen {
-            digest: record.digest(persistence.appendonly).filter(|_| is_listed),
-            has_other_writes: changed().any(|content| {
-                content.stamp.is_none()
-                    && !record.has_used(content)
-                    && !record.superseded.contains(&content.hash)
-            }),
+            digest: record.digest(persistence.appendonly).filter(|_| source.is_none()),
+            problem: unread.map(|content| content.stamp.map_or(CHANGED, |_| IGNORED)),
         }))
     }
 

@@ -113,9 +113,36 @@ fn an_export_into_the_volume_never_replaces_the_data() {
     drop(node);
     let mut node = volume.start(&raftline());
     assert_eq!(node.value(), "last");
+    node.wait_for_status("an earlier copy of this node's data", true);
     node.stop();
     // The user may have wanted to restore it.
     assert_eq!(kept_values(&volume), ["exported"]);
+}
+
+#[test]
+fn an_export_restores_a_node_that_has_been_emptied() {
+    let (volume, backup) = (Volume::new(&["--save", ""]), Volume::new(&[]));
+    let mut node = volume.start(&raftline());
+    node.run("SET k exported");
+    export(&node, &backup, &[]);
+    node.run("FLUSHALL");
+    node.stop();
+    volume.restore(&backup);
+    assert_eq!(volume.start(&raftline()).value(), "exported");
+}
+
+#[test]
+fn a_run_of_redis_without_writes_is_no_problem() {
+    let Some(redis) = Product::Redis7.program() else {
+        return;
+    };
+    let volume = used_by(&redis, APPEND_ONLY);
+    volume.start(&raftline()).stop();
+    volume.start(&redis).stop();
+    let mut node = volume.start(&raftline());
+    node.wait_for_info("rdb_changes_since_last_save:0");
+    node.stop();
+    assert!(!node.log().contains(CHANGED), "{}", node.log());
 }
 
 #[test]
