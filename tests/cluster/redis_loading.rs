@@ -441,6 +441,30 @@ fn small_keys_all_stay_under_the_maxmemory_that_the_error_names() {
     assert!(node.run("INFO memory").contains("maxmemory_counts:memory"));
 }
 
+#[test]
+fn a_cache_that_was_full_in_redis_starts_and_evicts() {
+    let Some(redis) = Product::Redis7.program() else {
+        return;
+    };
+    for persistence in ["", AOF] {
+        let flags = format!("--maxmemory 3mb --maxmemory-policy allkeys-lru {persistence}");
+        let (volume, ids) = (
+            Volume::with(&[]),
+            Vec::from_iter((0..100).map(|id| id.to_string())).join(" "),
+        );
+        let server = volume.spawn(Command::new(&redis), &flags);
+        server.first_size();
+        let mut client = Client::connect(server.address, SOON).unwrap();
+        for key in 0..12_000 {
+            assert_eq!(client.call(&format!("RPUSH {key} {ids}")).unwrap().code(), None);
+        }
+        server.run("SAVE");
+        drop(server);
+        assert_eq!(volume.serve(&flags).run("PING"), "PONG");
+        volume.assert_logged("will evict keys");
+    }
+}
+
 /// The filter of `strace` stands in for that of Debian's unit.
 #[test]
 fn a_unit_that_forbids_setpriority_does_not_kill_the_server() {

@@ -68,16 +68,17 @@ pub(super) fn read(source: &Source, is_own: bool, flags: &Flags, settings: &Sett
     }
     let mut cluster_id = [0; 16];
     getrandom::fill(&mut cluster_id).context("cannot get random bytes")?;
+    let may_evict = is_own || replay.may_have_evicted(flags.max_memory_bytes);
     let store = replay.loader.finish(cluster_id);
-    check_limits(&store, is_own, flags, settings, limit)?;
+    check_limits(&store, may_evict, flags, settings, limit)?;
     Ok(store)
 }
 
 /// Warns if a node with this state, `maxmemory` and policy will evict keys or reject writes. Fails if it would at
-/// once evict keys that may have fitted in Redis.
+/// once evict keys, unless it `may_evict`, as the server that wrote them did.
 fn check_limits(
     store: &Store,
-    is_own: bool,
+    may_evict: bool,
     flags: &Flags,
     settings: &Settings,
     limit: Option<Limit>,
@@ -101,7 +102,7 @@ fn check_limits(
             (needed_bytes >> 20) + 1
         );
         ensure!(
-            is_own || state == MemoryState::Full || used_bytes <= max.bytes,
+            may_evict || state == MemoryState::Full || used_bytes <= max.bytes,
             "the node would evict keys at once: {sizes}. To have them evicted, lower maxmemory again after the first \
              start. To start empty, move Redis's files away"
         );

@@ -25,12 +25,25 @@ pub(in crate::cmd) struct Replay {
     pub loader: Loader,
     /// What the files have besides keys, and the state lacks.
     pub omitted: BTreeSet<String>,
+    /// What Redis has recorded of its memory in an RDB file, or 0.
+    used_bytes: u64,
+    /// Whether a command has deleted a key, which is how Redis logs an eviction.
+    has_deletions: bool,
 }
 
 impl Replay {
     pub(in crate::cmd) fn new(loader: Loader) -> Replay {
-        let omitted = BTreeSet::new();
-        Replay { loader, omitted }
+        Replay {
+            loader,
+            omitted: BTreeSet::new(),
+            used_bytes: 0,
+            has_deletions: false,
+        }
+    }
+
+    /// Whether Redis may have been evicting keys under this `maxmemory`. A full cache stays a little below it.
+    pub(super) fn may_have_evicted(&self, max_bytes: u64) -> bool {
+        self.has_deletions || self.used_bytes >= max_bytes - max_bytes / 10
     }
 
     /// No command follows a dump, so its expired keys need no memory.
@@ -65,6 +78,10 @@ impl Replay {
                 Ok(())
             },
             &mut |event| match event {
+                FileEvent::Property(b"used-mem", bytes) => {
+                    self.used_bytes = parse_integer(bytes).unwrap_or(0).unsigned_abs();
+                    Ok(())
+                }
                 FileEvent::Property(..) => Ok(()),
                 FileEvent::Library(code) => {
                     self.add_libraries(vec![code.to_vec().into()], LoadPolicy::Append)
@@ -107,6 +124,7 @@ impl Replay {
             (b"XNACK", [key, group, mode, _, _, rest @ ..]) => vec![release(key, group, mode, rest)],
             _ => rewrite(&name, &arguments, Expiries::absolute(self.loader.now_ms()))?,
         };
+        self.has_deletions |= matches!(&name[..], b"DEL" | b"UNLINK");
         let records_time = matches!(&name[..], b"XCLAIM" | b"XGROUP" | b"XNACK");
         for request in requests {
             match Statement::parse(&Argv::from_iter(request)).transpose()? {
