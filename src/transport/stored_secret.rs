@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 
 use super::handshake::HandshakeError;
 use super::join::{JoinSecret, Session, receive, send};
-use super::{Shared, Transport};
+use super::{PeerPassword, Shared, Transport};
 use crate::base::lock;
 use crate::net::Stream;
 use crate::raft::NodeId;
@@ -143,32 +143,38 @@ pub(crate) enum RotationError {
 
 impl Transport {
     /// Replaces the secret, and waits until every member has stored the new one.
+    ///
+    /// The members must have the same password. Otherwise the secret is all that they share, and this node could not
+    /// reach them once it has replaced it.
     pub(crate) async fn rotate_secret(&self) -> Result<(), RotationError> {
-        let (shared, reject) = (&self.shared, |text: &str| RotationError::Rejected(text.into()));
-        let stored = shared
-            .password
-            .stored
-            .as_ref()
-            .filter(|stored| stored.current().is_some());
-        let stored = stored.ok_or_else(|| {
-            reject(
-                "this node stores no secret: only the members of a redis-server cluster at feature level 7 do, \
-                 unless they have tls.peer or cluster.secret_file",
-            )
-        })?;
-        let peers = Vec::from_iter(shared.state().members.keys().copied());
-        if let Some(peer) = peers.iter().find(|peer| !self.is_connected(**peer)) {
-            return Err(reject(&format!(
-                "node {peer} is not connected: start or remove it first"
-            )));
-        }
-        let secret = stored.replace(Secret::after).await;
-        let secret = secret.map_err(|error| reject(&format!("cannot store a new secret: {error}")))?;
-        let offer = async |peer: NodeId| {
-            let failed =
-                |error| RotationError::Incomplete(format!("node {peer} has not confirmed it: {error}"));
-            offer(shared, peer, secret).await.map_err(failed)
+        let stored = self.shared.password.stored.as_ref();
+        let Some((stored, current)) = stored.and_then(|stored| Some((stored, stored.current()?))) else {
+            return Err(RotationError::Rejected(
+                "this node stores no secret: only the members of a redis-server cluster at feature level 7 do, unless \
+                 they have tls.peer or cluster.secret_file".into(),
+            ));
         };
+        self.offer_to_all(current).await.map_err(|failure| {
+            RotationError::Rejected(format!(
+                "{failure}. All members must be running, with the same password and users"
+            ))
+        })?;
+        let failed = |error| RotationError::Rejected(format!("cannot store a new secret: {error}"));
+        let secret = stored.replace(Secret::after).await.map_err(failed)?;
+        self.offer_to_all(secret).await.map_err(RotationError::Incomplete)
+    }
+
+    /// Proves only the password.
+    async fn offer_to_all(&self, secret: Secret) -> Result<(), String> {
+        let password = PeerPassword {
+            stored: None,
+            ..self.shared.password.clone()
+        };
+        let offer = async |peer: NodeId| {
+            let offered = offer(&self.shared, &password, peer, secret).await;
+            offered.map_err(|error| format!("node {peer} has not confirmed the secret: {error}"))
+        };
+        let peers = Vec::from_iter(self.shared.state().members.keys().copied());
         join_all(peers.into_iter().map(offer)).await.into_iter().collect()
     }
 }
@@ -182,7 +188,7 @@ pub(super) async fn share(shared: Arc<Shared>, peer: NodeId) {
     loop {
         let secret = *secrets.borrow_and_update();
         if let Some(secret) = secret
-            && let Err(error) = offer(&shared, peer, secret).await
+            && let Err(error) = offer(&shared, &shared.password, peer, secret).await
             && !matches!(error, HandshakeError::RejectedByPeer { .. })
         {
             tracing::debug!(%peer, %error, "cannot send the members' secret; retrying");
@@ -194,7 +200,12 @@ pub(super) async fn share(shared: Arc<Shared>, peer: NodeId) {
 }
 
 /// Returns once the member has stored this secret or a greater one. A member that stores none rejects the offer.
-async fn offer(shared: &Shared, peer: NodeId, secret: Secret) -> Result<(), HandshakeError> {
+async fn offer(
+    shared: &Shared,
+    password: &PeerPassword,
+    peer: NodeId,
+    secret: Secret,
+) -> Result<(), HandshakeError> {
     let address = shared
         .state()
         .members
@@ -205,7 +216,7 @@ async fn offer(shared: &Shared, peer: NodeId, secret: Secret) -> Result<(), Hand
         let mut stream = shared
             .connect(&shared.resolver().resolve(&address).await?)
             .await?;
-        let session = shared.password.dial(&mut stream, OPENING, peer).await?;
+        let session = password.dial(&mut stream, OPENING, peer).await?;
         send(
             &mut stream,
             session.sign(OFFER, secret.masked(&session).encode().into()),

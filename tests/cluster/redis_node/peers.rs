@@ -85,13 +85,17 @@ fn passwords_change_one_node_at_a_time() {
     stored_secret(&servers);
     let users = "--user default on >secret ~* +@all --user app on >more ~* +@all";
     for (flags, password) in [("--requirepass new", "new"), ("", ""), (users, "secret")] {
-        for server in &mut servers {
+        for (id, server) in (1..).zip(&mut servers) {
             server.flags = flags.into();
             server.spawn();
+            let is_mixed = id < 3 && flags.contains("new");
             wait_for("a write through the restarted node", SOON, || {
                 let mut client = Client::connect(server.host.address(0), SOON).ok()?;
                 client.call(&format!("AUTH {password}")).ok()?;
-                (client.call("SET k w").ok()? == Reply::ok()).then_some(())
+                (client.call("SET k w").ok()? == Reply::ok()).then_some(())?;
+                // The secret is all that the members share now.
+                assert!(!is_mixed || client.call("RAFT ROTATE").unwrap().code() == Some("ERR"));
+                Some(())
             });
         }
     }
