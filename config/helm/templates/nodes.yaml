@@ -11,12 +11,14 @@
 {{- end }}
 {{- $env := dict }}
 {{- /* An upgrade of the chart may keep an earlier image, which ignores an optional variable instead of failing. */}}
+{{- /* Only 0.1.5 has these settings, but no optional variables. */}}
+{{- $prefix := ternary "RAFTLINE_" "OPTIONAL_RAFTLINE_" (regexMatch `:v?0\.1\.5\b` (.Values.image | default "")) }}
 {{- /* The clients of a single node cannot move, and the delay would keep its next pod from starting. */}}
 {{- if and .Values.stopDelaySeconds (gt (int .Values.replicas) 1) }}
-  {{- $_ := set $env "OPTIONAL_RAFTLINE_NODE__STOP_DELAY" (print .Values.stopDelaySeconds "s") }}
+  {{- $_ := set $env (print $prefix "NODE__STOP_DELAY") (print .Values.stopDelaySeconds "s") }}
 {{- end }}
 {{- if and $isSharded (kindIs "slice" .Values.clusterUsers) }}
-  {{- $_ := set $env "OPTIONAL_RAFTLINE_SHARD__CLUSTER_USERS" (join "," .Values.clusterUsers) }}
+  {{- $_ := set $env (print $prefix "SHARD__CLUSTER_USERS") (join "," .Values.clusterUsers) }}
 {{- end }}
 {{- $env = mergeOverwrite $env (.Values.env | default dict) }}
 # The hash slots of each StatefulSet. One that is not listed cannot start, so it never serves in place of the data.

@@ -278,6 +278,8 @@ fn the_settings_for_a_rollout_are_optional_for_any_image() {
         let pod = pod_of(of_kind(&objects, "StatefulSet")[0]).unwrap();
         assert_eq!(pod["spec"]["terminationGracePeriodSeconds"], grace_s);
     }
+    let objects = chart.render("a", "{image: 'a:0.1.5'}".to_string());
+    assert_eq!(variable(&objects, "RAFTLINE_NODE__STOP_DELAY"), Some("10s"));
 }
 
 #[test]
