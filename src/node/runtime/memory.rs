@@ -5,7 +5,7 @@ use std::path::Path;
 use std::{fs, io};
 
 use crate::base::platform::{ResidentMemory, release_empty_pages};
-use crate::kv::{Defragmentation, FeatureLevel};
+use crate::kv::{Defragmentation, FeatureLevel, Store};
 use crate::node::memory::{Limit, MemoryState, Usage};
 use crate::raft::{Index, Ticks};
 
@@ -60,13 +60,15 @@ pub(super) struct MemoryLimit {
 impl MemoryLimit {
     /// Raises the limit if the loaded data would otherwise make an upgraded node delay or reject writes. Returns the
     /// problem to report then. It may block.
-    pub(super) fn fit_upgraded(&mut self, level: FeatureLevel, dir: &Path) -> Option<String> {
+    pub(super) fn fit_upgraded(&mut self, store: &Store, dir: &Path) -> Option<String> {
         let marker = dir.join(RAISED_MARKER);
         let raised = self
             .raised
-            .filter(|_| level < FeatureLevel::V7 || marker.exists());
+            .filter(|_| store.level() < FeatureLevel::V7 || marker.exists());
         let used_bytes = ResidentMemory::open().and_then(|mut resident| resident.bytes());
-        let is_tight = used_bytes.is_ok_and(|bytes| bytes >= self.limit.start_of(MemoryState::Tight));
+        // A cache can shrink instead, and would grow to any limit.
+        let lasting_bytes = used_bytes.map(|bytes| bytes.saturating_sub(store.cache_footprint()));
+        let is_tight = lasting_bytes.is_ok_and(|bytes| bytes >= self.limit.start_of(MemoryState::Tight));
         let Some(raised) = raised.filter(|_| is_tight) else {
             let _ = fs::remove_file(marker);
             return None;

@@ -108,7 +108,7 @@ pub async fn run_with(
 
 fn memory_limit(queue: &Queue, loaded: &Loaded, dir: &Path) -> Option<MemoryLimit> {
     let mut memory = *queue.shared.memory_limit.get()?;
-    if let Some(problem) = memory.fit_upgraded(loaded.store.level(), dir) {
+    if let Some(problem) = memory.fit_upgraded(&loaded.store, dir) {
         tracing::warn!("{problem}");
         queue.shared.health_check.set_lasting_problem(problem);
     }
