@@ -18,6 +18,7 @@ use self::shards::ShardReport;
 use self::table::{cell, write_table};
 use super::remote::{Affinity, Link, Request, request};
 use super::{Failure, NodeArguments, positive_duration, runtime, tell};
+use crate::base::address::is_socket_path;
 use crate::base::words::printable;
 use crate::kv::Split;
 use crate::net::{Resolver, TlsClient};
@@ -79,7 +80,12 @@ struct Nodes<'a> {
 impl Nodes<'_> {
     async fn report(self, affinity: &Affinity) -> anyhow::Result<Report> {
         let view = self.best_view(affinity).await?;
-        let warnings = addresses::check(&view, self.tls, self.login.is_some(), self.limit).await;
+        // A single node with a Unix socket may have no port.
+        let warnings =
+            match view.members.len() == 1 && self.addresses.iter().all(|address| is_socket_path(address)) {
+                true => Vec::new(),
+                false => addresses::check(&view, self.tls, self.login.is_some(), self.limit).await,
+            };
         Ok(Report::new(&view, warnings))
     }
 
