@@ -141,49 +141,50 @@ fn a_list_that_the_application_has_begun_to_rebuild_is_not_merged() {
     assert_eq!(cluster.call(1, "LLEN menu"), Reply::Integer(2));
 }
 
-/// The requests with which an application adds a job for each name. `record` stores the job `N` with the name `V`.
-fn jobs(names: &str, record: &str) -> String {
-    let add = |(id, name): (u32, char)| {
-        let record = record
-            .replace('N', &id.to_string())
-            .replace('V', &name.to_string());
-        format!("INCR q:id; {record}; RPUSH queue {id}")
-    };
+/// The requests with which an application adds a job for each name. `add` adds the job `#` with the name `@`.
+fn jobs(names: &str, add: &str) -> String {
+    let add = |(id, name): (u32, char)| add.replace('#', &id.to_string()).replace('@', &name.to_string());
     Vec::from_iter((1..).zip(names.chars()).map(add)).join("; ")
 }
 
 #[test]
 fn records_that_got_the_same_id_are_held_back_and_the_others_return() {
-    for (record, read) in [
-        ("HSET q:N data V", "HGET q:N data"),
-        ("SET q:N V", "GET q:N"),
-        ("HSET q:jobs N V", "HGET q:jobs N"),
+    for (count, record, read, reference) in [
+        ("INCR q:id", "HSET q:# data @", "HGET q:# data", ""),
+        ("INCR q:id", "HSET q:jobs # @", "HGET q:jobs #", ""),
+        ("HINCRBY q:ids job 1", "SET q:job# @", "GET q:job#", ""),
+        ("INCR q:id", "RPUSH q:# @", "LINDEX q:# 0", "q:"),
     ] {
-        let (old, new) = (jobs("abcd", record), jobs("xy", record));
+        let add = format!("{count}; {record}; RPUSH queue {reference}#");
+        let (old, new) = (jobs("abcd", &add), jobs("xy", &add));
         let cluster = after(&format!("{old}; ZADD q:delayed 9 2 9 4; FLUSHDB; {new}"));
-        let data = |id: &str| cluster.call(1, &read.replace('N', id));
+        let data = |id: &str| cluster.call(1, &read.replace('#', id));
         // The counter would issue the ID of a restored job again.
         expect(&cluster, "raftline undo last --yes", 1, &["--merge"]);
         assert_eq!(data("3"), Reply::Nothing);
-        for _ in 0..2 {
+        for next in [7, 8] {
             let texts = ["with IDs that newer records have too", "--into-db 1"];
             expect(&cluster, "raftline undo last --yes --merge", 1, &texts);
             let waiting = cluster.call(1, "LRANGE queue 0 -1").into_texts();
-            assert_eq!(waiting, ["3", "4", "1", "2"], "{record}");
+            assert_eq!(
+                waiting,
+                [3, 4, 1, 2].map(|id| format!("{reference}{id}")),
+                "{record}"
+            );
             assert_eq!(
                 ["1", "2", "3", "4"].map(data),
                 ["x", "y", "c", "d"].map(Reply::text)
             );
             assert_eq!(cluster.call(1, "ZRANGE q:delayed 0 -1").into_texts(), ["4"]);
-            assert_eq!(cluster.call(1, "GET q:id"), Reply::text("6"));
+            assert_eq!(cluster.call(1, count), Reply::Integer(next));
         }
     }
 }
 
 #[test]
 fn a_record_whose_successor_has_run_and_is_gone_is_reported() {
-    let record = "HSET q:N data V";
-    let (old, new) = (jobs("abc", record), jobs("x", record));
+    let add = "INCR q:id; HSET q:# data @; RPUSH queue #";
+    let (old, new) = (jobs("abc", add), jobs("x", add));
     let cluster = after(&format!("{old}; FLUSHDB; {new}; LPOP queue; DEL q:1"));
     expect(&cluster, "raftline undo last --yes --merge", 1, &["--into-db 1"]);
     assert_eq!(cluster.call(1, "LRANGE queue 0 -1").into_texts(), ["2", "3"]);
@@ -191,15 +192,20 @@ fn a_record_whose_successor_has_run_and_is_gone_is_reported() {
 
 #[test]
 fn records_merge_unless_a_counter_has_given_their_id_to_another() {
-    for since in [
-        "INCR next; HSET user:1 name ada",
-        "HSET user:1 name bob; INCR next",
-        "INCR next; HSET user:1 name bob; INCR next; INCR next",
+    for (counted, since) in [
+        (2, "INCR next; HSET user:1 name ada"),
+        (2, "HSET user:1 name bob; INCR next"),
+        (50, "INCR next; HSET user:1 name bob"),
+        (2, "HINCRBY user:1 logins 1; HSET user:1 name bob; INCR next"),
     ] {
-        let cluster = after(&format!(
-            "INCRBY next 5; HSET user:1 name ada mail a; FLUSHDB; {since}"
-        ));
-        expect(&cluster, "raftline undo last --yes --merge", 0, &[]);
+        let old = format!("INCRBY next {counted}; HSET user:1 name ada mail a logins 2; HSET user:2 name eve");
+        let cluster = after(&format!("{old}; FLUSHDB; {since}"));
+        expect(
+            &cluster,
+            "raftline undo last --yes --merge",
+            0,
+            &["restored 3 keys"],
+        );
         assert_eq!(cluster.call(1, "HGET user:1 mail"), Reply::text("a"), "{since}");
     }
 }

@@ -3,29 +3,62 @@
 //! Applications number their records with a counter, and name them `job:7`, or by the field `7` of a hash. After a
 //! deletion the counter starts again, so one name can stand for two records. The history shows which counter numbers
 //! which [`Place`]: a client has written an ID there while the counter stood at it. That can be chance, so it counts
-//! only if one entry did both, or if clients have written most of the counter's new IDs there.
+//! only if one entry did both, or if the counter's deleted value is also the ID of a deleted record there.
 //!
 //! An ID collides if clients have written one of its deleted records again, with other values. Nothing shows which of
 //! the two a reference means, so the undo holds back all deleted keys and elements with that ID.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::Deleted;
-use super::since::{DeletedKey, Fate, Outcome, count};
+use super::since::{DeletedKey, Fate, Outcome};
+use crate::kv::DbIndex;
 use crate::kv::commands::generic::intent::Intent;
 use crate::kv::keyspace::Record;
 use crate::kv::types::Collection;
-use crate::kv::{DbIndex, ValueType};
+
+/// Of the counters that have one value, only this many of the latest can be the source of that ID. Thousands of rate
+/// limiters may stand at 1.
+const STANDING_MAX: usize = 16;
 
 type Name = (DbIndex, Vec<u8>);
+
+/// A key and its field, which is empty for a string.
+type Counter = (Name, Vec<u8>);
 
 /// Where clients write IDs.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Place {
     /// In the names of keys, between this prefix and suffix.
     Names(Name, Vec<u8>),
-    /// As the elements of this deleted key.
-    Elements(Name),
+    /// In the elements of this deleted key, after this prefix.
+    Elements(Name, Vec<u8>),
+}
+
+impl Place {
+    /// The deleted record with this ID: a key, and its field if the record is only that.
+    fn record<'a>(&self, deleted: &'a Deleted, id: u64) -> Option<(DeletedKey<'a>, Option<Vec<u8>>)> {
+        let id = id.to_string().into_bytes();
+        match self {
+            Place::Names((db, prefix), suffix) => {
+                let name = [prefix, &id, suffix].map(Vec::as_slice).concat();
+                Some((deleted.key_in(*db, &name)?, None))
+            }
+            Place::Elements((db, key), prefix) => {
+                let (key, field) = (deleted.key_in(*db, key)?, [prefix.as_slice(), &id].concat());
+                key.deleted.hash()?.get(&field)?;
+                Some((key, Some(field)))
+            }
+        }
+    }
+
+    /// False for a list, set or sorted set, which only refers to records.
+    fn has_records(&self, deleted: &Deleted) -> bool {
+        match self {
+            Place::Names(..) => true,
+            Place::Elements((db, key), _) => deleted.deleted_from(*db, key).and_then(Record::hash).is_some(),
+        }
+    }
 }
 
 /// What clients have written to one place since the deletion.
@@ -33,22 +66,23 @@ enum Place {
 struct Uses {
     ids: BTreeSet<u64>,
     /// The counters that stood at one of them, and whether the same entry had incremented the counter.
-    counters: BTreeMap<Name, bool>,
+    counters: BTreeMap<Counter, bool>,
 }
 
 /// The facts about counters and IDs in the entries after a deletion.
 #[derive(Default)]
 pub(super) struct IdTrace {
-    /// How far each deleted counter has counted again, until an undo has merged it.
-    counts: BTreeMap<Name, u64>,
+    /// The deleted value of each counter, and how far it has counted again until an undo has merged it.
+    counts: BTreeMap<Counter, (u64, u64)>,
     highest: u64,
-    /// The counter that has most recently reached a value and still has it, and the index of that entry.
-    standing: BTreeMap<(DbIndex, u64), (Name, u64)>,
+    /// The counters that have a value, each with the index of the entry in which it reached that.
+    standing: BTreeMap<(DbIndex, u64), VecDeque<(Counter, u64)>>,
     uses: BTreeMap<Place, Uses>,
 }
 
 impl IdTrace {
-    /// Records a command with which a client has changed a key that no undo has restored, in the entry at `index`.
+    /// Records a command with which a client has changed a key, in the entry at `index`. It must not increment what an
+    /// undo has restored.
     pub(super) fn add(
         &mut self,
         (db, key): (DbIndex, &[u8]),
@@ -58,14 +92,15 @@ impl IdTrace {
     ) {
         let Some(current) = outcome.current else { return };
         match intent {
-            Intent::Increment { element: b"", .. } => {
-                if let Some(value) = outcome.deleted.and_then(count).and(count(current)) {
-                    self.on_count((db, key.into()), value, index);
+            Intent::Increment { element, .. } => {
+                let deleted = outcome.deleted.and_then(|deleted| count(deleted, element));
+                if let Some(values) = deleted.zip(count(current, element)) {
+                    self.on_count(((db, key.into()), element.to_vec()), values, index);
                 }
             }
             Intent::Add(elements) | Intent::Push { elements, .. } if outcome.deleted.is_some() => {
-                for id in elements.iter().filter_map(|element| parse_id(element)) {
-                    self.on_use(db, || Place::Elements((db, key.into())), id, index);
+                for (prefix, id) in elements.iter().filter_map(|element| last_id(element)) {
+                    self.on_use(db, || Place::Elements((db, key.into()), prefix.into()), id, index);
                 }
             }
             _ => {}
@@ -75,14 +110,20 @@ impl IdTrace {
         }
     }
 
-    fn on_count(&mut self, counter: Name, value: u64, index: u64) {
-        if let Some(before) = self.counts.insert(counter.clone(), value)
-            && (self.standing.get(&(counter.0, before))).is_some_and(|(other, _)| *other == counter)
+    fn on_count(&mut self, counter: Counter, values @ (_, value): (u64, u64), index: u64) {
+        let ((db, _), _) = counter;
+        if let Some((_, before)) = self.counts.insert(counter.clone(), values)
+            && let Some(counters) = self.standing.get_mut(&(db, before))
         {
-            self.standing.remove(&(counter.0, before));
+            counters.retain(|(other, _)| *other != counter);
+            if counters.is_empty() {
+                self.standing.remove(&(db, before));
+            }
         }
         self.highest = self.highest.max(value);
-        self.standing.insert((counter.0, value), (counter, index));
+        let counters = self.standing.entry((db, value)).or_default();
+        counters.push_front((counter, index));
+        counters.truncate(STANDING_MAX);
     }
 
     fn on_use(&mut self, db: DbIndex, place: impl FnOnce() -> Place, id: u64, index: u64) {
@@ -91,19 +132,22 @@ impl IdTrace {
         }
         let uses = self.uses.entry(place()).or_default();
         uses.ids.insert(id);
-        if let Some((counter, counted_at)) = self.standing.get(&(db, id)) {
+        // A counter such as `views:7` belongs to the record 7, whatever its value.
+        let is_named = |((_, key), _): &Counter| ids_in(key).any(|(_, own, _)| own == id);
+        let standing = self.standing.get(&(db, id)).into_iter().flatten();
+        for (counter, counted_at) in standing.filter(|(counter, _)| !is_named(counter)) {
             *uses.counters.entry(counter.clone()).or_default() |= *counted_at == index;
         }
     }
 
-    /// The places that each counter numbers, with the IDs that it has issued to each.
-    fn places_by_counter(&self) -> BTreeMap<&Name, Vec<(&Place, Vec<u64>)>> {
+    /// The places in which each counter may have its IDs, with the new IDs in each.
+    fn places_by_counter(&self, deleted: &Deleted) -> BTreeMap<&Counter, Vec<(&Place, Vec<u64>)>> {
         let mut places = BTreeMap::<_, Vec<_>>::new();
         for (place, uses) in &self.uses {
             for (counter, is_same_entry) in &uses.counters {
-                let issued = self.counts.get(counter).copied().unwrap_or(0);
-                let ids = Vec::from_iter(uses.ids.range(..=issued).copied());
-                if *is_same_entry || ids.len() as u64 > issued / 2 {
+                let (last, issued) = self.counts.get(counter).copied().unwrap_or_default();
+                if *is_same_entry || !place.has_records(deleted) || place.record(deleted, last).is_some() {
+                    let ids = Vec::from_iter(uses.ids.range(..=issued).copied());
                     places.entry(counter).or_default().push((place, ids));
                 }
             }
@@ -113,10 +157,21 @@ impl IdTrace {
 }
 
 /// One counter's IDs.
+#[derive(Default)]
 struct Sequence {
     /// The counter has yet to be merged, so it would issue the IDs of restored records again.
     is_behind: bool,
     colliding: BTreeSet<u64>,
+    /// What precedes them in any place.
+    prefixes: BTreeSet<Vec<u8>>,
+}
+
+impl Sequence {
+    fn has_colliding(&self, element: &[u8]) -> bool {
+        last_id(element).is_some_and(|(prefix, id)| {
+            self.colliding.contains(&id) && (prefix.is_empty() || self.prefixes.contains(prefix))
+        })
+    }
 }
 
 /// The counters that number records and have started again. The maps hold indexes of `sequences`.
@@ -147,40 +202,38 @@ pub(crate) struct IdRole {
 impl ReusedIds {
     pub(crate) fn of(deleted: &Deleted) -> ReusedIds {
         let mut reused = ReusedIds::default();
-        for (counter, places) in deleted.ids.places_by_counter() {
-            let has_records = |place: &Place| match place {
-                Place::Names(..) => true,
-                Place::Elements((db, key)) => deleted
-                    .key_in(*db, key)
-                    .is_some_and(|key| key.kind() == ValueType::Hash),
-            };
-            if !places.iter().any(|(place, _)| has_records(place)) {
+        for (((db, key), field), places) in deleted.ids.places_by_counter(deleted) {
+            if !places.iter().any(|(place, _)| place.has_records(deleted)) {
                 continue;
             }
-            let (at, mut colliding) = (reused.sequences.len(), BTreeSet::new());
+            let (at, mut sequence) = (reused.sequences.len(), Sequence::default());
             for (place, ids) in places {
-                let (index, name, namespace) = match place {
-                    Place::Names(prefix, _) => (&mut reused.prefixes, prefix, prefix.1.as_slice()),
-                    Place::Elements(key) => (&mut reused.holders, key, namespace_of(&key.1)),
+                let (index, name, prefix) = match place {
+                    Place::Names(name @ (_, prefix), _) => (&mut reused.prefixes, name, prefix),
+                    Place::Elements(name, prefix) => (&mut reused.holders, name, prefix),
                 };
                 index.entry(name.clone()).or_default().push(at);
-                if has_records(place) && !namespace.is_empty() && namespace == namespace_of(&counter.1) {
+                sequence.prefixes.insert(prefix.clone());
+                let namespace = namespace_of(&name.1);
+                if place.has_records(deleted) && !namespace.is_empty() && namespace == namespace_of(key) {
                     reused
                         .namespaces
-                        .entry((counter.0, namespace.into()))
+                        .entry((*db, namespace.into()))
                         .or_default()
                         .push(at);
                 }
-                colliding.extend(
-                    ids.into_iter()
-                        .filter(|id| collides(deleted, place, *id) == Some(true)),
-                );
+                let collides = |id: &u64| {
+                    place
+                        .record(deleted, *id)
+                        .is_some_and(|(key, field)| differs(&key, field))
+                };
+                sequence.colliding.extend(ids.into_iter().filter(collides));
             }
-            let is_behind = deleted
-                .key_in(counter.0, &counter.1)
-                .is_some_and(|key| key.fate() == Fate::Mergeable);
-            reused.counters.insert(counter.clone());
-            reused.sequences.push(Sequence { is_behind, colliding });
+            let is_behind =
+                |key: DeletedKey<'_>| key.fate() == Fate::Mergeable && !key.trace.has_merged(field);
+            sequence.is_behind = deleted.key_in(*db, key).is_some_and(is_behind);
+            reused.counters.insert((*db, key.clone()));
+            reused.sequences.push(sequence);
         }
         reused
     }
@@ -209,46 +262,40 @@ impl ReusedIds {
         role.awaits_counter |= referenced.iter().any(|sequence| sequence.is_behind);
         referenced.retain(|sequence| !sequence.colliding.is_empty());
         if !referenced.is_empty() {
-            let is_colliding = |id| referenced.iter().any(|sequence| sequence.colliding.contains(&id));
-            let elements =
-                elements(key.deleted).filter(|element| parse_id(element).is_some_and(is_colliding));
-            role.colliding_elements = elements.collect();
+            let collides =
+                |element: &Vec<u8>| referenced.iter().any(|sequence| sequence.has_colliding(element));
+            role.colliding_elements = elements(key.deleted).filter(collides).collect();
         }
         role
     }
 }
 
-/// Whether the deleted record with an ID that clients have written again differs from its successor. `None` if no
-/// record was deleted.
-fn collides(deleted: &Deleted, place: &Place, id: u64) -> Option<bool> {
-    let id = id.to_string().into_bytes();
-    let (key, field) = match place {
-        Place::Names((db, prefix), suffix) => (
-            deleted.key_in(*db, &[prefix, &id, suffix].map(Vec::as_slice).concat())?,
-            None,
-        ),
-        Place::Elements((db, key)) => (deleted.key_in(*db, key)?, Some(id)),
-    };
-    if let Some(field) = field {
-        let (old, new) = (
-            key.deleted.hash()?.get(&field)?,
-            key.current.and_then(Record::hash),
-        );
-        return Some(new.and_then(|table| table.get(&field)) != Some(old));
-    }
-    let Some(current) = key.current.filter(|current| current.kind() == key.kind()) else {
-        return Some(true);
-    };
+/// Whether a deleted record that clients have written again differs from its successor, or that is gone.
+fn differs(key: &DeletedKey<'_>, field: Option<Vec<u8>>) -> bool {
     // A merge adds up what clients have only incremented.
     let is_counter = |element: &[u8]| key.trace.incremented.contains_key(element);
-    if let Some((old, new)) = key.deleted.string().zip(current.string()) {
-        return Some(!is_counter(b"") && old.to_bytes() != new.to_bytes());
+    let Some(current) = key.current.filter(|current| current.kind() == key.kind()) else {
+        return true;
+    };
+    match (key.deleted.hash().zip(current.hash()), field) {
+        (Some((old, new)), Some(field)) => old.get(&field) != new.get(&field),
+        (Some((old, new)), None) => old.iter().any(|(field, value)| {
+            let field = field.to_cow();
+            new.get(&field).is_some_and(|newer| newer != value) && !is_counter(&field)
+        }),
+        (None, _) => match key.deleted.string().zip(current.string()) {
+            Some((old, new)) => !is_counter(b"") && old.to_bytes() != new.to_bytes(),
+            None => !elements(key.deleted).eq(elements(current)),
+        },
     }
-    let (old, new) = key.deleted.hash().zip(current.hash())?;
-    Some(old.iter().any(|(field, value)| {
-        let field = field.to_cow();
-        new.get(&field).is_some_and(|newer| newer != value) && !is_counter(&field)
-    }))
+}
+
+/// The value of a string, or of a field of a hash.
+fn count(record: &Record, field: &[u8]) -> Option<u64> {
+    match record.hash() {
+        Some(table) => parse_id(&table.get(field)?.to_cow()),
+        None => parse_id(record.string()?.flat()?),
+    }
 }
 
 /// The fields, members or elements of a collection other than a stream.
@@ -270,15 +317,20 @@ fn parse_id(text: &[u8]) -> Option<u64> {
     str::from_utf8(text).ok().filter(|_| is_canonical)?.parse().ok()
 }
 
-/// Each word of a key that is a number, with the text before and after it.
+/// Each number that ends a word of a key, with the text before and after it.
 fn ids_in(key: &[u8]) -> impl Iterator<Item = (&[u8], u64, &[u8])> {
-    let mut next = 0;
-    key.split(|byte| !byte.is_ascii_alphanumeric())
-        .filter_map(move |word| {
-            let start = next;
-            next += word.len() + 1;
-            Some((key.get(..start)?, parse_id(word)?, key.get(start + word.len()..)?))
-        })
+    let ends = (1..=key.len()).filter(|end| !key.get(*end).is_some_and(u8::is_ascii_alphanumeric));
+    ends.filter_map(|end| {
+        let (start, suffix) = key.split_at_checked(end)?;
+        last_id(start).map(|(prefix, id)| (prefix, id, suffix))
+    })
+}
+
+/// The number that ends a text, with what precedes it.
+fn last_id(text: &[u8]) -> Option<(&[u8], u64)> {
+    let digits = text.iter().rev().take_while(|byte| byte.is_ascii_digit()).count();
+    let (prefix, id) = text.split_at_checked(text.len() - digits)?;
+    Some((prefix, parse_id(id)?))
 }
 
 /// The key up to its last colon or slash.

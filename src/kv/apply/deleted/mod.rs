@@ -127,10 +127,11 @@ impl Deleted {
                 // An undo may restore a key under another name.
                 let is_traced = deleted.is_some() || author == Author::ThisUndo && current.is_some();
                 let trace = is_traced.then(|| traces.entry((db, key.to_vec())).or_default());
-                let (intent, is_restored) = (
-                    Intent::of(step, position),
-                    trace.as_ref().is_some_and(|trace| trace.is_restored),
-                );
+                let intent = Intent::of(step, position);
+                let is_restored = trace.as_ref().is_some_and(|trace| match intent {
+                    Intent::Increment { element, .. } => trace.has_merged(element),
+                    _ => trace.is_restored,
+                });
                 if author == Author::Application && outcome.has_changed && !is_restored {
                     ids.add((db, key), &intent, &outcome, self.applied());
                 }

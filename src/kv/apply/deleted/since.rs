@@ -88,6 +88,11 @@ pub(crate) struct Trace {
 }
 
 impl Trace {
+    /// Whether a counter, which is a field or else the whole string, continues from its deleted value or a newer one.
+    pub(super) fn has_merged(&self, counter: &[u8]) -> bool {
+        self.is_restored || self.settled.contains_key(counter)
+    }
+
     pub(super) fn add(&mut self, intent: Intent<'_>, outcome: &Outcome<'_>) {
         let is_own = outcome.author == Author::ThisUndo;
         match intent {
@@ -264,7 +269,7 @@ fn may_shorten_field(record: Option<&Record>, field: &[u8], condition: ExpireCon
     )
 }
 
-pub(super) fn count(record: &Record) -> Option<u64> {
+fn count(record: &Record) -> Option<u64> {
     str::from_utf8(record.string()?.flat()?).ok()?.parse().ok()
 }
 
