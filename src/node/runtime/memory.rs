@@ -183,7 +183,12 @@ mod tests {
 
     fn gauge() -> MemoryGauge {
         let (limit, purge) = (Limit::new(1000), || {});
-        MemoryGauge::open(MemoryLimit { limit, purge }).unwrap()
+        MemoryGauge::open(MemoryLimit {
+            limit,
+            purge,
+            raised: None,
+        })
+        .unwrap()
     }
 
     fn runs_pass(gauge: &mut MemoryGauge, second: u64, applied: u64, snapshot: u64, usage: &Usage) -> bool {

@@ -198,7 +198,8 @@ fn records_merge_unless_a_counter_has_given_their_id_to_another() {
         (50, "INCR next; HSET user:1 name bob"),
         (2, "HINCRBY user:1 logins 1; HSET user:1 name bob; INCR next"),
     ] {
-        let old = format!("INCRBY next {counted}; HSET user:1 name ada mail a logins 2; HSET user:2 name eve");
+        let old =
+            format!("INCRBY next {counted}; HSET user:1 name ada mail a logins 2; HSET user:2 name eve");
         let cluster = after(&format!("{old}; FLUSHDB; {since}"));
         expect(
             &cluster,
