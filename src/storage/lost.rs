@@ -4,7 +4,8 @@
 //! they are safe from then on. The data must come from the node: a new snapshot, and the entries after it. A crash
 //! before those are written leaves a directory that recovery finds corrupt, and never one that looks new or complete.
 //!
-//! A directory with another lock file or identity has replaced this one, as in a restore, and is left alone.
+//! A directory with another lock file or identity has replaced this one, as in a restore, and is left alone. So is
+//! the place from which the directory was moved or unmounted: a start on the moved one would lack the later writes.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -27,12 +28,11 @@ impl<F: Fs> Storage<F> {
         datadir::origin::remove(&self.fs, &self.options.dir)
     }
 
-    /// Fails if the segment that is being written has lost its name. This is cheap enough to follow each batch.
+    /// Fails if the segment that is being written has lost its name or its length. This is cheap enough to follow each batch.
     pub(crate) fn check_active_segment(&self) -> Result<(), PersistError> {
-        let path = self.wal.active_path();
-        match self.fs.exists(path) {
-            true => Ok(()),
-            false => Err(DiskError::with("find", path)(io::ErrorKind::NotFound.into()).into()),
+        match self.wal.lost_active_segment() {
+            None => Ok(()),
+            Some(path) => Err(DiskError::with("find", path)(io::ErrorKind::NotFound.into()).into()),
         }
     }
 
@@ -43,7 +43,6 @@ impl<F: Fs> Storage<F> {
             .or_else(|| (!self.fs.exists(&identity)).then_some(identity))
             .or_else(|| self.lost_lock_file())
             .or_else(|| self.wal.lost_mark())
-            .or_else(|| self.history.as_ref()?.lost_file(&self.fs))
     }
 
     fn lost_data_file(&self) -> Option<PathBuf> {
@@ -77,6 +76,12 @@ impl<F: Fs> Storage<F> {
             let error = io::Error::other("another data directory has taken its place");
             return Err(DiskError::with("write", &dir)(error).into());
         }
+        if lost_lock.is_some() && self.lock_file.as_ref().is_some_and(File::has_name) {
+            let error = io::Error::other(
+                "it was moved or unmounted; put it back, or restart the node where it is now",
+            );
+            return Err(DiskError::with("write", &dir)(error).into());
+        }
         create_dir(&fs, &dir)?;
         if let Some(path) = lost_lock {
             self._lock = datadir::lock(&fs, &dir)?;
@@ -94,9 +99,6 @@ impl<F: Fs> Storage<F> {
         self.mark_end(true)?;
         if found.is_none() {
             identity::write(&fs, &dir, &self.identity)?;
-        }
-        if let Some(history) = &mut self.history {
-            history.forget_missing(&fs);
         }
         Ok(self.lost_data_file().is_none())
     }

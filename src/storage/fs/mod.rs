@@ -145,6 +145,12 @@ pub trait File: Send {
     fn is_at(&self, _path: &Path) -> bool {
         true
     }
+
+    /// Returns `true` if it is certain that the file still has a name somewhere.
+    #[doc(hidden)]
+    fn has_name(&self) -> bool {
+        false
+    }
 }
 
 /// Whether the error says that there is no such file.

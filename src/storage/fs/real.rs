@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::OnceLock;
 use std::time::UNIX_EPOCH;
 
-use rustix::fs::{Access, FlockOperation};
+use rustix::fs::{Access, FlockOperation, SeekFrom};
 
 use super::{File, Fs, UNREADABLE, is_absent, parent_of};
 use crate::base::platform;
@@ -261,7 +261,8 @@ impl File for RealFile {
     }
 
     fn size_bytes(&self) -> io::Result<u64> {
-        Ok(self.file.metadata()?.len())
+        // Not `stat`, for the reason in `exists`. No read or write uses the position.
+        Ok(rustix::fs::seek(&self.file, SeekFrom::End(0))?)
     }
 
     fn drop_cache(&self) -> io::Result<()> {
@@ -274,6 +275,10 @@ impl File for RealFile {
             (Ok(named), Ok(own)) => (named.dev(), named.ino()) == (own.dev(), own.ino()),
             (Ok(_), Err(_)) => true,
         }
+    }
+
+    fn has_name(&self) -> bool {
+        self.file.metadata().is_ok_and(|metadata| metadata.nlink() > 0)
     }
 }
 

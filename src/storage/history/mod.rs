@@ -161,18 +161,8 @@ impl Retention {
         segments.chain(snapshots).sum()
     }
 
-    /// Returns a file that something else has deleted.
-    pub(super) fn lost_file<F: Fs>(&self, fs: &F) -> Option<PathBuf> {
-        let segments = self.segments.keys().map(|id| Name::segment(&self.dir, *id));
-        let snapshots = self
-            .snapshots
-            .values()
-            .map(|kept| snapshot::path(&self.dir, kept.point.last));
-        segments.chain(snapshots).find(|path| !fs.exists(path))
-    }
-
     /// Forgets the files that something else has deleted.
-    pub(super) fn forget_missing<F: Fs>(&mut self, fs: &F) {
+    fn forget_missing<F: Fs>(&mut self, fs: &F) {
         let Ok(names) = list(fs, &self.dir) else {
             return;
         };
@@ -341,6 +331,7 @@ impl<F: Fs> Storage<F> {
 
     fn trim(&self, history: &mut Retention, now_ms: u64) -> Option<HistoryExtent> {
         let first = self.wal.first_segment().filter(|_| !history.window.is_zero())?;
+        history.forget_missing(&self.fs);
         // The remainder keeps `is_space_tight` false, so the history never displaces a snapshot or the log.
         let unused = self.free_space_bytes().ok()?.saturating_add(history.size_bytes());
         let needed = self.reserve_bytes.saturating_add(self.used_bytes());

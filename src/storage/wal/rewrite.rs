@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use super::replay::{End, SegmentInfo};
-use super::segment::{Name, Segment};
+use super::segment::{Name, Segment, offset};
 use super::{SHORT_BYTES, Wal, allocate, header};
 use crate::raft::{Batch, Entry, EntryId};
 use crate::storage::datadir::{remove_files, sync_dir};
@@ -11,8 +11,13 @@ use crate::storage::error::{DiskError, PersistError};
 use crate::storage::fs::{File, Fs, is_absent};
 
 impl<F: Fs> Wal<F> {
-    pub(in crate::storage) fn active_path(&self) -> &Path {
-        &self.active.path
+    /// The path of the segment that is being written, if that is gone or has been truncated.
+    pub(in crate::storage) fn lost_active_segment(&self) -> Option<&Path> {
+        let Segment {
+            file, path, sectors, ..
+        } = &self.active;
+        let is_truncated = file.size_bytes().is_ok_and(|bytes| bytes < offset(*sectors));
+        (is_truncated || !self.fs.exists(path)).then_some(path)
     }
 
     /// Returns a segment that is missing or has another length, or the active one if another file has its name.

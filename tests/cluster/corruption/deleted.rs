@@ -13,12 +13,11 @@ use crate::snapshots::{churn, small_log};
 const RESTORED: &str = "the lost files are written again";
 
 /// Shell commands, in which `$0` is the data directory.
-const CLEANUPS: [&str; 7] = [
+const CLEANUPS: [&str; 6] = [
     "find $0 -name '*.log' -delete",
     "find $0 -name '*.log' -exec truncate -s 0 {} +",
     "rm $0/snapshots/*",
     "rm $0/raftline.identity",
-    "rm -r $0/history",
     "rm $0/lock $0/log/*.tmp",
     "rm -r $0",
 ];
@@ -70,15 +69,29 @@ fn an_idle_node_notices_each_kind_of_loss_and_writes_its_data_again() {
 }
 
 #[test]
-fn no_write_is_acknowledged_into_a_deleted_log() {
-    let mut cluster = Cluster::start(1);
+fn no_write_is_acknowledged_into_a_deleted_or_truncated_log() {
+    for cleanup in &CLEANUPS[..2] {
+        let mut cluster = Cluster::start(1);
+        write_keys(&cluster, 0..100);
+        clean_up(&cluster, 1, cleanup);
+        put(&mut cluster.client(1), "SET last 1");
+        cluster.kill_9(1);
+        cluster.restart(1);
+        cluster.leader();
+        assert_eq!(cluster.call(1, "DBSIZE"), Reply::Integer(101), "{cleanup}");
+    }
+}
+
+#[test]
+fn a_node_whose_directory_is_moved_acknowledges_nothing_until_it_is_back() {
+    let cluster = Cluster::start(1);
     write_keys(&cluster, 0..100);
-    clean_up(&cluster, 1, CLEANUPS[0]);
-    put(&mut cluster.client(1), "SET last 1");
-    cluster.kill_9(1);
-    cluster.restart(1);
-    cluster.leader();
-    assert_eq!(cluster.call(1, "DBSIZE"), Reply::Integer(101));
+    clean_up(&cluster, 1, "mv $0 $0.moved");
+    cluster.told(1, &["it was moved or unmounted"]);
+    assert_eq!(cluster.call(1, "SET last 1").code(), Some("READONLY"));
+    assert!(!cluster.data_folder(1).exists());
+    clean_up(&cluster, 1, "mv $0.moved $0");
+    put_eventually(&mut cluster.client(1), "SET last 1");
 }
 
 #[test]
