@@ -67,7 +67,7 @@ impl Raft {
 
     /// Ends the first election timeout now if this server is the only member, because no other can lead.
     pub(crate) fn campaign_if_alone(&mut self) {
-        let is_alone = self.membership().addresses.keys().eq([&self.options.id]);
+        let is_alone = self.membership().has_only(self.options.id);
         if is_alone && let Role::Follower(follower) = &mut self.role {
             follower.election_deadline = self.now;
         }

@@ -106,6 +106,11 @@ impl Memberships {
 }
 
 impl Membership {
+    /// Whether this node is the only member, learners included.
+    pub(crate) fn has_only(&self, id: NodeId) -> bool {
+        self.addresses.keys().eq([&id])
+    }
+
     /// No servers at all.
     pub const NONE: Membership = Membership {
         voters: std::collections::BTreeSet::new(),

@@ -14,13 +14,38 @@ use super::datadir::{self, LOCK_NAME, LOG_DIR_NAME, VOLATILE_NAME, create_dir, i
 use super::error::{DiskError, OpenError, PersistError};
 use super::fs::{File, Fs};
 use super::{Committed, Storage, snapshot};
-use crate::raft::{Batch, EntryId};
+use crate::raft::{Batch, Entry, EntryId, Payload};
 
 impl<F: Fs> Storage<F> {
     /// Records which directory the node runs in. [`Storage::mark_stopped`] should follow.
     pub(crate) fn mark_running(&mut self) -> Result<(), DiskError> {
         self.lock_file = self.fs.open(&self.options.dir.join(LOCK_NAME)).ok();
-        datadir::origin::write(&self.fs, &self.options.dir)
+        self.mark_origin()
+    }
+
+    /// Says whether the node is its cluster's only member. Call it before [`Storage::mark_running`].
+    pub(crate) fn set_alone(&mut self, is_alone: bool) {
+        self.is_alone = is_alone;
+    }
+
+    fn mark_origin(&self) -> Result<(), DiskError> {
+        match self.is_alone {
+            true => datadir::origin::write(&self.fs, &self.options.dir),
+            false => Ok(()),
+        }
+    }
+
+    /// Removes the origin mark before a batch adds a member. A truncated log could not show that there is one.
+    pub(super) fn unmark_before(&mut self, batch: &Batch) -> Result<(), DiskError> {
+        let own = self.identity.node_id;
+        let adds =
+            |entry: &Entry| matches!(&entry.payload, Payload::Membership(members) if !members.has_only(own));
+        if self.is_alone && (batch.install.is_some() || batch.entries.iter().any(adds)) {
+            self.mark_stopped()?;
+            datadir::sync_dir(&self.fs, &self.options.dir.join(LOG_DIR_NAME), true)?;
+            self.is_alone = false;
+        }
+        Ok(())
     }
 
     /// Records that a copy of the directory is complete from now on.
@@ -93,7 +118,7 @@ impl<F: Fs> Storage<F> {
         if self.is_volatile {
             create_if_missing(&fs, &log_dir.join(VOLATILE_NAME))?;
         }
-        datadir::origin::write(&fs, &dir)?;
+        self.mark_origin()?;
         self.poisoned = None;
         self.wal.forget_lost_files();
         self.mark_end(true)?;
@@ -114,6 +139,7 @@ impl<F: Fs> Storage<F> {
             last: base,
             size_bytes,
         });
+        self.unmark_before(tail)?;
         let is_lost = self.wal.lost_segment().is_some();
         if is_lost {
             self.wal.rewrite(base, tail)?;

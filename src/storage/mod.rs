@@ -132,6 +132,8 @@ pub struct Storage<F: Fs = RealFs> {
     poisoned: Option<String>,
     /// The file of the lock, in a running node. It shows whether the directory is still this one.
     lock_file: Option<F::File>,
+    /// The running node is known to be the only member, so it has an origin mark.
+    is_alone: bool,
     _lock: Arc<F::Lock>,
 }
 
@@ -176,6 +178,7 @@ impl<F: Fs> Storage<F> {
     /// See [`PersistError`]. After a disk error every later call fails, unless [`PersistError::is_retryable`].
     pub fn persist(&mut self, batch: &Batch) -> Result<(), PersistError> {
         self.check_not_poisoned()?;
+        self.unmark_before(batch)?;
         if let Some(last) = batch.install {
             let file = self.snapshots.open(last).map_err(|error| match error {
                 OpenError::Disk(error) if !error.is_missing() => PersistError::Disk(error),

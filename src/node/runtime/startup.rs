@@ -74,6 +74,7 @@ pub async fn run_with(
     let clock = Clock::start();
     let mut raft = replayed.resume(options.raft, loaded.recovered, clock.now().ticks);
     raft.campaign_if_alone();
+    storage.set_alone(raft.membership().has_only(identity.node_id));
     let restored = Founding::new(identity.cluster_id, &loaded.store).restored(&raft);
     let members = Members::of(&raft, raft.membership().clone()).with_restored(restored);
     let listener = Some(listener).filter(|_| !settings.rejects_peers);

@@ -517,7 +517,7 @@ impl Compaction {
 }
 
 fn is_alone(cx: &Context) -> bool {
-    cx.raft.membership().addresses.keys().eq([&cx.raft.id()])
+    cx.raft.membership().has_only(cx.raft.id())
 }
 
 /// Whether a follower that responds still needs more than a quiet log is certain to keep.

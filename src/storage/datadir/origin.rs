@@ -1,8 +1,8 @@
 //! The origin mark, which tells a copy of a running node's directory from the original.
 //!
-//! It exists while a node runs, and holds the time at which the log's directory was created, or else its inode number.
-//! Tools that copy files preserve neither. The mark is not synced: without it, recovery is only stricter. Its name ends
-//! in `.tmp`, so each recovery deletes it.
+//! It exists while a node runs as the only member, and holds the time at which the log's directory was created, or else
+//! its inode number. Tools that copy files preserve neither. The mark is not synced: without it, recovery is only
+//! stricter. Its name ends in `.tmp`, so each recovery deletes it.
 
 use std::io;
 use std::path::{Path, PathBuf};

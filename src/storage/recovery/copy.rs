@@ -21,6 +21,8 @@ use crate::storage::wal::format::{self, Header, Record, Sector};
 use crate::storage::wal::replay::{Reader, erase_tail, read_batch};
 use crate::storage::wal::segment::{Name, Segment};
 
+type Opened<F> = (Segment<<F as Fs>::File>, Header);
+
 /// What was copied of a segment.
 struct Copied<F: Fs> {
     /// Its `next` is the sector of the seal, or of the first batch that is incomplete.
@@ -65,7 +67,7 @@ impl<F: Fs> Copy<'_, F> {
             None => read(&self.history_dir, &self.history_dir)?.membership,
             found => found,
         };
-        Ok(membership.is_some_and(|membership| membership.addresses.keys().eq([&self.identity.node_id])))
+        Ok(membership.is_some_and(|membership| membership.has_only(self.identity.node_id)))
     }
 
     fn mend(&self) -> Result<(), OpenError> {
@@ -77,7 +79,11 @@ impl<F: Fs> Copy<'_, F> {
         } = &self.data_dir;
         let snapshot = self.newest_snapshot()?;
         let base = snapshot.as_ref().map_or(Index(0), |(last, _)| last.index);
-        let mut log = self.connected_segments(base)?;
+        let mut log = match self.connected_segments(base) {
+            // Recovery reports it.
+            Err(OpenError::Damage(_)) => return Ok(()),
+            log => log?,
+        };
         let is_corrupt = log.last().map(has_invalid_sector).transpose()?;
         if is_corrupt.unwrap_or(snapshot.is_none()) {
             return Ok(());
@@ -96,7 +102,7 @@ impl<F: Fs> Copy<'_, F> {
         }
         quarantine::remove_spares(fs, &options.dir)?;
         match log.last_mut() {
-            Some(Copied { segment, .. }) => erase_tail(segment, segment.sectors, true)?,
+            Some(copied) => self.erase_rest(copied)?,
             None => self.data_dir.begin_log(self.identity)?,
         }
         let mark_path = wal_options.dir.join(end_mark::NAME);
@@ -160,16 +166,47 @@ impl<F: Fs> Copy<'_, F> {
     }
 
     /// Prefers the history, which gets a segment only once it is complete. One that was recycled has another header.
-    fn open(&self, id: u32) -> Result<Option<(Segment<F::File>, Header)>, OpenError> {
+    fn open(&self, id: u32) -> Result<Option<Opened<F>>, OpenError> {
         for dir in [&self.history_dir, &self.data_dir.wal_options.dir] {
             match Segment::open(&self.data_dir.fs, dir, id) {
                 Ok(opened) if opened.1.incarnation == self.identity.incarnation => return Ok(Some(opened)),
-                Ok(_) | Err(OpenError::Damage(_)) => {}
+                Ok(_) => {}
+                Err(OpenError::Damage(_)) if self.is_recycled(dir, id)? => {}
                 Err(OpenError::Disk(error)) if error.is_missing() => {}
                 Err(error) => return Err(error),
             }
         }
         Ok(None)
+    }
+
+    /// Whether the file begins with a blank sector, or with an intact one of another segment.
+    fn is_recycled(&self, dir: &Path, id: u32) -> Result<bool, OpenError> {
+        let (segment, size_bytes) = Segment::open_unchecked(&self.data_dir.fs, dir, id)?;
+        let mut first = [0; format::SECTOR_BYTES];
+        if size_bytes < first.len() as u64 {
+            return Ok(false);
+        }
+        segment.read(&mut first, 0)?;
+        let first = format::read_sector(&first, id, 0);
+        Ok(matches!(
+            first,
+            Sector::Unwritten | Sector::Earlier | Sector::Later(_)
+        ))
+    }
+
+    /// Erases what follows the complete batches. If that has later ones, the quarantine gets the whole segment first.
+    fn erase_rest(&self, Copied { segment, .. }: &mut Copied<F>) -> Result<(), DiskError> {
+        let (mut reader, aside) = (Reader::new(segment), quarantine::dir(&self.data_dir));
+        // The first may be the seal, or the start of a batch that the node was writing.
+        for sector in segment.next.saturating_add(1)..segment.sectors {
+            if matches!(reader.sector(sector)?, Sector::Current { .. }) {
+                create_dir(&self.data_dir.fs, &aside)?;
+                let copied = std::fs::copy(&segment.path, Name::segment(&aside, segment.id));
+                copied.map_err(DiskError::with("copy", &segment.path))?;
+                break;
+            }
+        }
+        erase_tail(segment, segment.sectors, true)
     }
 
     /// Quarantines the segments that are not part of `log`, except for the history before it.
@@ -198,7 +235,7 @@ impl<F: Fs> Copy<'_, F> {
     }
 }
 
-fn read<F: Fs>((mut segment, header): (Segment<F::File>, Header)) -> Result<Copied<F>, DiskError> {
+fn read<F: Fs>((mut segment, header): Opened<F>) -> Result<Copied<F>, DiskError> {
     let (mut at, mut batch, mut last, mut is_sealed) = (1, header.first_batch, header.last.index, false);
     let mut reader = Reader::new(&segment);
     while !is_sealed && let Some((data, sectors)) = read_batch(&mut reader, at, batch)? {

@@ -222,6 +222,7 @@ impl<'a, F: Fs> DataDir<'a, F> {
             is_volatile: names.iter().any(|name| name == datadir::VOLATILE_NAME),
             poisoned: None,
             lock_file: None,
+            is_alone: false,
             _lock: Arc::clone(lock),
         };
         Ok((storage, recovered))
@@ -428,7 +429,7 @@ pub(crate) fn has_snapshot_beyond_log(dir: &Path) -> bool {
         data_dir.skips_applied = true;
         let (storage, recovered) = data_dir.recover(identity).ok()?;
         let header = recovered.snapshot.as_ref()?.header();
-        let is_alone = header.membership.addresses.keys().eq([&options.node_id]);
+        let is_alone = header.membership.has_only(options.node_id);
         Some(is_alone && !storage.wal.holds(header.last))
     };
     check().unwrap_or(false)

@@ -8,7 +8,7 @@ use raftline::base::rng::Rng;
 use support::client::{Client, Reply};
 use support::cluster::Cluster;
 use support::wait::{SOON, wait_for};
-use support::workload::{put, write_all};
+use support::workload::{put, put_eventually, write_all};
 
 use crate::snapshots::small_log;
 
@@ -92,6 +92,39 @@ fn a_member_resyncs_on_such_a_copy() {
     cluster.told(id, &["the log is corrupt", "does not vote"]);
     cluster.whole();
     assert_eq!(cluster.log_lines(id, &[WARNING]), 0);
+}
+
+#[test]
+fn a_copy_of_a_node_that_has_got_members_is_not_taken_for_a_single_node() {
+    let mut cluster = Cluster::start(1);
+    put(&mut cluster.client(1), "RAFT SNAPSHOT");
+    let (dir, to) = (cluster.data_folder(1), cluster.folder().join("copy"));
+    let segment = "log/0000000001.log";
+    let before = fs::read(dir.join(segment)).unwrap();
+    let id = cluster.join();
+    put_eventually(&mut cluster.client(1), &cluster.add_command(id));
+    copy_with_later_mark(&cluster, 1);
+    fs::write(to.join(segment), before).unwrap();
+    start_on(&mut cluster, 1, &to);
+    assert_eq!(cluster.ended(1).code(), Some(1));
+    assert_eq!(cluster.log_lines(1, &[WARNING]), 0);
+}
+
+#[test]
+fn a_corrupt_header_in_a_copy_stops_the_start() {
+    let mut cluster = Cluster::builder(1)
+        .set("storage", "segment_size = '64KiB'")
+        .start();
+    let (client, to) = (cluster.client(1), cluster.folder().join("copy"));
+    Counter { client, value: 0 }.advance(300);
+    copy(&cluster.data_folder(1), &to, &mut Rng::new(1), &mut |_| {});
+    let segment = to.join("log/0000000002.log");
+    let mut bytes = fs::read(&segment).unwrap();
+    bytes[30] ^= 1;
+    fs::write(segment, bytes).unwrap();
+    start_on(&mut cluster, 1, &to);
+    assert_eq!(cluster.ended(1).code(), Some(1));
+    cluster.told(1, &["invalid checksum"]);
 }
 
 #[test]
