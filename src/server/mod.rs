@@ -48,7 +48,7 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use tokio::net::TcpListener;
 use tokio::sync::Notify;
-use tokio::time::timeout;
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::admin::{self, Metrics};
@@ -204,6 +204,7 @@ async fn serve(
     memory::limit(&running, settings.extensions.max_resident_memory);
     let announcer = Arc::clone(&systemd);
     let (node, saver) = (running.node.clone(), running.saver.clone());
+    let stopping_node = node.clone();
     let reporter = tokio::spawn(async move { announcer.report(&node).await });
     let reloader = Reloader::new(config_file, settings, exposure, tls, &running);
     let hangups = Notify::new();
@@ -226,34 +227,37 @@ async fn serve(
     let delay = settings.extensions.stop_delay.unwrap_or_default();
     systemd.delay_stop(delay);
     stop.cancel();
-    stopped(ended, signals, STOP_MAX + delay, saver.as_deref()).await
+    let overdue = overdue(STOP_MAX + delay, &stopping_node, saver.as_deref(), &systemd);
+    stopped(ended, signals, overdue).await
 }
 
-/// Waits for the graceful stop, until `limit` or another SIGINT. As in Redis, a last save has no time limit.
+/// Completes when a stop has taken too long. As in Redis, a last save has no time limit, and neither have lost files.
+async fn overdue(limit: Duration, node: &Node, saver: Option<&Saver>, systemd: &Systemd) {
+    let saves = saver.is_some_and(Saver::saves_at_stop);
+    sleep(limit).await;
+    while saves || node.has_delayed_stop() {
+        systemd.delay_stop(STOP_MAX);
+        sleep(STOP_MAX).await;
+    }
+}
+
+/// Waits for the graceful stop, until it is `overdue` or another SIGINT arrives.
 async fn stopped(
     ended: impl Future<Output = Result<(), ServerError>>,
     mut signals: Signals,
-    limit: Duration,
-    saver: Option<&Saver>,
+    overdue: impl Future<Output = ()>,
 ) -> Result<(), ServerError> {
     let start = Instant::now();
-    let limit = if saver.is_some_and(Saver::saves_at_stop) {
-        Duration::MAX
-    } else {
-        limit
-    };
     let interrupted = async { while signals.next().await != Signal::INT {} };
     tokio::select! {
-        ended = timeout(limit, ended) => match ended {
-            Ok(result) => {
-                tracing::info!(elapsed_ms = start.elapsed().as_millis(), "stopped");
-                result
-            }
-            Err(_) => {
-                tracing::error!("{}; exiting anyway", ServerError::StopLate);
-                Err(ServerError::StopLate)
-            }
-        },
+        result = ended => {
+            tracing::info!(elapsed_ms = start.elapsed().as_millis(), "stopped");
+            result
+        }
+        () = overdue => {
+            tracing::error!("{}; exiting anyway", ServerError::StopLate);
+            Err(ServerError::StopLate)
+        }
         () = interrupted => Err(ServerError::Interrupted),
     }
 }

@@ -48,6 +48,7 @@ pub struct Queue {
 pub(crate) struct Shared {
     pub(super) health_check: HostCheck,
     pub(super) is_stopping: Arc<AtomicBool>,
+    pub(super) has_delayed_stop: Arc<AtomicBool>,
     pub(super) memory_limit: Arc<OnceLock<MemoryLimit>>,
     pub(super) ledger: Arc<Ledger>,
     pub(super) sync_switch: Arc<SyncSwitch>,
@@ -401,6 +402,11 @@ impl Node {
     /// Makes this node not ready, and withdraws its priority, so that no leader prefers it as a successor.
     pub(crate) fn begin_to_stop(&self) {
         self.shared.is_stopping.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether the node has put off its stop to write lost files again. Its memory then has the only copy of the data.
+    pub(crate) fn has_delayed_stop(&self) -> bool {
+        self.shared.has_delayed_stop.load(Ordering::Relaxed)
     }
 
     pub(crate) fn availability(&self) -> &Availability {

@@ -1,5 +1,6 @@
 //! The driver's part in keeping the data directory complete and small.
 
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot::{self, error::TryRecvError};
@@ -8,7 +9,8 @@ use tokio_util::sync::CancellationToken;
 use super::{Driver, Inputs, Job, NodeError};
 use crate::storage::CacheBound;
 
-/// How long a stop waits for a disk that may hang, for a snapshot that shortens the next start, and for lost files.
+/// How long a stop waits for a disk that may hang, for a snapshot that shortens the next start, and for lost files
+/// while no snapshot is being written for them.
 const CHECK_MAX: Duration = Duration::from_millis(250);
 const SNAPSHOT_MAX: Duration = Duration::from_secs(1);
 const RESTORE_MAX: Duration = Duration::from_secs(3);
@@ -38,21 +40,29 @@ impl Driver {
 
     /// Before a stop, keeps the event loop running until the data directory is complete and quick to load.
     pub(super) async fn settle_files(&mut self, inputs: &mut Inputs) -> Result<(), NodeError> {
-        let (began, (sender, mut checked)) = (Instant::now(), oneshot::channel());
+        let (mut began, (sender, mut checked)) = (Instant::now(), oneshot::channel());
         self.io.disk.submit(Job::CheckFiles(sender));
         loop {
             // Before the slice, which delivers what the check has reported.
             let is_checked = checked.try_recv() != Err(TryRecvError::Empty);
             let wants_snapshot = self.replica.snapshot_before_stop();
             self.run_slice(inputs).await?;
-            let limit = match (self.replica.is_restoring_files(), is_checked, wants_snapshot) {
+            let is_restoring = self.replica.is_restoring_files();
+            if is_restoring {
+                self.queue.shared.has_delayed_stop.store(true, Ordering::Relaxed);
+            }
+            if is_restoring && self.replica.is_writing_snapshot() {
+                began = Instant::now();
+            }
+            let limit = match (is_restoring, is_checked, wants_snapshot) {
                 (true, _, _) => RESTORE_MAX,
                 (false, false, _) => CHECK_MAX,
                 (false, true, true) => SNAPSHOT_MAX,
                 (false, true, false) => Duration::ZERO,
             };
             if began.elapsed() >= limit {
-                return Ok(());
+                let incomplete = || NodeError::Disk("the lost files could not be written again".into());
+                return if is_restoring { Err(incomplete()) } else { Ok(()) };
             }
         }
     }
