@@ -311,6 +311,9 @@ fn raft(source: &mut Source) -> Raft {
     }
 }
 
+/// The default of `storage.snapshot_log_bytes`.
+pub(super) const SNAPSHOT_LOG_BYTES: u64 = 256 * MIB;
+
 fn storage(source: &mut Source, extensions: &mut Extensions) -> Storage {
     let known = [
         "fsync",
@@ -337,7 +340,7 @@ fn storage(source: &mut Source, extensions: &mut Extensions) -> Storage {
     Storage {
         fsync: flag(source, table, "fsync", true),
         segment_size: size(source, table, "segment_size", KIB..=4 * GIB, 64 * MIB),
-        snapshot_log_bytes: log_bytes.unwrap_or(256 * MIB),
+        snapshot_log_bytes: log_bytes.unwrap_or(SNAPSHOT_LOG_BYTES),
         min_free_space: size(source, table, "min_free_space", 0..=SIZE_MAX, 256 * MIB),
     }
 }

@@ -103,9 +103,10 @@ fn variables() -> impl Iterator<Item = (String, String)> {
 /// Gives the remaining keys their defaults.
 impl From<Config> for Settings {
     fn from(config: Config) -> Settings {
-        Settings {
-            config,
-            extensions: Extensions::default(),
-        }
+        let extensions = Extensions {
+            is_log_size_set: config.storage.snapshot_log_bytes != read::SNAPSHOT_LOG_BYTES,
+            ..Extensions::default()
+        };
+        Settings { config, extensions }
     }
 }

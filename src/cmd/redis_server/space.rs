@@ -29,11 +29,14 @@ pub(super) fn fit(settings: &mut Settings, flags: &Flags) -> Option<String> {
     let existing = data_dir.ancestors().find(|dir| dir.exists())?;
     let mut volume = RealFs.disk_size_bytes(existing)?;
     let is_in_memory = !platform::is_on_disk(&File::open(existing).ok()?);
-    let limit = Limit::resolve(None, platform::available_memory_bytes());
-    if let Some(limit) = limit.filter(|_| is_in_memory && extensions.max_resident_memory != Some(0)) {
+    let available = platform::available_memory_bytes();
+    if let Some(available) = available.filter(|_| is_in_memory && extensions.max_resident_memory != Some(0)) {
         let own = &extensions.persistence.as_ref()?.dir;
         let usable = volume.min(RealFs.free_space_bytes(existing).ok()? + size_bytes(own));
-        let (process, files) = limit.share_with_files(usable);
+        // Beside an explicit limit, the files get what it leaves, but enough to work.
+        let left = |explicit| available.saturating_sub(explicit).max(available / 8);
+        let wanted = usable.min(extensions.max_resident_memory.map_or(usable, left));
+        let (process, files) = Limit::within(available).share_with_files(wanted);
         RealFs::withhold(usable - files);
         extensions.max_resident_memory.get_or_insert(process);
         volume = files;
