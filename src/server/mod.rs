@@ -202,10 +202,9 @@ async fn serve(
         startup,
     });
     memory::limit(&running, settings.extensions.max_resident_memory);
-    let announcer = Arc::clone(&systemd);
     let (node, saver) = (running.node.clone(), running.saver.clone());
-    let stopping_node = node.clone();
-    let reporter = tokio::spawn(async move { announcer.report(&node).await });
+    let (announcer, reported) = (Arc::clone(&systemd), node.clone());
+    let reporter = tokio::spawn(async move { announcer.report(&reported).await });
     let reloader = Reloader::new(config_file, settings, exposure, tls, &running);
     let hangups = Notify::new();
     let mut reloads = pin!(reloader.run(&hangups, logging, &systemd));
@@ -227,7 +226,7 @@ async fn serve(
     let delay = settings.extensions.stop_delay.unwrap_or_default();
     systemd.delay_stop(delay);
     stop.cancel();
-    let overdue = overdue(STOP_MAX + delay, &stopping_node, saver.as_deref(), &systemd);
+    let overdue = overdue(STOP_MAX + delay, &node, saver.as_deref(), &systemd);
     stopped(ended, signals, overdue).await
 }
 

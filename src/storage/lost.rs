@@ -53,7 +53,7 @@ impl<F: Fs> Storage<F> {
         datadir::origin::remove(&self.fs, &self.options.dir)
     }
 
-    /// Fails if the segment that is being written has lost its name or its length. This is cheap enough to follow each batch.
+    /// Fails if the active segment has lost its name or its length. It is cheap enough for each batch.
     pub(crate) fn check_active_segment(&self) -> Result<(), PersistError> {
         match self.wal.lost_active_segment() {
             None => Ok(()),
