@@ -69,8 +69,6 @@ pub struct Report {
     pub(crate) apply_stalled: bool,
     /// The member has reached its limit on resident memory.
     pub(crate) memory_full: bool,
-    /// The member is full only because of its client connections.
-    pub(crate) memory_crowded: bool,
     /// The digest of the users in the member's configuration, or 0 if it reports none.
     pub(crate) users_digest: u64,
     /// The member's `node.priority`, or 0 while it is stopping.
@@ -225,7 +223,6 @@ impl Report {
             stopping: self.stopping,
             apply_stalled: self.apply_stalled,
             memory_full: self.memory_full,
-            memory_crowded: self.memory_crowded,
             users_digest: self.users_digest,
             priority: self.priority,
             hears_all_voters: self.hears_all_voters,
@@ -256,7 +253,6 @@ impl Report {
             stopping: report.stopping,
             apply_stalled: report.apply_stalled,
             memory_full: report.memory_full,
-            memory_crowded: report.memory_crowded,
             users_digest: report.users_digest,
             priority: report.priority,
             hears_all_voters: report.hears_all_voters,

@@ -1,5 +1,8 @@
 //! Reserves what a connection takes while it is open, however idle. Its buffers have an account of their own.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use tokio::time::{Instant, sleep};
 
 use crate::client::service::Service;
@@ -15,6 +18,28 @@ const TLS_BYTES: u64 = 8 << 10;
 
 /// What Linux charges a container for a socket, its inode, its file and its place in epoll.
 const SOCKET_BYTES: u64 = 4 << 10;
+
+/// The time for closed connections to release their memory.
+const RELEASE_TIME: Duration = Duration::from_millis(50);
+
+/// Closes the connections that have been idle longest, whenever the data needs their memory. Runs until it is dropped.
+pub(super) async fn close_surplus(service: Arc<Service>) {
+    let log_limit = LogLimit::default();
+    loop {
+        let count =
+            service.node.ledger().surplus_connection_bytes().await / (CONNECTION_BYTES + SOCKET_BYTES);
+        if count > 0 && log_limit.allow().is_some() {
+            tracing::warn!(
+                count,
+                "closing idle connections, because the data needs their memory"
+            );
+        }
+        service
+            .clients
+            .disconnect_idlest(usize::try_from(count).unwrap_or(usize::MAX));
+        sleep(RELEASE_TIME).await;
+    }
+}
 
 #[derive(Default)]
 pub(super) struct Admission {

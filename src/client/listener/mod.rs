@@ -15,7 +15,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
+use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use crate::net::{
     Accepted, Acceptor, KEEPALIVE_PROBES, SendQueue, SocketOptions, Sockets, Stream, Tls, unix,
@@ -66,6 +66,7 @@ pub(crate) async fn serve_bounded(
     let (connections, rejection) = (TaskTracker::new(), TaskTracker::new());
     let mut threads = Threads::start(service.options().threads);
     let mut admission = Admission::default();
+    let _closer = AbortOnDropHandle::new(tokio::spawn(memory::close_surplus(Arc::clone(&service))));
     loop {
         let Accepted { stream, from, slot } = tokio::select! {
             accepted = acceptor.accept() => accepted,

@@ -225,6 +225,19 @@ impl Registry {
         blocked.for_each(|client| client.redirected.signal());
     }
 
+    /// Takes those that wait for an element or a message last.
+    pub(crate) fn disconnect_idlest(&self, count: usize) {
+        let mut clients = self.range(0, usize::MAX);
+        clients.sort_by_cached_key(|client| {
+            let details = client.details();
+            (
+                details.is_blocked || !details.topics.is_empty(),
+                details.last_input.unwrap_or(client.since),
+            )
+        });
+        clients.iter().take(count).for_each(|client| client.disconnect());
+    }
+
     /// The matching clients, in order of ID.
     pub(crate) fn matching(&self, filter: &Filter) -> Vec<Arc<Client>> {
         let clients = lock(&self.clients);

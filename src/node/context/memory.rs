@@ -1,8 +1,7 @@
 //! What the memory of this node and of its quorum allows the next write.
 //!
 //! A leader goes by its own ledger and by the reports of the followers. A write must fit on a quorum. A cache must fit
-//! on every voter, because a voter that is killed for its size cannot replace another. For the same reason, any
-//! voter stops writes if only its connections make it full: with equal memory, the leader would not stop in time.
+//! on every voter, because a voter that is killed for its size cannot replace another.
 
 use super::Context;
 use crate::base::limits::EXECUTION_MIN_BYTES;
@@ -28,7 +27,7 @@ pub struct QuorumMemory {
     spare_bytes: u64,
     pub(super) execution_bytes: u64,
     cache_target_bytes: u64,
-    /// Whether every quorum includes a follower that is full, or any voter is crowded.
+    /// Whether every quorum includes a follower that is full.
     is_full: bool,
 }
 
@@ -122,14 +121,6 @@ impl Context {
         )
     }
 
-    /// Whether another voter is full only because of its client connections.
-    pub fn has_crowded_voter(&self) -> bool {
-        let is_active = |id| !self.raft.is_leader() || self.raft.is_active(id);
-        self.member_reports().any(|(id, received)| {
-            received.report.memory_crowded && self.raft.membership().is_voter(id) && is_active(id)
-        })
-    }
-
     #[inline]
     pub fn are_followers_full(&self) -> bool {
         self.quorum_memory.is_full
@@ -139,7 +130,6 @@ impl Context {
     pub fn headroom_bytes(&self) -> Option<u64> {
         let leader = self.raft.leader().and_then(|id| self.peers.report(id));
         if self.are_followers_full()
-            || self.has_crowded_voter()
             || leader.is_some_and(|report| report.memory_full)
             || !self.memory.fits(0)
         {
@@ -206,7 +196,7 @@ impl Context {
             spare_bytes: self.quorum_bytes(spare_bytes),
             execution_bytes: self.quorum_bytes(|report| report.allowance.execution_bytes),
             cache_target_bytes: self.least_cache_target(is_full).unwrap_or(u64::MAX),
-            is_full: is_full || self.has_crowded_voter(),
+            is_full,
         };
     }
 

@@ -9,6 +9,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering::Relaxed};
 
+use tokio::sync::Notify;
+
 use super::policy::{Limit, MemoryState, arriving_bytes, unpaced};
 
 /// The free memory of a node without a limit. Sums of it do not overflow.
@@ -74,6 +76,8 @@ pub(crate) struct Ledger {
     request_min_bytes: AtomicU64,
     connections_min_bytes: AtomicU64,
     connections_max_bytes: AtomicU64,
+    surplus_connection_bytes: AtomicU64,
+    has_surplus: Notify,
     state: AtomicU8,
 }
 
@@ -98,6 +102,8 @@ impl Default for Ledger {
             request_min_bytes: AtomicU64::new(0),
             connections_min_bytes: AtomicU64::new(0),
             connections_max_bytes: AtomicU64::new(UNLIMITED_BYTES),
+            surplus_connection_bytes: AtomicU64::new(0),
+            has_surplus: Notify::new(),
             state: AtomicU8::new(0),
         }
     }
@@ -245,6 +251,20 @@ impl Ledger {
     pub(super) fn limit_connections(&self, min_bytes: u64, max_bytes: u64) {
         self.connections_min_bytes.store(min_bytes, Relaxed);
         self.connections_max_bytes.store(max_bytes, Relaxed);
+    }
+
+    /// Asks for connections that take this much to be closed.
+    pub(super) fn set_surplus_connections(&self, bytes: u64) {
+        self.surplus_connection_bytes.store(bytes, Relaxed);
+        if bytes > 0 {
+            self.has_surplus.notify_one();
+        }
+    }
+
+    /// Waits for such a request, and takes it. Only one task may wait.
+    pub(crate) async fn surplus_connection_bytes(&self) -> u64 {
+        self.has_surplus.notified().await;
+        self.surplus_connection_bytes.swap(0, Relaxed)
     }
 
     /// Whether connections must free their buffers as soon as those are empty.

@@ -166,8 +166,11 @@ impl Usage {
             .record(limit, self.state, free, spare.max(free).max(0).cast_unsigned());
     }
 
-    /// Connections alone leave the floor for data. However far the data then grows, they keep what they had and get the
-    /// floor more, so that clients can reconnect and an operator can drain the node.
+    /// Connections alone leave the floor for data. When the data then grows, they keep what they had and get the floor
+    /// more, so that clients can reconnect and an operator can drain the node.
+    ///
+    /// A follower's data can grow beyond its limit, if the leader has fewer connections. They then give way, down to
+    /// the floor, before they make the node critical.
     fn limit_connections(&mut self, limit: Limit, other_bytes: u64) {
         if self.state < MemoryState::Full {
             self.fitting_connection_bytes = self.connection_bytes;
@@ -176,8 +179,15 @@ impl Usage {
         let alone = full.saturating_sub(floor + self.overhead_bytes).max(floor);
         let kept = self.fitting_connection_bytes + floor;
         let beside_data = full.saturating_add(floor).saturating_sub(other_bytes);
+        let most = limit
+            .start_of(MemoryState::Critical)
+            .saturating_sub(floor + other_bytes)
+            .max(floor);
         self.ledger
-            .limit_connections(alone.min(kept), alone.min(beside_data));
+            .limit_connections(alone.min(kept).min(most), alone.min(beside_data));
+        let surplus = self.connection_bytes.saturating_sub(most);
+        self.ledger
+            .set_surplus_connections(if surplus > floor { surplus } else { 0 });
     }
 
     /// Divides the unexplained memory into overhead, gaps and what is passing.
@@ -339,15 +349,6 @@ impl Usage {
             && self
                 .capacity_bytes()
                 .is_none_or(|capacity| state_bytes <= capacity)
-    }
-
-    /// Whether a state of this size would fit without the many connections of this node, but not with them.
-    pub fn is_crowded(&self, state_bytes: u64) -> bool {
-        let alone = self.limit.map(|limit| {
-            let other_bytes = self.lasting_bytes(0) - self.connection_bytes;
-            limit.start_of(MemoryState::Full).saturating_sub(other_bytes) + self.sample.saved_bytes
-        });
-        !self.fits(state_bytes) && self.is_significant(self.connection_bytes) && Some(state_bytes) <= alone
     }
 
     /// Whether a state of this size may cache another reply. Cached replies take at most half of it, and stop growing

@@ -268,7 +268,6 @@ impl<C> Replica<C> {
             read_only: self.space.is_read_only(&self.cx),
             reserve_depleted: self.space.has_used_half_of_reserve(),
             memory_full: !self.cx.memory.fits(self.cx.store.footprint() + 1),
-            memory_crowded: self.cx.memory.is_crowded(self.cx.store.footprint() + 1),
             memory_tight: self.cx.memory.is_tight(),
             memory_retained: self.cx.memory.is_retaining(),
             write_delay: self.sequencer.delay(&self.cx),

@@ -175,15 +175,11 @@ impl<C> Replica<C> {
         }
         problems.extend(self.cx.memory.problem(self.cx.store.cache_footprint()));
         if self.cx.are_followers_full() {
-            let which = if self.cx.has_crowded_voter() {
-                "with many client connections"
-            } else {
-                "that the quorum needs"
-            };
-            problems.push(format!(
-                "a follower {which} has reached limits.max_resident_memory: writes that add data fail with OOM; \
-                 delete keys, or give all nodes more memory"
-            ));
+            problems.push(
+                "a follower that the quorum needs has reached limits.max_resident_memory: writes that add data fail \
+                 with OOM; delete keys, or give all nodes more memory"
+                    .into(),
+            );
         }
         problems.extend(self.cx.store.table_problems());
         problems.extend(self.cx.store.import().map(|import| import.problem()));

@@ -421,9 +421,6 @@ pub struct Report {
     /// The sender has begun a graceful stop.
     #[prost(bool, tag = "25")]
     pub stopping: bool,
-    /// The sender is full only because of its client connections.
-    #[prost(bool, tag = "26")]
-    pub memory_crowded: bool,
 }
 /// The sender has learned its cluster's id since the handshake. It may travel in either direction and gets no response.
 /// Since version 3.

@@ -6,7 +6,7 @@ use support::process::{memory_bytes, raise_file_limit};
 use support::wait::{SOON, wait_until};
 use support::workload::{put, put_eventually};
 
-use super::{assert_all_fit, info_number, pipeline, retry, small_container_bytes, start_with_defaults};
+use super::{assert_all_fit, info_number, pipeline, small_container_bytes, start_with_defaults};
 
 fn start(container_bytes: u64) -> Cluster {
     raise_file_limit();
@@ -81,7 +81,7 @@ fn a_node_rejects_connections_that_it_has_no_memory_for() {
 }
 
 #[test]
-fn a_queue_stops_growing_before_it_overfills_a_follower_with_many_connections() {
+fn idle_connections_on_a_follower_give_way_to_the_data() {
     raise_file_limit();
     let container_bytes = small_container_bytes();
     let cluster = start_with_defaults(container_bytes);
@@ -94,15 +94,11 @@ fn a_queue_stops_growing_before_it_overfills_a_follower_with_many_connections() 
     let push = format!("RPUSH jobs{}", format!(" {}", "v".repeat(4000)).repeat(10));
     let mut replies = std::iter::repeat_with(|| producer.call(&push).unwrap());
     let error = replies.find(|reply| reply.code() == Some("OOM"));
-    let observer = &mut idle[0];
-    let used = info_number(observer, "used_memory_rss_peak") + info_number(observer, "mem_sockets");
+    assert!(!format!("{error:?}").contains("follower"), "{error:?}");
+    cluster.caught_up(follower);
+    assert!(idle[0].call("PING").is_err());
+    let newest = idle.last_mut().unwrap();
+    let used = info_number(newest, "used_memory_rss_peak") + info_number(newest, "mem_sockets");
     assert!(used < container_bytes, "{used} of {container_bytes}");
-    assert!(
-        format!("{error:?}").contains("a follower with many client connections"),
-        "{error:?}"
-    );
-    assert!(matches!(observer.call("LPOP jobs").unwrap(), reply if reply.code().is_none()));
-    drop(idle);
-    (0..100).for_each(|_| drop(retry(&mut producer, &push)));
     assert_all_fit(&cluster);
 }

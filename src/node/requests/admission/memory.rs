@@ -355,17 +355,9 @@ impl ReservedMemory {
 
 /// The error text for the first limit that the state would exceed with `growth` more bytes.
 fn reached_limit(cx: &Context, max: MaxMemory, write: &Write, growth: u64) -> Option<&'static str> {
-    let text = || match cx.has_crowded_voter() {
-        true => {
-            "a follower with many client connections has reached limits.max_resident_memory; nothing was written; \
-                 delete keys first, or close connections"
-        }
-        false => {
-            "a follower that the quorum needs has reached limits.max_resident_memory; nothing was written; \
-                  delete keys first"
-        }
-    };
-    reached_own_limit(cx, max, write, growth).or_else(|| cx.are_followers_full().then(text))
+    let text = "a follower that the quorum needs has reached limits.max_resident_memory; nothing was written; \
+         delete keys first";
+    reached_own_limit(cx, max, write, growth).or_else(|| cx.are_followers_full().then_some(text))
 }
 
 /// The same without the followers.
