@@ -6,6 +6,13 @@ use crate::kv::commands::strings::MultiSet;
 use crate::kv::{Condition, DbIndex, Mutation, Scope, SetAnswer, SetExpiry, Sources, Statement, Used, Write};
 
 impl Write {
+    /// Whether it stores what `SORT … GET` finds, whose size no estimate bounds.
+    pub(crate) fn stores_unnamed_values(&self) -> bool {
+        self.mutation()
+            .parts()
+            .any(|part| part.as_op().is_some_and(SortStore::has_get))
+    }
+
     /// Of a script, only the keys that it declares are known.
     pub(crate) fn sources(&self) -> Sources<'_> {
         let (mut sources, mut db) = (Sources::default(), self.db);

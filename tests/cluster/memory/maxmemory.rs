@@ -41,6 +41,45 @@ fn a_stored_result_is_complete_and_evicts_nothing() {
     }
 }
 
+/// Sends the requests in one write, and returns their error codes.
+fn codes(client: &mut Client, lines: &[String]) -> Vec<Option<String>> {
+    client.send(&lines.join("\n")).unwrap();
+    Vec::from_iter(
+        lines
+            .iter()
+            .map(|_| client.receive().unwrap().code().map(String::from)),
+    )
+}
+
+#[test]
+fn a_pipeline_is_admitted_as_far_as_in_redis() {
+    let (_cluster, mut client) = start("maxmemory 2mb");
+    pipeline(
+        &mut client,
+        [
+            format!("RPUSH l{}", " 1".repeat(50)),
+            "SETRANGE v1 10000 v".into(),
+        ],
+    );
+    let sorts = Vec::from_iter((0..40).map(|n| format!("SORT l BY nosort GET v* STORE k{n}")));
+    let admitted = codes(&mut client, &sorts)
+        .iter()
+        .filter(|code| code.is_none())
+        .count();
+    assert_eq!(admitted, 5, "the fifth result exceeds the limit");
+    assert_eq!(
+        codes(&mut client, &["DEL k0 k1".into(), "SET k v".into()]),
+        [None, None]
+    );
+}
+
+#[test]
+fn a_value_that_fits_beside_permanent_keys_is_admitted() {
+    let (_cluster, mut client) = start("maxmemory 4mb maxmemory-policy volatile-lru");
+    pipeline(&mut client, (0..25).map(|n| format!("SETRANGE {n} 100000 v")));
+    assert_integer(&mut client, "SETRANGE new 1500000 v", 1_500_001);
+}
+
 #[test]
 fn a_full_cache_serves_a_pipeline_of_bitmaps() {
     let (_cluster, mut client) = start("maxmemory 32mb maxmemory-policy allkeys-lru");

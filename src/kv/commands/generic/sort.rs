@@ -263,6 +263,12 @@ impl ReadOp for Sort {
     }
 }
 
+impl SortStore {
+    pub(in crate::kv) fn has_get(&self) -> bool {
+        !self.options.gets.is_empty()
+    }
+}
+
 impl WriteOp for SortStore {
     /// The values that `GET` finds are estimated to be as long as the elements. `put_result` checks the real size.
     fn cost(&self, db: Db<'_>, _: bool) -> Cost {

@@ -236,13 +236,15 @@ pub fn outgrown_limit(cx: &Context, write: &Write) -> Option<Bound> {
         let cost = write.cost(&cx.store, is_next);
         let growth = cost.growth.saturating_add(cost.padding) as u64;
         let (max_bytes, resident_bytes) = targets(cx);
-        // Only the growth of a string is what `maxmemory` will count.
-        let is_exact = cx.has_strict_limit() || write.mutation().carries_all() || write.edits_string();
-        let used_bytes = cx.max_memory().used_bytes(&cx.store).saturating_add(growth);
-        let of_max = if is_exact && max_bytes > 0 {
-            used_bytes.saturating_sub(max_bytes)
-        } else {
-            0
+        let of_max = match cx.max_memory() {
+            MaxMemory { bytes: 0, .. } => 0,
+            max if cx.has_strict_limit() => max
+                .used_bytes(&cx.store)
+                .saturating_add(growth)
+                .saturating_sub(max_bytes),
+            // `maxmemory` admits anything else. Only the growth of a string is what it will count.
+            max if growth > max.bytes && (write.mutation().carries_all() || write.edits_string()) => u64::MAX,
+            _ => 0,
         };
         let bound = match (of_max, excess(cx, growth, 0, (0, resident_bytes)).memory_bytes) {
             (bytes @ 1.., _) if bytes > cx.store.cache_size().counted_bytes => Bound::MaxMemory,
