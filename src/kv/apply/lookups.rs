@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use crate::kv::commands::generic::metadata::Revisions;
 use crate::kv::commands::generic::sort::{Sort, SortStore};
+use crate::kv::commands::hash_expiry::HashGetExpire;
 use crate::kv::commands::streams::reading::StreamEnds;
 use crate::kv::commands::strings::MultiGet;
 use crate::kv::ops::flags::{ADDS_NO_DATA, CREATES_FIRST_KEY, CREATES_SECOND_KEY, RETURNS_OLD_VALUE};
@@ -49,6 +50,7 @@ impl Db<'_> {
             Mutation::Set(set) if set.answer == SetAnswer::OldValue => self.look_up([&set.key]),
             Mutation::Op(op) => match op.flags() {
                 flags if flags & RETURNS_OLD_VALUE == RETURNS_OLD_VALUE => self.look_up(op.scope().keys()),
+                _ if write.is::<HashGetExpire>() => self.look_up(op.scope().keys()),
                 flags if flags & CREATES_FIRST_KEY != 0 => self.look_up(op.scope().keys().skip(1)),
                 flags if flags & (CREATES_SECOND_KEY | ADDS_NO_DATA) == CREATES_SECOND_KEY => {
                     let of_sort = write.as_op::<SortStore>().map(|sort| &sort.key);

@@ -20,7 +20,7 @@ pub(super) mod database;
 pub(crate) mod flag;
 pub(super) mod functions;
 pub(super) mod generic;
-mod hash_expiry;
+pub(super) mod hash_expiry;
 mod hashes;
 mod hyperloglogs;
 mod import;

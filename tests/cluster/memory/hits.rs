@@ -6,7 +6,7 @@ use support::workload::put;
 use super::{await_memory_unit, info_number, pipeline};
 
 /// Commands with the hits and misses that Valkey 9.1 counts for them, in this order.
-const CASES: [(&str, u64, u64); 24] = [
+const CASES: [(&str, u64, u64); 25] = [
     (
         "MSET s v t v; HSET h f v; SADD a 1; SADD b 2; RPUSH l 1; ZADD z 1 m",
         0,
@@ -17,6 +17,11 @@ const CASES: [(&str, u64, u64); 24] = [
     ("MGET s h none", 2, 1),
     ("GETRANGE s 0 0; STRLEN none", 1, 1),
     ("HGETALL h; HGETALL none", 1, 1),
+    (
+        "HGETEX h PERSIST FIELDS 1 f; HGETEX none PERSIST FIELDS 1 f",
+        1,
+        1,
+    ),
     ("HGET h none; ZSCORE z none; SISMEMBER a 9", 3, 0),
     ("EXISTS s s none", 2, 1),
     ("TYPE s; TTL none", 1, 1),
