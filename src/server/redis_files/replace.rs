@@ -270,7 +270,7 @@ impl Replacement {
             self.link_into(&target, &files)?;
             match hash {
                 Some(_) => tracing::warn!(
-                    "files that raftline has not read are kept in {}",
+                    "files that raftline did not write are kept in {}",
                     target.display()
                 ),
                 None => tracing::info!("Redis's original files are kept in {}", target.display()),
