@@ -23,7 +23,7 @@ pub(super) const SPECS: &[CommandSpec] = &[
             "STATUS|MEMBERS|CLUSTER|EVENTS|ADD|PROMOTE|REMOVE|TRANSFER|SNAPSHOT|\
              BACKUP|VERIFY|REBUILD|SYNCTIME|ROTATE|FENCE|SPLIT|HELP",
         )
-        .summary("manages the cluster; see RAFT HELP")
+        .summary("manages the cluster")
         .subcommands(SUBCOMMANDS),
 ];
 
