@@ -299,8 +299,9 @@ mod tests {
             (None, redis(None), false, (10, false)),
             // Redis 7.4 has moved the file of Redis 6 into a manifest.
             (redis(Some(12)), redis(Some(9)), false, (12, false)),
-            (own(Some(11)), None, false, (8, true)),
-            (own(Some(9)), own(Some(9)), false, (8, false)),
+            (own(None), None, false, (8, true)),
+            (own(None), own(None), false, (8, false)),
+            (own(Some(9)), None, false, (9, true)),
             (own(Some(80)), None, false, (80, false)),
         ] {
             let found = Found {

@@ -214,8 +214,12 @@ fn a_user_who_may_not_take_a_backup_gets_a_scan_and_a_warning() {
         (run(&cluster, 1, "RAFTLINE_PASSWORD=root raftline cli XADD s 1-1 f v").0 == 0).then_some(())
     });
     let script = "export RAFTLINE_PASSWORD=root; raftline export --format rdb all
-        raftline export --format rdb --user app own; cmp all own";
+        raftline export --format rdb --user app own";
     let (code, text) = run(&cluster, 1, script);
     assert!(code == 0 && text.ends_with("RAFT BACKUP\nown: 1 key"), "{text}");
     assert_eq!(text.matches("not a point-in-time copy").count(), 1, "{text}");
+    // Only a point-in-time copy names its revision in the header. The checksum takes the last eight bytes.
+    let [all, own] = ["all", "own"].map(|name| std::fs::read(cluster.folder().join(name)).unwrap());
+    let select_db = own.iter().position(|byte| *byte == 0xfe).unwrap();
+    assert!(all[..all.len() - 8].ends_with(&own[select_db..own.len() - 8]));
 }

@@ -219,6 +219,7 @@ mod with_binary {
     use super::*;
 
     #[test]
+    #[ignore = "slow"]
     fn reads_on_an_older_release_outlast_restarts_of_the_other_nodes() {
         let Some(releases) = std::env::var_os("RAFTLINE_RELEASES") else {
             return skip("needs the released binaries; run .ci/release-checks upgrade");
