@@ -450,12 +450,12 @@ fn a_cache_that_was_full_in_redis_starts_and_evicts() {
         let flags = format!("--maxmemory 3mb --maxmemory-policy allkeys-lru {persistence}");
         let (volume, ids) = (
             Volume::with(&[]),
-            Vec::from_iter((0..100).map(|id| id.to_string())).join(" "),
+            Vec::from_iter((100_000..100_800).map(|id| id.to_string())).join(" "),
         );
         let server = volume.spawn(Command::new(&redis), &flags);
         server.first_size();
         let mut client = Client::connect(server.address, SOON).unwrap();
-        for key in 0..12_000 {
+        for key in 0..1000 {
             assert_eq!(client.call(&format!("RPUSH {key} {ids}")).unwrap().code(), None);
         }
         server.run("SAVE");

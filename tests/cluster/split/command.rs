@@ -144,7 +144,7 @@ fn the_parts_keep_the_whole_state_and_the_old_nodes_report_the_end() {
     assert_eq!(shards[1].call(1, "GET b").code(), Some("CLUSTERDOWN"));
     assert!(shards[1].page(1).contains("waiting for raftline split"));
 
-    let split = arguments(&shards, 0, &[1, 2], "");
+    let split = arguments(&shards, 0, &[1, 2], "--timeout 1m --yes");
     expect(&split, 0, COMPLETE);
     for ((tag, part), (lease, replies)) in parts.into_iter().zip(before) {
         let mut client = part.client(1);
@@ -342,7 +342,7 @@ fn a_part_waits_for_all_its_members_without_holding_up_the_others() {
 #[test]
 fn killed_leaders_on_both_sides_lose_no_write() {
     let mut shards = prepare(3);
-    let split = arguments(&shards, 0, &[1, 2], "");
+    let split = arguments(&shards, 0, &[1, 2], "--timeout 1m --yes");
     let addresses: Vec<_> = shards.iter().flat_map(Cluster::addresses).collect();
     let clients = [0, 1].map(|start| Mutex::new(Roaming::new(&addresses, start)));
     let (next, acknowledged) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
