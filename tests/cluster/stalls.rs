@@ -96,6 +96,31 @@ fn a_pop_returns_if_its_client_leaves_before_the_reply() {
 }
 
 #[test]
+fn an_unsent_pop_that_commits_during_a_stop_returns() {
+    let mut cluster = Cluster::start(1);
+    let queue = fill_queue(&cluster);
+    let Some(paused) = pause_all(&cluster) else { return };
+    let mut client = cluster.client(1);
+    let Reply::Integer(id) = client.call("CLIENT ID\nLPOP q").unwrap() else {
+        panic!("no ID")
+    };
+    let_pass(Duration::from_millis(500));
+    assert_eq!(
+        cluster.call(1, &format!("CLIENT KILL ID {id}")),
+        Reply::Integer(1)
+    );
+    cluster.begin_to_terminate(1);
+    wait_for("the port to close", SOON, || {
+        TcpStream::connect(cluster.client_address(1)).err()
+    });
+    drop(paused);
+    assert!(cluster.ended(1).success());
+    cluster.restart(1);
+    cluster.whole();
+    await_return(&cluster, &queue);
+}
+
+#[test]
 fn a_pop_stays_if_its_client_closes_only_its_sending_half_or_wants_no_reply() {
     let cluster = Cluster::start(1);
     fill_queue(&cluster);

@@ -78,6 +78,7 @@ use read_ahead::ReadAhead;
 use request::Request;
 use session::Session;
 use subscriber::Subscriber;
+pub(super) use unsent_pops::flush_unsent_pops;
 
 /// How long to wait for replies after `shutdown`. The node sends them all before it stops.
 const DRAIN_MAX: Duration = Duration::from_secs(5);

@@ -11,18 +11,22 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc::UnboundedReceiver;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::blocking::ABANDONED;
 use super::receipts::{CLOSING_MAX, POLL_MIN};
 use super::{Connection, Phase};
 use crate::base::limits::SLOW_WRITE_MS;
 use crate::client::commands::err;
-use crate::kv::{Blocking, DbIndex, Pool, Reply, Statement, Write};
+use crate::client::service::Service;
+use crate::kv::{Blocking, DbIndex, FeatureLevel, Pool, Reply, Statement, Write};
 use crate::node::{Answer, Node, Outcome, Task};
 
 /// The capacity that an empty queue keeps.
 const KEPT_CAPACITY: usize = 4;
+
+/// How long a node that is shutting down tries to return its last pops.
+const FLUSH_MAX: Duration = Duration::from_secs(1);
 
 /// Sorted by ticket, and bounded by the pipeline and the socket's buffer.
 #[derive(Default)]
@@ -108,6 +112,20 @@ impl UnsentPops {
     }
 }
 
+/// Waits until all unsent pops are undone in the log, or for [`FLUSH_MAX`]. Call it once all connections have ended.
+pub(in crate::client) async fn flush_unsent_pops(service: &Service) {
+    let returned = async {
+        service.unsent_pops.close();
+        service.unsent_pops.wait().await;
+        while let Some(Outcome::Reply(Reply::Integer(1..))) = service.node.perform(Task::CountReturns).await {
+            sleep(POLL_MIN).await;
+        }
+    };
+    if service.node.level() >= FeatureLevel::V6 && timeout(FLUSH_MAX, returned).await.is_err() {
+        tracing::warn!("failed to return the last unsent pops; their elements may be lost");
+    }
+}
+
 fn pops_elements(command: &dyn Blocking) -> bool {
     command
         .consumes()
@@ -180,6 +198,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             // This cancels the wait too.
             inbox.close();
         }
-        tokio::spawn(std::mem::take(self.dispatcher.pops()).give_back(inbox, node));
+        let pops = std::mem::take(self.dispatcher.pops());
+        self.service.unsent_pops.spawn(pops.give_back(inbox, node));
     }
 }

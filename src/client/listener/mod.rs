@@ -23,7 +23,7 @@ use crate::net::{
 
 use crate::base::limits::ALLOWANCE_BYTES;
 use crate::client::KEEPALIVE;
-use crate::client::connection::{Ends, serve_stream};
+use crate::client::connection::{Ends, flush_unsent_pops, serve_stream};
 use crate::client::protocol::codec::TLS;
 use crate::client::service::Service;
 use memory::Admission;
@@ -114,7 +114,7 @@ pub(crate) async fn serve_bounded(
     drop(acceptor);
     connections.close();
     connections.wait().await;
-    service.receipts.flush().await;
+    tokio::join!(service.receipts.flush(), flush_unsent_pops(&service));
 }
 
 /// Sets the socket options. As in Redis, a dead host is found after about twice `keepalive_s`, and 0 means never.

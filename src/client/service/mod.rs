@@ -28,6 +28,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
+use tokio_util::task::TaskTracker;
 
 use crate::base::lock;
 use crate::client::acl::auth::LimitsByUser;
@@ -76,6 +77,8 @@ pub struct Service {
     pub(super) departures: departures::Departures,
     pub(super) pins: Arc<pins::Pins>,
     pub(super) receipts: Arc<receipts::Receipts>,
+    /// The tasks that pass the unsent pops of ended connections to the node.
+    pub(super) unsent_pops: TaskTracker,
     pub(super) started: Instant,
     is_loading: AtomicBool,
     loaded: Notify,
@@ -93,6 +96,7 @@ impl Service {
             users: Arc::new(Users::new(options.users.take())),
             pins: pins::Pins::new(node.clone(), options.buffered_max_bytes / 2),
             receipts: receipts::Receipts::new(node.clone()),
+            unsent_pops: TaskTracker::new(),
             settings: settings::Settings::new(&options),
             budget: budget::Budget::new(options.buffered_max_bytes, node.ledger()),
             large_requests: budget::Budget::new(options.buffered_max_bytes / 2, node.ledger()),

@@ -115,11 +115,7 @@ async fn drive(
         let requests = submission.requests.into_iter().inspect(track);
         let answers = requests.map(|(ticket, task)| Answer {
             ticket,
-            at: if task.is_write() {
-                Stamp::now()
-            } else {
-                Stamp::default()
-            },
+            at: Some(Stamp::now()).filter(|_| task.is_write()).unwrap_or_default(),
             outcome: match task {
                 Task::Write(write) | Task::Script(write, _) => apply(&mut store, &feeds, &write),
                 Task::Read(read, db, user, _) => {
@@ -138,7 +134,9 @@ async fn drive(
                         Outcome::Reply(store.db(db).read_within(&read, &User::ANONYMOUS, NOW_MS, budget))
                     }
                 },
-                Task::Unblock { .. } | Task::Return(_) => Outcome::Reply(Reply::Integer(0)),
+                Task::Unblock { .. } | Task::Return(_) | Task::CountReturns => {
+                    Outcome::Reply(Reply::Integer(0))
+                }
                 Task::Base(operation) => outcome(&mut store, &feeds, DbIndex::ZERO, *operation),
                 Task::Listing(_, db, mode) => outcome(&mut store, &feeds, db, Operation::View(mode)),
                 Task::InDatabase(db, operation) => outcome(&mut store, &feeds, db, *operation),

@@ -31,6 +31,7 @@ impl Task {
             | Task::Script(..)
             | Task::InDatabase(..)
             | Task::Return(_)
+            | Task::CountReturns
             | Task::SyncTime
             | Task::Rescue(_)
             | Task::Split(_)

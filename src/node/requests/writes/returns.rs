@@ -74,6 +74,11 @@ impl Returns {
         self.due.is_empty() && self.round.is_empty()
     }
 
+    /// The pops that are being undone, or may yet commit.
+    pub fn count(&self) -> i64 {
+        i64::try_from(self.abandoned.len() + self.due.len() + self.round.len()).unwrap_or(i64::MAX)
+    }
+
     pub fn watch(&mut self, cx: &Context, pop: Abandoned) {
         if self.abandoned.len() < cx.options.max_pending {
             self.abandoned.push_back(pop);
