@@ -218,8 +218,7 @@ fn a_user_who_may_not_take_a_backup_gets_a_scan_and_a_warning() {
     let (code, text) = run(&cluster, 1, script);
     assert!(code == 0 && text.ends_with("RAFT BACKUP\nown: 1 key"), "{text}");
     assert_eq!(text.matches("not a point-in-time copy").count(), 1, "{text}");
-    // Only a point-in-time copy names its revision in the header. The checksum takes the last eight bytes.
+    // Only a point-in-time copy names its revision, before the end mark and the checksum.
     let [all, own] = ["all", "own"].map(|name| std::fs::read(cluster.folder().join(name)).unwrap());
-    let select_db = own.iter().position(|byte| *byte == 0xfe).unwrap();
-    assert!(all[..all.len() - 8].ends_with(&own[select_db..own.len() - 8]));
+    assert!(all.starts_with(&own[..own.len() - 9]));
 }
