@@ -179,12 +179,12 @@ impl Usage {
         let alone = full.saturating_sub(floor + self.overhead_bytes).max(floor);
         let kept = self.fitting_connection_bytes + floor;
         let beside_data = full.saturating_add(floor).saturating_sub(other_bytes);
+        self.ledger
+            .limit_connections(alone.min(kept), alone.min(beside_data));
         let most = limit
             .start_of(MemoryState::Critical)
             .saturating_sub(floor + other_bytes)
             .max(floor);
-        self.ledger
-            .limit_connections(alone.min(kept).min(most), alone.min(beside_data));
         let surplus = self.connection_bytes.saturating_sub(most);
         self.ledger
             .set_surplus_connections(if surplus > floor { surplus } else { 0 });

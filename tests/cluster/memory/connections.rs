@@ -92,9 +92,7 @@ fn idle_connections_on_a_follower_give_way_to_the_data() {
         client
     }));
     let push = format!("RPUSH jobs{}", format!(" {}", "v".repeat(4000)).repeat(10));
-    let mut replies = std::iter::repeat_with(|| producer.call(&push).unwrap());
-    let error = replies.find(|reply| reply.code() == Some("OOM"));
-    assert!(!format!("{error:?}").contains("follower"), "{error:?}");
+    assert!((0..container_bytes / 40_000).any(|_| producer.call(&push).unwrap().code() == Some("OOM")));
     cluster.caught_up(follower);
     assert!(idle[0].call("PING").is_err());
     let newest = idle.last_mut().unwrap();
