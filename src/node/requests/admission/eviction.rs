@@ -243,7 +243,7 @@ pub fn outgrown_limit(cx: &Context, write: &Write) -> Option<Bound> {
                 .saturating_add(growth)
                 .saturating_sub(max_bytes),
             // `maxmemory` admits anything else. Only the growth of a string is what it will count.
-            max if growth > max.bytes && (write.mutation().carries_all() || write.edits_string()) => u64::MAX,
+            _ if growth > max_bytes && (write.mutation().carries_all() || write.edits_string()) => u64::MAX,
             _ => 0,
         };
         let bound = match (of_max, excess(cx, growth, 0, (0, resident_bytes)).memory_bytes) {
