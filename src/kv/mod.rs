@@ -140,7 +140,7 @@ pub(crate) use state::garbage::BulkDeletion;
 pub(crate) use state::import::Import;
 pub(crate) use state::libraries::{LoadPolicy, check_library_capacity};
 pub(crate) use state::library::{FunctionInfo, Library};
-pub(crate) use state::max_memory::{BEYOND_MAX_MEMORY, KEY_OVERHEAD_BYTES, MaxMemory};
+pub(crate) use state::max_memory::{BEYOND_MAX_MEMORY, MaxMemory, key_overhead_bytes};
 pub(crate) use state::offers::OfferId;
 pub(crate) use state::reservations::{Extent, Reservations, Target};
 pub(crate) use state::script_cache::ScriptCounts;

@@ -11,7 +11,7 @@ use super::server::{Cluster, Server, info_field, info_number};
 use super::stream::Part;
 use crate::cmd::remote::{Reply, request};
 use crate::cmd::{say, warn};
-use crate::kv::{Item, KEY_OVERHEAD_BYTES, MemoryEstimate, Score, ValueType};
+use crate::kv::{Item, MemoryEstimate, Score, ValueType, key_overhead_bytes};
 use crate::node::{Limit, eviction_target};
 
 /// The resident memory of a node besides its keys: the program, the least log, and the allocator's free blocks.
@@ -121,7 +121,7 @@ impl Need {
             resident
         };
         if !chunk.more {
-            counted += chunk.key.len() as u64 + KEY_OVERHEAD_BYTES;
+            counted += chunk.key.len() as u64 + key_overhead_bytes(1, chunk.expires_at_ms.is_some().into());
             data += chunk.key.len() as u64;
             resident += MemoryEstimate::of_key(&chunk.key, chunk.kind);
         }

@@ -13,8 +13,8 @@ use crate::kv::ops::flags::{ADDS_NO_DATA, EDITS_STRING};
 use crate::kv::ops::{Cost, Feature};
 use crate::kv::state::user::NAME_MAX_BYTES;
 use crate::kv::{
-    Budget, Code, Condition, Db, DbIndex, Error, ExecutionBudget, FeatureLevel, KEY_OVERHEAD_BYTES, Mutation,
-    Reply, STEPS_MAX, Scope, SizeLimits, Statement, Store, TOKEN_MAX_BYTES, Used, User,
+    Budget, Code, Condition, Db, DbIndex, Error, ExecutionBudget, FeatureLevel, Mutation, Reply, STEPS_MAX,
+    Scope, SizeLimits, Statement, Store, TOKEN_MAX_BYTES, Used, User, key_overhead_bytes,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -154,14 +154,15 @@ impl Write {
         self.mutation.cost(self.db(store), is_next)
     }
 
-    /// What `maxmemory` counts beyond [`Cost::growth`] if all the keys that it names are new.
+    /// What `maxmemory` counts beyond [`Cost::growth`] if all the keys that it names are new, and expire.
     pub(crate) fn key_overhead_bytes(&self) -> u64 {
         let steps = self.mutation.steps().iter().filter_map(Statement::mutation);
         // Many steps of a transaction can name one key.
         let mut hashes = Vec::from_iter(steps.flat_map(Mutation::growing_keys).map(|key| xxh3_64(key)));
         hashes.sort_unstable();
         hashes.dedup();
-        (hashes.len() + self.mutation.growing_keys().count()) as u64 * KEY_OVERHEAD_BYTES
+        let keys = (hashes.len() + self.mutation.growing_keys().count()) as u64;
+        key_overhead_bytes(keys, keys)
     }
 
     /// Whether it can extend a string with zeros.

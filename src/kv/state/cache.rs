@@ -5,7 +5,7 @@ use crate::kv::codec::{Field, enum_field};
 use crate::kv::keyspace::notify::EventClass;
 use crate::kv::keyspace::{Keyspace, Record, hash_words};
 use crate::kv::state::store::footprint;
-use crate::kv::{DbIndex, DbMut, DbSet, KEY_OVERHEAD_BYTES, Malformed, MaxMemory, Store};
+use crate::kv::{DbIndex, DbMut, DbSet, Malformed, MaxMemory, Store, key_overhead_bytes};
 
 /// `maxmemory-policy`. The random policies evict like the LRU policy for the same keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -249,7 +249,7 @@ impl Store {
             let correction = keys.correction();
             let saved_bytes = part(correction.saved_bytes).min(self.saved_bytes());
             self.freed_by(
-                len as u64,
+                (len as u64, keys.expiring_len() as u64),
                 evictable_bytes(keys, len),
                 part(correction.index_bytes),
                 saved_bytes,
@@ -262,11 +262,19 @@ impl Store {
         self.cache_size().memory_bytes
     }
 
-    /// What removing this many keys frees, whose names and values have this size.
-    pub(super) fn freed_by(&self, keys: u64, bytes: u64, index_bytes: u64, saved_bytes: u64) -> Excess {
+    /// What removing these keys frees, of which some expire. Their names and values have this size.
+    pub(super) fn freed_by(
+        &self,
+        (keys, expiring): (u64, u64),
+        bytes: u64,
+        index_bytes: u64,
+        saved_bytes: u64,
+    ) -> Excess {
         Excess {
             counted_bytes: match self.eviction().max_memory.counts_memory {
-                true => (keys * KEY_OVERHEAD_BYTES + bytes + index_bytes).saturating_sub(saved_bytes),
+                true => {
+                    (key_overhead_bytes(keys, expiring) + bytes + index_bytes).saturating_sub(saved_bytes)
+                }
                 false => bytes,
             },
             memory_bytes: footprint(keys, bytes + index_bytes).saturating_sub(saved_bytes),

@@ -30,6 +30,7 @@ pub(super) struct Databases {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Totals {
     pub(super) keys: u64,
+    pub(super) expiring: u64,
     pub(super) bytes: u64,
     pub(super) index_bytes: u64,
     pub(super) saved_bytes: u64,
@@ -51,6 +52,7 @@ impl Totals {
     fn of(db: DbIndex, keys: &Keyspace) -> Totals {
         Totals {
             keys: keys.len() as u64,
+            expiring: keys.expiring_len() as u64,
             bytes: keys.bytes(),
             index_bytes: keys.correction().index_bytes,
             saved_bytes: keys.correction().saved_bytes,
@@ -63,6 +65,7 @@ impl Totals {
     fn combine(self, other: Totals, operator: impl Fn(u64, u64) -> u64) -> Totals {
         Totals {
             keys: operator(self.keys, other.keys),
+            expiring: operator(self.expiring, other.expiring),
             bytes: operator(self.bytes, other.bytes),
             index_bytes: operator(self.index_bytes, other.index_bytes),
             saved_bytes: operator(self.saved_bytes, other.saved_bytes),

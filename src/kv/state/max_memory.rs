@@ -10,8 +10,11 @@
 use super::store::footprint;
 use crate::kv::{FeatureLevel, Store};
 
-/// What `maxmemory` counts for a key besides its name and its value: Redis's entry and bucket.
-pub(crate) const KEY_OVERHEAD_BYTES: u64 = 32;
+/// What `maxmemory` counts for keys besides their names and values: Redis's entry and bucket for each, and its second
+/// entry for those that expire.
+pub(crate) const fn key_overhead_bytes(keys: u64, expiring: u64) -> u64 {
+    keys * 32 + expiring * 24
+}
 
 /// Redis's text. Programs match on it.
 pub(crate) const BEYOND_MAX_MEMORY: &str = "command not allowed when used memory > 'maxmemory'.";
@@ -72,7 +75,7 @@ impl Store {
         let totals = self.databases.totals();
         let (keys, bytes) = (totals.keys, totals.bytes + totals.index_bytes);
         let of_tables = self.footprint() - footprint(keys, bytes) - self.scripts.bytes();
-        (of_tables + keys * KEY_OVERHEAD_BYTES + bytes).saturating_sub(self.saved_bytes())
+        (of_tables + key_overhead_bytes(keys, totals.expiring) + bytes).saturating_sub(self.saved_bytes())
     }
 
     /// A limit keeps its unit. Small keys take many times their size, so another unit could evict most of them.

@@ -60,7 +60,13 @@ impl Store {
             .map(Collection::correction)
             .unwrap_or_default();
         let bytes = (key.len() + record.bytes()) as u64;
-        self.freed_by(1, bytes, correction.index_bytes, correction.saved_bytes)
+        let expiring = record.lifetime().expiry.is_some().into();
+        self.freed_by(
+            (1, expiring),
+            bytes,
+            correction.index_bytes,
+            correction.saved_bytes,
+        )
     }
 
     /// The next keys to evict in order to free the excess. One call may not free all of it. `uses` returns a key's

@@ -105,6 +105,15 @@ fn eight_megabytes_hold_as_many_counters_as_in_redis() {
 }
 
 #[test]
+fn a_ttl_counts_as_in_redis() {
+    let (_cluster, mut client) = start("maxmemory 8mb");
+    pipeline(&mut client, (0..1000).map(|n| format!("SET counter:{n} 1")));
+    let before = info_number(&mut client, "used_memory");
+    pipeline(&mut client, (0..1000).map(|n| format!("EXPIRE counter:{n} 1000")));
+    assert_eq!(info_number(&mut client, "used_memory") - before, 24_000);
+}
+
+#[test]
 fn used_memory_is_about_maxmemory_whichever_limit_rejects_writes() {
     let cluster = Cluster::builder(1)
         .memory_cap(small_container_bytes())
