@@ -187,7 +187,8 @@ fn a_member_saves_what_the_others_wrote_even_if_it_stops_without_a_quorum() {
 #[ignore = "slow"]
 fn overwrites_during_a_stalled_save_are_slowed_before_they_fill_the_memory() {
     const LIMIT_BYTES: u64 = 160 << 20;
-    let mut volume = Volume::new(&[]);
+    // A compressed dump would be complete, and the state released, before its first sync.
+    let mut volume = Volume::new(&["--rdbcompression", "no"]);
     volume.variables = vec![(
         "RAFTLINE_LIMITS__MAX_RESIDENT_MEMORY",
         format!("{}MiB", LIMIT_BYTES >> 20),
