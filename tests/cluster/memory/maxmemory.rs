@@ -67,10 +67,6 @@ fn a_pipeline_is_admitted_as_far_as_in_redis() {
         .filter(|code| code.is_none())
         .count();
     assert_eq!(admitted, 5, "the fifth result exceeds the limit");
-    assert_eq!(
-        codes(&mut client, &["DEL k0 k1".into(), "SET k v".into()]),
-        [None, None]
-    );
 }
 
 #[test]

@@ -49,8 +49,6 @@ pub struct ReservedMemory {
     unchecked_bytes: u64,
     /// A bound on the largest term of that sum.
     largest_unchecked_bytes: u64,
-    /// The last write under a limit on the data. Until it is applied, it may yet free memory.
-    last_limited: Index,
     /// The sum of the peaks.
     entries: Reservation,
     /// The largest result in flight, which a later write may copy.
@@ -98,7 +96,6 @@ impl ReservedMemory {
             growth_bytes: 0,
             unchecked_bytes: 0,
             largest_unchecked_bytes: 0,
-            last_limited: Index(0),
             entries: ledger.open(Account::Entries),
             largest_result_bytes: 0,
             paused_until: Ticks(0),
@@ -138,13 +135,6 @@ impl ReservedMemory {
     pub fn clear(&mut self) {
         self.applied(Index(u64::MAX));
         self.full = None;
-        self.last_limited = Index(0);
-    }
-
-    /// Records a write that was appended under a limit on the data.
-    #[inline]
-    pub fn on_limited(&mut self, index: Index) {
-        self.last_limited = index;
     }
 
     fn largest_in_flight(&self) -> u64 {
@@ -154,14 +144,13 @@ impl ReservedMemory {
     /// Whether only applying the writes in flight shows if the data is within `max`, and this write may add to it.
     #[inline]
     pub fn awaits_growth(&self, cx: &Context, eviction: &Eviction, write: &Write) -> bool {
-        if self.last_limited.0 <= cx.store.applied() {
+        if self.unchecked_bytes == 0 {
             return false;
         }
         let (max, mutation) = (eviction.limit(cx), write.mutation());
         let free_bytes = max.bytes.checked_sub(max.used_bytes(&cx.store));
         let may_add = |cost: Cost| cost.growth > 0 || cost.copies();
-        max.bytes > 0
-            && free_bytes.is_none_or(|bytes| bytes < self.unchecked_bytes)
+        free_bytes.is_some_and(|bytes| bytes < self.unchecked_bytes)
             && (mutation.needs_evaluation() || may_add(write.cost(&cx.store, mutation.carries_all())))
     }
 

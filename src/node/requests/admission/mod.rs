@@ -145,9 +145,6 @@ impl Admission {
                 }
                 self.eviction.on_admitted(demand.growth_bytes);
                 self.memory.proposed(id.index, demand, write.retry_id());
-                if cost.is_some() && cx.max_memory().bytes > 0 {
-                    self.memory.on_limited(id.index);
-                }
                 if let Some(until) = self.memory.pause(cx) {
                     self.pause(cx, until);
                 }
