@@ -427,7 +427,8 @@ fn unchecked_growth(cx: &Context, write: &Write, cost: Cost, in_flight_bytes: u6
         return 0;
     }
     if write.stores_unnamed_values() {
-        return max.bytes.saturating_mul(2);
+        // Beyond any memory, and small enough for the sum of all writes in flight.
+        return max.bytes.saturating_mul(2).min(1 << 44);
     }
     let overhead = if max.counts_memory {
         write.key_overhead_bytes()
