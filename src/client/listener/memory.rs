@@ -25,9 +25,15 @@ const RELEASE_TIME: Duration = Duration::from_millis(50);
 /// Closes the connections that have been idle longest, whenever the data needs their memory. Runs until it is dropped.
 pub(super) async fn close_surplus(service: Arc<Service>) {
     let log_limit = LogLimit::default();
+    // If some are smaller, the next round closes more.
+    let tls_bytes = if service.options().tls.is_some() {
+        TLS_BYTES
+    } else {
+        0
+    };
+    let each_bytes = CONNECTION_BYTES + SOCKET_BYTES + tls_bytes;
     loop {
-        let count =
-            service.node.ledger().surplus_connection_bytes().await / (CONNECTION_BYTES + SOCKET_BYTES);
+        let count = service.node.ledger().surplus_connection_bytes().await / each_bytes;
         if count > 0 && log_limit.allow().is_some() {
             tracing::warn!(
                 count,
