@@ -150,8 +150,10 @@ fn a_copy_in_any_order_starts_across_new_segments_and_snapshots() {
                 (least..=counter.value).contains(&values[0].parse().unwrap()),
                 "seed {seed}"
             );
+            wait_for("the warning", SOON, || {
+                (cluster.log_lines(1, &[WARNING]) as u64 == seed + 1).then_some(())
+            });
         }
-        assert_eq!(cluster.log_lines(1, &[WARNING]), 8);
     }
 }
 
