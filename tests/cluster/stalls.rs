@@ -113,6 +113,8 @@ fn an_unsent_pop_that_commits_during_a_stop_returns() {
     wait_for("the port to close", SOON, || {
         TcpStream::connect(cluster.client_address(1)).err()
     });
+    // A node that does not wait for the pop has begun to stop by then.
+    let_pass(Duration::from_millis(200));
     drop(paused);
     assert!(cluster.ended(1).success());
     cluster.restart(1);
