@@ -97,7 +97,7 @@ fn a_member_resyncs_on_such_a_copy() {
 #[test]
 fn a_copy_of_a_node_that_has_got_members_is_not_taken_for_a_single_node() {
     let mut cluster = Cluster::start(1);
-    put(&mut cluster.client(1), "RAFT SNAPSHOT");
+    put_eventually(&mut cluster.client(1), "RAFT SNAPSHOT");
     let (dir, to) = (cluster.data_folder(1), cluster.folder().join("copy"));
     let segment = "log/0000000001.log";
     let before = fs::read(dir.join(segment)).unwrap();
