@@ -97,27 +97,21 @@ fn a_pop_returns_if_its_client_leaves_before_the_reply() {
 
 #[test]
 fn an_unsent_pop_that_commits_during_a_stop_returns() {
-    let mut cluster = Cluster::start(1);
-    let queue = fill_queue(&cluster);
+    let mut cluster = Cluster::builder(3).steady().start();
+    let (queue, node) = (fill_queue(&cluster), cluster.follower());
     let Some(paused) = pause_all(&cluster) else { return };
-    let mut client = cluster.client(1);
-    let Reply::Integer(id) = client.call("CLIENT ID\nLPOP q").unwrap() else {
-        panic!("no ID")
-    };
+    let mut client = cluster.client(node);
+    client.call("PING\nLPOP q").unwrap();
     let_pass(Duration::from_millis(500));
-    assert_eq!(
-        cluster.call(1, &format!("CLIENT KILL ID {id}")),
-        Reply::Integer(1)
-    );
-    cluster.begin_to_terminate(1);
+    client.close();
+    let_pass(Duration::from_millis(100));
+    cluster.begin_to_terminate(node);
     wait_for("the port to close", SOON, || {
-        TcpStream::connect(cluster.client_address(1)).err()
+        TcpStream::connect(cluster.client_address(node)).err()
     });
-    // A node that does not wait for the pop has begun to stop by then.
-    let_pass(Duration::from_millis(200));
     drop(paused);
-    assert!(cluster.ended(1).success());
-    cluster.restart(1);
+    assert!(cluster.ended(node).success());
+    cluster.restart(node);
     cluster.whole();
     await_return(&cluster, &queue);
 }

@@ -43,6 +43,8 @@ pub(super) enum Phase {
 
 pub(super) struct Input {
     phase: Phase,
+    /// Whether the client had closed its sending half when draining began.
+    was_half_closed: bool,
     codec: Codec,
     buffer: BytesMut,
     read_bytes: usize,
@@ -57,6 +59,7 @@ impl Input {
     pub(super) fn new(options: &Options, access: &Access) -> Input {
         Input {
             phase: Phase::Open,
+            was_half_closed: false,
             codec: Codec::new(limits(options, access)),
             buffer: BytesMut::new(),
             read_bytes: READ_MIN_BYTES,
@@ -74,7 +77,13 @@ impl Input {
         self.phase
     }
 
+    /// Unlike the phase, this stays true while the connection drains.
+    pub(super) fn is_half_closed(&self) -> bool {
+        self.phase == Phase::HalfClosed || self.was_half_closed
+    }
+
     pub(super) fn drain(&mut self) {
+        self.was_half_closed = self.is_half_closed();
         self.phase = Phase::Draining;
     }
 

@@ -13,9 +13,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::Connection;
 use super::blocking::ABANDONED;
 use super::receipts::{CLOSING_MAX, POLL_MIN};
-use super::{Connection, Phase};
 use crate::base::limits::SLOW_WRITE_MS;
 use crate::client::commands::err;
 use crate::client::service::Service;
@@ -139,7 +139,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         if self.dispatcher.pops().0.is_empty() {
             return;
         }
-        if self.input.phase() != Phase::HalfClosed {
+        if !self.input.is_half_closed() {
             return self.forget_pops(u64::MAX);
         }
         let (unwritten, written) = (self.pipeline.first_ticket(), self.written_bytes());
@@ -175,7 +175,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     /// queue.
     pub(super) async fn settle_pops(&mut self) {
         let (end, unwritten) = (Instant::now() + CLOSING_MAX, self.pipeline.first_ticket());
-        while self.input.phase() == Phase::HalfClosed && Instant::now() < end {
+        while self.input.is_half_closed() && Instant::now() < end {
             let is_reset = (self.send_queue)(self.stream.get_ref()).is_closed;
             self.supervise_pops();
             if is_reset || self.dispatcher.pops().0.iter().all(|pop| pop.ticket >= unwritten) {
