@@ -1,17 +1,15 @@
 //! Decides at startup what peers must prove, and keeps the file of the members' stored secret.
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::Arc;
+use std::{fs, io};
 
 use super::startup::Loaded;
 use crate::kv::{Control, FeatureLevel, decode_control};
 use crate::node::context::{Context, Settings};
 use crate::raft::{Entry, Membership, Payload};
 use crate::storage::Identity;
-use crate::storage::fs::{RealFs, durable_rename};
+use crate::storage::fs::{RealFs, durable_replace};
 use crate::transport::{PeerPassword, Secret, StoredSecret};
 
 /// Every release that supports this level can prove the password.
@@ -77,16 +75,7 @@ fn save_secret(path: &Path, bytes: &[u8]) -> io::Result<()> {
     if fs::read(path).is_ok_and(|saved| saved == bytes) {
         return Ok(());
     }
-    let (temporary, mut options) = (path.with_extension("tmp"), OpenOptions::new());
-    let mut file = options
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&temporary)?;
-    file.write_all(bytes)?;
-    file.sync_data()?;
-    durable_rename(&RealFs, &temporary, path)
+    durable_replace(&RealFs, &path.with_extension("tmp"), path, bytes)
 }
 
 /// Whether this node should create the cluster's first secret. If a new member did, it could replace the one that a

@@ -7,7 +7,7 @@ use std::io;
 use std::path::Path;
 
 use crate::storage::error::DiskError;
-use crate::storage::fs::{File, Fs, durable_rename};
+use crate::storage::fs::{File, Fs, durable_replace};
 
 const NAME: &str = "auto-join";
 const TEMPORARY_NAME: &str = "auto-join.tmp";
@@ -51,12 +51,7 @@ impl JoinRecord {
     /// Replaces the file durably.
     pub(crate) fn write(&self, fs: &impl Fs, dir: &Path) -> Result<(), DiskError> {
         let (temporary, path) = (dir.join(TEMPORARY_NAME), dir.join(NAME));
-        // If a leftover cannot be removed, creating the file fails.
-        let _ = fs.remove(&temporary);
-        fs.create(&temporary)
-            .and_then(|mut file| file.write_durably_at(&self.encode(), 0))
-            .and_then(|()| durable_rename(fs, &temporary, &path))
-            .map_err(DiskError::with("write", &path))
+        durable_replace(fs, &temporary, &path, &self.encode()).map_err(DiskError::with("write", &path))
     }
 
     fn encode(&self) -> Vec<u8> {

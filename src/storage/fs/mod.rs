@@ -170,6 +170,19 @@ pub fn durable_rename<F: Fs>(fs: &F, from: &Path, to: &Path) -> io::Result<()> {
     fs.sync_dir(parent_of(to))
 }
 
+/// Replaces a small file durably and atomically, by way of `temporary`.
+pub(crate) fn durable_replace<F: Fs>(
+    fs: &F,
+    temporary: &Path,
+    path: &Path,
+    content: &[u8],
+) -> io::Result<()> {
+    // A crash or a full disk may have left one. If it cannot be removed, creating the file fails.
+    let _ = fs.remove(temporary);
+    fs.create(temporary)?.write_durably_at(content, 0)?;
+    durable_rename(fs, temporary, path)
+}
+
 /// The parent that an operating system call accepts: `a` is in `.`.
 pub(super) fn parent_of(path: &Path) -> &Path {
     match path.parent() {

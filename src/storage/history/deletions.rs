@@ -15,7 +15,7 @@ use crate::base::lock;
 use crate::base::units::timestamp;
 use crate::base::words::{counted, printable};
 use crate::kv::{BulkDeletion, FeatureLevel, LogEntry, Store};
-use crate::storage::fs::{File, Fs, RealFs, durable_rename};
+use crate::storage::fs::{File, Fs, RealFs, durable_replace};
 
 const NAME: &str = "deletions.json";
 const TEMPORARY_NAME: &str = "deletions.json.tmp";
@@ -152,11 +152,6 @@ fn read(path: &Path) -> io::Result<Vec<Deletion>> {
 }
 
 fn write(dir: &Path, list: &[Deletion]) -> io::Result<()> {
-    let temporary = dir.join(TEMPORARY_NAME);
-    // A crash or a full disk may have left one.
-    RealFs.remove(&temporary).ok();
-    let mut file = RealFs.create(&temporary)?;
-    file.write_at(&serde_json::to_vec(list)?, 0)?;
-    file.sync_data()?;
-    durable_rename(&RealFs, &temporary, &dir.join(NAME))
+    let text = serde_json::to_vec(list)?;
+    durable_replace(&RealFs, &dir.join(TEMPORARY_NAME), &dir.join(NAME), &text)
 }
