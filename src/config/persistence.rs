@@ -1,6 +1,7 @@
 //! Redis's directives about its own data files, which a node follows under the name `redis-server`.
 
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
 
 /// Each field has the name and the default of its directive. The file names have no directory part.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,5 +39,10 @@ impl Persistence {
     /// Whether Redis would write no file unless a client asks for it.
     pub(crate) fn is_off(&self) -> bool {
         self.save.is_empty() && !self.appendonly
+    }
+
+    /// Whether Redis's files are in this directory or below it.
+    pub(crate) fn is_inside(&self, dir: &Path) -> io::Result<bool> {
+        Ok(self.dir.canonicalize()?.starts_with(dir.canonicalize()?))
     }
 }

@@ -163,11 +163,7 @@ fn first_source(persistence: &Persistence, settings: &Settings) -> Result<Option
         "only a single node loads {source}; start it without the RAFTLINE_CLUSTER__ variables, and then add the others"
     );
     let is_empty = !fs::read_dir(data_dir).is_ok_and(|mut entries| entries.next().is_some());
-    let has_only_waited = has_node_data(data_dir)
-        && !persistence
-            .dir
-            .canonicalize()?
-            .starts_with(data_dir.canonicalize()?);
+    let has_only_waited = has_node_data(data_dir) && !persistence.is_inside(data_dir)?;
     ensure!(
         is_empty || has_only_waited,
         "cannot load {source} into {}, which has other files; use a data directory that does not exist yet",

@@ -120,10 +120,7 @@ pub(crate) fn compare(
         is_saved: false,
         has_keys: true,
         is_single,
-        is_inside: persistence
-            .dir
-            .canonicalize()?
-            .starts_with(data_dir.canonicalize()?),
+        is_inside: persistence.is_inside(data_dir)?,
     };
     let mut inherited = Store::new();
     // Otherwise, the state does not affect the decision, and reading it would double the time of a start.
