@@ -22,16 +22,16 @@ const SOCKET_BYTES: u64 = 4 << 10;
 /// The time for closed connections to release their memory.
 const RELEASE_TIME: Duration = Duration::from_millis(50);
 
+/// What a connection takes in the process.
+fn own_bytes(has_tls: bool) -> u64 {
+    CONNECTION_BYTES + if has_tls { TLS_BYTES } else { 0 }
+}
+
 /// Closes the connections that have been idle longest, whenever the data needs their memory. Runs until it is dropped.
 pub(super) async fn close_surplus(service: Arc<Service>) {
     let log_limit = LogLimit::default();
     // If some are smaller, the next round closes more.
-    let tls_bytes = if service.options().tls.is_some() {
-        TLS_BYTES
-    } else {
-        0
-    };
-    let each_bytes = CONNECTION_BYTES + SOCKET_BYTES + tls_bytes;
+    let each_bytes = own_bytes(service.options().tls.is_some()) + SOCKET_BYTES;
     loop {
         let count = service.node.ledger().surplus_connection_bytes().await / each_bytes;
         if count > 0 && log_limit.allow().is_some() {
@@ -72,7 +72,7 @@ impl Admission {
         self.short_since = None;
         let [mut own, mut socket] =
             [Account::Connections, Account::Sockets].map(|account| ledger.open(account));
-        own.set(CONNECTION_BYTES + if has_tls { TLS_BYTES } else { 0 });
+        own.set(own_bytes(has_tls));
         socket.set(SOCKET_BYTES);
         Some([own, socket])
     }
