@@ -423,7 +423,7 @@ fn may_exceed_strict_limit(cx: &Context, cost: Cost) -> bool {
 fn unchecked_growth(cx: &Context, write: &Write, cost: Cost, in_flight_bytes: u64) -> u64 {
     let (max, growth) = (cx.max_memory(), cost.growth.saturating_add(cost.padding) as u64);
     let growth = growth.max(if cost.copies() { in_flight_bytes } else { 0 });
-    if growth == 0 || cx.has_strict_limit() && !may_exceed_strict_limit(cx, cost) {
+    if max.bytes == 0 || growth == 0 || cx.has_strict_limit() && !may_exceed_strict_limit(cx, cost) {
         return 0;
     }
     if write.stores_unnamed_values() {
