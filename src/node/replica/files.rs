@@ -55,8 +55,7 @@ impl<C> Replica<C> {
     pub(in crate::node) fn cache_history_bytes(&self) -> Option<u64> {
         let (store, max_bytes) = (&self.cx.store, self.cx.max_memory().bytes);
         let evicts = |db| DbIndex::new(db).is_some_and(|db| store.policies().of(db) != Policy::NoEviction);
-        let is_cache =
-            self.cx.settings.bounds_cache_history && max_bytes > 0 && (0..store.databases()).all(evicts);
+        let is_cache = max_bytes > 0 && (0..store.databases()).all(evicts);
         is_cache.then(|| {
             max_bytes
                 .saturating_mul(HISTORY_PER_CACHE_BYTE)
