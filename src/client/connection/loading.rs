@@ -1,6 +1,6 @@
 //! The requests that arrive while a node under the name `redis-server` loads its data.
 //!
-//! Redis loads faster, so many programs have never seen `LOADING`. Their requests wait for the load, for up to a
+//! Redis loads faster, and some programs do not handle `LOADING`. Requests therefore wait for the load, for up to a
 //! request timeout. `PING` and `INFO` reply at once, because health checks and libraries ask with them.
 
 use tokio::io::{AsyncRead, AsyncWrite};

@@ -41,7 +41,7 @@ struct State {
     digest: Option<u64>,
     changes: Option<u64>,
     written_at_s: Option<u64>,
-    /// Whether Redis's files have writes of another program.
+    /// Why Redis's files need the operator's attention.
     problem: Option<&'static str>,
     /// The last value that CONFIG SET has given `auto-aof-rewrite-percentage`.
     rewrite_percentage: Option<u32>,

@@ -63,6 +63,7 @@ impl Replacement {
             target,
             compresses,
         };
+        // Fail before the long write if another server is appending.
         self.old_logs()?;
         self.check_space(&store, encoding)?;
 
