@@ -54,6 +54,7 @@ pub(crate) use commands::renames::rename_command;
 pub(crate) use commands::request_keys;
 pub(crate) use commands::secrets::has_secret;
 pub use connection::{Ends, serve_connection};
+pub(crate) use connection::{finish_serving, serve_stream};
 pub(crate) use introspection::config::{Directives, parse_save_rules};
 pub(crate) use introspection::directives::{Treatment, treatment};
 pub(crate) use introspection::replicated::set_task as config_set_task;

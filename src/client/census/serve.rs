@@ -72,9 +72,11 @@ pub(crate) fn serve_census(
             }
         };
         tokio::select! {
-            () = quick => {}
-            () = slow => {}
+            // Each yields when its quantum is spent. The slow calls come first, because their number is bounded.
+            biased;
             () = stop.cancelled() => {}
+            () = slow => {}
+            () = quick => {}
         }
     }
 }

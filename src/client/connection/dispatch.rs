@@ -234,8 +234,8 @@ impl<'a> Dispatcher<'a> {
 
     /// Records a socket read, and returns the current time.
     pub(super) fn on_read(&mut self, bytes: usize) -> Instant {
-        let now = self.tick().into_std();
-        (self.last_read, self.last_progress) = (now.into(), self.now);
+        let now = self.tick();
+        (self.last_read, self.last_progress) = (now.into_std().into(), now);
         self.quantum.on_input(bytes);
         self.service.counters.on_read(bytes);
         self.session.client().on_read(bytes, now);
@@ -287,7 +287,7 @@ impl<'a> Dispatcher<'a> {
         if count == 0 {
             return;
         }
-        let uptime = self.now.into_std().duration_since(self.service.started);
+        let uptime = self.now.duration_since(self.service.started);
         self.service.counters.on_commands(count, uptime);
         let mut details = self.session.client().details();
         details.commands += count;

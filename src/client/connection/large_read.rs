@@ -1,16 +1,14 @@
 //! Runs a read that is too large for the node's event loop on a view, in the background.
 
 use std::io;
+use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use super::sharing::share;
 use crate::base::limits::READ_REPLY_MAX_BYTES;
 use crate::client::protocol::reply::Encoding;
-use crate::client::scan::range::random;
 use crate::client::service::Service;
 use crate::client::service::budget::Share;
 use crate::kv::{Budget, Code, Read, Reply, err};
@@ -18,9 +16,6 @@ use crate::node::{HeldView, MemoryState};
 
 /// The most that RESP adds to a string.
 const FRAMING_BYTES: usize = 16;
-
-/// Bounds the threads and the memory of the replies that are being built. If memory is short, a read runs alone.
-static RUNNING: Semaphore = Semaphore::const_new(2);
 
 /// Returns the encoded reply, and its share of the budget, which the caller holds until it has sent the reply. Even
 /// encoding and freeing millions of elements would stall the connection's thread.
@@ -30,9 +25,11 @@ pub(super) async fn run(
     read: Read,
     encoding: Encoding,
 ) -> io::Result<(Bytes, Share<'_>)> {
+    // If memory is short, a read runs alone.
     let permits = 1 + u32::from(service.node.ledger().state() >= MemoryState::Tight);
+    let acquire = || Arc::clone(&service.large_reads).acquire_many_owned(permits);
     let replies = &service.large_replies;
-    let (mut held, mut permit) = (replies.share(), RUNNING.acquire_many(permits).await);
+    let (mut held, mut permit) = (replies.share(), acquire().await);
     if replies.is_tight() {
         drop(permit);
         // `pins` disconnects the slow readers if they take too much.
@@ -45,10 +42,11 @@ pub(super) async fn run(
             encoding.put(&Reply::error(Code::Busy, text), &mut out);
             return Ok((out.freeze(), held));
         }
-        permit = RUNNING.acquire_many(permits).await;
+        permit = acquire().await;
     }
-    let mut budget = Budget::for_single_read(service.node.execution_budget(), random());
+    let mut budget = Budget::for_single_read(service.node.execution_budget(), service.random());
     let max_bytes = READ_REPLY_MAX_BYTES.min(service.node.ledger().reply_max_bytes());
+    let sharing = service.sharing.clone();
     let encoded = spawn_blocking(move || {
         let mut out = BytesMut::new();
         let reply = view.read_keys(&read, &mut budget);
@@ -63,7 +61,7 @@ pub(super) async fn run(
         out.reserve(FRAMING_BYTES + reply.size(FRAMING_BYTES, Reply::text_bytes));
         encoding.put(&reply, &mut out);
         let address = out.as_ptr();
-        let encoded = share(out.freeze());
+        let encoded = sharing.share(out.freeze());
         (encoded.as_ptr() == address, encoded, permit)
     });
     let (is_first_copy, encoded, _permit) = encoded.await?;

@@ -35,7 +35,6 @@ mod redirection;
 mod request;
 mod select;
 mod session;
-mod sharing;
 mod slots;
 mod subscriber;
 mod tracking;
@@ -78,7 +77,6 @@ use read_ahead::ReadAhead;
 use request::Request;
 use session::Session;
 use subscriber::Subscriber;
-pub(super) use unsent_pops::flush_unsent_pops;
 
 /// How long to wait for replies after `shutdown`. The node sends them all before it stops.
 const DRAIN_MAX: Duration = Duration::from_secs(5);
@@ -102,7 +100,7 @@ where
 
 /// Like [`serve_connection`], for a stream that can tell how much of its output has arrived. `set_waiting`
 /// is told when the client starts and stops to use blocking commands.
-pub(super) async fn serve_stream<S: AsyncRead + AsyncWrite + Unpin>(
+pub(crate) async fn serve_stream<S: AsyncRead + AsyncWrite + Unpin>(
     service: Arc<Service>,
     stream: S,
     send_queue: fn(&S) -> SendQueue,
@@ -137,6 +135,12 @@ pub(super) async fn serve_stream<S: AsyncRead + AsyncWrite + Unpin>(
     if let Err(error) = ended {
         tracing::debug!(client = registered.client().id, %error, "connection ended");
     }
+}
+
+/// Waits briefly until the log has the fate of every pop. Call it once all connections have ended, before the node
+/// stops.
+pub(crate) async fn finish_serving(service: &Service) {
+    tokio::join!(service.receipts.flush(), unsent_pops::flush_unsent_pops(service));
 }
 
 struct Connection<'a, S> {
@@ -187,8 +191,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             is_waiter: false,
             input: Input::new(&service.options, session.access()),
             pinning: Pinning::new(&service.pins, Arc::clone(session.client())),
+            pipeline: Pipeline::new(session.client().id),
             dispatcher: Dispatcher::new(service, session),
-            pipeline: Pipeline::new(),
             output: Output::default(),
             push: Push::default(),
             subscriber: None,

@@ -1,7 +1,6 @@
 //! The requests of a connection that are in flight. They complete in any order and leave in request order.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 use tokio::sync::mpsc;
 
@@ -81,10 +80,9 @@ struct Pending {
 }
 
 impl Pipeline {
-    pub(super) fn new() -> Pipeline {
-        static NEXT_NUMBER: AtomicU32 = AtomicU32::new(1);
+    pub(super) fn new(client_id: u64) -> Pipeline {
         Pipeline {
-            number: NEXT_NUMBER.fetch_add(1, Relaxed),
+            number: client_id as u32,
             slots: VecDeque::new(),
             first_ticket: 0,
             bytes: 0,

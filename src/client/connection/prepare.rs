@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 
 use super::dispatch::linearizable;
@@ -14,9 +13,6 @@ use crate::client::commands::{Action, ConnectionAction, Selection};
 use crate::client::service::Service;
 use crate::kv::{Error, Expansion, Mutation, err};
 use crate::node::ReadMode;
-
-/// Bounds the threads that measure, each of which holds one decompressed string.
-static RUNNING: Semaphore = Semaphore::const_new(2);
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     /// Prepares the deferred request if it needs that, and returns whether it did.
@@ -29,10 +25,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         };
         let prepared = match &mut request.action {
             Ok(Action::Write(write)) if write.expansion() == Expansion::Unknown => {
-                Box::pin(measure(write)).await
+                Box::pin(measure(service, write)).await
             }
             Ok(Action::Retryable(_, write)) if write.expansion() == Expansion::Unknown => {
-                Box::pin(measure(write)).await
+                Box::pin(measure(service, write)).await
             }
             Ok(Action::Connection(ConnectionAction::Select(selection))) if is_next => {
                 let Selection::Unchecked(db) = *selection else {
@@ -86,8 +82,11 @@ async fn prepare_login(service: &Arc<Service>, login: &mut Login, mode: ReadMode
 }
 
 /// Measures compressed data in the background, so that the limits on memory can count its real size.
-async fn measure(write: &mut Mutation) -> Result<(), Error> {
-    let (permit, copy) = (RUNNING.acquire().await, write.clone());
+async fn measure(service: &Service, write: &mut Mutation) -> Result<(), Error> {
+    let (permit, copy) = (
+        Arc::clone(&service.measurements).acquire_owned().await,
+        write.clone(),
+    );
     let measured = spawn_blocking(move || {
         let _permit = permit;
         copy.measured()

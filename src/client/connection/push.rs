@@ -67,6 +67,8 @@ impl Push {
             return yield_now().await;
         }
         tokio::select! {
+            // The caller does the same after either.
+            biased;
             () = active.feed.changed() => {}
             () = sleep_until(active.mark_at) => {}
         }

@@ -113,7 +113,7 @@ impl UnsentPops {
 }
 
 /// Waits until all unsent pops are undone in the log, or for [`FLUSH_MAX`]. Call it once all connections have ended.
-pub(in crate::client) async fn flush_unsent_pops(service: &Service) {
+pub(super) async fn flush_unsent_pops(service: &Service) {
     let returned = async {
         service.unsent_pops.close();
         service.unsent_pops.wait().await;

@@ -15,16 +15,17 @@ use tokio_util::codec::Encoder;
 
 use super::output::{Output, WRITE_BYTES};
 use super::request::{Slice, State};
-use super::{Connection, Phase, large_read, sharing, timed_out};
+use super::{Connection, Phase, large_read, timed_out};
 use crate::base::limits::{LARGE_BYTES, READ_AHEAD_MAX_BYTES};
 use crate::client::acl::auth::Access;
 use crate::client::commands::{ScanStep, ViewRead, err};
 use crate::client::protocol::codec::Protocol;
 use crate::client::protocol::reply::{CHUNK_BYTES, Encoding, Response};
 use crate::client::protocol::resp::{Scalars, encode_error};
-use crate::client::scan::range::{RangeEncoder, random, random_key};
+use crate::client::scan::range::{RangeEncoder, random_key};
 use crate::client::scan::{self, Cursor};
 use crate::client::service::pins::{Held, PinGuard};
+use crate::client::service::sharing;
 use crate::kv::{Code, Error, Event, Read, Reply, Shard};
 use crate::node::{Feed, HeldView};
 
@@ -81,7 +82,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 State::Ready(Response::Reply(mut reply))
                     if slot.is_copy() && sharing::has_large_value(&reply) =>
                 {
-                    Box::pin(sharing::share_values(&mut reply)).await;
+                    Box::pin(self.service.sharing.share_values(&mut reply)).await;
                     self.put(encoding, &reply.into()).await?;
                 }
                 State::Ready(Response::Reply(Reply::Value(value))) if value.len() <= CHUNK_BYTES => {
@@ -214,8 +215,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
 
     async fn put_scan(&mut self, encoding: Encoding, view: HeldView, step: ScanStep) -> io::Result<()> {
         let _pin = self.pin_view(&view);
-        let (cursor, range) =
-            scan::plan(&self.service.cursors, &view, Cursor::parse(step.cursor), step).await;
+        let (cursors, random) = (&self.service.cursors, self.service.random());
+        let (cursor, range) = scan::plan(cursors, &view, Cursor::parse(step.cursor), step, random).await;
         encoding.put_list_head(2, self.output.buffer());
         encoding.put_value(cursor.to_string().as_bytes(), self.output.buffer());
         self.put_range(encoding, RangeEncoder::new(view, &range)).await
@@ -268,7 +269,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
 
     async fn put_random_key(&mut self, encoding: Encoding, view: HeldView) -> io::Result<()> {
         let _pin = self.pin_view(&view);
-        let reply = random_key(&view, random()).await.map_or(Reply::Nil, Reply::Value);
+        let reply = random_key(&view, self.service.random())
+            .await
+            .map_or(Reply::Nil, Reply::Value);
         drop(view);
         self.put(encoding, &reply.into()).await
     }

@@ -22,10 +22,9 @@ use crate::net::{
 };
 
 use crate::base::limits::ALLOWANCE_BYTES;
-use crate::client::KEEPALIVE;
-use crate::client::connection::{Ends, flush_unsent_pops, serve_stream};
 use crate::client::protocol::codec::TLS;
 use crate::client::service::Service;
+use crate::client::{Ends, KEEPALIVE, finish_serving, serve_stream};
 use memory::Admission;
 use threads::Threads;
 
@@ -114,7 +113,7 @@ pub(crate) async fn serve_bounded(
     drop(acceptor);
     connections.close();
     connections.wait().await;
-    tokio::join!(service.receipts.flush(), flush_unsent_pops(&service));
+    finish_serving(&service).await;
 }
 
 /// Sets the socket options. As in Redis, a dead host is found after about twice `keepalive_s`, and 0 means never.

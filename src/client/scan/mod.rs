@@ -31,7 +31,7 @@ use crate::client::commands::{RangeRead, ScanStep, ViewRead};
 use crate::kv::{Scan, prefix_end};
 use crate::node::HeldView;
 pub(super) use crate::node::scan_cursor::{Cursor, Cursors};
-use range::{nth_key, random};
+use range::nth_key;
 use search::Search;
 
 /// The keys that a read may list, as far as that is known before its view is taken. `None` for a backup.
@@ -69,17 +69,19 @@ fn matching(step: &ScanStep) -> Scan {
     Scan::new(prefix, end)
 }
 
-/// Plans one step. Returns the next cursor, which is 0 at the end, and the keys to reply with.
+/// Plans one step. Returns the next cursor, which is 0 at the end, and the keys to reply with. A new scan takes
+/// its identity from `random`.
 pub(super) async fn plan(
     cursors: &Mutex<Cursors>,
     view: &HeldView,
     cursor: Option<Cursor>,
     step: ScanStep,
+    random: u64,
 ) -> (u64, RangeRead) {
     let mut scan = matching(&step);
     scan.limit = step.nothing.then_some(0);
     let progress = match cursor {
-        None => lock(cursors).start(random()),
+        None => lock(cursors).start(random),
         Some(cursor) => match find_anchor(cursors, view, cursor, &scan.from).await {
             Some(anchor) => {
                 scan.from = scan.from.max(anchor);

@@ -3,7 +3,6 @@
 //! A list begins with its length. A short result is encoded while it is counted; a long one takes two passes, which see
 //! the same keys because a view is immutable.
 
-use std::hash::{BuildHasher, Hasher, RandomState};
 use std::task::Poll;
 
 use bytes::{Bytes, BytesMut};
@@ -162,11 +161,6 @@ pub(crate) async fn random_key(view: &View, random: u64) -> Option<Bytes> {
         // The length included expired keys. Retry among the live ones.
         Err(live) => nth_key(view, all, skip.checked_rem(live)?).await.ok(),
     }
-}
-
-/// An unpredictable number.
-pub(crate) fn random() -> u64 {
-    RandomState::new().build_hasher().finish()
 }
 
 #[cfg(test)]

@@ -60,7 +60,14 @@ impl Fixture {
             kind: None,
             nothing: false,
         };
-        let (next, range) = plan(node, &view, Cursor::parse(self.cursor), step).await;
+        let (next, range) = plan(
+            node,
+            &view,
+            Cursor::parse(self.cursor),
+            step,
+            self.store.applied(),
+        )
+        .await;
         assert!(next < 1 << 53, "a double cannot hold {next}");
         self.seen.extend(view.scan(&range.scan).map(|(key, _)| key));
         (self.cursor, self.anchor) = (next, range.scan.to.unwrap_or_default());

@@ -1,4 +1,7 @@
 //! The state that all connections of a node share.
+//!
+//! Two services share nothing, and every clock that decides something is Tokio's. With a seed, and on a paused runtime
+//! with one thread, a service therefore repeats its behaviour, except where it uses a background thread.
 
 pub(super) mod audit;
 pub(super) mod budget;
@@ -17,20 +20,24 @@ pub(super) mod registry;
 mod replicas;
 pub(super) mod saves;
 pub(super) mod settings;
+pub(super) mod sharing;
 pub(super) mod slowlog;
 pub(super) mod stats;
 mod stored_users;
 pub(super) mod traffic;
 
+use std::hash::{BuildHasher, Hasher, RandomState};
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
+use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
 use crate::base::lock;
+use crate::base::rng::Rng;
 use crate::client::acl::auth::LimitsByUser;
 use crate::client::acl::auth::{User, Users};
 use crate::client::scan;
@@ -43,6 +50,9 @@ use persona::Persona;
 
 /// The total size of the large writes that a node has in flight, unless a single one is larger.
 const LARGE_WRITES_MAX_BYTES: u32 = 16 << 20;
+
+/// The threads that large reads may use, and likewise those that measure compressed payloads.
+const BACKGROUND_THREADS_MAX: usize = 2;
 
 /// The state that all connections of a node share.
 #[derive(Debug)]
@@ -64,6 +74,11 @@ pub struct Service {
     large_writes: Semaphore,
     /// Paces large reads. `pins` bounds and reports their replies.
     pub(super) large_replies: budget::Budget,
+    /// Bounds the threads and the memory of the large replies that are being built.
+    pub(super) large_reads: Arc<Semaphore>,
+    /// Bounds the threads that measure compressed payloads, each of which holds one decompressed string.
+    pub(super) measurements: Arc<Semaphore>,
+    pub(super) sharing: sharing::Sharing,
     /// What pipelines have reserved for the replies to their requests in flight.
     pub(super) reserved_replies: budget::Budget,
     pub(super) contenders: quantum::Contenders,
@@ -80,6 +95,8 @@ pub struct Service {
     /// The tasks that pass the unsent pops of ended connections to the node.
     pub(super) unsent_pops: TaskTracker,
     pub(super) started: Instant,
+    /// Replaces the system's random numbers in a simulation.
+    seeded: OnceLock<Mutex<Rng>>,
     is_loading: AtomicBool,
     loaded: Notify,
     /// Whether RESP clients too get errors instead of closed connections. The simulator checks every reply.
@@ -103,6 +120,9 @@ impl Service {
             large_writes: Semaphore::new(LARGE_WRITES_MAX_BYTES as usize),
             reserved_replies: budget::Budget::new(usize::MAX, node.ledger()),
             large_replies: budget::Budget::new(usize::MAX, node.ledger()),
+            large_reads: Arc::new(Semaphore::new(BACKGROUND_THREADS_MAX)),
+            measurements: Arc::new(Semaphore::new(BACKGROUND_THREADS_MAX)),
+            sharing: sharing::Sharing::default(),
             counters: Counters::new(node.commands().lookups().clone()),
             node,
             contenders: quantum::Contenders::default(),
@@ -122,6 +142,7 @@ impl Service {
             login_timeout: Mutex::default(),
             redis_mode: OnceLock::new(),
             started: Instant::now(),
+            seeded: OnceLock::new(),
             is_loading: AtomicBool::new(false),
             loaded: Notify::new(),
             gives_all_reasons: false,
@@ -148,6 +169,19 @@ impl Service {
 
     pub(crate) fn node(&self) -> &Node {
         &self.node
+    }
+
+    /// Makes the random replies and the cursors of SCAN repeatable. Only the first call has an effect.
+    pub(crate) fn set_seed(&self, seed: u64) {
+        self.seeded.get_or_init(|| Mutex::new(Rng::new(seed)));
+    }
+
+    /// A number that is unpredictable, unless the service has a seed.
+    pub(super) fn random(&self) -> u64 {
+        match self.seeded.get() {
+            Some(rng) => lock(rng).next_u64(),
+            None => RandomState::new().build_hasher().finish(),
+        }
     }
 
     /// While this is set, the commands that Redis rejects during a load get `LOADING`, including `PING`.

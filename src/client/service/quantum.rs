@@ -6,9 +6,10 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Poll;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::task::yield_now;
+use tokio::time::Instant;
 
 /// The time that all busy connections share in one round over the tasks.
 const ROUND_NS: u64 = 32_000_000;

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Instant;
 
 use futures::future::AbortHandle;
+use tokio::time::Instant;
 
 use self::programs::program_id;
 use super::persona::Persona;
@@ -68,7 +68,7 @@ pub(crate) struct Details {
     /// From the last rule that matched. A name that matches none leaves it set, because wrappers rename connections.
     pub(crate) persona: Option<Persona>,
     /// When that rule matched.
-    pub(crate) recognized_at: Option<tokio::time::Instant>,
+    pub(crate) recognized_at: Option<Instant>,
     pub(crate) address_check: AddressCheck,
     pub(crate) resp3: bool,
     pub(crate) db: DbIndex,

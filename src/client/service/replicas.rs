@@ -1,7 +1,9 @@
 //! Reports Redis replicas that try to follow this node. They go on serving old data, and a Sentinel would promote them.
 
 use std::sync::Mutex;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use crate::base::lock;
 use crate::kv::{Argv, Code, Error};

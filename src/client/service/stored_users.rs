@@ -121,6 +121,7 @@ impl Service {
             }
         };
         tokio::select! {
+            biased;
             () = adopt => {}
             () = confirm => {}
             () = expire => {}
