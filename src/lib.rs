@@ -10,7 +10,8 @@
 //! | [`kv`] | The deterministic key-value state machine. |
 //!
 //! The other modules make up the `raftline` server and are not designed for reuse. In particular, [`node`] works only
-//! with [`kv`]. `docs/internals/architecture.md` describes the layers.
+//! with [`kv`]. `docs/internals/architecture.md` describes the layers. The hidden module `unstable` serves the
+//! simulator, and may change in any release.
 //!
 //! The crate links mimalloc and Lua 5.1, and pins `libmimalloc-sys` and `lua-src`. Cargo allows one copy of each native
 //! library, so your program cannot depend on another version of these, or on `mlua` with another Lua.
@@ -78,3 +79,6 @@ pub mod systemd;
 pub mod server;
 
 pub mod cmd;
+
+#[doc(hidden)]
+pub mod unstable;

@@ -30,6 +30,7 @@
 mod acl;
 mod census;
 mod commands;
+mod compat;
 mod connection;
 mod discovery;
 mod introspection;
@@ -53,6 +54,8 @@ pub(crate) use commands::login::DEFAULT_USER;
 pub(crate) use commands::renames::rename_command;
 pub(crate) use commands::request_keys;
 pub(crate) use commands::secrets::has_secret;
+#[doc(hidden)]
+pub use compat::deterministic_service;
 pub use connection::{Ends, serve_connection};
 pub(crate) use connection::{finish_serving, serve_stream};
 pub(crate) use introspection::config::{Directives, parse_save_rules};
@@ -72,5 +75,3 @@ pub use service::{Service, counters::Counters, options::Options};
 pub use testing::fuzzing;
 #[cfg(feature = "measuring")]
 pub use testing::measuring;
-#[doc(hidden)]
-pub use testing::simulation::deterministic_service;

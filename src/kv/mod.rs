@@ -105,6 +105,7 @@ pub(crate) use commands::offers::SettleOffer;
 pub(crate) use commands::pubsub::{GetEventFilter, RelayMessages};
 pub(crate) use commands::redelivery::{GetRedeliverKeys, ReturnOverdue, SetRedeliverKeys, SettleReceipts};
 pub(crate) use commands::reservations::TakeReserved;
+pub(crate) use commands::returns::ReturnPopped;
 pub(crate) use commands::routing::{Aggregation, Fanout};
 pub(crate) use commands::shard::{AssignSlots, BeginSplit, CompleteSplit, Fence, SetRoster};
 pub(crate) use commands::spec::{CommandInfo, CommandSpec, Parsed, spec, subcommand};

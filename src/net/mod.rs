@@ -9,7 +9,7 @@
 //! Memory: an [`Acceptor`] holds only a semaphore. The kernel holds the backlog.
 
 mod dns;
-mod send_queue;
+pub(crate) mod send_queue;
 mod tls;
 pub(crate) mod unix;
 

@@ -6,13 +6,13 @@ use crate::base::platform;
 
 /// The state of a socket's output.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct SendQueue {
+pub struct SendQueue {
     /// The bytes that were written and that the peer's TCP stack has not acknowledged. 0 if the kernel does not tell.
-    pub(crate) unacknowledged_bytes: u64,
+    pub unacknowledged_bytes: u64,
     /// Whether the connection has ended, so that they never will be.
-    pub(crate) is_closed: bool,
+    pub is_closed: bool,
     /// Whether none of them is in flight, because the peer's receive buffer is full.
-    pub(crate) is_paused: bool,
+    pub is_paused: bool,
 }
 
 impl SendQueue {

@@ -18,12 +18,16 @@
 //! | `membership` | Connection state, membership changes and bootstrap |
 //! | `diagnostics` | The flight recorder, message tracing, the cluster view, the census; keys and entries for `dev` |
 //! | `replica` | Dispatches requests and events to the parts, and applies entries |
-//! | `runtime` | Startup, the driver, the production `Host`, threads and backpressure |
+//! | `engine` | One iteration: its inputs, and the facts and limits that it publishes to connections |
+//! | `runtime` | Startup, the driver, the production `Host` and threads |
+//! | `compat` | Released items that the server no longer uses |
 
 mod api;
 mod cluster;
+mod compat;
 mod context;
 mod diagnostics;
+pub(crate) mod engine;
 mod feeds;
 mod integrity;
 mod membership;
@@ -41,12 +45,12 @@ pub use api::{
     Answer, Answers, HeldView, Member, MemberProgress, MembershipChange, Operation, Outcome, ReadMode,
     Request, Role, Stage, Stages, Stamp, Status, Submission, Versions,
 };
-#[doc(hidden)]
-pub use api::{AnyBatch, AnyOperation};
 pub(crate) use api::{Browse, CommandCalls, Cursor, Cursors, Inspection, Permit, Rescue, Resources};
 pub(crate) use api::{InFlight, Task, Tasks, TrackedReads, pending_discards, scan_cursor};
 pub(crate) use api::{SplitInfo, SplitStep};
 pub(crate) use cluster::{ClusterClients, Replication, SWITCH_MASTER, ShardMap, uncovered};
+#[doc(hidden)]
+pub use compat::{AnyBatch, AnyOperation};
 pub use context::{
     APPLY_WRITTEN_BYTES, Host, Now, Options as MachineOptions, Received, Settings, SnapshotEvent,
 };
@@ -71,4 +75,4 @@ pub use runtime::{
 };
 pub(crate) use scripts::{Report, ServerRequest, is_known_to_scripts, script_reruns};
 pub use snapshot::{Filled, Incoming, Outgoing, SnapshotError, Stored, read_snapshot, write_snapshot};
-pub(crate) use snapshot::{has_skipped, index_at, seed_state};
+pub(crate) use snapshot::{Summary, has_skipped, index_at, seed_state};

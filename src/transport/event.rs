@@ -120,8 +120,8 @@ impl Notice {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct CallId {
     pub(crate) peer: NodeId,
-    pub(super) connection: u64,
-    pub(super) request_id: u64,
+    pub(crate) connection: u64,
+    pub(crate) request_id: u64,
 }
 
 /// Why a call has no reply, and whether the peer may have seen it.

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The layers of `docs/internals/architecture.md`. A module uses only modules of a smaller number.
-const LAYERS: [(&str, u32); 17] = [
+const LAYERS: [(&str, u32); 18] = [
     ("base", 1),
     ("raft", 2),
     ("kv", 2),
@@ -19,6 +19,7 @@ const LAYERS: [(&str, u32); 17] = [
     ("client", 6),
     ("admin", 6),
     ("config", 7),
+    ("unstable", 7),
     ("logging", 8),
     ("systemd", 8),
     ("server", 8),

@@ -1,6 +1,5 @@
 //! A node for tests: a task that owns a `kv::Store` and answers submissions, without Raft, disk or peers.
 
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -10,7 +9,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use crate::kv::{Budget, DATABASES_DEFAULT, DbIndex, History, Reply, Statement, Store, User, Write};
+use crate::kv::{Budget, DbIndex, History, Reply, Statement, Store, User, Write};
+use crate::node::engine::Statistics;
 use crate::node::{
     Answer, Feeds, Member, MemberProgress, Node, Operation, Outcome, Queue, ReadMode, Role, Stamp, Status,
     Task, Tasks, TrackedReads, Views,
@@ -48,11 +48,7 @@ impl Fake {
         let (node, queue) = Node::channel(16);
         // Bounded by what one test sends.
         let (seen, batches) = mpsc::unbounded_channel();
-        queue.shared.databases.store(DATABASES_DEFAULT, Relaxed);
-        queue
-            .shared
-            .level
-            .store(crate::kv::FeatureLevel::LATEST.0, Relaxed);
+        queue.shared.published.update_settings(&Store::at_latest_level());
         let peer = Arc::new(OnceLock::new());
         tokio::spawn(drive(queue, seen, delay, adjust, Arc::clone(&peer)));
         let service = Service::new(node, options);
@@ -102,14 +98,13 @@ async fn drive(
     adjust: fn(&mut Status),
     peer: Arc<OnceLock<Arc<Service>>>,
 ) {
-    let (mut store, feeds) = (Store::at_latest_level(), queue.feeds(History::new(0)));
-    let node_entries = queue.shared.stream_node_entries.clone();
+    let (mut store, feeds) = (Store::at_latest_level(), queue.shared.open_feeds(History::new(0)));
     while let Some(submission) = next_submission(&mut queue, &feeds).await {
         seen.send(submission.requests.len()).ok();
         if !delay.is_zero() {
             tokio::time::sleep(delay).await;
         }
-        queue.publish_sizes(&store);
+        *queue.shared.published.statistics() = Statistics::of(&store);
         let track =
             |(ticket, task): &(u64, Task)| track(&feeds, submission.tracked.as_deref(), *ticket, task);
         let requests = submission.requests.into_iter().inspect(track);
@@ -143,9 +138,8 @@ async fn drive(
             },
         });
         let answers: Vec<Answer> = answers.collect();
-        queue.shared.databases.store(store.databases(), Relaxed);
-        node_entries.store(store.stream_node_entries(), Relaxed);
-        queue.shared.users.publish(&store);
+        queue.shared.published.update_settings(&store);
+        queue.shared.published.users.publish(&store);
         feeds.tell();
         for mut answer in answers.into_iter().rev() {
             if let Outcome::Status(status) = &mut answer.outcome {

@@ -6,6 +6,5 @@ pub(super) mod fake;
 pub mod fuzzing;
 #[cfg(feature = "measuring")]
 pub mod measuring;
-pub(super) mod simulation;
 #[cfg(test)]
 mod transcripts;

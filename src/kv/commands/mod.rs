@@ -33,7 +33,7 @@ mod prelude;
 pub(super) mod pubsub;
 pub(super) mod redelivery;
 pub(super) mod reservations;
-mod returns;
+pub(super) mod returns;
 pub(super) mod routing;
 pub(super) mod scripts;
 pub(super) mod serving;

@@ -13,7 +13,6 @@
 //! that an element returns.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
@@ -90,20 +89,13 @@ impl Row {
 }
 
 impl Store {
-    /// Writes the index, position, command and reply of each open offer, separated by tabs.
-    pub(in crate::kv) fn fmt_offers(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for row in self.waiters.rows().filter(|row| row.terms.is_some()) {
-            if let Some((offer, op)) = row.offer.as_ref().zip(row.waiter.op()) {
-                write!(
-                    f,
-                    "\n{}\t{}\t{op:?}\t{:?}",
-                    offer.index,
-                    offer.position,
-                    offer.decoded_reply()
-                )?;
-            }
-        }
-        Ok(())
+    /// The index, position, command and reply of each open offer.
+    pub(crate) fn open_offers(&self) -> impl Iterator<Item = (u64, u64, Arc<dyn Blocking>, Reply)> {
+        let rows = self.waiters.rows().filter(|row| row.terms.is_some());
+        rows.filter_map(|row| {
+            let (offer, op) = row.offer.as_ref().zip(row.waiter.op())?;
+            Some((offer.index, offer.position, op, offer.decoded_reply().clone()))
+        })
     }
 
     /// Undoes the offers of the `removed` rows and those that follow them, the latest first, which restores the order

@@ -404,18 +404,13 @@ impl Store {
     }
 }
 
-/// The alternate form adds a line for each open offer. The simulation follows them in this way.
 impl fmt::Debug for Store {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Store")
             .field("applied", &self.applied)
             .field("time_ms", &self.time_ms)
             .field("len", &self.len())
-            .finish_non_exhaustive()?;
-        match f.alternate() {
-            true => self.fmt_offers(f),
-            false => Ok(()),
-        }
+            .finish_non_exhaustive()
     }
 }
 

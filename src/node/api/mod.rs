@@ -1,7 +1,5 @@
 //! The types that callers exchange with a node: requests, outcomes, status and latency metrics.
 
-mod any_operation;
-mod compat;
 mod inspection;
 mod log_tail;
 mod permit;
@@ -14,7 +12,6 @@ mod status;
 mod task;
 mod views;
 
-pub use any_operation::{AnyBatch, AnyOperation};
 pub(crate) use inspection::{Browse, Cursor, Cursors, Inspection};
 pub(crate) use log_tail::{LogTail, Rescue};
 pub(crate) use permit::Permit;

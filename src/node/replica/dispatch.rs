@@ -6,10 +6,7 @@ use bytes::Bytes;
 
 use super::Replica;
 use crate::kv::{self, Code, DbIndex, Reply};
-use crate::node::api::{
-    Answers, AnyBatch, AnyOperation, InFlight, Inspection, Operation, Outcome, ReadMode, Stage, Submission,
-    Task, Tasks,
-};
+use crate::node::api::{InFlight, Inspection, Operation, Outcome, ReadMode, Stage, Submission, Task, Tasks};
 use crate::node::cluster::Replication;
 use crate::node::context::{Host, Local, Origin, PeerRequest, is_for_any_member, is_write};
 use crate::node::diagnostics::Probe;
@@ -27,12 +24,6 @@ impl<C> Replica<C> {
         self.submit_tasks(submission.into(), host);
     }
 
-    /// Like [`Replica::submit`], for what a real connection has submitted. For tests only.
-    #[doc(hidden)]
-    pub fn submit_batch(&mut self, batch: AnyBatch, host: &mut impl Host<CallId = C>) {
-        self.submit_tasks(batch.0, host);
-    }
-
     /// Whether a connection may have reads and writes in flight together. This needs feature level 2. It is also false
     /// until the node has caught up with the current term, because a snapshot would fail such reads.
     #[doc(hidden)]
@@ -40,34 +31,10 @@ impl<C> Replica<C> {
         self.own_writes.is_active() && self.cx.has_applied_in_term()
     }
 
-    /// Like [`Replica::submit`], for operations of any feature level with their tickets. For tests only.
-    #[doc(hidden)]
-    pub fn submit_any(
-        &mut self,
-        requests: Vec<(u64, AnyOperation)>,
-        answers: Answers,
-        host: &mut impl Host<CallId = C>,
-    ) {
-        self.submit_tasks(Tasks::of_any(requests, answers), host);
-    }
-
-    /// Like [`Replica::submit_any`], for a connection that has reads and writes in flight. For tests only.
-    #[doc(hidden)]
-    pub fn submit_pipelined(
-        &mut self,
-        requests: Vec<(u64, AnyOperation)>,
-        answers: Answers,
-        host: &mut impl Host<CallId = C>,
-    ) {
-        let mut tasks = Tasks::of_any(requests, answers);
-        (tasks.in_flight.reads, tasks.in_flight.writes) = (true, true);
-        self.submit_tasks(tasks, host);
-    }
-
-    pub(in crate::node) fn submit_tasks(&mut self, mut submission: Tasks, host: &mut impl Host<CallId = C>) {
-        if let Some(queue) = self.noops.queue_for(&submission) {
-            return queue.push(submission);
-        }
+    pub(in crate::node) fn submit_tasks(&mut self, submission: Tasks, host: &mut impl Host<CallId = C>) {
+        let Some(mut submission) = self.noops.hold(submission, || self.reads.next_deadline(&self.cx)) else {
+            return;
+        };
         if let Some(reads) = submission.tracked.take() {
             return self.submit_tracked(submission, *reads, host);
         }

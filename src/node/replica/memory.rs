@@ -8,7 +8,6 @@ use crate::node::api::MemoryReport;
 use crate::node::context::Host;
 use crate::node::memory::{Account, Ledger, Limit, Sample, Usage};
 use crate::node::requests::Admission;
-use crate::script;
 
 impl<C> Replica<C> {
     /// Counts the memory of a new replica in this ledger.
@@ -18,15 +17,9 @@ impl<C> Replica<C> {
         self
     }
 
-    /// Records a measurement of the process's resident memory, and its limit. Public for the simulator only.
-    #[doc(hidden)]
-    pub fn on_resident_memory(&mut self, resident_bytes: u64, limit_bytes: u64) {
-        // Compiled code belongs to the process, which simulated nodes share.
-        self.record_sample(self.sample(resident_bytes, 0), Limit::new(limit_bytes));
-    }
-
-    pub(in crate::node) fn record_memory(&mut self, resident_bytes: u64, limit: Limit) {
-        self.record_sample(self.sample(resident_bytes, script::code_bytes()), limit);
+    /// Records a measurement of the process's resident memory, and its limit.
+    pub(in crate::node) fn record_memory(&mut self, resident_bytes: u64, code_bytes: usize, limit: Limit) {
+        self.record_sample(self.sample(resident_bytes, code_bytes), limit);
     }
 
     fn record_sample(&mut self, sample: Sample, limit: Limit) {
@@ -56,8 +49,8 @@ impl<C> Replica<C> {
     }
 
     /// Brings the accounts up to date, which no measurement does on a node without a limit.
-    pub(in crate::node) fn count_memory(&mut self) {
-        let sample = self.sample(0, script::code_bytes());
+    pub(in crate::node) fn count_memory(&mut self, code_bytes: usize) {
+        let sample = self.sample(0, code_bytes);
         self.cx.memory.count(&sample);
     }
 

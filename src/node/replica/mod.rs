@@ -25,6 +25,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 mod tracking;
+mod waits;
 mod writes;
 
 use std::sync::Arc;
@@ -43,7 +44,6 @@ use crate::node::integrity::{Divergence, Rebuilds, Verifications};
 use crate::node::membership::{Changes, Joining, LeaderTasks, Roster};
 use crate::node::requests::{
     Admission, Blocked, InboundStreams, OwnWrites, Reads, Registrar, Router, TrackedRequests, Transfers,
-    read_stopped,
 };
 use crate::node::scripts::{LocalScripts, Scripts, Services, Unlogged};
 use crate::node::sequencer::Sequencer;
@@ -214,33 +214,6 @@ impl<C> Replica<C> {
         if self.cx.raft.leader().is_some() {
             self.roster.saw_leader(now.ticks);
         }
-    }
-
-    /// When `tick` and `work` are needed next, if nothing else happens.
-    pub fn deadline(&self) -> Ticks {
-        let cx = &self.cx;
-        let others = [
-            self.router.deadline(cx),
-            self.own_writes.deadline(cx),
-            self.sequencer.deadline(cx),
-            self.reads.feeds().recency().deadline(),
-            self.reads.deadline(cx),
-            self.blocked.deadline(),
-            self.blocked.acceptance_deadline(cx),
-            self.changes.deadline(),
-            self.joining.as_ref().and_then(Joining::deadline),
-            self.verifications.deadline(),
-            self.scripts.deadline(cx).or_else(|| self.own_entries_deadline()),
-            self.unlogged.deadline().map(|at| cx.postponed(at)),
-            self.local_scripts.deadline(cx),
-            self.compaction.deadline(cx, self.conditions()),
-            self.transfers.deadline(),
-            self.slow_entry.deadline(cx),
-            self.reply_pace.rate.paused_until(cx),
-            Some(self.space.deadline(cx)),
-            Some(self.health.deadline()),
-        ];
-        others.into_iter().flatten().fold(cx.raft.deadline(), Ord::min)
     }
 
     /// Runs one iteration. Returns `true` if there is more to do: pass in new inputs, then call it again.
@@ -496,33 +469,5 @@ impl<C> Replica<C> {
     /// The last applied index, and what the state there hashes to.
     pub fn applied(&self) -> (Index, u64) {
         (Index(self.cx.store.applied()), self.cx.store.hash())
-    }
-
-    pub(in crate::node) fn pending(&self) -> usize {
-        let requests = self.transfers.len() + self.changes.len() + self.verifications.len();
-        let writes = self.router.pending().len() + self.own_writes.len() + self.sequencer.len();
-        let reads = self.reads.len() + self.local_scripts.len() + self.unlogged.len();
-        writes + reads + requests + self.compaction.waiting()
-    }
-
-    /// Whether no request waits for its outcome.
-    pub fn is_idle(&self) -> bool {
-        self.pending() == 0 && self.blocked.accepting() == 0
-    }
-
-    /// Replies to all pending requests, for shutdown.
-    pub fn stop(&mut self, host: &mut impl Host<CallId = C>) {
-        self.router.stop(&self.cx, host);
-        self.stop_writes(host);
-        self.reads.stop();
-        self.local_scripts.stop(&read_stopped());
-        self.blocked.stop(&self.cx.store, self.cx.now.ticks);
-        self.compaction.stop();
-        self.transfers.stop(host);
-        self.changes.stop(host);
-        self.verifications.stop(host);
-        self.rebuilds.stop();
-        self.diagnostics.stop(&self.cx);
-        self.release_tracked(Ticks(u64::MAX));
     }
 }

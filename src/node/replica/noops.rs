@@ -56,6 +56,8 @@ pub(super) struct Noops {
     history_start_ms: Option<u64>,
     /// The marked writes of this node's clients that are in flight, oldest first.
     marked: VecDeque<Marked>,
+    /// The number of requests that wait for them.
+    waiting: usize,
 }
 
 #[derive(Debug)]
@@ -64,7 +66,8 @@ struct Marked {
     deadline: Ticks,
     connection: Answers,
     /// What the connection has submitted since. Its pipeline limits bound these, so they wait only while it is open.
-    successors: Vec<Tasks>,
+    /// Each batch has the deadline that its arrival gives it.
+    successors: Vec<(Ticks, Tasks)>,
 }
 
 impl Noops {
@@ -79,18 +82,32 @@ impl Noops {
         self.work = 0;
     }
 
-    /// The queue in which these tasks must wait, if their connection has a marked write in flight.
+    /// The number of requests that wait for a marked write. That write's deadline precedes theirs.
     #[inline]
-    pub(super) fn queue_for(&mut self, tasks: &Tasks) -> Option<&mut Vec<Tasks>> {
-        tasks.in_flight.writes.then_some(())?;
-        let mut marked = self.marked.iter_mut();
-        let write = marked.rfind(|write| write.connection.same_channel(&tasks.answers))?;
-        Some(&mut write.successors)
+    pub(super) fn len(&self) -> usize {
+        self.waiting
+    }
+
+    /// Keeps the tasks if their connection has a marked write in flight, and otherwise returns them.
+    #[inline]
+    pub(super) fn hold(&mut self, tasks: Tasks, deadline: impl FnOnce() -> Ticks) -> Option<Tasks> {
+        let is_own = |write: &&mut Marked| write.connection.same_channel(&tasks.answers);
+        let marked = tasks
+            .in_flight
+            .writes
+            .then(|| self.marked.iter_mut().rfind(is_own));
+        let Some(write) = marked.flatten() else {
+            return Some(tasks);
+        };
+        self.waiting += tasks.requests.len();
+        write.successors.push((deadline(), tasks));
+        None
     }
 
     /// Rejects the tasks that wait, for shutdown.
     pub(super) fn stop(&mut self, error: &Reply) {
-        for tasks in self.marked.drain(..).flat_map(|write| write.successors) {
+        self.waiting = 0;
+        for (_, tasks) in self.marked.drain(..).flat_map(|write| write.successors) {
             for (ticket, _) in tasks.requests {
                 let answers = tasks.answers.clone();
                 Local { answers, ticket }.reply(error.clone());
@@ -131,7 +148,7 @@ impl<C> Replica<C> {
         }
     }
 
-    /// Starts the tasks that no longer wait for a marked write.
+    /// Starts the tasks that no longer wait for a marked write. The timeouts of the reads count from their arrival.
     ///
     /// If it has timed out, the writes among them fail too. With a timeout of their own they could still take effect,
     /// and the connection could then not be closed for the client's library to send all of them again.
@@ -144,14 +161,17 @@ impl<C> Replica<C> {
         while let Some(at) = self.noops.marked.iter().position(is_over)
             && let Some(write) = self.noops.marked.remove(at)
         {
-            for mut tasks in write.successors {
+            for (deadline, mut tasks) in write.successors {
+                self.noops.waiting -= tasks.requests.len();
                 if write.deadline <= self.cx.overdue() {
                     for (ticket, _) in tasks.requests.extract_if(.., |(_, task)| task.is_write()) {
                         let answers = tasks.answers.clone();
                         Local { answers, ticket }.reply(never_sent(&self.cx));
                     }
                 }
+                self.reads.set_deadline(Some(deadline));
                 self.submit_tasks(tasks, host);
+                self.reads.set_deadline(None);
             }
         }
     }

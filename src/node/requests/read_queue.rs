@@ -91,6 +91,8 @@ pub struct ReadQueue {
     is_held_up: bool,
     /// The length of the newest batch, which predicts the next.
     batch_len: usize,
+    /// At or before each deadline that precedes that of an older batch.
+    early_deadline: Option<Ticks>,
     len: usize,
 }
 
@@ -149,7 +151,12 @@ impl ReadQueue {
         };
         match self.batches.back_mut() {
             Some(last) if last.conditions == conditions => last.reads.push_back(read),
-            _ => {
+            last => {
+                if last.is_some_and(|last| deadline < last.conditions.deadline)
+                    || self.early_deadline.is_some()
+                {
+                    self.early_deadline = Some(self.early_deadline.map_or(deadline, |at| at.min(deadline)));
+                }
                 let mut reads = VecDeque::with_capacity(std::mem::take(&mut self.batch_len));
                 reads.push_back(read);
                 self.batches.push_back(Batch { conditions, reads });
@@ -237,19 +244,35 @@ impl ReadQueue {
         reads.take_while(move |read| read.position <= position)
     }
 
-    pub fn deadline(&self) -> Option<Ticks> {
+    /// The deadline of the read that has been here longest.
+    pub fn oldest_deadline(&self) -> Option<Ticks> {
         self.batches.front().map(|batch| batch.conditions.deadline)
+    }
+
+    /// No read times out before this.
+    #[inline]
+    pub fn deadline(&self) -> Option<Ticks> {
+        let oldest = self.oldest_deadline()?;
+        Some(self.early_deadline.map_or(oldest, |early| early.min(oldest)))
     }
 
     /// Removes the reads that have timed out, each with whether it had its read index. Also returns the lowest ticket
     /// that is still needed.
     pub fn take_overdue(&mut self, now: Ticks) -> (Vec<(Read, bool)>, u64) {
-        let count = self
-            .batches
-            .partition_point(|batch| batch.conditions.deadline <= now);
-        let overdue: Vec<_> = self
-            .batches
-            .drain(..count)
+        let is_overdue = |batch: &Batch| batch.conditions.deadline <= now;
+        let overdue: VecDeque<_> = if self.early_deadline.is_none() {
+            self.batches
+                .drain(..self.batches.partition_point(is_overdue))
+                .collect()
+        } else {
+            let (overdue, rest) = self.batches.drain(..).partition(is_overdue);
+            self.batches = rest;
+            let deadlines = self.batches.iter().map(|batch| batch.conditions.deadline);
+            self.early_deadline = deadlines.clone().min().filter(|_| !deadlines.is_sorted());
+            overdue
+        };
+        let overdue: Vec<_> = overdue
+            .into_iter()
             .flat_map(|batch| {
                 batch
                     .reads

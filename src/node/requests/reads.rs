@@ -34,6 +34,8 @@ pub struct Reads {
     held: HeldReads,
     /// The position of the last write that followed a pending read of its connection.
     last_overlap: Option<u64>,
+    /// See [`Reads::set_deadline`].
+    earlier_deadline: Option<Ticks>,
     inline: InlineReads,
     /// The replica takes these in each iteration.
     scripts: Vec<ScriptRead>,
@@ -48,6 +50,7 @@ impl Reads {
             queue: ReadQueue::default(),
             held: HeldReads::default(),
             last_overlap: None,
+            earlier_deadline: None,
             inline: InlineReads::default(),
             scripts: Vec::new(),
             views: Views::default(),
@@ -90,6 +93,16 @@ impl Reads {
         &self.views
     }
 
+    /// Sets the deadline of the next reads, because they have already waited elsewhere. `None` ends that.
+    pub fn set_deadline(&mut self, deadline: Option<Ticks>) {
+        self.earlier_deadline = deadline;
+    }
+
+    #[inline]
+    pub fn next_deadline(&self, cx: &Context) -> Ticks {
+        self.earlier_deadline.unwrap_or_else(|| cx.request_deadline())
+    }
+
     #[inline]
     pub fn submit(&mut self, cx: &Context, is_diverged: bool, read: Read, mode: ReadMode) {
         match mode {
@@ -100,7 +113,7 @@ impl Reads {
                 read.local.reply(Reply::error(Code::ClusterDown, text));
             }
             ReadMode::Stale if read.follows_writes => {
-                self.queue.push(read, Some(Index(0)), cx.request_deadline())
+                self.queue.push(read, Some(Index(0)), self.next_deadline(cx))
             }
             ReadMode::Stale if self.held.may_hold(cx) => {
                 if let Some(read) = self.held.admit(cx, read, cx.request_deadline()) {
@@ -108,9 +121,11 @@ impl Reads {
                 }
             }
             ReadMode::Stale => self.serve(cx, is_diverged, read),
-            ReadMode::Quorum => self.queue.push(read, None, cx.request_deadline()),
+            ReadMode::Quorum => self.queue.push(read, None, self.next_deadline(cx)),
             // Without a lease, fall back to ReadIndex, which is always safe (Diss. 6.4).
-            ReadMode::Lease => self.queue.push(read, cx.raft.lease_read(), cx.request_deadline()),
+            ReadMode::Lease => self
+                .queue
+                .push(read, cx.raft.lease_read(), self.next_deadline(cx)),
         }
     }
 
@@ -157,7 +172,7 @@ impl Reads {
     ) {
         self.inline.begin_iteration(cx.own_allocation_bytes());
         self.freshness.on_applied(Index(cx.store.applied()), cx.now.ticks);
-        let deadline = self.queue.deadline();
+        let deadline = self.queue.oldest_deadline();
         let mut reads = self.queue.take_ready(Index(cx.store.applied()), writes);
         if let Some(deadline) = deadline.filter(|_| self.held.may_hold(cx)) {
             let admit = |read| self.held.admit(cx, read, deadline);

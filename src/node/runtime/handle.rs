@@ -1,170 +1,85 @@
 //! The handle through which callers submit requests, and the queue that the driver reads.
 
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU16, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use futures::FutureExt;
 use tokio::sync::mpsc;
 
-use super::availability::Availability;
 use super::census::{CensusCall, CensusQueue};
 use super::memory::MemoryLimit;
 use super::persist::SyncSwitch;
-use super::pressure::Pressure;
-use super::users::AppliedUsers;
-use crate::base::lock;
 use crate::base::platform::unix_time;
 use crate::kv::{
     CacheCounts, Code, DataVersion, DatabaseSize, Error, ExecutionBudget, FeatureLevel, History,
-    NODE_MAX_ENTRIES, RedeliveryCounts, Reply, ScriptCounts, Shard, Store,
+    NODE_MAX_ENTRIES, RedeliveryCounts, Reply, ScriptCounts, Shard,
 };
 use crate::node::api::{
-    Answer, AnyBatch, Inspection, Operation, Outcome, Resources, Stages, Stamp, Submission, Task, Tasks,
-    Versions,
+    Answer, Inspection, Operation, Outcome, Resources, Stages, Stamp, Submission, Task, Tasks, Versions,
 };
-use crate::node::cluster::{Directory, HostCheck};
-use crate::node::feeds::{Broker, ClientCommands, Feeds, StaleReader, StaleReaders, Tracker};
+use crate::node::cluster::Directory;
+use crate::node::engine::{AppliedUsers, Availability, Inputs, Published, Shared};
+use crate::node::feeds::{Broker, ClientCommands, Feeds, StaleReader, Tracker};
 use crate::node::memory::{Ledger, Limit, Recency};
 use crate::raft::Membership;
 use crate::storage::{Deletions, HistoryExtent};
 use crate::transport::{RotationError, Transport};
 
+/// The maximum number of inputs of one kind per iteration, so that no kind starves the others.
+pub(super) const INPUTS_MAX: usize = 1024;
+
 /// A handle to a running node; cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Node {
     submissions: mpsc::Sender<Tasks>,
-    shared: Shared,
+    shared: Arc<Shared>,
+    process: Arc<Process>,
 }
 
 /// The end of the queue that the driver reads.
 #[derive(Debug)]
 pub struct Queue {
-    pub(super) submissions: mpsc::Receiver<Tasks>,
-    pub(crate) shared: Shared,
+    pub(crate) submissions: mpsc::Receiver<Tasks>,
+    pub(crate) shared: Arc<Shared>,
+    pub(super) process: Arc<Process>,
 }
 
-/// What the handles and the driver exchange without a request. Clones refer to the same state.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Shared {
-    pub(super) health_check: HostCheck,
-    pub(super) is_stopping: Arc<AtomicBool>,
-    pub(super) has_delayed_stop: Arc<AtomicBool>,
-    pub(super) memory_limit: Arc<OnceLock<MemoryLimit>>,
-    pub(super) ledger: Arc<Ledger>,
-    pub(super) sync_switch: Arc<SyncSwitch>,
+/// What the handles share with the driver and its threads, and not with the engine.
+#[derive(Debug, Default)]
+pub(super) struct Process {
+    pub(super) has_delayed_stop: AtomicBool,
+    pub(super) memory_limit: OnceLock<MemoryLimit>,
+    pub(super) sync_switch: SyncSwitch,
     /// Set once the state is loaded.
-    pub(super) transport: Arc<OnceLock<Weak<Transport>>>,
-    /// The feature level of the applied state; 0 until it is loaded.
-    pub(crate) level: Arc<AtomicU32>,
-    pub(super) lacks_level_5: Arc<AtomicBool>,
-    pub(crate) broker: Broker,
-    commands: ClientCommands,
+    pub(super) transport: OnceLock<Weak<Transport>>,
     pub(super) census: CensusQueue,
-    /// Set once the state is loaded.
-    feeds: Arc<OnceLock<Feeds>>,
-    pub(crate) tracker: Tracker,
-    stale_readers: StaleReaders,
-    pub(super) pressure: Arc<Pressure>,
-    pub(super) stages: Arc<Stages>,
-    pub(super) availability: Arc<Availability>,
-    pub(crate) users: Arc<AppliedUsers>,
-    /// Cluster time minus the wall clock, if they disagree.
-    pub(super) clock_error_ms: Arc<AtomicI64>,
-    pub(super) orders_pipelines: Arc<AtomicBool>,
-    versions: Arc<Mutex<Versions>>,
-    history: Arc<Mutex<Option<HistoryExtent>>>,
-    pub(super) deletions: Deletions,
-    /// The number of databases in the applied state; 0 until it is loaded.
-    pub(crate) databases: Arc<AtomicU16>,
-    database_sizes: Arc<Mutex<Option<Vec<DatabaseSize>>>>,
-    script_counts: Arc<Mutex<Option<ScriptCounts>>>,
-    redelivery_counts: Arc<Mutex<RedeliveryCounts>>,
-    cache_counts: Arc<Mutex<CacheCounts>>,
-    data_version: Arc<Mutex<DataVersion>>,
-    resources: Arc<Mutex<Resources>>,
-    /// `stream-node-max-entries` in the applied state; 0 until it is loaded.
-    pub(crate) stream_node_entries: Arc<AtomicU8>,
-    pub(super) execution_budget: Arc<Mutex<Option<ExecutionBudget>>>,
-    /// See [`Shard::to_bits`].
-    pub(crate) shard: Arc<AtomicU64>,
-    /// See [`Node::blocking_keys`].
-    blocking_keys: Arc<Mutex<(usize, usize)>>,
 }
 
 impl Queue {
-    /// Creates the node's feeds, and shares them with the handles.
-    pub(crate) fn feeds(&self, history: History) -> Feeds {
-        let Shared {
-            broker,
-            tracker,
-            commands,
-            stale_readers,
-            ..
-        } = self.shared.clone();
-        let create = || Feeds::from_history(history, broker, tracker, commands, stale_readers);
-        self.shared.feeds.get_or_init(create).clone()
-    }
-
-    /// The next submission; `None` when all handles are gone.
-    ///
-    /// A client request that no [`Operation`] expresses, such as `DELPREFIX`, gets an error reply and is left out.
-    pub async fn recv(&mut self) -> Option<Submission> {
-        self.recv_tasks().await.map(Tasks::into_submission)
-    }
-
     pub(crate) async fn recv_tasks(&mut self) -> Option<Tasks> {
         let tasks = self.submissions.recv().await?;
         self.shared.pressure.taken(tasks.requests.len());
         Some(tasks)
     }
 
-    /// The next submission, if there is one, without its time. For tests only.
-    #[doc(hidden)]
-    pub fn try_recv_any(&mut self) -> Option<AnyBatch> {
-        let mut tasks = self.submissions.try_recv().ok()?;
-        self.shared.pressure.taken(tasks.requests.len());
-        tasks.at = Stamp::default();
-        Some(AnyBatch(tasks))
+    /// Moves the submissions that are ready to the inputs of the next iteration.
+    pub(crate) fn drain(&mut self, inputs: &mut Inputs) {
+        let capacity = INPUTS_MAX.saturating_sub(inputs.submissions.len());
+        self.submissions
+            .recv_many(&mut inputs.submissions, capacity)
+            .now_or_never();
     }
 
-    /// Publishes [`Replica::orders_pipelines`](crate::node::Replica::orders_pipelines). For tests only.
-    #[doc(hidden)]
-    pub fn set_orders_pipelines(&self, orders_pipelines: bool) {
-        self.shared
-            .orders_pipelines
-            .store(orders_pipelines, Ordering::Relaxed);
-    }
-
-    pub(super) fn publish(&self, versions: Versions) {
-        *lock(&self.shared.versions) = versions;
-    }
-
-    pub(super) fn publish_history(&self, extent: HistoryExtent) {
-        *lock(&self.shared.history) = Some(extent);
-        self.shared.deletions.forget_through(extent.earliest.last.index.0);
-    }
-
-    /// Without a history, nothing up to the latest snapshot can be undone.
-    pub(super) fn on_snapshot(&self, index: u64) {
-        if lock(&self.shared.history).is_none() {
-            self.shared.deletions.forget_through(index);
+    /// Closes the queue and rejects the requests that the engine has not processed.
+    pub(crate) async fn reject_all(&mut self, inputs: &mut Inputs) {
+        let reject = |submission| reject(submission, &stopping());
+        inputs.submissions.drain(..).for_each(reject);
+        self.submissions.close();
+        // This includes submissions that another thread is sending right now.
+        while let Some(submission) = self.submissions.recv().await {
+            reject(submission);
         }
-    }
-
-    pub(super) fn publish_blocking_keys(&self, counts: (usize, usize)) {
-        *lock(&self.shared.blocking_keys) = counts;
-    }
-
-    pub(super) fn publish_resources(&self, resources: Resources) {
-        *lock(&self.shared.resources) = resources;
-    }
-
-    pub(crate) fn publish_sizes(&self, store: &Store) {
-        *lock(&self.shared.database_sizes) = Some(store.database_sizes());
-        *lock(&self.shared.script_counts) = Some(store.script_counts());
-        *lock(&self.shared.redelivery_counts) = store.redelivery_counts();
-        *lock(&self.shared.cache_counts) = store.cache_counts();
-        *lock(&self.shared.data_version) = store.data_version();
     }
 }
 
@@ -174,11 +89,13 @@ impl Node {
         let (sender, receiver) = mpsc::channel(queue_max);
         let node = Node {
             submissions: sender,
-            shared: Shared::default(),
+            shared: Arc::default(),
+            process: Arc::default(),
         };
         let queue = Queue {
             submissions: receiver,
-            shared: node.shared.clone(),
+            shared: Arc::clone(&node.shared),
+            process: Arc::clone(&node.process),
         };
         (node, queue)
     }
@@ -202,9 +119,15 @@ impl Node {
         Ok(())
     }
 
+    /// What may be read without a request.
+    #[inline]
+    pub(crate) fn published(&self) -> &Published {
+        &self.shared.published
+    }
+
     /// The feature level and the members' releases, as of the latest reply to [`Operation::Status`].
     pub(crate) fn versions(&self) -> Versions {
-        lock(&self.shared.versions).clone()
+        self.published().statistics().versions.clone()
     }
 
     /// The bulk deletions within the history.
@@ -214,42 +137,42 @@ impl Node {
 
     /// How far back the history reaches; `None` if it is off or still being listed.
     pub(crate) fn history(&self) -> Option<HistoryExtent> {
-        *lock(&self.shared.history)
+        self.published().history()
     }
 
     /// The databases that have keys, as of the latest reply to [`Operation::Status`]. `None` if another program reads
     /// the queue.
     pub(crate) fn database_sizes(&self) -> Option<Vec<DatabaseSize>> {
-        lock(&self.shared.database_sizes).clone()
+        self.published().statistics().database_sizes.clone()
     }
 
     /// As recent as [`Node::database_sizes`], and `None` in the same case.
     pub(crate) fn script_counts(&self) -> Option<ScriptCounts> {
-        *lock(&self.shared.script_counts)
+        self.published().statistics().script_counts
     }
 
     /// As recent as [`Node::database_sizes`].
     pub(crate) fn redelivery_counts(&self) -> RedeliveryCounts {
-        *lock(&self.shared.redelivery_counts)
+        self.published().statistics().redelivery_counts
     }
 
     /// As recent as [`Node::database_sizes`].
     pub(crate) fn cache_counts(&self) -> CacheCounts {
-        *lock(&self.shared.cache_counts)
+        self.published().statistics().cache_counts
     }
 
     /// As recent as [`Node::database_sizes`].
     pub(crate) fn data_version(&self) -> DataVersion {
-        *lock(&self.shared.data_version)
+        self.published().statistics().data_version
     }
 
     pub(crate) fn sync_switch(&self) -> &SyncSwitch {
-        &self.shared.sync_switch
+        &self.process.sync_switch
     }
 
     /// Replaces the secret that the members store.
     pub(crate) async fn rotate_peer_secret(&self) -> Result<(), Error> {
-        let transport = self.shared.transport.get().ok_or_else(loading)?;
+        let transport = self.process.transport.get().ok_or_else(loading)?;
         let rotated = transport.upgrade().ok_or_else(stopping)?.rotate_secret().await;
         rotated.map_err(|error| match error {
             RotationError::Rejected(cause) => Error::new(Code::Err, format!("{cause}; nothing was done")),
@@ -262,13 +185,13 @@ impl Node {
 
     /// The resources that the replica knows, as of the latest reply to [`Operation::Status`].
     pub(crate) fn resources(&self) -> Resources {
-        lock(&self.shared.resources).clone()
+        self.published().statistics().resources.clone()
     }
 
     /// The number of keys that clients wait for, and of those for which consumers of a group wait, as of the latest
     /// reply to [`Operation::Status`].
     pub(crate) fn blocking_keys(&self) -> (usize, usize) {
-        *lock(&self.shared.blocking_keys)
+        self.published().statistics().blocking_keys
     }
 
     #[inline]
@@ -278,23 +201,23 @@ impl Node {
 
     /// The cluster may have a higher level by now, but never a lower one.
     pub(crate) fn level(&self) -> FeatureLevel {
-        FeatureLevel(self.shared.level.load(Ordering::Relaxed))
+        self.published().level().unwrap_or(FeatureLevel(0))
     }
 
     /// False while this node cannot tell, whereas [`Node::level`] is then too low.
     pub(crate) fn lacks_level_5(&self) -> bool {
-        self.shared.lacks_level_5.load(Ordering::Relaxed)
+        self.published().lacks_level_5()
     }
 
     /// What this node's memory allows a transaction now; `None` if only the fixed limits apply.
     pub(crate) fn execution_budget(&self) -> Option<ExecutionBudget> {
-        *lock(&self.shared.execution_budget)
+        self.published().execution_budget()
     }
 
     /// The slots of the applied state, or the configured ones until it has any. `None` if the cluster is not a shard.
     #[inline]
     pub(crate) fn shard(&self) -> Option<Shard> {
-        Shard::from_bits(self.shared.shard.load(Ordering::Relaxed))
+        self.published().shard()
     }
 
     /// The client address of the leader of the other shard that owns a slot, or of a voter during an election.
@@ -310,15 +233,12 @@ impl Node {
     }
 
     pub(crate) fn stream_node_entries(&self) -> u8 {
-        match self.shared.stream_node_entries.load(Ordering::Relaxed) {
-            0 => NODE_MAX_ENTRIES,
-            entries => entries,
-        }
+        self.published().stream_node_entries().unwrap_or(NODE_MAX_ENTRIES)
     }
 
     /// The number of databases that are known to exist. The cluster may have more by now, but never fewer.
     pub(crate) fn databases(&self) -> u16 {
-        self.shared.databases.load(Ordering::Relaxed).max(1)
+        self.published().databases().unwrap_or(1)
     }
 
     /// Whether the leader is known to understand [`Reporting`](crate::kv::Reporting), which needs the same feature
@@ -381,7 +301,7 @@ impl Node {
     /// Unix time by the wall clock, or cluster time if the two disagree: absolute expiry times refer to the latter.
     pub(crate) fn unix_time(&self) -> Duration {
         let wall = unix_time();
-        let error_ms = self.shared.clock_error_ms.load(Ordering::Relaxed);
+        let error_ms = self.published().clock_error_ms();
         let error = Duration::from_millis(error_ms.unsigned_abs());
         if error_ms < 0 {
             wall.saturating_sub(error)
@@ -394,7 +314,7 @@ impl Node {
     /// must not block, to have free memory returned to the system. See [`MemoryLimit::raised`].
     pub(crate) fn limit_resident_memory(&self, limit: Limit, raised: Option<Limit>, purge: fn()) {
         self.shared.ledger.assume_full(limit);
-        self.shared
+        self.process
             .memory_limit
             .get_or_init(|| MemoryLimit { limit, raised, purge });
     }
@@ -406,15 +326,15 @@ impl Node {
 
     /// Whether the node has put off its stop to write lost files again. Its memory then has the only copy of the data.
     pub(crate) fn has_delayed_stop(&self) -> bool {
-        self.shared.has_delayed_stop.load(Ordering::Relaxed)
+        self.process.has_delayed_stop.load(Ordering::Relaxed)
     }
 
     pub(crate) fn availability(&self) -> &Availability {
-        &self.shared.availability
+        &self.published().availability
     }
 
     pub(crate) fn applied_users(&self) -> &AppliedUsers {
-        &self.shared.users
+        &self.published().users
     }
 
     /// This node's pub/sub subscribers.
@@ -428,7 +348,7 @@ impl Node {
 
     /// The other members' requests about this node's clients and subscriptions. Call it once.
     pub(crate) fn census_calls(&self) -> mpsc::UnboundedReceiver<CensusCall> {
-        self.shared.census.open()
+        self.process.census.open()
     }
 
     /// Keeps this node's state as current as possible, until the result is dropped.
@@ -443,7 +363,7 @@ impl Node {
 
     /// See [`Replica::orders_pipelines`](crate::node::Replica::orders_pipelines).
     pub(crate) fn orders_pipelines(&self) -> bool {
-        self.shared.orders_pipelines.load(Ordering::Relaxed)
+        self.published().orders_pipelines()
     }
 
     /// Adds the problems that `check` returns to every status. It runs on the driver, so it must not block.
@@ -486,17 +406,6 @@ pub(crate) fn is_stopping(error: &Error) -> bool {
     error.code == Code::ReadOnly && error.text.starts_with(Error::STOPPING)
 }
 
-/// Closes the queue and rejects the requests that the driver has not processed.
-pub(super) async fn reject_all(submissions: Vec<Tasks>, queue: &mut Queue) {
-    let reject = |submission| reject(submission, &stopping());
-    submissions.into_iter().for_each(reject);
-    queue.submissions.close();
-    // This includes submissions that another thread is sending right now.
-    while let Some(submission) = queue.submissions.recv().await {
-        reject(submission);
-    }
-}
-
 fn reject(submission: Tasks, error: &Error) {
     for (ticket, _) in submission.requests {
         let _ = submission.answers.send(Answer {
@@ -525,7 +434,9 @@ mod tests {
             at: Stamp::default(),
         };
         node.submit(submission(2)).unwrap();
-        reject_all(vec![submission(1).into()], &mut queue).await;
+        let mut inputs = Inputs::default();
+        inputs.submissions.push(submission(1).into());
+        queue.reject_all(&mut inputs).await;
         for ticket in 1..=2 {
             let answer = inbox.recv().await.unwrap();
             let is_rejected =

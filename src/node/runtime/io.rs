@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::census::CensusQueue;
 use super::clock::Clock;
+use super::joining::JoinIo;
 use super::persist::{Disk, Job};
 use super::snapshot_workers::SnapshotThreads;
 use super::worker::Worker;
@@ -13,8 +15,11 @@ use crate::base::platform::unix_time;
 use crate::kv::{self, Code, Garbage, History, Reply, View};
 use crate::node::api::{Stamp, discard};
 use crate::node::context::Host;
-use crate::raft::{Batch, EntryId, Envelope, Index, NodeId, SnapshotHeader, Term, Ticks};
-use crate::storage::{Committed, Deletions};
+use crate::node::engine::EngineHost;
+use crate::node::membership::JoinAction;
+use crate::raft::{Batch, Entry, EntryId, Envelope, Index, NodeId, SnapshotHeader, Term, Ticks};
+use crate::script;
+use crate::storage::{CacheBound, Committed, Deletions};
 use crate::transport::{CallId, Members, Report, Transport};
 
 /// Performs network and disk I/O for the replica.
@@ -27,6 +32,8 @@ pub struct Io {
     pub entries: Worker,
     pub snapshots: SnapshotThreads,
     pub(super) deletions: Deletions,
+    pub(super) census: CensusQueue,
+    pub(super) joins: Option<JoinIo>,
 }
 
 impl Host for Io {
@@ -160,6 +167,44 @@ impl Host for Io {
 
     fn stamp(&self) -> Stamp {
         Stamp::now()
+    }
+}
+
+impl EngineHost for Io {
+    fn is_connected(&self, peer: NodeId) -> bool {
+        self.transport.is_connected(peer)
+    }
+
+    fn code_bytes(&self) -> usize {
+        script::code_bytes()
+    }
+
+    fn mark_committed(&mut self, last: EntryId) {
+        self.disk.submit(Job::MarkCommitted(last));
+    }
+
+    fn on_received(&mut self, snapshot: Committed) {
+        self.disk.submit(Job::Received(snapshot));
+    }
+
+    fn rewrite_log(&mut self, base: EntryId, entries: Vec<Entry>) {
+        self.disk.submit(Job::RewriteLog(base, entries));
+    }
+
+    fn bound_history(&mut self, max_bytes: Option<u64>) {
+        let deletions = self.deletions.clone();
+        let bound = max_bytes.map(|max_bytes| CacheBound { max_bytes, deletions });
+        self.disk.submit(Job::BoundHistory(bound));
+    }
+
+    fn census(&mut self, call: CallId, request: Bytes) {
+        self.census.push(call, request, &self.transport);
+    }
+
+    fn join(&mut self, action: JoinAction) {
+        if let Some(joins) = &mut self.joins {
+            joins.perform(action);
+        }
     }
 }
 

@@ -1,9 +1,7 @@
-//! Runs a replica on real sockets, files, threads and clocks.
+//! Runs an engine on real sockets, files, threads and clocks.
 
-mod availability;
 mod census;
 mod clock;
-mod commit_schedule;
 mod driver;
 mod faults;
 mod handle;
@@ -12,12 +10,11 @@ mod joining;
 mod memory;
 mod peer_password;
 mod persist;
-mod pressure;
 mod replay;
 mod shards;
 mod snapshot_workers;
 mod startup;
-mod users;
+mod thread_share;
 mod worker;
 
 use std::fmt;

@@ -3,7 +3,6 @@
 mod mark_schedule;
 mod worker;
 
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock, Weak, mpsc};
 use std::thread;
 use std::time::Duration;
@@ -13,44 +12,16 @@ use tokio::sync::{mpsc as async_mpsc, oneshot, watch};
 use self::worker::Worker;
 use crate::base::lock;
 use crate::node::api::Stamp;
+pub(super) use crate::node::engine::Done;
 use crate::raft::{Batch, Entry, EntryId};
 use crate::storage::fs::Fs;
-use crate::storage::{
-    CacheBound, Committed, HistoryExtent, ObsoleteFiles, PersistError, SparePreparer, Storage,
-};
+use crate::storage::{CacheBound, Committed, ObsoleteFiles, PersistError, SparePreparer, Storage};
 
 /// A handle to the disk thread. Its queue holds at most one batch and a few small jobs.
 #[derive(Debug)]
 pub struct Disk {
     jobs: Arc<mpsc::Sender<Job>>,
     thread: thread::JoinHandle<()>,
-}
-
-/// What the disk thread has done.
-#[derive(Debug, PartialEq, Eq)]
-pub enum Done {
-    /// The batch is durable.
-    Persisted { began: Stamp, ended: Stamp },
-    /// The snapshot is registered and the log compacted.
-    Adopted(EntryId),
-    /// The free bytes on the disk; 0 while a write is waiting for space.
-    FreeSpace(u64),
-    /// The size of the disk, which can be changed while the node runs.
-    DiskSize(u64),
-    /// How far back the history reaches.
-    History(HistoryExtent),
-    /// This file, and maybe others, was deleted or truncated. No batch is persisted until [`Done::FilesRestored`].
-    FilesLost(PathBuf),
-    /// The lost files need a new snapshot, and then [`Job::RewriteLog`]. This repeats until they are written.
-    NeedsSnapshot,
-    /// The lost files cannot be written at the moment, for this reason.
-    DirectoryGone(String),
-    /// The data directory is complete again.
-    FilesRestored,
-    /// The data directory is marked for a resync on the next start.
-    MarkedRebuild,
-    /// A write failed. The process must exit, because a retried fsync can report success for lost pages.
-    Failed(String),
 }
 
 /// What the disk thread can do.

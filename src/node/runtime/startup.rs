@@ -19,9 +19,9 @@ use super::worker::Worker;
 use super::{NodeError, Options, peer_password};
 use crate::kv::{History, Store};
 use crate::node::context::{Founding, Settings};
+use crate::node::engine::{Engine, Start};
 use crate::node::feeds::Archive;
 use crate::node::membership::Joining;
-use crate::node::replica::Replica;
 use crate::node::snapshot::read_snapshot;
 use crate::raft::{self, Membership, NodeId};
 use crate::storage::fs::{Fs, RealFs};
@@ -85,30 +85,30 @@ pub async fn run_with(
     let transport = Arc::new(transport);
     let joins = auto_join.then(|| JoinIo::start(&transport, dir, settings.join_secret.clone()));
     queue.shared.health_check.directory.map().awaits_split = settings.awaits_split;
-    queue.shared.transport.get_or_init(|| Arc::downgrade(&transport));
+    queue.process.transport.get_or_init(|| Arc::downgrade(&transport));
     counters(Arc::clone(&transport));
     let (snapshots, snapshot_events) =
         SnapshotThreads::start(storage.snapshots(), archive).map_err(no_thread)?;
     let (disk, done) = Disk::start(storage, snapshots.remover()).map_err(no_thread)?;
     disk.submit(Job::MeasureFreeSpace);
-    let replica = Replica::new(options.machine, raft, loaded.store, clock.now())
-        .with_snapshot(replayed.snapshot)
-        .with_deletions(queue.shared.deletions.clone())
-        .with_feeds(queue.feeds(history))
-        .with_ledger(Arc::clone(&queue.shared.ledger))
-        .with_settings(settings)
-        .with_joining(joining)
-        .with_host_check(queue.shared.health_check.clone())
-        .with_stop_flag(Arc::clone(&queue.shared.is_stopping))
-        .measured_in(Arc::clone(&queue.shared.stages));
-    let io = start_io(clock, transport, disk, snapshots, &queue).map_err(no_thread)?;
-    let driver = Driver::new(replica, io, queue, events, done, snapshot_events, options.pulse);
-    let driver = driver.with_memory_limit(memory).with_peers(joins, stored_secret);
+    let start = Start {
+        options: options.machine,
+        settings,
+        raft,
+        store: loaded.store,
+        history,
+        snapshot: replayed.snapshot,
+        joining,
+    };
+    let engine = Engine::new(start, Arc::clone(&queue.shared), clock.now());
+    let io = start_io(clock, transport, disk, snapshots, joins, &queue).map_err(no_thread)?;
+    let driver = Driver::new(engine, io, queue, events, done, snapshot_events, options.pulse);
+    let driver = driver.with_memory_limit(memory).with_secret(stored_secret);
     driver.run(stop).await
 }
 
 fn memory_limit(queue: &Queue, loaded: &Loaded, dir: &Path) -> Option<MemoryLimit> {
-    let mut memory = *queue.shared.memory_limit.get()?;
+    let mut memory = *queue.process.memory_limit.get()?;
     if let Some(problem) = memory.fit_upgraded(&loaded.store, dir) {
         tracing::warn!("{problem}");
         queue.shared.health_check.set_lasting_problem(problem);
@@ -121,9 +121,10 @@ fn start_io(
     transport: Arc<Transport>,
     disk: Disk,
     snapshots: SnapshotThreads,
+    joins: Option<JoinIo>,
     queue: &Queue,
 ) -> std::io::Result<Io> {
-    queue.shared.sync_switch.connect(&disk);
+    queue.process.sync_switch.connect(&disk);
     Ok(Io {
         clock,
         transport,
@@ -133,6 +134,8 @@ fn start_io(
         entries: Worker::start("entries")?,
         snapshots,
         deletions: queue.shared.deletions.clone(),
+        census: queue.process.census.clone(),
+        joins,
     })
 }
 
@@ -171,7 +174,7 @@ async fn load(
     queue: &mut Queue,
 ) -> Result<(Loaded, History, Replayed, Option<Joining>), NodeError> {
     let incarnation = random_u64()?;
-    let memory_limit = Arc::clone(&queue.shared.memory_limit);
+    let memory_limit = queue.process.memory_limit.get().copied();
     let deletions = queue.shared.deletions.clone();
     let open = move || {
         storage::mend_copy(&storage.dir)?;
@@ -179,7 +182,7 @@ async fn load(
         let joining = auto_join.then(|| resume_joining(&storage.dir, membership, &mut loaded));
         let joining = joining.transpose().map_err(storage::OpenError::from)?;
         let mut history = archive.load(&loaded.store);
-        if let Some(memory) = memory_limit.get() {
+        if let Some(memory) = memory_limit {
             history.set_budget(memory.limit.history_max_bytes());
         }
         let replayed = Replayed::apply(&loaded.storage, &mut loaded.store, &mut history, &deletions)?;

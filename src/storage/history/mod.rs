@@ -51,7 +51,7 @@ pub(crate) struct Point {
 
 /// How far back the history reaches, and the size of its files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct HistoryExtent {
+pub struct HistoryExtent {
     pub(crate) earliest: Point,
     pub(crate) size_bytes: u64,
 }

@@ -112,19 +112,35 @@ fn successors_stop_waiting_when_their_connection_closes_or_the_node_stops() {
 }
 
 #[test]
-fn later_writes_fail_with_a_write_that_times_out() {
+fn later_requests_fail_with_a_write_that_times_out() {
     let world = &mut cluster(|_| {});
     world.cut = vec![2];
     world.pass(2000);
     let mut inbox = one_by_one(world, 2, ["DEL q", "RPUSH q a", "LLEN q"].map(line).into());
     let timeout_ms = world.machine(2).cx.options.request_timeout_ms;
     world.pass(timeout_ms + 100);
-    for _ in 0..2 {
+    for _ in 0..3 {
         assert_eq!(code(answer(&mut inbox)), Some(Code::ClusterDown));
     }
     world.cut.clear();
     world.pass(1000);
-    assert_eq!(answer(&mut inbox), Some(Reply::Integer(0)));
+    assert_eq!(call(world, 2, line("LLEN q")), Reply::Integer(0));
+}
+
+#[test]
+fn a_read_that_has_waited_for_a_write_times_out_before_newer_reads() {
+    let world = &mut cluster(|_| {});
+    world.cut = vec![2];
+    world.pass(2000);
+    let mut inbox = one_by_one(world, 2, ["DEL q", "LLEN q"].map(line).into());
+    assert_eq!(world.machine(2).pending(), 2);
+    let timeout_ms = world.machine(2).cx.options.request_timeout_ms;
+    world.pass(timeout_ms / 2);
+    let mut newer = one_by_one(world, 2, vec![line("LLEN q")]);
+    world.pass(timeout_ms / 2 + 100);
+    assert_eq!((replies(&mut inbox).len(), replies(&mut newer).len()), (2, 0));
+    world.pass(timeout_ms / 2);
+    assert_eq!(code(answer(&mut newer)), Some(Code::ClusterDown));
 }
 
 #[test]

@@ -357,7 +357,7 @@ const RESIDENT_LIMIT: u64 = 100 << 20;
 /// That much besides the log and the history.
 fn use_memory(world: &mut World, mebibytes: u64) {
     let leader = world.machine(1);
-    leader.count_memory();
+    leader.count_memory(0);
     let accounts = leader.memory_accounts().into_iter();
     let buffers: u64 = accounts
         .filter(|(name, _)| ["log", "history"].contains(name))

@@ -62,6 +62,14 @@ impl Acceptances {
             .retain(|_, (offer, _)| store.waiters().is_open(*offer));
     }
 
+    /// Whether the waiter has an open acceptance that a timer watches.
+    pub(super) fn has_deadline(&self, number: u64) -> bool {
+        let is_watched = |open: &Acceptance| self.deadlines.contains(&(open.deadline, number));
+        self.open
+            .get(&number)
+            .is_some_and(|open| is_watched(open) || self.new.contains(&number))
+    }
+
     pub(super) fn has_unsent(&self) -> bool {
         !self.unsent.is_empty()
     }

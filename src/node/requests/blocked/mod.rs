@@ -34,6 +34,7 @@ mod slow_nodes;
 mod takings;
 #[cfg(test)]
 mod tests;
+mod verify;
 
 use std::collections::{BTreeMap, BTreeSet};
 

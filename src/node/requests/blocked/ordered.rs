@@ -122,6 +122,21 @@ impl Registrations {
         self.offers_seen = None;
     }
 
+    /// The number of calls and shared syncs without a reply.
+    pub(super) fn requests(&self) -> usize {
+        self.calls.len() + self.syncs.len()
+    }
+
+    pub(super) fn is_withdrawing(&self, number: u64) -> bool {
+        self.withdrawn.contains(&number) || self.withdrawals.values().any(|one| one.waiters.contains(&number))
+    }
+
+    /// Whether a shared sync for this waiter is scheduled or in flight.
+    pub(super) fn awaits_sync(&self, number: u64) -> bool {
+        self.sync_at.is_some() && self.unsynced.contains(&number)
+            || self.syncs.values().any(|waiters| waiters.contains(&number))
+    }
+
     fn id(&self, number: u64) -> WaiterId {
         WaiterId { number, ..self.own }
     }

@@ -112,6 +112,16 @@ impl Queues {
         (self.by_key.values().map(BTreeMap::len).sum(), self.group_keys)
     }
 
+    /// Whether the waiter is in the queue of each of its keys.
+    pub(super) fn contains(&self, id: u64, command: &Command) -> bool {
+        let queue = |source: Source| self.by_key.get(&source.db)?.get(&source.key)?.get(&source.line);
+        sources(id, command).all(|source| queue(source).is_some_and(|queue| queue.waiting.contains_key(&id)))
+    }
+
+    pub(super) fn has_claim(&self, id: u64) -> bool {
+        self.claims.contains_key(&id)
+    }
+
     pub(super) fn join(&mut self, id: u64, command: &Command) {
         if self.is_empty() {
             // The history is not read while there are no queues.

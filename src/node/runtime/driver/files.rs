@@ -1,4 +1,4 @@
-//! The driver's part in keeping the data directory complete and small.
+//! The driver's part in keeping the data directory complete and quick to load.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio_util::sync::CancellationToken;
 
-use super::{Driver, Inputs, Job, NodeError};
-use crate::storage::CacheBound;
+use super::{Driver, Inputs, NodeError};
+use crate::node::runtime::persist::Job;
 
 /// How long a stop waits for a disk that may hang, for a snapshot that shortens the next start, and for lost files
 /// while no snapshot is being written for them.
@@ -19,25 +19,6 @@ const RESTORE_MAX: Duration = Duration::from_secs(3);
 const SLICE: Duration = Duration::from_millis(2);
 
 impl Driver {
-    /// Call it before the log in memory is truncated past a snapshot that was just adopted.
-    pub(super) fn on_adopted(&self) {
-        if let Some((base, entries)) = self.replica.log_to_rewrite() {
-            self.io.disk.submit(Job::RewriteLog(base, entries));
-        }
-    }
-
-    /// Tells the disk thread whether the node is a cache. `CONFIG SET` can change that.
-    pub(super) fn bound_history(&self) {
-        if self.replica.context().settings.bounds_cache_history {
-            let deletions = self.io.deletions.clone();
-            let bound = self
-                .replica
-                .cache_history_bytes()
-                .map(|max_bytes| CacheBound { max_bytes, deletions });
-            self.io.disk.submit(Job::BoundHistory(bound));
-        }
-    }
-
     /// Before a stop, keeps the event loop running until the data directory is complete and quick to load.
     pub(super) async fn settle_files(&mut self, inputs: &mut Inputs) -> Result<(), NodeError> {
         let (mut began, (sender, mut checked)) = (Instant::now(), oneshot::channel());
@@ -45,13 +26,13 @@ impl Driver {
         loop {
             // Before the slice, which delivers what the check has reported.
             let is_checked = checked.try_recv() != Err(TryRecvError::Empty);
-            let wants_snapshot = self.replica.snapshot_before_stop();
+            let wants_snapshot = self.engine.snapshot_before_stop();
             self.run_slice(inputs).await?;
-            let is_restoring = self.replica.is_restoring_files();
+            let is_restoring = self.engine.replica().is_restoring_files();
             if is_restoring {
-                self.queue.shared.has_delayed_stop.store(true, Ordering::Relaxed);
+                self.queue.process.has_delayed_stop.store(true, Ordering::Relaxed);
             }
-            if is_restoring && self.replica.is_writing_snapshot() {
+            if is_restoring && self.engine.replica().is_writing_snapshot() {
                 began = Instant::now();
             }
             let limit = match (is_restoring, is_checked, wants_snapshot) {

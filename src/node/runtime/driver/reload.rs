@@ -20,7 +20,7 @@ impl Driver {
     /// The response that the replica is about to send, if the inputs complete a snapshot.
     #[inline]
     pub(super) fn response_to_last_chunk(&self, inputs: &Inputs) -> Option<Envelope> {
-        let raft = self.replica.raft();
+        let raft = self.engine.replica().raft();
         inputs.snapshots.iter().find_map(|event| match event {
             SnapshotEvent::Stored {
                 to,
@@ -46,7 +46,7 @@ impl Driver {
         let Some(new) = self.io.snapshots.take_unloaded() else {
             return Ok(());
         };
-        let Some(old) = self.replica.release_state(new.last(), &mut self.io) else {
+        let Some(old) = self.engine.release_state(new.last(), &mut self.io) else {
             return Ok(());
         };
         tracing::info!(last = %new.last(), "dropping the local state to load the leader's snapshot");
@@ -68,7 +68,7 @@ impl Driver {
                 }
             }
         };
-        self.on_snapshot(SnapshotEvent::Received(Box::new(received)));
+        self.engine.restore_state(received, &mut self.io);
         Ok(())
     }
 }

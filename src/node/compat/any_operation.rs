@@ -1,15 +1,13 @@
-//! Lets the simulator submit the commands that the frozen [`Operation`] cannot express, and the batches of real
-//! connections.
+//! The commands that the frozen [`Operation`] cannot express, and the batches of real connections.
 
 use bytes::Bytes;
 
-use super::request::{Answers, Operation, ReadMode};
-use super::task::{Task, Tasks};
 use crate::base::slot::SlotRange;
 use crate::kv::{
     DbIndex, Dedup, Error, Fence, Mutation, Reply, SetEviction, SetRedeliverKeys, SetSettings,
     SettleReceipts, Statement, User, Write, err,
 };
+use crate::node::api::{Answers, Operation, ReadMode, Task, Tasks};
 
 /// An operation of any feature level. For tests only; not part of the stable API.
 #[doc(hidden)]

@@ -1,4 +1,4 @@
-//! Lets the simulator run real connections.
+//! A released item that neither the server nor the simulator uses. It stays for the programs that do.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -7,7 +7,7 @@ use tokio::sync::Notify;
 use crate::base::lock;
 use crate::kv::{Store, StoredUsers};
 
-/// What the driver last published.
+/// What the engine last published.
 #[derive(Debug, Default)]
 pub(crate) struct AppliedUsers {
     latest: Mutex<(u64, Arc<StoredUsers>)>,

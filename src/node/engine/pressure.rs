@@ -1,4 +1,4 @@
-//! Backpressure under overload, and the driver's share of its thread.
+//! Backpressure under overload.
 //!
 //! The driver shares one thread with up to ten thousand connections, or shares the CPUs with them if
 //! `limits.client_threads` is set. To keep throughput at its peak:
@@ -6,32 +6,28 @@
 //! - Connections reject requests beyond `max_pending` themselves, at a fraction of the driver's cost.
 //! - After a rejection, the limit drops to 100 ms of work, which bounds the wait for any reply.
 //! - While a round over all tasks is slow, connections read less per round, so peer messages are not delayed.
-//! - A busy driver keeps the thread for as long as all other tasks had it together.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use tokio::runtime::{Handle, RuntimeMetrics};
+use crate::node::context::Context;
+use crate::raft::Ticks;
 
 /// A round over all tasks that takes longer than this is slow.
-const ROUND_MAX: Duration = Duration::from_millis(20);
+pub(in crate::node) const ROUND_MAX: Duration = Duration::from_millis(20);
 
 /// The bounds of what a connection may read per round. With smaller reads, reading costs more than rejecting.
 const READ_MIN_BYTES: usize = 16 << 10;
 const READ_MAX_BYTES: usize = 64 << 10;
 
-/// The driver keeps the thread no longer than this, so that heartbeats leave in time.
-const STAY_MAX: Duration = Duration::from_millis(20);
-
 /// The target queueing delay while requests are being rejected.
-const WAIT: Duration = Duration::from_millis(100);
+const WAIT_MS: u64 = 100;
 
 /// The lowest limit. Without it, nothing would be admitted after a pause in which no request completed.
 const WAITING_MIN: usize = 1024;
 
 /// How long the node counts as overloaded after a rejection.
-const COOLDOWN: Duration = Duration::from_secs(1);
+const COOLDOWN_MS: u64 = 1000;
 
 /// The limits that the driver publishes to the connections.
 #[derive(Debug)]
@@ -73,7 +69,7 @@ impl Pressure {
     }
 
     /// Halves or doubles the read limit, according to the duration of the last round.
-    fn on_round(&self, round: Duration) {
+    pub fn on_round(&self, round: Duration) {
         let bytes = self.read_limit_bytes.load(Ordering::Relaxed);
         let next = if round > ROUND_MAX {
             bytes / 2
@@ -105,39 +101,38 @@ impl Pressure {
 }
 
 /// The limit on pending requests: `max_pending`, or less while requests arrive faster than they complete.
-#[derive(Debug)]
-struct Limit {
+#[derive(Debug, Default)]
+pub(super) struct Limit {
     waiting: usize,
     /// The requests completed after `since`.
     done: usize,
-    since: Instant,
-    /// The recent number of completions per `WAIT`.
+    since: Ticks,
+    /// The recent number of completions per `WAIT_MS`.
     throughput: usize,
-    overloaded_until: Instant,
+    overloaded_until: Ticks,
 }
 
 impl Limit {
-    fn new(now: Instant) -> Limit {
-        Limit {
-            waiting: 0,
-            done: 0,
-            since: now,
-            throughput: 0,
-            overloaded_until: now,
+    /// Ends an iteration, given the number of requests that arrived in it and that are still pending.
+    pub(super) fn update(&mut self, pressure: &Pressure, cx: &Context, arrived: usize, waiting: usize) {
+        let now = cx.now.ticks;
+        self.count(now, arrived, waiting);
+        if pressure.set_capacity(self.capacity(now, cx.options.max_pending)) {
+            self.overloaded_until = now.after(COOLDOWN_MS);
         }
     }
 
-    fn count(&mut self, now: Instant, arrived: usize, waiting: usize) {
+    fn count(&mut self, now: Ticks, arrived: usize, waiting: usize) {
         self.done += (self.waiting + arrived).saturating_sub(waiting);
         self.waiting = waiting;
-        if now - self.since >= WAIT {
+        if now.since(self.since) >= WAIT_MS {
             // A pause, such as an election, says little about later throughput.
             self.throughput = self.done.max(self.throughput / 2);
             (self.done, self.since) = (0, now);
         }
     }
 
-    fn capacity(&self, now: Instant, max_pending: usize) -> usize {
+    fn capacity(&self, now: Ticks, max_pending: usize) -> usize {
         let is_overloaded = now < self.overloaded_until && self.waiting > 0;
         let most = if is_overloaded {
             self.throughput.max(WAITING_MIN).min(max_pending)
@@ -148,111 +143,14 @@ impl Limit {
     }
 }
 
-/// The driver's share of its thread.
-#[derive(Debug)]
-pub struct ThreadShare {
-    runtime: RuntimeMetrics,
-    pressure: Arc<Pressure>,
-    left_at: Instant,
-    back_at: Instant,
-    parks: u64,
-    stays_until: Instant,
-    limit: Limit,
-}
-
-impl ThreadShare {
-    /// Must be called in the driver's runtime.
-    pub fn new(pressure: Arc<Pressure>) -> ThreadShare {
-        ThreadShare {
-            runtime: Handle::current().metrics(),
-            pressure,
-            left_at: Instant::now(),
-            back_at: Instant::now(),
-            parks: 0,
-            stays_until: Instant::now(),
-            limit: Limit::new(Instant::now()),
-        }
-    }
-
-    /// Whether a busy driver may continue without yielding.
-    pub fn may_continue(&self) -> bool {
-        Instant::now() < self.stays_until
-    }
-
-    /// Call before yielding. Returns how long the driver held the thread.
-    pub fn leave(&mut self) -> Duration {
-        self.left_at = Instant::now();
-        self.parks = self.runtime.worker_park_count(0);
-        self.left_at - self.back_at
-    }
-
-    pub fn resume(&mut self) {
-        let now = Instant::now();
-        // If the thread has parked meanwhile, no task has waited for long.
-        let round = if self.runtime.worker_park_count(0) == self.parks {
-            now - self.left_at
-        } else {
-            Duration::ZERO
-        };
-        self.pressure.on_round(round);
-        self.back_at = now;
-        self.stays_until = now + round.min(STAY_MAX);
-    }
-
-    /// Ends an iteration, given the number of requests that arrived in it and that are still pending.
-    pub fn end(&mut self, arrived: usize, waiting: usize, max_pending: usize) {
-        let now = Instant::now();
-        self.limit.count(now, arrived, waiting);
-        if self.pressure.set_capacity(self.limit.capacity(now, max_pending)) {
-            self.limit.overloaded_until = now + COOLDOWN;
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use tokio::sync::mpsc;
 
     use super::*;
     use crate::node::{Node, Operation, Request, Stamp, Submission};
-
-    /// Lets others have the thread for so long.
-    async fn others_work(time: Duration) {
-        let busy = tokio::spawn(async move {
-            let start = Instant::now();
-            while start.elapsed() < time {}
-        });
-        tokio::task::yield_now().await;
-        assert!(busy.is_finished());
-    }
-
-    #[tokio::test]
-    async fn the_driver_keeps_the_thread_as_long_as_other_tasks_had_it() {
-        let pressure = Arc::<Pressure>::default();
-        let mut share = ThreadShare::new(Arc::clone(&pressure));
-        share.leave();
-        others_work(ROUND_MAX + Duration::from_millis(1)).await;
-        share.resume();
-        assert!(pressure.read_limit_bytes().is_some());
-        assert!(share.stays_until >= share.left_at + ROUND_MAX * 2);
-        share.leave();
-        others_work(STAY_MAX * 2).await;
-        share.resume();
-        assert!(
-            share.stays_until <= Instant::now() + STAY_MAX,
-            "heartbeats leave in time"
-        );
-    }
-
-    #[tokio::test]
-    async fn an_idle_thread_causes_no_backpressure() {
-        let pressure = Arc::<Pressure>::default();
-        let mut share = ThreadShare::new(Arc::clone(&pressure));
-        share.leave();
-        tokio::time::sleep(ROUND_MAX * 2).await;
-        share.resume();
-        assert!(pressure.read_limit_bytes().is_none() && !share.may_continue());
-    }
 
     #[test]
     fn the_read_limit_shrinks_while_rounds_are_long_and_grows_again() {
@@ -302,23 +200,22 @@ mod tests {
             node.submit(submission).unwrap();
             queue.recv().await.unwrap();
         }
-        ThreadShare::new(Arc::clone(&queue.shared.pressure)).end(0, 0, MAX_PENDING);
+        queue.shared.pressure.set_capacity(MAX_PENDING);
         assert!(!node.refuses());
     }
 
     #[test]
     fn the_pending_limit_is_lower_after_a_rejection_until_the_cooldown_ends() {
         const MAX_PENDING: usize = 65536;
-        let start = Instant::now();
-        let mut limit = Limit::new(start);
+        let mut limit = Limit::default();
         // 5000 are done in each tenth of a second, and all others wait.
-        let mut now = start;
+        let mut now = Ticks(0);
         for tenth in 1..=13 {
-            now = start + WAIT * tenth;
+            now = Ticks(WAIT_MS * tenth);
             limit.count(now, 10_000, 5000 * tenth as usize);
         }
         assert_eq!(limit.capacity(now, MAX_PENDING), MAX_PENDING - 65_000);
-        limit.overloaded_until = now + COOLDOWN;
+        limit.overloaded_until = now.after(COOLDOWN_MS);
         assert_eq!(limit.capacity(now, MAX_PENDING), 0);
         limit.count(now, 0, 4000);
         assert_eq!(limit.capacity(now, MAX_PENDING), 1000);
@@ -327,10 +224,13 @@ mod tests {
             100,
             "it is never more than max_pending"
         );
-        assert_eq!(limit.capacity(now + COOLDOWN, MAX_PENDING), MAX_PENDING - 4000);
+        assert_eq!(
+            limit.capacity(now.after(COOLDOWN_MS), MAX_PENDING),
+            MAX_PENDING - 4000
+        );
         // Nothing is done for a while, and those who come after it are let in.
         for pause in 0..20 {
-            limit.count(now + WAIT * pause, 0, 1000);
+            limit.count(now.after(WAIT_MS * pause), 0, 1000);
         }
         assert_eq!(limit.capacity(now, MAX_PENDING), WAITING_MIN - 1000);
         limit.count(now, 0, 0);

@@ -3,10 +3,8 @@
 use std::sync::Arc;
 
 use super::any_operation::AnyOperation;
-use super::request::{Answer, Answers, Operation, Outcome, Request, Submission};
-use super::stages::Stamp;
-use super::task::{Task, Tasks};
 use crate::kv::{Code, DbIndex, Reply};
+use crate::node::api::{Answer, Answers, Operation, Outcome, Request, Stamp, Submission, Task, Tasks};
 
 impl Task {
     /// The equivalent operation under the rules of the base feature level, or the error reply.

@@ -9,7 +9,7 @@ use crate::node::replica::Outlook;
 /// The shortest time without service that counts as an outage, however fast elections are.
 const OUTAGE_MIN_MS: u64 = 2000;
 
-/// What the driver last published.
+/// What the engine last published.
 #[derive(Debug, Default)]
 pub(crate) struct Availability {
     rejects_all: AtomicBool,

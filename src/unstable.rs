@@ -1,0 +1,169 @@
+//! What the simulator needs to run the nodes that users run. It is **not covered by the compatibility promise**, and
+//! may change in any release. New hooks for tests belong here.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_util::sync::CancellationToken;
+
+use crate::client::{self, Ends, Service};
+use crate::kv::{Blocking, History, LogEntry, Reply, ReturnPopped, SettleOffer, Statement, Store};
+pub use crate::net::send_queue::SendQueue;
+use crate::node::engine::Start;
+pub use crate::node::engine::{Done, Engine, EngineHost, Exit, Inputs, JoinInput};
+use crate::node::{Joining, Limit, MachineOptions, Node, Now, Queue, Settings, Summary};
+use crate::raft::{NodeId, Raft};
+use crate::storage::{HistoryExtent, Point};
+use crate::transport::CallId;
+
+/// Starts the engine behind a queue, with an empty feed history.
+pub fn engine(
+    (options, settings): (MachineOptions, Settings),
+    (raft, store): (Raft, Store),
+    joining: Option<Joining>,
+    queue: &Queue,
+    now: Now,
+) -> Engine {
+    let start = Start {
+        options,
+        settings,
+        raft,
+        history: History::new(store.applied()),
+        snapshot: Summary::of(&store),
+        store,
+        joining,
+    };
+    Engine::new(start, Arc::clone(&queue.shared), now)
+}
+
+/// Checks the engine's own invariants between two iterations.
+///
+/// # Errors
+/// The first violation.
+pub fn verify(engine: &Engine) -> Result<(), String> {
+    engine.replica().verify()
+}
+
+/// Whether a handle has submitted something that [`take_requests`] would take.
+pub fn has_requests(queue: &Queue) -> bool {
+    !queue.submissions.is_empty()
+}
+
+/// Moves the submissions to the inputs of the next iteration.
+pub fn take_requests(queue: &mut Queue, inputs: &mut Inputs) {
+    queue.drain(inputs);
+}
+
+/// Closes the queue of an engine that has stopped, and rejects the requests that remain.
+pub fn close_queue(queue: &mut Queue, inputs: &mut Inputs) {
+    queue.reject_all(inputs).now_or_never();
+}
+
+/// Adds a measurement of the resident memory.
+pub fn add_memory_sample(inputs: &mut Inputs, resident_bytes: u64, limit_bytes: u64) {
+    inputs.memory = Some((resident_bytes, Limit::new(limit_bytes)));
+}
+
+/// The disk's report that its history starts with a state of this cluster time, which is 0 for the empty state.
+pub fn history_since(time_ms: u64) -> Done {
+    let earliest = Point {
+        time_ms,
+        ..Point::default()
+    };
+    Done::History(HistoryExtent {
+        earliest,
+        size_bytes: 0,
+    })
+}
+
+/// Identifies a call by its caller, its connection and its number on that.
+pub fn call_id(peer: NodeId, connection: u64, request_id: u64) -> CallId {
+    CallId {
+        peer,
+        connection,
+        request_id,
+    }
+}
+
+/// The reverse of [`call_id`].
+pub fn call_parts(call: CallId) -> (NodeId, u64, u64) {
+    (call.peer, call.connection, call.request_id)
+}
+
+/// A service whose random choices follow from the seed. Call it within the runtime that it is to run on.
+pub fn service(node: Node, options: client::Options, seed: u64) -> Arc<Service> {
+    let service = Service::new(node, options);
+    service.set_seed(seed);
+    service
+}
+
+/// Serves a connection that the listener has accepted.
+pub async fn serve_stream<S: AsyncRead + AsyncWrite + Unpin>(
+    service: Arc<Service>,
+    stream: S,
+    send_queue: fn(&S) -> SendQueue,
+    ends: Ends,
+    shutdown: CancellationToken,
+) {
+    client::serve_stream(service, stream, send_queue, None, ends, shutdown).await;
+}
+
+/// Completes a graceful stop of the client layer, once all connections have ended.
+pub async fn finish_serving(service: &Service) {
+    client::finish_serving(service).await;
+}
+
+/// A blocking command that the state machine has run, and that its node has yet to accept.
+#[derive(Debug)]
+pub struct OpenOffer {
+    /// The entry that ran it, and its position among the offers of that entry.
+    pub id: (u64, u64),
+    /// What the client gets if the offer is settled.
+    pub reply: Reply,
+    command: Arc<dyn Blocking>,
+}
+
+impl OpenOffer {
+    /// Whether these arguments parse to its command.
+    pub fn is_for(&self, arguments: &[String]) -> bool {
+        let arguments = arguments
+            .iter()
+            .map(|text| Bytes::copy_from_slice(text.as_bytes()));
+        let parsed = Statement::parse(&arguments.collect());
+        let Some(Ok(Statement::Write(mutation))) = parsed else {
+            return false;
+        };
+        mutation
+            .blocking()
+            .is_some_and(|command| *command == *self.command)
+    }
+}
+
+/// The open offers of feature level 6 and later.
+pub fn open_offers(store: &Store) -> impl Iterator<Item = OpenOffer> {
+    store
+        .open_offers()
+        .map(|(index, position, command, reply)| OpenOffer {
+            id: (index, position),
+            reply,
+            command,
+        })
+}
+
+/// Whether the entry delivers an offer. Any other entry that ends one undoes it.
+pub fn settles_offer(entry: &LogEntry) -> bool {
+    entry
+        .write()
+        .is_some_and(|write| write.mutation().as_op::<SettleOffer>().is_some())
+}
+
+/// If the entry returns an unsent pop: a number that its retries share, and the elements.
+pub fn returned_pop(entry: &LogEntry) -> Option<(u64, &[Bytes])> {
+    let write = entry.write()?;
+    Some((
+        write.retry_id()?,
+        &write.mutation().as_op::<ReturnPopped>()?.elements,
+    ))
+}
