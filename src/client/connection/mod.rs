@@ -6,41 +6,76 @@
 //! for a subscriber, until its backlog is too large.
 //! A connection that never has to wait yields whenever its quantum is spent.
 
+#[path = "state/transaction/absent.rs"]
 mod absent;
+#[path = "check/blocking.rs"]
 mod blocking;
+#[path = "decode/receive.rs"]
 mod buffers;
+#[path = "reply/deferred.rs"]
 mod deferred;
+#[path = "submit/mod.rs"]
 mod dispatch;
+#[path = "state/handshake.rs"]
 mod handshake;
+#[path = "reply/hangup.rs"]
 mod hangup;
+#[path = "state/input.rs"]
 mod input;
+#[path = "reply/invalidations.rs"]
 mod invalidations;
+#[path = "reply/large_read.rs"]
 mod large_read;
+#[path = "check/admission.rs"]
 mod large_request;
+#[path = "check/loading.rs"]
 mod loading;
+#[path = "reply/local.rs"]
 mod local;
 mod login;
+#[path = "reply/messages.rs"]
 mod messages;
+#[path = "state/monitor.rs"]
 mod monitor;
+#[path = "state/output.rs"]
 mod output;
+#[path = "state/overlap.rs"]
 mod overlap;
+#[path = "reply/pinning.rs"]
 mod pinning;
+#[path = "state/pipeline.rs"]
 mod pipeline;
+#[path = "check/prepare.rs"]
 mod prepare;
+#[path = "state/push.rs"]
 mod push;
+#[path = "state/read_ahead.rs"]
 mod read_ahead;
+#[path = "state/deliveries.rs"]
 mod receipts;
+#[path = "state/receivers.rs"]
 mod receivers;
+#[path = "state/redirection.rs"]
 mod redirection;
+#[path = "state/request.rs"]
 mod request;
+#[path = "state/select.rs"]
 mod select;
+#[path = "state/session.rs"]
 mod session;
+#[path = "state/slots.rs"]
 mod slots;
+#[path = "state/subscriber.rs"]
 mod subscriber;
+#[path = "state/tracking.rs"]
 mod tracking;
+#[path = "state/transaction/mod.rs"]
 mod transaction;
+#[path = "state/unsent_pops.rs"]
 mod unsent_pops;
+#[path = "state/window.rs"]
 mod window;
+#[path = "reply/writer.rs"]
 mod writer;
 
 use std::io;
