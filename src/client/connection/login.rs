@@ -9,14 +9,15 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::{Connection, timed_out};
+use super::event_loop::Connection;
+use super::state::timed_out;
 
 const TOO_LATE: &[u8] = b"-NOAUTH no login within auth.login_timeout; closing the connection\r\n";
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     /// Runs the connection, but ends it if it has never logged in by the deadline, whatever else it is doing.
     pub(super) async fn run_with_login_deadline(&mut self, shutdown: &CancellationToken) -> io::Result<()> {
-        let (service, session) = (self.service, self.dispatcher.session());
+        let (service, session) = (self.cx.service, &self.cx.session);
         let client = Arc::clone(session.client());
         let limit = service.login_timeout().filter(|_| session.access().needs_auth());
         {
@@ -32,9 +33,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             }
         }
         service.failed_logins().on_timed_out();
-        if self.output.unsent().is_empty() {
+        if self.cx.output.unsent().is_empty() {
             // Best effort: a client that does not read must not keep the connection open.
-            let _ = self.stream.write_all(TOO_LATE).now_or_never();
+            let _ = self.writer.socket.stream.write_all(TOO_LATE).now_or_never();
         }
         Err(timed_out("no login in time"))
     }

@@ -22,7 +22,8 @@ use proptest::prelude::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 use tokio::time::timeout;
 
-use super::{Access, Connection, SHRINK_AFTER, Session};
+use super::state::SHRINK_AFTER;
+use super::{Access, Connection, SendQueue, Session, Socket};
 use crate::client::testing::fake::Fake;
 use crate::client::{Counters, Ends, Options, PasswordHash, Rule, Service, User, serve_connection};
 use crate::node::{Node, ReadMode, Stage, reply_loading};
@@ -478,7 +479,8 @@ async fn idle_connections_keep_no_buffers() {
     let access = Access::new(Arc::clone(&service.users));
     let session = Session::new(Arc::clone(registered.client()), access, mode);
     let (mut client, server) = tokio::io::duplex(1 << 20);
-    let mut connection = Connection::new(service, server, session);
+    let socket = Socket::new(server, &service.budget, |_| SendQueue::default(), None);
+    let mut connection = Connection::new(service, socket, session);
     let request = format!("ECHO {}\n", "x".repeat(1000));
     client.write_all(request.repeat(500).as_bytes()).await.unwrap();
     let mut replies = vec![0; "+\r\n".len() * 500 + 1000 * 500];
@@ -487,7 +489,7 @@ async fn idle_connections_keep_no_buffers() {
         read = client.read_exact(&mut replies) => drop(read.unwrap()),
     }
     let shrinks = async {
-        while connection.buffers_bytes() > 0 {
+        while connection.cx.buffers_bytes() > 0 {
             let _ = timeout(SHRINK_AFTER * 2, connection.run(&fake.shutdown)).await;
         }
     };

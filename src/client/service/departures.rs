@@ -1,4 +1,4 @@
-//! Which connections must send their Cluster clients to the leader. See `connection::redirection`.
+//! Which connections must send their Cluster clients to the leader. See `connection::state::redirection`.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, OnceLock};

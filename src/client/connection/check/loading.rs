@@ -3,32 +3,33 @@
 //! Redis loads faster, and some programs do not handle `LOADING`. Requests therefore wait for the load, for up to a
 //! request timeout. `PING` and `INFO` reply at once, because health checks and libraries ask with them.
 
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, timeout_at};
 
-use super::input::Phase;
-use super::request::Request;
-use super::{Connection, local};
-use crate::client::commands::{Action, Local, Page};
+use crate::client::commands::{Action, Local, Page, flag};
+use crate::client::connection::state::{Context, Phase, Request, local};
 use crate::client::introspection::info::info_while_loading;
 use crate::client::protocol::reply::Response;
 use crate::client::service::Service;
-use crate::kv::{Code, Error, flag};
+use crate::kv::{Code, Error};
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
+/// Until when the deferred request waits for the node to load its data.
+#[derive(Default)]
+pub(crate) struct LoadWait(Option<Instant>);
+
+impl LoadWait {
     /// Replaces the action of a request that cannot be served during the load, or else returns whether it must wait.
     #[cold]
-    pub(super) fn awaits_load(&mut self, request: &mut Request) -> bool {
+    pub(super) fn holds_back(&mut self, cx: &Context<'_>, request: &mut Request) -> bool {
         if let Ok(Action::Local(Local::Page(Page::Info(_)))) = request.action {
             request.action = Ok(Action::Respond(Response::Page(info_while_loading())));
         }
-        if !needs_data(request, self.service) {
+        if !needs_data(request, cx.service) {
             return false;
         }
-        let deadline = self.dispatcher.deadline();
-        let may_wait = request.trace.command_name() != Some("PING") && self.input.phase() != Phase::Draining;
+        let deadline = cx.clock.deadline(cx.service.options.request_timeout);
+        let may_wait = request.trace.command_name() != Some("PING") && cx.input.phase() != Phase::Draining;
         if may_wait && Instant::now() < deadline {
-            self.load_deadline = Some(deadline);
+            self.0 = Some(deadline);
             return true;
         }
         request.action = Err(Error::new(
@@ -38,18 +39,27 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         false
     }
 
-    /// After a load, the requests get their whole timeout.
-    pub(super) fn on_load_wait(&mut self) {
-        if !self.service.is_loading() {
-            self.dispatcher.on_written();
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// Call it before the deferred request is checked again.
+    pub(crate) fn reset(&mut self) {
+        self.0 = None;
+    }
+
+    /// Waits until the request that was held back can start.
+    pub(crate) async fn ended(&self, service: &Service) {
+        if let Some(deadline) = self.0 {
+            drop(Box::pin(timeout_at(deadline, service.until_loaded())).await);
         }
     }
 }
 
-/// Waits until the request that [`Connection::awaits_load`] has held back can start.
-pub(super) async fn ended(service: &Service, deadline: Option<Instant>) {
-    if let Some(deadline) = deadline {
-        drop(Box::pin(timeout_at(deadline, service.until_loaded())).await);
+/// After a load, the requests get their whole timeout.
+pub(crate) fn on_load_wait(cx: &mut Context<'_>) {
+    if !cx.service.is_loading() {
+        cx.clock.on_written();
     }
 }
 

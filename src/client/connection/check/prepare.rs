@@ -1,74 +1,67 @@
 //! The work that some requests need before they can start. Meanwhile the request is deferred, and no later one starts.
 
 use std::sync::Arc;
+use std::task::Poll;
 
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::task::spawn_blocking;
 
-use super::dispatch::linearizable;
-use super::{Connection, select};
 use crate::client::commands::login::Login;
 use crate::client::commands::tracking::TrackingAction;
-use crate::client::commands::{Action, ConnectionAction, Selection};
+use crate::client::commands::{Action, ConnectionAction, Selection, err};
+use crate::client::connection::state::{Context, linearizable, select};
 use crate::client::service::Service;
-use crate::kv::{Error, Expansion, Mutation, err};
-use crate::node::ReadMode;
+use crate::kv::{Error, Expansion, History, Mutation, Reply};
+use crate::node::{Outcome, ReadMode};
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
-    /// Prepares the deferred request if it needs that, and returns whether it did.
-    ///
-    /// The futures are boxed, so that they do not enlarge the task of every connection.
-    pub(super) async fn prepare_deferred(&mut self) -> bool {
-        let (service, is_next) = (self.service, self.pipeline.is_empty());
-        let Some(request) = self.input.deferred_mut() else {
-            return false;
-        };
-        let prepared = match &mut request.action {
-            Ok(Action::Write(write)) if write.expansion() == Expansion::Unknown => {
-                Box::pin(measure(service, write)).await
-            }
-            Ok(Action::Retryable(_, write)) if write.expansion() == Expansion::Unknown => {
-                Box::pin(measure(service, write)).await
-            }
-            Ok(Action::Connection(ConnectionAction::Select(selection))) if is_next => {
-                let Selection::Unchecked(db) = *selection else {
-                    return false;
-                };
-                *selection = Box::pin(select::check(&service.node, db)).await;
-                Ok(())
-            }
-            Ok(Action::Connection(ConnectionAction::Tracking(TrackingAction::Switch(switch))))
-                if is_next && switch.needs_sync() =>
-            {
-                switch.is_synced = true;
-                // After a failure, the client merely gets some invalidations that it does not need.
-                Box::pin(service.node.perform(self.dispatcher.barrier())).await;
-                Ok(())
-            }
-            Ok(Action::Connection(action)) => match action.login_mut() {
-                // An earlier request may change a stored user.
-                Some(login)
-                    if !login.is_prepared && (is_next || service.users.is_configured(&login.user)) =>
-                {
-                    Box::pin(prepare_login(service, login, self.dispatcher.session().mode())).await
-                }
-                _ => return false,
-            },
-            Ok(action)
-                if is_next && action.is_exec() && self.dispatcher.transaction().watches_absent_keys() =>
-            {
-                Box::pin(self.check_absent_keys()).await;
-                return true;
+/// Prepares the deferred request if it needs that, and returns whether it did.
+///
+/// The futures are boxed, so that they do not enlarge the task of every connection.
+pub(super) async fn prepare_deferred(cx: &mut Context<'_>) -> bool {
+    let (service, is_next) = (cx.service, cx.pipeline.is_empty());
+    let Some(request) = cx.input.deferred_mut() else {
+        return false;
+    };
+    let prepared = match &mut request.action {
+        Ok(Action::Write(write)) if write.expansion() == Expansion::Unknown => {
+            Box::pin(measure(service, write)).await
+        }
+        Ok(Action::Retryable(_, write)) if write.expansion() == Expansion::Unknown => {
+            Box::pin(measure(service, write)).await
+        }
+        Ok(Action::Connection(ConnectionAction::Select(selection))) if is_next => {
+            let Selection::Unchecked(db) = *selection else {
+                return false;
+            };
+            *selection = Box::pin(select::check(&service.node, db)).await;
+            Ok(())
+        }
+        Ok(Action::Connection(ConnectionAction::Tracking(TrackingAction::Switch(switch))))
+            if is_next && switch.needs_sync() =>
+        {
+            switch.is_synced = true;
+            // After a failure, the client merely gets some invalidations that it does not need.
+            Box::pin(service.node.perform(cx.session.barrier(cx.database.current()))).await;
+            Ok(())
+        }
+        Ok(Action::Connection(action)) => match action.login_mut() {
+            // An earlier request may change a stored user.
+            Some(login) if !login.is_prepared && (is_next || service.users.is_configured(&login.user)) => {
+                Box::pin(prepare_login(service, login, cx.session.mode())).await
             }
             _ => return false,
-        };
-        if let Err(error) = prepared {
-            request.action = Err(error);
+        },
+        Ok(action) if is_next && action.is_exec() && cx.transaction.watches_absent_keys() => {
+            Box::pin(check_absent_keys(cx)).await;
+            return true;
         }
-        // The requests behind this one must not time out because of it.
-        self.dispatcher.on_written();
-        true
+        _ => return false,
+    };
+    if let Err(error) = prepared {
+        request.action = Err(error);
     }
+    // The requests behind this one must not time out because of it.
+    cx.clock.on_written();
+    true
 }
 
 /// Confirms a stored user, and computes the password's slow hashes.
@@ -94,4 +87,23 @@ async fn measure(service: &Service, write: &mut Mutation) -> Result<(), Error> {
     let measured = measured.await.ok().flatten();
     *write = measured.ok_or_else(|| err("cannot measure the payload; nothing was done"))?;
     Ok(())
+}
+
+/// Finds out whether a watched key that was absent has existed since.
+async fn check_absent_keys(cx: &mut Context<'_>) {
+    let node = &cx.service.node;
+    match node.perform(cx.session.barrier(cx.database.current())).await {
+        Some(Outcome::Reply(Reply::Integer(_))) => cx.clock.on_written(),
+        // The wait counts against EXEC's timeout, so without a quorum it fails at once.
+        _ => cx.clock.tick(),
+    };
+    let mut keys = cx.transaction.take_absent_keys();
+    let end = node.with_history(History::end).unwrap_or(0);
+    let search = || {
+        node.with_history(|history| keys.search(history, end))
+            .unwrap_or(Poll::Ready(false))
+    };
+    if cx.quantum.complete(search).await {
+        cx.transaction.on_watched_key_changed();
+    }
 }

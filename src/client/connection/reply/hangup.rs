@@ -7,113 +7,100 @@
 
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncWrite};
-
-use super::blocking::ABANDONED;
-use super::pipeline::Slot;
-use super::request::{State, Trace};
-use super::{Connection, Phase, slots};
 use crate::client::commands::flag;
+use crate::client::connection::state::{ABANDONED, Context, Phase, Slot, State, Trace, slots};
 use crate::client::protocol::reply::{Encoding, Response};
 use crate::kv::{Code, Error};
 use crate::node::{Invalidation, is_stopping};
 
-/// The request with which raftline's own tools identify the cluster on each connection. They handle every error code,
-/// and need it to know that a write was not executed.
-pub(super) const TOOL_HANDSHAKE: &[u8] =
-    b"*4\r\n$4\r\nINFO\r\n$11\r\npersistence\r\n$11\r\nreplication\r\n$4\r\nraft\r\n";
-
 /// A connection counts as new for this long after its first request could have timed out.
 const NEW_MARGIN: Duration = Duration::from_secs(1);
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
-    /// Whether the client is told why the node ends its connection.
-    pub(super) fn gets_reasons(&self, encoding: Encoding) -> bool {
-        encoding == Encoding::Line || self.dispatcher.session().is_tool() || self.service.gives_all_reasons
-    }
+/// Whether the client is told why the node ends its connection.
+pub(super) fn gets_reasons(cx: &Context<'_>, encoding: Encoding) -> bool {
+    encoding == Encoding::Line || cx.session.is_tool() || cx.service.gives_all_reasons
+}
 
-    /// Whether the client must not get this reply, which belongs to the request that has just left the pipeline.
-    #[inline]
-    pub(super) fn withholds(&self, encoding: Encoding, response: &Response, trace: &Trace) -> bool {
-        response
-            .error()
-            .is_some_and(|error| self.must_hang_up(encoding, error, trace))
-    }
+/// Whether the client must not get this reply, which belongs to the request that has just left the pipeline.
+#[inline]
+pub(super) fn withholds(cx: &Context<'_>, encoding: Encoding, response: &Response, trace: &Trace) -> bool {
+    response
+        .error()
+        .is_some_and(|error| must_hang_up(cx, encoding, error, trace))
+}
 
-    #[cold]
-    fn must_hang_up(&self, encoding: Encoding, error: &Error, trace: &Trace) -> bool {
-        let is_native = self.push.is_active() || matches!(trace.command_name(), Some("FEED" | "RAFT"));
-        // Redis accepts these in every state, so libraries expect no error. redis-rs ignores it, and waits forever.
-        let subscribes = matches!(
-            trace.command_name(),
-            Some("SUBSCRIBE" | "PSUBSCRIBE" | "SSUBSCRIBE")
-        );
-        let availability = self.service.node.availability();
-        let may_resend = match error.code {
-            // A node that is cut off cannot tell which shards are down.
-            Code::ClusterDown if slots::blames_other_shard(error) => availability.is_out_of_service(),
-            Code::ClusterDown | Code::TryAgain => true,
-            Code::Loading => subscribes,
-            // Any other write that may have committed would be executed twice.
-            Code::UnknownResult => self.wait_end == self.pipeline.first_ticket(),
-            // The user of a blocked client was deleted.
-            Code::NoAuth => self.wait_end == self.pipeline.first_ticket(),
-            _ => is_stopping(error) || error.text == ABANDONED,
-        };
-        if is_native || self.gets_reasons(encoding) || !may_resend {
-            return false;
-        }
-        let may_block = trace.command().is_some_and(|spec| spec.has(flag::BLOCKING));
-        let is_ending = is_stopping(error) || self.input.phase() == Phase::Draining;
-        let is_outage = error.code == Code::ClusterDown
-            && availability.is_outage(trace.elapsed())
-            && !self.may_be_a_person();
-        // The client would resend a later write, or lose the element that it popped.
-        (may_block || subscribes || is_ending || is_outage) && !self.pipeline.may_have_written()
+#[cold]
+fn must_hang_up(cx: &Context<'_>, encoding: Encoding, error: &Error, trace: &Trace) -> bool {
+    let is_native = cx.push.is_active() || matches!(trace.command_name(), Some("FEED" | "RAFT"));
+    // Redis accepts these in every state, so libraries expect no error. redis-rs ignores it, and waits forever.
+    let subscribes = matches!(
+        trace.command_name(),
+        Some("SUBSCRIBE" | "PSUBSCRIBE" | "SSUBSCRIBE")
+    );
+    let availability = cx.service.node.availability();
+    let may_resend = match error.code {
+        // A node that is cut off cannot tell which shards are down.
+        Code::ClusterDown if slots::blames_other_shard(error) => availability.is_out_of_service(),
+        Code::ClusterDown | Code::TryAgain => true,
+        Code::Loading => subscribes,
+        // Any other write that may have committed would be executed twice.
+        Code::UnknownResult => cx.wait_end == cx.pipeline.first_ticket(),
+        // The user of a blocked client was deleted.
+        Code::NoAuth => cx.wait_end == cx.pipeline.first_ticket(),
+        _ => is_stopping(error) || error.text == ABANDONED,
+    };
+    if is_native || gets_reasons(cx, encoding) || !may_resend {
+        return false;
     }
+    let may_block = trace.command().is_some_and(|spec| spec.has(flag::BLOCKING));
+    let is_ending = is_stopping(error) || cx.input.phase() == Phase::Draining;
+    let is_outage =
+        error.code == Code::ClusterDown && availability.is_outage(trace.elapsed()) && !may_be_a_person(cx);
+    // The client would resend a later write, or lose the element that it popped.
+    (may_block || subscribes || is_ending || is_outage) && !cx.pipeline.may_have_written()
+}
 
-    /// Whether this may be a single command from `redis-cli`, whose user needs the error.
-    fn may_be_a_person(&self) -> bool {
-        let details = self.dispatcher.session().client().details();
-        let is_listening = self.subscriber.is_some() || details.tracking.is_some() || details.is_monitor;
-        let is_new = self.opened.elapsed().saturating_sub(NEW_MARGIN) < self.service.options.request_timeout;
-        is_new && details.library_name.is_empty() && !is_listening
+/// Whether this may be a single command from `redis-cli`, whose user needs the error.
+fn may_be_a_person(cx: &Context<'_>) -> bool {
+    let details = cx.session.client().details();
+    let is_listening = cx.subscriber.is_some() || details.tracking.is_some() || details.is_monitor;
+    let is_new = cx.clock.opened().elapsed().saturating_sub(NEW_MARGIN) < cx.service.options.request_timeout;
+    is_new && details.library_name.is_empty() && !is_listening
+}
+
+/// Drops the request whose reply is withheld, and all later ones. The connection closes once the earlier replies
+/// are sent.
+///
+/// Returns false if later writes are pending, which the node may still commit. The request then returns to the
+/// pipeline, and no other starts, until their outcomes decide between the error and closing.
+#[cold]
+pub(super) fn try_hang_up(cx: &mut Context<'_>, slot: Slot) -> bool {
+    if cx.pipeline.has_pending_write() {
+        cx.pipeline.put_back(slot);
+        cx.pipeline.is_exclusive = true;
+        return false;
     }
-
-    /// Drops the request whose reply is withheld, and all later ones. The connection closes once the earlier replies
-    /// are sent.
-    ///
-    /// Returns false if later writes are pending, which the node may still commit. The request then returns to the
-    /// pipeline, and no other starts, until their outcomes decide between the error and closing.
-    #[cold]
-    pub(super) fn try_hang_up(&mut self, slot: Slot) -> bool {
-        if self.pipeline.has_pending_write() {
-            self.pipeline.put_back(slot);
-            self.is_exclusive = true;
-            return false;
-        }
-        if let State::Ready(response) = &slot.state
-            && let Some(error) = response.error()
-        {
-            self.log_withheld(error);
-        }
-        self.pipeline.abort();
-        self.input.discard();
-        if let Some(tracking) = self.dispatcher.tracking() {
-            // A client that redirects invalidations may not watch this connection.
-            tracking.registration.queue().push(Invalidation::All);
-        }
-        true
+    if let State::Ready(response) = &slot.state
+        && let Some(error) = response.error()
+    {
+        log_withheld(cx, error);
     }
+    cx.pipeline.abort();
+    cx.input.discard();
+    if let Some(tracking) = &cx.tracking {
+        // A client that redirects invalidations may not watch this connection.
+        tracking.registration.queue().push(Invalidation::All);
+    }
+    true
+}
 
-    /// Logs a reason that the client does not get. Those that concern the whole node are logged elsewhere.
-    pub(super) fn log_withheld(&self, error: &Error) {
-        let client = &self.dispatcher.session().client().address;
-        match error.code {
-            Code::Busy | Code::NoPerm | Code::NoAuth => {
-                tracing::info!(%client, %error, "disconnecting a client")
-            }
-            _ => tracing::debug!(%client, %error, "disconnecting a client"),
+/// Logs a reason that the client does not get. Those that concern the whole node are logged elsewhere.
+pub(super) fn log_withheld(cx: &Context<'_>, error: &Error) {
+    let client = &cx.session.client().address;
+    match error.code {
+        Code::Busy | Code::NoPerm | Code::NoAuth => {
+            tracing::info!(%client, %error, "disconnecting a client")
         }
+        _ => tracing::debug!(%client, %error, "disconnecting a client"),
     }
 }

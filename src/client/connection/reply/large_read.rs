@@ -19,7 +19,7 @@ const FRAMING_BYTES: usize = 16;
 
 /// Returns the encoded reply, and its share of the budget, which the caller holds until it has sent the reply. Even
 /// encoding and freeing millions of elements would stall the connection's thread.
-pub(super) async fn run(
+pub(crate) async fn run(
     service: &Service,
     view: HeldView,
     read: Read,

@@ -6,27 +6,27 @@ use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, timeout};
 
-use super::subscriber::Subscriber;
-use super::{Connection, Phase};
+use super::hangup::{gets_reasons, log_withheld};
+use super::writer::Writer;
 use crate::client::commands::TopicChange;
+use crate::client::connection::state::{Context, Phase, Subscriber};
 use crate::client::protocol::reply::Encoding;
-use crate::client::service::registry::TopicCounts;
 use crate::kv::{Code, Error, Reply};
 use crate::node::{Subscription, TopicKind};
 
 /// How many messages are freed at once.
 const BATCH: usize = 256;
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> Writer<'_, S> {
     /// Buffers the messages that are due now. If the subscription has failed, the connection closes.
-    pub(super) async fn put_messages(&mut self) -> io::Result<()> {
-        let replies = self.pipeline.first_ticket();
-        for _ in 0..self.subscriber.as_deref_mut().map_or(0, |own| own.due(replies)) {
+    pub(crate) async fn put_messages(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        let replies = cx.pipeline.first_ticket();
+        for _ in 0..cx.subscriber.as_deref_mut().map_or(0, |own| own.due(replies)) {
             // Yields before the permissions are refreshed, so that they are current for the message.
-            self.dispatcher.quantum().yield_if_spent().await;
-            self.dispatcher.refresh_access(&mut self.input);
-            let (session, quantum) = self.dispatcher.session_and_quantum();
-            let Some(subscriber) = &mut self.subscriber else {
+            cx.quantum.yield_if_spent().await;
+            cx.refresh_access();
+            let (session, quantum) = (&cx.session, &mut cx.quantum);
+            let Some(subscriber) = &mut cx.subscriber else {
                 break;
             };
             let encoding = subscriber.encoding(session.resp3());
@@ -34,8 +34,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 if subscriber.error().is_none() {
                     continue;
                 }
-                if self.input.phase() != Phase::Draining {
-                    self.input.stop();
+                if cx.input.phase() != Phase::Draining {
+                    cx.input.stop();
                 }
                 break;
             };
@@ -45,69 +45,53 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 (TopicKind::Shard, name) => &[b"smessage", name],
                 (TopicKind::Pattern, pattern) => &[b"pmessage", pattern, &message.channel],
             };
-            encoding.put_push_head(head.len() as u64 + 1, self.output.buffer());
+            encoding.put_push_head(head.len() as u64 + 1, cx.output.buffer());
             for field in head {
-                encoding.put_value(field, self.output.buffer());
+                encoding.put_value(field, cx.output.buffer());
             }
-            self.put_value(encoding, &message.payload).await?;
+            self.put_value(cx, encoding, &message.payload).await?;
         }
         Ok(())
     }
 
     /// Changes the subscriptions. A topic's messages come between its two confirmations.
-    pub(super) async fn change_topics(&mut self, encoding: Encoding, change: TopicChange) -> io::Result<()> {
-        self.join(encoding);
-        self.put_messages_before(self.service.node.broker().position())
+    pub(super) async fn change_topics(
+        &mut self,
+        cx: &mut Context<'_>,
+        encoding: Encoding,
+        change: TopicChange,
+    ) -> io::Result<()> {
+        join(cx, encoding);
+        self.put_messages_before(cx, cx.service.node.broker().position())
             .await?;
-        if self.subscriber.as_deref().and_then(Subscriber::error).is_some() {
+        if cx.subscriber.as_deref().and_then(Subscriber::error).is_some() {
             return Ok(());
         }
         let confirmations = match change.subscribes {
-            true => self.subscribe(change.kind, change.names).await,
+            true => subscribe(cx, change.kind, change.names).await,
             false => {
-                let confirmations = self.unsubscribe(change.kind, change.names).await;
-                self.put_messages().await?;
+                let confirmations = unsubscribe(cx, change.kind, change.names).await;
+                self.put_messages(cx).await?;
                 Ok(confirmations)
             }
         };
         match confirmations {
             Ok(confirmations) => {
                 for confirmation in confirmations {
-                    self.put_confirmation(encoding, confirmation).await?;
+                    self.put_confirmation(cx, encoding, confirmation).await?;
                 }
             }
-            Err(error) => encoding.put(&Reply::Error(error), self.output.buffer()),
+            Err(error) => encoding.put(&Reply::Error(error), cx.output.buffer()),
         }
-        self.subscriber.take_if(|subscriber| subscriber.is_unused());
+        cx.subscriber.take_if(|subscriber| subscriber.is_unused());
         Ok(())
-    }
-
-    /// Changes the subscriptions as a step of a transaction, and returns the confirmations.
-    pub(super) async fn change_topics_quietly(
-        &mut self,
-        encoding: Encoding,
-        change: TopicChange,
-    ) -> Result<Vec<[Reply; 3]>, Error> {
-        self.join(encoding);
-        let confirmations = match change.subscribes {
-            true => self.subscribe(change.kind, change.names).await,
-            false => Ok(self.unsubscribe(change.kind, change.names).await),
-        };
-        self.subscriber.take_if(|subscriber| subscriber.is_unused());
-        confirmations
-    }
-
-    fn join(&mut self, encoding: Encoding) {
-        let (broker, access) = (self.service.node.broker(), self.dispatcher.session().access());
-        self.subscriber
-            .get_or_insert_with(|| Box::new(Subscriber::new(broker, access, encoding)));
     }
 
     /// Waits for the broker to dispatch the messages before `position`, and sends them meanwhile. Ends the subscription
     /// if the broker takes longer than a request may.
-    async fn put_messages_before(&mut self, position: u64) -> io::Result<()> {
-        let mut left = self.service.options.request_timeout;
-        while let Some(subscriber) = &self.subscriber
+    async fn put_messages_before(&mut self, cx: &mut Context<'_>, position: u64) -> io::Result<()> {
+        let mut left = cx.service.options.request_timeout;
+        while let Some(subscriber) = &cx.subscriber
             && subscriber.error().is_none()
         {
             let (subscription, start) = (subscriber.subscription(), Instant::now());
@@ -119,148 +103,168 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                     "this node is too far behind in matching this user's subscriptions",
                 ),
             }
-            self.put_messages().await?;
-            self.flush().await?;
+            self.put_messages(cx).await?;
+            self.flush(cx).await?;
         }
         Ok(())
-    }
-
-    /// Adds all the topics, or none if they exceed a limit, and returns the confirmations. Stops early if the
-    /// subscription ends.
-    async fn subscribe(&mut self, kind: TopicKind, names: Vec<Bytes>) -> Result<Vec<[Reply; 3]>, Error> {
-        let (broker, quantum) = (self.service.node.broker(), self.dispatcher.quantum());
-        let Some(subscription) = self.subscriber.as_deref().map(Subscriber::subscription) else {
-            return Ok(Vec::new());
-        };
-        // The user's closed connections must not count against its limit.
-        quantum.complete(|| broker.clean_up()).await;
-        let (mut topics, mut confirmations) = (Vec::new(), Vec::new());
-        for name in names {
-            match quantum.run(|| subscription.reserve(kind, name)).await {
-                Ok(topic) => topics.push(topic),
-                Err(error) => {
-                    quantum.run(|| drop(topics)).await;
-                    self.service.counters.on_error(&error);
-                    return Err(error);
-                }
-            }
-        }
-        for topic in topics {
-            let name = topic.name.clone();
-            let Some(confirmation) = self.change_topic(kind, true, name, |to, _| to.add(topic)).await else {
-                break;
-            };
-            confirmations.push(confirmation);
-        }
-        Ok(confirmations)
-    }
-
-    /// Removes the topics, or all of this kind if `names` is empty, and returns the confirmations. Stops early if the
-    /// subscription ends.
-    async fn unsubscribe(&mut self, kind: TopicKind, names: Vec<Bytes>) -> Vec<[Reply; 3]> {
-        let (is_all, mut names) = (names.is_empty(), names.into_iter());
-        let mut confirmations = Vec::new();
-        while let Some(subscriber) = &self.subscriber {
-            let name = match is_all {
-                true => subscriber.subscription().first_topic(kind),
-                false => names.next(),
-            };
-            let Some(name) = name else {
-                if confirmations.is_empty() {
-                    confirmations.push(subscriber.confirmation(kind, false, Reply::Nil));
-                }
-                break;
-            };
-            let removed = self.change_topic(kind, false, name, |from, name| from.remove(kind, name));
-            let Some(confirmation) = removed.await else {
-                break;
-            };
-            confirmations.push(confirmation);
-        }
-        confirmations
-    }
-
-    /// Applies `change`, which returns whether it had an effect. Returns the confirmation, unless the subscription has
-    /// ended.
-    async fn change_topic(
-        &mut self,
-        kind: TopicKind,
-        subscribes: bool,
-        name: Bytes,
-        change: impl FnOnce(&Subscription, &Bytes) -> Option<bool>,
-    ) -> Option<[Reply; 3]> {
-        let (subscriber, quantum) = (self.subscriber.as_deref_mut()?, self.dispatcher.quantum());
-        if quantum.run(|| change(subscriber.subscription(), &name)).await? {
-            subscriber.count(kind, subscribes);
-            self.dispatcher.session().client().details().topics = subscriber.counts();
-        }
-        Some(subscriber.confirmation(kind, subscribes, Reply::Value(name)))
     }
 
     pub(super) async fn put_confirmation(
         &mut self,
+        cx: &mut Context<'_>,
         encoding: Encoding,
         confirmation: [Reply; 3],
     ) -> io::Result<()> {
-        encoding.put_push_head(3, self.output.buffer());
+        encoding.put_push_head(3, cx.output.buffer());
         for field in &confirmation {
-            encoding.put(field, self.output.buffer());
+            encoding.put(field, cx.output.buffer());
         }
-        self.flush_if_full().await
-    }
-
-    /// Frees the backlog of a connection that has ended. Many with long backlogs may end at once.
-    pub(super) async fn discard_messages(&mut self) {
-        let Some(subscriber) = self.drop_subscriber() else {
-            return;
-        };
-        let (subscription, quantum) = (subscriber.subscription(), self.dispatcher.quantum());
-        subscription.leave();
-        let free_batch = || (0..BATCH).all(|_| matches!(subscription.receive(), Ok(Some(_))));
-        while quantum.run(free_batch).await {}
+        self.flush_if_full(cx).await
     }
 
     /// Ends a Cluster client's subscriptions to shard channels before the node exits. As when a slot migrates in Redis,
     /// the client then reloads the slots and subscribes again.
-    pub(super) async fn move_shard_channels(&mut self) -> io::Result<()> {
-        let Some(subscriber) = self.subscriber.as_deref().filter(|own| own.counts().shards > 0) else {
+    pub(super) async fn move_shard_channels(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        let Some(subscriber) = cx.subscriber.as_deref().filter(|own| own.counts().shards > 0) else {
             return Ok(());
         };
-        let encoding = subscriber.encoding(self.dispatcher.session().resp3());
-        if self.input.phase() == Phase::Draining
+        let encoding = subscriber.encoding(cx.session.resp3());
+        if cx.input.phase() == Phase::Draining
             && encoding != Encoding::Line
-            && self.dispatcher.moves_subscriptions()
+            && cx.redirection.moves_subscriptions(&cx.session, cx.service)
         {
-            let confirmations = self.unsubscribe(TopicKind::Shard, Vec::new()).await;
-            self.put_messages().await?;
+            let confirmations = unsubscribe(cx, TopicKind::Shard, Vec::new()).await;
+            self.put_messages(cx).await?;
             for confirmation in confirmations {
-                self.put_confirmation(encoding, confirmation).await?;
+                self.put_confirmation(cx, encoding, confirmation).await?;
             }
         }
         Ok(())
     }
+}
 
-    /// Ends all subscriptions without a confirmation.
-    pub(super) fn drop_subscriber(&mut self) -> Option<Box<Subscriber>> {
-        self.dispatcher.session().client().details().topics = TopicCounts::default();
-        self.subscriber.take()
-    }
+/// Changes the subscriptions as a step of a transaction, and returns the confirmations.
+pub(super) async fn change_topics_quietly(
+    cx: &mut Context<'_>,
+    encoding: Encoding,
+    change: TopicChange,
+) -> Result<Vec<[Reply; 3]>, Error> {
+    join(cx, encoding);
+    let confirmations = match change.subscribes {
+        true => subscribe(cx, change.kind, change.names).await,
+        false => Ok(unsubscribe(cx, change.kind, change.names).await),
+    };
+    cx.subscriber.take_if(|subscriber| subscriber.is_unused());
+    confirmations
+}
 
-    /// Tells a subscriber why it is disconnected, unless it asked for that or could not parse the reason.
-    pub(super) fn put_subscriber_error(&mut self) {
-        let Some(subscriber) = self.drop_subscriber() else {
-            return;
-        };
-        let error = match (subscriber.error(), self.input.phase()) {
-            (Some(error), _) => error.clone(),
-            (None, Phase::Draining) => Subscription::ended(Code::ReadOnly, Error::STOPPING),
-            (None, _) => return,
-        };
-        self.service.counters.on_error(&error);
-        let encoding = subscriber.encoding(self.dispatcher.session().resp3());
-        match self.gets_reasons(encoding) {
-            true => encoding.put(&Reply::Error(error), self.output.buffer()),
-            false => self.log_withheld(&error),
+fn join(cx: &mut Context<'_>, encoding: Encoding) {
+    let (broker, access) = (cx.service.node.broker(), cx.session.access());
+    cx.subscriber
+        .get_or_insert_with(|| Box::new(Subscriber::new(broker, access, encoding)));
+}
+
+/// Adds all the topics, or none if they exceed a limit, and returns the confirmations. Stops early if the
+/// subscription ends.
+async fn subscribe(
+    cx: &mut Context<'_>,
+    kind: TopicKind,
+    names: Vec<Bytes>,
+) -> Result<Vec<[Reply; 3]>, Error> {
+    let (broker, quantum) = (cx.service.node.broker(), &mut cx.quantum);
+    let Some(subscription) = cx.subscriber.as_deref().map(Subscriber::subscription) else {
+        return Ok(Vec::new());
+    };
+    // The user's closed connections must not count against its limit.
+    quantum.complete(|| broker.clean_up()).await;
+    let (mut topics, mut confirmations) = (Vec::new(), Vec::new());
+    for name in names {
+        match quantum.run(|| subscription.reserve(kind, name)).await {
+            Ok(topic) => topics.push(topic),
+            Err(error) => {
+                quantum.run(|| drop(topics)).await;
+                cx.service.counters.on_error(&error);
+                return Err(error);
+            }
         }
+    }
+    for topic in topics {
+        let name = topic.name.clone();
+        let Some(confirmation) = change_topic(cx, kind, true, name, |to, _| to.add(topic)).await else {
+            break;
+        };
+        confirmations.push(confirmation);
+    }
+    Ok(confirmations)
+}
+
+/// Removes the topics, or all of this kind if `names` is empty, and returns the confirmations. Stops early if the
+/// subscription ends.
+async fn unsubscribe(cx: &mut Context<'_>, kind: TopicKind, names: Vec<Bytes>) -> Vec<[Reply; 3]> {
+    let (is_all, mut names) = (names.is_empty(), names.into_iter());
+    let mut confirmations = Vec::new();
+    while let Some(subscriber) = &cx.subscriber {
+        let name = match is_all {
+            true => subscriber.subscription().first_topic(kind),
+            false => names.next(),
+        };
+        let Some(name) = name else {
+            if confirmations.is_empty() {
+                confirmations.push(subscriber.confirmation(kind, false, Reply::Nil));
+            }
+            break;
+        };
+        let removed = change_topic(cx, kind, false, name, |from, name| from.remove(kind, name));
+        let Some(confirmation) = removed.await else {
+            break;
+        };
+        confirmations.push(confirmation);
+    }
+    confirmations
+}
+
+/// Applies `change`, which returns whether it had an effect. Returns the confirmation, unless the subscription has
+/// ended.
+async fn change_topic(
+    cx: &mut Context<'_>,
+    kind: TopicKind,
+    subscribes: bool,
+    name: Bytes,
+    change: impl FnOnce(&Subscription, &Bytes) -> Option<bool>,
+) -> Option<[Reply; 3]> {
+    let (subscriber, quantum) = (cx.subscriber.as_deref_mut()?, &mut cx.quantum);
+    if quantum.run(|| change(subscriber.subscription(), &name)).await? {
+        subscriber.count(kind, subscribes);
+        cx.session.client().details().topics = subscriber.counts();
+    }
+    Some(subscriber.confirmation(kind, subscribes, Reply::Value(name)))
+}
+
+/// Frees the backlog of a connection that has ended. Many with long backlogs may end at once.
+pub(crate) async fn discard_messages(cx: &mut Context<'_>) {
+    let Some(subscriber) = cx.drop_subscriber() else {
+        return;
+    };
+    let (subscription, quantum) = (subscriber.subscription(), &mut cx.quantum);
+    subscription.leave();
+    let free_batch = || (0..BATCH).all(|_| matches!(subscription.receive(), Ok(Some(_))));
+    while quantum.run(free_batch).await {}
+}
+
+/// Tells a subscriber why it is disconnected, unless it asked for that or could not parse the reason.
+pub(super) fn put_subscriber_error(cx: &mut Context<'_>) {
+    let Some(subscriber) = cx.drop_subscriber() else {
+        return;
+    };
+    let error = match (subscriber.error(), cx.input.phase()) {
+        (Some(error), _) => error.clone(),
+        (None, Phase::Draining) => Subscription::ended(Code::ReadOnly, Error::STOPPING),
+        (None, _) => return,
+    };
+    cx.service.counters.on_error(&error);
+    let encoding = subscriber.encoding(cx.session.resp3());
+    match gets_reasons(cx, encoding) {
+        true => encoding.put(&Reply::Error(error), cx.output.buffer()),
+        false => log_withheld(cx, &error),
     }
 }

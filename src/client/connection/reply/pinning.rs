@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::pipeline::{Pipeline, Slot};
-use super::request::State;
+use crate::client::connection::state::{Pipeline, Slot, State};
 use crate::client::protocol::reply::{CHUNK_BYTES, Encoding, Response};
 use crate::client::service::pins::{Held, PinGuard, Pins};
 use crate::client::service::registry::Client;

@@ -1,37 +1,60 @@
-//! Decides whether the replies to pops on `redeliver-keys` have reached the client.
+//! Decides whether the replies to pops have reached the client. The elements of the others are returned.
 //!
-//! A reply is delivered once the client's TCP stack has acknowledged its last byte. The kernel does not signal that, so
-//! the connection polls its send queue. The elements of all other replies are returned.
+//! The evidence is what the client's TCP stack has acknowledged. The kernel does not signal that, so the connection
+//! polls its send queue. The two kinds of pop differ in what a doubt means:
+//!
+//! - **With a receipt,** a repeat is better than a loss. The reply is delivered only once its last byte is
+//!   acknowledged.
+//! - **Without one,** a loss is better. The reply is lost if the connection ends before any of it is written. A client
+//!   that gives up waiting usually closes its socket, however, which looks as if it had closed only its sending half.
+//!   Its host then resets the connection instead of acknowledging the reply. That is no proof, because a reset can
+//!   overtake a delayed acknowledgement, so it counts only for a pop that has kept its client waiting. Any other reply
+//!   that is written counts as delivered.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
-use super::{Connection, Phase};
+use super::unsent_pops::Pop;
 use crate::client::service::receipts::Receipts;
-use crate::kv::REDELIVER_AFTER_MS;
+use crate::kv::{REDELIVER_AFTER_MS, Reply};
 use crate::net::SendQueue;
+use crate::node::Task;
 
 /// The bounds of the interval between two polls. It grows while nothing is acknowledged.
-pub(super) const POLL_MIN: Duration = Duration::from_millis(10);
+const POLL_MIN: Duration = Duration::from_millis(10);
 const POLL_MAX: Duration = Duration::from_millis(250);
 
 /// The replies to a client whose host acknowledges nothing for this long count as lost, unless its buffer is full.
 const SILENCE_MAX: Duration = Duration::from_millis(REDELIVER_AFTER_MS);
 
-/// How long a connection that has failed, or whose node is stopping, waits for its last acknowledgements.
-pub(super) const CLOSING_MAX: Duration = Duration::from_millis(500);
+/// The capacity that an empty queue keeps.
+const KEPT_CAPACITY: usize = 4;
 
-/// The unsettled receipts of one connection. Dropping it returns their elements.
-pub(super) struct HeldReceipts {
-    receipts: Arc<Receipts>,
-    /// The receipts of the replies in the pipeline, with their tickets.
-    unsent: Vec<(u64, u64)>,
-    /// The receipts of flushed replies, each with the value of `flushed_bytes` after its flush.
-    sent: VecDeque<(u64, u64)>,
+/// The pops of one connection whose fate is open. Dropping it returns the elements of those with a receipt.
+pub(crate) struct Deliveries<'a> {
+    receipts: &'a Arc<Receipts>,
+    /// Those whose replies have not been flushed, sorted by ticket. Bounded by the pipeline.
+    unsent: VecDeque<Claim>,
+    /// Bounded by the socket's buffer.
+    in_transit: Option<Box<InTransit>>,
+    /// The connection's total output.
+    written_bytes: u64,
+}
+
+/// The means to return a pop's elements.
+enum Claim {
+    Receipt { ticket: u64, receipt: u64 },
+    Pop(Pop),
+}
+
+/// The replies that have left the pipeline, and what is known about the client's host.
+struct InTransit {
+    /// Each with the value of `flushed_bytes` after its flush.
+    receipts: VecDeque<(u64, u64)>,
+    pops: Vec<Pop>,
     /// The connection's total output at its latest complete flush.
     flushed_bytes: u64,
     /// How much of that is known to be acknowledged, and when that last grew or the wait for it began.
@@ -41,144 +64,222 @@ pub(super) struct HeldReceipts {
     poll_at: Instant,
 }
 
-impl HeldReceipts {
-    pub(super) fn new(receipts: &Arc<Receipts>) -> Box<HeldReceipts> {
-        Box::new(HeldReceipts {
-            receipts: Arc::clone(receipts),
-            unsent: Vec::new(),
-            sent: VecDeque::new(),
-            flushed_bytes: 0,
-            acknowledged: (0, Instant::now()),
-            paused_at: Instant::now(),
-            poll_at: Instant::now(),
-        })
+impl Claim {
+    fn ticket(&self) -> u64 {
+        match self {
+            Claim::Receipt { ticket, .. } | Claim::Pop(Pop { ticket, .. }) => *ticket,
+        }
     }
 
-    pub(super) fn hold(&mut self, ticket: u64, receipt: u64) {
-        self.receipts.hold(receipt);
-        self.unsent.push((ticket, receipt));
+    fn receipt(&self) -> Option<u64> {
+        match self {
+            Claim::Receipt { receipt, .. } => Some(*receipt),
+            Claim::Pop(_) => None,
+        }
+    }
+}
+
+impl<'a> Deliveries<'a> {
+    pub(crate) fn new(receipts: &'a Arc<Receipts>) -> Deliveries<'a> {
+        Deliveries {
+            receipts,
+            unsent: VecDeque::new(),
+            in_transit: None,
+            written_bytes: 0,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.unsent.is_empty() && self.in_transit.is_none()
+    }
+
+    pub(crate) fn has_receipts(&self) -> bool {
+        self.awaits_receipts() || self.unsent.iter().any(|claim| claim.receipt().is_some())
+    }
+
+    /// Whether a flushed reply with a receipt is still undecided.
+    pub(crate) fn awaits_receipts(&self) -> bool {
+        self.in_transit
+            .as_ref()
+            .is_some_and(|sent| !sent.receipts.is_empty())
+    }
+
+    /// Whether a reset would show that a reply without a receipt is lost.
+    pub(crate) fn awaits_reset(&self) -> bool {
+        self.in_transit
+            .as_ref()
+            .is_some_and(|sent| sent.pops.iter().any(|pop| pop.is_late))
     }
 
     /// When the send queue must be polled next.
-    pub(super) fn poll_at(&self) -> Option<Instant> {
-        (!self.sent.is_empty()).then_some(self.poll_at)
+    #[inline]
+    pub(crate) fn poll_at(&self) -> Option<Instant> {
+        self.in_transit.as_ref().map(|sent| sent.poll_at)
     }
 
-    /// The replies before this ticket are in the socket, which has taken this many bytes in all.
-    fn on_flushed(&mut self, ticket: u64, bytes: u64, now: Instant) {
-        if self.sent.is_empty() {
-            (self.acknowledged.1, self.poll_at) = (now, now + POLL_MIN);
+    pub(crate) fn on_task(&mut self, ticket: u64, task: &Task, now: Instant) {
+        if let Some(pop) = Pop::of(ticket, task, now) {
+            self.unsent.push_back(Claim::Pop(pop));
         }
-        self.flushed_bytes = bytes;
-        let flushed = self.unsent.extract_if(.., |(own, _)| *own < ticket);
-        self.sent.extend(flushed.map(|(_, receipt)| (bytes, receipt)));
+    }
+
+    /// Takes the receipt out of the reply, if it has one.
+    pub(crate) fn on_reply(&mut self, ticket: u64, reply: &mut Reply, now: Instant) {
+        let at = self.unsent.partition_point(|claim| claim.ticket() < ticket);
+        let known = self.unsent.get_mut(at).filter(|claim| claim.ticket() == ticket);
+        let Some(receipt) = reply.take_receipt() else {
+            if let Some(Claim::Pop(pop)) = known {
+                pop.on_reply(reply, now, self.written_bytes);
+            }
+            return;
+        };
+        self.receipts.hold(receipt);
+        match known {
+            Some(claim) => *claim = Claim::Receipt { ticket, receipt },
+            None => self.unsent.insert(at, Claim::Receipt { ticket, receipt }),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn on_written(&mut self, bytes: usize) {
+        self.written_bytes += bytes as u64;
+    }
+
+    /// The replies before the ticket `unwritten` are in the socket.
+    pub(crate) fn on_flushed(&mut self, unwritten: u64, is_half_closed: bool) {
+        let end = self.written_bytes;
+        while self
+            .unsent
+            .front()
+            .is_some_and(|claim| claim.ticket() < unwritten)
+            && let Some(claim) = self.unsent.pop_front()
+        {
+            match claim {
+                Claim::Receipt { receipt, .. } => self.in_transit().receipts.push_back((end, receipt)),
+                Claim::Pop(pop) => self.send_pop(pop, is_half_closed),
+            }
+        }
+        if let Some(sent) = &mut self.in_transit {
+            sent.flushed_bytes = end;
+        }
+        if self.unsent.is_empty() {
+            self.unsent.shrink_to(KEPT_CAPACITY);
+        }
+    }
+
+    /// Nothing more is written. Some part of the replies before the ticket `unwritten` may be in the socket.
+    pub(crate) fn on_ended(&mut self, unwritten: u64, is_half_closed: bool) {
+        for claim in std::mem::take(&mut self.unsent) {
+            match claim {
+                Claim::Pop(pop) if pop.ticket < unwritten => self.send_pop(pop, is_half_closed),
+                claim => self.unsent.push_back(claim),
+            }
+        }
+    }
+
+    fn send_pop(&mut self, mut pop: Pop, is_half_closed: bool) {
+        pop.is_late &= is_half_closed;
+        if pop.is_late || pop.offset >= self.written_bytes {
+            self.in_transit().pops.push(pop);
+        }
+    }
+
+    fn in_transit(&mut self) -> &mut InTransit {
+        self.in_transit.get_or_insert_with(|| {
+            let now = Instant::now();
+            Box::new(InTransit {
+                receipts: VecDeque::new(),
+                pops: Vec::new(),
+                flushed_bytes: 0,
+                acknowledged: (0, now),
+                paused_at: now,
+                poll_at: now + POLL_MIN,
+            })
+        })
     }
 
     /// The queue may also hold the overhead of TLS and the output of an incomplete flush. Both only delay a
     /// confirmation. A client that is merely not reading has `stall_timeout` to continue.
-    fn poll(&mut self, queue: SendQueue, stall_timeout: Duration, now: Instant) {
-        let acknowledged = self.flushed_bytes.saturating_sub(queue.unacknowledged_bytes);
-        if acknowledged > self.acknowledged.0 {
-            self.acknowledged = (acknowledged, now);
+    pub(crate) fn poll(&mut self, queue: SendQueue, stall_timeout: Duration, now: Instant) {
+        let Some(sent) = &mut self.in_transit else { return };
+        let acknowledged = sent.flushed_bytes.saturating_sub(queue.unacknowledged_bytes);
+        if acknowledged > sent.acknowledged.0 {
+            sent.acknowledged = (acknowledged, now);
         }
-        let delivered = self.sent.partition_point(|(end, _)| *end <= acknowledged);
-        self.settle_sent(delivered, true);
+        let delivered = sent.receipts.partition_point(|(end, _)| *end <= acknowledged);
+        sent.settle(delivered, true, self.receipts);
         if queue.is_paused {
-            self.paused_at = now;
+            sent.paused_at = now;
         }
-        let silence = now - self.acknowledged.1;
-        let is_gone = now - self.paused_at >= SILENCE_MAX || silence >= stall_timeout;
+        let silence = now - sent.acknowledged.1;
+        let is_gone = now - sent.paused_at >= SILENCE_MAX || silence >= stall_timeout;
         if queue.is_closed || (silence >= SILENCE_MAX && is_gone) {
-            self.settle_sent(self.sent.len(), false);
+            sent.settle(sent.receipts.len(), false, self.receipts);
         }
-        self.poll_at = now + (silence / 2).clamp(POLL_MIN, POLL_MAX);
+        sent.poll_at = now + (silence / 2).clamp(POLL_MIN, POLL_MAX);
+        self.forget_pops(queue.unacknowledged_bytes);
     }
 
-    fn settle_sent(&mut self, count: usize, is_delivered: bool) {
-        if count > 0 {
-            let receipts = self.sent.drain(..count).map(|(_, receipt)| receipt);
-            self.receipts.settle(receipts, is_delivered);
-        }
+    /// Forgets the pops without a receipt whose replies count as delivered, given the size of the send queue.
+    fn forget_pops(&mut self, unacknowledged_bytes: u64) {
+        let written = self.written_bytes;
+        let arrived = |pop: &Pop| written.saturating_sub(if pop.is_late { unacknowledged_bytes } else { 0 });
+        self.in_transit.take_if(|sent| {
+            sent.pops.retain(|pop| pop.offset >= arrived(pop));
+            sent.pops.is_empty() && sent.receipts.is_empty()
+        });
     }
-}
 
-impl Drop for HeldReceipts {
-    fn drop(&mut self) {
-        let all = self.sent.iter().chain(&self.unsent);
-        self.receipts.settle(all.map(|(_, receipt)| *receipt), false);
-    }
-}
-
-impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
-    /// Call it after each complete flush of the replies that have left the pipeline.
-    #[inline]
-    pub(super) fn supervise_receipts(&mut self) {
-        if self.dispatcher.receipts().is_some() {
-            self.advance_receipts();
+    /// Stops waiting for evidence. Returns the elements of all receipts, and keeps only the pops that are lost.
+    pub(crate) fn give_up(&mut self, is_reset: bool) {
+        self.return_receipts();
+        if !is_reset {
+            self.forget_pops(0);
         }
     }
 
-    fn advance_receipts(&mut self) {
-        let (now, bytes) = (
-            Instant::now(),
-            self.dispatcher.session().client().details().bytes_out,
-        );
-        let slot = self.dispatcher.receipts();
-        let Some(held) = slot else { return };
-        held.on_flushed(self.pipeline.first_ticket(), bytes, now);
-        if held.poll_at().is_some_and(|at| at <= now) {
-            let queue = (self.send_queue)(self.stream.get_ref());
-            held.poll(queue, self.service.options.stall_timeout, now);
+    fn return_receipts(&mut self) {
+        if self.has_receipts() {
+            let sent = self
+                .in_transit
+                .iter_mut()
+                .flat_map(|sent| sent.receipts.drain(..));
+            let unsent = self.unsent.iter().filter_map(Claim::receipt);
+            self.receipts
+                .settle(sent.map(|(_, receipt)| receipt).chain(unsent), false);
+            self.unsent.retain(|claim| claim.receipt().is_none());
         }
-        slot.take_if(|held| held.sent.is_empty() && held.unsent.is_empty());
     }
 
-    /// Settles all receipts. Call it before the stream is shut down, which adds to the send queue.
-    ///
-    /// The kernel keeps sending after an orderly close, so giving up early would repeat the elements.
-    pub(super) async fn settle_receipts(&mut self, is_orderly: bool) {
-        let is_hurried = !is_orderly || self.input.phase() == Phase::Draining;
-        let end = is_hurried.then(|| Instant::now() + CLOSING_MAX);
-        while let Some(held) = self.dispatcher.receipts() {
-            let (queue, now) = ((self.send_queue)(self.stream.get_ref()), Instant::now());
-            held.poll(queue, self.service.options.stall_timeout, now);
-            if held.sent.is_empty() || end.is_some_and(|end| end <= now) {
-                *self.dispatcher.receipts() = None;
-            } else {
-                sleep_until(held.poll_at.min(end.unwrap_or(held.poll_at))).await;
+    /// Removes all pops without a receipt, and returns them sorted by ticket.
+    pub(crate) fn take_pops(&mut self) -> Vec<Pop> {
+        let mut pops = Vec::from_iter(self.in_transit.iter_mut().flat_map(|sent| sent.pops.drain(..)));
+        for claim in std::mem::take(&mut self.unsent) {
+            match claim {
+                Claim::Pop(pop) => pops.push(pop),
+                receipt => self.unsent.push_back(receipt),
             }
+        }
+        pops
+    }
+}
+
+impl Drop for Deliveries<'_> {
+    fn drop(&mut self) {
+        self.return_receipts();
+    }
+}
+
+impl InTransit {
+    /// Settles the oldest receipts.
+    fn settle(&mut self, count: usize, is_delivered: bool, receipts: &Receipts) {
+        if count > 0 {
+            let oldest = self.receipts.drain(..count).map(|(_, receipt)| receipt);
+            receipts.settle(oldest, is_delivered);
         }
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::node::Node;
-
-    /// Polls once a second, and returns when an unacknowledged reply counts as lost.
-    fn seconds_until_lost(paused_for_s: u64) -> Option<u64> {
-        let (node, _queue) = Node::channel(1);
-        let (mut held, start) = (HeldReceipts::new(&Receipts::new(node)), Instant::now());
-        held.hold(0, 7);
-        held.on_flushed(1, 10, start);
-        (1..100).find(|second| {
-            let queue = SendQueue {
-                unacknowledged_bytes: 10,
-                is_closed: false,
-                is_paused: *second <= paused_for_s,
-            };
-            held.poll(
-                queue,
-                Duration::from_secs(30),
-                start + Duration::from_secs(*second),
-            );
-            held.poll_at().is_none()
-        })
-    }
-
-    #[tokio::test]
-    async fn a_client_that_is_not_reading_has_longer_than_a_silent_host() {
-        assert_eq!([0, 20, 100].map(seconds_until_lost), [5, 25, 30].map(Some));
-    }
-}
+mod tests;

@@ -1,11 +1,16 @@
 //! The requests that identify a library which sends no name.
 
 /// The maximum number of requests in a handshake.
-pub(super) const HANDSHAKE_MAX: u64 = 10;
+pub(crate) const HANDSHAKE_MAX: u64 = 10;
+
+/// The request with which raftline's own tools identify the cluster on each connection. They handle every error code,
+/// and need it to know that a write was not executed.
+pub(crate) const TOOL_HANDSHAKE: &[u8] =
+    b"*4\r\n$4\r\nINFO\r\n$11\r\npersistence\r\n$11\r\nreplication\r\n$4\r\nraft\r\n";
 
 /// A request with which a library inspects the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Probe {
+pub(crate) enum Probe {
     /// The `info` that ends the handshake of ioredis.
     Ready,
     /// The first request of StackExchange.Redis to a sentinel.
@@ -18,7 +23,7 @@ pub(super) enum Probe {
 
 impl Probe {
     /// The spelling is part of the identification.
-    pub(super) fn of(request: &[u8]) -> Option<Probe> {
+    pub(crate) fn of(request: &[u8]) -> Option<Probe> {
         match request {
             b"*1\r\n$4\r\ninfo\r\n" => Some(Probe::Ready),
             b"*2\r\n$8\r\nSENTINEL\r\n$7\r\nMASTERS\r\n" => Some(Probe::Masters),

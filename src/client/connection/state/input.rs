@@ -31,7 +31,7 @@ const LINGER_DRAINED: Duration = Duration::from_millis(100);
 const LINGER_MAX_BYTES: usize = 16 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Phase {
+pub(crate) enum Phase {
     Open,
     /// The client has closed its sending half. Buffered requests are still served.
     HalfClosed,
@@ -41,7 +41,7 @@ pub(super) enum Phase {
     Closing,
 }
 
-pub(super) struct Input {
+pub(crate) struct Input {
     phase: Phase,
     /// Whether the client had closed its sending half when draining began.
     was_half_closed: bool,
@@ -56,7 +56,7 @@ pub(super) struct Input {
 }
 
 impl Input {
-    pub(super) fn new(options: &Options, access: &Access) -> Input {
+    pub(crate) fn new(options: &Options, access: &Access) -> Input {
         Input {
             phase: Phase::Open,
             was_half_closed: false,
@@ -69,30 +69,30 @@ impl Input {
         }
     }
 
-    pub(super) fn set_limits(&mut self, options: &Options, access: &Access) {
+    pub(crate) fn set_limits(&mut self, options: &Options, access: &Access) {
         self.codec.set_limits(limits(options, access));
     }
 
-    pub(super) fn phase(&self) -> Phase {
+    pub(crate) fn phase(&self) -> Phase {
         self.phase
     }
 
     /// Unlike the phase, this stays true while the connection drains.
-    pub(super) fn is_half_closed(&self) -> bool {
+    pub(crate) fn is_half_closed(&self) -> bool {
         self.phase == Phase::HalfClosed || self.was_half_closed
     }
 
-    pub(super) fn drain(&mut self) {
+    pub(crate) fn drain(&mut self) {
         self.was_half_closed = self.is_half_closed();
         self.phase = Phase::Draining;
     }
 
-    pub(super) fn stop(&mut self) {
+    pub(crate) fn stop(&mut self) {
         self.phase = Phase::Closing;
     }
 
     /// Drops the requests that have not started, and reads no more.
-    pub(super) fn discard(&mut self) {
+    pub(crate) fn discard(&mut self) {
         self.buffer.clear();
         self.deferred = None;
         if self.phase != Phase::Draining {
@@ -101,64 +101,64 @@ impl Input {
     }
 
     /// The number of bytes that have not been decoded.
-    pub(super) fn buffered_bytes(&self) -> usize {
+    pub(crate) fn buffered_bytes(&self) -> usize {
         self.buffer.len()
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.buffer.is_empty() && !self.has_deferred()
     }
 
     /// The same as [`Self::buffered_bytes`], with the positions of the arguments that have arrived.
-    pub(super) fn arriving_bytes(&self) -> usize {
+    pub(crate) fn arriving_bytes(&self) -> usize {
         self.buffer.len() + self.codec.table_bytes()
     }
 
-    pub(super) fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.arriving_bytes() + self.deferred.as_deref().map_or(0, Request::memory_bytes)
     }
 
     /// Excludes requests that were split off the buffer, although they may still share its allocation.
-    pub(super) fn allocated_bytes(&self) -> usize {
+    pub(crate) fn allocated_bytes(&self) -> usize {
         self.buffer.capacity()
     }
 
     /// Frees the buffer, which must be empty.
-    pub(super) fn shrink(&mut self) {
+    pub(crate) fn shrink(&mut self) {
         (self.buffer, self.read_bytes, self.is_shrunk) = (BytesMut::new(), READ_MIN_BYTES, true);
         self.codec.shrink();
     }
 
     /// Frees the spare capacity behind the start of a request, because thousands of connections may wait with one.
-    pub(super) fn compact(&mut self) {
+    pub(crate) fn compact(&mut self) {
         if self.buffer.len() <= READ_MAX_BYTES {
             self.buffer = BytesMut::from(self.buffer.as_ref());
         }
     }
 
-    pub(super) fn defer(&mut self, request: Request) {
+    pub(crate) fn defer(&mut self, request: Request) {
         self.deferred = Some(Box::new(request));
     }
 
-    pub(super) fn has_deferred(&self) -> bool {
+    pub(crate) fn has_deferred(&self) -> bool {
         self.deferred.is_some()
     }
 
-    pub(super) fn deferred_mut(&mut self) -> Option<&mut Request> {
+    pub(crate) fn deferred_mut(&mut self) -> Option<&mut Request> {
         self.deferred.as_deref_mut()
     }
 
-    pub(super) fn take_deferred(&mut self) -> Option<Box<Request>> {
+    pub(crate) fn take_deferred(&mut self) -> Option<Box<Request>> {
         self.deferred.take()
     }
 
-    pub(super) fn read_size(&self, limit: Option<usize>) -> usize {
+    pub(crate) fn read_size(&self, limit: Option<usize>) -> usize {
         self.read_bytes.min(limit.unwrap_or(READ_MAX_BYTES))
     }
 
     /// Requests in flight share the buffer, so growing it would allocate a new one. That is put off: most clients send
     /// nothing until they have their replies, and then the old buffer can be reused.
-    pub(super) fn reserve(&mut self, bytes: usize, is_idle: bool) {
+    pub(crate) fn reserve(&mut self, bytes: usize, is_idle: bool) {
         let spare_bytes = self.buffer.capacity() - self.buffer.len();
         if spare_bytes < bytes && !self.is_shrunk && (is_idle || spare_bytes <= bytes / 4) {
             self.grow(bytes);
@@ -184,12 +184,12 @@ impl Input {
     }
 
     /// Records whether the shared budget prevents reading, and returns since when it has.
-    pub(super) fn set_starved(&mut self, is_starved: bool) -> Option<Instant> {
+    pub(crate) fn set_starved(&mut self, is_starved: bool) -> Option<Instant> {
         self.starved_since = is_starved.then(|| self.starved_since.unwrap_or_else(Instant::now));
         self.starved_since
     }
 
-    pub(super) async fn read(&mut self, stream: &mut (impl AsyncRead + Unpin)) -> io::Result<usize> {
+    pub(crate) async fn read(&mut self, stream: &mut (impl AsyncRead + Unpin)) -> io::Result<usize> {
         poll_fn(|context| {
             if self.is_shrunk {
                 self.buffer.reserve(READ_MIN_BYTES);
@@ -204,7 +204,7 @@ impl Input {
         .await
     }
 
-    pub(super) fn on_read(&mut self, bytes: usize) {
+    pub(crate) fn on_read(&mut self, bytes: usize) {
         if bytes == 0 {
             self.phase = Phase::HalfClosed;
         } else if bytes >= self.read_bytes {
@@ -215,7 +215,7 @@ impl Input {
     }
 
     #[inline]
-    pub(super) fn decode(&mut self) -> Result<Option<Frame>, ProtocolError> {
+    pub(crate) fn decode(&mut self) -> Result<Option<Frame>, ProtocolError> {
         match self.phase {
             Phase::Open | Phase::Draining => self.codec.decode(&mut self.buffer),
             Phase::HalfClosed => self.codec.decode_eof(&mut self.buffer),
@@ -223,20 +223,20 @@ impl Input {
         }
     }
 
-    pub(super) fn codec(&mut self) -> &mut Codec {
+    pub(crate) fn codec(&mut self) -> &mut Codec {
         &mut self.codec
     }
 
     /// Copies the input that follows a large request, so that it does not keep that request's buffer alive.
     #[inline]
-    pub(super) fn on_decoded(&mut self, request_bytes: usize) {
+    pub(crate) fn on_decoded(&mut self, request_bytes: usize) {
         if request_bytes > READ_MAX_BYTES {
             self.buffer = BytesMut::from(self.buffer.as_ref());
         }
     }
 
     /// Discards an incomplete request, and the rest of it as it arrives.
-    pub(super) fn skip_incomplete(&mut self) -> Option<Box<Oversized>> {
+    pub(crate) fn skip_incomplete(&mut self) -> Option<Box<Oversized>> {
         let before = self.buffer.len();
         let skipped = self.codec.skip_incomplete(&mut self.buffer);
         self.on_decoded(before);
@@ -244,7 +244,7 @@ impl Input {
     }
 
     /// Discards an incomplete request and returns its protocol. Input stops: the start of the next request is unknown.
-    pub(super) fn abandon(&mut self) -> Protocol {
+    pub(crate) fn abandon(&mut self) -> Protocol {
         self.stop();
         match std::mem::take(&mut self.buffer).first() {
             Some(b'*') => Protocol::Resp,
@@ -253,7 +253,7 @@ impl Input {
     }
 
     /// Shuts the stream down and discards input for a while: closing with unread input could lose the last reply.
-    pub(super) async fn close<S>(&mut self, stream: &mut ReadAhead<'_, S>) -> io::Result<()>
+    pub(crate) async fn close<S>(&mut self, stream: &mut ReadAhead<'_, S>) -> io::Result<()>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {

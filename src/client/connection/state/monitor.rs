@@ -10,16 +10,16 @@ use crate::client::protocol::codec::Protocol;
 use crate::kv::{Code, Error};
 
 #[derive(Debug)]
-pub(super) struct Monitor {
+pub(crate) struct Monitor {
     lines: Receiver<Bytes>,
     /// The permissions under which it started.
     access: Access,
     /// The protocol of the MONITOR request.
-    pub(super) protocol: Protocol,
+    pub(crate) protocol: Protocol,
 }
 
 impl Monitor {
-    pub(super) fn new(lines: Receiver<Bytes>, access: Access) -> Monitor {
+    pub(crate) fn new(lines: Receiver<Bytes>, access: Access) -> Monitor {
         Monitor {
             lines,
             access,
@@ -28,7 +28,7 @@ impl Monitor {
     }
 
     /// Waits for lines and returns a batch of them. After an error, the connection must close. Cancel safe.
-    pub(super) async fn next(monitor: Option<&mut Monitor>) -> Result<BytesMut, Error> {
+    pub(crate) async fn next(monitor: Option<&mut Monitor>) -> Result<BytesMut, Error> {
         let Some(Monitor { lines, access, .. }) = monitor else {
             return std::future::pending().await;
         };

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::request::Continuation;
+use super::progress::Continuation;
 use crate::client::commands::{Action, TransactionAction};
 use crate::node::{InFlight, Task};
 
@@ -11,7 +11,7 @@ use crate::node::{InFlight, Task};
 const SWITCHES_MAX: usize = 64;
 
 #[derive(Default)]
-pub(super) struct Overlap {
+pub(crate) struct Overlap {
     /// Whether the node orders reads and writes.
     is_enabled: bool,
     /// What the current batch follows.
@@ -27,7 +27,7 @@ pub(super) struct Overlap {
 
 impl Overlap {
     /// Forgets the requests below `first_ticket`. `pending` describes those that have no reply yet.
-    pub(super) fn begin_batch(&mut self, is_enabled: bool, first_ticket: u64, pending: InFlight) {
+    pub(crate) fn begin_batch(&mut self, is_enabled: bool, first_ticket: u64, pending: InFlight) {
         self.is_enabled = is_enabled;
         self.follows_write = pending.writes || (pending.reads && self.follows_write);
         self.follows_read &= pending.reads;
@@ -42,12 +42,12 @@ impl Overlap {
         }
     }
 
-    pub(super) fn before_batch(&self) -> InFlight {
+    pub(crate) fn before_batch(&self) -> InFlight {
         self.before_batch
     }
 
     /// Whether a read may start while writes are in flight, or a write while reads are.
-    pub(super) fn admits(&self, action: &Action) -> bool {
+    pub(crate) fn admits(&self, action: &Action) -> bool {
         let is_ordered = match action {
             Action::Read(_) | Action::Describe(_) => true,
             Action::Write(_) | Action::Retryable(..) | Action::Transaction(TransactionAction::Exec(_)) => {
@@ -59,7 +59,7 @@ impl Overlap {
     }
 
     #[inline]
-    pub(super) fn on_task(&mut self, ticket: u64, task: &Task, continuation: &Continuation) {
+    pub(crate) fn on_task(&mut self, ticket: u64, task: &Task, continuation: &Continuation) {
         match (task, continuation) {
             (_, Continuation::Read | Continuation::Slice(..) | Continuation::Describe(_)) => {
                 self.follows_read = true

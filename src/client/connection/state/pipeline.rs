@@ -5,7 +5,8 @@ use std::collections::VecDeque;
 use tokio::sync::mpsc;
 
 use super::overlap::Overlap;
-use super::request::{Continuation, State, Trace};
+use super::progress::{Continuation, State};
+use super::trace::Trace;
 use super::window::{ReplySize, Window};
 use crate::base::limits::{PIPELINE_MAX_BYTES, PIPELINE_REQUESTS_MAX};
 use crate::client::commands::{Action, ConnectionAction, Kind, Local};
@@ -27,28 +28,30 @@ fn open(channel: &mut Option<Channel>) -> &mut Channel {
     channel.get_or_insert_with(mpsc::unbounded_channel)
 }
 
-pub(super) struct Slot {
-    pub(super) encoding: Encoding,
+pub(crate) struct Slot {
+    pub(crate) encoding: Encoding,
     /// Whether CLIENT REPLY suppresses the reply.
-    pub(super) is_silent: bool,
-    pub(super) bytes: usize,
-    pub(super) reply_size: ReplySize,
-    pub(super) state: State,
-    pub(super) begins_feed: bool,
-    pub(super) ends_feed: bool,
+    pub(crate) is_silent: bool,
+    pub(crate) bytes: usize,
+    pub(crate) reply_size: ReplySize,
+    pub(crate) state: State,
+    pub(crate) begins_feed: bool,
+    pub(crate) ends_feed: bool,
     /// Set for an executed write; see [`Answer::at`].
-    pub(super) done_at: Stamp,
-    pub(super) trace: Trace,
+    pub(crate) done_at: Stamp,
+    pub(crate) trace: Trace,
 }
 
 impl Slot {
     /// Whether the reply has its own memory, unlike that to a read.
-    pub(super) fn is_copy(&self) -> bool {
+    pub(crate) fn is_copy(&self) -> bool {
         self.reply_size == ReplySize::Unbounded || self.done_at != Stamp::default()
     }
 }
 
-pub(super) struct Pipeline {
+pub(crate) struct Pipeline {
+    /// Whether no request may start until the pipeline is empty.
+    pub(crate) is_exclusive: bool,
     /// See [`InFlight::connection`].
     number: u32,
     /// Oldest first, with consecutive tickets from `first_ticket`.
@@ -80,8 +83,9 @@ struct Pending {
 }
 
 impl Pipeline {
-    pub(super) fn new(client_id: u64) -> Pipeline {
+    pub(crate) fn new(client_id: u64) -> Pipeline {
         Pipeline {
+            is_exclusive: false,
             number: client_id as u32,
             slots: VecDeque::new(),
             first_ticket: 0,
@@ -96,37 +100,37 @@ impl Pipeline {
         }
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.slots.is_empty()
     }
 
-    pub(super) fn has_capacity(&self) -> bool {
+    pub(crate) fn has_capacity(&self) -> bool {
         self.slots.len() < PIPELINE_REQUESTS_MAX && self.bytes < PIPELINE_MAX_BYTES
     }
 
-    pub(super) fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.bytes
     }
 
-    pub(super) fn reserved_bytes(&self) -> usize {
+    pub(crate) fn reserved_bytes(&self) -> usize {
         self.window.reserved_bytes()
     }
 
-    pub(super) fn allocated_bytes(&self) -> usize {
+    pub(crate) fn allocated_bytes(&self) -> usize {
         self.slots.capacity() * size_of::<Slot>()
             + self.received.capacity() * size_of::<Answer>()
             + self.channel.as_ref().map_or(0, |_| CHANNEL_BYTES)
     }
 
     /// Frees what the requests in flight do not need.
-    pub(super) fn shrink(&mut self) {
+    pub(crate) fn shrink(&mut self) {
         self.slots.shrink_to_fit();
         self.received.shrink_to_fit();
         self.channel.take_if(|_| self.slots.is_empty());
     }
 
     /// Drops all requests and replies, and accepts no more replies.
-    pub(super) fn abort(&mut self) {
+    pub(crate) fn abort(&mut self) {
         self.slots.clear();
         (self.bytes, self.window) = (0, Window::default());
         open(&mut self.channel).1.close();
@@ -134,13 +138,13 @@ impl Pipeline {
     }
 
     /// Takes the replies that have yet to arrive, once the connection has ended.
-    pub(super) fn take_inbox(&mut self) -> mpsc::UnboundedReceiver<Answer> {
+    pub(crate) fn take_inbox(&mut self) -> mpsc::UnboundedReceiver<Answer> {
         // Bounded, because it has no sender.
         std::mem::replace(&mut open(&mut self.channel).1, mpsc::unbounded_channel().1)
     }
 
     /// Whether a complete request is a write that was executed, or whose outcome is unknown.
-    pub(super) fn may_have_written(&self) -> bool {
+    pub(crate) fn may_have_written(&self) -> bool {
         self.slots.iter().any(|slot| {
             let error = match &slot.state {
                 State::Ready(response) => response.error(),
@@ -155,24 +159,24 @@ impl Pipeline {
         })
     }
 
-    pub(super) fn has_pending_write(&self) -> bool {
+    pub(crate) fn has_pending_write(&self) -> bool {
         self.pending.writes > 0
     }
 
-    pub(super) fn will_end_feed(&self) -> bool {
+    pub(crate) fn will_end_feed(&self) -> bool {
         self.slots.iter().any(|slot| slot.ends_feed)
     }
 
     /// Whether `action` must wait, even if it would only be queued in a transaction.
     #[inline]
-    pub(super) fn blocks(&self, action: &Action) -> bool {
+    pub(crate) fn blocks(&self, action: &Action) -> bool {
         let is_excess = self.pending.exchanges >= EXCHANGES_MAX && action.returns_values();
         self.pending.feed || self.pending.watch || is_excess
     }
 
     /// Whether requests in flight must complete before `action` executes.
     #[inline]
-    pub(super) fn conflicts_with(&self, action: &Action, has_feed: bool) -> bool {
+    pub(crate) fn conflicts_with(&self, action: &Action, has_feed: bool) -> bool {
         let is_exclusive = match action {
             // These are expensive to build. A lease may have many keys.
             Action::Local(Local::Page(_)) => true,
@@ -194,7 +198,7 @@ impl Pipeline {
     }
 
     /// `free_bytes` is the memory for replies that other connections have not reserved.
-    pub(super) fn begin_batch(&mut self, may_overlap: bool, free_bytes: usize) {
+    pub(crate) fn begin_batch(&mut self, may_overlap: bool, free_bytes: usize) {
         self.window.resize(free_bytes);
         let pending = InFlight {
             reads: self.pending.reads > 0,
@@ -208,7 +212,7 @@ impl Pipeline {
 
     /// Adds a task to the batch, for the slot that is pushed next.
     #[inline]
-    pub(super) fn add_task(&mut self, task: Task, continuation: &Continuation) {
+    pub(crate) fn add_task(&mut self, task: Task, continuation: &Continuation) {
         let ticket = self.next_ticket();
         self.overlap.on_task(ticket, &task, continuation);
         self.batch.push((ticket, task));
@@ -220,13 +224,13 @@ impl Pipeline {
     }
 
     #[inline]
-    pub(super) fn push(&mut self, slot: Slot) {
+    pub(crate) fn push(&mut self, slot: Slot) {
         self.bytes += slot.bytes;
         self.window.add(slot.reply_size);
         self.slots.push_back(slot);
     }
 
-    pub(super) fn take_batch(&mut self) -> Option<Tasks> {
+    pub(crate) fn take_batch(&mut self) -> Option<Tasks> {
         let requests = std::mem::take(&mut self.batch);
         self.batch_len = requests.len();
         (self.batch_len > 0).then(|| Tasks {
@@ -238,25 +242,24 @@ impl Pipeline {
         })
     }
 
-    pub(super) fn try_receive(&mut self) -> Option<Answer> {
+    pub(crate) fn try_receive(&mut self) -> Option<Answer> {
         self.channel.as_mut()?.1.try_recv().ok()
     }
 
-    /// Waits for replies from the node, and keeps them for [`Self::drain_received`]. Cancel safe.
-    pub(super) async fn receive_many(&mut self) -> usize {
+    /// Waits for replies from the node, and keeps them for [`Self::received`]. Cancel safe.
+    pub(crate) async fn receive_many(&mut self) -> usize {
         let (_, inbox) = open(&mut self.channel);
         inbox.recv_many(&mut self.received, PIPELINE_REQUESTS_MAX).await
     }
 
-    pub(super) fn drain_received(&mut self, mut handle: impl FnMut(&mut Pipeline, Answer)) {
-        let mut received = std::mem::take(&mut self.received);
-        received.drain(..).for_each(|answer| handle(self, answer));
-        self.received = received;
+    /// The replies that [`Self::receive_many`] has kept. The caller drains them, and puts the buffer back.
+    pub(crate) fn received(&mut self) -> &mut Vec<Answer> {
+        &mut self.received
     }
 
     /// Completes a request with the result of `resume`. Ignores an unknown ticket and a duplicate reply.
     #[inline]
-    pub(super) fn complete(
+    pub(crate) fn complete(
         &mut self,
         ticket: u64,
         at: Stamp,
@@ -288,25 +291,25 @@ impl Pipeline {
         Some((&mut slot.trace, response))
     }
 
-    pub(super) fn first_ticket(&self) -> u64 {
+    pub(crate) fn first_ticket(&self) -> u64 {
         self.first_ticket
     }
 
     #[inline]
-    pub(super) fn next_ticket(&self) -> u64 {
+    pub(crate) fn next_ticket(&self) -> u64 {
         self.first_ticket + self.slots.len() as u64
     }
 
     /// The request with this ticket, if it is complete.
     #[inline]
-    pub(super) fn ready(&self, ticket: u64) -> Option<&Slot> {
+    pub(crate) fn ready(&self, ticket: u64) -> Option<&Slot> {
         let slot = self.slots.get((ticket - self.first_ticket) as usize);
         slot.filter(|slot| !matches!(slot.state, State::Waiting(_)))
     }
 
     /// Removes the oldest request, if it is complete.
     #[inline]
-    pub(super) fn pop_ready(&mut self) -> Option<Slot> {
+    pub(crate) fn pop_ready(&mut self) -> Option<Slot> {
         let slot = self.ready(self.first_ticket)?;
         let &Slot {
             bytes,
@@ -322,7 +325,7 @@ impl Pipeline {
     }
 
     /// Undoes [`Self::pop_ready`] for a request other than FEED.
-    pub(super) fn put_back(&mut self, slot: Slot) {
+    pub(crate) fn put_back(&mut self, slot: Slot) {
         self.bytes += slot.bytes;
         self.first_ticket -= 1;
         self.window.add(slot.reply_size);

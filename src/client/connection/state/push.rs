@@ -15,7 +15,7 @@ use crate::kv::{Code, Error, Event};
 use crate::node::Feed;
 
 #[derive(Default)]
-pub(super) struct Push {
+pub(crate) struct Push {
     active: Option<Subscription>,
     /// Why the feed failed. Sent after all replies, or the client would take it for one of them.
     error: Option<(Encoding, Error)>,
@@ -34,12 +34,12 @@ struct Subscription {
 }
 
 impl Push {
-    pub(super) fn is_active(&self) -> bool {
+    pub(crate) fn is_active(&self) -> bool {
         self.active.is_some()
     }
 
     /// Starts a feed that sends a bookmark after each `interval` without events.
-    pub(super) fn start(&mut self, feed: Feed, encoding: Encoding, access: Box<Access>, interval: Duration) {
+    pub(crate) fn start(&mut self, feed: Feed, encoding: Encoding, access: Box<Access>, interval: Duration) {
         let now = Instant::now();
         self.active = Some(Subscription {
             feed,
@@ -52,12 +52,12 @@ impl Push {
         });
     }
 
-    pub(super) fn stop(&mut self) {
+    pub(crate) fn stop(&mut self) {
         self.active = None;
     }
 
     /// Waits until there may be something to send. Cancel safe.
-    pub(super) async fn due(&self) {
+    pub(crate) async fn due(&self) {
         let Some(active) = &self.active else { return };
         if active.not_before > Instant::now() {
             sleep_until(active.not_before).await;
@@ -75,7 +75,7 @@ impl Push {
     }
 
     /// Returns the next events, or a bookmark if one is due.
-    pub(super) fn read(&mut self, now: Instant) -> Result<Option<(Encoding, Vec<Event>)>, Error> {
+    pub(crate) fn read(&mut self, now: Instant) -> Result<Option<(Encoding, Vec<Event>)>, Error> {
         let Some(active) = &mut self.active else {
             return Ok(None);
         };
@@ -97,14 +97,14 @@ impl Push {
     }
 
     /// Delays the next batch according to the size of the one that was read at `read_at`.
-    pub(super) fn throttle(&mut self, read_at: Instant, bytes: usize) {
+    pub(crate) fn throttle(&mut self, read_at: Instant, bytes: usize) {
         if let Some(active) = &mut self.active {
             active.not_before = read_at + active.feed.pace(bytes);
         }
     }
 
     /// Ends the feed, if there is one, with an error that tells the client where to resume.
-    pub(super) fn fail(&mut self, mut error: Error, counters: &Counters) {
+    pub(crate) fn fail(&mut self, mut error: Error, counters: &Counters) {
         let Some(active) = self.active.take() else { return };
         if error.code != Code::Compacted {
             error.text = format!("{}, FROM {}", error.text, active.feed.complete()).into();
@@ -113,7 +113,7 @@ impl Push {
         self.error = Some((active.encoding, error));
     }
 
-    pub(super) fn take_error(&mut self) -> Option<(Encoding, Error)> {
+    pub(crate) fn take_error(&mut self) -> Option<(Encoding, Error)> {
         self.error.take()
     }
 }

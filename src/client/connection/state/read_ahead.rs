@@ -25,7 +25,7 @@ use crate::node::{Account, Reservation};
 const CHUNK_BYTES: usize = 64 << 10;
 
 #[derive(Debug)]
-pub(super) struct ReadAhead<'a, S> {
+pub(crate) struct ReadAhead<'a, S> {
     stream: S,
     budget: &'a Budget,
     share: Share<'a>,
@@ -41,7 +41,7 @@ pub(super) struct ReadAhead<'a, S> {
 }
 
 impl<'a, S: AsyncRead + Unpin> ReadAhead<'a, S> {
-    pub(super) fn new(stream: S, budget: &'a Budget) -> ReadAhead<'a, S> {
+    pub(crate) fn new(stream: S, budget: &'a Budget) -> ReadAhead<'a, S> {
         ReadAhead {
             stream,
             budget,
@@ -55,19 +55,19 @@ impl<'a, S: AsyncRead + Unpin> ReadAhead<'a, S> {
         }
     }
 
-    pub(super) fn get_ref(&self) -> &S {
+    pub(crate) fn get_ref(&self) -> &S {
         &self.stream
     }
 
-    pub(super) fn has_input(&self) -> bool {
+    pub(crate) fn has_input(&self) -> bool {
         !self.chunks.is_empty()
     }
 
-    pub(super) fn set_enabled(&mut self, is_enabled: bool) {
+    pub(crate) fn set_enabled(&mut self, is_enabled: bool) {
         self.is_enabled = is_enabled;
     }
 
-    pub(super) fn discard(&mut self) {
+    pub(crate) fn discard(&mut self) {
         self.chunks.clear();
         self.update_budget();
     }
@@ -78,12 +78,12 @@ impl<'a, S: AsyncRead + Unpin> ReadAhead<'a, S> {
     }
 
     /// Call it once a write has been blocked for long. If input is then discarded, reading fails after the last chunk.
-    pub(super) fn permit_discarding(&mut self) {
+    pub(crate) fn permit_discarding(&mut self) {
         self.may_discard = self.has_input() && self.is_enabled;
     }
 
     /// Whether a read has failed for that reason. Later ones do not.
-    pub(super) fn take_overflow(&mut self) -> bool {
+    pub(crate) fn take_overflow(&mut self) -> bool {
         std::mem::take(&mut self.has_overflowed)
     }
 

@@ -19,20 +19,20 @@ pub(crate) struct Receivers {
     channel: Bytes,
     is_sharded: bool,
     /// The receivers on this node, plus those on the others once `round` is over.
-    pub(super) count: Option<usize>,
+    pub(crate) count: Option<usize>,
     /// In standalone mode, the request that counts on the other members.
     round: Option<Arc<Round>>,
 }
 
 /// Counts for one transaction. Consecutive messages on the same channel share one count.
-pub(super) struct Counter<'a> {
+pub(crate) struct Counter<'a> {
     broker: &'a Broker,
     steps: usize,
     last: Option<Receivers>,
 }
 
 impl Receivers {
-    pub(super) fn new(channel: Bytes, is_sharded: bool) -> Receivers {
+    pub(crate) fn new(channel: Bytes, is_sharded: bool) -> Receivers {
         Receivers {
             channel,
             is_sharded,
@@ -41,12 +41,12 @@ impl Receivers {
         }
     }
 
-    pub(super) fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.count.is_some() && self.round.is_none()
     }
 
     /// Includes the other members, unless that was done before.
-    pub(super) fn join(&mut self, rounds: &mut Rounds) {
+    pub(crate) fn join(&mut self, rounds: &mut Rounds) {
         if self.round.is_none() {
             self.round = Some(rounds.add(self.topic()));
         }
@@ -58,7 +58,7 @@ impl Receivers {
 }
 
 impl Counter<'_> {
-    pub(super) fn new(broker: &Broker) -> Counter<'_> {
+    pub(crate) fn new(broker: &Broker) -> Counter<'_> {
         Counter {
             broker,
             steps: 0,
@@ -67,7 +67,7 @@ impl Counter<'_> {
     }
 
     /// Sets the count, unless that would exceed the transaction's allowance.
-    pub(super) fn attempt(&mut self, receivers: &mut Receivers, quantum: &mut Quantum<'_>) {
+    pub(crate) fn attempt(&mut self, receivers: &mut Receivers, quantum: &mut Quantum<'_>) {
         if self.reuse(receivers) || self.steps >= ATTEMPT_STEPS {
             return;
         }
@@ -83,7 +83,7 @@ impl Counter<'_> {
     }
 
     /// Sets the count, however long that takes.
-    pub(super) async fn complete(
+    pub(crate) async fn complete(
         &mut self,
         receivers: &mut Receivers,
         node: &Node,

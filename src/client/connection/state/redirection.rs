@@ -36,7 +36,7 @@ const PATIENCE: Duration = Duration::from_secs(3);
 
 /// The state of one connection.
 #[derive(Debug, Default)]
-pub(super) struct Redirection {
+pub(crate) struct Redirection {
     has_loaded_slots: bool,
     /// It has used a slot here again after a whole redirection for that slot.
     has_ignored_moved: bool,
@@ -57,7 +57,7 @@ struct Target {
 
 /// What decides whether a command is redirected.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Routed {
+pub(crate) struct Routed {
     slot: u16,
     is_read: bool,
     is_watch: bool,
@@ -65,7 +65,7 @@ pub(super) struct Routed {
 
 impl Routed {
     /// `None` for a command that has no slot.
-    pub(super) fn of(action: &Action, command: Option<CommandId>, shard: Shard) -> Option<Routed> {
+    pub(crate) fn of(action: &Action, command: Option<CommandId>, shard: Shard) -> Option<Routed> {
         Some(Routed {
             slot: shard.check(action.scope()?).ok()??,
             is_read: commands::at(command?)?.has(flag::READ),
@@ -77,7 +77,7 @@ impl Routed {
 impl Redirection {
     /// Notes a RESP request that loads the slots. An operator's `redis-cli`, which has no name, also sends `NODES`.
     #[inline]
-    pub(super) fn observe(&mut self, action: &Action, session: &Session, service: &Service) {
+    pub(crate) fn observe(&mut self, action: &Action, session: &Session, service: &Service) {
         if let Action::Local(Local::Page(Page::Discovery(query))) = action
             && !session.is_tool()
             && match **query {
@@ -94,13 +94,13 @@ impl Redirection {
 
     /// Whether [`Redirection::check`] could return an error.
     #[inline]
-    pub(super) fn is_possible(&self, service: &Service) -> bool {
+    pub(crate) fn is_possible(&self, service: &Service) -> bool {
         self.target.is_some() || self.seen != service.departures.changes()
     }
 
     /// The `MOVED` for a RESP command, unless this node serves it.
     #[cold]
-    pub(super) fn check(
+    pub(crate) fn check(
         &mut self,
         routed: Routed,
         session: &Session,
@@ -134,7 +134,7 @@ impl Redirection {
 
     /// Whether the client subscribes to a shard channel again on the leader, if this node ends the subscription. A
     /// plain client would drop the channel, so a program without a library name is not enough.
-    pub(super) fn moves_subscriptions(&self, session: &Session, service: &Service) -> bool {
+    pub(crate) fn moves_subscriptions(&self, session: &Session, service: &Service) -> bool {
         self.destination(session, service)
             .is_some_and(|target| target.until.is_none() || is_named(session.client()))
     }

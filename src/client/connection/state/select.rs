@@ -18,7 +18,7 @@ struct Selected {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Database {
+pub(crate) struct Database {
     current: Selected,
     /// What the commands since MULTI select. It becomes current if EXEC runs them.
     queued: Selected,
@@ -32,21 +32,21 @@ pub(super) struct Database {
 
 impl Database {
     #[inline]
-    pub(super) fn current(&self) -> DbIndex {
+    pub(crate) fn current(&self) -> DbIndex {
         self.current.db
     }
 
     /// Whether the last SELECT was rejected.
-    pub(super) fn is_doubtful(&self) -> bool {
+    pub(crate) fn is_doubtful(&self) -> bool {
         self.current.is_doubtful
     }
 
-    pub(super) fn is_ambiguous(&self) -> bool {
+    pub(crate) fn is_ambiguous(&self) -> bool {
         self.is_ambiguous
     }
 
     /// Executes SELECT outside a transaction.
-    pub(super) fn select(&mut self, selection: Selection) -> Response {
+    pub(crate) fn select(&mut self, selection: Selection) -> Response {
         let reply = match selection {
             Selection::Unchecked(db) | Selection::Checked(db) => {
                 self.current = Selected {
@@ -63,26 +63,26 @@ impl Database {
         reply.into()
     }
 
-    pub(super) fn on_rejected(&mut self) {
+    pub(crate) fn on_rejected(&mut self) {
         (self.current.is_doubtful, self.queued.is_doubtful) = (true, true);
     }
 
     /// Call it before a transaction begins.
-    pub(super) fn on_multi(&mut self) {
+    pub(crate) fn on_multi(&mut self) {
         (self.queued, self.has_temporary_error) = (self.current, false);
     }
 
-    pub(super) fn on_temporary_error(&mut self) {
+    pub(crate) fn on_temporary_error(&mut self) {
         self.has_temporary_error = true;
     }
 
     /// Whether a temporary error keeps the open transaction from changing the database.
-    pub(super) fn is_change_interrupted(&self) -> bool {
+    pub(crate) fn is_change_interrupted(&self) -> bool {
         self.has_temporary_error && self.depends_on_exec()
     }
 
     /// Returns what a transaction queues for this action.
-    pub(super) fn queue(&mut self, action: Action) -> Action {
+    pub(crate) fn queue(&mut self, action: Action) -> Action {
         match action {
             Action::Connection(ConnectionAction::Select(Selection::Rejected(error))) => {
                 self.on_rejected();
@@ -108,16 +108,16 @@ impl Database {
     }
 
     /// Whether the meaning of later requests depends on the outcome of the open transaction.
-    pub(super) fn depends_on_exec(&self) -> bool {
+    pub(crate) fn depends_on_exec(&self) -> bool {
         self.queued != self.current
     }
 
-    pub(super) fn on_exec_started(&mut self) {
+    pub(crate) fn on_exec_started(&mut self) {
         self.awaits_exec = self.depends_on_exec();
     }
 
     /// Handles the node's outcome of any EXEC.
-    pub(super) fn on_exec_outcome(&mut self, outcome: &Outcome) {
+    pub(crate) fn on_exec_outcome(&mut self, outcome: &Outcome) {
         match outcome {
             _ if !std::mem::take(&mut self.awaits_exec) => {}
             // A watched key has changed.
@@ -128,19 +128,19 @@ impl Database {
         }
     }
 
-    pub(super) fn on_executed(&mut self) {
+    pub(crate) fn on_executed(&mut self) {
         (self.current, self.awaits_exec) = (self.queued, false);
     }
 
     /// Whether [`Database::check`] can fail.
     #[inline]
-    pub(super) fn has_rules(&self, access: &Access) -> bool {
+    pub(crate) fn has_rules(&self, access: &Access) -> bool {
         self.current.is_doubtful || access.permissions().is_some_and(|own| own.limits_databases())
     }
 
     /// Checks a request against the database in which it would run.
     #[cold]
-    pub(super) fn check(&self, action: &Action, access: &Access, is_queued: bool) -> Result<(), Error> {
+    pub(crate) fn check(&self, action: &Action, access: &Access, is_queued: bool) -> Result<(), Error> {
         let selected = if is_queued { self.queued } else { self.current };
         let flushes = action.mutation().is_some_and(Mutation::flushes_current_database);
         if flushes && selected.is_doubtful {
@@ -153,12 +153,12 @@ impl Database {
 }
 
 /// Whether it is a SELECT of a database that this node does not know to exist.
-pub(super) fn needs_check(action: &ConnectionAction, node: &Node) -> bool {
+pub(crate) fn needs_check(action: &ConnectionAction, node: &Node) -> bool {
     matches!(action, ConnectionAction::Select(Selection::Unchecked(db)) if db.get() >= node.databases())
 }
 
 /// Asks the leader whether the database exists.
-pub(super) async fn check(node: &Node, db: DbIndex) -> Selection {
+pub(crate) async fn check(node: &Node, db: DbIndex) -> Selection {
     match node.perform(Write::new(Select { db }.into(), None).into()).await {
         Some(Outcome::Reply(Reply::Error(error))) if error.code == Code::Err => Selection::Rejected(error),
         // A client that ignored a temporary error would use the wrong database. If the right one turns out not to
@@ -168,7 +168,7 @@ pub(super) async fn check(node: &Node, db: DbIndex) -> Selection {
 }
 
 /// Whether the same request may succeed later, so that its client has no reason to expect the error.
-pub(super) fn is_temporary(error: &Error) -> bool {
+pub(crate) fn is_temporary(error: &Error) -> bool {
     matches!(
         error.code,
         Code::ClusterDown | Code::TryAgain | Code::Loading | Code::Busy | Code::UnknownResult

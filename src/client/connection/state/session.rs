@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::kv::{Code, Error, Reply};
-use crate::node::{ReadMode, StaleReader};
+use crate::kv::{Code, DbIndex, Error, Read, Reply, User};
+use crate::node::{ReadMode, StaleReader, Task};
 
 use super::handshake::Probe;
 use super::monitor::Monitor;
@@ -29,7 +29,7 @@ pub(crate) struct Session {
     resp3: bool,
     replies: Replies,
     /// Set by CLIENT NO-TOUCH ON.
-    pub(super) no_touch: bool,
+    pub(crate) no_touch: bool,
     /// Whether the client has sent READ.
     is_mode_explicit: bool,
     /// Set if it reads stale data because it sent READ or READONLY.
@@ -91,6 +91,11 @@ impl Session {
 
     pub(crate) fn mode(&self) -> ReadMode {
         self.mode
+    }
+
+    /// A read that completes once this node has applied every acknowledged write.
+    pub(crate) fn barrier(&self, db: DbIndex) -> Task {
+        Task::Read(Read::Barrier, db, User::ANONYMOUS, linearizable(self.mode))
     }
 
     pub(crate) fn resp3(&self) -> bool {
@@ -183,30 +188,39 @@ impl Session {
         }
     }
 
-    pub(super) fn is_tool(&self) -> bool {
+    pub(crate) fn is_tool(&self) -> bool {
         self.is_tool
     }
 
     /// Whether the client has chosen stale reads.
-    pub(super) fn is_stale_reader(&self) -> bool {
+    pub(crate) fn is_stale_reader(&self) -> bool {
         self.stale_reader.is_some()
     }
 
-    pub(super) fn has_tool_handshake(&self) -> bool {
+    pub(crate) fn has_tool_handshake(&self) -> bool {
         self.has_tool_handshake
     }
 
-    pub(super) fn on_tool_handshake(&mut self) {
+    pub(crate) fn on_tool_handshake(&mut self) {
         (self.is_tool, self.has_tool_handshake) = (true, true);
     }
 
+    pub(crate) fn monitor(&mut self) -> Option<&mut Monitor> {
+        self.monitor.as_deref_mut()
+    }
+
+    #[inline]
+    pub(crate) fn is_monitor(&self) -> bool {
+        self.monitor.is_some()
+    }
+
     /// The sources of redirected invalidations and of monitored commands.
-    pub(super) fn listeners(&mut self) -> (&Client, Option<&mut Monitor>) {
+    pub(crate) fn listeners(&mut self) -> (&Client, Option<&mut Monitor>) {
         (&self.client, self.monitor.as_deref_mut())
     }
 
     /// Notes a request of the handshake, which follows the command `previous`.
-    pub(super) fn on_probe(&mut self, probe: Probe, previous: Option<&CommandSpec>, service: &Service) {
+    pub(crate) fn on_probe(&mut self, probe: Probe, previous: Option<&CommandSpec>, service: &Service) {
         match probe {
             Probe::Ready if previous.is_none_or(|spec| spec.has(flag::CONNECTION)) => {
                 let details = self.client.details();
@@ -232,7 +246,7 @@ impl Session {
 
     /// The error for a PING that must fail. Like any `CLUSTERDOWN` during an outage, it closes the connection.
     /// Stale reads still work, and a pool sends PING before it lends a connection for them.
-    pub(super) fn ping_failure(&self, request: &[u8], service: &Service) -> Option<Error> {
+    pub(crate) fn ping_failure(&self, request: &[u8], service: &Service) -> Option<Error> {
         let fails = request == b"*1\r\n$4\r\nPING\r\n"
             && self.stale_reader.is_none()
             && service.node.availability().is_out_of_service()
@@ -313,6 +327,13 @@ impl Session {
             ("role", value("master")),
             ("modules", Reply::List(vec![])),
         ]))
+    }
+}
+
+pub(crate) fn linearizable(mode: ReadMode) -> ReadMode {
+    match mode {
+        ReadMode::Quorum | ReadMode::Stale => ReadMode::Quorum,
+        ReadMode::Lease => ReadMode::Lease,
     }
 }
 

@@ -8,8 +8,8 @@
 //! applied, so that an operator can still revoke a user, but every shard replies `UNKNOWNRESULT`, the only error that
 //! allows an effect. Transactions and raftline's tools address one shard, and get neither error.
 
-use super::request::Trace;
 use super::session::Session;
+use super::trace::Trace;
 use crate::base::address::split_address;
 use crate::base::slot::{SlotRange, key_slot};
 use crate::client::commands::{self, Action, CommandId, Local, flag};
@@ -25,7 +25,7 @@ const NOT_SERVED: &str = "Hash slot not served";
 const COVERS: &str = "this command covers slots";
 
 /// Replaces the action with an error unless this shard serves it.
-pub(super) fn check(
+pub(crate) fn check(
     shard: Shard,
     action: &mut Result<Action, Error>,
     command: Option<CommandId>,
@@ -66,7 +66,7 @@ fn check_coverage(action: &mut Result<Action, Error>, command: Option<CommandId>
 
 /// Replaces the reply to a successful change for all shards with an error if one of them is down.
 #[inline]
-pub(super) fn check_change(response: &mut Response, trace: &Trace, session: &Session, node: &Node) {
+pub(crate) fn check_change(response: &mut Response, trace: &Trace, session: &Session, node: &Node) {
     if let Some(shard) = node.shard()
         && let Some(spec) = trace.command().filter(|spec| !spec.subcommands.is_empty())
         && response.error().is_none()
@@ -104,7 +104,7 @@ fn unserved(shard: Shard, node: &Node) -> Option<String> {
 
 /// Completes a `MOVED` from the state machine.
 #[cold]
-pub(super) fn add_owner(error: &mut Error, node: &Node) {
+pub(crate) fn add_owner(error: &mut Error, node: &Node) {
     if let Some(slot) = error.moved_slot().filter(|_| node.shard().is_some()) {
         *error = match node.slot_owner(slot) {
             Some(address) => moved(slot, &address),
@@ -114,12 +114,12 @@ pub(super) fn add_owner(error: &mut Error, node: &Node) {
 }
 
 /// As in Redis, an IPv6 address has no brackets: clients split it at the last colon.
-pub(super) fn moved(slot: u16, address: &str) -> Error {
+pub(crate) fn moved(slot: u16, address: &str) -> Error {
     let (host, port) = split_address(address);
     Error::custom(format!("MOVED {slot} {host}:{port}"))
 }
 
 /// Whether the error says that another shard is down, and so nothing about this node.
-pub(super) fn blames_other_shard(error: &Error) -> bool {
+pub(crate) fn blames_other_shard(error: &Error) -> bool {
     error.code == Code::ClusterDown && (error.text == NOT_SERVED || error.text.starts_with(COVERS))
 }

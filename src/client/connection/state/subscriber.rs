@@ -4,18 +4,14 @@
 //! to it. A lagging or restarting node therefore never delivers a message whose PUBLISH completed before SUBSCRIBE was
 //! sent, and delivers all that completed before UNSUBSCRIBE.
 
-use bytes::Bytes;
-
-use super::request::Request;
 use crate::client::acl::auth::Access;
-use crate::client::commands::{Action, Local, err};
-use crate::client::protocol::reply::{Encoding, Response};
+use crate::client::protocol::reply::Encoding;
 use crate::client::service::registry::TopicCounts;
 use crate::kv::{Error, Reply};
 use crate::node::{Broker, Delivery, Subscription, TopicKind};
 
 /// A connection with at least one topic, or whose subscription has failed.
-pub(super) struct Subscriber {
+pub(crate) struct Subscriber {
     subscription: Subscription,
     /// The encoding of the first request. The RESP version may have changed since.
     encoding: Encoding,
@@ -29,7 +25,7 @@ pub(super) struct Subscriber {
 }
 
 impl Subscriber {
-    pub(super) fn new(broker: &Broker, access: &Access, encoding: Encoding) -> Subscriber {
+    pub(crate) fn new(broker: &Broker, access: &Access, encoding: Encoding) -> Subscriber {
         Subscriber {
             subscription: broker.subscriber(access.user(), access.message_filter()),
             encoding,
@@ -40,28 +36,28 @@ impl Subscriber {
         }
     }
 
-    pub(super) fn encoding(&self, resp3: bool) -> Encoding {
+    pub(crate) fn encoding(&self, resp3: bool) -> Encoding {
         self.encoding.at_version(resp3)
     }
 
-    pub(super) fn counts(&self) -> TopicCounts {
+    pub(crate) fn counts(&self) -> TopicCounts {
         self.counts
     }
 
-    pub(super) fn subscription(&self) -> &Subscription {
+    pub(crate) fn subscription(&self) -> &Subscription {
         &self.subscription
     }
 
     /// Call after a login.
-    pub(super) fn set_user(&self, access: &Access) {
+    pub(crate) fn set_user(&self, access: &Access) {
         self.subscription.set_user(access.user(), access.message_filter());
     }
 
-    pub(super) fn error(&self) -> Option<&Error> {
+    pub(crate) fn error(&self) -> Option<&Error> {
         self.error.as_ref()
     }
 
-    pub(super) fn backlog(&self) -> usize {
+    pub(crate) fn backlog(&self) -> usize {
         if self.error.is_some() {
             0
         } else {
@@ -70,21 +66,21 @@ impl Subscriber {
     }
 
     /// Whether it has neither topics nor anything left to send.
-    pub(super) fn is_unused(&self) -> bool {
+    pub(crate) fn is_unused(&self) -> bool {
         self.counts.is_empty() && self.backlog() == 0 && self.error.is_none()
     }
 
-    pub(super) fn on_write(&mut self, ticket: u64) {
+    pub(crate) fn on_write(&mut self, ticket: u64) {
         self.last_write = ticket + 1;
     }
 
     /// Whether messages wait for the reply to a write, once this number of replies is written.
-    pub(super) fn awaits_reply(&self, replies: u64) -> bool {
+    pub(crate) fn awaits_reply(&self, replies: u64) -> bool {
         replies < self.last_write
     }
 
     /// How many messages may follow this number of replies. They wait only for the writes that preceded them.
-    pub(super) fn due(&mut self, replies: u64) -> usize {
+    pub(crate) fn due(&mut self, replies: u64) -> usize {
         let backlog = self.backlog();
         if !self.awaits_reply(replies) {
             self.held = None;
@@ -97,7 +93,7 @@ impl Subscriber {
     }
 
     /// Waits until there is a backlog. Cancel safe.
-    pub(super) async fn ready(subscriber: Option<&Subscriber>) {
+    pub(crate) async fn ready(subscriber: Option<&Subscriber>) {
         match subscriber {
             Some(subscriber) if subscriber.error.is_none() => subscriber.subscription.ready().await,
             _ => std::future::pending().await,
@@ -105,7 +101,7 @@ impl Subscriber {
     }
 
     /// Counts a topic that was added or removed.
-    pub(super) fn count(&mut self, kind: TopicKind, subscribes: bool) {
+    pub(crate) fn count(&mut self, kind: TopicKind, subscribes: bool) {
         let count = match kind {
             TopicKind::Channel => &mut self.counts.channels,
             TopicKind::Shard => &mut self.counts.shards,
@@ -114,7 +110,7 @@ impl Subscriber {
         *count = if subscribes { *count + 1 } else { *count - 1 };
     }
 
-    pub(super) fn confirmation(&self, kind: TopicKind, subscribes: bool, name: Reply) -> [Reply; 3] {
+    pub(crate) fn confirmation(&self, kind: TopicKind, subscribes: bool, name: Reply) -> [Reply; 3] {
         let unsharded = self.counts.channels + self.counts.patterns;
         let (added, removed, count) = match kind {
             TopicKind::Channel => ("subscribe", "unsubscribe", unsharded),
@@ -126,7 +122,7 @@ impl Subscriber {
     }
 
     /// Takes one item of the backlog. Returns `None` if the user may not see it, or if the subscription fails.
-    pub(super) fn receive(&mut self, access: &Access) -> Option<Delivery> {
+    pub(crate) fn receive(&mut self, access: &Access) -> Option<Delivery> {
         self.try_receive(access)
             .map_err(|error| self.error = Some(error))
             .ok()?
@@ -141,24 +137,4 @@ impl Subscriber {
             .map_err(|error| Subscription::ended(error.code, &error.text))?;
         Ok(is_visible.then_some(delivery))
     }
-}
-
-/// Applies the rules for a subscribed RESP2 client, which cannot distinguish a message from a list reply.
-pub(super) fn restrict_resp2(request: &mut Request) {
-    let name = request.trace.command_name().unwrap_or_default();
-    let pong = |text| {
-        Ok(Action::Respond(
-            Reply::List(vec![Reply::Value("pong".into()), Reply::Value(text)]).into(),
-        ))
-    };
-    request.action = match (name, &request.action) {
-        ("QUIT" | "RESET", _) | (_, Err(_) | Ok(Action::Local(Local::Subscription(_)))) => return,
-        ("PING", Ok(Action::Respond(Response::Reply(Reply::Value(text))))) => pong(text.clone()),
-        ("PING", _) => pong(Bytes::new()),
-        _ => Err(err(format!(
-            "Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this \
-             context",
-            name.to_ascii_lowercase()
-        ))),
-    };
 }

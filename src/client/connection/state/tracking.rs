@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::request::{Request, Trace};
+use super::request::Request;
 use super::session::Session;
+use super::trace::Trace;
 use crate::base::escape;
 use crate::client::commands::tracking::{
     PREFIXES_MAX, PREFIXES_MAX_BYTES, TrackingAction, TrackingOptions, TrackingSwitch, too_many_prefixes,
@@ -20,11 +21,11 @@ use crate::node::{Invalidation, Node, Registration, Report, TrackedReads};
 
 /// The state of a connection for which tracking is on.
 #[derive(Debug)]
-pub(super) struct Tracking {
-    pub(super) registration: Registration,
-    pub(super) options: TrackingOptions,
+pub(crate) struct Tracking {
+    pub(crate) registration: Registration,
+    pub(crate) options: TrackingOptions,
     /// The protocol of the last CLIENT TRACKING ON.
-    pub(super) protocol: Protocol,
+    pub(crate) protocol: Protocol,
     /// Whether CLIENT CACHING applies to the next command or transaction.
     is_caching_set: bool,
     /// What the open transaction reads.
@@ -34,11 +35,11 @@ pub(super) struct Tracking {
     /// By ticket.
     scripts: BTreeMap<u64, PendingScript>,
     /// The keys of a blocking read in flight. Invalidations cannot wait for its reply, so they are repeated after it.
-    pub(super) blocked_on: Vec<Bytes>,
+    pub(crate) blocked_on: Vec<Bytes>,
     /// The permissions by which broadcasts were last filtered.
-    pub(super) grants: Option<Arc<Grants>>,
+    pub(crate) grants: Option<Arc<Grants>>,
     /// Whether the client was told that the node has ended its tracking.
-    pub(super) has_ended: bool,
+    pub(crate) has_ended: bool,
 }
 
 /// What a request reads.
@@ -88,7 +89,7 @@ impl Reads {
 
 impl Tracking {
     /// Notes what a request reads, before it starts with this ticket.
-    pub(super) fn on_request(&mut self, request: &Request, ticket: u64, in_transaction: bool, node: &Node) {
+    pub(crate) fn on_request(&mut self, request: &Request, ticket: u64, in_transaction: bool, node: &Node) {
         let Ok(action) = &request.action else { return };
         let is_tracked = !self.options.bcast && self.options.optin == self.is_caching_set;
         let reads = match (action, Reads::of(action, &request.trace)) {
@@ -120,7 +121,7 @@ impl Tracking {
     }
 
     /// Tracks the keys that a request's scripts have read. Without a report, the declared keys stand for them.
-    pub(super) fn on_script_reply(
+    pub(crate) fn on_script_reply(
         &mut self,
         ticket: u64,
         reply: &Reply,
@@ -144,7 +145,7 @@ impl Tracking {
     }
 
     /// Forgets the scripts that were rejected before they reached the node, once this number of replies is written.
-    pub(super) fn on_written(&mut self, replies: u64) {
+    pub(crate) fn on_written(&mut self, replies: u64) {
         while let Some(script) = self
             .scripts
             .first_entry()
@@ -155,21 +156,21 @@ impl Tracking {
     }
 
     /// The memory of the open transaction's keys, whose names the transaction counts.
-    pub(super) fn queued_bytes(&self) -> usize {
+    pub(crate) fn queued_bytes(&self) -> usize {
         (self.queued.keys.len() + self.queued.declared.as_ref().map_or(0, Vec::len)) * size_of::<Bytes>()
     }
 
-    pub(super) fn discard_queued(&mut self) {
+    pub(crate) fn discard_queued(&mut self) {
         self.queued = Reads::default();
     }
 
     /// Call it after each request other than CLIENT that leaves no transaction open.
-    pub(super) fn reset_caching(&mut self) {
+    pub(crate) fn reset_caching(&mut self) {
         self.is_caching_set = false;
     }
 
     /// The keys that the requests since the last call read.
-    pub(super) fn take_batch(&mut self) -> Box<TrackedReads> {
+    pub(crate) fn take_batch(&mut self) -> Box<TrackedReads> {
         Box::new(TrackedReads {
             client: self.registration.id(),
             keys: std::mem::take(&mut self.batch),
@@ -195,7 +196,7 @@ impl Tracking {
 }
 
 /// Executes a command that arrived in `protocol`.
-pub(super) fn perform(
+pub(crate) fn perform(
     tracking: &mut Option<Box<Tracking>>,
     action: &TrackingAction,
     protocol: Protocol,

@@ -8,7 +8,7 @@
 //! size of its connection's recent replies, at least 64 KiB. Larger replies are paced where they are built, and their
 //! readers are disconnected as the last resort.
 
-use super::request::State;
+use super::progress::State;
 use crate::base::limits::{ASSUMED_REPLY_BYTES, INLINE_REPLY_MAX_BYTES};
 use crate::client::protocol::reply::CHUNK_BYTES;
 
@@ -17,7 +17,7 @@ const SHARE_ONE_IN: usize = 4;
 
 /// How much memory a reply may take.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum ReplySize {
+pub(crate) enum ReplySize {
     /// It is short, or counted already.
     Known,
     /// That of a read, whose larger replies are built one at a time. The list of `MGET` counts with its request.
@@ -28,7 +28,7 @@ pub(super) enum ReplySize {
 
 impl ReplySize {
     #[inline]
-    pub(super) fn of(state: &State) -> ReplySize {
+    pub(crate) fn of(state: &State) -> ReplySize {
         match state {
             State::Waiting(next) if next.is_exchange() => ReplySize::Unbounded,
             State::Waiting(next) if next.is_read() => ReplySize::Bounded,
@@ -37,7 +37,7 @@ impl ReplySize {
     }
 }
 
-pub(super) struct Window {
+pub(crate) struct Window {
     max_bytes: usize,
     bounded: usize,
     unbounded: usize,
@@ -59,19 +59,19 @@ impl Default for Window {
 
 impl Window {
     /// `free_bytes` is what other connections have not reserved.
-    pub(super) fn resize(&mut self, free_bytes: usize) {
+    pub(crate) fn resize(&mut self, free_bytes: usize) {
         self.max_bytes = free_bytes / SHARE_ONE_IN;
     }
 
     /// An empty window is never full.
     #[inline]
-    pub(super) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.bytes() > self.max_bytes
     }
 
     /// A single request reserves nothing, so that clients without pipelines do not slow down those with one.
     #[inline]
-    pub(super) fn reserved_bytes(&self) -> usize {
+    pub(crate) fn reserved_bytes(&self) -> usize {
         if self.bounded + self.unbounded > 1 {
             self.bytes().min(self.max_bytes)
         } else {
@@ -86,14 +86,14 @@ impl Window {
     }
 
     #[inline]
-    pub(super) fn add(&mut self, size: ReplySize) {
+    pub(crate) fn add(&mut self, size: ReplySize) {
         self.bounded += usize::from(size == ReplySize::Bounded);
         self.unbounded += usize::from(size == ReplySize::Unbounded);
     }
 
     /// Releases the reservation of a reply that took `bytes`.
     #[inline]
-    pub(super) fn remove(&mut self, size: ReplySize, bytes: usize) {
+    pub(crate) fn remove(&mut self, size: ReplySize, bytes: usize) {
         match size {
             ReplySize::Known => {}
             ReplySize::Bounded => self.bounded -= 1,

@@ -8,7 +8,7 @@ use tokio::time::timeout;
 
 use super::read_line;
 use crate::client::Options;
-use crate::client::connection::large_read;
+use crate::client::connection::reply::large_read;
 use crate::client::protocol::reply::Encoding;
 use crate::client::testing::fake::Fake;
 use crate::kv::Read;

@@ -218,14 +218,15 @@ async fn requests_that_never_reach_the_node_leave_no_keys_behind() {
         .register(String::new(), String::new(), ReadMode::Quorum, killer);
     let access = Access::new(Arc::clone(&fake.service.users));
     let session = Session::new(Arc::clone(registered.client()), access, ReadMode::Quorum);
-    let mut connection = Connection::new(&fake.service, server, session);
+    let socket = Socket::new(server, &fake.service.budget, |_| SendQueue::default(), None);
+    let mut connection = Connection::new(&fake.service, socket, session);
     let requests = "CLIENT TRACKING ON\nEXEC\nMULTI\nEXEC\nMULTI\nGET a\nGET\nMGET b c\n";
     client.write_all(requests.as_bytes()).await.unwrap();
     tokio::select! {
         ended = connection.run(&fake.shutdown) => panic!("{ended:?}"),
         _ = read_lines(&mut client, 8) => {}
     }
-    let tracking = connection.dispatcher.tracking_mut().unwrap();
+    let tracking = connection.cx.tracking.as_mut().unwrap();
     assert_eq!(
         (tracking.queued_bytes(), tracking.take_batch().keys.len()),
         (0, 0)

@@ -8,29 +8,26 @@ use std::collections::BTreeMap;
 use std::task::Poll;
 
 use bytes::Bytes;
-use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::Connection;
-use crate::kv::{DbIndex, History, Reply};
-use crate::node::Outcome;
+use crate::kv::{DbIndex, History};
 
 /// The number of events searched while the history is locked.
 const CHUNK_EVENTS: usize = 1024;
 
 /// The watched keys that were absent, each with the sequence number of the first event after its WATCH.
 #[derive(Debug, Default)]
-pub(super) struct AbsentKeys {
+pub(crate) struct AbsentKeys {
     keys: BTreeMap<DbIndex, BTreeMap<Bytes, u64>>,
     /// The next event to search.
     next: u64,
 }
 
 impl AbsentKeys {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.keys.is_empty()
     }
 
-    pub(super) fn insert(&mut self, db: DbIndex, key: Bytes, since: u64) {
+    pub(crate) fn insert(&mut self, db: DbIndex, key: Bytes, since: u64) {
         if self.is_empty() {
             self.next = since;
         }
@@ -38,7 +35,7 @@ impl AbsentKeys {
     }
 
     /// Searches the next chunk of the events before `end`. The result is whether a key has changed.
-    fn search(&mut self, history: &History, end: u64) -> Poll<bool> {
+    pub(crate) fn search(&mut self, history: &History, end: u64) -> Poll<bool> {
         let mut result = Poll::Ready(false);
         let events = history
             .since(self.next)
@@ -52,25 +49,5 @@ impl AbsentKeys {
             (self.next, result) = (sequence + 1, Poll::Pending);
         }
         result
-    }
-}
-
-impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
-    pub(super) async fn check_absent_keys(&mut self) {
-        let node = &self.service.node;
-        match node.perform(self.dispatcher.barrier()).await {
-            Some(Outcome::Reply(Reply::Integer(_))) => self.dispatcher.on_written(),
-            // The wait counts against EXEC's timeout, so without a quorum it fails at once.
-            _ => self.dispatcher.tick(),
-        };
-        let mut keys = self.dispatcher.transaction().take_absent_keys();
-        let end = node.with_history(History::end).unwrap_or(0);
-        let search = || {
-            node.with_history(|history| keys.search(history, end))
-                .unwrap_or(Poll::Ready(false))
-        };
-        if self.dispatcher.quantum().complete(search).await {
-            self.dispatcher.transaction().on_watched_key_changed();
-        }
     }
 }

@@ -12,48 +12,34 @@
 //!
 //! [`TRANSACTION_MAX_BYTES`]: crate::kv::TRANSACTION_MAX_BYTES
 
+mod absent;
+mod parts;
+mod queue;
+
 use std::borrow::Cow;
-use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::memory::exceeds_free_memory;
+use super::trace::Trace;
 use crate::base::limits::{REQUEST_MAX_BYTES, WATCH_KEYS_MAX};
-use crate::client::introspection::replicated;
-use crate::kv::{
-    Code, DbIndex, Describe, Error, ExecutionBudget, KeyListing, Mutation, Reply, STEPS_MAX, Scope,
-    Statement, Watch,
-};
-use crate::node::Recency;
-
-use super::absent::AbsentKeys;
-use super::large_request::exceeds_free_memory;
-use super::receivers::{Counter, Receivers};
-use super::request::Trace;
-use super::session;
-use crate::client::census::Rounds;
-use crate::client::commands::administration::Administration;
-use crate::client::commands::{
-    Action, CommandId, ConnectionAction, Local, RetryId, TransactionAction, ViewRead, err,
-};
+use crate::client::commands::{Action, ConnectionAction, RetryId, TransactionAction, err};
 use crate::client::protocol::reply::Response;
-use crate::client::service::{
-    Service, mode::RedisMode, quantum::Quantum, registry::Details, stats::Completion,
-};
+use crate::client::service::registry::Details;
+use crate::kv::{Code, DbIndex, Error, ExecutionBudget, Mutation, Reply, STEPS_MAX, Statement, Watch};
+use absent::AbsentKeys;
+pub(crate) use parts::{Part, Step, with_parts};
+use queue::Queue;
+pub(crate) use queue::{QueuedCommands, not_allowed};
 
 /// The overhead counted for each argument and watched key.
 const STEP_BYTES: usize = 16;
-
-/// The maximum number of commands such as INFO, whose replies are much longer than their requests.
-const DEFERRED_MAX: usize = 64;
-
-/// The messages whose receivers on other members are requested when EXEC starts. The rest follow the commit.
-const EARLY_MESSAGES_MAX: usize = 1024;
 
 /// The transaction of one connection.
 #[derive(Debug)]
 pub(crate) struct Transaction {
     max_bytes: usize,
-    /// See [`replicated::has_own_limit`].
+    /// See [`has_own_limit`](crate::client::introspection::replicated::has_own_limit).
     has_own_limit: bool,
     /// The buffered bytes, as counted for the bound.
     bytes: usize,
@@ -68,93 +54,6 @@ pub(crate) struct Transaction {
     is_unwatched: bool,
 }
 
-#[derive(Debug, Default)]
-struct Queue {
-    /// The database of the last SELECT among the steps.
-    selected: Option<DbIndex>,
-    steps: Vec<Statement>,
-    /// Locally produced replies, with their positions.
-    parts: Vec<(usize, Part)>,
-    commands: QueuedCommands,
-    /// How many commands there are.
-    len: usize,
-    /// How many of them are deferred.
-    deferred: usize,
-    /// A command was rejected.
-    has_failed: bool,
-}
-
-/// The commands to count once EXEC has run them, each with the index of its step if it has one.
-#[derive(Debug, Default)]
-pub(super) struct QueuedCommands(Vec<(CommandId, Option<u32>)>);
-
-impl QueuedCommands {
-    /// `replies` are those of the steps.
-    pub(super) fn count(&self, service: &Service, replies: &[Reply]) {
-        for (id, step) in &self.0 {
-            let ending = match step.and_then(|step| replies.get(step as usize)) {
-                Some(Reply::Error(_)) => Completion::Failed,
-                _ => Completion::Done,
-            };
-            service.commands.on_ended(*id, ending, None);
-        }
-    }
-}
-
-/// A part of the reply to EXEC that the connection produces.
-#[derive(Debug)]
-pub(crate) enum Part {
-    /// A reply that needs no node.
-    Reply(Reply),
-    /// TIME, as of the reply to EXEC.
-    Time,
-    Step(Box<Step>),
-    /// The reply to PUBLISH, if the step succeeds.
-    Receivers(Receivers),
-    /// A reply derived from the value that the step read, if any.
-    Describe {
-        describe: Describe,
-        /// Until EXEC, it is known only after a SELECT in the transaction.
-        db: Option<DbIndex>,
-        recency: Option<Recency>,
-    },
-}
-
-/// A command that runs on this node after the commit.
-#[derive(Debug)]
-pub(crate) enum Step {
-    Local(Local),
-    Connection(ConnectionAction),
-    /// A reply that needs no node, but depends on the protocol or is long.
-    Respond(Response),
-}
-
-impl Part {
-    fn describe(describe: Describe, db: Option<DbIndex>) -> Part {
-        Part::Describe {
-            describe,
-            db,
-            recency: None,
-        }
-    }
-
-    /// Prepares it for an EXEC that starts in this database.
-    pub(crate) fn bind(&mut self, current: DbIndex, service: &Service) {
-        if let Part::Describe { db, recency, .. } = self {
-            (*db, *recency) = (db.or(Some(current)), service.node.recency().cloned());
-        }
-    }
-
-    /// Whether it must be completed at the front of the pipeline.
-    pub(crate) fn is_deferred(&self) -> bool {
-        match self {
-            Part::Step(_) => true,
-            Part::Receivers(receivers) => !receivers.is_complete(),
-            Part::Reply(_) | Part::Time | Part::Describe { .. } => false,
-        }
-    }
-}
-
 /// The request to send to the node.
 #[derive(Debug)]
 pub(crate) enum NodeRequest {
@@ -164,83 +63,6 @@ pub(crate) enum NodeRequest {
     Exec(RetryId, Mutation, Vec<(usize, Part)>),
     /// Nothing: these are all the replies to EXEC.
     Local(Vec<(usize, Part)>),
-}
-
-impl Queue {
-    /// If it succeeds, EXEC will count the command instead of its `trace`.
-    fn push(&mut self, action: Action, trace: &mut Trace, has_own_limit: bool) -> Result<(), Error> {
-        let (position, step, db) = (self.len, self.steps.len(), self.selected);
-        self.len += 1;
-        match action {
-            // There will be no EXEC, and what is kept may be a small part of a large buffer.
-            _ if self.has_failed && !matches!(action, Action::Unfeed) => {}
-            Action::Write(mutation) if mutation.may_be_step() => {
-                self.selected = mutation.selects().or(db);
-                self.parts
-                    .extend(receivers(&mutation).map(|part| (position, part)));
-                self.steps.push(Statement::Write(mutation));
-            }
-            Action::Read(read) if !read.is_listing() => self.steps.push(Statement::Read(read)),
-            Action::Describe(describe) => {
-                self.steps.push(Statement::Read(describe.to_read()));
-                self.parts.push((position, Part::describe(describe, db)));
-            }
-            Action::Respond(Response::Reply(reply)) if !matches!(reply, Reply::List(_)) => {
-                self.parts.push((position, Part::Reply(reply)));
-            }
-            Action::Connection(ConnectionAction::Time) => self.parts.push((position, Part::Time)),
-            // EXEC forgets what was watched in any case.
-            Action::Transaction(TransactionAction::Unwatch) => {
-                self.parts.push((position, Part::Reply(Reply::Ok)));
-            }
-            Action::Block(command) => self.steps.push(command.attempt(None)),
-            Action::View(read) => self.steps.push(match *read {
-                // Only KEYS has a pattern.
-                ViewRead::Range(range) => KeyListing::Matching(range.pattern.ok_or_else(not_allowed)?).into(),
-                ViewRead::Scan(scan) => {
-                    // The script counts the command when it calls it.
-                    trace.take_command();
-                    Mutation::Script(Box::new(scan.into_script())).into()
-                }
-                ViewRead::RandomKey => KeyListing::Random.into(),
-                ViewRead::Slot { .. } | ViewRead::Backup { .. } => return Err(not_allowed()),
-            }),
-            Action::Local(Local::History(_) | Local::Administer(Administration::Save)) => {
-                return Err(not_allowed());
-            }
-            Action::Local(command) => match replicated_step(&command, has_own_limit)? {
-                Some(step) => self.steps.push(step),
-                None => self.defer(position, Step::Local(command))?,
-            },
-            Action::Respond(response) => self.defer(position, Step::Respond(response))?,
-            // These would change the protocol in the middle of the reply.
-            Action::Connection(
-                ConnectionAction::Hello { .. }
-                | ConnectionAction::Monitor
-                | ConnectionAction::Replies(_)
-                | ConnectionAction::SkipReply,
-            ) => return Err(not_allowed()),
-            Action::Connection(action) => self.defer(position, Step::Connection(action))?,
-            _ => return Err(not_allowed()),
-        }
-        if let Some(id) = trace.take_command() {
-            self.commands
-                .0
-                .push((id, (step < self.steps.len()).then_some(step as u32)));
-        }
-        Ok(())
-    }
-
-    fn defer(&mut self, position: usize, step: Step) -> Result<(), Error> {
-        if self.deferred == DEFERRED_MAX {
-            return Err(err(format!(
-                "a transaction can have at most {DEFERRED_MAX} commands such as INFO and CONFIG"
-            )));
-        }
-        self.deferred += 1;
-        self.parts.push((position, Part::Step(Box::new(step))));
-        Ok(())
-    }
 }
 
 impl Transaction {
@@ -268,24 +90,30 @@ impl Transaction {
         self.memory_bytes
     }
 
+    /// The same between MULTI and EXEC.
+    #[inline]
+    pub(crate) fn open_bytes(&self) -> Option<usize> {
+        self.is_open().then_some(self.memory_bytes)
+    }
+
     /// Whether it is open, but EXEC will discard it.
-    pub(super) fn has_failed(&self) -> bool {
+    pub(crate) fn has_failed(&self) -> bool {
         self.queue.as_ref().is_some_and(|queue| queue.has_failed)
     }
 
     /// Whether a command has followed MULTI.
-    pub(super) fn has_commands(&self) -> bool {
+    pub(crate) fn has_commands(&self) -> bool {
         self.queue
             .as_ref()
             .is_some_and(|queue| queue.len > 0 || queue.has_failed)
     }
 
-    pub(super) fn is_watching(&self) -> bool {
+    pub(crate) fn is_watching(&self) -> bool {
         !self.watched.is_empty()
     }
 
     /// Counts memory that is held elsewhere until the transaction ends.
-    pub(super) fn charge(&mut self, bytes: usize) {
+    pub(crate) fn charge(&mut self, bytes: usize) {
         self.memory_bytes += bytes;
     }
 
@@ -316,7 +144,7 @@ impl Transaction {
 
     /// Queues an action, given its request's size and number of arguments, and the memory that all steps may take.
     /// `Err` is an error that more free memory would have prevented.
-    pub(super) fn queue(
+    pub(crate) fn queue(
         &mut self,
         action: Action,
         (bytes, arguments): (usize, usize),
@@ -370,7 +198,7 @@ impl Transaction {
     }
 
     /// Call it before EXEC.
-    pub(super) fn take_commands(&mut self) -> QueuedCommands {
+    pub(crate) fn take_commands(&mut self) -> QueuedCommands {
         let queue = self.queue.as_mut();
         queue
             .map(|queue| std::mem::take(&mut queue.commands))
@@ -437,16 +265,16 @@ impl Transaction {
     }
 
     /// Whether EXEC must first check the watched keys that were absent.
-    pub(super) fn watches_absent_keys(&self) -> bool {
+    pub(crate) fn watches_absent_keys(&self) -> bool {
         !self.absent.is_empty() && self.queue.as_ref().is_some_and(|queue| !queue.has_failed)
     }
 
-    pub(super) fn take_absent_keys(&mut self) -> AbsentKeys {
+    pub(crate) fn take_absent_keys(&mut self) -> AbsentKeys {
         std::mem::take(&mut self.absent)
     }
 
     /// Makes the watch fail in the state machine. EXEC is still submitted, because a retry must get its cached reply.
-    pub(super) fn on_watched_key_changed(&mut self) {
+    pub(crate) fn on_watched_key_changed(&mut self) {
         if let Some(watch) = self.watched.first_mut() {
             watch.revision = u64::MAX;
         }
@@ -525,89 +353,6 @@ impl Transaction {
     }
 }
 
-/// The statement for a CONFIG command that the state machine serves alone.
-fn replicated_step(command: &Local, has_own_limit: bool) -> Result<Option<Statement>, Error> {
-    match command {
-        Local::Administer(Administration::ConfigGet(patterns)) => Ok(replicated::get_step(patterns)),
-        Local::Administer(Administration::ConfigSet(pairs)) if replicated::is_step(pairs) => {
-            replicated::set_step(pairs, has_own_limit).map(Some)
-        }
-        _ => Ok(None),
-    }
-}
-
-pub(super) fn not_allowed() -> Error {
-    err("Command not allowed inside a transaction")
-}
-
-fn receivers(mutation: &Mutation) -> Option<Part> {
-    let Scope::Channel { name, is_sharded, .. } = mutation.scope() else {
-        return None;
-    };
-    Some(Part::Receivers(Receivers::new(name.clone(), is_sharded)))
-}
-
-/// Counts the receivers of each PUBLISH when EXEC starts. By its end, they may have received the message and left.
-/// Counts that would take too long are left until then.
-pub(crate) fn count_receivers(
-    mut parts: Vec<(usize, Part)>,
-    service: &Service,
-    rounds: &mut Rounds,
-    quantum: &mut Quantum<'_>,
-) -> Vec<(usize, Part)> {
-    let mut counter = Counter::new(service.node.broker());
-    let mut messages = 0;
-    for (_, part) in &mut parts {
-        if let Part::Receivers(receivers) = part {
-            counter.attempt(receivers, quantum);
-            if messages < EARLY_MESSAGES_MAX && service.redis_mode() == RedisMode::Standalone {
-                receivers.join(rounds);
-            }
-            messages += 1;
-        }
-    }
-    parts
-}
-
-/// Merges local replies into the node's reply to EXEC. `now` is the Unix time.
-pub(crate) fn with_parts(reply: Reply, parts: Vec<(usize, Part)>, now: Duration) -> Response {
-    match reply {
-        Reply::List(replies) => {
-            let mut all = Vec::with_capacity(replies.len() + parts.len());
-            let mut replies = replies.into_iter();
-            for (position, part) in parts {
-                let before = position.saturating_sub(all.len());
-                all.extend(replies.by_ref().take(before));
-                all.extend(match part {
-                    Part::Reply(reply) => Some(reply),
-                    Part::Step(_) | Part::Receivers(Receivers { count: None, .. }) => {
-                        Some(err("internal error: the step did not run").into())
-                    }
-                    Part::Time => Some(session::time(now)),
-                    Part::Receivers(Receivers {
-                        count: Some(count), ..
-                    }) => replies.next().map(|reply| match reply {
-                        Reply::Integer(_) => Reply::Integer(count as i64),
-                        error => error,
-                    }),
-                    Part::Describe {
-                        describe,
-                        db,
-                        recency,
-                    } => replies.next().map(|reply| match recency.zip(db) {
-                        Some((recency, db)) => recency.describe(&describe, db, reply),
-                        None => describe.finish(reply),
-                    }),
-                });
-            }
-            all.extend(replies);
-            Reply::List(all).into()
-        }
-        Reply::Nil => Reply::null_array().into(),
-        other => other.into(),
-    }
-}
-
 fn too_large(max_bytes: usize) -> Error {
     err(format!(
         "a transaction and its watched keys can have at most {max_bytes} bytes, including {STEP_BYTES} bytes of \
@@ -620,158 +365,4 @@ fn abort(text: impl Into<Cow<'static, str>>) -> Error {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::client::commands;
-    use crate::kv::Argv;
-    use crate::kv::{LogEntry, Write};
-
-    fn request(transaction: &mut Transaction, line: &str) -> Result<NodeRequest, Response> {
-        let arguments: Argv = line
-            .split(' ')
-            .map(|argument| Bytes::from(argument.to_owned()))
-            .collect();
-        match commands::parse(&arguments).unwrap() {
-            action if transaction.queues(&action) => {
-                let trace = &mut Trace::new(None, Bytes::new(), tokio::time::Instant::now());
-                Err(transaction
-                    .queue(
-                        action,
-                        (line.len() + 1, arguments.len()),
-                        trace,
-                        usize::MAX,
-                        || None,
-                    )
-                    .unwrap_or_else(Response::from))
-            }
-            Action::Transaction(action) => transaction.perform(action),
-            other => panic!("{other:?}"),
-        }
-    }
-
-    fn text(response: Result<NodeRequest, Response>) -> String {
-        match response.unwrap_err() {
-            Response::Reply(Reply::Error(error)) => error.to_string(),
-            Response::Reply(Reply::Text(text)) => text.into_owned(),
-            other => format!("{other:?}"),
-        }
-    }
-
-    #[test]
-    fn a_queued_reply_counts_towards_the_limit() {
-        let mut transaction = Transaction::new(1000, false);
-        assert_eq!(text(request(&mut transaction, "MULTI")), "Reply(Ok)");
-        assert_eq!(text(request(&mut transaction, "PING")), "QUEUED");
-        assert!(text(request(&mut transaction, "HELP")).contains("at most 1000 bytes"));
-    }
-
-    /// The shortest requests make the longest entries.
-    #[test]
-    fn an_entry_is_not_longer_than_a_request_may_be() {
-        for line in [
-            "SET k v",
-            "SET k v PX 1",
-            "GET k",
-            "DEL k",
-            "EXPIRE k 1",
-            "SETRANGE k 0 v",
-            "COPY a b",
-            "DELPREFIX p",
-        ] {
-            let mut transaction = Transaction::new(20_000, false);
-            let _ = request(&mut transaction, "MULTI");
-            while text(request(&mut transaction, line)) == "QUEUED" {}
-            transaction.queue.as_mut().unwrap().has_failed = false;
-            let Ok(NodeRequest::Exec(_, command, _)) = request(&mut transaction, "EXEC") else {
-                panic!("{line}")
-            };
-            let length = LogEntry::Write(Write::new(command, None)).encode(u64::MAX).len();
-            assert!(length <= 20_000 + 64, "{line}: {length}");
-        }
-    }
-
-    #[test]
-    fn a_failed_watch_aborts_exec() {
-        let mut transaction = Transaction::new(1000, false);
-        let Ok(NodeRequest::Watch(keys)) = request(&mut transaction, "WATCH a b") else {
-            panic!("asks for revisions")
-        };
-        let error = Reply::error(Code::ClusterDown, "no leader");
-        assert_eq!(
-            transaction.on_watched(DbIndex::ZERO, keys, error.clone(), None),
-            error.into()
-        );
-        let _ = request(&mut transaction, "MULTI");
-        let _ = request(&mut transaction, "SET a 1");
-        assert_eq!(
-            text(request(&mut transaction, "EXEC")),
-            "EXECABORT Transaction discarded because an earlier WATCH failed."
-        );
-        let _ = request(&mut transaction, "MULTI");
-        let _ = request(&mut transaction, "SET a 1");
-        assert!(request(&mut transaction, "EXEC").is_ok(), "only the next one");
-    }
-
-    #[test]
-    fn watched_keys_and_queued_commands_are_bounded() {
-        let mut transaction = Transaction::new(100, false);
-        assert!(request(&mut transaction, "WATCH a b c").is_ok());
-        assert!(text(request(&mut transaction, "WATCH d e f")).contains("at most 100 bytes"));
-        let _ = request(&mut transaction, "UNWATCH");
-        let _ = request(&mut transaction, "MULTI");
-        for _ in 0..2 {
-            assert_eq!(text(request(&mut transaction, "GET a")), "QUEUED");
-        }
-        assert!(text(request(&mut transaction, "GET a")).contains("at most 100 bytes"));
-        assert!(transaction.memory_bytes() > 2 * size_of::<Statement>());
-        assert!(text(request(&mut transaction, "EXEC")).starts_with("EXECABORT"));
-        assert_eq!((transaction.bytes, transaction.memory_bytes()), (0, 0));
-    }
-
-    #[test]
-    fn local_replies_keep_their_positions() {
-        let mut transaction = Transaction::new(1000, false);
-        let lines = [
-            "MULTI",
-            "TIME",
-            "PING",
-            "GET a",
-            "ECHO x",
-            "OBJECT ENCODING c",
-            "UNWATCH",
-            "GET b",
-            "OBJECT ENCODING d",
-            "PING",
-        ];
-        for line in lines {
-            let _ = request(&mut transaction, line);
-        }
-        let Ok(NodeRequest::Exec(_, _, parts)) = request(&mut transaction, "EXEC") else {
-            panic!("asks the node")
-        };
-        let read = vec![
-            Reply::Integer(1),
-            Reply::Value("12".into()),
-            Reply::Integer(2),
-            Reply::Nil,
-        ];
-        let Response::Reply(Reply::List(mut replies)) = with_parts(Reply::List(read), parts, Duration::ZERO)
-        else {
-            panic!("a list")
-        };
-        assert!(matches!(replies.remove(0), Reply::List(time) if time.len() == 2));
-        let pong = || Reply::Text("PONG".into());
-        let echo = Reply::Value("x".into());
-        let expected = vec![
-            pong(),
-            Reply::Integer(1),
-            echo,
-            Reply::Value("raw".into()),
-            Reply::Ok,
-            Reply::Integer(2),
-            Reply::Nil,
-            pong(),
-        ];
-        assert_eq!(replies, expected);
-    }
-}
+mod tests;

@@ -1,0 +1,266 @@
+//! The task of one connection, which drives the stages.
+//!
+//! It loops: start as many requests as the pipeline holds, write the replies that are ready, then wait. It starts
+//! nothing while it writes, so a client that does not read its replies stalls only itself, until `stall_timeout` or,
+//! for a subscriber, until its backlog is too large. A connection that never has to wait yields whenever its quantum is
+//! spent.
+
+use std::io;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::OptionFuture;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
+use tokio::task::yield_now;
+use tokio::time::{Instant, sleep_until};
+use tokio_util::sync::CancellationToken;
+
+use super::check::{self, Gate};
+use super::reply::{self, Writer};
+use super::state::{
+    Context, Monitor, Phase, Request, SHRINK_AFTER, Session, Socket, Subscriber, exceeds_free_memory,
+    on_over_budget, timed_out,
+};
+use super::{decode, submit};
+use crate::client::service::Service;
+use crate::kv::Error;
+
+/// How long to wait for replies after `shutdown`. The node sends them all before it stops.
+const DRAIN_MAX: Duration = Duration::from_secs(5);
+
+/// A connection that holds a large request or an overdraft is closed after this many stall timeouts without input,
+/// because other requests wait for its memory.
+const ABANDONED_STALLS: u32 = 10;
+
+pub(super) struct Connection<'a, S> {
+    pub(super) cx: Context<'a>,
+    gate: Gate<'a>,
+    pub(super) writer: Writer<'a, S>,
+}
+
+impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
+    pub(super) fn new(
+        service: &'a Arc<Service>,
+        socket: Socket<'a, S>,
+        session: Session,
+    ) -> Connection<'a, S> {
+        let cx = Context::new(service, session);
+        Connection {
+            gate: Gate::default(),
+            writer: Writer::new(&cx, socket),
+            cx,
+        }
+    }
+
+    pub(super) async fn run(&mut self, shutdown: &CancellationToken) -> io::Result<()> {
+        let mut cancelled = pin!(shutdown.cancelled());
+        let mut last_active = Instant::now();
+        loop {
+            if self.cx.subscriber.is_some() {
+                self.writer.put_messages(&mut self.cx).await?;
+                self.cx.clock.on_written();
+            }
+            self.start_requests();
+            let cx = &mut self.cx;
+            cx.memory.reservation.set(cx.pipeline.reserved_bytes());
+            check::supervise_wait(cx)?;
+            if cx.input.phase() == Phase::HalfClosed && cx.input.is_empty() {
+                // No EXEC can follow, but a feed may keep the connection open for a long time.
+                cx.transaction.reset();
+            }
+            self.gate.admission.release(cx);
+            if cx.tracking.is_some() || cx.session.client().redirected.is_signalled() {
+                reply::put_invalidations(cx);
+                // The signal, which that has cleared, also announces a change of users.
+                check::supervise_wait(cx)?;
+            }
+            let replies = self.writer.write_ready(cx).await?;
+            self.writer.supervise_deliveries(cx);
+            cx.update_budget();
+            // A spent quantum may have left complete requests in the buffer, which come before the next read.
+            let has_yielded = cx.quantum.yield_if_spent().await;
+            if replies > 0 || has_yielded {
+                // The pipeline has capacity again, and a client that was reading replies was not idle.
+                last_active = cx.clock.on_written();
+                continue;
+            }
+            if cx.input.has_deferred() && self.gate.prepare(cx).await {
+                continue;
+            }
+            if decode::receives_too_much(cx) && decode::accepts_input(cx) {
+                reject_incomplete(cx, exceeds_free_memory());
+                continue;
+            }
+            if is_done(cx) {
+                return self.writer.close(cx).await;
+            }
+            if cx.service.node.piece_bytes().is_some() {
+                // One chunk per iteration, so that a socket that is always readable does not hog the thread.
+                yield_now().await;
+            }
+            self.wait(cancelled.as_mut(), &mut last_active).await?;
+        }
+    }
+
+    /// Starts buffered requests while the pipeline and the quantum allow, and submits them to the node as one batch.
+    fn start_requests(&mut self) {
+        let cx = &mut self.cx;
+        if !decode::begin_batch(cx) {
+            return;
+        }
+        self.gate.load.reset();
+        submit::begin_batch(cx);
+        // Subscribing and turning tracking on are exclusive, so no request follows them in the same batch.
+        let is_listening = cx.subscriber.is_some() || cx.tracking.is_some();
+        while cx.pipeline.has_capacity()
+            && let Some(mut request) = decode::next_request(cx, check::screen)
+        {
+            if !self.gate.admits(cx, &mut request) {
+                cx.input.defer(request);
+                break;
+            }
+            let must_yield = match is_listening {
+                true => start_while_listening(cx, request),
+                false => start(cx, request),
+            };
+            if must_yield {
+                break;
+            }
+        }
+        let socket = &mut self.writer.socket;
+        socket.stream.set_enabled(!cx.session.access().needs_auth());
+        if cx.blocked.is_some() {
+            socket.set_waiter(true);
+        }
+        cx.publish_stats();
+        if let Err(rejections) = submit::end_batch(cx) {
+            rejections
+                .into_iter()
+                .for_each(|answer| reply::complete(cx, answer));
+        }
+    }
+
+    /// Waits for the next event and handles it.
+    async fn wait(&mut self, cancelled: Pin<&mut impl Future>, last_active: &mut Instant) -> io::Result<()> {
+        let Connection { cx, gate, writer } = self;
+        let (service, phase, is_idle) = (cx.service, cx.input.phase(), cx.pipeline.is_empty());
+        let may_read = decode::accepts_input(cx);
+        let read_bytes = decode::prepare_read(cx, may_read);
+        let (is_starved, may_shrink) = (may_read && read_bytes == 0, cx.may_shrink());
+        // A paced connection waits for its own replies first, however long they take.
+        let may_time_out = is_starved && (is_idle || service.budget.is_over());
+        let starved_since = cx.input.set_starved(may_time_out);
+        let idle_timeout = idle_timeout(cx, is_starved).filter(|_| is_idle && !gate.load.is_waiting());
+        let (is_waiter, poll_at) = (writer.socket.is_waiter(), cx.deliveries.poll_at());
+        let mut stream = (&mut writer.socket.stream).take(read_bytes as u64);
+        let subscriber =
+            (cx.subscriber.as_deref()).filter(|own| !own.awaits_reply(cx.pipeline.first_ticket()));
+        let invalidations = cx.tracking.as_ref().map(|own| own.registration.queue());
+        let (client, monitor) = cx.session.listeners();
+        let is_monitor = monitor.is_some();
+        tokio::select! {
+            biased;
+            _ = cx.pipeline.receive_many(), if !is_idle => {
+                cx.clock.tick();
+                reply::complete_received(cx);
+            }
+            read = cx.input.read(&mut stream), if read_bytes > 0 => match read {
+                Ok(bytes) => *last_active = decode::on_read(cx, bytes),
+                Err(_) if writer.socket.stream.take_overflow() => reject_overflow(cx),
+                Err(error) => return Err(error),
+            },
+            overdraft = decode::capacity(service, cx.memory.large.is_some(), is_idle), if is_starved => {
+                cx.memory.set_overdraft(overdraft);
+            }
+            () = elapsed(starved_since, service.options.stall_timeout), if may_time_out => {
+                reject_incomplete(cx, on_over_budget(service));
+            }
+            _ = cancelled, if matches!(phase, Phase::Open | Phase::HalfClosed) => cx.input.drain(),
+            () = cx.push.due(), if cx.push.is_active() && phase != Phase::Closing => writer.write_events(cx).await?,
+            () = Subscriber::ready(subscriber), if subscriber.is_some() => {}
+            () = reply::signalled(client, invalidations), if may_read || !is_idle => {}
+            lines = Monitor::next(monitor), if is_monitor && is_idle => reply::put_monitored(cx, lines),
+            () = elapsed(Some(*last_active), idle_timeout.unwrap_or_default()), if idle_timeout.is_some() => {
+                service.counters.on_idle_closed();
+                return Err(timed_out("idle for too long"));
+            }
+            () = elapsed(poll_at, Duration::ZERO), if poll_at.is_some() => {}
+            () = gate.load.ended(service), if gate.load.is_waiting() => check::on_load_wait(cx),
+            Some(()) = OptionFuture::from(cx.memory.shrink_timer.as_mut()), if may_shrink => {
+                cx.on_shrink_timer(*last_active);
+            }
+            () = elapsed(None, SHRINK_AFTER), if is_waiter && is_idle => writer.socket.set_waiter(false),
+            () = elapsed(None, DRAIN_MAX), if phase == Phase::Draining => {
+                return Err(timed_out("the connection ended before the reply arrived"));
+            }
+            else => return Err(io::Error::other("internal error: the connection has nothing to wait for")),
+        }
+        Ok(())
+    }
+
+    /// Releases what the connection holds, however it has ended.
+    pub(super) async fn end(&mut self) {
+        self.writer.settle_deliveries(&mut self.cx, false).await;
+        reply::return_pops(&mut self.cx);
+        reply::discard_messages(&mut self.cx).await;
+    }
+}
+
+/// Returns whether the connection must yield before it starts another request.
+#[inline(always)]
+fn start(cx: &mut Context<'_>, mut request: Request) -> bool {
+    check::check_database(cx, &mut request);
+    let must_yield = submit::start(cx, request);
+    cx.update_budget();
+    must_yield
+}
+
+/// Starts a request of a subscriber or of a tracking client.
+fn start_while_listening(cx: &mut Context<'_>, mut request: Request) -> bool {
+    check::restrict_subscriber(cx, &mut request);
+    let listening = submit::Listening::before_start(cx, &mut request);
+    let must_yield = start(cx, request);
+    listening.after_start(cx);
+    must_yield
+}
+
+fn reject_incomplete(cx: &mut Context<'_>, error: Error) {
+    let request = decode::drop_incomplete(cx, error);
+    start(cx, request);
+}
+
+#[cold]
+fn reject_overflow(cx: &mut Context<'_>) {
+    let request = decode::drop_overflow(cx);
+    start(cx, request);
+}
+
+/// Whether nothing is left to send. A client that closed only its sending half still receives its feed.
+fn is_done(cx: &Context<'_>) -> bool {
+    let is_over = match cx.input.phase() {
+        Phase::Open => false,
+        Phase::HalfClosed => !cx.push.is_active(),
+        Phase::Draining | Phase::Closing => true,
+    };
+    is_over && cx.pipeline.is_empty() && !cx.input.has_deferred()
+}
+
+/// How long the connection may stay open without input or requests in flight.
+fn idle_timeout(cx: &Context<'_>, is_starved: bool) -> Option<Duration> {
+    let is_listening = cx.session.is_monitor() || cx.push.is_active() || cx.subscriber.is_some();
+    let configured = Some(cx.service.settings.idle_timeout()).filter(|timeout| !timeout.is_zero());
+    let abandoned = (cx.memory.delays_others() && !is_starved)
+        .then(|| cx.service.options.stall_timeout.saturating_mul(ABANDONED_STALLS));
+    configured
+        .into_iter()
+        .chain(abandoned)
+        .min()
+        .filter(|_| !is_listening)
+}
+
+/// Sleeps until `duration` after `since`, or after now. Creates the timer lazily, because `select!` builds even the
+/// futures that it does not poll. The box keeps unused timers out of the task.
+async fn elapsed(since: Option<Instant>, duration: Duration) {
+    Box::pin(sleep_until(since.unwrap_or_else(Instant::now) + duration)).await;
+}

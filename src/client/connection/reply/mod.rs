@@ -1,0 +1,32 @@
+//! The last stage: turns the node's outcomes into replies, and writes them in the order of their requests.
+//!
+//! | Module | Responsibility |
+//! | --- | --- |
+//! | `outcomes` | Completes a request's slot with what the node has returned |
+//! | `ready` | Takes the complete slots from the pipeline, and chooses among the modules below |
+//! | `hangup` | Closes the connection instead of replying with an error |
+//! | `deferred`, `local`, `views`, `large_read` | Replies that take further work |
+//! | `messages`, `invalidations`, `events` | What the client gets between replies |
+//! | `writer`, `pinning` | Encoding and flushing, and the memory that a slow reader holds meanwhile |
+//! | `closing` | The end of a connection, and the pops whose replies have not arrived |
+
+mod closing;
+mod deferred;
+mod events;
+mod hangup;
+mod invalidations;
+pub(super) mod large_read;
+mod local;
+mod messages;
+mod outcomes;
+mod pinning;
+mod ready;
+mod views;
+mod writer;
+
+pub(super) use closing::return_pops;
+pub(super) use events::put_monitored;
+pub(super) use invalidations::{put_invalidations, signalled};
+pub(super) use messages::discard_messages;
+pub(super) use outcomes::{complete, complete_received};
+pub(super) use writer::Writer;

@@ -1,0 +1,105 @@
+//! Writes the replies at the front of the pipeline. Small ones are batched into one write.
+
+use std::io;
+
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use super::hangup::{try_hang_up, withholds};
+use super::invalidations::put_invalidations;
+use super::writer::Writer;
+use crate::client::acl::auth::Access;
+use crate::client::commands::err;
+use crate::client::connection::state::{Context, Slice, State};
+use crate::client::protocol::reply::{CHUNK_BYTES, Encoding, Response};
+use crate::client::service::sharing;
+use crate::kv::Reply;
+use crate::node::Feed;
+
+const SECOND_FEED: &str =
+    "a change feed is active; nothing was done: send UNFEED first, or use another connection";
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Writer<'_, S> {
+    /// Writes the replies at the front of the pipeline, and returns their number.
+    pub(crate) async fn write_ready(&mut self, cx: &mut Context<'_>) -> io::Result<usize> {
+        // Only a request that is alone in the pipeline turns tracking on, so this holds for all of the replies.
+        let is_tracking = cx.tracking.is_some();
+        if !cx.output.unsent().is_empty() {
+            // Messages or telnet negotiation. The caller must not wait for replies that become ready during a flush.
+            self.flush(cx).await?;
+        }
+        let mut count = 0;
+        while let Some(slot) = cx.pipeline.pop_ready() {
+            let (encoding, ticket) = (slot.encoding, cx.pipeline.first_ticket() - 1);
+            count += 1;
+            if slot.ends_feed {
+                cx.push.stop();
+            }
+            if !slot.is_silent {
+                cx.output.track_latency(slot.done_at);
+            }
+            self.pinning.pin_current(ticket, slot.bytes);
+            match slot.state {
+                State::Waiting(_) => {}
+                State::Feed(feed, access) if !cx.push.is_active() => {
+                    Box::pin(self.start_feed(cx, encoding, feed, access, slot.is_silent)).await?
+                }
+                // Boxed, so that it does not enlarge the task of every connection.
+                State::Deferred(deferred) => {
+                    Box::pin(self.put_deferred(cx, encoding, *deferred, slot.is_silent)).await?
+                }
+                _ if slot.is_silent => {}
+                State::Feed(..) => self.put(cx, encoding, &err(SECOND_FEED).into()).await?,
+                State::Ready(ref response) if withholds(cx, encoding, response, &slot.trace) => {
+                    if !try_hang_up(cx, slot) {
+                        count -= 1;
+                        break;
+                    }
+                }
+                // Unlike a read, a transaction or script returns copies.
+                State::Ready(Response::Reply(mut reply))
+                    if slot.is_copy() && sharing::has_large_value(&reply) =>
+                {
+                    Box::pin(cx.service.sharing.share_values(&mut reply)).await;
+                    self.put(cx, encoding, &reply.into()).await?;
+                }
+                State::Ready(Response::Reply(Reply::Value(value))) if value.len() <= CHUNK_BYTES => {
+                    encoding.put_value(&value, cx.output.buffer());
+                    self.flush_if_full(cx).await?;
+                }
+                State::Ready(response) => self.put(cx, encoding, &response).await?,
+                State::Slice(slice) => self.put_slice(cx, encoding, &slice).await?,
+                State::LargeRead(view, read) => {
+                    Box::pin(self.put_large_read(cx, encoding, view, *read)).await?
+                }
+                State::View(view, read) => Box::pin(self.put_view(cx, encoding, view, read)).await?,
+            }
+            self.pinning.release(ticket);
+            if is_tracking {
+                put_invalidations(cx);
+            }
+        }
+        self.flush(cx).await.map(|()| count)
+    }
+
+    async fn start_feed(
+        &mut self,
+        cx: &mut Context<'_>,
+        encoding: Encoding,
+        feed: Feed,
+        access: Box<Access>,
+        is_silent: bool,
+    ) -> io::Result<()> {
+        let interval = cx.service.options.mark_interval;
+        cx.push.start(feed, encoding, access, interval);
+        // CLIENT REPLY silences the `+OK` but not the events, as with SUBSCRIBE in Redis.
+        if !is_silent {
+            self.put(cx, encoding, &Reply::Ok.into()).await?;
+        }
+        Ok(())
+    }
+
+    async fn put_slice(&mut self, cx: &mut Context<'_>, encoding: Encoding, slice: &Slice) -> io::Result<()> {
+        let _pin = (slice.value.len() > CHUNK_BYTES).then(|| self.pinning.pin_value(&slice.value));
+        self.put_value(cx, encoding, &slice.part).await
+    }
+}

@@ -1,0 +1,97 @@
+//! The state of one connection.
+
+use std::sync::Arc;
+
+use super::activity::Activity;
+use super::clock::Clock;
+use super::deliveries::Deliveries;
+use super::input::Input;
+use super::memory::Memory;
+use super::output::Output;
+use super::pipeline::Pipeline;
+use super::push::Push;
+use super::redirection::Redirection;
+use super::select::Database;
+use super::session::Session;
+use super::subscriber::Subscriber;
+use super::tracking::Tracking;
+use super::transaction::Transaction;
+use super::wait::Wait;
+use crate::client::census::Rounds;
+use crate::client::introspection::replicated;
+use crate::client::service::Service;
+use crate::client::service::quantum::Quantum;
+use crate::kv::TRANSACTION_MAX_BYTES;
+
+pub(crate) struct Context<'a> {
+    pub(crate) service: &'a Arc<Service>,
+
+    pub(crate) input: Input,
+    pub(crate) pipeline: Pipeline,
+    pub(crate) output: Output,
+    pub(crate) blocked: Option<Wait>,
+    /// The ticket that follows the last blocking command's.
+    pub(crate) wait_end: u64,
+    /// Counts the receivers of the current batch's messages on other members.
+    pub(crate) rounds: Rounds,
+    pub(crate) deliveries: Deliveries<'a>,
+
+    pub(crate) session: Session,
+    pub(crate) database: Database,
+    pub(crate) transaction: Transaction,
+    pub(crate) redirection: Redirection,
+
+    pub(crate) subscriber: Option<Box<Subscriber>>,
+    pub(crate) tracking: Option<Box<Tracking>>,
+    pub(crate) push: Push,
+
+    pub(crate) clock: Clock,
+    pub(crate) quantum: Quantum<'a>,
+    pub(crate) activity: Activity,
+    pub(crate) memory: Memory<'a>,
+}
+
+impl<'a> Context<'a> {
+    pub(crate) fn new(service: &'a Arc<Service>, session: Session) -> Context<'a> {
+        Context {
+            service,
+            input: Input::new(&service.options, session.access()),
+            pipeline: Pipeline::new(session.client().id),
+            output: Output::default(),
+            blocked: None,
+            wait_end: 0,
+            rounds: Rounds::default(),
+            deliveries: Deliveries::new(&service.receipts),
+            session,
+            database: Database::default(),
+            transaction: Transaction::new(
+                service.options.max_request_bytes.max(TRANSACTION_MAX_BYTES),
+                replicated::has_own_limit(service),
+            ),
+            redirection: Redirection::default(),
+            subscriber: None,
+            tracking: None,
+            push: Push::default(),
+            clock: Clock::start(),
+            quantum: service.contenders.quantum(),
+            activity: Activity::default(),
+            memory: Memory::new(service),
+        }
+    }
+
+    /// Makes the requests so far visible to INFO and CLIENT LIST.
+    pub(crate) fn publish_stats(&mut self) {
+        if self.activity.unpublished() == 0 {
+            return;
+        }
+        let uptime = self.clock.now().duration_since(self.service.started);
+        self.service
+            .counters
+            .on_commands(self.activity.unpublished(), uptime);
+        let mut details = self.session.client().details();
+        details.db = self.database.current();
+        details.input_bytes = self.input.buffered_bytes();
+        self.activity.publish(&mut details);
+        self.transaction.describe(&mut details);
+    }
+}

@@ -1,0 +1,66 @@
+//! What the stages share. [`Context`] holds all of it except the [`Socket`].
+//!
+//! | Subject | Modules |
+//! | --- | --- |
+//! | Bytes | `socket`, `read_ahead`, `input`, `output` |
+//! | One request | `request`, `trace`, `progress`, `local`, `receivers` |
+//! | The requests in flight | `pipeline`, `overlap`, `window`, `wait` |
+//! | Whether a pop's reply has arrived | `deliveries`, `unsent_pops` |
+//! | What the client has chosen | `session`, `handshake`, `select`, `transaction`; `changes` executes its commands |
+//! | What it listens to | `subscriber`, `tracking`, `push`, `monitor` |
+//! | Shards | `slots`, `redirection` |
+//! | Accounts | `clock`, `activity`, `memory`; `buffers` keeps the last up to date |
+
+mod activity;
+mod buffers;
+mod changes;
+mod clock;
+mod context;
+mod deliveries;
+mod handshake;
+mod input;
+pub(super) mod local;
+mod memory;
+mod monitor;
+mod output;
+mod overlap;
+mod pipeline;
+mod progress;
+mod push;
+mod read_ahead;
+mod receivers;
+mod redirection;
+mod request;
+pub(super) mod select;
+mod session;
+pub(super) mod slots;
+mod socket;
+mod subscriber;
+mod trace;
+mod tracking;
+mod transaction;
+pub(super) mod unsent_pops;
+mod wait;
+mod window;
+
+pub(super) use buffers::SHRINK_AFTER;
+pub(super) use clock::timed_out;
+pub(super) use context::Context;
+pub(super) use handshake::{HANDSHAKE_MAX, Probe, TOOL_HANDSHAKE};
+pub(super) use input::Phase;
+pub(super) use memory::{exceeds_free_memory, on_over_budget};
+pub(super) use monitor::Monitor;
+pub(super) use output::{Output, WRITE_BYTES};
+pub(super) use pipeline::{Pipeline, Slot};
+pub(super) use progress::{Continuation, Deferred, Execution, Slice, State, wrong_outcome};
+pub(super) use receivers::{Counter, Receivers};
+pub(super) use redirection::Routed;
+pub(super) use request::Request;
+pub(super) use session::{Session, linearizable};
+pub(super) use socket::Socket;
+pub(super) use subscriber::Subscriber;
+pub(super) use trace::{Trace, packs_elements};
+pub(super) use tracking::Tracking;
+pub(super) use transaction::{NodeRequest, Part, QueuedCommands, Step, Transaction, not_allowed, with_parts};
+pub(super) use wait::{ABANDONED, Wait};
+pub(super) use window::ReplySize;
