@@ -1,6 +1,8 @@
 //! What the compiler does not check: that layers point down, that the wire format stays in its place, and that
 //! files keep to the sizes that a reader can hold.
 
+mod stages;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
