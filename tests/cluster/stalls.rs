@@ -134,6 +134,19 @@ fn a_pop_stays_if_its_client_closes_only_its_sending_half_or_wants_no_reply() {
 }
 
 #[test]
+fn a_pause_of_the_process_does_not_count_as_idle_time() {
+    let mut cluster = Cluster::builder(1).set("limits", "idle_timeout = \"3s\"").start();
+    let mut client = cluster.client(1);
+    assert_eq!(client.call("SET k v").unwrap(), Reply::ok());
+    cluster.stop(1);
+    let_pass(Duration::from_millis(3200));
+    cluster.cont(1);
+    // The timers have run once another client is served.
+    assert_eq!(cluster.call(1, "PING"), Reply::text("PONG"));
+    assert_eq!(client.call("GET k").unwrap(), Reply::text("v"));
+}
+
+#[test]
 fn no_write_waits_for_the_sync_of_the_end_mark() {
     let cluster = Cluster::start(1);
     fill_queue(&cluster);

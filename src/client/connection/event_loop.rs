@@ -5,6 +5,7 @@
 //! for a subscriber, until its backlog is too large. A connection that never has to wait yields whenever its quantum is
 //! spent.
 
+use std::future::pending;
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -151,7 +152,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         // A paced connection waits for its own replies first, however long they take.
         let may_time_out = is_starved && (is_idle || service.budget.is_over());
         let starved_since = cx.input.set_starved(may_time_out);
-        let idle_timeout = idle_timeout(cx, is_starved).filter(|_| is_idle && !gate.load.is_waiting());
+        let idle_limit = idle_timeout(cx, is_starved).filter(|_| is_idle && !gate.load.is_waiting());
         let (is_waiter, poll_at) = (writer.socket.is_waiter(), cx.deliveries.poll_at());
         let mut stream = (&mut writer.socket.stream).take(read_bytes as u64);
         let subscriber =
@@ -173,7 +174,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             overdraft = decode::capacity(service, cx.memory.large.is_some(), is_idle), if is_starved => {
                 cx.memory.set_overdraft(overdraft);
             }
-            () = elapsed(starved_since, service.options.stall_timeout), if may_time_out => {
+            () = elapsed(service, starved_since, service.options.stall_timeout), if may_time_out => {
                 reject_incomplete(cx, on_over_budget(service));
             }
             _ = cancelled, if matches!(phase, Phase::Open | Phase::HalfClosed) => cx.input.drain(),
@@ -181,17 +182,17 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             () = Subscriber::ready(subscriber), if subscriber.is_some() => {}
             () = reply::signalled(client, invalidations), if may_read || !is_idle => {}
             lines = Monitor::next(monitor), if is_monitor && is_idle => reply::put_monitored(cx, lines),
-            () = elapsed(Some(*last_active), idle_timeout.unwrap_or_default()), if idle_timeout.is_some() => {
+            () = elapsed(service, Some(*last_active), idle_limit.unwrap_or_default()), if idle_limit.is_some() => {
                 service.counters.on_idle_closed();
                 return Err(timed_out("idle for too long"));
             }
-            () = elapsed(poll_at, Duration::ZERO), if poll_at.is_some() => {}
+            () = reached(poll_at), if poll_at.is_some() => {}
             () = gate.load.ended(service), if gate.load.is_waiting() => check::on_load_wait(cx),
             Some(()) = OptionFuture::from(cx.memory.shrink_timer.as_mut()), if may_shrink => {
                 cx.on_shrink_timer(*last_active);
             }
-            () = elapsed(None, SHRINK_AFTER), if is_waiter && is_idle => writer.socket.set_waiter(false),
-            () = elapsed(None, DRAIN_MAX), if phase == Phase::Draining => {
+            () = elapsed(service, None, SHRINK_AFTER), if is_waiter && is_idle => writer.socket.set_waiter(false),
+            () = elapsed(service, None, DRAIN_MAX), if phase == Phase::Draining => {
                 return Err(timed_out("the connection ended before the reply arrived"));
             }
             else => return Err(io::Error::other("internal error: the connection has nothing to wait for")),
@@ -259,8 +260,14 @@ fn idle_timeout(cx: &Context<'_>, is_starved: bool) -> Option<Duration> {
         .filter(|_| !is_listening)
 }
 
-/// Sleeps until `duration` after `since`, or after now. Creates the timer lazily, because `select!` builds even the
-/// futures that it does not poll. The box keeps unused timers out of the task.
-async fn elapsed(since: Option<Instant>, duration: Duration) {
-    Box::pin(sleep_until(since.unwrap_or_else(Instant::now) + duration)).await;
+/// Sleeps until the process has run for `duration` after `since`, or after now. Creates the timer lazily, because
+/// `select!` builds even the futures that it does not poll. The box keeps unused timers out of the task.
+async fn elapsed(service: &Service, since: Option<Instant>, duration: Duration) {
+    let since = since.unwrap_or_else(Instant::now);
+    Box::pin(service.pauses.timeout_from(since, duration, pending::<()>())).await;
+}
+
+/// Like [`elapsed`], until a point in real time.
+async fn reached(time: Option<Instant>) {
+    Box::pin(sleep_until(time.unwrap_or_else(Instant::now))).await;
 }

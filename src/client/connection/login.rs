@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
-use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::event_loop::Connection;
@@ -23,7 +22,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         {
             let mut run = pin!(self.run(shutdown));
             if let Some(limit) = limit
-                && let Ok(ended) = Box::pin(timeout(limit, &mut run)).await
+                && let Some(ended) = Box::pin(service.pauses.timeout(limit, &mut run)).await
             {
                 return ended;
             }
@@ -46,6 +45,7 @@ mod tests {
     use std::time::Duration;
 
     use tokio::io::{AsyncReadExt, DuplexStream, duplex};
+    use tokio::time::timeout;
 
     use super::*;
     use crate::client::acl::password::CHEAP_HASH;

@@ -58,6 +58,7 @@ pub(crate) async fn serve_stream<S: AsyncRead + AsyncWrite + Unpin>(
     ends: Ends,
     shutdown: CancellationToken,
 ) {
+    service.pauses.watch();
     let _connected = service.counters.on_connected();
     let mode = service.options.read_mode;
     let (killer, killable) = AbortHandle::new_pair();

@@ -5,6 +5,7 @@ mod hangup;
 mod introspection;
 mod large;
 mod modes;
+mod pauses;
 mod pubsub;
 mod receipts;
 mod rules;

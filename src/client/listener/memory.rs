@@ -60,8 +60,8 @@ impl Admission {
     pub(super) async fn reserve(&mut self, service: &Service, has_tls: bool) -> Option<[Reservation; 2]> {
         let ledger = service.node.ledger();
         while !ledger.admits_connection() {
-            if self.short_since.get_or_insert_with(Instant::now).elapsed() >= service.options.request_timeout
-            {
+            let since = *self.short_since.get_or_insert_with(Instant::now);
+            if service.pauses.elapsed(since) >= service.options.request_timeout {
                 if self.log_limit.allow().is_some() {
                     tracing::warn!("rejecting a connection that would exceed limits.max_resident_memory");
                 }

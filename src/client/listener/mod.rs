@@ -159,7 +159,7 @@ async fn serve_one(
     };
     let secured = tokio::select! {
         // Boxed, because the handshake is larger than the rest of the task.
-        secured = Box::pin(secure(tls, stream)) => secured,
+        secured = Box::pin(secure(&service, tls, stream)) => secured,
         () = shutdown.cancelled() => None,
     };
     if let Some(stream) = secured {
@@ -184,7 +184,7 @@ async fn serve_one(
 }
 
 /// Performs the TLS handshake, if TLS is configured. Returns `None` on failure.
-async fn secure(tls: Option<Tls>, stream: TcpStream) -> Option<Stream> {
+async fn secure(service: &Service, tls: Option<Tls>, stream: TcpStream) -> Option<Stream> {
     let Some(tls) = tls else {
         return Some(Stream::Plain(stream));
     };
@@ -201,13 +201,12 @@ async fn secure(tls: Option<Tls>, stream: TcpStream) -> Option<Stream> {
         }
         tls.accept(stream).await.map(Some)
     };
-    match timeout(HANDSHAKE_MAX, handshake).await {
-        Ok(Ok(stream)) => stream,
-        Ok(Err(error)) => {
+    match service.pauses.timeout(HANDSHAKE_MAX, handshake).await? {
+        Ok(stream) => stream,
+        Err(error) => {
             tracing::debug!(%error, "TLS handshake with a client failed");
             None
         }
-        Err(_) => None,
     }
 }
 

@@ -12,6 +12,7 @@ mod history;
 pub(super) mod mode;
 mod monitors;
 pub(super) mod options;
+pub(super) mod pauses;
 pub(super) mod persona;
 pub(super) mod pins;
 pub(super) mod quantum;
@@ -95,6 +96,7 @@ pub struct Service {
     /// The tasks that pass the unsent pops of ended connections to the node.
     pub(super) unsent_pops: TaskTracker,
     pub(super) started: Instant,
+    pub(super) pauses: pauses::Pauses,
     /// Replaces the system's random numbers in a simulation.
     seeded: OnceLock<Mutex<Rng>>,
     is_loading: AtomicBool,
@@ -142,6 +144,7 @@ impl Service {
             login_timeout: Mutex::default(),
             redis_mode: OnceLock::new(),
             started: Instant::now(),
+            pauses: pauses::Pauses::default(),
             seeded: OnceLock::new(),
             is_loading: AtomicBool::new(false),
             loaded: Notify::new(),

@@ -3,7 +3,6 @@
 //! While the node paces its log, every write beyond the connection's allowance needs that admission.
 
 use tokio::sync::SemaphorePermit;
-use tokio::time::timeout;
 
 use crate::base::limits::ALLOWANCE_BYTES;
 use crate::client::commands::{Action, TransactionAction};
@@ -48,12 +47,13 @@ impl<'a> Admission<'a> {
         }
         self.0 = None;
         // Boxed, so that it does not enlarge the task of every connection.
-        let admitted = Box::pin(timeout(
-            service.options.request_timeout,
-            service.admit_large_write(bytes),
-        ));
+        let admitted = Box::pin(
+            service
+                .pauses
+                .timeout(service.options.request_timeout, service.admit_large_write(bytes)),
+        );
         self.0 = Some(Box::new(Grant {
-            _permit: admitted.await.ok().flatten(),
+            _permit: admitted.await.flatten(),
             is_used: false,
         }));
         cx.clock.on_written();

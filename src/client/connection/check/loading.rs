@@ -3,7 +3,7 @@
 //! Redis loads faster, and some programs do not handle `LOADING`. Requests therefore wait for the load, for up to a
 //! request timeout. `PING` and `INFO` reply at once, because health checks and libraries ask with them.
 
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 use crate::client::commands::{Action, Local, Page, flag};
 use crate::client::connection::state::{Context, Phase, Request, local};
@@ -12,7 +12,7 @@ use crate::client::protocol::reply::Response;
 use crate::client::service::Service;
 use crate::kv::{Code, Error};
 
-/// Until when the deferred request waits for the node to load its data.
+/// Since when the deferred request waits for the node to load its data.
 #[derive(Default)]
 pub(crate) struct LoadWait(Option<Instant>);
 
@@ -26,10 +26,10 @@ impl LoadWait {
         if !needs_data(request, cx.service) {
             return false;
         }
-        let deadline = cx.clock.deadline(cx.service.options.request_timeout);
+        let since = cx.clock.last_progress();
         let may_wait = request.trace.command_name() != Some("PING") && cx.input.phase() != Phase::Draining;
-        if may_wait && Instant::now() < deadline {
-            self.0 = Some(deadline);
+        if may_wait && cx.service.pauses.elapsed(since) < cx.service.options.request_timeout {
+            self.0 = Some(since);
             return true;
         }
         request.action = Err(Error::new(
@@ -50,8 +50,9 @@ impl LoadWait {
 
     /// Waits until the request that was held back can start.
     pub(crate) async fn ended(&self, service: &Service) {
-        if let Some(deadline) = self.0 {
-            drop(Box::pin(timeout_at(deadline, service.until_loaded())).await);
+        if let Some(since) = self.0 {
+            let limit = service.options.request_timeout;
+            Box::pin(service.pauses.timeout_from(since, limit, service.until_loaded())).await;
         }
     }
 }

@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use tokio::task::spawn_blocking;
+use tokio::time::Instant;
 
 use crate::client::commands::login::Login;
 use crate::client::commands::tracking::TrackingAction;
 use crate::client::commands::{Action, ConnectionAction, Selection, err};
 use crate::client::connection::state::{Context, linearizable, select};
 use crate::client::service::Service;
-use crate::kv::{Error, Expansion, History, Mutation, Reply};
+use crate::kv::{Code, Error, Expansion, History, Mutation, Reply};
 use crate::node::{Outcome, ReadMode};
 
 /// Prepares the deferred request if it needs that, and returns whether it did.
@@ -69,7 +70,19 @@ async fn prepare_login(service: &Arc<Service>, login: &mut Login, mode: ReadMode
     if !service.users.is_configured(&login.user) {
         service.confirm_users(linearizable(mode)).await?;
     }
-    service.users.hash(login, service.options.request_timeout).await?;
+    let start = Instant::now();
+    let left = || {
+        service
+            .options
+            .request_timeout
+            .saturating_sub(service.pauses.elapsed(start))
+    };
+    // The wait for other logins counts real time, so it can end early after a pause.
+    while let Err(error) = service.users.hash(login, left()).await {
+        if error.code != Code::Busy || left().is_zero() {
+            return Err(error);
+        }
+    }
     login.is_prepared = true;
     Ok(())
 }

@@ -65,8 +65,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Writer<'_, S> {
     /// Returns whether the connection was reset.
     fn poll_deliveries(&self, cx: &mut Context<'_>) -> bool {
         let queue = self.socket.send_queue();
-        cx.deliveries
-            .poll(queue, cx.service.options.stall_timeout, Instant::now());
+        cx.deliveries.poll(queue, cx.service, Instant::now());
         queue.is_closed
     }
 

@@ -54,8 +54,9 @@ fn must_hang_up(cx: &Context<'_>, encoding: Encoding, error: &Error, trace: &Tra
     }
     let may_block = trace.command().is_some_and(|spec| spec.has(flag::BLOCKING));
     let is_ending = is_stopping(error) || cx.input.phase() == Phase::Draining;
-    let is_outage =
-        error.code == Code::ClusterDown && availability.is_outage(trace.elapsed()) && !may_be_a_person(cx);
+    let is_outage = error.code == Code::ClusterDown
+        && availability.is_outage(cx.service.pauses.elapsed(trace.start()))
+        && !may_be_a_person(cx);
     // The client would resend a later write, or lose the element that it popped.
     (may_block || subscribes || is_ending || is_outage) && !cx.pipeline.may_have_written()
 }

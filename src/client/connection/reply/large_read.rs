@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use tokio::task::spawn_blocking;
-use tokio::time::timeout;
 
 use crate::base::limits::READ_REPLY_MAX_BYTES;
 use crate::client::protocol::reply::Encoding;
@@ -33,9 +32,11 @@ pub(crate) async fn run(
     if replies.is_tight() {
         drop(permit);
         // `pins` disconnects the slow readers if they take too much.
-        held.overdraft = timeout(service.options.stall_timeout, replies.overdraft(|| false))
-            .await
-            .ok();
+        let overdraft = replies.overdraft(|| false);
+        held.overdraft = service
+            .pauses
+            .timeout(service.options.stall_timeout, overdraft)
+            .await;
         if held.overdraft.is_none() {
             let text = "the unread replies of other clients fill this node's free memory; nothing was read, try again";
             let mut out = BytesMut::new();

@@ -4,7 +4,7 @@ use std::io;
 
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::hangup::{gets_reasons, log_withheld};
 use super::writer::Writer;
@@ -95,10 +95,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Writer<'_, S> {
             && subscriber.error().is_none()
         {
             let (subscription, start) = (subscriber.subscription(), Instant::now());
-            match timeout(left, subscription.reaches(position)).await {
-                Ok(true) => break,
-                Ok(false) => left = left.saturating_sub(start.elapsed()),
-                Err(_) => subscription.end(
+            match cx
+                .service
+                .pauses
+                .timeout(left, subscription.reaches(position))
+                .await
+            {
+                Some(true) => break,
+                Some(false) => left = left.saturating_sub(cx.service.pauses.elapsed(start)),
+                None => subscription.end(
                     Code::Busy,
                     "this node is too far behind in matching this user's subscriptions",
                 ),

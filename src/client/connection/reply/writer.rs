@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::poll;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep};
 use tokio_util::codec::Encoder;
 
 use super::outcomes::{complete, complete_received};
@@ -138,18 +138,18 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Writer<'a, S> {
     /// Returns `None` if more of a large transaction has arrived instead. Its client may read nothing before EXEC, and
     /// the replies take less memory than the input would.
     async fn write_stalled(&mut self, cx: &mut Context<'_>) -> io::Result<Option<usize>> {
-        let since = Instant::now();
-        let mut deadline = since + cx.service.options.stall_timeout;
+        let (service, since) = (cx.service, Instant::now());
+        let (mut spared_at, limit) = (since, service.options.stall_timeout);
         let prefers_input = cx.transaction.open_bytes() > Some(LARGE_BYTES)
             && cx.input.phase() == Phase::Open
             && cx.output.unsent().len() < READ_AHEAD_MAX_BYTES;
         loop {
             self.pin_queued(cx);
-            let has_copies = self.pinning.has_copies();
-            if has_copies && since.elapsed() >= PROMPT {
+            let (has_copies, stalled) = (self.pinning.has_copies(), service.pauses.elapsed(since));
+            if has_copies && stalled >= PROMPT {
                 cx.service.pins.on_stalled(cx.session.client());
             }
-            if since.elapsed() >= cx.service.options.request_timeout {
+            if stalled >= service.options.request_timeout {
                 self.socket.stream.permit_discarding();
             }
             let write = poll_fn(|context| {
@@ -164,10 +164,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Writer<'a, S> {
             });
             tokio::select! {
                 biased;
-                written = timeout_at(deadline, write) => match written {
-                    Ok(written) => return written,
-                    Err(_) if self.may_pause(cx) => deadline = Instant::now() + cx.service.options.stall_timeout,
-                    Err(_) => break,
+                written = service.pauses.timeout_from(spared_at, limit, write) => match written {
+                    Some(written) => return written,
+                    None if self.may_pause(cx) => spared_at = Instant::now(),
+                    None => break,
                 },
                 1.. = cx.pipeline.receive_many() => complete_received(cx),
                 () = sleep(if has_copies { PROMPT } else { READ_AHEAD_RETRY }) => {}

@@ -1,10 +1,10 @@
 //! The times of a connection. The clock is read once per batch, not once per request.
 
 use std::io;
-use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::client::service::Service;
 use crate::node::Stamp;
 
 pub(crate) struct Clock {
@@ -67,16 +67,19 @@ impl Clock {
         self.now
     }
 
-    /// When the buffered requests have waited for this `timeout`.
-    pub(crate) fn deadline(&self, timeout: Duration) -> Instant {
-        self.last_progress + timeout
+    /// The start of the buffered requests' timeout.
+    pub(crate) fn last_progress(&self) -> Instant {
+        self.last_progress
     }
 
-    /// Whether that was before the last event.
+    /// Whether that timeout had ended by the last event.
     #[inline]
-    pub(crate) fn is_late(&self, timeout: Duration) -> bool {
+    pub(crate) fn is_late(&self, service: &Service) -> bool {
+        let (timeout, waited) = (service.options.request_timeout, || self.now - self.last_progress);
         // Comparing is cheaper than subtracting, and the two are equal after every read.
-        self.now > self.last_progress && self.now - self.last_progress >= timeout
+        self.now > self.last_progress
+            && waited() >= timeout
+            && waited().saturating_sub(service.pauses.since(self.last_progress)) >= timeout
     }
 }
 

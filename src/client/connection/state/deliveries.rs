@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::unsent_pops::Pop;
-use crate::client::service::receipts::Receipts;
+use crate::client::service::{Service, receipts::Receipts};
 use crate::kv::{REDELIVER_AFTER_MS, Reply};
 use crate::net::SendQueue;
 use crate::node::Task;
@@ -200,8 +200,8 @@ impl<'a> Deliveries<'a> {
     }
 
     /// The queue may also hold the overhead of TLS and the output of an incomplete flush. Both only delay a
-    /// confirmation. A client that is merely not reading has `stall_timeout` to continue.
-    pub(crate) fn poll(&mut self, queue: SendQueue, stall_timeout: Duration, now: Instant) {
+    /// confirmation.
+    pub(crate) fn poll(&mut self, queue: SendQueue, service: &Service, now: Instant) {
         let Some(sent) = &mut self.in_transit else { return };
         let acknowledged = sent.flushed_bytes.saturating_sub(queue.unacknowledged_bytes);
         if acknowledged > sent.acknowledged.0 {
@@ -213,8 +213,7 @@ impl<'a> Deliveries<'a> {
             sent.paused_at = now;
         }
         let silence = now - sent.acknowledged.1;
-        let is_gone = now - sent.paused_at >= SILENCE_MAX || silence >= stall_timeout;
-        if queue.is_closed || (silence >= SILENCE_MAX && is_gone) {
+        if queue.is_closed || (silence >= SILENCE_MAX && sent.is_host_gone(service, now)) {
             sent.settle(sent.receipts.len(), false, self.receipts);
         }
         sent.poll_at = now + (silence / 2).clamp(POLL_MIN, POLL_MAX);
@@ -272,6 +271,14 @@ impl Drop for Deliveries<'_> {
 }
 
 impl InTransit {
+    /// A client that is merely not reading has `stall_timeout` to continue.
+    fn is_host_gone(&self, service: &Service, now: Instant) -> bool {
+        let since = |start: Instant| (now - start).saturating_sub(service.pauses.since(start));
+        let silence = since(self.acknowledged.1);
+        silence >= SILENCE_MAX
+            && (since(self.paused_at) >= SILENCE_MAX || silence >= service.options.stall_timeout)
+    }
+
     /// Settles the oldest receipts.
     fn settle(&mut self, count: usize, is_delivered: bool, receipts: &Receipts) {
         if count > 0 {

@@ -1,7 +1,5 @@
 //! What remains of a request's text while it runs.
 
-use std::time::Duration;
-
 use bytes::{Bytes, BytesMut};
 use tokio::time::Instant;
 
@@ -70,8 +68,8 @@ impl Trace {
         self.start = now;
     }
 
-    pub(crate) fn elapsed(&self) -> Duration {
-        self.start.elapsed()
+    pub(crate) fn start(&self) -> Instant {
+        self.start
     }
 
     pub(crate) fn command_id(&self) -> Option<commands::CommandId> {

@@ -104,7 +104,7 @@ fn admission_error(cx: &Context<'_>, task: &Task) -> Option<Error> {
         Some(stopping())
     } else if !task.waits() {
         None
-    } else if cx.clock.is_late(cx.service.options.request_timeout) {
+    } else if cx.clock.is_late(cx.service) {
         Some(too_late())
     } else {
         cx.service.node.refuses().then(busy)

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 
 use super::*;
+use crate::client::Options;
 use crate::client::commands::{self, Action};
 use crate::kv::{Argv, Store, Write};
 use crate::node::Node;
 
-const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 const REPLY_BYTES: usize = 10;
 
 fn write(line: &'static str) -> Write {
@@ -37,8 +37,8 @@ fn queue(unacknowledged_bytes: usize, is_closed: bool) -> SendQueue {
 
 /// Polls once a second, and returns when an unacknowledged reply with a receipt counts as lost.
 fn seconds_until_lost(paused_for_s: u64) -> Option<u64> {
-    let receipts = Receipts::new(Node::channel(1).0);
-    let (mut deliveries, start) = (Deliveries::new(&receipts), Instant::now());
+    let service = Service::new(Node::channel(1).0, Options::default());
+    let (mut deliveries, start) = (Deliveries::new(&service.receipts), Instant::now());
     deliveries.unsent.push_back(Claim::Receipt {
         ticket: 0,
         receipt: 7,
@@ -50,7 +50,7 @@ fn seconds_until_lost(paused_for_s: u64) -> Option<u64> {
             is_paused: *second <= paused_for_s,
             ..queue(REPLY_BYTES, false)
         };
-        deliveries.poll(queue, STALL_TIMEOUT, start + Duration::from_secs(*second));
+        deliveries.poll(queue, &service, start + Duration::from_secs(*second));
         deliveries.is_empty()
     })
 }
@@ -62,11 +62,11 @@ async fn a_client_that_is_not_reading_has_longer_than_a_silent_host() {
 
 #[tokio::test(start_paused = true)]
 async fn a_written_pop_without_a_receipt_is_lost_only_if_it_was_late_and_its_closed_client_reset_it() {
-    let receipts = Receipts::new(Node::channel(1).0);
+    let service = Service::new(Node::channel(1).0, Options::default());
     for case in 0..32 {
         let [is_written, is_late, is_half_closed, is_reset, is_acknowledged] =
             [1, 2, 4, 8, 16].map(|bit| case & bit != 0);
-        let mut deliveries = Deliveries::new(&receipts);
+        let mut deliveries = Deliveries::new(&service.receipts);
         pop(&mut deliveries, 0, Duration::from_secs(is_late.into()));
         if is_written {
             deliveries.on_written(REPLY_BYTES);
@@ -78,11 +78,7 @@ async fn a_written_pop_without_a_receipt_is_lost_only_if_it_was_late_and_its_clo
         } else {
             0
         };
-        deliveries.poll(
-            queue(unacknowledged_bytes, is_reset),
-            STALL_TIMEOUT,
-            Instant::now(),
-        );
+        deliveries.poll(queue(unacknowledged_bytes, is_reset), &service, Instant::now());
         deliveries.give_up(is_reset);
         let is_lost = !is_written || is_late && is_half_closed && is_reset && !is_acknowledged;
         assert_eq!(deliveries.take_pops().len(), usize::from(is_lost), "{case:05b}");
@@ -91,8 +87,8 @@ async fn a_written_pop_without_a_receipt_is_lost_only_if_it_was_late_and_its_clo
 
 #[tokio::test(start_paused = true)]
 async fn a_silent_host_loses_only_the_replies_with_a_receipt() {
-    let receipts = Receipts::new(Node::channel(1).0);
-    let mut deliveries = Deliveries::new(&receipts);
+    let service = Service::new(Node::channel(1).0, Options::default());
+    let mut deliveries = Deliveries::new(&service.receipts);
     deliveries.unsent.push_back(Claim::Receipt {
         ticket: 0,
         receipt: 7,
@@ -102,8 +98,8 @@ async fn a_silent_host_loses_only_the_replies_with_a_receipt() {
     deliveries.on_flushed(2, true);
     deliveries.poll(
         queue(2 * REPLY_BYTES, false),
-        STALL_TIMEOUT,
-        Instant::now() + STALL_TIMEOUT,
+        &service,
+        Instant::now() + SILENCE_MAX,
     );
     assert!(!deliveries.has_receipts() && deliveries.awaits_reset());
     deliveries.give_up(false);
