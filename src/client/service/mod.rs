@@ -23,6 +23,7 @@ pub(super) mod saves;
 pub(super) mod settings;
 pub(super) mod sharing;
 pub(super) mod slowlog;
+pub(super) mod spares;
 pub(super) mod stats;
 mod stored_users;
 pub(super) mod traffic;
@@ -91,6 +92,7 @@ pub struct Service {
     pub(super) cursors: Mutex<scan::Cursors>,
     pub(super) slot_counts: scan::slots::SlotCounts,
     pub(super) departures: departures::Departures,
+    pub(super) spares: spares::Spares,
     pub(super) pins: Arc<pins::Pins>,
     pub(super) receipts: Arc<receipts::Receipts>,
     /// The tasks that pass the unsent pops of ended connections to the node.
@@ -139,6 +141,7 @@ impl Service {
             cursors: Mutex::default(),
             slot_counts: scan::slots::SlotCounts::default(),
             departures: departures::Departures::default(),
+            spares: spares::Spares::default(),
             failed_logins: audit::FailedLogins::default(),
             denials: denials::Denials::default(),
             login_timeout: Mutex::default(),

@@ -7,8 +7,8 @@
 
 use super::mode::RedisMode::{self, Auto, Cluster, Standalone};
 use Trait::{
-    DropsWhenCutOff, FailsPingInOutage, ForSeveralAddresses, FreshReads, Master, NoCluster, NoSentinel,
-    Primary, Sentinel,
+    DropsWhenCutOff, FailsPingInOutage, ForSeveralAddresses, FreshReads, LosesSpares, Master, NoCluster,
+    NoSentinel, Primary, Sentinel,
 };
 
 /// A departure from the replies of a member, for which the leader is the master and the others are replicas.
@@ -28,6 +28,8 @@ pub(crate) enum Trait {
     FreshReads,
     /// On a node that is cut off from the majority, `INFO replication` closes the connection.
     DropsWhenCutOff,
+    /// A connection that the client does not use closes when another member falls silent; see `spares`.
+    LosesSpares,
     /// On a node that is out of service, PING closes the connection, unless the client has chosen stale reads.
     FailsPingInOutage,
     /// These traits replace all others if the client turns out to have the addresses of several nodes.
@@ -65,7 +67,14 @@ const RULES: &[Rule] = &[
             _ => false,
         },
         modes: &[Auto, Standalone],
-        traits: &[Primary, NoCluster, NoSentinel, FreshReads, DropsWhenCutOff],
+        traits: &[
+            Primary,
+            NoCluster,
+            NoSentinel,
+            FreshReads,
+            DropsWhenCutOff,
+            LosesSpares,
+        ],
     },
     // With `serviceName`, it sends no name to a sentinel, and rejects one whose INFO reports another mode.
     Rule {

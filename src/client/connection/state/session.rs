@@ -16,7 +16,7 @@ use crate::client::commands::{CommandSpec, ConnectionAction, LibraryField, flag}
 use crate::client::protocol::REDIS_VERSION;
 use crate::client::protocol::reply::{Response, map, value};
 use crate::client::service::persona::{Clue, Persona, Trait};
-use crate::client::service::{Service, registry::Client};
+use crate::client::service::{Service, registry::Client, spares::SpareWatch};
 
 /// The state that other connections can see is in [`Client`].
 #[derive(Debug)]
@@ -37,6 +37,8 @@ pub(crate) struct Session {
     /// Whether its first request after the login was SENTINEL MASTERS.
     began_with_masters: bool,
     monitor: Option<Box<Monitor>>,
+    /// Held for a library that loses its spare connections.
+    spare_watch: Option<SpareWatch>,
     /// Whether the client is one of raftline's own tools.
     is_tool: bool,
     /// Whether it has identified itself as one. A library can resemble an older tool.
@@ -67,6 +69,7 @@ impl Session {
             stale_reader: None,
             began_with_masters: false,
             monitor: None,
+            spare_watch: None,
             is_tool: false,
             has_tool_handshake: false,
         }
@@ -262,6 +265,8 @@ impl Session {
         let mut details = self.client.details();
         (details.persona, details.recognized_at) = (Some(persona), Some(Instant::now()));
         drop(details);
+        let loses_spares = service.persona(&self.client).has(Trait::LosesSpares);
+        self.spare_watch = loses_spares.then(|| service.spares.watch(&service.node, &service.clients));
         // Depending on its version, ioredis sends READONLY before or after its ready check.
         if persona.has(Trait::FreshReads) && !self.is_mode_explicit {
             self.read_as(self.default_mode);
