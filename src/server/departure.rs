@@ -35,6 +35,7 @@ pub(super) fn start(
     async move {
         // Otherwise it could replace `Stopping` with `Demoted`.
         follower.shutdown().await;
+        service.set_awaits_programs(true);
         let delay = stop_delay.unwrap_or_else(|| default_delay(id, service.node()));
         let stay = async {
             if !delay.is_zero() {
@@ -58,6 +59,7 @@ async fn follow_leadership(id: NodeId, service: Arc<Service>, transport: Arc<Onc
             continue;
         };
         if std::mem::replace(&mut has_led_last, leads) != leads {
+            service.set_awaits_programs(!leads);
             service.set_departure(id, (!leads).then_some(Departure::Demoted));
             if !leads {
                 share_clients(&service, &transport).await;
@@ -66,13 +68,12 @@ async fn follow_leadership(id: NodeId, service: Arc<Service>, transport: Arc<Onc
     }
 }
 
-/// Redirects further clients as the other nodes name them.
+/// Redirects further clients once the other nodes have named them.
 async fn share_clients(service: &Service, transport: &OnceLock<Arc<Transport>>) {
     if let Some(transport) = service.node().shard().and(transport.get()) {
-        let reconsider = || service.reconsider_departure();
-        let sharing = share_cluster_clients(service.node(), transport, &reconsider);
-        let _ = timeout(SHARING_TIMEOUT, sharing).await;
+        let _ = timeout(SHARING_TIMEOUT, share_cluster_clients(service.node(), transport)).await;
     }
+    service.set_awaits_programs(false);
 }
 
 /// A connection looks for the leader once for each announcement, so each new leader needs another.

@@ -10,7 +10,7 @@ use support::wait::{SOON, wait_for};
 
 use crate::users::await_blocked;
 
-fn encode(request: &str) -> String {
+pub(crate) fn encode(request: &str) -> String {
     let bulks = request
         .split(' ')
         .map(|text| format!("${}\r\n{text}\r\n", text.len()));

@@ -1,6 +1,6 @@
 //! Which connections must send their Cluster clients to the leader. See `connection::state::redirection`.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, OnceLock};
 
 use super::Service;
@@ -22,6 +22,8 @@ pub(crate) struct Departures {
     changes: AtomicU64,
     /// With this node's ID, and that of its newest client at the time.
     current: Mutex<Option<(Departure, NodeId, u64)>>,
+    /// Whether the other nodes have yet to say which programs they know.
+    awaits_programs: AtomicBool,
     /// `shard.cluster_users`.
     cluster_users: OnceLock<Vec<String>>,
 }
@@ -30,6 +32,11 @@ impl Departures {
     #[inline]
     pub(crate) fn changes(&self) -> u64 {
         self.changes.load(Ordering::Acquire)
+    }
+
+    /// False while another node may know that a program is a Sentinel client, and this one does not yet.
+    pub(crate) fn may_guess(&self) -> bool {
+        !self.awaits_programs.load(Ordering::Acquire)
     }
 
     /// Whether the operator has declared that all clients of this user follow `MOVED`. `None` without the setting.
@@ -58,8 +65,16 @@ impl Service {
         self.reconsider_departure();
     }
 
+    /// While this is set, only the connections that are certain to follow `MOVED` get it.
+    pub(crate) fn set_awaits_programs(&self, is_waiting: bool) {
+        self.departures
+            .awaits_programs
+            .store(is_waiting, Ordering::Release);
+        self.reconsider_departure();
+    }
+
     /// Makes the connections check again whether they belong to Cluster clients.
-    pub(crate) fn reconsider_departure(&self) {
+    fn reconsider_departure(&self) {
         self.departures.changes.fetch_add(1, Ordering::Release);
         self.clients.wake_blocked();
     }

@@ -3,6 +3,8 @@
 //! Most Cluster clients load the slots on one connection, to any node, and send their commands on others. So a node
 //! needs the other nodes' knowledge to recognize them. A program is a hash that the client layer chooses. Entries have
 //! no TTL, because some libraries load the slots only when they start. A lost entry costs only a redirection.
+//!
+//! The client layer also enters the programs that have asked a sentinel, under other hashes.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -23,22 +25,19 @@ impl ClusterClients {
         lock(&self.0).keys().copied().collect()
     }
 
-    /// Adds programs with their times. Beyond the limit, the oldest are forgotten. Returns whether any was unknown.
-    pub(crate) fn extend(&self, programs: impl Iterator<Item = (u64, u64)>) -> bool {
+    /// Adds programs with their times. Beyond the limit, the oldest are forgotten.
+    pub(crate) fn extend(&self, programs: impl Iterator<Item = (u64, u64)>) {
         let mut known = lock(&self.0);
-        let before = known.len();
         for (program, time) in programs.take(CLUSTER_CLIENTS_MAX) {
             let latest = known.entry(program).or_default();
             *latest = time.max(*latest);
         }
-        let has_grown = known.len() > before;
         if let excess @ 1.. = known.len().saturating_sub(CLUSTER_CLIENTS_MAX) {
             let mut by_age = Vec::from_iter(known.iter().map(|(program, time)| (*time, *program)));
             for (_, program) in by_age.select_nth_unstable(excess).0 {
                 known.remove(program);
             }
         }
-        has_grown
     }
 
     /// Each program and its time, as two big-endian numbers of 8 bytes.
@@ -49,13 +48,13 @@ impl ClusterClients {
     }
 
     /// [`ClusterClients::extend`] with what another node has encoded.
-    pub(in crate::node) fn merge(&self, encoded: &[u8]) -> bool {
+    pub(in crate::node) fn merge(&self, encoded: &[u8]) {
         let pairs = encoded
             .as_chunks()
             .0
             .iter()
             .map(|pair| u128::from_be_bytes(*pair));
-        self.extend(pairs.map(|pair| ((pair >> 64) as u64, pair as u64)))
+        self.extend(pairs.map(|pair| ((pair >> 64) as u64, pair as u64)));
     }
 }
 
@@ -68,8 +67,7 @@ mod tests {
         let (ours, theirs) = (ClusterClients::default(), ClusterClients::default());
         ours.extend((0..CLUSTER_CLIENTS_MAX as u64).map(|program| (program, program + 1)));
         theirs.extend([(0, 9), (5, 0), (u64::MAX, 9)].into_iter());
-        assert!(ours.merge(&[theirs.encode(), vec![7]].concat()));
-        assert!(!ours.merge(&theirs.encode()));
+        ours.merge(&[theirs.encode(), vec![7]].concat());
         assert_eq!(
             [0, 1, 2, 5, u64::MAX].map(|program| ours.contains(program)),
             [true, false, true, true, true]

@@ -113,9 +113,8 @@ async fn keep_roster(node: Node) {
 }
 
 /// Exchanges the known Cluster clients with the running nodes of all shards, first those of this one. The caller limits
-/// the time. A node that fails, or is of an earlier release, is left out. `on_news` follows each response that
-/// names an unknown client.
-pub(crate) async fn share_cluster_clients(node: &Node, transport: &Transport, on_news: &(dyn Fn() + Sync)) {
+/// the time. A node that fails, or is of an earlier release, is left out.
+pub(crate) async fn share_cluster_clients(node: &Node, transport: &Transport) {
     let (directory, own_address) = (node.directory(), transport.own_address());
     let own = directory.map().own().map(|own| own.id).unwrap_or_default();
     let mut peers = Vec::new();
@@ -133,8 +132,7 @@ pub(crate) async fn share_cluster_clients(node: &Node, transport: &Transport, on
             link.receive().await
         };
         match exchange.await {
-            Ok((response, _permit)) if directory.clients.merge(&response) => on_news(),
-            Ok(_) => {}
+            Ok((response, _permit)) => directory.clients.merge(&response),
             Err(error) => tracing::debug!(%peer, %error, "a node has not named its Cluster clients"),
         }
     };

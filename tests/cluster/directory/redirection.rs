@@ -9,6 +9,7 @@ use support::cluster::{Cluster, Shards};
 use support::wait::{SOON, let_pass, wait_for};
 
 use super::run;
+use crate::hangups::encode;
 use crate::users::await_blocked;
 
 /// A RESP2 connection.
@@ -36,12 +37,12 @@ impl Resp {
     }
 
     fn send(&mut self, request: &str) {
-        let bulks = Vec::from_iter(
-            request
-                .split(' ')
-                .map(|text| format!("${}\r\n{text}\r\n", text.len())),
-        );
-        let encoded = format!("*{}\r\n{}", bulks.len(), bulks.concat());
+        self.send_all(&[request]);
+    }
+
+    /// Sends a pipeline in one write.
+    fn send_all(&mut self, requests: &[&str]) {
+        let encoded: String = requests.iter().map(|request| encode(request)).collect();
         self.0.get_mut().write_all(encoded.as_bytes()).unwrap();
     }
 
@@ -116,15 +117,48 @@ fn without_the_setting_a_node_redirects_the_programs_that_have_loaded_the_slots(
         shard.make_leader(new);
         await_reply(&mut busy, &moved);
         assert_eq!([python.call("SET b 1"), plain.call("SET b 1")], ["+OK"; 2]);
-        await_reply(&mut busy, "+OK");
+        assert_eq!(busy.call("SET b 1"), "+OK");
         assert_eq!(pausing.call("SET b 1"), moved);
 
         shard.begin_to_terminate(old);
         await_reply(&mut python, &moved);
         // The first has ignored a redirection.
         assert_eq!([busy.call("SET b 1"), plain.call("SET b 1")], ["+OK"; 2]);
-        await_reply(&mut python, "+OK");
+        assert_eq!(python.call("SET b 1"), "+OK");
     }
+}
+
+#[test]
+fn a_guess_spares_sentinel_clients_and_keeps_the_order_of_a_pipeline() {
+    let shards = Cluster::builder(3)
+        .steady()
+        .set("node", "stop_delay = '10m'")
+        .start_shards(1);
+    let (shard, old, other) = (&shards[0], shards[0].leader(), shards[0].follower());
+    let [mut sentinel, mut probe] = ["redis-py", "go-redis"].map(|library| {
+        let mut client = Resp::of_library(shard, old, library);
+        Resp::of_library(shard, old, library).call("CLUSTER SLOTS");
+        assert_eq!(client.call("SET b 0"), "+OK");
+        client
+    });
+    // Only another node knows that this program uses Sentinel too.
+    Resp::of_library(shard, other, "redis-py").call("SENTINEL MASTERS");
+    shard.begin_to_terminate(old);
+    wait_for("the stop", SOON, || {
+        assert_eq!(sentinel.call("SET b 1"), "+OK");
+        let is_stopping = shard.log_lines(old, &["waiting for clients to move"]) > 0;
+        (is_stopping && Resp::of_library(shard, old, "go-redis").call("SET b 1") != "+OK").then_some(())
+    });
+    assert_eq!(sentinel.call("SET b 1"), "+OK");
+
+    // The last command of a pipeline may arrive by itself.
+    probe.send_all(&["SET b 2", "SET b 3"]);
+    let replies = [probe.receive(), probe.receive(), probe.call("SET b 4")];
+    assert!(
+        replies.iter().all(|reply| reply.starts_with("-MOVED")),
+        "{replies:?}"
+    );
+    assert_eq!(probe.call("SET b 5"), "+OK");
 }
 
 #[test]

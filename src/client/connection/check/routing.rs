@@ -5,6 +5,9 @@ use crate::client::connection::state::{Context, Request, Routed, slots};
 use crate::client::protocol::codec::Protocol;
 use crate::kv::{Argv, Error, Shard};
 
+/// Libraries collect at least this much of a pipeline for one write, but may send a longer command by itself.
+const BUFFERED_BYTES: usize = 4 << 10;
+
 /// Replaces the action if a shard replies otherwise than an unsharded cluster.
 #[inline(never)]
 pub(super) fn check_on_shard(
@@ -25,9 +28,13 @@ pub(super) fn check_on_shard(
         Ok(valid) if protocol == Protocol::Resp => {
             cx.redirection.observe(valid, &cx.session, cx.service);
             if cx.redirection.is_possible(cx.service)
-                && let Some(error) = Routed::of(valid, command, shard).and_then(|routed| redirect(cx, routed))
+                && let Some(mut routed) = Routed::of(valid, command, shard)
             {
-                *action = Err(error);
+                routed.is_alone =
+                    cx.pipeline.is_empty() && cx.input.is_empty() && argv.text.len() < BUFFERED_BYTES;
+                if let Some(error) = redirect(cx, routed) {
+                    *action = Err(error);
+                }
             }
         }
         _ => {}

@@ -6,16 +6,23 @@
 //! - It has loaded the slots itself.
 //! - `shard.cluster_users` names its user, and its library [needs it](needs_redirection). Most libraries load the slots
 //!   on one connection and send commands on others, which look exactly like those of their plain clients.
-//! - Without that setting, its [`program`] has loaded the slots on any node, and its library needs it. That can hit a
-//!   plain client, so it ends after [`PATIENCE`], and is not repeated for a connection that has ignored it.
+//! - Without that setting, its [`program`] has loaded the slots on any node and has asked none as a sentinel, and its
+//!   library needs it. That guess can hit a plain client, so it ends for good once the connection has ignored a
+//!   `MOVED`, and otherwise after [`PATIENCE`].
 //!
-//! All its commands on keys are then redirected, which keeps the order of a pipeline. A former leader that keeps
-//! running serves it again after [`PATIENCE`]. Reads under `READONLY` are meant for a replica, and are always served.
+//! A connection has ignored a `MOVED` if it asks for that slot again after reading it. The rest of a pipeline was sent
+//! before that, and must not overtake the redirected command. So both commands must have arrived alone, or be
+//! [`PATIENCE`] apart.
+//!
+//! All of a connection's commands on keys are redirected, which keeps the order of a pipeline. A former leader that
+//! keeps running serves it again after [`PATIENCE`]. Reads under `READONLY` are meant for a replica, and are always
+//! served.
 //!
 //! A redirection neither begins nor ends within a transaction, because go-redis would resend only a part of it. Nor
 //! does it begin after WATCH, which the client would leave behind. A library that cannot follow it there has its
 //! transactions served.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -38,7 +45,6 @@ const PATIENCE: Duration = Duration::from_secs(3);
 #[derive(Debug, Default)]
 pub(crate) struct Redirection {
     has_loaded_slots: bool,
-    /// It has used a slot here again after a whole redirection for that slot.
     has_ignored_moved: bool,
     /// The changes of the node's departure that it has considered.
     seen: u64,
@@ -53,6 +59,8 @@ struct Target {
     until: Option<Instant>,
     /// The slot of the latest `MOVED`.
     slot: Option<u16>,
+    /// If the redirection is a guess, the slots of the `MOVED`s since the last command that did not arrive alone.
+    lone_slots: Option<BTreeSet<u16>>,
 }
 
 /// What decides whether a command is redirected.
@@ -61,6 +69,8 @@ pub(crate) struct Routed {
     slot: u16,
     is_read: bool,
     is_watch: bool,
+    /// Whether the command is known to be no part of a pipeline.
+    pub(crate) is_alone: bool,
 }
 
 impl Routed {
@@ -70,25 +80,31 @@ impl Routed {
             slot: shard.check(action.scope()?).ok()??,
             is_read: commands::at(command?)?.has(flag::READ),
             is_watch: matches!(action, Action::Transaction(TransactionAction::Watch(_))),
+            is_alone: false,
         })
     }
 }
 
 impl Redirection {
-    /// Notes a RESP request that loads the slots. An operator's `redis-cli`, which has no name, also sends `NODES`.
+    /// Notes how a RESP client finds the members. An operator's `redis-cli`, which has no name, also sends `NODES`.
     #[inline]
     pub(crate) fn observe(&mut self, action: &Action, session: &Session, service: &Service) {
         if let Action::Local(Local::Page(Page::Discovery(query))) = action
             && !session.is_tool()
-            && match **query {
-                Discovery::Slots | Discovery::Shards => true,
-                Discovery::Nodes => is_named(session.client()),
-                _ => false,
-            }
         {
-            self.has_loaded_slots = true;
-            let entry = (program(session.client()), unix_time().as_secs());
-            service.node.directory().clients.extend([entry].into_iter());
+            let client = session.client();
+            let loads_slots = match **query {
+                Discovery::Slots | Discovery::Shards => true,
+                Discovery::Nodes => is_named(client),
+                _ => false,
+            };
+            self.has_loaded_slots |= loads_slots;
+            let hash = match loads_slots {
+                true => Some(program(client)),
+                false => query.is_sentinel().then(|| sentinel_program(client)),
+            };
+            let entry = hash.map(|hash| (hash, unix_time().as_secs()));
+            service.node.directory().clients.extend(entry.into_iter());
         }
     }
 
@@ -113,23 +129,37 @@ impl Redirection {
             return None;
         }
         if !transaction.has_commands() {
+            let is_repeated = |target: &Target| {
+                routed.is_alone
+                    && target
+                        .lone_slots
+                        .as_ref()
+                        .is_some_and(|slots| slots.contains(&routed.slot))
+            };
+            let is_over = |target: &Target| target.until.is_some_and(|until| until <= Instant::now());
             let ended = self
                 .target
-                .take_if(|target| target.until.is_some_and(|until| until <= Instant::now()));
+                .take_if(|target| is_repeated(target) || is_over(target));
             let changes = service.departures.changes();
-            self.has_ignored_moved |=
-                self.seen == changes && ended.is_some_and(|target| target.slot == Some(routed.slot));
+            self.has_ignored_moved |= ended.is_some_and(|target| {
+                is_repeated(&target) || self.seen == changes && target.slot == Some(routed.slot)
+            });
             if !transaction.is_watching() && std::mem::replace(&mut self.seen, changes) != changes {
                 self.target = self.destination(session, service).map(Box::new);
             }
         }
-        let Target { leader, slot, .. } = self.target.as_deref_mut()?;
-        *slot = Some(routed.slot);
+        let target = self.target.as_deref_mut()?;
+        target.slot = Some(routed.slot);
+        match &mut target.lone_slots {
+            Some(slots) if routed.is_alone => slots.extend([routed.slot]),
+            Some(slots) => slots.clear(),
+            None => {}
+        }
         if routed.is_watch {
             // This node may serve the connection again later, and its client may not have read this reply.
             transaction.on_watch_rejected();
         }
-        Some(moved(routed.slot, leader))
+        Some(moved(routed.slot, &target.leader))
     }
 
     /// Whether the client subscribes to a shard channel again on the leader, if this node ends the subscription. A
@@ -150,14 +180,20 @@ impl Redirection {
             false => service.departures.is_cluster_user(&client.details().user),
         };
         let may_infer = !self.has_ignored_moved
+            && service.departures.may_guess()
             && (is_stopping || needs_early_redirection(&client.details().library_name));
-        let follows = known.unwrap_or_else(|| may_infer && directory.clients.contains(program(client)));
+        let follows = known.unwrap_or_else(|| {
+            may_infer
+                && directory.clients.contains(program(client))
+                && !directory.clients.contains(sentinel_program(client))
+        });
         let map = directory.map();
         let leader = map.own()?.running_leader()?;
         (follows && !session.is_tool() && leader.id != node).then(|| Target {
             leader: leader.client.clone(),
             until: (!is_stopping || known.is_none()).then(|| Instant::now() + PATIENCE),
             slot: None,
+            lone_slots: known.is_none().then(BTreeSet::new),
         })
     }
 }
@@ -168,14 +204,19 @@ fn is_named(client: &Client) -> bool {
 
 /// A hash of what the connections of one program have in common. Nodes compare it, so its input must not change.
 fn program(client: &Client) -> u64 {
+    let user = client.details().user.clone();
+    hash_with(client, &user)
+}
+
+/// The same for a program that has asked a sentinel, which it may do as another user. No user's name has a space.
+fn sentinel_program(client: &Client) -> u64 {
+    hash_with(client, "any user")
+}
+
+fn hash_with(client: &Client, user: &str) -> u64 {
     // A listener on all IPv6 addresses sees IPv4 addresses in this form.
     let host = split_address(&client.address).0.trim_start_matches("::ffff:");
     let details = client.details();
-    let parts = [
-        host,
-        &details.library_name,
-        &details.library_version,
-        &details.user,
-    ];
+    let parts = [host, &details.library_name, &details.library_version, user];
     xxh3_64(parts.join(" ").as_bytes())
 }
