@@ -171,7 +171,7 @@ pub(crate) const SLOW_WRITE_MS: u64 = 250;
 /// How long a request may take while disks are slow, unless `limits.request_timeout` is set.
 pub(crate) const DISK_WAIT_MAX_MS: u64 = 60_000;
 
-/// The maximum length of `redeliver-keys`.
+/// The maximum length of `redeliver-keys`, and of `delivery-except`.
 pub(crate) const PATTERNS_MAX_BYTES: usize = 1024;
 
 // Scripts

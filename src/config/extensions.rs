@@ -14,6 +14,7 @@ use super::{Member, Persistence};
 use crate::base::limits::DISK_WAIT_MAX_MS;
 use crate::base::slot::SlotRange;
 use crate::client::{Directives, KEEPALIVE, LimitsByUser, RedisMode};
+use crate::kv::ConfigureDelivery;
 use crate::net::unix::SocketFile;
 use crate::transport::JoinSecret;
 
@@ -33,6 +34,8 @@ pub struct Extensions {
     /// `cluster.max_feature_level`: the highest feature level that the cluster may be raised to, at least 1. `None`
     /// leaves it unpinned.
     pub max_feature_level: Option<u32>,
+    /// `cluster.delivery` and `cluster.delivery_except`.
+    pub(crate) delivery: Option<ConfigureDelivery>,
     /// `cluster.auto_join`.
     pub(crate) auto_join: bool,
     /// Whether the file has the heading that every release of `raftline init` has written.
@@ -138,44 +141,17 @@ impl Extensions {
     /// The keys that differ in `newer` and take effect only after a restart. The pattern has no `..`, so a new field
     /// must be classified before this compiles.
     pub(super) fn needs_restart(&self, newer: &Extensions) -> Vec<&'static str> {
+        #[rustfmt::skip]
         let Extensions {
-            max_feature_level: level,
-            auto_join,
-            join_secret,
-            fixed_snapshot_interval,
-            is_log_size_set: has_size,
-            history,
-            max_resident_memory: memory,
-            max_execution_time: time,
-            is_timeout_set: is_set,
-            tcp_keepalive,
-            redis_mode,
-            priority,
-            stop_delay,
-            slots,
-            shard_seeds,
-            awaits_split,
-            cluster_users,
-            unix_socket,
-            allow_unauthenticated_clients: _,
-            allow_plaintext_peers: _,
-            is_from_init: _,
-            own_member: _,
-            user_limits: _,
-            user_sources: _,
-            login_timeout: _,
-            faults_from_stdin: _,
-            client_addresses: _,
-            plain_port: _,
-            directives: _,
-            rejects_peers: _,
-            peer_secret: _,
-            stores_peer_secret: _,
-            is_volatile: _,
-            skips_feed_history: _,
-            bounds_cache_history: _,
-            log_share_bytes: _,
-            persistence: _,
+            max_feature_level: level, delivery, auto_join, join_secret, fixed_snapshot_interval,
+            is_log_size_set: has_size, history, max_resident_memory: memory, max_execution_time: time,
+            is_timeout_set: is_set, tcp_keepalive, redis_mode, priority, stop_delay, slots, shard_seeds, awaits_split,
+            cluster_users, unix_socket,
+            // A reload applies these, or no key sets them.
+            allow_unauthenticated_clients: _, allow_plaintext_peers: _, is_from_init: _, own_member: _, user_limits: _,
+            user_sources: _, login_timeout: _, faults_from_stdin: _, client_addresses: _, plain_port: _, directives: _,
+            rejects_peers: _, peer_secret: _, stores_peer_secret: _, is_volatile: _, skips_feed_history: _,
+            bounds_cache_history: _, log_share_bytes: _, persistence: _,
         } = newer;
         let interval_differs = self.fixed_snapshot_interval != *fixed_snapshot_interval;
         differing(&[
@@ -184,6 +160,7 @@ impl Extensions {
             ("limits.max_resident_memory", self.max_resident_memory != *memory),
             ("limits.max_execution_time", self.max_execution_time != *time),
             ("limits.request_timeout", self.is_timeout_set != *is_set),
+            ("cluster.delivery", self.delivery != *delivery),
             ("cluster.auto_join", self.auto_join != *auto_join),
             ("cluster.secret_file", self.join_secret != *join_secret),
             ("storage.snapshot_log_bytes", self.is_log_size_set != *has_size),

@@ -11,10 +11,12 @@ use std::time::Duration;
 use tracing_subscriber::EnvFilter;
 
 use crate::base::address::{is_address, is_unspecified};
+use crate::base::limits::PATTERNS_MAX_BYTES;
 use crate::base::platform::host_name;
 use crate::base::slot::SlotRange;
 use crate::base::units;
 use crate::client::{KEEPALIVE, KEEPALIVE_MAX, RedisMode, STANDALONE_NODE_ID_MAX};
+use crate::kv::{ConfigureDelivery, DeliveryMode};
 use crate::net::TlsFiles;
 use crate::net::unix::SocketFile;
 use crate::raft::NodeId;
@@ -195,6 +197,8 @@ fn cluster(source: &mut Source, extensions: &mut Extensions, has_state: bool, po
         "secret_file",
         "members",
         "max_feature_level",
+        "delivery",
+        "delivery_except",
     ];
     let mut table = source.section("cluster", &known);
     extensions.max_feature_level = source.read(
@@ -203,6 +207,7 @@ fn cluster(source: &mut Source, extensions: &mut Extensions, has_state: bool, po
         "a whole number above 0",
         |item| u32::try_from(item.integer()?).ok().filter(|level| *level > 0),
     );
+    extensions.delivery = delivery(source, &mut table);
     let name = source.read(&mut table, "name", NAME, string_if(is_name));
     let join = flag(source, &mut table, "join", false);
     // Procedures for the bundles of earlier releases add `join` to a file that now has `auto_join`.
@@ -216,6 +221,39 @@ fn cluster(source: &mut Source, extensions: &mut Extensions, has_state: bool, po
         ignores_members,
         members,
     }
+}
+
+fn delivery(source: &mut Source, table: &mut Table) -> Option<ConfigureDelivery> {
+    const MODES: &str = "\"at-most-once\" or \"at-least-once\"";
+    let parse = |item: &Item| DeliveryMode::parse(item.string()?);
+    let (mode, except) = match source.take(table, "delivery_except") {
+        None => (source.read(table, "delivery", MODES, parse), String::new()),
+        Some(item) => (
+            source.require(table, "delivery", MODES, parse),
+            key_patterns(source, &item),
+        ),
+    };
+    Some(ConfigureDelivery {
+        mode: mode?,
+        except: except.into(),
+    })
+}
+
+/// Takes a list, or one string as for `CONFIG SET`. Returns the patterns, separated by spaces.
+fn key_patterns(source: &mut Source, item: &Item) -> String {
+    let expected = format!("key patterns of at most {PATTERNS_MAX_BYTES} bytes in all");
+    let items = item.list_len().and_then(|_| source.list(item, &expected));
+    let texts: Option<Vec<&str>> = match &items {
+        Some(items) => items.iter().map(Item::string).collect(),
+        None => item.string().map(|text| vec![text]),
+    };
+    let joined = texts.map(|texts| texts.join(" "));
+    joined
+        .filter(|text| text.len() <= PATTERNS_MAX_BYTES)
+        .unwrap_or_else(|| {
+            source.reject(item, &expected);
+            String::new()
+        })
 }
 
 fn join_secret(source: &mut Source, table: &mut Table) -> Option<JoinSecret> {

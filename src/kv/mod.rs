@@ -91,10 +91,9 @@ pub(crate) use apply::scripts::draft::{Draft, Evaluation};
 pub(crate) use apply::scripts::prepared::Prepared;
 pub(crate) use apply::write::{Dedup, Unsupported};
 pub(crate) use commands::args::{Args, Argv, Span, err};
-pub(crate) use commands::cache::{
-    EvictKeys, GetCacheDatabases, GetEviction, ReplaceMemoryLimit, SetEviction,
-};
+pub(crate) use commands::cache::{EvictKeys, GetCacheDatabases, ReplaceMemoryLimit, SetEviction};
 pub(crate) use commands::database::{Bootstrap, Select, SetSettings, flush_after_rejected_select};
+pub(crate) use commands::delivery::{ConfigureDelivery, SetDelivery};
 pub(crate) use commands::functions::{AddLibraries, library_codes};
 pub(crate) use commands::generic::describe::Describe;
 pub(crate) use commands::generic::expiry::ExpireDue;
@@ -135,6 +134,7 @@ pub(crate) use state::cache::{CacheCounts, Excess, Policies, Policy};
 pub(crate) use state::databases::DatabaseSize;
 pub(crate) use state::db::{Db, DbMut};
 pub(crate) use state::defragment::Defragmentation;
+pub(crate) use state::delivery::DeliveryMode;
 pub(crate) use state::digests::UsersDigest;
 pub(crate) use state::estimate::MemoryEstimate;
 pub(crate) use state::garbage::BulkDeletion;
@@ -152,6 +152,7 @@ pub(crate) use state::stored_users::{StoredUser, StoredUsers, USER_RULES_MAX, Us
 pub(crate) use state::unconfirmed::{REDELIVER_AFTER_MS, RedeliveryCounts};
 pub(crate) use state::user::User;
 pub(crate) use state::victims::{Candidates, Sources};
+pub(crate) use state::view::settings::ReplicatedSettings;
 pub(crate) use state::waiter::{WAITER_BYTES, Waiter, WaiterId};
 pub(crate) use types::stream::{Counters as StreamCounters, NODE_MAX_BYTES, NODE_MAX_ENTRIES, StreamId};
 pub(crate) use types::value::Text;

@@ -325,6 +325,7 @@ fn node_settings(config: &Config, extensions: &Extensions) -> node::Settings {
     let execution_time = extensions.max_execution_time(config.limits.request_timeout);
     node::Settings {
         max_feature_level: extensions.max_feature_level,
+        delivery: extensions.delivery.clone(),
         faults_from_stdin: extensions.faults_from_stdin,
         fixed_snapshot_interval: extensions.fixed_snapshot_interval,
         scales_log: !extensions.is_log_size_set && !extensions.fixed_snapshot_interval,

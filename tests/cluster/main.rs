@@ -27,6 +27,7 @@ mod containers;
 mod corruption;
 mod crashes;
 mod daily;
+mod delivery;
 mod directory;
 mod elections;
 mod failover;

@@ -120,6 +120,24 @@ impl Site {
     }
 }
 
+#[test]
+fn delivery_is_a_directive() {
+    let site = Site::new("delivery at-least-once\ndelivery-except sem:* 'lock'\n");
+    let server = site.start("");
+    assert_eq!(
+        [site.get("delivery"), site.get("delivery-except")],
+        ["at-least-once", "sem:* lock"]
+    );
+    drop(server);
+    let _server = site.start("--delivery at-most-once");
+    assert_eq!(site.get("delivery"), "at-most-once");
+    assert!(
+        Site::new("")
+            .failure("--delivery twice", 2)
+            .contains("at-most-once, at-least-once")
+    );
+}
+
 /// raftline, and Redis if it is installed.
 fn programs() -> impl Iterator<Item = PathBuf> {
     [raftline()].into_iter().chain(Product::Redis7.program())

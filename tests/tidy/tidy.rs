@@ -415,6 +415,7 @@ fn only_the_sequencer_stores_proposals() {
 fn only_an_open_log_proposes() {
     let interrupting = [
         "cluster/clocks.rs",
+        "cluster/delivery.rs",
         "cluster/level.rs",
         "cluster/slots.rs",
         "membership/leader_tasks.rs",

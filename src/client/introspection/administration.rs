@@ -6,7 +6,7 @@ use crate::client::commands::administration::{Administration, Filter, UserQuery}
 use crate::client::commands::err;
 use crate::client::protocol::reply::{Response, map};
 use crate::client::service::{mode::RedisMode, registry::Client};
-use crate::kv::{Error, Reply};
+use crate::kv::{Error, Reply, View};
 use crate::node::Outcome;
 use std::sync::Arc;
 
@@ -50,8 +50,8 @@ pub(crate) fn execute(
             service.denials.clear();
             Reply::Ok.into()
         }
-        Administration::ConfigGet(patterns) => replicated::finish_get(service, &patterns, reply),
-        Administration::ConfigSet(pairs) => replicated::finish_set(service, pairs, reply)?.into(),
+        Administration::ConfigGet(patterns) => get_config(service, &patterns, view.as_deref(), reply),
+        Administration::ConfigSet(pairs) => replicated::finish_set(service, &pairs, reply)?.into(),
         Administration::ResetStat => {
             service.commands.reset();
             service.counters.reset();
@@ -70,6 +70,13 @@ pub(crate) fn execute(
         Administration::SaveInBackground => save_in_background(service, false)?,
         Administration::RewriteLog => save_in_background(service, true)?,
     })
+}
+
+fn get_config(service: &Service, patterns: &[Vec<u8>], view: Option<&View>, reply: Reply) -> Response {
+    match view {
+        Some(_) => replicated::list(service, patterns, view),
+        None => replicated::finish_get(service, patterns, reply),
+    }
 }
 
 /// Returns the number of matching clients.

@@ -1,4 +1,5 @@
-//! CONFIG GET and SET. Changes last until the node stops; the configuration file is not rewritten.
+//! CONFIG GET and SET of a node's own settings. Changes last until the node stops; the configuration file is not
+//! rewritten. The other settings are in `replicated`.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -11,6 +12,8 @@ use crate::client::protocol::reply::value;
 use crate::client::service::{Service, options::KEEPALIVE_MAX, slowlog};
 use crate::kv::{Error, NODE_MAX_BYTES, Reply};
 use crate::node::Renames;
+
+pub(super) const NOT_AN_INTEGER: &str = "argument couldn't be parsed into an integer";
 
 /// The maximum idle timeout, as in Redis.
 const TIMEOUT_MAX_S: i64 = i32::MAX as i64;
@@ -65,7 +68,6 @@ pub(super) struct Set {
 impl Set {
     /// Parses an integer, as Redis does, or a duration with a unit.
     pub(super) fn parse(&self, text: &str) -> Result<i64, String> {
-        const NOT_AN_INTEGER: &str = "argument couldn't be parsed into an integer";
         if let Ok(number) = text.parse() {
             return Ok(number);
         }
@@ -110,7 +112,6 @@ const SETTINGS: &[Setting] = &[
     }),
     busy_threshold("busy-reply-threshold"),
     fixed("cluster-enabled", |_| "no".into()),
-    fixed("databases", |service| service.node.databases().to_string()),
     fixed("latency-tracking", |_| "yes".into()),
     fixed("limits.client_threads", |service| {
         service.options.threads.to_string()
@@ -145,11 +146,6 @@ const SETTINGS: &[Setting] = &[
             store: |service, count| service.settings.set_max_connections(count as usize),
         }),
     },
-    // From feature level 5, `replicated` serves these two.
-    fixed("maxmemory", |service| {
-        service.options.max_memory_bytes.to_string()
-    }),
-    fixed("maxmemory-policy", |_| "noeviction".into()),
     fixed("port", |service| service.options.tcp_port.to_string()),
     fixed("proto-max-bulk-len", |service| {
         service.options.max_request_bytes.to_string()
@@ -191,9 +187,6 @@ const SETTINGS: &[Setting] = &[
     },
     fixed("storage.fsync", |service| fsync(service, "true", "false")),
     fixed("stream-node-max-bytes", |_| NODE_MAX_BYTES.to_string()),
-    fixed("stream-node-max-entries", |service| {
-        service.node.stream_node_entries().to_string()
-    }),
     Setting {
         name: "tcp-keepalive",
         get: |service| service.settings.keepalive_s().to_string(),
@@ -323,8 +316,7 @@ fn parse_for_files(name: &str, text: &str) -> Result<Change, &'static str> {
         ("save", _) => parse_save_rules(text)
             .map(Change::SaveRules)
             .ok_or("Invalid save parameters"),
-        (REWRITE_PERCENTAGE, _) => (text.parse().map(Change::RewritePercentage))
-            .map_err(|_| "argument couldn't be parsed into an integer"),
+        (REWRITE_PERCENTAGE, _) => (text.parse().map(Change::RewritePercentage)).map_err(|_| NOT_AN_INTEGER),
         (_, text @ ("yes" | "no")) => Ok(Change::AppendOnly(text == "yes")),
         _ => Err("argument must be 'yes' or 'no'"),
     }
@@ -339,7 +331,7 @@ pub(crate) fn starts_syncing(service: &Service, (name, text): &(String, String))
 }
 
 /// Whether a setting that cannot change already has this value.
-pub(super) fn is_fixed_at(service: &Service, name: &str, text: &str) -> bool {
+fn is_fixed_at(service: &Service, name: &str, text: &str) -> bool {
     let is_path = ["dir", "name", "file", "socket"]
         .iter()
         .any(|end| name.ends_with(end));
@@ -377,7 +369,6 @@ fn changeable(service: &Service, name: &str) -> Result<Set, Error> {
 fn file_key(name: &str) -> Option<&str> {
     match name {
         "appendfsync" => Some("storage.fsync"),
-        "maxmemory" => Some("limits.max_memory"),
         "port" => Some("listen.client"),
         "proto-max-bulk-len" => Some("limits.max_request"),
         _ => name.contains('.').then_some(name),

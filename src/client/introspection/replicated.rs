@@ -1,6 +1,9 @@
-//! CONFIG GET and SET with `notify-keyspace-events`, `redeliver-keys`, `cache-databases`, `maxmemory` or
-//! `maxmemory-policy`, and CONFIG SET with `databases` or `stream-node-max-entries`. Unlike the other settings they are
-//! replicated, so the node serves them.
+//! CONFIG GET and SET of the replicated settings, which the node serves. Each has one row here, and none in `config`.
+//!
+//! A setting that is asked for by name is read like a key, so the reply has its acknowledged value, or is an error. A
+//! wildcard that matches anything which the node knows by itself reads the applied state, and needs no quorum.
+
+use bytes::Bytes;
 
 use super::config;
 use crate::base::glob::Glob;
@@ -8,32 +11,218 @@ use crate::base::units::parse_size;
 use crate::client::protocol::reply::{Response, map};
 use crate::client::service::Service;
 use crate::kv::{
-    DbIndex, DbSet, Error, EventFilter, FeatureLevel, GetCacheDatabases, GetEventFilter, GetEviction,
-    GetRedeliverKeys, Mutation, Policy, Read, ReplaceMemoryLimit, Reply, SetEviction, SetSettings, Shape,
-    Statement, User, Write,
+    DbIndex, DbSet, DeliveryMode, Error, EventFilter, GetCacheDatabases, GetEventFilter, GetRedeliverKeys,
+    Mutation, Policy, Read, ReplaceMemoryLimit, ReplicatedSettings, Reply, SetDelivery, SetEviction,
+    Statement, View, Write,
 };
-use crate::node::{ReadMode, Task};
+use crate::node::{Operation, ReadMode, Task};
 
-const NAME: &str = "notify-keyspace-events";
-const REDELIVER_KEYS: &str = "redeliver-keys";
-const CACHE: &str = "cache-databases";
-const MAX_MEMORY: &str = "maxmemory";
-const POLICY: &str = "maxmemory-policy";
-const DATABASES: &str = "databases";
-const NODE_ENTRIES: &str = "stream-node-max-entries";
-
-const INVALID: &str = "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.";
-
-/// Whether CONFIG GET with these patterns needs the node.
-pub(crate) fn is_selected(service: &Service, patterns: &[Vec<u8>]) -> bool {
-    [NAME, REDELIVER_KEYS, CACHE]
-        .iter()
-        .any(|name| selects(patterns, name))
-        || selects_eviction(service, patterns)
+struct Setting {
+    name: &'static str,
+    /// `None` stands for the node's own value.
+    get: fn(&ReplicatedSettings) -> Option<Bytes>,
+    /// What the node knows without its state. Below feature level 5, those for eviction have this value.
+    own: Option<fn(&Service) -> String>,
+    /// Adds a value to the changes. An error is the cause in Redis's wording.
+    set: fn(&mut SetDelivery, &str) -> Result<(), String>,
+    kind: Kind,
 }
 
-fn selects_eviction(service: &Service, patterns: &[Vec<u8>]) -> bool {
-    service.node.level() >= FeatureLevel::V5 && (selects(patterns, MAX_MEMORY) || selects(patterns, POLICY))
+/// How a setting takes part in a transaction.
+#[derive(Clone, Copy)]
+enum Kind {
+    /// CONFIG SET is a step of the entry, and so is CONFIG GET if there is a read for it.
+    Step(Option<fn() -> Read>),
+    /// Both run after the transaction.
+    Later,
+    /// Likewise. Below feature level 5, it can be set only to the value that it has.
+    Eviction,
+}
+
+const POLICY: &str = "maxmemory-policy";
+
+const SETTINGS: &[Setting] = &[
+    Setting {
+        name: "cache-databases",
+        get: |all| text(all.cache),
+        own: None,
+        set: |changes, text| {
+            let why = "argument must be database numbers, separated by spaces";
+            put(&mut changes.others.cache, DbSet::parse(text), why)
+        },
+        kind: Kind::Step(Some(|| GetCacheDatabases { unused: false }.into())),
+    },
+    Setting {
+        name: "databases",
+        get: |all| text(all.databases),
+        own: Some(|service| service.node.databases().to_string()),
+        set: |changes, text| {
+            put(
+                &mut changes.others.databases,
+                text.parse().ok(),
+                config::NOT_AN_INTEGER,
+            )
+        },
+        kind: Kind::Step(None),
+    },
+    Setting {
+        name: "delivery",
+        get: |all| text(all.delivery.name()),
+        own: None,
+        set: |changes, text| {
+            put(
+                &mut changes.mode,
+                DeliveryMode::parse(text),
+                &one_of(DeliveryMode::NAMES),
+            )
+        },
+        kind: Kind::Later,
+    },
+    Setting {
+        name: "delivery-except",
+        get: |all| Some(all.delivery_except.clone()),
+        own: None,
+        set: |changes, patterns| put(&mut changes.except, text(patterns), ""),
+        kind: Kind::Later,
+    },
+    Setting {
+        name: "maxmemory",
+        get: |all| text(all.max_memory_bytes).filter(|_| all.max_memory_bytes > 0),
+        own: Some(|service| service.options.max_memory_bytes.to_string()),
+        set: |changes, text| {
+            let bytes = parse_size(&text.to_lowercase());
+            put(
+                &mut changes.max_memory_bytes,
+                bytes,
+                "argument must be a memory value",
+            )
+        },
+        kind: Kind::Eviction,
+    },
+    Setting {
+        name: POLICY,
+        get: |all| text(all.policy.name()),
+        own: Some(|_| Policy::NoEviction.name().into()),
+        set: |changes, text| {
+            let names = Policy::ALL.map(|(_, name)| name).join(", ");
+            put(&mut changes.policy, Policy::parse(text), &one_of(&names))
+        },
+        kind: Kind::Eviction,
+    },
+    Setting {
+        name: "notify-keyspace-events",
+        get: |all| text(all.events),
+        own: None,
+        set: |changes, text| {
+            let why = "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.";
+            put(
+                &mut changes.others.events,
+                EventFilter::parse(text.as_bytes()),
+                why,
+            )
+        },
+        kind: Kind::Step(Some(|| GetEventFilter {}.into())),
+    },
+    Setting {
+        name: "redeliver-keys",
+        get: |all| Some(all.redeliver_keys.clone()),
+        own: None,
+        set: |changes, patterns| put(&mut changes.others.redeliver_keys, text(patterns), ""),
+        kind: Kind::Step(Some(|| GetRedeliverKeys { unused: false }.into())),
+    },
+    Setting {
+        name: "stream-node-max-entries",
+        get: |all| text(all.node_entries),
+        own: Some(|service| service.node.stream_node_entries().to_string()),
+        set: |changes, text| {
+            put(
+                &mut changes.others.node_entries,
+                text.parse().ok(),
+                config::NOT_AN_INTEGER,
+            )
+        },
+        kind: Kind::Step(None),
+    },
+];
+
+fn text(value: impl ToString) -> Option<Bytes> {
+    Some(value.to_string().into())
+}
+
+fn one_of(names: &str) -> String {
+    format!("argument(s) must be one of the following: {names}")
+}
+
+/// Stores a parsed value. `why` is the error if there is none.
+fn put<T>(slot: &mut Option<T>, value: Option<T>, why: &str) -> Result<(), String> {
+    match slot.replace(value.ok_or(why)?) {
+        Some(_) => Err("duplicate parameter".into()),
+        None => Ok(()),
+    }
+}
+
+fn find(name: &str) -> Option<&'static Setting> {
+    SETTINGS.iter().find(|setting| setting.name == name)
+}
+
+fn selected(patterns: &[Vec<u8>]) -> impl Iterator<Item = &'static Setting> {
+    let globs: Vec<Glob> = patterns.iter().map(|pattern| Glob::new(pattern)).collect();
+    SETTINGS
+        .iter()
+        .filter(move |setting| globs.iter().any(|glob| glob.matches(setting.name.as_bytes())))
+}
+
+/// Whether CONFIG GET with these patterns needs the node.
+pub(crate) fn is_selected(_: &Service, patterns: &[Vec<u8>]) -> bool {
+    selected(patterns).next().is_some()
+}
+
+/// Whether CONFIG GET with these patterns must fail unless it can read the current values.
+fn needs_quorum(service: &Service, patterns: &[Vec<u8>]) -> bool {
+    let is_named = |setting: &Setting| patterns.iter().any(|pattern| pattern == setting.name.as_bytes());
+    selected(patterns).any(is_named)
+        || selected(patterns).all(|setting| setting.own.is_none())
+            && config::matching(service, patterns).is_empty()
+}
+
+pub(crate) fn get_task(service: &Service, patterns: &[Vec<u8>], db: DbIndex, mode: ReadMode) -> Task {
+    let mode = match needs_quorum(service, patterns) {
+        true => mode,
+        false => ReadMode::Stale,
+    };
+    Task::in_database(db, Operation::View(mode))
+}
+
+/// The reply to CONFIG GET if [`get_task`] has failed with `reply`, or was not needed.
+pub(crate) fn finish_get(service: &Service, patterns: &[Vec<u8>], reply: Reply) -> Response {
+    match reply {
+        Reply::Error(error) if needs_quorum(service, patterns) => error.into(),
+        _ => list(service, patterns, None),
+    }
+}
+
+/// The local settings that match, and the replicated ones in the view of [`get_task`].
+pub(super) fn list(service: &Service, patterns: &[Vec<u8>], view: Option<&View>) -> Response {
+    let (mut all, replicated) = (
+        config::matching(service, patterns),
+        view.map(View::replicated_settings),
+    );
+    all.extend(selected(patterns).filter_map(|setting| {
+        let own = || text(setting.own?(service));
+        let value = replicated.as_ref().and_then(setting.get).or_else(own)?;
+        Some((setting.name.to_owned(), Reply::Value(value)))
+    }));
+    all.sort_by(|(first, _), (second, _)| first.cmp(second));
+    map(all).into()
+}
+
+/// CONFIG GET as a step of a transaction, if it names exactly one setting that has a read.
+pub(crate) fn get_step(patterns: &[Vec<u8>]) -> Option<Statement> {
+    let [name] = patterns else { return None };
+    match find(str::from_utf8(name).ok()?)?.kind {
+        Kind::Step(read) => Some(Statement::Read(read?())),
+        Kind::Later | Kind::Eviction => None,
+    }
 }
 
 /// Whether CONFIG SET with these pairs needs the node.
@@ -41,114 +230,62 @@ pub(crate) fn is_changed(service: &Service, pairs: &[(String, String)]) -> bool 
     pairs.iter().any(|pair| needs_node(service, pair))
 }
 
-/// Below feature level 5, the settings for eviction can only be set to the values that they have.
-fn needs_node(service: &Service, (name, text): &(String, String)) -> bool {
-    is_replicated(name)
-        && (!is_for_eviction(name)
-            || !service.node.lacks_level_5()
-            || !config::is_fixed_at(service, name, text))
+fn needs_node(service: &Service, pair: &(String, String)) -> bool {
+    find(&pair.0).is_some() && !(service.node.lacks_level_5() && is_in_effect_below_level_5(service, pair))
+}
+
+fn is_in_effect_below_level_5(service: &Service, (name, text): &(String, String)) -> bool {
+    let own = find(name).and_then(|setting| setting.own.filter(|_| matches!(setting.kind, Kind::Eviction)));
+    own.is_some_and(|own| own(service).eq_ignore_ascii_case(text))
 }
 
 /// Whether CONFIG SET with these pairs is part of a transaction's entry. Any other runs after the transaction.
 pub(crate) fn is_step(pairs: &[(String, String)]) -> bool {
-    pairs
-        .iter()
-        .any(|(name, _)| is_replicated(name) && !is_for_eviction(name))
-}
-
-pub(crate) fn get_task(service: &Service, patterns: &[Vec<u8>], db: DbIndex, mode: ReadMode) -> Task {
-    // The local settings must be available without a quorum.
-    let has_local = !config::matching(service, patterns).is_empty();
-    let mode = if has_local { ReadMode::Stale } else { mode };
-    if selects_eviction(service, patterns) {
-        return Task::Read(GetEviction {}.into(), db, User::ANONYMOUS, mode);
-    }
-    let with_event_filter = selects(patterns, NAME);
-    // A wildcard must also work at a feature level that has only one database, and no `redeliver-keys`.
-    let is_supported = service.node.databases() > 1 || !with_event_filter;
-    let read: Read = match is_supported && selects(patterns, REDELIVER_KEYS) {
-        _ if selects(patterns, CACHE) => GetCacheDatabases { with_others: true }.into(),
-        true => GetRedeliverKeys { with_event_filter }.into(),
-        false => GetEventFilter {}.into(),
-    };
-    Task::Read(read, DbIndex::ZERO, User::ANONYMOUS, mode)
-}
-
-/// Combines the node's reply to [`get_task`] with the local settings.
-pub(crate) fn finish_get(service: &Service, patterns: &[Vec<u8>], reply: Reply) -> Response {
-    let mut all = config::matching(service, patterns);
-    match reply.shape() {
-        Shape::Error(_) if all.is_empty() => return reply.into(),
-        Shape::Map(settings) => {
-            for setting in settings.chunks(2) {
-                if let [Reply::Value(name), value] = setting
-                    && let name = String::from_utf8_lossy(name).into_owned()
-                    && selects(patterns, &name)
-                {
-                    all.retain(|(other, _)| *other != name);
-                    let at = all.partition_point(|(other, _)| *other < name);
-                    all.insert(at, (name, value.clone()));
-                }
-            }
-        }
-        _ => {}
-    }
-    map(all).into()
+    let mut settings = pairs.iter().filter_map(|(name, _)| find(name));
+    settings.any(|setting| matches!(setting.kind, Kind::Step(_)))
 }
 
 /// Also validates the local settings, which [`finish_set`] changes.
 pub(crate) fn set_task(service: &Service, pairs: &[(String, String)], db: DbIndex) -> Result<Task, Error> {
-    let (replicated, local): (Vec<_>, Vec<_>) =
-        pairs.iter().cloned().partition(|pair| needs_node(service, pair));
+    let replicated = Vec::from_iter(pairs.iter().filter(|pair| needs_node(service, pair)).cloned());
     let write = parse(&replicated, has_own_limit(service))?;
-    config::check(service, &local)?;
+    config::check(service, &local(pairs))?;
     let has_policy = replicated.iter().any(|(name, _)| name == POLICY);
     Ok(Write::new(write, None)
         .in_database(if has_policy { db } else { DbIndex::ZERO })
         .into())
 }
 
+fn local(pairs: &[(String, String)]) -> Vec<(String, String)> {
+    Vec::from_iter(pairs.iter().filter(|(name, _)| find(name).is_none()).cloned())
+}
+
 /// Changes the local settings, unless the node's reply to [`set_task`] is an error.
 pub(super) fn finish_set(
     service: &Service,
-    mut pairs: Vec<(String, String)>,
+    pairs: &[(String, String)],
     reply: Reply,
 ) -> Result<Reply, Error> {
     // A node that did not know the level has also sent the values that a lower level has anyway.
-    let is_in_effect = |(name, text): &(String, String)| {
-        !is_replicated(name) || is_for_eviction(name) && config::is_fixed_at(service, name, text)
-    };
+    let is_in_effect =
+        |pair: &(String, String)| find(&pair.0).is_none() || is_in_effect_below_level_5(service, pair);
     if let Reply::Error(error) = reply
         && !(error.text.contains(Error::NEEDS_LEVEL) && pairs.iter().all(is_in_effect))
     {
         return Err(error);
     }
-    pairs.retain(|(name, _)| !is_replicated(name));
-    config::set(service, &pairs)
-}
-
-/// CONFIG GET as a step of a transaction, if it names exactly one setting that the node serves.
-pub(crate) fn get_step(patterns: &[Vec<u8>]) -> Option<Statement> {
-    let with_event_filter = false;
-    Some(Statement::Read(match patterns {
-        [name] if name == NAME.as_bytes() => GetEventFilter {}.into(),
-        [name] if name == REDELIVER_KEYS.as_bytes() => GetRedeliverKeys { with_event_filter }.into(),
-        [name] if name == CACHE.as_bytes() => GetCacheDatabases { with_others: false }.into(),
-        _ => return None,
-    }))
+    config::set(service, &local(pairs))
 }
 
 /// CONFIG SET as a step of a transaction.
 pub(crate) fn set_step(pairs: &[(String, String)], has_own_limit: bool) -> Result<Statement, Error> {
-    let mut names = pairs.iter().map(|(name, _)| name.as_str());
-    if names.clone().all(is_replicated) {
-        return parse(pairs, has_own_limit).map(Statement::Write);
+    match pairs.iter().find(|(name, _)| find(name).is_some()) {
+        Some((name, _)) if !local(pairs).is_empty() => Err(config::failure(
+            name,
+            "inside a transaction it needs its own CONFIG SET",
+        )),
+        _ => parse(pairs, has_own_limit).map(Statement::Write),
     }
-    let name = names.find(|name| is_replicated(name)).unwrap_or(NAME);
-    Err(config::failure(
-        name,
-        "inside a transaction it needs its own CONFIG SET",
-    ))
 }
 
 /// Whether this node has `limits.max_memory`, whose unit a new `maxmemory` keeps.
@@ -156,69 +293,31 @@ pub(crate) fn has_own_limit(service: &Service) -> bool {
     service.options.max_memory_bytes > 0
 }
 
-fn selects(patterns: &[Vec<u8>], name: &str) -> bool {
-    patterns
-        .iter()
-        .any(|pattern| Glob::new(pattern).matches(name.as_bytes()))
-}
-
-fn is_replicated(name: &str) -> bool {
-    matches!(name, NAME | REDELIVER_KEYS | CACHE | DATABASES | NODE_ENTRIES) || is_for_eviction(name)
-}
-
-fn is_for_eviction(name: &str) -> bool {
-    matches!(name, MAX_MEMORY | POLICY)
-}
-
-/// One write that changes all of these replicated settings, or none.
+/// One write that changes all of these replicated settings, or none. It has the lowest feature level that can.
 fn parse(pairs: &[(String, String)], has_own_limit: bool) -> Result<Mutation, Error> {
-    let (mut settings, mut policy, mut max_memory_bytes) = (SetSettings::default(), None, None);
+    let mut changes = SetDelivery {
+        has_own_limit,
+        ..SetDelivery::default()
+    };
     for (name, text) in pairs {
-        let failure = |why: &str| config::failure(name, why);
-        let count = || {
-            text.parse::<u64>()
-                .map_err(|_| failure("argument couldn't be parsed into an integer"))
-        };
-        let is_repeated = match name.as_str() {
-            DATABASES => settings.databases.replace(count()?).is_some(),
-            NODE_ENTRIES => settings.node_entries.replace(count()?).is_some(),
-            REDELIVER_KEYS => settings.redeliver_keys.replace(text.clone().into()).is_some(),
-            MAX_MEMORY => {
-                let bytes = parse_size(&text.to_lowercase())
-                    .ok_or_else(|| failure("argument must be a memory value"))?;
-                max_memory_bytes.replace(bytes).is_some()
-            }
-            POLICY => {
-                let names = Policy::ALL.map(|(_, name)| name).join(", ");
-                let why = format!("argument(s) must be one of the following: {names}");
-                policy
-                    .replace(Policy::parse(text).ok_or_else(|| failure(&why))?)
-                    .is_some()
-            }
-            CACHE => {
-                let why = "argument must be database numbers, separated by spaces";
-                let databases = DbSet::parse(text).ok_or_else(|| failure(why))?;
-                settings.cache.replace(databases).is_some()
-            }
-            _ => {
-                let filter = EventFilter::parse(text.as_bytes()).ok_or_else(|| failure(INVALID))?;
-                settings.events.replace(filter).is_some()
-            }
-        };
-        if is_repeated {
-            return Err(failure("duplicate parameter"));
+        if let Some(setting) = find(name) {
+            (setting.set)(&mut changes, text).map_err(|why| config::failure(name, &why))?;
         }
     }
-    Ok(match (policy, max_memory_bytes) {
-        (None, None) => settings.into_mutation(),
+    if changes.mode.is_some() || changes.except.is_some() {
+        return Ok(changes.into());
+    }
+    let (others, policy) = (changes.others, changes.policy);
+    Ok(match (policy, changes.max_memory_bytes) {
+        (None, None) => others.into_mutation(),
         (_, Some(bytes)) if has_own_limit => ReplaceMemoryLimit {
-            others: settings,
+            others,
             policy,
             bytes,
         }
         .into(),
-        _ => SetEviction {
-            others: settings,
+        (_, max_memory_bytes) => SetEviction {
+            others,
             policy,
             max_memory_bytes,
         }

@@ -12,7 +12,7 @@ use super::syntax::Directive;
 use super::users::Users;
 use crate::client::{DEFAULT_USER, Treatment, parse_save_rules, rename_command, treatment};
 use crate::config::Persistence;
-use crate::kv::{DATABASES_DEFAULT, DATABASES_MAX, EventFilter, NODE_MAX_ENTRIES, Policy};
+use crate::kv::{DATABASES_DEFAULT, DATABASES_MAX, DeliveryMode, EventFilter, NODE_MAX_ENTRIES, Policy};
 use crate::net::unix::SocketFile;
 use crate::node::Renames;
 
@@ -38,6 +38,8 @@ pub(super) struct Flags {
     pub databases: u64,
     pub node_entries: u64,
     pub events: EventFilter,
+    pub delivery: Option<DeliveryMode>,
+    pub delivery_except: Option<String>,
     pub log_level: &'static str,
     pub process: ProcessFlags,
     /// The settings of CONFIG SET that belong to this node.
@@ -91,6 +93,8 @@ impl Default for Flags {
             databases: DATABASES_DEFAULT.into(),
             node_entries: NODE_MAX_ENTRIES.into(),
             events: EventFilter::default(),
+            delivery: None,
+            delivery_except: None,
             log_level: "notice",
             process: ProcessFlags::default(),
             local: BTreeMap::new(),
@@ -193,6 +197,12 @@ impl Flags {
             "notify-keyspace-events" => {
                 self.events = EventFilter::parse(line.one()?).context("expected event classes such as KEA")?
             }
+            "delivery" => {
+                let mode = DeliveryMode::parse(line.text()?);
+                self.delivery =
+                    Some(mode.with_context(|| format!("expected one of {}", DeliveryMode::NAMES))?);
+            }
+            "delivery-except" => self.delivery_except = Some(line.joined()),
             _ => self.set_by_table(line)?,
         }
         Ok(())

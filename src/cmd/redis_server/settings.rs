@@ -13,7 +13,7 @@ use super::flags::Flags;
 use crate::client::{DEFAULT_USER, Directives, declare_user, sha256_hex};
 use crate::cmd::PORT;
 use crate::config::Settings;
-use crate::kv::StoredUser;
+use crate::kv::{DeliveryMode, StoredUser};
 use crate::net::unix::SocketFile;
 use crate::net::{LOCAL, Tls, TlsFiles};
 use crate::storage::owner;
@@ -96,6 +96,7 @@ pub(super) fn settings(flags: &Flags, addresses: Vec<SocketAddr>) -> Result<Sett
     );
     let users = declared_users(flags)?;
     text += &users_key(flags, &users)?;
+    text += &delivery_keys(flags);
     if let Some(count) = flags.local.get("maxclients") {
         // The node reserves file descriptors for this key.
         text += &format!("limits.max_connections = {}\n", count.clamp(&1, &1_000_000));
@@ -118,6 +119,17 @@ pub(super) fn settings(flags: &Flags, addresses: Vec<SocketAddr>) -> Result<Sett
     );
     settings.extensions.persistence = Some(persistence);
     Ok(settings)
+}
+
+/// Unlike the other replicated settings, these have keys, and so also take effect in a cluster.
+fn delivery_keys(flags: &Flags) -> String {
+    let keys = [
+        ("delivery", flags.delivery.map(DeliveryMode::name)),
+        ("delivery_except", flags.delivery_except.as_deref()),
+    ];
+    let line =
+        |(key, text): (&str, Option<&str>)| Some(format!("cluster.{key} = {}\n", toml::Value::from(text?)));
+    keys.into_iter().filter_map(line).collect()
 }
 
 /// The canonical form of a path whose last component need not exist yet.

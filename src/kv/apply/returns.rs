@@ -1,7 +1,7 @@
 //! Which writes a node undoes if it cannot send their replies.
 //!
 //! Only a pop that is a whole write qualifies. A transaction or script may have stored the element elsewhere, a retry
-//! under `ONCE` or `SEQ` gets the cached reply, and the state itself records the pops on `redeliver-keys`.
+//! under `ONCE` or `SEQ` gets the cached reply, and the state itself records the pops that have a receipt.
 
 use bytes::Bytes;
 

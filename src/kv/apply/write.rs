@@ -361,6 +361,9 @@ impl Store {
         {
             return reply;
         }
+        if self.delivers_at_least_once() {
+            budget.is_for_whole_pop = write.dedup.is_none() && write.mutation.is_any_pop();
+        }
         self.count_lookups(write.db(self).lookups_of_write(&write.mutation));
         let reply = write
             .mutation

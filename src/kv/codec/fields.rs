@@ -48,6 +48,7 @@ const LISTS_MAX_BYTES: usize = 192 << 20;
 pub(in crate::kv) const TOO_MANY_ITEMS: &str = "too many list items";
 
 /// Reads fields in order. Byte strings are slices of the input.
+#[derive(Clone)]
 pub(in crate::kv) struct Reader {
     input: Bytes,
     /// The read offset. Slicing the input instead would update its reference count.

@@ -1,5 +1,6 @@
 //! The blocking pops of lists and sorted sets.
 
+use super::redelivery::PopKind;
 use std::sync::Arc;
 
 use super::collections::position::End;
@@ -167,9 +168,11 @@ impl BlockingPop {
         }
     }
 
-    /// The end of the list that it pops from, or `None` for a sorted set.
-    fn list_end(&self) -> Option<End> {
-        (self.kind() == ValueType::List).then_some(self.end)
+    fn pop_kind(&self) -> PopKind {
+        match self.kind() {
+            ValueType::List => PopKind::List(self.end),
+            _ => PopKind::SortedSet,
+        }
     }
 
     /// The elements and scores in the part of a flattened reply that follows the key.
@@ -178,7 +181,7 @@ impl BlockingPop {
             Shape::Double(text) => text.parse().ok().and_then(Score::new),
             _ => None,
         };
-        let elements = items.chunks(if self.list_end().is_some() { 1 } else { 2 });
+        let elements = items.chunks(if self.kind() == ValueType::List { 1 } else { 2 });
         elements.filter_map(move |item| match item {
             [Reply::Value(element), rest @ ..] => {
                 Some((Element::from(&**element), rest.first().and_then(score)))
@@ -231,13 +234,19 @@ impl Blocking for BlockingPop {
         Statement::Write(BlockingPop { keys, ..*self }.into())
     }
 
-    fn on_accepted(&self, db: &mut DbMut<'_>, reply: &Reply, budget: &mut Budget) -> Result<(), Error> {
+    fn on_accepted(
+        &self,
+        db: &mut DbMut<'_>,
+        reply: &Reply,
+        expiry: Option<u64>,
+        budget: &mut Budget,
+    ) -> Result<(), Error> {
         if matches!(reply, Reply::List(_))
             && let [Reply::Value(key), items @ ..] = &flatten(reply.clone())[..]
         {
-            let record = db
-                .read()
-                .pop_record(key, self.list_end(), || self.elements(items), budget)?;
+            let record =
+                db.read()
+                    .pop_record(key, self.pop_kind(), expiry, || self.elements(items), budget)?;
             db.keep_pop(record);
         }
         Ok(())
@@ -259,7 +268,7 @@ impl Blocking for BlockingPop {
                 self.list_move(to_end).undo(db, element, budget)?
             }
             (_, [Reply::Value(key), items @ ..]) => {
-                db.return_elements(key, self.list_end(), self.elements(items))
+                db.return_elements(key, self.pop_kind(), self.elements(items))
             }
             _ => {}
         }

@@ -2,8 +2,8 @@
 
 use super::database::SetSettings;
 use super::prelude::*;
-use super::redelivery::{event_setting, redelivery_setting, settings_reply};
-use crate::kv::{DbSet, FeatureLevel, Mutation, Policy, Store};
+use super::redelivery::setting_reply;
+use crate::kv::{DbSet, Mutation, Policy};
 
 operations! {
     writes {
@@ -20,9 +20,8 @@ operations! {
         } in Scope::Everything;
     }
     reads {
-        210 => V4("CONFIG GET cache-databases") GetCacheDatabases { with_others: bool } in Scope::Keys(&[]), UNMETERED;
-        // Returns all replicated settings, with the policy of the current database.
-        211 => V5("CONFIG GET maxmemory-policy") GetEviction {} in Scope::Keys(&[]), UNMETERED;
+        // No entry has `true` in the field, which only keeps the encoding. Tag 211 was never logged.
+        210 => V4("CONFIG GET cache-databases") GetCacheDatabases { unused: bool } in Scope::Keys(&[]), UNMETERED;
     }
 }
 
@@ -77,7 +76,7 @@ impl WriteOp for ReplaceMemoryLimit {
     }
 }
 
-fn set_with_policy(
+pub(super) fn set_with_policy(
     db: &mut DbMut<'_>,
     others: &SetSettings,
     policy: Option<Policy>,
@@ -92,32 +91,10 @@ fn set_with_policy(
     Ok(())
 }
 
-fn level_4_settings(store: &Store, with_others: bool) -> [Option<(&'static str, Bytes)>; 3] {
-    let own = (
-        "cache-databases",
-        store.settings.cache.unwrap_or_default().to_string().into(),
-    );
-    let events = with_others.then(|| event_setting(store));
-    let patterns = (with_others && store.level() >= FeatureLevel::V3).then(|| redelivery_setting(store));
-    [Some(own), events, patterns]
-}
-
 impl ReadOp for GetCacheDatabases {
     fn run(&self, db: Db<'_>, _: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
-        Ok(settings_reply(level_4_settings(db.store(), self.with_others)))
-    }
-}
-
-impl ReadOp for GetEviction {
-    fn run(&self, db: Db<'_>, _: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
-        let (store, bytes) = (db.store(), db.store().eviction().max_memory.bytes);
-        let own = [
-            (bytes > 0).then(|| ("maxmemory", bytes.to_string().into())),
-            Some(("maxmemory-policy", store.policy_of(db.index()).name().into())),
-        ];
-        Ok(settings_reply(
-            own.into_iter().chain(level_4_settings(store, true)),
-        ))
+        let databases = db.store().settings.cache.unwrap_or_default();
+        Ok(setting_reply("cache-databases", databases.to_string().into()))
     }
 }
 
@@ -144,7 +121,7 @@ impl WriteOp for EvictKeys {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::{Candidates, EventFilter, Excess, Restore, Sources, Write};
+    use crate::kv::{Candidates, EventFilter, Excess, Restore, Sources, Store, Write};
 
     fn apply(store: &mut Store, mutation: impl Into<Mutation>) -> Reply {
         store.apply_write(store.applied() + 1, 1000, &Write::new(mutation.into(), None))

@@ -17,6 +17,7 @@ mod blocking;
 pub(super) mod cache;
 pub(super) mod collections;
 pub(super) mod database;
+pub(super) mod delivery;
 pub(crate) mod flag;
 pub(super) mod functions;
 pub(super) mod generic;
@@ -121,7 +122,8 @@ families! {
     "scripting": SCRIPTS in scripts,
     "scripting": FUNCTIONS in functions,
     "pubsub": PUBSUB in pubsub,
-    ; cache, collections::tables, generic::describe, offers, redelivery, reservations, returns, shard, users, waiters
+    ; cache, collections::tables, delivery, generic::describe, offers, redelivery,
+      reservations, returns, shard, users, waiters
 }
 
 impl Statement {

@@ -1,18 +1,24 @@
-//! Records the pops on `redeliver-keys`, and forgets them or returns their elements. See `state::unconfirmed`.
+//! Records the pops that `redeliver-keys` or `delivery` covers, and forgets them or returns their elements. See
+//! `state::unconfirmed`.
 //!
 //! ```text
-//! pop   key │ 1 and the end of a list, or 0 for a sorted set │ element │ element │ ...
+//! pop    key │ 3 and the key's expiry, or nothing │ kind │ element │ element │ ...
+//! kind   0 for a sorted set, 1 and the end of a list, or 2 for a set
 //! ```
 //!
-//! The elements of a list are in the order of their removal. A member of a sorted set is followed by its score.
+//! The elements of a list are in the order of their removal. A member of a sorted set is followed by its score. Only
+//! `delivery at-least-once` records an expiry or a set.
+
+use std::num::NonZeroU64;
 
 use super::collections::prelude::*;
+use super::waiters::min_returned_expiry;
 use crate::kv::Store;
 use crate::kv::codec::fields::put_bytes;
 use crate::kv::ops::budget::LOOKUP_BYTES;
 use crate::kv::state::timed::Timed;
 use crate::kv::state::unconfirmed::{
-    PATTERNS_MAX_BYTES, POPPED_ELEMENT_BYTES, Pop, PopId, REDELIVER_AFTER_MS, pop_id,
+    PATTERNS_MAX_BYTES, POPPED_ELEMENT_BYTES, Patterns, Pop, PopId, REDELIVER_AFTER_MS, pop_id,
 };
 
 operations! {
@@ -25,8 +31,8 @@ operations! {
         183 => V3("redeliver-keys") ReturnOverdue {} in Scope::Internal, ONLY_REMOVES;
     }
     reads {
-        181 => V3("CONFIG GET redeliver-keys") GetRedeliverKeys { with_event_filter: bool }
-            in Scope::Keys(&[]), UNMETERED;
+        // No entry has `true` in the field, which only keeps the encoding.
+        181 => V3("CONFIG GET redeliver-keys") GetRedeliverKeys { unused: bool } in Scope::Keys(&[]), UNMETERED;
     }
 }
 
@@ -47,49 +53,63 @@ impl WriteOp for SetRedeliverKeys {
 
 impl ReadOp for GetRedeliverKeys {
     fn run(&self, db: Db<'_>, _: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
-        let events = self.with_event_filter.then(|| event_setting(db.store()));
-        Ok(settings_reply([events, Some(redelivery_setting(db.store()))]))
+        let text = Patterns::text_of(db.store().unconfirmed.patterns());
+        Ok(setting_reply("redeliver-keys", text))
     }
 }
 
-/// The name and the value of a replicated setting.
-type Setting = (&'static str, Bytes);
-
-pub(super) fn event_setting(store: &Store) -> Setting {
-    ("notify-keyspace-events", store.settings.events.to_string().into())
+pub(super) fn setting_reply(name: &'static str, value: Bytes) -> Reply {
+    Reply::map([(Reply::Value(name.into()), Reply::Value(value))])
 }
 
-pub(super) fn redelivery_setting(store: &Store) -> Setting {
-    let patterns = store.unconfirmed.patterns().map(|patterns| patterns.text.clone());
-    ("redeliver-keys", patterns.unwrap_or_default())
+/// What a pop takes its elements from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum PopKind {
+    SortedSet,
+    List(End),
+    Set,
 }
 
-pub(super) fn settings_reply(settings: impl IntoIterator<Item = Option<Setting>>) -> Reply {
-    let settings = settings.into_iter().flatten();
-    Reply::map(settings.map(|(name, value)| (Reply::Value(name.into()), Reply::Value(value))))
-}
+enum_field!(PopKind, "unknown kind of pop"; 0 => SortedSet, 1 => List(end), 2 => Set);
+
+/// Precedes the expiry in a record.
+const EXPIRY: u8 = 3;
 
 impl Db<'_> {
-    /// The record of a pop that is about to remove these elements, if it needs one. `end` is `None` for a sorted set.
+    /// The record of a pop that is about to remove these elements, if it needs one. `old_expiry` is the key's, if an
+    /// offer has removed them already.
     #[inline]
     pub(super) fn pop_record<'e, I: Iterator<Item = (Element<'e>, Option<Score>)>>(
         self,
         key: &[u8],
-        end: Option<End>,
+        kind: PopKind,
+        old_expiry: Option<u64>,
         elements: impl FnOnce() -> I,
         budget: &mut Budget,
     ) -> Result<Option<Pop>, Error> {
-        let unconfirmed = &self.store().unconfirmed;
-        let Some(patterns) = unconfirmed.patterns() else {
-            return Ok(None);
-        };
-        budget.spend(key.len() * patterns.text.len())?;
-        if !patterns.matches(key) {
+        let (store, is_whole) = (self.store(), budget.is_for_whole_pop);
+        let unconfirmed = &store.unconfirmed;
+        // `redeliver-keys` does not apply to sets.
+        let patterns = unconfirmed.patterns().filter(|_| kind != PopKind::Set);
+        if patterns.is_none() && !is_whole {
             return Ok(None);
         }
-        let pop = self.encode_pop(key, end, elements());
+        let except = unconfirmed.delivery().except.as_ref().filter(|_| is_whole);
+        let pattern_bytes: usize = patterns.iter().chain(&except).map(|all| all.text.len()).sum();
+        budget.spend(key.len() * pattern_bytes)?;
+        let setting = match patterns {
+            Some(patterns) if patterns.matches(key) => "on redeliver-keys",
+            _ if is_whole && unconfirmed.delivery().covers(key) => "with delivery at-least-once",
+            _ => return Ok(None),
+        };
+        let expiry = match self.get(key) {
+            _ if !store.delivers_at_least_once() => None,
+            Some(record) => record.lifetime().expiry.map(NonZeroU64::get),
+            None => old_expiry,
+        };
+        let pop = self.encode_pop(key, kind, expiry, elements());
         if pop.is_some() && unconfirmed.is_full() {
-            let text = "too many unconfirmed pops on redeliver-keys; nothing was popped";
+            let text = format!("too many unconfirmed pops {setting}; nothing was popped");
             return Err(Error::new(Code::Busy, text));
         }
         Ok(pop)
@@ -99,12 +119,17 @@ impl Db<'_> {
     fn encode_pop<'e>(
         self,
         key: &[u8],
-        end: Option<End>,
+        kind: PopKind,
+        expiry: Option<u64>,
         elements: impl Iterator<Item = (Element<'e>, Option<Score>)>,
     ) -> Option<Pop> {
         let (mut encoded, mut count) = (Vec::new(), 0);
         put_bytes(&mut encoded, key);
-        end.encode(&mut encoded);
+        if let Some(at) = expiry {
+            encoded.push(EXPIRY);
+            at.encode(&mut encoded);
+        }
+        kind.encode(&mut encoded);
         for (element, score) in elements {
             put_bytes(&mut encoded, &element);
             score.iter().for_each(|score| score.encode(&mut encoded));
@@ -124,11 +149,11 @@ impl DbMut<'_> {
     pub(super) fn return_elements<'e>(
         &mut self,
         key: &[u8],
-        end: Option<End>,
+        kind: PopKind,
         elements: impl Iterator<Item = (Element<'e>, Option<Score>)>,
     ) {
-        let pop = self.read().encode_pop(key, end, elements);
-        let left = pop.filter(|pop| undo(self, pop).is_none());
+        let pop = self.read().encode_pop(key, kind, None, elements);
+        let left = pop.filter(|pop| undo(self, pop, false).is_none());
         self.keep_pop(left);
     }
 
@@ -151,7 +176,7 @@ impl Store {
         self.undo_offers(&rows, true, budget)?;
         let pops = self.unconfirmed.pops().map().iter();
         let pops = Vec::from_iter(pops.map(|(id, pop)| (*id, pop.clone())));
-        undo_all(&mut self.db_mut(DbIndex::ZERO), pops, budget)
+        undo_all(&mut self.db_mut(DbIndex::ZERO), pops, true, budget)
     }
 }
 
@@ -190,12 +215,21 @@ fn postpone(db: &mut DbMut<'_>, id: PopId, pop: Pop) {
 }
 
 /// Undoes pops, the latest first, which restores the order of a list. If a key holds another type by now, its pop
-/// stays recorded until the key is free.
-fn undo_all(db: &mut DbMut<'_>, mut pops: Vec<(PopId, Pop)>, budget: &mut Budget) -> Result<(), Error> {
+/// stays recorded until the key is free. `has_failed` says that their node has not settled them.
+fn undo_all(
+    db: &mut DbMut<'_>,
+    mut pops: Vec<(PopId, Pop)>,
+    has_failed: bool,
+    budget: &mut Budget,
+) -> Result<(), Error> {
     pops.sort_unstable_by_key(|(id, _)| *id);
     for (id, pop) in pops.into_iter().rev() {
         budget.check_slice(2 * elements_in(pop.bytes(&id)) as usize)?;
-        match db.other(pop.db).ok().and_then(|mut db| undo(&mut db, &pop)) {
+        match db
+            .other(pop.db)
+            .ok()
+            .and_then(|mut db| undo(&mut db, &pop, has_failed))
+        {
             Some(count) => db.store_mut().count_redelivered(count),
             None => postpone(db, id, pop),
         }
@@ -204,23 +238,52 @@ fn undo_all(db: &mut DbMut<'_>, mut pops: Vec<(PopId, Pop)>, budget: &mut Budget
 }
 
 /// Returns the number of elements that it added, or `None` if the key cannot take them.
-fn undo(db: &mut DbMut<'_>, pop: &Pop) -> Option<usize> {
+fn undo(db: &mut DbMut<'_>, pop: &Pop, has_failed: bool) -> Option<usize> {
     let reader = &mut Reader::new(pop.encoded.clone());
-    let (key, end): (Bytes, Option<End>) = reader.field().ok()?;
-    let Some(end) = end else {
-        let members: Vec<(Bytes, Score)> = read_all(reader)?;
-        db.collection::<SortedSets>(&key).ok()?;
-        return Some(db.edit::<SortedSets>(&key, "zadd", |set| {
-            // A member that was added again keeps its new score.
-            let add =
-                |(member, score): &&(Bytes, Score)| set.score(member).is_none() && set.insert(member, *score);
-            members.iter().filter(add).count()
-        }));
+    let key: Bytes = reader.field().ok()?;
+    let expiry = match reader.clone().byte() {
+        Ok(EXPIRY) => Some(reader.byte().and_then(|_| reader.number()).ok()?),
+        _ => None,
     };
-    let mut elements: Vec<Bytes> = read_all(reader)?;
-    db.collection::<Lists>(&key).ok()?;
-    elements.reverse();
-    Some(super::lists::push_all(db, &key, end, &elements))
+    let is_created = db.get(&key).is_none();
+    let count = add_elements(db, &key, reader)?;
+    if let Some(at) = expiry.filter(|_| is_created) {
+        let least = min_returned_expiry(db.read().time_ms(), at, has_failed);
+        db.set_expiry(&key, NonZeroU64::new(at.max(least)));
+    }
+    Some(count)
+}
+
+/// Reads the rest of a record, from its kind.
+fn add_elements(db: &mut DbMut<'_>, key: &Bytes, reader: &mut Reader) -> Option<usize> {
+    match reader.field().ok()? {
+        PopKind::SortedSet => {
+            let members: Vec<(Bytes, Score)> = read_all(reader)?;
+            db.collection::<SortedSets>(key).ok()?;
+            Some(db.edit::<SortedSets>(key, "zadd", |set| {
+                // A member that was added again keeps its new score.
+                let add = |(member, score): &&(Bytes, Score)| {
+                    set.score(member).is_none() && set.insert(member, *score)
+                };
+                members.iter().filter(add).count()
+            }))
+        }
+        PopKind::List(end) => {
+            let mut elements: Vec<Bytes> = read_all(reader)?;
+            db.collection::<Lists>(key).ok()?;
+            elements.reverse();
+            Some(super::lists::push_all(db, key, end, &elements))
+        }
+        PopKind::Set => {
+            let members: Vec<Bytes> = read_all(reader)?;
+            db.collection::<Sets>(key).ok()?;
+            Some(super::sets::add_all(
+                db,
+                key,
+                members.iter().map(|member| Element::from(&**member)),
+            ))
+        }
+    }
 }
 
 fn read_all<T: Field>(reader: &mut Reader) -> Option<Vec<T>> {
@@ -251,7 +314,7 @@ impl WriteOp for SettleReceipts {
             postpone(db, id, pop);
         }
         let returned = take(db, &self.returned, budget)?;
-        undo_all(db, returned, budget).map(|()| Reply::Ok)
+        undo_all(db, returned, false, budget).map(|()| Reply::Ok)
     }
 }
 
@@ -273,6 +336,6 @@ impl WriteOp for ReturnOverdue {
             budget.check_slice(1 + pop.encoded.len() / LOOKUP_BYTES as usize)?;
             overdue.push((id, pop));
         }
-        undo_all(db, overdue, budget).map(|()| Reply::Ok)
+        undo_all(db, overdue, true, budget).map(|()| Reply::Ok)
     }
 }

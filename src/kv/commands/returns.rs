@@ -3,6 +3,8 @@
 use super::blocking::BlockingPop;
 use super::collections::prelude::*;
 use super::lists::{ListMultiPop, ListPop};
+use super::redelivery::PopKind;
+use super::sets::SetPop;
 use super::sorted_sets::{SortedMultiPop, SortedPop};
 use crate::kv::{Mutation, Shape};
 
@@ -35,13 +37,22 @@ impl WriteOp for ReturnPopped {
             .elements
             .iter()
             .map(|element| (Element::from(&**element), scores.next()));
-        db.return_elements(&self.key, self.scores.is_empty().then_some(self.end), elements);
+        let kind = match self.scores.is_empty() {
+            true => PopKind::List(self.end),
+            false => PopKind::SortedSet,
+        };
+        db.return_elements(&self.key, kind, elements);
         db.store_mut().count_redelivered(self.elements.len());
         Ok(Reply::Ok)
     }
 }
 
 impl Mutation {
+    /// Whether `delivery` may cover it.
+    pub(in crate::kv) fn is_any_pop(&self) -> bool {
+        self.popped_from().is_some() || self.is::<SetPop>()
+    }
+
     /// The end that it pops from, and the key unless the reply starts with that.
     pub(in crate::kv) fn popped_from(&self) -> Option<(End, Option<&Bytes>)> {
         (self.as_op::<ListPop>().map(|pop| (pop.end, Some(&pop.key))))

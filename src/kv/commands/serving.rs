@@ -55,8 +55,8 @@ impl Store {
         let Statement::Write(write) = op.attempt(only_key) else {
             return None;
         };
-        let needs_receipt = self.unconfirmed.patterns().is_some_and(|all| all.matches(source));
-        let is_full = self.waiters.is_full() || needs_receipt && self.unconfirmed.is_full();
+        let needs_receipt = || self.unconfirmed.covers(source, write.is_any_pop());
+        let is_full = self.waiters.is_full() || self.unconfirmed.is_full() && needs_receipt();
         let is_blocked = is_full || self.import().is_some() || budget.is_exceeded();
         if is_blocked || write.validation_error(self.size_limits()).is_some() {
             return None;
@@ -65,7 +65,7 @@ impl Store {
             .db(db)
             .get(source)
             .and_then(|record| record.lifetime().expiry);
-        // The receipt for `redeliver-keys` belongs to the entry that accepts the offer.
+        // The receipt belongs to the entry that accepts the offer.
         let unconfirmed = std::mem::take(&mut self.unconfirmed);
         let reply = write.execute(&mut self.db_mut(db), budget, &User::ANONYMOUS);
         self.unconfirmed = unconfirmed;

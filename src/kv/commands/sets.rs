@@ -3,6 +3,7 @@
 use super::collections::algebra::{Operands, Operator, split_destination};
 use super::collections::prelude::*;
 use super::collections::tables::{self, Kind};
+use super::redelivery::PopKind;
 use crate::base::rng::Rng;
 
 impl<A: Parsed> CommandSpec<A> {
@@ -138,13 +139,22 @@ impl WriteOp for SetAdd {
         self.members
             .iter()
             .try_for_each(|member| budget.insert(member, &[]))?;
-        let entries = self
-            .members
-            .iter()
-            .map(|member| (Element::from(member), Element::default()));
-        let add = |set: &mut Table| set.insert_all(entries, None);
-        Ok(integer(db.edit::<Sets>(&self.key, "sadd", add)))
+        Ok(integer(add_all(
+            db,
+            &self.key,
+            self.members.iter().map(Element::from),
+        )))
     }
+}
+
+/// Returns the number of new members. The key must hold a set, or nothing.
+pub(super) fn add_all<'a>(
+    db: &mut DbMut<'_>,
+    key: &[u8],
+    members: impl ExactSizeIterator<Item = Element<'a>>,
+) -> usize {
+    let entries = members.map(|member| (member, Element::default()));
+    db.edit::<Sets>(key, "sadd", |set| set.insert_all(entries, None))
 }
 
 impl WriteOp for SetRemove {
@@ -173,7 +183,12 @@ impl WriteOp for SetPop {
             budget.output(member.len())?;
             members.push(Bytes::copy_from_slice(&member));
         }
+        let popped = || members.iter().map(|member| (Element::from(&**member), None));
+        let record = db
+            .read()
+            .pop_record(&self.key, PopKind::Set, None, popped, budget)?;
         tables::remove::<Sets>(db, &self.key, "spop", members.iter().map(Bytes::as_ref), budget)?;
+        db.keep_pop(record);
         let mut members = members.into_iter().map(Reply::Value);
         Ok(if self.count.is_some() {
             Reply::set(members)

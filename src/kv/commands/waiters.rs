@@ -29,6 +29,15 @@ operations! {
 /// release through a list that expires soon, and a waiter whose node was paused must still find it.
 pub(super) const RETURNED_MIN_TTL_MS: u64 = 2 * REDELIVER_AFTER_MS;
 
+/// The earliest expiry of a key that a return creates, and that had this one. If no node has failed, no client needs
+/// more time than the key had.
+pub(super) fn min_returned_expiry(time_ms: u64, expiry: u64, has_failed: bool) -> u64 {
+    match expiry > time_ms && !has_failed {
+        true => 0,
+        false => time_ms.saturating_add(RETURNED_MIN_TTL_MS),
+    }
+}
+
 /// The work that one entry does for waiters: as much as a quick entry may do for itself, or about 10,000 pops. It is
 /// part of feature level 4. The nodes serve the remaining waiters with ordinary writes.
 pub(super) const SERVING_MAX_BYTES: u64 = 32 << 20;
@@ -131,6 +140,10 @@ impl Waiter {
 }
 
 impl Offer {
+    pub(super) fn source_expiry(&self) -> Option<u64> {
+        self.expiry.as_ref().map(|(_, at)| *at)
+    }
+
     pub(super) fn decoded_reply(&self) -> Reply {
         decode_reply(self.reply.clone()).unwrap_or_else(|_| Reply::null_array())
     }
@@ -151,12 +164,8 @@ impl Row {
         let (Some(offer), Some(op), false) = (&self.offer, self.waiter.op(), self.is_flushed()) else {
             return Ok(());
         };
-        // If no node has failed, no waiter needs more time than the key had.
-        let is_unexpired = offer.expiry.as_ref().is_some_and(|(_, at)| *at > store.time_ms);
-        let min_expiry = match self.terms.is_some() && is_unexpired && !has_evictions {
-            true => 0,
-            false => store.time_ms.saturating_add(RETURNED_MIN_TTL_MS),
-        };
+        let has_failed = has_evictions || self.terms.is_none();
+        let min_expiry = min_returned_expiry(store.time_ms, offer.source_expiry().unwrap_or(0), has_failed);
         let db = &mut store.db_mut(self.waiter.db);
         let lost_expiry = offer.expiry.as_ref().filter(|(key, _)| db.get(key).is_none());
         op.undo(db, offer.decoded_reply(), budget)?;
@@ -271,7 +280,13 @@ impl WriteOp for AcceptOffer {
         {
             budget.spend(offer.reply.len())?;
             reply = offer.decoded_reply();
-            op.on_accepted(&mut store.db_mut(row.waiter.db), &reply, budget)?;
+            budget.is_for_whole_pop = store.delivers_at_least_once();
+            op.on_accepted(
+                &mut store.db_mut(row.waiter.db),
+                &reply,
+                offer.source_expiry(),
+                budget,
+            )?;
         }
         store.waiters.remove(self.id);
         Ok(reply)

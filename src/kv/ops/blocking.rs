@@ -44,8 +44,15 @@ pub(crate) trait Blocking: Operation {
     /// Has the effects of an attempt that finds nothing, when the command enters the table of waiters.
     fn on_arrival(&self, _: &mut DbMut<'_>) {}
 
-    /// Completes an attempt whose reply now goes to the client. It must not fail after its first change.
-    fn on_accepted(&self, _: &mut DbMut<'_>, _: &Reply, _: &mut Budget) -> Result<(), Error> {
+    /// Completes an attempt whose reply now goes to the client. It must not fail after its first change. `_expiry` is
+    /// what the source had before the attempt.
+    fn on_accepted(
+        &self,
+        _: &mut DbMut<'_>,
+        _: &Reply,
+        _expiry: Option<u64>,
+        _: &mut Budget,
+    ) -> Result<(), Error> {
         Ok(())
     }
 

@@ -114,6 +114,8 @@ pub(crate) struct Budget {
     /// Makes the random picks of consecutive reads differ.
     seed: u64,
     pub(in crate::kv) visited: Visited,
+    /// Whether `delivery` is `at-least-once`, and the command is a pop that is the whole write.
+    pub(in crate::kv) is_for_whole_pop: bool,
 }
 
 /// The keys that one entry has visited by prefix. A rejected command counts too, since it also takes time.
@@ -141,6 +143,7 @@ impl Budget {
             extra_bytes: 0,
             seed,
             visited: Visited { keys: 0, bytes: 0 },
+            is_for_whole_pop: false,
         }
     }
 

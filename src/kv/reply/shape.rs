@@ -132,7 +132,7 @@ impl Reply {
         Some(elements.collect())
     }
 
-    /// Adds the receipt for the pops on `redeliver-keys` that the reply reports. The client's node removes it.
+    /// Adds the receipt for the recorded pops that the reply reports. The client's node removes it.
     #[cold]
     pub(in crate::kv) fn with_receipt(self, receipt: u64) -> Reply {
         tagged(RECEIPT, [Reply::Integer(receipt.cast_signed()), self])

@@ -30,7 +30,8 @@
 //!
 //! **Redelivery.** From level 3, `redeliver-keys` follows the users as one string in chunks of kind 50, unless it
 //! is empty. The unconfirmed pops follow in chunks of kind 51: `index │ position │ database │ deadline │ number of
-//! elements │ pop`, where the last is a string as defined in `commands::redelivery`.
+//! elements │ pop`, where the last is a string as defined in `commands::redelivery`. From level 7, `delivery` precedes
+//! the pops once it is set, as one string in chunks of kind 52. `state::delivery` defines it.
 //!
 //! **Waiters.** From level 4, blocked commands follow the pops, in chunks of kind 70. Each is one string, as defined in
 //! `state::waiters`.
@@ -93,6 +94,7 @@ const LIBRARIES: u8 = 40;
 const USERS: u8 = 41;
 const REDELIVER_KEYS: u8 = 50;
 const POPS: u8 = 51;
+const DELIVERY: u8 = 52;
 const IMPORT: u8 = 60;
 const CACHE: u8 = 61;
 const SHARD: u8 = 62;

@@ -9,9 +9,9 @@ use super::collections::PartialCollection;
 use super::listing::{Content, Listing};
 use super::part::{Part, destination};
 use super::{
-    CACHE, CACHED_REPLIES, DATABASE, DATABASE_COUNT, EVICTION, HEAD, IMPORT, LEASES, LIBRARIES, POPS,
-    RECORDS, REDELIVER_KEYS, ROPE, ROSTER, SCRIPTS, SESSIONS, SHARD, SPLIT, STREAM_NODE_ENTRIES, TOKENS,
-    TYPED_RECORDS, USERS, VERSION, VERSION_WITH_LEVEL, WAITERS,
+    CACHE, CACHED_REPLIES, DATABASE, DATABASE_COUNT, DELIVERY, EVICTION, HEAD, IMPORT, LEASES, LIBRARIES,
+    POPS, RECORDS, REDELIVER_KEYS, ROPE, ROSTER, SCRIPTS, SESSIONS, SHARD, SPLIT, STREAM_NODE_ENTRIES,
+    TOKENS, TYPED_RECORDS, USERS, VERSION, VERSION_WITH_LEVEL, WAITERS,
 };
 use crate::base::slot::SlotRange;
 use crate::kv::apply::encoding::entry::level;
@@ -22,6 +22,7 @@ use crate::kv::keyspace::key::Key;
 use crate::kv::state::dedup::cached_reply::CachedReply;
 use crate::kv::state::dedup::once::{TOKEN_MAX_BYTES, Token, TokenId};
 use crate::kv::state::dedup::session::{SESSIONS_MAX, Session};
+use crate::kv::state::delivery::Delivery;
 use crate::kv::state::lease::{LEASES_MAX, Lease};
 use crate::kv::state::library::LIBRARY_MAX_BYTES;
 use crate::kv::state::script_cache::SOURCE_MAX_BYTES;
@@ -121,6 +122,7 @@ enum Start {
     Library,
     User,
     RedeliverKeys,
+    Delivery,
     Roster,
     Split,
     /// Without its content.
@@ -145,6 +147,7 @@ impl Start {
             Start::Library => LIBRARIES,
             Start::User => USERS,
             Start::RedeliverKeys => REDELIVER_KEYS,
+            Start::Delivery => DELIVERY,
             Start::Roster => ROSTER,
             Start::Split => SPLIT,
             Start::Pop(..) => POPS,
@@ -330,6 +333,9 @@ impl Restore {
             (WAITERS, _) if self.store.level() >= FeatureLevel::V4 => {
                 self.read_items(&mut reader, WAITERS, 0)
             }
+            (DELIVERY, _) if self.store.level() >= FeatureLevel::V7 => {
+                self.read_items(&mut reader, DELIVERY, 0)
+            }
             (DATABASE_COUNT, _) => self.read_database_count(&mut reader),
             (DATABASE, _) => self.read_databases(&mut reader),
             (
@@ -428,12 +434,11 @@ impl Restore {
                 }
                 CACHED_REPLIES => self.start_of_cached_reply(reader)?,
                 TOKENS => self.start_of_token(reader)?,
-                SCRIPTS => Start::Script {
-                    rank: reader.number()?,
-                },
+                SCRIPTS => reader.number().map(|rank| Start::Script { rank })?,
                 LIBRARIES => Start::Library,
                 USERS => Start::User,
                 REDELIVER_KEYS => Start::RedeliverKeys,
+                DELIVERY => Start::Delivery,
                 ROSTER => Start::Roster,
                 SPLIT => Start::Split,
                 POPS => self.start_of_pop(reader)?,
@@ -672,6 +677,7 @@ impl Restore {
             Start::Script { rank } => self.store.put_script(&value, rank),
             Start::RedeliverKeys if self.store.unconfirmed.set_patterns(&value) => {}
             Start::RedeliverKeys => return Err(reader.malformed("redeliver-keys too long")),
+            Start::Delivery => self.store.unconfirmed.set_delivery(Delivery::decode(value)?),
             Start::Roster => self.store.roster = owned(value),
             Start::Split => self.store.split = owned(value),
             Start::Pop(id, pop) => {

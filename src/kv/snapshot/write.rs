@@ -8,10 +8,10 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
-    CACHE, CACHED_REPLIES, CHUNK_BYTES, DATABASE, DATABASE_COUNT, EVICTION, HEAD, IMPORT, LEASES, LIBRARIES,
-    POPS, RECORD_HEAD_MAX_BYTES, RECORDS, RECORDS_AND_LEASES, REDELIVER_KEYS, ROPE, ROSTER, SCRIPTS,
-    SESSIONS, SHARD, SPLIT, STREAM_NODE_ENTRIES, TOKENS, TYPED_RECORDS, USERS, VERSION, VERSION_WITH_LEVEL,
-    WAITERS,
+    CACHE, CACHED_REPLIES, CHUNK_BYTES, DATABASE, DATABASE_COUNT, DELIVERY, EVICTION, HEAD, IMPORT, LEASES,
+    LIBRARIES, POPS, RECORD_HEAD_MAX_BYTES, RECORDS, RECORDS_AND_LEASES, REDELIVER_KEYS, ROPE, ROSTER,
+    SCRIPTS, SESSIONS, SHARD, SPLIT, STREAM_NODE_ENTRIES, TOKENS, TYPED_RECORDS, USERS, VERSION,
+    VERSION_WITH_LEVEL, WAITERS,
 };
 use crate::kv::apply::encoding::write::put_user;
 use crate::kv::codec::Field;
@@ -74,7 +74,11 @@ impl View {
                 .chain((!self.split.is_empty()).then_some(Item::Split(&self.split)))
                 .chain(tables)
                 .chain(self.users().encoded().map(Item::User))
-                .chain(patterns.chain(pops))
+                .chain(
+                    patterns
+                        .chain(self.delivery.encoded().map(Item::Delivery))
+                        .chain(pops),
+                )
                 .chain(self.waiters.encoded().map(Item::Waiter))
                 .chain(self.stream_node_entries().map(Item::StreamNodeEntries))
                 .chain(self.import().map(Item::Import))
@@ -147,6 +151,7 @@ enum Item<'a> {
     Library(&'a Library),
     User(&'a [u8]),
     RedeliverKeys(&'a [u8]),
+    Delivery(Vec<u8>),
     Pop(&'a PopId, &'a Pop),
     Waiter(&'a [u8]),
     StreamNodeEntries(u8),
@@ -179,6 +184,7 @@ impl<'a> Item<'a> {
             Item::Library(_) => LIBRARIES,
             Item::User(_) => USERS,
             Item::RedeliverKeys(_) => REDELIVER_KEYS,
+            Item::Delivery(_) => DELIVERY,
             Item::Pop(..) => POPS,
             Item::Waiter(_) => WAITERS,
             Item::StreamNodeEntries(_) => STREAM_NODE_ENTRIES,
@@ -262,6 +268,7 @@ impl<'a> Item<'a> {
             }
             Item::Block(block) => block,
             Item::Element(element) => put_setting(out, &(element.len() as u64)),
+            Item::Delivery(bytes) => put_setting(out, &(bytes.len() as u64)),
             Item::Roster(bytes)
             | Item::Split(bytes)
             | Item::User(bytes)
@@ -353,6 +360,7 @@ impl<'a, I: Iterator<Item = Item<'a>>> Iterator for Chunks<'a, I> {
             let value = item.put(&mut out, self.level);
             self.value = match item {
                 Item::Element(element) => element,
+                Item::Delivery(bytes) => bytes.into(),
                 _ => value.into(),
             };
             self.written = 0;

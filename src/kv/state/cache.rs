@@ -4,6 +4,7 @@ use crate::kv::codec::fields::Reader;
 use crate::kv::codec::{Field, enum_field};
 use crate::kv::keyspace::notify::EventClass;
 use crate::kv::keyspace::{Keyspace, Record, hash_words};
+use crate::kv::state::settings::Settings;
 use crate::kv::state::store::footprint;
 use crate::kv::{DbIndex, DbMut, DbSet, Malformed, MaxMemory, Store, key_overhead_bytes};
 
@@ -177,6 +178,16 @@ impl CacheCounts {
     }
 }
 
+impl Settings {
+    #[inline]
+    pub(in crate::kv) fn policies(&self) -> Policies {
+        Policies {
+            policy: self.eviction.policy,
+            databases: self.cache,
+        }
+    }
+}
+
 impl Store {
     /// Whether the policy of any database evicts.
     #[inline]
@@ -198,10 +209,7 @@ impl Store {
 
     #[inline]
     pub(crate) fn policies(&self) -> Policies {
-        Policies {
-            policy: self.settings.eviction.policy,
-            databases: self.settings.cache,
-        }
+        self.settings.policies()
     }
 
     pub(in crate::kv) fn set_cache(&mut self, databases: DbSet) {

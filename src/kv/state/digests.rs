@@ -33,6 +33,7 @@ impl Store {
             self.databases().into(),
             self.stream_node_entries().into(),
         ]);
+        let settings = self.unconfirmed.delivery().mix_into(settings);
         [
             self.libraries.sum(),
             users.digest,

@@ -7,6 +7,7 @@ pub(super) mod databases;
 pub(super) mod db;
 pub(super) mod dedup;
 pub(super) mod defragment;
+pub(super) mod delivery;
 pub(super) mod digests;
 pub(super) mod estimate;
 pub(super) mod feed;

@@ -29,6 +29,14 @@ pub(in crate::kv) struct Settings {
 }
 
 impl Settings {
+    #[inline]
+    pub(in crate::kv) fn databases(&self) -> u16 {
+        match self.level >= FeatureLevel::V3 {
+            true => DATABASES_DEFAULT + self.added_databases,
+            false => 1,
+        }
+    }
+
     /// The contribution to the state hash. It is 0 at the base level, where hashes must match those of 0.1.0.
     pub(in crate::kv) fn weight(&self) -> u64 {
         if self.level == FeatureLevel::BASE {
@@ -82,6 +90,8 @@ impl Store {
                 self.settings.events != EventFilter::default(),
             ),
             ("redeliver-keys", self.unconfirmed.patterns().is_some()),
+            ("delivery", self.delivers_at_least_once()),
+            ("delivery-except", self.unconfirmed.delivery().except.is_some()),
             ("cache-databases", self.settings.cache.is_some()),
             (
                 "maxmemory-policy",
@@ -101,10 +111,7 @@ impl Store {
 
     /// The number of databases. It never decreases.
     pub(crate) fn databases(&self) -> u16 {
-        match self.level() >= FeatureLevel::V3 {
-            true => DATABASES_DEFAULT + self.settings.added_databases,
-            false => 1,
-        }
+        self.settings.databases()
     }
 
     /// The number of entries after which `XADD` starts a new node of a stream.

@@ -199,6 +199,7 @@ impl Store {
         if let Some(patterns) = old.unconfirmed.patterns() {
             self.unconfirmed.set_patterns(&patterns.text);
         }
+        self.unconfirmed.set_delivery(old.unconfirmed.delivery().clone());
         let (new, old) = (&mut self.settings, &old.settings);
         new.added_databases = new.added_databases.max(old.added_databases);
         if old.cache.is_some() {

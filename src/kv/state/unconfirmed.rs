@@ -1,4 +1,5 @@
-//! The setting `redeliver-keys`, and the pops on those keys whose replies are not known to have reached their clients.
+//! The pops whose replies are not known to have reached their clients, and the settings that say which to record:
+//! `redeliver-keys`, and those of `delivery`.
 //!
 //! The reply to an entry with such pops carries a *receipt*: the entry's index. The client's node settles the receipt
 //! in a later entry. If it does not, the leader returns the elements after their deadline.
@@ -17,6 +18,7 @@ pub(in crate::kv) use crate::base::limits::PATTERNS_MAX_BYTES;
 use crate::base::limits::POPS_MAX;
 pub(super) use crate::base::limits::POPS_MAX_BYTES;
 use crate::kv::keyspace::hash_words;
+use crate::kv::state::delivery::Delivery;
 use crate::kv::state::timed::{Table, Timed};
 use crate::kv::{DbIndex, Store, User};
 
@@ -72,14 +74,36 @@ impl Timed<PopId> for Pop {
     }
 }
 
-/// The value of `redeliver-keys`, unless it is empty.
+/// The value of `redeliver-keys` or `delivery-except`, unless it is empty.
 #[derive(Debug)]
 pub(in crate::kv) struct Patterns {
     pub(in crate::kv) text: Bytes,
     globs: Vec<Glob>,
 }
 
+/// The text has more than [`PATTERNS_MAX_BYTES`].
+#[derive(Debug)]
+pub(in crate::kv) struct TooLong;
+
 impl Patterns {
+    /// Takes patterns that are separated by white space.
+    pub(in crate::kv) fn parse(text: &[u8]) -> Result<Option<Arc<Patterns>>, TooLong> {
+        if text.len() > PATTERNS_MAX_BYTES {
+            return Err(TooLong);
+        }
+        let parts = text.split(u8::is_ascii_whitespace);
+        let parts: Vec<&[u8]> = parts.filter(|part| !part.is_empty()).collect();
+        let patterns = (!parts.is_empty()).then(|| Patterns {
+            text: parts.join(&b' ').into(),
+            globs: parts.iter().copied().map(Glob::new).collect(),
+        });
+        Ok(patterns.map(Arc::new))
+    }
+
+    pub(in crate::kv) fn text_of(patterns: Option<&Arc<Patterns>>) -> Bytes {
+        patterns.map(|patterns| patterns.text.clone()).unwrap_or_default()
+    }
+
     pub(in crate::kv) fn matches(&self, key: &[u8]) -> bool {
         self.globs.iter().any(|glob| glob.matches(key))
     }
@@ -93,7 +117,9 @@ impl Patterns {
 #[derive(Clone, Default)]
 pub(in crate::kv) struct Unconfirmed {
     patterns: Option<Arc<Patterns>>,
-    patterns_weight: u64,
+    delivery: Delivery,
+    /// What the two add to the state's hash.
+    settings_weight: u64,
     pops: Table<PopId, Pop>,
     /// Lets `FLUSHDB` find its pops without visiting the others.
     by_database: OrdSet<(DbIndex, PopId)>,
@@ -105,20 +131,37 @@ impl Unconfirmed {
         self.patterns.as_ref()
     }
 
-    /// Takes patterns that are separated by white space. Returns `false`, without a change, if they are too long.
+    /// Sets `redeliver-keys`. Returns `false`, without a change, if the patterns are too long.
     pub(in crate::kv) fn set_patterns(&mut self, text: &[u8]) -> bool {
-        if text.len() > PATTERNS_MAX_BYTES {
+        let Ok(patterns) = Patterns::parse(text) else {
             return false;
-        }
-        let parts = text.split(u8::is_ascii_whitespace);
-        let parts: Vec<&[u8]> = parts.filter(|part| !part.is_empty()).collect();
-        let patterns = (!parts.is_empty()).then(|| Patterns {
-            text: parts.join(&b' ').into(),
-            globs: parts.iter().copied().map(Glob::new).collect(),
-        });
-        self.patterns_weight = patterns.as_ref().map_or(0, Patterns::weight);
-        self.patterns = patterns.map(Arc::new);
+        };
+        self.patterns = patterns;
+        self.weigh_settings();
         true
+    }
+
+    #[inline]
+    pub(in crate::kv) fn delivery(&self) -> &Delivery {
+        &self.delivery
+    }
+
+    pub(in crate::kv) fn set_delivery(&mut self, delivery: Delivery) {
+        self.delivery = delivery;
+        self.weigh_settings();
+    }
+
+    fn weigh_settings(&mut self) {
+        let of_patterns = self.patterns.as_deref().map_or(0, Patterns::weight);
+        self.settings_weight = of_patterns.wrapping_add(self.delivery.weight());
+    }
+
+    /// Whether a pop from this key needs a record. `is_whole` says that it is a whole command.
+    pub(in crate::kv) fn covers(&self, key: &[u8], is_whole: bool) -> bool {
+        self.patterns
+            .as_ref()
+            .is_some_and(|patterns| patterns.matches(key))
+            || is_whole && self.delivery.covers(key)
     }
 
     pub(in crate::kv) fn pops(&self) -> &Table<PopId, Pop> {
@@ -167,7 +210,7 @@ impl Unconfirmed {
     /// The contribution to the state hash.
     #[inline]
     pub(in crate::kv) fn sum(&self) -> u64 {
-        self.pops.sum().wrapping_add(self.patterns_weight)
+        self.pops.sum().wrapping_add(self.settings_weight)
     }
 }
 

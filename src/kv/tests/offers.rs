@@ -7,8 +7,8 @@ use super::reservations::cancel;
 use super::waiters::{CONSUMER, GROUP, apply_at, block, evict, read, text, write};
 use crate::base::slot::SlotRange;
 use crate::kv::{
-    AcceptOffer, Control, DeleteUsers, FeatureLevel, OfferId, Reply, ReturnOverdue, SetRedeliverKeys,
-    SettleOffer, Store, TakeReserved, WaiterId, Write,
+    AcceptOffer, Control, DeleteUsers, DeliveryMode, FeatureLevel, OfferId, Reply, ReturnOverdue,
+    SetDelivery, SetRedeliverKeys, SettleOffer, Store, TakeReserved, WaiterId, Write,
 };
 
 fn offer(store: &Store, node: u64) -> OfferId {
@@ -274,6 +274,24 @@ fn only_an_eviction_extends_the_ttl_of_a_returned_element() {
     cancel(store, 0);
     evict(store, &[1]);
     assert_eq!(write(store, "PTTL a; PTTL b"), "50 10000");
+}
+
+#[test]
+fn with_delivery_at_least_once_a_settled_pop_returns_with_the_expiry_of_its_key() {
+    let store = &mut served(&["BLPOP q 0"], "RPUSH q a; PEXPIRE q 60000");
+    let mode = Some(DeliveryMode::AtLeastOnce);
+    apply_at(
+        store,
+        0,
+        SetDelivery {
+            mode,
+            ..SetDelivery::default()
+        },
+    );
+    let id = offer(store, 0);
+    assert!(apply_at(store, 0, SettleOffer { id }).take_receipt().is_some());
+    apply_at(store, 5000, ReturnOverdue {});
+    assert_eq!(write(store, "PTTL q; LLEN q"), "55000 1");
 }
 
 #[test]

@@ -1,4 +1,6 @@
-//! The pops on `redeliver-keys`: how they are recorded, confirmed and returned.
+//! The pops that `redeliver-keys` or `delivery` covers: how they are recorded, confirmed and returned.
+
+mod delivery;
 
 use super::collections::{restored, run, store_at, store_with};
 use crate::kv::{

@@ -3,6 +3,7 @@
 mod backlog;
 mod clocks;
 mod cluster_clients;
+mod delivery;
 mod directory;
 mod expiry;
 mod failover;
@@ -23,6 +24,7 @@ mod space;
 pub use backlog::Backlog;
 pub use clocks::{ClockSync, learn_time_from, wall_clock_error_ms, would_advance_time};
 pub(crate) use cluster_clients::ClusterClients;
+pub use delivery::{configure_delivery, delivery_problem};
 pub(crate) use directory::{Directory, ShardMap, ShardView, uncovered};
 pub use expiry::Expiry;
 pub use failover::FailoverAnnouncer;

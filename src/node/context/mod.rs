@@ -21,7 +21,7 @@ use bytes::Bytes;
 use crate::base::slot::SlotRange;
 use crate::kv::{self, EntryEncoder, Mutation, OriginTag, Store, TrialBudget, Write};
 use crate::node::memory::Usage;
-use crate::raft::{Index, NodeId, Payload, Raft, Term, Ticks};
+use crate::raft::{EntryId, Index, NodeId, Payload, Raft, Term, Ticks};
 use delays::Delays;
 pub use founding::Founding;
 pub use host::{Host, Now, Received, SnapshotEvent};
@@ -53,6 +53,8 @@ pub struct Context {
     pub founding: Founding,
     /// A leader parks writes until then, to give a snapshot or large copies time to finish. Admission sets it.
     pub writes_paused_until: Ticks,
+    /// The last entry with `cluster.delivery` that this node has proposed.
+    pub delivery_entry: EntryId,
     /// Set when this node is elected.
     log_end: Option<LogEnd>,
     quorum_memory: QuorumMemory,
@@ -78,6 +80,7 @@ impl Context {
             quorum_memory: QuorumMemory::default(),
             trials: TrialBudget::default(),
             writes_paused_until: Ticks(0),
+            delivery_entry: EntryId::default(),
             log_end: None,
             delays: Delays::default(),
             entries: EntryEncoder::default(),

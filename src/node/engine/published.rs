@@ -28,6 +28,7 @@ pub(crate) struct Published {
     stream_node_entries: AtomicU8,
     shard: AtomicU64,
     lacks_level_5: AtomicBool,
+    delivers_at_least_once: AtomicBool,
     orders_pipelines: AtomicBool,
     clock_error_ms: AtomicI64,
     execution_budget: Mutex<Option<ExecutionBudget>>,
@@ -73,6 +74,11 @@ impl Published {
     /// `stream-node-max-entries`, which may have any other value by now.
     pub(crate) fn stream_node_entries(&self) -> Option<u8> {
         Some(self.stream_node_entries.load(Relaxed)).filter(|count| *count > 0)
+    }
+
+    /// Whether `delivery` is known to be `at-least-once`. It may have changed since.
+    pub(crate) fn delivers_at_least_once(&self) -> bool {
+        self.delivers_at_least_once.load(Relaxed)
     }
 
     /// The slots of the applied state, or the configured ones until it has any. `None` if the cluster is not a shard.
@@ -124,6 +130,8 @@ impl Published {
     pub(crate) fn update_settings(&self, store: &Store) {
         self.level.store(store.level().0, Relaxed);
         self.databases.store(store.databases(), Relaxed);
+        self.delivers_at_least_once
+            .store(store.delivers_at_least_once(), Relaxed);
         self.stream_node_entries
             .store(store.stream_node_entries(), Relaxed);
     }

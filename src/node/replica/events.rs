@@ -4,7 +4,8 @@ use super::Replica;
 use super::recency::Page;
 use crate::node::api::Stamp;
 use crate::node::cluster::{
-    allowed_level, assign_slots, delayed_write, has_slow_log, learn_time_from, raise_level, review_disks,
+    allowed_level, assign_slots, configure_delivery, delayed_write, has_slow_log, learn_time_from,
+    raise_level, review_disks,
 };
 use crate::node::context::{Host, SnapshotEvent};
 use crate::raft::{Envelope, Index, Message, NodeId, Payload};
@@ -235,6 +236,7 @@ impl<C> Replica<C> {
             self.clocks.review(&mut self.cx);
         }
         assign_slots(&mut self.cx);
+        configure_delivery(&mut self.cx);
         if self.needs_space() {
             let defect = match self.space.is_gone() {
                 true => "has lost its data directory",

@@ -7,7 +7,9 @@ use super::Replica;
 use crate::base::words::plain_error;
 use crate::kv::ANSWERS_MAX_BYTES;
 use crate::node::api::{Member, MemberProgress, Resources, Role, Status, Versions};
-use crate::node::cluster::{HostCheck, health_problems, level_problem, slots_problem, versions};
+use crate::node::cluster::{
+    HostCheck, delivery_problem, health_problems, level_problem, slots_problem, versions,
+};
 use crate::node::memory::Limit;
 use crate::node::requests::unavailable;
 use crate::raft::{Index, RoleName};
@@ -201,6 +203,7 @@ impl<C> Replica<C> {
         self.clocks.problems(&mut problems);
         problems.extend(slots_problem(&self.cx, self.health.directory()));
         problems.extend(level_problem(&self.cx));
+        problems.extend(delivery_problem(&self.cx));
         problems.extend(self.health.host_problems(&self.cx));
         problems.iter().map(|text| plain_error(text)).collect()
     }

@@ -3,6 +3,7 @@
 pub(in crate::kv) mod elements;
 
 use super::collections::prelude::*;
+use super::redelivery::PopKind;
 use crate::kv::FeatureLevel;
 
 const ENDS: [&str; 2] = ["LEFT", "RIGHT"];
@@ -155,7 +156,9 @@ fn take(
     let popped = || end.iterate(list.range(0..list.len())).take(to_usize(count));
     let elements = budget.values(popped())?;
     let unscored = || popped().map(|element| (element, None));
-    let record = db.read().pop_record(key, Some(end), unscored, budget)?;
+    let record = db
+        .read()
+        .pop_record(key, PopKind::List(end), None, unscored, budget)?;
     discard(db, key, end, elements.len());
     db.keep_pop(record);
     Ok(elements)

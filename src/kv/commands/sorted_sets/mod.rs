@@ -7,6 +7,7 @@ pub(super) mod ranges;
 
 use super::collections::prelude::*;
 use super::collections::tables::{self, Kind};
+use super::redelivery::PopKind;
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const SORTED_SETS: &'static [Self] = &[
@@ -268,7 +269,9 @@ fn take(
         set.range(ranks.clone())
             .map(|(member, score)| (member, Some(score)))
     };
-    let record = db.read().pop_record(key, None, scored, budget)?;
+    let record = db
+        .read()
+        .pop_record(key, PopKind::SortedSet, None, scored, budget)?;
     remove_ranks(db, key, end.choose("zpopmin", "zpopmax"), ranks, budget)?;
     db.keep_pop(record);
     Ok(members)

@@ -1,6 +1,7 @@
 //! Point-in-time copies, on which long reads run without blocking writes.
 
 mod pinned;
+pub(in crate::kv) mod settings;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,6 +18,7 @@ use crate::kv::state::cache::Eviction;
 use crate::kv::state::databases::weight;
 use crate::kv::state::dedup::once::{Token, TokenId};
 use crate::kv::state::dedup::session::Session;
+use crate::kv::state::delivery::Delivery;
 use crate::kv::state::lease::Lease;
 use crate::kv::state::libraries::Libraries;
 use crate::kv::state::script_cache::CachedScript;
@@ -46,6 +48,7 @@ pub struct View {
     pub(in crate::kv) libraries: Arc<Libraries>,
     users: Arc<StoredUsers>,
     pub(in crate::kv) redeliver_keys: Option<Arc<Patterns>>,
+    pub(in crate::kv) delivery: Delivery,
     pub(in crate::kv) pops: Tree<PopId, Pop>,
     pub(in crate::kv) waiters: Waiters,
     settings: Settings,
@@ -122,6 +125,7 @@ impl View {
             libraries: store.libraries.clone(),
             users: Arc::clone(&store.users),
             redeliver_keys: store.unconfirmed.patterns().cloned(),
+            delivery: store.unconfirmed.delivery().clone(),
             pops: store.unconfirmed.pops().map().clone(),
             waiters: store.waiters.clone(),
             settings: store.settings,
@@ -261,6 +265,7 @@ impl View {
             .wrapping_add(weigh(&self.pops))
             .wrapping_add(self.waiters.recompute_sum())
             .wrapping_add(self.users.recompute_sum())
+            .wrapping_add(self.delivery.weight())
             .wrapping_add(self.redeliver_keys.as_deref().map_or(0, Patterns::weight));
         for library in self.libraries.iter() {
             sum = sum.wrapping_add(library.weight());

@@ -1,5 +1,6 @@
 //! The cluster's order of blocked clients, and what happens to it during faults. Node 1 leads.
 
+mod delivery;
 mod offers;
 mod reservations;
 

@@ -1,0 +1,103 @@
+//! The settings `delivery` and `delivery-except`, from feature level 7.
+//!
+//! With `at-least-once`, `unconfirmed` records each pop that is a whole command. A transaction or script may have
+//! stored the element elsewhere, and a retry under `ONCE` or `SEQ` gets the cached reply, so those are left out.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::kv::codec::fields::Reader;
+use crate::kv::codec::{Field, enum_field};
+use crate::kv::keyspace::hash_words;
+use crate::kv::state::unconfirmed::Patterns;
+use crate::kv::{Malformed, Store};
+
+/// What the cluster prefers if it cannot know whether the reply to a pop has arrived.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum DeliveryMode {
+    #[default]
+    AtMostOnce,
+    AtLeastOnce,
+}
+
+enum_field!(DeliveryMode, "unknown mode of delivery"; 0 => AtMostOnce, 1 => AtLeastOnce);
+
+impl DeliveryMode {
+    /// The values, for error messages.
+    pub(crate) const NAMES: &str = "at-most-once, at-least-once";
+
+    pub(crate) fn parse(text: &str) -> Option<DeliveryMode> {
+        let mut all = [DeliveryMode::AtMostOnce, DeliveryMode::AtLeastOnce].into_iter();
+        all.find(|mode| mode.name().eq_ignore_ascii_case(text))
+    }
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            DeliveryMode::AtMostOnce => "at-most-once",
+            DeliveryMode::AtLeastOnce => "at-least-once",
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub(in crate::kv) struct Delivery {
+    pub(in crate::kv) mode: DeliveryMode,
+    pub(in crate::kv) except: Option<Arc<Patterns>>,
+    /// The digest of the values that a leader's configuration has set last, or 0.
+    pub(in crate::kv) configured: u64,
+}
+
+impl Delivery {
+    pub(in crate::kv) fn covers(&self, key: &[u8]) -> bool {
+        self.mode == DeliveryMode::AtLeastOnce
+            && !self.except.as_ref().is_some_and(|except| except.matches(key))
+    }
+
+    pub(in crate::kv) fn except_text(&self) -> Bytes {
+        Patterns::text_of(self.except.as_ref())
+    }
+
+    /// Mixes the two settings into a digest, which stays as it is while they have their defaults.
+    pub(in crate::kv) fn mix_into(&self, digest: u64) -> u64 {
+        match (self.mode, &self.except) {
+            (DeliveryMode::AtMostOnce, None) => digest,
+            (mode, _) => hash_words([digest, mode as u64, xxh3_64(&self.except_text())]),
+        }
+    }
+
+    /// The contribution to the state hash. It is 0 until anything is set.
+    pub(in crate::kv) fn weight(&self) -> u64 {
+        self.mix_into(self.configured)
+    }
+
+    /// The form in a snapshot: `mode │ delivery-except │ digest of the configuration`. `None` until anything is set.
+    pub(in crate::kv) fn encoded(&self) -> Option<Vec<u8>> {
+        let is_set = self.mode != DeliveryMode::default() || self.except.is_some() || self.configured != 0;
+        is_set.then(|| {
+            let mut out = Vec::new();
+            (self.mode, self.except_text()).encode(&mut out);
+            self.configured.encode(&mut out);
+            out
+        })
+    }
+
+    pub(in crate::kv) fn decode(encoded: Bytes) -> Result<Delivery, Malformed> {
+        let mut reader = Reader::new(encoded);
+        let (mode, text): (DeliveryMode, Bytes) = reader.field()?;
+        let delivery = Delivery {
+            mode,
+            except: Patterns::parse(&text).map_err(|_| reader.malformed("delivery-except too long"))?,
+            configured: reader.field()?,
+        };
+        reader.end().map(|()| delivery)
+    }
+}
+
+impl Store {
+    #[inline]
+    pub(crate) fn delivers_at_least_once(&self) -> bool {
+        self.unconfirmed.delivery().mode == DeliveryMode::AtLeastOnce
+    }
+}

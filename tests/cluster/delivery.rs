@@ -1,0 +1,168 @@
+//! The setting `delivery`, and how replicated settings are read.
+
+use std::collections::BTreeSet;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use support::client::Reply;
+use support::cluster::Cluster;
+use support::wait::{SOON, let_pass, wait_for, wait_until};
+use support::workload::{Roaming, meanwhile};
+
+const AT_LEAST_ONCE: &str = "delivery = \"at-least-once\"";
+
+fn setting(cluster: &Cluster, node: u64, name: &str) -> String {
+    cluster
+        .call(node, &format!("CONFIG GET {name}"))
+        .into_texts()
+        .remove(1)
+}
+
+#[test]
+fn config_get_by_name_gives_the_acknowledged_value_or_an_error() {
+    let mut cluster = Cluster::builder(3)
+        .set("limits", "request_timeout = \"1s\"")
+        .start();
+    cluster.await_level(7);
+    let settings = [
+        ("cache-databases", "3"),
+        ("databases", "20"),
+        ("delivery", "at-least-once"),
+        ("delivery-except", "sem:*"),
+        ("maxmemory", "1073741824"),
+        ("notify-keyspace-events", "xE"),
+        ("redeliver-keys", "q*"),
+        ("stream-node-max-entries", "7"),
+    ];
+    let leader = cluster.leader();
+    let followers = cluster.ids_without(leader);
+    let (mut writer, mut reader) = (cluster.client(leader), cluster.client(followers[0]));
+    for (name, value) in settings {
+        assert_eq!(
+            writer.call(&format!("CONFIG SET {name} {value}")).unwrap(),
+            Reply::ok()
+        );
+        assert_eq!(
+            reader.call(&format!("CONFIG GET {name}")).unwrap().into_texts(),
+            [name, value]
+        );
+    }
+    let all = "CONFIG SET cache-databases \"\" maxmemory-policy allkeys-lru delivery-except lock timeout 9";
+    assert_eq!(writer.call(all).unwrap(), Reply::ok());
+    cluster.kill_9(followers[0]);
+    cluster.restart(followers[0]);
+    cluster.answering(followers[0]);
+    let texts = wait_for("the policy", SOON, || {
+        let reply = cluster.call(followers[0], "CONFIG GET maxmemory-policy delivery-except port");
+        reply.code().is_none().then(|| reply.into_texts())
+    });
+    assert_eq!(
+        texts[..4],
+        ["delivery-except", "lock", "maxmemory-policy", "allkeys-lru"]
+    );
+
+    [leader, followers[1]]
+        .into_iter()
+        .for_each(|node| cluster.kill_9(node));
+    assert_eq!(
+        cluster.call(followers[0], "CONFIG GET databases").code(),
+        Some("CLUSTERDOWN")
+    );
+    assert_eq!(setting(&cluster, followers[0], "maxmem*"), "1073741824");
+    let texts = cluster.call(followers[0], "CONFIG GET *").into_texts();
+    assert!(texts.chunks(2).any(|pair| pair == ["delivery", "at-least-once"]));
+}
+
+#[test]
+fn a_lower_feature_level_shows_the_defaults_and_rejects_the_setting() {
+    for level in [1, 6] {
+        let cluster = Cluster::builder(1)
+            .set("cluster", &format!("max_feature_level = {level}"))
+            .start();
+        wait_for("a write", SOON, || {
+            (cluster.call(1, "SET k v") == Reply::ok()).then_some(())
+        });
+        let values = ["delivery", "maxmemory", "maxmemory-policy"].map(|name| setting(&cluster, 1, name));
+        assert_eq!(values, ["at-most-once", "0", "noeviction"]);
+        assert_eq!(
+            cluster.call(1, "CONFIG SET maxmemory-policy noeviction"),
+            Reply::ok()
+        );
+        let rejected = format!("{:?}", cluster.call(1, "CONFIG SET delivery at-least-once"));
+        assert!(rejected.contains("needs feature level 7"), "{rejected}");
+    }
+}
+
+#[test]
+fn the_configuration_applies_when_it_changes() {
+    let keys = format!("{AT_LEAST_ONCE}\ndelivery_except = [\"sem:*\", \"{{a}}\"]");
+    let mut cluster = Cluster::builder(1).set("cluster", &keys).start();
+    let values = |cluster: &Cluster| ["delivery", "delivery-except"].map(|name| setting(cluster, 1, name));
+    assert_eq!(values(&cluster), ["at-least-once", "sem:* {a}"]);
+    assert_eq!(cluster.call(1, "CONFIG SET delivery-except lock"), Reply::ok());
+    for (from, to, expected) in [("sem", "sem", "lock"), ("sem:*", "token", "token {a}")] {
+        cluster.kill_9(1);
+        cluster.reconfigure(1, from, to);
+        cluster.restart(1);
+        cluster.leader();
+        assert_eq!(values(&cluster), ["at-least-once", expected]);
+    }
+}
+
+#[test]
+fn clients_that_give_up_on_a_frozen_node_take_no_job() {
+    let mut cluster = Cluster::builder(3).steady().set("cluster", AT_LEAST_ONCE).start();
+    cluster.await_level(7);
+    let node = cluster.follower();
+    assert_eq!(cluster.call(node, "RPUSH q a b c d e"), Reply::Integer(5));
+    cluster.caught_up(node);
+    let workers = [0; 5].map(|_| cluster.client(node));
+    cluster.stop(node);
+    for mut worker in workers {
+        worker.send("BLPOP q 0").unwrap();
+        worker.close();
+    }
+    cluster.cont(node);
+    wait_until("the jobs to return", SOON, || {
+        let stats = cluster.call(node, "INFO stats").into_texts();
+        let has = |line: &str| stats.iter().any(|own| own == line);
+        let is_settled = has("unconfirmed_pops:0") && !has("redelivered_elements:0");
+        let length = cluster.call(node, "LLEN q");
+        (is_settled && length == Reply::Integer(5))
+            .then_some(())
+            .ok_or(length)
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn workers_get_every_job_although_the_leader_is_killed() {
+    const JOBS: usize = 30_000;
+    let mut cluster = Cluster::builder(3).set("cluster", AT_LEAST_ONCE).start();
+    cluster.await_level(7);
+    let fill = format!("EVAL \"for i = 1, {JOBS} do redis.call('LPUSH', 'q', i) end\" 0");
+    assert_eq!(cluster.call(1, &fill), Reply::Nothing);
+    let (addresses, done) = (cluster.addresses(), Mutex::new(BTreeSet::new()));
+    let workers = Vec::from_iter((0..10).map(|worker| Mutex::new(Roaming::new(&addresses, worker))));
+    let work = |worker: usize| {
+        if let Some(reply @ Reply::List(_)) = workers[worker].lock().unwrap().call("BRPOP q 1") {
+            done.lock().unwrap().extend(reply.into_texts().pop());
+        }
+    };
+    let count = || done.lock().unwrap().len();
+    meanwhile(10, work, || {
+        for _ in 0..3 {
+            let before = count();
+            wait_for("progress", SOON, || {
+                (count() >= JOBS.min(before + 200)).then_some(())
+            });
+            let leader = cluster.leader();
+            cluster.kill_9(leader);
+            let_pass(Duration::from_millis(100));
+            cluster.restart(leader);
+        }
+        wait_until("all jobs", 3 * SOON, || {
+            (count() == JOBS).then_some(()).ok_or_else(count)
+        });
+    });
+}
