@@ -204,3 +204,26 @@ fn the_descriptor_table_is_preallocated_for_all_clients() {
     let room: u64 = room.unwrap().trim().parse().unwrap();
     assert!(room > 400, "{room}");
 }
+
+#[test]
+fn a_pause_of_the_process_fails_no_write() {
+    let mut cluster = Cluster::builder(1)
+        .set("limits", "request_timeout = \"1s\"")
+        .start();
+    fill_queue(&cluster);
+    let writers = Writers::new(&cluster.addresses(), 6);
+    meanwhile(
+        6,
+        |client| writers.write(client),
+        || {
+            for _ in 0..2 {
+                writers.wait_for_more(50);
+                cluster.stop(1);
+                let_pass(Duration::from_millis(1200));
+                cluster.cont(1);
+            }
+            writers.wait_for_more(50);
+        },
+    );
+    assert_eq!(writers.failed(), 0);
+}

@@ -129,7 +129,7 @@ async fn drive(
                         Outcome::Reply(store.db(db).read_within(&read, &User::ANONYMOUS, NOW_MS, budget))
                     }
                 },
-                Task::Unblock { .. } | Task::Return(_) | Task::CountReturns => {
+                Task::Unblock { .. } | Task::Return(_) | Task::CountReturns | Task::Withdraw => {
                     Outcome::Reply(Reply::Integer(0))
                 }
                 Task::Base(operation) => outcome(&mut store, &feeds, DbIndex::ZERO, *operation),

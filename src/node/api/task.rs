@@ -38,6 +38,8 @@ pub(crate) enum Task {
     },
     /// The writes that undo pops whose replies were never sent, oldest pop first. The node retries them itself.
     Return(Vec<Write>),
+    /// The caller has given up. Those of its writes that still wait in front of the log fail. It has no reply itself.
+    Withdraw,
     /// Replies with the number of pops that the node may still have to undo.
     CountReturns,
     /// `RAFT SYNCTIME`. Forwarded to the leader.
@@ -121,7 +123,7 @@ impl Task {
             }
             Task::Base(operation) | Task::InDatabase(_, operation) => operation.waits(),
             Task::Block { .. } | Task::Listing(..) => true,
-            Task::Unblock { .. } | Task::Return(_) | Task::CountReturns => false,
+            Task::Unblock { .. } | Task::Return(_) | Task::CountReturns | Task::Withdraw => false,
         }
     }
 

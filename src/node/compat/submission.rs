@@ -30,6 +30,7 @@ impl Task {
             | Task::InDatabase(..)
             | Task::Return(_)
             | Task::CountReturns
+            | Task::Withdraw
             | Task::SyncTime
             | Task::Rescue(_)
             | Task::Split(_)

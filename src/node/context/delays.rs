@@ -4,7 +4,7 @@
 //! Deadlines stay as they are. Instead, [`Context::overdue`] stands still during such a delay, up to a bound, and
 //! catches up one request timeout after it.
 
-use super::Context;
+use super::{Context, Service};
 use crate::raft::Ticks;
 
 /// The current delay, and what remains of the last one.
@@ -17,6 +17,15 @@ pub struct Delays {
     /// One request timeout after the last stall.
     stall_ends_at: Ticks,
     waits_for_disk: bool,
+}
+
+impl Delays {
+    /// Leaves a gap out, which [`Context::without_gaps`] already discounts.
+    pub(super) fn skip(&mut self, gap_ms: u64) {
+        if let Some((since, last)) = &mut self.period {
+            (*since, *last) = (since.after(gap_ms), last.after(gap_ms));
+        }
+    }
 }
 
 impl Context {
@@ -89,19 +98,25 @@ impl Context {
         self.delays.waits_for_disk
     }
 
-    /// The latest deadline that has passed, not counting the time of a delay.
+    /// The latest deadline that has passed, not counting the time of a delay or a gap.
     #[inline]
     pub fn overdue(&self) -> Ticks {
-        Ticks(self.now.ticks.0.saturating_sub(self.delays.excused_ms))
+        match self.service {
+            Service::Ended => self.request_deadline(),
+            Service::Normal | Service::Ending => {
+                Ticks(self.without_gaps().0.saturating_sub(self.delays.excused_ms))
+            }
+        }
     }
 
     /// When [`Context::overdue`] may reach this deadline.
     #[inline]
     pub fn postponed(&self, deadline: Ticks) -> Ticks {
-        self.delays.period.map_or(deadline, |(_, last)| {
+        let delayed = self.delays.period.map_or(deadline, |(_, last)| {
             deadline
                 .after(self.delays.excused_ms)
                 .min(last.after(self.options.request_timeout_ms))
-        })
+        });
+        self.after_gaps(delayed)
     }
 }

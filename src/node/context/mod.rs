@@ -3,6 +3,7 @@
 mod delays;
 mod execution;
 mod founding;
+mod gaps;
 mod host;
 mod log_end;
 mod log_time;
@@ -24,6 +25,7 @@ use crate::node::memory::Usage;
 use crate::raft::{EntryId, Index, NodeId, Payload, Raft, Term, Ticks};
 use delays::Delays;
 pub use founding::Founding;
+use gaps::Gaps;
 pub use host::{Host, Now, Received, SnapshotEvent};
 use log_end::LogEnd;
 use log_time::LogClock;
@@ -36,6 +38,26 @@ pub use peer_request::{CENSUS, PROBE, PeerRequest, is_for_any_member, is_write};
 pub use peers::list;
 use peers::{Peers, TimedReport};
 pub use reply_rate::ReplyRate;
+
+/// Whether a node with `delivery at-least-once` has been without a leader for longer than an election.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Service {
+    Normal,
+    /// The connections learn of it at the end of this iteration, before they get any error.
+    Ending,
+    /// Every request times out at once, so that its client moves to another node.
+    Ended,
+}
+
+/// The wait of an entry for its commit.
+#[derive(Clone, Copy, Debug)]
+pub struct CommitWait {
+    /// The commit index, which has not advanced since this time.
+    pub after: Index,
+    pub since: Ticks,
+    /// Whether slow disks are the cause, and it has lasted.
+    pub is_stalled: bool,
+}
 
 /// The state that the replica lends to each of its parts.
 #[derive(Debug)]
@@ -55,10 +77,13 @@ pub struct Context {
     pub writes_paused_until: Ticks,
     /// The last entry with `cluster.delivery` that this node has proposed.
     pub delivery_entry: EntryId,
+    pub service: Service,
+    pub commit_wait: Option<CommitWait>,
     /// Set when this node is elected.
     log_end: Option<LogEnd>,
     quorum_memory: QuorumMemory,
     delays: Delays,
+    gaps: Gaps,
     entries: EntryEncoder,
     /// The term of the last applied entry.
     applied_term: Term,
@@ -83,6 +108,9 @@ impl Context {
             delivery_entry: EntryId::default(),
             log_end: None,
             delays: Delays::default(),
+            gaps: Gaps::default(),
+            service: Service::Normal,
+            commit_wait: None,
             entries: EntryEncoder::default(),
             applied_term: Term(0),
             sequence: 0,
@@ -90,6 +118,7 @@ impl Context {
     }
 
     pub fn tick(&mut self, now: Now) {
+        self.measure_step(now.ticks);
         self.now = now;
         self.trials = TrialBudget::default();
         self.clock.advance(now.ticks, self.store.time_ms());
@@ -212,6 +241,13 @@ impl Context {
     #[inline]
     pub fn awaits_copy(&self) -> bool {
         self.settings.awaits_split && self.store.applied() == 0 && !self.raft.is_recovering()
+    }
+
+    /// Whether new writes wait on their own node, where they can still be withdrawn. It ends with the next commit.
+    #[inline]
+    pub fn is_log_stalled(&self) -> bool {
+        self.commit_wait
+            .is_some_and(|wait| wait.is_stalled && wait.after == self.raft.commit_index())
     }
 
     pub fn pauses_writes(&self) -> bool {

@@ -20,7 +20,9 @@ pub(crate) struct Availability {
 impl Availability {
     pub(super) fn publish(&self, outlook: Outlook) {
         let outage_ms = outlook.election_ms.max(OUTAGE_MIN_MS);
-        let is_out = outlook.rejects_all || outlook.leaderless_ms.is_some_and(|ms| ms >= outage_ms);
+        let is_out = outlook.rejects_all
+            || outlook.has_given_up
+            || outlook.leaderless_ms.is_some_and(|ms| ms >= outage_ms);
         self.rejects_all.store(outlook.rejects_all, Relaxed);
         self.is_out_of_service.store(is_out, Relaxed);
         self.election_ms.store(outlook.election_ms, Relaxed);
@@ -62,6 +64,7 @@ mod tests {
         availability.publish(Outlook {
             rejects_all,
             leaderless_ms,
+            has_given_up: false,
             election_ms: 2500,
         });
         let waited = Duration::from_millis(waited_ms);

@@ -37,6 +37,8 @@ enum Probe {
 }
 
 impl Freshness {
+    pub const NO_QUORUM: &str = "this node cannot reach a leader with a quorum";
+
     /// Probes time out like requests, but never before an ordinary election can finish.
     pub fn new(request_timeout_ms: u64, election_timeout_ms: u64) -> Freshness {
         // An election starts within two election timeouts. The rest is for the vote and the first commit.
@@ -51,11 +53,13 @@ impl Freshness {
         }
     }
 
-    /// When [`Freshness::check`] must be called next.
-    pub fn deadline(&self) -> Option<Ticks> {
+    /// When [`Freshness::check`] must be called next, given the same `gaps_ms`.
+    pub fn deadline(&self, gaps_ms: u64) -> Option<Ticks> {
         match self.probe {
             Probe::Idle => Some(self.start),
-            Probe::AwaitingQuorum | Probe::AwaitingApply(..) => self.feeds_deadline,
+            Probe::AwaitingQuorum | Probe::AwaitingApply(..) => {
+                self.feeds_deadline.map(|at| at.after(gaps_ms))
+            }
         }
     }
 
@@ -96,13 +100,14 @@ impl Freshness {
     }
 
     /// Starts a probe if one is due. Returns the reason if the open feeds must end. The time of a stall does not count,
-    /// because no other node is more current then.
+    /// because no other node is more current then. Nor do the `gaps_ms` in which this node did not run.
     pub fn check(
         &mut self,
         raft: &mut Raft,
         now: Ticks,
         has_feeds: bool,
         is_stalled: bool,
+        gaps_ms: u64,
     ) -> Option<&'static str> {
         if self.probe == Probe::Idle && self.start <= now {
             raft.read(TICKET);
@@ -110,7 +115,7 @@ impl Freshness {
         }
         let reason = match self.probe {
             Probe::AwaitingApply(..) if has_feeds => "this node has fallen behind the cluster",
-            Probe::AwaitingQuorum if has_feeds => "this node cannot reach a leader with a quorum",
+            Probe::AwaitingQuorum if has_feeds => Freshness::NO_QUORUM,
             _ => {
                 (self.feeds_deadline, self.left_ms) = (None, None);
                 return None;
@@ -125,7 +130,12 @@ impl Freshness {
             return None;
         }
         let left_ms = self.left_ms.take().unwrap_or(self.timeout_ms);
-        if *self.feeds_deadline.get_or_insert(now.after(left_ms)) > now {
+        if self
+            .feeds_deadline
+            .get_or_insert(now.after(left_ms))
+            .after(gaps_ms)
+            > now
+        {
             return None;
         }
         // The probe stays pending. Feeds opened later can read the local history until it times out again.

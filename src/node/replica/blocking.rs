@@ -4,7 +4,8 @@
 use super::Replica;
 use crate::kv::{Mutation, SettleOffer, TakeReserved, UpdateWaiters};
 use crate::node::api::{Task, Tasks};
-use crate::node::context::{Host, Local, PeerRequest};
+use crate::node::context::{Host, Local, PeerRequest, Service};
+use crate::node::feeds::Freshness;
 use crate::node::requests::unavailable;
 
 impl<C> Replica<C> {
@@ -21,7 +22,8 @@ impl<C> Replica<C> {
 
     /// Ends the feeds, subscriptions and blocking commands of a node that is out of date.
     pub(super) fn end_stale_listeners(&mut self) {
-        if let Some(reason) = self.reads.end_stale_feeds(&mut self.cx, !self.blocked.is_idle()) {
+        let stale = self.reads.end_stale_feeds(&mut self.cx, !self.blocked.is_idle());
+        if let Some(reason) = stale.or((self.cx.service == Service::Ended).then_some(Freshness::NO_QUORUM)) {
             self.blocked.fail_stale(&self.cx.store, reason);
         }
     }

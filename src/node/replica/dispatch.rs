@@ -101,6 +101,7 @@ impl<C> Replica<C> {
                     .for_each(|undo| self.own_writes.returns.push(&mut self.cx, undo));
                 local.reply(Reply::Ok);
             }
+            Task::Withdraw => self.withdraw(&local.answers),
             Task::CountReturns => local.reply(Reply::Integer(self.own_writes.returns.count())),
             Task::SyncTime => self.submit_to_leader(&PeerRequest::SyncTime, local, host),
             Task::Rescue(request) => local.reply_with(self.rescue(request)),

@@ -248,6 +248,7 @@ impl<C> Replica<C> {
     /// The first part of an iteration. Returns the entries to apply and the confirmed reads.
     fn run_raft(&mut self, host: &mut impl Host<CallId = C>) -> (Vec<Entry>, Vec<ReadReady>) {
         self.watch_stall();
+        self.watch_service();
         self.end_stale_listeners();
         self.run_timers(host);
         self.flush_ready(host)

@@ -106,8 +106,19 @@ impl Noops {
 
     /// Rejects the tasks that wait, for shutdown.
     pub(super) fn stop(&mut self, error: &Reply) {
-        self.waiting = 0;
-        for (_, tasks) in self.marked.drain(..).flat_map(|write| write.successors) {
+        self.reject_successors(error, |_| true);
+        self.marked.clear();
+    }
+
+    /// Rejects those of a client that has given up.
+    pub(super) fn withdraw(&mut self, connection: &Answers, error: &Reply) {
+        self.reject_successors(error, |write| write.connection.same_channel(connection));
+    }
+
+    fn reject_successors(&mut self, error: &Reply, condition: impl Fn(&Marked) -> bool) {
+        let marked = self.marked.iter_mut().filter(|write| condition(write));
+        for (_, tasks) in marked.flat_map(|write| write.successors.drain(..)) {
+            self.waiting -= tasks.requests.len();
             for (ticket, _) in tasks.requests {
                 let answers = tasks.answers.clone();
                 Local { answers, ticket }.reply(error.clone());

@@ -10,9 +10,13 @@ use crate::node::api::{Member, MemberProgress, Resources, Role, Status, Versions
 use crate::node::cluster::{
     HostCheck, delivery_problem, health_problems, level_problem, slots_problem, versions,
 };
+use crate::node::context::Service;
 use crate::node::memory::Limit;
 use crate::node::requests::unavailable;
 use crate::raft::{Index, RoleName};
+
+/// A node waits at least this long for a leader, however fast elections are.
+const GIVE_UP_MIN_MS: u64 = 1000;
 
 /// Whether this node can serve requests.
 #[derive(Clone, Copy, Debug)]
@@ -21,6 +25,8 @@ pub(in crate::node) struct Outlook {
     pub(in crate::node) rejects_all: bool,
     /// `None` while a leader is known.
     pub(in crate::node) leaderless_ms: Option<u64>,
+    /// Whether it has stopped waiting for one: see [`Service`].
+    pub(in crate::node) has_given_up: bool,
     /// How long an ordinary election may take.
     pub(in crate::node) election_ms: u64,
 }
@@ -31,8 +37,27 @@ impl<C> Replica<C> {
         Outlook {
             rejects_all: unavailable(&self.cx, self.is_diverged()).is_some(),
             leaderless_ms: raft.leader().is_none().then_some(leaderless_ms),
-            election_ms: raft.election_timeout_ms().saturating_mul(5) / 2,
+            has_given_up: self.cx.service != Service::Normal,
+            election_ms: self.election_ms(),
         }
+    }
+
+    fn election_ms(&self) -> u64 {
+        self.cx.raft.election_timeout_ms().saturating_mul(5) / 2
+    }
+
+    /// Call it in each iteration, before timers run. Stepping down is too early for giving up: it also follows a pause
+    /// of all nodes, and the clients would find no other leader yet.
+    #[inline]
+    pub(super) fn watch_service(&mut self) {
+        let is_out = self.cx.raft.leader().is_none()
+            && self.cx.store.delivers_at_least_once()
+            && self.roster.leaderless_ms(self.cx.without_gaps()) >= self.election_ms().max(GIVE_UP_MIN_MS);
+        self.cx.service = match (is_out, self.cx.service) {
+            (false, _) => Service::Normal,
+            (true, Service::Normal) => Service::Ending,
+            (true, Service::Ending | Service::Ended) => Service::Ended,
+        };
     }
 
     /// The cluster's feature level and the releases of its members.

@@ -3,7 +3,7 @@
 //! Each function names every part, so that a new one does not compile until it is considered here.
 
 use super::Replica;
-use crate::node::context::Host;
+use crate::node::context::{Host, Service};
 use crate::node::membership::Joining;
 use crate::node::requests::read_stopped;
 use crate::raft::Ticks;
@@ -44,6 +44,8 @@ impl<C> Replica<C> {
             reply_pace.rate.paused_until(cx),
             Some(space.deadline(cx)),
             Some(health.deadline()),
+            Some(cx.next_step()),
+            (cx.service == Service::Ending).then_some(cx.now.ticks),
         ];
         others.into_iter().flatten().fold(cx.raft.deadline(), Ord::min)
     }

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::Replica;
 use crate::kv::{Code, FeatureLevel, Reply, Write};
+use crate::node::api::Answers;
 use crate::node::context::{Host, Local, Origin, PeerRequest};
 use crate::node::requests::{
     Header, Proposal, Proposer, StreamRequest, StreamResponse, WriteKind, capacity_error, disk_error,
@@ -73,6 +74,14 @@ impl<C> Replica<C> {
             self.propose(proposal, host);
         }
         self.start_successors(host);
+    }
+
+    /// Drops the writes of a connection that are still on this node.
+    #[cold]
+    pub(super) fn withdraw(&mut self, connection: &Answers) {
+        self.noops.withdraw(connection, &never_sent(&self.cx));
+        let is_its = |local: &Local| self.tracked.caller_of(local).same_channel(connection);
+        self.own_writes.withdraw(&self.cx, is_its);
     }
 
     /// On a leader, the arrival of the oldest write that is not in the log yet, whatever it waits for.

@@ -13,7 +13,7 @@ use crate::kv::{
     User, Write,
 };
 use crate::node::api::{Answers, Outcome, ReadMode, Views};
-use crate::node::context::{Context, Local};
+use crate::node::context::{Context, Local, Service};
 use crate::node::feeds::{Feeds, Freshness};
 use crate::raft::{Index, ReadReady, Ticks};
 
@@ -71,7 +71,7 @@ impl Reads {
             .chain(self.held.deadline())
             .min();
         let timeout = timeout.map(|at| cx.postponed(at));
-        let others = [self.freshness.deadline(), self.held.examine_at()];
+        let others = [self.freshness.deadline(cx.gaps_ms()), self.held.examine_at()];
         timeout.into_iter().chain(others.into_iter().flatten()).min()
     }
 
@@ -383,8 +383,11 @@ impl Reads {
     pub fn end_stale_feeds(&mut self, cx: &mut Context, has_blocked: bool) -> Option<&'static str> {
         let has_clients = has_blocked || self.feeds.tracker().is_active();
         let has_feeds = has_clients || self.feeds.len() + self.feeds.broker().subscribers() > 0;
-        let (now, is_stalled) = (cx.now.ticks, cx.is_stalled());
-        let reason = self.freshness.check(&mut cx.raft, now, has_feeds, is_stalled);
+        let (now, is_stalled, gaps_ms) = (cx.now.ticks, cx.is_stalled(), cx.gaps_ms());
+        let reason = self
+            .freshness
+            .check(&mut cx.raft, now, has_feeds, is_stalled, gaps_ms);
+        let reason = reason.or((cx.service == Service::Ending).then_some(Freshness::NO_QUORUM));
         let reason = reason.or((has_feeds && cx.store.is_fenced()).then_some(Shard::FENCED))?;
         self.feeds.redirect(Code::ClusterDown, reason);
         Some(reason)

@@ -90,6 +90,13 @@ impl TrackedRequests {
         }
     }
 
+    /// Where the reply to a request finally goes, whether or not it was admitted here.
+    pub fn caller_of<'a>(&'a self, local: &'a Local) -> &'a Answers {
+        let pending = self.pending.get(&local.ticket);
+        let own = pending.filter(|_| local.answers.same_channel(&self.sender));
+        own.map_or(&local.answers, |pending| &pending.local.answers)
+    }
+
     /// Call it after an admitted write was submitted, with the position by which its entry will be recognized.
     pub fn on_write_submitted(&mut self, ticket: u64, position: Option<u64>) {
         let Some(pending) = self.pending.get_mut(&ticket) else {

@@ -94,8 +94,11 @@ impl Holds {
     }
 
     /// Brings the totals up to date. `arrival` is that of the first write, if any write has been waiting.
-    pub fn count(&mut self, now: Ticks, arrival: Option<&Totals>) {
-        let elapsed_ms = now.since(std::mem::replace(&mut self.counted_at, now));
+    pub fn count(&mut self, cx: &Context, arrival: Option<&Totals>) {
+        let now = cx.now.ticks;
+        let elapsed_ms = now
+            .since(std::mem::replace(&mut self.counted_at, now))
+            .min(cx.step_max_ms());
         if let Some((arrival, total)) = arrival.zip(self.totals.0.get_mut(self.reason.index())) {
             *total += elapsed_ms;
             self.waited_until = now;

@@ -179,7 +179,7 @@ impl<C> Sequencer<C> {
     fn pop_late(&mut self, parts: &mut Parts) -> Option<Proposal<C>> {
         let cx = parts.cx;
         let now = if cx.was_stalled() && !cx.waits_for_disk() {
-            cx.now.ticks
+            cx.without_gaps()
         } else {
             cx.overdue()
         };
@@ -199,7 +199,7 @@ impl<C> Sequencer<C> {
         // A script that runs is not waiting.
         let is_alone = self.holds.reason() == WriteDelay::Script && self.queue.len() == 1;
         let first = self.queue.front().filter(|_| !is_alone);
-        self.holds.count(cx.now.ticks, first.map(|first| &first.arrival));
+        self.holds.count(cx, first.map(|first| &first.arrival));
     }
 
     #[inline]

@@ -1,8 +1,9 @@
-//! Requests while disks pause.
+//! Requests while disks or whole processes pause.
 
 use super::scripts::{call, cluster, command, eval, submit};
 use super::*;
 use crate::node::AnyOperation;
+use crate::node::api::{Task, Tasks};
 
 /// Node 1 leads, and requests wait for disks as they do by default.
 fn patient(nodes: u64) -> World {
@@ -153,6 +154,120 @@ fn reads_continue_when_expiry_has_filled_the_disks() {
         assert!(world.machine(1).is_leader());
         (1..=3).for_each(|id| assert_eq!(world.reply(id, get("k")), value("v")));
     }
+}
+
+/// Sends the line on a new connection, which gives up after `wait_ms`.
+fn give_up(world: &mut World, id: u64, lines: &[&[&str]], wait_ms: u64) {
+    let (answers, _inbox) = mpsc::unbounded_channel();
+    for line in lines {
+        let (replica, effects) = world.nodes.get_mut(&id).unwrap();
+        replica.submit_pipelined(vec![(7, command(line))], answers.clone(), effects);
+    }
+    world.pass(wait_ms);
+    let (replica, effects) = world.nodes.get_mut(&id).unwrap();
+    replica.submit_tasks(
+        Tasks::new(vec![(0, Task::Withdraw)], answers, Stamp::default()),
+        effects,
+    );
+}
+
+#[test]
+fn only_the_first_and_the_last_attempt_of_a_write_outlast_a_pause_of_the_disks() {
+    let pauses: [(u64, &[u64]); 4] = [(1, &[1]), (3, &[1, 2, 3]), (3, &[2, 3]), (3, &[1, 2])];
+    for ((nodes, paused), wait_ms) in pauses
+        .into_iter()
+        .flat_map(|pause| [(pause, 1100), (pause, 5000)])
+    {
+        let mut world = patient(nodes);
+        world.paused_disks = paused.to_vec();
+        for attempt in 0..3 {
+            give_up(
+                &mut world,
+                1 + attempt % nodes,
+                &[&["INCR", "n"], &["INCR", "n"]],
+                wait_ms,
+            );
+        }
+        let mut last = submit(&mut world, nodes, command(&["INCR", "n"]));
+        world.pass(3000);
+        world.paused_disks.clear();
+        world.pass(1000);
+        assert_eq!(answer(&mut last), Some(Reply::Integer(3)), "the disks {paused:?}");
+    }
+}
+
+#[test]
+fn one_slow_disk_holds_no_write_back() {
+    for (paused, id) in [(1, 1), (1, 2), (2, 1), (2, 2)] {
+        let mut world = patient(3);
+        world.paused_disks = vec![paused];
+        for count in 1..=3 {
+            assert_eq!(
+                call(&mut world, id, command(&["INCR", "n"])),
+                Reply::Integer(count)
+            );
+            world.pass(700);
+        }
+    }
+}
+
+impl World {
+    /// No node runs for this long.
+    fn freeze(&mut self, ms: u64) {
+        self.now.ticks = self.now.ticks.after(ms);
+        self.now.wall_ms += ms;
+        for (replica, _) in self.nodes.values_mut() {
+            replica.tick(self.now);
+        }
+    }
+}
+
+#[test]
+fn a_pause_of_the_processes_only_delays_requests() {
+    for (nodes, ms) in [(1, 3000), (1, 6000), (3, 3000), (3, 6000), (3, 100_000)] {
+        let mut world = patient(nodes);
+        call(&mut world, 1, command(&["SET", "short", "v", "PX", "2000"]));
+        let requests = |world: &mut World| {
+            let lines = [
+                &["INCR", "n"][..],
+                &["STRLEN", "absent"],
+                &["EVAL", "return redis.call('INCR', 'n')", "0"],
+            ];
+            Vec::from_iter((1..=nodes).flat_map(|id| lines.map(|line| submit(world, id, command(line)))))
+        };
+        let mut inboxes = requests(&mut world);
+        world.freeze(ms);
+        inboxes.extend(requests(&mut world));
+        world.pass(2000);
+        for inbox in &mut inboxes {
+            let reply = answer(inbox);
+            assert!(
+                matches!(reply, Some(Reply::Integer(_))),
+                "{reply:?} after {ms} ms on {nodes} nodes"
+            );
+        }
+        assert_eq!(
+            call(&mut world, 1, command(&["EXISTS", "short"])),
+            Reply::Integer(0)
+        );
+    }
+}
+
+#[test]
+fn a_request_still_times_out_after_as_much_running_time() {
+    let mut world = cluster(|_| {});
+    world.cut = vec![2];
+    world.freeze(5000);
+    let mut read = submit(&mut world, 2, command(&["GET", "k"]));
+    // Each pause counts as one step of 250 ms.
+    for _ in 0..3 {
+        world.pass(1000);
+        world.freeze(9000);
+    }
+    world.pass(200);
+    assert_eq!(answer(&mut read), None);
+    world.pass(100);
+    assert_eq!(code(answer(&mut read)), Some(Code::ClusterDown));
 }
 
 /// Three nodes with a fixed request timeout, the list `q` and the sorted set `z`.

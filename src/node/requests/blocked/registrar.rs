@@ -8,6 +8,9 @@
 //! From feature level 6, other commands can see an offer that is undone, so the leader makes few to a failed node. It
 //! gives up a silent node's waits before that node does, and those of a failed leader before the first write of its
 //! term.
+//!
+//! A node that is behind still answers heartbeats, and each offer to it would hold up the other consumers again. So the
+//! leader takes no waiter of an evicted node until that has stored its eviction, and applies entries in time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,6 +44,8 @@ pub struct Registrar {
     not_before: Ticks,
     /// The latest entry that evicts a node.
     evicted_at: Index,
+    /// The entry that has evicted each node last, until the node has caught up with it.
+    evictions: BTreeMap<u64, Index>,
     /// By node.
     offers: BTreeMap<u64, Offers>,
     slow_nodes: SlowNodes,
@@ -183,6 +188,41 @@ impl Registrar {
     /// Replies with the end of the log. A waiter that has left gets no offer after that index. The reply is a
     /// null if that is not certain, as when a running script is logged first.
     pub fn on_changes(&mut self, cx: &Context, changes: WaiterChanges, is_script_running: bool) -> Reply {
+        let sender = changes.arrived.first().map(|arrival| arrival.waiter.id.node);
+        if sender.is_some_and(|node| self.is_behind(cx, node)) {
+            let arrived = Vec::new();
+            self.accept_changes(cx, WaiterChanges { arrived, ..changes }, is_script_running);
+            // After an error, the node registers its waiters again.
+            return Reply::error(Code::Busy, "this node must catch up before its clients can wait");
+        }
+        self.accept_changes(cx, changes, is_script_running)
+    }
+
+    /// Whether a follower was evicted, and has not caught up since.
+    fn is_behind(&mut self, cx: &Context, node: u64) -> bool {
+        let Some(progress) = cx.raft.progress_of(NodeId(node)) else {
+            return false;
+        };
+        let is_slow = cx
+            .peers
+            .report(NodeId(node))
+            .is_some_and(|report| report.apply_stalled);
+        if !is_slow
+            && self
+                .evictions
+                .get(&node)
+                .is_some_and(|index| *index <= progress.match_index)
+        {
+            self.evictions.remove(&node);
+        }
+        self.evictions.contains_key(&node)
+            || self
+                .deferred
+                .as_ref()
+                .is_some_and(|deferred| deferred.evicted.contains(&node))
+    }
+
+    fn accept_changes(&mut self, cx: &Context, changes: WaiterChanges, is_script_running: bool) -> Reply {
         for id in &changes.accepted {
             self.takings.accept(cx, *id);
             self.slow_nodes
@@ -293,6 +333,10 @@ impl Registrar {
         };
         if !deferred.evicted.is_empty() {
             self.evicted_at = index;
+            self.evictions
+                .extend(deferred.evicted.iter().map(|node| (*node, index)));
+            self.evictions
+                .retain(|node, _| cx.raft.membership().contains(NodeId(*node)));
         }
         if with_added && cx.log_level() == FeatureLevel::V5 {
             self.reserving.on_logged(deferred.added.values(), index);

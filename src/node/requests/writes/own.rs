@@ -45,7 +45,7 @@ pub struct OwnWrites {
     last_deadline: Ticks,
     mode: Mode,
     stream: Option<Outbound>,
-    /// The writes that wait for an open stream. They follow those in `stream`.
+    /// The writes that wait for an open stream, or for a stalled log. They follow those in `stream`.
     parked: ParkedWrites<Pending>,
     /// A leader that did not take a write, and when to try it again.
     backoff: Option<((Term, NodeId), Ticks)>,
@@ -176,10 +176,11 @@ impl OwnWrites {
             local,
         };
         self.next_position += 1;
-        if self.parked.is_empty() && self.open_stream(cx) {
+        if self.parked.is_empty() && !self.holds_back(cx) && self.open_stream(cx) {
             return self.send(cx, pending, host);
         }
-        if self.parked.has_capacity(cx) {
+        // A stall must not cause an error, so this iteration sends whatever exceeds the capacity.
+        if self.parked.has_capacity(cx) || cx.is_log_stalled() && self.open_stream(cx) {
             self.parked.push_back(pending);
         } else {
             pending.local.reply(too_many_parked());
@@ -190,13 +191,25 @@ impl OwnWrites {
     /// Sends parked writes, up to the first that the caller must propose.
     #[must_use]
     pub fn send_parked<C>(&mut self, cx: &mut Context, host: &mut impl Host) -> Option<Proposal<C>> {
-        while !self.parked.is_empty() && self.open_stream(cx) {
+        while !self.parked.is_empty() && !self.holds_back(cx) && self.open_stream(cx) {
             let pending = self.parked.pop_front()?;
             if let Some(proposal) = self.send(cx, pending, host) {
                 return Some(proposal);
             }
         }
         None
+    }
+
+    #[inline]
+    fn holds_back(&self, cx: &Context) -> bool {
+        cx.is_log_stalled() && self.parked.has_capacity(cx)
+    }
+
+    /// Fails the parked writes of a client that has given up. No later write of that client can be in a stream.
+    pub fn withdraw(&mut self, cx: &Context, is_its: impl Fn(&Local) -> bool) {
+        for pending in self.parked.extract(|pending| is_its(&pending.local)) {
+            pending.local.reply(never_sent(cx));
+        }
     }
 
     /// Starts a stream if there is none. Returns whether the stream takes writes now.

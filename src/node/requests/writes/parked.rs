@@ -72,6 +72,14 @@ impl<T: AsRef<Write>> ParkedWrites<T> {
         Some(item)
     }
 
+    /// Removes all writes that meet the condition.
+    pub fn extract(&mut self, condition: impl Fn(&T) -> bool) -> Vec<T> {
+        let (removed, kept): (VecDeque<_>, _) = self.items.drain(..).partition(|(item, _)| condition(item));
+        self.items = kept;
+        self.bytes -= removed.iter().map(|(_, bytes)| bytes).sum::<usize>();
+        removed.into_iter().map(|(item, _)| item).collect()
+    }
+
     fn count(&mut self, write: &Write) -> usize {
         // One oversized transaction must leave space for other writes.
         let bytes = match write.mutation() {

@@ -100,3 +100,33 @@ fn the_configuration_takes_effect_with_the_feature_level_and_once() {
     assert_eq!(world.machine(2).raft().log().last(), last);
     assert!(!world.machine(2).cx.store.delivers_at_least_once());
 }
+
+#[test]
+fn a_node_that_is_cut_off_fails_its_requests_as_soon_as_an_election_should_have_ended() {
+    for (mode, node) in MODES.into_iter().flat_map(|mode| [(mode, 1), (mode, 2)]) {
+        let mut world = cluster(|_| {});
+        world.set_delivery(mode);
+        let waiter = world.block(node, "BLPOP q 0");
+        world.pass(100);
+        world.cut = vec![node];
+        let [write, read] = ["INCR n", "GET n"].map(|line| Client(submit(&mut world, node, parse(line))));
+        let mut clients = [write, read, waiter];
+        world.pass(1500);
+        assert!(clients.iter_mut().all(|client| client.text() == "waits"));
+        world.pass(if node == 1 { 300 } else { 800 });
+        let gives_up = mode == DeliveryMode::AtLeastOnce;
+        assert_eq!(world.machine(node).outlook().has_given_up, gives_up);
+        let later = ["INCR n", "GET n", "BLPOP q 0"].map(|line| world.block(node, line));
+        for mut client in clients.into_iter().chain(later) {
+            let text = client.text();
+            let has_failed = text.starts_with("CLUSTERDOWN") || text.starts_with("UNKNOWNRESULT");
+            assert!(
+                if gives_up { has_failed } else { text == "waits" },
+                "{text} on node {node}"
+            );
+        }
+        world.cut.clear();
+        world.pass(1000);
+        assert_eq!(world.text(node, "INCR other"), "1");
+    }
+}

@@ -280,3 +280,28 @@ fn a_pause_of_all_disks_at_any_step_loses_no_element_and_fails_no_waiter() {
         );
     }
 }
+
+#[test]
+fn a_node_that_is_behind_delays_other_consumers_once() {
+    let mut world = start_at(6);
+    // It answers heartbeats, but stores and applies nothing.
+    world.loses = |envelope| {
+        let has_entries =
+            matches!(&envelope.message, raft::Message::AppendEntries(append) if !append.entries.is_empty());
+        has_entries && envelope.to == NodeId(3)
+    };
+    let (mut behind, mut delayed) = (Vec::new(), 0);
+    for job in 0..5 {
+        behind.push(world.block(3, "BRPOP q 0"));
+        let mut healthy = world.block(2, "BRPOP q 0");
+        world.text(1, &format!("LPUSH q {job}"));
+        delayed += usize::from(healthy.text() == "waits");
+        world.pass(1000);
+    }
+    assert_eq!(delayed, 1);
+    world.loses = |_| false;
+    world.pass(1000);
+    let mut recovered = world.block(3, "BRPOP r 0");
+    world.text(1, "LPUSH r job");
+    assert_eq!(recovered.text(), "r job");
+}
