@@ -23,6 +23,12 @@ fn call(client: &mut Client, request: &str) -> io::Result<Reply> {
     client.call(encode(request).trim_end_matches('\n'))
 }
 
+/// Sends a pipeline in RESP.
+pub(crate) fn send(client: &mut Client, requests: &[&str]) {
+    let encoded: String = requests.iter().map(|request| encode(request)).collect();
+    client.send(encoded.trim_end_matches('\n')).unwrap();
+}
+
 fn library(cluster: &Cluster, node: u64) -> Client {
     let mut client = cluster.client(node);
     for request in ["CLIENT SETINFO LIB-NAME redis-py", "SET k 1"] {
@@ -46,6 +52,44 @@ fn an_isolated_leader_closes_the_connections_that_it_rejects() {
     await_close(&mut reader, "EXISTS k");
     assert_eq!(call(&mut stale, "READONLY").unwrap(), Reply::ok());
     assert_eq!(call(&mut stale, "EXISTS k").unwrap(), Reply::Integer(1));
+}
+
+/// The node must not wait for the request timeout, which here outlasts the test.
+#[test]
+fn with_delivery_at_least_once_an_isolated_leader_closes_all_that_wait_for_it() {
+    let cluster = Cluster::builder(3)
+        .proxied()
+        .set("limits", "request_timeout = \"10m\"")
+        .start();
+    cluster.await_level(7);
+    let old = cluster.leader();
+    assert_eq!(
+        cluster.call(old, "CONFIG SET delivery at-least-once"),
+        Reply::ok()
+    );
+    let [mut blocked, mut acknowledging, mut pipelined] = [(); 3].map(|()| library(&cluster, old));
+    let (mut unnamed, mut person) = (cluster.client(old), cluster.client(old));
+    send(&mut blocked, &["BRPOP q 0"]);
+    await_blocked(&mut person, 1);
+    for request in ["MULTI", "ZREM unacked_index t", "HDEL unacked t"] {
+        assert_eq!(call(&mut acknowledging, request).unwrap().code(), None);
+    }
+
+    cluster.proxy().set_cut(old, cluster.ids_without(old), true);
+    send(&mut acknowledging, &["EXEC"]);
+    send(&mut pipelined, &["INCR a", "GET a", "LPUSH q job", "PING"]);
+    send(&mut unnamed, &["INCR b"]);
+    person.send("INCR c").unwrap();
+    for mut client in [blocked, acknowledging, pipelined, unnamed] {
+        assert_eq!(client.receive().unwrap_err().kind(), ErrorKind::UnexpectedEof);
+    }
+    let reply = person.receive().unwrap();
+    assert!(
+        matches!(reply.code(), Some("UNKNOWNRESULT" | "CLUSTERDOWN")),
+        "{reply:?}"
+    );
+    let error = call(&mut cluster.client(old), "INCR b").unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::UnexpectedEof);
 }
 
 #[test]

@@ -18,6 +18,11 @@ use crate::node::{Node, Outcome};
 const BATCH_INTERVAL: Duration = Duration::from_millis(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
+/// With `delivery at-least-once`, every consumer pays for the batches, each of which may take a sync of its own. The
+/// pause is then this multiple of the last batch's time, up to a bound. A longer one repeats more pops after a crash.
+const PAUSE_FACTOR: u32 = 20;
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+
 /// How long a batch holds up the next. Two waits in the leader's queue could together exceed a pop's deadline.
 const OVERLAP_AFTER: Duration = Duration::from_millis(250);
 
@@ -109,13 +114,17 @@ impl Receipts {
             for batch in batches {
                 in_flight.push(self.submit(batch));
             }
-            let end = Instant::now() + OVERLAP_AFTER;
-            pause = BATCH_INTERVAL;
-            while let Ok(Some(is_settled)) = timeout_at(end, in_flight.next()).await {
-                if !is_settled {
-                    pause = RETRY_INTERVAL;
-                }
+            let (start, mut has_failed) = (Instant::now(), false);
+            while let Ok(Some(is_settled)) = timeout_at(start + OVERLAP_AFTER, in_flight.next()).await {
+                has_failed |= !is_settled;
             }
+            pause = if has_failed {
+                RETRY_INTERVAL
+            } else if self.node.delivers_at_least_once() {
+                (start.elapsed() * PAUSE_FACTOR).clamp(BATCH_INTERVAL, PAUSE_MAX)
+            } else {
+                BATCH_INTERVAL
+            };
         }
     }
 
@@ -170,6 +179,8 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::testing::deliver_at_least_once;
+    use crate::node::Answer;
 
     #[test]
     fn a_held_receipt_is_renewed_every_second_until_it_is_settled() {
@@ -185,6 +196,33 @@ mod tests {
         }
         let expected = [(1000, 1), (2000, 1), (3000, 1), (3000, 2), (4000, 2), (5000, 2)];
         assert_eq!(renewals, expected);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn with_delivery_at_least_once_the_batches_take_a_small_part_of_the_time() {
+        for (is_set, expected_ms) in [(false, 5), (true, 40)] {
+            let (node, mut queue) = Node::channel(16);
+            if is_set {
+                deliver_at_least_once(&node);
+            }
+            let receipts = Receipts::new(node);
+            [1, 2].into_iter().for_each(|receipt| receipts.hold(receipt));
+            receipts.settle([1].into_iter(), true);
+            let first = queue.recv_tasks().await.unwrap();
+            receipts.settle([2].into_iter(), true);
+            sleep(Duration::from_millis(2)).await;
+            let (outcome, at, start) = (Outcome::Reply(Reply::Ok), first.at, Instant::now());
+            first
+                .answers
+                .send(Answer {
+                    ticket: 0,
+                    outcome,
+                    at,
+                })
+                .unwrap();
+            queue.recv_tasks().await.unwrap();
+            assert_eq!(start.elapsed().as_millis(), expected_ms);
+        }
     }
 
     #[tokio::test]

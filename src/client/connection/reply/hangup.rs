@@ -4,6 +4,9 @@
 //! goes to the application instead, and one that was not requested breaks their parsers. So a node that stops, or
 //! cannot serve, closes a RESP connection where it would explain that in the line protocol. Because the library
 //! resends, that is safe only if no write without a reply may have been executed.
+//!
+//! With `delivery at-least-once`, the operator has chosen the repeat. A node that is out of service or stopping then
+//! closes whatever its writes have done, because job libraries take `UNKNOWNRESULT` for a bug and end their workers.
 
 use std::time::Duration;
 
@@ -32,33 +35,34 @@ pub(super) fn withholds(cx: &Context<'_>, encoding: Encoding, response: &Respons
 #[cold]
 fn must_hang_up(cx: &Context<'_>, encoding: Encoding, error: &Error, trace: &Trace) -> bool {
     let is_native = cx.push.is_active() || matches!(trace.command_name(), Some("FEED" | "RAFT"));
+    if is_native || gets_reasons(cx, encoding) {
+        return false;
+    }
     // Redis accepts these in every state, so libraries expect no error. redis-rs ignores it, and waits forever.
     let subscribes = matches!(
         trace.command_name(),
         Some("SUBSCRIBE" | "PSUBSCRIBE" | "SSUBSCRIBE")
     );
     let availability = cx.service.node.availability();
+    let is_ending = is_stopping(error) || cx.input.phase() == Phase::Draining;
+    let is_out = || availability.is_outage(cx.service.pauses.elapsed(trace.start()));
+    let may_repeat = cx.service.node.delivers_at_least_once() && (is_ending || is_out());
     let may_resend = match error.code {
         // A node that is cut off cannot tell which shards are down.
         Code::ClusterDown if slots::blames_other_shard(error) => availability.is_out_of_service(),
         Code::ClusterDown | Code::TryAgain => true,
         Code::Loading => subscribes,
         // Any other write that may have committed would be executed twice.
-        Code::UnknownResult => cx.wait_end == cx.pipeline.first_ticket(),
+        Code::UnknownResult => may_repeat || cx.wait_end == cx.pipeline.first_ticket(),
         // The user of a blocked client was deleted.
         Code::NoAuth => cx.wait_end == cx.pipeline.first_ticket(),
         _ => is_stopping(error) || error.text == ABANDONED,
     };
-    if is_native || gets_reasons(cx, encoding) || !may_resend {
-        return false;
-    }
     let may_block = trace.command().is_some_and(|spec| spec.has(flag::BLOCKING));
-    let is_ending = is_stopping(error) || cx.input.phase() == Phase::Draining;
-    let is_outage = error.code == Code::ClusterDown
-        && availability.is_outage(cx.service.pauses.elapsed(trace.start()))
-        && !may_be_a_person(cx);
+    let is_outage = error.code == Code::ClusterDown && is_out() && !may_be_a_person(cx);
     // The client would resend a later write, or lose the element that it popped.
-    (may_block || subscribes || is_ending || is_outage) && !cx.pipeline.may_have_written()
+    let is_safe = || (may_block || subscribes || is_ending || is_outage) && !cx.pipeline.may_have_written();
+    may_resend && (may_repeat || is_safe())
 }
 
 /// Whether this may be a single command from `redis-cli`, whose user needs the error.

@@ -5,6 +5,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::*;
+use crate::client::testing::deliver_at_least_once;
 use crate::kv::{Code, Reply};
 use crate::node::{Answer, Outcome, Queue, Stamp, Tasks, stopping};
 
@@ -314,5 +315,37 @@ async fn the_handshake_of_the_released_tools_keeps_the_error_of_a_wait() {
         };
         let (output, ()) = tokio::join!(rest(&mut scripted.client), node);
         assert_eq!(output.contains("-READONLY the node"), is_tool, "{handshake:?}");
+    }
+}
+
+#[tokio::test]
+async fn with_delivery_at_least_once_an_outage_closes_the_connection_over_any_write() {
+    let requests = ["SET a 1", "INCR b", "INCR c"].map(resp).concat();
+    for (first, second) in [(unknown(), down()), (unknown(), Reply::Ok), (down(), unknown())] {
+        // A new connection without a library name may be a worker's too.
+        let mut scripted = Scripted::start();
+        deliver_at_least_once(&scripted.node);
+        scripted.exchange(&resp("INCR a"), &[unknown()]).await;
+        assert_eq!(read_line(&mut scripted.client).await, "-UNKNOWNRESULT timed out");
+        scripted.node.availability().set_out_of_service();
+        scripted.exchange("INCR a\n", &[unknown()]).await;
+        assert_eq!(read_line(&mut scripted.client).await, "-UNKNOWNRESULT timed out");
+        scripted.exchange(&requests, &[Reply::Ok, first, second]).await;
+        assert_eq!(rest(&mut scripted.client).await, "+OK\r\n");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn with_delivery_at_least_once_a_stop_or_a_timeout_closes_the_connection_over_any_write() {
+    for is_stop in [true, false] {
+        let mut scripted = Scripted::of_library().await;
+        deliver_at_least_once(&scripted.node);
+        let tasks = scripted.submit(&resp("INCR a")).await;
+        if is_stop {
+            scripted.shutdown.cancel();
+        }
+        sleep(Duration::from_millis(if is_stop { 1 } else { 4000 })).await;
+        complete(tasks, &[unknown()]);
+        assert_eq!(rest(&mut scripted.client).await, "");
     }
 }
