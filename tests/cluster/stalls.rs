@@ -11,6 +11,7 @@ use support::disk::PausedDisk;
 use support::wait::{SOON, let_pass, wait_for};
 use support::workload::{Writers, meanwhile};
 
+use crate::hangups::{encode, send};
 use crate::membership::wait_for_page;
 
 pub(crate) fn pause_all(cluster: &Cluster) -> Option<Vec<PausedDisk>> {
@@ -47,6 +48,40 @@ fn writes_wait_for_paused_disks_and_reads_continue() {
     for mut writer in writers {
         assert_eq!(writer.receive().unwrap(), Reply::ok());
     }
+}
+
+/// Like redis-py, the client waits for a while, closes its connection, and sends the write again on another.
+fn resend_during_a_stall(nodes: u64) {
+    let cluster = Cluster::builder(nodes)
+        .set("raft", "disk_stall_timeout = \"1m\"")
+        .start();
+    fill_queue(&cluster);
+    let node = if nodes == 1 { 1 } else { cluster.follower() };
+    let Some(paused) = pause_all(&cluster) else { return };
+    for _ in 0..3 {
+        let mut impatient = cluster.client(node);
+        send(&mut impatient, &["INCR resent"]);
+        let_pass(Duration::from_millis(1300));
+    }
+    let mut netcat = TcpStream::connect(cluster.client_address(node)).unwrap();
+    netcat.write_all(encode("INCR netcat").as_bytes()).unwrap();
+    netcat.shutdown(Shutdown::Write).unwrap();
+    let mut last = cluster.client(node);
+    send(&mut last, &["INCR resent"]);
+    let_pass(Duration::from_millis(300));
+    drop(paused);
+    assert_eq!(last.receive().unwrap(), Reply::Integer(2));
+    assert_eq!(io::read_to_string(netcat).unwrap(), ":1\r\n");
+}
+
+#[test]
+fn a_resent_write_counts_twice_on_a_stalled_node_and_that_of_netcat_once() {
+    resend_during_a_stall(1);
+}
+
+#[test]
+fn a_resent_write_counts_twice_on_a_follower_of_a_stalled_cluster() {
+    resend_during_a_stall(3);
 }
 
 #[test]

@@ -166,11 +166,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 cx.clock.tick();
                 reply::complete_received(cx);
             }
-            read = cx.input.read(&mut stream), if read_bytes > 0 => match read {
-                Ok(bytes) => *last_active = decode::on_read(cx, bytes),
-                Err(_) if writer.socket.stream.take_overflow() => reject_overflow(cx),
-                Err(error) => return Err(error),
-            },
+            read = cx.input.read(&mut stream), if read_bytes > 0 => {
+                *last_active = on_read(cx, &mut writer.socket, read)?.unwrap_or(*last_active);
+            }
             overdraft = decode::capacity(service, cx.memory.large.is_some(), is_idle), if is_starved => {
                 cx.memory.set_overdraft(overdraft);
             }
@@ -196,6 +194,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 return Err(timed_out("the connection ended before the reply arrived"));
             }
             else => return Err(io::Error::other("internal error: the connection has nothing to wait for")),
+        }
+        if is_starved {
+            // The socket was not watched until now.
+            cx.clock.tick();
         }
         Ok(())
     }
@@ -229,6 +231,24 @@ fn start_while_listening(cx: &mut Context<'_>, mut request: Request) -> bool {
 fn reject_incomplete(cx: &mut Context<'_>, error: Error) {
     let request = decode::drop_incomplete(cx, error);
     start(cx, request);
+}
+
+/// Handles the result of a read, and returns the time of any input.
+#[inline]
+fn on_read<S: AsyncRead + Unpin>(
+    cx: &mut Context<'_>,
+    socket: &mut Socket<'_, S>,
+    read: io::Result<usize>,
+) -> io::Result<Option<Instant>> {
+    match read {
+        Ok(1..) => {}
+        Err(_) if socket.stream.take_overflow() => {
+            reject_overflow(cx);
+            return Ok(None);
+        }
+        Ok(0) | Err(_) => submit::on_input_ended(cx),
+    }
+    Ok(Some(decode::on_read(cx, read?)))
 }
 
 #[cold]

@@ -163,6 +163,19 @@ impl Pipeline {
         self.pending.writes > 0
     }
 
+    /// Whether there are pending writes, all of them in RESP and with a reply that the client wants.
+    pub(crate) fn awaits_replies_to_writes(&self) -> bool {
+        let is_write = |slot: &&Slot| matches!(&slot.state, State::Waiting(next) if next.is_write());
+        let is_awaited = |slot: &Slot| !slot.is_silent && slot.encoding != Encoding::Line;
+        self.has_pending_write() && self.slots.iter().filter(is_write).all(is_awaited)
+    }
+
+    /// Asks the node to fail the pending writes that are not on their way to the log yet.
+    pub(crate) fn withdrawal(&mut self) -> Tasks {
+        let answers = open(&mut self.channel).0.clone();
+        Tasks::new(vec![(0, Task::Withdraw)], answers, Stamp::default())
+    }
+
     pub(crate) fn will_end_feed(&self) -> bool {
         self.slots.iter().any(|slot| slot.ends_feed)
     }

@@ -6,6 +6,7 @@ mod listening;
 mod route;
 mod tasks;
 mod transaction;
+mod withdrawal;
 
 use super::state::{Context, Continuation, Deferred, ReplySize, Request, Slot, State, Trace, Tracking};
 use crate::client::protocol::reply::{Encoding, Response};
@@ -15,6 +16,7 @@ use feed::{conflicts_with_resp2_feed, feed_is_active};
 pub(super) use listening::Listening;
 use route::{busy, route_change};
 use transaction::{queue, reject};
+pub(super) use withdrawal::on_input_ended;
 
 #[inline]
 pub(super) fn begin_batch(cx: &mut Context<'_>) {

@@ -5,9 +5,10 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::*;
+use crate::base::limits::PIPELINE_REQUESTS_MAX;
 use crate::client::testing::deliver_at_least_once;
 use crate::kv::{Code, Reply};
-use crate::node::{Answer, Outcome, Queue, Stamp, Tasks, stopping};
+use crate::node::{Answer, Outcome, Queue, Stamp, Task, Tasks, stopping};
 
 const LIBRARY: &str = "CLIENT SETINFO LIB-NAME redis-py";
 
@@ -348,4 +349,48 @@ async fn with_delivery_at_least_once_a_stop_or_a_timeout_closes_the_connection_o
         complete(tasks, &[unknown()]);
         assert_eq!(rest(&mut scripted.client).await, "");
     }
+}
+
+/// Closes the client's sending half, and returns whether the connection then withdraws its writes.
+async fn is_withdrawn(mut scripted: Scripted, pending: &Tasks) -> bool {
+    scripted.client.shutdown().await.unwrap();
+    let next = timeout(Duration::from_secs(60), scripted.queue.recv_tasks()).await;
+    next.ok().flatten().is_some_and(|tasks| {
+        matches!(tasks.requests[..], [(_, Task::Withdraw)]) && tasks.answers.same_channel(&pending.answers)
+    })
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_resp_client_that_has_waited_for_a_second_gives_up_its_writes_by_closing() {
+    let write = resp("INCR a");
+    for (requests, waited_ms, expected) in [
+        (write.clone(), 1100, true),
+        (["MULTI", "INCR a", "EXEC"].map(resp).concat(), 1100, true),
+        (write.clone(), 900, false),
+        (resp("GET a"), 1100, false),
+        (write.clone() + "INCR b\n", 1100, false),
+        (resp("CLIENT REPLY OFF") + &write, 1100, false),
+    ] {
+        let mut scripted = Scripted::start();
+        let pending = scripted.submit(&requests).await;
+        sleep(Duration::from_millis(waited_ms)).await;
+        assert_eq!(is_withdrawn(scripted, &pending).await, expected, "{requests}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_closed_at_once_keeps_its_writes_however_late_that_is_noticed() {
+    let mut scripted = Scripted::start();
+    let first = scripted.submit(&resp("SET a 1")).await;
+    let rest = resp("SET a 1").repeat(PIPELINE_REQUESTS_MAX - 1);
+    scripted.client.write_all(rest.as_bytes()).await.unwrap();
+    scripted.client.shutdown().await.unwrap();
+    let (mut pending, mut count) = (Vec::new(), 1);
+    while count < PIPELINE_REQUESTS_MAX {
+        pending.push(scripted.queue.recv_tasks().await.unwrap());
+        count += pending.last().unwrap().requests.len();
+    }
+    sleep(Duration::from_secs(5)).await;
+    complete(first, &[Reply::Ok]);
+    assert!(!is_withdrawn(scripted, &pending[0]).await);
 }
