@@ -97,7 +97,8 @@ pub(crate) async fn flush_unsent_pops(service: &Service) {
             sleep(RETRY_INTERVAL).await;
         }
     };
-    if service.node.level() >= FeatureLevel::V6 && timeout(FLUSH_MAX, returned).await.is_err() {
+    let can_return = service.node.published().level() >= Some(FeatureLevel::V6);
+    if can_return && timeout(FLUSH_MAX, returned).await.is_err() {
         tracing::warn!("failed to return the last unsent pops; their elements may be lost");
     }
 }
