@@ -123,7 +123,7 @@ async fn greet(
                 .map(Some),
         }
     };
-    let handshake = timeout(shared.options.handshake_timeout, handshake).await;
+    let handshake = timeout(shared.options.handshake_time_max(), handshake).await;
     let Some(established) = handshake.map_err(|_| HandshakeError::TimedOut)?? else {
         return Ok(None);
     };

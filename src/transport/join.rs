@@ -14,7 +14,6 @@ use bytes::Bytes;
 use ring::hmac;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::timeout;
 
 use super::handshake::{HandshakeError, read_packet, unexpected, write_frame};
 use super::{Shared, Transport};
@@ -78,23 +77,19 @@ impl Transport {
         receiver
     }
 
-    /// Exchanges profiles with the node at `address`, within the handshake timeout once the name is resolved. The
-    /// error is for the operator.
+    /// Exchanges profiles with the node at `address`, within the limit of a handshake once the name is resolved.
+    /// The error is for the operator.
     pub(crate) async fn exchange_profiles(&self, address: &str, own: &Profile) -> Result<Profile, String> {
         let resolved = self.shared.resolver().resolve(address).await;
         let endpoint = resolved.map_err(|error| error.to_string())?;
-        let exchange = timeout(
-            self.shared.options.handshake_timeout,
-            request(&self.shared, &endpoint, own),
-        );
-        match exchange.await {
-            Ok(Ok(profile)) => Ok(profile),
-            Ok(Err(HandshakeError::Io(error))) if error.kind() == io::ErrorKind::UnexpectedEof => Err(
-                "it closed the connection: it is still loading its data, or its release is too old".into(),
-            ),
-            Ok(Err(error)) => Err(error.to_string()),
-            Err(_) => Err(HandshakeError::TimedOut.to_string()),
-        }
+        let exchange = request(&self.shared, &endpoint, own);
+        let exchanged = self.shared.limit_handshake(address, exchange).await;
+        exchanged.map_err(|error| match error {
+            HandshakeError::Io(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                "it closed the connection: it is still loading its data, or its release is too old".into()
+            }
+            error => error.to_string(),
+        })
     }
 }
 

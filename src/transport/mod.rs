@@ -17,7 +17,7 @@
 //! frame closes the connection.
 //!
 //! Reading order: `event`, `connection`, `outbox`, `shortcut`, `parts`, `slow_frames`, `calls`, `members`, `handshake`,
-//! `peer`, `inbound`, `existence`, `join`, `password`, `stored_secret`, `shards`.
+//! `peer`, `patience`, `inbound`, `existence`, `join`, `password`, `stored_secret`, `shards`.
 //!
 //! Memory: `events_max_bytes` for queued events. Each connection has two lanes of `queue_max_bytes` (four times that
 //! for replies), `calls_max` calls, and buffers for about four frames of the maximum size plus 320 KiB. `inbound` and
@@ -40,6 +40,7 @@ mod members;
 mod outbox;
 mod parts;
 mod password;
+mod patience;
 mod peer;
 mod restored;
 mod shards;
@@ -120,7 +121,8 @@ pub struct Options {
     pub calls_max: usize,
     /// How many bytes of events may wait for the driver.
     pub events_max_bytes: usize,
-    /// How long connecting and the handshake may take together. The DNS lookup does not count.
+    /// How long connecting and the handshake may take together at first. The DNS lookup does not count. After a slow
+    /// attempt, and on the accepting node, the limit is up to eight times as long.
     pub handshake_timeout: Duration,
     /// How long a dialed connection may be silent before this node pings the peer. Must not be 0.
     pub ping_interval: Duration,
@@ -274,6 +276,7 @@ struct State {
     descriptors_max: Option<usize>,
     incidents: incidents::Incidents,
     resolver: Resolver,
+    handshake_limits: patience::Limits,
     /// Set with `cluster.auto_join`.
     joins: Option<join::Joins>,
     /// Set once the cluster is a shard.

@@ -114,8 +114,10 @@ impl Dialer {
         ) else {
             return Ok(None);
         };
-        let attempt = timeout(self.shared.options.handshake_timeout, self.dial(&endpoint));
-        let established = attempt.await.map_err(|_| HandshakeError::TimedOut)??;
+        let established = self
+            .shared
+            .limit_handshake(&member.address, self.dial(&endpoint))
+            .await?;
         Ok(Some((established, [connect_permit, disconnect_permit])))
     }
 

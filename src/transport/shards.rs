@@ -69,7 +69,8 @@ impl Transport {
         receiver
     }
 
-    /// Opens a link, within the handshake timeout once the name is resolved.
+    /// Opens a link, within the handshake timeout once the name is resolved. The limit does not grow, because the
+    /// caller waits for it before it tries another member.
     pub(crate) async fn dial_shard(&self, address: &str) -> io::Result<ShardLink> {
         let endpoint = self.shared.resolver().resolve(address).await?;
         let dialed = timeout(

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::handshake::HandshakeError;
 use super::join::{JoinSecret, Session, receive, send};
@@ -225,8 +225,7 @@ async fn offer(
         let receipt = session.verify(RECEIPT, receive(&mut stream).await?);
         receipt.map(drop).map_err(HandshakeError::Join)
     };
-    let limited = timeout(shared.options.handshake_timeout, exchange).await;
-    limited.map_err(|_| HandshakeError::TimedOut)?
+    shared.limit_handshake(&address, exchange).await
 }
 
 /// Serves an exchange that began with `opening`.

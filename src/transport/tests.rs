@@ -2,6 +2,7 @@
 //! state and has a deadline.
 
 mod dns;
+mod slow;
 mod versions;
 
 use std::time::{Duration, Instant};
@@ -1138,7 +1139,7 @@ fn a_dead_peer_does_not_affect_the_others() {
 fn foreign_tcp_clients_do_not_affect_members() {
     run(async {
         let quick = Options {
-            handshake_timeout: Duration::from_millis(300),
+            handshake_timeout: Duration::from_millis(100),
             ..options(1)
         };
         let (mut a, mut b) = pair(quick, options(2)).await;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use rustix::net::{RecvFlags, recv};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -72,7 +73,16 @@ impl Link {
         tls: Option<&TlsClient>,
         limit: Duration,
     ) -> io::Result<Link> {
-        let (stream, address) = (endpoint.connect(limit).await?, endpoint.name);
+        Link::begin(endpoint.connect(limit).await?, endpoint.name, tls, limit).await
+    }
+
+    /// Like [`Link::connect`], on a stream that is connected to `address`. `limit` is for the TLS handshake.
+    pub(in crate::cmd) async fn begin(
+        stream: TcpStream,
+        address: &str,
+        tls: Option<&TlsClient>,
+        limit: Duration,
+    ) -> io::Result<Link> {
         // A node's Unix socket has neither TCP's options nor TLS.
         if is_socket_path(address) {
             return Ok(Link::new(Stream::Plain(stream)));

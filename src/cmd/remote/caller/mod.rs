@@ -29,7 +29,7 @@ use self::session::{Session, database_of};
 use super::{Affinity, Link, REQUIRES_TLS, Reply, Request, request};
 use crate::base::escape::lookalike;
 use crate::base::words::plain_error;
-use crate::net::TlsClient;
+use crate::net::{Resolver, TlsClient};
 
 /// How long one node may take to accept a connection, and to complete the handshake before the next is tried too.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -486,7 +486,7 @@ impl Caller {
     }
 
     /// Opens a connection to the address with index `at`, if it leads to this cluster. Its reply is the command
-    /// table if `with_table` is set. `limit` bounds the wait for each reply.
+    /// table if `with_table` is set. `limit` bounds the wait for the TLS handshake and for each reply.
     fn open(
         &self,
         at: usize,
@@ -509,7 +509,9 @@ impl Caller {
         let mut setup = self.session.setup(database);
         setup.extend(with_table.then(|| request!["COMMAND"]));
         async move {
-            let mut link = Link::connect(&address, tls.as_ref(), limit.min(CONNECT_TIMEOUT)).await?;
+            let endpoint = Resolver::default().resolve(&address).await?;
+            let stream = endpoint.connect(limit.min(CONNECT_TIMEOUT)).await?;
+            let mut link = Link::begin(stream, &address, tls.as_ref(), limit).await?;
             link.send(&[&setup[..], &[Affinity::request()]].concat()).await?;
             let mut last = Reply::Nil;
             for request in &setup {
