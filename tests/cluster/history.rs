@@ -141,8 +141,8 @@ fn a_node_starts_with_a_corrupt_history_and_removes_it_when_it_is_turned_off() {
 #[test]
 #[ignore = "slow"]
 fn a_state_that_exceeds_the_memory_is_rebuilt_on_disk_or_rejected() {
-    let Ok(cap) = Cgroup::create(96 << 20) else {
-        return eprintln!("skipped: cannot create a memory cgroup");
+    let Some(cap) = Cgroup::create_or_skip(96 << 20) else {
+        return;
     };
     let cluster = Cluster::start(1);
     let mut client = cluster.client(cluster.leader());

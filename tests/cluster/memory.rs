@@ -30,8 +30,14 @@ fn start(nodes: u64) -> Cluster {
 }
 
 fn start_in(nodes: u64, container_bytes: u64) -> Cluster {
+    start_with_timeout(nodes, container_bytes, "30s")
+}
+
+fn start_with_timeout(nodes: u64, container_bytes: u64, request_timeout: &str) -> Cluster {
     let builder = Cluster::builder(nodes).steady().memory_cap(container_bytes);
-    let cluster = builder.set("limits", "request_timeout = \"30s\"").start();
+    let cluster = builder
+        .set("limits", &format!("request_timeout = {request_timeout:?}"))
+        .start();
     // This needs feature level 4.
     put_eventually(
         &mut cluster.client(cluster.leader()),
@@ -295,11 +301,12 @@ fn transactions_that_read_one_value_share_it() {
         assert_eq!(client.receive_count().unwrap(), 1);
     }
     let value = Reply::text(value);
-    assert!(
-        clients
-            .iter_mut()
-            .all(|client| client.receive().unwrap() == value)
-    );
+    // The node disconnects a client that waits for its turn for 30 seconds, so all read at once.
+    std::thread::scope(|scope| {
+        for client in &mut clients {
+            scope.spawn(|| assert!(client.receive().unwrap() == value));
+        }
+    });
     assert_all_fit(&cluster);
 }
 

@@ -485,7 +485,7 @@ fn a_unit_that_forbids_setpriority_does_not_kill_the_server() {
 #[test]
 fn data_that_does_not_fit_into_memory_is_reported_with_a_size() {
     let volume = Volume::with(&[("dump.rdb", &rdb(80, &"v".repeat(1 << 20)))]);
-    if let Ok(group) = Cgroup::create(64 << 20) {
+    if let Some(group) = Cgroup::create_or_skip(64 << 20) {
         volume.spawn_in(&group).assert_fails();
         volume.assert_logged("give it a container of about 1");
     }
@@ -499,7 +499,7 @@ fn data_that_does_not_fit_into_memory_is_reported_with_a_size() {
 
 #[test]
 fn a_load_fits_into_a_small_container() {
-    let Ok(group) = Cgroup::create(64 << 20) else {
+    let Some(group) = Cgroup::create_or_skip(64 << 20) else {
         return;
     };
     let volume = Volume::with(&[("dump.rdb", &rdb(150_000, &"v".repeat(100)))]);

@@ -7,16 +7,19 @@ use std::time::Duration;
 
 use support::client::Client;
 use support::cluster::Cluster;
-use support::wait::let_pass;
+use support::wait::{SOON, let_pass};
 use support::workload::put_eventually;
 
-use super::{assert_all_fit, assert_lacks_memory, fill, fill_with, retry, start};
+use super::{
+    CONTAINER_BYTES, assert_all_fit, assert_lacks_memory, fill, fill_with, retry, start, start_with_timeout,
+};
 
 /// Runs `act` on this many connections to node 1, with the number of each.
 fn at_once(cluster: &Cluster, clients: usize, act: impl Fn(&mut Client, usize) + Sync) {
     let (barrier, act) = (&Barrier::new(clients), &act);
     thread::scope(|scope| {
-        for (n, mut client) in (0..clients).map(|n| (n, cluster.client(1))) {
+        for n in 0..clients {
+            let mut client = Client::connect(cluster.client_address(1), 10 * SOON).unwrap();
             scope.spawn(move || {
                 barrier.wait();
                 act(&mut client, n);
@@ -91,7 +94,8 @@ fn pipeline_at_once(cluster: &Cluster, clients: usize, request: &str, depth: usi
 
 #[test]
 fn pipelines_wait_for_the_memory_of_their_replies() {
-    let cluster = start(1);
+    // The last script waits for all others, which takes minutes on a busy machine.
+    let cluster = start_with_timeout(1, CONTAINER_BYTES, "10m");
     let mut client = cluster.client(1);
     fill(&mut client, 6000, 'a');
     retry(&mut client, &format!("HSET h f {}", "v".repeat(30_000)));

@@ -76,8 +76,8 @@ fn the_process_and_its_files_on_a_tmpfs_fit_into_the_container() {
     for flags in [NO_PERSISTENCE, ""] {
         let flags = format!("{flags} --maxmemory 32mb --maxmemory-policy allkeys-lru");
         on_tmpfs(&flags, 8192, |server, tmpfs| {
-            let Ok(container) = Cgroup::create(256 << 20) else {
-                return support::tools::skip("this process may not create a memory cgroup");
+            let Some(container) = Cgroup::create_or_skip(256 << 20) else {
+                return;
             };
             server.cgroup = Some(container);
             let pid = server.spawn().0.id();

@@ -10,6 +10,8 @@ use std::process::{self, Command};
 use std::sync::Once;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use crate::tools::skip;
+
 /// The most memory that a node may use.
 pub(super) struct MemoryCap {
     pub bytes: u64,
@@ -46,6 +48,14 @@ pub struct Cgroup {
 }
 
 impl Cgroup {
+    /// Like [`create`](Self::create), but reports the test as skipped where that fails.
+    pub fn create_or_skip(bytes: u64) -> Option<Cgroup> {
+        let group = Cgroup::create(bytes);
+        group
+            .inspect_err(|error| skip(&format!("cannot create a memory cgroup: {error}")))
+            .ok()
+    }
+
     /// Fails where this process may not limit the memory of a child group.
     pub fn create(bytes: u64) -> io::Result<Cgroup> {
         static NEXT: AtomicU64 = AtomicU64::new(0);
