@@ -23,7 +23,7 @@ use super::redis::Url;
 use super::scan::scan;
 use super::sentinel::SentinelArguments;
 use super::server::{Cluster, Server, Unavailable, significant_skew_ms};
-use super::settings::Settings;
+use super::settings::{Settings, warn_of_mode};
 use super::tally::{Tally, keys};
 use crate::cmd::{DatabaseArgument, Failure, NodeArguments, positive_duration, progress, tell, warn};
 use crate::kv::SizeLimits;
@@ -158,7 +158,7 @@ impl Source {
         })
     }
 
-    /// Checks that a file's requests fit into the cluster's limit, or compares the clocks of Redis and the cluster.
+    /// Checks that a file's requests fit into the cluster's limit, or compares Redis's mode and clock with its own.
     fn prepare(
         &mut self,
         mut shards: Vec<Cluster>,
@@ -184,6 +184,7 @@ impl Source {
             }
             Source::File { .. } => {}
             Source::Redis { masters, .. } => {
+                warn_of_mode(masters, &shards)?;
                 let ours = shards.first_mut().map_or(Ok(None), Server::clock_offset_ms)?;
                 for master in masters {
                     let clocks = ours.zip(master.redis.clock_offset_ms()?);

@@ -126,7 +126,7 @@ pub(super) struct Redis {
     selected: u32,
     /// The databases that have keys; `None` if the server rejects `INFO`.
     databases: Option<Vec<u32>>,
-    is_clustered: bool,
+    pub(super) is_clustered: bool,
 }
 
 impl Redis {

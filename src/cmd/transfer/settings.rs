@@ -184,6 +184,23 @@ impl Settings {
     }
 }
 
+/// Warns if the source is one plain Redis, and the cluster does not look like one. A program that asks may then look
+/// for its keys under other names. A user who may not ask gets no warning.
+pub(super) fn warn_of_mode(masters: &[Master], shards: &[Cluster]) -> Result<()> {
+    if let ([source], [cluster]) = (masters, shards)
+        && source.sentinel.is_none()
+        && !source.redis.is_clustered
+        // The import's own connection may have given a name to which every mode shows the members.
+        && cluster.connect_again()?.read(request!["CLUSTER", "INFO"])?.code().is_none()
+    {
+        warn(
+            "the source is a plain Redis, but the nodes reply to CLUSTER, so some programs will not find their keys; \
+             unless your clients use Sentinel or Cluster mode, give all nodes redis.mode = \"standalone\"",
+        );
+    }
+    Ok(())
+}
+
 /// `raftline cli` with the import's connection flags, without which a command could reach another cluster.
 fn cli(nodes: &NodeArguments, is_sharded: bool) -> String {
     let path = |path: &Option<std::path::PathBuf>| path.as_ref().map(|path| path.display().to_string());
