@@ -27,6 +27,13 @@ stopDelaySeconds: 10
 # it infers which clients those are.
 # clusterUsers: ["*"]
 
+# `standalone` makes each node look like one plain Redis, as programs that have only the Service's address may need.
+# Sentinel and Cluster clients then cannot connect. Empty means `auto`.
+redisMode: ""
+# With `at-least-once`, a failure repeats a popped job instead of losing it. See docs/guides/queues.md. Empty leaves the
+# cluster's setting as it is, which is `at-most-once` at first. Any other value needs an image of 0.1.6 or later.
+delivery: ""
+
 # For each node. `storage` and `storageClass` are fixed at installation.
 memory: 1Gi
 cpu: 500m

@@ -7,10 +7,11 @@ mod wiped;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Child, Command};
+use std::time::{Duration, Instant};
 
 use support::cluster::Host;
 use support::tools::{raftline, require_tool};
-use support::wait::{SOON, wait_until};
+use support::wait::{SOON, let_pass, wait_until};
 use tempfile::TempDir;
 
 /// A directory in which shell commands run, and the nodes that were started there.
@@ -60,13 +61,16 @@ impl Deployment {
         text
     }
 
-    /// Repeats a script until its output contains `expected`.
+    /// Repeats a script until its output contains `expected`. One run can take a minute on a busy machine.
     pub fn wait_for(&self, script: &str, expected: &str) {
-        wait_until(expected, SOON, || {
+        wait_until(expected, 5 * SOON, || {
+            let start = Instant::now();
             let text = String::from_utf8(self.command(script).output().unwrap().stdout).unwrap();
             if text.contains(expected) {
                 Ok(())
             } else {
+                // On a busy machine, the handshakes of constant polls would starve the nodes.
+                let_pass(start.elapsed().min(Duration::from_secs(1)));
                 Err(text)
             }
         });
@@ -165,6 +169,31 @@ fn a_founder_that_is_set_to_join_does_not_start_a_second_cluster() {
     it.wait_for(&format!("{CLI} --addr $N2 GET lock"), "first");
     it.wait_for(&format!("{CLI} --addr $N2 RAFT ADD 1 $P1 $N1 VOTER"), "OK");
     it.wait_for(&format!("{CLI} GET lock"), "first");
+}
+
+#[test]
+fn later_bundles_keep_the_mode_and_the_delivery() {
+    let mut it = Deployment::new();
+    it.sh(
+        0,
+        "raftline init --dir plain $N1; ! grep -rE 'choices|^\\[redis|^delivery' plain",
+    );
+    it.sh(
+        0,
+        "raftline init --dir prod --redis-mode standalone --delivery at-least-once $N1",
+    );
+    it.sh(2, "raftline init --dir prod --redis-mode auto --add $N2");
+    it.sh(
+        0,
+        "raftline init --dir prod --add $N2; raftline check-config prod/node-2/raftline.toml",
+    );
+    assert_eq!(
+        it.sh(0, "grep -E '^(delivery|mode) ' prod/node-2/raftline.toml"),
+        "delivery = \"at-least-once\"\nmode = \"standalone\""
+    );
+    it.start(1);
+    it.wait_for(&format!("{CLI} CONFIG GET delivery"), "at-least-once");
+    it.wait_for(&format!("{CLI} CLUSTER INFO"), "cluster support disabled");
 }
 
 #[test]

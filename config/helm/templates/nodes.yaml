@@ -20,6 +20,13 @@
 {{- if and $isSharded (kindIs "slice" .Values.clusterUsers) }}
   {{- $_ := set $env (print $prefix "SHARD__CLUSTER_USERS") (join "," .Values.clusterUsers) }}
 {{- end }}
+{{- with .Values.redisMode }}
+  {{- $_ := set $env "RAFTLINE_REDIS__MODE" . }}
+{{- end }}
+{{- /* Not optional: an image that ignored it would lose jobs. */}}
+{{- with .Values.delivery }}
+  {{- $_ := set $env "RAFTLINE_CLUSTER__DELIVERY" . }}
+{{- end }}
 {{- $env = mergeOverwrite $env (.Values.env | default dict) }}
 # The hash slots of each StatefulSet. One that is not listed cannot start, so it never serves in place of the data.
 apiVersion: v1

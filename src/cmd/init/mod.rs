@@ -2,6 +2,7 @@
 
 mod authority;
 mod bundle;
+mod choices;
 mod cluster;
 mod files;
 mod host;
@@ -18,6 +19,7 @@ use crate::base::slot::SlotRange;
 use crate::base::units::parse_duration;
 use crate::config::{MEMBERS_MAX, is_name};
 use authority::Authority;
+use choices::Choices;
 use cluster::Cluster;
 use files::Files;
 use host::{ExtraName, Host};
@@ -51,6 +53,8 @@ pub(super) struct Arguments {
     /// The name of the new cluster
     #[arg(long, default_value = "raftline", value_parser = name, conflicts_with_all = ["add", "renew"])]
     name: String,
+    #[command(flatten)]
+    choices: Choices,
     /// Divide the hosts, in the given order, and the hash slots among this many shards; 2 with --split
     #[arg(long, value_name = "N", conflicts_with_all = ["add", "renew", "forget"])]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=256))]
@@ -111,7 +115,13 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
 }
 
 fn create(files: &mut Files, arguments: &Arguments) -> anyhow::Result<String> {
-    let mut cluster = Cluster::create(files, &arguments.name, &arguments.hosts, arguments.shards)?;
+    let mut cluster = Cluster::create(
+        files,
+        &arguments.name,
+        &arguments.hosts,
+        arguments.shards,
+        arguments.choices,
+    )?;
     cluster.add_names(files, &arguments.extra_name)?;
     let authority = Authority::create(files, &arguments.name, arguments.valid_for)?;
     for node in cluster.nodes() {

@@ -283,6 +283,22 @@ fn the_settings_for_a_rollout_are_optional_for_any_image() {
 }
 
 #[test]
+fn the_mode_and_the_delivery_are_set_only_if_they_are_chosen() {
+    let Some(chart) = Chart::new() else { return };
+    for (values, expected) in [
+        ("{}", [None, None]),
+        (
+            "{redisMode: standalone, delivery: at-least-once}",
+            [Some("standalone"), Some("at-least-once")],
+        ),
+    ] {
+        let objects = chart.render("a", values.to_string());
+        let names = ["RAFTLINE_REDIS__MODE", "RAFTLINE_CLUSTER__DELIVERY"];
+        assert_eq!(names.map(|name| variable(&objects, name)), expected);
+    }
+}
+
+#[test]
 fn harmful_values_are_rejected() {
     let Some(chart) = Chart::new() else { return };
     for (values, cause) in [

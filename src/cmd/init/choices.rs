@@ -1,0 +1,70 @@
+//! Settings that all nodes share. The first run of `init` records them, so that later bundles have them too.
+
+use clap::{Args, ValueEnum};
+use serde::Deserialize;
+
+/// A choice that was not made is written nowhere, because earlier releases reject keys that they do not know.
+#[derive(Clone, Copy, Debug, Default, Args, Deserialize)]
+#[group(conflicts_with_all = ["add", "split", "replace", "renew", "forget"])]
+#[serde(deny_unknown_fields)]
+pub(super) struct Choices {
+    /// What kind of Redis the nodes appear to be [default: auto]
+    #[arg(long, value_name = "MODE")]
+    redis_mode: Option<RedisMode>,
+    /// What happens to a popped job if its reply may not have arrived [default: at-most-once]
+    #[arg(long)]
+    delivery: Option<Delivery>,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+enum RedisMode {
+    /// Like cluster, except for libraries that would reject a follower
+    Auto,
+    /// A master with replicas, for Sentinel and Cluster clients
+    Cluster,
+    /// Each node is one plain Redis, for programs that have one address
+    Standalone,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+enum Delivery {
+    /// It can be lost
+    AtMostOnce,
+    /// It returns to its queue, and can run twice
+    AtLeastOnce,
+}
+
+impl Choices {
+    /// The table `[choices]`, which deserializes to this.
+    pub(super) fn record(self) -> String {
+        table(
+            "choices",
+            line("redis_mode", self.redis_mode) + &self.cluster_lines(),
+        )
+    }
+
+    /// Lines for the table `[cluster]` of a configuration.
+    pub(super) fn cluster_lines(self) -> String {
+        line("delivery", self.delivery)
+    }
+
+    /// The table `[redis]` of a configuration.
+    pub(super) fn redis_table(self) -> String {
+        table("redis", line("mode", self.redis_mode))
+    }
+}
+
+fn line(key: &str, choice: Option<impl ValueEnum>) -> String {
+    let value = choice.and_then(|choice| choice.to_possible_value());
+    value.map_or(String::new(), |value| format!("{key} = {:?}\n", value.get_name()))
+}
+
+fn table(name: &str, lines: String) -> String {
+    if lines.is_empty() {
+        lines
+    } else {
+        format!("\n[{name}]\n{lines}")
+    }
+}
