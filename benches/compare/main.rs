@@ -6,6 +6,7 @@
 //! compare strings --only 16KiB --rounds 7    # some of the loads
 //! compare apps --only BullMQ                 # needs RAFTLINE_COMPAT: see tests/compat/install.sh
 //! compare apps --delay 1                     # 1 ms between the nodes and for each sync; needs strace
+//! compare faults                             # job libraries through faults; needs root; not among all suites
 //! compare memory                             # small containers and full caches; not among all suites
 //! compare --dir /mnt/ext4                    # the servers' files on another file system
 //! compare --rtt 0,2,20 --plot network.svg    # a delay between the nodes
@@ -35,6 +36,7 @@ macro_rules! print_figures {
 mod apps;
 mod commands;
 mod etcd;
+mod faults;
 mod file_system;
 mod floor;
 mod grpc;
@@ -78,10 +80,13 @@ struct Arguments {
     /// Compare the apps, strings, commands and memory suites with this raftline binary instead of the other servers
     #[arg(long, value_name = "FILE", conflicts_with_all = ["rtt", "plot"])]
     baseline: Option<PathBuf>,
-    /// The raftline binary that the apps and memory suites measure
+    /// In the apps suite with --baseline, run `CONFIG SET NAME VALUE` on the measured build only
+    #[arg(long, num_args = 2, value_names = ["NAME", "VALUE"], requires = "baseline")]
+    set: Vec<String>,
+    /// The raftline binary that the apps, faults and memory suites measure
     #[arg(long, value_name = "FILE", default_value = env!("CARGO_BIN_EXE_raftline"))]
     program: PathBuf,
-    /// How often each app and string load runs on each server; the other suites run three times as many short rounds
+    /// How often each app, fault and string load runs; the other suites run three times as many short rounds
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
     /// How long each run of a string load is
@@ -93,6 +98,8 @@ struct Arguments {
     /// Cargo passes this to every benchmark
     #[arg(long, hide = true)]
     bench: bool,
+    #[command(flatten)]
+    faults: faults::Options,
 }
 
 impl Arguments {
@@ -109,6 +116,7 @@ enum Suite {
     Keys,
     Collections,
     Memory,
+    Faults,
 }
 
 /// Before each run, and not measured.
@@ -216,6 +224,7 @@ fn main() {
                 strings(&arguments, &subjects, directory);
             }
             (Suite::Apps, Some(program)) => apps::paired::run(&arguments, program),
+            (Suite::Faults, _) => faults::run(&arguments),
             _ if which(&server).is_none() => println!("{suite:?} skipped: {server} is not on the PATH"),
             (Suite::Apps, None) => apps::run(&arguments),
             (Suite::Commands, _) => commands::run(&arguments),

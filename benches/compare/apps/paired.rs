@@ -1,9 +1,11 @@
-//! The same workloads on two builds of raftline.
+//! The same workloads on two builds of raftline, or on one build with and without a setting.
 
 use std::path::Path;
 
+use support::client::Reply;
 use support::process::cpu_time;
 use support::scripts::Installation;
+use support::wait::{SOON, wait_until};
 
 use super::delays::Delays;
 use super::script::Script;
@@ -24,6 +26,14 @@ pub fn run(arguments: &Arguments, baseline: &Path) {
     let delays = Delays::new(arguments);
     for (name, file, jobs, backlog) in workloads(arguments) {
         let clusters = [&arguments.program, baseline].map(|program| delays.raftline(program));
+        if let [name, value] = &arguments.set[..] {
+            wait_until("the setting", SOON, || {
+                match clusters[0].call(1, &format!("CONFIG SET {name} {value}")) {
+                    reply if reply == Reply::ok() => Ok(()),
+                    reply => Err(reply),
+                }
+            });
+        }
         let mut script = Script::start(&installation, file);
         for cluster in &clusters {
             cluster.whole();

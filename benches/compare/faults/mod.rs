@@ -1,0 +1,243 @@
+//! Real producers and workers of job libraries go through faults, on raftline and on Valkey with Sentinel.
+//!
+//! Each kind of server has its own network, and all run at the same time. There, the applications share one cluster,
+//! and go through one fault after another. A library can postpone a job for minutes, so jobs are counted at the end.
+
+mod application;
+mod counts;
+mod fault;
+mod hosts;
+mod network;
+
+use std::ops::Range;
+use std::path::Path;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use clap::{Args, ValueEnum};
+use support::scripts::Installation;
+use support::wait::{SOON, let_pass};
+
+use self::application::{Application, Library, Settings};
+use self::counts::{Counts, HEADER, must_lose_nothing};
+use self::fault::Fault;
+use self::hosts::{Hosts, Server};
+use self::network::Network;
+use crate::Arguments;
+
+/// An application that does no job for this long on healthy servers is restarted.
+const STUCK: Duration = Duration::from_secs(30);
+/// Exceeds the time after which BullMQ, Laravel and the recipes run a job whose reply was lost.
+const DRAIN: Duration = Duration::from_secs(120);
+/// A fault begins up to this long after a burst of jobs.
+const BURST_LEAD_MS: u64 = 60;
+
+#[derive(Args)]
+#[command(next_help_heading = "The faults suite")]
+pub struct Options {
+    /// Only these faults
+    #[arg(long, value_delimiter = ',')]
+    faults: Vec<Fault>,
+    /// Only these servers
+    #[arg(long, value_delimiter = ',')]
+    servers: Vec<Server>,
+    /// Only these libraries
+    #[arg(long, value_delimiter = ',')]
+    libraries: Vec<Library>,
+    /// Only these settings of the libraries
+    #[arg(long, value_delimiter = ',')]
+    settings: Vec<Settings>,
+    /// Run only `at-least-once`, and fail if its counts break a promise
+    #[arg(long, conflicts_with = "servers")]
+    check: bool,
+    /// Keep the files and logs
+    #[arg(long)]
+    keep: bool,
+}
+
+/// The values of an option, which are all by default.
+fn selected<T: ValueEnum>(values: &[T]) -> &[T] {
+    if values.is_empty() {
+        T::value_variants()
+    } else {
+        values
+    }
+}
+
+/// A value as an option spells it.
+fn name(value: &impl ValueEnum) -> String {
+    value.to_possible_value().unwrap().get_name().into()
+}
+
+pub fn run(arguments: &Arguments) {
+    let options = &arguments.faults;
+    let Some(installation) = &Installation::find() else {
+        return assert!(!options.check, "nothing was checked");
+    };
+    let servers = if options.check {
+        &[Server::AtLeastOnce]
+    } else {
+        selected(&options.servers)
+    };
+    let records = thread::scope(|scope| {
+        let start = |&server| scope.spawn(move || Record::measure(arguments, installation, server));
+        let threads = Vec::from_iter(servers.iter().map(start));
+        Vec::from_iter(threads.into_iter().map(|thread| thread.join().unwrap()))
+    });
+    println!(
+        "{:<18}{:<9}{:<10}{:<14}{HEADER}",
+        "fault", "library", "settings", "server"
+    );
+    let mut violations = Vec::new();
+    for &fault in selected(&options.faults) {
+        for n in 0..records[0].applications.len() {
+            for (server, record) in servers.iter().zip(&records) {
+                let application = &record.applications[n];
+                let [library, settings] = [name(&application.library), name(&application.settings)];
+                let row = format!(
+                    "{:<18}{library:<9}{settings:<10}{:<14}",
+                    name(&fault),
+                    name(server)
+                );
+                let counts = Counts::of(application, &record.rounds_of(fault));
+                print_figures!("{row}{counts}");
+                violations.extend(
+                    counts
+                        .violations(application, fault)
+                        .iter()
+                        .map(|text| format!("{row}{text}")),
+                );
+            }
+        }
+    }
+    assert!(
+        !options.check || violations.is_empty(),
+        "\n{}",
+        violations.join("\n")
+    );
+}
+
+/// What happened on one kind of server.
+struct Record {
+    applications: Vec<Application>,
+    /// Each lasts from a second before its fault until all applications work again.
+    rounds: Vec<(Fault, Range<Instant>)>,
+}
+
+impl Record {
+    /// Moves this thread to a new network.
+    fn measure(arguments: &Arguments, installation: &Installation, server: Server) -> Record {
+        let options = &arguments.faults;
+        let mut directory = tempfile::TempDir::with_prefix(format!("{}-", name(&server))).unwrap();
+        if options.keep {
+            directory.disable_cleanup(true);
+            println!(
+                "the files of {} are in {}",
+                name(&server),
+                directory.path().display()
+            );
+        }
+        let network = Network::enter();
+        let mut hosts = Hosts::start(server, &arguments.program, &network, directory.path());
+        let mut record = Record::start(options, installation, &hosts, directory.path());
+        for round in 1..=arguments.rounds {
+            for &fault in selected(&options.faults) {
+                eprintln!("{}: {}, round {round}", name(&server), name(&fault));
+                record.go_through(fault, &mut hosts, &network);
+            }
+        }
+        record.drain(|application| !options.check || must_lose_nothing(application));
+        for application in &mut record.applications {
+            if application.library == Library::Counter {
+                application.read_counts(&mut hosts.connect());
+            }
+            application.stop();
+        }
+        record
+    }
+
+    fn start(options: &Options, installation: &Installation, hosts: &Hosts<'_>, logs: &Path) -> Record {
+        let with = |&library| {
+            selected(&options.settings)
+                .iter()
+                .map(move |&settings| (library, settings))
+        };
+        let kinds = selected(&options.libraries).iter().flat_map(with);
+        let mut record = Record {
+            applications: kinds
+                .map(|kind| Application::start(kind, installation, hosts.sentinels(), logs))
+                .collect(),
+            rounds: Vec::new(),
+        };
+        let idle = Vec::from_iter(record.await_work(2 * SOON).map(|application| application.library));
+        assert!(idle.is_empty(), "{idle:?} did no job; --keep keeps the logs");
+        record
+    }
+
+    fn go_through(&mut self, fault: Fault, hosts: &mut Hosts<'_>, network: &Network) {
+        let start = Instant::now();
+        let leader = self.produce_during(|| {
+            let_pass(Duration::from_secs(1));
+            hosts.await_health()
+        });
+        self.applications.iter_mut().for_each(Application::burst);
+        self.produce_during(|| {
+            let_pass(Duration::from_millis(fastrand::u64(..BURST_LEAD_MS)));
+            fault.inject(leader, hosts, network);
+            hosts.await_health();
+        });
+        if self.await_work(STUCK).map(Application::restart).count() > 0 {
+            assert_eq!(
+                self.await_work(2 * SOON).count(),
+                0,
+                "a restarted application did no job"
+            );
+        }
+        self.rounds.push((fault, start..Instant::now()));
+    }
+
+    /// Runs `action` on another thread, which inherits the network.
+    fn produce_during<T: Send>(&mut self, action: impl FnOnce() -> T + Send) -> T {
+        thread::scope(|scope| {
+            let action = scope.spawn(action);
+            while !action.is_finished() {
+                self.step(Application::produce);
+            }
+            action.join().unwrap()
+        })
+    }
+
+    /// Waits until each application has done a new job, and returns those that have not within `limit`.
+    fn await_work(&mut self, limit: Duration) -> impl Iterator<Item = &mut Application> {
+        let start = Instant::now();
+        let is_idle = move |application: &Application| !application.has_worked_since(start);
+        while start.elapsed() < limit && self.applications.iter().any(is_idle) {
+            self.step(Application::produce);
+        }
+        self.applications
+            .iter_mut()
+            .filter(move |application| is_idle(application))
+    }
+
+    /// Adds no more jobs, and waits until these applications have done theirs.
+    fn drain(&mut self, is_awaited: impl Fn(&Application) -> bool) {
+        let start = Instant::now();
+        let is_busy = |application: &Application| is_awaited(application) && !application.is_drained();
+        while start.elapsed() < DRAIN && self.applications.iter().any(is_busy) {
+            self.step(|_| {});
+        }
+    }
+
+    fn step(&mut self, action: impl Fn(&mut Application)) {
+        let_pass(Duration::from_millis(10));
+        for application in &mut self.applications {
+            application.poll();
+            action(application);
+        }
+    }
+
+    fn rounds_of(&self, fault: Fault) -> Vec<Range<Instant>> {
+        let rounds = self.rounds.iter().filter(|(kind, _)| *kind == fault);
+        rounds.map(|(_, times)| times.clone()).collect()
+    }
+}

@@ -1,0 +1,19 @@
+# celeryconfig.py
+import os
+import socket
+
+broker_url = ";".join(f"sentinel://{address}" for address in os.environ["RAFTLINE_ADDR"].split(","))
+broker_transport_options = {
+    "master_name": "raftline",
+    "sentinel_kwargs": {"socket_timeout": 1},
+    "socket_connect_timeout": 1,
+    "socket_timeout": 5,
+    # The worker has several connections. These options let all of them notice a dead host at once.
+    "socket_keepalive": True,
+    "socket_keepalive_options": {socket.TCP_KEEPIDLE: 1, socket.TCP_KEEPINTVL: 1, socket.TCP_USER_TIMEOUT: 3000},
+    "health_check_interval": 2,  # the socket timeout does not cover a waiting worker
+    "visibility_timeout": 60,  # must exceed your longest job and your longest countdown
+    "unacked_restore_throttle": 1,
+}
+broker_channel_error_retry = True  # otherwise an error reply ends the worker
+task_acks_late = True

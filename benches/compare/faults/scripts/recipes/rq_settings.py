@@ -1,0 +1,28 @@
+# rq_settings.py
+import os
+import socket
+
+import redis
+import rq
+from redis.backoff import ConstantBackoff
+from redis.retry import Retry
+
+
+class Connection(redis.SentinelManagedConnection):
+    def send_packed_command(self, command: bytes, check_health: bool = True) -> None:
+        self.connect()  # asks the sentinels; by itself, a retry returns to the failed node
+        super().send_packed_command(command, check_health)
+
+
+nodes = [address.rsplit(":", 1) for address in os.environ["RAFTLINE_ADDR"].split(",")]
+connection = redis.Sentinel(nodes, sentinel_kwargs={"socket_timeout": 1}).master_for(
+    "raftline",
+    connection_class=Connection,
+    retry=Retry(ConstantBackoff(0.5), 60),  # a worker quits after most errors
+    socket_connect_timeout=1,
+    socket_timeout=5,
+    # A worker raises its socket timeout, so let the kernel notice a dead host.
+    socket_keepalive_options={socket.TCP_KEEPIDLE: 1, socket.TCP_KEEPINTVL: 1, socket.TCP_USER_TIMEOUT: 3000},
+)
+worker_options = {"worker_ttl": 16, "maintenance_interval": 10}  # for Worker(...)
+job_options = {"retry": rq.Retry(max=3)}  # for Queue.enqueue(...)
