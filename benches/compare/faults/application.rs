@@ -57,9 +57,9 @@ impl Library {
         }
     }
 
-    /// The time between two jobs. RQ forks for each, which costs as much as ten jobs of another library.
-    fn interval(self) -> Duration {
-        Duration::from_millis(if self == Library::Rq { 500 } else { 100 })
+    /// Jobs per second. RQ forks for each, which costs as much as several jobs of another library.
+    fn rate(self) -> u32 {
+        if self == Library::Rq { 2 } else { 10 }
     }
 }
 
@@ -150,9 +150,14 @@ impl Application {
         }
     }
 
-    /// Orders the next job if it is due, unless the producer is still busy with the last.
+    /// Orders the next job if it is due, unless the producer is still busy with the last. A backlog lowers the rate, so
+    /// that a worker on a busy machine catches up.
     pub fn produce(&mut self) {
-        let is_due = |last: &Job| last.added.is_some() && last.ordered.elapsed() >= self.library.interval();
+        let waiting = self.jobs.iter().rev().take_while(|job| job.done.is_none());
+        let has_backlog =
+            waiting.filter(|job| job.added == Some(true)).count() > 2 * self.library.rate() as usize;
+        let interval = Duration::from_secs(if has_backlog { 10 } else { 1 }) / self.library.rate();
+        let is_due = |last: &Job| last.added.is_some() && last.ordered.elapsed() >= interval;
         if self.jobs.last().is_none_or(is_due) {
             self.order();
         }
@@ -160,7 +165,7 @@ impl Application {
 
     /// Orders jobs for a second at once, so that some are in flight in the next moments.
     pub fn burst(&mut self) {
-        (0..1000 / self.library.interval().as_millis()).for_each(|_| self.order());
+        (0..self.library.rate()).for_each(|_| self.order());
     }
 
     fn order(&mut self) {

@@ -169,8 +169,7 @@ impl Record {
                 .collect(),
             rounds: Vec::new(),
         };
-        let idle = Vec::from_iter(record.await_work(2 * SOON).map(|application| application.library));
-        assert!(idle.is_empty(), "{idle:?} did no job; --keep keeps the logs");
+        record.expect_work();
         record
     }
 
@@ -187,11 +186,7 @@ impl Record {
             hosts.await_health();
         });
         if self.await_work(STUCK).map(Application::restart).count() > 0 {
-            assert_eq!(
-                self.await_work(2 * SOON).count(),
-                0,
-                "a restarted application did no job"
-            );
+            self.expect_work();
         }
         self.rounds.push((fault, start..Instant::now()));
     }
@@ -217,6 +212,15 @@ impl Record {
         self.applications
             .iter_mut()
             .filter(move |application| is_idle(application))
+    }
+
+    /// Panics unless each application does a new job. Their processes may have just started.
+    fn expect_work(&mut self) {
+        let idle = self
+            .await_work(2 * SOON)
+            .map(|application| (application.library, application.settings));
+        let idle = Vec::from_iter(idle);
+        assert!(idle.is_empty(), "{idle:?} did no job; --keep keeps the logs");
     }
 
     /// Adds no more jobs, and waits until these applications have done theirs.
