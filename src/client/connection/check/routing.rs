@@ -30,8 +30,9 @@ pub(super) fn check_on_shard(
             if cx.redirection.is_possible(cx.service)
                 && let Some(mut routed) = Routed::of(valid, command, shard)
             {
+                let bytes = argv.text.len();
                 routed.is_alone =
-                    cx.pipeline.is_empty() && cx.input.is_empty() && argv.text.len() < BUFFERED_BYTES;
+                    cx.pipeline.is_empty() && cx.input.was_whole_read(bytes) && bytes < BUFFERED_BYTES;
                 if let Some(error) = redirect(cx, routed) {
                     *action = Err(error);
                 }

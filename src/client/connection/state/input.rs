@@ -48,6 +48,7 @@ pub(crate) struct Input {
     codec: Codec,
     buffer: BytesMut,
     read_bytes: usize,
+    last_read_bytes: usize,
     /// Whether it has no buffer until input arrives.
     is_shrunk: bool,
     /// A parsed request that waits for earlier ones to complete.
@@ -63,6 +64,7 @@ impl Input {
             codec: Codec::new(limits(options, access)),
             buffer: BytesMut::new(),
             read_bytes: READ_MIN_BYTES,
+            last_read_bytes: 0,
             is_shrunk: true,
             deferred: None,
             starved_since: None,
@@ -204,7 +206,13 @@ impl Input {
         .await
     }
 
+    /// Whether the request that was decoded last, which has this size, was all that the last read returned.
+    pub(crate) fn was_whole_read(&self, request_bytes: usize) -> bool {
+        self.buffer.is_empty() && self.last_read_bytes == request_bytes
+    }
+
     pub(crate) fn on_read(&mut self, bytes: usize) {
+        self.last_read_bytes = bytes;
         if bytes == 0 {
             self.phase = Phase::HalfClosed;
         } else if bytes >= self.read_bytes {

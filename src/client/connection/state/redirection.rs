@@ -145,7 +145,9 @@ impl Redirection {
                 is_repeated(&target) || self.seen == changes && target.slot == Some(routed.slot)
             });
             if !transaction.is_watching() && std::mem::replace(&mut self.seen, changes) != changes {
-                self.target = self.destination(session, service).map(Box::new);
+                // An earlier guess stands until there can be a new one, or the rest of a pipeline would be served.
+                let earlier = self.target.take().filter(|_| !service.departures.may_guess());
+                self.target = self.destination(session, service).map(Box::new).or(earlier);
             }
         }
         let target = self.target.as_deref_mut()?;
