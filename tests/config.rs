@@ -348,6 +348,18 @@ const WRONG: &[(&str, &[&str])] = &[
     ("\u{a0}join = true", &["invisible character U+00A0"]),
     ("name = “prod”", &["typographic quote U+201C"]),
     (
+        "delivery = \"twice\"",
+        &["c.toml:8: cluster.delivery", "at-least-once"],
+    ),
+    (
+        "delivery_except = [\"sem:*\"]",
+        &["cluster.delivery", "at-least-once"],
+    ),
+    (
+        "delivery = \"at-least-once\"\ndelivery_except = [1]",
+        &["c.toml:9: cluster.delivery_except", "key patterns"],
+    ),
+    (
         "max_feature_level = 0",
         &["c.toml:8: cluster.max_feature_level: found 0"],
     ),

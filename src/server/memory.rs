@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use super::Running;
 use crate::base::{lock, platform};
 use crate::client::Service;
-use crate::kv::{FeatureLevel, Restore};
+use crate::kv::Restore;
 use crate::node::{Limit, MemoryState};
 use crate::storage::outline;
 
@@ -74,7 +74,7 @@ pub(super) async fn watch_start(service: Arc<Service>, dir: PathBuf, configured:
     let base_bytes = resident.bytes().ok()?;
     let (snapshot_bytes, log_bytes) = spawn_blocking(measure).await.ok()?;
     while resident.bytes().ok()?.max(snapshot_bytes) < limit.start_of(MemoryState::Full) {
-        if !service.is_loading() && service.node().level() >= FeatureLevel::BASE {
+        if !service.is_loading() && service.node().published().level().is_some() {
             return None;
         }
         sleep(INTERVAL).await;

@@ -188,7 +188,7 @@ fn client_metrics(service: &Arc<Service>) -> Metrics {
         counter client_evicted = service.evicted_readers();
         /// Subscribers disconnected because their unread messages took too much memory
         counter client_subscribers_evicted = service.evicted_subscribers();
-        /// Pops on redeliver-keys whose delivery is not confirmed yet
+        /// Recorded pops whose delivery is not confirmed yet
         gauge unconfirmed_pops = service.redelivery_counts().unconfirmed_pops;
         /// The memory of those pops
         gauge unconfirmed_pop_bytes = service.redelivery_counts().unconfirmed_bytes;

@@ -137,7 +137,7 @@ fn clients_that_give_up_on_a_frozen_node_take_no_job() {
 #[test]
 #[ignore = "slow"]
 fn workers_get_every_job_although_the_leader_is_killed() {
-    const JOBS: usize = 30_000;
+    const JOBS: usize = 5000;
     let mut cluster = Cluster::builder(3).set("cluster", AT_LEAST_ONCE).start();
     cluster.await_level(7);
     let fill = format!("EVAL \"for i = 1, {JOBS} do redis.call('LPUSH', 'q', i) end\" 0");

@@ -3,6 +3,8 @@
 use std::fs;
 use std::io::{self, Write};
 use std::net::{Shutdown, TcpStream};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use support::client::Reply;
@@ -242,23 +244,25 @@ fn the_descriptor_table_is_preallocated_for_all_clients() {
 
 #[test]
 fn a_pause_of_the_process_fails_no_write() {
-    let mut cluster = Cluster::builder(1)
-        .set("limits", "request_timeout = \"1s\"")
-        .start();
-    fill_queue(&cluster);
-    let writers = Writers::new(&cluster.addresses(), 6);
-    meanwhile(
-        6,
-        |client| writers.write(client),
-        || {
-            for _ in 0..2 {
-                writers.wait_for_more(50);
-                cluster.stop(1);
-                let_pass(Duration::from_millis(1200));
-                cluster.cont(1);
-            }
-            writers.wait_for_more(50);
-        },
-    );
-    assert_eq!(writers.failed(), 0);
+    let mut cluster = Cluster::start(1);
+    let (clients, count) = ([0; 6].map(|_| Mutex::new(cluster.client(1))), AtomicU64::new(0));
+    let write = |client: usize| {
+        let mut client = clients[client].lock().unwrap();
+        client.send(&["INCR n"; 8].join("\n")).unwrap();
+        (0..8).for_each(|_| assert_eq!(client.receive().unwrap().code(), None));
+        count.fetch_add(1, Ordering::Relaxed);
+    };
+    let await_writes = || {
+        let wanted = count.load(Ordering::Relaxed) + 30;
+        wait_for("writes", SOON, || {
+            (count.load(Ordering::Relaxed) >= wanted).then_some(())
+        });
+    };
+    meanwhile(6, write, || {
+        await_writes();
+        cluster.stop(1);
+        let_pass(Duration::from_millis(4200));
+        cluster.cont(1);
+        await_writes();
+    });
 }

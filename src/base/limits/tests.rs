@@ -49,7 +49,7 @@ const PHRASES: &[(&str, &[u64])] = &phrases! {
     ("or `XREADGROUP` | # |", STREAMS_MAX),
     ("`XAUTOCLAIM` | $", REQUEST_MAX_BYTES),
     ("| # pops or $", POPS_MAX, POPS_MAX_BYTES),
-    ("Length of `redeliver-keys` | # bytes", PATTERNS_MAX_BYTES),
+    ("or `redeliver-keys` | # bytes", PATTERNS_MAX_BYTES),
     ("one blocking command | # |", BLOCKED_KEYS_MAX),
     ("script or library | $", SOURCE_MAX_BYTES),
     ("| # functions and $", FUNCTIONS_MAX, LIBRARIES_MAX_BYTES),

@@ -84,8 +84,9 @@ async fn current_status(node: &Node) -> Option<Box<Status>> {
 
 async fn await_leader(node: &Node, status: &mut Box<Status>) {
     while Topology::new(status, &node.versions().silent, "").expects_leader() {
-        if node.availability().rejects_all() {
-            // A removed node would not hear of the next leader, so the client should ask another one at once.
+        let availability = node.availability();
+        if availability.rejects_all() || node.delivers_at_least_once() && availability.is_out_of_service() {
+            // Such a node would not hear of the next leader, so the client should ask another one at once.
             return;
         }
         sleep(PAUSE_MAX).await;

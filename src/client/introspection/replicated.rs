@@ -22,7 +22,7 @@ struct Setting {
     /// `None` stands for the node's own value.
     get: fn(&ReplicatedSettings) -> Option<Bytes>,
     /// What the node knows without its state. Below feature level 5, those for eviction have this value.
-    own: Option<fn(&Service) -> String>,
+    own: Option<fn(&Service) -> Option<Bytes>>,
     /// Adds a value to the changes. An error is the cause in Redis's wording.
     set: fn(&mut SetDelivery, &str) -> Result<(), String>,
     kind: Kind,
@@ -55,7 +55,7 @@ const SETTINGS: &[Setting] = &[
     Setting {
         name: "databases",
         get: |all| text(all.databases),
-        own: Some(|service| service.node.databases().to_string()),
+        own: Some(|service| text(service.node.published().databases()?)),
         set: |changes, text| {
             put(
                 &mut changes.others.databases,
@@ -88,7 +88,7 @@ const SETTINGS: &[Setting] = &[
     Setting {
         name: "maxmemory",
         get: |all| text(all.max_memory_bytes).filter(|_| all.max_memory_bytes > 0),
-        own: Some(|service| service.options.max_memory_bytes.to_string()),
+        own: Some(|service| text(service.options.max_memory_bytes)),
         set: |changes, text| {
             let bytes = parse_size(&text.to_lowercase());
             put(
@@ -102,7 +102,7 @@ const SETTINGS: &[Setting] = &[
     Setting {
         name: POLICY,
         get: |all| text(all.policy.name()),
-        own: Some(|_| Policy::NoEviction.name().into()),
+        own: Some(|_| text(Policy::NoEviction.name())),
         set: |changes, text| {
             let names = Policy::ALL.map(|(_, name)| name).join(", ");
             put(&mut changes.policy, Policy::parse(text), &one_of(&names))
@@ -133,7 +133,7 @@ const SETTINGS: &[Setting] = &[
     Setting {
         name: "stream-node-max-entries",
         get: |all| text(all.node_entries),
-        own: Some(|service| service.node.stream_node_entries().to_string()),
+        own: Some(|service| text(service.node.published().stream_node_entries()?)),
         set: |changes, text| {
             put(
                 &mut changes.others.node_entries,
@@ -208,7 +208,7 @@ pub(super) fn list(service: &Service, patterns: &[Vec<u8>], view: Option<&View>)
         view.map(View::replicated_settings),
     );
     all.extend(selected(patterns).filter_map(|setting| {
-        let own = || text(setting.own?(service));
+        let own = || setting.own?(service);
         let value = replicated.as_ref().and_then(setting.get).or_else(own)?;
         Some((setting.name.to_owned(), Reply::Value(value)))
     }));
@@ -231,12 +231,14 @@ pub(crate) fn is_changed(service: &Service, pairs: &[(String, String)]) -> bool 
 }
 
 fn needs_node(service: &Service, pair: &(String, String)) -> bool {
-    find(&pair.0).is_some() && !(service.node.lacks_level_5() && is_in_effect_below_level_5(service, pair))
+    find(&pair.0).is_some()
+        && !(service.node.published().lacks_level_5() && is_in_effect_below_level_5(service, pair))
 }
 
 fn is_in_effect_below_level_5(service: &Service, (name, text): &(String, String)) -> bool {
     let own = find(name).and_then(|setting| setting.own.filter(|_| matches!(setting.kind, Kind::Eviction)));
-    own.is_some_and(|own| own(service).eq_ignore_ascii_case(text))
+    own.and_then(|own| own(service))
+        .is_some_and(|own| own.eq_ignore_ascii_case(text.as_bytes()))
 }
 
 /// Whether CONFIG SET with these pairs is part of a transaction's entry. Any other runs after the transaction.

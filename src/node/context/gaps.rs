@@ -61,6 +61,11 @@ impl Context {
         }
     }
 
+    /// The time without all gaps so far, for a limit that can be longer than the request timeout.
+    pub fn running_time(&self) -> Ticks {
+        Ticks(self.now.ticks.0.saturating_sub(self.gaps.total_ms))
+    }
+
     /// The total length of the gaps that may have interrupted a pending request.
     #[inline]
     pub fn gaps_ms(&self) -> u64 {

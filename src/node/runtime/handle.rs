@@ -12,8 +12,8 @@ use super::memory::MemoryLimit;
 use super::persist::SyncSwitch;
 use crate::base::platform::unix_time;
 use crate::kv::{
-    CacheCounts, Code, DataVersion, DatabaseSize, Error, ExecutionBudget, FeatureLevel, History,
-    NODE_MAX_ENTRIES, RedeliveryCounts, Reply, ScriptCounts, Shard,
+    CacheCounts, Code, DataVersion, DatabaseSize, Error, ExecutionBudget, History, RedeliveryCounts, Reply,
+    ScriptCounts, Shard,
 };
 use crate::node::api::{
     Answer, Inspection, Operation, Outcome, Resources, Stages, Stamp, Submission, Task, Tasks, Versions,
@@ -199,16 +199,6 @@ impl Node {
         &self.shared.ledger
     }
 
-    /// The cluster may have a higher level by now, but never a lower one.
-    pub(crate) fn level(&self) -> FeatureLevel {
-        self.published().level().unwrap_or(FeatureLevel(0))
-    }
-
-    /// False while this node cannot tell, whereas [`Node::level`] is then too low.
-    pub(crate) fn lacks_level_5(&self) -> bool {
-        self.published().lacks_level_5()
-    }
-
     /// Whether `delivery` is `at-least-once` in the applied state.
     pub(crate) fn delivers_at_least_once(&self) -> bool {
         self.published().delivers_at_least_once()
@@ -235,10 +225,6 @@ impl Node {
 
     pub(crate) fn directory(&self) -> &Directory {
         &self.shared.health_check.directory
-    }
-
-    pub(crate) fn stream_node_entries(&self) -> u8 {
-        self.published().stream_node_entries().unwrap_or(NODE_MAX_ENTRIES)
     }
 
     /// The number of databases that are known to exist. The cluster may have more by now, but never fewer.

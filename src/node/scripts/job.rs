@@ -28,6 +28,7 @@ pub struct Job<T> {
     started: Ticks,
     /// Starts the error at the deadline.
     timeout_prefix: &'static str,
+    /// In running time, as is `seen`.
     deadline: Ticks,
     /// No budget counts the parts of the state that a script copies by changing them.
     cutoff_bytes: Option<u64>,
@@ -62,11 +63,11 @@ impl<T: Send + 'static> Job<T> {
                 Some(ScriptAction::LoadLibrary(_)) => "FUNCTION LOAD timeout: ",
                 _ => "",
             },
-            deadline: cx.now.ticks.after(time_limit_ms(cx)),
+            deadline: cx.running_time().after(time_limit_ms(cx)),
             cutoff_bytes,
             _memory: memory,
             progress: Arc::default(),
-            seen: (cx.now.ticks, None),
+            seen: (cx.running_time(), None),
             result: Arc::default(),
         };
         let (mut timer, slot) = (timer.until(Arc::clone(&job.progress)), Arc::clone(&job.result));
@@ -96,9 +97,9 @@ impl<T: Send + 'static> Job<T> {
             return Some(Err(Error::new(Code::Oom, text)));
         }
         if cx.stall_max_ms() == 0 {
-            self.excuse_slow_command(cx.now.ticks);
+            self.excuse_slow_command(cx.running_time());
         }
-        (self.deadline <= cx.now.ticks).then(|| {
+        (self.deadline <= cx.running_time()).then(|| {
             Err(err(format!(
                 "{}the script exceeded the time limit of {} ms, {}; nothing was written",
                 self.timeout_prefix,

@@ -71,7 +71,7 @@ impl LocalScripts {
         while self.usage.is_below(1)
             && let Some(script) = self.new.pop_front()
         {
-            if script.deadline <= cx.now.ticks {
+            if script.deadline <= cx.without_gaps() {
                 self.finish(script, Err(busy()), cx, host);
                 continue;
             }
@@ -103,8 +103,8 @@ impl LocalScripts {
         }
         while let Some(first) = self.slow.front() {
             let result = match &mut self.job {
-                Some(job) if first.deadline.after(cx.stall_max_ms()) > cx.now.ticks => job.poll(cx),
-                _ if first.deadline <= cx.now.ticks => Some(Err(busy())),
+                Some(job) if first.deadline.after(cx.stall_max_ms()) > cx.without_gaps() => job.poll(cx),
+                _ if first.deadline <= cx.without_gaps() => Some(Err(busy())),
                 _ if self.replies.is_paused(cx) => None,
                 _ => {
                     let (store, write) = (Store::clone(&first.store), Arc::clone(&first.write));
@@ -225,7 +225,7 @@ impl LocalScripts {
 
 /// Each script that waits may keep a different old state alive.
 fn cannot_wait(script: &ScriptRead, cx: &Context) -> bool {
-    script.deadline <= cx.now.ticks
+    script.deadline <= cx.without_gaps()
         || cx.memory.state() >= MemoryState::Full && script.store.applied() != cx.store.applied()
 }
 

@@ -30,10 +30,18 @@ fn a_restore_keeps_the_users_and_the_settings_that_have_no_directive() {
     let volume = Volume::new(&[]);
     let mut node = volume.start(&raftline());
     node.run("ACL SETUSER app on >secret ~k +get");
-    for setting in ["databases 32", "cache-databases 20", "redeliver-keys jobs:*"] {
+    for setting in [
+        "databases 32",
+        "cache-databases 20",
+        "redeliver-keys jobs:*",
+        "delivery at-least-once",
+    ] {
         node.run(&format!("CONFIG SET {setting}"));
     }
-    let questions = ["ACL LIST", "CONFIG GET databases cache-databases redeliver-keys"];
+    let questions = [
+        "ACL LIST",
+        "CONFIG GET databases cache-databases redeliver-keys delivery",
+    ];
     let before = questions.map(|line| node.run(line));
     node.stop();
     volume.restore(&stopped_with("backup", &[]));

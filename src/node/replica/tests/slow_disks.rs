@@ -1,9 +1,10 @@
 //! Requests while disks or whole processes pause.
 
-use super::scripts::{call, cluster, command, eval, submit};
+use super::scripts::{call, cluster, command, eval, run_worker, submit};
 use super::*;
+use crate::kv::Write;
 use crate::node::AnyOperation;
-use crate::node::api::{Task, Tasks};
+use crate::node::api::{Answers, Task, Tasks, TrackedReads};
 
 /// Node 1 leads, and requests wait for disks as they do by default.
 fn patient(nodes: u64) -> World {
@@ -156,7 +157,7 @@ fn reads_continue_when_expiry_has_filled_the_disks() {
     }
 }
 
-/// Sends the line on a new connection, which gives up after `wait_ms`.
+/// Sends the lines on a new connection, which gives up after `wait_ms`.
 fn give_up(world: &mut World, id: u64, lines: &[&[&str]], wait_ms: u64) {
     let (answers, _inbox) = mpsc::unbounded_channel();
     for line in lines {
@@ -164,6 +165,10 @@ fn give_up(world: &mut World, id: u64, lines: &[&[&str]], wait_ms: u64) {
         replica.submit_pipelined(vec![(7, command(line))], answers.clone(), effects);
     }
     world.pass(wait_ms);
+    withdraw(world, id, answers);
+}
+
+fn withdraw(world: &mut World, id: u64, answers: Answers) {
     let (replica, effects) = world.nodes.get_mut(&id).unwrap();
     replica.submit_tasks(
         Tasks::new(vec![(0, Task::Withdraw)], answers, Stamp::default()),
@@ -194,6 +199,37 @@ fn only_the_first_and_the_last_attempt_of_a_write_outlast_a_pause_of_the_disks()
         world.pass(1000);
         assert_eq!(answer(&mut last), Some(Reply::Integer(3)), "the disks {paused:?}");
     }
+}
+
+#[test]
+fn a_withdrawal_covers_all_waiting_writes_of_its_connection_and_no_others() {
+    let mut world = patient(1);
+    world.paused_disks = vec![1];
+    let _first = submit(&mut world, 1, command(&["SET", "k", "v"]));
+    world.pass(1000);
+    let connections = [false, true, true].map(|is_tracking| {
+        let (answers, inbox) = mpsc::unbounded_channel();
+        // The second waits for the first, which is expected to change nothing.
+        for (ticket, line) in (0..).zip(["LPOP empty", "INCR n"]) {
+            let write = Write::new(kv::Mutation::parse(line), None);
+            let mut tasks = Tasks::new(vec![(ticket, write.into())], answers.clone(), Stamp::default());
+            let (client, keys) = (1, BTreeMap::new());
+            tasks.tracked = is_tracking.then(|| Box::new(TrackedReads { client, keys }));
+            tasks.in_flight.writes = ticket > 0;
+            let (replica, effects) = world.nodes.get_mut(&1).unwrap();
+            replica.submit_tasks(tasks, effects);
+        }
+        (answers, inbox)
+    });
+    for (answers, _) in &connections[..2] {
+        withdraw(&mut world, 1, answers.clone());
+    }
+    world.paused_disks.clear();
+    world.pass(100);
+    let has_failed = |reply: Option<Reply>| matches!(reply.unwrap(), Reply::Error(_));
+    let failures = connections.map(|(_, mut inbox)| [0; 2].map(|_| has_failed(answer(&mut inbox))));
+    assert_eq!(failures, [[true; 2], [true; 2], [false; 2]]);
+    assert_eq!(call(&mut world, 1, command(&["GET", "n"])), value("1"));
 }
 
 #[test]
@@ -250,6 +286,19 @@ fn a_pause_of_the_processes_only_delays_requests() {
             call(&mut world, 1, command(&["EXISTS", "short"])),
             Reply::Integer(0)
         );
+    }
+}
+
+#[test]
+fn a_pause_of_the_process_ends_no_running_script() {
+    for name in ["EVAL", "EVAL_RO"] {
+        let mut world = patient(1);
+        let script = command(&[name, "for _ = 1, 1e6 do end return 1", "0"]);
+        let mut inbox = submit(&mut world, 1, script);
+        world.pass(100);
+        world.freeze(100_000);
+        run_worker(&mut world, 1);
+        assert_eq!(answer(&mut inbox), Some(Reply::Integer(1)), "{name}");
     }
 }
 
