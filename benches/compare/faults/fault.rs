@@ -10,18 +10,19 @@ use support::wait::let_pass;
 use super::hosts::{Hosts, Role};
 use super::network::{CLIENTS, HOSTS, Network};
 
+/// Clients that outlast a frozen raftline leader stay on it as a follower, so the leader's other faults come first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Fault {
     /// Nothing fails, for comparison
     None,
     /// The leader gets SIGKILL
     LeaderKilled,
-    /// The leader gets SIGSTOP
-    LeaderFrozen,
     /// Only the clients reach the leader's host
     LeaderCutOff,
     /// The packets of the leader's host vanish, and it loses its processes
     HostDead,
+    /// The leader gets SIGSTOP
+    LeaderFrozen,
     /// A follower gets SIGKILL
     FollowerKilled,
     /// The disk of a follower hangs

@@ -234,7 +234,9 @@ impl<'a> Hosts<'a> {
         for (host, sentinel) in HOSTS.into_iter().zip(self.sentinels()) {
             expect(sentinel, &request, &ip.to_string())?;
             if self.server != Server::Valkey {
-                expect(sentinel, "SET healthy 1", "OK")?;
+                // Only a node that has caught up serves a read.
+                expect(sentinel, "SET healthy yes", "OK")?;
+                expect(sentinel, "GET healthy", "yes")?;
                 continue;
             }
             let role = if host == leader {

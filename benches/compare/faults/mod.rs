@@ -202,11 +202,15 @@ impl Record {
         })
     }
 
-    /// Waits until each application has done a new job, and returns those that have not within `limit`.
+    /// Waits until each application has done a new job. Returns those that have instead done none at all for `limit`.
     fn await_work(&mut self, limit: Duration) -> impl Iterator<Item = &mut Application> {
         let start = Instant::now();
         let is_idle = move |application: &Application| !application.has_worked_since(start);
-        while start.elapsed() < limit && self.applications.iter().any(is_idle) {
+        let is_awaited = |application: &Application| {
+            let last_done = application.jobs.iter().filter_map(|job| job.done);
+            is_idle(application) && last_done.fold(start, Instant::max).elapsed() < limit
+        };
+        while self.applications.iter().any(is_awaited) {
             self.step(Application::produce);
         }
         self.applications
