@@ -2,6 +2,8 @@
 import os
 import socket
 
+from kombu.transport import redis
+
 broker_url = ";".join(f"sentinel://{address}" for address in os.environ["RAFTLINE_ADDR"].split(","))
 broker_transport_options = {
     "master_name": "raftline",
@@ -17,3 +19,5 @@ broker_transport_options = {
 }
 broker_channel_error_retry = True  # otherwise an error reply ends the worker
 task_acks_late = True
+# A worker that tries to requeue its jobs while there is no leader exits. Leave them to the visibility timeout.
+redis.QoS.restore_at_shutdown = False
