@@ -5,7 +5,7 @@ from redis import Redis, Sentinel
 from protocol import HAS_RECIPE, NODES, produce
 
 if HAS_RECIPE:
-    sentinel = Sentinel(NODES, sentinel_kwargs={"socket_timeout": 1})
+    sentinel = Sentinel(NODES, sentinel_kwargs={"socket_connect_timeout": 1, "socket_timeout": 1})
     client = sentinel.master_for("raftline", socket_connect_timeout=1, socket_timeout=5)
 else:
     # By itself, only a client with one address resends.

@@ -2,12 +2,11 @@
 import os
 import socket
 
-from kombu.transport import redis
-
 broker_url = ";".join(f"sentinel://{address}" for address in os.environ["RAFTLINE_ADDR"].split(","))
 broker_transport_options = {
     "master_name": "raftline",
-    "sentinel_kwargs": {"socket_timeout": 1},
+    # A worker that reconnects asks the first sentinel about twelve times, even if that is the failed node.
+    "sentinel_kwargs": {"socket_connect_timeout": 0.2, "socket_timeout": 0.5},
     "socket_connect_timeout": 1,
     "socket_timeout": 5,
     # The worker has several connections. These options let all of them notice a dead host at once.
@@ -19,5 +18,3 @@ broker_transport_options = {
 }
 broker_channel_error_retry = True  # otherwise an error reply ends the worker
 task_acks_late = True
-# A worker that tries to requeue its jobs while there is no leader exits. Leave them to the visibility timeout.
-redis.QoS.restore_at_shutdown = False

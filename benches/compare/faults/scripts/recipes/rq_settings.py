@@ -15,7 +15,7 @@ class Connection(redis.SentinelManagedConnection):
 
 
 nodes = [address.rsplit(":", 1) for address in os.environ["RAFTLINE_ADDR"].split(",")]
-connection = redis.Sentinel(nodes, sentinel_kwargs={"socket_timeout": 1}).master_for(
+connection = redis.Sentinel(nodes, sentinel_kwargs={"socket_connect_timeout": 1, "socket_timeout": 1}).master_for(
     "raftline",
     connection_class=Connection,
     retry=Retry(ConstantBackoff(0.5), 60),  # a worker quits after most errors
