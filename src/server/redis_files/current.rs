@@ -134,7 +134,7 @@ pub(crate) fn compare(
         facts.revision = revision(source, &record, &stopped.store);
         (facts.is_saved, facts.has_keys) = (stopped.has_digest, !stopped.store.is_empty());
         facts.is_single &= stopped.members <= 1;
-        inherited = inherited.inherit(&stopped.store);
+        inherited = stopped.store.inheritance();
         // The start does not reuse all pages of the old state, and may need the whole container.
         drop(stopped);
         purge();
