@@ -43,6 +43,7 @@ impl WriteOp for SetDelivery {
             mode: self.mode.unwrap_or(old.mode),
             except: self.except.as_deref().map_or(Ok(old.except), parse_except)?,
             configured: old.configured,
+            is_mode_configured: old.is_mode_configured && self.mode.is_none(),
         };
         set_with_policy(db, &self.others, self.policy, budget, user)?;
         let store = db.store_mut();
@@ -77,6 +78,7 @@ impl WriteOp for ConfigureDelivery {
                 mode: self.mode,
                 except: parse_except(&self.except)?,
                 configured: self.digest(),
+                is_mode_configured: true,
             });
         }
         Ok(Reply::Ok)

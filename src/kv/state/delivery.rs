@@ -47,6 +47,8 @@ pub(in crate::kv) struct Delivery {
     pub(in crate::kv) except: Option<Arc<Patterns>>,
     /// The digest of the values that a leader's configuration has set last, or 0.
     pub(in crate::kv) configured: u64,
+    /// Whether `mode` comes from that configuration, and not from a later `CONFIG SET`.
+    pub(in crate::kv) is_mode_configured: bool,
 }
 
 impl Delivery {
@@ -69,16 +71,16 @@ impl Delivery {
 
     /// The contribution to the state hash. It is 0 until anything is set.
     pub(in crate::kv) fn weight(&self) -> u64 {
-        self.mix_into(self.configured)
+        self.mix_into(self.configured ^ u64::from(self.is_mode_configured))
     }
 
-    /// The form in a snapshot: `mode │ delivery-except │ digest of the configuration`. `None` until anything is set.
+    /// The form in a snapshot: `mode │ delivery-except │ configured │ is_mode_configured`. `None` until anything is set.
     pub(in crate::kv) fn encoded(&self) -> Option<Vec<u8>> {
         let is_set = self.mode != DeliveryMode::default() || self.except.is_some() || self.configured != 0;
         is_set.then(|| {
             let mut out = Vec::new();
             (self.mode, self.except_text()).encode(&mut out);
-            self.configured.encode(&mut out);
+            (self.configured, self.is_mode_configured).encode(&mut out);
             out
         })
     }
@@ -90,6 +92,7 @@ impl Delivery {
             mode,
             except: Patterns::parse(&text).map_err(|_| reader.malformed("delivery-except too long"))?,
             configured: reader.field()?,
+            is_mode_configured: reader.field()?,
         };
         reader.end().map(|()| delivery)
     }
@@ -99,5 +102,10 @@ impl Store {
     #[inline]
     pub(crate) fn delivers_at_least_once(&self) -> bool {
         self.unconfirmed.delivery().mode == DeliveryMode::AtLeastOnce
+    }
+
+    /// Whether `at-least-once` is in force because of a configuration.
+    pub(crate) fn has_configured_at_least_once(&self) -> bool {
+        self.delivers_at_least_once() && self.unconfirmed.delivery().is_mode_configured
     }
 }

@@ -228,7 +228,7 @@ impl<C> Replica<C> {
         self.clocks.problems(&mut problems);
         problems.extend(slots_problem(&self.cx, self.health.directory()));
         problems.extend(level_problem(&self.cx));
-        problems.extend(delivery_problem(&self.cx));
+        problems.extend(delivery_problem(&self.cx, self.is_behind()));
         problems.extend(self.health.host_problems(&self.cx));
         problems.iter().map(|text| plain_error(text)).collect()
     }

@@ -154,7 +154,11 @@ fn the_settings_are_validated_hashed_and_kept() {
         ["delivery", "delivery-except"]
     );
     let shard = store.clone().into_shard(SlotRange::ALL);
-    for copy in [restored(&store, 3), shard, plain.clone().inherit(&store)] {
+    for copy in [
+        restored(&store, 3),
+        shard,
+        plain.clone().inherit(&store.inheritance()),
+    ] {
         let settings = copy.view().replicated_settings();
         assert_eq!(
             (settings.delivery, settings.delivery_except),
@@ -181,7 +185,19 @@ fn a_configuration_applies_only_when_it_changes() {
     let mut store = restored(&store, 3);
     apply(&mut store, configure(DeliveryMode::AtMostOnce));
     assert!(store.delivers_at_least_once());
+    assert!(!store.has_configured_at_least_once());
     apply(&mut store, configure(DeliveryMode::AtLeastOnce));
+    assert!(restored(&store, 3).has_configured_at_least_once());
     apply(&mut store, configure(DeliveryMode::AtMostOnce));
     assert!(!store.delivers_at_least_once());
+}
+
+#[test]
+fn a_state_below_level_7_does_not_inherit_the_setting() {
+    let mut old = Store::at_latest_level();
+    apply(&mut old, at_least_once("sem:*"));
+    for level in [FeatureLevel::V5, FeatureLevel::V6] {
+        let store = Store::at_level(level).inherit(&old.inheritance());
+        assert_eq!(restored(&store, 3).sum(), Store::at_level(level).sum());
+    }
 }

@@ -99,6 +99,31 @@ fn the_configuration_takes_effect_with_the_feature_level_and_once() {
     world.pass(1000);
     assert_eq!(world.machine(2).raft().log().last(), last);
     assert!(!world.machine(2).cx.store.delivers_at_least_once());
+    assert!((1..=3).all(|id| !world.has_problem(id, "cluster.delivery")));
+}
+
+#[test]
+fn a_node_whose_configuration_differs_or_is_gone_reports_it() {
+    let mut world = start_at(7);
+    world.configure_delivery(DeliveryMode::AtLeastOnce);
+    world.nodes.get_mut(&2).unwrap().0.cx.settings.delivery = Some(ConfigureDelivery {
+        mode: DeliveryMode::AtMostOnce,
+        except: Bytes::new(),
+    });
+    world.nodes.get_mut(&3).unwrap().0.cx.settings.delivery = None;
+    world.pass(1000);
+    assert!(!world.has_problem(1, "cluster.delivery"));
+    assert!(world.has_problem(2, "cluster.delivery (at-most-once)"));
+    assert!(world.has_problem(3, "has no cluster.delivery"));
+    assert!(world.machine(3).cx.store.delivers_at_least_once());
+    world.set_delivery(DeliveryMode::AtLeastOnce);
+    assert_eq!(
+        [1, 2, 3].map(|id| world.has_problem(id, "cluster.delivery")),
+        [false, true, false]
+    );
+    world.cut = vec![2];
+    world.pass(3000);
+    assert!(!world.has_problem(2, "cluster.delivery"));
 }
 
 #[test]
