@@ -131,11 +131,14 @@ fn delivery_is_a_directive() {
     drop(server);
     let _server = site.start("--delivery at-most-once");
     assert_eq!(site.get("delivery"), "at-most-once");
-    assert!(
-        Site::new("")
-            .failure("--delivery twice", 2)
-            .contains("at-most-once, at-least-once")
-    );
+    let too_long = format!("--delivery at-least-once --delivery-except {}", "x".repeat(1025));
+    for (flags, cause) in [
+        ("--delivery twice", "at-most-once, at-least-once"),
+        ("--delivery-except x*", "--delivery-except needs --delivery"),
+        (&too_long, "--delivery-except can have at most 1024 bytes"),
+    ] {
+        assert!(Site::new("").failure(flags, 2).contains(cause), "{cause}");
+    }
 }
 
 /// raftline, and Redis if it is installed.

@@ -10,6 +10,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 
 use super::addresses;
 use super::flags::Flags;
+use crate::base::limits::PATTERNS_MAX_BYTES;
 use crate::client::{DEFAULT_USER, Directives, declare_user, sha256_hex};
 use crate::cmd::PORT;
 use crate::config::Settings;
@@ -96,7 +97,7 @@ pub(super) fn settings(flags: &Flags, addresses: Vec<SocketAddr>) -> Result<Sett
     );
     let users = declared_users(flags)?;
     text += &users_key(flags, &users)?;
-    text += &delivery_keys(flags);
+    text += &delivery_keys(flags)?;
     if let Some(count) = flags.local.get("maxclients") {
         // The node reserves file descriptors for this key.
         text += &format!("limits.max_connections = {}\n", count.clamp(&1, &1_000_000));
@@ -122,14 +123,24 @@ pub(super) fn settings(flags: &Flags, addresses: Vec<SocketAddr>) -> Result<Sett
 }
 
 /// Unlike the other replicated settings, these have keys, and so also take effect in a cluster.
-fn delivery_keys(flags: &Flags) -> String {
+fn delivery_keys(flags: &Flags) -> Result<String> {
+    if let Some(patterns) = &flags.delivery_except {
+        ensure!(
+            flags.delivery.is_some() || !is_unset("RAFTLINE_CLUSTER__DELIVERY"),
+            "--delivery-except needs --delivery; add --delivery at-least-once"
+        );
+        ensure!(
+            patterns.len() <= PATTERNS_MAX_BYTES,
+            "--delivery-except can have at most {PATTERNS_MAX_BYTES} bytes"
+        );
+    }
     let keys = [
         ("delivery", flags.delivery.map(DeliveryMode::name)),
         ("delivery_except", flags.delivery_except.as_deref()),
     ];
     let line =
         |(key, text): (&str, Option<&str>)| Some(format!("cluster.{key} = {}\n", toml::Value::from(text?)));
-    keys.into_iter().filter_map(line).collect()
+    Ok(keys.into_iter().filter_map(line).collect())
 }
 
 /// The canonical form of a path whose last component need not exist yet.
