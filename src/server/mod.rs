@@ -227,7 +227,7 @@ async fn serve(
     systemd.delay_stop(delay);
     stop.cancel();
     let overdue = overdue(STOP_MAX + delay, &node, saver.as_deref(), &systemd);
-    stopped(ended, signals, overdue).await
+    stopped(ended, signals, overdue, &node).await
 }
 
 /// Completes when a stop has taken too long. As in Redis, a last save has no time limit, and neither have lost files.
@@ -245,6 +245,7 @@ async fn stopped(
     ended: impl Future<Output = Result<(), ServerError>>,
     mut signals: Signals,
     overdue: impl Future<Output = ()>,
+    node: &Node,
 ) -> Result<(), ServerError> {
     let start = Instant::now();
     let interrupted = async { while signals.next().await != Signal::INT {} };
@@ -254,6 +255,11 @@ async fn stopped(
             result
         }
         () = overdue => {
+            // The node's own limit for this wait does not count the time that the earlier steps took.
+            if node.awaits_only_threads() {
+                tracing::error!("pending disk writes did not finish in time; stopping without them");
+                return Ok(());
+            }
             tracing::error!("{}; exiting anyway", ServerError::StopLate);
             Err(ServerError::StopLate)
         }

@@ -154,6 +154,20 @@ fn an_unsent_pop_that_commits_during_a_stop_returns() {
 }
 
 #[test]
+fn a_stop_succeeds_although_a_client_and_then_the_node_wait_for_the_disk() {
+    let mut cluster = Cluster::start(1);
+    fill_queue(&cluster);
+    let Some(paused) = pause_all(&cluster) else { return };
+    let mut client = cluster.client(1);
+    client.call("PING\nSET k v").unwrap();
+    cluster.begin_to_terminate(1);
+    // Longer than a stop may take.
+    let_pass(Duration::from_secs(5));
+    drop(paused);
+    assert!(cluster.ended(1).success());
+}
+
+#[test]
 fn a_pop_stays_if_its_client_closes_only_its_sending_half_or_wants_no_reply() {
     let cluster = Cluster::start(1);
     fill_queue(&cluster);

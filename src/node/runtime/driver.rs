@@ -5,6 +5,7 @@ mod reload;
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures::FutureExt;
@@ -93,6 +94,10 @@ impl Driver {
         self.engine.stop(&mut self.io);
         self.queue.reject_all(&mut inputs).await;
         self.io.transport.shutdown().await;
+        self.queue
+            .process
+            .awaits_only_threads
+            .store(result.is_ok(), Ordering::Relaxed);
         stop_threads(self.io).await;
         result
     }

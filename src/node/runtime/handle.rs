@@ -49,6 +49,7 @@ pub struct Queue {
 #[derive(Debug, Default)]
 pub(super) struct Process {
     pub(super) has_delayed_stop: AtomicBool,
+    pub(super) awaits_only_threads: AtomicBool,
     pub(super) memory_limit: OnceLock<MemoryLimit>,
     pub(super) sync_switch: SyncSwitch,
     /// Set once the state is loaded.
@@ -318,6 +319,11 @@ impl Node {
     /// Whether the node has put off its stop to write lost files again. Its memory then has the only copy of the data.
     pub(crate) fn has_delayed_stop(&self) -> bool {
         self.process.has_delayed_stop.load(Ordering::Relaxed)
+    }
+
+    /// Whether a stop has succeeded except for the wait for the disk and snapshot threads, which may be cut short.
+    pub(crate) fn awaits_only_threads(&self) -> bool {
+        self.process.awaits_only_threads.load(Ordering::Relaxed)
     }
 
     pub(crate) fn availability(&self) -> &Availability {
