@@ -49,6 +49,7 @@ pub(crate) struct Client {
     /// For another client's CLIENT KILL.
     killer: AbortHandle,
     leaving: AtomicBool,
+    leaving_if_idle: AtomicBool,
     evicted: AtomicBool,
     details: Mutex<Details>,
 }
@@ -142,6 +143,7 @@ impl Registry {
             since: Instant::now(),
             killer,
             leaving: AtomicBool::new(false),
+            leaving_if_idle: AtomicBool::new(false),
             evicted: AtomicBool::new(false),
             details: Mutex::new(Details {
                 mode,
@@ -285,6 +287,17 @@ impl Client {
     pub(crate) fn dismiss(&self) {
         self.leaving.store(true, Ordering::SeqCst);
         self.redirected.signal();
+    }
+
+    /// Ends the connection unless it has requests in flight or buffered, which only its own task knows.
+    pub(crate) fn dismiss_if_idle(&self) {
+        self.leaving_if_idle.store(true, Ordering::SeqCst);
+        self.redirected.signal();
+    }
+
+    /// Whether [`Client::dismiss_if_idle`] was called since the last call of this.
+    pub(crate) fn take_idle_dismissal(&self) -> bool {
+        self.leaving_if_idle.swap(false, Ordering::SeqCst)
     }
 
     /// Ends the connection because its unread replies pin too much memory.

@@ -3,7 +3,7 @@
 //! StackExchange.Redis connects to all its addresses, but sends its commands to one. It checks that choice only when a
 //! connection closes, and a frozen process or a dead host closes none. Sentinel helps it by closing the connections of
 //! the server that it promotes. Here, a node that stops hearing another member closes the library's *spare*
-//! connections: those whose last request was one of its own checks, and that hold no state.
+//! connections: those whose last request was one of its own checks, and that hold no state and no other request.
 //!
 //! A task asks the node about the members, for as long as any such library is connected.
 
@@ -50,7 +50,7 @@ async fn close_on_silence(node: Node, clients: Arc<Registry>) {
             if known.is_some_and(|known| !silent.is_subset(&known)) {
                 let all = clients.matching(&Filter::default());
                 let spares = all.iter().filter(|client| is_spare(&client.details()));
-                spares.for_each(|client| client.dismiss());
+                spares.for_each(|client| client.dismiss_if_idle());
             }
             known = Some(silent);
         }
