@@ -64,8 +64,9 @@ fn config_get_by_name_gives_the_acknowledged_value_or_an_error() {
     [leader, followers[1]]
         .into_iter()
         .for_each(|node| cluster.kill_9(node));
+    assert_eq!(setting(&cluster, followers[0], "databases"), "20");
     assert_eq!(
-        cluster.call(followers[0], "CONFIG GET databases").code(),
+        cluster.call(followers[0], "CONFIG GET maxmemory").code(),
         Some("CLUSTERDOWN")
     );
     assert_eq!(setting(&cluster, followers[0], "maxmem*"), "1073741824");

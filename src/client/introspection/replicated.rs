@@ -1,7 +1,8 @@
 //! CONFIG GET and SET of the replicated settings, which the node serves. Each has one row here, and none in `config`.
 //!
-//! A setting that is asked for by name is read like a key, so the reply has its acknowledged value, or is an error. A
-//! wildcard that matches anything which the node knows by itself reads the applied state, and needs no quorum.
+//! A setting that is asked for by name is read like a key. If that fails, the reply has only what needs no quorum, or
+//! is the error if there is no such thing. A wildcard that matches anything which the node knows by itself reads the
+//! applied state.
 
 use bytes::Bytes;
 
@@ -39,6 +40,8 @@ enum Kind {
     Eviction,
 }
 
+/// Libraries ask for it while they connect. It can only grow, so the applied value is safe to use.
+const DATABASES: &str = "databases";
 const POLICY: &str = "maxmemory-policy";
 
 const SETTINGS: &[Setting] = &[
@@ -53,7 +56,7 @@ const SETTINGS: &[Setting] = &[
         kind: Kind::Step(Some(|| GetCacheDatabases { unused: false }.into())),
     },
     Setting {
-        name: "databases",
+        name: DATABASES,
         get: |all| text(all.databases),
         own: Some(|service| text(service.node.published().databases()?)),
         set: |changes, text| {
@@ -177,7 +180,7 @@ pub(crate) fn is_selected(_: &Service, patterns: &[Vec<u8>]) -> bool {
     selected(patterns).next().is_some()
 }
 
-/// Whether CONFIG GET with these patterns must fail unless it can read the current values.
+/// Whether CONFIG GET with these patterns may show only the current values of replicated settings.
 fn needs_quorum(service: &Service, patterns: &[Vec<u8>]) -> bool {
     let is_named = |setting: &Setting| patterns.iter().any(|pattern| pattern == setting.name.as_bytes());
     selected(patterns).any(is_named)
@@ -185,20 +188,37 @@ fn needs_quorum(service: &Service, patterns: &[Vec<u8>]) -> bool {
             && config::matching(service, patterns).is_empty()
 }
 
-pub(crate) fn get_task(service: &Service, patterns: &[Vec<u8>], db: DbIndex, mode: ReadMode) -> Task {
+/// `None` if the node knows that it has no quorum, and has something to show without one.
+pub(crate) fn get_task(service: &Service, patterns: &[Vec<u8>], db: DbIndex, mode: ReadMode) -> Option<Task> {
     let mode = match needs_quorum(service, patterns) {
         true => mode,
         false => ReadMode::Stale,
     };
-    Task::in_database(db, Operation::View(mode))
+    let replies_at_once = mode != ReadMode::Stale
+        && service.node.availability().is_out_of_service()
+        && !without_quorum(service, patterns).is_empty();
+    (!replies_at_once).then(|| Task::in_database(db, Operation::View(mode)))
 }
 
 /// The reply to CONFIG GET if [`get_task`] has failed with `reply`, or was not needed.
 pub(crate) fn finish_get(service: &Service, patterns: &[Vec<u8>], reply: Reply) -> Response {
-    match reply {
-        Reply::Error(error) if needs_quorum(service, patterns) => error.into(),
-        _ => list(service, patterns, None),
+    if !needs_quorum(service, patterns) {
+        return list(service, patterns, None);
     }
+    match (reply, without_quorum(service, patterns)) {
+        (Reply::Error(error), known) if known.is_empty() => error.into(),
+        (_, known) => sorted(known),
+    }
+}
+
+/// The local settings that match, and [`DATABASES`] if it does.
+fn without_quorum(service: &Service, patterns: &[Vec<u8>]) -> Vec<(String, Reply)> {
+    let mut all = config::matching(service, patterns);
+    if selected(patterns).any(|setting| setting.name == DATABASES) {
+        let count = service.node.databases().to_string();
+        all.push((DATABASES.into(), Reply::Value(count.into())));
+    }
+    all
 }
 
 /// The local settings that match, and the replicated ones in the view of [`get_task`].
@@ -212,6 +232,10 @@ pub(super) fn list(service: &Service, patterns: &[Vec<u8>], view: Option<&View>)
         let value = replicated.as_ref().and_then(setting.get).or_else(own)?;
         Some((setting.name.to_owned(), Reply::Value(value)))
     }));
+    sorted(all)
+}
+
+fn sorted(mut all: Vec<(String, Reply)>) -> Response {
     all.sort_by(|(first, _), (second, _)| first.cmp(second));
     map(all).into()
 }

@@ -61,7 +61,7 @@ pub(crate) fn task(
         Local::Administer(Administration::ConfigGet(patterns))
             if replicated::is_selected(service, patterns) =>
         {
-            replicated::get_task(service, patterns, db, mode)
+            return Ok(replicated::get_task(service, patterns, db, mode));
         }
         Local::Administer(Administration::ConfigSet(pairs)) if replicated::is_changed(service, pairs) => {
             replicated::set_task(service, pairs, db)?

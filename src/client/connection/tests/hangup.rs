@@ -1,5 +1,7 @@
 //! Who gets an error, and who only a closed connection, when the node stops or cannot serve.
 
+use std::sync::Arc;
+
 use tokio::io::DuplexStream;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -17,6 +19,7 @@ struct Scripted {
     client: DuplexStream,
     queue: Queue,
     node: Node,
+    service: Arc<Service>,
     shutdown: CancellationToken,
 }
 
@@ -38,8 +41,14 @@ impl Scripted {
         };
         let service = Service::new(node.clone(), options);
         let shutdown = CancellationToken::new();
-        tokio::spawn(serve_connection(service, server, ends, shutdown.clone()));
+        tokio::spawn(serve_connection(
+            Arc::clone(&service),
+            server,
+            ends,
+            shutdown.clone(),
+        ));
         Scripted {
+            service,
             client,
             queue,
             node,
@@ -393,4 +402,47 @@ async fn a_client_that_closed_at_once_keeps_its_writes_however_late_that_is_noti
     sleep(Duration::from_secs(5)).await;
     complete(first, &[Reply::Ok]);
     assert!(!is_withdrawn(scripted, &pending[0]).await);
+}
+
+#[tokio::test]
+async fn config_get_without_a_quorum_leaves_out_what_it_cannot_confirm() {
+    let mut scripted = Scripted::start();
+    let cases = [
+        ("CONFIG GET timeout maxmemory\n", "*2 +timeout +0"),
+        ("CONFIG GET databases delivery\n", "*2 +databases +1"),
+    ];
+    for (request, expected) in cases {
+        scripted.exchange(request, &[down()]).await;
+        assert_eq!(read_lines(&mut scripted.client, 3).await, expected);
+    }
+    // The node gets no task now.
+    scripted.node.availability().set_out_of_service();
+    for (request, expected) in cases {
+        scripted.client.write_all(request.as_bytes()).await.unwrap();
+        assert_eq!(read_lines(&mut scripted.client, 3).await, expected);
+    }
+    scripted.exchange("CONFIG GET maxmemory\n", &[down()]).await;
+    assert_eq!(read_line(&mut scripted.client).await, "-CLUSTERDOWN no leader");
+}
+
+#[tokio::test]
+async fn a_connection_with_requests_in_flight_or_buffered_is_no_spare() {
+    let mut scripted = Scripted::of_library().await;
+    let client = scripted.service.clients.get(1).unwrap();
+    let dismiss = async || {
+        client.dismiss_if_idle();
+        while client.redirected.is_signalled() {
+            tokio::task::yield_now().await;
+        }
+    };
+    let stalled = scripted.submit(&["INCR n", "PING"].map(resp).concat()).await;
+    dismiss().await;
+    scripted.client.write_all(b"PING\nPI").await.unwrap();
+    complete(stalled, &[Reply::Integer(1)]);
+    assert_eq!(read_lines(&mut scripted.client, 3).await, ":1 +PONG +PONG");
+    dismiss().await;
+    scripted.client.write_all(b"NG\n").await.unwrap();
+    assert_eq!(read_line(&mut scripted.client).await, "+PONG");
+    client.dismiss_if_idle();
+    assert_eq!(rest(&mut scripted.client).await, "");
 }
