@@ -74,7 +74,7 @@ impl Delivery {
         self.mix_into(self.configured ^ u64::from(self.is_mode_configured))
     }
 
-    /// The form in a snapshot: `mode │ delivery-except │ configured │ is_mode_configured`. `None` until anything is set.
+    /// The form in a snapshot: `mode │ delivery-except │ configured │ is_mode_configured`. `None` if all are unset.
     pub(in crate::kv) fn encoded(&self) -> Option<Vec<u8>> {
         let is_set = self.mode != DeliveryMode::default() || self.except.is_some() || self.configured != 0;
         is_set.then(|| {
