@@ -185,7 +185,9 @@ impl Record {
             fault.inject(leader, hosts, network);
             hosts.await_health();
         });
-        if self.await_work(STUCK).map(Application::restart).count() > 0 {
+        let stuck = Vec::from_iter(self.await_work(STUCK));
+        if !stuck.is_empty() {
+            stuck.into_iter().for_each(Application::restart);
             self.expect_work();
         }
         self.rounds.push((fault, start..Instant::now()));
