@@ -178,18 +178,9 @@ fn search(wanted: &[Bug], rows: Rows, arguments: &Arguments) -> Rows {
 fn find(mutant: Bug, recorded: Option<u64>, arguments: &Arguments) -> Result<(String, u64), u64> {
     mutant::choose_named(Some(mutant.name));
     let start = Instant::now();
-    // From this seed, most runs fill a cache under a limit on resident memory.
-    let needs_memory_limit = ["memory", "admission"]
-        .iter()
-        .any(|area| mutant.area.contains(area));
-    let first = if needs_memory_limit || mutant.name.contains("Evict") {
-        200_000
-    } else {
-        0
-    };
     let rescheduled = |n: u64| recorded.map(|seed| seed % world::SCHEDULE_STEP + n * world::SCHEDULE_STEP);
     let others = (0..arguments.seeds)
-        .flat_map(|n| rescheduled(n).into_iter().chain([first + n]))
+        .flat_map(|n| rescheduled(n).into_iter().chain([n]))
         .filter(|seed| Some(*seed) != recorded)
         .take_while(|_| start.elapsed().as_secs() < arguments.seconds);
     let scenario = match mutant.area {

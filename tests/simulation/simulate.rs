@@ -2,6 +2,7 @@
 //!
 //! ```sh
 //! cargo run --profile fast --example simulate -- --seeds 100000                # of 3, 5 and 7 nodes in turn
+//! cargo run --profile fast --example simulate -- --minutes 60                  # from a random first seed
 //! cargo run --profile fast --example simulate -- --seeds 1000 --nodes 5 --first 4711
 //! cargo run --profile fast --example simulate -- --seeds 10000 --joining       # short runs with cluster.auto_join
 //! cargo run --profile fast --example simulate -- --seeds 10000 --shard         # a shard that is fenced under faults
@@ -43,9 +44,12 @@ struct Arguments {
     /// Number of seeds to run.
     #[arg(long, default_value_t = 1000)]
     seeds: u64,
-    /// The first seed.
-    #[arg(long, default_value_t = 0)]
-    first: u64,
+    /// Start seeds for this long instead.
+    #[arg(long, conflicts_with = "seeds")]
+    minutes: Option<u64>,
+    /// The first seed: 0 by default, or a random one with --minutes.
+    #[arg(long)]
+    first: Option<u64>,
     /// Number of nodes. By default, 3, 5 and 7 alternate.
     #[arg(long, value_parser = nodes)]
     nodes: Option<u64>,
@@ -58,12 +62,44 @@ struct Arguments {
     /// Print every event.
     #[arg(long)]
     trace: bool,
+    /// Run each seed twice, and fail unless both runs have the same events.
+    #[arg(long)]
+    twice: bool,
     /// Continue after a failing seed.
     #[arg(long)]
     keep_going: bool,
     /// Number of seeds to run in parallel.
     #[arg(long, default_value_t = std::thread::available_parallelism().map_or(1, usize::from))]
     jobs: usize,
+}
+
+impl Arguments {
+    fn first_seed(&self) -> u64 {
+        let random = || fastrand::u64(..world::SCHEDULE_STEP / 2);
+        self.first.or(self.minutes.map(|_| random())).unwrap_or(0)
+    }
+
+    /// Whether another seed is due after this many, and after this long.
+    fn has_more(&self, started: u64, elapsed: Duration) -> bool {
+        self.minutes
+            .map_or(started < self.seeds, |minutes| elapsed.as_secs() / 60 < minutes)
+    }
+
+    fn run(&self, seed: u64) -> Result<world::Report, String> {
+        let nodes = self.nodes.unwrap_or([3, 5, 7][(seed % 3) as usize]);
+        let once = || match self.joining {
+            true => world::run_joining(seed, self.trace),
+            false if self.shard => world::run_shard(seed, self.trace),
+            false => run(seed, nodes, self.trace),
+        };
+        let report = once()?;
+        if self.twice && once()? != report {
+            return Err(format!(
+                "seed {seed} with {nodes} nodes does not repeat its events"
+            ));
+        }
+        Ok(report)
+    }
 }
 
 /// Accepts the cluster sizes that the seed tests can replay.
@@ -90,6 +126,9 @@ struct Sum {
     due_reads: usize,
     expired_fields: usize,
     evicted_keys: usize,
+    latest: usize,
+    at_least_once: usize,
+    returns: usize,
     probes: usize,
     takeovers: usize,
 }
@@ -99,25 +138,20 @@ fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let begin = Instant::now();
     let (mut sum, mut told) = (Sum::default(), begin);
-    let end = arguments.first + arguments.seeds;
-    let next = AtomicU64::new(arguments.first);
+    let first = arguments.first_seed();
+    println!("the first seed is {first}");
+    let next = AtomicU64::new(first);
     let (results, ended) = mpsc::channel();
     let mut failures = Vec::new();
     std::thread::scope(|scope| {
         for _ in 0..arguments.jobs {
             let results = results.clone();
-            let (next, nodes, trace) = (&next, arguments.nodes, arguments.trace);
-            let (joining, shard) = (arguments.joining, arguments.shard);
+            let (next, arguments) = (&next, &arguments);
             scope.spawn(move || {
                 loop {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
-                    let nodes = nodes.unwrap_or([3, 5, 7][(seed % 3) as usize]);
-                    let run = || match joining {
-                        true => world::run_joining(seed, trace),
-                        false if shard => world::run_shard(seed, trace),
-                        false => run(seed, nodes, trace),
-                    };
-                    if seed >= end || results.send(run()).is_err() {
+                    let is_due = arguments.has_more(seed - first, begin.elapsed());
+                    if !is_due || results.send(arguments.run(seed)).is_err() {
                         return;
                     }
                 }
@@ -191,6 +225,9 @@ impl Sum {
         self.due_reads += report.due_reads;
         self.expired_fields += report.expired_fields;
         self.evicted_keys += report.evicted_keys;
+        self.latest += usize::from(report.is_latest);
+        self.at_least_once += usize::from(report.is_at_least_once);
+        self.returns += report.returns;
         self.probes += report.probes;
         self.takeovers += report.takeovers;
     }
@@ -198,12 +235,16 @@ impl Sum {
     fn tell(&self, begin: Instant, violations: usize) {
         let (real, simulated) = (begin.elapsed().as_secs_f64(), self.simulated_us as f64 / 1e6);
         println!(
-            "{} seeds in {real:.0} s, {violations} violations; {:.0} simulated seconds per second; {} requests done, \
+            "{} seeds in {real:.0} s, {violations} violations; {} at the latest level, {} with at-least-once delivery; \
+             {:.0} simulated seconds per second; {} returns, {} requests done, \
              {} failed, {} of unknown outcome; {} entries, {} terms, {} changes of the membership, {} snapshots \
              installed, {} recoveries, {} replays, {} expired fields, {} evicted keys, {} probes of ready nodes, \
              {} takeovers by priority, {} checked waits, {} reads of due keys; {} histories not judged",
             self.seeds + violations as u64,
+            self.latest,
+            self.at_least_once,
             simulated / real,
+            self.returns,
             self.done,
             self.failed,
             self.unknown,

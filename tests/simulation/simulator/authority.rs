@@ -8,7 +8,8 @@ use raftline::raft::{
     AppendEntriesResponse, Envelope, HeartbeatResponse, Membership, Message, NodeId, Raft, Term,
 };
 
-use crate::simulator::node::{CallId, Node};
+use crate::simulator::host::CallId;
+use crate::simulator::node::Node;
 
 /// The first bytes of a write stream's messages.
 const APPLIED: u8 = 70;
@@ -67,7 +68,7 @@ impl Authority {
                 });
             }
             Message::ReadIndexResponse(response) if response.read_index.is_some() => {
-                let raft = sender.process.as_ref().expect("it sends").machine.raft();
+                let raft = sender.process.as_ref().expect("it sends").machine().raft();
                 self.check_read(raft, self.reads[&(to, response.id)]);
             }
             _ => {}
@@ -84,7 +85,7 @@ impl Authority {
     ) {
         if let (Some(process), [SCRIPT | LONE_SCRIPT, ..]) = (&sender.process, request) {
             // A node that finds its directory rolled back while it runs counts until the leader hears of that.
-            let counts = !process.machine.raft().is_recovering()
+            let counts = !process.machine().raft().is_recovering()
                 || self.intact_in.get(&sender.id) == Some(&sender.boot);
             let request = Request {
                 sent_us: now_us,
@@ -97,7 +98,7 @@ impl Authority {
     pub fn on_answer(&mut self, leader: &Node, call: CallId, response: &[u8]) {
         let request = self.calls.remove(&(call.caller, call.connection, call.sequence));
         if let (Some(request), Some(process), [APPLIED, ..]) = (request, &leader.process, response) {
-            self.check_read(process.machine.raft(), request);
+            self.check_read(process.machine().raft(), request);
         }
     }
 
@@ -135,7 +136,7 @@ impl Authority {
     }
 
     pub fn observe(&mut self, node: &Node, nodes: &BTreeMap<u64, Node>, drift_max_ppm: u64, now_us: u64) {
-        let raft = node.process.as_ref().expect("it had a turn").machine.raft();
+        let raft = node.process.as_ref().expect("it had a turn").machine().raft();
         let known = self.memberships.entry(raft.id()).or_default();
         if known.0 != *raft.membership() {
             *known = (raft.membership().clone(), now_us);

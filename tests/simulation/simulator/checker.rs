@@ -55,7 +55,7 @@ impl Checker {
         let Some(process) = &node.process else {
             return Index(1)..=Index(0);
         };
-        let machine = &process.machine;
+        let machine = &process.machine();
         let before = self.invariants.commit_index().next();
         if let Err(violation) = self.invariants.observe(machine.raft()) {
             panic!("{violation}");
@@ -84,7 +84,7 @@ impl Checker {
         let Some(process) = node.process.as_ref().filter(|_| !indexes.is_empty()) else {
             return;
         };
-        let raft = process.machine.raft();
+        let raft = process.machine().raft();
         for index in (indexes.start().0..=indexes.end().0).map(Index) {
             let entry = raft.log().entry(index);
             assert!(
@@ -129,7 +129,7 @@ impl Checker {
         let Some(process) = node.process.as_ref().filter(|_| node.is_leader()) else {
             return;
         };
-        let raft = process.machine.raft();
+        let raft = process.machine().raft();
         let (status, base) = (raft.status(), raft.log().base());
         for follower in status.followers.iter().filter(|follower| !follower.is_recovering) {
             let (index, folder) = (
@@ -309,7 +309,7 @@ pub fn check_admitted(node: &Node, claim: &Claim) {
         .process
         .as_ref()
         .expect("it accepts a connection")
-        .machine
+        .machine()
         .raft();
     let bound = raft.membership().incarnations.get(&claim.node_id);
     assert!(
@@ -326,7 +326,7 @@ pub fn check_leader_is_heard(node: &Node, election_timeout_ms: u64) {
     let Some(process) = node.process.as_ref().filter(|_| node.is_leader()) else {
         return;
     };
-    let status = process.machine.raft().status();
+    let status = process.machine().raft().status();
     let silent_ms = |voter: &NodeId| {
         let follower = status.followers.iter().find(|follower| follower.id == *voter);
         follower.map_or(0, |follower| follower.silent_ms)

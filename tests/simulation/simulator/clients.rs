@@ -1,161 +1,174 @@
-//! Simulated clients. Each sends a few requests at a time to one node, records the replies, and retries on another node
-//! after an error. A pipeline goes through a real connection; other requests go straight to the replica.
+//! Simulated clients. Each keeps a connection to one node, and sends a few requests at a time: together, or one after
+//! another without waiting, as the threads that share a connection do. It retries on another node after an error.
 //!
 //! Each value is written by only one request and its retries, so the log can be compared with the replies. Writes with
 //! a token or a session sequence number are retried until they get a reply, and count as one operation.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use bytes::Bytes;
 use raftline::base::rng::Rng;
-use raftline::kv::{Code, Command, Condition, Moment, Query, Reply, SetAnswer, SetExpiry, Step};
-use raftline::node::{self, Answer, AnyOperation, ReadMode};
-use raftline::raft::{Index, NodeId};
-use tokio::sync::mpsc::{self, error::TryRecvError};
+use raftline::kv::{Code, Reply};
+use raftline::node::ReadMode;
+use raftline::raft::Index;
 
 use crate::simulator::checker::certainly_written;
-use crate::simulator::connection::{Arguments, Connection, Port, arguments};
-use crate::simulator::node::Requests;
+use crate::simulator::connection::{Connection, Pending};
+use crate::simulator::node::FOREVER_MS;
 use crate::simulator::pipeline::Pipeline;
+use crate::simulator::registers::{READ_ALL, Registers};
+use crate::simulator::request::{Arguments, Request, arguments, words};
 use crate::simulator::scripts::{self, Form};
 use crate::simulator::world::Theme;
 use support::linearizable::{Action, Operation, Outcome};
 
 /// A client's pending requests.
 pub struct Waiting {
-    /// The node and the process that received the requests.
-    pub node: u64,
-    pub boot: u64,
+    pub connection: Connection,
     pub since: u64,
-    /// When the last of the requests goes out, or was submitted by the connection.
+    /// When the timeout of the last of the requests begins.
     pub all_sent: u64,
-    /// After this time, the client closes its connection when it next hears from it. Otherwise each part of a pipeline
-    /// that waits for the one before could take a whole timeout.
+    /// After this time, the client closes its connection when it next hears from it.
     pub gives_up_at: u64,
     /// How long the node had been paused when the requests were made.
     pub paused_us: u64,
-    /// The commit index when the requests were made.
+    /// Whether the connection can pass all requests to its node as they arrive. Otherwise some wait for earlier replies.
+    pub overlaps: bool,
+    /// The commit index when the requests were made, or that of the latest state that a reply has shown.
+    seen: Index,
     committed: Index,
-    inbox: mpsc::UnboundedReceiver<Answer>,
-    /// Replies read from `inbox` but not yet collected.
-    heard: VecDeque<Answer>,
-    /// Requests without a reply, by ticket.
-    asked: BTreeMap<u64, Asked>,
-    /// The values written by requests that were never retried, by ticket.
-    written: BTreeMap<u64, u64>,
+    unsent: VecDeque<(Asked, Request)>,
+    sent: VecDeque<(Asked, Pending)>,
+    /// The replies that have arrived, but are not collected yet.
+    heard: Vec<(Asked, Reply)>,
+    collected: u64,
+    /// The values written by requests that were never retried, in their order.
+    written: Vec<u64>,
     pipeline: Pipeline,
-    /// Set if the requests are a pipeline.
-    connection: Option<Connection>,
-    /// The applied index at which each read of a pipeline was served, by ticket.
-    served_at: BTreeMap<u64, Index>,
 }
 
 impl Waiting {
     /// Whether any replies are waiting to be collected.
     pub fn has_answers(&self) -> bool {
-        let has_replies = self
-            .connection
-            .as_ref()
-            .is_some_and(|open| !open.replies.is_empty());
-        has_replies || !self.inbox.is_empty() || !self.heard.is_empty()
+        !self.heard.is_empty()
     }
 
-    /// The number of requests without a reply.
-    pub fn pending(&self) -> usize {
-        self.asked.len()
+    /// The number of requests that have yet to be sent.
+    pub fn unsent(&self) -> usize {
+        self.unsent.len()
     }
 
-    /// Passes the node's answers through the connection, if any, so that `heard` holds what the client sees.
-    fn receive(&mut self, port: &mut Port, rng: &mut Rng) {
-        if let Some(connection) = &mut self.connection {
-            let unheard = std::iter::from_fn(|| self.inbox.try_recv().ok());
-            connection.deliver(self.heard.drain(..).chain(unheard).collect(), port, rng);
-            self.heard.append(&mut connection.replies);
-        }
+    pub fn send(&mut self, count: usize) {
+        let send = |(asked, request)| (asked, self.connection.send(&request));
+        self.sent.extend(self.unsent.drain(..count).map(send));
     }
 
-    /// Checks the replies that the node has just sent from its state at `applied`. A read must reflect everything
+    /// Checks the replies that the node has just sent, with its state at `applied`. A read must reflect everything
     /// committed when it was requested, which is stricter than checking its key's history.
     ///
     /// Returns whether they include the result of a read that the leader ran as a script.
-    pub fn hear(&mut self, applied: Index) -> bool {
-        let mut has_script_read = false;
-        while let Ok(answer) = self.inbox.try_recv() {
-            let asked = self.asked.get(&answer.ticket);
+    pub fn hear(&mut self, applied: Index, registers: &Registers, now: u64) -> bool {
+        let (mut has_script_read, node) = (false, self.connection.node);
+        while let Some(reply) = self.sent.front().and_then(|(_, pending)| pending.reply())
+            && let Some((asked, _)) = self.sent.pop_front()
+        {
+            let is_shown = matches!(reply, Reply::Value(_) | Reply::Nil);
             // A script may read the leader's state, or an earlier copy of this node's.
-            let is_read = matches!(
-                asked,
-                Some(Asked::Register(wish)) if wish.action == Action::Get && wish.script.is_none()
-            ) || matches!(asked, Some(Asked::StreamRead(_)));
-            let is_shown = matches!(
-                &answer.outcome,
-                node::Outcome::Reply(Reply::Value(_) | Reply::Nil) | node::Outcome::View(_)
-            );
-            if let Some(Asked::Register(wish)) = asked {
-                let is_for_leader = wish.script.is_some_and(|form| !form.declares_reads);
-                has_script_read |= is_shown && is_for_leader && wish.action == Action::Get;
-            }
+            let is_read = match &asked {
+                Asked::Register(wish) if wish.action == Action::Get => {
+                    has_script_read |= is_shown && wish.script.is_some_and(|form| !form.declares_reads);
+                    wish.script.is_none()
+                }
+                other => matches!(other, Asked::StreamRead(_)),
+            };
             assert!(
                 !is_read || !is_shown || applied >= self.committed,
-                "reads are up to date: node {} has answered {asked:?} from its state at {applied}, and {} was \
+                "reads are up to date: node {node} has answered {asked:?} from its state at {applied}, and {} was \
                  committed when it was asked",
-                self.node,
                 self.committed
             );
-            if is_read && is_shown && self.connection.is_some() {
-                let served_at = &mut self.served_at;
-                served_at.insert(answer.ticket, applied);
-                assert!(
-                    served_at.values().is_sorted(),
-                    "a connection's reads keep their order: node {} has served them at {served_at:?}",
-                    self.node
-                );
+            if let (Asked::AllRegisters, Reply::List(values)) = (&asked, &reply) {
+                self.check_state(values, registers);
             }
-            self.heard.push_back(answer);
+            if !self.overlaps || self.held_writes(&asked, &reply) {
+                self.all_sent = self.all_sent.max(now);
+            }
+            self.heard.push((asked, reply));
         }
         has_script_read
     }
 
+    /// Checks that the registers had these values after the request, and not before the last read.
+    fn check_state(&mut self, values: &[Reply], registers: &Registers) {
+        let (node, seen) = (self.connection.node, self.seen);
+        assert!(
+            registers.index_of(values, self.committed).is_some(),
+            "reads are up to date: node {node} replies {values:?}, and {} was committed when it was asked",
+            self.committed
+        );
+        self.seen = registers.index_of(values, seen).unwrap_or_else(|| {
+            panic!("a connection's reads keep their order: node {node} replies {values:?} after the state at {seen}")
+        });
+    }
+
+    /// Whether this request, which has not timed out, may have been expected to change nothing, and a write follows it.
+    /// That write's timeout then starts only now.
+    fn held_writes(&self, asked: &Asked, reply: &Reply) -> bool {
+        let may_change_nothing = match asked {
+            Asked::Register(wish) => !matches!(wish.action, Action::Get | Action::Incr),
+            other => matches!(other, Asked::Other),
+        };
+        let is_read = |asked: &Asked| matches!(asked, Asked::Register(wish) if wish.is_plain_read());
+        let is_unknown = matches!(reply, Reply::Error(error) if error.code == Code::UnknownResult);
+        may_change_nothing && !is_unknown && !self.sent.iter().all(|(asked, _)| is_read(asked))
+    }
+
     /// Whether the node reports that the leader rejected a write, without having received the rejection.
     pub fn has_lost_rejection(&self) -> bool {
-        self.heard.iter().any(|answer| match &answer.outcome {
-            node::Outcome::Reply(Reply::Error(error)) => error.text.contains("its reply was lost"),
-            _ => false,
-        })
+        let is_lost =
+            |reply: &Reply| matches!(reply, Reply::Error(error) if error.text.contains("its reply was lost"));
+        self.heard.iter().any(|(_, reply)| is_lost(reply))
     }
 
     /// Records a value written by a request that was never retried.
-    fn note_written(&mut self, ticket: u64, asked: &Asked, outcome: &node::Outcome) {
+    fn note_written(&mut self, asked: &Asked, reply: &Reply) {
+        self.collected += 1;
         let value = match asked {
             // A retry may have taken effect in an earlier attempt, at an earlier position in the log.
             Asked::Register(wish) if wish.once.is_none() && wish.since == self.since => {
-                certainly_written(wish.action, judge(wish, outcome))
+                certainly_written(wish.action, judge(wish, reply))
             }
             Asked::StreamRead(at_most) | Asked::StreamScript(at_most) => {
-                return self.pipeline.on_read(ticket, *at_most, outcome);
+                return self.pipeline.on_read(self.collected, *at_most, reply);
             }
             Asked::Stream(value) => {
-                self.pipeline.on_write(ticket, *value, outcome);
-                Some(*value).filter(|_| matches!(outcome, node::Outcome::Reply(Reply::Ok)))
+                self.pipeline.on_write(self.collected, *value, reply);
+                Some(*value).filter(|_| *reply == Reply::Ok)
             }
             _ => None,
         };
-        self.written.extend(value.map(|value| (ticket, value)));
+        self.written.extend(value);
     }
 
     /// Describes the pending requests, for diagnostics.
     pub fn describe(&self) -> String {
-        let asked = self.asked.values().map(|asked| match asked {
-            Asked::Register(wish) => {
-                format!("{:?} {} {:?} {:?}", wish.action, wish.key, wish.once, wish.script)
-            }
-            Asked::Lease => "LEASE GRANT".into(),
-            Asked::Session => "SESSION OPEN".into(),
-            Asked::Stream(value) => format!("{value} of a stream"),
-            Asked::StreamRead(_) => "a read of the stream".into(),
-            Asked::StreamScript(_) => "a script that reads the stream".into(),
-            Asked::Other => "something".into(),
-        });
+        let unsent = self.unsent.iter().map(|(asked, _)| asked);
+        let asked = self
+            .sent
+            .iter()
+            .map(|(asked, _)| asked)
+            .chain(unsent)
+            .map(|asked| match asked {
+                Asked::Register(wish) => {
+                    format!("{:?} {} {:?} {:?}", wish.action, wish.key, wish.once, wish.script)
+                }
+                Asked::Lease => "LEASE GRANT".into(),
+                Asked::Session => "SESSION OPEN".into(),
+                Asked::Stream(value) => format!("{value} of a stream"),
+                Asked::StreamRead(_) => "a read of the stream".into(),
+                Asked::StreamScript(_) => "a script that reads the stream".into(),
+                Asked::AllRegisters => READ_ALL.into(),
+                Asked::Other => "something".into(),
+            });
         asked.collect::<Vec<_>>().join(", ")
     }
 }
@@ -173,6 +186,8 @@ enum Asked {
     StreamRead(u64),
     /// Like `StreamRead`, as a script.
     StreamScript(u64),
+    /// One of several reads of all registers.
+    AllRegisters,
     /// A request that only adds variety to the state.
     Other,
 }
@@ -202,8 +217,7 @@ pub struct Client {
     pub waiting: Option<Waiting>,
     /// Operations to retry, which failed or have an unknown outcome.
     again: Vec<Wish>,
-    /// Whether the last requests were a pipeline. A retry takes the same path, so that its command is identical.
-    is_pipelined: bool,
+    pub connection: Option<Connection>,
     /// The last lease granted, and the session with its last sequence number.
     lease: u64,
     session: Option<(u64, u64)>,
@@ -243,7 +257,6 @@ pub struct Clients {
     pub in_order: Vec<u64>,
     /// The results of the stream that has just ended.
     pub pipeline: Pipeline,
-    pub port: Port,
 }
 
 impl Clients {
@@ -283,7 +296,6 @@ impl Clients {
             neglected: None,
             in_order: Vec::new(),
             pipeline: Pipeline::default(),
-            port: Port::new(WINDOW_MS, rng),
         }
     }
 
@@ -309,8 +321,7 @@ impl Clients {
         self.list[n].node = 0;
     }
 
-    /// Generates client `n`'s next requests and marks them as pending. `committed` is the current commit index. Returns
-    /// `None` for a pipeline, which [`Clients::send`] sends.
+    /// Generates the next requests for client `n`'s connection. `committed` is the current commit index.
     pub fn ask(
         &mut self,
         n: usize,
@@ -318,135 +329,115 @@ impl Clients {
         now: u64,
         committed: Index,
         rng: &mut Rng,
-    ) -> Option<Requests> {
+    ) -> &mut Waiting {
         let drawn = self.any_requests(n, nodes, now, rng);
-        let (answers, inbox) = mpsc::unbounded_channel();
-        let client = &mut self.list[n];
-        let mut connection = client
-            .is_pipelined
-            .then(|| Connection::open(&self.port, answers.clone(), rng));
-        let (mut requests, mut asked) = (Vec::new(), BTreeMap::new());
-        for (what, operation) in drawn {
-            if let Some(connection) = &mut connection {
-                asked.insert(push(connection, n, &what, rng), what);
-                continue;
+        // The node orders plain reads and writes. The connection itself orders the others.
+        let is_ordered = |(asked, request): &(Asked, Request)| match asked {
+            Asked::Register(wish) => {
+                wish.action != Action::Get || wish.is_plain_read() && request.steps.is_empty()
             }
-            let operation = match &what {
-                Asked::Register(wish) => request(wish, rng),
-                Asked::Stream(value) => node::Operation::Write(stream(n, *value)).into(),
-                _ => operation.expect("it was drawn with its operation").into(),
-            };
-            let ticket = requests.len() as u64;
-            requests.push((ticket, operation));
-            asked.insert(ticket, what);
-        }
-        client.waiting = Some(Waiting {
-            node: client.node,
-            boot: 0,
+            Asked::StreamScript(_) | Asked::Session => false,
+            _ => !["RANGE", "RAFT"].contains(&&*request.command[0]),
+        };
+        let client = &mut self.list[n];
+        client.waiting.insert(Waiting {
+            connection: client.connection.clone().expect("it has connected"),
             since: now,
             all_sent: now,
             gives_up_at: u64::MAX,
             paused_us: 0,
+            overlaps: drawn.iter().all(is_ordered),
+            seen: committed,
             committed,
-            inbox,
-            heard: VecDeque::new(),
-            connection,
-            served_at: BTreeMap::new(),
-            asked,
-            written: BTreeMap::new(),
+            unsent: drawn.into(),
+            sent: VecDeque::new(),
+            heard: Vec::new(),
+            collected: 0,
+            written: Vec::new(),
             pipeline: Pipeline::default(),
-        });
-        (!client.is_pipelined).then_some(Requests { requests, answers })
+        })
     }
 
-    /// Sends the next `count` requests of client `n`'s pipeline.
-    pub fn send(&mut self, n: usize, count: usize) {
-        let waiting = self.list[n].waiting.as_mut();
-        let connection = waiting.and_then(|waiting| waiting.connection.as_mut());
-        connection.expect("a pipeline").send(count, &mut self.port);
-    }
-
-    /// Draws client `n`'s next requests, and decides whether they are a pipeline. Those that cannot be part of one come
-    /// with their operation.
-    fn any_requests(
-        &mut self,
-        n: usize,
-        nodes: &[u64],
-        now: u64,
-        rng: &mut Rng,
-    ) -> Vec<(Asked, Option<node::Operation>)> {
+    fn any_requests(&mut self, n: usize, nodes: &[u64], now: u64, rng: &mut Rng) -> Vec<(Asked, Request)> {
         let again = std::mem::take(&mut self.list[n].again);
         if !again.is_empty() {
-            return again
-                .into_iter()
-                .map(|wish| (Asked::Register(wish), None))
-                .collect();
+            return again.into_iter().map(|wish| wish.into_request(rng)).collect();
         }
         if rng.one_in(20) {
             // Only with no write in between can a lease read overtake one that waits for a quorum.
-            self.list[n].is_pipelined = true;
-            return vec![(Asked::StreamRead(self.values * 1_000_000), None); READS_LEN];
+            let read = |_| (Asked::AllRegisters, Request::from(READ_ALL).in_any_mode(rng));
+            return (0..READS_LEN).map(read).collect();
         }
-        let is_pipelined = rng.one_in(2);
         if rng.one_in(self.streams_one_in) {
-            self.list[n].is_pipelined = is_pipelined;
-            let stream = self.any_stream(is_pipelined, rng);
-            return stream.into_iter().map(|asked| (asked, None)).collect();
+            return self.any_stream(n, rng);
         }
         let count = 1 + rng.below(self.burst);
-        let drawn: Vec<_> = (0..count).map(|_| self.any_request(n, nodes, now, rng)).collect();
-        self.list[n].is_pipelined =
-            is_pipelined && count > 1 && drawn.iter().all(|(_, operation)| operation.is_none());
-        drawn
+        (0..count).map(|_| self.any_request(n, nodes, now, rng)).collect()
     }
 
-    fn any_request(
-        &mut self,
-        n: usize,
-        nodes: &[u64],
-        now: u64,
-        rng: &mut Rng,
-    ) -> (Asked, Option<node::Operation>) {
+    fn any_request(&mut self, n: usize, nodes: &[u64], now: u64, rng: &mut Rng) -> (Asked, Request) {
         let draw = if rng.one_in(self.others_one_in) {
             5
         } else {
             rng.below(36)
         };
-        let (operation, asked) = match draw {
+        match draw {
             0 | 1 => lease(self.list[n].lease, rng),
-            2 if self.list[n].session.is_none() => (
-                // Longer than any clock jump.
-                node::Operation::Write(Command::OpenSession { life_ms: WINDOW_MS }),
-                Asked::Session,
-            ),
-            2..6 => match other(nodes, self.long_one_in, rng) {
-                node::Operation::Transfer(_) if self.spare_leader => {
-                    (node::Operation::Snapshot, Asked::Other)
-                }
-                operation => (operation, Asked::Other),
-            },
-            _ => return (Asked::Register(self.any_wish(n, now, rng)), None),
-        };
-        (asked, Some(operation))
+            2 if self.list[n].session.is_none() => {
+                (Asked::Session, format!("SESSION OPEN {FOREVER_MS}").into())
+            }
+            2..6 => (Asked::Other, self.any_other(nodes, rng)),
+            _ => self.any_wish(n, now, rng).into_request(rng),
+        }
     }
 
-    /// Many writes to a client's own key, optionally with reads between them.
-    fn any_stream(&mut self, has_reads: bool, rng: &mut Rng) -> Vec<Asked> {
+    /// Many writes to client `n`'s own key, optionally with reads between them.
+    fn any_stream(&mut self, n: usize, rng: &mut Rng) -> Vec<(Asked, Request)> {
+        let (has_reads, has_ranges) = (rng.one_in(2), rng.one_in(2));
         let has_scripts = self.has_level_2 && rng.one_in(self.scripts_one_in);
-        let mut requests = Vec::new();
+        let (key, mut requests) = (format!("stream{n}"), Vec::new());
         for _ in 0..STREAM_LEN {
             self.values += 1;
             let value = self.values * 1_000_000;
-            requests.push(Asked::Stream(value));
+            requests.push((
+                Asked::Stream(value),
+                register_command(Action::Set(value), &key).into(),
+            ));
             while has_reads && rng.one_in(3) {
-                requests.push(if has_scripts {
-                    Asked::StreamScript(value)
+                let (asked, command) = if has_scripts {
+                    (
+                        Asked::StreamScript(value),
+                        scripts::command(Action::Get, &key, Form::any(rng)),
+                    )
+                } else if has_ranges && rng.one_in(4) {
+                    // The connection reads a view, and orders it with the writes itself.
+                    (Asked::StreamRead(value), words(&format!("RANGE {key} {key}!")))
                 } else {
-                    Asked::StreamRead(value)
-                });
+                    (Asked::StreamRead(value), register_command(Action::Get, &key))
+                };
+                requests.push((asked, Request::from(command).in_any_mode(rng)));
             }
         }
         requests
+    }
+
+    /// A request outside the history: expiring keys, long values, whole-keyspace commands, snapshots or transfers.
+    fn any_other(&self, nodes: &[u64], rng: &mut Rng) -> Request {
+        let key = format!("other{}", rng.below(5));
+        let longest = if rng.one_in(self.long_one_in) { 12_000 } else { 600 };
+        let value = "x".repeat(rng.below(longest) as usize);
+        match rng.below(9) {
+            0..3 => arguments(&["SET", &key, &value, "PX", &(1 + rng.below(3000)).to_string()]).into(),
+            3 => arguments(&["MSET", &key, &value, "other", &key]).into(),
+            4 => format!("PERSIST {key}").into(),
+            5 => Request::from("DBSIZE").in_mode(ReadMode::Stale),
+            6 => format!("PTTL {key}").into(),
+            8 if !self.spare_leader => {
+                let target = nodes[rng.below(nodes.len() as u64) as usize];
+                Request::transfer(Some(target).filter(|_| rng.one_in(2)))
+            }
+            _ => "RAFT SNAPSHOT".into(),
+        }
     }
 
     fn any_wish(&mut self, n: usize, now: u64, rng: &mut Rng) -> Wish {
@@ -507,91 +498,44 @@ impl Clients {
         (key, action)
     }
 
-    /// Collects client `n`'s replies. Returns `true` if none is pending any more. `alive` is whether more replies can
-    /// follow: the process that received the requests is still running, and the client has not given up.
-    pub fn collect(&mut self, n: usize, now: u64, alive: bool, rng: &mut Rng) -> bool {
+    /// Collects client `n`'s replies. Returns `true` if none is pending any more.
+    pub fn collect(&mut self, n: usize, now: u64, rng: &mut Rng) -> bool {
         let client = &mut self.list[n];
-        let Some(waiting) = &mut client.waiting else {
-            return true;
+        let Some(mut waiting) = client.waiting.take() else {
+            return false;
         };
-        waiting.receive(&mut self.port, rng);
-        let mut ended = Vec::new();
-        loop {
-            match waiting
-                .heard
-                .pop_front()
-                .map_or_else(|| waiting.inbox.try_recv(), Ok)
-            {
-                Ok(Answer { ticket, outcome, .. }) => {
-                    let asked = waiting.asked.remove(&ticket);
-                    let asked = asked.unwrap_or_else(|| {
-                        panic!("one answer for each request: ticket {ticket} was answered twice")
-                    });
-                    waiting.note_written(ticket, &asked, &outcome);
-                    // Behind a write that may take no entry, the timeout starts with that write's reply.
-                    if matches!(asked, Asked::Register(_) | Asked::Other) {
-                        waiting.all_sent = waiting.all_sent.max(now);
-                    }
-                    ended.push((asked, Some(outcome)));
-                }
-                Err(TryRecvError::Empty) => break,
-                Err(TryRecvError::Disconnected) => {
-                    assert!(
-                        !alive || waiting.asked.is_empty(),
-                        "answers in time: node {} never answers {:?}",
-                        waiting.node,
-                        waiting.asked
-                    );
-                    break;
-                }
-            }
-        }
-        if !alive {
-            let lost = std::mem::take(&mut waiting.asked);
-            ended.extend(lost.into_values().map(|asked| (asked, None)));
-        }
-        let (start, is_done, node) = (waiting.since, waiting.asked.is_empty(), waiting.node);
-        for (asked, outcome) in ended {
-            match (asked, outcome) {
-                (Asked::Register(mut wish), outcome) => {
-                    let outcome = outcome.map_or(Outcome::Unknown, |outcome| judge(&wish, &outcome));
+        for (asked, reply) in std::mem::take(&mut waiting.heard) {
+            waiting.note_written(&asked, &reply);
+            match asked {
+                Asked::Register(mut wish) => {
+                    let outcome = judge(&wish, &reply);
                     client.learn(&wish, outcome, rng);
                     let is_done = matches!(outcome, Outcome::Done(_));
-                    if start >= self.served_since && is_done {
-                        self.served.insert((node, wish.action == Action::Get));
+                    if waiting.since >= self.served_since && is_done {
+                        self.served
+                            .insert((waiting.connection.node, wish.action == Action::Get));
                     }
                     if wish.once.is_none() {
-                        wish.since = start;
+                        wish.since = waiting.since;
                     }
                     if wish.once.is_none() || is_done {
                         self.history.push(wish.ended(outcome, now));
                     }
                 }
-                (Asked::Lease, Some(outcome)) => {
-                    client.lease = granted(outcome).unwrap_or(client.lease);
-                }
-                (Asked::Session, Some(outcome)) => {
-                    client.session = granted(outcome).map(|session| (session, 0));
-                }
-                (
-                    Asked::Lease
-                    | Asked::Session
-                    | Asked::Stream(_)
-                    | Asked::StreamRead(_)
-                    | Asked::StreamScript(_)
-                    | Asked::Other,
-                    _,
-                ) => {}
+                Asked::Lease => client.lease = granted(&reply).unwrap_or(client.lease),
+                Asked::Session => client.session = granted(&reply).map(|session| (session, 0)),
+                _ => {}
             }
         }
-        if is_done {
-            let waiting = client.waiting.take().expect("it was waiting");
-            (self.in_order, self.pipeline) = (waiting.written.into_values().collect(), waiting.pipeline);
-            if !alive {
-                client.node = 0;
-            }
+        if !waiting.sent.is_empty() || !waiting.unsent.is_empty() {
+            client.waiting = Some(waiting);
+            return false;
         }
-        is_done
+        (self.in_order, self.pipeline) = (waiting.written, waiting.pipeline);
+        if !waiting.connection.is_open() {
+            client.node = 0;
+        }
+        true
     }
 }
 
@@ -632,20 +576,29 @@ impl Wish {
         }
     }
 
-    fn wrapped(&self, command: Command) -> Command {
-        match self.once {
-            None => command,
-            Some(Once::Token(token)) => Command::Once {
-                token: number(token),
-                window_ms: WINDOW_MS,
-                command: Box::new(command),
-            },
-            Some(Once::Seq { session, n }) => Command::Seq {
-                session,
-                n,
-                command: Box::new(command),
-            },
-        }
+    fn is_plain_read(&self) -> bool {
+        self.action == Action::Get && self.script.is_none()
+    }
+
+    fn into_request(self, rng: &mut Rng) -> (Asked, Request) {
+        let command = |key| match self.script {
+            Some(form) => scripts::command(self.action, key, form),
+            None => register_command(self.action, key),
+        };
+        let request = match self.keys()[..] {
+            [key] => command(key).into(),
+            [left, right] if self.is_plain_read() && rng.one_in(2) => {
+                arguments(&["MGET", left, right]).into()
+            }
+            ref keys => Request::transaction(keys.iter().copied().map(command)),
+        };
+        let request = match self.once {
+            None if self.action == Action::Get => request.in_any_mode(rng),
+            None => request,
+            Some(Once::Token(token)) => request.under(&format!("ONCE {token}")),
+            Some(Once::Seq { session, n }) => request.under(&format!("SEQ {session} {n}")),
+        };
+        (Asked::Register(self), request)
     }
 
     fn ended(self, outcome: Outcome, now: u64) -> Operation {
@@ -659,9 +612,6 @@ impl Wish {
     }
 }
 
-/// Longer than a run, including clock jumps, so that no token expires.
-const WINDOW_MS: u64 = 30 * 24 * 3600 * 1000;
-
 /// Two keys that the history treats as one register. Only transactions write them, with the same value for both.
 const PAIR: &str = "pair";
 
@@ -671,88 +621,23 @@ const STREAM_LEN: usize = 20;
 /// The length of a pipeline that only reads.
 const READS_LEN: usize = 8;
 
-/// A write by client `n` that is not recorded in the history.
-fn stream(n: usize, value: u64) -> Command {
-    Command::Set {
-        key: Bytes::from(format!("stream{n}")),
-        value: Bytes::from(value.to_string()),
-        condition: Condition::Always,
-        expiry: SetExpiry::Clear,
-        answer: SetAnswer::Status,
-    }
-}
-
 /// The granted lease or session ID, if the reply has one.
-fn granted(outcome: node::Outcome) -> Option<u64> {
-    match outcome {
-        node::Outcome::Reply(Reply::Integer(number)) => u64::try_from(number).ok(),
+fn granted(reply: &Reply) -> Option<u64> {
+    match reply {
+        Reply::Integer(number) => u64::try_from(*number).ok(),
         _ => None,
     }
 }
 
 /// A random lease operation. The lease `id` may have expired.
-fn lease(id: u64, rng: &mut Rng) -> (node::Operation, Asked) {
-    let (command, asked) = match rng.below(8) {
-        0..3 => {
-            let ttl_ms = 1 + rng.below(3000);
-            (Command::GrantLease { ttl_ms }, Asked::Lease)
-        }
-        3 => (Command::RevokeLease { id }, Asked::Other),
-        4 | 5 => (Command::RenewLease { id }, Asked::Other),
-        _ => {
-            let set = Command::Set {
-                key: Bytes::from(format!("other{}", rng.below(5))),
-                value: number(id),
-                condition: Condition::Always,
-                expiry: SetExpiry::Lease(id),
-                answer: SetAnswer::Status,
-            };
-            (set, Asked::Other)
-        }
+fn lease(id: u64, rng: &mut Rng) -> (Asked, Request) {
+    let (asked, line) = match rng.below(8) {
+        0..3 => (Asked::Lease, format!("LEASE GRANT {}", 1 + rng.below(3000))),
+        3 => (Asked::Other, format!("LEASE REVOKE {id}")),
+        4 | 5 => (Asked::Other, format!("LEASE KEEPALIVE {id}")),
+        _ => (Asked::Other, format!("SET other{} {id} LEASE {id}", rng.below(5))),
     };
-    (node::Operation::Write(command), asked)
-}
-
-fn number(value: u64) -> Bytes {
-    Bytes::from(value.to_string())
-}
-
-/// Appends client `n`'s request to a pipeline, and returns its ticket.
-fn push(connection: &mut Connection, n: usize, asked: &Asked, rng: &mut Rng) -> u64 {
-    let key = format!("stream{n}");
-    let (command, mode) = match asked {
-        Asked::Register(wish) => return push_wish(connection, wish, rng),
-        Asked::Stream(value) => (register_command(Action::Set(*value), &key), None),
-        Asked::StreamScript(_) => (scripts::command(Action::Get, &key, Form::any(rng)), None),
-        Asked::StreamRead(_) => match rng.below(8) {
-            // The connection reads a view, and orders it with the writes itself.
-            0 => (
-                arguments(&["RANGE", &key, &format!("{key}!")]),
-                Some(read_mode(rng)),
-            ),
-            _ => (register_command(Action::Get, &key), Some(read_mode(rng))),
-        },
-        Asked::Lease | Asked::Session | Asked::Other => unreachable!("{asked:?} is never pipelined"),
-    };
-    connection.push(vec![command], Vec::new(), mode)
-}
-
-fn push_wish(connection: &mut Connection, wish: &Wish, rng: &mut Rng) -> u64 {
-    let is_read = wish.action == Action::Get && wish.script.is_none();
-    let command = |key| match wish.script {
-        Some(form) => scripts::command(wish.action, key, form),
-        None => register_command(wish.action, key),
-    };
-    let commands = match wish.keys()[..] {
-        [left, right] if is_read && rng.one_in(2) => vec![arguments(&["MGET", left, right])],
-        ref keys => keys.iter().copied().map(command).collect(),
-    };
-    let wrapper = match wish.once {
-        None => Vec::new(),
-        Some(Once::Token(token)) => arguments(&["ONCE", &token.to_string()]),
-        Some(Once::Seq { session, n }) => arguments(&["SEQ", &session.to_string(), &n.to_string()]),
-    };
-    connection.push(commands, wrapper, is_read.then(|| read_mode(rng)))
+    (asked, line.into())
 }
 
 fn register_command(action: Action, key: &str) -> Arguments {
@@ -766,124 +651,20 @@ fn register_command(action: Action, key: &str) -> Arguments {
         Action::Delete => format!("DEL {key}"),
         Action::DeleteIf(old) => format!("DELIFEQ {key} {old}"),
     };
-    line.split(' ').map(String::from).collect()
+    words(&line)
 }
 
-fn request(wish: &Wish, rng: &mut Rng) -> AnyOperation {
-    let Some(form) = wish.script else {
-        return plain_request(wish, rng).into();
-    };
-    let script = scripts::operation(wish.action, &wish.keys(), form);
-    match wish.once {
-        None => script,
-        Some(Once::Token(token)) => script.once(number(token), WINDOW_MS),
-        Some(Once::Seq { session, n }) => script.seq(session, n),
-    }
-}
-
-fn plain_request(wish: &Wish, rng: &mut Rng) -> node::Operation {
-    if wish.key == PAIR {
-        return pair_request(wish, rng);
-    }
-    match step(wish.action, &wish.key) {
-        Step::Read(query) => node::Operation::Query(query, read_mode(rng)),
-        Step::Write(command) => node::Operation::Write(wish.wrapped(command)),
-    }
-}
-
-/// Applies the action to both keys of the pair atomically.
-fn pair_request(wish: &Wish, rng: &mut Rng) -> node::Operation {
-    let keys = ["left", "right"];
-    if wish.action == Action::Get && rng.one_in(2) {
-        let keys = keys.map(Bytes::from).into();
-        return node::Operation::Query(Query::MultiGet(keys), read_mode(rng));
-    }
-    node::Operation::Write(wish.wrapped(Command::Transaction {
-        watched: Vec::new(),
-        steps: keys.map(|key| step(wish.action, key)).into(),
-    }))
-}
-
-fn read_mode(rng: &mut Rng) -> ReadMode {
-    if rng.one_in(2) {
-        ReadMode::Quorum
-    } else {
-        ReadMode::Lease
-    }
-}
-
-fn step(action: Action, key: &str) -> Step {
-    let key = Bytes::from(key.to_owned());
-    let set = |value, condition, answer| Command::Set {
-        key: key.clone(),
-        value: number(value),
-        condition,
-        expiry: SetExpiry::Clear,
-        answer,
-    };
-    Step::Write(match action {
-        Action::Get => return Step::Read(Query::Get(key)),
-        Action::Set(value) => set(value, Condition::Always, SetAnswer::Status),
-        Action::Swap { old, new } => set(new, Condition::IfEqual(number(old)), SetAnswer::Status),
-        Action::Create(value) => set(value, Condition::IfAbsent, SetAnswer::Status),
-        Action::Exchange(value) => set(value, Condition::Always, SetAnswer::OldValue),
-        Action::Incr => Command::Increment { key, by: 1 },
-        Action::Delete => Command::Delete { keys: vec![key] },
-        Action::DeleteIf(value) => Command::DeleteIfEqual {
-            key,
-            old: number(value),
-        },
-    })
-}
-
-/// A random operation outside the history: expiring keys, long values, whole-keyspace commands, snapshots or transfers.
-fn other(nodes: &[u64], long_one_in: u64, rng: &mut Rng) -> node::Operation {
-    let key = Bytes::from(format!("other{}", rng.below(5)));
-    let longest = if rng.one_in(long_one_in) { 12_000 } else { 600 };
-    let value = Bytes::from("x".repeat(rng.below(longest) as usize));
-    let write = match rng.below(9) {
-        0..3 => Command::Set {
-            key,
-            value,
-            condition: Condition::Always,
-            expiry: SetExpiry::At(Moment::In(1 + rng.below(3000) as i64)),
-            answer: SetAnswer::Status,
-        },
-        3 => Command::MultiSet {
-            pairs: vec![(key.clone(), value), (Bytes::from_static(b"other"), key)],
-        },
-        4 => Command::Persist { key },
-        5 => return node::Operation::Query(Query::Size, ReadMode::Stale),
-        6 => {
-            return node::Operation::Query(
-                Query::TimeToLive {
-                    key,
-                    milliseconds: true,
-                },
-                ReadMode::Quorum,
-            );
-        }
-        7 => return node::Operation::Snapshot,
-        _ => {
-            let target = NodeId(nodes[rng.below(nodes.len() as u64) as usize]);
-            return node::Operation::Transfer(Some(target).filter(|_| rng.one_in(2)));
-        }
-    };
-    node::Operation::Write(write)
-}
-
-fn judge(wish: &Wish, outcome: &node::Outcome) -> Outcome {
+fn judge(wish: &Wish, reply: &Reply) -> Outcome {
     let action = wish.action;
-    let reply = match outcome {
-        node::Outcome::Reply(Reply::List(replies)) if wish.key == PAIR => {
+    let reply = match reply {
+        Reply::List(replies) if wish.key == PAIR => {
             assert!(
                 replies.len() == 2 && replies[0] == replies[1],
                 "transactions are whole: {action:?} of two keys that are written together was answered {replies:?}"
             );
             &replies[0]
         }
-        node::Outcome::Reply(reply) => reply,
-        other => panic!("fitting answers: {action:?} was answered {other:?}"),
+        reply => reply,
     };
     match (action, reply) {
         (_, Reply::Error(error)) => match error.code {

@@ -1,217 +1,241 @@
-//! A client's connection: the production `serve_connection`, polled by hand over an in-memory pipe.
+//! A client's end of a connection. It sends requests in RESP, and gives each the reply that its position implies.
 //!
-//! The simulator sits at both of its ends. It writes RESP requests and decodes the replies, and it carries the batches
-//! that the connection submits to a replica, and the replica's answers back.
+//! A request whose connection ends gets an error that says what its client may assume. By default, a node closes a
+//! connection only if no write without a reply was executed, so that is [`CLOSED`] with the code `CLUSTERDOWN`. After
+//! a crash, for a blocking command, and with `delivery at-least-once`, the code is `UNKNOWNRESULT`.
 
-use std::collections::{BTreeSet, VecDeque};
-use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll, Wake, Waker};
-use std::time::Duration;
+use std::collections::VecDeque;
+use std::fmt;
 
 use bytes::{Buf, Bytes, BytesMut};
-use raftline::base::rng::Rng;
-use raftline::client::{self, Ends, Options, Service};
-use raftline::kv::{Code, Reply};
-use raftline::node::{Answer, Answers, AnyBatch, Node, Outcome, Queue, ReadMode, Stamp};
-use tokio::io::{AsyncWrite, DuplexStream, duplex};
-use tokio::runtime::{Builder, Runtime};
-use tokio_util::io::poll_read_buf;
-use tokio_util::sync::CancellationToken;
+use raftline::kv::{Code, Error, Reply};
+use raftline::node::ReadMode;
 
-/// A command and its arguments.
-pub type Arguments = Vec<String>;
+use crate::simulator::request::{Request, encode};
+use crate::simulator::socket::{self, End, Program, Shared, Socket, Style};
 
-pub fn arguments(arguments: &[&str]) -> Arguments {
-    arguments.iter().map(ToString::to_string).collect()
+/// The texts of the errors that stand for the end of a connection.
+pub const CLOSED: &str = "the node has closed the connection";
+pub const LOST: &str = "the connection is lost";
+
+/// Whether the error stands for the end of a connection.
+pub fn is_end(error: &Error) -> bool {
+    error.text == CLOSED || error.text == LOST
 }
 
-/// The client layer. One serves all nodes of a run, because the queue is emptied after each poll of a connection.
-pub struct Port {
-    service: Arc<Service>,
-    queue: Queue,
-    /// The batches that have yet to be passed to the node of the connection that was polled last.
-    pub submitted: Vec<AnyBatch>,
-    /// Lets connections create timers. It never runs, so none of them expires.
-    runtime: Runtime,
-}
-
-impl Port {
-    pub fn new(once_window_ms: u64, rng: &mut Rng) -> Port {
-        // With a short queue, a connection itself rejects requests in the middle of a pipeline with BUSY.
-        let (node, queue) = Node::channel(if rng.one_in(4) { 3 } else { 1024 });
-        let options = Options {
-            once_window: Duration::from_millis(once_window_ms),
-            ..Options::default()
-        };
-        Port {
-            service: client::deterministic_service(node, options),
-            queue,
-            submitted: Vec::new(),
-            runtime: Builder::new_current_thread().enable_time().build().unwrap(),
-        }
-    }
-
-    /// Publishes what the node's driver would. Call it before a connection to that node is polled.
-    pub fn set_orders_pipelines(&self, orders_pipelines: bool) {
-        self.queue.set_orders_pipelines(orders_pipelines);
-    }
-}
-
+/// Clones refer to the same connection, which stays open until [`Connection::close`].
+#[derive(Clone)]
 pub struct Connection {
-    server: Pin<Box<dyn Future<Output = ()>>>,
-    socket: DuplexStream,
-    /// The encoded requests that the client has yet to send, each with the commands that prepare it.
-    unsent: VecDeque<Vec<u8>>,
-    outgoing: BytesMut,
-    incoming: BytesMut,
-    /// The read mode after the last request.
+    wire: Shared<Session>,
+    pub node: u64,
+    pub boot: u64,
+}
+
+/// A request that was sent.
+#[derive(Clone)]
+pub struct Pending {
+    pub connection: Connection,
+    position: usize,
+}
+
+/// What a client knows and wants when it connects.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Terms {
+    pub db: u16,
+    /// Whether it closes the connection as soon as all its requests have their replies.
+    pub is_brief: bool,
+    /// Whether the cluster may have `delivery at-least-once`.
+    pub may_repeat: bool,
+    pub style: Style,
+}
+
+enum Expected {
+    /// The reply to `SELECT`, before which no request goes out.
+    Selection,
+    /// That of a command that prepares a request.
+    Status,
+    Reply {
+        may_block: bool,
+    },
+}
+
+pub struct Session {
+    terms: Terms,
     mode: ReadMode,
-    /// By ticket, the reply that a preparing command must get; `None` for a request.
-    expected: Vec<Option<Reply>>,
-    received: usize,
-    /// The replies to requests, with the ticket that their position implies.
-    pub replies: VecDeque<Answer>,
-    /// Where the replica sends its answers, and where the connection waits for them.
-    tap: Answers,
-    answers: Option<Answers>,
-    answered: BTreeSet<u64>,
+    /// What waits for the reply to `SELECT`.
+    unsent: BytesMut,
+    incoming: BytesMut,
+    expected: VecDeque<Expected>,
+    /// The error of a command that has prepared the next request.
+    rejection: Option<Reply>,
+    replies: Vec<Reply>,
+    sent: usize,
+    is_ended: bool,
 }
 
 impl Connection {
-    /// Opens a connection. The replica's answers go to `tap`, and reach the connection through [`Self::deliver`].
-    pub fn open(port: &Port, tap: Answers, rng: &mut Rng) -> Connection {
-        // A small pipe splits requests, and makes the server read ahead while its output is blocked.
-        let (socket, stream) = duplex(if rng.one_in(8) { 100 } else { 1 << 16 });
-        let ends = Ends {
-            client: "simulation".into(),
-            local: String::new(),
-        };
-        let server = client::serve_connection(port.service.clone(), stream, ends, CancellationToken::new());
-        Connection {
-            server: Box::pin(server),
-            socket,
-            unsent: VecDeque::new(),
-            outgoing: BytesMut::new(),
+    /// Also returns the node's end.
+    pub fn open(node: u64, boot: u64, terms: Terms) -> (Connection, Socket<Session>) {
+        let session = Session {
+            terms,
+            mode: ReadMode::Quorum,
+            unsent: BytesMut::new(),
             incoming: BytesMut::new(),
-            mode: port.service.options().read_mode,
-            expected: Vec::new(),
-            received: 0,
-            replies: VecDeque::new(),
-            tap,
-            answers: None,
-            answered: BTreeSet::new(),
+            expected: VecDeque::new(),
+            rejection: None,
+            replies: Vec::new(),
+            sent: 0,
+            is_ended: false,
+        };
+        let (wire, socket) = socket::pair(session, terms.style);
+        if terms.db > 0 {
+            wire.lock().send(|session, out| {
+                encode(&["SELECT", &terms.db.to_string()], out);
+                session.expected.push_back(Expected::Selection);
+            });
         }
+        (Connection { wire, node, boot }, socket)
     }
 
-    /// Appends a request to those that are to be sent, and returns its ticket. Several commands form a transaction.
-    /// `wrapper` precedes the command or the `EXEC`. `mode` is set for a read.
-    pub fn push(&mut self, commands: Vec<Arguments>, wrapper: Arguments, mode: Option<ReadMode>) -> u64 {
-        let mut bytes = Vec::new();
-        let mut put = |command: Arguments, expected| {
-            encode(&command, &mut bytes);
-            self.expected.push(expected);
-        };
+    /// The node reads the request together with any others that are sent before it next runs.
+    pub fn send(&self, request: &Request) -> Pending {
+        let position = self.wire.lock().send(|session, out| session.send(request, out));
+        let connection = self.clone();
+        Pending { connection, position }
+    }
+
+    /// Makes the node treat the client as a library, which gets a closed connection where a person would get an error.
+    pub fn name_library(&self) {
+        self.wire.lock().send(|session, out| {
+            encode(&["CLIENT", "SETINFO", "LIB-NAME", "simulation"], out);
+            session.expected.push_back(Expected::Status);
+        });
+    }
+
+    pub fn is_open(&self) -> bool {
+        !self.wire.lock().program.is_ended
+    }
+
+    /// Gives up the requests without a reply.
+    pub fn close(&self) {
+        self.wire.lock().close();
+    }
+
+    /// Delivers what the node has written to a slow wire, which stays slow only with `stays_slow`.
+    pub fn transmit(&self, stays_slow: bool) {
+        let mut wire = self.wire.lock();
+        wire.transmit();
+        wire.style.is_slow &= stays_slow;
+    }
+
+    /// Holds the node's further output until [`Connection::transmit`].
+    #[cfg(test)]
+    pub fn slow_down(&self) {
+        self.wire.lock().style.is_slow = true;
+    }
+}
+
+impl Pending {
+    pub fn reply(&self) -> Option<Reply> {
+        self.connection
+            .wire
+            .lock()
+            .program
+            .replies
+            .get(self.position)
+            .cloned()
+    }
+
+    pub fn is_waiting(&self) -> bool {
+        self.connection.wire.lock().program.replies.len() <= self.position
+    }
+}
+
+impl fmt::Debug for Pending {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?} from node {}", self.reply(), self.connection.node)
+    }
+}
+
+impl Session {
+    /// Returns the request's position.
+    fn send(&mut self, request: &Request, out: &mut BytesMut) -> usize {
+        assert_eq!(request.db, self.terms.db, "a connection stays in its database");
+        self.sent += 1;
+        if self.is_ended {
+            self.replies.push(Reply::error(Code::ClusterDown, LOST));
+            return self.sent - 1;
+        }
+        let is_selecting = matches!(self.expected.front(), Some(Expected::Selection));
+        let out = if is_selecting { &mut self.unsent } else { out };
+        let was_stale = self.mode == ReadMode::Stale;
+        let mode = request.mode.or(was_stale.then_some(ReadMode::Quorum));
         if let Some(mode) = mode.filter(|mode| *mode != self.mode) {
-            put(arguments(&["READ", &format!("{mode:?}")]), Some(Reply::Ok));
+            encode(&["READ", &format!("{mode:?}")], out);
+            self.expected.push_back(Expected::Status);
             self.mode = mode;
         }
-        let last = match <[Arguments; 1]>::try_from(commands) {
-            Ok([single]) => single,
-            Err(steps) => {
-                put(arguments(&["MULTI"]), Some(Reply::Ok));
-                for step in steps {
-                    put(step, Some(Reply::Text("QUEUED".into())));
-                }
-                arguments(&["EXEC"])
-            }
-        };
-        put(wrapper.into_iter().chain(last).collect(), None);
-        self.unsent.push_back(bytes);
-        self.expected.len() as u64 - 1
-    }
-
-    /// Sends the next `count` requests.
-    pub fn send(&mut self, count: usize, port: &mut Port) {
-        for request in self.unsent.drain(..count) {
-            self.outgoing.extend_from_slice(&request);
+        if !request.steps.is_empty() {
+            encode(&["MULTI"], out);
+            request.steps.iter().for_each(|step| encode(step, out));
+            self.expected
+                .extend((0..=request.steps.len()).map(|_| Expected::Status));
         }
-        self.run(port);
+        encode(&request.command, out);
+        let may_block = request.may_block();
+        self.expected.push_back(Expected::Reply { may_block });
+        self.sent - 1
     }
 
-    /// Passes on the replica's answers. The connection may run between two of them, as it can on its own thread.
-    pub fn deliver(&mut self, answers: Vec<Answer>, port: &mut Port, rng: &mut Rng) {
-        let count = answers.len();
-        for (n, answer) in (1..).zip(answers) {
-            assert!(
-                self.answered.insert(answer.ticket),
-                "one answer for each request: ticket {} was answered twice",
-                answer.ticket
-            );
-            let answers = self.answers.as_ref().expect("it has submitted a batch");
-            answers.send(answer).expect("the connection is open");
-            if n == count || rng.one_in(8) {
-                self.run(port);
+    fn fail_all(&mut self, error: impl Fn(bool) -> Reply) {
+        self.is_ended = true;
+        for expected in self.expected.drain(..) {
+            if let Expected::Reply { may_block } = expected {
+                self.replies.push(error(may_block));
             }
         }
     }
+}
 
-    /// Polls both ends of the pipe until neither can continue.
-    fn run(&mut self, port: &mut Port) {
-        let _context = port.runtime.enter();
-        let woken = Arc::new(Woken(AtomicBool::new(true)));
-        let waker = Waker::from(woken.clone());
-        let context = &mut Context::from_waker(&waker);
-        while woken.0.swap(false, Ordering::Relaxed) {
-            while !self.outgoing.is_empty()
-                && let Poll::Ready(written) = Pin::new(&mut self.socket).poll_write(context, &self.outgoing)
-            {
-                self.outgoing.advance(written.expect("the connection is open"));
-            }
-            let is_open = self.server.as_mut().poll(context).is_pending();
-            assert!(is_open, "connections stay open: the server has closed one");
-            while poll_read_buf(Pin::new(&mut self.socket), context, &mut self.incoming).is_ready() {}
-        }
-        while let Some(mut batch) = port.queue.try_recv_any() {
-            self.answers = Some(batch.redirect(self.tap.clone()));
-            port.submitted.push(batch);
-        }
-        self.decode_replies();
-    }
-
-    fn decode_replies(&mut self) {
+impl Program for Session {
+    fn on_bytes(&mut self, bytes: &[u8], output: &mut BytesMut) -> bool {
+        self.incoming.extend_from_slice(bytes);
         while let Some((reply, rest)) = decode(&self.incoming) {
             self.incoming.advance(self.incoming.len() - rest.len());
-            let ticket = self.received as u64;
-            match self.expected.get(self.received) {
-                Some(None) => self.replies.push_back(Answer {
-                    ticket,
-                    outcome: Outcome::Reply(reply),
-                    at: Stamp::default(),
-                }),
-                expected => assert!(
-                    expected.and_then(Option::as_ref) == Some(&reply),
-                    "fitting answers: command {ticket} of a connection expected {expected:?} and got {reply:?}"
-                ),
+            match (self.expected.pop_front(), reply) {
+                (Some(Expected::Selection), Reply::Ok) => output.unsplit(self.unsent.split()),
+                (Some(Expected::Selection), error @ Reply::Error(_)) => {
+                    self.fail_all(|_| error.clone());
+                    return false;
+                }
+                (Some(Expected::Status), Reply::Ok | Reply::Text(_)) => {}
+                (Some(Expected::Status), error @ Reply::Error(_)) => _ = self.rejection.get_or_insert(error),
+                (Some(Expected::Reply { .. }), reply) => {
+                    let rejection = self.rejection.take();
+                    assert!(
+                        rejection.is_none() || matches!(reply, Reply::Error(_)),
+                        "fitting answers: a request got {reply:?} after {rejection:?}"
+                    );
+                    self.replies.push(rejection.unwrap_or(reply));
+                }
+                (_, reply) => panic!("fitting answers: no request can have the reply {reply:?}"),
             }
-            self.received += 1;
         }
+        !self.terms.is_brief || !self.expected.is_empty()
     }
-}
 
-struct Woken(AtomicBool);
-
-impl Wake for Woken {
-    fn wake(self: Arc<Self>) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
-
-fn encode(command: &Arguments, out: &mut Vec<u8>) {
-    out.extend_from_slice(format!("*{}\r\n", command.len()).as_bytes());
-    for argument in command {
-        out.extend_from_slice(format!("${}\r\n{argument}\r\n", argument.len()).as_bytes());
+    fn on_end(&mut self, end: End) {
+        let is_unsent = matches!(self.expected.front(), Some(Expected::Selection));
+        let may_repeat = self.terms.may_repeat;
+        self.fail_all(|may_block| {
+            let is_known = is_unsent || end == End::Orderly && !may_block && !may_repeat;
+            let code = if is_known {
+                Code::ClusterDown
+            } else {
+                Code::UnknownResult
+            };
+            Reply::error(code, if end == End::Orderly { CLOSED } else { LOST })
+        });
     }
 }
 
@@ -224,8 +248,10 @@ fn decode(bytes: &[u8]) -> Option<(Reply, &[u8])> {
         (b'+', text) => Reply::Text(text.to_owned().into()),
         (b'-', line) => {
             let (code, text) = line.split_once(' ').expect("a code and a text");
-            let code = Code::ALL.into_iter().find(|known| known.as_str() == code);
-            Reply::error(code.expect("a known code"), text.to_owned())
+            match Code::ALL.into_iter().find(|known| known.as_str() == code) {
+                Some(code) => Reply::error(code, text.to_owned()),
+                None => Reply::error(Code::Err, line.to_owned()),
+            }
         }
         (b':', number) => Reply::Integer(number.parse().unwrap()),
         (b'$' | b'*', "-1") => Reply::Nil,

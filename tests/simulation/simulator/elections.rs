@@ -55,7 +55,7 @@ impl Elections {
         let Some(process) = &node.process else {
             return;
         };
-        let raft = process.machine.raft();
+        let raft = process.machine().raft();
         self.check_term(raft);
         self.release(raft);
         if !raft.is_leader() {
@@ -115,7 +115,7 @@ impl Elections {
         let Some(process) = &node.process else {
             return;
         };
-        let raft = process.machine.raft();
+        let raft = process.machine().raft();
         let ticks = node.now(now_us).ticks;
         let holds_lease = raft.lease_until().is_some_and(|until| ticks < until);
         let latest = self.led.last().copied().unwrap_or_default();

@@ -1,6 +1,7 @@
 //! Models the resident size of a process: its accounts, an overhead, and freed memory that it returns late.
 
-use raftline::node::Machine;
+use raftline::node::Replica;
+use raftline::unstable::{self, Inputs};
 
 const MEASURE_US: u64 = 10_000;
 
@@ -28,7 +29,7 @@ impl Memory {
         })
     }
 
-    pub fn measure<C>(&mut self, machine: &mut Machine<C>, now_us: u64) {
+    pub fn measure<C>(&mut self, machine: &Replica<C>, now_us: u64, inputs: &mut Inputs) {
         if now_us < self.due_us {
             return;
         }
@@ -42,6 +43,6 @@ impl Memory {
         let freed_bytes = self.resident_bytes.saturating_sub(used_bytes);
         self.resident_bytes =
             used_bytes + freed_bytes * RETURNED_ONE_IN.saturating_sub(periods) / RETURNED_ONE_IN;
-        machine.on_resident_memory(self.resident_bytes, self.limit_bytes);
+        unstable::add_memory_sample(inputs, self.resident_bytes, self.limit_bytes);
     }
 }

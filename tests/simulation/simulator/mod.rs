@@ -1,8 +1,10 @@
-//! Deterministic simulation: the production replica and storage code on a simulated network, disks and clocks.
+//! Deterministic simulation: the production nodes, from a client's bytes to the storage format, on a simulated network,
+//! disks and clocks.
 //!
-//! [`world`] schedules the events and faults of one run, which depends only on its seed and node count. `network`,
-//! `disk` and `node` host the replicas, `clients` generates requests, `connection` runs the production connection
-//! code for pipelines, and `checker`, `elections` and `authority` check invariants.
+//! [`world`] schedules the events and faults of one run, which depends only on its seed and node count. `node` hosts an
+//! engine, `frontend` its connections, and `network` and `disk` perform its effects. Clients send a `request` over a
+//! `connection`, whose bytes cross a `socket`. `clients` is the main workload, and `checker`, `elections` and
+//! `authority` check invariants.
 
 mod authority;
 mod checker;
@@ -10,9 +12,14 @@ mod clients;
 mod connection;
 mod disk;
 mod elections;
+mod frontend;
+mod host;
 mod memory;
 mod network;
 mod node;
 mod pipeline;
+mod registers;
+mod request;
 mod scripts;
+mod socket;
 pub mod world;

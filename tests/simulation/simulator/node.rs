@@ -1,26 +1,33 @@
 //! One simulated node: a disk and clocks that persist across the processes that run on them.
 //!
-//! A [`Process`] corresponds to `raftline::node::run` in production. It queues inputs, passes them to the replica in
-//! each event loop iteration, and records the effects for the simulator to execute.
+//! A [`Process`] corresponds to a server in production. Where the driver waits for inputs and the listener for clients,
+//! the world passes them in. The engine and the connections are the same.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use bytes::Bytes;
 use raftline::base::rng::Rng;
-use raftline::kv::{Garbage, View};
+use raftline::client;
 use raftline::node::{
-    APPLY_WRITTEN_BYTES, Answers, AnyBatch, AnyOperation, Host, JoinAction, Joining, Loaded, Machine,
-    MachineOptions, Now, Settings, Stamp, Submission,
+    APPLY_WRITTEN_BYTES, Host, Joining, Loaded, MachineOptions, Now, Replica, Settings, SnapshotEvent, Stamp,
 };
-use raftline::raft::{
-    self, Addresses, Batch, EntryId, Envelope, Index, Membership, NodeId, SnapshotHeader, Term, Ticks, Window,
-};
-use raftline::storage::{Committed, JoinRecord};
-use raftline::transport::{CallError, Claim, Members, Profile, Refusal, Release, Report};
+use raftline::raft::{self, Addresses, EntryId, Index, Membership, NodeId, Ticks, Window};
+use raftline::storage::JoinRecord;
+use raftline::transport::{CallId, Claim, Members, Profile};
+use raftline::unstable::{self, Done, Engine, Exit, Inputs};
+use tokio::sync::oneshot::{self, error::TryRecvError};
 
-use crate::simulator::disk::{Disk, Done, Job, Taking};
+use crate::simulator::disk::{self, Disk};
+use crate::simulator::frontend::Frontend;
+use crate::simulator::host::{Effect, Effects};
 use crate::simulator::memory::Memory;
 use crate::simulator::world::Theme;
+
+/// Longer than a run, including clock jumps, so that no token or session expires.
+pub const FOREVER_MS: u64 = 30 * 24 * 3600 * 1000;
+
+/// The `max_pending` of the runs in which nodes are overloaded.
+pub const FEW_PENDING: usize = 5;
 
 /// The node configuration of one run.
 #[derive(Clone, Debug)]
@@ -56,6 +63,8 @@ pub struct Setup {
     /// The `cluster.max_feature_level` of the nodes that are not held at level 1.
     pub max_feature_level: Option<u32>,
     pub leases: Leases,
+    /// Whether the operator sets `delivery at-least-once`.
+    pub is_at_least_once: bool,
 }
 
 /// The release that a node runs.
@@ -79,27 +88,44 @@ pub enum Leases {
 }
 
 impl Setup {
-    pub fn any(theme: Theme, rng: &mut Rng) -> Setup {
-        let mut setup = Setup {
+    /// The defaults of the product, as far as the simulator can have them.
+    pub fn as_released() -> Setup {
+        Setup {
+            election_timeout_ms: 1000,
+            request_timeout_ms: 4000,
+            disk_wait_ms: 60_000,
+            max_pending: 10_000,
             max_memory_bytes: 0,
             resident_limit_bytes: 0,
             slots: "",
             execution_limits: None,
-            disk_wait_ms: 0,
-            election_timeout_ms: [200, 500, 1000][rng.below(3) as usize],
-            request_timeout_ms: [1000, 4000][rng.below(2) as usize],
-            max_pending: [5, 10_000, 10_000][rng.below(3) as usize],
-            max_feature_level: None,
-            is_tight: rng.one_in(3),
-            has_small_batches: rng.one_in(3),
-            chunk_bytes: [1000, 8000, 128 << 10][rng.below(3) as usize],
+            is_tight: false,
+            has_small_batches: false,
+            chunk_bytes: 128 << 10,
             snapshot_log_bytes: u64::MAX,
             max_log_bytes: usize::MAX,
             apply_written_bytes: APPLY_WRITTEN_BYTES,
             disks_tell_space: false,
-            is_uneven: rng.one_in(3),
+            is_uneven: false,
             drift_max_ppm: 0,
+            max_feature_level: None,
+            leases: Leases::Nobody,
+            is_at_least_once: false,
+        }
+    }
+
+    pub fn any(theme: Theme, rng: &mut Rng) -> Setup {
+        let mut setup = Setup {
+            disk_wait_ms: 0,
+            election_timeout_ms: [200, 500, 1000][rng.below(3) as usize],
+            request_timeout_ms: [1000, 4000][rng.below(2) as usize],
+            max_pending: [FEW_PENDING, 10_000, 10_000][rng.below(3) as usize],
+            is_tight: rng.one_in(3),
+            has_small_batches: rng.one_in(3),
+            chunk_bytes: [1000, 8000, 128 << 10][rng.below(3) as usize],
+            is_uneven: rng.one_in(3),
             leases: [Leases::Nobody, Leases::Some, Leases::All, Leases::All][rng.below(4) as usize],
+            ..Setup::as_released()
         };
         setup.choose_drift(rng);
         setup.choose_snapshots(rng);
@@ -147,221 +173,41 @@ impl Setup {
 /// A drift that puts the slowest and fastest clocks almost as far apart as a lease tolerates.
 const FAR_APART_PPM: u64 = 100_000;
 
-/// Identifies another node's call by caller, connection and sequence number.
-#[derive(Clone, Copy, Debug)]
-pub struct CallId {
-    pub caller: u64,
-    pub connection: u64,
-    pub sequence: u64,
-    pub is_stream_write: bool,
-}
-
-/// An action that the replica requests.
-pub enum Effect {
-    Send(Envelope),
-    Disk(Job),
-    Call {
-        to: u64,
-        term: Term,
-        sequence: u64,
-        order: Bytes,
-        deadline: Ticks,
-    },
-    Cancel(u64),
-    Answer(CallId, Bytes),
-    StateHash(Index, u64),
-    AdoptMembers(Members),
-    Report(u64, Report),
-    RequireLevel(u32),
-    Join(JoinAction),
-    /// The response in the exchange with this number.
-    JoinResponse(u64, Box<Profile>),
-}
-
-/// An event for a process.
-pub enum Input {
-    /// The peer and its incarnation.
-    Connected(u64, u64),
-    Release(u64, Option<Release>),
-    Report(u64, Report),
-    Disconnected {
-        peer: u64,
-        by_peer: bool,
-    },
-    /// The connection that this node dialed to the peer is gone.
-    Unreachable(u64),
-    Refused(u64, Refusal),
-    Message(Envelope),
-    Call(CallId, Term, Bytes),
-    Answer(u64, Result<Bytes, CallError>),
-    StateHash {
-        from: u64,
-        index: Index,
-        hash: u64,
-    },
-    JoinRequest {
-        number: u64,
-        /// When the transport abandons the exchange.
-        expires_us: u64,
-        profile: Box<Profile>,
-    },
-    JoinResponse(String, Result<Box<Profile>, String>),
-    JoinStored(JoinRecord),
-}
-
-/// A [`Submission`] that can hold any command.
-#[derive(Debug)]
-pub struct Requests {
-    /// Each with its ticket.
-    pub requests: Vec<(u64, AnyOperation)>,
-    pub answers: Answers,
-}
-
-impl From<Submission> for Requests {
-    fn from(
-        Submission {
-            requests, answers, ..
-        }: Submission,
-    ) -> Requests {
-        let requests = requests
-            .into_iter()
-            .map(|request| (request.ticket, request.operation.into()))
-            .collect();
-        Requests { requests, answers }
-    }
-}
-
-/// The effects of one event loop iteration, in order.
-#[derive(Default)]
-pub struct Effects {
-    list: Vec<Effect>,
-    cluster_id: [u8; 16],
-    /// Slow entries and scripts, each with the time at which it is done. The replica polls every millisecond meanwhile.
-    entries: Vec<(u64, Box<dyn FnOnce() + Send>)>,
-    entries_started: u64,
-    now_us: u64,
-    /// How long the next slow entry takes, unless that is random.
-    entry_us: Option<u64>,
-    /// How long the next scripts on the worker take, last first.
-    scripts_us: Vec<u64>,
-}
-
-impl Effects {
-    fn advance_entries(&mut self, now_us: u64) {
-        self.now_us = now_us;
-        self.entries
-            .extract_if(.., |(done_at, _)| *done_at <= now_us)
-            .for_each(|(_, job)| job());
-    }
-}
-
-impl Host for Effects {
-    type CallId = CallId;
-
-    fn send(&mut self, envelope: Envelope) {
-        self.list.push(Effect::Send(envelope));
-    }
-    fn persist(&mut self, batch: Batch) {
-        self.list.push(Effect::Disk(Job::Persist(batch)));
-    }
-    fn send_chunk(&mut self, envelope: Envelope) {
-        self.list.push(Effect::Disk(Job::SendChunk(envelope)));
-    }
-    fn store_chunk(&mut self, envelope: Envelope) {
-        self.list.push(Effect::Disk(Job::StoreChunk(envelope)));
-    }
-    fn take_snapshot(&mut self, header: SnapshotHeader, view: View) {
-        let taking = Box::new(Taking::new(header, view));
-        self.list.push(Effect::Disk(Job::Take(taking)));
-    }
-    fn adopt_snapshot(&mut self, committed: Committed, drop_upto: EntryId) {
-        self.list.push(Effect::Disk(Job::Adopt(committed, drop_upto)));
-    }
-    fn mark_applied(&mut self, last: EntryId) {
-        self.list.push(Effect::Disk(Job::MarkApplied(last)));
-    }
-    fn measure_free_space(&mut self) {
-        self.list.push(Effect::Disk(Job::MeasureFreeSpace));
-    }
-    fn run_script(&mut self, job: Box<dyn FnOnce() + Send>) {
-        match self.scripts_us.pop().unwrap_or(0) {
-            0 => job(),
-            us => self.entries.push((self.now_us + us, job)),
-        }
-    }
-    fn run_entry(&mut self, job: Box<dyn FnOnce() + Send>) {
-        self.entries_started += 1;
-        let mut rng = Rng::new(u128::from_be_bytes(self.cluster_id) as u64 ^ self.entries_started);
-        let random_us = match rng.below(256) {
-            0 => rng.below(1_000_000),
-            1..32 => rng.below(30_000),
-            _ => 0,
-        };
-        match self.entry_us.unwrap_or(random_us) {
-            0 => job(),
-            us => self.entries.push((self.now_us + us, job)),
-        }
-    }
-    fn discard(&mut self, _: Garbage) {}
-    fn call(&mut self, to: NodeId, term: Term, sequence: u64, order: Bytes, deadline: Ticks) -> bool {
-        let to = to.0;
-        self.list.push(Effect::Call {
-            to,
-            term,
-            sequence,
-            order,
-            deadline,
-        });
-        true
-    }
-    fn cancel(&mut self, sequence: u64) {
-        self.list.push(Effect::Cancel(sequence));
-    }
-    fn caller_of(&self, call: &CallId) -> Option<NodeId> {
-        Some(NodeId(call.caller))
-    }
-    fn answer(&mut self, call: CallId, reply: Bytes) {
-        self.list.push(Effect::Answer(call, reply));
-    }
-    fn tell_state_hash(&mut self, index: Index, hash: u64) {
-        self.list.push(Effect::StateHash(index, hash));
-    }
-    fn adopt_members(&mut self, members: Members) {
-        self.list.push(Effect::AdoptMembers(members));
-    }
-    fn report(&mut self, to: NodeId, report: Report) {
-        self.list.push(Effect::Report(to.0, report));
-    }
-    fn require_level(&mut self, level: u32) {
-        self.list.push(Effect::RequireLevel(level));
-    }
-    fn mark_rebuild(&mut self) {
-        self.list.push(Effect::Disk(Job::MarkRebuild));
-    }
-    fn clear_recovering(&mut self) {
-        self.list.push(Effect::Disk(Job::ClearRecovering));
-    }
-    fn adopt_cluster_id(&mut self, cluster_id: [u8; 16]) {
-        self.list.push(Effect::Disk(Job::SetClusterId(cluster_id)));
-    }
-    fn mint_cluster_id(&mut self) -> [u8; 16] {
-        self.cluster_id
-    }
-}
-
 pub struct Process {
-    pub machine: Machine<CallId>,
-    effects: Effects,
+    engine: Engine,
+    pub effects: Effects,
     memory: Option<Memory>,
-    pub done: Vec<Done>,
-    pub inputs: Vec<Input>,
-    pub submissions: Vec<Requests>,
-    /// Those of connections that have reads in flight.
-    pub pipelined: Vec<Requests>,
-    /// What connections have submitted.
-    pub batches: Vec<AnyBatch>,
-    /// When the next event loop iteration runs.
+    pub inputs: Inputs,
+    /// The exchanges of `cluster.auto_join` that await its response, each with its number and its end.
+    pub exchanges: Vec<(u64, u64, oneshot::Receiver<Profile>)>,
+    pub frontend: Frontend,
+    /// When the next event loop iteration runs, and whether any has.
     pub turn_at: u64,
+    pub has_run: bool,
+    /// When its connections run next, and how long they last waited for that.
+    pub serve_at: u64,
+    pub serve_pause_us: u64,
+    /// Since when it waits for a batch to be durable.
+    pub persists_since: Option<u64>,
+}
+
+impl Process {
+    pub fn machine(&self) -> &Replica<CallId> {
+        self.engine.replica()
+    }
+
+    /// Records the responses that the engine has given to joining nodes.
+    fn take_responses(&mut self) {
+        let effects = &mut self.effects.list;
+        self.exchanges
+            .retain_mut(|(number, _, response)| match response.try_recv() {
+                Ok(profile) => {
+                    effects.push(Effect::JoinResponse(*number, Box::new(profile)));
+                    false
+                }
+                Err(error) => error == TryRecvError::Empty,
+            });
+    }
 }
 
 /// A monotonic clock that runs too fast or too slow.
@@ -533,23 +379,42 @@ impl Node {
             snapshot_log_bytes: self.snapshot_log_bytes,
             apply_written_bytes: setup.apply_written_bytes,
         };
-        let effects = Effects {
-            cluster_id: u128::from(rng.next_u64()).to_be_bytes(),
-            ..Effects::default()
-        };
+        let frontend = Frontend::start(
+            client_options(setup),
+            // With a short queue, a connection itself rejects requests in the middle of a pipeline with BUSY.
+            if setup.max_pending == FEW_PENDING && rng.one_in(2) {
+                3
+            } else {
+                1024
+            },
+            self.clock.show_us(now_us),
+            rng.next_u64(),
+        );
+        let history = unstable::history_since(store.time_ms() * rng.below(2));
+        let engine = unstable::engine(
+            (options, self.settings(setup)),
+            (raft, store),
+            joining,
+            &frontend.queue,
+            now,
+        );
+        let mut inputs = Inputs::default();
+        inputs
+            .done
+            .extend([Done::FreeSpace(self.free_bytes_max), history]);
         self.required_level = 1;
         self.process = Some(Process {
-            machine: Machine::new(options, raft, store, now)
-                .with_settings(self.settings(setup))
-                .with_joining(joining),
-            effects,
+            engine,
+            effects: Effects::new(rng),
             memory: Memory::new(self.id, setup.resident_limit_bytes),
-            done: vec![Done::FreeSpace(self.free_bytes_max)],
-            inputs: Vec::new(),
-            submissions: Vec::new(),
-            pipelined: Vec::new(),
-            batches: Vec::new(),
+            inputs,
+            exchanges: Vec::new(),
+            frontend,
             turn_at: u64::MAX,
+            has_run: false,
+            serve_at: u64::MAX,
+            serve_pause_us: 0,
+            persists_since: None,
         });
         Ok(())
     }
@@ -593,9 +458,23 @@ impl Node {
 
     pub fn limit_free_space(&mut self, bytes: u64) {
         self.free_bytes_max = bytes;
-        if let Some(process) = &mut self.process {
-            process.done.push(Done::FreeSpace(bytes));
-        }
+        self.on_disk(disk::Done::FreeSpace(bytes));
+    }
+
+    /// Passes the result of a disk job to the process, if there is one.
+    pub fn on_disk(&mut self, done: disk::Done) {
+        let Some(Process { inputs, .. }) = &mut self.process else {
+            return;
+        };
+        let (began, ended) = Default::default();
+        inputs.done.push(match done {
+            disk::Done::Persisted => Done::Persisted { began, ended },
+            disk::Done::FreeSpace(bytes) => Done::FreeSpace(bytes.min(self.free_bytes_max)),
+            disk::Done::MarkedRebuild => Done::MarkedRebuild,
+            disk::Done::Snapshot(SnapshotEvent::Adopted(last)) => Done::Adopted(last),
+            disk::Done::Snapshot(event) => return inputs.snapshots.push(event),
+            disk::Done::Failed(reason) => Done::Failed(reason),
+        });
     }
 
     /// The identity that the node claims in a handshake.
@@ -653,73 +532,61 @@ impl Node {
         }
     }
 
-    /// Runs one event loop iteration with all queued inputs. Returns whether work remains, or an error if the process
-    /// must exit because of its disk.
-    pub fn turn(&mut self, now_us: u64) -> Result<bool, String> {
+    /// Runs one event loop iteration with all queued inputs. Returns the time of the next unless work remains, or an
+    /// error if the process must exit because of its disk.
+    pub fn turn(&mut self, now_us: u64) -> Result<Option<u64>, String> {
         let now = self.now(now_us);
         let process = self.process.as_mut().expect("a process");
-        let Process { machine, effects, .. } = process;
-        machine.tick(now);
+        process.has_run = true;
         process
-            .memory
-            .iter_mut()
-            .for_each(|memory| memory.measure(machine, now_us));
+            .exchanges
+            .retain(|(_, expires_us, _)| now_us < *expires_us);
+        let Process {
+            engine,
+            effects,
+            inputs,
+            ..
+        } = process;
+        if let Some(memory) = &mut process.memory {
+            memory.measure(engine.replica(), now_us, inputs);
+        }
         effects.advance_entries(now_us);
-        let cost = |(after, us)| if machine.applied().0 >= after { us } else { 0 };
+        let cost = |(after, us)| {
+            if engine.replica().applied().0 >= after {
+                us
+            } else {
+                0
+            }
+        };
         effects.entry_us = self.entry_cost.map(cost);
-        for done in process.done.drain(..) {
-            match done {
-                Done::Persisted => machine.on_persisted(),
-                Done::Snapshot(event) => machine.on_snapshot(event, effects),
-                Done::FreeSpace(bytes) => machine.on_free_space(bytes.min(self.free_bytes_max), effects),
-                Done::MarkedRebuild => {
-                    machine.on_rebuild_marked();
-                    return Err("it is to be rebuilt".into());
-                }
-                Done::Failed(reason) => return Err(reason),
-            }
+        if inputs
+            .done
+            .iter()
+            .any(|done| matches!(done, Done::Persisted { .. }))
+        {
+            process.persists_since = None;
         }
-        for input in process.inputs.drain(..) {
-            match input {
-                Input::Connected(peer, incarnation) => machine.on_connected(NodeId(peer), incarnation),
-                Input::Release(peer, release) => machine.on_release(NodeId(peer), release),
-                Input::Report(from, report) => machine.on_report(NodeId(from), report),
-                Input::Unreachable(peer) => machine.on_unreachable(NodeId(peer)),
-                Input::Refused(peer, refusal) => machine.on_refused(NodeId(peer), refusal),
-                Input::Disconnected { peer, by_peer } => machine.on_disconnected(NodeId(peer), by_peer),
-                Input::Message(envelope) => machine.on_message(envelope),
-                Input::Call(call, term, order) => machine.on_call(call, term, &order, effects),
-                Input::Answer(sequence, result) => machine.on_answer(sequence, result),
-                Input::StateHash { from, index, hash } => machine.on_state_hash(NodeId(from), index, hash),
-                Input::JoinRequest { expires_us, .. } if expires_us <= now_us => {}
-                Input::JoinRequest { number, profile, .. } => {
-                    let response = machine
-                        .on_join_request(&profile)
-                        .expect("it has cluster.auto_join");
-                    effects
-                        .list
-                        .push(Effect::JoinResponse(number, Box::new(response)));
-                }
-                Input::JoinResponse(address, result) => {
-                    let action = machine.on_join_response(address, result.map(|profile| *profile));
-                    effects.list.extend(action.map(Effect::Join));
-                }
-                Input::JoinStored(record) => machine.on_join_stored(record),
-            }
+        unstable::take_requests(&mut process.frontend.queue, inputs);
+        let at = effects.stamp();
+        let more = engine
+            .step(Now { at, ..now }, inputs, effects)
+            .map_err(|exit| match exit {
+                Exit::Disk(reason) => reason,
+                Exit::Rebuild => "it is to be rebuilt".into(),
+                Exit::Unreadable(entry) => panic!("{entry}"),
+            })?;
+        if let Err(problem) = unstable::verify(engine) {
+            panic!("each wait can end: on node {}, {problem}", self.id);
         }
-        effects
-            .list
-            .extend(machine.advance_joining().into_iter().map(Effect::Join));
-        for submission in process.submissions.drain(..) {
-            machine.submit_any(submission.requests, submission.answers, effects);
-        }
-        for submission in process.pipelined.drain(..) {
-            machine.submit_pipelined(submission.requests, submission.answers, effects);
-        }
-        for batch in process.batches.drain(..) {
-            machine.submit_batch(batch, effects);
-        }
-        Ok(machine.work(effects).expect("an entry that can be read"))
+        let deadline = (!more).then(|| engine.idle());
+        process.take_responses();
+        Ok(deadline.map(|ticks| self.time_of(ticks)))
+    }
+
+    /// Runs the connections until all of them wait.
+    pub fn serve(&mut self, now_us: u64) {
+        let clock_us = self.clock.show_us(now_us);
+        self.process.as_mut().expect("a process").frontend.run(clock_us);
     }
 
     /// Takes the effects recorded since the last call.
@@ -734,10 +601,11 @@ impl Node {
             .saturating_sub(self.paused_until.saturating_sub(now_us))
     }
 
-    /// Shuts down gracefully, replying to all pending requests.
+    /// Stops the engine, which replies to all pending requests.
     pub fn stop(&mut self) {
         if let Some(process) = &mut self.process {
-            process.machine.stop(&mut process.effects);
+            process.engine.stop(&mut process.effects);
+            unstable::close_queue(&mut process.frontend.queue, &mut process.inputs);
         }
     }
 
@@ -753,7 +621,7 @@ impl Node {
     pub fn is_leader(&self) -> bool {
         self.process
             .as_ref()
-            .is_some_and(|process| process.machine.is_leader())
+            .is_some_and(|process| process.machine().is_leader())
     }
 }
 
@@ -771,6 +639,16 @@ pub fn first_membership(nodes: u64) -> Membership {
         voters: (1..=nodes).map(NodeId).collect(),
         addresses: (1..=nodes).map(|id| (NodeId(id), addresses(id, 0))).collect(),
         ..Membership::default()
+    }
+}
+
+fn client_options(setup: &Setup) -> client::Options {
+    client::Options {
+        once_window: Duration::from_millis(FOREVER_MS),
+        request_timeout: Duration::from_millis(setup.request_timeout_ms),
+        max_pending: setup.max_pending,
+        max_memory_bytes: setup.max_memory_bytes,
+        ..client::Options::default()
     }
 }
 

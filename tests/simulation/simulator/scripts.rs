@@ -2,9 +2,8 @@
 //! uncommitted state makes the history nonlinearizable.
 
 use raftline::base::rng::Rng;
-use raftline::node::{AnyOperation, ReadMode};
 
-use crate::simulator::connection::{Arguments, arguments};
+use crate::simulator::request::{Arguments, arguments};
 use support::linearizable::Action;
 
 /// A conditional write that fails stores its value elsewhere, because the checker looks for every value in the log.
@@ -65,19 +64,4 @@ pub fn command(action: Action, key: &str, form: Form) -> Arguments {
     let kibibytes = if form.is_slow { "2100" } else { "0" };
     let new = new.to_string();
     arguments(&[eval, REGISTER, "1", key, name, &new, &expected, kibibytes])
-}
-
-/// A script for one key, or a transaction with a script for each of several keys.
-pub fn operation(action: Action, keys: &[&str], form: Form) -> AnyOperation {
-    let commands: Vec<Arguments> = keys.iter().map(|key| command(action, key, form)).collect();
-    let commands: Vec<Vec<&str>> = commands
-        .iter()
-        .map(|args| args.iter().map(String::as_str).collect())
-        .collect();
-    let commands: Vec<&[&str]> = commands.iter().map(|args| &args[..]).collect();
-    let parsed = match commands[..] {
-        [single] => AnyOperation::parse(single, ReadMode::Quorum),
-        _ => AnyOperation::transaction(&commands),
-    };
-    parsed.expect("a valid command")
 }

@@ -6,25 +6,27 @@
 //!
 //! `faults` injects the faults, `operator` changes the membership meanwhile, and `twists` adds rare scenarios.
 //! `deadlines` and `readiness` add last phases on a stable network.
-//! `joining` is a shorter kind of run, for `cluster.auto_join`.
+//! `joining` is a shorter kind of run, for `cluster.auto_join`, and a `scenario` follows a script instead of a seed.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::OccupiedEntry;
 
 use raftline::base::rng::Rng;
-use raftline::node::{Answer, AnyOperation, SnapshotEvent};
+use raftline::node::SnapshotEvent;
 use raftline::raft::{Envelope, Message, NodeId, RoleName, Term};
-use raftline::transport::{CallError, Members, Refusal, Release};
-use tokio::sync::mpsc;
+use raftline::transport::{CallError, Event as Peer, Members, Notice, Refusal, Release};
 
 use crate::simulator::checker::{self, Checker};
 use crate::simulator::clients::Clients;
 use crate::simulator::disk::{Done, End, Job, Lane};
 use crate::simulator::elections::Elections;
+use crate::simulator::host::{CallId, Effect};
 use crate::simulator::network::{Body, Closed, Network, Packet};
-use crate::simulator::node::{self, CallId, Effect, Input, Node, Requests, Setup, Version};
+use crate::simulator::node::{self, Node, Setup, Version};
+use crate::simulator::request::Request;
 use support::linearizable::Outcome;
 
+mod allowances;
 mod cache;
 mod deadlines;
 mod disk_pause;
@@ -40,12 +42,17 @@ mod noops;
 mod operator;
 mod readiness;
 mod redelivery;
+mod requests;
 mod returns;
+#[cfg(test)]
+pub mod scenario;
+mod serving;
 mod shard;
 mod time;
 mod twists;
 mod uneven;
 
+use allowances::Allowances;
 use cache::Cache;
 use faults::Fault;
 pub(super) use faults::Theme;
@@ -60,7 +67,7 @@ use operator::Operator;
 use readiness::Readiness;
 use time::Timekeeping;
 use twists::Twists;
-use uneven::Uneven;
+use uneven::{Uneven, Versions};
 
 const MS: u64 = 1000;
 /// The interval between checks for overdue events.
@@ -107,17 +114,17 @@ enum Event {
     Submit {
         node: u64,
         boot: u64,
-        submission: Requests,
+        request: Request,
     },
     /// The next requests of a client's pipeline reach its connection.
     Send {
         client: usize,
-        node: u64,
-        boot: u64,
         count: usize,
     },
     /// A client receives replies, or sees its connection close.
     Collect(usize),
+    /// The operator tries to turn on redelivery.
+    Configure,
     /// A producer or a consumer sends a request.
     Job,
     /// A client of the consumer group sends a request.
@@ -192,6 +199,11 @@ pub struct Report {
     pub installed: u64,
     /// Nodes that had to fetch all their data again.
     pub recoveries: u64,
+    /// Whether the run was at the latest feature level throughout, and whether with `delivery at-least-once`.
+    pub is_latest: bool,
+    pub is_at_least_once: bool,
+    /// Elements that have returned to their keys: by an offer that was undone, or after a pop that was not delivered.
+    pub returns: usize,
     /// Jobs that consumers received from blocking commands.
     pub jobs: usize,
     /// Stream entries that the consumers of a group received.
@@ -233,6 +245,7 @@ struct World {
     uneven: Uneven,
     time: Timekeeping,
     checker: Checker,
+    allowances: Allowances,
     readers: Readers,
     jobs: Jobs,
     groups: Groups,
@@ -294,18 +307,6 @@ fn run(seed: u64, nodes: u64, trace: bool) -> Report {
     world.wind_up()
 }
 
-/// The `cluster.max_feature_level` of a run, as during an upgrade that keeps a rollback possible.
-fn pinned_level(seed: u64) -> Option<u32> {
-    match (seed % 4, seed % 5, seed % 7) {
-        (0, _, _) => Some(2),
-        (_, 0, _) => Some(3),
-        (_, _, 0) => Some(4),
-        (_, _, 1) => Some(5),
-        (_, _, 2) => Some(6),
-        _ => None,
-    }
-}
-
 impl World {
     fn new(seed: u64, nodes: u64, trace: bool) -> World {
         // Mix the seed, because adjacent seeds would otherwise start similarly.
@@ -313,18 +314,19 @@ impl World {
         let theme = Theme::any(&mut rng);
         let twists = Twists::new(seed, nodes);
         let readiness = Readiness::new(seed);
+        let versions = Versions::any(&mut rng);
         let mut setup = Setup {
             disks_tell_space: twists.has_lasting(),
             apply_written_bytes: readiness
                 .apply_written_bytes()
                 .unwrap_or(twists.apply_written_bytes()),
-            max_feature_level: pinned_level(seed),
-            disk_wait_ms: disk_pause::wait_ms(seed),
+            max_feature_level: versions.pinned_level(),
+            is_at_least_once: versions == Versions::Latest && rng.below(8) < 5,
+            disk_wait_ms: disk_pause::any_wait_ms(&mut rng),
             ..Setup::any(theme, &mut rng)
         };
         setup.max_pending = setup.max_pending.max(readiness.min_pending());
-        Cache::permit(seed, &mut setup);
-        let cache = Cache::new(seed);
+        let cache = Cache::new(seed, &mut setup);
         setup.chunk_bytes = setup.chunk_bytes.max(cache.min_chunk_bytes());
         let has_level_3 = setup.max_feature_level != Some(2);
         let faults = theme.some_faults(&mut rng);
@@ -332,7 +334,7 @@ impl World {
         let list: BTreeMap<u64, Node> = (1..=nodes)
             .map(|id| (id, Node::new(id, &setup, node::first_membership(nodes), &mut rng)))
             .collect();
-        let elections = Elections::new(setup.drift_max_ppm);
+        let (elections, jobs) = (Elections::new(setup.drift_max_ppm), Jobs::new(seed, &setup));
         World {
             seed,
             theme,
@@ -346,11 +348,12 @@ impl World {
             operator: Operator::new(&mut rng),
             fault_pause_us: fault_pause_us * twists.quieter,
             twists,
-            uneven: Uneven::new(seed, nodes, theme),
+            uneven: Uneven::new(seed, nodes, versions),
             time: Timekeeping::new(seed, nodes),
             checker: Checker::new(node::first_membership(nodes), elections),
+            allowances: Allowances::default(),
             readers: Readers::new(seed),
-            jobs: Jobs::new(seed, has_level_3),
+            jobs,
             groups: Groups::new(seed, has_level_3),
             histories: Histories::new(seed, has_level_3),
             fields: Fields::new(seed),
@@ -459,7 +462,7 @@ impl World {
             self.now / MS
         );
         loop {
-            let (turn_at, id) = self.next_turn();
+            let (turn_at, id, is_engine) = self.next_turn();
             let event = self.queue.first_entry().filter(|event| event.key().0 <= turn_at);
             let time = event.as_ref().map_or(turn_at, |event| event.key().0);
             if time > end {
@@ -472,20 +475,29 @@ impl World {
                 Some(event) => self.step(*event),
                 None => {
                     self.scheduled += 1;
-                    self.on_turn(id);
+                    if is_engine {
+                        self.on_turn(id)
+                    } else {
+                        self.on_serve(id)
+                    }
                 }
             }
         }
         self.now = end;
     }
 
-    /// The time and node of the next event loop iteration.
-    fn next_turn(&self) -> (u64, u64) {
-        let turns = self
-            .nodes
-            .values()
-            .filter_map(|node| Some((node.process.as_ref()?.turn_at, node.id)));
-        turns.min().unwrap_or((u64::MAX, 0))
+    /// When and on which node the engine (`true`) or the connections (`false`) run next.
+    fn next_turn(&mut self) -> (u64, u64, bool) {
+        let mut next = (u64::MAX, 0, true);
+        for node in self.nodes.values_mut() {
+            if let Some(process) = &mut node.process {
+                let serve_at = process.next_serve(self.now.max(node.paused_until));
+                next = next
+                    .min((process.turn_at, node.id, true))
+                    .min((serve_at, node.id, false));
+            }
+        }
+        next
     }
 
     fn step(&mut self, event: Event) {
@@ -504,27 +516,12 @@ impl World {
                 connection,
             } => self.on_call_deadline(from, boot, sequence, connection),
             Event::Client(n) => self.on_client(n),
-            Event::Submit {
-                node,
-                boot,
-                submission,
-            } => {
-                if self.is_running(node, boot) {
-                    let process = self.node(node).process.as_mut().expect("it runs");
-                    process.submissions.push(submission);
-                    self.wake_soon(node);
-                }
+            Event::Submit { node, boot, request } if self.is_running(node, boot) => {
+                _ = self.submit(node, request)
             }
-            Event::Send {
-                client,
-                node,
-                boot,
-                count,
-            } => {
-                if self.is_running(node, boot) {
-                    self.on_send(client, count);
-                }
-            }
+            Event::Submit { .. } => {}
+            Event::Send { client, count } => self.on_send(client, count),
+            Event::Configure => self.on_configure(),
             Event::Collect(n) => self.on_collect(n),
             Event::Fault => self.on_fault(),
             Event::Job => self.on_job(),
@@ -564,14 +561,22 @@ impl World {
         self.wake(id, time);
     }
 
-    fn input(&mut self, id: u64, input: Input) {
+    fn input(&mut self, id: u64, notice: impl Into<Notice>) {
         if let Some(process) = &mut self.node(id).process {
-            process.inputs.push(input);
+            process.inputs.events.push(notice.into());
             self.wake_soon(id);
         }
     }
 
-    /// Runs one event loop iteration on a node, unless it is paused, and checks the invariants.
+    /// Ends a call of this node.
+    fn answer(&mut self, id: u64, token: u64, result: Result<bytes::Bytes, CallError>) {
+        if result.is_err() {
+            self.note_trouble(self.now);
+        }
+        self.input(id, Peer::Answer { token, result });
+    }
+
+    /// Runs one event loop iteration on a node, unless it is paused, and then the connections that this wakes.
     fn on_turn(&mut self, id: u64) {
         let now = self.now;
         let node = self.node(id);
@@ -580,49 +585,54 @@ impl World {
         if paused_until > now {
             return self.wake(id, paused_until);
         }
+        self.observe_delays(id);
         let unread = self.take_unread(id);
-        let node = self.node(id);
-        match node.turn(now) {
-            Ok(more) => {
-                let more = more || !unread.is_empty();
-                node.process
-                    .as_mut()
-                    .expect("it had a turn")
-                    .inputs
-                    .extend(unread);
-                let node = &self.nodes[&id];
-                let committed = self.checker.observe(node);
-                self.checker
-                    .on_committed(committed.clone(), node, &self.nodes, now);
-                self.readers.on_committed(committed.clone(), node, now);
-                self.histories.on_committed(committed.clone(), node);
-                self.checker.check_followers(node, &self.nodes);
-                self.checker.elections.observe(node, &self.nodes, now);
-                self.checker
-                    .authority
-                    .observe(node, &self.nodes, self.setup.drift_max_ppm, now);
-                let deadline = node.process.as_ref().expect("it had a turn").machine.deadline();
-                let due = node.time_of(deadline);
-                self.check_log_time(id, committed);
-                if self.joins.is_enabled() {
-                    self.observe_joining(id);
-                }
-                self.say_role(id);
-                self.carry(id);
-                self.tell_clients(id);
-                if more {
-                    self.wake_soon(id);
-                }
-                self.wake(id, due.max(now + 100));
-            }
+        let due = match self.node(id).turn(now) {
+            Ok(due) => due.filter(|_| unread.is_empty()),
             Err(reason) => {
                 self.say(Mark::Process, |_| format!("node {id} ends: {reason}"));
                 let is_expected = self.nodes[&id].disk.may_fail();
                 assert!(is_expected, "only broken disks fail: node {id} ends: {reason}");
-                self.node(id).stop();
-                self.carry(id);
-                self.end(id, End::Killed);
+                return self.exit(id);
             }
+        };
+        let process = self.node(id).process.as_mut().expect("it had a turn");
+        process.inputs.events.extend(unread);
+        let is_woken = process.frontend.is_woken();
+        let has_requests = raftline::unstable::has_requests(&process.frontend.queue);
+        self.check_turn(id);
+        self.say_role(id);
+        self.carry(id);
+        match due.filter(|_| !has_requests) {
+            Some(due) => self.wake(id, due.max(now + 100)),
+            None => self.wake_soon(id),
+        }
+        // Its effects may have made the operator replace the process.
+        if is_woken && self.boot(id).is_some() {
+            self.serve(id);
+        }
+        self.tell_clients(id);
+        self.exit_if_stopped(id);
+    }
+
+    /// Checks the invariants after an iteration.
+    fn check_turn(&mut self, id: u64) {
+        let (node, now) = (&self.nodes[&id], self.now);
+        let committed = self.checker.observe(node);
+        self.checker
+            .on_committed(committed.clone(), node, &self.nodes, now);
+        self.readers.on_committed(committed.clone(), node, now);
+        self.histories.on_committed(committed.clone(), node);
+        self.checker.check_followers(node, &self.nodes);
+        self.checker.elections.observe(node, &self.nodes, now);
+        self.checker
+            .authority
+            .observe(node, &self.nodes, self.setup.drift_max_ppm, now);
+        self.observe_delays(id);
+        self.check_returns();
+        self.check_log_time(id, committed);
+        if self.joins.is_enabled() {
+            self.observe_joining(id);
         }
     }
 
@@ -633,7 +643,7 @@ impl World {
         let Some(process) = &self.nodes[&id].process else {
             return;
         };
-        let status = process.machine.raft().status();
+        let status = process.machine().raft().status();
         let (role, term, leader) = (status.role, status.hard_state.term, status.leader);
         if self.roles.insert(id, (role, term)) != Some((role, term)) {
             let leader = leader.map_or("nobody".into(), |leader| leader.to_string());
@@ -653,6 +663,9 @@ impl World {
                         self.checker.on_cluster_id(id, *cluster_id);
                     }
                     let (node, rng) = (self.nodes.get_mut(&id).expect("a node"), &mut self.rng);
+                    if let (Job::Persist(_), Some(process)) = (&job, &mut node.process) {
+                        process.persists_since = Some(self.now);
+                    }
                     if let Job::ClearRecovering = &job {
                         self.checker.on_recovered(node);
                         node.disk.lacks_nothing();
@@ -745,7 +758,7 @@ impl World {
         }
         for done in done {
             self.say_disk(id, &done);
-            self.node(id).process.as_mut().expect("it runs").done.push(done);
+            self.node(id).on_disk(done);
         }
         self.wake_soon(id);
     }
@@ -783,7 +796,7 @@ impl World {
     fn send(&mut self, envelope: Envelope) {
         let (from, to) = (envelope.from.0, envelope.to.0);
         let receiver = self.nodes.get(&to).and_then(|node| node.process.as_ref());
-        let receiver = receiver.map(|process| process.machine.raft());
+        let receiver = receiver.map(|process| process.machine().raft());
         let sender = &self.nodes[&from];
         self.checker.on_send(&envelope, sender.disk.durable(), receiver);
         self.checker.elections.on_send(&envelope, sender.boot, self.now);
@@ -794,14 +807,16 @@ impl World {
             self.network.dialed(to, from)
         };
         let Some(connection) = connection else {
-            return;
+            return self.note_trouble(self.now);
         };
         self.say_sent(&envelope);
         self.check_readable(&envelope);
         self.readiness.on_send(&envelope);
         let body = Body::Message(envelope);
         let (boot, lives) = (self.nodes[&to].boot, self.lives(from, to));
-        for time in self.network.arrivals(self.now, (from, to), &body, &mut self.rng) {
+        let arrivals = self.network.arrivals(self.now, (from, to), &body, &mut self.rng);
+        self.note_arrival(arrivals.iter().max().map_or(self.now + SWEEP_US, |last| *last));
+        for time in arrivals {
             let packet = Packet {
                 from,
                 to,
@@ -831,6 +846,7 @@ impl World {
         let time = transmitted.unwrap_or(self.now)
             + self.network.delay_us(&mut self.rng)
             + self.forwarding.extra_delay_us(self.now, &mut self.rng);
+        self.note_arrival(time);
         self.network
             .send_in_order((connection, from, transmitted.is_some()), body);
         self.at(
@@ -854,7 +870,7 @@ impl World {
     fn call(&mut self, from: u64, to: u64, call: (Term, u64, bytes::Bytes), deadline: u64) {
         let (term, sequence, order) = call;
         let Some(connection) = self.network.dialed(from, to) else {
-            return self.input(from, Input::Answer(sequence, Err(CallError::NotSent)));
+            return self.answer(from, sequence, Err(CallError::NotSent));
         };
         // On other networks, a restarted node can hear from a leader that has not yet reconnected to it.
         if self.network.style.is_tcp {
@@ -872,6 +888,9 @@ impl World {
             );
         }
         let written = !self.network.is_stalled(connection);
+        if !written {
+            self.note_trouble(self.now);
+        }
         self.network.call(from, sequence, connection, written);
         if written {
             self.dispatch(
@@ -903,7 +922,7 @@ impl World {
             && let Some(written) = self.network.end_call(from, sequence, connection)
         {
             let error = CallError::DeadlineExceeded { written };
-            self.input(from, Input::Answer(sequence, Err(error)));
+            self.answer(from, sequence, Err(error));
         }
     }
 
@@ -919,6 +938,7 @@ impl World {
         let is_message = matches!(packet.body, Body::Message(_));
         let is_same = lives == self.lives(from, to);
         if is_same && self.network.is_cut(from, to) {
+            self.note_trouble(self.now);
             if !is_message {
                 // TCP retransmits it.
                 self.after(100 * MS, 300 * MS, Event::Arrive(Box::new(packet)));
@@ -940,7 +960,7 @@ impl World {
             return;
         }
         let input = match body {
-            Body::Message(envelope) => Input::Message(envelope),
+            Body::Message(envelope) => Peer::Raft(envelope).into(),
             Body::Call {
                 term,
                 sequence,
@@ -958,12 +978,20 @@ impl World {
                 if self.network.end_call(to, sequence, connection).is_none() {
                     return;
                 }
-                Input::Answer(sequence, Ok(reply))
+                return self.answer(to, sequence, Ok(reply));
             }
-            Body::StateHash(index, hash) => Input::StateHash { from, index, hash },
+            Body::StateHash(index, hash) => Peer::StateHash {
+                from: NodeId(from),
+                index,
+                hash,
+            }
+            .into(),
             Body::Report(report) => {
                 self.say_report(from, to, &report);
-                Input::Report(from, report)
+                Notice::Report {
+                    from: NodeId(from),
+                    report,
+                }
             }
             Body::Next(_) => unreachable!("it was taken out"),
         };
@@ -994,18 +1022,30 @@ impl World {
             self.say(Mark::Network, |_| {
                 format!("node {from} does not get to {to}: {refusal:?}")
             });
-            self.input(from, Input::Refused(to, refusal));
+            self.input(
+                from,
+                Peer::Refused {
+                    peer: NodeId(to),
+                    refusal,
+                },
+            );
             return self.after(100 * MS, 1500 * MS, again);
         }
         let (own, theirs) = (self.nodes[&from].claim(), self.nodes[&to].claim());
         checker::check_admitted(&self.nodes[&to], &own);
         self.network.connect(from, to, (boot, other), (own, theirs));
         self.say(Mark::Network, |_| format!("node {from} has connected to {to}"));
-        self.input(
-            from,
-            Input::Release(to, self.exchange_reports(from, to).then(Release::current)),
-        );
-        self.input(from, Input::Connected(to, theirs.incarnation));
+        let (peer, incarnation) = (NodeId(to), theirs.incarnation);
+        let release = self.exchange_reports(from, to).then(Release::current);
+        self.node(from)
+            .process
+            .as_mut()
+            .expect("it runs")
+            .effects
+            .connected
+            .insert(to);
+        self.input(from, Notice::Release { peer, release });
+        self.input(from, Peer::Connected { peer, incarnation });
     }
 
     /// Why the handshake fails, as the dialer sees it.
@@ -1055,6 +1095,11 @@ impl World {
         self.say(Mark::Network, |_| {
             format!("the connection of node {from} to {to} ends, closed by {by:?}")
         });
+        self.note_trouble(self.now);
+        let disconnected = |peer| Peer::Disconnected {
+            peer: NodeId(peer),
+            by_peer: by == Some(peer),
+        };
         if self.is_running(from, boots.0) {
             for (sequence, written) in calls {
                 let error = if written {
@@ -1062,27 +1107,21 @@ impl World {
                 } else {
                     CallError::NotSent
                 };
-                self.input(from, Input::Answer(sequence, Err(error)));
+                self.answer(from, sequence, Err(error));
             }
-            self.input(
-                from,
-                Input::Disconnected {
-                    peer: to,
-                    by_peer: by == Some(to),
-                },
-            );
-            self.input(from, Input::Unreachable(to));
+            self.node(from)
+                .process
+                .as_mut()
+                .expect("it runs")
+                .effects
+                .connected
+                .remove(&to);
+            self.input(from, disconnected(to));
             let boot = boots.0;
             self.after(20 * MS, 300 * MS, Event::Dial { from, boot, to });
         }
         if self.is_running(to, boots.1) {
-            self.input(
-                to,
-                Input::Disconnected {
-                    peer: from,
-                    by_peer: by == Some(from),
-                },
-            );
+            self.input(to, disconnected(from));
         }
     }
 
@@ -1137,9 +1176,10 @@ impl World {
     fn end(&mut self, id: u64, end: End) {
         let (node, rng) = (self.nodes.get_mut(&id).expect("a node"), &mut self.rng);
         if let Some(process) = node.process.take() {
-            node.knew = process.machine.raft().membership().clone();
+            node.knew = process.machine().raft().membership().clone();
         }
         node.disk.abandon(end, rng);
+        self.note_trouble(self.now);
         self.checker.invariants.stopped(raftline::raft::NodeId(id));
         self.roles.remove(&id);
         self.network.forget(id);
@@ -1156,194 +1196,11 @@ impl World {
         self.after(10 * MS, most, Event::Start(id));
     }
 
-    // --- clients
-
-    /// Submits one request to a node's current process. The channel closes if there is none.
-    fn submit(&mut self, node: u64, operation: AnyOperation) -> mpsc::UnboundedReceiver<Answer> {
-        let (answers, inbox) = mpsc::unbounded_channel();
-        if let Some(process) = &mut self.node(node).process {
-            let requests = vec![(0, operation)];
-            process.submissions.push(Requests { requests, answers });
-            self.wake_soon(node);
-        }
-        inbox
-    }
-
-    fn on_client(&mut self, n: usize) {
-        if self.is_over {
-            return;
-        }
-        if self.now < self.lull_until && !self.is_calm {
-            return self.at(self.lull_until, Event::Client(n));
-        }
-        let (nodes, now) = (self.whom_to_ask(), self.now);
-        let id = self.clients.choose(n, &nodes, &mut self.rng);
-        let Some(boot) = self.boot(id) else {
-            self.clients.leave(n);
-            return self.after(MS, 50 * MS, Event::Client(n));
-        };
-        let committed = self.checker.invariants.commit_index();
-        self.clients.has_level_2 |= self.nodes[&id].required_level > 1;
-        let submission = self.clients.ask(n, &nodes, now, committed, &mut self.rng);
-        let paused_us = self.nodes[&id].paused_by(now);
-        if let Some(waiting) = &mut self.clients.list[n].waiting {
-            (waiting.boot, waiting.paused_us) = (boot, paused_us);
-        }
-        self.say(Mark::Client, |world| {
-            let waiting = world.clients.list[n].waiting.as_ref();
-            format!(
-                "client {n} asks node {id}: {}",
-                waiting.map(|w| w.describe()).unwrap_or_default()
-            )
-        });
-        self.schedule_requests(n, submission);
-    }
-
-    /// Sends client `n`'s requests together, or one at a time without waiting for replies. `direct` holds them unless
-    /// they are a pipeline.
-    fn schedule_requests(&mut self, n: usize, mut direct: Option<Requests>) {
-        let waiting = self.clients.list[n].waiting.as_ref().expect("it has asked");
-        let (node, boot, all) = (waiting.node, waiting.boot, waiting.pending());
-        let count = if self.rng.one_in(2) { all } else { 1 };
-        let (mut time, pause_us) = (self.now + 50, [100, 2 * MS, 50 * MS][self.rng.below(3) as usize]);
-        for _ in 0..all / count {
-            let event = match &mut direct {
-                Some(Requests { requests, answers }) => Event::Submit {
-                    node,
-                    boot,
-                    submission: Requests {
-                        requests: requests.drain(..count).collect(),
-                        answers: answers.clone(),
-                    },
-                },
-                None => Event::Send {
-                    client: n,
-                    node,
-                    boot,
-                    count,
-                },
-            };
-            time += self.rng.below(pause_us);
-            self.at(time, event);
-        }
-        if let Some(waiting) = &mut self.clients.list[n].waiting {
-            waiting.all_sent = time;
-            if direct.is_none() {
-                waiting.gives_up_at = time + self.setup.request_timeout_ms * MS;
-            }
-        }
-    }
-
-    fn on_send(&mut self, n: usize, count: usize) {
-        self.run_connection(n, |world| world.clients.send(n, count));
-        let waiting = self.clients.list[n].waiting.as_ref();
-        if waiting.is_some_and(|waiting| waiting.has_answers()) {
-            self.after(50, 2 * MS, Event::Collect(n));
-        }
-    }
-
-    /// Calls `poll`, which may poll client `n`'s connection, and passes what that submits to its node.
-    fn run_connection<T>(&mut self, n: usize, poll: impl FnOnce(&mut World) -> T) -> T {
-        let waiting = self.clients.list[n].waiting.as_ref().expect("it has asked");
-        let (id, boot) = (waiting.node, waiting.boot);
-        if let Some(process) = &self.nodes[&id].process {
-            self.clients
-                .port
-                .set_orders_pipelines(process.machine.orders_pipelines());
-        }
-        let result = poll(self);
-        let batches = std::mem::take(&mut self.clients.port.submitted);
-        if !batches.is_empty() && self.is_running(id, boot) {
-            self.node(id)
-                .process
-                .as_mut()
-                .expect("it runs")
-                .batches
-                .extend(batches);
-            self.wake_soon(id);
-            // A request that has waited for earlier ones has its whole timeout on the node.
-            if let Some(waiting) = &mut self.clients.list[n].waiting {
-                waiting.all_sent = waiting.all_sent.max(self.now);
-            }
-        }
-        result
-    }
-
-    /// The nodes that clients may use: usually the members, occasionally all nodes.
-    fn whom_to_ask(&mut self) -> Vec<u64> {
-        let members = self.checker.membership().addresses.keys().map(|id| id.0);
-        let members: Vec<u64> = members.filter(|id| Some(*id) != self.away).collect();
-        if self.away.is_some() {
-            return members;
-        }
-        if members.is_empty() || self.rng.one_in(10) {
-            return self.ids();
-        }
-        members
-    }
-
-    /// Checks for replies to a node's waiting clients after an event on that node.
-    fn tell_clients(&mut self, id: u64) {
-        let boot = self.boot(id);
-        self.judge(id);
-        self.collect_calls(id);
-        let process = self.nodes[&id].process.as_ref();
-        let applied = process.map(|process| process.machine.applied().0);
-        for n in 0..self.clients.list.len() {
-            let Some(waiting) = &mut self.clients.list[n].waiting else {
-                continue;
-            };
-            if let Some(applied) = applied.filter(|_| waiting.node == id && boot == Some(waiting.boot)) {
-                if waiting.hear(applied) {
-                    let process = self.nodes[&id].process.as_ref().expect("it has replied");
-                    self.checker
-                        .authority
-                        .on_script_read(process.machine.raft(), waiting.since);
-                }
-                if waiting.has_lost_rejection() {
-                    self.forwarding.check_lost_rejection(id);
-                }
-            }
-            if waiting.node == id && (waiting.has_answers() || boot != Some(waiting.boot)) {
-                self.after(50, 2 * MS, Event::Collect(n));
-            }
-        }
-    }
-
-    fn on_collect(&mut self, n: usize) {
-        let Some(waiting) = &self.clients.list[n].waiting else {
-            return;
-        };
-        let alive = self.is_running(waiting.node, waiting.boot) && self.now <= waiting.gives_up_at;
-        let before = self.clients.history.len();
-        let is_done = self.run_connection(n, |world| {
-            world.clients.collect(n, world.now, alive, &mut world.rng)
-        });
-        for operation in self.clients.history.iter().skip(before) {
-            self.say(Mark::Client, |_| {
-                format!(
-                    "client {n} sees: {:?} {}: {:?}",
-                    operation.action, operation.key, operation.outcome
-                )
-            });
-            self.checker.on_outcome(operation);
-        }
-        self.checker
-            .check_order(&std::mem::take(&mut self.clients.in_order));
-        std::mem::take(&mut self.clients.pipeline).check(&self.checker);
-        if is_done {
-            // Back off after a failure, or there would be too many unknown outcomes for the linearizability search.
-            let is_well = self.clients.list[n].is_well();
-            let pause = self.clients.pause_us.max(if is_well { 0 } else { 300 * MS });
-            self.after(0, pause, Event::Client(n));
-        }
-    }
-
     /// Periodically checks for problems that cause no event, such as dead connections and overdue replies.
     fn on_sweep(&mut self) {
         self.at(self.now + SWEEP_US, Event::Sweep);
         if !self.joins.is_enabled() {
-            self.readers.read(&mut self.nodes);
+            self.read_feeds();
         }
         self.check_time_and_level();
         let stale = self.network.stale(|id| self.boot(id));
@@ -1355,32 +1212,11 @@ impl World {
         for node in self.nodes.values().filter(|node| node.paused_until <= self.now) {
             checker::check_leader_is_heard(node, self.setup.election_timeout_ms);
         }
+        self.review_allowances();
         self.check_operator();
         self.check_calls();
-        for client in &self.clients.list {
-            let Some(waiting) = &client.waiting else {
-                continue;
-            };
-            let longest = self.longest_request_us(waiting.node, waiting.paused_us, 0);
-            assert!(
-                self.now.saturating_sub(waiting.all_sent) <= longest,
-                "answers in time: node {} has not answered for {} ms, and a request may take {}: {}",
-                waiting.node,
-                (self.now - waiting.all_sent) / MS,
-                self.setup.request_timeout_ms,
-                waiting.describe()
-            );
-        }
-    }
-
-    /// How long a request may take that began when the node had been paused for `paused_us`. It may spend `wait_ms` of
-    /// the node's time in addition to the request timeout.
-    fn longest_request_us(&self, id: u64, paused_us: u64, wait_ms: u64) -> u64 {
-        let stall_ms = self.setup.execution_limits.map_or(0, |(_, ms)| 3 * ms);
-        let timeout_us =
-            (self.setup.request_timeout_ms + stall_ms.max(self.setup.disk_wait_ms) + wait_ms) * MS;
-        let timeout_us = node::slowest_us(timeout_us, self.setup.drift_max_ppm);
-        timeout_us * 11 / 10 + 500 * MS + self.nodes[&id].paused_us.saturating_sub(paused_us)
+        self.check_clients();
+        self.tend_jobs();
     }
 
     // --- the end
@@ -1555,7 +1391,7 @@ impl World {
                 self.checker.invariants.commit_index(),
                 late.iter()
                     .filter_map(|id| self.nodes[id].process.as_ref())
-                    .map(|process| (process.machine.applied().0, process.machine.is_idle()))
+                    .map(|process| (process.machine().applied().0, process.machine().is_idle()))
                     .collect::<Vec<_>>()
             );
         }
@@ -1580,14 +1416,15 @@ impl World {
 
     fn newest_term(&self) -> Term {
         let processes = self.nodes.values().filter_map(|node| node.process.as_ref());
-        let terms = processes.map(|process| process.machine.raft().term());
+        let terms = processes.map(|process| process.machine().raft().term());
         terms.max().unwrap_or_default()
     }
 
     fn has_settled(&self, id: u64) -> bool {
         let committed = self.checker.invariants.commit_index();
         let process = self.nodes[&id].process.as_ref();
-        process.is_some_and(|process| process.machine.applied().0 == committed && process.machine.is_idle())
+        process
+            .is_some_and(|process| process.machine().applied().0 == committed && process.machine().is_idle())
     }
 
     /// Ends the run. Checks that every request gets a reply, that all nodes reach the same state, and that the history
@@ -1601,8 +1438,7 @@ impl World {
         self.agree();
         self.settle_jobs();
         let (expired_fields, evicted_keys) = (self.check_fields(), self.check_cache());
-        let members = self.members();
-        self.readers.check(&mut self.nodes, &members);
+        self.check_feeds();
         let (jobs, deliveries) = (self.check_jobs(), self.check_groups());
         let (checked_waits, undecided) = self.check_histories();
         let evicted_keys = evicted_keys + self.check_full_cache();
@@ -1613,7 +1449,7 @@ impl World {
         self.clients.give_up(self.now);
         let mut history = std::mem::take(&mut self.clients.history);
         let node = &self.nodes[&self.members()[0]];
-        let machine = &node.process.as_ref().expect("all members run").machine;
+        let machine = node.process.as_ref().expect("all members run").machine();
         let count = |wanted: fn(Outcome) -> bool| history.iter().filter(|o| wanted(o.outcome)).count();
         let report = Report {
             simulated_us: self.now,
@@ -1625,6 +1461,9 @@ impl World {
             changes: self.checker.memberships.len() - 1,
             installed: self.nodes.values().map(|node| node.disk.installed).sum(),
             recoveries: self.nodes.values().map(|node| node.disk.recoveries).sum(),
+            is_latest: self.uneven.versions == Versions::Latest,
+            is_at_least_once: self.setup.is_at_least_once,
+            returns: self.readers.returns.count(),
             undecided,
             checked_waits,
             due_reads,

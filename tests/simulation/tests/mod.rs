@@ -1,4 +1,5 @@
 //! The tests of `cargo test --example simulate`.
 
 mod mutants;
+mod scenarios;
 mod seeds;

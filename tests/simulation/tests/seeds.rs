@@ -43,6 +43,22 @@ fn run_seeds(nodes: u64, seeds: Range<u64>) {
         "no served wait was checked for linearizability"
     );
     assert!(has(|report| report.due_reads), "no key was read after its TTL");
+    assert!(has(|report| report.returns), "no element returned");
+    let share = |wanted: fn(&Report) -> bool| {
+        reports.iter().filter(|report| wanted(report)).count() * 100 / reports.len()
+    };
+    assert!(
+        count < 150 || share(|report| report.is_latest) >= 70,
+        "few runs had the latest level"
+    );
+    assert!(
+        count < 150 || share(|report| report.is_at_least_once) >= 40,
+        "few runs had at-least-once delivery"
+    );
+    assert!(
+        count < 150 || share(|report| report.evicted_keys > 0) >= 15,
+        "few runs filled a cache"
+    );
     for report in &reports {
         done += report.done;
         jobs += report.jobs;
@@ -115,88 +131,8 @@ fn automatic_joining_never_forms_two_clusters() {
         count < 30 || changes as u64 > 2 * count,
         "only {changes} membership changes"
     );
-    // In the first two, a new data directory has to resync. In the others, a learner is wiped during its promotion.
-    for seed in [2286, 6407, 4399, 9243] {
+    for seed in 0..3 {
         assert_eq!(run(seed), run(seed), "seed {seed}");
-    }
-}
-
-/// Runs, as (seed, nodes), that once found a bug. The simulator has changed since, so they may no longer reach it.
-const KEPT: [(u64, u64); 65] = [
-    (260_985, 3),
-    (81_009, 3),
-    (241_434, 3),
-    (240_795, 3),
-    (220_802, 7),
-    (220_050, 3),
-    (220_066, 5),
-    (212_495, 7),
-    (10_698, 3),
-    (200_805, 3),
-    (3254, 7),
-    (200_139, 3),
-    (201_288, 3),
-    (202_487, 7),
-    (202_642, 5),
-    (100_723, 5),
-    (100_113, 3),
-    (1604, 7),
-    (2158, 5),
-    (2418, 3),
-    (1959, 3),
-    (2501, 7),
-    (2539, 5),
-    (385, 5),
-    (420, 3),
-    (521, 7),
-    (816, 3),
-    (1068, 3),
-    (351, 3),
-    (455, 3),
-    (469, 3),
-    (712, 3),
-    (714, 3),
-    (742, 5),
-    (1146, 3),
-    (5195, 3),
-    (5382, 3),
-    (5385, 3),
-    (5389, 3),
-    (1496, 7),
-    (2648, 7),
-    (4394, 7),
-    (5650, 5),
-    (6804, 3),
-    (7110, 3),
-    (8273, 7),
-    (9040, 5),
-    (10615, 5),
-    (11849, 7),
-    (17716, 5),
-    (25740, 3),
-    (26520, 3),
-    (29190, 3),
-    (35761, 5),
-    (43149, 3),
-    (57904, 5),
-    (62640, 3),
-    (84045, 3),
-    (96491, 7),
-    (5000306, 7),
-    (2057, 7),
-    (5045, 7),
-    (5642, 7),
-    (10983, 3),
-    (6011103, 3),
-];
-
-#[test]
-fn regression_seeds() {
-    if is_asked_for_others() {
-        return;
-    }
-    for (seed, nodes) in KEPT {
-        run(seed, nodes);
     }
 }
 
@@ -205,23 +141,9 @@ fn a_seed_reproduces_the_same_run() {
     if is_asked_for_others() {
         return;
     }
-    for seed in 0..3 {
+    for seed in 0..10 {
         assert_eq!(run(seed, 3), run(seed, 3), "seed {seed}");
     }
-}
-
-#[test]
-fn caches_are_evicted() {
-    let evicted: usize = (1000..1030).map(|seed| run(seed, 3).evicted_keys).sum();
-    assert!(evicted > 30, "only {evicted} keys were evicted");
-}
-
-#[test]
-fn full_caches_are_evicted_under_a_limit_on_resident_memory() {
-    let filled = (200_000..200_030)
-        .filter(|seed| run(*seed, 3).evicted_keys > 0)
-        .count();
-    assert!(filled >= 15, "only {filled} runs filled their cache");
 }
 
 #[test]

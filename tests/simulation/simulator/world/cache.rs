@@ -6,13 +6,13 @@
 
 use raftline::base::rng::Rng;
 use raftline::kv::{Code, FeatureLevel, Reply};
-use raftline::node::{Answer, AnyOperation, Outcome, ReadMode};
 use raftline::raft::Index;
-use tokio::sync::mpsc::UnboundedReceiver;
 
 use super::{Event, MS, Mark, World};
+use crate::simulator::connection::Pending;
 use crate::simulator::memory::RESERVED;
 use crate::simulator::node::Setup;
+use crate::simulator::request::{Request, arguments, words};
 
 /// No other workload uses this database.
 const DB: u16 = 6;
@@ -25,16 +25,8 @@ const EXECUTION_BYTES: u64 = 8 << 20;
 /// Its string is too large for a slice of the event loop, and for the budget.
 const OVER_BUDGET: &str = "redis.call('SET', 'over-budget', 1) return #string.rep('x', 1e7)";
 
-/// Lower seeds have no cache, so that those in the mutation table stay valid.
-const FIRST_SEED: u64 = 1000;
-
-/// Lower seeds have no limit on resident memory, for the same reason. From this one on, every run has a cache.
-const FIRST_RESIDENT_SEED: u64 = 100_000;
+/// A dozen values fill it, so that short runs evict too.
 const RESIDENT_LIMIT_BYTES: u64 = 600_000;
-
-/// From this seed on, a dozen values fill that limit, so that short runs evict too. No setting rules out the cache
-/// or its burst.
-const FIRST_FILLING_SEED: u64 = 200_000;
 
 /// What remains of `maxmemory` after the faults.
 const LOWERED_PERCENT: u64 = 70;
@@ -60,37 +52,34 @@ pub struct Cache {
     /// A larger cache must fill in the same time.
     value_bytes: u64,
     /// The attempts to make the database a cache, until one succeeds.
-    settings: Option<Vec<UnboundedReceiver<Answer>>>,
-    writes: Vec<UnboundedReceiver<Answer>>,
+    settings: Option<Vec<Pending>>,
+    /// Each with whether a deposed leader lacked the feature level when it was sent.
+    writes: Vec<(Pending, bool)>,
 }
 
 impl Cache {
-    pub fn new(seed: u64) -> Cache {
+    /// One run in three has a cache, if its feature level allows one. That raises a `max_pending` too low for the burst.
+    pub fn new(seed: u64, setup: &mut Setup) -> Cache {
         let mut rng = Rng::new(seed ^ u64::from_le_bytes(*b"eviction"));
-        let is_used = seed >= FIRST_SEED && rng.one_in(2) || seed >= FIRST_RESIDENT_SEED;
-        let (resident_limit_bytes, value_bytes) = match seed >= FIRST_RESIDENT_SEED && !rng.one_in(4) {
-            true if seed >= FIRST_FILLING_SEED => (RESIDENT_LIMIT_BYTES, 10 * VALUE_BYTES),
-            true => (RESIDENT_LIMIT_BYTES, 3 * VALUE_BYTES),
-            false => (0, VALUE_BYTES),
+        let is_used = rng.one_in(3)
+            && setup
+                .max_feature_level
+                .is_none_or(|level| level >= FeatureLevel::V4.0);
+        if is_used {
+            setup.max_pending = setup.max_pending.max(BURST_PENDING);
+        }
+        let (resident_limit_bytes, value_bytes) = match rng.one_in(4) {
+            true => (0, VALUE_BYTES),
+            false => (RESIDENT_LIMIT_BYTES, 10 * VALUE_BYTES),
         };
         Cache {
             is_used,
             resident_limit_bytes,
-            has_maxmemory: resident_limit_bytes > 0 && seed >= FIRST_FILLING_SEED && seed % 3 == 1,
+            has_maxmemory: resident_limit_bytes > 0 && rng.one_in(3),
             value_bytes,
             rng,
             settings: Some(Vec::new()),
             writes: Vec::new(),
-        }
-    }
-
-    /// Lifts the settings under which a run could not fill a cache.
-    pub fn permit(seed: u64, setup: &mut Setup) {
-        if seed >= FIRST_FILLING_SEED {
-            setup
-                .max_feature_level
-                .take_if(|level| *level < FeatureLevel::V4.0);
-            setup.max_pending = setup.max_pending.max(BURST_PENDING);
         }
     }
 
@@ -100,11 +89,12 @@ impl Cache {
     }
 
     /// Makes the database a cache. `maxmemory` gets this part of the limit, if the run uses it.
-    fn setting(&self, percent: u64) -> AnyOperation {
-        match self.has_maxmemory {
-            true => AnyOperation::set_limited_cache(DB, self.resident_limit_bytes / 100 * percent),
-            false => AnyOperation::set_cache_database(DB),
-        }
+    fn setting(&self, percent: u64) -> String {
+        let limit = format!(" maxmemory {}", self.resident_limit_bytes / 100 * percent);
+        format!(
+            "CONFIG SET cache-databases {DB}{}",
+            if self.has_maxmemory { &limit } else { "" }
+        )
     }
 
     /// A simulated disk drops a transfer at one chunk in fifty, so a snapshot must have fewer.
@@ -117,18 +107,18 @@ impl Cache {
     }
 }
 
-fn write(key: &str, bytes: u64, has_ttl: bool) -> AnyOperation {
-    let offset = (bytes - 1).to_string();
-    let steps: [&[&str]; 2] = [&["SETRANGE", key, &offset, "x"], &["EXPIRE", key, "999999999"]];
-    AnyOperation::transaction(&steps[..1 + usize::from(has_ttl)])
-        .and_then(|operation| operation.in_database(DB))
-        .expect("valid commands")
-}
-
-fn has_succeeded(inbox: &mut UnboundedReceiver<Answer>) -> bool {
-    inbox
-        .try_recv()
-        .is_ok_and(|answer| matches!(answer.outcome, Outcome::Reply(Reply::Ok | Reply::List(_))))
+fn write(key: &str, bytes: u64, has_ttl: bool) -> Request {
+    let steps = [
+        format!("SETRANGE {key} {} x", bytes - 1),
+        format!("EXPIRE {key} 999999999"),
+    ];
+    Request::transaction(
+        steps
+            .iter()
+            .take(1 + usize::from(has_ttl))
+            .map(|step| words(step)),
+    )
+    .in_database(DB)
 }
 
 impl World {
@@ -165,14 +155,14 @@ impl World {
         );
         self.cache
             .settings
-            .take_if(|attempts| attempts.iter_mut().any(has_succeeded));
+            .take_if(|attempts| attempts.iter().any(|attempt| attempt.reply() == Some(Reply::Ok)));
         if self.cache.settings.is_some() {
-            let inbox = self.submit(id, self.cache.setting(100));
-            self.cache.settings.get_or_insert_default().push(inbox);
+            let attempt = self.submit(id, self.cache.setting(100));
+            self.cache.settings.get_or_insert_default().push(attempt);
         } else if self.cache.rng.one_in(40) {
             self.submit_long_script(id);
         } else {
-            let inbox = self.submit(
+            let pending = self.submit(
                 id,
                 write(
                     &self.cache.writes.len().to_string(),
@@ -180,18 +170,25 @@ impl World {
                     has_ttl,
                 ),
             );
-            self.cache.writes.push(inbox);
+            self.cache.writes.push((pending, self.has_leader_below_level_4()));
             if self.cache.resident_limit_bytes > 0 {
                 // Its node tells the others of this read.
-                let read = AnyOperation::parse(&["STRLEN", "0"], ReadMode::Quorum);
-                self.submit(
-                    id,
-                    read.and_then(|read| read.in_database(DB))
-                        .expect("a valid command"),
-                );
+                self.submit(id, Request::from("STRLEN 0").in_database(DB));
             }
         }
         self.at(self.lull_until.max(self.now + pause_us), Event::FillCache);
+    }
+
+    /// A leader that is cut off may not know that its successor has raised the level.
+    fn has_leader_below_level_4(&self) -> bool {
+        let mut machines = self
+            .nodes
+            .values()
+            .filter_map(|node| Some(node.process.as_ref()?.machine()));
+        machines.any(|machine| {
+            let is_deposed = machine.is_leader() && machine.raft().term() < self.newest_term();
+            is_deposed && machine.versions().level < FeatureLevel::V4
+        })
     }
 
     fn submit_long_script(&mut self, id: u64) {
@@ -202,8 +199,7 @@ impl World {
         for node in self.nodes.values_mut().filter(|node| node.is_leader()) {
             node.delay_next_scripts(1, us);
         }
-        let script = AnyOperation::parse(&["EVAL", OVER_BUDGET, "0"], ReadMode::Quorum);
-        self.submit(id, script.expect("a valid command"));
+        self.submit(id, arguments(&["EVAL", OVER_BUDGET, "0"]));
     }
 
     /// Runs when the cluster has settled. Returns a lower bound on the number of evicted keys.
@@ -226,13 +222,13 @@ impl World {
             keys.len()
         );
         let mut written: usize = 0;
-        for (key, inbox) in self.cache.writes.iter_mut().enumerate() {
-            match inbox.try_recv().map(|answer| answer.outcome) {
-                Ok(Outcome::Reply(Reply::List(_))) => written += 1,
-                Ok(Outcome::Reply(Reply::Error(error))) if error.code != Code::UnknownResult => {
-                    // A leader that is cut off may not know that its successor has raised the level.
+        for (key, (pending, has_deposed_leader)) in self.cache.writes.iter().enumerate() {
+            match pending.reply() {
+                Some(Reply::List(_)) => written += 1,
+                Some(Reply::Error(error)) if error.code != Code::UnknownResult => {
                     assert!(
-                        TEMPORARY.contains(&error.code) || error.text.contains("needs feature level"),
+                        TEMPORARY.contains(&error.code)
+                            || *has_deposed_leader && error.text.contains("needs feature level"),
                         "a cache makes space: write {key} got {error}"
                     );
                     assert!(
@@ -262,14 +258,16 @@ impl World {
         self.agree();
         // The faults may have defeated every earlier attempt.
         let (id, bytes) = (self.any_member(), self.cache.value_bytes);
-        let mut inbox = self.submit(id, self.cache.setting(LOWERED_PERCENT));
-        assert_eq!(self.await_job_reply(id, &mut inbox), Some(Reply::Ok));
+        assert_eq!(
+            self.call_node(id, self.cache.setting(LOWERED_PERCENT)),
+            Some(Reply::Ok)
+        );
         self.say(Mark::World, |_| "the cache is filled".into());
         let count = (self.cache.max_bytes() / bytes) as usize;
         for n in 0..count {
             let id = self.any_member();
-            let inbox = self.submit(id, write(&format!("fill{n}"), bytes, false));
-            self.expect_stored(id, inbox, "a full cache takes a write");
+            let pending = self.submit(id, write(&format!("fill{n}"), bytes, false));
+            self.expect_stored(&pending, "a full cache takes a write");
         }
         if let Some(leader) = self
             .newest_leader()
@@ -280,10 +278,10 @@ impl World {
             self.run_until(self.now + MS);
             let burst: [_; BURST] = std::array::from_fn(|n| {
                 let id = self.any_member();
-                (id, self.submit(id, write(&format!("burst{n}"), bytes, false)))
+                self.submit(id, write(&format!("burst{n}"), bytes, false))
             });
-            for (id, inbox) in burst {
-                self.expect_stored(id, inbox, "a full cache takes a burst behind a script");
+            for pending in burst {
+                self.expect_stored(&pending, "a full cache takes a burst behind a script");
             }
         }
         self.check_used_memory();
@@ -296,16 +294,11 @@ impl World {
     }
 
     /// Also checks that the committed data is within `max_memory`.
-    fn expect_stored(&mut self, id: u64, mut inbox: UnboundedReceiver<Answer>, property: &str) {
-        let end = self.now + 2 * self.setup.request_timeout_ms * MS;
-        while inbox.is_empty() && self.now < end {
-            self.run_until(self.now + MS);
-        }
-        let outcome = inbox.try_recv().map(|answer| answer.outcome);
+    fn expect_stored(&mut self, pending: &Pending, property: &str) {
         let stored = Reply::List(vec![Reply::Integer(self.cache.value_bytes.cast_signed())]);
         assert!(
-            matches!(&outcome, Ok(Outcome::Reply(reply)) if *reply == stored),
-            "{property}: node {id} replies {outcome:?}"
+            self.await_reply(pending) == Some(stored),
+            "{property}: the reply is {pending:?}"
         );
         let (bytes, limit) = (self.readers.store().bytes(), self.setup.max_memory_bytes);
         assert!(
@@ -320,13 +313,9 @@ impl World {
         }
         // The eviction follows the last write.
         self.agree();
-        let (id, script) = (
-            self.any_member(),
-            AnyOperation::parse(&["EVAL", USED_MEMORY, "0"], ReadMode::Quorum),
-        );
-        let mut inbox = self.submit(id, script.expect("a valid command"));
+        let id = self.any_member();
         let (reply, limit) = (
-            self.await_job_reply(id, &mut inbox),
+            self.call_node(id, arguments(&["EVAL", USED_MEMORY, "0"])),
             self.cache.resident_limit_bytes / 100 * LOWERED_PERCENT,
         );
         assert!(
@@ -338,7 +327,7 @@ impl World {
     fn check_reservations(&self) {
         for id in self.members() {
             let process = self.nodes[&id].process.as_ref().expect("all members run");
-            for (account, bytes) in process.machine.memory_accounts() {
+            for (account, bytes) in process.machine().memory_accounts() {
                 assert!(
                     bytes == 0 || !RESERVED.contains(&account),
                     "an idle node reserves no memory: node {id} has {bytes} bytes for {account}"

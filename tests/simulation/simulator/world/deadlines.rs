@@ -6,12 +6,12 @@
 
 use raftline::base::rng::Rng;
 use raftline::kv::{Code, FeatureLevel, Reply};
-use raftline::node::{Answer, AnyOperation, Outcome, ReadMode};
-use tokio::sync::mpsc::UnboundedReceiver;
 
 use super::histories::{any_read, finds_key, parse};
 use super::{MS, Mark, World};
+use crate::simulator::connection::Pending;
 use crate::simulator::network::STALL_MAX_US;
+use crate::simulator::request::arguments;
 
 /// How long a read may find a key that is due: 5 ms and the latency of a write.
 const MARGIN_US: u64 = 15 * MS;
@@ -26,7 +26,7 @@ struct Read {
     node: u64,
     description: String,
     overdue_us: u64,
-    inbox: UnboundedReceiver<Answer>,
+    pending: Pending,
 }
 
 impl World {
@@ -52,7 +52,7 @@ impl World {
         let end = self.now + self.hold_writes(leader, &mut rng);
         self.run_until(self.now + 10 * MS);
         let holder = if rng.one_in(2) { leader } else { self.any_member() };
-        let mut renewal = self.submit(holder, parse(&format!("LEASE KEEPALIVE {lease}"), &mut rng));
+        let renewal = self.submit(holder, parse(&format!("LEASE KEEPALIVE {lease}"), &mut rng));
         let mut reads = Vec::new();
         self.run_until(due_at + MARGIN_US);
         while self.now < end {
@@ -67,18 +67,18 @@ impl World {
                 node,
                 description,
                 overdue_us: self.now - due_at,
-                inbox: self.submit(node, operation),
+                pending: self.submit(node, operation),
             });
             self.run_until(self.now + rng.below(100 * MS));
         }
         self.network.lift_bandwidth_limit();
         self.agree();
-        let reply = reply_in(&mut renewal, "LEASE KEEPALIVE");
+        let reply = reply_in(&renewal, "LEASE KEEPALIVE");
         assert!(
             !matches!(&reply, Reply::Error(error) if error.code == Code::Err),
             "a lease outlasts its renewal's wait: node {holder} replies {reply:?}, and {leader} was the leader"
         );
-        reads.iter_mut().for_each(Read::check);
+        reads.iter().for_each(Read::check);
         reads.len()
     }
 
@@ -89,8 +89,7 @@ impl World {
 
     fn write_anywhere(&mut self, command: &str, rng: &mut Rng) -> Option<Reply> {
         let node = self.any_member();
-        let mut inbox = self.submit(node, parse(command, rng));
-        self.await_job_reply(node, &mut inbox)
+        self.call_node(node, parse(command, rng))
     }
 
     /// Returns for about how long.
@@ -116,16 +115,15 @@ impl World {
         });
         self.node(leader).delay_next_scripts(count, each_us);
         for _ in 0..count {
-            let script = AnyOperation::parse(&["EVAL", SLOW_SCRIPT, "0"], ReadMode::Quorum);
-            self.submit(leader, script.expect("a valid command"));
+            self.submit(leader, arguments(&["EVAL", SLOW_SCRIPT, "0"]));
         }
     }
 }
 
 impl Read {
-    fn check(&mut self) {
+    fn check(&self) {
         assert!(
-            !finds_key(&reply_in(&mut self.inbox, &self.description)),
+            !finds_key(&reply_in(&self.pending, &self.description)),
             "no read finds a key that is due: {} on node {} finds it {} ms after its TTL",
             self.description,
             self.node,
@@ -134,9 +132,7 @@ impl Read {
     }
 }
 
-fn reply_in(inbox: &mut UnboundedReceiver<Answer>, command: &str) -> Reply {
-    match inbox.try_recv().map(|answer| answer.outcome) {
-        Ok(Outcome::Reply(reply)) => reply,
-        other => panic!("answers in time: {command} has {other:?} on an idle cluster"),
-    }
+fn reply_in(pending: &Pending, command: &str) -> Reply {
+    let reply = pending.reply();
+    reply.unwrap_or_else(|| panic!("answers in time: {command} has no reply on an idle cluster"))
 }

@@ -1,11 +1,11 @@
 //! Pauses the disks of all members, or of all followers, on a cluster that has recovered from its faults.
 //!
 //! The pause outlasts the request timeout and the disk stall timeout, and each member has a pop in flight. The leader
-//! must stay, and reads must continue. If requests wait for disks, no pop may time out. Otherwise its element returns.
+//! must stay, and reads must continue. If requests wait for disks, no pop may time out. Otherwise its element returns,
+//! as does that of a client that gives up and closes its connection.
 
 use raftline::base::rng::Rng;
 use raftline::kv::{Code, FeatureLevel, Reply};
-use raftline::node::{AnyOperation, ReadMode};
 
 use super::{MS, Mark, World};
 use crate::simulator::network::STALL_MAX_US;
@@ -13,13 +13,9 @@ use crate::simulator::network::STALL_MAX_US;
 /// Shorter than in production, so that the hangs among the faults can exceed it.
 const WAIT_MS: u64 = 8000;
 
-/// Half of the runs wait for disks.
-pub(super) fn wait_ms(seed: u64) -> u64 {
-    Rng::new(seed ^ u64::from_le_bytes(*b"diskwait")).below(2) * WAIT_MS
-}
-
-fn command(line: &str) -> AnyOperation {
-    AnyOperation::parse(&line.split(' ').collect::<Vec<_>>(), ReadMode::Quorum).expect("a valid command")
+/// Waiting for disks is the default, which an explicit timeout turns off.
+pub(super) fn any_wait_ms(rng: &mut Rng) -> u64 {
+    if rng.one_in(3) { 0 } else { WAIT_MS }
 }
 
 impl World {
@@ -38,14 +34,14 @@ impl World {
         self.agree();
         let push = format!("RPUSH paused{}", " job".repeat(members.len()));
         if let Some(leader) = self.newest_leader()
-            && let Some(Reply::Integer(jobs)) = self.reply_from(leader, &push)
+            && let Some(Reply::Integer(jobs)) = self.call_node(leader, push)
         {
             let mut paused = members;
             if rng.one_in(2) {
                 paused.retain(|id| *id != leader);
             }
-            let popped = self.pop_during_pause(leader, &paused);
-            let left = self.reply_from(leader, "LLEN paused");
+            let popped = self.pop_during_pause(leader, &paused, &mut rng);
+            let left = self.call_node(leader, "LLEN paused");
             assert!(
                 left == Some(Reply::Integer(jobs - popped)),
                 "an unsent pop returns: {popped} of {jobs} jobs were received, and {left:?} are left"
@@ -55,7 +51,7 @@ impl World {
     }
 
     /// Returns how many pops received a job.
-    fn pop_during_pause(&mut self, leader: u64, paused: &[u64]) -> i64 {
+    fn pop_during_pause(&mut self, leader: u64, paused: &[u64], rng: &mut Rng) -> i64 {
         let pause_us = (self.setup.request_timeout_ms + 3000) * MS;
         self.say(Mark::Fault, |_| {
             format!("the disks of {paused:?} pause for {} ms", pause_us / MS)
@@ -64,17 +60,21 @@ impl World {
             let dues = self.node(id).disk.hang(2 * pause_us);
             self.expect_disk(id, dues);
         }
-        let pops: Vec<_> = self
+        let mut pops: Vec<_> = self
             .members()
             .into_iter()
-            .map(|id| (id, self.submit(id, command("LPOP paused"))))
+            .map(|id| self.submit(id, ["LPOP paused", "BLPOP paused 0"][rng.below(2) as usize]))
             .collect();
-        self.run_until(self.now + pause_us);
+        self.run_until(self.now + pause_us / 2);
+        for pop in pops.extract_if(.., |pop| pop.is_waiting() && rng.one_in(3)) {
+            self.give_up(&pop.connection);
+        }
+        self.run_until(self.now + pause_us / 2);
         assert!(
             self.nodes[&leader].is_leader(),
             "a leader yields only to better disks: node {leader} has stepped down"
         );
-        let read = self.reply_from(leader, "LLEN paused");
+        let read = self.call_node(leader, "LLEN paused");
         // The pops can fill a small `max_pending`.
         assert!(
             matches!(read, Some(Reply::Integer(_))) || has_code(read.as_ref(), Code::Busy),
@@ -87,20 +87,15 @@ impl World {
         }
         self.agree();
         let mut popped = 0;
-        for (id, mut inbox) in pops {
-            let reply = self.await_job_reply(id, &mut inbox);
+        for pop in pops {
+            let (id, reply) = (pop.connection.node, self.await_reply(&pop));
             assert!(
                 self.setup.disk_wait_ms == 0 || !has_code(reply.as_ref(), Code::UnknownResult),
                 "writes outlast a disk pause: node {id} replies {reply:?}"
             );
-            popped += i64::from(matches!(reply, Some(Reply::Value(_))));
+            popped += i64::from(matches!(reply, Some(Reply::Value(_) | Reply::List(_))));
         }
         popped
-    }
-
-    fn reply_from(&mut self, id: u64, line: &str) -> Option<Reply> {
-        let mut inbox = self.submit(id, command(line));
-        self.await_job_reply(id, &mut inbox)
     }
 }
 

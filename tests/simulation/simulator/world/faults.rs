@@ -1,7 +1,6 @@
 //! Faults of links, connections, processes, disks and clocks, whether spontaneous or caused by the operator.
 
 use raftline::base::rng::Rng;
-use raftline::node::{Operation, Request, Stamp, Submission};
 use raftline::raft::{Membership, NodeId};
 
 use super::{Event, MS, Mark, World};
@@ -236,6 +235,9 @@ impl World {
             return;
         }
         let leader = self.newest_leader();
+        if fault != Fault::Heal {
+            self.note_trouble(self.now);
+        }
         match fault {
             Fault::Close => {
                 let by = [None, Some(id), Some(other)][self.rng.below(3) as usize];
@@ -330,6 +332,7 @@ impl World {
 
     pub(super) fn pause(&mut self, id: u64, pause: u64) {
         let until = self.now + pause;
+        self.note_trouble(until);
         let node = self.node(id);
         node.paused_us += pause;
         node.paused_until = node.paused_until.max(until);
@@ -359,7 +362,7 @@ impl World {
         }
         let timeout_us = self.setup.election_timeout_ms * MS;
         let away_us = timeout_us + self.rng.below(3 * timeout_us);
-        self.order(leader, Operation::Snapshot, (away_us / 2, away_us));
+        self.order(leader, "RAFT SNAPSHOT", (away_us / 2, away_us));
         self.at(self.now + away_us, Event::Strike(Fault::Heal, follower));
         let (jobs, hang_us) = (self.rng.below(4), 2 * timeout_us + self.rng.below(4 * timeout_us));
         if self.rng.one_in(2) {
@@ -444,7 +447,11 @@ impl World {
 
     pub(super) fn newest_leader(&self) -> Option<u64> {
         let leaders = self.nodes.values().filter(|node| node.is_leader());
-        let term = |node: &&Node| node.process.as_ref().map(|process| process.machine.raft().term());
+        let term = |node: &&Node| {
+            node.process
+                .as_ref()
+                .map(|process| process.machine().raft().term())
+        };
         leaders.max_by_key(term).map(|node| node.id)
     }
 
@@ -535,7 +542,7 @@ impl World {
     /// process.
     pub(super) fn memberships_in_force(&self) -> impl Iterator<Item = &Membership> {
         let latest = self.nodes.values().map(|node| match &node.process {
-            Some(process) => process.machine.raft().membership(),
+            Some(process) => process.machine().raft().membership(),
             None => &node.knew,
         });
         std::iter::once(self.checker.membership()).chain(latest)
@@ -584,31 +591,7 @@ impl World {
         }
         self.note_loss();
         self.node(id).disk.was_asked_to_rebuild = true;
-        self.order(id, Operation::Rebuild, (50, 2 * MS));
-    }
-
-    /// Submits an operation to a node after a delay, and discards the reply.
-    pub(super) fn order(&mut self, node: u64, operation: Operation, wait_us: (u64, u64)) {
-        let Some(boot) = self.boot(node) else {
-            return;
-        };
-        let (answers, _) = tokio::sync::mpsc::unbounded_channel();
-        let requests = vec![Request { ticket: 0, operation }];
-        let at = Stamp::default();
-        let submission = Submission {
-            requests,
-            answers,
-            at,
-        };
-        self.after(
-            wait_us.0,
-            wait_us.1,
-            Event::Submit {
-                node,
-                boot,
-                submission: submission.into(),
-            },
-        );
+        self.order(id, "RAFT REBUILD", (50, 2 * MS));
     }
 
     fn end_some(&mut self, fault: Fault, id: u64) {
@@ -624,11 +607,10 @@ impl World {
             if self.boot(id).is_none() {
                 continue;
             }
-            if fault == Fault::Stop {
-                self.node(id).stop();
-                self.carry(id);
+            match fault {
+                Fault::Stop => self.begin_to_stop(id),
+                _ => self.end(id, end),
             }
-            self.end(id, end);
         }
     }
 }

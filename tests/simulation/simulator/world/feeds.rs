@@ -1,18 +1,21 @@
 //! Change feed readers. Each follows one node, and resumes on another from the last revision that it knows to be
 //! complete. They must see the committed log's events in order, without gaps or duplicates.
+//!
+//! They use the node's handle, as a connection does, and so can tell at any time up to where their feed is complete.
 
-use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use raftline::base::rng::Rng;
 use raftline::kv::{Code, Cursor, Event, History, Reply, Store};
-use raftline::node::{Feed, Operation, Outcome, ReadMode, Request, Stamp, Submission};
+use raftline::node::{Answer, Feed, Operation, Outcome, ReadMode, Request, Stamp, Submission};
 use raftline::raft::{Index, Payload};
 use tokio::sync::mpsc;
 
 use super::returns::Returns;
-use crate::simulator::node::{Effects, Node};
+use super::{MS, World};
+use crate::simulator::node::Node;
+use crate::simulator::registers::Registers;
 
 pub struct Readers {
     rng: Rng,
@@ -23,6 +26,7 @@ pub struct Readers {
     cursor: Cursor,
     events: Vec<Event>,
     pub(super) returns: Returns,
+    pub(super) registers: Registers,
 }
 
 struct Reader {
@@ -39,7 +43,8 @@ struct Reader {
 struct Source {
     node: u64,
     boot: u64,
-    feed: Feed,
+    inbox: mpsc::UnboundedReceiver<Answer>,
+    feed: Option<Feed>,
 }
 
 impl Readers {
@@ -60,6 +65,7 @@ impl Readers {
             history,
             events: Vec::new(),
             returns: Returns::default(),
+            registers: Registers::default(),
         }
     }
 
@@ -81,7 +87,7 @@ impl Readers {
         let Some(process) = &node.process else { return };
         for index in indexes.start().0..=indexes.end().0 {
             let entry = process
-                .machine
+                .machine()
                 .raft()
                 .log()
                 .entry(Index(index))
@@ -90,6 +96,7 @@ impl Readers {
                 Payload::Command(bytes) => {
                     self.store.replay(index, bytes.clone()).expect("a valid entry");
                     self.returns.on_applied(&self.store, bytes, now);
+                    self.registers.on_applied(&self.store);
                 }
                 Payload::Noop | Payload::Membership(_) => self.store.advance(index),
             }
@@ -102,75 +109,92 @@ impl Readers {
             {}
         }
     }
+}
 
-    /// Has each reader read the available events, after choosing a node if necessary.
-    pub fn read(&mut self, nodes: &mut BTreeMap<u64, Node>) {
-        for reader in &mut self.list {
+impl World {
+    /// Has each reader read the available events, and sometimes move to another node.
+    pub(super) fn read_feeds(&mut self) {
+        for n in 0..self.readers.list.len() {
+            let (reader, rng) = (&mut self.readers.list[n], &mut self.readers.rng);
             reader.source.take_if(|source| {
-                let node = &nodes[&source.node];
+                let node = &self.nodes[&source.node];
                 node.process.is_none() || node.boot != source.boot
             });
-            if reader.source.is_none() || self.rng.one_in(4) {
-                let place = self.rng.below(nodes.len() as u64) as usize;
-                if let Some(node) = nodes.values_mut().nth(place) {
-                    reader.start(node);
-                }
+            if let Some(source) = &reader.source {
+                reader.read(&self.nodes[&source.node]);
             }
-            reader.read();
+            if reader.source.is_none() || rng.one_in(4) && !self.is_over {
+                let id = 1 + rng.below(self.nodes.len() as u64);
+                reader.start(&self.nodes[&id]);
+                self.wake_soon(id);
+            }
         }
     }
 
     /// Has each member in turn serve all readers up to its applied index, and checks their events. All members must
     /// have applied the log.
-    pub fn check(&mut self, nodes: &mut BTreeMap<u64, Node>, members: &[u64]) {
-        for member in members {
-            for reader in &mut self.list {
-                let node = nodes.get_mut(member).expect("a member");
-                reader.start(node);
-                reader.read();
-                // The leader may have removed an expired key meanwhile.
-                let process = node.process.as_ref().expect("all members run");
-                reader.check(&self.events, process.machine.applied().0.0);
+    pub(super) fn check_feeds(&mut self) {
+        for id in self.members() {
+            for n in 0..self.readers.list.len() {
+                self.readers.list[n].start(&self.nodes[&id]);
+                self.wake_soon(id);
+                // The leader may remove an expired key meanwhile.
+                let process = self.nodes[&id].process.as_ref().expect("all members run");
+                let applied = process.machine().applied().0.0;
+                self.run_until(self.now + MS / 4);
+                let reader = &mut self.readers.list[n];
+                reader.read(&self.nodes[&id]);
+                reader.check(&self.readers.events, applied);
             }
         }
     }
 }
 
 impl Reader {
-    /// Resumes on this node, if it serves feeds.
-    fn start(&mut self, node: &mut Node) {
-        let (id, boot) = (node.id, node.boot);
-        let Some(process) = &mut node.process else { return };
+    /// Asks this node to resume the feed.
+    fn start(&mut self, node: &Node) {
+        let Some(process) = &node.process else { return };
         self.source = None;
-        if process.machine.applied().0.0 < self.complete {
+        if process.machine().applied().0.0 < self.complete {
             // This node would first have to confirm that the revision exists. Another node has it.
             return;
         }
         // The events of an incomplete revision will be delivered again.
         self.seen.retain(|event| event.revision() <= self.complete);
-        let (answers, mut inbox) = mpsc::unbounded_channel();
+        let (answers, inbox) = mpsc::unbounded_channel();
         let operation = Operation::Feed {
             prefix: Bytes::from(self.prefix),
             from: Some(self.complete),
             mode: ReadMode::Stale,
         };
-        let requests = vec![Request { ticket: 0, operation }];
-        let at = Stamp::default();
         let submission = Submission {
-            requests,
+            requests: vec![Request { ticket: 0, operation }],
             answers,
-            at,
+            at: Stamp::default(),
         };
-        process.machine.submit(submission, &mut Effects::default());
-        match inbox.try_recv().expect("an answer at once").outcome {
-            Outcome::Feed(feed) => self.source = Some(Source { node: id, boot, feed }),
+        self.source = process.frontend.node.submit(submission).ok().map(|()| Source {
+            node: node.id,
+            boot: node.boot,
+            inbox,
+            feed: None,
+        });
+    }
+
+    /// Takes the node's answer, if that has just arrived.
+    fn receive(&mut self, node: &Node) {
+        let Some(source) = &mut self.source else { return };
+        let Ok(answer) = source.inbox.try_recv() else {
+            return;
+        };
+        match answer.outcome {
+            Outcome::Feed(feed) => return source.feed = Some(feed),
             Outcome::Reply(Reply::Error(error)) if error.code == Code::Compacted => {
-                self.begin_anew(process.machine.applied().0.0);
+                self.begin_anew(node.process.as_ref().expect("it runs").machine().applied().0.0);
             }
-            Outcome::Reply(Reply::Error(error)) if error.code == Code::ClusterDown => {}
-            Outcome::Reply(Reply::Error(error)) if error.code == Code::Busy => {}
+            Outcome::Reply(Reply::Error(error)) if matches!(error.code, Code::ClusterDown | Code::Busy) => {}
             other => panic!("fitting answers: FEED was answered {other:?}"),
         }
+        self.source = None;
     }
 
     /// Restarts after the missed events were compacted. A real client would read the keys and continue from there.
@@ -180,15 +204,18 @@ impl Reader {
         self.complete = self.from;
     }
 
-    fn read(&mut self) {
-        let Some(source) = &self.source else { return };
+    fn read(&mut self, node: &Node) {
+        self.receive(node);
+        let Some(feed) = self.source.as_ref().and_then(|source| source.feed.as_ref()) else {
+            return;
+        };
         let mut events = Vec::new();
         loop {
-            match source.feed.read(&mut events) {
+            match feed.read(&mut events) {
                 Ok(true) => {}
                 Ok(false) => {
                     // Add the bookmark that a client would receive.
-                    events.push(Event::mark(source.feed.complete()));
+                    events.push(Event::mark(feed.complete()));
                     break;
                 }
                 // The next node's reply determines how to continue.

@@ -6,10 +6,10 @@
 use bytes::Bytes;
 use raftline::base::rng::Rng;
 use raftline::kv::{Code, FeatureLevel, Reply};
-use raftline::node::{Answer, AnyOperation, Outcome};
-use tokio::sync::mpsc::UnboundedReceiver;
 
 use super::{Event, MS, World};
+use crate::simulator::connection::Pending;
+use crate::simulator::request::{Request, arguments};
 
 /// No other workload uses these databases.
 const SWAPPED: [u16; 2] = [3, 4];
@@ -20,7 +20,7 @@ const TTL_MAX_MS: u64 = 1000;
 pub struct Fields {
     rng: Rng,
     /// The database and the reply of each request. Request `n` sets the fields `kept{n}` and `brief{n}`.
-    requests: Vec<(u16, UnboundedReceiver<Answer>)>,
+    requests: Vec<(u16, Pending)>,
 }
 
 impl Fields {
@@ -56,12 +56,11 @@ impl World {
             &["SWAPDB", &first, &second],
         ];
         let db = [SWAPPED[0], SWAPPED[1], APART][rng.below(3) as usize];
-        let operation = AnyOperation::transaction(&steps[..3 + usize::from(rng.one_in(5))])
-            .and_then(|operation| operation.in_database(db))
-            .expect("valid commands");
+        let steps = steps.into_iter().take(3 + usize::from(rng.one_in(5)));
+        let request = Request::transaction(steps.map(arguments)).in_database(db);
         let (id, pause_us) = (ids[rng.below(ids.len() as u64) as usize], rng.below(300 * MS));
-        let inbox = self.submit(id, operation);
-        self.fields.requests.push((db, inbox));
+        let pending = self.submit(id, request);
+        self.fields.requests.push((db, pending));
         self.at(self.lull_until.max(self.now + pause_us), Event::SetFields);
     }
 
@@ -78,14 +77,14 @@ impl World {
             }
         }
         let expired = found.len();
-        for (number, (db, inbox)) in self.fields.requests.iter_mut().enumerate() {
+        for (number, (db, pending)) in self.fields.requests.iter().enumerate() {
             let own = (*db == APART, Reply::Value(Bytes::from(format!("kept{number}"))));
             let copies = found.extract_if(.., |field| *field == own).count();
-            let outcome = inbox.try_recv().map(|answer| answer.outcome);
+            let outcome = pending.reply();
             let expected = match &outcome {
-                Ok(Outcome::Reply(Reply::Error(error))) if error.code != Code::UnknownResult => 0..=0,
-                Ok(Outcome::Reply(Reply::Error(_))) | Err(_) => 0..=1,
-                Ok(_) => 1..=1,
+                Some(Reply::Error(error)) if error.code != Code::UnknownResult => 0..=0,
+                Some(Reply::Error(_)) | None => 0..=1,
+                Some(_) => 1..=1,
             };
             assert!(
                 expected.contains(&copies),

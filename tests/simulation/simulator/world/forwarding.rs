@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use raftline::base::rng::Rng;
 use raftline::kv::{self, Code, Reply};
-use raftline::node::Operation;
-use raftline::raft::{NodeId, Term};
+use raftline::raft::Term;
+use raftline::transport::Event as Peer;
 
 use super::{Event, Fault, MS, Mark, Theme, World};
-use crate::simulator::node::{CallId, Input};
+use crate::simulator::host::CallId;
+use crate::simulator::request::Request;
 
 pub(super) struct Forwarding {
     is_enabled: bool,
@@ -72,6 +73,11 @@ pub(super) fn is_stream_write(request: &Bytes) -> bool {
     matches!(request.first(), Some(70 | 73))
 }
 
+fn call_event(call: CallId, term: Term, command: Bytes) -> Peer {
+    let id = call.into();
+    Peer::Call { id, term, command }
+}
+
 impl World {
     /// Sometimes schedules a fault for the call that is being sent.
     pub(super) fn disturb_call(&mut self, follower: u64, leader: u64) {
@@ -105,12 +111,8 @@ impl World {
     /// Slow calls reach their receiver while it leads, while it does not, and when it leads again.
     fn transfer_and_return(&mut self, leader: u64) -> u64 {
         self.forwarding.slow_until = self.now + 20 * MS;
-        self.order(leader, Operation::Transfer(None), (0, MS));
-        self.order(
-            leader,
-            Operation::Transfer(Some(NodeId(leader))),
-            (10 * MS, 50 * MS),
-        );
+        self.order(leader, Request::transfer(None), (0, MS));
+        self.order(leader, Request::transfer(Some(leader)), (10 * MS, 50 * MS));
         200 * MS
     }
 
@@ -118,7 +120,7 @@ impl World {
     fn compact_past(&mut self, follower: u64, leader: u64) -> u64 {
         for other in self.ids().into_iter().filter(|other| *other != follower) {
             self.network.cut(other, follower);
-            self.order(other, Operation::Snapshot, (100 * MS, 200 * MS));
+            self.order(other, "RAFT SNAPSHOT", (100 * MS, 200 * MS));
         }
         self.after(250 * MS, 350 * MS, Event::Strike(Fault::Kill, leader));
         self.after(350 * MS, 450 * MS, Event::Strike(Fault::Heal, leader));
@@ -130,10 +132,10 @@ impl World {
     pub(super) fn receive_call(&mut self, to: u64, is_open: bool, call: CallId, term: Term, request: Bytes) {
         let boot = self.nodes[&to].boot;
         if is_open {
-            self.input(to, Input::Call(call, term, request));
+            self.input(to, call_event(call, term, request));
             self.release_held(to, call.caller, term);
         } else if self.rng.one_in(3) {
-            self.input(to, Input::Call(call, term, request));
+            self.input(to, call_event(call, term, request));
         } else if call.is_stream_write {
             self.forwarding.held.push(HeldWrite {
                 to,
@@ -151,7 +153,7 @@ impl World {
         let due: Vec<HeldWrite> = self.forwarding.held.extract_if(.., is_due).collect();
         for held in due {
             if self.is_running(to, held.boot) && !self.is_calm {
-                self.input(to, Input::Call(held.call, held.term, held.request));
+                self.input(to, call_event(held.call, held.term, held.request));
             }
         }
     }

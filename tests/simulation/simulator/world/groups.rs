@@ -9,10 +9,9 @@ use std::fmt;
 
 use raftline::base::rng::Rng;
 use raftline::kv::{Code, FeatureLevel, Reply};
-use raftline::node::{Answer, AnyOperation, Outcome, ReadMode};
-use tokio::sync::mpsc::{UnboundedReceiver, error::TryRecvError};
 
 use super::{Event, MS, World};
+use crate::simulator::connection::Pending;
 
 const REQUESTS_MAX: usize = 600;
 
@@ -38,7 +37,7 @@ enum Action {
 
 #[derive(Debug)]
 enum State {
-    Waiting(UnboundedReceiver<Answer>),
+    Waiting(Pending),
     /// With the time at which the client saw the reply.
     Done(Reply, u64),
     Rejected,
@@ -47,7 +46,6 @@ enum State {
 
 #[derive(Debug)]
 struct Request {
-    node: u64,
     action: Action,
     sent_at: u64,
     state: State,
@@ -81,7 +79,7 @@ impl Groups {
     pub(super) fn new(seed: u64, has_streams: bool) -> Groups {
         let mut rng = Rng::new(seed ^ u64::from_le_bytes(*b"consumer"));
         Groups {
-            is_chosen: has_streams && rng.one_in(2),
+            is_chosen: has_streams && rng.one_in(4),
             rng,
             requests: Vec::new(),
             exists: false,
@@ -91,37 +89,30 @@ impl Groups {
         }
     }
 
-    /// The nodes that owe a reply.
-    pub(super) fn awaited_nodes(&self) -> impl Iterator<Item = u64> {
-        let is_pending =
-            |state: &State| matches!(state, State::Waiting(inbox) if inbox.is_empty() && !inbox.is_closed());
-        let pending = self
-            .requests
-            .iter()
-            .filter(move |request| is_pending(&request.state));
-        pending.map(|request| request.node)
+    /// The requests that had no reply when it was last looked for.
+    pub(super) fn awaited(&self) -> impl Iterator<Item = &Pending> {
+        self.requests.iter().filter_map(|request| match &request.state {
+            State::Waiting(pending) => Some(pending),
+            _ => None,
+        })
     }
 
     /// Receives the replies that have arrived, on which later requests build.
     fn collect(&mut self, now: u64) {
         for request in &mut self.requests {
-            let State::Waiting(inbox) = &mut request.state else {
+            let State::Waiting(pending) = &request.state else {
                 continue;
             };
-            request.state = match inbox.try_recv().map(|answer| answer.outcome) {
-                Err(TryRecvError::Empty) => continue,
-                Err(TryRecvError::Disconnected) => State::Unknown,
-                Ok(Outcome::Reply(Reply::Error(error))) if error.code == Code::UnknownResult => {
-                    State::Unknown
-                }
-                Ok(Outcome::Reply(Reply::Error(error))) => {
+            request.state = match pending.reply() {
+                None => continue,
+                Some(Reply::Error(error)) if error.code == Code::UnknownResult => State::Unknown,
+                Some(Reply::Error(error)) => {
                     let text = error.to_string();
                     assert!(!text.contains("NOGROUP"), "consumer groups: the group is lost");
                     self.exists |= text.contains("BUSYGROUP");
                     State::Rejected
                 }
-                Ok(Outcome::Reply(reply)) => State::Done(reply, now),
-                Ok(other) => panic!("consumer groups: {:?} got {other:?}", request.action),
+                Some(reply) => State::Done(reply, now),
             };
             match (request.action, &request.state) {
                 (Action::Create, State::Done(..)) => self.exists = true,
@@ -347,13 +338,11 @@ impl World {
         if self.nodes[&node].process.is_some() {
             let action = groups.next_action();
             let command = groups.command(action);
-            let operation = AnyOperation::parse(&command.split(' ').collect::<Vec<_>>(), ReadMode::Quorum);
-            let inbox = self.submit_job(node, operation.expect("a valid command"), number);
+            let pending = self.submit(node, command);
             self.groups.requests.push(Request {
-                node,
                 action,
                 sent_at: self.now,
-                state: State::Waiting(inbox),
+                state: State::Waiting(pending),
             });
         }
         self.at(next, Event::GroupRequest);

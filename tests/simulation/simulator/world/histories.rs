@@ -14,25 +14,19 @@ use std::ops::RangeInclusive;
 
 use raftline::base::rng::Rng;
 use raftline::kv::{self, Code, FeatureLevel, Reply};
-use raftline::node::{self, Answer, AnyOperation, ReadMode};
 use raftline::raft::{Index, Payload};
 use support::linearizable::Outcome;
-use tokio::sync::mpsc::UnboundedReceiver;
 
 use super::{Event, Fault, MS, Mark, World};
-use crate::simulator::node::Node;
+use crate::simulator::connection::{CLOSED, Connection, Pending, Terms, is_end};
+use crate::simulator::node::{FOREVER_MS, Node};
+use crate::simulator::request::{Request, arguments, words};
 use leases::Leases;
 use queue::Queue;
 use tokens::Tokens;
 pub(super) use tokens::{any_read, finds_key};
 
 const CALLS_MAX: usize = 1200;
-
-/// Above the client IDs of the other workloads.
-const FIRST_CONNECTION: usize = 10_000;
-
-/// Longer than a run, including clock jumps.
-const FOREVER_MS: u64 = 30 * 24 * 3600 * 1000;
 
 pub(super) struct Histories {
     rng: Rng,
@@ -58,8 +52,7 @@ enum Role {
 
 struct Client {
     role: Role,
-    /// Its node and its client ID there.
-    connection: Option<(u64, usize)>,
+    connection: Option<Connection>,
     call: Option<Call>,
 }
 
@@ -75,7 +68,7 @@ struct Turn<'a> {
 
 /// The requests that a client sends together.
 struct Requests {
-    operations: Vec<AnyOperation>,
+    operations: Vec<Request>,
     /// The timeout of a blocking command. 0 is none.
     wait_ms: Option<u64>,
     description: String,
@@ -85,14 +78,13 @@ struct Requests {
 struct Call {
     number: usize,
     node: u64,
-    boot: u64,
     sent_at: u64,
     /// The start of the time that it may take, and how long its node had been paused by then.
     since: (u64, u64),
     wait_ms: Option<u64>,
     /// Below level 2, a forwarded write does not survive the loss of its connection.
     survives_failover: bool,
-    inbox: UnboundedReceiver<Answer>,
+    pending: Vec<Pending>,
     outcomes: Vec<Option<Outcome<Reply>>>,
 }
 
@@ -116,7 +108,7 @@ impl Histories {
         let Some(process) = node.process.as_ref().filter(|_| !self.clients.is_empty()) else {
             return;
         };
-        let log = process.machine.raft().log();
+        let log = process.machine().raft().log();
         for entry in (indexes.start().0..=indexes.end().0).filter_map(|index| log.entry(Index(index))) {
             if let Payload::Command(bytes) = &entry.payload {
                 self.queue.on_committed(bytes);
@@ -132,7 +124,7 @@ impl Histories {
             .map(|outcome| outcome.unwrap_or(Outcome::Unknown))
             .collect();
         if outcomes.iter().any(|outcome| outcome.output().is_none()) {
-            client.connection = None;
+            client.disconnect();
         }
         match client.role {
             Role::Producer | Role::Consumer => self.queue.on_outcomes(n, &outcomes, now),
@@ -140,6 +132,12 @@ impl Histories {
             Role::TokenReader => self.tokens.on_outcome(&outcomes[0], now),
         }
         outcomes
+    }
+}
+
+impl Client {
+    fn disconnect(&mut self) {
+        self.connection.take().iter().for_each(Connection::close);
     }
 }
 
@@ -181,19 +179,14 @@ impl World {
         if self.is_calm || number == CALLS_MAX {
             return;
         }
-        let (own, level) = (&mut self.histories, self.readers.store().level());
-        let (client, rng) = (&mut own.clients[n], &mut own.rng);
-        client.connection.take_if(|_| rng.one_in(10));
-        let any_node = ids[rng.below(ids.len() as u64) as usize];
-        let (id, connection) = *client
-            .connection
-            .get_or_insert((any_node, FIRST_CONNECTION + number));
-        let node = &self.nodes[&id];
+        let level = self.readers.store().level();
         let is_usable = level >= FeatureLevel::V2 && now >= self.lull_until;
-        let Some(process) = node.process.as_ref().filter(|_| is_usable) else {
-            client.connection = None;
+        let Some(connection) = is_usable.then(|| self.connect_caller(n, &ids)).flatten() else {
             return self.at(now + 20 * MS, Event::Call(n));
         };
+        let (own, id) = (&mut self.histories, connection.node);
+        let (client, rng, node) = (&own.clients[n], &mut own.rng, &self.nodes[&id]);
+        let process = node.process.as_ref().expect("its connection is open");
         let turn = Turn {
             client: n,
             number: number as u64,
@@ -208,25 +201,42 @@ impl World {
             Role::TokenReader => own.tokens.next(turn),
         };
         own.calls += 1;
-        let (boot, since) = (node.boot, (now, node.paused_by(now)));
-        let survives_failover = process.machine.orders_pipelines();
+        let since = (now, node.paused_by(now));
+        let survives_failover = process.machine().orders_pipelines();
         self.say(Mark::Client, |_| {
             format!("caller {n} asks node {id}: {}", requests.description)
         });
         self.histories.clients[n].call = Some(Call {
             number,
             node: id,
-            boot,
             sent_at: now,
             since,
             wait_ms: requests.wait_ms,
             survives_failover,
             outcomes: vec![None; requests.operations.len()],
-            inbox: self.submit_pipeline(id, requests.operations, connection),
+            pending: requests
+                .operations
+                .iter()
+                .map(|request| connection.send(request))
+                .collect(),
         });
         if requests.wait_ms.is_some() {
             self.disturb_wait(n, number, id);
         }
+    }
+
+    /// Client `n`'s connection, which may be a new one to any of these nodes.
+    fn connect_caller(&mut self, n: usize, ids: &[u64]) -> Option<Connection> {
+        let (client, rng) = (&mut self.histories.clients[n], &mut self.histories.rng);
+        if rng.one_in(10) || !client.connection.as_ref().is_some_and(Connection::is_open) {
+            client.disconnect();
+            let id = ids[rng.below(ids.len() as u64) as usize];
+            self.histories.clients[n].connection = Some(self.connect(id, Terms::default()));
+        }
+        self.histories.clients[n]
+            .connection
+            .clone()
+            .filter(Connection::is_open)
     }
 
     /// Sometimes makes the client hang up, or its node fail, during the wait that it has just begun.
@@ -259,6 +269,7 @@ impl World {
     pub(super) fn on_hang_up(&mut self, n: usize, number: usize) {
         let call = self.histories.clients[n].call.as_ref();
         if call.is_some_and(|call| call.number == number) && !self.is_calm {
+            self.note_trouble(self.now);
             self.finish_call(n);
         }
     }
@@ -269,30 +280,20 @@ impl World {
             let Some(mut call) = self.histories.clients[n].call.take_if(|call| call.node == id) else {
                 continue;
             };
-            let (node, is_running) = (&self.nodes[&id], self.is_running(id, call.boot));
-            while let Ok(Answer { ticket, outcome, .. }) = call.inbox.try_recv() {
-                let outcome = match outcome {
-                    node::Outcome::Reply(Reply::Error(error)) if error.code == Code::UnknownResult => {
-                        self.check_unknown(&call, &error);
-                        Outcome::Unknown
-                    }
-                    node::Outcome::Reply(Reply::Error(error)) if is_temporary(&error) => Outcome::Failed,
-                    node::Outcome::Reply(reply) => Outcome::Done(reply),
-                    other => panic!("fitting answers: call {} got {other:?}", call.number),
-                };
-                let earlier = call.outcomes[ticket as usize].replace(outcome);
-                assert!(
-                    earlier.is_none(),
-                    "one answer for each request: call {}",
-                    call.number
-                );
+            let node = &self.nodes[&id];
+            for at in 0..call.pending.len() {
+                if call.outcomes[at].is_none() {
+                    call.outcomes[at] = call.pending[at]
+                        .reply()
+                        .map(|reply| self.outcome_of(&call, reply));
+                }
             }
             // A wait without a timeout has to end only if its node has no leader.
             let process = node.process.as_ref().filter(|_| call.wait_ms == Some(0));
-            if process.is_some_and(|process| process.machine.raft().leader().is_some()) {
+            if process.is_some_and(|process| process.machine().raft().leader().is_some()) {
                 call.since = (self.now, node.paused_by(self.now));
             }
-            let has_ended = !is_running || call.outcomes.iter().all(Option::is_some);
+            let has_ended = call.outcomes.iter().all(Option::is_some);
             self.histories.clients[n].call = Some(call);
             if has_ended {
                 self.finish_call(n);
@@ -312,13 +313,34 @@ impl World {
         self.at(next, Event::Call(n));
     }
 
+    fn outcome_of(&self, call: &Call, reply: Reply) -> Outcome<Reply> {
+        let Reply::Error(error) = &reply else {
+            return Outcome::Done(reply);
+        };
+        assert!(
+            error.text != CLOSED || !self.is_untroubled(),
+            "a healthy node ends no wait: node {} closes the connection of call {}",
+            call.node,
+            call.number
+        );
+        match error.code {
+            Code::UnknownResult if is_end(error) => Outcome::Unknown,
+            Code::UnknownResult => {
+                self.check_unknown(call, error);
+                Outcome::Unknown
+            }
+            _ if is_temporary(error) => Outcome::Failed,
+            _ => Outcome::Done(reply),
+        }
+    }
+
     /// Checks that the request has timed out, or that its node has stopped, was removed or has installed a snapshot.
     fn check_unknown(&self, call: &Call, error: &kv::Error) {
         let node = &self.nodes[&call.node];
         let is_serving = node
             .process
             .as_ref()
-            .is_some_and(|process| !process.machine.raft().is_removed());
+            .is_some_and(|process| !process.machine().raft().is_removed());
         let elapsed_us =
             (self.now - call.sent_at + 2 * MS) * (1_000_000 + self.setup.drift_max_ppm) / 1_000_000;
         assert!(
@@ -345,9 +367,9 @@ impl World {
             let wait_ms = call
                 .wait_ms
                 .map_or(0, |ms| ms + 2 * self.setup.request_timeout_ms);
-            let (since, paused_us) = call.since;
+            let (since, _) = call.since;
             assert!(
-                self.now - since <= self.longest_request_us(call.node, paused_us, wait_ms),
+                !self.is_overdue(call.node, call.since, self.setup.request_timeout_ms + wait_ms),
                 "answers in time: node {} has not answered call {} for {} ms; its timeout is {:?}",
                 call.node,
                 call.number,
@@ -385,31 +407,17 @@ fn is_temporary(error: &kv::Error) -> bool {
     ) || error.text.contains("feature level")
 }
 
-/// Parses a command. A read gets one of the linearizable modes.
-pub(super) fn parse(command: &str, rng: &mut Rng) -> AnyOperation {
-    parse_arguments(&command.split(' ').collect::<Vec<_>>(), rng)
+/// A read gets one of the linearizable modes.
+pub(super) fn parse(command: &str, rng: &mut Rng) -> Request {
+    Request::from(command).in_any_mode(rng)
 }
 
-fn parse_arguments(arguments: &[&str], rng: &mut Rng) -> AnyOperation {
-    let mode = if rng.one_in(2) {
-        ReadMode::Quorum
-    } else {
-        ReadMode::Lease
-    };
-    AnyOperation::parse(arguments, mode).expect("a valid command")
-}
-
-fn transaction(commands: &[String]) -> AnyOperation {
-    let commands: Vec<Vec<&str>> = commands
-        .iter()
-        .map(|command| command.split(' ').collect())
-        .collect();
-    let commands: Vec<&[&str]> = commands.iter().map(Vec::as_slice).collect();
-    AnyOperation::transaction(&commands).expect("valid commands")
+fn transaction(commands: &[String]) -> Request {
+    Request::transaction(commands.iter().map(|command| words(command)))
 }
 
 /// A script that runs the commands and returns their replies. It declares these keys.
-fn script(eval: &str, keys: &[&str], commands: &[String], rng: &mut Rng) -> AnyOperation {
+fn script(eval: &str, keys: &[&str], commands: &[String], rng: &mut Rng) -> Request {
     const RUN: &str = "
         local replies = {}
         for n, command in ipairs(ARGV) do
@@ -419,8 +427,11 @@ fn script(eval: &str, keys: &[&str], commands: &[String], rng: &mut Rng) -> AnyO
         end
         return replies";
     let count = keys.len().to_string();
-    let mut arguments = vec![eval, RUN, &count];
-    arguments.extend(keys);
-    arguments.extend(commands.iter().map(String::as_str));
-    parse_arguments(&arguments, rng)
+    let command = [
+        arguments(&[eval, RUN, &count]),
+        arguments(keys),
+        commands.to_vec(),
+    ]
+    .concat();
+    Request::from(command).in_any_mode(rng)
 }

@@ -1,28 +1,35 @@
-//! The queue workload: producers push unique jobs through any node, and consumers take them with blocking commands.
+//! The queue workload: producers push unique jobs through any node, and consumers take them, mostly with blocking
+//! commands.
+//!
+//! Some clients share a connection, some get their replies late, some give up and close, and producers resend a push
+//! after their connection has ended, as libraries do.
 //!
 //! At the end, each acknowledged job must be in exactly one place: its queue, or one consumer. A pop with an unknown
 //! outcome may have taken one job with it. A move cannot, because each has its own destination, which is read back.
 //!
 //! Some runs have a queue with the same keys in each of several databases. No job may leave its database.
-//! Some use `redeliver-keys`, and may repeat a job but lose none.
+//! Some use `redelivery`, and may repeat a job but lose none.
 
 mod order;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use raftline::base::rng::Rng;
-use raftline::kv::{Code, Reply};
-use raftline::node::{Answer, AnyOperation, Outcome, ReadMode};
-use tokio::sync::mpsc::{self, UnboundedReceiver, error::TryRecvError};
+use raftline::kv::{Code, FeatureLevel, Reply};
+use raftline::node::ReadMode;
 
 use super::redelivery::Redelivery;
-use super::{Event, MS, World};
-use crate::simulator::node::{Effects, Requests};
+use super::{Event, MS, Mark, World};
+use crate::simulator::connection::{Connection, Pending, Terms, is_end};
+use crate::simulator::node::Setup;
+use crate::simulator::request::Request;
+use crate::simulator::socket::Style;
 
 /// The commands of one queue. `#` is the number of the request.
 struct Queue {
     push: &'static str,
+    wait: &'static str,
     pop: &'static str,
     contents: &'static str,
     destination: Option<&'static str>,
@@ -31,19 +38,22 @@ struct Queue {
 static QUEUES: [Queue; 3] = [
     Queue {
         push: "RPUSH q/moved job#",
-        pop: "BLMOVE q/moved q/taken# LEFT LEFT",
+        wait: "BLMOVE q/moved q/taken# LEFT LEFT",
+        pop: "LMOVE q/moved q/taken# LEFT LEFT",
         contents: "LRANGE q/moved 0 -1",
         destination: Some("LRANGE q/taken# 0 -1"),
     },
     Queue {
         push: "LPUSH q/list job#",
-        pop: "BRPOP q/empty q/list",
+        wait: "BRPOP q/empty q/list",
+        pop: "RPOP q/list",
         contents: "LRANGE q/list 0 -1",
         destination: None,
     },
     Queue {
         push: "ZADD q/sorted # job#",
-        pop: "BZPOPMIN q/sorted",
+        wait: "BZPOPMIN q/sorted",
+        pop: "ZPOPMIN q/sorted",
         contents: "ZRANGE q/sorted 0 -1",
         destination: None,
     },
@@ -55,41 +65,58 @@ pub(super) struct Jobs {
     pub(super) rng: Rng,
     queue: &'static Queue,
     databases: &'static [u16],
-    pub(super) requests: Vec<Request>,
+    attempts: Vec<Attempt>,
+    /// The positions of those without a reply.
+    open: Vec<usize>,
+    /// The connections that clients share, by node and database.
+    shared: BTreeMap<(u64, u16), Connection>,
+    /// One client in this many gives up, or has a slow connection; 0 is none.
+    impatient_one_in: u64,
+    slow_one_in: u64,
     pub(super) redelivery: Redelivery,
 }
 
-pub(super) struct Request {
-    pub(super) node: u64,
-    pub(super) boot: u64,
+struct Attempt {
+    /// The number of the request, which a resent push keeps.
+    number: usize,
     db: u16,
-    pub(super) is_push: bool,
-    /// Whether its connection has delivered or lost the reply. Only runs with `redeliver-keys` tell the two apart.
-    pub(super) is_settled: bool,
-    pub(super) inbox: UnboundedReceiver<Answer>,
+    is_push: bool,
+    gives_up_at: u64,
+    pending: Pending,
 }
 
 impl Jobs {
-    pub(super) fn new(seed: u64, may_redeliver: bool) -> Jobs {
+    pub(super) fn new(seed: u64, setup: &Setup) -> Jobs {
         let mut rng = Rng::new(seed ^ u64::from_le_bytes(*b"job list"));
         let queue = &QUEUES[rng.below(3) as usize];
+        let has_keys = setup.max_feature_level != Some(2) && queue.destination.is_none() && rng.one_in(3);
         Jobs {
             queue,
-            redelivery: match may_redeliver && queue.destination.is_none() && seed / 8 % 2 == 1 {
+            redelivery: match setup.is_at_least_once || has_keys {
                 true => Redelivery::Requested(Vec::new()),
                 false => Redelivery::Off,
             },
-            databases: [&[0][..], &[0], &[0, 1], &[2, 15]][(seed / 2 % 4) as usize],
+            databases: [&[0][..], &[0], &[0, 1], &[2, 15]][rng.below(4) as usize],
+            impatient_one_in: [0, 20, 4][rng.below(3) as usize],
+            slow_one_in: [0, 8, 2][rng.below(3) as usize],
             rng,
-            requests: Vec::new(),
+            attempts: Vec::new(),
+            open: Vec::new(),
+            shared: BTreeMap::new(),
         }
+    }
+
+    /// Whether a job may be repeated, and none may be lost. A move loses nothing, and is not recorded.
+    fn redelivers(&self) -> bool {
+        matches!(self.redelivery, Redelivery::On) && self.queue.destination.is_none()
     }
 }
 
 impl World {
-    /// Half of the runs have no jobs, because some faults need an idle log.
+    /// One run in five has no jobs, because some faults need an idle log.
     pub(super) fn begin_jobs(&mut self) {
-        if self.jobs.rng.one_in(2) {
+        self.at(100 * MS, Event::Configure);
+        if !self.jobs.rng.one_in(5) {
             let first = if self.groups.is_chosen {
                 Event::GroupRequest
             } else {
@@ -101,9 +128,8 @@ impl World {
     }
 
     pub(super) fn on_job(&mut self) {
-        let (ids, number) = (self.ids(), self.jobs.requests.len());
-        self.deliver_jobs();
-        if self.is_calm || number == REQUESTS_MAX {
+        let number = self.jobs.attempts.len();
+        if self.is_calm || number >= REQUESTS_MAX {
             return;
         }
         let Jobs {
@@ -114,71 +140,115 @@ impl World {
         } = &mut self.jobs;
         let db = databases[number % databases.len()];
         // Pops outnumber pushes so that consumers compete. Short timeouts can expire during a pop.
-        let (node, is_push) = (ids[rng.below(ids.len() as u64) as usize], rng.below(5) < 2);
-        let timeout = ["0", "0.001", "0.02", "0.1", "1"][rng.below(5) as usize];
-        let command = if is_push {
-            queue.push.into()
-        } else {
-            format!("{} {timeout}", queue.pop)
+        let (timeout, kind) = (
+            ["0", "0.001", "0.02", "0.1", "1"][rng.below(5) as usize],
+            rng.below(10),
+        );
+        let command = match kind {
+            0..4 => queue.push.into(),
+            4 => queue.pop.into(),
+            _ => format!("{} {timeout}", queue.wait),
         };
         let next = self.lull_until.max(self.now + rng.below(60 * MS));
-        if self.nodes[&node].process.is_some() && self.prepare_redelivery(node) {
-            let inbox = self.submit_job(node, parse(&command, number, db), number);
-            self.jobs.requests.push(Request {
-                node,
-                boot: self.nodes[&node].boot,
-                db,
-                is_push,
-                is_settled: false,
-                inbox,
-            });
+        if !matches!(self.jobs.redelivery, Redelivery::Requested(_)) {
+            self.attempt(&command, number, db, kind < 4);
         }
+        self.tend_jobs();
         self.at(next, Event::Job);
     }
 
-    /// Sends a command, which may block, as the only request of this client.
-    pub(super) fn submit_job(
-        &mut self,
-        node: u64,
-        operation: AnyOperation,
-        client: usize,
-    ) -> UnboundedReceiver<Answer> {
-        self.submit_pipeline(node, [operation], client)
+    /// Sends a command through any node.
+    fn attempt(&mut self, command: &str, number: usize, db: u16, is_push: bool) {
+        let (request, ids, rng) = (parse(command, number, db), self.ids(), &mut self.jobs.rng);
+        let (id, shares) = (
+            ids[rng.below(ids.len() as u64) as usize],
+            !request.may_block() && rng.one_in(2),
+        );
+        let gives_up_at = match rng.one_in(self.jobs.impatient_one_in) {
+            true => self.now + (rng.below(2000 * MS) >> (2 * rng.below(4))),
+            false => u64::MAX,
+        };
+        let style = Style {
+            is_slow: rng.one_in(self.jobs.slow_one_in),
+            loses_output: rng.one_in(2),
+            is_narrow: false,
+        };
+        let shared = self
+            .jobs
+            .shared
+            .get(&(id, db))
+            .filter(|open| shares && open.is_open());
+        let connection = shared.cloned().unwrap_or_else(|| {
+            self.connect(
+                id,
+                Terms {
+                    db,
+                    is_brief: !shares,
+                    style,
+                    ..Terms::default()
+                },
+            )
+        });
+        self.say(Mark::Client, |_| {
+            format!("job client {number} asks node {id}: {:?}", request.command)
+        });
+        self.jobs.open.push(self.jobs.attempts.len());
+        self.jobs.attempts.push(Attempt {
+            number,
+            db,
+            is_push,
+            gives_up_at,
+            pending: connection.send(&request),
+        });
+        self.jobs.shared.extend(shares.then_some(((id, db), connection)));
     }
 
-    /// Sends commands that the node reads together.
-    pub(super) fn submit_pipeline(
-        &mut self,
-        node: u64,
-        operations: impl IntoIterator<Item = AnyOperation>,
-        client: usize,
-    ) -> UnboundedReceiver<Answer> {
-        let (answers, inbox) = mpsc::unbounded_channel();
-        let operations = operations
-            .into_iter()
-            .map(|operation| operation.blocking(client as u64));
-        let requests = (0..).zip(operations).collect();
-        let (boot, submission) = (self.nodes[&node].boot, Requests { requests, answers });
-        self.at(
-            self.now,
-            Event::Submit {
-                node,
-                boot,
-                submission,
-            },
-        );
-        inbox
+    /// Lets the slow connections deliver, and their clients give up or resend. Once the faults stop, they only deliver.
+    pub(super) fn tend_jobs(&mut self) {
+        for position in std::mem::take(&mut self.jobs.open) {
+            let Attempt {
+                number,
+                db,
+                is_push,
+                gives_up_at,
+                ref pending,
+            } = self.jobs.attempts[position];
+            let pending = pending.clone();
+            if gives_up_at <= self.now && !self.is_calm && pending.is_waiting() {
+                self.give_up(&pending.connection);
+            }
+            if self.is_calm || self.jobs.rng.one_in(2) || !pending.is_waiting() {
+                pending.connection.transmit(!self.is_calm && pending.is_waiting());
+            }
+            let Some(reply) = pending.reply() else {
+                self.jobs.open.push(position);
+                continue;
+            };
+            self.say(Mark::Client, |_| format!("job client {number} sees: {reply:?}"));
+            if let Reply::Error(error) = reply
+                && is_push
+                && is_end(&error)
+                && (error.code != Code::UnknownResult || self.jobs.redelivers())
+                && !self.is_calm
+                && self.jobs.rng.one_in(2)
+            {
+                self.attempt(self.jobs.queue.push, number, db, true);
+            }
+        }
     }
 
     /// Lets the requests on removed nodes time out. The cluster settles without waiting for those nodes.
     pub(super) fn await_jobs_of_non_members(&mut self) {
         let (members, end) = (self.members(), self.now + 2 * self.setup.request_timeout_ms * MS);
-        let is_pending = |request: &Request| {
-            !members.contains(&request.node) && request.inbox.is_empty() && !request.inbox.is_closed()
-        };
+        let is_pending =
+            |pending: &Pending| !members.contains(&pending.connection.node) && pending.is_waiting();
         while self.now < end
-            && (self.jobs.requests.iter().any(is_pending)
-                || self.groups.awaited_nodes().any(|node| !members.contains(&node)))
+            && (self
+                .jobs
+                .attempts
+                .iter()
+                .any(|attempt| is_pending(&attempt.pending))
+                || self.groups.awaited().any(is_pending))
         {
             self.run_until(self.now + 50 * MS);
         }
@@ -186,33 +256,34 @@ impl World {
 
     /// Runs when the cluster has settled, and returns the number of jobs that consumers received.
     pub(super) fn check_jobs(&mut self) -> usize {
-        let mut requests: Vec<_> = std::mem::take(&mut self.jobs.requests)
-            .into_iter()
-            .enumerate()
-            .collect();
-        let databases = self.jobs.databases;
+        let (mut attempts, databases) = (std::mem::take(&mut self.jobs.attempts), self.jobs.databases);
+        self.jobs.open.clear();
         let check = |db: &u16| {
-            let own = requests
-                .extract_if(.., |(_, request)| request.db == *db)
-                .collect();
+            let own = attempts.extract_if(.., |attempt| attempt.db == *db).collect();
             self.check_queue(*db, own)
         };
         databases.iter().map(check).sum()
     }
 
-    fn check_queue(&mut self, db: u16, requests: Vec<(usize, Request)>) -> usize {
+    fn check_queue(&mut self, db: u16, attempts: Vec<Attempt>) -> usize {
+        if attempts.is_empty() {
+            return 0;
+        }
         let queue = self.jobs.queue;
         let left = self.read_jobs(queue.contents, 0, db);
         let (mut found, mut unknown_pops, mut received) = (left.clone(), 0, 0);
         let (mut acknowledged, mut uncertain) = (BTreeSet::new(), BTreeSet::new());
-        for (number, request) in requests {
-            let (is_push, mut inbox) = (request.is_push, request.inbox);
-            let reply = match inbox.try_recv().map(|answer| answer.outcome) {
-                Ok(Outcome::Reply(Reply::Error(error))) if error.code == Code::UnknownResult => None,
-                Ok(Outcome::Reply(reply)) => Some(reply),
-                Ok(other) => panic!("queues: request {number} got {other:?}"),
-                Err(TryRecvError::Disconnected) => None,
-                Err(TryRecvError::Empty) => {
+        for Attempt {
+            number,
+            is_push,
+            pending,
+            ..
+        } in attempts
+        {
+            let reply = match pending.reply() {
+                Some(Reply::Error(error)) if error.code == Code::UnknownResult => None,
+                Some(reply) => Some(reply),
+                None => {
                     assert!(
                         !is_push && left.is_empty(),
                         "queues: request {number} still waits, with {left:?} queued"
@@ -226,6 +297,7 @@ impl World {
                 reply,
                 queue
                     .destination
+                    .filter(|_| !is_push)
                     .map(|command| self.read_jobs(command, number, db)),
             ) {
                 (true, Some(Reply::Error(_)), _) => {}
@@ -260,7 +332,7 @@ impl World {
         mut uncertain: BTreeSet<Bytes>,
         unknown_pops: usize,
     ) {
-        let redelivers = matches!(self.jobs.redelivery, Redelivery::On);
+        let redelivers = self.jobs.redelivers();
         if redelivers {
             found.sort();
             found.dedup();
@@ -285,31 +357,21 @@ impl World {
         jobs_in(&self.read_settled(command, number, db))
     }
 
-    /// Reads a list from the state on which the members agree.
+    /// Reads a list from the state on which the members agree. A database that does not exist is empty.
     pub(super) fn read_settled(&mut self, command: &str, number: usize, db: u16) -> Reply {
-        let (answers, mut inbox) = mpsc::unbounded_channel();
-        let process = self
-            .node(self.members()[0])
-            .process
-            .as_mut()
-            .expect("all members run");
-        process.machine.submit_any(
-            vec![(0, parse(command, number, db))],
-            answers,
-            &mut Effects::default(),
-        );
-        match inbox.try_recv().expect("a stale read replies at once").outcome {
-            Outcome::Reply(reply @ Reply::List(_)) => reply,
+        let request = parse(command, number, db).in_mode(ReadMode::Stale);
+        match self.call_node(self.members()[0], request) {
+            Some(reply @ Reply::List(_)) => reply,
+            Some(Reply::Error(_)) if db > 0 && self.readers.store().level() < FeatureLevel::V3 => {
+                Reply::List(Vec::new())
+            }
             other => panic!("queues: {command} got {other:?}"),
         }
     }
 }
 
-fn parse(command: &str, number: usize, db: u16) -> AnyOperation {
-    let command = command.replace('#', &number.to_string());
-    AnyOperation::parse(&command.split(' ').collect::<Vec<_>>(), ReadMode::Stale)
-        .and_then(|operation| operation.in_database(db))
-        .expect("a valid command")
+fn parse(command: &str, number: usize, db: u16) -> Request {
+    Request::from(command.replace('#', &number.to_string())).in_database(db)
 }
 
 fn jobs_in(reply: &Reply) -> Vec<Bytes> {

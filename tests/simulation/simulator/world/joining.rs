@@ -7,15 +7,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftline::base::rng::Rng;
-use raftline::node::{AnyOperation, JoinAction, MembershipChange, Operation, ReadMode};
+use raftline::node::{JoinAction, MembershipChange};
 use raftline::raft::{Index, NodeId, Term};
 use raftline::storage::JoinRecord;
-use raftline::transport::Profile;
+use raftline::transport::{Event as Peer, Notice, Profile};
+use raftline::unstable::JoinInput;
+use tokio::sync::oneshot;
 
 use super::{Event, Fault, MS, Mark, Readers, Report, SWEEP_US, Theme, World};
 use crate::simulator::checker::Checker;
 use crate::simulator::elections::Elections;
-use crate::simulator::node::{self, Input, Node, Requests, Setup};
+use crate::simulator::node::{self, Node, Setup};
 
 /// The transport's handshake timeout.
 const EXCHANGE_US: u64 = 2000 * MS;
@@ -247,14 +249,19 @@ impl World {
             return;
         }
         if boot.is_some_and(|boot| self.is_running(to, boot)) {
-            let request = Input::JoinRequest {
-                number,
-                expires_us,
-                profile,
-            };
-            self.input(to, request);
+            let (responder, response) = oneshot::channel();
+            let process = self.node(to).process.as_mut().expect("it runs");
+            process.exchanges.push((number, expires_us, response));
+            self.join_input(to, JoinInput::Request(*profile, responder));
         } else if !self.rng.one_in(4) {
             self.end_exchange(number, Err("connection refused".into()));
+        }
+    }
+
+    fn join_input(&mut self, id: u64, input: JoinInput) {
+        if let Some(process) = &mut self.node(id).process {
+            process.inputs.joins.push(input);
+            self.wake_soon(id);
         }
     }
 
@@ -265,7 +272,8 @@ impl World {
             self.say(Mark::Message, |_| {
                 format!("node {from} hears from {to}: {result:?}")
             });
-            self.input(from, Input::JoinResponse(node::addresses(to, 0).peer, result));
+            let result = result.map(|profile| *profile);
+            self.join_input(from, JoinInput::Response(node::addresses(to, 0).peer, result));
         }
     }
 
@@ -275,7 +283,7 @@ impl World {
         if is_same && (self.is_running(id, boot) || self.rng.one_in(2)) {
             self.say(Mark::Process, |_| format!("node {id} stores {record:?}"));
             self.node(id).join_record = Some(record.clone());
-            self.input(id, Input::JoinStored(record));
+            self.join_input(id, JoinInput::Stored(record));
         }
     }
 
@@ -284,7 +292,7 @@ impl World {
     /// Call it after each event loop iteration.
     pub(super) fn observe_joining(&mut self, id: u64) {
         let node = &self.nodes[&id];
-        let raft = node.process.as_ref().expect("it had a turn").machine.raft();
+        let raft = node.process.as_ref().expect("it had a turn").machine().raft();
         let entry = raft.membership_entry();
         let is_bound = raft.membership().incarnations.get(&NodeId(id)) == Some(&node.incarnation);
         if is_bound
@@ -351,7 +359,7 @@ impl World {
                 let follows = node
                     .process
                     .as_ref()
-                    .and_then(|process| process.machine.raft().leader());
+                    .and_then(|process| process.machine().raft().leader());
                 self.was_told_to_leave(node.id) || (self.is_intact_voter(node.id) && follows.is_some())
             };
             let late = self.nodes.values().filter(|node| !has_joined(node));
@@ -375,20 +383,7 @@ impl World {
         let Some(leader) = self.newest_leader() else {
             return;
         };
-        let write = AnyOperation::parse(&["SET", "k", &self.now.to_string()], ReadMode::default());
-        let submission = Requests {
-            requests: vec![(0, write.expect("a valid command"))],
-            answers: tokio::sync::mpsc::unbounded_channel().0,
-        };
-        let (node, boot) = (leader, self.nodes[&leader].boot);
-        self.at(
-            self.now,
-            Event::Submit {
-                node,
-                boot,
-                submission,
-            },
-        );
+        self.submit(leader, format!("SET k {}", self.now));
     }
 
     fn wipe_some(&mut self) {
@@ -434,8 +429,8 @@ impl World {
         }
         // As in the network, the messages of a wiped directory are lost with it.
         for process in self.nodes.values_mut().filter_map(|node| node.process.as_mut()) {
-            let is_lost = |input: &Input| matches!(input, Input::Message(envelope) if envelope.from.0 == id);
-            process.inputs.retain(|input| !is_lost(input));
+            let is_lost = |input: &Notice| matches!(input, Notice::Event(Peer::Raft(envelope)) if envelope.from.0 == id);
+            process.inputs.events.retain(|input| !is_lost(input));
         }
         self.joins.has_wiped = true;
         self.set_has_data(id, false);
@@ -466,7 +461,7 @@ impl World {
         };
         self.joins.removals.insert(id, removal);
         let change = MembershipChange::Remove(NodeId(id));
-        self.order(leader, Operation::Change(change), (50, MS));
+        self.order(leader, &change, (50, MS));
     }
 
     /// Wipes all initial members at once while later ones hold the cluster. If they were removed first, they rejoin.

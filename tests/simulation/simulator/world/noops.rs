@@ -2,13 +2,12 @@
 //! faults. The other workloads rarely leave the log idle enough for that.
 
 use raftline::base::rng::Rng;
-use raftline::kv::{Command, FeatureLevel, Reply};
-use raftline::node::{Answer, AnyOperation, Operation, Outcome};
-use tokio::sync::mpsc::{self, UnboundedReceiver};
+use raftline::kv::{FeatureLevel, Reply};
 
 use super::histories::parse;
 use super::{MS, World};
-use crate::simulator::node::Requests;
+use crate::simulator::connection::Pending;
+use crate::simulator::request::Request;
 
 const ROUNDS: usize = 4;
 
@@ -33,8 +32,8 @@ impl World {
 
     fn pop_behind_push(&mut self, key: &str, rng: &mut Rng) -> Option<()> {
         let commands = [format!("RPUSH {key} job"), format!("LPOP {key}")];
-        let inbox = self.submit_one_by_one(commands.map(|command| parse(&command, rng)), false);
-        let [_, popped] = self.await_replies(inbox)?;
+        let pending = self.submit_one_by_one(commands.map(|command| parse(&command, rng)));
+        let [_, popped] = self.await_replies(pending)?;
         assert!(
             popped == Reply::Value("job".into()),
             "a pop sees the push before it: {key} gave {popped:?}"
@@ -44,17 +43,11 @@ impl World {
 
     /// The entry before the `SET` changes nothing, so a follower that has not applied the `SET` trusts its own state.
     fn pop_on_stale_node(&mut self, key: &str, rng: &mut Rng) -> Option<()> {
-        let once = Command::Once {
-            token: key.to_owned().into(),
-            window_ms: 3_600_000,
-            command: Box::new(Command::GetDelete {
-                key: key.to_owned().into(),
-            }),
-        };
-        self.call_anywhere(Operation::Write(once.clone()).into())?;
+        let once = Request::from(format!("ONCE {key} GETDEL {key}"));
+        self.call_anywhere(once.clone())?;
         self.call_anywhere(parse(&format!("SET {key} job"), rng))?;
         if rng.one_in(2) {
-            let retried = self.call_anywhere(Operation::Write(once).into())?;
+            let retried = self.call_anywhere(once)?;
             assert!(
                 retried == Reply::Nil,
                 "a retry gets the first reply: {key} gave {retried:?}"
@@ -77,63 +70,42 @@ impl World {
             self.run_until(self.now + pause_us);
         }
         let commands = [format!("GET {key}"), format!("SET {key} taken NX")];
-        let inbox = self.submit_one_by_one(commands.map(|command| parse(&command, rng)), true);
+        let pending = self.submit_one_by_one(commands.map(|command| parse(&command, rng)));
         self.run_until(self.now + rng.below(MS / 2));
         self.submit(self.newest_leader()?, parse(&format!("DEL {key}"), rng));
         assert!(
-            self.await_replies(inbox)? != [Reply::Nil, Reply::Nil],
+            self.await_replies(pending)? != [Reply::Nil, Reply::Nil],
             "a read precedes the write behind it: {key} is absent, but SET NX fails"
         );
         Some(())
     }
 
-    fn call_anywhere(&mut self, operation: AnyOperation) -> Option<Reply> {
-        let inbox = self.submit_one_by_one([operation], false);
-        self.await_replies(inbox).map(|[reply]| reply)
+    fn call_anywhere(&mut self, request: Request) -> Option<Reply> {
+        let pending = self.submit_one_by_one([request]);
+        self.await_replies(pending).map(|[reply]| reply)
     }
 
-    /// Sends the requests of one connection to any member, each in a batch of its own.
-    fn submit_one_by_one<const N: usize>(
-        &mut self,
-        operations: [AnyOperation; N],
-        has_reads: bool,
-    ) -> UnboundedReceiver<Answer> {
-        let (id, (answers, inbox)) = (self.any_member(), mpsc::unbounded_channel());
-        if let Some(process) = self
-            .node(id)
-            .process
-            .as_mut()
-            .filter(|own| own.machine.orders_pipelines())
-        {
-            let queue = if has_reads {
-                &mut process.pipelined
-            } else {
-                &mut process.submissions
-            };
-            queue.extend((0..).zip(operations).map(|request| Requests {
-                requests: vec![request],
-                answers: answers.clone(),
-            }));
-            self.wake_soon(id);
-        }
-        inbox
+    /// Sends requests over one connection to any member, which reads each of them alone.
+    fn submit_one_by_one<const N: usize>(&mut self, requests: [Request; N]) -> [Pending; N] {
+        let connection = self.connect_anywhere(true);
+        requests.map(|request| {
+            let pending = connection.send(&request);
+            if connection.is_open() {
+                self.on_serve(connection.node);
+            }
+            pending
+        })
     }
 
-    /// In the order of the requests; `None` unless all succeed.
-    fn await_replies<const N: usize>(&mut self, mut inbox: UnboundedReceiver<Answer>) -> Option<[Reply; N]> {
+    /// `None` unless all succeed.
+    fn await_replies<const N: usize>(&mut self, pending: [Pending; N]) -> Option<[Reply; N]> {
         let end = self.now + self.setup.request_timeout_ms * MS;
-        while inbox.len() < N && self.now < end {
+        while pending.iter().any(Pending::is_waiting) && self.now < end {
             self.run_until(self.now + STEP_US);
         }
-        let mut replies = [const { Reply::Nil }; N];
-        for _ in 0..N {
-            let Answer { ticket, outcome, .. } = inbox.try_recv().ok()?;
-            replies[ticket as usize] = match outcome {
-                Outcome::Reply(Reply::Error(_)) => return None,
-                Outcome::Reply(reply) => reply,
-                other => panic!("fitting answers: {other:?}"),
-            };
-        }
-        Some(replies)
+        let replies = pending.iter().filter_map(Pending::reply);
+        Vec::from_iter(replies.filter(|reply| !matches!(reply, Reply::Error(_))))
+            .try_into()
+            .ok()
     }
 }

@@ -6,13 +6,14 @@ use std::collections::BTreeMap;
 
 use raftline::base::rng::Rng;
 use raftline::kv::{Code, Reply};
-use raftline::node::{Answer, MembershipChange, Operation, Outcome, Request, Stamp, Submission};
+use raftline::node::MembershipChange;
 use raftline::raft::{Membership, NodeId};
-use tokio::sync::mpsc::{self, error::TryRecvError};
 
 use super::{Event, MS, Mark, World};
+use crate::simulator::connection::Pending;
 use crate::simulator::disk::{Disk, End};
 use crate::simulator::node::{self, Node};
+use crate::simulator::request::Request;
 
 /// The maximum number of nodes in a run, including non-members.
 const NODES_MAX: usize = 10;
@@ -49,11 +50,10 @@ struct Told {
 /// A pending operator request.
 struct Ask {
     node: u64,
-    boot: u64,
     since: u64,
     /// How long the node had been paused when the request was sent.
     paused_us: u64,
-    inbox: mpsc::UnboundedReceiver<Answer>,
+    pending: Pending,
     wish: Wish,
     /// How many memberships had been committed when the request was sent.
     memberships: usize,
@@ -262,7 +262,7 @@ impl World {
     fn is_forgotten(&self, id: u64) -> bool {
         let forgets = |node: &&Node| {
             let process = node.process.as_ref();
-            process.is_some_and(|process| !process.machine.raft().status().membership.contains(NodeId(id)))
+            process.is_some_and(|process| !process.machine().raft().status().membership.contains(NodeId(id)))
         };
         let is_other = |node: &&Node| node.id != id && !node.is_retired;
         let node = &self.nodes[&id];
@@ -397,68 +397,39 @@ impl World {
     }
 
     fn ask_node(&mut self, id: u64, wish: Wish) {
-        let Some(boot) = self.boot(id) else {
+        if self.boot(id).is_none() {
             return;
-        };
+        }
         self.say(Mark::Fault, |_| format!("the operator asks node {id}: {wish:?}"));
-        let operation = match &wish {
-            Wish::Change(change) => Operation::Change(change.clone()),
-            Wish::Transfer(target) => Operation::Transfer(*target),
-            Wish::Verify => Operation::Verify,
-            Wish::Rebuild => Operation::Rebuild,
+        self.note_trouble(self.now);
+        let request = match &wish {
+            Wish::Change(change) => change.into(),
+            Wish::Transfer(target) => Request::transfer(target.map(|id| id.0)),
+            Wish::Verify => "RAFT VERIFY".into(),
+            Wish::Rebuild => "RAFT REBUILD".into(),
         };
-        let (answers, inbox) = mpsc::unbounded_channel();
-        let node = &self.nodes[&id];
-        let left_us = node.paused_until.saturating_sub(self.now);
+        let pending = self.submit(id, request);
         self.operator.asks.push(Ask {
             node: id,
-            boot,
             since: self.now,
-            paused_us: node.paused_us.saturating_sub(left_us),
-            inbox,
+            paused_us: self.nodes[&id].paused_by(self.now),
+            pending,
             wish,
             memberships: self.checker.memberships.len(),
         });
-        let requests = vec![Request { ticket: 0, operation }];
-        let at = Stamp::default();
-        let submission = Submission {
-            requests,
-            answers,
-            at,
-        };
-        let node = id;
-        self.after(
-            50,
-            2 * MS,
-            Event::Submit {
-                node,
-                boot,
-                submission: submission.into(),
-            },
-        );
+        // A node that is stopping has refused the connection.
+        self.judge(id);
     }
 
     /// Checks a node's replies to the operator after an event on that node.
     pub(super) fn judge(&mut self, id: u64) {
-        let boot = self.boot(id);
-        for mut ask in std::mem::take(&mut self.operator.asks) {
-            let alive = ask.node == id && boot == Some(ask.boot);
-            if ask.node != id {
-                self.operator.asks.push(ask);
-                continue;
-            }
-            match ask.inbox.try_recv() {
-                Ok(answer) => self.judge_answer(&ask, Some(answer.outcome)),
-                Err(TryRecvError::Empty) if alive => self.operator.asks.push(ask),
-                Err(TryRecvError::Disconnected) if alive => {
-                    panic!("answers in time: node {id} never answers {:?}", ask.wish)
-                }
-                Err(_) => self.judge_answer(&ask, None),
-            }
+        let is_answered = |ask: &mut Ask| ask.node == id && !ask.pending.is_waiting();
+        for ask in Vec::from_iter(self.operator.asks.extract_if(.., is_answered)) {
+            self.judge_answer(&ask, ask.pending.reply().expect("it is answered"));
         }
     }
 
-    fn judge_answer(&mut self, ask: &Ask, outcome: Option<Outcome>) {
+    fn judge_answer(&mut self, ask: &Ask, outcome: Reply) {
         self.say(Mark::Fault, |_| {
             format!(
                 "node {} tells the operator of {:?}: {outcome:?}",
@@ -497,16 +468,12 @@ impl World {
         // A rebuild replies only once its mark is on disk, however long the disk hangs.
         let asks = self.operator.asks.iter();
         for ask in asks.filter(|ask| !matches!(ask.wish, Wish::Rebuild)) {
-            let paused = self.nodes[&ask.node].paused_us.saturating_sub(ask.paused_us);
-            let timeout_us = match &ask.wish {
-                Wish::Change(MembershipChange::Add { voter: true, .. }) => PROMOTION_US,
-                _ => self.setup.request_timeout_ms * MS,
+            let timeout_ms = match &ask.wish {
+                Wish::Change(MembershipChange::Add { voter: true, .. }) => PROMOTION_US / MS,
+                _ => self.setup.request_timeout_ms,
             };
-            let timeout_us = node::slowest_us(timeout_us, self.setup.drift_max_ppm);
-            // A forwarded request waits for slow disks, like that of any client.
-            let longest = 2 * timeout_us + (self.setup.disk_wait_ms + 500) * MS + paused;
             assert!(
-                self.now - ask.since <= longest,
+                !self.is_overdue(ask.node, (ask.since, ask.paused_us), 2 * timeout_ms),
                 "answers in time: node {} has not answered the operator for {} ms: {:?}",
                 ask.node,
                 (self.now - ask.since) / MS,
@@ -522,7 +489,7 @@ fn knows_folder(node: &Node, id: u64, incarnation: u64) -> bool {
     let Some(process) = &node.process else {
         return false;
     };
-    let status = process.machine.raft().status();
+    let status = process.machine().raft().status();
     let knows = |membership: &Membership| {
         let bound = membership.incarnations.get(&NodeId(id));
         !membership.contains(NodeId(id)) || bound == Some(&incarnation)
@@ -531,12 +498,7 @@ fn knows_folder(node: &Node, id: u64, incarnation: u64) -> bool {
     is_durable && knows(status.committed_membership) && knows(status.membership)
 }
 
-fn verdict(wish: &Wish, outcome: Option<Outcome>) -> Verdict {
-    let reply = match outcome {
-        None => return Verdict::Unknown,
-        Some(Outcome::Reply(reply)) => reply,
-        Some(other) => panic!("fitting answers: {wish:?} was answered {other:?}"),
-    };
+fn verdict(wish: &Wish, reply: Reply) -> Verdict {
     let error = match reply {
         Reply::Ok => return Verdict::Done,
         Reply::Error(error) => error,

@@ -9,15 +9,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raftline::base::rng::Rng;
 use raftline::kv::Reply;
-use raftline::node::{Answer, AnyOperation, Outcome, ReadMode};
 use raftline::raft::{Envelope, Index, Message, NodeId, Term};
-use tokio::sync::mpsc::UnboundedReceiver;
 
 use super::{Event, MS, Mark, World};
+use crate::simulator::connection::Pending;
 use crate::simulator::disk::End;
 use crate::simulator::node::Version;
 
-const PROBES: [&[&str]; 2] = [&["GET", "probe"], &["SET", "probe", "v"]];
+const PROBES: [&str; 2] = ["GET probe", "SET probe v"];
 /// How often the members are polled per request timeout.
 const POLLS: u64 = 8;
 /// The number of entries that take time, and a size of value that has them applied in the background.
@@ -45,7 +44,7 @@ pub struct Readiness {
 /// A request to a node that reported ready. It is retried after an error.
 struct Probe {
     deadline: u64,
-    inbox: UnboundedReceiver<Answer>,
+    pending: Pending,
     last_error: Option<String>,
 }
 
@@ -186,7 +185,7 @@ impl World {
 
     fn write_value(&mut self, bytes: usize) {
         let id = self.readiness.pick(&self.members());
-        self.submit(id, parse(&["SET", "slow", &"v".repeat(bytes)]));
+        self.submit(id, format!("SET slow {}", "v".repeat(bytes)));
     }
 
     /// Probes the ready members for this long, and then until all are ready and all probes are served.
@@ -212,7 +211,7 @@ impl World {
                 for command in PROBES {
                     probes.entry((id, command)).or_insert_with(|| Probe {
                         deadline: self.now + timeout_us,
-                        inbox: self.submit(id, parse(command)),
+                        pending: self.submit(id, command),
                         last_error: None,
                     });
                 }
@@ -227,17 +226,17 @@ impl World {
         old.any(|(other, node)| *other == id || node.is_leader())
     }
 
-    fn is_pending(&mut self, id: u64, command: &[&str], probe: &mut Probe) -> bool {
-        match probe.inbox.try_recv().map(|answer| answer.outcome) {
-            Ok(Outcome::Reply(Reply::Error(error))) => {
+    fn is_pending(&mut self, id: u64, command: &str, probe: &mut Probe) -> bool {
+        match probe.pending.reply() {
+            Some(Reply::Error(error)) => {
                 probe.last_error = Some(format!("{error:?}"));
-                probe.inbox = self.submit(id, parse(command));
+                probe.pending = self.submit(id, command);
             }
-            Ok(_) => {
+            Some(_) => {
                 self.readiness.served += 1;
                 return false;
             }
-            Err(_) => {}
+            None => {}
         }
         assert!(
             self.now < probe.deadline,
@@ -252,7 +251,7 @@ impl World {
     fn unready_members(&self) -> BTreeMap<u64, String> {
         let reason = |id: u64| match &self.nodes[&id].process {
             Some(process) => process
-                .machine
+                .machine()
                 .status()
                 .problems
                 .into_iter()
@@ -264,8 +263,4 @@ impl World {
             .filter_map(|id| Some((id, reason(id)?)))
             .collect()
     }
-}
-
-fn parse(command: &[&str]) -> AnyOperation {
-    AnyOperation::parse(command, ReadMode::Quorum).expect("a valid command")
 }

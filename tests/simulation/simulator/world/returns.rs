@@ -1,69 +1,78 @@
 //! Finds the elements that the committed log returns to their keys, from feature level 6.
 //!
 //! No client learns of an offer that is undone, and a search that had to guess them would not end. So the queue's
-//! history gets them from here, at the instants at which their entries were committed.
+//! history gets them from here, at the instants at which their entries were committed. A healthy cluster returns nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use raftline::kv::{FeatureLevel, LogEntry, Store};
+use raftline::unstable::{self, OpenOffer};
+
+use super::World;
 
 #[derive(Default)]
 pub struct Returns {
-    /// By index and position.
     open: BTreeMap<(u64, u64), Offer>,
     /// Each with the time at which it was undone.
     pub(super) undone: Vec<(Offer, u64)>,
     /// One element of each pop that a node has returned because it could not deliver the reply, and the time.
     pub(super) pops: Vec<(u64, u64)>,
     /// The tokens of those returns. A retry has no effect.
-    tokens: BTreeSet<String>,
+    tokens: BTreeSet<u64>,
+    /// The number of offers and tokens that had an explanation.
+    explained: usize,
 }
 
 pub(super) struct Offer {
     pub(super) made_at: u64,
-    /// The debug form of the operation.
-    pub(super) command: String,
-    pub(super) elements: Vec<u64>,
+    pub(super) made: OpenOffer,
 }
 
 impl Returns {
+    pub(super) fn count(&self) -> usize {
+        self.undone.len() + self.tokens.len()
+    }
+
     /// `store` is the state after the entry.
-    pub(super) fn on_applied(&mut self, store: &Store, entry: &Bytes, now: u64) {
+    pub(super) fn on_applied(&mut self, store: &Store, bytes: &Bytes, now: u64) {
         if store.level() < FeatureLevel::V6 {
             return;
         }
-        let is = |name| format!("{:?}", LogEntry::decode(entry.clone())).contains(name);
         let mut ended = std::mem::take(&mut self.open);
-        for line in format!("{store:#?}").lines() {
-            if let [index, position, command, reply] = line.split('\t').collect::<Vec<_>>()[..] {
-                let id = (
-                    index.parse().expect("an index"),
-                    position.parse().expect("a position"),
-                );
-                let offer = ended.remove(&id).unwrap_or_else(|| Offer {
-                    made_at: now,
-                    command: command.into(),
-                    elements: marked_elements(reply.as_bytes()).collect(),
-                });
-                self.open.insert(id, offer);
-            }
+        for made in unstable::open_offers(store) {
+            let (id, made_at) = (made.id, now);
+            self.open
+                .insert(id, ended.remove(&id).unwrap_or(Offer { made_at, made }));
         }
-        if !ended.is_empty() && !is("SettleOffer") {
+        let (_, entry) = LogEntry::decode(bytes.clone()).expect("a valid entry");
+        if !unstable::settles_offer(&entry) {
             self.undone.extend(ended.into_values().map(|offer| (offer, now)));
         }
-        if let Some(element) = marked_elements(entry).last().filter(|_| is("ReturnPopped"))
-            && self.tokens.insert(token_of(entry))
+        if let Some((token, elements)) = unstable::returned_pop(&entry)
+            && self.tokens.insert(token)
         {
-            self.pops.push((element, now));
+            let element = elements
+                .last()
+                .and_then(|element| marked_elements(element).next());
+            self.pops.extend(element.map(|element| (element, now)));
         }
     }
 }
 
-fn token_of(entry: &Bytes) -> String {
-    let text = format!("{:?}", LogEntry::decode(entry.clone()));
-    let token = text.split('"').find(|part| part.starts_with("__raftline__:"));
-    token.expect("a return has a token").into()
+impl World {
+    /// Checks that a fault or a departure explains what the new entries have returned.
+    pub(super) fn check_returns(&mut self) {
+        let returns = &mut self.readers.returns;
+        let count = returns.count();
+        if std::mem::replace(&mut returns.explained, count) < count {
+            assert!(
+                !self.is_untroubled(),
+                "an element returns only for a reason: no fault and no departure explains the entry at {}",
+                self.readers.store().applied()
+            );
+        }
+    }
 }
 
 /// The numbers that are written as `@7@`.

@@ -1,13 +1,13 @@
 //! The scenario of a shard: under the usual faults it gets its slots, serves its own keys and is fenced.
 //!
-//! Requests bypass the connection's check. Each write creates a key of its own, so the events of the committed log
-//! show which ones had an effect.
+//! The node knows no other shard, so it rejects a foreign key instead of redirecting it. Each write creates a key of its
+//! own, so the events of the committed log show which ones had an effect.
 
-use raftline::kv::Reply;
-use raftline::node::{Answer, AnyOperation, Outcome, ReadMode};
-use tokio::sync::mpsc::UnboundedReceiver;
+use raftline::kv::{Code, Reply};
 
 use super::{Event, MS, Report, SWEEP_US, World};
+use crate::simulator::connection::Pending;
+use crate::simulator::request::{self, arguments};
 
 /// The tag `{b}` is within them, and `{a}` is not.
 const SLOTS: &str = "0-8191";
@@ -17,7 +17,7 @@ struct Request {
     is_write: bool,
     /// Whether the key is foreign, or the fence was acknowledged before the request started.
     must_fail: bool,
-    inbox: UnboundedReceiver<Answer>,
+    pending: Pending,
 }
 
 pub(super) fn run(seed: u64, trace: bool) -> Report {
@@ -32,11 +32,13 @@ pub(super) fn run(seed: u64, trace: bool) -> Report {
     let fence_at = (3000 + world.rng.below(6000)) * MS;
     let (mut requests, mut fences, mut is_fenced) = (Vec::new(), Vec::new(), false);
     while world.now < fence_at + 3000 * MS {
-        is_fenced |= fences.iter_mut().any(|inbox| reply(inbox) == Some(Reply::Ok));
+        is_fenced |= fences
+            .iter()
+            .any(|fence: &Pending| fence.reply() == Some(Reply::Ok));
         requests.push(world.submit_to_shard(requests.len(), is_fenced));
         if world.now >= fence_at && !is_fenced && world.rng.one_in(5) {
             let id = world.any_node();
-            fences.push(world.submit(id, AnyOperation::fence(SLOTS).expect("a valid range")));
+            fences.push(world.submit(id, format!("RAFT FENCE {SLOTS}")));
         }
         let pause_us = if world.rng.one_in(4) { 200 * MS } else { MS };
         let next = world.now + world.rng.below(pause_us);
@@ -47,39 +49,30 @@ pub(super) fn run(seed: u64, trace: bool) -> Report {
     world.check_shard(requests)
 }
 
-fn reply(inbox: &mut UnboundedReceiver<Answer>) -> Option<Reply> {
-    match inbox.try_recv().ok()?.outcome {
-        Outcome::Reply(reply) => Some(reply),
-        other => panic!("fitting answers: {other:?}"),
-    }
-}
-
 impl World {
     fn submit_to_shard(&mut self, number: usize, is_fenced: bool) -> Request {
         let (is_foreign, kind) = (self.rng.one_in(3), self.rng.below(7));
         let key = format!("{{{}}}{number}", if is_foreign { "a" } else { "b" });
-        let parse = |args: &[&str]| AnyOperation::parse(args, ReadMode::Quorum).expect("a valid command");
+        let parse = |args: &[&str]| request::Request::from(arguments(args));
         let operation = match kind {
             0 => parse(&["GET", &key]),
             1 => parse(&["HLEN", &key]),
             2 => parse(&["INCR", &key]),
-            3 => parse(&["INCR", &key]).once(key.clone().into(), 60_000),
+            3 => parse(&["ONCE", &key, "INCR", &key]),
             4 => parse(&["EVAL", "return redis.call('INCR', KEYS[1])", "1", &key]),
             5 => parse(&["EVAL", "return redis.call('INCR', ARGV[1])", "0", &key]),
-            _ => AnyOperation::transaction(&[&["INCR", &key], &["GET", &key]]).expect("valid commands"),
+            _ => request::Request::transaction(["INCR", "GET"].map(|name| arguments(&[name, &key]))),
         };
         let (id, is_write) = (self.any_node(), kind > 1);
-        // Until the slots are in the log there are no keys, and only connections redirect reads.
-        let is_checked = is_write || !self.readers.store().is_empty();
         Request {
             key,
             is_write,
-            must_fail: is_fenced || is_foreign && is_checked,
-            inbox: self.submit(id, operation),
+            must_fail: is_fenced || is_foreign,
+            pending: self.submit(id, operation),
         }
     }
 
-    /// The report counts the redirected requests as failed.
+    /// The report counts the requests for foreign keys as failed.
     fn check_shard(&self, requests: Vec<Request>) -> Report {
         let mut report = Report {
             simulated_us: self.now,
@@ -90,7 +83,7 @@ impl World {
             key,
             is_write,
             must_fail,
-            mut inbox,
+            pending,
         } in requests
         {
             let effects = self.readers.changes_of(key.as_bytes());
@@ -98,10 +91,13 @@ impl World {
                 effects <= usize::from(!must_fail),
                 "one owner: {key} was written {effects} times"
             );
-            match reply(&mut inbox) {
-                Some(Reply::Error(error)) if error.to_string().starts_with("MOVED") => {
-                    assert_eq!(effects, 0, "MOVED has no effect: {key} was written");
-                    report.failed += 1;
+            match pending.reply() {
+                Some(Reply::Error(error)) if error.code != Code::UnknownResult => {
+                    assert!(
+                        effects == 0,
+                        "a rejection has no effect: {key} was written after {error}"
+                    );
+                    report.failed += usize::from(error.text.contains("not served"));
                 }
                 Some(Reply::Error(_)) | None => report.unknown += 1,
                 Some(reply) => {

@@ -12,10 +12,10 @@ use std::ops::RangeInclusive;
 use raftline::base::rng::Rng;
 use raftline::kv::{self, FeatureLevel};
 use raftline::raft::{EntryId, Index, Payload, Term};
-use raftline::transport::Report;
+use raftline::transport::{Notice, Report};
 
 use super::{Event, Fault, MS, Mark, World};
-use crate::simulator::node::{EPOCH_MS, Input};
+use crate::simulator::node::EPOCH_MS;
 
 /// What a leader change or a restart may take from a TTL: 0.1 s, and the delay of reports in the network.
 const STEP_MAX_MS: f64 = 250.0;
@@ -101,12 +101,12 @@ impl World {
     }
 
     /// Removes the inputs that a process which has just resumed reads only in a later iteration, after its timers.
-    pub(super) fn take_unread(&mut self, id: u64) -> Vec<Input> {
+    pub(super) fn take_unread(&mut self, id: u64) -> Vec<Notice> {
         let node = self.nodes.get_mut(&id).expect("a node");
         if !self.time.is_synchronized || self.now >= node.paused_until + BACKLOG_US {
             return Vec::new();
         }
-        let inputs = &mut node.process.as_mut().expect("it runs").inputs;
+        let inputs = &mut node.process.as_mut().expect("it runs").inputs.events;
         inputs.split_off(self.time.rng.below(inputs.len() as u64 + 1) as usize)
     }
 
@@ -115,7 +115,12 @@ impl World {
         if !self.time.is_synchronized {
             return;
         }
-        let raft = self.nodes[&id].process.as_ref().expect("it runs").machine.raft();
+        let raft = self.nodes[&id]
+            .process
+            .as_ref()
+            .expect("it runs")
+            .machine()
+            .raft();
         let last = raft.log().last();
         if raft.is_leader() {
             self.time

@@ -1,5 +1,5 @@
 //! Rare scenarios that a few runs add to their theme. They use a separate random generator, so that adding one leaves
-//! all other runs unchanged and seeds that found bugs stay valid.
+//! all other runs unchanged.
 
 use raftline::base::rng::Rng;
 use raftline::node::APPLY_WRITTEN_BYTES;
@@ -43,7 +43,6 @@ pub struct Twists {
 
 impl Twists {
     pub fn new(seed: u64, nodes: u64) -> Twists {
-        /// Chosen so that no seed that found a bug before twists existed gets a twist.
         const SALT: u64 = 16_066 << 48;
         let mut rng = Rng::new(Rng::new(seed ^ SALT).next_u64() ^ nodes);
         let (puts_back, is_careless) = (rng.one_in(20), rng.one_in(20));

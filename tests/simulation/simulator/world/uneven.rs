@@ -4,7 +4,7 @@ use raftline::base::rng::Rng;
 use raftline::kv::{self, FeatureLevel, Store};
 use raftline::raft::{Envelope, Message, NodeId, Payload};
 
-use super::{Event, Fault, MS, Mark, Theme, World};
+use super::{Event, Fault, MS, Mark, World};
 use crate::simulator::disk::End;
 use crate::simulator::node::{EPOCH_MS, MIN_FREE_BYTES, Version};
 
@@ -13,30 +13,55 @@ const HOUR_MS: i64 = 3_600_000;
 /// Far more than drift and small jumps add up to in one run, and less than any large jump.
 const TIME_ERROR_MAX_MS: u64 = 30 * 60_000;
 
+/// The releases and feature levels of a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Versions {
+    /// What most users run.
+    Latest,
+    /// With this `cluster.max_feature_level`, as during an upgrade that keeps a rollback possible.
+    Pinned(u32),
+    /// Some members start at level 1, and are upgraded or rolled back one by one.
+    Upgrading,
+    /// No member is upgraded, so writes are forwarded without streams throughout.
+    Level1,
+}
+
+impl Versions {
+    /// A new feature level changes the share of no other kind.
+    pub fn any(rng: &mut Rng) -> Versions {
+        match rng.below(50) {
+            0..40 => Versions::Latest,
+            40..45 => Versions::Pinned(2 + rng.below(u64::from(FeatureLevel::LATEST.0) - 2) as u32),
+            45..47 => Versions::Upgrading,
+            _ => Versions::Level1,
+        }
+    }
+
+    pub fn pinned_level(self) -> Option<u32> {
+        match self {
+            Versions::Pinned(level) => Some(level),
+            _ => None,
+        }
+    }
+}
+
 pub struct Uneven {
     rng: Rng,
     /// The only node whose wall clock makes large jumps. If `None`, any clock may.
     pub wrong_clock: Option<u64>,
     has_space_faults: bool,
-    has_old_members: bool,
-    /// No member is upgraded, so writes are forwarded without streams throughout.
-    stays_at_level_1: bool,
+    pub versions: Versions,
 }
 
 impl Uneven {
-    pub fn new(seed: u64, nodes: u64, theme: Theme) -> Uneven {
+    pub fn new(seed: u64, nodes: u64, versions: Versions) -> Uneven {
         let mut rng = Rng::new(Rng::new(seed.rotate_left(32) ^ 1).next_u64() ^ nodes);
-        let has_old_members = rng.one_in(5);
+        let has_old_members = matches!(versions, Versions::Upgrading | Versions::Level1);
         Uneven {
             // An old leader trusts its own clock.
             wrong_clock: (!has_old_members && rng.one_in(3)).then(|| 1 + rng.below(nodes)),
             has_space_faults: rng.one_in(6),
-            has_old_members,
-            stays_at_level_1: rng.one_in(if matches!(theme, Theme::Leaders | Theme::Forwarding) {
-                3
-            } else {
-                10
-            }),
+            versions,
             rng,
         }
     }
@@ -48,24 +73,16 @@ impl Uneven {
 
 impl World {
     pub(super) fn begin_uneven(&mut self) {
-        if self.uneven.has_old_members {
-            for node in self.nodes.values_mut() {
-                node.version = self
-                    .uneven
-                    .pick(&[Version::Old, Version::Pinned, Version::Current]);
-            }
-        }
-        if self.uneven.stays_at_level_1 {
-            for node in self
-                .nodes
-                .values_mut()
-                .filter(|node| node.version == Version::Current)
-            {
-                node.version = Version::Pinned;
-            }
+        let choices: &[Version] = match self.uneven.versions {
+            Versions::Latest | Versions::Pinned(_) => &[Version::Current],
+            Versions::Upgrading => &[Version::Old, Version::Pinned, Version::Current],
+            Versions::Level1 => &[Version::Old, Version::Pinned, Version::Pinned, Version::Pinned],
+        };
+        for node in self.nodes.values_mut() {
+            node.version = self.uneven.pick(choices);
         }
         self.at(500 * MS, Event::Uneven);
-        if matches!(self.setup.max_feature_level, Some(4..=6)) && !self.uneven.rng.one_in(3) {
+        if matches!(self.setup.max_feature_level, Some(4..)) && !self.uneven.rng.one_in(3) {
             let at = (1500 + self.uneven.rng.below(1000)) * MS;
             self.at(at, Event::Unpin(1));
         }
@@ -81,7 +98,7 @@ impl World {
         });
         self.setup.max_feature_level = None;
         self.strike(Fault::Stop, id, id);
-        self.at(self.now + 10 * MS, Event::Start(id));
+        self.at(self.now + 50 * MS, Event::Start(id));
         self.at(self.now + 300 * MS, Event::Unpin(id + 1));
     }
 
@@ -123,7 +140,7 @@ impl World {
         }
         match self.nodes[&id].version {
             Version::Current => {}
-            _ if self.uneven.stays_at_level_1 => {}
+            _ if self.uneven.versions == Versions::Level1 => {}
             _ if !self.uneven.rng.one_in(3) => self.install(id, Version::Current),
             Version::Old => self.install(id, Version::Pinned),
             // A pinned non-member does not hold the feature level back.

@@ -9,13 +9,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftline::base::rng::Rng;
-use raftline::kv::{FeatureLevel, Reply};
-use raftline::node::AnyOperation;
+use raftline::kv::{FeatureLevel, Reply, encode_reply};
 use support::linearizable::queue::{self as model, Action, End, Output, Pipelined, Role, Step};
 use support::linearizable::{Operation, Outcome};
 
-use super::{FOREVER_MS, Requests, Turn, parse, script, transaction};
+use super::{Requests, Turn, parse, script, transaction};
 use crate::simulator::checker::check_linearizable;
+use crate::simulator::request::{self, Arguments};
 use crate::simulator::world::World;
 use crate::simulator::world::returns::{Returns, marked_elements};
 
@@ -35,8 +35,8 @@ pub(super) struct Queue {
     /// Whether moves also lead back to the first key.
     has_cycles: bool,
     has_ttls: bool,
-    /// The blocking commands that were sent, by their debug form.
-    waits: BTreeMap<String, Step>,
+    /// The blocking commands that were sent.
+    waits: BTreeMap<Arguments, Step>,
     /// Whether the consumer group exists, if one is needed.
     is_created: bool,
     /// Each client's requests without an outcome. One under `ONCE` stays until a retry succeeds.
@@ -51,7 +51,7 @@ pub(super) struct Queue {
 
 struct Request {
     steps: Vec<Step>,
-    operation: AnyOperation,
+    operation: request::Request,
     /// Whether the reply is a list with one reply for each step.
     is_compound: bool,
     is_once: bool,
@@ -103,7 +103,7 @@ impl Queue {
         };
         let request = self.plain_request(step, wait_ms, &mut turn);
         self.waits
-            .extend(wait_ms.map(|_| (format!("{:?}", request.operation), step)));
+            .extend(wait_ms.map(|_| (request.operation.command.clone(), step)));
         self.pending.insert(turn.client, vec![request]);
         self.requests(turn.client)
     }
@@ -114,7 +114,6 @@ impl Queue {
         }
         if !self.pending.contains_key(&turn.client) {
             let requests = if turn.rng.one_in(8) {
-                // Only a connection orders reads with writes.
                 let steps = [0, 1].map(|n| self.any_write(n, &mut turn));
                 steps.map(|step| self.plain_request(step, None, &mut turn)).into()
             } else {
@@ -172,9 +171,7 @@ impl Queue {
             (request.steps, request.is_compound) = (steps, true);
         }
         if request.is_once {
-            request.operation = request
-                .operation
-                .once(format!("h{}", turn.number).into(), FOREVER_MS);
+            request.operation = request.operation.under(&format!("ONCE h{}", turn.number));
             request.description.insert_str(0, "ONCE ");
         }
         request
@@ -351,19 +348,20 @@ impl Queue {
     }
 
     pub(super) fn record_returns(&mut self, returns: &Returns) {
-        let own = returns
-            .undone
-            .iter()
-            .filter(|(offer, _)| !offer.elements.is_empty());
-        for (id, (offer, at)) in own.enumerate() {
-            let wait = self
-                .waits
-                .iter()
-                .find(|(request, _)| request.contains(&offer.command));
+        let undone = returns.undone.iter().map(|(offer, at)| {
+            (
+                offer,
+                Vec::from_iter(marked_elements(&encode_reply(&offer.made.reply))),
+                at,
+            )
+        });
+        let own = undone.filter(|(_, elements, _)| !elements.is_empty());
+        for (id, (offer, elements, at)) in own.enumerate() {
+            let wait = self.waits.iter().find(|(command, _)| offer.made.is_for(command));
             let step = *wait
                 .expect("queues: every offer is for a command that was sent")
                 .1;
-            let outcome = Outcome::Done(vec![offer.elements.clone()]);
+            let outcome = Outcome::Done(vec![elements]);
             self.record(Role::Offer(id), vec![step], outcome, offer.made_at, offer.made_at);
             self.record(Role::Undo(id), Vec::new(), Outcome::Done(Vec::new()), *at, *at);
         }

@@ -4,11 +4,11 @@
 
 use raftline::base::rng::Rng;
 use raftline::kv::Reply;
-use raftline::node::AnyOperation;
 use support::linearizable::Outcome;
 
 use super::{Requests, Turn, parse, script, transaction};
 use crate::simulator::node::slowest_us;
+use crate::simulator::request::Request;
 use crate::simulator::world::MS;
 
 /// What changes of leader, restarts and delayed reports may add to a TTL.
@@ -59,7 +59,7 @@ impl Tokens {
 }
 
 /// One of the ways to read a string key, and its description. [`finds_key`] interprets the reply.
-pub(in crate::simulator::world) fn any_read(key: &str, rng: &mut Rng) -> (AnyOperation, String) {
+pub(in crate::simulator::world) fn any_read(key: &str, rng: &mut Rng) -> (Request, String) {
     let names = ["GET", "GET", "MGET h/none", "PTTL", "EXISTS", "STRLEN"];
     let command = [format!("{} {key}", names[rng.below(names.len() as u64) as usize])];
     let (form, operation) = match rng.below(8) {

@@ -2,16 +2,15 @@
 //!
 //! Clients block one after another on random nodes, and some then disconnect. Each push is directly followed by a
 //! command that empties the key, and must reach the connected client that has waited longest. No offer may be
-//! undone, except for a client that has left.
+//! undone, except for a client that has left. Nor may one whose waiter times out at the same moment.
 
 use std::collections::VecDeque;
 
-use raftline::kv::Reply;
-use raftline::node::{Answer, AnyOperation, Outcome};
+use raftline::kv::{FeatureLevel, Reply};
 use raftline::raft::Index;
-use tokio::sync::mpsc::UnboundedReceiver;
 
-use super::{REQUESTS_MAX, jobs_in, parse};
+use super::{jobs_in, parse};
+use crate::simulator::connection::{Connection, Pending, Terms};
 use crate::simulator::network::STALL_MAX_US;
 use crate::simulator::world::{MS, World};
 
@@ -27,6 +26,7 @@ const KINDS: [[&str; 3]; 3] = [
 ];
 
 const WAITERS: usize = 4;
+const RACES: usize = 6;
 
 impl World {
     pub(in crate::simulator::world) fn check_waiter_order(&mut self) {
@@ -37,23 +37,25 @@ impl World {
             .values_mut()
             .for_each(|node| node.entry_cost = Some((Index(0), 0)));
         self.run_until(self.now + STALL_MAX_US + 2 * self.setup.request_timeout_ms * MS);
+        self.race_timeouts();
         let [wait, push, empty] = KINDS[self.jobs.rng.below(3) as usize];
         let mut undone_max = self.readers.returns.undone.len();
-        let mut waiters: VecDeque<_> = (0..WAITERS).map(|n| self.add_waiter(wait, n)).collect();
+        let mut waiters: VecDeque<_> = (0..WAITERS).map(|_| self.add_waiter(wait)).collect();
         for number in 0..WAITERS {
-            let mut inbox = waiters.pop_front().expect("one for each push");
+            let mut waiter = waiters.pop_front().expect("one for each push");
             // The element of a client that has left returns to its key, so it must not be removed from there.
             if number == 1 && self.jobs.rng.one_in(2) {
-                inbox = waiters.pop_front().expect("a later one");
+                self.give_up(&waiter.connection);
+                waiter = waiters.pop_front().expect("a later one");
                 undone_max += 1;
-                waiters.push_back(self.add_waiter(wait, WAITERS));
-                self.check_push(&[push], number, inbox);
+                waiters.push_back(self.add_waiter(wait));
+                self.check_push(&[push], number, waiter);
             } else {
-                self.check_push(&[push, empty], number, inbox);
+                self.check_push(&[push, empty], number, waiter);
             }
         }
         // Any entry makes the leader log its deferred waiters, so only the newest waiter can still be deferred.
-        let newest = self.start_wait(wait, WAITERS + 1, true);
+        let newest = self.start_wait(wait, true);
         self.check_push(&[push, empty], WAITERS, newest);
         assert!(
             self.readers.returns.undone.len() <= undone_max,
@@ -63,12 +65,32 @@ impl World {
         self.nodes.values_mut().for_each(|node| node.entry_cost = None);
     }
 
-    /// Pipelines the commands through any node. The first one pushes the job that `inbox` must receive.
-    fn check_push(&mut self, commands: &[&str], number: usize, mut inbox: UnboundedReceiver<Answer>) {
-        let node = self.any_member();
-        let operations = commands.iter().map(|command| parse(command, number, 0));
-        self.submit_pipeline(node, operations, 0);
-        let reply = self.await_job_reply(node, &mut inbox);
+    /// Pushes jobs just as the waits for them time out.
+    fn race_timeouts(&mut self) {
+        for number in (0..RACES)
+            .filter(|_| self.readers.store().level() >= FeatureLevel::V6)
+            .collect::<Vec<_>>()
+        {
+            let (consumer, producer) = (self.any_member(), self.any_member());
+            let waiter = self.submit(consumer, parse("BLPOP q/race# 0.05", number, 0));
+            let push_at = self.now + 49 * MS + self.jobs.rng.below(3 * MS);
+            self.run_until(push_at);
+            self.call_node(producer, parse("RPUSH q/race# job", number, 0));
+            let reply = self.await_reply(&waiter);
+            assert!(
+                matches!(reply, Some(Reply::Nil | Reply::List(_))) || !self.is_untroubled(),
+                "a healthy node ends no wait: node {consumer} replies {reply:?}"
+            );
+        }
+    }
+
+    /// Pipelines the commands through any node. The first one pushes the job that `waiter` must receive.
+    fn check_push(&mut self, commands: &[&str], number: usize, waiter: Pending) {
+        let connection = self.connect_anywhere(true);
+        for command in commands {
+            connection.send(&parse(command, number, 0));
+        }
+        let reply = self.await_reply(&waiter);
         assert!(
             reply.as_ref().map(jobs_in) == Some(vec![format!("job{number}").into()]),
             "order of waiters: after push {number}, the longest waiter has {reply:?}"
@@ -76,22 +98,32 @@ impl World {
         self.await_quiet_members();
     }
 
-    fn add_waiter(&mut self, wait: &str, number: usize) -> UnboundedReceiver<Answer> {
+    fn add_waiter(&mut self, wait: &str) -> Pending {
         let is_polling = self.jobs.rng.one_in(2);
-        self.start_wait(wait, number, is_polling)
+        self.start_wait(wait, is_polling)
     }
 
     /// A polling client times out once before it waits, so that the leader defers it.
-    fn start_wait(&mut self, wait: &str, number: usize, is_polling: bool) -> UnboundedReceiver<Answer> {
-        let (node, client) = (self.any_member(), REQUESTS_MAX + number);
+    fn start_wait(&mut self, wait: &str, is_polling: bool) -> Pending {
+        let connection = self.connect_anywhere(false);
         if is_polling {
-            let mut inbox = self.submit_job(node, parse(&format!("{wait} 0.001"), 0, 0), client);
-            let reply = self.await_job_reply(node, &mut inbox);
+            let reply = self.await_reply(&connection.send(&format!("{wait} 0.001").into()));
             assert!(reply.is_some(), "order of waiters: a wait does not time out");
         }
-        let inbox = self.submit_job(node, parse(&format!("{wait} 3600"), 0, 0), client);
+        let waiter = connection.send(&format!("{wait} 3600").into());
         self.await_quiet_members();
-        inbox
+        waiter
+    }
+
+    pub(in crate::simulator::world) fn connect_anywhere(&mut self, is_brief: bool) -> Connection {
+        let id = self.any_member();
+        self.connect(
+            id,
+            Terms {
+                is_brief,
+                ..Terms::default()
+            },
+        )
     }
 
     pub(in crate::simulator::world) fn any_member(&mut self) -> u64 {
@@ -105,24 +137,5 @@ impl World {
         while self.now < end && !self.members().iter().all(|id| self.has_settled(*id)) {
             self.run_until(self.now + 10 * MS);
         }
-    }
-
-    /// Also confirms the delivery through this node, in a run with `redeliver-keys`.
-    pub(in crate::simulator::world) fn await_job_reply(
-        &mut self,
-        node: u64,
-        inbox: &mut UnboundedReceiver<Answer>,
-    ) -> Option<Reply> {
-        let end = self.now + 2 * self.setup.request_timeout_ms * MS;
-        while self.now < end && inbox.is_empty() {
-            self.run_until(self.now + 10 * MS);
-        }
-        let Outcome::Reply(mut reply) = inbox.try_recv().ok()?.outcome else {
-            return None;
-        };
-        if let Some(settle) = AnyOperation::settle(&mut reply, true) {
-            self.submit_job(node, settle, 0);
-        }
-        Some(reply)
     }
 }
