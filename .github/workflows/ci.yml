@@ -54,3 +54,17 @@ jobs:
           key: ${{ env.MODE }}
           save-if: ${{ github.ref == 'refs/heads/main' }}
       - run: .ci/run "$MODE"
+
+  # An hour of new seeds nightly, and 10,000 for the tag of a release.
+  simulation:
+    if: github.event_name == 'schedule' || github.ref_type == 'tag'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 300
+    container: rust:1.95-bookworm
+    env:
+      AMOUNT: ${{ github.ref_type == 'tag' && '--seeds=10000' || '--minutes=60' }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: cargo run --locked --profile test --example simulate -- --first "$(shuf -i 1000-1000000000 -n 1)" "$AMOUNT"
