@@ -107,7 +107,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
     /// Starts buffered requests while the pipeline and the quantum allow, and submits them to the node as one batch.
     fn start_requests(&mut self) {
         let cx = &mut self.cx;
-        if !decode::begin_batch(cx) {
+        // The error may close the connection, which would have to wait for a write that had started behind it.
+        if cx.input.has_deferred() && cx.pipeline.starts_with_error() || !decode::begin_batch(cx) {
             return;
         }
         self.gate.load.reset();

@@ -159,6 +159,12 @@ impl Pipeline {
         })
     }
 
+    /// Whether the next reply to be sent is complete, and an error.
+    pub(crate) fn starts_with_error(&self) -> bool {
+        let first = self.slots.front().map(|slot| &slot.state);
+        matches!(first, Some(State::Ready(response)) if response.error().is_some())
+    }
+
     pub(crate) fn has_pending_write(&self) -> bool {
         self.pending.writes > 0
     }

@@ -124,6 +124,17 @@ async fn rest(client: &mut DuplexStream) -> String {
 }
 
 #[tokio::test]
+async fn a_write_does_not_start_behind_a_read_whose_error_closes_the_connection() {
+    let mut scripted = Scripted::of_library().await;
+    scripted.node.availability().set_out_of_service();
+    scripted
+        .exchange(&["GET a", "INCR b"].map(resp).concat(), &[down()])
+        .await;
+    assert_eq!(rest(&mut scripted.client).await, "");
+    assert!(scripted.queue.submissions.is_empty());
+}
+
+#[tokio::test]
 async fn shutdown_completes_requests_in_flight_and_rejects_none() {
     let mut fake = Fake::start(Options::default(), Duration::from_millis(500));
     let mut client = fake.connect();
