@@ -172,8 +172,10 @@ impl<C> Replica<C> {
         while let Some(at) = self.noops.marked.iter().position(is_over)
             && let Some(write) = self.noops.marked.remove(at)
         {
+            // All at once, so that on a full node the later requests are rejected, and not the earlier ones.
+            let batches = write.successors.iter();
+            self.noops.waiting -= batches.map(|(_, tasks)| tasks.requests.len()).sum::<usize>();
             for (deadline, mut tasks) in write.successors {
-                self.noops.waiting -= tasks.requests.len();
                 if write.deadline <= self.cx.overdue() {
                     for (ticket, _) in tasks.requests.extract_if(.., |(_, task)| task.is_write()) {
                         let answers = tasks.answers.clone();
