@@ -52,6 +52,7 @@ pub struct Terms {
 enum Expected {
     /// The reply to `SELECT`, before which no request goes out.
     Selection,
+    Handshake,
     /// That of a command that prepares a request.
     Status,
     Reply {
@@ -110,6 +111,20 @@ impl Connection {
             encode(&["CLIENT", "SETINFO", "LIB-NAME", "simulation"], out);
             session.expected.push_back(Expected::Status);
         });
+    }
+
+    /// Makes the node treat the client as one of raftline's tools, which gets every error.
+    pub fn name_tool(&self) {
+        self.wire.lock().send(|session, out| {
+            encode(&["INFO", "persistence", "replication", "raft"], out);
+            session.expected.push_back(Expected::Handshake);
+        });
+    }
+
+    /// Whether the node has written this text, and the client has not received it.
+    pub fn has_lost(&self, text: &[u8]) -> bool {
+        let wire = self.wire.lock();
+        wire.unacknowledged().windows(text.len()).any(|part| part == text)
     }
 
     pub fn is_open(&self) -> bool {
@@ -208,7 +223,7 @@ impl Program for Session {
                     self.fail_all(|_| error.clone());
                     return false;
                 }
-                (Some(Expected::Status), Reply::Ok | Reply::Text(_)) => {}
+                (Some(Expected::Handshake), _) | (Some(Expected::Status), Reply::Ok | Reply::Text(_)) => {}
                 (Some(Expected::Status), error @ Reply::Error(_)) => _ = self.rejection.get_or_insert(error),
                 (Some(Expected::Reply { .. }), reply) => {
                     let rejection = self.rejection.take();

@@ -91,7 +91,7 @@ impl Setup {
     /// The defaults of the product, as far as the simulator can have them.
     pub fn as_released() -> Setup {
         Setup {
-            election_timeout_ms: 1000,
+            election_timeout_ms: 500,
             request_timeout_ms: 4000,
             disk_wait_ms: 60_000,
             max_pending: 10_000,

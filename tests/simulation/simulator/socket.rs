@@ -126,6 +126,10 @@ impl<P: Program> Wire<P> {
         }
     }
 
+    pub fn unacknowledged(&self) -> &[u8] {
+        &self.unacknowledged
+    }
+
     fn wake(&mut self) {
         self.reader.take().into_iter().for_each(Waker::wake);
     }

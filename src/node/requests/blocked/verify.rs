@@ -30,7 +30,8 @@ impl Blocked {
                 has_retry: self.retries.iter().any(|(_, other)| *other == id),
             };
             if let Some(problem) = violation(waiter, &places).or_else(|| self.lost_timeout(id, waiter)) {
-                return Err(format!("waiter {id} {problem}: {places:?}, {waiter:?}"));
+                let (phase, op) = (waiter.phase, &waiter.command.op);
+                return Err(format!("waiter {id} {problem}: {phase:?}, {places:?}, {op:?}"));
             }
             needed += usize::from(awaits_reply(waiter, &places));
         }
@@ -75,8 +76,10 @@ fn awaits_reply(waiter: &Waiter, places: &Places) -> bool {
 fn violation(waiter: &Waiter, places: &Places) -> Option<&'static str> {
     let is_interrupted = waiter.interruption.is_some();
     Some(match waiter.phase {
-        Phase::Waiting | Phase::Registered if !places.is_queued => "would not notice an element",
         Phase::Waiting if is_interrupted => "is interrupted, but continues to wait",
+        Phase::Waiting | Phase::Registered if !places.is_queued && !is_interrupted => {
+            "would not notice an element"
+        }
         Phase::Waiting if !waiter.has_synced => "waits without a sync",
         Phase::Held if !places.is_held => "would never be released",
         Phase::Held | Phase::Popping | Phase::Accepting if places.is_queued => "is still in a queue",

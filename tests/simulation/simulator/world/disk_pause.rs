@@ -41,6 +41,10 @@ impl World {
                 paused.retain(|id| *id != leader);
             }
             let popped = self.pop_during_pause(leader, &paused, &mut rng);
+            if self.setup.is_at_least_once {
+                // A recorded pop that no node confirms returns after a while.
+                self.settle_pops();
+            }
             let left = self.call_node(leader, "LLEN paused");
             assert!(
                 left == Some(Reply::Integer(jobs - popped)),

@@ -231,7 +231,13 @@ impl World {
         if rng.one_in(10) || !client.connection.as_ref().is_some_and(Connection::is_open) {
             client.disconnect();
             let id = ids[rng.below(ids.len() as u64) as usize];
-            self.histories.clients[n].connection = Some(self.connect(id, Terms::default()));
+            let connection = self.connect(id, Terms::default());
+            match self.histories.rng.below(3) {
+                0 => connection.name_tool(),
+                1 => connection.name_library(),
+                _ => {}
+            }
+            self.histories.clients[n].connection = Some(connection);
         }
         self.histories.clients[n]
             .connection

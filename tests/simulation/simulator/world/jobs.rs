@@ -5,7 +5,7 @@
 //! after their connection has ended, as libraries do.
 //!
 //! At the end, each acknowledged job must be in exactly one place: its queue, or one consumer. A pop with an unknown
-//! outcome may have taken one job with it. A move cannot, because each has its own destination, which is read back.
+//! outcome may have taken one job with it, if its node could not return that. A move cannot, because each has its own destination, which is read back.
 //!
 //! Some runs have a queue with the same keys in each of several databases. No job may leave its database.
 //! Some use `redelivery`, and may repeat a job but lose none.
@@ -20,9 +20,9 @@ use raftline::kv::{Code, FeatureLevel, Reply};
 use raftline::node::ReadMode;
 
 use super::redelivery::Redelivery;
-use super::{Event, MS, Mark, World};
+use super::{Event, MS, Mark, Versions, World};
 use crate::simulator::connection::{Connection, Pending, Terms, is_end};
-use crate::simulator::node::Setup;
+use crate::simulator::node::{FEW_PENDING, Setup};
 use crate::simulator::request::Request;
 use crate::simulator::socket::Style;
 
@@ -81,6 +81,9 @@ struct Attempt {
     number: usize,
     db: u16,
     is_push: bool,
+    may_block: bool,
+    /// The number of snapshots that its node had installed.
+    installed: u64,
     gives_up_at: u64,
     pending: Pending,
 }
@@ -179,15 +182,17 @@ impl World {
             .get(&(id, db))
             .filter(|open| shares && open.is_open());
         let connection = shared.cloned().unwrap_or_else(|| {
-            self.connect(
-                id,
-                Terms {
-                    db,
-                    is_brief: !shares,
-                    style,
-                    ..Terms::default()
-                },
-            )
+            let terms = Terms {
+                db,
+                is_brief: !shares,
+                style,
+                ..Terms::default()
+            };
+            let connection = self.connect(id, terms);
+            if db == 0 && self.jobs.rng.one_in(4) {
+                connection.name_tool();
+            }
+            connection
         });
         self.say(Mark::Client, |_| {
             format!("job client {number} asks node {id}: {:?}", request.command)
@@ -197,6 +202,8 @@ impl World {
             number,
             db,
             is_push,
+            may_block: request.may_block(),
+            installed: self.nodes[&id].disk.installed,
             gives_up_at,
             pending: connection.send(&request),
         });
@@ -212,6 +219,7 @@ impl World {
                 is_push,
                 gives_up_at,
                 ref pending,
+                ..
             } = self.jobs.attempts[position];
             let pending = pending.clone();
             if gives_up_at <= self.now && !self.is_calm && pending.is_waiting() {
@@ -273,19 +281,19 @@ impl World {
         let left = self.read_jobs(queue.contents, 0, db);
         let (mut found, mut unknown_pops, mut received) = (left.clone(), 0, 0);
         let (mut acknowledged, mut uncertain) = (BTreeSet::new(), BTreeSet::new());
-        for Attempt {
-            number,
-            is_push,
-            pending,
-            ..
-        } in attempts
-        {
+        for attempt in attempts {
+            let Attempt {
+                number,
+                is_push,
+                ref pending,
+                ..
+            } = attempt;
             let reply = match pending.reply() {
                 Some(Reply::Error(error)) if error.code == Code::UnknownResult => None,
                 Some(reply) => Some(reply),
                 None => {
                     assert!(
-                        !is_push && left.is_empty(),
+                        attempt.may_block && left.is_empty(),
                         "queues: request {number} still waits, with {left:?} queued"
                     );
                     Some(Reply::Nil)
@@ -303,7 +311,7 @@ impl World {
                 (true, Some(Reply::Error(_)), _) => {}
                 (true, Some(_), _) => _ = acknowledged.insert(job),
                 (true, None, _) => _ = uncertain.insert(job),
-                (false, None, None) => unknown_pops += 1,
+                (false, None, None) => unknown_pops += usize::from(self.may_have_lost_job(&attempt)),
                 (false, None, Some(moved)) => {
                     assert!(moved.len() <= 1, "queues: request {number} moved {moved:?}");
                     found.extend(moved);
@@ -322,6 +330,19 @@ impl World {
         }
         self.check_found(found, acknowledged, uncertain, unknown_pops);
         received
+    }
+
+    /// Whether a pop with an unknown outcome may have taken a job for good. From feature level 6, its node returns the
+    /// job unless it has written the reply, or has not seen the entry as a running member.
+    fn may_have_lost_job(&self, attempt: &Attempt) -> bool {
+        let connection = &attempt.pending.connection;
+        self.uneven.versions != Versions::Latest
+            || connection.has_lost(b"job")
+            || !self.is_running(connection.node, connection.boot)
+            || !self.has_always_been_member(connection.node)
+            || self.nodes[&connection.node].disk.installed != attempt.installed
+            // It bounds the pops that a node keeps for their return.
+            || self.setup.max_pending == FEW_PENDING
     }
 
     /// Compares the jobs in the queue and at the consumers with those that were pushed.

@@ -56,7 +56,7 @@ impl World {
         }
     }
 
-    fn settle_pops(&mut self) {
+    pub(super) fn settle_pops(&mut self) {
         let (end, mut quiet_since) = (self.now + SETTLE_MAX_US, self.now);
         while self.now < quiet_since + QUIET_US {
             assert!(

@@ -229,7 +229,7 @@ impl World {
         memberships.any(|membership| membership.voters.iter().eq([&NodeId(id)]))
     }
 
-    fn has_always_been_member(&self, id: u64) -> bool {
+    pub(super) fn has_always_been_member(&self, id: u64) -> bool {
         self.checker
             .memberships
             .iter()
