@@ -31,7 +31,8 @@ pub struct Waiting {
     pub gives_up_at: u64,
     /// How long the node had been paused when the requests were made.
     pub paused_us: u64,
-    /// Whether the connection can pass all requests to its node as they arrive. Otherwise some wait for earlier replies.
+    /// Whether the connection can pass all requests to its node as they arrive. Otherwise some wait for earlier
+    /// replies.
     pub overlaps: bool,
     /// The commit index when the requests were made, or that of the latest state that a reply has shown.
     seen: Index,

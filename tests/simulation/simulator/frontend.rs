@@ -175,8 +175,8 @@ fn paused_runtime(hooks: &Arc<Hooks>) -> Runtime {
             parked.is_idle.store(true, SeqCst);
             parked.owner.wake();
         })
-        // The thread ends with its work, so all further work needs a new one. Only this hook runs before `spawn_blocking`
-        // returns.
+        // The thread ends with its work, so all further work needs a new one. Only this hook runs before
+        // `spawn_blocking` returns.
         .max_blocking_threads(1)
         .thread_keep_alive(Duration::ZERO)
         .thread_name_fn(move || {

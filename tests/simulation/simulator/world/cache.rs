@@ -58,7 +58,8 @@ pub struct Cache {
 }
 
 impl Cache {
-    /// One run in three has a cache, if its feature level allows one. That raises a `max_pending` too low for the burst.
+    /// One run in three has a cache, if its feature level allows one. That raises a `max_pending` too low for the
+    /// burst.
     pub fn new(seed: u64, setup: &mut Setup) -> Cache {
         let mut rng = Rng::new(seed ^ u64::from_le_bytes(*b"eviction"));
         let is_used = rng.one_in(3)

@@ -5,7 +5,8 @@
 //! after their connection has ended, as libraries do.
 //!
 //! At the end, each acknowledged job must be in exactly one place: its queue, or one consumer. A pop with an unknown
-//! outcome may have taken one job with it, if its node could not return that. A move cannot, because each has its own destination, which is read back.
+//! outcome may have taken one job with it, if its node could not return that. A move cannot, because each has its own
+//! destination, which is read back.
 //!
 //! Some runs have a queue with the same keys in each of several databases. No job may leave its database.
 //! Some use `redelivery`, and may repeat a job but lose none.

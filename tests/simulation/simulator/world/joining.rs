@@ -429,7 +429,8 @@ impl World {
         }
         // As in the network, the messages of a wiped directory are lost with it.
         for process in self.nodes.values_mut().filter_map(|node| node.process.as_mut()) {
-            let is_lost = |input: &Notice| matches!(input, Notice::Event(Peer::Raft(envelope)) if envelope.from.0 == id);
+            let is_lost =
+                |input: &Notice| matches!(input, Notice::Event(Peer::Raft(sent)) if sent.from.0 == id);
             process.inputs.events.retain(|input| !is_lost(input));
         }
         self.joins.has_wiped = true;

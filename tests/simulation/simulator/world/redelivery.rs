@@ -1,5 +1,5 @@
-//! Turns on `redeliver-keys` or `delivery at-least-once`, with which no acknowledged job may be lost, whatever happens to
-//! a consumer's node or connection. A job may then be received more than once.
+//! Turns on `redeliver-keys` or `delivery at-least-once`, with which no acknowledged job may be lost, whatever happens
+//! to a consumer's node or connection. A job may then be received more than once.
 
 use raftline::kv::{FeatureLevel, Reply};
 

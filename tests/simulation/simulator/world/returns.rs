@@ -1,7 +1,8 @@
 //! Finds the elements that the committed log returns to their keys, from feature level 6.
 //!
 //! No client learns of an offer that is undone, and a search that had to guess them would not end. So the queue's
-//! history gets them from here, at the instants at which their entries were committed. A healthy cluster returns nothing.
+//! history gets them from here, at the instants at which their entries were committed. A healthy cluster returns
+//! nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 

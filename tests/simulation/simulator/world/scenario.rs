@@ -1,6 +1,7 @@
 //! Runs a script on three simulated nodes with the default timeouts. Node 1 leads, and no fault happens by itself.
 //!
-//! Unlike a seed, a script keeps its meaning when the product changes. Each line is a command, and `#` starts a comment.
+//! Unlike a seed, a script keeps its meaning when the product changes. Each line is a command, and `#` starts a
+//! comment.
 //!
 //! | Command | Effect |
 //! | --- | --- |
@@ -12,7 +13,7 @@
 //! | `hold CLIENT` | The node's further output neither reaches the client, nor is it acknowledged. |
 //! | `close CLIENT` | The client closes its connection. |
 //! | `pass TIME` | Lets time pass, as in `20ms` or `4.1s`. |
-//! | `isolate NODE`, `cut FROM TO`, `heal` | Drops a node's packets to and from its peers, those of one link, or none. |
+//! | `isolate NODE`, `cut FROM TO`, `heal` | Drops the packets of a node to and from its peers, of a link, or none. |
 //! | `pause NODE TIME`, `hang NODE TIME` | Suspends the node's process, or its disk. |
 //! | `kill NODE`, `stop NODE`, `start NODE` | Ends the process by a power failure or gracefully, or starts one. |
 //!

@@ -1,7 +1,7 @@
 //! The scenario of a shard: under the usual faults it gets its slots, serves its own keys and is fenced.
 //!
-//! The node knows no other shard, so it rejects a foreign key instead of redirecting it. Each write creates a key of its
-//! own, so the events of the committed log show which ones had an effect.
+//! The node knows no other shard, so it rejects a foreign key instead of redirecting it. Each write creates a key of
+//! its own, so the events of the committed log show which ones had an effect.
 
 use raftline::kv::{Code, Reply};
 
