@@ -373,13 +373,14 @@ impl World {
             .iter()
             .filter_map(|client| client.call.as_ref())
         {
-            // A blocking command may need a read, an acceptance and a pop, each with its own timeout.
-            let wait_ms = call
-                .wait_ms
-                .map_or(0, |ms| ms + 2 * self.setup.request_timeout_ms);
+            // A blocking command may need a read, a pop and an acceptance, each with its own timeout. A node without a
+            // leader ends the last no sooner than an election can.
+            let timeout_ms = self.setup.request_timeout_ms;
+            let acceptance_ms = timeout_ms.max(self.setup.election_timeout_ms * 5 / 2);
+            let wait_ms = call.wait_ms.map_or(0, |ms| ms + timeout_ms + acceptance_ms);
             let (since, _) = call.since;
             assert!(
-                !self.is_overdue(call.node, call.since, self.setup.request_timeout_ms + wait_ms),
+                !self.is_overdue(call.node, call.since, timeout_ms + wait_ms),
                 "answers in time: node {} has not answered call {} for {} ms; its timeout is {:?}",
                 call.node,
                 call.number,

@@ -22,6 +22,8 @@ impl World {
         self.clients.has_level_2 |= self.nodes[&id].required_level > 1;
         let waiting = self.clients.ask(n, &nodes, now, committed, &mut self.rng);
         waiting.paused_us = self.nodes[&id].paused_by(now);
+        // With little memory for replies, a connection starts only a few reads at a time.
+        waiting.overlaps &= self.setup.resident_limit_bytes == 0;
         self.say(Mark::Client, |world| {
             let waiting = world.clients.list[n].waiting.as_ref();
             format!(
