@@ -174,7 +174,7 @@ impl World {
 
     pub(super) fn on_join_step(&mut self, step: Step) {
         match step {
-            Step::Request(number, boot, profile) => self.on_join_request(number, boot, profile),
+            Step::Request(number, boot, profile) => self.on_join_request(number, boot, *profile),
             Step::Response(number, profile) => {
                 let exchange = self.joins.exchanges.get(&number);
                 if exchange.is_some_and(|exchange| !self.network.is_cut(exchange.to, exchange.from)) {
@@ -238,7 +238,7 @@ impl World {
         );
     }
 
-    fn on_join_request(&mut self, number: u64, boot: Option<u64>, profile: Box<Profile>) {
+    fn on_join_request(&mut self, number: u64, boot: Option<u64>, profile: Profile) {
         let Some(&Exchange {
             from, to, expires_us, ..
         }) = self.joins.exchanges.get(&number)
@@ -252,7 +252,7 @@ impl World {
             let (responder, response) = oneshot::channel();
             let process = self.node(to).process.as_mut().expect("it runs");
             process.exchanges.push((number, expires_us, response));
-            self.join_input(to, JoinInput::Request(*profile, responder));
+            self.join_input(to, JoinInput::Request(profile, responder));
         } else if !self.rng.one_in(4) {
             self.end_exchange(number, Err("connection refused".into()));
         }
