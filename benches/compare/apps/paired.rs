@@ -20,8 +20,8 @@ pub fn run(arguments: &Arguments, baseline: &Path) {
         "Each ratio is the median of the rounds' ratios to the baseline. The CPU time is that of all nodes."
     );
     println!(
-        "{:<24}{:<9}{:>9}{:>7}{:>11}",
-        "", "through", "jobs/s", "ratio", "CPU ratio"
+        "{:<24}{:<9}{:>9}{:>7}{:>8}{:>9}{:>11}",
+        "", "through", "jobs/s", "ratio", "lowest", "highest", "CPU ratio"
     );
     let delays = Delays::new(arguments);
     for (name, file, jobs, backlog) in workloads(arguments) {
@@ -64,10 +64,13 @@ pub fn run(arguments: &Arguments, baseline: &Path) {
                 pair
             };
             let rounds = Vec::from_iter((0..arguments.rounds as usize).map(round));
+            let ratios = || rounds.iter().map(|[new, old]| old.0 / new.0);
             print_figures!(
-                "{name:<24}{role:<9}{:>9.0}{:>7.2}{:>11.2}",
+                "{name:<24}{role:<9}{:>9.0}{:>7.2}{:>8.2}{:>9.2}{:>11.2}",
                 median(rounds.iter().map(|[new, _]| jobs as f64 / new.0)),
-                median(rounds.iter().map(|[new, old]| old.0 / new.0)),
+                median(ratios()),
+                ratios().fold(f64::INFINITY, f64::min),
+                ratios().fold(0.0, f64::max),
                 median(rounds.iter().map(|[new, old]| new.1 / old.1)),
             );
         }
