@@ -2,6 +2,22 @@
 import os
 import socket
 
+import redis
+from kombu.transport import redis as transport
+from redis.backoff import ConstantBackoff
+from redis.retry import Retry
+
+
+class QoS(transport.QoS):
+    def append(self, message: object, delivery_tag: str) -> None:
+        # A worker stores each job that it has popped in the hash `unacked`. By itself, it drops the job if that fails.
+        store = super().append
+        retry = Retry(ConstantBackoff(0.5), 60, (redis.RedisError,))
+        retry.call_with_retry(lambda: store(message, delivery_tag), lambda _error: None)
+
+
+transport.Channel.QoS = QoS
+
 broker_url = ";".join(f"sentinel://{address}" for address in os.environ["RAFTLINE_ADDR"].split(","))
 broker_transport_options = {
     "master_name": "raftline",
