@@ -154,6 +154,8 @@ fn records_that_got_the_same_id_are_held_back_and_the_others_return() {
         ("INCR q:id", "HSET q:jobs # @", "HGET q:jobs #", ""),
         ("HINCRBY q:ids job 1", "SET q:job# @", "GET q:job#", ""),
         ("INCR q:id", "RPUSH q:# @", "LINDEX q:# 0", "q:"),
+        ("INCR q:id", "HSET q:000# data @", "HGET q:000# data", "q:000"),
+        ("INCR q:id", "HSET q:jobs 00# @", "HGET q:jobs 00#", "00"),
     ] {
         let add = format!("{count}; {record}; RPUSH queue {reference}#");
         let (old, new) = (jobs("abcd", &add), jobs("xy", &add));
@@ -238,6 +240,25 @@ fn an_entry_that_counts_and_writes_a_record_shows_whether_the_counter_numbers_it
         );
         let name = cluster.call(1, "HGET user:1 name");
         assert_eq!(name == Reply::Nothing, is_held_back, "{since}");
+    }
+}
+
+#[test]
+fn a_counter_that_passes_a_constant_in_a_name_does_not_number_that_key() {
+    for (key, is_held_back) in [("seen:2027-01-12", false), ("user:1", true)] {
+        let visit = |name| format!("EVAL \"redis.call('INCR', 'n') redis.call('SADD', '{key}', {name})\" 0");
+        let visits = Vec::from_iter((1..=12).map(visit)).join("; ");
+        let cluster = after(&format!(
+            "SET n 50; SADD {key} old; FLUSHDB; SADD {key} 0; {visits}"
+        ));
+        expect(
+            &cluster,
+            "raftline undo last --yes --merge",
+            is_held_back.into(),
+            &[],
+        );
+        let has_returned = cluster.call(1, &format!("SISMEMBER {key} old"));
+        assert_eq!(has_returned, Reply::Integer((!is_held_back).into()), "{key}");
     }
 }
 

@@ -5,11 +5,14 @@
 //! which [`Place`]: a client has written an ID there while the counter stood at it. That can be chance, so it counts
 //! only if one entry did both, or if the counter's deleted value is also the ID of a deleted record there. Other IDs
 //! in the same place disprove nothing: clients choose some IDs themselves, and one counter may number several places.
+//! A counter can pass any constant in a name, such as a date. So a repeated write to a deleted key counts only for the
+//! counter's first value.
 //!
 //! An ID collides if clients have written one of its deleted records again, with other values. Nothing shows which of
 //! the two a reference means, so the undo holds back all deleted keys and elements with that ID.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::RangeInclusive;
 
 use super::Deleted;
 use super::since::{DeletedKey, Fate, Outcome};
@@ -21,6 +24,9 @@ use crate::kv::types::Collection;
 /// Of the counters that have one value, only this many of the latest can be the source of that ID. Thousands of rate
 /// limiters may stand at 1.
 const STANDING_MAX: usize = 16;
+
+/// The widths to which an ID may be padded with zeros. Two such digits are usually part of a date or a time.
+const PADDED_WIDTHS: RangeInclusive<usize> = 3..=64;
 
 type Name = (DbIndex, Vec<u8>);
 
@@ -35,25 +41,35 @@ pub(super) struct Origin {
     pub(super) is_blind: bool,
 }
 
-/// Where clients write IDs.
+/// A counter that has a given value.
+struct Standing {
+    counter: Counter,
+    /// The entry in which it reached that value.
+    index: u64,
+    /// It has counted only once since the deletion.
+    is_first: bool,
+}
+
+/// Where clients write IDs, and the [width](padded_width) of those.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Place {
     /// In the names of keys, between this prefix and suffix.
-    Names(Name, Vec<u8>),
+    Names(Name, Vec<u8>, usize),
     /// In the elements of this deleted key, after this prefix.
-    Elements(Name, Vec<u8>),
+    Elements(Name, Vec<u8>, usize),
 }
 
 impl Place {
     /// The deleted record with this ID: a key, and its field if the record is only that.
     fn record<'a>(&self, deleted: &'a Deleted, id: u64) -> Option<(DeletedKey<'a>, Option<Vec<u8>>)> {
-        let id = id.to_string().into_bytes();
+        let (Place::Names(.., width) | Place::Elements(.., width)) = *self;
+        let id = format!("{id:0width$}").into_bytes();
         match self {
-            Place::Names((db, prefix), suffix) => {
+            Place::Names((db, prefix), suffix, _) => {
                 let name = [prefix, &id, suffix].map(Vec::as_slice).concat();
                 Some((deleted.key_in(*db, &name)?, None))
             }
-            Place::Elements((db, key), prefix) => {
+            Place::Elements((db, key), prefix, _) => {
                 let (key, field) = (deleted.key_in(*db, key)?, [prefix.as_slice(), &id].concat());
                 key.deleted.hash()?.get(&field)?;
                 Some((key, Some(field)))
@@ -65,7 +81,7 @@ impl Place {
     fn has_records(&self, deleted: &Deleted) -> bool {
         match self {
             Place::Names(..) => true,
-            Place::Elements((db, key), _) => deleted.deleted_from(*db, key).and_then(Record::hash).is_some(),
+            Place::Elements((db, key), ..) => deleted.deleted_from(*db, key).and_then(Record::hash).is_some(),
         }
     }
 }
@@ -84,9 +100,11 @@ pub(super) struct IdTrace {
     /// The deleted value of each counter, and how far it has counted again until an undo has merged it.
     counts: BTreeMap<Counter, (u64, u64)>,
     highest: u64,
-    /// The counters that have a value, each with the index of the entry in which it reached that.
-    standing: BTreeMap<(DbIndex, u64), VecDeque<(Counter, u64)>>,
+    /// The counters that have each value.
+    standing: BTreeMap<(DbIndex, u64), VecDeque<Standing>>,
     uses: BTreeMap<Place, Uses>,
+    /// The deleted keys with a number in their names, each with the first entry that has written it again.
+    rewritten: BTreeMap<Name, u64>,
 }
 
 impl IdTrace {
@@ -107,44 +125,55 @@ impl IdTrace {
                 }
             }
             Intent::Add(elements) | Intent::Push { elements, .. } if outcome.deleted.is_some() => {
-                for (prefix, id) in elements.iter().filter_map(|element| last_id(element)) {
-                    self.on_use(
-                        db,
-                        || Place::Elements((db, key.into()), prefix.into()),
-                        id,
-                        origin,
-                    );
+                for element in elements {
+                    let Some((prefix, id)) = last_id(element) else {
+                        continue;
+                    };
+                    let width = padded_width(element, prefix, &[]);
+                    let place = || Place::Elements((db, key.into()), prefix.into(), width);
+                    self.on_use(db, place, id, origin, false);
                 }
             }
             _ => {}
         }
         for (prefix, id, suffix) in ids_in(key) {
-            self.on_use(
-                db,
-                || Place::Names((db, prefix.into()), suffix.into()),
-                id,
-                origin,
-            );
+            let is_repeated = outcome.deleted.is_some()
+                && *self.rewritten.entry((db, key.into())).or_insert(origin.index) < origin.index;
+            let width = padded_width(key, prefix, suffix);
+            let place = || Place::Names((db, prefix.into()), suffix.into(), width);
+            self.on_use(db, place, id, origin, is_repeated);
         }
     }
 
     fn on_count(&mut self, counter: Counter, values @ (_, value): (u64, u64), index: u64) {
         let ((db, _), _) = counter;
-        if let Some((_, before)) = self.counts.insert(counter.clone(), values)
+        let earlier = self.counts.insert(counter.clone(), values);
+        if let Some((_, before)) = earlier
             && let Some(counters) = self.standing.get_mut(&(db, before))
         {
-            counters.retain(|(other, _)| *other != counter);
+            counters.retain(|other| other.counter != counter);
             if counters.is_empty() {
                 self.standing.remove(&(db, before));
             }
         }
         self.highest = self.highest.max(value);
         let counters = self.standing.entry((db, value)).or_default();
-        counters.push_front((counter, index));
+        counters.push_front(Standing {
+            counter,
+            index,
+            is_first: earlier.is_none(),
+        });
         counters.truncate(STANDING_MAX);
     }
 
-    fn on_use(&mut self, db: DbIndex, place: impl FnOnce() -> Place, id: u64, origin: Origin) {
+    fn on_use(
+        &mut self,
+        db: DbIndex,
+        place: impl FnOnce() -> Place,
+        id: u64,
+        origin: Origin,
+        is_repeated: bool,
+    ) {
         if id > self.highest {
             return;
         }
@@ -153,8 +182,9 @@ impl IdTrace {
         // A counter such as `views:7` belongs to the record 7, whatever its value.
         let is_named = |((_, key), _): &Counter| ids_in(key).any(|(_, own, _)| own == id);
         let standing = self.standing.get(&(db, id)).into_iter().flatten();
-        for (counter, counted_at) in standing.filter(|(counter, _)| !is_named(counter)) {
-            let is_same_entry = *counted_at == origin.index;
+        let may_be_source = |other: &&Standing| (other.is_first || !is_repeated) && !is_named(&other.counter);
+        for Standing { counter, index, .. } in standing.filter(may_be_source) {
+            let is_same_entry = *index == origin.index;
             if !(is_same_entry && origin.is_blind) {
                 *uses.counters.entry(counter.clone()).or_default() |= is_same_entry;
             }
@@ -230,8 +260,8 @@ impl ReusedIds {
             let (at, mut sequence) = (reused.sequences.len(), Sequence::default());
             for (place, ids) in places {
                 let (index, name, prefix) = match place {
-                    Place::Names(name @ (_, prefix), _) => (&mut reused.prefixes, name, prefix),
-                    Place::Elements(name, prefix) => (&mut reused.holders, name, prefix),
+                    Place::Names(name @ (_, prefix), ..) => (&mut reused.prefixes, name, prefix),
+                    Place::Elements(name, prefix, _) => (&mut reused.holders, name, prefix),
                 };
                 index.entry(name.clone()).or_default().push(at);
                 sequence.prefixes.insert(prefix.clone());
@@ -351,7 +381,17 @@ fn ids_in(key: &[u8]) -> impl Iterator<Item = (&[u8], u64, &[u8])> {
 fn last_id(text: &[u8]) -> Option<(&[u8], u64)> {
     let digits = text.iter().rev().take_while(|byte| byte.is_ascii_digit()).count();
     let (prefix, id) = text.split_at_checked(text.len() - digits)?;
-    Some((prefix, parse_id(id)?))
+    let is_padding = |byte: &&u8| **byte == b'0' && PADDED_WIDTHS.contains(&digits);
+    let zeros = id.iter().take_while(is_padding).count();
+    Some((prefix, parse_id(id.get(zeros..)?)?))
+}
+
+/// The length of the ID between this prefix and suffix of a text if it has leading zeros, and otherwise 0.
+fn padded_width(text: &[u8], prefix: &[u8], suffix: &[u8]) -> usize {
+    match text.get(prefix.len()) {
+        Some(b'0') => text.len() - prefix.len() - suffix.len(),
+        _ => 0,
+    }
 }
 
 /// The key up to its last colon or slash.
