@@ -52,6 +52,7 @@ pub use self::datadir::identity::{Identity, LogState, has_node_data, is_in_use, 
 pub(crate) use self::datadir::identity::{has_cluster_marker, has_data_to_offer, write_cluster_marker};
 #[doc(hidden)]
 pub use self::datadir::join_record::JoinRecord;
+pub(crate) use self::datadir::{REDIS_EVICTION_NAME, REDIS_RECORD_NAME};
 pub use self::error::{Damage, DiskError, OpenError, PersistError};
 pub(crate) use self::history::deletions::{Deletion, Deletions};
 pub(crate) use self::history::files as history_files;

@@ -9,11 +9,11 @@ use anyhow::{Context, Result};
 use super::flags::Flags;
 use crate::server::Change;
 use crate::server::redis_files::write_atomically;
-use crate::storage::volatile;
+use crate::storage::{REDIS_EVICTION_NAME, volatile};
 
 /// In the data directory: the flags that were applied last. It is absent until there are any, and empty while they are
 /// being changed.
-const NAME: &str = "redis-eviction";
+const NAME: &str = REDIS_EVICTION_NAME;
 /// Starts an optional last line of that file, with a value of `--maxmemory` and the higher one that stands for it.
 const RAISED: &str = "raised ";
 

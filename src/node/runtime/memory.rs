@@ -10,7 +10,7 @@ use crate::node::memory::{Limit, MemoryState, Usage};
 use crate::raft::{Index, Ticks};
 
 /// An empty file in the data directory, which keeps a [raised](MemoryLimit::raised) limit across restarts.
-const RAISED_MARKER: &str = "memory-limit-raised";
+pub(super) const RAISED_MARKER: &str = "memory-limit-raised";
 
 /// The time between two measurements on a busy node. One takes a few microseconds and never blocks.
 const MEASURE_INTERVAL_MS: u64 = 10;

@@ -16,7 +16,7 @@ use crate::transport::{PeerPassword, Secret, StoredSecret};
 const LEVEL: FeatureLevel = FeatureLevel::V6;
 
 /// In the data directory. It holds [`Secret::encode`], and only its owner can read it.
-const SECRET_NAME: &str = "peer-secret";
+pub(super) const SECRET_NAME: &str = "peer-secret";
 
 /// Whether the log has raised the cluster to that level. A leader proposes it only after every member was upgraded, so
 /// the entry need not be committed.

@@ -19,9 +19,10 @@ use super::replace::ORIGINALS;
 use crate::config::Persistence;
 use crate::kv::Store;
 use crate::kv::rdb::{Dialect, VALKEY_VERSION};
+use crate::storage::REDIS_RECORD_NAME;
 use crate::storage::fs::{Fs, RealFs, durable_rename};
 
-const NAME: &str = "redis-record";
+const NAME: &str = REDIS_RECORD_NAME;
 const GENERATION_PREFIX: &str = "redis-generation-";
 
 /// One content of the dump, or of the append-only files.

@@ -19,6 +19,9 @@ pub(super) const SNAPSHOTS_DIR_NAME: &str = "snapshots";
 pub(super) const HISTORY_DIR_NAME: &str = "history";
 /// In the log's directory: see `storage::volatile`.
 pub(super) const VOLATILE_NAME: &str = "volatile.tmp";
+/// The files of a node that runs as `redis-server`. Higher layers read and write them.
+pub(crate) const REDIS_EVICTION_NAME: &str = "redis-eviction";
+pub(crate) const REDIS_RECORD_NAME: &str = "redis-record";
 
 /// The disk format version, in every segment header and in the identity file.
 pub(super) const VERSION: u32 = 3;

@@ -9,15 +9,13 @@
 use std::path::{Path, PathBuf};
 use std::{fmt, fs, io};
 
+use crate::node::runtime::memory::RAISED_MARKER;
+use crate::node::runtime::peer_password::SECRET_NAME;
 use crate::storage::fs::{Fs, RealFs, durable_replace};
+use crate::storage::{REDIS_EVICTION_NAME, REDIS_RECORD_NAME};
 
 /// No running node removes one of them.
-const NAMES: [&str; 4] = [
-    "memory-limit-raised",
-    "peer-secret",
-    "redis-eviction",
-    "redis-record",
-];
+const NAMES: [&str; 4] = [RAISED_MARKER, SECRET_NAME, REDIS_EVICTION_NAME, REDIS_RECORD_NAME];
 
 /// Each path, with its content once it has had any.
 #[derive(Default)]
