@@ -141,6 +141,14 @@ fn a_guess_spares_sentinel_clients_and_keeps_the_order_of_a_pipeline() {
         assert_eq!(client.call("SET b 0"), "+OK");
         client
     });
+    // With another user, the same library is another program.
+    run(
+        &mut shard.client(old),
+        "ACL SETUSER routed on >secret ~* &* +@all",
+    );
+    shard.whole();
+    let [mut routed, mut loader] = ["redis-py"; 2].map(|library| Resp::of_cluster_user(shard, old, library));
+    loader.call("CLUSTER SLOTS");
     // Only another node knows that this program uses Sentinel too.
     Resp::of_library(shard, other, "redis-py").call("SENTINEL MASTERS");
     shard.begin_to_terminate(old);
@@ -150,6 +158,7 @@ fn a_guess_spares_sentinel_clients_and_keeps_the_order_of_a_pipeline() {
         (is_stopping && Resp::of_library(shard, old, "go-redis").call("SET b 1") != "+OK").then_some(())
     });
     assert_eq!(sentinel.call("SET b 1"), "+OK");
+    assert!(routed.call("SET b 1").starts_with("-MOVED"));
 
     // The last command of a pipeline may arrive by itself.
     probe.send_all(&["SET b 2", "SET b 3"]);

@@ -206,19 +206,23 @@ fn is_named(client: &Client) -> bool {
 
 /// A hash of what the connections of one program have in common. Nodes compare it, so its input must not change.
 fn program(client: &Client) -> u64 {
-    let user = client.details().user.clone();
-    hash_with(client, &user)
+    hash_with(client, "")
 }
 
-/// The same for a program that has asked a sentinel, which it may do as another user. No user's name has a space.
+/// The same for a program that has asked a sentinel. No user's name has a space.
 fn sentinel_program(client: &Client) -> u64 {
-    hash_with(client, "any user")
+    hash_with(client, " sentinel")
 }
 
-fn hash_with(client: &Client, user: &str) -> u64 {
+fn hash_with(client: &Client, suffix: &str) -> u64 {
     // A listener on all IPv6 addresses sees IPv4 addresses in this form.
     let host = split_address(&client.address).0.trim_start_matches("::ffff:");
     let details = client.details();
-    let parts = [host, &details.library_name, &details.library_version, user];
-    xxh3_64(parts.join(" ").as_bytes())
+    let parts = [
+        host,
+        &details.library_name,
+        &details.library_version,
+        &details.user,
+    ];
+    xxh3_64((parts.join(" ") + suffix).as_bytes())
 }
