@@ -4,13 +4,19 @@
 mod clients;
 
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use support::cluster::{Cluster, Host, Shards};
 use support::process::KillOnDrop;
 use support::scripts::Installation;
-use support::wait::{SOON, wait_until};
+use support::wait::{SOON, let_pass, wait_until};
 
 use clients::Setup;
+
+/// GLIDE tries to reconnect to a node that was down every 3.2 seconds, with a jitter of 20%. A `MOVED` to that node can
+/// fail the command until the next attempt, as on Redis Cluster. So a restarted node must not lead any sooner, which
+/// the chart ensures with `minReadySeconds`.
+const GLIDE_BACKOFF: Duration = Duration::from_secs(4);
 
 fn check_with_redis_cli(setup: &Setup, shards: &Shards) {
     wait_until("redis-cli --cluster check", SOON, || {
@@ -72,6 +78,7 @@ fn cluster_clients_have_no_error_in_a_rolling_restart() {
             let leader = shard.leader();
             for id in shard.ids_without(leader).into_iter().chain([leader]) {
                 if id == leader {
+                    let_pass(GLIDE_BACKOFF);
                     transfer_leadership(&setup, shard);
                     clients.await_rounds();
                 }
@@ -104,6 +111,9 @@ fn clients_have_no_error_when_sigterm_alone_stops_each_node() {
     clients.await_rounds_of(&OTHERS);
     for shard in &mut shards[1..] {
         for id in shard.ids() {
+            if id == shard.leader() {
+                let_pass(GLIDE_BACKOFF);
+            }
             assert!(shard.terminate(id).0.success());
             clients.await_rounds();
             clients.await_rounds_of(&["sentinel", "pausing"]);
