@@ -9,7 +9,7 @@ use crate::kv::commands::generic::deletion::Delete;
 use crate::kv::commands::generic::sort::SortStore;
 use crate::kv::keyspace::hash_words;
 use crate::kv::ops::budget::WorkLimit;
-use crate::kv::ops::flags::{ADDS_NO_DATA, DELETES_IN_BULK, EDITS_STRING};
+use crate::kv::ops::flags::{ADDS_NO_DATA, EDITS_STRING};
 use crate::kv::ops::{Cost, Feature};
 use crate::kv::state::user::NAME_MAX_BYTES;
 use crate::kv::{
@@ -163,21 +163,6 @@ impl Write {
         hashes.dedup();
         let keys = (hashes.len() + self.mutation.growing_keys().count()) as u64;
         key_overhead_bytes(keys, keys)
-    }
-
-    /// The most that its deletions of whole keys free under `maxmemory`. `None` if it has none.
-    pub(crate) fn deleted_bytes(&self, store: &Store) -> Option<u64> {
-        if self.mutation.any_part_has(DELETES_IN_BULK) {
-            return Some(store.eviction().max_memory.used_bytes(store));
-        }
-        let (mut db, mut bytes) = (self.db, None);
-        for part in self.mutation.parts().take(STEPS_MAX) {
-            db = part.selects().unwrap_or(db);
-            for key in part.as_op::<Delete>().iter().flat_map(|delete| &delete.keys) {
-                *bytes.get_or_insert(0) += store.counted_bytes_of(db, key);
-            }
-        }
-        bytes
     }
 
     /// Whether it can extend a string with zeros.

@@ -54,12 +54,6 @@ impl Store {
         sizes.fold(Excess::default(), Excess::plus)
     }
 
-    /// What this key takes of `maxmemory`.
-    pub(in crate::kv) fn counted_bytes_of(&self, db: DbIndex, key: &[u8]) -> u64 {
-        let record = self.db(db).stored(key);
-        record.map_or(0, |record| self.size_of_key(key, record).counted_bytes)
-    }
-
     fn size_of_key(&self, key: &[u8], record: &Record) -> Excess {
         let correction = record
             .collection()

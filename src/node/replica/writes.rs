@@ -235,7 +235,7 @@ impl<C> Replica<C> {
     fn sequencer_with_parts(&mut self) -> (&mut Sequencer<C>, Parts<'_>) {
         let parts = Parts {
             cx: &self.cx,
-            admission: &self.admission,
+            admission: &mut self.admission,
             feeds: self.reads.feeds(),
             registrar: &self.registrar,
             scripts: &mut self.scripts,

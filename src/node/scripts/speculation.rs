@@ -1,7 +1,8 @@
 //! The state at the end of the leader's log: a copy of the applied state, plus the entries that are not applied yet.
 //!
-//! The copy reads those entries from the log only when a script needs it, or a write that could overtake a waiter, so
-//! other writes do no work for it. It is discarded soon after, and at once if a script's effects are not appended.
+//! The copy reads those entries from the log only when a script needs it, or a write that could overtake a waiter or
+//! that `maxmemory` would reject, so other writes do no work for it. It is discarded soon after, and at once if a
+//! script's effects are not appended.
 
 use super::timer::Timer;
 use crate::base::backoff::Backoff;

@@ -5,7 +5,7 @@ use super::precedence::{Precedence, Reserved};
 use super::renames::Renames;
 use super::watches::Watches;
 use super::{Decision, Parts, busy};
-use crate::kv::{Evaluation, Reply, Target};
+use crate::kv::{Evaluation, Reply, Target, Write};
 use crate::node::context::{Context, Host, ReplyRate};
 use crate::node::requests::awaits_memory;
 use crate::node::scripts::Run;
@@ -33,6 +33,7 @@ impl Checks {
             return self.evaluate(first, parts, host);
         }
         self.check(first, parts)?;
+        count_freed_memory(write, parts, host)?;
         if parts.registrar.concerns(cx, write) {
             let store = parts.scripts.end_of_log(cx, parts.services, host);
             let reserved = Reserved::of(store.ok_or(WriteDelay::Speculation)?, cx);
@@ -44,7 +45,7 @@ impl Checks {
     /// The reasons that do not depend on the state at the end of the log.
     #[inline]
     fn check<C>(&self, first: &Candidate<C>, parts: &Parts) -> Result<(), WriteDelay> {
-        let (cx, admission, proposal) = (parts.cx, parts.admission, first.proposal);
+        let (cx, admission, proposal) = (parts.cx, &*parts.admission, first.proposal);
         if proposal.write.mutation().has_unchecked_watch() {
             // The queue checks it once the leader has caught up with applying.
             return Err(WriteDelay::LongEntry);
@@ -87,6 +88,7 @@ impl Checks {
                 if is_too_late(cx, first, parts.scripts.has_started()) {
                     return Ok(busy(cx, WriteDelay::Script));
                 }
+                count_freed_memory(&first.proposal.write, parts, host)?;
                 self.start(first, parts, host)?
             }
         };
@@ -126,6 +128,19 @@ impl Checks {
         }
         run.ok_or(WriteDelay::Script)
     }
+}
+
+/// Gives a write the benefit of what the entries in flight free. Waiting for their commit instead would hold up the
+/// workers that drain a full queue.
+#[inline]
+fn count_freed_memory(write: &Write, parts: &mut Parts, host: &mut impl Host) -> Result<(), WriteDelay> {
+    let cx = parts.cx;
+    if parts.admission.depends_on_log(cx, write) {
+        let store = parts.scripts.end_of_log(cx, parts.services, host);
+        let store = store.ok_or(WriteDelay::Speculation)?;
+        parts.admission.measure_end_of_log(cx, store);
+    }
+    Ok(())
 }
 
 /// However many scripts are queued, the writes behind them must have time to commit. A short script still runs if it is

@@ -51,7 +51,7 @@ impl<C> AsRef<Write> for Queued<C> {
 /// What the replica lends to the sequencer.
 pub struct Parts<'a> {
     pub cx: &'a Context,
-    pub admission: &'a Admission,
+    pub admission: &'a mut Admission,
     pub feeds: &'a Feeds,
     pub registrar: &'a Registrar,
     pub scripts: &'a mut Scripts,

@@ -67,8 +67,12 @@ fn a_pipeline_is_admitted_as_far_as_in_redis() {
         .filter(|code| code.is_none())
         .count();
     assert_eq!(admitted, 5, "the fifth result exceeds the limit");
-    let freeing = ["DEL k0 k1".into(), "SET k v".into()];
-    assert_eq!(codes(&mut client, &freeing), [None, None]);
+    for freeing in ["DEL k0", "LTRIM k1 0 0", "LPOP k2 50"] {
+        let refill = format!("COPY k4 {}", freeing.replace(' ', "-"));
+        let lines = [freeing.into(), refill, "SET k v".into()];
+        let expected = [None, None, Some("OOM".into())];
+        assert_eq!(codes(&mut client, &lines), expected, "{freeing}");
+    }
     put(&mut client, &format!("CONFIG SET maxmemory {}", i64::MAX));
     assert_eq!(codes(&mut client, &sorts), vec![None; 40]);
 }

@@ -58,24 +58,32 @@ fn a_pipeline_of_small_keys_stops_at_their_memory() {
 }
 
 #[test]
-fn a_write_waits_for_a_deletion_only_if_that_ends_the_excess() {
-    let oom = Reply::error(Code::Oom, BEYOND_MAX_MEMORY);
-    for (deletion, expected) in [
-        ("DEL small large", Reply::Ok),
-        ("GET small; UNLINK large", Reply::Ok),
-        ("DELPREFIX la", Reply::Ok),
+fn a_write_gets_the_memory_that_the_entries_in_flight_free() {
+    let oom = || Reply::error(Code::Oom, BEYOND_MAX_MEMORY);
+    let large = "x".repeat(2000);
+    for (earlier, later) in [
+        ("DEL small queue", Reply::Ok),
+        ("GET small; UNLINK queue", Reply::Ok),
+        ("DELPREFIX qu", Reply::Ok),
         ("FLUSHALL", Reply::Ok),
-        ("DEL small", oom),
+        ("RPOP queue", Reply::Ok),
+        ("LTRIM queue 0 0", Reply::Ok),
+        ("SET queue v", Reply::Ok),
+        ("EVAL return(redis.call('RPOP','queue')) 0", Reply::Ok),
+        ("DEL small", oom()),
+        ("LPOP queue", oom()),
     ] {
-        let mut world = with_budget();
-        configure(&mut world, 1, 1000);
-        let fill = format!("MSET small v large {}", "x".repeat(2000));
-        assert_eq!(run(&mut world, &fill), Reply::Ok);
-        let [_deleted, mut stored] = [deletion, "SET k v"].map(|line| submit(&mut world, 1, operation(line)));
-        let waiting = world.machine(1).sequencer.len();
-        assert_eq!(waiting, usize::from(expected == Reply::Ok), "{deletion}");
-        world.pass(100);
-        assert_eq!(answer(&mut stored), Some(expected), "{deletion}");
+        for store in ["SET k", "EVAL return(redis.call('SET','k',ARGV[1])) 0"] {
+            let mut world = with_budget();
+            configure(&mut world, 1, 1500);
+            run(&mut world, &format!("SET small v; RPUSH queue v {large}"));
+            let lines = [earlier, &format!("{store} {large}"), "SET other v"];
+            let [_, mut first, mut second] = lines.map(|line| submit(&mut world, 1, operation(line)));
+            assert!(world.machine(1).sequencer.is_empty(), "{earlier}, {store}");
+            world.pass(100);
+            assert_eq!(answer(&mut first), Some(later.clone()), "{earlier}, {store}");
+            assert_eq!(answer(&mut second), Some(oom()), "{earlier}, {store}");
+        }
     }
 }
 

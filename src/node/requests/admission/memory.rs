@@ -1,8 +1,8 @@
 //! Decides whether the leader has the memory for a write, and reserves it until the entry is applied.
 //!
 //! No estimate rejects a write under `maxmemory`, which admits any while the applied state is within it. A write only
-//! waits while those in flight may take the state beyond it, or delete enough keys to bring it back. So a pipeline
-//! stops where it would in Redis.
+//! waits while those in flight may take the state beyond it. Once the applied state is beyond it, the state at the end
+//! of the log decides. So a pipeline stops and continues where it would in Redis.
 //!
 //! A write whose size shows only when it runs gets an *allocation limit* in its entry, beyond which it fails with
 //! `OOM`. These are scripts, commands that store a result or edit a bitmap or a HyperLogLog, `COPY`, `RESTORE`, `LREM`
@@ -15,11 +15,13 @@ use std::sync::Arc;
 
 use super::eviction::{Bound, Eviction, outgrown_limit};
 use crate::base::limits::{EXECUTION_MIN_BYTES, LARGE_BYTES, NEW_NAMES_MAX_BYTES, RECORDS_MAX_BYTES};
-use crate::kv::{BEYOND_MAX_MEMORY, Code, Cost, FeatureLevel, Impact, MaxMemory, Mutation, Reply, Write};
+use crate::kv::{
+    BEYOND_MAX_MEMORY, Code, Cost, FeatureLevel, Impact, MaxMemory, Mutation, Reply, Store, Write,
+};
 use crate::node::context::Context;
 use crate::node::memory::{Account, Ledger, MemoryState, Reservation, cached_reply_share};
 use crate::node::requests::writes::Proposal;
-use crate::raft::{Index, Ticks};
+use crate::raft::{EntryId, Index, Ticks};
 
 /// The most memory that a result takes per byte of its size, including what is needed to build it.
 const RESULT_FACTOR: u64 = 8;
@@ -37,8 +39,6 @@ pub struct Demand {
     pub growth_bytes: u64,
     /// See [`unchecked_growth`].
     pub unchecked_bytes: u64,
-    /// See [`ReservedMemory::freed_by`].
-    pub freed_bytes: u64,
     /// The memory for replicating and applying it; 0 for a short write that copies little.
     pub peak_bytes: u64,
 }
@@ -52,13 +52,14 @@ pub struct ReservedMemory {
     unchecked_bytes: u64,
     /// A bound on the largest term of that sum.
     largest_unchecked_bytes: u64,
-    freed_bytes: u64,
     /// The sum of the peaks.
     entries: Reservation,
     /// The largest result in flight, which a later write may copy.
     largest_result_bytes: u64,
     paused_until: Ticks,
     full: Option<Full>,
+    /// An entry after which the data is known to be within `maxmemory`.
+    fits_after: Option<EntryId>,
     /// The work of checking replies since the event loop last yielded for it.
     read_work: u64,
 }
@@ -100,11 +101,11 @@ impl ReservedMemory {
             growth_bytes: 0,
             unchecked_bytes: 0,
             largest_unchecked_bytes: 0,
-            freed_bytes: 0,
             entries: ledger.open(Account::Entries),
             largest_result_bytes: 0,
             paused_until: Ticks(0),
             full: None,
+            fits_after: None,
             read_work: 0,
         }
     }
@@ -120,7 +121,6 @@ impl ReservedMemory {
             self.growth_bytes += demand.growth_bytes;
             self.largest_unchecked_bytes = demand.unchecked_bytes.max(self.largest_in_flight());
             self.unchecked_bytes += demand.unchecked_bytes;
-            self.freed_bytes += demand.freed_bytes;
             self.entries.set(self.entries.bytes() + demand.peak_bytes);
         }
     }
@@ -134,7 +134,6 @@ impl ReservedMemory {
             self.writes.pop_front();
             self.growth_bytes -= demand.growth_bytes;
             self.unchecked_bytes -= demand.unchecked_bytes;
-            self.freed_bytes -= demand.freed_bytes;
             self.entries.set(self.entries.bytes() - demand.peak_bytes);
         }
     }
@@ -151,32 +150,30 @@ impl ReservedMemory {
     /// Whether only applying the writes in flight shows if the data is within `max`, and this write may add to it.
     #[inline]
     pub fn awaits_growth(&self, cx: &Context, eviction: &Eviction, write: &Write) -> bool {
-        if self.unchecked_bytes == 0 && self.freed_bytes == 0 {
+        if self.unchecked_bytes == 0 {
             return false;
         }
-        let (max, mutation) = (eviction.limit(cx), write.mutation());
-        let used_bytes = max.used_bytes(&cx.store);
-        let may_cross = match max.bytes.checked_sub(used_bytes) {
-            Some(free_bytes) => free_bytes < self.unchecked_bytes,
-            None => used_bytes - max.bytes <= self.freed_bytes,
-        };
-        let may_add = |cost: Cost| cost.growth > 0 || cost.copies();
-        may_cross && (mutation.needs_evaluation() || may_add(write.cost(&cx.store, mutation.carries_all())))
+        let max = eviction.limit(cx);
+        let free_bytes = max.bytes.checked_sub(max.used_bytes(&cx.store));
+        free_bytes.is_some_and(|bytes| bytes < self.unchecked_bytes) && may_add_data(cx, write)
     }
 
-    /// What a write frees by deleting keys while the data may be beyond `maxmemory`. A removal of elements does not
-    /// count: its size is unknown, and a wait behind each would slow the workers that drain a full queue.
+    /// Whether `maxmemory` may reject this write, unless the entries in flight free enough.
     #[inline]
-    fn freed_by(&self, cx: &Context, write: &Write) -> u64 {
-        let max = cx.max_memory();
-        if max.bytes == 0
-            || cx.has_strict_limit()
-            || max.used_bytes(&cx.store).saturating_add(self.unchecked_bytes) <= max.bytes
-        {
-            return 0;
-        }
-        // A write in flight may create or extend a key.
-        (write.deleted_bytes(&cx.store)).map_or(0, |bytes| bytes + self.largest_in_flight())
+    pub fn depends_on_log(&self, cx: &Context, eviction: &Eviction, write: &Write) -> bool {
+        let max = cx.store.eviction().max_memory;
+        max.bytes > 0
+            && max.used_bytes(&cx.store) > max.bytes
+            && !is_next(cx)
+            && !eviction.can_make_space(cx, write, 0, self.growth_bytes)
+            && may_add_data(cx, write)
+    }
+
+    /// `store` is the state after the last entry.
+    pub fn measure_end_of_log(&mut self, cx: &Context, store: &Store) {
+        let max = store.eviction().max_memory;
+        let fits = max.bytes > 0 && max.used_bytes(store) <= max.bytes;
+        self.fits_after = fits.then(|| cx.raft.log().last());
     }
 
     /// The peak of a write that builds a result. A short command such as `SUNIONSTORE` can allocate hundreds of
@@ -252,7 +249,6 @@ impl ReservedMemory {
             unchecked_bytes: cost.map_or(0, |cost| {
                 unchecked_growth(cx, write, cost, self.largest_in_flight())
             }),
-            freed_bytes: self.freed_by(cx, write),
             peak_bytes,
         })
     }
@@ -267,7 +263,10 @@ impl ReservedMemory {
         eviction: &Eviction,
         evicted_bytes: u64,
     ) -> Result<u64, Reply> {
-        let max = eviction.limit(cx);
+        let max = match self.fits_after {
+            Some(entry) if entry == cx.raft.log().last() => MaxMemory::default(),
+            _ => eviction.limit(cx),
+        };
         let exceeded = (growth > 0)
             .then(|| self.exceeded_limit(cx, max, write, growth))
             .flatten();
@@ -377,6 +376,11 @@ impl ReservedMemory {
         let is_proposed = || self.writes.iter().any(|(_, _, proposed)| *proposed == retry_id);
         retry_id.is_some() && (!cx.has_applied_in_term() || is_proposed())
     }
+}
+
+fn may_add_data(cx: &Context, write: &Write) -> bool {
+    let (mutation, may_add) = (write.mutation(), |cost: Cost| cost.growth > 0 || cost.copies());
+    mutation.needs_evaluation() || may_add(write.cost(&cx.store, mutation.carries_all()))
 }
 
 /// The error text for the first limit that the state would exceed with `growth` more bytes.

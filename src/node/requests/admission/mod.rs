@@ -5,7 +5,7 @@
 //! | Time in the queues | `BUSY` on arrival | `load` |
 //! | Disk | `READONLY` | `disk` |
 //! | Memory that a cache holds | The write and later ones wait | `eviction` |
-//! | `maxmemory` that the entries in flight may use up or free | The write and later ones wait | `memory` |
+//! | `maxmemory` that the entries in flight may use up | The write and later ones wait | `memory` |
 //! | Memory that other requests hold | The write and later ones wait; then `BUSY` | `memory` |
 //! | Memory that the entries in flight have reserved | Later writes wait | `memory` |
 //! | Memory | `OOM`, or `ERR` for a request that is too large | `memory` |
@@ -27,7 +27,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::writes::Proposal;
-use crate::kv::{Code, Cost, Reply, Write};
+use crate::kv::{Code, Cost, Reply, Store, Write};
 use crate::node::cluster::{Space, check_size, lower, unassigned_error};
 use crate::node::context::{Context, OpenLog};
 use crate::node::memory::{Ledger, Recency};
@@ -75,6 +75,17 @@ impl Admission {
     #[inline]
     pub fn awaits_growth(&self, cx: &Context, write: &Write) -> bool {
         self.memory.awaits_growth(cx, &self.eviction, write)
+    }
+
+    /// Whether the caller should call [`Self::measure_end_of_log`] before it appends the write or runs its scripts.
+    #[inline]
+    pub fn depends_on_log(&self, cx: &Context, write: &Write) -> bool {
+        self.memory.depends_on_log(cx, &self.eviction, write)
+    }
+
+    /// Lets the next entry pass `maxmemory` if `store`, the state after the last one, is within it.
+    pub fn measure_end_of_log(&mut self, cx: &Context, store: &Store) {
+        self.memory.measure_end_of_log(cx, store);
     }
 
     /// Proposes an eviction if memory is short, also for the `next` write.
