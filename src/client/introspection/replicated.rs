@@ -193,14 +193,12 @@ fn asks_quorum(service: &Service, patterns: &[Vec<u8>]) -> bool {
 
 pub(crate) fn get_task(service: &Service, patterns: &[Vec<u8>], db: DbIndex, mode: ReadMode) -> Task {
     let cannot_confirm = service.node.availability().is_out_of_service() || service.node.refuses();
-    let is_stale = !asks_quorum(service, patterns) || cannot_confirm && selects_own(service, patterns);
-    Task::in_database(db, Operation::View(if is_stale { ReadMode::Stale } else { mode }))
-}
-
-/// Whether CONFIG GET reads the applied state after [`get_task`] has failed with this error. A node that is behind
-/// knows that this state is out of date.
-pub(crate) fn reads_applied_state(service: &Service, patterns: &[Vec<u8>], error: &Error) -> bool {
-    !error.text.starts_with(Error::BEHIND) && selects_own(service, patterns)
+    let mode = match selects_own(service, patterns) {
+        true if cannot_confirm || !asks_quorum(service, patterns) => ReadMode::Stale,
+        true => return Task::Settings(db, mode),
+        false => mode,
+    };
+    Task::in_database(db, Operation::View(mode))
 }
 
 /// The reply to CONFIG GET if it has got the error `reply` instead of a view, or needed none.

@@ -133,7 +133,9 @@ async fn drive(
                     Outcome::Reply(Reply::Integer(0))
                 }
                 Task::Base(operation) => outcome(&mut store, &feeds, DbIndex::ZERO, *operation),
-                Task::Listing(_, db, mode) => outcome(&mut store, &feeds, db, Operation::View(mode)),
+                Task::Listing(_, db, mode) | Task::Settings(db, mode) => {
+                    outcome(&mut store, &feeds, db, Operation::View(mode))
+                }
                 Task::InDatabase(db, operation) => outcome(&mut store, &feeds, db, *operation),
             },
         });

@@ -46,8 +46,6 @@ impl Error {
     pub(crate) const REMOVED: &str = "this node was removed from its cluster";
     pub(crate) const NOT_ADDED: &str = "this node is waiting to be added to a cluster";
     pub(crate) const NOT_JOINED: &str = "this node is waiting to found or join a cluster";
-    /// Starts the `CLUSTERDOWN` of a read that a quorum has confirmed.
-    pub(crate) const BEHIND: &str = "this node is behind, and did not apply the earlier writes in time";
     /// Part of each error for a request that the cluster's feature level does not allow.
     pub(crate) const NEEDS_LEVEL: &str = "needs feature level";
 

@@ -22,6 +22,8 @@ pub(crate) enum Task {
     Read(Read, DbIndex, User, ReadMode),
     /// A view from which the caller lists the keys of this range.
     Listing(Box<Scan>, DbIndex, ReadMode),
+    /// A view for its settings. Without a quorum, it soon shows the applied state, so its reply confirms nothing.
+    Settings(DbIndex, ReadMode),
     /// A script that may not write. The node serves it as a read, or as a write if its source is not cached yet.
     Script(Arc<Write>, ReadMode),
     /// A blocking command. `client` identifies the connection.
@@ -141,7 +143,7 @@ impl Task {
                 false
             }
             Task::Base(operation) | Task::InDatabase(_, operation) => operation.waits(),
-            Task::Block { .. } | Task::Listing(..) => true,
+            Task::Block { .. } | Task::Listing(..) | Task::Settings(..) => true,
             Task::Unblock { .. } | Task::Return(_) | Task::CountReturns | Task::Withdraw => false,
         }
     }

@@ -23,9 +23,12 @@ impl Task {
                 read.check_ownerless(&user).map_err(Reply::Error)?;
                 read.to_query().map(|query| Operation::Query(query, mode))
             }
-            Task::Listing(_, DbIndex::ZERO, mode) => Some(Operation::View(mode)),
+            Task::Listing(_, DbIndex::ZERO, mode) | Task::Settings(DbIndex::ZERO, mode) => {
+                Some(Operation::View(mode))
+            }
             Task::Read(..)
             | Task::Listing(..)
+            | Task::Settings(..)
             | Task::Script(..)
             | Task::InDatabase(..)
             | Task::Return(_)

@@ -93,6 +93,7 @@ impl<C> Replica<C> {
             Task::Listing(range, db, mode) => {
                 self.query(ReadKind::Listing(range, db), mode, local, in_flight)
             }
+            Task::Settings(db, mode) => self.read_settings(db, mode, local, in_flight),
             Task::Replication(index) => self.submit_to_leader(&PeerRequest::Replication(index), local, host),
             Task::Applied(index) => local.reply(self.applied_by.report(&mut self.cx, index, host)),
             Task::Return(undos) => {
@@ -126,6 +127,11 @@ impl<C> Replica<C> {
             Task::Base(operation) => self.operate(*operation, DbIndex::ZERO, local, in_flight, host),
             Task::InDatabase(db, operation) => self.operate(*operation, db, local, in_flight, host),
         }
+    }
+
+    fn read_settings(&mut self, db: DbIndex, mode: ReadMode, local: Local, in_flight: &mut InFlight) {
+        let deadline = self.reads.next_deadline(&self.cx);
+        self.query(ReadKind::Settings(db, deadline), mode, local, in_flight);
     }
 
     fn inspect(&mut self, inspection: Inspection, local: Local, host: &mut impl Host<CallId = C>) {

@@ -53,7 +53,7 @@ fn must_wait(cx: &Context, read: &Read, due_ms: u64) -> bool {
         }
         ReadKind::Listing(range, db) => cx.store.db(*db).lists_overdue(range, due_ms),
         ReadKind::Script(_) => true,
-        ReadKind::View(_) | ReadKind::Feed(..) => false,
+        ReadKind::View(_) | ReadKind::Settings(..) | ReadKind::Feed(..) => false,
     }
 }
 

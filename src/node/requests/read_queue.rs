@@ -60,6 +60,8 @@ pub enum ReadKind {
     Query(kv::Read, DbIndex),
     /// A copy of the state as it is, with keys that may be overdue.
     View(DbIndex),
+    /// A view for its settings, with the deadline of the request. That of its batch only ends the wait for a quorum.
+    Settings(DbIndex, Ticks),
     /// A view from which the caller lists the keys of this range.
     Listing(Box<kv::Scan>, DbIndex),
     /// A script that may not write.
@@ -264,13 +266,17 @@ impl ReadQueue {
 
     /// The deadline of the read that has been here longest.
     pub fn oldest_deadline(&self) -> Option<Ticks> {
-        self.batches.front().map(|batch| batch.conditions.deadline)
+        let oldest = self.batches.front()?;
+        Some(match oldest.reads.front()?.kind {
+            ReadKind::Settings(_, deadline) => deadline,
+            _ => oldest.conditions.deadline,
+        })
     }
 
     /// No read times out before this.
     #[inline]
     pub fn deadline(&self) -> Option<Ticks> {
-        let oldest = self.oldest_deadline()?;
+        let oldest = self.batches.front()?.conditions.deadline;
         Some(self.early_deadline.map_or(oldest, |early| early.min(oldest)))
     }
 

@@ -18,6 +18,9 @@ use crate::node::context::{Context, Local, Service};
 use crate::node::feeds::{Feeds, Freshness};
 use crate::raft::{Index, ReadReady, Ticks};
 
+/// A read of settings waits for a quorum for one election timeout, but at least this long.
+const SETTINGS_WAIT_MIN_MS: u64 = 500;
+
 /// A script that may not write, with the state that it reads.
 #[derive(Debug)]
 pub struct ScriptRead {
@@ -38,6 +41,8 @@ pub struct Reads {
     last_overlap: Option<u64>,
     /// See [`Reads::set_deadline`].
     earlier_deadline: Option<Ticks>,
+    /// The index of the state with which the node has started.
+    first_applied: u64,
     inline: InlineReads,
     /// The replica takes these in each iteration.
     scripts: Vec<ScriptRead>,
@@ -54,6 +59,7 @@ impl Reads {
             local: LocalReads::default(),
             last_overlap: None,
             earlier_deadline: None,
+            first_applied: cx.store.applied(),
             inline: InlineReads::default(),
             scripts: Vec::new(),
             views: Views::default(),
@@ -124,13 +130,25 @@ impl Reads {
                 }
             }
             ReadMode::Stale => self.serve(cx, is_diverged, read),
-            ReadMode::Quorum => self.queue.push(read, None, self.next_deadline(cx)),
+            ReadMode::Quorum => self.push(cx, read, None),
             // Without a lease, fall back to ReadIndex, which is always safe (Diss. 6.4).
             ReadMode::Lease => {
                 let read_index = self.local.read_index(cx, &read.kind);
-                self.queue.push(read, read_index, self.next_deadline(cx));
+                self.push(cx, read, read_index);
             }
         }
+    }
+
+    #[inline]
+    fn push(&mut self, cx: &Context, read: Read, read_index: Option<Index>) {
+        let deadline = match read.kind {
+            ReadKind::Settings(_, deadline) => {
+                let wait_ms = cx.raft.election_timeout_ms().max(SETTINGS_WAIT_MIN_MS);
+                deadline.min(cx.now.ticks.after(wait_ms))
+            }
+            _ => self.next_deadline(cx),
+        };
+        self.queue.push(read, read_index, deadline);
     }
 
     pub fn local(&self) -> &LocalReads {
@@ -312,7 +330,7 @@ impl Reads {
                     .reply(db.read_within(&query, &User::ANONYMOUS, cx.time_ms(), budget));
             }
             ReadKind::Script(write) => self.capture_state(store, cx, write, read.local),
-            ReadKind::View(db) => read.local.reply_with(self.view(&cx.store, db)),
+            ReadKind::View(db) | ReadKind::Settings(db, _) => read.local.reply_with(self.view(&cx.store, db)),
             ReadKind::Listing(_, db) => read.local.reply_with(self.view(store, db)),
             ReadKind::Feed(db, prefix, from) => {
                 self.start_feed(cx, is_diverged, db, prefix, from, read.local)
@@ -430,12 +448,24 @@ impl Reads {
                 self.queue.request_ticket();
             }
             for (read, is_confirmed) in overdue {
+                if let ReadKind::Settings(db, deadline) = read.kind
+                    && !is_removed
+                {
+                    // A node that is behind, or has applied nothing since its start, would show old values.
+                    if is_confirmed || cx.store.applied() == self.first_applied {
+                        let kind = ReadKind::View(db);
+                        self.queue.push(Read { kind, ..read }, None, deadline);
+                    } else {
+                        read.local.reply_with(self.view(&cx.store, db));
+                    }
+                    continue;
+                }
                 let text = if is_removed {
                     &format!("{}; use another node; nothing was read", Error::REMOVED)
                 } else if cx.raft.leader().is_none() {
                     "no leader is known; nothing was read"
                 } else if is_confirmed {
-                    &format!("{}; see STATUS; nothing was read", Error::BEHIND)
+                    "this node is behind, and did not apply the earlier writes in time; see STATUS; nothing was read"
                 } else {
                     "no quorum confirmed the leader in time; nothing was read"
                 };

@@ -11,10 +11,10 @@ use crate::client::commands::administration::Administration;
 use crate::client::commands::{Local, Page, err};
 use crate::client::connection::state::local::Resumed;
 use crate::client::connection::state::{Context, local, wrong_outcome};
-use crate::client::introspection::{administration, pages, polling, pubsub};
+use crate::client::introspection::{pages, polling, pubsub};
 use crate::client::protocol::reply::{Encoding, Response};
 use crate::kv::{Error, Reply};
-use crate::node::{Operation, Outcome, ReadMode, Task};
+use crate::node::{Outcome, ReadMode};
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Writer<'_, S> {
     /// Finishes the command at the front of the pipeline. Returns its reply, unless it has written confirmations.
@@ -105,12 +105,6 @@ async fn reply_to_local(cx: &mut Context<'_>, resumed: Resumed) -> Response {
         Resumed(Local::Administer(Administration::ListClients(filter)), _) => {
             let lines = census::clients(service, &filter, quantum).await;
             lines.map_or_else(Response::from, Response::Lines)
-        }
-        Resumed(Local::Administer(command @ Administration::ConfigGet(_)), failure) => {
-            let task = Task::in_database(cx.database.current(), Operation::View(ReadMode::Stale));
-            let outcome = Box::pin(cx.perform(task)).await.or(failure);
-            administration::execute(service, command, outcome, cx.session.client())
-                .unwrap_or_else(Response::from)
         }
         Resumed(Local::Administer(Administration::ConfigSet(_)), _) => {
             match Box::pin(service.node.sync_switch().turn_on()).await {

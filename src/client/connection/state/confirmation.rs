@@ -8,6 +8,7 @@
 //! reply to a write before it has applied it.
 //!
 //! A lease can serve a read while entries for other keys are not applied. In that mode, only a barrier confirms.
+//! The same holds after a read of settings, which can succeed without a quorum.
 
 use crate::kv::{Read, Reply};
 use crate::node::{Answer, Operation, Outcome, ReadMode, Task, Tasks};
@@ -69,7 +70,9 @@ impl Confirmation {
         match (*ticket, read_mode(last), last) {
             (_, None, _) => {}
             (ticket, Some(mode @ ReadMode::Quorum), _)
-            | (ticket, Some(mode), Task::Read(Read::Barrier, ..)) => {
+            | (ticket, Some(mode), Task::Read(Read::Barrier, ..))
+                if !matches!(last, Task::Settings(..)) =>
+            {
                 self.awaited = (ticket, mode);
             }
             (ticket, Some(mode), _) if has_deferred => {
@@ -104,7 +107,7 @@ impl Confirmation {
 /// `None` unless the task is a read that the node orders with the connection's other reads.
 fn read_mode(task: &Task) -> Option<ReadMode> {
     match task {
-        Task::Read(.., mode) | Task::Listing(.., mode) => Some(*mode),
+        Task::Read(.., mode) | Task::Listing(.., mode) | Task::Settings(_, mode) => Some(*mode),
         Task::Base(operation) | Task::InDatabase(_, operation) => match **operation {
             Operation::View(mode) => Some(mode),
             _ => None,

@@ -46,10 +46,6 @@ fn starts_syncing(command: &Administration, service: &Service) -> bool {
     matches!(command, Administration::ConfigSet(pairs) if pairs.iter().any(starts))
 }
 
-fn reads_applied_state(command: &Administration, error: &Error, service: &Service) -> bool {
-    matches!(command, Administration::ConfigGet(patterns) if replicated::reads_applied_state(service, patterns, error))
-}
-
 /// What the node must do before the command runs.
 pub(crate) fn task(
     command: &Local,
@@ -94,14 +90,6 @@ pub(crate) fn resume(
     match (command, outcome) {
         (command @ Local::Administer(Administration::Save | Administration::RotatePeerSecret), _) => {
             Ok(Resumed(command, None))
-        }
-        (Local::Administer(command), Some(Outcome::Reply(Reply::Error(error))))
-            if reads_applied_state(&command, &error, service) =>
-        {
-            Ok(Resumed(
-                Local::Administer(command),
-                Some(Outcome::Reply(error.into())),
-            ))
         }
         (Local::Administer(command), outcome) if starts_syncing(&command, service) => {
             administration::execute(service, command.clone(), outcome, client)?;

@@ -79,6 +79,22 @@ async fn a_lease_confirms_only_with_a_barrier() {
     }
 }
 
+#[tokio::test]
+async fn a_read_of_settings_confirms_only_with_a_barrier() {
+    for is_barrier_served in [true, false] {
+        let (mut client, mut queue) = connect_to_queue();
+        client.write_all(b"CONFIG GET maxmemory\nGET a\n").await.unwrap();
+        let mut tasks = queue.recv_tasks().await.unwrap();
+        assert!(matches!(tasks.requests[0].1, Task::Settings(..)));
+        tasks.requests.truncate(1 + usize::from(is_barrier_served));
+        reply_to_all(&tasks, &Reply::Nil);
+        assert_eq!(
+            serve(&mut queue, &Reply::Nil).await,
+            QUORUM.filter(|_| is_barrier_served)
+        );
+    }
+}
+
 /// This node has not seen feature level 7.
 #[tokio::test]
 async fn no_lease_decides_whether_an_absent_key_has_existed() {

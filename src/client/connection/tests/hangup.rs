@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 use super::*;
 use crate::base::limits::PIPELINE_REQUESTS_MAX;
 use crate::client::testing::deliver_at_least_once;
-use crate::kv::{Code, Error, Reply};
+use crate::kv::{Code, Reply};
 use crate::node::{Answer, Outcome, Queue, Stamp, Task, Tasks, stopping};
 
 const LIBRARY: &str = "CLIENT SETINFO LIB-NAME redis-py";
@@ -418,20 +418,15 @@ async fn a_client_that_closed_at_once_keeps_its_writes_however_late_that_is_noti
 #[tokio::test]
 async fn config_get_on_a_node_that_is_behind_or_has_no_state_leaves_out_the_replicated_settings() {
     let mut scripted = Scripted::start();
-    let behind = || Reply::error(Code::ClusterDown, Error::BEHIND);
     for (request, expected) in [
         ("CONFIG GET timeout maxmemory\n", "*2 +timeout +0"),
         ("CONFIG GET databases delivery\n", "*2 +databases +1"),
     ] {
-        scripted.exchange(request, &[behind()]).await;
-        assert_eq!(read_lines(&mut scripted.client, 3).await, expected);
         scripted.exchange(request, &[down()]).await;
-        complete(scripted.queue.recv_tasks().await.unwrap(), &[down()]);
         assert_eq!(read_lines(&mut scripted.client, 3).await, expected);
     }
-    scripted.exchange("CONFIG GET maxmemory\n", &[behind()]).await;
-    let expected = format!("-CLUSTERDOWN {}", Error::BEHIND);
-    assert_eq!(read_line(&mut scripted.client).await, expected);
+    scripted.exchange("CONFIG GET maxmemory\n", &[down()]).await;
+    assert_eq!(read_line(&mut scripted.client).await, "-CLUSTERDOWN no leader");
 }
 
 #[tokio::test]

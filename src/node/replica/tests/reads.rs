@@ -1,8 +1,11 @@
 //! The order of one connection's reads when only some of them can use the leader's lease, and reads that
 //! no leader can confirm.
 
+use super::scripts::cluster;
 use super::streams::replies;
 use super::*;
+use crate::kv::DbIndex;
+use crate::node::{Task, Tasks};
 
 fn lease_get(key: &'static str) -> Operation {
     Operation::Query(Query::Get(key.into()), ReadMode::Lease)
@@ -90,4 +93,52 @@ fn a_removed_leader_fails_its_pending_reads_before_their_deadline() {
     let was_pending =
         |reply: &Reply| matches!(reply, Reply::Error(error) if error.text.ends_with("nothing was read"));
     assert!(replies.iter().flatten().any(was_pending), "{replies:?}");
+}
+
+fn read_settings(world: &mut World, id: u64) -> mpsc::UnboundedReceiver<Answer> {
+    let (answers, inbox) = mpsc::unbounded_channel();
+    let (replica, effects) = world.nodes.get_mut(&id).unwrap();
+    let task = Task::Settings(DbIndex::ZERO, ReadMode::Quorum);
+    replica.submit_tasks(Tasks::new(vec![(0, task)], answers, Stamp::default()), effects);
+    inbox
+}
+
+#[test]
+fn a_read_of_settings_waits_for_a_quorum_for_one_election_timeout() {
+    for id in 1..=3 {
+        let (mut world, _) = World::with_leader(3, |_| {});
+        world.cut = vec![id];
+        let (mut key, mut settings) = (world.ask(id, get("k")), read_settings(&mut world, id));
+        world.pass(450);
+        assert!(settings.is_empty());
+        world.pass(100);
+        assert!(matches!(settings.try_recv().unwrap().outcome, Outcome::View(_)));
+        assert!(key.is_empty());
+        world.pass(3500);
+        assert_eq!(code(answer(&mut key)), Some(Code::ClusterDown));
+    }
+}
+
+#[test]
+fn a_node_that_is_behind_or_has_just_started_shows_no_old_settings() {
+    for is_restarted in [false, true] {
+        let mut world = cluster(|_| {});
+        if is_restarted {
+            drop(world.ask(3, Operation::Snapshot));
+            world.pass(200);
+            world.loses = |envelope| envelope.to.0 == 3;
+            world.restart(3);
+        } else {
+            world.loses =
+                |envelope| envelope.to.0 == 3 && matches!(envelope.message, Message::AppendEntries(_));
+        }
+        assert_eq!(world.reply(1, Operation::Write(set("k", "v"))), Reply::Ok);
+        assert!(world.machine(3).cx.store.applied() > 0);
+        let mut settings = read_settings(&mut world, 3);
+        world.pass(1000);
+        assert!(settings.is_empty(), "{is_restarted}");
+        world.loses = |_| false;
+        world.pass(2900);
+        assert!(matches!(settings.try_recv().unwrap().outcome, Outcome::View(_)));
+    }
 }
