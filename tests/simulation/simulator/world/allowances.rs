@@ -25,6 +25,8 @@ pub(super) struct Allowances {
     has_slow_disk: bool,
     has_stall: bool,
     led: BTreeSet<u64>,
+    /// The nodes that were running a long script when they were last seen.
+    executing: BTreeSet<u64>,
     /// When each node last had a reason to let its requests wait beyond their timeout.
     delayed_at: BTreeMap<u64, u64>,
 }
@@ -54,8 +56,14 @@ impl World {
             .filter(|until| *until > now + PROMPT_US);
         own.has_slow_disk |= writing_us >= SLOW_WRITE_US;
         own.has_stall |= busy_until.is_some();
-        if process.machine().raft().leader().is_some() {
+        match busy_until {
+            Some(_) => own.executing.insert(id),
+            None => own.executing.remove(&id),
+        };
+        if let Some(leader) = process.machine().raft().leader() {
             own.led.insert(id);
+            // A leader that has died cannot report the end of its script, and late messages can keep its followers.
+            own.has_stall |= own.executing.contains(&leader.0) && self.nodes[&leader.0].process.is_none();
         }
         if writing_us > PROMPT_US || busy_until.is_some() {
             self.note_trouble(busy_until.unwrap_or(now));
