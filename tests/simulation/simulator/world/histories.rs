@@ -378,8 +378,9 @@ impl World {
             let timeout_ms = self.setup.request_timeout_ms;
             let acceptance_ms = timeout_ms.max(self.setup.election_timeout_ms * 5 / 2);
             let wait_ms = call.wait_ms.map_or(0, |ms| ms + timeout_ms + acceptance_ms);
-            // Until the node orders pipelines, a connection may start each request after the previous reply.
-            let turns = if call.survives_failover {
+            // Until the node orders pipelines, or with little memory for replies, a connection may start each request
+            // after the previous reply.
+            let turns = if call.survives_failover && self.setup.resident_limit_bytes == 0 {
                 1
             } else {
                 call.pending.len() as u64
