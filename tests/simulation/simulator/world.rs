@@ -1011,7 +1011,7 @@ impl World {
             }
             .into(),
             Body::Report(report) => {
-                self.say_report(from, to, &report);
+                self.note_report(from, to, &report);
                 Notice::Report {
                     from: NodeId(from),
                     report,

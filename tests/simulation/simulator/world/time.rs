@@ -18,7 +18,10 @@ use super::{Event, Fault, MS, Mark, World};
 use crate::simulator::node::EPOCH_MS;
 
 /// What a leader change or a restart may take from a TTL: 0.1 s, and the delay of reports in the network.
-const STEP_MAX_MS: f64 = 250.0;
+const STEP_MAX_MS: f64 = 100.0 + USUAL_DELAY_MS as f64;
+
+/// The delay of a report that [`STEP_MAX_MS`] includes.
+const USUAL_DELAY_MS: u64 = 150;
 
 /// For about this long, a follower may go by its own monotonic clock instead of the leader's.
 const FREE_RUN_MS: f64 = 5000.0;
@@ -38,6 +41,8 @@ pub struct Timekeeping {
     level: FeatureLevel,
     /// The write at which log time was furthest behind the fastest clock allowed, with its log time and true time.
     slowest: Option<(EntryId, u64, u64)>,
+    /// The most by which the network has exceeded the usual delay, by the time at which those reports arrived.
+    late_reports: BTreeMap<u64, u64>,
 }
 
 impl Timekeeping {
@@ -49,6 +54,7 @@ impl Timekeeping {
             log_ms: 0,
             level: FeatureLevel::BASE,
             slowest: None,
+            late_reports: BTreeMap::new(),
             rng,
         }
     }
@@ -91,9 +97,15 @@ impl World {
         self.at(end + 3000 * MS + rest_us, Event::PauseFollowers);
     }
 
-    /// Traces the clocks in a report that arrives, relative to true time.
-    pub(super) fn say_report(&self, from: u64, to: u64, report: &Report) {
-        let ahead = |ms: u64| ms.cast_signed() - (EPOCH_MS + self.now / MS).cast_signed();
+    /// Records the delay of a report that arrives, read or not, and traces its clocks relative to true time.
+    pub(super) fn note_report(&mut self, from: u64, to: u64, report: &Report) {
+        let true_ms = EPOCH_MS + self.now / MS;
+        let late_ms = true_ms.saturating_sub(report.wall_ms + USUAL_DELAY_MS);
+        if self.time.is_synchronized && report.log_time_ms.is_some() && late_ms > 0 {
+            let most_ms = self.time.late_reports.entry(self.now).or_default();
+            *most_ms = late_ms.max(*most_ms);
+        }
+        let ahead = |ms: u64| ms.cast_signed() - true_ms.cast_signed();
         self.say(Mark::Message, |_| {
             let (wall, log) = (ahead(report.wall_ms), report.log_time_ms.map(ahead));
             format!("node {from} reports to {to}: wall clock {wall:+} ms, log time {log:+?} ms")
@@ -155,8 +167,10 @@ impl World {
             if let Some((first, first_ms, first_us)) = time.slowest.filter(|_| is_promised) {
                 let (log_ms, true_us) = (time.log_ms - first_ms, at_us.saturating_sub(first_us));
                 gained_ms = gain_ms(log_ms, true_us);
+                let recent = first_us.saturating_sub(FREE_RUN_MS as u64 * MS)..=first_us;
+                let late_ms = time.late_reports.range(recent).map(|(_, ms)| *ms).max();
                 assert!(
-                    gained_ms <= STEP_MAX_MS + 2.0 * drift * FREE_RUN_MS,
+                    gained_ms <= STEP_MAX_MS + late_ms.unwrap_or(0) as f64 + 2.0 * drift * FREE_RUN_MS,
                     "nothing expires early: a TTL of {log_ms} ms that begins with entry {first} ends with entry {} \
                      after {} ms",
                     entry.id,
