@@ -193,6 +193,42 @@ fn a_record_whose_successor_has_run_and_is_gone_is_reported() {
 }
 
 #[test]
+fn an_id_is_found_although_the_name_of_the_queue_has_that_number() {
+    for (queue, new, waiting) in [
+        ("mail-v1", "x", ["2", "3", "1"]),
+        ("mail-v1", "xy", ["3", "1", "2"]),
+        ("2", "xy", ["3", "1", "2"]),
+    ] {
+        // As in Bull.
+        let add = format!(
+            "EVAL \"redis.call('INCR', 'q:{queue}:id') redis.call('HSET', 'q:{queue}:#', 'data', '@') \
+             redis.call('RPUSH', 'q:{queue}:wait', #)\" 0"
+        );
+        let cluster = after(&format!("{}; FLUSHDB; {}", jobs("abc", &add), jobs(new, &add)));
+        expect(&cluster, "raftline undo last --yes --merge", 1, &["--into-db 1"]);
+        let list = cluster.call(1, &format!("LRANGE q:{queue}:wait 0 -1"));
+        assert_eq!(list.into_texts(), waiting, "{queue}, {new}");
+    }
+}
+
+#[test]
+fn a_counter_that_is_named_after_a_record_does_not_number_it() {
+    for (counter, record) in [
+        ("views:1", "user:#"),
+        ("views:1", "v1:user:#"),
+        ("views:1", "user:#:v1"),
+        ("v1:views:1", "v1:user:#"),
+    ] {
+        let [first, second] = ["1", "2"].map(|id| record.replace('#', id));
+        let cluster = after(&format!(
+            "SET {counter} 2; HSET {first} seen 0; HSET {second} seen 0; FLUSHDB; INCR {counter}; HSET {first} seen 7"
+        ));
+        expect(&cluster, "raftline undo last --yes --merge", 0, &[]);
+        assert_eq!(cluster.call(1, &format!("EXISTS {second}")), Reply::Integer(1));
+    }
+}
+
+#[test]
 fn records_merge_unless_a_counter_has_given_their_id_to_another() {
     for (counted, since) in [
         (2, "INCR next; HSET user:1 name ada"),

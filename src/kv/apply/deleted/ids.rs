@@ -77,6 +77,14 @@ impl Place {
         }
     }
 
+    /// Whether a counter belongs to the record with this ID, as `views:7` does to `user:7`, whatever its value. A number
+    /// in the prefix that both share does not count, because `v7:id` may number `v7:job:7`.
+    fn owns_counter(&self, counter: &[u8], id: u64) -> bool {
+        let (Place::Names((_, start), ..) | Place::Elements((_, start), ..)) = self;
+        let is_shared = |prefix| ids_in(start).any(|(other, number, _)| (other, number) == (prefix, id));
+        ids_in(counter).any(|(prefix, number, _)| number == id && !is_shared(prefix))
+    }
+
     /// False for a list, set or sorted set, which only refers to records.
     fn has_records(&self, deleted: &Deleted) -> bool {
         match self {
@@ -177,10 +185,10 @@ impl IdTrace {
         if id > self.highest {
             return;
         }
-        let uses = self.uses.entry(place()).or_default();
+        let place = place();
+        let uses = self.uses.entry(place.clone()).or_default();
         uses.ids.insert(id);
-        // A counter such as `views:7` belongs to the record 7, whatever its value.
-        let is_named = |((_, key), _): &Counter| ids_in(key).any(|(_, own, _)| own == id);
+        let is_named = |((_, key), _): &Counter| place.owns_counter(key, id);
         let standing = self.standing.get(&(db, id)).into_iter().flatten();
         let may_be_source = |other: &&Standing| (other.is_first || !is_repeated) && !is_named(&other.counter);
         for Standing { counter, index, .. } in standing.filter(may_be_source) {
