@@ -6,17 +6,17 @@
 //! A follower excuses its own disk for only one request timeout if the others commit without it. Its reads then fail,
 //! which moves its clients to a node that works.
 //!
-//! A library that gives up on a slow write sends it again. So while disks stall the log, each node keeps its new writes
-//! in front of it, and drops those whose clients have given up (`Task::Withdraw`). Only the first attempt and the last
-//! then take effect, as in Redis.
+//! A library that gives up on a slow write (`Task::Withdraw`) sends it again. So until that write is complete, its node
+//! keeps new writes in front of the log, and drops those whose clients give up too. Only the first attempt on that node
+//! and the last then take effect, as in Redis.
+//!
+//! No write waits before a client has given up, because the renewal of a TTL counts from the time of its entry. From
+//! then on all of them wait, in order: a resend that waited alone could overwrite its client's next write.
 
 use super::Space;
 use crate::base::limits::{DISK_WAIT_MAX_MS, SLOW_WRITE_MS};
-use crate::node::context::{CommitWait, Context};
+use crate::node::context::Context;
 use crate::raft::NodeId;
-
-/// The log is stalled after this long without a commit. A client that waits for a second has not resent by then.
-const STALLED_MS: u64 = 2 * SLOW_WRITE_MS;
 
 /// What this node reports: whether its disk is slow or, on a leader, whether every quorum includes a slow one.
 pub fn has_slow_log(cx: &Context, space: &Space) -> bool {
@@ -39,23 +39,6 @@ pub fn review_disks(cx: &mut Context, space: &Space) {
     cx.set_waits_for_disk(
         cx.raft.leader().is_some_and(is_delayed) && cx.raft.last_contact().is_some_and(is_recent),
     );
-    cx.commit_wait = commit_wait(cx, space);
-}
-
-/// A slow disk alone is no stall, because the others may commit without it. Nor is this node's lag.
-fn commit_wait(cx: &Context, space: &Space) -> Option<CommitWait> {
-    let (after, now, leader) = (cx.raft.commit_index(), cx.now.ticks, cx.raft.leader()?);
-    let same = cx.commit_wait.filter(|wait| wait.after == after);
-    let since = same.map_or(now, |wait| wait.since);
-    let is_slow = || match leader == cx.raft.id() {
-        true => has_slow_log(cx, space),
-        false => reports_slow_log(cx, leader),
-    };
-    (after < cx.raft.log().last().index).then(|| CommitWait {
-        after,
-        since,
-        is_stalled: now.since(since) >= STALLED_MS && is_slow(),
-    })
 }
 
 fn reports_slow_log(cx: &Context, id: NodeId) -> bool {

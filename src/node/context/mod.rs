@@ -49,16 +49,6 @@ pub enum Service {
     Ended,
 }
 
-/// The wait of an entry for its commit.
-#[derive(Clone, Copy, Debug)]
-pub struct CommitWait {
-    /// The commit index, which has not advanced since this time.
-    pub after: Index,
-    pub since: Ticks,
-    /// Whether slow disks are the cause, and it has lasted.
-    pub is_stalled: bool,
-}
-
 /// The state that the replica lends to each of its parts.
 #[derive(Debug)]
 pub struct Context {
@@ -80,7 +70,6 @@ pub struct Context {
     /// The host carries the messages of read leases, so `promises_lease` may enable them.
     pub has_read_leases: bool,
     pub service: Service,
-    pub commit_wait: Option<CommitWait>,
     /// Set when this node is elected.
     log_end: Option<LogEnd>,
     quorum_memory: QuorumMemory,
@@ -113,7 +102,6 @@ impl Context {
             delays: Delays::default(),
             gaps: Gaps::default(),
             service: Service::Normal,
-            commit_wait: None,
             entries: EntryEncoder::default(),
             applied_term: Term(0),
             sequence: 0,
@@ -244,13 +232,6 @@ impl Context {
     #[inline]
     pub fn awaits_copy(&self) -> bool {
         self.settings.awaits_split && self.store.applied() == 0 && !self.raft.is_recovering()
-    }
-
-    /// Whether new writes wait on their own node, where they can still be withdrawn. It ends with the next commit.
-    #[inline]
-    pub fn is_log_stalled(&self) -> bool {
-        self.commit_wait
-            .is_some_and(|wait| wait.is_stalled && wait.after == self.raft.commit_index())
     }
 
     pub fn pauses_writes(&self) -> bool {

@@ -179,34 +179,69 @@ fn withdraw(world: &mut World, id: u64, answers: Answers) {
 #[test]
 fn only_the_first_and_the_last_attempt_of_a_write_outlast_a_pause_of_the_disks() {
     let pauses: [(u64, &[u64]); 4] = [(1, &[1]), (3, &[1, 2, 3]), (3, &[2, 3]), (3, &[1, 2])];
-    for ((nodes, paused), wait_ms) in pauses
-        .into_iter()
-        .flat_map(|pause| [(pause, 1100), (pause, 5000)])
-    {
+    let clients = |pause @ (nodes, _)| (1..=nodes).flat_map(move |id| [1100, 5000].map(|ms| (pause, id, ms)));
+    for ((nodes, paused), id, wait_ms) in pauses.into_iter().flat_map(clients) {
         let mut world = patient(nodes);
         world.paused_disks = paused.to_vec();
-        for attempt in 0..3 {
-            give_up(
-                &mut world,
-                1 + attempt % nodes,
-                &[&["INCR", "n"], &["INCR", "n"]],
-                wait_ms,
-            );
+        for _ in 0..3 {
+            give_up(&mut world, id, &[&["INCR", "n"], &["INCR", "n"]], wait_ms);
         }
-        let mut last = submit(&mut world, nodes, command(&["INCR", "n"]));
+        let mut last = submit(&mut world, id, command(&["INCR", "n"]));
         world.pass(3000);
         world.paused_disks.clear();
         world.pass(1000);
-        assert_eq!(answer(&mut last), Some(Reply::Integer(3)), "the disks {paused:?}");
+        assert_eq!(
+            answer(&mut last),
+            Some(Reply::Integer(3)),
+            "node {id}, the disks {paused:?}"
+        );
     }
+}
+
+#[test]
+fn a_lock_that_is_renewed_in_time_outlasts_a_pause_of_the_disks() {
+    let renewals: [&[&str]; 2] = [
+        &["PEXPIRE", "lock", "60000"],
+        &["EVAL", "return redis.call('PEXPIRE', 'lock', 60000)", "0"],
+    ];
+    for (nodes, id) in [(1, 1), (3, 1), (3, 2)] {
+        for renewal in renewals {
+            let mut world = patient(nodes);
+            call(&mut world, id, command(&["SET", "lock", "mine", "PX", "3000"]));
+            world.paused_disks = (1..=nodes).collect();
+            let _first = submit(&mut world, id, command(&["INCR", "n"]));
+            world.pass(2000);
+            let mut renewed = submit(&mut world, id, command(renewal));
+            world.pass(5000);
+            world.paused_disks.clear();
+            world.pass(1000);
+            assert_eq!(
+                answer(&mut renewed),
+                Some(Reply::Integer(1)),
+                "node {id}: {renewal:?}"
+            );
+            assert_eq!(world.reply(id, get("lock")), value("mine"));
+        }
+    }
+}
+
+#[test]
+fn a_resend_that_waits_does_not_overwrite_a_later_write() {
+    let mut world = patient(1);
+    world.paused_disks = vec![1];
+    give_up(&mut world, 1, &[&["SET", "k", "old"]], 2000);
+    let _writes = ["old", "new"].map(|text| submit(&mut world, 1, command(&["SET", "k", text])));
+    world.pass(100);
+    world.paused_disks.clear();
+    world.pass(1000);
+    assert_eq!(world.reply(1, get("k")), value("new"));
 }
 
 #[test]
 fn a_withdrawal_covers_all_waiting_writes_of_its_connection_and_no_others() {
     let mut world = patient(1);
     world.paused_disks = vec![1];
-    let _first = submit(&mut world, 1, command(&["SET", "k", "v"]));
-    world.pass(1000);
+    give_up(&mut world, 1, &[&["SET", "k", "v"]], 2000);
     let connections = [false, true, true].map(|is_tracking| {
         let (answers, inbox) = mpsc::unbounded_channel();
         // The second waits for the first, which is expected to change nothing.

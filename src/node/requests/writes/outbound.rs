@@ -133,6 +133,10 @@ impl Outbound {
         self.attempts.front().map(|attempt| &attempt.pending)
     }
 
+    pub fn pending(&self) -> impl DoubleEndedIterator<Item = &Pending> {
+        self.attempts.iter().map(|attempt| &attempt.pending)
+    }
+
     pub fn first_sent_at(&self) -> Option<Ticks> {
         let encoding = || self.encoding.as_ref().map(|encoding| encoding.since);
         self.attempts

@@ -47,6 +47,8 @@ pub struct OwnWrites {
     stream: Option<Outbound>,
     /// The writes that wait for an open stream, or for a stalled log. They follow those in `stream`.
     parked: ParkedWrites<Pending>,
+    /// The position after the last write whose client has given up during a wait for disks.
+    abandoned_end: u64,
     /// A leader that did not take a write, and when to try it again.
     backoff: Option<((Term, NodeId), Ticks)>,
     applied: EntryId,
@@ -69,6 +71,7 @@ impl OwnWrites {
             mode: Mode::Tentative,
             stream: None,
             parked: ParkedWrites::new(),
+            abandoned_end: 0,
             backoff: None,
             applied: EntryId::default(),
             acknowledged: Index(0),
@@ -180,7 +183,7 @@ impl OwnWrites {
             return self.send(cx, pending, host);
         }
         // A stall must not cause an error, so this iteration sends whatever exceeds the capacity.
-        if self.parked.has_capacity(cx) || cx.is_log_stalled() && self.open_stream(cx) {
+        if self.parked.has_capacity(cx) || self.expects_resends(cx) && self.open_stream(cx) {
             self.parked.push_back(pending);
         } else {
             pending.local.reply(too_many_parked());
@@ -202,13 +205,25 @@ impl OwnWrites {
 
     #[inline]
     fn holds_back(&self, cx: &Context) -> bool {
-        cx.is_log_stalled() && self.parked.has_capacity(cx)
+        self.expects_resends(cx) && self.parked.has_capacity(cx)
+    }
+
+    /// Whether slow disks still delay a write whose client has given up.
+    #[inline]
+    fn expects_resends(&self, cx: &Context) -> bool {
+        cx.waits_for_disk() && self.has_pending_before(self.abandoned_end)
     }
 
     /// Fails the parked writes of a client that has given up. No later write of that client can be in a stream.
     pub fn withdraw(&mut self, cx: &Context, is_its: impl Fn(&Local) -> bool) {
         for pending in self.parked.extract(|pending| is_its(&pending.local)) {
             pending.local.reply(never_sent(cx));
+        }
+        let mut sent = self.stream.iter().flat_map(Outbound::pending);
+        if cx.waits_for_disk()
+            && let Some(last) = sent.rfind(|pending| is_its(&pending.local))
+        {
+            self.abandoned_end = self.abandoned_end.max(last.position + 1);
         }
     }
 
