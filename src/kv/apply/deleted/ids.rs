@@ -77,8 +77,8 @@ impl Place {
         }
     }
 
-    /// Whether a counter belongs to the record with this ID, as `views:7` does to `user:7`, whatever its value. A number
-    /// in the prefix that both share does not count, because `v7:id` may number `v7:job:7`.
+    /// Whether a counter belongs to the record with this ID, as `views:7` does to `user:7`, whatever its value. A
+    /// number in the prefix that both share does not count, because `v7:id` may number `v7:job:7`.
     fn owns_counter(&self, counter: &[u8], id: u64) -> bool {
         let (Place::Names((_, start), ..) | Place::Elements((_, start), ..)) = self;
         let is_shared = |prefix| ids_in(start).any(|(other, number, _)| (other, number) == (prefix, id));
