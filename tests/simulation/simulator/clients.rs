@@ -30,6 +30,9 @@ pub struct Waiting {
     pub since: u64,
     /// When the timeout of the last of the requests begins.
     pub all_sent: u64,
+    /// When the requests were sent, if they wait behind a write that may change nothing. They also wait for the earlier
+    /// writes of other connections, and so get the two timeouts of a pipelined request.
+    pub held_since: Option<u64>,
     /// After this time, the client closes its connection when it next hears from it.
     pub gives_up_at: u64,
     /// How long the node had been paused when the requests were made.
@@ -101,7 +104,11 @@ impl Waiting {
             if let (Asked::AllRegisters, Reply::List(values)) = (&asked, &reply) {
                 self.check_state(values, registers);
             }
-            if !self.overlaps || self.held_writes(&asked, &reply) {
+            let held_writes = self.held_writes(&asked, &reply);
+            if held_writes {
+                self.held_since = Some(self.all_sent);
+            }
+            if !self.overlaps || held_writes {
                 self.all_sent = self.all_sent.max(now);
             }
             self.heard.push((asked, reply));
@@ -123,7 +130,7 @@ impl Waiting {
     }
 
     /// Whether this request, which has not timed out, may have been expected to change nothing, and a write follows it.
-    /// That write's timeout then starts only now.
+    /// That write's timeout then starts no earlier than now.
     fn held_writes(&self, asked: &Asked, reply: &Reply) -> bool {
         let may_change_nothing = match asked {
             Asked::Register(wish) => !matches!(wish.action, Action::Get | Action::Incr),
@@ -361,6 +368,7 @@ impl Clients {
             connection: client.connection.clone().expect("it has connected"),
             since: now,
             all_sent: now,
+            held_since: None,
             gives_up_at: u64::MAX,
             paused_us: 0,
             overlaps: drawn.iter().all(is_ordered),

@@ -191,8 +191,10 @@ impl World {
         {
             let id = waiting.connection.node;
             let timeout_ms = waiting.timeouts() * self.setup.request_timeout_ms;
+            let is_overdue = |since, ms| self.is_overdue(id, (since, waiting.paused_us), ms);
+            let may_be_held = |since| !is_overdue(since, 2 * self.setup.request_timeout_ms);
             assert!(
-                !self.is_overdue(id, (waiting.all_sent, waiting.paused_us), timeout_ms),
+                !is_overdue(waiting.all_sent, timeout_ms) || waiting.held_since.is_some_and(may_be_held),
                 "answers in time: node {id} has not answered for {} ms, and a request may take {timeout_ms}: {}",
                 (self.now - waiting.all_sent) / MS,
                 waiting.describe()
