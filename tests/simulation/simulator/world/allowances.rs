@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raftline::raft::{Index, Term};
 
-use super::{MS, World};
+use super::{MS, SWEEP_US, World};
 use crate::simulator::node::{FEW_PENDING, slowest_us};
 
 /// A packet, a write to the log or an entry that takes longer counts as trouble.
@@ -20,9 +20,9 @@ pub(super) struct Allowances {
     troubled_until: u64,
     /// The newest term, the number of memberships, and the commit index at the last sweep.
     last_seen: (Term, usize, Index),
-    /// Since the last sweep: whether a write to any log was slow or a script has stalled the log, and the nodes that
-    /// have known a leader.
-    has_slow_disk: bool,
+    /// When a write to any log was last slow.
+    slow_disk_at: Option<u64>,
+    /// Since the last sweep: whether a script has stalled the log, and the nodes that have known a leader.
     has_stall: bool,
     led: BTreeSet<u64>,
     /// The nodes that were running a long script when they were last seen.
@@ -54,7 +54,9 @@ impl World {
             .effects
             .busy_until()
             .filter(|until| *until > now + PROMPT_US);
-        own.has_slow_disk |= writing_us >= SLOW_WRITE_US;
+        if writing_us >= SLOW_WRITE_US {
+            own.slow_disk_at = Some(now);
+        }
         own.has_stall |= busy_until.is_some();
         match busy_until {
             Some(_) => own.executing.insert(id),
@@ -89,7 +91,9 @@ impl World {
             &self.setup,
         );
         let own = &mut self.allowances;
-        let waits_for_disk = std::mem::take(&mut own.has_slow_disk) && setup.disk_wait_ms > 0;
+        // The other nodes learn only from a report that the disk has recovered, which can take another sweep.
+        let is_recent = |at| self.now - at <= 2 * SWEEP_US;
+        let waits_for_disk = own.slow_disk_at.is_some_and(is_recent) && setup.disk_wait_ms > 0;
         let is_stalled = std::mem::take(&mut own.has_stall) && setup.execution_limits.is_some();
         // A node without a leader needs no disk and no script, but a quorum.
         let delayed = std::mem::take(&mut own.led)
