@@ -24,6 +24,9 @@ use support::linearizable::{Action, Operation, Outcome};
 /// Part of the `OOM` for a follower that has missed the evictions, and still holds more than its limit.
 pub const FULL_FOLLOWER: &str = "a follower that the quorum needs";
 
+/// Part of the `OOM` for a leader that stays above its limit, for example with a log that a slow member needs.
+const FULL_LEADER: &str = "the leader has reached limits.max_resident_memory";
+
 /// A client's pending requests.
 pub struct Waiting {
     pub connection: Connection,
@@ -151,6 +154,13 @@ impl Waiting {
     pub fn has_error(&self, text: &str) -> bool {
         let has_text = |reply: &Reply| matches!(reply, Reply::Error(error) if error.text.contains(text));
         self.heard.iter().any(|(_, reply)| has_text(reply))
+    }
+
+    /// Whether a reply to a register's write that is not collected yet blames the leader's memory.
+    pub fn blames_full_leader(&self) -> bool {
+        self.heard.iter().any(|heard| {
+            matches!(heard, (Asked::Register(_), Reply::Error(error)) if error.text.contains(FULL_LEADER))
+        })
     }
 
     /// Records a value written by a request that was never retried.
@@ -695,7 +705,9 @@ fn judge(wish: &Wish, reply: &Reply) -> Outcome {
         (_, Reply::Error(error)) => match error.code {
             Code::UnknownResult => Outcome::Unknown,
             Code::ClusterDown | Code::TryAgain | Code::Busy | Code::ReadOnly => Outcome::Failed,
-            Code::Oom if error.text.contains(FULL_FOLLOWER) => Outcome::Failed,
+            Code::Oom if error.text.contains(FULL_FOLLOWER) || error.text.contains(FULL_LEADER) => {
+                Outcome::Failed
+            }
             // A deposed leader may not know that the level has risen.
             Code::Err if wish.script.is_some() && error.text.contains("feature level") => Outcome::Failed,
             _ => panic!("fitting answers: {action:?} was answered {error}"),

@@ -5,6 +5,8 @@ use raftline::unstable;
 use super::{Event, MS, Mark, World};
 use crate::simulator::clients::FULL_FOLLOWER;
 use crate::simulator::connection::Terms;
+use crate::simulator::memory::Memory;
+use crate::simulator::node::Node;
 use crate::simulator::socket::Style;
 
 impl World {
@@ -139,6 +141,14 @@ impl World {
         assert!(
             self.setup.resident_limit_bytes > 0 || !waiting.has_error(FULL_FOLLOWER),
             "fitting answers: node {id} blames a full follower, although no node has a limit"
+        );
+        let is_full_leader = |node: &Node| {
+            let memory = node.process.as_ref().and_then(|process| process.memory.as_ref());
+            node.is_leader() && memory.is_some_and(Memory::exceeds_limit)
+        };
+        assert!(
+            !waiting.blames_full_leader() || self.nodes.values().any(is_full_leader),
+            "fitting answers: node {id} blames a full leader, although no leader exceeds its limit"
         );
         if waiting.has_error("its reply was lost") {
             self.forwarding.check_lost_rejection(id);
