@@ -122,6 +122,8 @@ pub type History = [Operation<Action, Output>];
 pub struct State {
     keys: [VecDeque<u64>; 2],
     has_ttl: [bool; 2],
+    /// An undo has emptied this destination. It keeps its TTL if the same entry serves another move to it.
+    may_keep_ttl: [bool; 2],
     /// Oldest first.
     takings: Vec<Taking>,
     /// The pipelines between their two requests.
@@ -238,6 +240,12 @@ impl Queue {
             Step::Move((from, _), ..) => Some(from),
             _ => None,
         };
+        if role == Role::Plain {
+            state.may_keep_ttl = [0, 1].map(|key| state.may_keep_ttl[key] && !state.keys[key].is_empty());
+        }
+        if let Step::Lapse(key) | Step::Persist(key) = step {
+            state.has_ttl[key] |= std::mem::take(&mut state.may_keep_ttl[key]) && seen != Some(&vec![0]);
+        }
         let (had_ttl, elements) = (state.has_ttl, self.apply(state, step));
         state.drop_empty_keys();
         let may_return = seen.is_none()
@@ -298,6 +306,9 @@ impl Queue {
                 _ => continue,
             };
             self.put(&mut state.keys[taking.source], end, element);
+        }
+        if let Step::Move(_, (to, _), _) = taking.step {
+            state.may_keep_ttl[to] |= state.has_ttl[to] && state.keys[to].is_empty();
         }
         state.drop_empty_keys();
         Some(())
@@ -461,6 +472,26 @@ mod tests {
             )
         };
         assert!(vanishes(Step::Expire(0)) && !vanishes(Step::Len(0)));
+    }
+
+    #[test]
+    fn only_a_blocking_move_keeps_the_ttl_of_a_destination_that_an_undo_has_emptied() {
+        let vanishes = |role| {
+            let mut history = [
+                done(0, 1, Step::Push(0, Back, 1), &[1]),
+                done(2, 3, MOVE, &[1]),
+                done(4, 5, Step::Expire(1), &[1]),
+                ended(6, 7, &[], Done(vec![])),
+                done(8, 9, MOVE, &[1]),
+                ended(4, 4, &[Step::Lapse(1)], Unknown),
+                done(10, 11, Step::Len(1), &[0]),
+            ];
+            for (n, role) in [(1, Role::Offer(0)), (3, Role::Undo(0)), (4, role)] {
+                history[n].action.role = role;
+            }
+            check(false, &history)
+        };
+        assert!(vanishes(Role::Wait) && !vanishes(Role::Plain));
     }
 
     #[test]
