@@ -229,6 +229,15 @@ impl UpdateWaiters {
         }
         Ok(removed)
     }
+
+    fn undoes_offer(&self, db: Db<'_>) -> bool {
+        let waiters = &db.store().waiters;
+        self.cancelled.iter().any(|id| waiters.has_offer(*id))
+            || self
+                .evicted
+                .iter()
+                .any(|node| waiters.offers_to(*node).next().is_some())
+    }
 }
 
 /// Only an attempt, whose state is discarded, can run out of budget.
@@ -268,18 +277,13 @@ impl WriteOp for UpdateWaiters {
     fn reach_in(&self, db: Db<'_>, _: bool) -> Option<u64> {
         let ids = self.cancelled.iter().chain(&self.withdrawn);
         let rows = ids.filter_map(|id| db.store().waiters.get(*id));
-        (self.evicted.is_empty() && !self.finds_keys(db))
+        (self.evicted.is_empty() && !self.undoes_offer(db))
             .then(|| rows.map(|row| row.waiter.lookups() as u64).sum())
     }
 
-    /// Whether it undoes an offer.
-    fn finds_keys(&self, db: Db<'_>) -> bool {
-        let waiters = &db.store().waiters;
-        self.cancelled.iter().any(|id| waiters.has_offer(*id))
-            || self
-                .evicted
-                .iter()
-                .any(|node| waiters.offers_to(*node).next().is_some())
+    /// Whether it only removes waiters.
+    fn finds_keys(&self, _: Db<'_>) -> bool {
+        self.added.is_empty()
     }
 }
 

@@ -466,3 +466,74 @@ fn a_waiter_on_the_leader_takes_nothing_behind_an_unapplied_revocation() {
         assert_eq!(Client(inbox).text(), "ERR denied");
     }
 }
+
+/// Uses more than half of each node's reserve.
+fn deplete_disks(world: &mut World) {
+    for id in [3, 2, 1] {
+        world.free_space(id, 900);
+        world.free_space(id, 400);
+    }
+    world.pass(1100);
+}
+
+#[test]
+fn waits_time_out_on_full_disks_and_only_the_logged_ones_take_an_entry() {
+    let waits = ["BLMOVE q done LEFT LEFT 2", "BRPOPLPUSH q done 2", "BLPOP q 2"];
+    for (level, node) in [4, 5, 6, 7]
+        .into_iter()
+        .flat_map(|level| [(level, 1), (level, 2)])
+    {
+        let mut world = start_at(level);
+        let logged = waits.map(|line| world.block(node, line));
+        world.pass(100);
+        assert_eq!(world.machine(1).cx.store.waiters().of_node(node).count(), 3);
+        deplete_disks(&mut world);
+        let mut endless = world.block(3, "BLMOVE q done LEFT LEFT 0");
+        world.pass(1000);
+        assert_eq!(logged.map(|mut client| client.text()), [""; 3], "{level}");
+        assert!(world.machine(1).cx.store.waiters().is_empty(), "{level}");
+
+        let end = world.machine(1).raft().log().last();
+        let unlogged = waits.map(|line| world.block(node, line));
+        // A node repeats a removal whose confirmation is late.
+        let removed = vec![kv::WaiterId::first_of(node)];
+        let repeated = kv::WaiterChanges {
+            cancelled: removed.clone(),
+            withdrawn: removed,
+            ..Default::default()
+        };
+        let Replica { registrar, cx, .. } = world.machine(1);
+        registrar.on_changes(cx, repeated, false);
+        world.pass(2100);
+        assert_eq!(unlogged.map(|mut client| client.text()), [""; 3], "{level}");
+        assert_eq!(world.machine(1).raft().log().last(), end, "{level}");
+
+        (1..=3).for_each(|id| world.free_space(id, u64::MAX));
+        world.pass(1100);
+        assert!(world.machine(1).cx.store.waiters().of_node(3).next().is_some());
+        world.burst(1, "RPUSH q job");
+        assert_eq!(endless.text(), "job", "{level}");
+    }
+}
+
+#[test]
+fn a_move_on_full_disks_serves_the_waiters_that_remain() {
+    for level in [4, 5, 6, 7] {
+        let mut world = start_at(level);
+        world.text(1, "RPUSH jobs a b c");
+        let mut early = world.block(2, "BLMOVE q done LEFT LEFT 2");
+        let [gone, mut logged] = [2, 3].map(|node| world.block(node, "BLMOVE q done LEFT RIGHT 0"));
+        world.pass(100);
+        deplete_disks(&mut world);
+        let mut unlogged = world.block(2, "BLMOVE q done LEFT RIGHT 0");
+        drop(gone);
+        world.pass(2100);
+        assert_eq!(early.text(), "", "{level}");
+        for (client, job) in [(&mut logged, "a"), (&mut unlogged, "b")] {
+            assert_eq!(world.text(1, "LMOVE jobs q LEFT RIGHT"), job);
+            world.pass(300);
+            assert_eq!(client.text(), job, "{level}");
+        }
+        assert_eq!(world.text(1, "LRANGE done 0 -1"), "a b", "{level}");
+    }
+}

@@ -12,6 +12,9 @@
 //!
 //! A node that is behind still answers heartbeats, and each offer to it would hold up the other consumers again. So the
 //! leader takes no waiter of an evicted node until that has stored its eviction, and applies entries in time.
+//!
+//! When the disks are so full that the leader admits only deletes and moves, new waiters stay deferred, and their nodes
+//! pop for them. The leader still logs removals, because a move cannot time out while it is in the table.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -85,6 +88,18 @@ struct Deferred {
 impl Deferred {
     fn bytes(&self) -> usize {
         self.added_bytes + WAITER_BYTES * (self.cancelled.len() + self.withdrawn.len())
+    }
+
+    fn has_removals(&self) -> bool {
+        !(self.evicted.is_empty() && self.cancelled.is_empty() && self.withdrawn.is_empty())
+    }
+
+    /// Drops the removals that are known to change nothing.
+    fn drop_void_removals(&mut self, cx: &Context) {
+        if cx.store.applied() == cx.raft.log().last().index.0 {
+            self.cancelled.retain(|id| cx.store.waiters().contains(*id));
+            self.withdrawn.retain(|id| cx.store.waiters().contains(*id));
+        }
     }
 
     fn log_by(&mut self, at: Ticks) {
@@ -313,10 +328,19 @@ impl Registrar {
         self.log(cx, space, true);
     }
 
-    fn log(&mut self, cx: &mut OpenLog, space: &Space, with_added: bool) {
+    fn log(&mut self, cx: &mut OpenLog, space: &Space, mut with_added: bool) {
         let Some(deferred) = self.deferred.as_mut().filter(|_| self.not_before <= cx.now.ticks) else {
             return;
         };
+        if space.is_read_only(cx) && space.is_reserve_depleted(cx) {
+            if std::mem::take(&mut with_added) {
+                deferred.due = Some(cx.now.ticks.after(RETRY_MS));
+            }
+            deferred.drop_void_removals(cx);
+            if !deferred.has_removals() {
+                return;
+            }
+        }
         let update = UpdateWaiters {
             evicted: deferred.evicted.iter().copied().collect(),
             cancelled: deferred.cancelled.iter().copied().collect(),
@@ -346,7 +370,7 @@ impl Registrar {
             // Any node may have a command that waits behind an undone offer.
             cx.raft.hasten_commit(index);
         }
-        deferred.withdrawn.clear();
+        (deferred.evicted, deferred.cancelled, deferred.withdrawn) = Default::default();
         deferred.after = index;
         self.deferred.take_if(|_| with_added);
     }

@@ -19,7 +19,7 @@ use support::linearizable::Outcome;
 
 use super::{Event, Fault, MS, Mark, World};
 use crate::simulator::connection::{CLOSED, Connection, Pending, Terms, is_end};
-use crate::simulator::node::{FOREVER_MS, MIN_FREE_BYTES, Node, Process};
+use crate::simulator::node::{FOREVER_MS, Node, Process};
 use crate::simulator::request::{Request, arguments, words};
 use leases::Leases;
 use queue::Queue;
@@ -82,7 +82,6 @@ struct Call {
     /// The start of the time that it may take, and how long its node had been paused by then.
     since: (u64, u64),
     wait_ms: Option<u64>,
-    is_blocking_move: bool,
     /// Below level 2, a forwarded write does not survive the loss of its connection.
     survives_failover: bool,
     pending: Vec<Pending>,
@@ -213,7 +212,6 @@ impl World {
             sent_at: now,
             since,
             wait_ms: requests.wait_ms,
-            is_blocking_move: requests.description.starts_with("BLMOVE"),
             survives_failover,
             outcomes: vec![None; requests.operations.len()],
             pending: requests
@@ -296,12 +294,8 @@ impl World {
                         .map(|reply| self.outcome_of(&call, reply));
                 }
             }
-            // A wait without a timeout has to end only if its node has no leader. So does a move once a disk has used
-            // half of its reserve: the leader then logs no withdrawal, and a move cannot time out without one.
-            let is_depleted = |node: &Node| node.free_bytes_max < MIN_FREE_BYTES / 2;
-            let is_endless =
-                call.wait_ms == Some(0) || call.is_blocking_move && self.nodes.values().any(is_depleted);
-            let process = node.process.as_ref().filter(|_| is_endless);
+            // A wait without a timeout has to end only if its node has no leader.
+            let process = node.process.as_ref().filter(|_| call.wait_ms == Some(0));
             if process.is_some_and(|process| process.machine().raft().leader().is_some()) {
                 call.since = (self.now, node.paused_by(self.now));
             }
