@@ -11,7 +11,7 @@ use support::client::Reply;
 use support::cluster::{Cluster, Host};
 use support::process::KillOnDrop;
 use support::tools::raftline;
-use support::wait::{SOON, wait_for};
+use support::wait::{SOON, wait_for, wait_until};
 
 use crate::membership::wait_for_page;
 use crate::terminal::Person;
@@ -577,13 +577,26 @@ fn an_administrative_command_skips_a_removed_node() {
     let all = [1, 2, 3]
         .map(|id| cluster.client_address(id).to_string())
         .join(",");
-    cli(&all, &["RAFT", "REMOVE", "1"], b"").assert(0, "OK\n", "");
+    // Only the leader's rejection is repeated, so the reply of a removed node still fails the test.
+    let remove = |id: &str| {
+        let run = wait_until("responsive voters", SOON, || {
+            let run = cli(&all, &["RAFT", "REMOVE", id], b"");
+            let output = format!("{}{}", run.out, run.err);
+            if output.contains("a majority is") {
+                Err(output)
+            } else {
+                Ok(run)
+            }
+        });
+        run.assert(0, "OK\n", "");
+    };
+    remove("1");
     wait_for("node 1 to learn of its removal", SOON, || {
         format!("{:?}", cluster.call(1, "GET k"))
             .contains("was removed")
             .then_some(())
     });
-    cli(&all, &["RAFT", "REMOVE", "2"], b"").assert(0, "OK\n", "");
+    remove("2");
     assert_eq!(cluster.voters(3), [3]);
 }
 

@@ -187,7 +187,7 @@ fn raft_rebuild_fetches_everything_again_while_clients_write() {
     let refused = cluster.call(leader, "RAFT REBUILD");
     assert!(matches!(refused.code(), Some("ERR")), "{refused:?}");
     let rebuilt = cluster.ids_without(leader)[0];
-    assert_eq!(cluster.call(rebuilt, "RAFT REBUILD"), Reply::ok());
+    change(&cluster, rebuilt, "RAFT REBUILD");
     // Not 2, with which systemd would not start it again.
     assert_eq!(cluster.ended(rebuilt).code(), Some(1));
     assert_eq!(
@@ -220,7 +220,7 @@ fn raft_rebuild_fetches_everything_again_while_clients_write() {
         |n| writers.write(n),
         || {
             writers.wait_for_more(50);
-            assert_eq!(cluster.call(rebuilt, "RAFT REBUILD"), Reply::ok());
+            change(&cluster, rebuilt, "RAFT REBUILD");
             assert_eq!(cluster.ended(rebuilt).code(), Some(1));
             writers.wait_for_more(50);
             cluster.restart(rebuilt);
@@ -310,7 +310,7 @@ fn a_diverged_node_stops_serving_until_it_is_rebuilt() {
     cluster.kill_9(wrong);
     cluster.restart(wrong);
     wait_for_page(&cluster, wrong, DIFFERS);
-    assert_eq!(cluster.call(wrong, "RAFT REBUILD"), Reply::ok());
+    change(&cluster, wrong, "RAFT REBUILD");
     assert_eq!(cluster.ended(wrong).code(), Some(1));
     assert_eq!(cluster.call(leader, "SET a b"), Reply::ok());
     cluster.restart(wrong);
@@ -350,7 +350,7 @@ fn without_disk_space_writes_are_rejected_and_the_rest_continues() {
             assert_eq!(kept, Reply::Integer(600_000), "a lock is not lost for that");
             wait_for_page(&cluster, id, TOO_FULL);
         }
-        assert_eq!(cluster.call(leader, "RAFT TRANSFER"), Reply::ok());
+        change(&cluster, leader, "RAFT TRANSFER");
     }
     for id in cluster.ids() {
         cluster.kill_9(id);
@@ -367,6 +367,7 @@ fn without_disk_space_writes_are_rejected_and_the_rest_continues() {
 fn a_node_that_cannot_write_its_directory_again_acknowledges_nothing_and_rejoins() {
     let mut cluster = Cluster::start(3);
     write_one_by_one(&cluster, 20);
+    cluster.whole();
     let (leader, victim) = (cluster.leader(), cluster.follower());
     let dir = cluster.data_folder(victim);
     fs::rename(&dir, dir.with_extension("old")).unwrap();

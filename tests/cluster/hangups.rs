@@ -8,6 +8,7 @@ use support::client::{Client, Reply};
 use support::cluster::Cluster;
 use support::wait::{SOON, wait_for};
 
+use crate::membership::change;
 use crate::users::await_blocked;
 
 pub(crate) fn encode(request: &str) -> String {
@@ -97,7 +98,7 @@ fn a_removed_node_closes_the_connections_that_it_rejects() {
     let cluster = Cluster::builder(3).steady().start();
     let old = cluster.leader();
     let [mut writer, mut idle] = [(); 2].map(|()| library(&cluster, old));
-    assert_eq!(cluster.call(old, &format!("RAFT REMOVE {old}")).code(), None);
+    change(&cluster, old, &format!("RAFT REMOVE {old}"));
     await_close(&mut writer, "SET k 2");
     assert_eq!(call(&mut idle, "PING").unwrap(), Reply::text("PONG"));
 }

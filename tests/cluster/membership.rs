@@ -37,12 +37,12 @@ impl Gaps {
     }
 }
 
-/// Asks node `id` for a change, again while another one is on its way, and expects that it is done.
+/// Asks node `id` for a change and expects that it is done. Asks again while another change is in progress, or while a
+/// member that the leader needs is behind or has missed three heartbeats, which can happen at any time.
 pub fn change(cluster: &Cluster, id: u64, line: &str) {
     let reply = wait_until(line, SOON + PROMOTION_TIMEOUT, || {
         let mut client = Client::connect(cluster.client_address(id), PROMOTION_TIMEOUT).unwrap();
         let reply = client.call(line).unwrap();
-        // Refused with the arithmetic, while a node that has just come has not caught up.
         if matches!(reply.code(), Some("CONFLICT" | "ERR" | "TRYAGAIN")) {
             return Err(reply);
         }
@@ -173,6 +173,7 @@ fn trap_3_37_a_wiped_node_is_rejected_and_rejoins_with_one_command() {
     let leader = cluster.leader();
     let wiped = cluster.ids_without(leader)[0];
     assert_eq!(cluster.call(leader, "SET a b"), Reply::ok());
+    cluster.whole();
     // The term's first entry, the cluster's identity, the membership with the leader's own data folder, a folder for
     // each of the two others, and the write.
     wait_for("every member bound to its folder", SOON, || {
@@ -217,7 +218,9 @@ fn a_joining_node_waits_and_reports_why() {
 
 #[test]
 fn adding_a_member_again_succeeds_and_changes_nothing() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::builder(3).steady().start();
+    // A member that has been silent for an election timeout would be added anew, as a learner.
+    cluster.whole();
     for id in 1..=3 {
         for suffix in ["", " VOTER"] {
             let add = format!("{}{suffix}", cluster.add_command(id));

@@ -183,7 +183,12 @@ async function aFollowerShowsTheClusterWithoutControls() {
 
 async function aRemovedNodeDoesNotJudgeTheCluster() {
   const node = Number(await page.locator(".node.follower").first().getAttribute("data-node"));
-  await command(await leader(), `RAFT REMOVE ${node}`);
+  // One node is paused, so the leader rejects the change whenever another is late.
+  const deadline = Date.now() + 60_000;
+  while ((await command(await leader(), `RAFT REMOVE ${node}`)).includes("a majority is")) {
+    assert.ok(Date.now() < deadline, "the remaining voters respond");
+    await page.waitForTimeout(100);
+  }
   await page.goto(dev.urlOf(node));
   await see("#banner h2", "Not a member");
 }

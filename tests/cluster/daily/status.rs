@@ -5,6 +5,7 @@ use support::cluster::{Cluster, Host};
 use support::wait::{SOON, wait_until};
 
 use super::{expect, run};
+use crate::membership::change;
 
 fn wait_for_status(cluster: &Cluster, code: i32, parts: &[&str]) {
     wait_until("the status", SOON, || {
@@ -117,7 +118,11 @@ fn a_wrong_advertised_address_is_a_warning() {
         (unused.address(0), "Connection refused;"),
         (other.client_address(1), "the server there is node 1 of cluster"),
     ] {
-        cluster.call(1, &format!("RAFT ADD 2 {} {address}", cluster.peer_address(2)));
+        change(
+            &cluster,
+            1,
+            &format!("RAFT ADD 2 {} {address}", cluster.peer_address(2)),
+        );
         let warning =
             format!("WARNING: node 2 cannot be reached from here at its advertised client address {address}");
         wait_for_status(&cluster, 0, &[&warning, reason, "is healthy"]);
