@@ -19,6 +19,8 @@ foreach (['Container', 'Events', 'Queue', 'Redis'] as $component) {
     require_once "Illuminate/$component/autoload.php";
 }
 
+require_once __DIR__ . '/recipes/laravel_connection.php';
+
 [, $role, $settings] = $argv;
 $log = static fn (Throwable $error) => fwrite(STDERR, $error->getMessage() . "\n");
 $app = new Container();

@@ -20,6 +20,7 @@ return [
             'options' => [
                 'replication' => 'sentinel',
                 'service' => 'raftline',
+                'connections' => ['tcp' => App\RaftlineConnection::class],
                 'parameters' => ['timeout' => 1, 'read_write_timeout' => 5],
             ],
         ],
