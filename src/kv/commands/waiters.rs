@@ -230,8 +230,8 @@ impl UpdateWaiters {
         Ok(removed)
     }
 
-    fn undoes_offer(&self, db: Db<'_>) -> bool {
-        let waiters = &db.store().waiters;
+    pub(crate) fn undoes_offer(&self, store: &Store) -> bool {
+        let waiters = &store.waiters;
         self.cancelled.iter().any(|id| waiters.has_offer(*id))
             || self
                 .evicted
@@ -277,13 +277,13 @@ impl WriteOp for UpdateWaiters {
     fn reach_in(&self, db: Db<'_>, _: bool) -> Option<u64> {
         let ids = self.cancelled.iter().chain(&self.withdrawn);
         let rows = ids.filter_map(|id| db.store().waiters.get(*id));
-        (self.evicted.is_empty() && !self.undoes_offer(db))
+        (self.evicted.is_empty() && !self.undoes_offer(db.store()))
             .then(|| rows.map(|row| row.waiter.lookups() as u64).sum())
     }
 
-    /// Whether it only removes waiters.
-    fn finds_keys(&self, _: Db<'_>) -> bool {
-        self.added.is_empty()
+    /// Whether it only removes waiters, or undoes an offer.
+    fn finds_keys(&self, db: Db<'_>) -> bool {
+        self.added.is_empty() || self.undoes_offer(db.store())
     }
 }
 

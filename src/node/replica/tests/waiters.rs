@@ -537,3 +537,20 @@ fn a_move_on_full_disks_serves_the_waiters_that_remain() {
         assert_eq!(world.text(1, "LRANGE done 0 -1"), "a b", "{level}");
     }
 }
+
+#[test]
+fn an_undone_offer_passes_to_a_waiter_that_came_after_the_disks_were_full() {
+    for level in [4, 5, 6, 7] {
+        let mut world = start_at(level);
+        world.text(1, "RPUSH jobs a");
+        let first = world.block(3, "BLPOP q 0");
+        world.pass(100);
+        deplete_disks(&mut world);
+        let mut second = world.block(2, "BLPOP q 0");
+        world.pass(100);
+        drop(first);
+        world.burst(1, "LMOVE jobs q LEFT LEFT");
+        world.pass(300);
+        assert_eq!(second.text(), "q a", "{level}");
+    }
+}

@@ -14,7 +14,8 @@
 //! leader takes no waiter of an evicted node until that has stored its eviction, and applies entries in time.
 //!
 //! When the disks are so full that the leader admits only deletes and moves, new waiters stay deferred, and their nodes
-//! pop for them. The leader still logs removals, because a move cannot time out while it is in the table.
+//! pop for them, unless an undone offer has to reach them. The leader still logs removals, because a move cannot time
+//! out while it is in the table.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -332,26 +333,24 @@ impl Registrar {
         let Some(deferred) = self.deferred.as_mut().filter(|_| self.not_before <= cx.now.ticks) else {
             return;
         };
-        if space.is_read_only(cx) && space.is_reserve_depleted(cx) {
-            if std::mem::take(&mut with_added) {
-                deferred.due = Some(cx.now.ticks.after(RETRY_MS));
-            }
+        let is_depleted = space.is_read_only(cx) && space.is_reserve_depleted(cx);
+        if is_depleted {
             deferred.drop_void_removals(cx);
-            if !deferred.has_removals() {
-                return;
-            }
         }
-        let update = UpdateWaiters {
+        let mut update = UpdateWaiters {
             evicted: deferred.evicted.iter().copied().collect(),
             cancelled: deferred.cancelled.iter().copied().collect(),
             withdrawn: deferred.withdrawn.iter().copied().collect(),
-            added: deferred
-                .added
-                .values()
-                .take_while(|_| with_added)
-                .cloned()
-                .collect(),
+            added: Vec::new(),
         };
+        if is_depleted && with_added && !update.undoes_offer(&cx.store) {
+            (with_added, deferred.due) = (false, Some(cx.now.ticks.after(RETRY_MS)));
+        }
+        if with_added {
+            update.added.extend(deferred.added.values().cloned());
+        } else if !deferred.has_removals() {
+            return;
+        }
         let Some(index) = propose(cx, space, update.into()) else {
             self.not_before = cx.now.ticks.after(RETRY_MS);
             return;
