@@ -7,7 +7,6 @@ use support::client::{Client, Reply};
 use support::cluster::Cluster;
 use support::tools::raftline;
 use support::wait::{SOON, wait_for};
-use support::workload::put_eventually;
 
 /// The SHA-256 of `secret`.
 const HASH: &str = "2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b";
@@ -108,8 +107,7 @@ fn users_are_separated_through_a_follower() {
         "STATUS",
         "PROBLEM: user app has reached its quota with 5000 sessions",
     );
-    // Every member must return its hash in time.
-    put_eventually(&mut ops.0, "RAFT VERIFY");
+    assert_eq!(ops.call("RAFT VERIFY"), Reply::ok());
 
     let cli = Command::new(raftline())
         .args([
