@@ -29,6 +29,10 @@ pub(super) struct Allowances {
     executing: BTreeSet<u64>,
     /// When each node last had a reason to let its requests wait beyond their timeout.
     delayed_at: BTreeMap<u64, u64>,
+    /// The end of the log of each node's leader at the last sweep.
+    log_ends: BTreeMap<u64, Index>,
+    /// The nodes that had not applied the previous sweep's end of the log by then.
+    lagging: BTreeSet<u64>,
 }
 
 impl World {
@@ -78,6 +82,7 @@ impl World {
             self.observe_delays(id);
         }
         self.note_crowded_writes();
+        self.review_lag();
         let committed = self.checker.invariants.commit_index();
         let is_behind = |id: &u64| {
             let process = self.nodes[id].process.as_ref();
@@ -101,6 +106,29 @@ impl World {
             .filter(|_| waits_for_disk || is_stalled);
         own.delayed_at.extend(delayed.map(|id| (id, self.now)));
         own.last_seen = last_seen;
+    }
+
+    fn review_lag(&mut self) {
+        let machine = |id: u64| Some(self.nodes.get(&id)?.process.as_ref()?.machine());
+        let log_end = |id: u64| {
+            Some(
+                machine(machine(id)?.raft().leader()?.0)?
+                    .raft()
+                    .log()
+                    .last()
+                    .index,
+            )
+        };
+        let own = &mut self.allowances;
+        own.log_ends
+            .retain(|id, end| machine(*id).is_some_and(|machine| machine.applied().0 < *end));
+        own.lagging = own.log_ends.keys().copied().collect();
+        own.log_ends = BTreeMap::from_iter(self.nodes.keys().filter_map(|id| Some((*id, log_end(*id)?))));
+    }
+
+    /// Whether a node has lately taken more than a sweep to apply what its leader had logged.
+    pub(super) fn is_lagging(&self, id: u64) -> bool {
+        self.allowances.lagging.contains(&id)
     }
 
     fn has_changed_hands(&self) -> bool {

@@ -82,6 +82,7 @@ struct Call {
     /// The start of the time that it may take, and how long its node had been paused by then.
     since: (u64, u64),
     wait_ms: Option<u64>,
+    is_blocking_move: bool,
     /// Below level 2, a forwarded write does not survive the loss of its connection.
     survives_failover: bool,
     pending: Vec<Pending>,
@@ -212,6 +213,7 @@ impl World {
             sent_at: now,
             since,
             wait_ms: requests.wait_ms,
+            is_blocking_move: requests.description.starts_with("BLMOVE"),
             survives_failover,
             outcomes: vec![None; requests.operations.len()],
             pending: requests
@@ -294,8 +296,10 @@ impl World {
                         .map(|reply| self.outcome_of(&call, reply));
                 }
             }
-            // A wait without a timeout has to end only if its node has no leader.
-            let process = node.process.as_ref().filter(|_| call.wait_ms == Some(0));
+            // A wait without a timeout has to end only if its node has no leader. So does a move on a node that
+            // lags: an entry that the node has yet to apply may have moved an element for it.
+            let is_endless = call.wait_ms == Some(0) || call.is_blocking_move && self.is_lagging(id);
+            let process = node.process.as_ref().filter(|_| is_endless);
             if process.is_some_and(|process| process.machine().raft().leader().is_some()) {
                 call.since = (self.now, node.paused_by(self.now));
             }
