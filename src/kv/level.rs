@@ -28,11 +28,14 @@ impl FeatureLevel {
     /// Release 0.1.5. Adds offers that settle in order, the return of unsent pops, and `maxmemory` in real bytes.
     pub const V6: FeatureLevel = FeatureLevel(6);
 
-    /// Release 0.1.6. The lower levels are frozen, so every new or changed effect of an entry requires this one.
+    /// Release 0.1.6. Adds `delivery`, read leases on followers, and the stored secret for members.
     pub const V7: FeatureLevel = FeatureLevel(7);
 
+    /// Release 0.1.7. The lower levels are frozen, so every new or changed effect of an entry requires this one.
+    pub const V8: FeatureLevel = FeatureLevel(8);
+
     /// The highest level that this release supports.
-    pub const LATEST: FeatureLevel = FeatureLevel::V7;
+    pub const LATEST: FeatureLevel = FeatureLevel::V8;
 }
 
 impl Default for FeatureLevel {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use raftline::kv::FeatureLevel;
 use support::client::Reply;
 use support::cluster::Cluster;
 use support::wait::{SOON, let_pass, wait_for, wait_until};
@@ -23,7 +24,7 @@ fn config_get_by_name_gives_the_acknowledged_value_or_without_a_quorum_the_appli
     let mut cluster = Cluster::builder(3)
         .set("limits", "request_timeout = \"1s\"")
         .start();
-    cluster.await_level(7);
+    cluster.await_level(FeatureLevel::LATEST.0);
     let settings = [
         ("cache-databases", "3"),
         ("databases", "20"),
@@ -125,7 +126,7 @@ fn the_configuration_applies_when_it_changes() {
 #[test]
 fn clients_that_give_up_on_a_frozen_node_take_no_job() {
     let mut cluster = Cluster::builder(3).steady().set("cluster", AT_LEAST_ONCE).start();
-    cluster.await_level(7);
+    cluster.await_level(FeatureLevel::LATEST.0);
     let node = cluster.follower();
     assert_eq!(cluster.call(node, "RPUSH q a b c d e"), Reply::Integer(5));
     cluster.caught_up(node);
@@ -152,7 +153,7 @@ fn clients_that_give_up_on_a_frozen_node_take_no_job() {
 fn workers_get_every_job_although_the_leader_is_killed() {
     const JOBS: usize = 5000;
     let mut cluster = Cluster::builder(3).set("cluster", AT_LEAST_ONCE).start();
-    cluster.await_level(7);
+    cluster.await_level(FeatureLevel::LATEST.0);
     let fill = format!("EVAL \"for i = 1, {JOBS} do redis.call('LPUSH', 'q', i) end\" 0");
     assert_eq!(cluster.call(1, &fill), Reply::Nothing);
     let (addresses, done) = (cluster.addresses(), Mutex::new(BTreeSet::new()));

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Write};
 use std::net::{Shutdown, TcpStream};
 
+use raftline::kv::FeatureLevel;
 use support::client::{Client, Reply};
 use support::cluster::Cluster;
 use support::wait::{SOON, wait_for};
@@ -62,7 +63,7 @@ fn with_delivery_at_least_once_an_isolated_leader_closes_all_that_wait_for_it() 
         .proxied()
         .set("limits", "request_timeout = \"10m\"")
         .start();
-    cluster.await_level(7);
+    cluster.await_level(FeatureLevel::LATEST.0);
     let old = cluster.leader();
     assert_eq!(
         cluster.call(old, "CONFIG SET delivery at-least-once"),

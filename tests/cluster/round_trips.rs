@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use raftline::kv::FeatureLevel;
 use support::client::{Client, Reply};
 use support::cluster::Cluster;
 use support::wait::{SOON, wait_for};
@@ -14,7 +15,7 @@ const MODES: [&str; 3] = ["quorum", "lease", "stale"];
 /// Returns the cluster, its leader and a follower.
 fn start() -> (Cluster, [u64; 2]) {
     let cluster = Cluster::builder(3).proxied().steady().start();
-    cluster.await_level(7);
+    cluster.await_level(FeatureLevel::LATEST.0);
     cluster.whole();
     cluster.proxy().set_round_trip(Duration::from_millis(40));
     let nodes = [cluster.leader(), cluster.follower()];

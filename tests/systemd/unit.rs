@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::fs;
 
+use raftline::kv::FeatureLevel;
+
 use crate::machine::{Machine, can_run};
 
 const STATUS: &str = "systemctl show -p ActiveState,StatusText raftline";
@@ -109,7 +111,10 @@ fn applications_and_tools_reach_the_unix_socket_of_the_sample() {
 
 /// The labels of `STATUS`, the names of the metrics that are not zero, and the values of the limits among them.
 fn facts(machine: &Machine) -> BTreeSet<String> {
-    machine.wait_for("raftline cli SET a 1; raftline cli STATUS", "feature level: 7");
+    machine.wait_for(
+        "raftline cli SET a 1; raftline cli STATUS",
+        &format!("feature level: {}", FeatureLevel::LATEST),
+    );
     let (status, metrics) = (
         machine.sh("raftline cli STATUS"),
         machine.sh("curl -sf 127.0.0.1:7240/metrics"),
@@ -180,7 +185,10 @@ fn a_node_that_has_outgrown_its_first_memory_limit_keeps_serving() {
     );
     for _ in 0..2 {
         restart("");
-        machine.wait_for("raftline cli STATUS", "feature level: 7");
+        machine.wait_for(
+            "raftline cli STATUS",
+            &format!("feature level: {}", FeatureLevel::LATEST),
+        );
         machine.wait_for("raftline cli STATUS", RAISED);
         assert_eq!(
             machine.sh("raftline cli SET a 1; raftline cli RAFT SNAPSHOT"),
