@@ -67,4 +67,4 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: cargo run --locked --profile test --example simulate -- --first "$(shuf -i 1000-1000000000 -n 1)" "$AMOUNT"
+      - run: cargo simulate --first "$(shuf -i 1000-1000000000 -n 1)" "$AMOUNT"

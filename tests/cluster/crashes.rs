@@ -8,9 +8,8 @@ use support::cluster::Cluster;
 use support::history::assert_linearizable;
 use support::tools::raftline;
 use support::wait::{ANSWERED, SOON, wait_for};
+use support::with_three_and_five_nodes;
 use support::workload::{Recorders, Writers, meanwhile, put_eventually};
-
-use crate::with_three_and_five_nodes;
 
 with_three_and_five_nodes!(
     a_killed_leader_is_replaced_within_two_seconds,

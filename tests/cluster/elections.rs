@@ -5,9 +5,8 @@ use std::time::{Duration, Instant};
 use support::client::Reply;
 use support::cluster::Cluster;
 use support::wait::{ANSWERED, SOON, wait_for, wait_until};
+use support::with_three_and_five_nodes;
 use support::workload::{Writers, meanwhile};
-
-use crate::with_three_and_five_nodes;
 
 with_three_and_five_nodes!(
     set_and_get_through_each_node,

@@ -1,4 +1,7 @@
-//! Tests on clusters of real `raftline serve` processes, under kills, pauses, partitions and hostile input.
+//! Clusters of real `raftline serve` processes, through elections, crashes, snapshots and membership changes.
+//!
+//! `cargo test` runs these, so they need no outside tool, and pass with unoptimized nodes on a busy machine. Other
+//! tests of real processes belong in `tests/extended`.
 //!
 //! The launcher, clients and checkers are in `tests/support`.
 #![allow(
@@ -8,77 +11,8 @@
     clippy::indexing_slicing
 )]
 
-mod databases;
-mod terminal;
-mod terminal_client;
-mod threads;
-mod tmpfs;
-
-mod auth;
-mod auto_join;
-mod backlogs;
-mod backup;
-mod bench;
-mod blocking;
-mod census;
-mod cli;
-mod clocks;
-mod containers;
-mod corruption;
 mod crashes;
-mod daily;
-mod delivery;
-mod directory;
 mod elections;
-mod failover;
-mod feeds;
-mod file_limit;
-mod frames;
-mod full_disk;
-mod hangups;
-mod health;
-mod history;
-mod hostile;
-mod init;
-mod libraries;
-mod local_reads;
-mod lost_tail;
 mod membership;
-mod memory;
-mod overload;
-mod ownership;
-mod partitions;
-mod pubsub;
-mod readiness;
-mod reads;
-mod redis_config;
-mod redis_loading;
-mod redis_node;
-mod redis_saves;
-mod regressions;
-mod release;
-mod restores;
-mod retries;
-mod round_trips;
-mod scans;
-mod scripts;
-mod sizes;
-mod slow_readers;
+mod protocols;
 mod snapshots;
-mod split;
-mod stalls;
-mod telnet;
-mod time;
-mod tls;
-mod tracking;
-mod training;
-mod users;
-
-/// A test for three nodes and one for five of a function that takes the number of nodes.
-macro_rules! with_three_and_five_nodes {
-    ($($name:ident),* $(,)?) => {
-        mod three_nodes { $(#[test] fn $name() { super::$name(3) })* }
-        mod five_nodes { $(#[test] #[ignore = "slow"] fn $name() { super::$name(5) })* }
-    };
-}
-use with_three_and_five_nodes;

@@ -7,33 +7,17 @@ use std::net::{Shutdown, TcpStream};
 
 use raftline::base::rng::Rng;
 use support::client::Reply;
-use support::cluster::{Builder, Cluster};
+use support::cluster::Cluster;
+use support::snapshots::{churn, small_log};
 use support::wait::{SOON, wait_for, wait_until};
+use support::with_three_and_five_nodes;
 use support::workload::{Writers, meanwhile, put_eventually, write_all};
-
-use crate::with_three_and_five_nodes;
 
 with_three_and_five_nodes!(
     the_log_stays_small_and_a_restart_reads_snapshot_and_log,
     who_was_down_for_long_catches_up_by_snapshot_while_writes_go_on,
     a_transfer_goes_on_after_its_connection_broke,
 );
-
-/// The smallest log that the configuration allows.
-pub fn small_log(nodes: u64) -> Builder {
-    Cluster::builder(nodes)
-        .set("storage", "snapshot_log_bytes = \"64KiB\"")
-        .set("storage", "segment_size = \"64KiB\"")
-}
-
-/// Writes keys of some size, so that the log grows: `count` writes to fifty keys, by way of one node. On a busy machine
-/// the leader may change meanwhile; what is refused then is written again.
-pub fn churn(cluster: &Cluster, by: u64, count: usize, length: usize) {
-    let mut client = cluster.client(by);
-    let value = "v".repeat(length);
-    let line = |n: usize| format!("SET churned:{} {value}{n}", n % 50);
-    write_all(&mut client, (0..count).map(line));
-}
 
 /// Waits until every node has a snapshot of so much.
 fn all_have_snapshots(cluster: &Cluster, index: u64) {

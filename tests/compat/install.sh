@@ -11,7 +11,7 @@ cp "$here/package.json" "$into"
 npm install --prefix "$into" --no-package-lock --no-audit --no-fund
 GO111MODULE=off GOPATH=/usr/share/gocode go build -o "$into/matrix-go" "$here/matrix.go"
 micromamba create -q -y -p "$into/traefik" -c conda-forge traefik=3.7.1
-# For the return to older servers in tests/cluster.
+# For the return to older servers in tests/extended.
 micromamba create -q -y -p "$into/redis62" -c conda-forge redis-server=6.2.6
 micromamba create -q -y -p "$into/redis70" -c conda-forge redis-server=7.0.12
 # The references of tests/redis.

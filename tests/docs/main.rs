@@ -9,7 +9,7 @@
 //! | `console` with only `$ nc …` or `$ telnet …` | Typed into that program |
 //! | other `console` | Run by bash beside a copy of `examples/*.sh`; in the output shown, `…` matches anything |
 //! | `toml` starting with `[node]` | Parsed as a complete configuration |
-//! | `python`, `js`, `rust`, `ruby`, `php`, `go` | Run by `tests/cluster/init/manual.rs`, or checked by `recipes` |
+//! | `python`, `js`, `rust`, `ruby`, `php`, `go` | Run by `tests/extended/init/manual.rs`, or checked by `recipes` |
 //! | `sh`, `text`, `yaml`, other `toml` | Not run here |
 //!
 //! Port 7238 and `/var/lib/raftline` are replaced by the test node's port and data directory. A reply of the form

@@ -2,7 +2,7 @@
 //! for what `docs/reference/differences.md` lists. A difference is shown with the shortest conversation found to
 //! make it.
 //!
-//! `SEED=7 cargo test --test redis` replays a run; `CONVERSATIONS=100000` makes it longer.
+//! `SEED=7 cargo optimized --test redis` replays a run; `CONVERSATIONS=100000` makes it longer.
 //!
 //! Needs Redis 7.4 and Redis 8 in the directory `RAFTLINE_COMPAT`, which `tests/compat/install.sh` fills.
 //!

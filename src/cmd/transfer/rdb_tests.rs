@@ -1,4 +1,4 @@
-//! Tests of reading and writing RDB files. `tests/cluster/daily/moving.rs` has those with real servers.
+//! Tests of reading and writing RDB files. `tests/extended/daily/moving.rs` has those with real servers.
 
 use std::io::{self, BufReader, Cursor, Read};
 

@@ -1,4 +1,4 @@
-//! A state as an RDB file. `tests/cluster/redis_saves.rs` has real servers read such files.
+//! A state as an RDB file. `tests/extended/redis_saves.rs` has real servers read such files.
 
 use std::io::Read;
 

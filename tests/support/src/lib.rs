@@ -5,6 +5,7 @@
 //! | To | Use |
 //! | --- | --- |
 //! | Run real nodes and inject faults | [`cluster`], [`proxy`], [`disk`], [`process`] |
+//! | Change the members, or cause snapshots | [`membership`], [`snapshots`] |
 //! | Talk to a node | [`client`] (line protocol), [`resp`], [`transcript`] |
 //! | Run Redis or Valkey, fill it, and compare two servers | [`datasets`] |
 //! | Run stock client libraries | [`scripts`] |
@@ -27,10 +28,12 @@ pub mod datasets;
 pub mod disk;
 pub mod history;
 pub mod linearizable;
+pub mod membership;
 pub mod process;
 pub mod proxy;
 pub mod resp;
 pub mod scripts;
+pub mod snapshots;
 pub mod tools;
 pub mod transcript;
 pub mod wait;

@@ -541,3 +541,12 @@ pub fn corrected_ms<'a>(log: impl Iterator<Item = &'a str>) -> i64 {
         .map(|line| amount(line).expect(line).max(0))
         .sum()
 }
+
+/// A test for three nodes and one for five of a function that takes the number of nodes.
+#[macro_export]
+macro_rules! with_three_and_five_nodes {
+    ($($name:ident),* $(,)?) => {
+        mod three_nodes { $(#[test] fn $name() { super::$name(3) })* }
+        mod five_nodes { $(#[test] #[ignore = "slow"] fn $name() { super::$name(5) })* }
+    };
+}

@@ -1,0 +1,189 @@
+//! A node that cannot serve closes the connections of Redis libraries, so that they find another one.
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind, Write};
+use std::net::{Shutdown, TcpStream};
+
+use raftline::kv::FeatureLevel;
+use support::client::{Client, Reply};
+use support::cluster::Cluster;
+use support::membership::change;
+use support::wait::{SOON, wait_for};
+
+use crate::users::await_blocked;
+
+pub(crate) fn encode(request: &str) -> String {
+    let bulks = request
+        .split(' ')
+        .map(|text| format!("${}\r\n{text}\r\n", text.len()));
+    let bulks: Vec<String> = bulks.collect();
+    format!("*{}\r\n{}", bulks.len(), bulks.concat())
+}
+
+/// Sends a request in RESP. The reply must be a single line.
+fn call(client: &mut Client, request: &str) -> io::Result<Reply> {
+    client.call(encode(request).trim_end_matches('\n'))
+}
+
+/// Sends a pipeline in RESP.
+pub(crate) fn send(client: &mut Client, requests: &[&str]) {
+    let encoded: String = requests.iter().map(|request| encode(request)).collect();
+    client.send(encoded.trim_end_matches('\n')).unwrap();
+}
+
+fn library(cluster: &Cluster, node: u64) -> Client {
+    let mut client = cluster.client(node);
+    for request in ["CLIENT SETINFO LIB-NAME redis-py", "SET k 1"] {
+        assert_eq!(call(&mut client, request).unwrap(), Reply::ok());
+    }
+    client
+}
+
+fn await_close(client: &mut Client, request: &str) {
+    let error = wait_for("a closed connection", SOON, || call(client, request).err());
+    assert_eq!(error.kind(), ErrorKind::UnexpectedEof, "{request}");
+}
+
+#[test]
+fn an_isolated_leader_closes_the_connections_that_it_rejects() {
+    let cluster = Cluster::builder(3).proxied().start();
+    let old = cluster.leader();
+    let [mut writer, mut reader, mut stale] = [(); 3].map(|()| library(&cluster, old));
+    cluster.proxy().set_cut(old, cluster.ids_without(old), true);
+    await_close(&mut writer, "SET k 2");
+    await_close(&mut reader, "EXISTS k");
+    assert_eq!(call(&mut stale, "READONLY").unwrap(), Reply::ok());
+    assert_eq!(call(&mut stale, "EXISTS k").unwrap(), Reply::Integer(1));
+}
+
+/// The node must not wait for the request timeout, which here outlasts the test.
+#[test]
+fn with_delivery_at_least_once_an_isolated_leader_closes_all_that_wait_for_it() {
+    let cluster = Cluster::builder(3)
+        .proxied()
+        .set("limits", "request_timeout = \"10m\"")
+        .start();
+    cluster.await_level(FeatureLevel::LATEST.0);
+    let old = cluster.leader();
+    assert_eq!(
+        cluster.call(old, "CONFIG SET delivery at-least-once"),
+        Reply::ok()
+    );
+    let [mut blocked, mut acknowledging, mut pipelined] = [(); 3].map(|()| library(&cluster, old));
+    let (mut unnamed, mut person) = (cluster.client(old), cluster.client(old));
+    send(&mut blocked, &["BRPOP q 0"]);
+    await_blocked(&mut person, 1);
+    for request in ["MULTI", "ZREM unacked_index t", "HDEL unacked t"] {
+        assert_eq!(call(&mut acknowledging, request).unwrap().code(), None);
+    }
+
+    cluster.proxy().set_cut(old, cluster.ids_without(old), true);
+    send(&mut acknowledging, &["EXEC"]);
+    send(&mut pipelined, &["INCR a", "GET a", "LPUSH q job", "PING"]);
+    send(&mut unnamed, &["INCR b"]);
+    person.send("INCR c").unwrap();
+    for mut client in [blocked, acknowledging, pipelined, unnamed] {
+        assert_eq!(client.receive().unwrap_err().kind(), ErrorKind::UnexpectedEof);
+    }
+    let reply = person.receive().unwrap();
+    assert!(
+        matches!(reply.code(), Some("UNKNOWNRESULT" | "CLUSTERDOWN")),
+        "{reply:?}"
+    );
+    let error = call(&mut cluster.client(old), "INCR b").unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::UnexpectedEof);
+}
+
+#[test]
+fn a_removed_node_closes_the_connections_that_it_rejects() {
+    let cluster = Cluster::builder(3).steady().start();
+    let old = cluster.leader();
+    let [mut writer, mut idle] = [(); 2].map(|()| library(&cluster, old));
+    change(&cluster, old, &format!("RAFT REMOVE {old}"));
+    await_close(&mut writer, "SET k 2");
+    assert_eq!(call(&mut idle, "PING").unwrap(), Reply::text("PONG"));
+}
+
+/// A connection of StackExchange.Redis, which has begun its handshake and then sent these requests.
+fn stack_exchange(cluster: &Cluster, node: u64, requests: &[&str]) -> Client {
+    let mut client = cluster.client(node);
+    let handshake = ["CLIENT SETINFO lib-name SE.Redis", "EXISTS __Booksleeve_TieBreak"];
+    for request in handshake.iter().chain(requests) {
+        assert_eq!(call(&mut client, request).unwrap().code(), None, "{request}");
+    }
+    client
+}
+
+/// That library checks the node that it uses only when one of its connections closes.
+#[test]
+fn stackexchange_redis_loses_a_spare_connection_when_any_node_freezes() {
+    for is_leader in [true, false] {
+        let mut cluster = Cluster::start(3);
+        cluster.whole();
+        let frozen = if is_leader {
+            cluster.leader()
+        } else {
+            cluster.follower()
+        };
+        let others = cluster.ids_without(frozen);
+        let mut spares = BTreeMap::from_iter(
+            others
+                .iter()
+                .map(|id| (*id, stack_exchange(&cluster, *id, &["PING"]))),
+        );
+        let mut kept = Vec::new();
+        for id in others.iter().copied() {
+            kept.push(stack_exchange(&cluster, id, &["SET k 1"]));
+            kept.push(stack_exchange(&cluster, id, &["WATCH k", "PING"]));
+            let mut other = library(&cluster, id);
+            call(&mut other, "PING").unwrap();
+            kept.push(other);
+        }
+        cluster.stop(frozen);
+        let spare = spares.get_mut(&cluster.leader_among(&others)).unwrap();
+        assert_eq!(spare.receive().unwrap_err().kind(), ErrorKind::UnexpectedEof);
+        for client in &mut kept {
+            assert_eq!(call(client, "PING").unwrap(), Reply::text("PONG"));
+        }
+    }
+}
+
+#[test]
+fn a_blocked_client_that_closes_its_sending_half_gets_no_reply() {
+    let cluster = Cluster::start(1);
+    wait_for("streams", SOON, || {
+        (cluster.call(1, "XGROUP CREATE s g $ MKSTREAM") == Reply::ok()).then_some(())
+    });
+    for request in [
+        "BRPOP q 0",
+        "BZPOPMIN q 0",
+        "BLMOVE q p LEFT LEFT 0",
+        "XREAD BLOCK 0 STREAMS s $",
+        "XREADGROUP GROUP g c BLOCK 0 STREAMS s >",
+    ] {
+        let mut stream = TcpStream::connect(cluster.client_address(1)).unwrap();
+        stream.set_read_timeout(Some(SOON)).unwrap();
+        stream
+            .write_all(["PING", request, "SET later 1"].map(encode).concat().as_bytes())
+            .unwrap();
+        stream.shutdown(Shutdown::Write).unwrap();
+        assert_eq!(io::read_to_string(stream).unwrap(), "+PONG\r\n", "{request}");
+    }
+    assert_eq!(cluster.call(1, "GET later"), Reply::Nothing);
+}
+
+#[test]
+fn a_blocked_client_whose_user_is_deleted_gets_no_reply() {
+    let cluster = Cluster::start(1);
+    wait_for("stored users", SOON, || {
+        (cluster.call(1, "ACL SETUSER app on >pw ~* +@all") == Reply::ok()).then_some(())
+    });
+    let mut stream = TcpStream::connect(cluster.client_address(1)).unwrap();
+    stream.set_read_timeout(Some(SOON)).unwrap();
+    stream
+        .write_all(["AUTH app pw", "BRPOP q 0"].map(encode).concat().as_bytes())
+        .unwrap();
+    await_blocked(&mut cluster.client(1), 1);
+    assert_eq!(cluster.call(1, "ACL DELUSER app"), Reply::Integer(1));
+    assert_eq!(io::read_to_string(stream).unwrap(), "+OK\r\n");
+}
