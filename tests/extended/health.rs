@@ -1,10 +1,10 @@
 //! Operators' mistakes with members and addresses show in STATUS, and can be corrected.
 
 use std::fs;
-use std::process::Command;
 
 use support::client::Reply;
 use support::cluster::{Cluster, Host};
+use support::files::copy;
 use support::process::memory_bytes;
 use support::wait::{SOON, wait_for, wait_until};
 use support::workload::put_eventually;
@@ -27,15 +27,7 @@ fn a_cloned_member_is_a_problem() {
     cluster.kill_9(clone);
     cluster.kill_9(original);
     fs::remove_dir_all(cluster.data_folder(clone)).unwrap();
-    let directories = [original, clone].map(|id| cluster.data_folder(id));
-    assert!(
-        Command::new("cp")
-            .arg("-r")
-            .args(directories)
-            .status()
-            .unwrap()
-            .success()
-    );
+    copy(&cluster.data_folder(original), &cluster.data_folder(clone));
     cluster.reconfigure(clone, &format!("id = {clone}"), &format!("id = {original}"));
     cluster.restart(original);
     cluster.restart(clone);

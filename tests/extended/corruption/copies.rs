@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use raftline::base::rng::Rng;
 use support::client::{Client, Reply};
 use support::cluster::Cluster;
+use support::files::copy;
 use support::snapshots::small_log;
 use support::wait::{SOON, wait_for};
 use support::workload::{put, put_eventually, write_all};
@@ -30,7 +31,12 @@ impl Counter {
 
 /// Copies as `cp -r` does, but in a random order, and calls `meanwhile` before each file and in the middle of it.
 /// Returns the files that the node removed before they were read, for which `cp` reports an error.
-fn copy(from: &Path, to: &Path, rng: &mut Rng, meanwhile: &mut impl FnMut(&mut Rng)) -> Vec<PathBuf> {
+fn copy_interleaved(
+    from: &Path,
+    to: &Path,
+    rng: &mut Rng,
+    meanwhile: &mut impl FnMut(&mut Rng),
+) -> Vec<PathBuf> {
     fs::create_dir(to).unwrap();
     let mut missed = Vec::new();
     let mut paths = Vec::from_iter(fs::read_dir(from).unwrap().map(|entry| entry.unwrap().path()));
@@ -40,7 +46,7 @@ fn copy(from: &Path, to: &Path, rng: &mut Rng, meanwhile: &mut impl FnMut(&mut R
         let target = to.join(path.file_name().unwrap());
         meanwhile(rng);
         if path.is_dir() {
-            missed.extend(copy(&path, &target, rng, meanwhile));
+            missed.extend(copy_interleaved(&path, &target, rng, meanwhile));
         } else if let Ok(bytes) = read_in_halves(&path, || meanwhile(rng)) {
             fs::write(target, bytes).unwrap();
         } else {
@@ -72,7 +78,7 @@ fn copy_with_later_mark(cluster: &Cluster, id: u64) -> PathBuf {
     let (dir, to) = (cluster.data_folder(id), cluster.folder().join("copy"));
     put(&mut cluster.client(id), "SET n 0");
     cluster.whole();
-    copy(&dir, &to, &mut Rng::new(1), &mut |_| {});
+    copy(&dir, &to);
     (1..=10).for_each(|n| put(&mut cluster.client(id), &format!("SET n {n}")));
     let last = cluster.whole().last_index;
     let mark = wait_for("the end mark", SOON, || {
@@ -127,7 +133,7 @@ fn a_corrupt_header_in_a_copy_stops_the_start() {
         .start();
     let (client, to) = (cluster.client(1), cluster.folder().join("copy"));
     Counter { client, value: 0 }.advance(300);
-    copy(&cluster.data_folder(1), &to, &mut Rng::new(1), &mut |_| {});
+    copy(&cluster.data_folder(1), &to);
     let segment = to.join("log/0000000002.log");
     let mut bytes = fs::read(&segment).unwrap();
     bytes[30] ^= 1;
@@ -156,7 +162,7 @@ fn a_copy_in_any_order_starts_across_new_segments_and_snapshots() {
             let is_snapshot = |path: &PathBuf| path.extension().is_some_and(|end| end == "snapshot");
             let has_snapshots = (0..20).any(|_| {
                 let _ = fs::remove_dir_all(&to);
-                !copy(&cluster.data_folder(1), &to, &mut rng, &mut write)
+                !copy_interleaved(&cluster.data_folder(1), &to, &mut rng, &mut write)
                     .iter()
                     .any(is_snapshot)
             });

@@ -11,6 +11,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use support::client::{Client, Reply};
 use support::cluster::Host;
 use support::datasets::{Product, call, connect, show};
+use support::files::copy;
 use support::process::KillOnDrop;
 use support::tools::raftline;
 use support::wait::{SOON, wait_for, wait_until};
@@ -124,15 +125,7 @@ impl Volume {
     /// Copies a file or directory over that of this volume, as unpacking an archive does.
     pub fn copy_from(&self, other: &Volume, name: &str) {
         if other.path(name).exists() {
-            let paths = [other.path(name), self.path(name)];
-            assert!(
-                Command::new("cp")
-                    .arg("-rT")
-                    .args(paths)
-                    .status()
-                    .unwrap()
-                    .success()
-            );
+            copy(&other.path(name), &self.path(name));
         }
     }
 

@@ -9,12 +9,13 @@ use raftline::kv::FeatureLevel;
 use serde_json::json;
 use support::client::{Client, Reply};
 use support::cluster::{Builder, Cluster};
+use support::files::copy;
 use support::snapshots::small_log;
 use support::tools::raftline;
 use support::wait::{SOON, wait_for, wait_until};
 use support::workload::{put, write_all};
 
-use super::stored::{copy, directory_of, install};
+use super::stored::{directory_of, install};
 use super::{Release, inspect, run, v0_1_3, v0_1_4, v0_1_5};
 use crate::blocking::block;
 

@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value, json};
 use support::cluster::Cluster;
+use support::files::copy;
 use support::snapshots::{churn, small_log};
 use support::tools::raftline;
 use support::workload::put;
@@ -124,8 +125,4 @@ fn rebuild(program: &Path, cluster: &Cluster, revision: &str) -> PathBuf {
         &file,
     );
     file
-}
-
-pub fn copy(from: &Path, to: &Path) {
-    run(Path::new("cp"), &["-R", from.to_str().unwrap()], to);
 }

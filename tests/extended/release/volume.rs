@@ -12,12 +12,13 @@ use std::process::Command;
 use support::client::{Client, Reply};
 use support::cluster::Host;
 use support::datasets::Product;
+use support::files::copy;
 use support::process::KillOnDrop;
 use support::tools::{raftline, skip};
 use support::wait::{SOON, wait_for};
 use support::workload::put;
 
-use super::stored::{copy, directory_of};
+use super::stored::directory_of;
 use super::{Release, assert_reads_as, inspect, v0_1_4, v0_1_5};
 use crate::redis_node::{peers, volatile};
 

@@ -6,6 +6,7 @@
 //! | --- | --- |
 //! | Run real nodes and inject faults | [`cluster`], [`proxy`], [`disk`], [`process`] |
 //! | Change the members, or cause snapshots | [`membership`], [`snapshots`] |
+//! | Copy a data directory, even of a running node | [`files`] |
 //! | Talk to a node | [`client`] (line protocol), [`resp`], [`transcript`] |
 //! | Run Redis or Valkey, fill it, and compare two servers | [`datasets`] |
 //! | Run stock client libraries | [`scripts`] |
@@ -26,6 +27,7 @@ pub mod cluster;
 pub mod collection_commands;
 pub mod datasets;
 pub mod disk;
+pub mod files;
 pub mod history;
 pub mod linearizable;
 pub mod membership;
