@@ -7,12 +7,16 @@
     clippy::indexing_slicing
 )]
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
 use raftline::client::{PasswordHash, Rule, User};
-use raftline::config::{Config, LogFormat, Member, Settings};
+use raftline::config::{Config, ConfigError, LogFormat, Member, Settings};
 use raftline::raft::NodeId;
+use support::environment::NO_DATA;
+
+support::isolate_environment!();
 
 /// A good configuration in seven lines; tests append to it.
 const GOOD: &str = "\
@@ -25,9 +29,22 @@ members = [
 ]
 ";
 
+/// Adds [`NO_DATA`] to the variables, unless they or the text name a data directory.
+fn isolated(text: &str, variables: impl IntoIterator<Item = (String, String)>) -> BTreeMap<String, String> {
+    let data_dir = (!text.contains("data_dir =")).then(|| (NO_DATA.0.into(), NO_DATA.1.into()));
+    data_dir.into_iter().chain(variables).collect()
+}
+
+fn settings(
+    text: &str,
+    variables: impl IntoIterator<Item = (String, String)>,
+) -> Result<Settings, ConfigError> {
+    Settings::parse("c.toml", text, isolated(text, variables))
+}
+
 fn parse(text: &str, environment: &[(&str, &str)]) -> Result<Config, String> {
     let environment = environment.iter().map(|(n, v)| (n.to_string(), v.to_string()));
-    Config::parse("c.toml", text, environment).map_err(|error| error.to_string())
+    Config::parse("c.toml", text, isolated(text, environment)).map_err(|error| error.to_string())
 }
 
 /// What is said about `GOOD` with `text` after it.
@@ -39,7 +56,7 @@ fn refused(text: &str) -> String {
 fn the_sample_is_valid_and_shows_the_defaults() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("config/raftline.toml");
     let text = std::fs::read_to_string(path).unwrap();
-    let sample = parse(&text, &[]).unwrap();
+    let sample = parse(&text, &[NO_DATA]).unwrap();
     assert_eq!(sample.cluster.members.len(), 3);
     assert_eq!(sample.listen.admin.as_deref(), Some("127.0.0.1:7240"));
 
@@ -56,9 +73,9 @@ fn the_sample_is_valid_and_shows_the_defaults() {
 
 #[test]
 fn redis_mode_has_three_values_and_needs_a_restart() {
-    let parse = |value: &str| Settings::parse("c.toml", &format!("{GOOD}[redis]\nmode = '{value}'"), []);
+    let parse = |value: &str| settings(&format!("{GOOD}[redis]\nmode = '{value}'"), []);
     let auto = parse("auto").unwrap();
-    assert_eq!(auto, Settings::parse("c.toml", GOOD, []).unwrap());
+    assert_eq!(auto, settings(GOOD, []).unwrap());
     for value in ["cluster", "standalone"] {
         assert_eq!(auto.needs_restart(&parse(value).unwrap()), ["redis.mode"]);
     }
@@ -110,9 +127,9 @@ fn standalone_mode_limits_the_node_id() {
 
 #[test]
 fn history_is_an_hour_by_default_and_needs_a_restart() {
-    let parse = |value: &str| Settings::parse("c.toml", &format!("{GOOD}[storage]\nhistory = {value}"), []);
+    let parse = |value: &str| settings(&format!("{GOOD}[storage]\nhistory = {value}"), []);
     let default = parse("'1h'").unwrap();
-    assert_eq!(default, Settings::parse("c.toml", GOOD, []).unwrap());
+    assert_eq!(default, settings(GOOD, []).unwrap());
     assert_eq!(default.needs_restart(&parse("0").unwrap()), ["storage.history"]);
     let error = parse("'400d'").unwrap_err().to_string();
     assert!(error.contains("storage.history: found"), "{error}");
@@ -120,10 +137,9 @@ fn history_is_an_hour_by_default_and_needs_a_restart() {
 
 #[test]
 fn tcp_keepalive_is_bounded_and_needs_a_restart() {
-    let parse =
-        |value: &str| Settings::parse("c.toml", &format!("{GOOD}[limits]\ntcp_keepalive = {value}"), []);
+    let parse = |value: &str| settings(&format!("{GOOD}[limits]\ntcp_keepalive = {value}"), []);
     let default = parse("'12s'").unwrap();
-    assert_eq!(default, Settings::parse("c.toml", GOOD, []).unwrap());
+    assert_eq!(default, settings(GOOD, []).unwrap());
     assert_eq!(
         default.needs_restart(&parse("0").unwrap()),
         ["limits.tcp_keepalive"]
@@ -134,15 +150,9 @@ fn tcp_keepalive_is_bounded_and_needs_a_restart() {
 
 #[test]
 fn max_resident_memory_is_a_size_or_auto_and_needs_a_restart() {
-    let parse = |value: &str| {
-        Settings::parse(
-            "c.toml",
-            &format!("{GOOD}[limits]\nmax_resident_memory = {value}"),
-            [],
-        )
-    };
+    let parse = |value: &str| settings(&format!("{GOOD}[limits]\nmax_resident_memory = {value}"), []);
     let auto = parse("'auto'").unwrap();
-    assert_eq!(auto, Settings::parse("c.toml", GOOD, []).unwrap());
+    assert_eq!(auto, settings(GOOD, []).unwrap());
     for value in ["0", "'1GiB'"] {
         assert_eq!(
             auto.needs_restart(&parse(value).unwrap()),
@@ -247,7 +257,7 @@ fn an_optional_variable_sets_a_known_key_unless_the_plain_one_does() {
         let variables = variables
             .iter()
             .map(|(name, value)| (name.to_string(), value.to_string()));
-        Settings::parse("c.toml", GOOD, variables)
+        settings(GOOD, variables)
     };
     let (plain, optional) = ("RAFTLINE_NODE__STOP_DELAY", "OPTIONAL_RAFTLINE_NODE__STOP_DELAY");
     let expected = parse(&[(plain, "7s")]).unwrap();
@@ -266,7 +276,7 @@ fn an_optional_variable_sets_a_known_key_unless_the_plain_one_does() {
 
 #[test]
 fn the_keys_for_a_planned_stop_are_checked_and_need_a_restart() {
-    let parse = |name: &str, value: &str| Settings::parse("c.toml", GOOD, [(name.into(), value.into())]);
+    let parse = |name: &str, value: &str| settings(GOOD, [(name.into(), value.into())]);
     let delay = |value| parse("RAFTLINE_NODE__STOP_DELAY", value);
     let users = |value| parse("RAFTLINE_SHARD__CLUSTER_USERS", value);
     let default = delay("auto").unwrap();
@@ -282,9 +292,8 @@ fn the_keys_for_a_planned_stop_are_checked_and_need_a_restart() {
 
 #[test]
 fn a_priority_is_bounded_and_needs_a_restart() {
-    let parse =
-        |value: &str| Settings::parse("c.toml", GOOD, [("RAFTLINE_NODE__PRIORITY".into(), value.into())]);
-    let default = Settings::parse("c.toml", GOOD, []).unwrap();
+    let parse = |value: &str| settings(GOOD, [("RAFTLINE_NODE__PRIORITY".into(), value.into())]);
+    let default = settings(GOOD, []).unwrap();
     assert_eq!(parse("0").unwrap(), default);
     assert_eq!(default.needs_restart(&parse("1000").unwrap()), ["node.priority"]);
     for value in ["-1", "1001", "high"] {
@@ -295,13 +304,13 @@ fn a_priority_is_bounded_and_needs_a_restart() {
 
 #[test]
 fn the_feature_level_can_be_pinned_until_a_restart() {
-    let unpinned = Settings::parse("c.toml", GOOD, []).unwrap();
-    let pinned = Settings::parse("c.toml", &format!("{GOOD}max_feature_level = 1"), []).unwrap();
+    let unpinned = settings(GOOD, []).unwrap();
+    let pinned = settings(&format!("{GOOD}max_feature_level = 1"), []).unwrap();
     assert_eq!(unpinned, Settings::from(pinned.config.clone()));
     assert_eq!(pinned.extensions.max_feature_level, Some(1));
     assert_eq!(pinned.needs_restart(&unpinned), ["cluster.max_feature_level"]);
     let variable = [("RAFTLINE_CLUSTER__MAX_FEATURE_LEVEL".into(), "1".into())];
-    assert_eq!(Settings::parse("c.toml", GOOD, variable), Ok(pinned));
+    assert_eq!(settings(GOOD, variable), Ok(pinned));
 }
 
 #[test]
@@ -822,10 +831,16 @@ fn wrong_variables_are_named() {
     }
 }
 
-/// Runs the binary without variables of its own; gives exit code, stdout and stderr.
+/// Runs the binary, with [`NO_DATA`] if it is given a file; gives exit code, stdout and stderr.
 fn raftline(arguments: &[&str]) -> (Option<i32>, String, String) {
     let output = std::process::Command::new(support::tools::raftline())
         .args(arguments)
+        .envs(
+            arguments
+                .iter()
+                .any(|name| name.ends_with(".toml"))
+                .then_some(NO_DATA),
+        )
         .output()
         .unwrap();
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();

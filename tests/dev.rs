@@ -17,6 +17,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use support::tools::{require_tool, skip, which};
 use support::wait::wait_for;
 
+support::isolate_environment!();
+
 const NODES: u16 = 3;
 
 struct Dev {
@@ -98,6 +100,8 @@ fn free_ports(base: u16) -> u16 {
     let offset = (std::process::id() % 100) as u16 * 40;
     (0..10)
         .map(|n| base + (offset + n * 400) % 4000)
+        // The default ports of Redis, Sentinel and `raftline dev`, with the margin of one cluster below them.
+        .filter(|port| !matches!(port, 6337..=6379 | 26_337..=26_379 | 7196..7330))
         .find(|port| (0..43).all(|n| TcpListener::bind(("127.0.0.1", port + n)).is_ok()))
         .expect("free ports")
 }

@@ -16,6 +16,8 @@ use support::client::Reply;
 use support::cluster::Cluster;
 use support::transcript;
 
+support::isolate_environment!();
+
 /// Every conversation is held with each node: one of the two leads, the other one follows.
 #[test]
 fn transcripts() {

@@ -75,7 +75,8 @@ mod tests {
     use super::*;
 
     fn settings(listen: &str) -> Settings {
-        let text = format!("[node]\nid = 1\n[cluster]\njoin = true\n[listen]\n{listen}");
+        let text =
+            format!("[node]\nid = 1\ndata_dir = '/nonexistent'\n[cluster]\njoin = true\n[listen]\n{listen}");
         Settings::parse("c.toml", &text, []).unwrap()
     }
 

@@ -702,3 +702,26 @@ fn is_filter(text: &str) -> bool {
     };
     text.split(',').all(is_meant) && EnvFilter::try_new(text).is_ok()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The tests of the other defaults parse a whole configuration, which would read this directory.
+    #[test]
+    fn the_sample_and_the_manual_show_the_default_data_directory() {
+        let mut source = Source::new("c.toml", "", []).unwrap();
+        let mut table = source.section("node", &["data_dir"]);
+        let default = data_dir(&mut source, &mut table);
+        for (file, line) in [
+            ("config/raftline.toml", format!("\ndata_dir = {default:?}")),
+            (
+                "docs/reference/settings.md",
+                format!("| `node.data_dir` | `{default:?}` |"),
+            ),
+        ] {
+            let text = std::fs::read_to_string(format!("{}/{file}", env!("CARGO_MANIFEST_DIR"))).unwrap();
+            assert!(text.contains(&line), "{file} lacks {line}");
+        }
+    }
+}

@@ -167,7 +167,8 @@ mod tests {
 
     /// The problems of node 1, whose file lists the hosts a, b and c.
     fn problems(recorded: &[&str], reached: &[u64]) -> Vec<String> {
-        let text = "node.id = 1\ncluster.join = true\ncluster.members = [{ id = 1, peer = 'a:2', client = 'a:1' }, \
+        let text = "node.id = 1\nnode.data_dir = '/nonexistent'\ncluster.join = true\n\
+                    cluster.members = [{ id = 1, peer = 'a:2', client = 'a:1' }, \
                     { id = 2, peer = 'b:2', client = 'b:1' }, { id = 3, peer = 'c:2', client = 'c:1' }]";
         let mut membership = Membership::default();
         for (id, host) in (1..).zip(recorded) {

@@ -74,7 +74,12 @@ mod tests {
                        '4813494d137e1631bba301d5acab6e7bb7aa74ce1185d456565ef51d737677b2' }";
 
     fn settings(auth: &str) -> Settings {
-        Settings::parse("c.toml", &format!("node.id = 1\ncluster.join = true\n{auth}"), []).unwrap()
+        Settings::parse(
+            "c.toml",
+            &format!("node.id = 1\nnode.data_dir = '/nonexistent'\ncluster.join = true\n{auth}"),
+            [],
+        )
+        .unwrap()
     }
 
     #[test]

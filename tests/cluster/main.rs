@@ -16,3 +16,5 @@ mod elections;
 mod membership;
 mod protocols;
 mod snapshots;
+
+support::isolate_environment!();

@@ -18,6 +18,8 @@ use support::scripts::{Installation, Script};
 use support::tools::require_tool;
 use support::wait::{SOON, let_pass, wait_for};
 
+support::isolate_environment!();
+
 /// A cluster at the feature level that scripts and collections need.
 fn upgraded(cluster: Cluster) -> Cluster {
     cluster.await_level(FeatureLevel::LATEST.0);

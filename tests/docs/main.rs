@@ -41,6 +41,8 @@ use support::transcript;
 use page::{Block, blocks, pages};
 use programs::Shell;
 
+support::isolate_environment!();
+
 #[test]
 fn examples_work() {
     let pages = pages().into_iter().filter(|page| page != tutorial::PAGE);

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftline::config::{ConfigError, Settings};
+use support::environment::NO_DATA;
 
 use crate::page::{code_spans, files, read, report, rows};
 
@@ -60,7 +61,8 @@ fn error_codes_match_the_source() {
     );
 }
 
-/// Parses a minimal configuration with these keys set to these TOML values.
+/// Parses a minimal configuration with these keys set to these TOML values. It overrides `node.data_dir`, whose default
+/// a unit test checks.
 fn parse(settings: &[(&str, &str)]) -> Result<Settings, ConfigError> {
     let members = r#"[{ id = 1, peer = "127.0.0.1:7239", client = "127.0.0.1:7238" }]"#;
     let mut keys = BTreeMap::from([("node.id", "1"), ("cluster.members", members)]);
@@ -69,7 +71,11 @@ fn parse(settings: &[(&str, &str)]) -> Result<Settings, ConfigError> {
         .iter()
         .map(|(key, value)| format!("{key} = {value}"))
         .collect();
-    Settings::parse("example.toml", &lines.join("\n"), [])
+    Settings::parse(
+        "example.toml",
+        &lines.join("\n"),
+        [(NO_DATA.0.into(), NO_DATA.1.into())],
+    )
 }
 
 /// The names that the parser offers in place of an unknown section or key.

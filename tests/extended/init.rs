@@ -10,6 +10,7 @@ use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
 use support::cluster::Host;
+use support::environment::NO_DATA;
 use support::tools::{raftline, require_tool};
 use support::wait::{SOON, let_pass, wait_until};
 use tempfile::TempDir;
@@ -37,6 +38,12 @@ impl Deployment {
             "{}:{}",
             raftline().parent().unwrap().display(),
             std::env::var("PATH").unwrap()
+        );
+        // The bundles name the default data directory, which this subcommand would read.
+        let (name, value) = NO_DATA;
+        let script = script.replace(
+            "raftline check-config ",
+            &format!("{name}={value} raftline check-config "),
         );
         let mut command = Command::new("sh");
         command

@@ -70,3 +70,5 @@ mod tls;
 mod tracking;
 mod training;
 mod users;
+
+support::isolate_environment!();

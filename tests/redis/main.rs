@@ -45,6 +45,8 @@ use compare::{alike, shown};
 use generate::{Generator, Request, Step};
 use server::{Redis, Version};
 
+support::isolate_environment!();
+
 /// How many conversations a run has, each of about thirty commands.
 const CONVERSATIONS: u64 = 2000;
 

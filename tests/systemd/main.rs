@@ -31,6 +31,8 @@ use support::process::KillOnDrop;
 use support::tools::require_tool;
 use tempfile::TempDir;
 
+support::isolate_environment!();
+
 const SOON: Duration = Duration::from_secs(120);
 
 /// Of three nodes that are started one after the other the first must not wait for the next, also where they begin with

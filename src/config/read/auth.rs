@@ -316,7 +316,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         fs::write(directory.path().join("f"), content).unwrap();
         let prefix = format!("{}/", directory.path().display());
-        let text = format!("node.id = 1\ncluster.join = true\n[auth]\n{auth}");
+        let text =
+            format!("node.id = 1\nnode.data_dir = '/nonexistent'\ncluster.join = true\n[auth]\n{auth}");
         let parsed = Settings::parse(&format!("{prefix}c.toml"), &text, []);
         parsed.map_err(|error| error.to_string().replace(&prefix, ""))
     }
@@ -368,7 +369,8 @@ mod tests {
         let write = |name, content: &str| fs::write(directory.path().join(name), content).unwrap();
         let limited = |name| table(name, &format!("'{ROOT}'")) + "databases = [1]\n";
         let text = format!(
-            "node.id = 1\ncluster.join = true\n[auth]\npassword_file = 'p'\nusers_file = 'u'\n{}",
+            "node.id = 1\nnode.data_dir = '/nonexistent'\ncluster.join = true\n\
+             [auth]\npassword_file = 'p'\nusers_file = 'u'\n{}",
             limited("a")
         );
         let start = || Settings::parse(directory.path().join("c.toml").to_str().unwrap(), &text, []).unwrap();
@@ -480,7 +482,12 @@ mod tests {
     #[test]
     fn a_misspelled_variable_does_not_leave_the_node_open() {
         let variable = ("RAFTLINE_AUTH_PASSWORD_FILE".into(), "f".into());
-        let error = Settings::parse("c.toml", "node.id = 1\ncluster.join = true", [variable]).unwrap_err();
+        let error = Settings::parse(
+            "c.toml",
+            "node.id = 1\nnode.data_dir = '/nonexistent'\ncluster.join = true",
+            [variable],
+        )
+        .unwrap_err();
         assert!(
             error.to_string().contains("RAFTLINE_AUTH__PASSWORD_FILE"),
             "{error}"

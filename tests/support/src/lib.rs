@@ -12,6 +12,7 @@
 //! | Run stock client libraries | [`scripts`] |
 //! | Generate load | [`workload`], [`mod@bench`] |
 //! | Check what clients saw | [`history`], [`linearizable`] |
+//! | Ignore the machine's own variables and data | [`environment`] |
 //! | Wait for a state | [`wait`] |
 //! | Find a program, or skip a test without it | [`tools`] |
 #![allow(
@@ -27,6 +28,7 @@ pub mod cluster;
 pub mod collection_commands;
 pub mod datasets;
 pub mod disk;
+pub mod environment;
 pub mod files;
 pub mod history;
 pub mod linearizable;

@@ -7,6 +7,7 @@ use std::process::{Child, Command, Stdio};
 
 use super::Host;
 use super::memory::{Cgroup, MemoryCap};
+use crate::environment::product_variables;
 use crate::process::process_stat;
 use crate::tools::raftline;
 
@@ -84,14 +85,9 @@ impl Node {
         if let Some(group) = self.cgroup() {
             command = group.wrap(&command);
         }
-        command
-            .arg("serve")
-            .arg("--config")
-            .arg(&self.config)
-            .env_remove("NOTIFY_SOCKET");
-        // The developer's environment must not override the configuration file.
-        for (key, _) in std::env::vars_os().filter(|(key, _)| key.to_string_lossy().starts_with("RAFTLINE_"))
-        {
+        command.arg("serve").arg("--config").arg(&self.config);
+        // A benchmark keeps the developer's environment, which must not override the configuration file.
+        for key in product_variables() {
             command.env_remove(key);
         }
         command
