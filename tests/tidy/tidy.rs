@@ -2,6 +2,7 @@
 //! files keep to the sizes that a reader can hold.
 
 mod stages;
+mod suites;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
