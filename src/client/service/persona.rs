@@ -1,7 +1,15 @@
 //! How a node presents itself to one connection: by `redis.mode`, and by the library that the client uses.
 //!
-//! [`RULES`] holds every rule for a particular library, and how the library is recognized. `docs/reference/clients.md`
-//! lists their effects. A client can claim any name, so no rule may grant access or weaken a guarantee.
+//! [`RULES`] says how a library is recognized, and which traits it sees. `docs/reference/clients.md` lists their
+//! effects. A client can claim any name, so no rule may grant access or weaken a guarantee.
+//!
+//! These also adapt to libraries:
+//!
+//! - [`needs_redirection`], [`needs_early_redirection`] and [`redirects_transactions`] list libraries by how they
+//!   handle `MOVED`, and `connection/state/redirection.rs` decides which connections get it.
+//! - `census/siblings.rs` finds out whether GLIDE or rueidis was given several addresses.
+//! - `connection/reply/hangup.rs` closes a connection where a library would not recover from an error.
+//! - `connection/submit/withdrawal.rs` withdraws the writes that a library has given up and will resend.
 //!
 //! The rules for StackExchange.Redis and rueidis follow the sources of those libraries, which the tests do not run.
 
