@@ -385,8 +385,8 @@ fn the_console_shows_elections_and_log_repair_in_a_browser() {
     if !require_tool("node") || !require_tool("chromium") {
         return;
     }
-    if !root.join("node_modules/playwright-core").exists() {
-        return skip("playwright-core is not installed; run npm ci");
+    if !root.join("tests/console/node_modules/playwright-core").exists() {
+        return skip("playwright-core is not installed; run npm ci --prefix tests/console");
     }
     let output = Command::new("node")
         .arg(root.join("tests/console/scenario.mjs"))

@@ -18,7 +18,7 @@ pub fn files(directory: &str, suffix: &str) -> Vec<String> {
     let mut found = Vec::new();
     for entry in fs::read_dir(root().join(directory)).unwrap() {
         let path = format!("{directory}/{}", entry.unwrap().file_name().display());
-        if root().join(&path).is_dir() {
+        if root().join(&path).is_dir() && !path.ends_with("/node_modules") {
             found.extend(files(&path, suffix));
         } else if path.ends_with(suffix) {
             found.push(path);

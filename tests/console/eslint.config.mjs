@@ -1,4 +1,5 @@
 // Lint rules for the console, which runs in a browser, and for the tests and benchmarks, which run in Node.js.
+// The patterns are relative to the top directory, where `npm run lint` starts ESLint.
 import js from "@eslint/js";
 import globals from "globals";
 
