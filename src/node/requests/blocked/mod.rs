@@ -94,7 +94,7 @@ struct Waiter {
     attempted_at: u64,
     /// Whether the cluster's table may hold it.
     is_registered: bool,
-    /// The withdrawals since its timeout that the leader has not confirmed in time.
+    /// The withdrawals since its timeout for which the leader has given no index in time.
     late_withdrawals: u64,
     /// Whether the next sync has to resolve the command's arguments. See [`crate::kv::Blocking::anchor`].
     needs_anchor: bool,

@@ -4,8 +4,9 @@
 //! delivers an element, and the node reconciles the applied table with its own waiters.
 //!
 //! A timeout first withdraws the waiter, and accepts an offer that was made before. It also needs one linearizable read
-//! since the wait began, which waiters share. A move repeats both until the leader confirms the withdrawal, so on a
-//! node that is cut off it ends with an error instead of a null.
+//! since the wait began, which waiters share. A move repeats both until the leader responds with the end of its log,
+//! so on a node that is cut off it ends with an error instead of a null. It then waits until that index is applied,
+//! unless the leader changes. A repetition would only get a later index, which slow disks take as long to reach.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,6 +45,8 @@ pub(super) struct Registrations {
     syncs: BTreeMap<u64, Vec<u64>>,
     /// By the ticket of their call.
     withdrawals: BTreeMap<u64, Withdrawal>,
+    /// The moves that have outlasted their withdrawal, each with the index that the current leader gave it.
+    awaited: BTreeMap<u64, u64>,
     unsynced: BTreeSet<u64>,
     sync_at: Option<Ticks>,
     reconcile_at: Option<Ticks>,
@@ -62,6 +65,7 @@ struct Withdrawal {
     waiters: Vec<u64>,
     /// The last entry that can make an offer to them, once the leader has responded.
     index: Option<u64>,
+    leader: Option<(Term, NodeId)>,
     deadline: Ticks,
 }
 
@@ -114,6 +118,7 @@ impl Registrations {
     /// Forgets a waiter that has its reply. If the table may still hold it, any offer to it is undone.
     pub(super) fn remove(&mut self, number: u64, is_registered: bool) {
         self.arrived.remove(&number);
+        self.awaited.remove(&number);
         self.unsynced.remove(&number);
         self.cancelled.extend(is_registered.then_some(self.id(number)));
     }
@@ -129,7 +134,9 @@ impl Registrations {
     }
 
     pub(super) fn is_withdrawing(&self, number: u64) -> bool {
-        self.withdrawn.contains(&number) || self.withdrawals.values().any(|one| one.waiters.contains(&number))
+        self.withdrawn.contains(&number)
+            || self.awaited.contains_key(&number)
+            || self.withdrawals.values().any(|one| one.waiters.contains(&number))
     }
 
     /// Whether a shared sync for this waiter is scheduled or in flight.
@@ -144,9 +151,11 @@ impl Registrations {
 }
 
 impl Blocked {
-    /// A new leader does not know the waiters that its predecessor had deferred.
+    /// A new leader does not know the waiters that its predecessor had deferred, and may lack its withdrawals.
     pub fn follow(&mut self, leader: Option<(Term, NodeId)>) {
-        if std::mem::replace(&mut self.registrations.leader, leader) != leader {
+        let own = &mut self.registrations;
+        if std::mem::replace(&mut own.leader, leader) != leader {
+            own.withdrawn.extend(std::mem::take(&mut own.awaited).into_keys());
             self.reconcile_soon();
         }
     }
@@ -177,6 +186,7 @@ impl Blocked {
                 Withdrawal {
                     waiters,
                     index: None,
+                    leader: own.leader,
                     deadline,
                 },
             );
@@ -375,17 +385,21 @@ impl Blocked {
 
     /// Completes the withdrawals, and runs the timers. The offers in this state must have been handled.
     pub(super) fn advance_registrations(&mut self, store: &Store, now: Ticks) {
-        let mut ended = Vec::new();
-        self.registrations.withdrawals.retain(|_, withdrawal| {
+        let own = &mut self.registrations;
+        let reached = own.awaited.iter().filter(|(_, index)| **index <= store.applied());
+        let mut ended = Vec::from_iter(reached.map(|(number, index)| (*number, Some(*index))));
+        own.withdrawals.retain(|_, withdrawal| {
             let is_confirmed = withdrawal.index.is_some_and(|index| index <= store.applied());
             let has_ended = is_confirmed || withdrawal.deadline <= now;
             if has_ended {
-                ended.extend(withdrawal.waiters.iter().map(|number| (*number, is_confirmed)));
+                let is_valid = is_confirmed || withdrawal.leader == own.leader;
+                let index = withdrawal.index.filter(|_| is_valid);
+                ended.extend(withdrawal.waiters.iter().map(|number| (*number, index)));
             }
             !has_ended
         });
-        for (number, is_confirmed) in ended {
-            self.on_withdrawn(store, now, number, is_confirmed);
+        for (number, index) in ended {
+            self.on_withdrawn(store, now, number, index);
         }
         let (own, state) = (
             &mut self.registrations,
@@ -406,7 +420,9 @@ impl Blocked {
         }
     }
 
-    fn on_withdrawn(&mut self, store: &Store, now: Ticks, number: u64, is_confirmed: bool) {
+    /// `index` is the last entry that can make an offer to the waiter, if that is known.
+    fn on_withdrawn(&mut self, store: &Store, now: Ticks, number: u64, index: Option<u64>) {
+        self.registrations.awaited.remove(&number);
         let Some(waiter) = self
             .waiters
             .get_mut(&number)
@@ -414,10 +430,14 @@ impl Blocked {
         else {
             return;
         };
-        waiter.is_registered = !is_confirmed;
+        waiter.is_registered = index.is_none_or(|index| index > store.applied());
         let is_empty = waiter.has_blocked && !waiter.command.is_ready(store);
         let own = &mut self.registrations;
         if is_empty && waiter.interruption.is_some() && waiter.may_be_moved_for(store) {
+            if let Some(index) = index {
+                own.awaited.insert(number, index);
+                return;
+            }
             waiter.phase = Phase::Registered;
             waiter.late_withdrawals += 1;
             own.unsynced.insert(number);

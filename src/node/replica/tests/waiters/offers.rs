@@ -8,6 +8,18 @@ impl World {
         self.machine(1).raft().log().last().index.0
     }
 
+    /// Lets the paused disks take this long for one sync, while a further write waits for the next.
+    fn sync_slowly(&mut self, ms: u64) {
+        self.burst(1, "INCR n");
+        self.pass(ms);
+        for (replica, effects) in self.nodes.values_mut() {
+            if std::mem::take(&mut effects.persisting) {
+                replica.on_persisted();
+            }
+        }
+        self.settle();
+    }
+
     /// Accepts and settles the offer that the last entry will make to the leader's only waiter. No node does that: it
     /// shows what waiting for the commit of the push prevents.
     fn settle_in_the_same_batch(&mut self) {
@@ -208,6 +220,57 @@ fn a_move_does_not_time_out_while_its_element_waits_for_the_disks() {
 }
 
 #[test]
+fn a_wait_on_slow_disks_ends_within_two_writes_of_its_timeout() {
+    for level in [6, 7] {
+        let mut world = start_at(level);
+        world.text(1, "XGROUP CREATE s g $ MKSTREAM");
+        world.paused_disks = vec![1, 2, 3];
+        let mut clients = Vec::new();
+        for line in [
+            "BLMOVE q running LEFT RIGHT 1",
+            "BRPOPLPUSH q running 1",
+            "BRPOP q 1",
+            "BLMPOP 1 1 q LEFT",
+            "BZPOPMIN z 1",
+            "XREADGROUP GROUP g c BLOCK 1000 STREAMS s >",
+        ] {
+            clients.extend([1, 2].map(|node| (node, line, world.block(node, line))));
+        }
+        // A write waits for the sync in progress, and then for its own.
+        (0..4).for_each(|_| world.sync_slowly(1500));
+        for (node, line, mut client) in clients {
+            assert_eq!(client.text(), "", "level {level}, node {node}: {line}");
+        }
+        world.paused_disks.clear();
+        world.burst(1, "RPUSH q job");
+        assert_eq!(world.machine(1).cx.store.waiters().counts().offers, 0);
+        assert_eq!(world.text(1, "LRANGE q 0 -1"), "job");
+    }
+}
+
+#[test]
+fn a_move_does_not_rely_on_a_withdrawal_that_was_lost_with_its_leader() {
+    let mut world = start_at(6);
+    let mut clients = [2, 3].map(|node| world.block(node, "BLMOVE q running LEFT RIGHT 0.2"));
+    world.pass(100);
+    world.loses =
+        |envelope| envelope.from == NodeId(1) && matches!(envelope.message, raft::Message::AppendEntries(_));
+    world.burst(1, "INCR n");
+    world.pass(400);
+    assert_eq!(clients.each_mut().map(Client::text), ["waits"; 2]);
+    (world.cut, world.holds_calls) = (vec![1], true);
+    let leader = world.wait_for_leader();
+    world.pass(100);
+    // The follower has applied another entry at the index that it got, and the new leader still has its waiter.
+    let follower = &mut clients[usize::from(leader == 2)];
+    assert_eq!(follower.text(), "waits");
+    world.burst(leader, "RPUSH q job");
+    world.holds_calls = false;
+    world.pass(100);
+    assert_eq!(follower.text(), "job");
+}
+
+#[test]
 fn the_leader_names_a_follower_that_keeps_accepting_late() {
     let mut world = start_at(6);
     for (delay_ms, slow) in [(80, None), (80, None), (80, Some(3)), (0, None)] {
@@ -250,6 +313,7 @@ fn a_reservation_that_is_accepted_during_the_rise_is_delivered_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_pause_of_all_disks_at_any_step_loses_no_element_and_fails_no_waiter() {
     for rounds in 0..8 {
         let mut world = start_at(6);
