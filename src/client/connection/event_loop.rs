@@ -20,8 +20,8 @@ use tokio_util::sync::CancellationToken;
 use super::check::{self, Gate};
 use super::reply::{self, Writer};
 use super::state::{
-    Context, Monitor, Phase, Request, SHRINK_AFTER, Session, Socket, Subscriber, exceeds_free_memory,
-    on_over_budget, timed_out,
+    Clock, Context, Input, Monitor, Phase, ReadAhead, Request, SHRINK_AFTER, Session, Socket, Subscriber,
+    exceeds_free_memory, on_over_budget, timed_out,
 };
 use super::{decode, submit};
 use crate::client::service::Service;
@@ -162,19 +162,19 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         let starved_since = cx.input.set_starved(may_time_out);
         let idle_limit = idle_timeout(cx, is_starved).filter(|_| is_idle && !gate.load.is_waiting());
         let (is_waiter, poll_at) = (writer.socket.is_waiter(), cx.deliveries.poll_at());
-        let mut stream = (&mut writer.socket.stream).take(read_bytes as u64);
+        let is_held_up = !may_read && phase == Phase::Open && cx.blocked.is_none();
         let subscriber =
             (cx.subscriber.as_deref()).filter(|own| !own.awaits_reply(cx.pipeline.first_ticket()));
         let invalidations = cx.tracking.as_ref().map(|own| own.registration.queue());
         let (client, monitor) = cx.session.listeners();
-        let is_monitor = monitor.is_some();
+        let (is_monitor, stream) = (monitor.is_some(), &mut writer.socket.stream);
         tokio::select! {
             biased;
             _ = cx.pipeline.receive_many(), if !is_idle => {
                 cx.clock.tick();
                 reply::complete_received(cx);
             }
-            read = cx.input.read(&mut stream), if read_bytes > 0 => {
+            read = receive(service, &mut cx.input, &cx.clock, stream, read_bytes), if read_bytes > 0 || is_held_up => {
                 *last_active = on_read(cx, &mut writer.socket, read)?.unwrap_or(*last_active);
             }
             overdraft = decode::capacity(service, cx.memory.large.is_some(), is_idle), if is_starved => {
@@ -230,6 +230,20 @@ fn reject_incomplete(cx: &mut Context<'_>, error: Error) {
     start_rejected(cx, request);
 }
 
+/// Reads up to `bytes`. If that is zero, it only records when input arrives, and never returns.
+async fn receive<S: AsyncRead + Unpin>(
+    service: &Service,
+    input: &mut Input,
+    clock: &Clock,
+    stream: &mut ReadAhead<'_, S>,
+    bytes: usize,
+) -> io::Result<usize> {
+    if bytes == 0 {
+        match Box::pin(stream.watch(clock.last_progress(), service.options.request_timeout)).await {}
+    }
+    input.read(&mut stream.take(bytes as u64)).await
+}
+
 /// Handles the result of a read, and returns the time of any input.
 #[inline]
 fn on_read<S: AsyncRead + Unpin>(
@@ -245,7 +259,7 @@ fn on_read<S: AsyncRead + Unpin>(
         }
         Ok(0) | Err(_) => submit::on_input_ended(cx),
     }
-    Ok(Some(decode::on_read(cx, read?)))
+    Ok(Some(decode::on_read(cx, read?, socket.stream.take_arrival())))
 }
 
 #[cold]

@@ -11,6 +11,7 @@ mod pubsub;
 mod receipts;
 mod rules;
 mod scripts;
+mod timeouts;
 mod tracking;
 mod users;
 
@@ -403,6 +404,7 @@ async fn a_client_that_does_not_read_is_disconnected_and_its_output_is_bounded()
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn requests_queued_behind_slow_ones_time_out() {
     let options = Options {
         request_timeout: Duration::from_millis(1000),

@@ -85,7 +85,7 @@ impl Budget {
         self.used() > self.unpaced_bytes()
     }
 
-    pub(super) fn unpaced_bytes(&self) -> usize {
+    pub(crate) fn unpaced_bytes(&self) -> usize {
         self.at_most(self.ledger.unpaced_share(self.used() as u64))
     }
 

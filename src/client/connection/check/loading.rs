@@ -59,7 +59,9 @@ impl LoadWait {
 
 /// After a load, the requests get their whole timeout.
 pub(crate) fn on_load_wait(cx: &mut Context<'_>) {
-    if !cx.service.is_loading() {
+    if cx.service.is_loading() {
+        cx.clock.on_failure();
+    } else {
         cx.clock.on_written();
     }
 }

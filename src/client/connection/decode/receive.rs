@@ -76,10 +76,10 @@ pub(crate) async fn capacity(service: &Service, is_large: bool, is_idle: bool) -
     None
 }
 
-/// Accounts for input, and returns its time.
+/// Accounts for input, and returns the current time.
 #[inline]
-pub(crate) fn on_read(cx: &mut Context<'_>, bytes: usize) -> Instant {
-    let now = cx.clock.on_read();
+pub(crate) fn on_read(cx: &mut Context<'_>, bytes: usize, arrival: Option<Instant>) -> Instant {
+    let now = cx.clock.on_read(arrival);
     cx.quantum.on_input(bytes);
     cx.service.counters.on_read(bytes);
     cx.session.client().on_read(bytes, now);

@@ -55,6 +55,8 @@ pub(crate) fn complete(cx: &mut Context<'_>, mut answer: Answer) {
         }
         if was_blocked || error.is_none_or(|error| is_result(error, at)) {
             cx.clock.on_progress();
+        } else {
+            cx.clock.on_failure();
         }
         trace.finish(cx.service, cx.session.client(), &mut cx.clock, error, true);
     }

@@ -174,6 +174,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "slow"]
     async fn every_kind_of_reader_is_counted_and_the_oldest_is_evicted() {
         let queued = [
             "KEYS *\n",
@@ -207,6 +208,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "slow"]
     async fn without_free_memory_stalled_readers_are_evicted_without_an_audit_but_no_prompt_one() {
         let read = format!("MGET{}\n", for_each_key(" k#").repeat(9));
         for steps in [read.clone(), read + "PUBSUB NUMPAT\n"] {

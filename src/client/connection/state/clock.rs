@@ -1,4 +1,7 @@
 //! The times of a connection. The clock is read once per batch, not once per request.
+//!
+//! A request is *late*, and does not start, once a timeout has passed since both its arrival and the connection's last
+//! success. So a pipeline that fails takes two timeouts, however long it is.
 
 use std::io;
 
@@ -11,10 +14,12 @@ pub(crate) struct Clock {
     opened: Instant,
     /// The time of the last event.
     now: Instant,
-    /// When the buffered requests arrived: nothing is read while a complete one is waiting.
+    /// When the buffered requests were read: nothing is read while a complete one is waiting.
     last_read: Stamp,
-    /// The time of the last read or successful reply from the node, plus the time spent writing since.
+    /// The time of the last input or successful reply from the node, plus the time spent writing since.
     last_progress: Instant,
+    /// Whether a request has failed since the last one that succeeded.
+    is_failing: bool,
     /// An earlier time, and the microseconds from it to `now`.
     measured: (Instant, u64),
 }
@@ -27,6 +32,7 @@ impl Clock {
             now,
             last_read: Stamp::default(),
             last_progress: now,
+            is_failing: false,
             measured: (now, 0),
         }
     }
@@ -64,17 +70,25 @@ impl Clock {
         self.measured.1
     }
 
-    /// Records a socket read, and returns the current time.
-    pub(crate) fn on_read(&mut self) -> Instant {
+    /// Records a read, and returns the current time. Input that has waited behind a failure counts from its `arrival`.
+    pub(crate) fn on_read(&mut self, arrival: Option<Instant>) -> Instant {
         let now = self.tick();
-        (self.last_read, self.last_progress) = (now.into_std().into(), now);
+        self.last_read = now.into_std().into();
+        self.last_progress = match arrival {
+            Some(arrival) if self.is_failing => arrival.max(self.last_progress),
+            _ => now,
+        };
         now
     }
 
     /// Restarts the timeout of the buffered requests, because an earlier one has succeeded.
     #[inline]
     pub(crate) fn on_progress(&mut self) {
-        self.last_progress = self.now;
+        (self.last_progress, self.is_failing) = (self.now, false);
+    }
+
+    pub(crate) fn on_failure(&mut self) {
+        self.is_failing = true;
     }
 
     /// Excludes the time that the client took to read its replies from the request timeout. Returns the current time.
@@ -93,7 +107,7 @@ impl Clock {
     #[inline]
     pub(crate) fn is_late(&self, service: &Service) -> bool {
         let (timeout, waited) = (service.options.request_timeout, || self.now - self.last_progress);
-        // Comparing is cheaper than subtracting, and the two are equal after every read.
+        // Comparing is cheaper than subtracting, and the two are equal after most reads.
         self.now > self.last_progress
             && waited() >= timeout
             && waited().saturating_sub(service.pauses.since(self.last_progress)) >= timeout

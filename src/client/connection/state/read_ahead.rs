@@ -1,4 +1,4 @@
-//! Buffers a client's input while writes to it are blocked.
+//! Buffers a client's input while writes to it are blocked, or its requests make no progress.
 //!
 //! Many clients, such as redis-py, send a whole pipeline before they read a reply. Once the socket is full in both
 //! directions, they would deadlock with the server.
@@ -6,15 +6,24 @@
 //! Buffers up to [`READ_AHEAD_MAX_BYTES`] and all free memory, but nothing before AUTH or while half of the shared
 //! budget is in use. Further input waits in the socket. If the client still reads nothing, that input is discarded, so
 //! that the client gets to read its replies and an error.
+//!
+//! A socket does not tell how long its input has waited, and most of a long pipeline waits on the client's side. Only
+//! reading it distinguishes the rest of a failing pipeline from a later request, which must get its whole timeout. No
+//! request needs that to succeed, so it stops at a quarter of the memory at which connections are paced, and discards
+//! nothing. The timeout of further input starts when it is read.
 
 use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::coop::poll_proceed;
+use tokio::time::{Instant, sleep_until};
 use tokio_util::io::poll_read_buf;
 
 use crate::base::limits::READ_AHEAD_MAX_BYTES;
@@ -24,6 +33,10 @@ use crate::node::{Account, Reservation};
 /// The unit in which memory is allocated and freed.
 const CHUNK_BYTES: usize = 64 << 10;
 
+/// An arrival is recorded late by at most the request timeout divided by this. A pipeline that progresses within that
+/// time is not read ahead.
+const STEPS_PER_TIMEOUT: u32 = 16;
+
 #[derive(Debug)]
 pub(crate) struct ReadAhead<'a, S> {
     stream: S,
@@ -31,6 +44,11 @@ pub(crate) struct ReadAhead<'a, S> {
     share: Share<'a>,
     memory: Reservation,
     chunks: VecDeque<BytesMut>,
+    /// Consecutive parts of the chunks: the length of each, and when it had arrived. At most two are added per step.
+    arrivals: VecDeque<(usize, Instant)>,
+    /// The length of the input behind those parts.
+    undated_bytes: usize,
+    last_arrival: Option<Instant>,
     /// Whether the input ends after the last chunk.
     has_ended: bool,
     /// Whether input that does not fit is discarded, until the client reads again.
@@ -48,6 +66,9 @@ impl<'a, S: AsyncRead + Unpin> ReadAhead<'a, S> {
             share: budget.share(),
             memory: budget.ledger().open(Account::Requests),
             chunks: VecDeque::new(),
+            arrivals: VecDeque::new(),
+            undated_bytes: 0,
+            last_arrival: None,
             may_discard: false,
             has_overflowed: false,
             has_ended: false,
@@ -69,6 +90,8 @@ impl<'a, S: AsyncRead + Unpin> ReadAhead<'a, S> {
 
     pub(crate) fn discard(&mut self) {
         self.chunks.clear();
+        self.arrivals.clear();
+        self.undated_bytes = 0;
         self.update_budget();
     }
 
@@ -94,9 +117,37 @@ impl<'a, S: AsyncRead + Unpin> ReadAhead<'a, S> {
             || self.has_input() && self.budget.ledger().is_exhausted()
     }
 
-    fn may_fill(&self) -> bool {
-        let has_budget = self.budget.used() < self.budget.max_bytes() / 2;
-        self.is_enabled && !self.has_ended && has_budget && !self.is_full()
+    /// Buffers input and records its arrival, from one step after the connection's last progress. Cancel safe.
+    pub(crate) async fn watch(&mut self, last_progress: Instant, request_timeout: Duration) -> Infallible {
+        let step = request_timeout / STEPS_PER_TIMEOUT;
+        sleep_until(last_progress + step).await;
+        poll_fn(|context| {
+            self.fill_within(context, self.budget.unpaced_bytes() / 4);
+            self.record_arrival(step);
+            Poll::Pending
+        })
+        .await
+    }
+
+    fn record_arrival(&mut self, step: Duration) {
+        let (bytes, now) = (std::mem::take(&mut self.undated_bytes), Instant::now());
+        let mut latest = self.arrivals.iter_mut().rev();
+        match (latest.next(), latest.next()) {
+            _ if bytes == 0 => {}
+            (Some(last), Some((_, before))) if now - *before <= step => *last = (last.0 + bytes, now),
+            _ => self.arrivals.push_back((bytes, now)),
+        }
+    }
+
+    /// When the input of the last read had arrived, if that was recorded.
+    #[inline]
+    pub(crate) fn take_arrival(&mut self) -> Option<Instant> {
+        self.last_arrival.take()
+    }
+
+    fn may_fill(&self, budget_bytes: usize) -> bool {
+        let is_open = !self.has_ended && !self.has_overflowed;
+        self.is_enabled && is_open && self.budget.used() < budget_bytes && !self.is_full()
     }
 
     /// Buffers the available input, and wakes the task when more arrives.
@@ -109,7 +160,12 @@ impl<'a, S: AsyncRead + Unpin> ReadAhead<'a, S> {
                 Poll::Pending => return,
             }
         }
-        while self.may_fill() {
+        self.fill_within(context, self.budget.max_bytes() / 2);
+    }
+
+    /// The same without discarding, until this much of the shared budget is in use.
+    fn fill_within(&mut self, context: &mut Context<'_>, budget_bytes: usize) {
+        while self.may_fill(budget_bytes) {
             let mut chunk = match self.chunks.pop_back() {
                 Some(last) if last.len() < last.capacity() => last,
                 last => {
@@ -125,7 +181,7 @@ impl<'a, S: AsyncRead + Unpin> ReadAhead<'a, S> {
                 self.update_budget();
             }
             match read {
-                Poll::Ready(Ok(1..)) => {}
+                Poll::Ready(Ok(bytes @ 1..)) => self.undated_bytes += bytes,
                 // The next write reports any error.
                 Poll::Ready(_) => self.has_ended = true,
                 Poll::Pending => return,
@@ -150,7 +206,16 @@ impl<S: AsyncRead + Unpin> AsyncRead for ReadAhead<'_, S> {
         };
         // Yield as a socket does, so that a long backlog does not hog the thread.
         ready!(poll_proceed(context)).made_progress();
-        buffer.put_slice(&chunk.split_to(chunk.len().min(buffer.remaining())));
+        let (left, arrival) = match ahead.arrivals.front_mut() {
+            Some((left, arrival)) => (left, Some(*arrival)),
+            None => (&mut ahead.undated_bytes, None),
+        };
+        let bytes = chunk.len().min(buffer.remaining()).min(*left);
+        buffer.put_slice(&chunk.split_to(bytes));
+        (*left, ahead.last_arrival) = (*left - bytes, arrival);
+        if *left == 0 {
+            ahead.arrivals.pop_front();
+        }
         if chunk.is_empty() {
             ahead.chunks.pop_front();
             ahead.update_budget();
@@ -188,8 +253,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for ReadAhead<'_, S> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
     use tokio::time::timeout;
 
@@ -222,6 +285,24 @@ mod tests {
         assert_eq!(read, bytes[..sent]);
         assert_eq!(budget.used(), 0);
         sent
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn watching_leaves_most_of_the_budget_and_keeps_all_input() {
+        let (budget, limit) = (Budget::new(1 << 20, &Default::default()), Duration::from_secs(4));
+        let (mut client, server) = duplex(1 << 20);
+        let bytes: Vec<u8> = (0..1_000_000_u32).map(|n| (n % 251) as u8).collect();
+        client.write_all(&bytes).await.unwrap();
+        drop(client);
+        let mut server = ReadAhead::new(server, &budget);
+        server.set_enabled(true);
+        for (wait, used) in [(limit / 20, 0..1), (limit, 256 << 10..320 << 10)] {
+            _ = timeout(wait, server.watch(Instant::now(), limit)).await;
+            assert!(used.contains(&budget.used()), "{}", budget.used());
+        }
+        let mut read = Vec::new();
+        server.read_to_end(&mut read).await.unwrap();
+        assert!(read == bytes && budget.used() == 0);
     }
 
     #[tokio::test]

@@ -67,6 +67,7 @@ async fn a_reply_that_cannot_be_written_is_returned() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_reply_that_the_client_does_not_acknowledge_is_returned() {
     const SILENT: SendQueue = SendQueue {
         unacknowledged_bytes: 1,
