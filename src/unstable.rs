@@ -16,7 +16,7 @@ pub use crate::node::engine::{Done, Engine, EngineHost, Exit, Inputs, JoinInput}
 use crate::node::{Joining, Limit, MachineOptions, Node, Now, Queue, Replica, Settings, Summary};
 use crate::raft::{NodeId, Raft, Ticks};
 use crate::storage::{HistoryExtent, Point};
-use crate::transport::CallId;
+use crate::transport::{CallId, Event, Notice};
 
 /// Starts the engine behind a queue, with an empty feed history.
 pub fn engine(
@@ -59,6 +59,23 @@ pub fn applied_hold_ms(replica: &Replica<CallId>) -> u64 {
 /// The number of reads that the node has served under a lease.
 pub fn local_reads(replica: &Replica<CallId>) -> u64 {
     replica.local_reads()
+}
+
+/// The requests that count towards `max_pending`, plus those that the next iteration adds from clients and peers.
+pub fn demand(engine: &Engine, inputs: &Inputs) -> usize {
+    let is_call = |notice: &&Notice| matches!(notice, Notice::Event(Event::Call { .. }));
+    let submitted: usize = inputs.submissions.iter().map(|tasks| tasks.requests.len()).sum();
+    engine.replica().pending() + submitted + inputs.events.iter().filter(is_call).count()
+}
+
+/// The pops that the node is undoing, or will undo if they commit.
+pub fn unsent_pops(engine: &Engine) -> usize {
+    engine.replica().unsent_pops()
+}
+
+/// The elements of recorded and of unsent pops that have returned since the store was created.
+pub fn redelivered(store: &Store) -> u64 {
+    store.redelivery_counts().redelivered
 }
 
 /// Whether a handle has submitted something that [`take_requests`] would take.

@@ -51,7 +51,7 @@ impl<C> Replica<C> {
     }
 
     /// The requests that count towards `max_pending`.
-    pub(in crate::node) fn pending(&self) -> usize {
+    pub(crate) fn pending(&self) -> usize {
         #[rustfmt::skip]
         let Replica {
             router, own_writes, sequencer, unlogged, noops, local_scripts, reads, transfers, changes, verifications,
@@ -69,6 +69,11 @@ impl<C> Replica<C> {
         let requests = transfers.len() + changes.len() + verifications.len() + compaction.waiting();
         let writes = router.pending().len() + own_writes.len() + sequencer.len() + noops.len();
         writes + reads.len() + local_scripts.len() + unlogged.len() + requests
+    }
+
+    /// The pops that are being undone, or may yet commit.
+    pub(crate) fn unsent_pops(&self) -> usize {
+        usize::try_from(self.own_writes.returns.count()).unwrap_or(usize::MAX)
     }
 
     /// Whether no request waits for its outcome.
