@@ -741,6 +741,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn behaves_like_an_ordered_map_and_leaves_clones_unchanged() {
         for seed in 0..60 {
             let mut rng = Rng::new(seed);

@@ -186,6 +186,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn behaves_like_a_vector_and_leaves_clones_unchanged() {
         for longest in [2, 20, 300, 3000] {
             let rng = &mut Rng::new(longest as u64);

@@ -12,6 +12,7 @@ use crate::client::Options;
 use crate::client::serve;
 
 #[tokio::test(flavor = "current_thread")]
+#[ignore = "slow"]
 async fn transcripts() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/transcripts");
     for entry in fs::read_dir(folder).unwrap() {

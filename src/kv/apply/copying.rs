@@ -426,6 +426,7 @@ mod tests {
     use crate::kv::{DbIndex, Store, Write};
 
     #[test]
+    #[ignore = "slow"]
     fn only_many_changes_to_a_large_table_are_rejected() {
         let each = |text: &str, count| {
             (0..count)

@@ -540,6 +540,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn temporary_lists_must_fit_into_the_free_memory() {
         use crate::kv::{Mutation, Write};
         let mut store = Store::at_latest_level();

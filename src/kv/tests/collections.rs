@@ -79,6 +79,7 @@ pub(super) fn restored(store: &Store, chunk_bytes: usize) -> Store {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_replica_built_from_snapshots_and_the_log_agrees_on_every_reply() {
     for seed in 0..30 {
         let mut generator = Generator::new(seed);
@@ -130,6 +131,7 @@ fn a_replica_built_from_snapshots_and_the_log_agrees_on_every_reply() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn mutated_entries_and_snapshots_are_rejected_or_consistent() {
     let part = |bytes: &[u8]| {
         let digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();

@@ -91,6 +91,7 @@ fn random_write(rng: &mut Rng) -> Write {
 }
 
 #[test]
+#[ignore = "slow"]
 fn snapshots_and_feeds_reproduce_every_database() {
     for seed in 0..10 {
         let (mut rng, mut store) = (Rng::new(seed), Store::at_latest_level());

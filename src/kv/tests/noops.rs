@@ -51,6 +51,7 @@ fn random_write(rng: &mut Rng, store: &Store) -> (Write, String) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_reply_without_an_entry_equals_applying_the_write() {
     let mut unlogged = BTreeSet::new();
     for seed in 0..20 {

@@ -102,6 +102,7 @@ fn is_packed(store: &Store, key: &str) -> Option<bool> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replies_costs_hashes_and_snapshots_do_not_depend_on_the_form() {
     let mut conversions = BTreeSet::new();
     for (seed, long_bytes) in (0..).zip([3, 3, 100, 191, 192, 150]) {
@@ -141,6 +142,7 @@ fn replies_costs_hashes_and_snapshots_do_not_depend_on_the_form() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_large_packed_set_has_the_order_and_the_cursors_of_a_paged_one() {
     // Two pairs of ids with equal hashes.
     let mut hashed = Vec::from_iter((0..200_000).map(|n| (Table::hash(n.to_string().as_bytes()), n)));

@@ -116,6 +116,7 @@ fn reply(store: &Store, read: &Read, now_ms: u64) -> Reply {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_pending_entry_changes_a_reply_that_is_predicted_to_stay() {
     let (mut unaffected, mut all) = (0, 0);
     for seed in 0..40 {

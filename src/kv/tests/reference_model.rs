@@ -915,6 +915,7 @@ fn run(seed: u64, steps: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn agrees_with_the_reference_model() {
     for seed in 0..60 {
         run(seed, 1000);

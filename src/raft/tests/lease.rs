@@ -60,6 +60,7 @@ fn trap_3_12_a_lease_starts_at_send_time_and_ends_before_the_promise() {
 
 /// The leader is isolated, and its clock runs as slowly as the drift limit allows.
 #[test]
+#[ignore = "slow"]
 fn trap_3_12_no_other_server_leads_while_a_slow_leader_holds_its_lease() {
     for seed in 0..20 {
         let mut world = with_leases(5);

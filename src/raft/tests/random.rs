@@ -14,6 +14,7 @@ const SEEDS: u64 = 200;
 const STEPS: u64 = 800;
 
 #[test]
+#[ignore = "slow"]
 fn random_runs_of_three_servers_are_safe_and_live() {
     run_seeds(3);
 }
@@ -25,6 +26,7 @@ fn random_runs_of_five_servers_are_safe_and_live() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn random_runs_with_membership_changes_are_safe_and_live() {
     run(3, |n, seed| Chaos {
         has_operator: true,

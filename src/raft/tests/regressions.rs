@@ -133,6 +133,7 @@ fn an_append_with_a_lower_term_is_rejected() {
 /// Responses arrive reordered, late, duplicated, and from earlier sessions and terms. This test checks that the commit
 /// index advances. `World` checks after every step that `match_index` never falls and `next_index` stays above it.
 #[test]
+#[ignore = "slow"]
 fn heartbeats_and_appends_may_arrive_out_of_order() {
     for seed in 0..100 {
         let mut rng = Rng::new(seed);

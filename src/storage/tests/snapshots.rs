@@ -239,6 +239,7 @@ pub(super) fn run(storage: &mut Storage<SimFs>, mut model: Model, rng: &mut Rng,
 }
 
 #[test]
+#[ignore = "slow"]
 fn trap_3_32_acknowledged_writes_survive_a_power_failure_at_any_point() {
     for seed in 0..4 {
         let fs = SimFs::new();

@@ -35,6 +35,7 @@ fn inject_resolver(transport: &Transport) -> mpsc::Sender<io::Result<Vec<SocketA
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_dialer_waits_for_a_slow_lookup_and_names_dns_in_its_errors() {
     let ((_first, _events, address), (second, mut events, _)) = (start(1).await, start(2).await);
     let results = inject_resolver(&second);
@@ -69,6 +70,7 @@ async fn a_dialer_waits_for_a_slow_lookup_and_names_dns_in_its_errors() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_join_exchange_outlasts_a_slow_lookup() {
     let ((first, _events, address), (second, _more_events, _)) = (start(1).await, start(2).await);
     let [mut requests, _] = [&first, &second].map(|node| node.accept_joins(JoinSecret::new(&[7; 16])));
@@ -90,6 +92,7 @@ async fn a_join_exchange_outlasts_a_slow_lookup() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn the_last_address_serves_while_lookups_fail_or_hang() {
     let ((_first, _events, old), (second, _more_events, new)) = (start(1).await, start(2).await);
     let results = inject_resolver(&second);

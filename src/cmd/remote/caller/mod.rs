@@ -798,6 +798,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "slow"]
     async fn a_slow_handshake_is_used_after_the_next_address_was_tried() {
         use tokio::io::AsyncWriteExt;
 

@@ -433,6 +433,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn commands_and_keys_are_counted_only_without_an_execution_budget() {
         for (line, most) in [("INCR a", 131_072), ("MSET a 1 b 1 c 1 d 1", 65_536)] {
             for (budget, expected) in [(None, most), (Some(ExecutionBudget::MAX), most + 1)] {

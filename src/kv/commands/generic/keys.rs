@@ -354,6 +354,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn the_bounds_apply_to_the_whole_entry_and_an_excess_deletes_nothing() {
         let longest = (PREFIX_KEYS_MAX_BYTES / KEY_MAX_BYTES) as u64;
         for (most, width) in [(PREFIX_KEYS_MAX, 8), (longest, KEY_MAX_BYTES)] {

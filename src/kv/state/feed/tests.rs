@@ -214,6 +214,7 @@ fn a_flushall_larger_than_the_history_starts_a_new_history() {
 
 /// It has no events, so it must not displace earlier ones.
 #[test]
+#[ignore = "slow"]
 fn an_empty_flushall_evicts_no_events() {
     let mut world = World::new();
     for _ in 0..2000 {

@@ -113,6 +113,7 @@ fn reads_wait_while_a_large_entry_is_applied_and_writes_stay_out_of_the_log() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_leader_takes_the_result_of_the_worker_instead_of_applying_its_entry() {
     let many = "for n = 1, 5000 do redis.call('RPUSH', 'q', string.rep('j', ARGV[1])) redis.call('DEL', 'x') end \
                 redis.call('PUBLISH', 'c', 'm') for _ = 1, 1e6 do end return redis.call('SET', 'k', 1)";

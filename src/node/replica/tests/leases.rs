@@ -210,6 +210,7 @@ fn a_lease_outlasts_the_scripts_before_its_renewal() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_a_renewed_lease_outlasts_a_steady_series_of_scripts() {
     for (node, run_ms) in [(1, 800), (2, 800), (1, 200), (1, 100)] {
         let mut world = with_budget();

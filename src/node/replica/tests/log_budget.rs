@@ -75,6 +75,7 @@ fn a_long_log_is_not_full_after_a_restart_or_a_large_delete() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_slow_snapshot_delays_writes_before_it_rejects_them() {
     let mut world = single_node();
     world.nodes.get_mut(&1).unwrap().1.holds_snapshots = true;

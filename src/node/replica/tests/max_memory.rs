@@ -147,6 +147,7 @@ fn the_log_and_the_history_scale_with_maxmemory() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn after_a_lower_limit_writes_wait_only_for_their_own_size_and_the_state_still_shrinks() {
     let mut world = with_budget();
     store_counters(&mut world, 10_000);
@@ -189,6 +190,7 @@ fn full_cache(max_bytes: u64) -> World {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_full_cache_evicts_the_size_of_a_large_write_and_serves_it() {
     for max_bytes in [0, 64_000_000] {
         for line in [

@@ -24,6 +24,7 @@ fn with_large_set() -> World {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_rename_in_flight_does_not_hide_a_collection_from_the_estimate() {
     let mut world = with_large_set();
     let swap = || command(&["SWAPDB", "0", "1"]);

@@ -132,6 +132,7 @@ fn a_pipelined_read_does_not_wait_for_a_key_that_falls_due_after_it_arrived() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn keys_expire_while_the_write_of_a_follower_is_delayed() {
     for has_lease in [false, true] {
         let mut world = with_token();

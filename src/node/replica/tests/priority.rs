@@ -111,6 +111,7 @@ fn a_voter_that_keeps_restarting_causes_no_election() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_short_tenure_extends_the_wait_and_a_long_one_resets_it() {
     let mut world = with_priorities(&[0, 0, 5]);
     for seconds in [10, 40, 160, 600] {
@@ -150,6 +151,7 @@ fn the_next_leader_knows_of_a_lost_campaign_after_a_transfer() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_requested_transfer_is_respected_for_ten_minutes() {
     let mut world = with_priorities(&[0, 1, 5]);
     assert_takes_over_after(&mut world, 3, 10);

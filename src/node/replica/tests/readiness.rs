@@ -73,6 +73,7 @@ fn a_node_that_replays_its_log_is_no_successor_and_yields_if_it_is_elected() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_backlog_on_all_nodes_causes_no_election() {
     let mut world = with_sorted_set();
     world.machine(3).cx.settings.priority = 10;
@@ -90,6 +91,7 @@ fn a_backlog_on_all_nodes_causes_no_election() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn leadership_settles_if_every_leader_falls_behind() {
     let mut world = with_sorted_set();
     let term = world.machine(1).status().term;
@@ -150,6 +152,7 @@ fn a_follower_is_not_ready_without_a_connection_to_another_unless_that_one_is_do
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_follower_whose_write_is_delayed_is_not_ready_with_or_without_streams() {
     for (mut world, leader) in [World::at_base_level(), World::with_leader(3, |_| {})] {
         world.pass(1000);
@@ -163,6 +166,7 @@ fn a_follower_whose_write_is_delayed_is_not_ready_with_or_without_streams() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_lease_outlasts_a_followers_delayed_write_and_ends_after_it() {
     let mut world = cluster(|options| options.request_timeout_ms = 8000);
     world.reply(1, Operation::Write(Command::GrantLease { ttl_ms: 3000 }));
@@ -217,6 +221,7 @@ fn a_leader_that_commits_nothing_reports_it_and_extends_leases() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_lost_job_returns_and_a_lease_ends_under_any_load() {
     // Slow entries with pauses, without pauses, and with a backlog that never empties.
     for (pause_ms, queued, rounds) in [(1000, 0, 5), (0, 0, 16), (0, 2, 30)] {

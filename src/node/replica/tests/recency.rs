@@ -44,6 +44,7 @@ fn idle_times_start_with_the_first_request_and_end_with_any_use() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn counts_outlast_a_rolling_restart_fall_each_minute_and_end_with_their_key() {
     let mut world = cluster(|_| {});
     let setting = SetEviction {

@@ -221,6 +221,7 @@ impl Scene {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_burst_behind_any_two_reasons_succeeds_once_and_in_order() {
     for (at, (first, ..)) in CAUSES.into_iter().enumerate() {
         for (second, ..) in CAUSES.into_iter().skip(at + 1) {

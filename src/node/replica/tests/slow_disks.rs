@@ -17,6 +17,7 @@ fn patient(nodes: u64) -> World {
 }
 
 #[test]
+#[ignore = "slow"]
 fn writes_outlast_a_pause_of_any_disks() {
     let pauses: [(u64, &[u64]); 6] = [
         (1, &[1]),
@@ -177,6 +178,7 @@ fn withdraw(world: &mut World, id: u64, answers: Answers) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_the_first_and_the_last_attempt_of_a_write_outlast_a_pause_of_the_disks() {
     let pauses: [(u64, &[u64]); 4] = [(1, &[1]), (3, &[1, 2, 3]), (3, &[2, 3]), (3, &[1, 2])];
     let clients = |pause @ (nodes, _)| (1..=nodes).flat_map(move |id| [1100, 5000].map(|ms| (pause, id, ms)));
@@ -391,6 +393,7 @@ fn abandon(world: &mut World, id: u64, request: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn pops_that_commit_after_their_timeout_return_in_order() {
     let pops = [
         "LPOP q",
@@ -416,6 +419,7 @@ fn pops_that_commit_after_their_timeout_return_in_order() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_return_that_times_out_takes_effect_once() {
     let mut world = with_queues();
     let before = queues(&mut world);

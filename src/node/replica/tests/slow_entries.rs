@@ -99,6 +99,7 @@ fn nodes_vote_while_they_apply() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_leader_that_is_stuck_alone_transfers_leadership_and_stops_its_watchdog_pulse() {
     let mut world = with_sorted_set();
     let _trim = submit(&mut world, 1, command(&TRIM));

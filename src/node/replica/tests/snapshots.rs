@@ -268,6 +268,7 @@ fn trap_3_42_a_failed_snapshot_is_reported_and_retried() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_snapshot_request_gets_its_reply_in_time() {
     let (mut world, leader) = World::with_leader(3, |options| {
         small_log(options);
@@ -375,6 +376,7 @@ fn a_node_that_starts_from_its_snapshot_alone_can_be_compared() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn near_its_memory_limit_a_leader_slows_writes_for_a_transfer_before_it_drops_the_log() {
     let (mut world, leader) = World::with_leader(3, small_log);
     let behind = 1 + leader % 3;

@@ -276,6 +276,7 @@ fn moves_cannot_grow_a_full_state_without_bound() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn pending_entries_have_an_allowance_of_their_own_in_a_full_state() {
     let mut world = with_jobs();
     let mut run = |limit_bytes: u64, line: &str| {

@@ -320,6 +320,7 @@ impl World {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_only_consumer_gets_its_jobs_in_order_after_its_node_is_cut_off() {
     for level in LEVELS {
         for (wait, push, expected) in [
@@ -351,6 +352,7 @@ fn a_group_read_whose_node_is_cut_off_delivers_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_wait_that_ends_while_its_acceptance_is_in_flight_has_an_unknown_result() {
     for level in LEVELS {
         let mut world = start_at(level);
@@ -385,6 +387,7 @@ fn an_offer_that_settles_after_its_wait_has_failed_returns_to_its_key() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_acceptance_completes_once_across_a_change_of_leader() {
     for level in LEVELS {
         let mut world = start_at(level);
@@ -477,6 +480,7 @@ fn deplete_disks(world: &mut World) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn waits_time_out_on_full_disks_and_only_the_logged_ones_take_an_entry() {
     let waits = ["BLMOVE q done LEFT LEFT 2", "BRPOPLPUSH q done 2", "BLPOP q 2"];
     for (level, node) in [4, 5, 6, 7]

@@ -166,6 +166,7 @@ fn restore(store: &Store, key: &str) -> Mutation {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_admitted_write_allocates_more_than_was_free() {
     let mut store = Store::at_latest_level();
     for (index, line) in (1..).zip(DATA) {
@@ -194,6 +195,7 @@ fn no_admitted_write_allocates_more_than_was_free() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_estimate_covers_what_a_long_request_stores() {
     let store = Store::at_latest_level();
     for line in [

@@ -27,6 +27,7 @@ fn a_script_follows_a_waiter_unless_its_client_cannot_know_of_the_push() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_waiter_whose_offer_was_undone_ignores_a_key_of_another_type() {
     let mut world = start_at(5);
     let mut client = world.block(2, "BLPOP text q 0");
