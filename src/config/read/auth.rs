@@ -317,7 +317,7 @@ mod tests {
         fs::write(directory.path().join("f"), content).unwrap();
         let prefix = format!("{}/", directory.path().display());
         let text =
-            format!("node.id = 1\nnode.data_dir = '/nonexistent'\ncluster.join = true\n[auth]\n{auth}");
+            format!("node = {{ id = 1, data_dir = '/nonexistent' }}\ncluster.join = true\n[auth]\n{auth}");
         let parsed = Settings::parse(&format!("{prefix}c.toml"), &text, []);
         parsed.map_err(|error| error.to_string().replace(&prefix, ""))
     }
