@@ -32,7 +32,7 @@ use crate::kv::ops::flags::{
 };
 use crate::kv::types::Collection;
 use crate::kv::types::stream::{DELIVERY_BYTES, NODE_MAX_BYTES};
-use crate::kv::{COPIED_MAX_BYTES, Code, Db, Error, Mutation, SizeLimits, Statement, err};
+use crate::kv::{COPIED_MAX_BYTES, Code, Db, Error, ExecutionBudget, Mutation, SizeLimits, Statement, err};
 
 /// A key's share of a leaf, which is about as large as a block.
 const KEY_BYTES: u64 = 80;
@@ -102,6 +102,13 @@ impl Db<'_> {
     #[inline]
     pub(crate) fn may_exceed(self, write: &Mutation, allocation_bytes: u64) -> bool {
         allocation_bytes < self.most_copied() && commands(write).any(|command| command.has(UNKNOWN_MEMORY))
+    }
+
+    /// Whether the strings that a transaction edits or moves fit into this budget, at their present lengths.
+    pub(crate) fn may_rewrite(self, write: &Mutation, budget: ExecutionBudget) -> bool {
+        let steps = self.locate(write.steps().iter().filter_map(Statement::mutation));
+        let rewritten = steps.map(|(db, step)| step.rewritten_bytes(step.cost(db, false).processed));
+        rewritten.fold(0, usize::saturating_add) <= budget.free_bytes()
     }
 
     /// Whether the write needs no estimate, however large its collections are.

@@ -21,8 +21,19 @@ impl Context {
 
     #[inline]
     pub fn execution_budget(&self) -> Option<ExecutionBudget> {
+        self.budget_within(self.memory.execution_bytes())
+    }
+
+    /// The execution budget in the entry of a transaction.
+    #[inline]
+    pub(crate) fn transaction_budget(&self) -> Option<ExecutionBudget> {
+        self.budget_within(self.memory.transaction_bytes())
+    }
+
+    #[inline]
+    fn budget_within(&self, own_bytes: Option<u64>) -> Option<ExecutionBudget> {
         let (time_ms, (max_bytes, _)) = (self.execution_time_ms()?, self.settings.execution_limits?);
-        let own_bytes = self.memory.execution_bytes().unwrap_or(u64::MAX);
+        let own_bytes = own_bytes.unwrap_or(u64::MAX);
         let bytes = own_bytes.min(self.quorum_memory.execution_bytes);
         Some(ExecutionBudget::new(
             bytes.max(EXECUTION_MIN_BYTES as u64).min(max_bytes),

@@ -200,7 +200,7 @@ impl Context {
     #[inline]
     pub fn encode_write(&mut self, write: &Write, time_ms: u64, tag: Option<OriginTag>) -> Bytes {
         let execution = match write.mutation() {
-            Mutation::Transaction { .. } => self.execution_budget(),
+            Mutation::Transaction { .. } => self.transaction_budget(),
             _ => None,
         };
         self.entries.encode_proposal(time_ms, tag, write, execution)

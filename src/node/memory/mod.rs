@@ -16,7 +16,7 @@
 //! | Lasting | What stays in use without requests, such as state, connections and overhead | `OOM`, eviction | 50 |
 //! | Free | The ceiling, less what is used or reserved | What can be allocated now | 20 |
 //! | Spare | The ceiling, less the lasting memory and the gaps | Whether a request can ever fit | 36 |
-//! | Available | Spare, less what other work holds or has reserved | Whether a request must wait | 28 |
+//! | Available | Spare, less what is unsettled, or held or reserved by other work | Whether a request must wait | 28 |
 //! | Share | Half of what would be free without one kind of work | How far that work may grow | 13 for replies |
 
 mod ledger;

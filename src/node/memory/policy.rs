@@ -31,6 +31,9 @@ const EXECUTION_ONE_IN: u64 = 24;
 /// The leader holds the requests of every node, and their entries.
 const REQUEST_COPIES: u64 = 4;
 
+/// The most overhead that new data brings. The allocator gives a value of 129 KiB a block of 192.
+pub(super) const OVERHEAD_ONE_IN: u64 = 2;
+
 /// The least for compiled scripts, which holds those of a large library, and the most.
 const CODE_MIN_BYTES: u64 = 6 << 20;
 pub(super) const CODE_MAX_BYTES: u64 = 32 << 20;

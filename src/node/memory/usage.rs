@@ -1,8 +1,11 @@
 //! Derives from samples of the resident size what is free now, and what will stay in use.
 //!
 //! The *overhead* is what no account explains: the program, fragmentation, and the error in the size of the state. It
-//! is the minimum over a second or two, so memory that is about to be freed rejects and evicts nothing. It does not
-//! rise while a snapshot, a script or a node that catches up holds memory for longer.
+//! is the minimum over a second or two, so memory that is about to be freed rejects and evicts nothing. That time
+//! does not advance while a snapshot, a script or a node that catches up holds memory for longer.
+//!
+//! The minimum lags behind on a node that has just started or grown. What it may still lack is *unsettled*. That evicts
+//! nothing either, but a write that would need it waits until it proves to be free.
 //!
 //! Deleted data leaves *gaps*, which new data can fill. They are no overhead, but the node tries to close them. If new
 //! data does not fit into them and the node stays critical, it is full all the same.
@@ -12,7 +15,9 @@
 use std::sync::Arc;
 
 use super::ledger::{Account, Ledger, Reservation};
-use super::policy::{CODE_MAX_BYTES, Limit, MemoryState, buffers_beside, split_buffers, unpaced};
+use super::policy::{
+    CODE_MAX_BYTES, Limit, MemoryState, OVERHEAD_ONE_IN, buffers_beside, split_buffers, unpaced,
+};
 use crate::base::units;
 use crate::kv::MaxMemory;
 use crate::raft::Ticks;
@@ -39,26 +44,29 @@ pub struct Sample {
     pub is_retaining: bool,
 }
 
-/// The least of the recent values. It is 0 until a whole period has been seen.
+/// The least of the recent values.
 #[derive(Clone, Copy, Debug, Default)]
 struct RecentMin {
-    previous: u64,
-    current: u64,
+    previous: Option<u64>,
+    current: Option<u64>,
+    period_left_ms: u64,
 }
 
 impl RecentMin {
-    fn add(&mut self, value: u64, starts_period: bool) -> u64 {
-        *self = match starts_period {
-            true => RecentMin {
-                previous: self.current,
-                current: value,
-            },
-            false => RecentMin {
-                current: self.current.min(value),
-                ..*self
-            },
-        };
-        self.previous.min(self.current)
+    /// Returns the minimum so far.
+    fn add(&mut self, value: u64, elapsed_ms: u64) -> u64 {
+        self.period_left_ms = self.period_left_ms.saturating_sub(elapsed_ms);
+        if self.period_left_ms == 0 {
+            (self.previous, self.period_left_ms) = (self.current.take(), PERIOD_MS);
+        }
+        let least = value.min(self.current.unwrap_or(value));
+        self.current = Some(least);
+        least.min(self.previous.unwrap_or(least))
+    }
+
+    /// The same, but 0 until a whole period has been seen.
+    fn settled(&self) -> u64 {
+        self.previous.unwrap_or(0).min(self.current.unwrap_or(0))
     }
 }
 
@@ -74,6 +82,7 @@ pub struct Usage {
     used_bytes: u64,
     unexplained_bytes: u64,
     overhead_bytes: u64,
+    unsettled_bytes: u64,
     gap_bytes: u64,
     connection_bytes: u64,
     /// The same when the node was last neither full nor critical.
@@ -83,7 +92,8 @@ pub struct Usage {
     buffer_bytes: u64,
     buffer_max_bytes: u64,
     code_max_bytes: u64,
-    period_end: Ticks,
+    sampled_at: Ticks,
+    least_state: RecentMin,
     least_overhead: RecentMin,
     least_used: RecentMin,
     stays_critical: bool,
@@ -103,6 +113,7 @@ impl Usage {
             used_bytes: 0,
             unexplained_bytes: 0,
             overhead_bytes: 0,
+            unsettled_bytes: 0,
             gap_bytes: 0,
             connection_bytes: 0,
             fitting_connection_bytes: 0,
@@ -110,7 +121,8 @@ impl Usage {
             buffer_bytes: u64::MAX,
             buffer_max_bytes: u64::MAX,
             code_max_bytes: CODE_MAX_BYTES,
-            period_end: Ticks(0),
+            sampled_at: Ticks(0),
+            least_state: RecentMin::default(),
             least_overhead: RecentMin::default(),
             least_used: RecentMin::default(),
             stays_critical: false,
@@ -196,29 +208,31 @@ impl Usage {
             .set_surplus_connections(if has_grown && surplus > floor { surplus } else { 0 });
     }
 
-    /// Divides the unexplained memory into overhead, gaps and what is passing.
+    /// Divides the unexplained memory into overhead, gaps, what is unsettled and what is passing.
     fn settle(&mut self, now: Ticks, limit: Limit, sample: Sample, is_passing: bool) {
-        let starts_period = self.period_end <= now;
-        if starts_period {
-            self.period_end = now.after(PERIOD_MS);
-        }
+        let elapsed_ms = now.since(std::mem::replace(&mut self.sampled_at, now));
         let gaps = (self.gap_bytes + self.sample.state_bytes).saturating_sub(sample.state_bytes);
         self.gap_bytes = gaps.min(self.unexplained_bytes.saturating_sub(self.overhead_bytes));
-        let most = if is_passing { self.overhead_bytes } else { u64::MAX };
-        let overhead = (self.unexplained_bytes - self.gap_bytes).min(most);
-        self.overhead_bytes = self.least_overhead.add(overhead, starts_period);
-        self.stays_critical =
-            self.least_used.add(self.used_bytes, starts_period) >= limit.start_of(MemoryState::Critical);
+        let rest = self.unexplained_bytes - self.gap_bytes;
+        let settling_ms = if is_passing { 0 } else { elapsed_ms };
+        let least = self.least_overhead.add(rest, settling_ms);
+        let growth = sample.state_bytes - self.least_state.add(sample.state_bytes, settling_ms);
+        self.overhead_bytes = self.least_overhead.settled();
+        self.unsettled_bytes = rest.min(least + growth / OVERHEAD_ONE_IN) - self.overhead_bytes;
+        self.least_used.add(self.used_bytes, elapsed_ms);
+        self.stays_critical = self.least_used.settled() >= limit.start_of(MemoryState::Critical);
     }
 
     /// Makes the next sample count as if it had lasted.
     #[cfg(test)]
     pub fn forget_samples(&mut self) {
-        let unknown = RecentMin {
-            previous: u64::MAX,
-            current: u64::MAX,
-        };
-        (self.least_overhead, self.least_used) = (unknown, unknown);
+        for least in [
+            &mut self.least_state,
+            &mut self.least_overhead,
+            &mut self.least_used,
+        ] {
+            (least.previous, least.current) = (Some(u64::MAX), Some(u64::MAX));
+        }
     }
 
     pub(crate) fn ledger(&self) -> &Arc<Ledger> {
@@ -270,18 +284,37 @@ impl Usage {
     /// What the next request can get. It can reuse the memory that earlier ones have freed, and holds `own_bytes`.
     #[inline]
     pub fn available_bytes(&self, own_bytes: u64) -> Option<u64> {
+        self.available_beside(self.unsettled_bytes, own_bytes)
+    }
+
+    #[inline]
+    fn available_beside(&self, unsettled_bytes: u64, own_bytes: u64) -> Option<u64> {
         let (free, held) = (self.free_bytes()?, |account| self.ledger.held(account));
         if self.sample.is_retaining {
             return Some(free);
         }
         let others = held(Account::Requests).saturating_sub(own_bytes)
             + held(Account::Replies)
-            + self.ledger.reserved_bytes();
+            + self.ledger.reserved_bytes()
+            + unsettled_bytes;
         Some(free.max(self.ledger.spare_bytes().saturating_sub(others)))
     }
 
+    /// Whether much more may be available once the overhead is known.
+    #[inline]
+    pub(crate) fn is_unsettled(&self) -> bool {
+        self.is_significant(self.unsettled_bytes) && !self.sample.is_retaining
+    }
+
+    /// A script may try the unsettled memory, because the node stops one that takes too much.
     #[inline]
     pub fn execution_bytes(&self) -> Option<u64> {
+        Some(self.limit?.execution_bytes(self.available_beside(0, 0)?))
+    }
+
+    /// The same for a transaction in the log, which nothing can stop.
+    #[inline]
+    pub(crate) fn transaction_bytes(&self) -> Option<u64> {
         Some(self.limit?.execution_bytes(self.available_bytes(0)?))
     }
 
@@ -450,6 +483,50 @@ mod tests {
         };
         assert_eq!(sizes(node.run(9000, retaining)), (Some(900), Some(800)));
         assert_eq!(sizes(node.run(3000, sample(850, 700))), (Some(850), Some(750)));
+    }
+
+    #[test]
+    fn occasional_scripts_and_snapshots_do_not_hide_the_overhead() {
+        for (script_bytes, is_retaining) in [(50, false), (0, true)] {
+            let mut node = Node::new();
+            let mut script = node.0.ledger().open(Account::Scripts);
+            let mut passing = sample(900, 600);
+            passing.is_retaining = is_retaining;
+            for _ in 0..6 {
+                script.set(script_bytes);
+                node.run(10, passing);
+                script.set(0);
+                node.run(490, sample(800, 600));
+            }
+            assert_eq!(node.0.available_bytes(0), Some(325));
+            assert_eq!(node.0.capacity_bytes(), Some(800));
+            script.set(script_bytes);
+            node.run(9000, passing);
+            script.set(0);
+            let usage = node.run(900, sample(900, 600));
+            assert_eq!(usage.capacity_bytes(), Some(800), "their memory is freed later");
+        }
+    }
+
+    #[test]
+    fn the_overhead_of_a_new_process_is_not_available() {
+        let mut node = Node::new();
+        let usage = node.run(10, sample(800, 600));
+        assert_eq!(usage.available_bytes(0), Some(325));
+        assert_eq!(usage.cache_target_bytes(), Some(900));
+    }
+
+    #[test]
+    fn the_overhead_of_new_data_is_not_available_but_freed_memory_is() {
+        let mut node = Node::new();
+        node.run(3000, sample(100, 0));
+        for (resident_bytes, available_bytes) in [(850, 275), (1050, 125)] {
+            let usage = node.run(100, sample(resident_bytes, 600));
+            assert_eq!(usage.available_bytes(0), Some(available_bytes));
+            assert_eq!(usage.cache_target_bytes(), Some(800));
+        }
+        node.run(3000, sample(700, 600));
+        assert_eq!(node.run(100, sample(1050, 600)).available_bytes(0), Some(425));
     }
 
     /// A leader with fewer connections can fill a follower beyond its limit.

@@ -338,6 +338,25 @@ fn a_large_write_waits_for_memory_that_others_hold_and_fails_only_if_it_could_ne
 }
 
 #[test]
+fn a_transaction_waits_for_unsettled_memory_and_gets_it_only_if_it_is_free() {
+    let mut world = with_budget();
+    call(&mut world, 1, command(&["SET", "a", &"v".repeat(900_000)]));
+    let renames = [&["RENAME", "a", "b"][..], &["RENAME", "b", "a"]].repeat(20);
+    world.machine(1).on_resident_memory(LIMIT, LIMIT);
+    for (is_freed, expected) in [(false, "ExecAbort"), (true, "List([Ok")] {
+        let mut inbox = submit(&mut world, 1, AnyOperation::transaction(&renames).unwrap());
+        world.pass(300);
+        assert_eq!(answer(&mut inbox), None);
+        if is_freed {
+            world.machine(1).on_resident_memory(LIMIT / 4, LIMIT);
+        }
+        world.pass(900);
+        let reply = format!("{:?}", answer(&mut inbox));
+        assert!(reply.contains(expected), "{reply}");
+    }
+}
+
+#[test]
 fn a_cache_fits_the_fullest_voter_and_a_passing_peak_evicts_nothing() {
     let mut world = with_budget();
     call(&mut world, 1, AnyOperation::set_cache_database(0));

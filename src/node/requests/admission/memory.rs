@@ -16,7 +16,8 @@ use std::sync::Arc;
 use super::eviction::{Bound, Eviction, outgrown_limit};
 use crate::base::limits::{EXECUTION_MIN_BYTES, LARGE_BYTES, NEW_NAMES_MAX_BYTES, RECORDS_MAX_BYTES};
 use crate::kv::{
-    BEYOND_MAX_MEMORY, Code, Cost, FeatureLevel, Impact, MaxMemory, Mutation, Reply, Store, Write,
+    BEYOND_MAX_MEMORY, Code, Cost, ExecutionBudget, FeatureLevel, Impact, MaxMemory, Mutation, Reply, Store,
+    Write,
 };
 use crate::node::context::Context;
 use crate::node::memory::{Account, Ledger, MemoryState, Reservation, cached_reply_share};
@@ -572,6 +573,9 @@ pub fn check_allocation(cx: &Context, write: &Write) -> Result<(), Reply> {
 /// for other requests, which may be behind it.
 #[inline]
 pub fn awaits_memory<C>(cx: &Context, proposal: &Proposal<C>) -> bool {
+    if cx.memory.is_unsettled() && needs_unsettled_memory(cx, proposal) {
+        return true;
+    }
     let (needed, evicted_bytes) = (proposal.write.mutation().request_bytes(), proposal.evicted_bytes);
     let lacks =
         |available: Option<u64>, credit| available.is_some_and(|bytes| needed > bytes.saturating_add(credit));
@@ -580,6 +584,18 @@ pub fn awaits_memory<C>(cx: &Context, proposal: &Proposal<C>) -> bool {
         && (lacks(cx.memory.available_bytes(u64::MAX), 0)
             || lacks(cx.available_bytes(u64::MAX), evicted_bytes))
         && !lacks(cx.spare_bytes(), evicted_bytes)
+}
+
+/// Whether the write does not fit now, but may once the overhead of this node is known.
+fn needs_unsettled_memory<C>(cx: &Context, proposal: &Proposal<C>) -> bool {
+    let (db, mutation) = (proposal.write.db(&cx.store), proposal.write.mutation());
+    let fits = |free: Option<u64>, budget: Option<ExecutionBudget>| {
+        let free = free.unwrap_or(u64::MAX).saturating_add(proposal.evicted_bytes);
+        budget.is_none_or(|budget| db.may_rewrite(mutation, budget)) && db.peak_bytes(mutation, free).is_ok()
+    };
+    !mutation.needs_evaluation()
+        && !fits(cx.available_bytes(u64::MAX), cx.transaction_budget())
+        && fits(cx.spare_bytes(), cx.execution_budget())
 }
 
 /// Whether only applying the write shows how much memory it takes. A script's effects were checked when it ran.
