@@ -84,7 +84,8 @@ releases! {
     #[ignore = "slow"] v0_1_2: "0.1.2", V3, "upgrade raftline";
     #[ignore = "slow"] v0_1_3: "0.1.3", V4, "upgrade raftline";
     #[ignore = "slow"] v0_1_4: "0.1.4", V5, "upgrade raftline";
-    v0_1_5: "0.1.5", V6, "upgrade raftline";
+    #[ignore = "slow"] v0_1_5: "0.1.5", V6, "upgrade raftline";
+    v0_1_6: "0.1.6", V7, "upgrade raftline";
 }
 
 impl Release {
@@ -328,7 +329,7 @@ fn an_old_leader_serves_the_commands_on_database_0(release: &Release, old: PathB
     assert_eq!(client.call("DBSIZE").unwrap(), Reply::Integer(0));
 }
 
-fn a_leader_keeps_its_lease_reads_during_an_upgrade(_: &Release, old: PathBuf) {
+fn a_leader_keeps_its_lease_reads_during_an_upgrade(release: &Release, old: PathBuf) {
     let mut cluster = with_leases(3).program(&old).start();
     cluster.whole();
     for id in [1, 2] {
@@ -336,7 +337,14 @@ fn a_leader_keeps_its_lease_reads_during_an_upgrade(_: &Release, old: PathBuf) {
         cluster.make_leader(id);
         read_until(&cluster, id, "GET key", "local");
     }
-    read_until(&cluster, 1, "GET key", "disabled");
+    if release.level < FeatureLevel::V7 {
+        read_until(&cluster, 1, "GET key", "disabled");
+    } else {
+        // A follower of either release gets a lease.
+        for id in [1, 3] {
+            read_until(&cluster, id, "GET key", "local");
+        }
+    }
     replace(&mut cluster, 3, &raftline());
     for id in cluster.ids() {
         read_until(&cluster, id, "GET key", "local");

@@ -15,7 +15,7 @@ use raftline::node::{
     ReadMode, Replica, Settings,
 };
 use raftline::raft::{self, EntryId, Membership, Raft, Recovered, Ticks};
-use raftline::storage::fs::{Fs, RealFs};
+use raftline::storage::fs::{File, Fs, RealFs};
 use raftline::storage::{self, DiskError, JoinRecord, Storage};
 use raftline::transport::Profile;
 
@@ -107,4 +107,15 @@ fn release_0_1_5() {
         let _: fn(&H, &H::CallId) -> Option<raft::NodeId> = H::caller_of;
     }
     let _: fn(&mut Settings) -> &mut u64 = |settings| &mut settings.disk_wait_ms;
+}
+
+#[test]
+fn release_0_1_6() {
+    fn _traits<H: Host, F: Fs, O: File>() {
+        let _: fn(&mut H, raft::LeaseEnvelope) = H::send_lease;
+        let _: fn(&F, &Path) -> bool = F::exists;
+        let _: fn(&F, &Path) -> Option<u128> = F::birth;
+        let _: fn(&O, &Path) -> bool = O::is_at;
+        let _: fn(&O) -> bool = O::has_name;
+    }
 }

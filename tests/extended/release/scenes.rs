@@ -1,4 +1,4 @@
-//! Stored states that each need a node of their own: open offers and reservations, evictions and a shard.
+//! Stored states that each need their own node: open offers and reservations, recorded pops, evictions and a shard.
 //!
 //! Each is a subdirectory of a release's [`stored`](super::stored) data, and is recorded in the same way.
 
@@ -16,7 +16,7 @@ use support::wait::{SOON, wait_for, wait_until};
 use support::workload::{put, write_all};
 
 use super::stored::{directory_of, install};
-use super::{Release, inspect, run, v0_1_3, v0_1_4, v0_1_5};
+use super::{Release, inspect, run, v0_1_3, v0_1_4, v0_1_5, v0_1_6};
 use crate::blocking::block;
 
 struct Scene {
@@ -165,6 +165,7 @@ fn reserved_elements_stay_in_their_keys_and_in_order() {
 #[test]
 fn ordered_offers_return_in_order() {
     assert_order_is_kept(&v0_1_5::RELEASE, ["offers-in-log", "offers-in-snapshot"]);
+    assert_order_is_kept(&v0_1_6::RELEASE, ["offers-in-log", "offers-in-snapshot"]);
 }
 
 fn assert_order_is_kept(release: &Release, [in_log, in_snapshot]: [&'static str; 2]) {
@@ -185,6 +186,84 @@ fn assert_order_is_kept(release: &Release, [in_log, in_snapshot]: [&'static str;
         ..scene
     };
     scene.assert_opens_whole(release);
+}
+
+fn await_unconfirmed_pops(cluster: &Cluster, count: usize) {
+    let line = format!("unconfirmed_pops:{count}");
+    wait_until(&line, SOON, || {
+        let stats = cluster.call(1, "INFO stats").into_texts();
+        stats.contains(&line).then_some(()).ok_or(stats)
+    });
+}
+
+/// Leaves a recorded pop of each type in the snapshot, and another in the log. Their replies wait behind a large one
+/// that the client does not read, so the node cannot confirm them.
+fn leave_pops(cluster: &Cluster) -> Vec<Client> {
+    put(
+        &mut cluster.client(1),
+        "CONFIG SET delivery at-least-once delivery-except sem:*",
+    );
+    let mut clients = Vec::new();
+    for part in ["snapshot", "log"] {
+        for line in [
+            "RPUSH @:list confirmed 1 2 3",
+            "LPOP @:list",
+            "ZADD @:zset 1.5 a 2 b",
+            "SADD @:set a",
+            "EXPIRE @:set 3000000000",
+        ] {
+            assert_eq!(cluster.call(1, &line.replace('@', part)).code(), None, "{line}");
+        }
+        await_unconfirmed_pops(cluster, clients.len());
+        for pop in ["LPOP @:list 2", "ZPOPMIN @:zset", "SPOP @:set"] {
+            let mut client = cluster.client(1);
+            let large = "EVAL \"return string.rep('x', 400000)\" 0";
+            client
+                .send(&format!("{large}\n{}", pop.replace('@', part)))
+                .unwrap();
+            clients.push(client);
+            await_unconfirmed_pops(cluster, clients.len());
+        }
+        if part == "snapshot" {
+            put(&mut cluster.client(1), "RAFT SNAPSHOT");
+        }
+    }
+    clients
+}
+
+fn assert_pops_returned(cluster: &Cluster) {
+    let settings = cluster
+        .call(1, "CONFIG GET delivery delivery-except")
+        .into_texts();
+    assert_eq!(
+        settings,
+        ["delivery", "at-least-once", "delivery-except", "sem:*"]
+    );
+    await_unconfirmed_pops(cluster, 0);
+    for part in ["snapshot", "log"] {
+        let call = |line: &str| cluster.call(1, &line.replace('@', part));
+        assert_eq!(call("LRANGE @:list 0 -1").into_texts(), ["1", "2", "3"]);
+        assert_eq!(call("ZRANGE @:zset 0 -1").into_texts(), ["a", "b"]);
+        assert_eq!(call("ZCOUNT @:zset 1.5 1.5"), Reply::Integer(1));
+        assert_eq!(call("SMEMBERS @:set").into_texts(), ["a"]);
+        let ttl = call("TTL @:set");
+        assert!(matches!(ttl, Reply::Integer(1_000_000..)), "{ttl:?}");
+    }
+}
+
+#[test]
+fn recorded_pops_return_once_with_their_order_scores_and_expiry() {
+    Scene {
+        name: "pops",
+        builder: small_log(1),
+        write: leave_pops,
+        options: &[],
+        check: assert_pops_returned,
+    }
+    .assert_opens_whole(&v0_1_6::RELEASE);
+    // The pops have removed both sets, so only their records can bring those back.
+    let backup = directory_of(&v0_1_6::RELEASE).join("pops/backup");
+    assert_eq!(inspect(&raftline(), &backup)["keys"], 4);
 }
 
 /// Writes more to the cache than the memory limit allows, and returns the number of its keys.
@@ -242,6 +321,7 @@ fn a_stored_policy_keeps_its_evictions_and_continues_to_evict() {
     };
     scene.assert_opens_whole(&v0_1_4::RELEASE);
     scene.assert_opens_whole(&v0_1_5::RELEASE);
+    scene.assert_opens_whole(&v0_1_6::RELEASE);
 }
 
 /// The key `b` is in slots 0-8191, and `a` is not.
@@ -285,7 +365,12 @@ fn a_shard_keeps_its_slots_and_repeats_no_lease() {
         options: &["--slots", "0-8191"],
         check,
     };
-    for release in [&v0_1_3::RELEASE, &v0_1_4::RELEASE, &v0_1_5::RELEASE] {
+    for release in [
+        &v0_1_3::RELEASE,
+        &v0_1_4::RELEASE,
+        &v0_1_5::RELEASE,
+        &v0_1_6::RELEASE,
+    ] {
         scene.assert_opens_whole(release);
         let backup = directory_of(release).join("shard/backup");
         assert_eq!(inspect(&raftline(), &backup)["slots"], "0-8191");

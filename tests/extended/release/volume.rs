@@ -19,7 +19,7 @@ use support::wait::{SOON, wait_for};
 use support::workload::put;
 
 use super::stored::directory_of;
-use super::{Release, assert_reads_as, inspect, v0_1_4, v0_1_5};
+use super::{Release, assert_reads_as, inspect, v0_1_4, v0_1_5, v0_1_6};
 use crate::redis_node::{peers, volatile};
 
 fn serve(program: &Path, volume: &Path) -> (KillOnDrop, Client) {
@@ -79,34 +79,8 @@ fn record(release: &Release, into: &Path) {
 }
 
 #[test]
-#[ignore = "slow"]
-fn a_volume_that_0_1_4_has_used_stays_durable() {
-    match v0_1_4::RELEASE.binary() {
-        Some(old) => volatile::check_volumes_of(&old),
-        None => skip("needs the released binaries; run .ci/release-checks upgrade"),
-    }
-}
-
-#[test]
-fn a_cluster_that_grew_without_a_stored_secret_upgrades_one_node_at_a_time() {
-    match v0_1_5::RELEASE.binary() {
-        Some(old) => drop(peers::upgrade_from(&old)),
-        None => skip("needs the released binaries; run .ci/release-checks upgrade"),
-    }
-}
-
-#[test]
-#[ignore = "slow"]
-fn a_cluster_that_grew_without_a_peer_password_upgrades_one_node_at_a_time() {
-    match v0_1_4::RELEASE.binary() {
-        Some(old) => peers::check_upgrade_from(&old),
-        None => skip("needs the released binaries; run .ci/release-checks upgrade"),
-    }
-}
-
-#[test]
 fn the_volume_has_the_writes_after_its_dump_and_its_eviction_settings() {
-    [v0_1_4::RELEASE, v0_1_5::RELEASE]
+    [v0_1_4::RELEASE, v0_1_5::RELEASE, v0_1_6::RELEASE]
         .iter()
         .for_each(assert_opens_whole);
 }
@@ -142,5 +116,45 @@ fn assert_opens_whole(release: &Release) {
             "volatile-lru"
         );
         put(&mut client, "SET added later");
+    }
+}
+
+/// `.ci/run quick` builds no released binary, and skips this module by its name.
+mod with_binary {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_volume_that_0_1_4_has_used_stays_durable() {
+        match v0_1_4::RELEASE.binary() {
+            Some(old) => volatile::check_volumes_of(&old),
+            None => skip("needs the released binaries; run .ci/release-checks upgrade"),
+        }
+    }
+
+    #[test]
+    fn a_cluster_that_grew_with_a_stored_secret_upgrades_one_node_at_a_time() {
+        match v0_1_6::RELEASE.binary() {
+            Some(old) => drop(peers::upgrade_from(&old)),
+            None => skip("needs the released binaries; run .ci/release-checks upgrade"),
+        }
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_cluster_that_grew_without_a_stored_secret_upgrades_one_node_at_a_time() {
+        match v0_1_5::RELEASE.binary() {
+            Some(old) => drop(peers::upgrade_from(&old)),
+            None => skip("needs the released binaries; run .ci/release-checks upgrade"),
+        }
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_cluster_that_grew_without_a_peer_password_upgrades_one_node_at_a_time() {
+        match v0_1_4::RELEASE.binary() {
+            Some(old) => peers::check_upgrade_from(&old),
+            None => skip("needs the released binaries; run .ci/release-checks upgrade"),
+        }
     }
 }

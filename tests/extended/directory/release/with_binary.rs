@@ -20,8 +20,14 @@ fn shards_find_each_other_throughout_an_upgrade_from_0_1_4() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn shards_find_each_other_throughout_an_upgrade_from_0_1_5() {
     upgrade_shards("0.1.5", &[[1, 0]]);
+}
+
+#[test]
+fn shards_find_each_other_throughout_an_upgrade_from_0_1_6() {
+    upgrade_shards("0.1.6", &[[1, 0]]);
 }
 
 fn upgrade_shards(version: &str, orders: &[[usize; 2]]) {
