@@ -151,6 +151,7 @@ struct Sum {
     probes: usize,
     takeovers: usize,
     local_reads: u64,
+    healthy_requests: usize,
 }
 
 fn main() -> ExitCode {
@@ -251,6 +252,7 @@ impl Sum {
         self.probes += report.probes;
         self.takeovers += report.takeovers;
         self.local_reads += report.local_reads;
+        self.healthy_requests += report.healthy_requests;
     }
 
     fn tell(&self, begin: Instant, violations: usize) {
@@ -261,7 +263,7 @@ impl Sum {
              {} failed, {} of unknown outcome; {} entries, {} terms, {} changes of the membership, {} snapshots \
              installed, {} recoveries, {} replays, {} expired fields, {} evicted keys, {} probes of ready nodes, \
              {} takeovers by priority, {} checked waits, {} reads of due keys, {} local reads on followers; \
-             {} histories not judged",
+             {} requests to healthy clusters; {} histories not judged",
             self.seeds + violations as u64,
             self.latest,
             self.at_least_once,
@@ -283,6 +285,7 @@ impl Sum {
             self.checked_waits,
             self.due_reads,
             self.local_reads,
+            self.healthy_requests,
             self.undecided
         );
     }

@@ -281,6 +281,8 @@ pub struct Clients {
     scripts_one_in: u64,
     /// Whether clients avoid requesting leadership transfers.
     pub spare_leader: bool,
+    /// Whether they request no snapshots either.
+    pub only_use_data: bool,
     pub pause_us: u64,
     /// `served` records the nodes that completed a read or a write that began after this time.
     pub served_since: u64,
@@ -320,6 +322,7 @@ impl Clients {
             has_level_2: false,
             scripts_one_in: [0, 2, 5][rng.below(3) as usize],
             spare_leader: false,
+            only_use_data: false,
             pause_us: match theme {
                 Theme::Leaders => 5_000,
                 Theme::Forwarding => 300_000,
@@ -461,7 +464,7 @@ impl Clients {
         let key = format!("other{}", rng.below(5));
         let longest = if rng.one_in(self.long_one_in) { 12_000 } else { 600 };
         let value = "x".repeat(rng.below(longest) as usize);
-        match rng.below(9) {
+        match rng.below(if self.only_use_data { 7 } else { 9 }) {
             0..3 => arguments(&["SET", &key, &value, "PX", &(1 + rng.below(3000)).to_string()]).into(),
             3 => arguments(&["MSET", &key, &value, "other", &key]).into(),
             4 => format!("PERSIST {key}").into(),

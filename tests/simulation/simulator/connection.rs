@@ -12,6 +12,7 @@ use raftline::kv::{Code, Error, Reply};
 use raftline::node::ReadMode;
 
 use crate::simulator::request::{Request, encode};
+use crate::simulator::request_log::{Recorder, RequestLog};
 use crate::simulator::socket::{self, End, Program, Shared, Socket, Style};
 
 /// The texts of the errors that stand for the end of a connection.
@@ -62,6 +63,7 @@ enum Expected {
 
 pub struct Session {
     terms: Terms,
+    recorder: Recorder,
     mode: ReadMode,
     /// What waits for the reply to `SELECT`.
     unsent: BytesMut,
@@ -76,9 +78,10 @@ pub struct Session {
 
 impl Connection {
     /// Also returns the node's end.
-    pub fn open(node: u64, boot: u64, terms: Terms) -> (Connection, Socket<Session>) {
+    pub fn open(node: u64, boot: u64, terms: Terms, log: &RequestLog) -> (Connection, Socket<Session>) {
         let session = Session {
             terms,
+            recorder: log.recorder(node),
             mode: ReadMode::Quorum,
             unsent: BytesMut::new(),
             incoming: BytesMut::new(),
@@ -133,7 +136,9 @@ impl Connection {
 
     /// Gives up the requests without a reply.
     pub fn close(&self) {
-        self.wire.lock().close();
+        let mut wire = self.wire.lock();
+        wire.program.recorder.forget();
+        wire.close();
     }
 
     /// Delivers what the node has written to a slow wire, which stays slow only with `stays_slow`.
@@ -196,16 +201,22 @@ impl Session {
                 .extend((0..=request.steps.len()).map(|_| Expected::Status));
         }
         encode(&request.command, out);
+        self.recorder.on_send(request, self.terms.style.is_slow);
         let may_block = request.may_block();
         self.expected.push_back(Expected::Reply { may_block });
         self.sent - 1
     }
 
+    fn finish(&mut self, reply: Reply) {
+        self.recorder.on_reply(&reply);
+        self.replies.push(reply);
+    }
+
     fn fail_all(&mut self, error: impl Fn(bool) -> Reply) {
         self.is_ended = true;
-        for expected in self.expected.drain(..) {
+        for expected in std::mem::take(&mut self.expected) {
             if let Expected::Reply { may_block } = expected {
-                self.replies.push(error(may_block));
+                self.finish(error(may_block));
             }
         }
     }
@@ -230,7 +241,7 @@ impl Program for Session {
                         rejection.is_none() || matches!(reply, Reply::Error(_)),
                         "fitting answers: a request got {reply:?} after {rejection:?}"
                     );
-                    self.replies.push(rejection.unwrap_or(reply));
+                    self.finish(rejection.unwrap_or(reply));
                 }
                 (_, reply) => panic!("fitting answers: no request can have the reply {reply:?}"),
             }
@@ -239,6 +250,10 @@ impl Program for Session {
     }
 
     fn on_end(&mut self, end: End) {
+        if end == End::Orderly && self.expected.is_empty() {
+            self.recorder
+                .on_idle_close(&Reply::error(Code::ClusterDown, CLOSED));
+        }
         let is_unsent = matches!(self.expected.front(), Some(Expected::Selection));
         let may_repeat = self.terms.may_repeat;
         self.fail_all(|may_block| {

@@ -260,7 +260,7 @@ pub struct Disk {
     pub replays: u64,
     /// The minimum and maximum duration of a job, and the factor by which snapshot jobs are slower.
     pub latency_us: (u64, u64),
-    snapshots_slower: u64,
+    pub snapshots_slower: u64,
     /// Overrides `latency_us` for the log lane.
     pub log_latency_us: Option<(u64, u64)>,
     /// For each lane, the number of jobs before one hangs, and the length of the hang in microseconds.

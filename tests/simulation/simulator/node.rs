@@ -202,6 +202,11 @@ pub struct Process {
     pub serve_pause_us: u64,
     /// Since when it waits for a batch to be durable.
     pub persists_since: Option<u64>,
+    /// `max_pending`, or the length of its request queue if that is less, and whether its last iteration reached that.
+    capacity: usize,
+    pub was_full: bool,
+    /// The most pops that it has kept for their return at one time.
+    pub most_unsent_pops: usize,
 }
 
 impl Process {
@@ -395,14 +400,12 @@ impl Node {
             snapshot_log_bytes: self.snapshot_log_bytes,
             apply_written_bytes: setup.apply_written_bytes,
         };
+        // With a short queue, a connection itself rejects requests in the middle of a pipeline with BUSY.
+        let has_short_queue = setup.max_pending == FEW_PENDING && rng.one_in(2);
+        let queue_max = if has_short_queue { 3 } else { 1024 };
         let frontend = Frontend::start(
             client_options(setup),
-            // With a short queue, a connection itself rejects requests in the middle of a pipeline with BUSY.
-            if setup.max_pending == FEW_PENDING && rng.one_in(2) {
-                3
-            } else {
-                1024
-            },
+            queue_max,
             self.clock.show_us(now_us),
             rng.next_u64(),
         );
@@ -431,6 +434,9 @@ impl Node {
             serve_at: u64::MAX,
             serve_pause_us: 0,
             persists_since: None,
+            capacity: queue_max.min(setup.max_pending),
+            was_full: false,
+            most_unsent_pops: 0,
         });
         Ok(())
     }
@@ -583,6 +589,7 @@ impl Node {
             process.persists_since = None;
         }
         unstable::take_requests(&mut process.frontend.queue, inputs);
+        let demand = unstable::demand(engine, inputs);
         let at = effects.stamp();
         let more = engine
             .step(Now { at, ..now }, inputs, effects)
@@ -594,6 +601,8 @@ impl Node {
         if let Err(problem) = unstable::verify(engine) {
             panic!("each wait can end: on node {}, {problem}", self.id);
         }
+        process.was_full = demand.max(unstable::demand(engine, inputs)) >= process.capacity;
+        process.most_unsent_pops = process.most_unsent_pops.max(unstable::unsent_pops(engine));
         let deadline = (!more).then(|| engine.idle());
         process.take_responses();
         Ok(deadline.map(|ticks| self.time_of(ticks)))

@@ -102,8 +102,31 @@ impl Request {
     }
 
     pub fn may_block(&self) -> bool {
-        let has = |prefix| self.command[0].starts_with(prefix);
-        ["BL", "BR", "BZ"].into_iter().any(has) || self.command.iter().any(|word| word == "BLOCK")
+        self.blocking_timeout_ms().is_some()
+    }
+
+    /// The timeout of a blocking command, which is 0 for none.
+    pub fn blocking_timeout_ms(&self) -> Option<u64> {
+        let seconds = match self.command[0].as_str() {
+            "BLMPOP" | "BZMPOP" => self.command.get(1)?,
+            "BLPOP" | "BRPOP" | "BLMOVE" | "BRPOPLPUSH" | "BZPOPMIN" | "BZPOPMAX" => self.command.last()?,
+            _ => {
+                return self
+                    .command
+                    .iter()
+                    .skip_while(|word| *word != "BLOCK")
+                    .nth(1)?
+                    .parse()
+                    .ok();
+            }
+        };
+        Some((seconds.parse::<f64>().ok()? * 1000.0).ceil() as u64)
+    }
+
+    /// Whether it waits for a new voter or for the disk, beyond the request timeout.
+    pub fn may_take_minutes(&self) -> bool {
+        matches!(&self.command[..], [name, .., last]
+            if name == "RAFT" && ["VOTER", "SNAPSHOT", "REBUILD"].contains(&last.as_str()))
     }
 }
 

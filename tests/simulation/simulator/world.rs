@@ -2,10 +2,10 @@
 //!
 //! Nothing blocks: events wait in a queue ordered by time, and the clock jumps to the next event. A run first injects a
 //! few kinds of faults, chosen by the seed. Then the faults stop, and the cluster must recover and be consistent with
-//! every reply that it has sent.
+//! every reply that it has sent. It must then serve without any error, in the phase `healthy`.
 //!
 //! `faults` injects the faults, `operator` changes the membership meanwhile, and `twists` adds rare scenarios.
-//! `deadlines` and `readiness` add last phases on a stable network.
+//! `deadlines` and `readiness` add checks of a cluster that has recovered.
 //! `joining` is a shorter kind of run, for `cluster.auto_join`, and a `scenario` follows a script instead of a seed.
 
 use std::collections::BTreeMap;
@@ -24,9 +24,11 @@ use crate::simulator::host::{CallId, Effect};
 use crate::simulator::network::{Body, Closed, Network, Packet};
 use crate::simulator::node::{self, Node, Setup, Version};
 use crate::simulator::request::Request;
+use crate::simulator::request_log::RequestLog;
 use support::linearizable::Outcome;
 
 mod allowances;
+mod bounds;
 mod cache;
 mod deadlines;
 mod disk_pause;
@@ -35,6 +37,7 @@ mod feeds;
 mod fields;
 mod forwarding;
 mod groups;
+mod healthy;
 mod histories;
 mod jobs;
 mod joining;
@@ -50,8 +53,10 @@ mod shard;
 mod time;
 mod twists;
 mod uneven;
+mod workloads;
 
 use allowances::Allowances;
+use bounds::Strict;
 use cache::Cache;
 use faults::Fault;
 pub(super) use faults::Theme;
@@ -225,6 +230,8 @@ pub struct Report {
     pub takeovers: usize,
     /// Reads that followers served under a lease.
     pub local_reads: u64,
+    /// Requests that were held to the bounds of a healthy cluster.
+    pub healthy_requests: usize,
     /// Objects for which the linearizability search reached its step limit.
     pub undecided: usize,
     /// A hash of all events and their times.
@@ -250,6 +257,9 @@ struct World {
     time: Timekeeping,
     checker: Checker,
     allowances: Allowances,
+    request_log: RequestLog,
+    /// Set in the phases that bound every request.
+    strict: Option<Strict>,
     readers: Readers,
     jobs: Jobs,
     groups: Groups,
@@ -308,7 +318,9 @@ fn run(seed: u64, nodes: u64, trace: bool) -> Report {
     world.suffer();
     world.limp();
     world.revive();
-    world.wind_up()
+    let mut report = world.check_recovered();
+    world.check_healthy(&mut report);
+    world.wind_up(report)
 }
 
 impl World {
@@ -359,6 +371,8 @@ impl World {
             time: Timekeeping::new(seed, nodes),
             checker: Checker::new(node::first_membership(nodes), elections),
             allowances: Allowances::default(),
+            request_log: RequestLog::default(),
+            strict: None,
             readers: Readers::new(seed),
             jobs,
             groups: Groups::new(seed, has_level_3),
@@ -475,10 +489,11 @@ impl World {
             if time > end {
                 break;
             }
-            self.now = time;
             let number = event.as_ref().map_or(id, |event| event.key().1);
             self.digest = (self.digest ^ time ^ (number << 40)).wrapping_mul(0x0100_0000_01b3);
-            match event.map(OccupiedEntry::remove) {
+            let event = event.map(OccupiedEntry::remove);
+            self.advance_to(time);
+            match event {
                 Some(event) => self.step(*event),
                 None => {
                     self.scheduled += 1;
@@ -490,7 +505,12 @@ impl World {
                 }
             }
         }
-        self.now = end;
+        self.advance_to(end);
+    }
+
+    fn advance_to(&mut self, time: u64) {
+        self.now = time;
+        self.request_log.set_time(time);
     }
 
     /// When and on which node the engine (`true`) or the connections (`false`) run next.
@@ -1237,6 +1257,7 @@ impl World {
             checker::check_leader_is_heard(node, self.setup.election_timeout_ms);
         }
         self.review_allowances();
+        self.check_bounds();
         self.check_operator();
         self.check_calls();
         self.check_clients();
@@ -1451,25 +1472,23 @@ impl World {
             .is_some_and(|process| process.machine().applied().0 == committed && process.machine().is_idle())
     }
 
-    /// Ends the run. Checks that every request gets a reply, that all nodes reach the same state, and that the history
-    /// is linearizable.
-    fn wind_up(mut self) -> Report {
-        self.is_over = true;
-        while self.clients.list.iter().any(|client| client.waiting.is_some()) || self.operator.waits() {
-            self.run_until(self.now + 50 * MS);
-        }
-        self.await_jobs_of_non_members();
-        self.agree();
-        self.settle_jobs();
-        let (expired_fields, evicted_keys) = (self.check_fields(), self.check_cache());
-        self.check_feeds();
-        let (jobs, deliveries) = (self.check_jobs(), self.check_groups());
-        let (checked_waits, undecided) = self.check_histories();
-        let evicted_keys = evicted_keys + self.check_full_cache();
-        let due_reads = self.check_deadlines();
+    /// Ends the phase of random faults. Checks that every request gets a reply, and that all nodes reach a state that
+    /// agrees with the replies.
+    fn check_recovered(&mut self) -> Report {
+        let mut report = Report::default();
+        self.stop_workloads();
+        self.check_waiter_order();
+        self.check_workloads(&mut report);
+        report.evicted_keys += self.check_full_cache();
+        report.due_reads = self.check_deadlines();
         self.check_disk_pause();
         self.check_noops();
         self.check_readiness();
+        report
+    }
+
+    /// Ends the run and completes its report. Checks that the history of the registers is linearizable.
+    fn wind_up(mut self, report: Report) -> Report {
         self.clients.give_up(self.now);
         let mut history = std::mem::take(&mut self.clients.history);
         let node = &self.nodes[&self.members()[0]];
@@ -1488,22 +1507,16 @@ impl World {
             is_latest: self.uneven.versions == Versions::Latest,
             is_at_least_once: self.setup.is_at_least_once,
             returns: self.readers.returns.count(),
-            undecided,
-            checked_waits,
-            due_reads,
-            jobs,
-            deliveries,
-            expired_fields,
-            evicted_keys,
             replays: self.nodes.values().map(|node| node.disk.replays as usize).sum(),
             probes: self.readiness.served,
             takeovers: self.readiness.takeovers,
             local_reads: self.checker.read_leases.local_reads,
             digest: self.digest ^ machine.applied().1,
+            ..report
         };
         self.operator.check_changes(&self.checker.memberships);
         self.checker.check_log(&mut history);
-        let undecided = undecided + self.checker.check_history(history);
+        let undecided = report.undecided + self.checker.check_history(history);
         Report { undecided, ..report }
     }
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use raftline::raft::{Index, Term};
 
 use super::{MS, SWEEP_US, World};
-use crate::simulator::node::{FEW_PENDING, slowest_us};
+use crate::simulator::node::slowest_us;
 
 /// A packet, a write to the log or an entry that takes longer counts as trouble.
 pub(super) const PROMPT_US: u64 = 10 * MS;
@@ -71,7 +71,8 @@ impl World {
             // A leader that has died cannot report the end of its script, and late messages can keep its followers.
             own.has_stall |= own.executing.contains(&leader.0) && self.nodes[&leader.0].process.is_none();
         }
-        if writing_us > PROMPT_US || busy_until.is_some() {
+        // A node that has reached its limit on requests may reject its own calls.
+        if writing_us > PROMPT_US || busy_until.is_some() || process.was_full {
             self.note_trouble(busy_until.unwrap_or(now));
         }
     }
@@ -138,10 +139,13 @@ impl World {
 
     /// Whether the cluster has been healthy for so long that no earlier trouble can still end a wait.
     pub(super) fn is_untroubled(&self) -> bool {
-        let lasts_ms = self.setup.request_timeout_ms + self.setup.election_timeout_ms;
-        // With few places for requests, a node may reject its own calls.
-        self.setup.max_pending > FEW_PENDING
-            && self.now > self.allowances.troubled_until + slowest_us(lasts_ms * MS, self.setup.drift_max_ppm)
+        self.is_untroubled_for(0)
+    }
+
+    /// Like [`World::is_untroubled`], for trouble that shows this much later.
+    pub(super) fn is_untroubled_for(&self, delay_ms: u64) -> bool {
+        let lasts_ms = delay_ms + self.setup.request_timeout_ms + self.setup.election_timeout_ms;
+        self.now > self.allowances.troubled_until + slowest_us(lasts_ms * MS, self.setup.drift_max_ppm)
             && !self.has_changed_hands()
     }
 

@@ -130,7 +130,7 @@ fn write(key: &str, bytes: u64, has_ttl: bool) -> Request {
 }
 
 impl World {
-    fn has_cache(&self) -> bool {
+    pub(super) fn has_cache(&self) -> bool {
         // The readiness scenario writes more than the limit.
         self.cache.is_used && self.readiness.apply_written_bytes().is_none()
     }
@@ -152,10 +152,10 @@ impl World {
     }
 
     pub(super) fn on_fill_cache(&mut self) {
-        if self.is_calm {
+        if self.is_over {
             return;
         }
-        let (ids, rng) = (self.ids(), &mut self.cache.rng);
+        let (ids, rng) = (self.targets(), &mut self.cache.rng);
         let (id, pause_us, has_ttl) = (
             ids[rng.below(ids.len() as u64) as usize],
             rng.below(150 * MS),
@@ -167,7 +167,7 @@ impl World {
         if self.cache.settings.is_some() {
             let attempt = self.submit(id, self.cache.setting(100));
             self.cache.settings.get_or_insert_default().push(attempt);
-        } else if self.cache.rng.one_in(40) {
+        } else if !self.is_calm && self.cache.rng.one_in(40) {
             self.submit_long_script(id);
         } else {
             let pending = self.submit(

@@ -40,10 +40,10 @@ impl World {
     }
 
     pub(super) fn on_set_fields(&mut self) {
-        if self.is_calm {
+        if self.is_over {
             return;
         }
-        let (ids, number, rng) = (self.ids(), self.fields.requests.len(), &mut self.fields.rng);
+        let (ids, number, rng) = (self.targets(), self.fields.requests.len(), &mut self.fields.rng);
         let (kept, brief) = (format!("kept{number}"), format!("brief{number}"));
         let (ttl, [first, second]) = (
             (1 + rng.below(TTL_MAX_MS)).to_string(),

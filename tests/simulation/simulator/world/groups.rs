@@ -327,8 +327,8 @@ impl Groups {
 
 impl World {
     pub(super) fn on_group_request(&mut self) {
-        let (ids, number) = (self.ids(), self.groups.requests.len());
-        if self.is_calm || number == REQUESTS_MAX {
+        let (ids, number) = (self.targets(), self.groups.requests.len());
+        if self.is_over || number == REQUESTS_MAX {
             return;
         }
         let groups = &mut self.groups;

@@ -1,4 +1,4 @@
-//! Clients that use a queue (`queue`), leases (`leases`) and expiring keys (`tokens`) while the faults last.
+//! Clients that use a queue (`queue`), leases (`leases`) and expiring keys (`tokens`).
 //!
 //! There are only a few, and each waits for its reply, so that the search for a linearization stays small. A client
 //! stays with its node until it gets an error, loses its connection or hangs up, and then continues on any node.
@@ -31,6 +31,9 @@ const CALLS_MAX: usize = 1200;
 pub(super) struct Histories {
     rng: Rng,
     clients: Vec<Client>,
+    /// When this phase began, and the number of its first call. Tokens of `ONCE` outlast a phase.
+    began_at: u64,
+    first_call: usize,
     calls: usize,
     /// Whether consumers close their connections while they wait. Each such wait may lose an element.
     has_hang_ups: bool,
@@ -94,6 +97,8 @@ impl Histories {
         let mut rng = Rng::new(seed ^ u64::from_le_bytes(*b"recorded"));
         Histories {
             clients: Vec::new(),
+            began_at: 0,
+            first_call: 0,
             calls: 0,
             queue: Queue::new(has_streams, &mut rng),
             has_hang_ups: rng.one_in(3),
@@ -175,9 +180,21 @@ impl World {
         }
     }
 
+    /// Starts new clients with empty histories. Their keys must not exist.
+    pub(super) fn restart_histories(&mut self, has_streams: bool) {
+        self.histories.clients.iter_mut().for_each(Client::disconnect);
+        self.histories = Histories {
+            began_at: self.now,
+            first_call: self.histories.calls,
+            calls: self.histories.calls,
+            ..Histories::new(!self.seed, has_streams)
+        };
+        self.begin_histories();
+    }
+
     pub(super) fn on_call(&mut self, n: usize) {
-        let (ids, number, now) = (self.ids(), self.histories.calls, self.now);
-        if self.is_calm || number == CALLS_MAX {
+        let (ids, number, now) = (self.targets(), self.histories.calls, self.now);
+        if self.is_over || number == self.histories.first_call + CALLS_MAX {
             return;
         }
         let level = self.readers.store().level();
@@ -222,7 +239,7 @@ impl World {
                 .map(|request| connection.send(request))
                 .collect(),
         });
-        if requests.wait_ms.is_some() {
+        if requests.wait_ms.is_some() && !self.is_calm {
             self.disturb_wait(n, number, id);
         }
     }
@@ -415,7 +432,7 @@ impl World {
             }
             own.end_call(n, self.now);
         }
-        own.queue.record_returns(&self.readers.returns);
+        own.queue.record_returns(&self.readers.returns, own.began_at);
         let (served, undecided) = own.queue.check(contents, self.now + 1);
         (served, undecided + own.leases.check())
     }

@@ -9,7 +9,7 @@
 //! destination, which is read back.
 //!
 //! Some runs have a queue with the same keys in each of several databases. No job may leave its database.
-//! Some use `redelivery`, and may repeat a job but lose none.
+//! Some use `redelivery`, and lose no job. They may repeat one only if it was resent, or if the log has returned it.
 
 mod order;
 
@@ -23,7 +23,7 @@ use raftline::node::ReadMode;
 use super::redelivery::Redelivery;
 use super::{Event, MS, Mark, Versions, World};
 use crate::simulator::connection::{Connection, Pending, Terms, is_end};
-use crate::simulator::node::{FEW_PENDING, Setup};
+use crate::simulator::node::Setup;
 use crate::simulator::request::Request;
 use crate::simulator::socket::Style;
 
@@ -65,7 +65,7 @@ const REQUESTS_MAX: usize = 600;
 pub(super) struct Jobs {
     pub(super) rng: Rng,
     queue: &'static Queue,
-    databases: &'static [u16],
+    pub(super) databases: &'static [u16],
     attempts: Vec<Attempt>,
     /// The positions of those without a reply.
     open: Vec<usize>,
@@ -75,6 +75,8 @@ pub(super) struct Jobs {
     impatient_one_in: u64,
     slow_one_in: u64,
     pub(super) redelivery: Redelivery,
+    /// How many of the redelivered elements belong to an earlier phase, or already explain a repeated job.
+    explained: usize,
 }
 
 struct Attempt {
@@ -107,6 +109,7 @@ impl Jobs {
             attempts: Vec::new(),
             open: Vec::new(),
             shared: BTreeMap::new(),
+            explained: 0,
         }
     }
 
@@ -133,7 +136,7 @@ impl World {
 
     pub(super) fn on_job(&mut self) {
         let number = self.jobs.attempts.len();
-        if self.is_calm || number >= REQUESTS_MAX {
+        if self.is_over || number >= REQUESTS_MAX {
             return;
         }
         let Jobs {
@@ -163,7 +166,7 @@ impl World {
 
     /// Sends a command through any node.
     fn attempt(&mut self, command: &str, number: usize, db: u16, is_push: bool) {
-        let (request, ids, rng) = (parse(command, number, db), self.ids(), &mut self.jobs.rng);
+        let (request, ids, rng) = (parse(command, number, db), self.targets(), &mut self.jobs.rng);
         let (id, shares) = (
             ids[rng.below(ids.len() as u64) as usize],
             !request.may_block() && rng.one_in(2),
@@ -173,7 +176,7 @@ impl World {
             false => u64::MAX,
         };
         let style = Style {
-            is_slow: rng.one_in(self.jobs.slow_one_in),
+            is_slow: rng.one_in(self.jobs.slow_one_in) && !self.is_calm,
             loses_output: rng.one_in(2),
             is_narrow: false,
         };
@@ -246,23 +249,6 @@ impl World {
         }
     }
 
-    /// Lets the requests on removed nodes time out. The cluster settles without waiting for those nodes.
-    pub(super) fn await_jobs_of_non_members(&mut self) {
-        let (members, end) = (self.members(), self.now + 2 * self.setup.request_timeout_ms * MS);
-        let is_pending =
-            |pending: &Pending| !members.contains(&pending.connection.node) && pending.is_waiting();
-        while self.now < end
-            && (self
-                .jobs
-                .attempts
-                .iter()
-                .any(|attempt| is_pending(&attempt.pending))
-                || self.groups.awaited().any(is_pending))
-        {
-            self.run_until(self.now + 50 * MS);
-        }
-    }
-
     /// Runs when the cluster has settled, and returns the number of jobs that consumers received.
     pub(super) fn check_jobs(&mut self) -> usize {
         let (mut attempts, databases) = (std::mem::take(&mut self.jobs.attempts), self.jobs.databases);
@@ -271,7 +257,12 @@ impl World {
             let own = attempts.extract_if(.., |attempt| attempt.db == *db).collect();
             self.check_queue(*db, own)
         };
-        databases.iter().map(check).sum()
+        let received = databases.iter().map(check).sum();
+        self.jobs.explained = self.readers.returns.redelivered;
+        std::mem::take(&mut self.jobs.shared)
+            .values()
+            .for_each(Connection::close);
+        received
     }
 
     fn check_queue(&mut self, db: u16, attempts: Vec<Attempt>) -> usize {
@@ -281,7 +272,7 @@ impl World {
         let queue = self.jobs.queue;
         let left = self.read_jobs(queue.contents, 0, db);
         let (mut found, mut unknown_pops, mut received) = (left.clone(), 0, 0);
-        let (mut acknowledged, mut uncertain) = (BTreeSet::new(), BTreeSet::new());
+        let (mut acknowledged, mut uncertain) = (BTreeSet::new(), Vec::new());
         for attempt in attempts {
             let Attempt {
                 number,
@@ -297,6 +288,7 @@ impl World {
                         attempt.may_block && left.is_empty(),
                         "queues: request {number} still waits, with {left:?} queued"
                     );
+                    pending.connection.close();
                     Some(Reply::Nil)
                 }
             };
@@ -311,7 +303,7 @@ impl World {
             ) {
                 (true, Some(Reply::Error(_)), _) => {}
                 (true, Some(_), _) => _ = acknowledged.insert(job),
-                (true, None, _) => _ = uncertain.insert(job),
+                (true, None, _) => uncertain.push(job),
                 (false, None, None) => unknown_pops += usize::from(self.may_have_lost_job(&attempt)),
                 (false, None, Some(moved)) => {
                     assert!(moved.len() <= 1, "queues: request {number} moved {moved:?}");
@@ -334,34 +326,35 @@ impl World {
     }
 
     /// Whether a pop with an unknown outcome may have taken a job for good. From feature level 6, its node returns the
-    /// job unless it has written the reply, or has not seen the entry as a running member.
+    /// job unless it has written the reply, has not seen the entry as a running member, or had too many to return.
     fn may_have_lost_job(&self, attempt: &Attempt) -> bool {
         let connection = &attempt.pending.connection;
+        let process = self.nodes[&connection.node].process.as_ref();
         self.uneven.versions != Versions::Latest
             || connection.has_lost(b"job")
             || !self.is_running(connection.node, connection.boot)
             || !self.has_always_been_member(connection.node)
             || self.nodes[&connection.node].disk.installed != attempt.installed
-            // It bounds the pops that a node keeps for their return.
-            || self.setup.max_pending == FEW_PENDING
+            || process.is_some_and(|process| process.most_unsent_pops >= self.setup.max_pending)
     }
 
     /// Compares the jobs in the queue and at the consumers with those that were pushed.
     fn check_found(
-        &self,
-        mut found: Vec<Bytes>,
+        &mut self,
+        found: Vec<Bytes>,
         mut acknowledged: BTreeSet<Bytes>,
-        mut uncertain: BTreeSet<Bytes>,
+        mut uncertain: Vec<Bytes>,
         unknown_pops: usize,
     ) {
-        let redelivers = self.jobs.redelivers();
-        if redelivers {
-            found.sort();
-            found.dedup();
-        }
+        let (redelivers, mut seen) = (self.jobs.redelivers(), BTreeSet::new());
         for job in found {
+            let has_push =
+                acknowledged.remove(&job) || uncertain.extract_if(.., |push| *push == job).next().is_some();
+            let is_repeat = !seen.insert(job.clone());
+            self.jobs.explained += usize::from(!has_push);
             assert!(
-                acknowledged.remove(&job) || uncertain.remove(&job),
+                has_push
+                    || redelivers && is_repeat && self.jobs.explained <= self.readers.returns.redelivered,
                 "queues: {job:?} is duplicated or was rejected"
             );
         }

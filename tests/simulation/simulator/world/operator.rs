@@ -95,10 +95,6 @@ impl Operator {
         self.pause_us = None;
     }
 
-    pub fn waits(&self) -> bool {
-        !self.asks.is_empty()
-    }
-
     fn waits_for(&self, id: u64) -> bool {
         let concerns = |ask: &Ask| match &ask.wish {
             Wish::Change(change) => subject(change) == id,

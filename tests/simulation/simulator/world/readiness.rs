@@ -257,7 +257,7 @@ impl World {
     }
 
     /// The members that do not report ready, with the reason.
-    fn unready_members(&self) -> BTreeMap<u64, String> {
+    pub(super) fn unready_members(&self) -> BTreeMap<u64, String> {
         let reason = |id: u64| match &self.nodes[&id].process {
             Some(process) => process
                 .machine()

@@ -1,7 +1,7 @@
 //! Turns on `redeliver-keys` or `delivery at-least-once`, with which no acknowledged job may be lost, whatever happens
 //! to a consumer's node or connection. A job may then be received more than once.
 
-use raftline::kv::{FeatureLevel, Reply};
+use raftline::kv::Reply;
 
 use super::{Event, MS, World};
 use crate::simulator::connection::Pending;
@@ -32,7 +32,7 @@ impl World {
         };
         if attempts.iter().any(|attempt| attempt.reply() == Some(Reply::Ok)) {
             self.jobs.redelivery = Redelivery::On;
-        } else if !self.is_calm {
+        } else if !self.is_over {
             let mut attempts = std::mem::take(attempts);
             attempts.retain(Pending::is_waiting);
             let command = if self.setup.is_at_least_once {
@@ -40,7 +40,8 @@ impl World {
             } else {
                 REDELIVER_KEYS
             };
-            let id = self.any_node();
+            let ids = self.targets();
+            let id = ids[self.rng.below(ids.len() as u64) as usize];
             attempts.push(self.submit(id, command));
             self.jobs.redelivery = Redelivery::Requested(attempts);
             self.at(self.lull_until.max(self.now + 100 * MS), Event::Configure);
@@ -48,14 +49,6 @@ impl World {
     }
 
     /// Runs until every pop is confirmed or returned, every offer is accepted or undone, and the members agree again.
-    pub(super) fn settle_jobs(&mut self) {
-        self.settle_pops();
-        if self.readers.store().level() >= FeatureLevel::V4 && self.jobs.rng.one_in(2) {
-            self.check_waiter_order();
-            self.settle_pops();
-        }
-    }
-
     pub(super) fn settle_pops(&mut self) {
         let (end, mut quiet_since) = (self.now + SETTLE_MAX_US, self.now);
         while self.now < quiet_since + QUIET_US {

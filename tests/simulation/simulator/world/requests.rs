@@ -81,7 +81,7 @@ impl World {
         let waiting = self.clients.list[n].waiting.as_mut().expect("it has asked");
         waiting.all_sent = time;
         // If the parts of a long pipeline wait for each other, each can take a whole timeout.
-        if all > 3 || self.rng.one_in(2) {
+        if self.strict.is_none() && (all > 3 || self.rng.one_in(2)) {
             waiting.gives_up_at = time + self.setup.request_timeout_ms * MS;
         }
     }
@@ -99,7 +99,7 @@ impl World {
     pub(super) fn whom_to_ask(&mut self) -> Vec<u64> {
         let members = self.checker.membership().addresses.keys().map(|id| id.0);
         let members: Vec<u64> = members.filter(|id| Some(*id) != self.away).collect();
-        if self.away.is_some() {
+        if self.away.is_some() || self.strict.is_some() {
             return members;
         }
         if members.is_empty() || self.rng.one_in(10) {

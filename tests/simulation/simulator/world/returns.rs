@@ -1,4 +1,5 @@
-//! Finds the elements that the committed log returns to their keys, from feature level 6.
+//! Finds the elements that the committed log returns to their keys: recorded pops, and from feature level 6 also
+//! offers and unsent pops.
 //!
 //! No client learns of an offer that is undone, and a search that had to guess them would not end. So the queue's
 //! history gets them from here, at the instants at which their entries were committed. A healthy cluster returns
@@ -12,6 +13,9 @@ use raftline::unstable::{self, OpenOffer};
 
 use super::World;
 
+/// A recorded pop returns after 5 s of log time without a confirmation. Log time runs up to 10% slow.
+const REDELIVERY_MS: u64 = 5000 * 10 / 9;
+
 #[derive(Default)]
 pub struct Returns {
     open: BTreeMap<(u64, u64), Offer>,
@@ -21,8 +25,10 @@ pub struct Returns {
     pub(super) pops: Vec<(u64, u64)>,
     /// The tokens of those returns. A retry has no effect.
     tokens: BTreeSet<u64>,
-    /// The number of offers and tokens that had an explanation.
-    explained: usize,
+    /// The elements of recorded and of unsent pops that have returned.
+    pub(super) redelivered: usize,
+    /// The number of offers and tokens, and of those elements, that had an explanation.
+    explained: (usize, usize),
 }
 
 pub(super) struct Offer {
@@ -32,11 +38,12 @@ pub(super) struct Offer {
 
 impl Returns {
     pub(super) fn count(&self) -> usize {
-        self.undone.len() + self.tokens.len()
+        self.undone.len() + self.redelivered
     }
 
     /// `store` is the state after the entry.
     pub(super) fn on_applied(&mut self, store: &Store, bytes: &Bytes, now: u64) {
+        self.redelivered = unstable::redelivered(store) as usize;
         if store.level() < FeatureLevel::V6 {
             return;
         }
@@ -65,14 +72,14 @@ impl World {
     /// Checks that a fault or a departure explains what the new entries have returned.
     pub(super) fn check_returns(&mut self) {
         let returns = &mut self.readers.returns;
-        let count = returns.count();
-        if std::mem::replace(&mut returns.explained, count) < count {
-            assert!(
-                !self.is_untroubled(),
-                "an element returns only for a reason: no fault and no departure explains the entry at {}",
-                self.readers.store().applied()
-            );
-        }
+        let counts = (returns.undone.len() + returns.tokens.len(), returns.redelivered);
+        let explained = std::mem::replace(&mut returns.explained, counts);
+        let delay_ms = if counts.0 > explained.0 { 0 } else { REDELIVERY_MS };
+        assert!(
+            counts == explained || !self.is_untroubled_for(delay_ms),
+            "an element returns only for a reason: no fault and no departure explains the entry at {}",
+            self.readers.store().applied()
+        );
     }
 }
 

@@ -347,7 +347,8 @@ impl Queue {
         Outcome::Done(outputs)
     }
 
-    pub(super) fn record_returns(&mut self, returns: &Returns) {
+    /// Records those from the time `since` on.
+    pub(super) fn record_returns(&mut self, returns: &Returns, since: u64) {
         let undone = returns.undone.iter().map(|(offer, at)| {
             (
                 offer,
@@ -355,7 +356,7 @@ impl Queue {
                 at,
             )
         });
-        let own = undone.filter(|(_, elements, _)| !elements.is_empty());
+        let own = undone.filter(|(_, elements, at)| !elements.is_empty() && **at >= since);
         for (id, (offer, elements, at)) in own.enumerate() {
             let wait = self.waits.iter().find(|(command, _)| offer.made.is_for(command));
             let step = *wait
@@ -365,7 +366,7 @@ impl Queue {
             self.record(Role::Offer(id), vec![step], outcome, offer.made_at, offer.made_at);
             self.record(Role::Undo(id), Vec::new(), Outcome::Done(Vec::new()), *at, *at);
         }
-        for (element, at) in &returns.pops {
+        for (element, at) in returns.pops.iter().filter(|(_, at)| *at >= since) {
             self.record(
                 Role::Return(*element),
                 Vec::new(),

@@ -29,7 +29,11 @@ const WAITERS: usize = 4;
 const RACES: usize = 6;
 
 impl World {
+    /// Runs the scenario in some runs.
     pub(in crate::simulator::world) fn check_waiter_order(&mut self) {
+        if self.readers.store().level() < FeatureLevel::V4 || !self.jobs.rng.one_in(2) {
+            return;
+        }
         // A stall is a fault: a push can time out behind it without reaching the leader.
         let may_stall = std::mem::replace(&mut self.network.may_stall, false);
         // So is an entry that takes long to apply. After either, no write waits for that node for a request timeout.
@@ -63,6 +67,7 @@ impl World {
         );
         self.network.may_stall = may_stall;
         self.nodes.values_mut().for_each(|node| node.entry_cost = None);
+        self.settle_pops();
     }
 
     /// Pushes jobs just as the waits for them time out.

@@ -1,0 +1,171 @@
+//! Records when each request of every workload is sent, and when and how it ends. `world::bounds` judges the records.
+//!
+//! It holds only what a client can observe. A request is forgotten if its own client closes the connection.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use raftline::kv::{Error, Reply};
+
+use crate::simulator::request::Request;
+
+/// Clones refer to the same log.
+#[derive(Clone, Default)]
+pub struct RequestLog(Arc<Mutex<State>>);
+
+/// Records the requests of one connection.
+pub struct Recorder {
+    log: RequestLog,
+    connection: u64,
+    node: u64,
+}
+
+#[derive(Default)]
+struct State {
+    now: u64,
+    connections: u64,
+    /// The requests without a reply, by connection. No queue is empty.
+    pending: BTreeMap<u64, VecDeque<Record>>,
+    ended: Vec<Record>,
+}
+
+#[derive(Clone)]
+pub struct Record {
+    pub node: u64,
+    command: String,
+    pub kind: Kind,
+    /// When it was sent, or when the last request before it on its connection succeeded, whichever is later.
+    pub since: u64,
+    pub ended_at: Option<u64>,
+    pub error: Option<Error>,
+}
+
+/// The kinds of request for which the manual has different bounds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    Single,
+    /// Its connection has had another request in flight at the same time.
+    Pipelined,
+    /// With its own timeout, which is 0 for none.
+    Blocking {
+        timeout_ms: u64,
+    },
+    /// It may take minutes, or its client's own link is slow.
+    Untimed,
+}
+
+impl RequestLog {
+    pub fn set_time(&self, now: u64) {
+        self.lock().now = now;
+    }
+
+    pub fn recorder(&self, node: u64) -> Recorder {
+        let mut state = self.lock();
+        state.connections += 1;
+        Recorder {
+            log: self.clone(),
+            connection: state.connections,
+            node,
+        }
+    }
+
+    /// The oldest request without a reply on each connection.
+    pub fn pending(&self) -> Vec<Record> {
+        Vec::from_iter(self.lock().pending.values().map(|queue| queue[0].clone()))
+    }
+
+    /// The requests that have ended since the last call.
+    pub fn take_ended(&self) -> Vec<Record> {
+        std::mem::take(&mut self.lock().ended)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Recorder {
+    pub fn on_send(&self, request: &Request, has_slow_link: bool) {
+        let kind = match request.blocking_timeout_ms() {
+            Some(0) => Kind::Blocking { timeout_ms: 0 },
+            _ if has_slow_link || request.may_take_minutes() => Kind::Untimed,
+            Some(timeout_ms) => Kind::Blocking { timeout_ms },
+            None => Kind::Single,
+        };
+        self.push(&request.command[0], kind);
+    }
+
+    /// Ends the oldest request.
+    pub fn on_reply(&self, reply: &Reply) {
+        let state = &mut *self.log.lock();
+        let Some(queue) = state.pending.get_mut(&self.connection) else {
+            return;
+        };
+        let mut record = queue.pop_front().expect("no queue is empty");
+        record.ended_at = Some(state.now);
+        if let Reply::Error(error) = reply {
+            record.error = Some(error.clone());
+        }
+        match queue.front_mut() {
+            Some(next) if record.error.is_none() || record.kind == Kind::Untimed => next.since = state.now,
+            Some(next) => next.since = next.since.max(record.since),
+            None => _ = state.pending.remove(&self.connection),
+        }
+        state.ended.push(record);
+    }
+
+    /// The node has closed the connection while no request was pending.
+    pub fn on_idle_close(&self, error: &Reply) {
+        self.push("an idle connection", Kind::Untimed);
+        self.on_reply(error);
+    }
+
+    pub fn forget(&self) {
+        self.log.lock().pending.remove(&self.connection);
+    }
+
+    fn push(&self, command: &str, kind: Kind) {
+        let state = &mut *self.log.lock();
+        let queue = state.pending.entry(self.connection).or_default();
+        queue.push_back(Record {
+            node: self.node,
+            command: command.into(),
+            kind,
+            since: state.now,
+            ended_at: None,
+            error: None,
+        });
+        if let Some(previous) = queue.len().checked_sub(2) {
+            for record in queue
+                .range_mut(previous..)
+                .filter(|record| record.kind == Kind::Single)
+            {
+                record.kind = Kind::Pipelined;
+            }
+        }
+    }
+}
+
+impl Record {
+    /// Whether it may wait for ever on a healthy member.
+    pub fn is_endless(&self) -> bool {
+        self.kind == Kind::Blocking { timeout_ms: 0 }
+    }
+}
+
+impl fmt::Debug for Record {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Record {
+            node,
+            command,
+            kind,
+            since,
+            ..
+        } = self;
+        write!(f, "{command} ({kind:?}) on node {node} since {} ms", since / 1000)?;
+        self.error
+            .iter()
+            .try_for_each(|error| write!(f, ", with {error}"))
+    }
+}

@@ -1,0 +1,114 @@
+//! Holds every request to the time and the errors that the current phase allows.
+//!
+//! Bounds are numbers and error codes from the manual. They never depend on why a node was late, so if a check fails,
+//! fix the product or the manual.
+
+use std::collections::BTreeMap;
+
+use raftline::kv::{Code, Error};
+
+use super::{MS, World};
+use crate::simulator::connection::is_end;
+use crate::simulator::request_log::{Kind, Record};
+
+/// Parts of the errors that the workloads provoke, and that depend only on the data.
+const DATA_ERRORS: [&str; 4] = [
+    "there is no lease",
+    "a lease id must be",
+    "BUSYGROUP",
+    "equal or smaller",
+];
+
+/// What the clients of one node may see. Time in which its process is paused does not count.
+#[derive(Clone, Copy)]
+pub(super) struct Bounds {
+    pub(super) reply_ms: u64,
+    /// For a pipelined request, from the last success on its connection.
+    pub(super) pipelined_ms: u64,
+    /// For a blocking command, beyond its own timeout.
+    pub(super) blocking_ms: u64,
+    pub(super) errors: &'static [Code],
+    pub(super) may_close: bool,
+}
+
+/// A phase in which each member has bounds.
+pub(super) struct Strict {
+    /// The name of its check.
+    name: &'static str,
+    bounds: BTreeMap<u64, Bounds>,
+    /// The requests that have ended within their bounds.
+    passed: usize,
+}
+
+impl Bounds {
+    fn limit_ms(&self, kind: Kind) -> Option<u64> {
+        match kind {
+            Kind::Single => Some(self.reply_ms),
+            Kind::Pipelined => Some(self.pipelined_ms),
+            Kind::Blocking { timeout_ms: 0 } | Kind::Untimed => None,
+            Kind::Blocking { timeout_ms } => Some(timeout_ms + self.blocking_ms),
+        }
+    }
+
+    fn allows(&self, error: &Error) -> bool {
+        if is_end(error) {
+            return self.may_close;
+        }
+        self.errors.contains(&error.code) || DATA_ERRORS.iter().any(|text| error.to_string().contains(text))
+    }
+}
+
+impl World {
+    /// Gives each member the bounds for its ID, also for the requests in flight.
+    pub(super) fn impose_bounds(&mut self, name: &'static str, bounds: impl Fn(u64) -> Bounds) {
+        self.check_bounds();
+        self.strict = Some(Strict {
+            name,
+            bounds: self.members().into_iter().map(|id| (id, bounds(id))).collect(),
+            passed: 0,
+        });
+    }
+
+    /// Returns how many requests have ended within the bounds.
+    pub(super) fn lift_bounds(&mut self) -> usize {
+        self.check_bounds();
+        self.strict.take().map_or(0, |strict| strict.passed)
+    }
+
+    /// Checks the pending requests, and those that have ended since the last call.
+    pub(super) fn check_bounds(&mut self) {
+        let (ended, pending) = (self.request_log.take_ended(), self.request_log.pending());
+        for record in ended.iter().chain(&pending) {
+            if let Some(strict) = &self.strict {
+                self.check_strictly(record, strict);
+            }
+        }
+        if let Some(strict) = &mut self.strict {
+            strict.passed += ended.len();
+        }
+    }
+
+    fn check_strictly(&self, record: &Record, strict: &Strict) {
+        let (name, bounds, waited_ms) = (
+            strict.name,
+            strict.bounds[&record.node],
+            self.waited_us(record) / MS,
+        );
+        assert!(
+            record.error.as_ref().is_none_or(|error| bounds.allows(error)),
+            "{name}: this error is not allowed: {record:?}"
+        );
+        if let Some(limit_ms) = bounds.limit_ms(record.kind) {
+            assert!(
+                waited_ms < limit_ms,
+                "{name}: a request has taken {waited_ms} ms, and may take {limit_ms}: {record:?}"
+            );
+        }
+    }
+
+    /// How long a request has waited since its node's last pause.
+    fn waited_us(&self, record: &Record) -> u64 {
+        let since = record.since.max(self.nodes[&record.node].paused_until);
+        record.ended_at.unwrap_or(self.now).saturating_sub(since)
+    }
+}
