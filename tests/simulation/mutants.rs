@@ -105,7 +105,7 @@ fn check(arguments: &Arguments) -> bool {
     let scripts = scenario::scripts();
     std::panic::set_hook(Box::new(|info| LAST_PANIC.set(text_of(info.payload()))));
     for seed in 0..arguments.baseline {
-        for simulation in [run_mixed, world::run_joining, world::run_shard] {
+        for simulation in [run_mixed, run_single_fault, world::run_joining, world::run_shard] {
             require_pass_without_bug(&format!("seed {seed}"), || run(seed, simulation));
         }
     }
@@ -209,6 +209,7 @@ fn find_seed(mutant: Bug, recorded: Option<u64>, arguments: &Arguments) -> (Stri
     let simulation = match mutant.area {
         "node/membership/joining" => world::run_joining,
         _ if mutant.name.starts_with("Shard") => world::run_shard,
+        _ if mutant.name.ends_with("Overruns") => run_single_fault,
         _ => run_mixed,
     };
     let mut runs = 0;
@@ -243,6 +244,10 @@ fn run_script(script: &str) -> Option<String> {
 
 fn run_mixed(seed: u64, trace: bool) -> Result<world::Report, String> {
     world::run_named(seed, [3, 5, 7][(seed % 3) as usize], trace)
+}
+
+fn run_single_fault(seed: u64, trace: bool) -> Result<world::Report, String> {
+    world::run_single_fault(seed, [3, 5, 7][(seed % 3) as usize], trace)
 }
 
 /// Extracts the name of the failed check, or the text of a node's own assertion, from a panic message.

@@ -61,6 +61,9 @@ struct Arguments {
     /// Run the scenario in which a shard redirects foreign keys and is fenced.
     #[arg(long, conflicts_with_all = ["nodes", "joining"])]
     shard: bool,
+    /// Run only the last phase of each seed, which has a single fault.
+    #[arg(long, conflicts_with_all = ["joining", "shard", "scenario", "leases"])]
+    single_fault: bool,
     /// Run the script with this name from tests/simulation/scenarios.
     #[arg(long, value_parser = script, conflicts_with_all = ["nodes", "joining", "shard", "twice"])]
     scenario: Option<String>,
@@ -103,6 +106,7 @@ impl Arguments {
         let once = || match self.joining {
             true => world::run_joining(seed, self.trace),
             false if self.shard => world::run_shard(seed, self.trace),
+            false if self.single_fault => world::run_single_fault(seed, nodes, self.trace),
             false => run(seed, nodes, self.trace),
         };
         let report = once()?;
@@ -152,6 +156,7 @@ struct Sum {
     takeovers: usize,
     local_reads: u64,
     healthy_requests: usize,
+    single_fault_requests: usize,
 }
 
 fn main() -> ExitCode {
@@ -253,6 +258,7 @@ impl Sum {
         self.takeovers += report.takeovers;
         self.local_reads += report.local_reads;
         self.healthy_requests += report.healthy_requests;
+        self.single_fault_requests += report.single_fault_requests;
     }
 
     fn tell(&self, begin: Instant, violations: usize) {
@@ -263,7 +269,7 @@ impl Sum {
              {} failed, {} of unknown outcome; {} entries, {} terms, {} changes of the membership, {} snapshots \
              installed, {} recoveries, {} replays, {} expired fields, {} evicted keys, {} probes of ready nodes, \
              {} takeovers by priority, {} checked waits, {} reads of due keys, {} local reads on followers; \
-             {} requests to healthy clusters; {} histories not judged",
+             {} requests to healthy clusters, {} through single faults; {} histories not judged",
             self.seeds + violations as u64,
             self.latest,
             self.at_least_once,
@@ -286,6 +292,7 @@ impl Sum {
             self.due_reads,
             self.local_reads,
             self.healthy_requests,
+            self.single_fault_requests,
             self.undecided
         );
     }

@@ -2,7 +2,7 @@
 //!
 //! Nothing blocks: events wait in a queue ordered by time, and the clock jumps to the next event. A run first injects a
 //! few kinds of faults, chosen by the seed. Then the faults stop, and the cluster must recover and be consistent with
-//! every reply that it has sent. It must then serve without any error, in the phase `healthy`.
+//! every reply that it has sent. The phases `healthy` and `single_fault` follow, which hold every request to `bounds`.
 //!
 //! `faults` injects the faults, `operator` changes the membership meanwhile, and `twists` adds rare scenarios.
 //! `deadlines` and `readiness` add checks of a cluster that has recovered.
@@ -32,6 +32,7 @@ mod bounds;
 mod cache;
 mod deadlines;
 mod disk_pause;
+mod faultless;
 mod faults;
 mod feeds;
 mod fields;
@@ -50,6 +51,7 @@ mod returns;
 pub mod scenario;
 mod serving;
 mod shard;
+mod single_fault;
 mod time;
 mod twists;
 mod uneven;
@@ -230,8 +232,9 @@ pub struct Report {
     pub takeovers: usize,
     /// Reads that followers served under a lease.
     pub local_reads: u64,
-    /// Requests that were held to the bounds of a healthy cluster.
+    /// Requests that were held to the bounds of a healthy cluster, and to those of a single fault.
     pub healthy_requests: usize,
+    pub single_fault_requests: usize,
     /// Objects for which the linearizability search reached its step limit.
     pub undecided: usize,
     /// A hash of all events and their times.
@@ -305,6 +308,13 @@ pub fn run_shard(seed: u64, trace: bool) -> Result<Report, String> {
     std::panic::catch_unwind(|| shard::run(seed, trace)).map_err(|_| format!("{REPLAY} --first {seed}"))
 }
 
+/// Like [`run_named`], for only the phase with a single fault.
+pub fn run_single_fault(seed: u64, nodes: u64, trace: bool) -> Result<Report, String> {
+    const REPLAY: &str = "cargo run --profile fast --example simulate -- --single-fault --trace --seeds 1";
+    std::panic::catch_unwind(|| single_fault::run(seed, nodes, trace))
+        .map_err(|_| format!("{REPLAY} --first {seed} --nodes {nodes}"))
+}
+
 /// Runs one simulation. Panics if a check fails.
 fn run(seed: u64, nodes: u64, trace: bool) -> Report {
     let mut world = World::new(seed % SCHEDULE_STEP, nodes, trace);
@@ -319,8 +329,19 @@ fn run(seed: u64, nodes: u64, trace: bool) -> Report {
     world.limp();
     world.revive();
     let mut report = world.check_recovered();
+    // The other phases take about as long again, so only every second seed has them.
+    if !seed.is_multiple_of(2) {
+        return world.wind_up(report);
+    }
     world.check_healthy(&mut report);
-    world.wind_up(report)
+    let (report, last) = (world.wind_up(report), single_fault::run(seed, nodes, trace));
+    Report {
+        simulated_us: report.simulated_us + last.simulated_us,
+        single_fault_requests: last.single_fault_requests,
+        undecided: report.undecided + last.undecided,
+        digest: report.digest ^ last.digest,
+        ..report
+    }
 }
 
 impl World {

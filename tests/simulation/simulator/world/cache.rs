@@ -74,6 +74,10 @@ impl Cache {
         if is_used {
             setup.max_pending = setup.max_pending.max(BURST_PENDING);
         }
+        Cache::with_use(is_used, rng)
+    }
+
+    pub fn with_use(is_used: bool, mut rng: Rng) -> Cache {
         let (resident_limit_bytes, value_bytes) = match rng.one_in(4) {
             true => (0, VALUE_BYTES),
             false => (RESIDENT_LIMIT_BYTES, 10 * VALUE_BYTES),
@@ -88,6 +92,15 @@ impl Cache {
             writes: Vec::new(),
             crowded: BTreeSet::new(),
             swept: 0,
+        }
+    }
+
+    /// Configures the limit that the cache fills, unless that is `maxmemory`.
+    pub fn limit(&self, setup: &mut Setup) {
+        match self.resident_limit_bytes {
+            _ if !self.is_used || self.has_maxmemory => {}
+            0 => setup.max_memory_bytes = MAX_MEMORY_BYTES,
+            bytes => setup.resident_limit_bytes = bytes,
         }
     }
 
@@ -131,24 +144,25 @@ fn write(key: &str, bytes: u64, has_ttl: bool) -> Request {
 
 impl World {
     pub(super) fn has_cache(&self) -> bool {
-        // The readiness scenario writes more than the limit.
-        self.cache.is_used && self.readiness.apply_written_bytes().is_none()
+        self.cache.is_used
     }
 
     /// Call it before the nodes start.
     pub(super) fn begin_cache(&mut self) {
+        // The readiness scenario writes more than the limit.
+        self.cache.is_used &= self.readiness.apply_written_bytes().is_none();
         if self.has_cache() {
             self.cache.has_maxmemory &= self.setup.max_feature_level.is_none();
-            match self.cache.resident_limit_bytes {
-                _ if self.cache.has_maxmemory => {}
-                0 => self.setup.max_memory_bytes = MAX_MEMORY_BYTES,
-                bytes => self.setup.resident_limit_bytes = bytes,
-            }
+            self.cache.limit(&mut self.setup);
             self.setup.execution_limits = Some((EXECUTION_BYTES, self.setup.request_timeout_ms * 3 / 2));
-            // Long values outside the cache could fill the memory for good.
-            self.clients.long_one_in = u64::MAX;
-            self.at(100 * MS, Event::FillCache);
+            self.start_cache_client();
         }
+    }
+
+    pub(super) fn start_cache_client(&mut self) {
+        // Long values outside the cache could fill the memory for good.
+        self.clients.long_one_in = u64::MAX;
+        self.at(100 * MS, Event::FillCache);
     }
 
     pub(super) fn on_fill_cache(&mut self) {

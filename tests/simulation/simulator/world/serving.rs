@@ -19,6 +19,9 @@ const READ_US: u64 = 20;
 const PAUSE_MIN_US: u64 = 5 * MS;
 const PAUSE_MAX_US: u64 = 80 * MS;
 
+/// What that, and the iterations that follow a timer, can add to a deadline.
+pub(super) const TIMER_DELAY_MS: u64 = PAUSE_MAX_US / MS + 20;
+
 impl Process {
     /// When its connections must run next.
     pub(super) fn next_serve(&mut self, now: u64) -> u64 {

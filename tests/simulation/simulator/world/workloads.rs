@@ -59,7 +59,7 @@ impl World {
             }
         }
         if level >= FeatureLevel::V4 && self.has_cache() {
-            self.at(self.now, Event::FillCache);
+            self.start_cache_client();
         }
     }
 

@@ -9,14 +9,11 @@
 //! | `with buffers tiny` | Messages, windows and batches hold only a few entries. |
 //! | `with drift PERCENT` | The checks of leases and TTLs allow for clocks that drift by this much, as in `10%`. |
 
-use raftline::kv::FeatureLevel;
 use raftline::node::ReadMode;
 
 use super::{number, ppm};
-use crate::simulator::elections::Elections;
-use crate::simulator::node::{self, Leases, Node, Setup};
-use crate::simulator::request::Request;
-use crate::simulator::world::{Event, MS, SWEEP_US, World};
+use crate::simulator::node::{Leases, Setup};
+use crate::simulator::world::World;
 
 pub(super) struct Settings {
     nodes: u64,
@@ -48,34 +45,6 @@ impl Settings {
 
     /// Returns an idle cluster that node 1 leads.
     pub(super) fn start(&self, seed: u64, trace: bool) -> World {
-        let mut world = World::new(seed, self.nodes, trace);
-        world.setup = self.setup.clone();
-        world.checker.elections = Elections::new(self.setup.drift_max_ppm);
-        (world.time.is_synchronized, world.uneven.wrong_clock) = (true, None);
-        for id in world.ids() {
-            let node = Node::new(
-                id,
-                &self.setup,
-                node::first_membership(self.nodes),
-                &mut world.rng,
-            );
-            world.nodes.insert(id, node);
-            world.at(0, Event::Start(id));
-        }
-        world.calm_down();
-        let network = &mut world.network;
-        (network.may_stall, network.times_out, network.style.is_tcp) = (false, false, true);
-        world.at(SWEEP_US, Event::Sweep);
-        let level = self
-            .setup
-            .max_feature_level
-            .map_or(FeatureLevel::LATEST, FeatureLevel);
-        while !world.nodes[&1].is_leader() || world.readers.store().level() < level {
-            assert!(world.now < 60_000 * MS, "liveness: the cluster does not start");
-            world.run_until(world.now + 500 * MS);
-            world.call_node(1, Request::transfer(Some(1)));
-        }
-        world.run_until(world.now + 1000 * MS);
-        world
+        World::without_faults(seed, self.nodes, self.setup.clone(), trace)
     }
 }
