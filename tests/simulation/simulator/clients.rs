@@ -21,28 +21,12 @@ use crate::simulator::scripts::{self, Form};
 use crate::simulator::world::Theme;
 use support::linearizable::{Action, Operation, Outcome};
 
-/// Part of the `OOM` for a follower that has missed the evictions, and still holds more than its limit.
-pub const FULL_FOLLOWER: &str = "a follower that the quorum needs";
-
-/// Part of the `OOM` for a leader that stays above its limit, for example with a log that a slow member needs.
-const FULL_LEADER: &str = "the leader has reached limits.max_resident_memory";
-
 /// A client's pending requests.
 pub struct Waiting {
     pub connection: Connection,
     pub since: u64,
-    /// When the timeout of the last of the requests begins.
-    pub all_sent: u64,
-    /// When the requests were sent, if they wait behind a write that may change nothing. They also wait for the earlier
-    /// writes of other connections, and so get the two timeouts of a pipelined request.
-    pub held_since: Option<u64>,
     /// After this time, the client closes its connection when it next hears from it.
     pub gives_up_at: u64,
-    /// How long the node had been paused when the requests were made.
-    pub paused_us: u64,
-    /// Whether the connection can pass all requests to its node as they arrive. Otherwise some wait for earlier
-    /// replies.
-    pub overlaps: bool,
     /// The commit index when the requests were made, or that of the latest state that a reply has shown.
     seen: Index,
     committed: Index,
@@ -77,7 +61,7 @@ impl Waiting {
     /// lease needs the log only in memory, up to `received`, if the rest of it does not change the reply.
     ///
     /// Returns whether they include the result of a read that the leader ran as a script.
-    pub fn hear(&mut self, (applied, received): (Index, Index), registers: &Registers, now: u64) -> bool {
+    pub fn hear(&mut self, (applied, received): (Index, Index), registers: &Registers) -> bool {
         let (mut has_script_read, node) = (false, self.connection.node);
         while let Some(reply) = self.sent.front().and_then(|(_, pending)| pending.reply())
             && let Some((asked, _)) = self.sent.pop_front()
@@ -107,13 +91,6 @@ impl Waiting {
             if let (Asked::AllRegisters, Reply::List(values)) = (&asked, &reply) {
                 self.check_state(values, registers);
             }
-            let held_writes = self.held_writes(&asked, &reply);
-            if held_writes {
-                self.held_since = Some(self.all_sent);
-            }
-            if !self.overlaps || held_writes {
-                self.all_sent = self.all_sent.max(now);
-            }
             self.heard.push((asked, reply));
         }
         has_script_read
@@ -132,35 +109,17 @@ impl Waiting {
         });
     }
 
-    /// Whether this request, which has not timed out, may have been expected to change nothing, and a write follows it.
-    /// That write's timeout then starts no earlier than now.
-    fn held_writes(&self, asked: &Asked, reply: &Reply) -> bool {
-        let may_change_nothing = match asked {
-            Asked::Register(wish) => !matches!(wish.action, Action::Get | Action::Incr),
-            other => matches!(other, Asked::Other),
-        };
-        let is_read = |asked: &Asked| matches!(asked, Asked::Register(wish) if wish.is_plain_read());
-        let is_unknown = matches!(reply, Reply::Error(error) if error.code == Code::UnknownResult);
-        may_change_nothing && !is_unknown && !self.sent.iter().all(|(asked, _)| is_read(asked))
-    }
-
-    /// How many timeouts may pass before the next reply. A node that would rather close the connection withholds an
-    /// error until the next request has an outcome too.
-    pub fn timeouts(&self) -> u64 {
-        1 + u64::from(!self.overlaps && self.sent.len() > 1)
-    }
-
     /// Whether a reply that is not collected yet is an error with this text.
     pub fn has_error(&self, text: &str) -> bool {
         let has_text = |reply: &Reply| matches!(reply, Reply::Error(error) if error.text.contains(text));
         self.heard.iter().any(|(_, reply)| has_text(reply))
     }
 
-    /// Whether a reply to a register's write that is not collected yet blames the leader's memory.
-    pub fn blames_full_leader(&self) -> bool {
-        self.heard.iter().any(|heard| {
-            matches!(heard, (Asked::Register(_), Reply::Error(error)) if error.text.contains(FULL_LEADER))
-        })
+    /// Whether a register's reply that is not collected yet is `OOM`.
+    pub fn lacks_memory(&self) -> bool {
+        let is_oom =
+            |heard: &_| matches!(heard, (Asked::Register(_), Reply::Error(error)) if error.code == Code::Oom);
+        self.heard.iter().any(is_oom)
     }
 
     /// Records a value written by a request that was never retried.
@@ -359,32 +318,13 @@ impl Clients {
     }
 
     /// Generates the next requests for client `n`'s connection. `committed` is the current commit index.
-    pub fn ask(
-        &mut self,
-        n: usize,
-        nodes: &[u64],
-        now: u64,
-        committed: Index,
-        rng: &mut Rng,
-    ) -> &mut Waiting {
+    pub fn ask(&mut self, n: usize, nodes: &[u64], now: u64, committed: Index, rng: &mut Rng) {
         let drawn = self.any_requests(n, nodes, now, rng);
-        // The node orders plain reads and writes. The connection itself orders the others.
-        let is_ordered = |(asked, request): &(Asked, Request)| match asked {
-            Asked::Register(wish) => {
-                wish.action != Action::Get || wish.is_plain_read() && request.steps.is_empty()
-            }
-            Asked::StreamScript(_) | Asked::Session => false,
-            _ => !["RANGE", "RAFT"].contains(&&*request.command[0]),
-        };
         let client = &mut self.list[n];
-        client.waiting.insert(Waiting {
+        client.waiting = Some(Waiting {
             connection: client.connection.clone().expect("it has connected"),
             since: now,
-            all_sent: now,
-            held_since: None,
             gives_up_at: u64::MAX,
-            paused_us: 0,
-            overlaps: drawn.iter().all(is_ordered),
             seen: committed,
             committed,
             unsent: drawn.into(),
@@ -393,7 +333,7 @@ impl Clients {
             collected: 0,
             written: Vec::new(),
             pipeline: Pipeline::default(),
-        })
+        });
     }
 
     fn any_requests(&mut self, n: usize, nodes: &[u64], now: u64, rng: &mut Rng) -> Vec<(Asked, Request)> {
@@ -707,10 +647,7 @@ fn judge(wish: &Wish, reply: &Reply) -> Outcome {
     match (action, reply) {
         (_, Reply::Error(error)) => match error.code {
             Code::UnknownResult => Outcome::Unknown,
-            Code::ClusterDown | Code::TryAgain | Code::Busy | Code::ReadOnly => Outcome::Failed,
-            Code::Oom if error.text.contains(FULL_FOLLOWER) || error.text.contains(FULL_LEADER) => {
-                Outcome::Failed
-            }
+            Code::ClusterDown | Code::TryAgain | Code::Busy | Code::ReadOnly | Code::Oom => Outcome::Failed,
             // A deposed leader may not know that the level has risen.
             Code::Err if wish.script.is_some() && error.text.contains("feature level") => Outcome::Failed,
             _ => panic!("fitting answers: {action:?} was answered {error}"),

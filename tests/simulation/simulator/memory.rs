@@ -29,16 +29,6 @@ impl Memory {
         })
     }
 
-    /// Whether requests take the whole tenth of the limit that separates a full node from a critical one.
-    pub fn is_crowded<C>(&self, machine: &Replica<C>) -> bool {
-        let mut accounts = machine.memory_accounts().into_iter();
-        accounts.any(|(name, bytes)| name == "requests" && bytes >= self.limit_bytes / 10)
-    }
-
-    pub fn exceeds_limit(&self) -> bool {
-        self.resident_bytes > self.limit_bytes
-    }
-
     pub fn measure<C>(&mut self, machine: &Replica<C>, now_us: u64, inputs: &mut Inputs) {
         if now_us < self.due_us {
             return;

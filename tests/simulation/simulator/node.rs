@@ -284,9 +284,10 @@ pub struct Node {
     clock: Clock,
     /// The error of its wall clock.
     pub wall_offset_ms: i64,
-    /// When the current pause ends, and the total time paused.
+    /// When the current pause ends.
     pub paused_until: u64,
-    pub paused_us: u64,
+    /// When an iteration last began with a known leader.
+    pub led_at: u64,
     pub version: Version,
     /// The feature level that its process requires of peers.
     pub required_level: u32,
@@ -344,7 +345,7 @@ impl Node {
             clock,
             wall_offset_ms: rng.below(2000) as i64 - 1000,
             paused_until: 0,
-            paused_us: 0,
+            led_at: 0,
             version: Version::Current,
             required_level: 1,
             free_bytes_max: u64::MAX,
@@ -560,6 +561,9 @@ impl Node {
         let now = self.now(now_us);
         let process = self.process.as_mut().expect("a process");
         process.has_run = true;
+        if process.machine().raft().leader().is_some() {
+            self.led_at = now_us;
+        }
         process
             .exchanges
             .retain(|(_, expires_us, _)| now_us < *expires_us);
@@ -618,12 +622,6 @@ impl Node {
     pub fn take_effects(&mut self) -> Vec<Effect> {
         let process = self.process.as_mut();
         process.map_or(Vec::new(), |process| std::mem::take(&mut process.effects.list))
-    }
-
-    /// The total time for which it has been paused so far.
-    pub fn paused_by(&self, now_us: u64) -> u64 {
-        self.paused_us
-            .saturating_sub(self.paused_until.saturating_sub(now_us))
     }
 
     /// Stops the engine, which replies to all pending requests.

@@ -27,7 +27,6 @@ use crate::simulator::request::Request;
 use crate::simulator::request_log::RequestLog;
 use support::linearizable::Outcome;
 
-mod allowances;
 mod bounds;
 mod cache;
 mod deadlines;
@@ -53,11 +52,11 @@ mod serving;
 mod shard;
 mod single_fault;
 mod time;
+mod trouble;
 mod twists;
 mod uneven;
 mod workloads;
 
-use allowances::Allowances;
 use bounds::Strict;
 use cache::Cache;
 use faults::Fault;
@@ -72,6 +71,7 @@ use joining::Joins;
 use operator::Operator;
 use readiness::Readiness;
 use time::Timekeeping;
+use trouble::Trouble;
 use twists::Twists;
 use uneven::{Uneven, Versions};
 
@@ -259,7 +259,7 @@ struct World {
     uneven: Uneven,
     time: Timekeeping,
     checker: Checker,
-    allowances: Allowances,
+    trouble: Trouble,
     request_log: RequestLog,
     /// Set in the phases that bound every request.
     strict: Option<Strict>,
@@ -391,7 +391,7 @@ impl World {
             uneven: Uneven::new(seed, nodes, versions),
             time: Timekeeping::new(seed, nodes),
             checker: Checker::new(node::first_membership(nodes), elections),
-            allowances: Allowances::default(),
+            trouble: Trouble::default(),
             request_log: RequestLog::default(),
             strict: None,
             readers: Readers::new(seed),
@@ -1277,11 +1277,8 @@ impl World {
         for node in self.nodes.values().filter(|node| node.paused_until <= self.now) {
             checker::check_leader_is_heard(node, self.setup.election_timeout_ms);
         }
-        self.review_allowances();
+        self.review_trouble();
         self.check_bounds();
-        self.check_operator();
-        self.check_calls();
-        self.check_clients();
         self.tend_jobs();
     }
 

@@ -7,8 +7,10 @@ use std::collections::BTreeMap;
 
 use raftline::kv::{Code, Error};
 
+use super::serving::TIMER_DELAY_MS;
 use super::{MS, World};
 use crate::simulator::connection::is_end;
+use crate::simulator::node::slowest_us;
 use crate::simulator::request_log::{Kind, Record};
 
 /// Parts of the errors that the workloads provoke, and that depend only on the data.
@@ -79,8 +81,9 @@ impl World {
     pub(super) fn check_bounds(&mut self) {
         let (ended, pending) = (self.request_log.take_ended(), self.request_log.pending());
         for record in ended.iter().chain(&pending) {
-            if let Some(strict) = &self.strict {
-                self.check_strictly(record, strict);
+            match &self.strict {
+                Some(strict) => self.check_strictly(record, strict),
+                None => self.check_leaderless(record),
             }
         }
         if let Some(strict) = &mut self.strict {
@@ -104,6 +107,20 @@ impl World {
                 "{name}: a request has taken {waited_ms} ms, and may take {limit_ms}: {record:?}"
             );
         }
+    }
+
+    /// Overlapping faults have only this bound: a node that has known no leader since a request arrived ends it within
+    /// two timeouts.
+    fn check_leaderless(&self, record: &Record) {
+        let limit_us = slowest_us(2 * self.setup.request_timeout_ms * MS, self.setup.drift_max_ppm);
+        let waited_us = self.waited_us(record);
+        assert!(
+            record.kind == Kind::Untimed
+                || self.nodes[&record.node].led_at >= record.since
+                || waited_us < limit_us + TIMER_DELAY_MS * MS,
+            "a node without a leader replies: a request has taken {} ms: {record:?}",
+            waited_us / MS
+        );
     }
 
     /// How long a request has waited since its node's last pause.

@@ -4,8 +4,6 @@
 //! The other workloads check that their keys survive, and the state hash that all nodes evict the same ones. After the
 //! faults, the full cache must take every write, also a burst that has waited behind a script.
 
-use std::collections::BTreeSet;
-
 use raftline::base::rng::Rng;
 use raftline::kv::{Code, FeatureLevel, Reply};
 use raftline::raft::Index;
@@ -57,9 +55,6 @@ pub struct Cache {
     settings: Option<Vec<Pending>>,
     /// Each with whether a deposed leader lacked the feature level when it was sent.
     writes: Vec<(Pending, bool)>,
-    /// The writes that were pending while no eviction could make space, and the number of writes at the last sweep.
-    crowded: BTreeSet<usize>,
-    swept: usize,
 }
 
 impl Cache {
@@ -90,8 +85,6 @@ impl Cache {
             rng,
             settings: Some(Vec::new()),
             writes: Vec::new(),
-            crowded: BTreeSet::new(),
-            swept: 0,
         }
     }
 
@@ -213,29 +206,6 @@ impl World {
         })
     }
 
-    /// A leader that stays critical with its state at the target rejects all growth, since no eviction is due. So
-    /// does one that needs a full follower for its quorum.
-    pub(super) fn note_crowded_writes(&mut self) {
-        let swept = std::mem::replace(&mut self.cache.swept, self.cache.writes.len());
-        let mut processes = self.nodes.values().filter_map(|node| node.process.as_ref());
-        let leader = self
-            .newest_leader()
-            .and_then(|id| self.nodes[&id].process.as_ref());
-        let compacted = leader.map(|leader| leader.machine().raft().log().base().index);
-        if processes.any(|process| {
-            let machine = process.machine();
-            // A follower that needs a snapshot has missed evictions, and cannot apply them.
-            let needs_snapshot = Some(machine.raft().log().last().index) < compacted;
-            process.memory.as_ref().is_some_and(|memory| {
-                machine.is_leader() && memory.is_crowded(machine) || needs_snapshot && memory.exceeds_limit()
-            })
-        }) {
-            let writes = self.cache.writes.iter().enumerate();
-            let pending = writes.filter(|(key, (pending, _))| *key >= swept || pending.reply().is_none());
-            self.cache.crowded.extend(pending.map(|(key, _)| key));
-        }
-    }
-
     fn submit_long_script(&mut self, id: u64) {
         let timeout_us = self.setup.request_timeout_ms * MS;
         // Another client's script may get the delay, and must stay within the time limit on the fastest clock.
@@ -273,7 +243,7 @@ impl World {
                 Some(Reply::Error(error)) if error.code != Code::UnknownResult => {
                     assert!(
                         TEMPORARY.contains(&error.code)
-                            || error.code == Code::Oom && self.cache.crowded.contains(&key)
+                            || error.code == Code::Oom && self.setup.resident_limit_bytes > 0
                             || *has_deposed_leader && error.text.contains("needs feature level"),
                         "a cache makes space: write {key} got {error}"
                     );

@@ -334,7 +334,6 @@ impl World {
         let until = self.now + pause;
         self.note_trouble(until);
         let node = self.node(id);
-        node.paused_us += pause;
         node.paused_until = node.paused_until.max(until);
     }
 

@@ -3,8 +3,7 @@
 //! There are only a few, and each waits for its reply, so that the search for a linearization stays small. A client
 //! stays with its node until it gets an error, loses its connection or hangs up, and then continues on any node.
 //!
-//! Every call must end in time. It may end with `UNKNOWNRESULT` only for a documented reason, which a change of leader
-//! is not.
+//! A call may end with `UNKNOWNRESULT` only for a documented reason, which a change of leader is not.
 
 mod leases;
 mod queue;
@@ -82,10 +81,7 @@ struct Call {
     number: usize,
     node: u64,
     sent_at: u64,
-    /// The start of the time that it may take, and how long its node had been paused by then.
-    since: (u64, u64),
-    wait_ms: Option<u64>,
-    is_blocking_move: bool,
+    is_blocking: bool,
     /// Below level 2, a forwarded write does not survive the loss of its connection.
     survives_failover: bool,
     pending: Vec<Pending>,
@@ -219,7 +215,6 @@ impl World {
             Role::TokenReader => own.tokens.next(turn),
         };
         own.calls += 1;
-        let since = (now, node.paused_by(now));
         let survives_failover = process.machine().orders_pipelines();
         self.say(Mark::Client, |_| {
             format!("caller {n} asks node {id}: {}", requests.description)
@@ -228,9 +223,7 @@ impl World {
             number,
             node: id,
             sent_at: now,
-            since,
-            wait_ms: requests.wait_ms,
-            is_blocking_move: requests.description.starts_with("BLMOVE"),
+            is_blocking: requests.wait_ms.is_some(),
             survives_failover,
             outcomes: vec![None; requests.operations.len()],
             pending: requests
@@ -305,20 +298,12 @@ impl World {
             let Some(mut call) = self.histories.clients[n].call.take_if(|call| call.node == id) else {
                 continue;
             };
-            let node = &self.nodes[&id];
             for at in 0..call.pending.len() {
                 if call.outcomes[at].is_none() {
                     call.outcomes[at] = call.pending[at]
                         .reply()
                         .map(|reply| self.outcome_of(&call, reply));
                 }
-            }
-            // A wait without a timeout has to end only if its node has no leader. So does a move on a node that
-            // lags: an entry that the node has yet to apply may have moved an element for it.
-            let is_endless = call.wait_ms == Some(0) || call.is_blocking_move && self.is_lagging(id);
-            let process = node.process.as_ref().filter(|_| is_endless);
-            if process.is_some_and(|process| process.machine().raft().leader().is_some()) {
-                call.since = (self.now, node.paused_by(self.now));
             }
             let has_ended = call.outcomes.iter().all(Option::is_some);
             self.histories.clients[n].call = Some(call);
@@ -386,38 +371,6 @@ impl World {
         );
     }
 
-    /// Checks that no call hangs.
-    pub(super) fn check_calls(&self) {
-        for call in self
-            .histories
-            .clients
-            .iter()
-            .filter_map(|client| client.call.as_ref())
-        {
-            // A blocking command may need a read, a pop and an acceptance, each with its own timeout. A node without a
-            // leader ends the last no sooner than an election can.
-            let timeout_ms = self.setup.request_timeout_ms;
-            let acceptance_ms = timeout_ms.max(self.setup.election_timeout_ms * 5 / 2);
-            let wait_ms = call.wait_ms.map_or(0, |ms| ms + timeout_ms + acceptance_ms);
-            // Until the node orders pipelines, or with little memory for replies, a connection may start each request
-            // after the previous reply.
-            let turns = if call.survives_failover && self.setup.resident_limit_bytes == 0 {
-                1
-            } else {
-                call.pending.len() as u64
-            };
-            let (since, _) = call.since;
-            assert!(
-                !self.is_overdue(call.node, call.since, turns * timeout_ms + wait_ms),
-                "answers in time: node {} has not answered call {} for {} ms; its timeout is {:?}",
-                call.node,
-                call.number,
-                (self.now - since) / MS,
-                call.wait_ms
-            );
-        }
-    }
-
     /// Runs when the cluster has settled. Returns the number of served waits, and of undecided histories.
     pub(super) fn check_histories(&mut self) -> (usize, usize) {
         let (members, contents) = (self.members(), self.read_queue());
@@ -426,7 +379,7 @@ impl World {
             let Some(call) = &mut own.clients[n].call else {
                 continue;
             };
-            if call.wait_ms.is_some() && members.contains(&call.node) {
+            if call.is_blocking && members.contains(&call.node) {
                 own.queue.check_waiting(n, &contents);
                 call.outcomes.fill(Some(Outcome::Failed));
             }

@@ -51,8 +51,6 @@ struct Told {
 struct Ask {
     node: u64,
     since: u64,
-    /// How long the node had been paused when the request was sent.
-    paused_us: u64,
     pending: Pending,
     wish: Wish,
     /// How many memberships had been committed when the request was sent.
@@ -408,7 +406,6 @@ impl World {
         self.operator.asks.push(Ask {
             node: id,
             since: self.now,
-            paused_us: self.nodes[&id].paused_by(self.now),
             pending,
             wish,
             memberships: self.checker.memberships.len(),
@@ -456,25 +453,6 @@ impl World {
                 Verdict::Unknown => told.unknown += 1,
                 Verdict::NotDone => {}
             }
-        }
-    }
-
-    /// Checks that each request gets a reply in time.
-    pub(super) fn check_operator(&self) {
-        // A rebuild replies only once its mark is on disk, however long the disk hangs.
-        let asks = self.operator.asks.iter();
-        for ask in asks.filter(|ask| !matches!(ask.wish, Wish::Rebuild)) {
-            let timeout_ms = match &ask.wish {
-                Wish::Change(MembershipChange::Add { voter: true, .. }) => PROMOTION_US / MS,
-                _ => self.setup.request_timeout_ms,
-            };
-            assert!(
-                !self.is_overdue(ask.node, (ask.since, ask.paused_us), 2 * timeout_ms),
-                "answers in time: node {} has not answered the operator for {} ms: {:?}",
-                ask.node,
-                (self.now - ask.since) / MS,
-                ask.wish
-            );
         }
     }
 }

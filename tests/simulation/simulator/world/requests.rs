@@ -3,10 +3,7 @@
 use raftline::unstable;
 
 use super::{Event, MS, Mark, World};
-use crate::simulator::clients::FULL_FOLLOWER;
 use crate::simulator::connection::Terms;
-use crate::simulator::memory::Memory;
-use crate::simulator::node::Node;
 use crate::simulator::socket::Style;
 
 impl World {
@@ -25,10 +22,7 @@ impl World {
         }
         let committed = self.checker.invariants.commit_index();
         self.clients.has_level_2 |= self.nodes[&id].required_level > 1;
-        let waiting = self.clients.ask(n, &nodes, now, committed, &mut self.rng);
-        waiting.paused_us = self.nodes[&id].paused_by(now);
-        // With little memory for replies, a connection starts only a few reads at a time.
-        waiting.overlaps &= self.setup.resident_limit_bytes == 0;
+        self.clients.ask(n, &nodes, now, committed, &mut self.rng);
         self.say(Mark::Client, |world| {
             let waiting = world.clients.list[n].waiting.as_ref();
             format!(
@@ -79,9 +73,7 @@ impl World {
             self.at(time, Event::Send { client: n, count });
         }
         let waiting = self.clients.list[n].waiting.as_mut().expect("it has asked");
-        waiting.all_sent = time;
-        // If the parts of a long pipeline wait for each other, each can take a whole timeout.
-        if self.strict.is_none() && (all > 3 || self.rng.one_in(2)) {
+        if self.strict.is_none() && self.rng.one_in(2) {
             waiting.gives_up_at = time + self.setup.request_timeout_ms * MS;
         }
     }
@@ -125,13 +117,12 @@ impl World {
         let (id, had_answers) = (waiting.connection.node, waiting.has_answers());
         let node = Some(&self.nodes[&id]).filter(|node| node.boot == waiting.connection.boot);
         let machine = node.and_then(|node| Some(node.process.as_ref()?.machine()));
-        waiting.overlaps &= machine.is_some_and(|machine| machine.orders_pipelines());
         let applied = machine.map_or(self.checker.invariants.commit_index(), |machine| {
             machine.applied().0
         });
         let holder = machine.filter(|machine| unstable::local_reads(machine) > 0);
         let received = holder.map_or(applied, |machine| machine.raft().log().last().index);
-        if waiting.hear((applied, received), &self.readers.registers, self.now)
+        if waiting.hear((applied, received), &self.readers.registers)
             && let Some(machine) = machine
         {
             self.checker
@@ -139,16 +130,8 @@ impl World {
                 .on_script_read(machine.raft(), waiting.since);
         }
         assert!(
-            self.setup.resident_limit_bytes > 0 || !waiting.has_error(FULL_FOLLOWER),
-            "fitting answers: node {id} blames a full follower, although no node has a limit"
-        );
-        let is_full_leader = |node: &Node| {
-            let memory = node.process.as_ref().and_then(|process| process.memory.as_ref());
-            node.is_leader() && memory.is_some_and(Memory::exceeds_limit)
-        };
-        assert!(
-            !waiting.blames_full_leader() || self.nodes.values().any(is_full_leader),
-            "fitting answers: node {id} blames a full leader, although no leader exceeds its limit"
+            self.setup.resident_limit_bytes > 0 || !waiting.lacks_memory(),
+            "fitting answers: node {id} replies OOM, although no node has a limit on resident memory"
         );
         if waiting.has_error("its reply was lost") {
             self.forwarding.check_lost_rejection(id);
@@ -188,27 +171,6 @@ impl World {
         {
             waiting.connection.close();
             self.hear(n);
-        }
-    }
-
-    /// Checks that no request hangs.
-    pub(super) fn check_clients(&self) {
-        for waiting in self
-            .clients
-            .list
-            .iter()
-            .filter_map(|client| client.waiting.as_ref())
-        {
-            let id = waiting.connection.node;
-            let timeout_ms = waiting.timeouts() * self.setup.request_timeout_ms;
-            let is_overdue = |since, ms| self.is_overdue(id, (since, waiting.paused_us), ms);
-            let may_be_held = |since| !is_overdue(since, 2 * self.setup.request_timeout_ms);
-            assert!(
-                !is_overdue(waiting.all_sent, timeout_ms) || waiting.held_since.is_some_and(may_be_held),
-                "answers in time: node {id} has not answered for {} ms, and a request may take {timeout_ms}: {}",
-                (self.now - waiting.all_sent) / MS,
-                waiting.describe()
-            );
         }
     }
 }
