@@ -89,7 +89,7 @@ fn main() -> ExitCode {
         // Both profiles optimize the copy, however this launcher was built.
         let profile = if cfg!(debug_assertions) { "test" } else { "fast" };
         let status = patcher::cargo("run")
-            .args(["--profile", profile, "--"])
+            .args(["--config", ".ci/optimized.toml", "--profile", profile, "--"])
             .args(std::env::args_os().skip(1))
             .status();
         status.expect("failed to start cargo").success()

@@ -1,13 +1,14 @@
 //! Runs the cluster simulation for a range of seeds:
 //!
 //! ```sh
-//! cargo run --profile fast --example simulate -- --seeds 100000                # of 3, 5 and 7 nodes in turn
-//! cargo run --profile fast --example simulate -- --minutes 60                  # from a random first seed
-//! cargo run --profile fast --example simulate -- --seeds 1000 --nodes 5 --first 4711
-//! cargo run --profile fast --example simulate -- --seeds 5000 --leases         # lease reads and drifting clocks
-//! cargo run --profile fast --example simulate -- --seeds 10000 --joining       # short runs with cluster.auto_join
-//! cargo run --profile fast --example simulate -- --seeds 10000 --shard         # a shard that is fenced under faults
-//! cargo run --profile fast --example simulate -- --scenario deposed_leader     # a script, with other random delays
+//! cargo simulate --seeds 100000                # of 3, 5 and 7 nodes in turn
+//! cargo simulate --minutes 60                  # from a random first seed
+//! cargo simulate --seeds 1000 --nodes 5 --first 4711
+//! cargo simulate --seeds 5000 --leases         # lease reads and drifting clocks
+//! cargo simulate --seeds 10000 --joining       # short runs with cluster.auto_join
+//! cargo simulate --seeds 10000 --shard         # a shard that is fenced under faults
+//! cargo simulate --seeds 1000 --single-fault   # only the last phase of each seed
+//! cargo simulate --scenario deposed_leader     # a script, with other random delays
 //! ```
 //!
 //! Stops at the first failing seed, and prints the command that replays it and the path of its trace. With

@@ -298,19 +298,19 @@ pub fn run_named(seed: u64, nodes: u64, trace: bool) -> Result<Report, String> {
 
 /// Like [`run_named`], for the scenario of `cluster.auto_join`.
 pub fn run_joining(seed: u64, trace: bool) -> Result<Report, String> {
-    const REPLAY: &str = "cargo run --profile fast --example simulate -- --joining --trace --seeds 1";
+    const REPLAY: &str = "cargo simulate --joining --trace --seeds 1";
     std::panic::catch_unwind(|| joining::run(seed, trace)).map_err(|_| format!("{REPLAY} --first {seed}"))
 }
 
 /// Like [`run_named`], for the scenario of a shard.
 pub fn run_shard(seed: u64, trace: bool) -> Result<Report, String> {
-    const REPLAY: &str = "cargo run --profile fast --example simulate -- --shard --trace --seeds 1";
+    const REPLAY: &str = "cargo simulate --shard --trace --seeds 1";
     std::panic::catch_unwind(|| shard::run(seed, trace)).map_err(|_| format!("{REPLAY} --first {seed}"))
 }
 
 /// Like [`run_named`], for only the phase with a single fault.
 pub fn run_single_fault(seed: u64, nodes: u64, trace: bool) -> Result<Report, String> {
-    const REPLAY: &str = "cargo run --profile fast --example simulate -- --single-fault --trace --seeds 1";
+    const REPLAY: &str = "cargo simulate --single-fault --trace --seeds 1";
     std::panic::catch_unwind(|| single_fault::run(seed, nodes, trace))
         .map_err(|_| format!("{REPLAY} --first {seed} --nodes {nodes}"))
 }

@@ -1,8 +1,10 @@
-//! Runs a fixed set of seeds through the simulator.
+//! Runs a fixed set of seeds through the simulator: 20 by default, and 190 with `RAFTLINE_ALL_SEEDS=1`.
 //!
 //! `SEED=… NODES=…` replays one run, `TRACE=1` prints its events, and `SEEDS=n` runs the first n seeds.
 
 use std::ops::Range;
+use std::sync::Mutex;
+use std::thread;
 
 use crate::simulator::world::{self, Report};
 
@@ -22,6 +24,31 @@ fn run(seed: u64, nodes: u64) -> Report {
     world::run_named(seed, nodes, trace).unwrap_or_else(|again| panic!("{again}"))
 }
 
+/// Chooses a number of seeds. The larger one needs an optimized build.
+fn few_or_all(few: u64, all: u64) -> u64 {
+    if number("RAFTLINE_ALL_SEEDS").is_some_and(|value| value > 0) {
+        all
+    } else {
+        few
+    }
+}
+
+/// The reports are in no particular order.
+fn run_on_all_cores(nodes: u64, seeds: Range<u64>) -> Vec<Report> {
+    let seeds = Mutex::new(seeds);
+    let work =
+        || Vec::from_iter(std::iter::from_fn(|| seeds.lock().unwrap().next()).map(|seed| run(seed, nodes)));
+    thread::scope(|scope| {
+        let cores = thread::available_parallelism().map_or(1, usize::from);
+        let workers = Vec::from_iter((0..cores).map(|_| scope.spawn(work)));
+        Vec::from_iter(
+            workers
+                .into_iter()
+                .flat_map(|worker| worker.join().expect("a seed has failed")),
+        )
+    })
+}
+
 fn run_seeds(nodes: u64, seeds: Range<u64>) {
     if number("NODES").is_some_and(|wanted| wanted != nodes) {
         return;
@@ -32,7 +59,7 @@ fn run_seeds(nodes: u64, seeds: Range<u64>) {
     };
     let count = seeds.end - seeds.start;
     let (mut done, mut all, mut undecided, mut jobs, mut deliveries) = (0, 0, 0, 0, 0);
-    let reports: Vec<Report> = seeds.map(|seed| run(seed, nodes)).collect();
+    let reports = run_on_all_cores(nodes, seeds);
     let has = |wanted: fn(&Report) -> usize| count < 150 || reports.iter().any(|report| wanted(report) > 0);
     assert!(has(|report| report.expired_fields), "no hash field expired");
     assert!(has(|report| report.replays), "no start replayed its log");
@@ -63,6 +90,14 @@ fn run_seeds(nodes: u64, seeds: Range<u64>) {
         count < 150 || share(|report| report.evicted_keys > 0) >= 15,
         "few runs filled a cache"
     );
+    assert!(
+        count < 10 || share(|report| report.healthy_requests > 100) >= 35,
+        "few runs had a healthy phase"
+    );
+    assert!(
+        count < 10 || share(|report| report.single_fault_requests > 100) >= 45,
+        "few runs had a single fault"
+    );
     for report in &reports {
         done += report.done;
         jobs += report.jobs;
@@ -91,7 +126,7 @@ fn run_seeds(nodes: u64, seeds: Range<u64>) {
 
 #[test]
 fn worlds_of_three_nodes() {
-    run_seeds(3, 0..150);
+    run_seeds(3, 0..few_or_all(17, 150));
 }
 
 #[test]
@@ -113,12 +148,12 @@ fn more_worlds_of_five_and_seven_nodes() {
 
 #[test]
 fn worlds_of_five_nodes() {
-    run_seeds(5, 0..30);
+    run_seeds(5, 0..few_or_all(2, 30));
 }
 
 #[test]
 fn worlds_of_seven_nodes() {
-    run_seeds(7, 0..10);
+    run_seeds(7, 0..few_or_all(1, 10));
 }
 
 #[test]
@@ -129,13 +164,13 @@ fn automatic_joining_never_forms_two_clusters() {
         run(seed);
         return;
     }
-    let count = number("SEEDS").unwrap_or(60);
+    let count = number("SEEDS").unwrap_or(few_or_all(5, 60));
     let changes: usize = (0..count).map(|seed| run(seed).changes).sum();
     assert!(
         count < 30 || changes as u64 > 2 * count,
         "only {changes} membership changes"
     );
-    for seed in 0..3 {
+    for seed in 0..few_or_all(1, 3) {
         assert_eq!(run(seed), run(seed), "seed {seed}");
     }
 }
@@ -145,7 +180,7 @@ fn a_seed_reproduces_the_same_run() {
     if is_asked_for_others() {
         return;
     }
-    for seed in 0..10 {
+    for seed in 0..few_or_all(1, 10) {
         assert_eq!(run(seed, 3), run(seed, 3), "seed {seed}");
     }
 }
