@@ -174,7 +174,7 @@ fn read_tree(root: &Path) -> Tree {
     while let Some(path) = pending.pop() {
         if path.is_file() {
             tree.insert(path.strip_prefix(root).unwrap().into(), fs::read(&path).unwrap());
-        } else if path.is_dir() && !path.ends_with("target") {
+        } else if path.is_dir() && !path.ends_with("target") && !path.ends_with("node_modules") {
             pending.extend(fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()));
         }
     }
