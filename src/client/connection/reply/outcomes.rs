@@ -55,7 +55,7 @@ pub(crate) fn complete(cx: &mut Context<'_>, mut answer: Answer) {
         }
         if was_blocked || error.is_none_or(|error| is_result(error, at)) {
             cx.clock.on_progress();
-        } else {
+        } else if error.is_some_and(is_temporary) {
             cx.clock.on_failure();
         }
         trace.finish(cx.service, cx.session.client(), &mut cx.clock, error, true);
@@ -75,12 +75,16 @@ fn take_report(service: &Service, tracking: Option<&mut Tracking>, ticket: u64, 
 
 /// Whether the error is the result of a write that was committed, which a slow disk may have delayed.
 fn is_result(error: &Error, at: Stamp) -> bool {
+    at != Stamp::default() && !is_temporary(error)
+}
+
+/// Whether the error depends on the state of the cluster, and not on the request or the data.
+fn is_temporary(error: &Error) -> bool {
     use Code::{Busy, ClusterDown, ReadOnly, TryAgain, UnknownResult};
-    at != Stamp::default()
-        && !matches!(
-            error.code,
-            Busy | ClusterDown | ReadOnly | TryAgain | UnknownResult
-        )
+    matches!(
+        error.code,
+        Busy | ClusterDown | ReadOnly | TryAgain | UnknownResult
+    )
 }
 
 #[inline]

@@ -104,3 +104,19 @@ async fn each_request_of_a_client_that_sends_continuously_gets_its_whole_timeout
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn errors_about_the_data_do_not_make_later_requests_late() {
+    let ((client, mut queue), [_, _, reads, _]) = (connect_to_queue(), pipelines());
+    let node = tokio::spawn(async move {
+        let mut served = 0;
+        while let Some(tasks) = queue.recv_tasks().await {
+            sleep(request_timeout() / 2500 * tasks.requests.len() as u32).await;
+            reply_to_all(&tasks, &Reply::error(Code::Err, "the script has failed"));
+            served += tasks.requests.len();
+        }
+        served
+    });
+    replies(client, vec![reads], Duration::ZERO).await;
+    assert_eq!(node.await.unwrap(), 5000);
+}
