@@ -138,6 +138,7 @@ impl Connection {
     pub fn close(&self) {
         let mut wire = self.wire.lock();
         wire.program.recorder.forget();
+        wire.program.is_ended = true;
         wire.close();
     }
 
@@ -246,11 +247,12 @@ impl Program for Session {
                 (_, reply) => panic!("fitting answers: no request can have the reply {reply:?}"),
             }
         }
-        !self.terms.is_brief || !self.expected.is_empty()
+        self.is_ended |= self.terms.is_brief && self.expected.is_empty();
+        !self.is_ended
     }
 
     fn on_end(&mut self, end: End) {
-        if end == End::Orderly && self.expected.is_empty() {
+        if !self.is_ended && self.expected.is_empty() {
             self.recorder
                 .on_idle_close(&Reply::error(Code::ClusterDown, CLOSED));
         }

@@ -46,6 +46,7 @@ pub(super) fn run(seed: u64, nodes: u64, trace: bool) -> Report {
         "{}: an election has ended term {term}",
         row.name
     );
+    world.check_errors_have_ended(row.name);
     world.check_workloads(&mut report);
     world.wind_up(report)
 }
@@ -86,6 +87,17 @@ impl World {
             Target::Any if self.rng.one_in(2) => leader,
             Target::Any | Target::Follower => followers[self.rng.below(followers.len() as u64) as usize],
         }
+    }
+
+    fn check_errors_have_ended(&mut self, name: &'static str) {
+        self.await_ready_members();
+        self.impose_bounds(name, |_| healthy::BOUNDS);
+        for id in self.members() {
+            self.call_node(id, "INCR recovered");
+            self.call_node(id, "GET recovered");
+        }
+        self.lift_bounds();
+        self.settle_pops();
     }
 
     /// Lets the fault last this long.

@@ -108,7 +108,7 @@ pub(super) static TABLE: [Row; 11] = [
             pause_disks_under_pipeline,
             Bounds {
                 errors: &[Busy, ClusterDown, TryAgain, UnknownResult],
-                // Its two writes commit only after the pause.
+                // A move or a group read needs writes that commit only after the pause.
                 blocking_ms: LONG_MS + TIMEOUT_MS,
                 ..ANSWERED
             },
@@ -190,7 +190,12 @@ fn pause_disks(world: &mut World, _: u64) {
 
 fn pause_disks_under_pipeline(world: &mut World, id: u64) {
     world.send_long_pipeline(id);
+    let pop = world.submit(id, "BRPOP empty 1");
     pause_disks_for(world, LONG_MS);
+    assert!(
+        !pop.is_waiting(),
+        "paused disks with a fixed timeout: a pop on node {id} outlasts the pause"
+    );
 }
 
 fn pause_disks_for(world: &mut World, ms: u64) {
