@@ -110,9 +110,13 @@ impl World {
     }
 
     /// Overlapping faults have only this bound: a node that has known no leader since a request arrived ends it within
-    /// two timeouts.
+    /// two timeouts. For a blocking command, each is at least what the manual counts as an election.
     fn check_leaderless(&self, record: &Record) {
-        let limit_us = slowest_us(2 * self.setup.request_timeout_ms * MS, self.setup.drift_max_ppm);
+        let mut timeout_ms = self.setup.request_timeout_ms;
+        if matches!(record.kind, Kind::Blocking { .. }) {
+            timeout_ms = timeout_ms.max(self.setup.election_timeout_ms * 5 / 2);
+        }
+        let limit_us = slowest_us(2 * timeout_ms * MS, self.setup.drift_max_ppm);
         let waited_us = self.waited_us(record);
         assert!(
             record.kind == Kind::Untimed
