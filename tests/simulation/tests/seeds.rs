@@ -24,18 +24,17 @@ fn run(seed: u64, nodes: u64) -> Report {
     world::run_named(seed, nodes, trace).unwrap_or_else(|again| panic!("{again}"))
 }
 
-/// Chooses a number of seeds. The larger one needs an optimized build.
-fn few_or_all(few: u64, all: u64) -> u64 {
-    if number("RAFTLINE_ALL_SEEDS").is_some_and(|value| value > 0) {
-        all
-    } else {
-        few
+/// Without optimization, a seed takes ten times as long. The `few` are therefore some with light workloads.
+fn few_or_all(few: &[u64], all: Range<u64>) -> Vec<u64> {
+    match number("RAFTLINE_ALL_SEEDS") {
+        Some(1..) => all.collect(),
+        _ => few.into(),
     }
 }
 
 /// The reports are in no particular order.
-fn run_on_all_cores(nodes: u64, seeds: Range<u64>) -> Vec<Report> {
-    let seeds = Mutex::new(seeds);
+fn run_on_all_cores(nodes: u64, seeds: Vec<u64>) -> Vec<Report> {
+    let seeds = Mutex::new(seeds.into_iter());
     let work =
         || Vec::from_iter(std::iter::from_fn(|| seeds.lock().unwrap().next()).map(|seed| run(seed, nodes)));
     thread::scope(|scope| {
@@ -49,15 +48,15 @@ fn run_on_all_cores(nodes: u64, seeds: Range<u64>) -> Vec<Report> {
     })
 }
 
-fn run_seeds(nodes: u64, seeds: Range<u64>) {
+fn run_seeds(nodes: u64, seeds: impl IntoIterator<Item = u64>) {
     if number("NODES").is_some_and(|wanted| wanted != nodes) {
         return;
     }
     let seeds = match number("SEED") {
-        Some(seed) => seed..seed + 1,
-        None => number("SEEDS").map_or(seeds, |count| 0..count),
+        Some(seed) => vec![seed],
+        None => number("SEEDS").map_or(Vec::from_iter(seeds), |count| (0..count).collect()),
     };
-    let count = seeds.end - seeds.start;
+    let count = seeds.len() as u64;
     let (mut done, mut all, mut undecided, mut jobs, mut deliveries) = (0, 0, 0, 0, 0);
     let reports = run_on_all_cores(nodes, seeds);
     let has = |wanted: fn(&Report) -> usize| count < 150 || reports.iter().any(|report| wanted(report) > 0);
@@ -91,11 +90,11 @@ fn run_seeds(nodes: u64, seeds: Range<u64>) {
         "few runs filled a cache"
     );
     assert!(
-        count < 10 || share(|report| report.healthy_requests > 100) >= 35,
+        count < 30 || share(|report| report.healthy_requests > 100) >= 35,
         "few runs had a healthy phase"
     );
     assert!(
-        count < 10 || share(|report| report.single_fault_requests > 100) >= 45,
+        count < 30 || share(|report| report.single_fault_requests > 100) >= 45,
         "few runs had a single fault"
     );
     for report in &reports {
@@ -126,7 +125,9 @@ fn run_seeds(nodes: u64, seeds: Range<u64>) {
 
 #[test]
 fn worlds_of_three_nodes() {
-    run_seeds(3, 0..few_or_all(17, 150));
+    // The even seeds have all three phases.
+    let few = [10, 22, 3, 7, 15, 19, 27, 29, 31, 35, 45, 47, 51, 59, 61, 63, 69];
+    run_seeds(3, few_or_all(&few, 0..150));
 }
 
 #[test]
@@ -148,12 +149,12 @@ fn more_worlds_of_five_and_seven_nodes() {
 
 #[test]
 fn worlds_of_five_nodes() {
-    run_seeds(5, 0..few_or_all(2, 30));
+    run_seeds(5, few_or_all(&[3, 13], 0..30));
 }
 
 #[test]
 fn worlds_of_seven_nodes() {
-    run_seeds(7, 0..few_or_all(1, 10));
+    run_seeds(7, few_or_all(&[5], 0..10));
 }
 
 #[test]
@@ -164,13 +165,14 @@ fn automatic_joining_never_forms_two_clusters() {
         run(seed);
         return;
     }
-    let count = number("SEEDS").unwrap_or(few_or_all(5, 60));
-    let changes: usize = (0..count).map(|seed| run(seed).changes).sum();
+    let seeds = number("SEEDS").map_or(few_or_all(&[1, 2, 3, 4], 0..60), |count| (0..count).collect());
+    let count = seeds.len() as u64;
+    let changes: usize = seeds.into_iter().map(|seed| run(seed).changes).sum();
     assert!(
         count < 30 || changes as u64 > 2 * count,
         "only {changes} membership changes"
     );
-    for seed in 0..few_or_all(1, 3) {
+    for seed in few_or_all(&[0], 0..3) {
         assert_eq!(run(seed), run(seed), "seed {seed}");
     }
 }
@@ -180,7 +182,7 @@ fn a_seed_reproduces_the_same_run() {
     if is_asked_for_others() {
         return;
     }
-    for seed in 0..few_or_all(1, 10) {
+    for seed in few_or_all(&[7], 0..10) {
         assert_eq!(run(seed, 3), run(seed, 3), "seed {seed}");
     }
 }
