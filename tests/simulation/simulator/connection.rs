@@ -229,7 +229,10 @@ impl Program for Session {
         while let Some((reply, rest)) = decode(&self.incoming) {
             self.incoming.advance(self.incoming.len() - rest.len());
             match (self.expected.pop_front(), reply) {
-                (Some(Expected::Selection), Reply::Ok) => output.unsplit(self.unsent.split()),
+                (Some(Expected::Selection), Reply::Ok) => {
+                    self.recorder.on_selected();
+                    output.unsplit(self.unsent.split());
+                }
                 (Some(Expected::Selection), error @ Reply::Error(_)) => {
                     self.fail_all(|_| error.clone());
                     return false;

@@ -96,6 +96,14 @@ impl Recorder {
         self.push(&request.command[0], kind);
     }
 
+    /// The client has held its requests back until now, for the reply to `SELECT`.
+    pub fn on_selected(&self) {
+        let state = &mut *self.log.lock();
+        for record in state.pending.get_mut(&self.connection).into_iter().flatten() {
+            record.since = state.now;
+        }
+    }
+
     /// Ends the oldest request.
     pub fn on_reply(&self, reply: &Reply) {
         let state = &mut *self.log.lock();

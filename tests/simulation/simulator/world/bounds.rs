@@ -21,6 +21,9 @@ const DATA_ERRORS: [&str; 4] = [
     "equal or smaller",
 ];
 
+/// Part of the error for a stale read on a node that has applied nothing yet.
+const NO_STATE: &str = "has no state yet";
+
 /// What the clients of one node may see. Time in which its process is paused does not count.
 #[derive(Clone, Copy)]
 pub(super) struct Bounds {
@@ -31,6 +34,7 @@ pub(super) struct Bounds {
     pub(super) blocking_ms: u64,
     pub(super) errors: &'static [Code],
     pub(super) may_close: bool,
+    pub(super) may_lack_state: bool,
 }
 
 /// A phase in which each member has bounds.
@@ -56,7 +60,10 @@ impl Bounds {
         if is_end(error) {
             return self.may_close;
         }
-        self.errors.contains(&error.code) || DATA_ERRORS.iter().any(|text| error.to_string().contains(text))
+        let says = |text: &str| error.to_string().contains(text);
+        self.errors.contains(&error.code)
+            || DATA_ERRORS.into_iter().any(says)
+            || self.may_lack_state && says(NO_STATE)
     }
 }
 

@@ -46,6 +46,13 @@ const ARRIVAL_MS: u64 = TIMEOUT_MS / 16;
 /// Every request succeeds within the timeout.
 const SERVED: Bounds = served_within(TIMEOUT_MS);
 
+/// A killed node loses its connections. After its restart, stale reads fail until it has a state.
+const RESTARTED: Bounds = Bounds {
+    may_close: true,
+    may_lack_state: true,
+    ..SERVED
+};
+
 /// Every request ends within the timeout.
 const ANSWERED: Bounds = Bounds {
     errors: &[ClusterDown, TryAgain, UnknownResult],
@@ -61,6 +68,7 @@ const fn served_within(write_ms: u64) -> Bounds {
         blocking_ms: 2 * write_ms + TIMER_DELAY_MS,
         errors: &[],
         may_close: false,
+        may_lack_state: false,
     }
 }
 
@@ -82,10 +90,7 @@ const fn row(name: &'static str, inject: fn(&mut World, u64), bounds: Bounds) ->
 pub(super) static TABLE: [Row; 11] = [
     Row {
         target: Target::Leader,
-        on_target: Bounds {
-            may_close: true,
-            ..SERVED
-        },
+        on_target: RESTARTED,
         may_elect: true,
         ..row("a killed leader", kill, SERVED)
     },
@@ -144,10 +149,7 @@ pub(super) static TABLE: [Row; 11] = [
     row("a large write", send_large_write, SERVED),
     Row {
         target: Target::Follower,
-        on_target: Bounds {
-            may_close: true,
-            ..SERVED
-        },
+        on_target: RESTARTED,
         has_cache: true,
         ..row("a full cache with an absent follower", kill, SERVED)
     },
