@@ -39,9 +39,9 @@ impl Exposure {
         }
     }
 
-    /// One warning for each exposed port that `settings` neither protects nor declares as intended.
+    /// The warnings of `settings`, and one for each exposed port that it neither protects nor declares as intended.
     pub(crate) fn warnings(&self, settings: &Settings) -> Vec<String> {
-        let mut warnings = Vec::new();
+        let mut warnings = settings.extensions.warnings.clone();
         if let Some(address) = &self.client
             && settings.config.users.is_none()
             && !settings.extensions.allow_unauthenticated_clients

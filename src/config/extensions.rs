@@ -14,7 +14,7 @@ use super::{Member, Persistence};
 use crate::base::limits::DISK_WAIT_MAX_MS;
 use crate::base::slot::SlotRange;
 use crate::client::{Directives, KEEPALIVE, LimitsByUser, RedisMode};
-use crate::kv::ConfigureDelivery;
+use crate::kv::DeliveryKeys;
 use crate::net::unix::SocketFile;
 use crate::transport::JoinSecret;
 
@@ -35,7 +35,9 @@ pub struct Extensions {
     /// leaves it unpinned.
     pub max_feature_level: Option<u32>,
     /// `cluster.delivery` and `cluster.delivery_except`.
-    pub(crate) delivery: Option<ConfigureDelivery>,
+    pub(crate) delivery: Option<DeliveryKeys>,
+    /// About values that are valid, but easily mean something else than was intended.
+    pub(crate) warnings: Vec<String>,
     /// `cluster.auto_join`.
     pub(crate) auto_join: bool,
     /// Whether the file has the heading that every release of `raftline init` has written.
@@ -151,7 +153,7 @@ impl Extensions {
             allow_unauthenticated_clients: _, allow_plaintext_peers: _, is_from_init: _, own_member: _, user_limits: _,
             user_sources: _, login_timeout: _, faults_from_stdin: _, client_addresses: _, plain_port: _, directives: _,
             rejects_peers: _, peer_secret: _, stores_peer_secret: _, is_volatile: _, skips_feed_history: _,
-            bounds_cache_history: _, log_share_bytes: _, persistence: _,
+            bounds_cache_history: _, log_share_bytes: _, persistence: _, warnings: _,
         } = newer;
         let interval_differs = self.fixed_snapshot_interval != *fixed_snapshot_interval;
         differing(&[

@@ -16,7 +16,7 @@ use crate::base::platform::host_name;
 use crate::base::slot::SlotRange;
 use crate::base::units;
 use crate::client::{KEEPALIVE, KEEPALIVE_MAX, RedisMode, STANDALONE_NODE_ID_MAX};
-use crate::kv::{ConfigureDelivery, DeliveryMode};
+use crate::kv::{DeliveryKeys, DeliveryMode};
 use crate::net::TlsFiles;
 use crate::net::unix::SocketFile;
 use crate::raft::NodeId;
@@ -207,7 +207,7 @@ fn cluster(source: &mut Source, extensions: &mut Extensions, has_state: bool, po
         "a whole number above 0",
         |item| u32::try_from(item.integer()?).ok().filter(|level| *level > 0),
     );
-    extensions.delivery = delivery(source, &mut table);
+    extensions.delivery = delivery(source, &mut table, &mut extensions.warnings);
     let name = source.read(&mut table, "name", NAME, string_if(is_name));
     let join = flag(source, &mut table, "join", false);
     // Procedures for the bundles of earlier releases add `join` to a file that now has `auto_join`.
@@ -223,30 +223,37 @@ fn cluster(source: &mut Source, extensions: &mut Extensions, has_state: bool, po
     }
 }
 
-fn delivery(source: &mut Source, table: &mut Table) -> Option<ConfigureDelivery> {
+fn delivery(source: &mut Source, table: &mut Table, warnings: &mut Vec<String>) -> Option<DeliveryKeys> {
     const MODES: &str = "\"at-most-once\" or \"at-least-once\"";
     let parse = |item: &Item| DeliveryMode::parse(item.string()?);
     let (mode, except) = match source.take(table, "delivery_except") {
-        None => (source.read(table, "delivery", MODES, parse), String::new()),
+        None => (source.read(table, "delivery", MODES, parse), None),
         Some(item) => (
             source.require(table, "delivery", MODES, parse),
-            key_patterns(source, &item),
+            Some(key_patterns(source, &item, warnings).into()),
         ),
     };
-    Some(ConfigureDelivery {
-        mode: mode?,
-        except: except.into(),
-    })
+    Some(DeliveryKeys { mode: mode?, except })
 }
 
 /// Takes a list, or one string as for `CONFIG SET`. Returns the patterns, separated by spaces.
-fn key_patterns(source: &mut Source, item: &Item) -> String {
+fn key_patterns(source: &mut Source, item: &Item, warnings: &mut Vec<String>) -> String {
     let expected = format!("key patterns of at most {PATTERNS_MAX_BYTES} bytes in all");
     let items = item.list_len().and_then(|_| source.list(item, &expected));
     let texts: Option<Vec<&str>> = match &items {
         Some(items) => items.iter().map(Item::string).collect(),
         None => item.string().map(|text| vec![text]),
     };
+    let is_split = |text: &&str| text.split_ascii_whitespace().nth(1).is_some();
+    if items.is_some() && texts.iter().flatten().any(is_split) {
+        warnings.push(
+            "cluster.delivery_except: a space separates patterns, even in a list; match one with ?".into(),
+        );
+    } else if items.is_none() && item.string().is_some_and(|text| text.contains(',')) {
+        warnings.push(
+            "cluster.delivery_except: a comma is part of its pattern; separate patterns with spaces".into(),
+        );
+    }
     let joined = texts.map(|texts| texts.join(" "));
     joined
         .filter(|text| text.len() <= PATTERNS_MAX_BYTES)

@@ -1,10 +1,13 @@
 //! Loads the complete configuration from a file and the environment.
 
-use std::fs;
+use std::fs::File;
+use std::io::Read;
 use std::path::Path;
 
 use super::source::{Source, is_key_variable};
 use super::{Config, ConfigError, Extensions, check, read};
+use crate::base::limits::CONFIGURATION_MAX_BYTES;
+use crate::base::units;
 
 /// The complete configuration of a node.
 #[derive(Clone, Debug, PartialEq)]
@@ -25,7 +28,14 @@ impl Settings {
         let error_of = |problem| ConfigError {
             problems: vec![format!("{}{problem}", path.display())],
         };
-        let bytes = fs::read(path).map_err(|error| error_of(format!(": cannot read the file: {error}")))?;
+        let mut bytes = Vec::new();
+        File::open(path)
+            .and_then(|file| file.take(CONFIGURATION_MAX_BYTES + 1).read_to_end(&mut bytes))
+            .map_err(|error| error_of(format!(": cannot read the file: {error}")))?;
+        if bytes.len() as u64 > CONFIGURATION_MAX_BYTES {
+            let limit = units::size(CONFIGURATION_MAX_BYTES);
+            return Err(error_of(format!(": the configuration is larger than {limit}")));
+        }
         let text = String::from_utf8(bytes).map_err(|error| {
             let valid = error.as_bytes().iter().take(error.utf8_error().valid_up_to());
             let line = 1 + valid.filter(|byte| **byte == b'\n').count();

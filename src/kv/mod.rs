@@ -95,7 +95,7 @@ pub(crate) use apply::write::{Dedup, Unsupported};
 pub(crate) use commands::args::{Args, Argv, Span, err};
 pub(crate) use commands::cache::{EvictKeys, GetCacheDatabases, ReplaceMemoryLimit, SetEviction};
 pub(crate) use commands::database::{Bootstrap, Select, SetSettings, flush_after_rejected_select};
-pub(crate) use commands::delivery::{ConfigureDelivery, SetDelivery};
+pub(crate) use commands::delivery::{DeliveryKeys, SetDelivery};
 pub(crate) use commands::functions::{AddLibraries, library_codes};
 pub(crate) use commands::generic::describe::Describe;
 pub(crate) use commands::generic::expiry::ExpireDue;

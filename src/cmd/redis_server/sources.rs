@@ -12,10 +12,9 @@ use bytes::Bytes;
 use super::flags::{Flags, Unknown};
 use super::syntax::{CommandLine, Directive, each_line};
 use crate::base::glob::Glob;
+use crate::base::limits::CONFIGURATION_MAX_BYTES;
 use crate::base::units;
 
-/// The limit on all files together. It also bounds how often they can include each other.
-const TOTAL_MAX_BYTES: u64 = 16 << 20;
 const DEPTH_MAX: usize = 16;
 
 #[derive(Default)]
@@ -91,12 +90,12 @@ impl Reader {
 
     fn read(&mut self, name: &str, source: impl Read) -> Result<Vec<u8>> {
         let mut text = Vec::new();
-        let read = source.take(TOTAL_MAX_BYTES + 1).read_to_end(&mut text);
+        let read = source.take(CONFIGURATION_MAX_BYTES + 1).read_to_end(&mut text);
         self.bytes += read.with_context(|| format!("cannot read {name}"))? as u64;
         ensure!(
-            self.bytes <= TOTAL_MAX_BYTES,
+            self.bytes <= CONFIGURATION_MAX_BYTES,
             "{name}: the configuration is larger than {}",
-            units::size(TOTAL_MAX_BYTES)
+            units::size(CONFIGURATION_MAX_BYTES)
         );
         Ok(text)
     }

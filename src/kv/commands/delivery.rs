@@ -1,14 +1,11 @@
 //! The entries that change `delivery` and `delivery-except`. See `state::delivery`.
 
-use xxhash_rust::xxh3::xxh3_64;
-
 use super::cache::set_with_policy;
 use super::database::SetSettings;
 use super::prelude::*;
-use crate::kv::keyspace::hash_words;
-use crate::kv::state::delivery::Delivery;
+use crate::kv::state::delivery::{Delivery, keys_digest};
 use crate::kv::state::unconfirmed::{PATTERNS_MAX_BYTES, Patterns};
-use crate::kv::{DeliveryMode, Policy, Store};
+use crate::kv::{DeliveryMode, FeatureLevel, Mutation, Policy, Store};
 
 operations! {
     writes {
@@ -18,8 +15,8 @@ operations! {
             others: SetSettings, policy: Option<Policy>, max_memory_bytes: Option<u64>, has_own_limit: bool
         } in Scope::Everything;
         // The values in a leader's configuration. They apply once, so that a later `CONFIG SET` survives a restart.
-        186 => V7("cluster.delivery") #[derive(Clone, PartialEq)]
-            ConfigureDelivery { mode: DeliveryMode, except: Bytes } in Scope::Internal;
+        186 => V7("cluster.delivery") ConfigureDelivery { mode: DeliveryMode, except: Bytes } in Scope::Internal;
+        187 => V8("cluster.delivery alone") ConfigureDeliveryMode { mode: DeliveryMode } in Scope::Internal;
     }
     reads {}
 }
@@ -55,14 +52,46 @@ impl WriteOp for SetDelivery {
     }
 }
 
-impl ConfigureDelivery {
+/// `cluster.delivery` and `cluster.delivery_except`.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct DeliveryKeys {
+    pub(crate) mode: DeliveryMode,
+    /// `None` leaves the patterns of a `CONFIG SET` alone, and removes those of an earlier configuration.
+    pub(crate) except: Option<Bytes>,
+}
+
+impl DeliveryKeys {
     /// Whether these are the values that a configuration has set last.
     pub(crate) fn is_applied(&self, store: &Store) -> bool {
         store.unconfirmed.delivery().configured == self.digest()
     }
 
     fn digest(&self) -> u64 {
-        hash_words([self.mode as u64, xxh3_64(&self.except)]).max(1)
+        keys_digest(self.mode, self.except.as_deref().unwrap_or_default())
+    }
+
+    /// Level 7 cannot tell an absent list from an empty one.
+    pub(crate) fn entry(&self, level: FeatureLevel) -> Mutation {
+        let (mode, except) = (self.mode, self.except.clone().unwrap_or_default());
+        match self.except.is_none() && level >= FeatureLevel::V8 {
+            true => ConfigureDeliveryMode { mode }.into(),
+            false => ConfigureDelivery { mode, except }.into(),
+        }
+    }
+
+    /// The state must have level 7.
+    pub(crate) fn apply(&self, store: &mut Store) -> Result<(), Error> {
+        if !self.is_applied(store) {
+            let old = store.unconfirmed.delivery();
+            let kept = old.except.clone().filter(|_| !old.is_except_configured());
+            store.unconfirmed.set_delivery(Delivery {
+                mode: self.mode,
+                except: self.except.as_deref().map_or(Ok(kept), parse_except)?,
+                configured: self.digest(),
+                is_mode_configured: true,
+            });
+        }
+        Ok(())
     }
 }
 
@@ -72,15 +101,20 @@ impl WriteOp for ConfigureDelivery {
     }
 
     fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
-        let store = db.store_mut();
-        if !self.is_applied(store) {
-            store.unconfirmed.set_delivery(Delivery {
-                mode: self.mode,
-                except: parse_except(&self.except)?,
-                configured: self.digest(),
-                is_mode_configured: true,
-            });
-        }
+        let (mode, except) = (self.mode, Some(self.except.clone()));
+        DeliveryKeys { mode, except }.apply(db.store_mut())?;
+        Ok(Reply::Ok)
+    }
+}
+
+impl WriteOp for ConfigureDeliveryMode {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
+        Cost::NONE
+    }
+
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
+        let (mode, except) = (self.mode, None);
+        DeliveryKeys { mode, except }.apply(db.store_mut())?;
         Ok(Reply::Ok)
     }
 }

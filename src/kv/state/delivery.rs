@@ -25,11 +25,12 @@ pub(crate) enum DeliveryMode {
 enum_field!(DeliveryMode, "unknown mode of delivery"; 0 => AtMostOnce, 1 => AtLeastOnce);
 
 impl DeliveryMode {
+    const ALL: [DeliveryMode; 2] = [DeliveryMode::AtMostOnce, DeliveryMode::AtLeastOnce];
     /// The values, for error messages.
     pub(crate) const NAMES: &str = "at-most-once, at-least-once";
 
     pub(crate) fn parse(text: &str) -> Option<DeliveryMode> {
-        let mut all = [DeliveryMode::AtMostOnce, DeliveryMode::AtLeastOnce].into_iter();
+        let mut all = DeliveryMode::ALL.into_iter();
         all.find(|mode| mode.name().eq_ignore_ascii_case(text))
     }
 
@@ -51,7 +52,18 @@ pub(in crate::kv) struct Delivery {
     pub(in crate::kv) is_mode_configured: bool,
 }
 
+/// The value of [`Delivery::configured`] for these keys.
+pub(in crate::kv) fn keys_digest(mode: DeliveryMode, except: &[u8]) -> u64 {
+    hash_words([mode as u64, xxh3_64(except)]).max(1)
+}
+
 impl Delivery {
+    /// Whether `except` is what the last configuration has set. A `CONFIG SET` may have changed the mode since.
+    pub(in crate::kv) fn is_except_configured(&self) -> bool {
+        let mut modes = DeliveryMode::ALL.into_iter();
+        modes.any(|mode| keys_digest(mode, &self.except_text()) == self.configured)
+    }
+
     pub(in crate::kv) fn covers(&self, key: &[u8]) -> bool {
         self.mode == DeliveryMode::AtLeastOnce
             && !self.except.as_ref().is_some_and(|except| except.matches(key))

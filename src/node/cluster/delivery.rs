@@ -13,7 +13,7 @@ pub fn configure_delivery(cx: &mut Context) {
         && cx.log_level() >= FeatureLevel::V7
         && !(is_pending || is_frozen(cx) || wanted.is_applied(&cx.store))
     {
-        let wanted = wanted.clone();
+        let wanted = wanted.entry(cx.log_level());
         cx.delivery_entry = OpenLog::interrupting(cx).propose(wanted).unwrap_or(proposed);
     }
 }

@@ -1,7 +1,7 @@
 //! A replica's configuration.
 
 use crate::base::slot::SlotRange;
-use crate::kv::{ConfigureDelivery, Store};
+use crate::kv::{DeliveryKeys, Store};
 use crate::raft::Addresses;
 use crate::transport::JoinSecret;
 
@@ -42,7 +42,7 @@ pub struct Settings {
     /// `cluster.max_feature_level`: while this node is a member, the leader does not raise the level above it.
     pub max_feature_level: Option<u32>,
     /// `cluster.delivery` and `cluster.delivery_except`.
-    pub(crate) delivery: Option<ConfigureDelivery>,
+    pub(crate) delivery: Option<DeliveryKeys>,
     /// Whether `raftline dev` injects network faults through standard input.
     pub(crate) faults_from_stdin: bool,
     /// `storage.fixed_snapshot_interval`: the interval between snapshots does not grow with the state.

@@ -3,7 +3,7 @@
 use super::*;
 use crate::base::slot::SlotRange;
 use crate::kv::state::digests::UsersDigest;
-use crate::kv::{ConfigureDelivery, DeliveryMode, SetDelivery, SetSettings};
+use crate::kv::{DeliveryKeys, DeliveryMode, SetDelivery, SetSettings};
 
 const KEYS: &str = "RPUSH q a b; ZADD z 1 a 2 b; SADD s a b; RPUSH sem:1 a";
 
@@ -175,10 +175,7 @@ fn the_settings_are_validated_hashed_and_kept() {
 
 #[test]
 fn a_configuration_applies_only_when_it_changes() {
-    let configure = |mode| ConfigureDelivery {
-        mode,
-        except: "".into(),
-    };
+    let configure = |mode| DeliveryKeys { mode, except: None }.entry(FeatureLevel::V7);
     let mut store = Store::at_latest_level();
     apply(&mut store, configure(DeliveryMode::AtMostOnce));
     apply(&mut store, at_least_once(""));

@@ -1,7 +1,7 @@
 //! What `delivery at-least-once` changes when a node fails. Nothing here confirms a receipt.
 
 use super::*;
-use crate::kv::{ConfigureDelivery, DeliveryMode, SetDelivery};
+use crate::kv::{DeliveryKeys, DeliveryMode, SetDelivery};
 
 const MODES: [DeliveryMode; 2] = [DeliveryMode::AtMostOnce, DeliveryMode::AtLeastOnce];
 
@@ -22,8 +22,7 @@ impl World {
 
     fn configure_delivery(&mut self, mode: DeliveryMode) {
         for (replica, _) in self.nodes.values_mut() {
-            let except = Bytes::new();
-            replica.cx.settings.delivery = Some(ConfigureDelivery { mode, except });
+            replica.cx.settings.delivery = Some(DeliveryKeys { mode, except: None });
         }
     }
 }
@@ -106,9 +105,9 @@ fn the_configuration_takes_effect_with_the_feature_level_and_once() {
 fn a_node_whose_configuration_differs_or_is_gone_reports_it() {
     let mut world = start_at(7);
     world.configure_delivery(DeliveryMode::AtLeastOnce);
-    world.nodes.get_mut(&2).unwrap().0.cx.settings.delivery = Some(ConfigureDelivery {
+    world.nodes.get_mut(&2).unwrap().0.cx.settings.delivery = Some(DeliveryKeys {
         mode: DeliveryMode::AtMostOnce,
-        except: Bytes::new(),
+        except: None,
     });
     world.nodes.get_mut(&3).unwrap().0.cx.settings.delivery = None;
     world.pass(1000);
