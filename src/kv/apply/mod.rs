@@ -2,6 +2,7 @@
 
 pub(super) mod absent;
 mod authorize;
+mod carried;
 pub(super) mod control;
 mod copying;
 pub(super) mod dedup;

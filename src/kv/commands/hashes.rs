@@ -125,6 +125,15 @@ fn set<A: Parsed>(args: &Args<'_>, counts: bool) -> Result<A, Error> {
 }
 
 impl WriteOp for HashSet {
+    fn added_bytes(&self, db: Db<'_>) -> Option<i64> {
+        let hash = db.collection::<Hashes>(&self.key).ok()?;
+        let added = self.pairs.iter().map(|(field, value)| match hash.get(field) {
+            Some(old) => value.len() as i64 - old.len() as i64,
+            None => (field.len() + value.len()) as i64,
+        });
+        Some(added.sum())
+    }
+
     fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         growth_by(&self.key, &self.pairs, 0)
     }

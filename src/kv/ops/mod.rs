@@ -97,6 +97,12 @@ pub(crate) trait WriteOp: Operation + Any {
         }
     }
 
+    /// For a write that keeps the rest of its key: the length of the strings that it adds, less those that it replaces.
+    /// It takes about one lookup for each argument. See `apply::carried`.
+    fn added_bytes(&self, _: Db<'_>) -> Option<i64> {
+        None
+    }
+
     /// Whether it is expected to change nothing, so that it may need no entry. It takes about one lookup for each
     /// argument. See `apply::noop`.
     fn is_noop(&self, db: Db<'_>) -> bool {

@@ -72,8 +72,8 @@ impl Context {
         self.store.eviction().max_memory.or(self.options.max_memory_bytes)
     }
 
-    /// Whether that limit counts the growth of a write in advance, as `limits.max_memory` does. `maxmemory` admits any
-    /// write while the data is within it, as in Redis.
+    /// Whether that limit counts the growth of a write in advance, as `limits.max_memory` does. `maxmemory` counts only
+    /// what the write carries, as in Redis.
     #[inline]
     pub fn has_strict_limit(&self) -> bool {
         self.options.max_memory_bytes > 0 && self.store.eviction().max_memory.bytes == 0

@@ -32,7 +32,9 @@ impl Checks {
         if write.mutation().needs_evaluation() {
             return self.evaluate(first, parts, host);
         }
-        self.check(first, parts)?;
+        if let Some(error) = self.check(first, parts, host)? {
+            return Ok(Decision::Reply(error));
+        }
         count_freed_memory(write, parts, host)?;
         if parts.registrar.concerns(cx, write) {
             let store = parts.scripts.end_of_log(cx, parts.services, host);
@@ -42,10 +44,15 @@ impl Checks {
         Ok(Decision::Append)
     }
 
-    /// The reasons that do not depend on the state at the end of the log.
+    /// The reasons that all writes share. Returns the error for a write that no eviction could make room for.
     #[inline]
-    fn check<C>(&self, first: &Candidate<C>, parts: &Parts) -> Result<(), WriteDelay> {
-        let (cx, admission, proposal) = (parts.cx, &*parts.admission, first.proposal);
+    fn check<C>(
+        &self,
+        first: &Candidate<C>,
+        parts: &mut Parts,
+        host: &mut impl Host,
+    ) -> Result<Option<Reply>, WriteDelay> {
+        let (cx, admission, proposal) = (parts.cx, &mut *parts.admission, first.proposal);
         if proposal.write.mutation().has_unchecked_watch() {
             // The queue checks it once the leader has caught up with applying.
             return Err(WriteDelay::LongEntry);
@@ -66,9 +73,17 @@ impl Checks {
             WriteDelay::Memory,
             admission.awaits_growth(cx, &proposal.write),
         )?;
+        let error = admission.room_error(cx, &proposal.write, || {
+            let store = parts.scripts.end_of_log(cx, parts.services, host);
+            store.ok_or(WriteDelay::Speculation)
+        })?;
+        if error.is_some() {
+            return Ok(error);
+        }
         first.wait_if(cx, WriteDelay::Eviction, admission.awaits_eviction(cx, proposal))?;
         first.wait_if(cx, WriteDelay::LargeWrite, awaits_memory(cx, proposal))?;
-        first.wait_if(cx, WriteDelay::ReservedElement, self.precedence.holds(cx))
+        first.wait_if(cx, WriteDelay::ReservedElement, self.precedence.holds(cx))?;
+        Ok(None)
     }
 
     fn evaluate<C>(
@@ -83,7 +98,9 @@ impl Checks {
             Some(Err(error)) => return Ok(Decision::Reply(Reply::Error(error))),
             None if parts.scripts.is_running() => return Err(WriteDelay::Script),
             None => {
-                self.check(first, parts)?;
+                if let Some(error) = self.check(first, parts, host)? {
+                    return Ok(Decision::Reply(error));
+                }
                 first.wait_if(cx, WriteDelay::Replies, self.replies.is_paused(cx))?;
                 if is_too_late(cx, first, parts.scripts.has_started()) {
                     return Ok(busy(cx, WriteDelay::Script));

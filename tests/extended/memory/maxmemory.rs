@@ -3,6 +3,7 @@
 use raftline::kv::FeatureLevel;
 use support::client::{Client, Reply};
 use support::cluster::Cluster;
+use support::resp::{self, Connection};
 use support::wait::{SOON, wait_until};
 use support::workload::{put, put_eventually};
 
@@ -75,6 +76,48 @@ fn a_pipeline_is_admitted_as_far_as_in_redis() {
     }
     put(&mut client, &format!("CONFIG SET maxmemory {}", i64::MAX));
     assert_eq!(codes(&mut client, &sorts), vec![None; 40]);
+}
+
+/// Sends a pipeline in the notation of `large_writes.txt`, and returns the error code of its last reply, or `OK`.
+fn last_code(connection: &mut Connection, commands: &str) -> String {
+    let expand = |word: &str| match word.split_once('*').map(|(n, l)| (n.parse(), l.parse::<usize>())) {
+        Some((Ok(count), Ok(length))) => {
+            Vec::from_iter((0_u32..count).map(|n| format!("{n:v<6}{}", "v".repeat(length - 6))))
+        }
+        _ => vec![word.into()],
+    };
+    for command in commands.split("; ") {
+        let args = Vec::from_iter(command.split(' ').flat_map(expand));
+        let body = String::from_iter(args.iter().map(|arg| format!("${}\r\n{arg}\r\n", arg.len())));
+        let request = format!("*{}\r\n{body}", args.len());
+        connection.send(request.as_bytes()).unwrap();
+    }
+    match Vec::from_iter(commands.split("; ").map(|_| connection.receive().unwrap())).pop() {
+        Some(resp::Reply::Line(b'-', text)) => String::from_utf8_lossy(&text).split(' ').take(1).collect(),
+        _ => "OK".into(),
+    }
+}
+
+#[test]
+fn only_a_write_whose_own_data_cannot_fit_is_rejected() {
+    const DATA: &str = "FLUSHALL; SET big 1*2000000 EX 999; RPUSH list 200*10000; HSET hash 200*10000";
+    let (cluster, mut client) = start("maxmemory 8mb");
+    let mut connection = Connection::tcp(cluster.client_address(1)).unwrap();
+    let rows = include_str!("large_writes.txt").lines();
+    for row in rows.filter(|row| !row.starts_with('#')) {
+        let cells = Vec::from_iter(row.split(" | "));
+        assert_eq!(last_code(&mut connection, DATA), "OK");
+        put(&mut client, &format!("CONFIG SET maxmemory-policy {}", cells[0]));
+        let evicted = info_number(&mut client, "evicted_keys");
+        let mut result = last_code(&mut connection, cells[1]);
+        if last_code(&mut connection, "SET small v") != "OK" {
+            result += " full";
+        }
+        if info_number(&mut client, "evicted_keys") > evicted {
+            result += " evicts";
+        }
+        assert_eq!(result, cells[2], "{row}");
+    }
 }
 
 #[test]

@@ -88,6 +88,10 @@ fn push<A: Parsed>(args: &Args<'_>, end: End, if_present: bool) -> Result<A, Err
 }
 
 impl WriteOp for ListPush {
+    fn added_bytes(&self, _: Db<'_>) -> Option<i64> {
+        Some(self.elements.string_bytes() as i64)
+    }
+
     fn is_noop(&self, db: Db<'_>) -> bool {
         self.if_present && db.get(&self.key).is_none()
     }

@@ -166,6 +166,13 @@ fn pay(member: &[u8], budget: &mut Budget) -> Result<(), Error> {
 }
 
 impl WriteOp for SortedAdd {
+    fn added_bytes(&self, db: Db<'_>) -> Option<i64> {
+        let set = db.collection::<SortedSets>(&self.key).ok()?;
+        let new = (self.members.iter())
+            .filter(|(member, score)| set.score(member).is_none() && self.only.allow(None, *score));
+        Some(new.map(|(member, _)| (member.len() + Score::BYTES) as i64).sum())
+    }
+
     fn is_noop(&self, db: Db<'_>) -> bool {
         db.collection::<SortedSets>(&self.key).is_ok_and(|set| {
             self.members.iter().all(|(member, score)| {

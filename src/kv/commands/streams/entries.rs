@@ -153,6 +153,11 @@ fn trim_reach(db: Db<'_>, key: &[u8], trim: &Trim, added: usize) -> Option<u64> 
 }
 
 impl WriteOp for StreamAdd {
+    fn added_bytes(&self, db: Db<'_>) -> Option<i64> {
+        let values = self.fields.iter().map(|(_, value)| value.len() as i64);
+        (self.trim.is_none() || self.reach_in(db, true) == Some(0)).then(|| values.sum())
+    }
+
     fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         Cost::new(self.key.len() + STREAM_BYTES + Stream::growth(&self.fields), 0)
             .with_reach(self.trim.map_or(0, |_| u64::MAX))

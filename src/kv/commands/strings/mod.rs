@@ -525,6 +525,10 @@ impl WriteOp for MultiSetIfAbsent {
 }
 
 impl WriteOp for Append {
+    fn added_bytes(&self, _: Db<'_>) -> Option<i64> {
+        Some(self.value.len() as i64)
+    }
+
     fn cost(&self, db: Db<'_>, is_next: bool) -> Cost {
         let exists = db.overwritten(&self.key, is_next).is_some();
         let growth = self.value.len() + if exists { 0 } else { self.key.len() };
@@ -559,6 +563,11 @@ fn set_range<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
 }
 
 impl WriteOp for SetRange {
+    fn added_bytes(&self, db: Db<'_>) -> Option<i64> {
+        let overwritten = (db.length(&self.key) as u64).saturating_sub(self.offset);
+        Some((self.value.len() as u64).saturating_sub(overwritten) as i64)
+    }
+
     fn cost(&self, db: Db<'_>, is_next: bool) -> Cost {
         let start = usize::try_from(self.offset).unwrap_or(usize::MAX);
         let end = start.saturating_add(self.value.len());

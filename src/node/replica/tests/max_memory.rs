@@ -75,9 +75,10 @@ fn a_write_gets_the_memory_that_the_entries_in_flight_free() {
     ] {
         for store in ["SET k", "EVAL return(redis.call('SET','k',ARGV[1])) 0"] {
             let mut world = with_budget();
-            configure(&mut world, 1, 1500);
             run(&mut world, &format!("SET small v; RPUSH queue v {large}"));
-            let lines = [earlier, &format!("{store} {large}"), "SET other v"];
+            configure(&mut world, 1, 1500);
+            let half = &large[..1000];
+            let lines = [earlier, &format!("{store} {half}"), &format!("SET other {half}")];
             let [_, mut first, mut second] = lines.map(|line| submit(&mut world, 1, operation(line)));
             assert!(world.machine(1).sequencer.is_empty(), "{earlier}, {store}");
             world.pass(100);

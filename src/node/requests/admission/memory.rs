@@ -1,8 +1,8 @@
 //! Decides whether the leader has the memory for a write, and reserves it until the entry is applied.
 //!
-//! No estimate rejects a write under `maxmemory`, which admits any while the applied state is within it. A write only
-//! waits while those in flight may take the state beyond it. Once the applied state is beyond it, the state at the end
-//! of the log decides. So a pipeline stops and continues where it would in Redis.
+//! No estimate rejects a write under `maxmemory`. While the applied state is within it, only `room` rejects one, by
+//! what it carries. A write waits while those in flight may take the state beyond it. Once the applied state is beyond
+//! it, the state at the end of the log decides. So a pipeline stops and continues where it would in Redis.
 //!
 //! A write whose size shows only when it runs gets an *allocation limit* in its entry, beyond which it fails with
 //! `OOM`. These are scripts, commands that store a result or edit a bitmap or a HyperLogLog, `COPY`, `RESTORE`, `LREM`
@@ -14,6 +14,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::eviction::{Bound, Eviction, outgrown_limit};
+use super::room::may_lack_room;
 use crate::base::limits::{EXECUTION_MIN_BYTES, LARGE_BYTES, NEW_NAMES_MAX_BYTES, RECORDS_MAX_BYTES};
 use crate::kv::{
     BEYOND_MAX_MEMORY, Code, Cost, ExecutionBudget, FeatureLevel, Impact, MaxMemory, Mutation, Reply, Store,
@@ -168,6 +169,12 @@ impl ReservedMemory {
             && !is_next(cx)
             && !eviction.can_make_space(cx, write, 0, self.growth_bytes)
             && may_add_data(cx, write)
+    }
+
+    /// See [`may_lack_room`].
+    #[inline]
+    pub fn may_lack_room(&self, cx: &Context, write: &Write) -> bool {
+        may_lack_room(&cx.store, write, self.unchecked_bytes) && may_add_data(cx, write)
     }
 
     /// `store` is the state after the last entry.

@@ -6,6 +6,7 @@
 //! | Disk | `READONLY` | `disk` |
 //! | Memory that a cache holds | The write and later ones wait | `eviction` |
 //! | `maxmemory` that the entries in flight may use up | The write and later ones wait | `memory` |
+//! | `maxmemory` that the write alone would exceed | `OOM` | `room` |
 //! | Memory that other requests hold | The write and later ones wait; then `BUSY` | `memory` |
 //! | Memory that the entries in flight have reserved | Later writes wait | `memory` |
 //! | Memory | `OOM`, or `ERR` for a request that is too large | `memory` |
@@ -21,13 +22,14 @@ mod load;
 mod memory;
 #[cfg(test)]
 mod peaks;
+mod room;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::writes::Proposal;
-use crate::kv::{Code, Cost, Reply, Store, Write};
+use crate::kv::{BEYOND_MAX_MEMORY, Code, Cost, Reply, Store, Write};
 use crate::node::cluster::{Space, check_size, lower, unassigned_error};
 use crate::node::context::{Context, OpenLog};
 use crate::node::memory::{Ledger, Recency};
@@ -39,6 +41,7 @@ use eviction::Eviction;
 pub use load::{capacity_error, overload_error};
 pub use memory::awaits_memory;
 use memory::{ReservedMemory, awaits_earlier_terms, builds_result, limited_cost, with_limits};
+use room::{exceeds_room, room_bytes};
 
 /// The leader's account of the writes that it has admitted. Only it pauses writes.
 #[derive(Debug)]
@@ -46,6 +49,8 @@ pub struct Admission {
     memory: ReservedMemory,
     eviction: Eviction,
     pause_reason: WriteDelay,
+    /// What the scripts that run next may store, if their request is larger than that.
+    script_room: Option<u64>,
 }
 
 impl Admission {
@@ -54,6 +59,7 @@ impl Admission {
             memory: ReservedMemory::new(ledger),
             eviction: Eviction::default(),
             pause_reason: WriteDelay::Memory,
+            script_room: None,
         }
     }
 
@@ -75,6 +81,29 @@ impl Admission {
     #[inline]
     pub fn awaits_growth(&self, cx: &Context, write: &Write) -> bool {
         self.memory.awaits_growth(cx, &self.eviction, write)
+    }
+
+    /// Returns the error for a write whose data cannot fit into `maxmemory`. For one with scripts, [`Self::append`]
+    /// does. `end_of_log` is called only near the limit, for the state after the last entry.
+    #[inline]
+    pub fn room_error<'a>(
+        &mut self,
+        cx: &Context,
+        write: &Write,
+        end_of_log: impl FnOnce() -> Result<&'a Store, WriteDelay>,
+    ) -> Result<Option<Reply>, WriteDelay> {
+        self.script_room = None;
+        if !self.memory.may_lack_room(cx, write) {
+            return Ok(None);
+        }
+        let (store, mutation) = (end_of_log()?, write.mutation());
+        let room = room_bytes(store, write).filter(|room| *room < mutation.size_hint() as u64);
+        if mutation.needs_evaluation() {
+            self.script_room = room;
+            return Ok(None);
+        }
+        let is_exceeded = room.is_some_and(|room| exceeds_room(cx, store, write, room));
+        Ok(is_exceeded.then(|| Reply::error(Code::Oom, BEYOND_MAX_MEMORY)))
     }
 
     /// Whether the caller should call [`Self::measure_end_of_log`] before it appends the write or runs its scripts.
@@ -122,6 +151,11 @@ impl Admission {
         let write = lowered.as_ref().unwrap_or(write);
         if let Some(error) = disk_error(cx, space, write).or_else(|| unassigned_error(cx)) {
             return Err(error);
+        }
+        if let Some(room) = self.script_room.take_if(|_| write.mutation().is_effects())
+            && exceeds_room(cx, &cx.store, write, room)
+        {
+            return Err(Reply::error(Code::Oom, BEYOND_MAX_MEMORY));
         }
         if self.memory.should_yield(cx, write) {
             let until = cx.now.ticks.after(1);
