@@ -60,7 +60,7 @@ pub enum ReadKind {
     Query(kv::Read, DbIndex),
     /// A copy of the state as it is, with keys that may be overdue.
     View(DbIndex),
-    /// A view for its settings, with the deadline of the request. That of its batch only ends the wait for a quorum.
+    /// A view for its settings, with the deadline of the request. That of its batch ends the wait for current ones.
     Settings(DbIndex, Ticks),
     /// A view from which the caller lists the keys of this range.
     Listing(Box<kv::Scan>, DbIndex),

@@ -18,7 +18,7 @@ use crate::node::context::{Context, Local, Service};
 use crate::node::feeds::{Feeds, Freshness};
 use crate::raft::{Index, ReadReady, Ticks};
 
-/// A read of settings waits for a quorum for one election timeout, but at least this long.
+/// A read of settings waits for the current state for one election timeout, but at least this long.
 const SETTINGS_WAIT_MIN_MS: u64 = 500;
 
 /// A script that may not write, with the state that it reads.
@@ -41,8 +41,9 @@ pub struct Reads {
     last_overlap: Option<u64>,
     /// See [`Reads::set_deadline`].
     earlier_deadline: Option<Ticks>,
-    /// The index of the state with which the node has started.
+    /// The index of the state with which the node has started, and the end of its log at that time.
     first_applied: u64,
+    first_logged: u64,
     inline: InlineReads,
     /// The replica takes these in each iteration.
     scripts: Vec<ScriptRead>,
@@ -60,6 +61,7 @@ impl Reads {
             last_overlap: None,
             earlier_deadline: None,
             first_applied: cx.store.applied(),
+            first_logged: cx.raft.log().last().index.0,
             inline: InlineReads::default(),
             scripts: Vec::new(),
             views: Views::default(),
@@ -142,6 +144,9 @@ impl Reads {
     #[inline]
     fn push(&mut self, cx: &Context, read: Read, read_index: Option<Index>) {
         let deadline = match read.kind {
+            ReadKind::Settings(..) if cx.raft.is_disk_stalled() && !self.hides_settings(cx, &read, true) => {
+                return self.submit_confirmed(cx, read);
+            }
             ReadKind::Settings(_, deadline) => {
                 let wait_ms = cx.raft.election_timeout_ms().max(SETTINGS_WAIT_MIN_MS);
                 deadline.min(cx.now.ticks.after(wait_ms))
@@ -149,6 +154,13 @@ impl Reads {
             _ => self.next_deadline(cx),
         };
         self.queue.push(read, read_index, deadline);
+    }
+
+    /// Whether the applied settings may be older than what this node has shown before its start, or what the read's
+    /// connection has set.
+    fn hides_settings(&self, cx: &Context, read: &Read, is_confirmed: bool) -> bool {
+        let applied = cx.store.applied();
+        applied == self.first_applied || is_confirmed && (read.follows_writes || applied < self.first_logged)
     }
 
     pub fn local(&self) -> &LocalReads {
@@ -451,8 +463,7 @@ impl Reads {
                 if let ReadKind::Settings(db, deadline) = read.kind
                     && !is_removed
                 {
-                    // A node that is behind, or has applied nothing since its start, would show old values.
-                    if is_confirmed || cx.store.applied() == self.first_applied {
+                    if self.hides_settings(cx, &read, is_confirmed) {
                         let kind = ReadKind::View(db);
                         self.queue.push(Read { kind, ..read }, None, deadline);
                     } else {

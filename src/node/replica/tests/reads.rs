@@ -119,8 +119,9 @@ fn a_read_of_settings_waits_for_a_quorum_for_one_election_timeout() {
     }
 }
 
+/// Redis and 0.1.5 reply on a node that is behind, and 0.1.6 fails.
 #[test]
-fn a_node_that_is_behind_or_has_just_started_shows_no_old_settings() {
+fn a_node_that_is_behind_shows_its_applied_settings_unless_it_has_just_started() {
     for is_restarted in [false, true] {
         let mut world = cluster(|_| {});
         if is_restarted {
@@ -135,10 +136,25 @@ fn a_node_that_is_behind_or_has_just_started_shows_no_old_settings() {
         assert_eq!(world.reply(1, Operation::Write(set("k", "v"))), Reply::Ok);
         assert!(world.machine(3).cx.store.applied() > 0);
         let mut settings = read_settings(&mut world, 3);
-        world.pass(1000);
+        world.pass(450);
         assert!(settings.is_empty(), "{is_restarted}");
+        world.pass(550);
+        assert_eq!(settings.is_empty(), is_restarted);
         world.loses = |_| false;
         world.pass(2900);
         assert!(matches!(settings.try_recv().unwrap().outcome, Outcome::View(_)));
     }
+}
+
+#[test]
+fn a_follower_whose_disk_has_stalled_shows_its_applied_settings_at_once() {
+    let mut world = cluster(|_| {});
+    world.paused_disks = vec![3];
+    for _ in 0..30 {
+        assert_eq!(world.reply(1, Operation::Write(set("k", "v"))), Reply::Ok);
+        world.pass(100);
+    }
+    let mut settings = read_settings(&mut world, 3);
+    world.run_alone(3);
+    assert!(matches!(settings.try_recv().unwrap().outcome, Outcome::View(_)));
 }
