@@ -78,6 +78,8 @@ pub struct Extensions {
     pub(crate) cluster_users: Option<Vec<String>>,
     /// `redis.mode`.
     pub(crate) redis_mode: RedisMode,
+    /// `limits.run_abandoned_writes`.
+    pub(crate) runs_abandoned_writes: bool,
     /// `limits.tcp_keepalive`; `None` is the default.
     pub(super) tcp_keepalive: Option<Duration>,
     /// The `channels`, the `databases` and the further hashes of `auth.users`.
@@ -148,7 +150,7 @@ impl Extensions {
             max_feature_level: level, delivery, auto_join, join_secret, fixed_snapshot_interval,
             is_log_size_set: has_size, history, max_resident_memory: memory, max_execution_time: time,
             is_timeout_set: is_set, tcp_keepalive, redis_mode, priority, stop_delay, slots, shard_seeds, awaits_split,
-            cluster_users, unix_socket,
+            cluster_users, unix_socket, runs_abandoned_writes: runs,
             // A reload applies these, or no key sets them.
             allow_unauthenticated_clients: _, allow_plaintext_peers: _, is_from_init: _, own_member: _, user_limits: _,
             user_sources: _, login_timeout: _, faults_from_stdin: _, client_addresses: _, plain_port: _, directives: _,
@@ -168,6 +170,7 @@ impl Extensions {
             ("storage.snapshot_log_bytes", self.is_log_size_set != *has_size),
             ("storage.history", self.history != *history),
             ("limits.tcp_keepalive", self.tcp_keepalive != *tcp_keepalive),
+            ("limits.run_abandoned_writes", self.runs_abandoned_writes != *runs),
             ("node.priority", self.priority != *priority),
             ("node.stop_delay", self.stop_delay != *stop_delay),
             ("shard.slots", self.slots != *slots),

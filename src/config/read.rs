@@ -405,6 +405,7 @@ fn limits(source: &mut Source, extensions: &mut Extensions) -> Limits {
             "once_window",
             "idle_timeout",
             "tcp_keepalive",
+            "run_abandoned_writes",
         ],
     );
     let table = &mut table;
@@ -425,6 +426,7 @@ fn limits(source: &mut Source, extensions: &mut Extensions) -> Limits {
         KEEPALIVE,
     );
     extensions.tcp_keepalive = (keepalive != KEEPALIVE).then_some(keepalive);
+    extensions.runs_abandoned_writes = flag(source, table, "run_abandoned_writes", false);
     let idle_timeout = span(source, table, "idle_timeout", Duration::ZERO..=365 * DAY, ms(0));
     Limits {
         max_request: size(

@@ -47,7 +47,7 @@ pub use api::{
 };
 pub(crate) use api::{Browse, CommandCalls, Cursor, Cursors, Inspection, Permit, Rescue, Resources};
 pub(crate) use api::{InFlight, Task, Tasks, TrackedReads, pending_discards, scan_cursor};
-pub(crate) use api::{SplitInfo, SplitStep};
+pub(crate) use api::{Presence, Silence, SplitInfo, SplitStep, Withdrawal, abandoned_write};
 pub(crate) use cluster::{ClusterClients, Replication, SWITCH_MASTER, ShardMap, uncovered};
 #[doc(hidden)]
 pub use compat::{AnyBatch, AnyOperation};

@@ -102,6 +102,10 @@ impl Raft {
         self.options.election_timeout_ms
     }
 
+    pub(crate) fn heartbeat_interval_ms(&self) -> u64 {
+        self.options.heartbeat_interval_ms
+    }
+
     /// On the leader, the voter best suited to take over. Responsiveness comes first, because in an idle cluster a dead
     /// voter's log is as long as any. Next it must not be unhealthy, and then it must not lag.
     /// Priority decides among the rest.

@@ -48,6 +48,8 @@ pub(super) fn metrics(
     register! { metrics, node;
         /// The cluster feature level that this node has applied
         gauge feature_level = node.versions().level.0.into();
+        /// Writes rejected because their client closed while this node was paused or unreachable
+        counter client_abandoned_writes = node.abandoned_writes().load();
         /// Bytes of polls between shards and of their responses, sent and received
         counter shard_directory_bytes = node.directory().bytes.load();
         /// Published messages that another shard has not confirmed, counted once for each such shard

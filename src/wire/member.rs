@@ -51,6 +51,8 @@ pub struct Report {
     pub wall_ms: u64,
     /// The member's estimate of the current log time in milliseconds, if it has one.
     pub log_time_ms: Option<u64>,
+    /// The member's monotonic clock in milliseconds, since 0.1.7.
+    pub(crate) ticks: Option<u64>,
     /// The member's disk is nearly full.
     pub low_on_space: bool,
     /// The member's disk has stopped completing writes.
@@ -216,6 +218,7 @@ impl Report {
             allowed_level: self.allowed_level,
             wall_ms: self.wall_ms,
             log_time_ms: self.log_time_ms,
+            ticks: self.ticks,
             low_on_space: self.low_on_space,
             disk_stalled: self.disk_stalled,
             diverged: self.diverged,
@@ -247,6 +250,7 @@ impl Report {
             allowed_level: report.allowed_level,
             wall_ms: report.wall_ms,
             log_time_ms: report.log_time_ms,
+            ticks: report.ticks,
             low_on_space: report.low_on_space,
             disk_stalled: report.disk_stalled,
             diverged: report.diverged,

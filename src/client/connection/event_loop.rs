@@ -46,7 +46,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         socket: Socket<'a, S>,
         session: Session,
     ) -> Connection<'a, S> {
-        let cx = Context::new(service, session);
+        let cx = Context::new(service, session, service.pauses.running_before(Instant::now()));
         Connection {
             gate: Gate::default(),
             writer: Writer::new(&cx, socket),
@@ -86,6 +86,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 last_active = cx.clock.on_written();
                 continue;
             }
+            if cx.contact.wants_check() {
+                Box::pin(check_suspect(cx, &mut self.writer.socket.stream)).await;
+                continue;
+            }
             if cx.input.has_deferred() && self.gate.prepare(cx).await {
                 continue;
             }
@@ -112,6 +116,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             return;
         }
         self.gate.load.reset();
+        cx.contact.on_input(cx.service, cx.clock.now(), false);
         submit::begin_batch(cx);
         // Subscribing and turning tracking on are exclusive, so no request follows them in the same batch.
         let is_listening = cx.subscriber.is_some() || cx.tracking.is_some();
@@ -162,7 +167,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         let starved_since = cx.input.set_starved(may_time_out);
         let idle_limit = idle_timeout(cx, is_starved).filter(|_| is_idle && !gate.load.is_waiting());
         let (is_waiter, poll_at) = (writer.socket.is_waiter(), cx.deliveries.poll_at());
-        let is_held_up = !may_read && phase == Phase::Open && cx.blocked.is_none();
+        let is_held_up = !may_read && phase == Phase::Open && cx.blocked.is_none() && !cx.contact.has_ended;
         let subscriber =
             (cx.subscriber.as_deref()).filter(|own| !own.awaits_reply(cx.pipeline.first_ticket()));
         let invalidations = cx.tracking.as_ref().map(|own| own.registration.queue());
@@ -171,7 +176,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         tokio::select! {
             biased;
             _ = cx.pipeline.receive_many(), if !is_idle => {
-                cx.clock.tick();
+                cx.contact.on_replies(cx.clock.tick());
                 reply::complete_received(cx);
             }
             read = receive(service, &mut cx.input, &cx.clock, stream, read_bytes), if read_bytes > 0 || is_held_up => {
@@ -212,6 +217,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
 
     /// Releases what the connection holds, however it has ended.
     pub(super) async fn end(&mut self) {
+        submit::on_closed(&mut self.cx);
         self.writer.settle_deliveries(&mut self.cx, false).await;
         reply::return_pops(&mut self.cx);
         reply::discard_messages(&mut self.cx).await;
@@ -230,18 +236,34 @@ fn reject_incomplete(cx: &mut Context<'_>, error: Error) {
     start_rejected(cx, request);
 }
 
-/// Reads up to `bytes`. If that is zero, it only records when input arrives, and never returns.
+/// Decides on the writes that may have waited through an absence of the node.
+async fn check_suspect<S: AsyncRead + Unpin>(cx: &mut Context<'_>, stream: &mut ReadAhead<'_, S>) {
+    if cx.contact.has_ended || check::has_closed(cx, stream).await {
+        submit::on_closed(cx);
+        check::decide_on_closed(cx).await;
+    }
+    cx.clock.on_written();
+}
+
+enum Received {
+    Read(io::Result<usize>),
+    /// The input ends behind bytes that cannot be read yet, and that arrived at about this time.
+    EndAhead(Instant),
+}
+
+/// Reads up to `bytes`. If that is zero, it only records when input arrives, until that ends.
 async fn receive<S: AsyncRead + Unpin>(
     service: &Service,
     input: &mut Input,
     clock: &Clock,
     stream: &mut ReadAhead<'_, S>,
     bytes: usize,
-) -> io::Result<usize> {
+) -> Received {
     if bytes == 0 {
-        match Box::pin(stream.watch(clock.last_progress(), service.options.request_timeout)).await {}
+        let ended = Box::pin(stream.watch(clock.last_progress(), service.options.request_timeout));
+        return Received::EndAhead(ended.await);
     }
-    input.read(&mut stream.take(bytes as u64)).await
+    Received::Read(input.read(&mut stream.take(bytes as u64)).await)
 }
 
 /// Handles the result of a read, and returns the time of any input.
@@ -249,8 +271,15 @@ async fn receive<S: AsyncRead + Unpin>(
 fn on_read<S: AsyncRead + Unpin>(
     cx: &mut Context<'_>,
     socket: &mut Socket<'_, S>,
-    read: io::Result<usize>,
+    received: Received,
 ) -> io::Result<Option<Instant>> {
+    let read = match received {
+        Received::Read(read) => read,
+        Received::EndAhead(last_input) => {
+            submit::on_end_ahead(cx, last_input);
+            return Ok(None);
+        }
+    };
     match read {
         Ok(1..) => {}
         Err(_) if socket.stream.take_overflow() => {
@@ -259,7 +288,12 @@ fn on_read<S: AsyncRead + Unpin>(
         }
         Ok(0) | Err(_) => submit::on_input_ended(cx),
     }
-    Ok(Some(decode::on_read(cx, read?, socket.stream.take_arrival())))
+    let bytes = read?;
+    let now = decode::on_read(cx, bytes, socket.stream.take_arrival());
+    let was_served = cx.pipeline.is_empty() && !cx.input.has_deferred() && cx.input.buffered_bytes() == bytes;
+    cx.contact
+        .on_input(cx.service, now, socket.stream.take_was_empty() && was_served);
+    Ok(Some(now))
 }
 
 #[cold]

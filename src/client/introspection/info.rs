@@ -298,6 +298,7 @@ fn stats(status: &Status, service: &Service) -> Vec<String> {
         format!("unconfirmed_pops:{}", redelivery.unconfirmed_pops),
         format!("unconfirmed_pop_bytes:{}", redelivery.unconfirmed_bytes),
         format!("redelivered_elements:{}", redelivery.redelivered),
+        format!("abandoned_writes:{}", service.node.abandoned_writes().load()),
         format!("evicted_keys:{}", service.node.cache_counts().evicted),
         format!(
             "client_output_buffer_limit_disconnections:{}",

@@ -60,6 +60,25 @@ impl Pauses {
         state.recent.iter().map(overlap).sum()
     }
 
+    /// The start of the pause that includes `time`, or else `time`.
+    pub(crate) fn running_before(&self, time: Instant) -> Instant {
+        let mut state = lock(&self.0);
+        state.look();
+        let next = state.recent.iter().find(|pause| pause.end >= time);
+        next.and_then(|pause| pause.start.checked_sub(TICK))
+            .map_or(time, |start| start.min(time))
+    }
+
+    /// Whether a pause had ended so shortly before `time` that other tasks may not have run since.
+    pub(crate) fn had_just_ended(&self, time: Instant) -> bool {
+        let mut state = lock(&self.0);
+        state.look();
+        state
+            .recent
+            .iter()
+            .any(|pause| (pause.start..pause.end + TICK).contains(&time))
+    }
+
     /// How long the process has run since `start`.
     pub(crate) fn elapsed(&self, start: Instant) -> Duration {
         start.elapsed().saturating_sub(self.since(start))

@@ -129,9 +129,11 @@ async fn drive(
                         Outcome::Reply(store.db(db).read_within(&read, &User::ANONYMOUS, NOW_MS, budget))
                     }
                 },
-                Task::Unblock { .. } | Task::Return(_) | Task::CountReturns | Task::Withdraw => {
-                    Outcome::Reply(Reply::Integer(0))
-                }
+                Task::Unblock { .. }
+                | Task::Return(_)
+                | Task::CountReturns
+                | Task::Withdraw(_)
+                | Task::WasAbsent(_) => Outcome::Reply(Reply::Integer(0)),
                 Task::Base(operation) => outcome(&mut store, &feeds, DbIndex::ZERO, *operation),
                 Task::Listing(_, db, mode) | Task::Settings(db, mode) => {
                     outcome(&mut store, &feeds, db, Operation::View(mode))

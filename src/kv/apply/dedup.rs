@@ -1,5 +1,7 @@
 //! Runs a write under `ONCE` or `SEQ`, or returns its cached reply. The tables are in `state::dedup`.
 
+mod resend;
+
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 

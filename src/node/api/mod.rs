@@ -11,6 +11,7 @@ mod stages;
 mod status;
 mod task;
 mod views;
+mod withdrawal;
 
 pub(crate) use inspection::{Browse, Cursor, Cursors, Inspection};
 pub(crate) use log_tail::{LogTail, Rescue};
@@ -23,3 +24,4 @@ pub use status::{Member, MemberProgress, Role, Status, Versions};
 pub(crate) use task::{InFlight, Task, Tasks, TrackedReads};
 pub use views::{HeldView, discard};
 pub(crate) use views::{Views, pending_discards};
+pub(crate) use withdrawal::{Presence, Silence, Withdrawal, abandoned_write};

@@ -11,6 +11,7 @@ use super::permit::Permit;
 use super::request::{Answers, Operation, ReadMode, Request, Submission};
 use super::split::SplitStep;
 use super::stages::Stamp;
+use super::withdrawal::{Silence, Withdrawal};
 use crate::kv::{Blocking, DbIndex, Error, Read, Scan, User, Write};
 use crate::raft::{Index, NodeId};
 
@@ -40,8 +41,10 @@ pub(crate) enum Task {
     },
     /// The writes that undo pops whose replies were never sent, oldest pop first. The node retries them itself.
     Return(Vec<Write>),
-    /// The caller has given up. Those of its writes that still wait in front of the log fail. It has no reply itself.
-    Withdraw,
+    /// The caller has given up its writes. It has no reply itself.
+    Withdraw(Withdrawal),
+    /// Replies 1 if the cluster has gone on without this node during that time, or if it cannot find out, and else 0.
+    WasAbsent(Silence),
     /// Replies with the number of pops that the node may still have to undo.
     CountReturns,
     /// `RAFT SYNCTIME`. Forwarded to the leader.
@@ -144,7 +147,11 @@ impl Task {
             }
             Task::Base(operation) | Task::InDatabase(_, operation) => operation.waits(),
             Task::Block { .. } | Task::Listing(..) | Task::Settings(..) => true,
-            Task::Unblock { .. } | Task::Return(_) | Task::CountReturns | Task::Withdraw => false,
+            Task::Unblock { .. }
+            | Task::Return(_)
+            | Task::CountReturns
+            | Task::Withdraw(_)
+            | Task::WasAbsent(_) => false,
         }
     }
 

@@ -96,6 +96,7 @@ impl HealthMonitor {
         self.report_at = now.after(REPORT_INTERVAL_MS);
         report.allowance = cx.own_allowance();
         report.wall_ms = cx.now.wall_ms;
+        report.ticks = Some(now.0);
         report.log_time_ms = cx.established_time_ms();
         for peer in cx.raft.membership().others(cx.raft.id()) {
             host.report(peer, report);

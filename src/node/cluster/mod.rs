@@ -1,5 +1,6 @@
 //! Cluster-wide policy: health, lag, priorities, disk space, clocks, the feature level and expiry.
 
+mod absence;
 mod backlog;
 mod clocks;
 mod cluster_clients;
@@ -22,6 +23,7 @@ mod slots;
 mod slow_disks;
 mod space;
 
+pub use absence::Absences;
 pub use backlog::Backlog;
 pub use clocks::{ClockSync, learn_time_from, wall_clock_error_ms, would_advance_time};
 pub(crate) use cluster_clients::ClusterClients;

@@ -5,13 +5,6 @@
 //!
 //! A follower excuses its own disk for only one request timeout if the others commit without it. Its reads then fail,
 //! which moves its clients to a node that works.
-//!
-//! A library that gives up on a slow write (`Task::Withdraw`) sends it again. So until that write is complete, its node
-//! keeps new writes in front of the log, and drops those whose clients give up too. Only the first attempt on that node
-//! and the last then take effect, as in Redis.
-//!
-//! No write waits before a client has given up, because the renewal of a TTL counts from the time of its entry. From
-//! then on all of them wait, in order: a resend that waited alone could overwrite its client's next write.
 
 use super::Space;
 use crate::base::limits::{DISK_WAIT_MAX_MS, SLOW_WRITE_MS};

@@ -33,7 +33,8 @@ impl Task {
             | Task::InDatabase(..)
             | Task::Return(_)
             | Task::CountReturns
-            | Task::Withdraw
+            | Task::Withdraw(_)
+            | Task::WasAbsent(_)
             | Task::SyncTime
             | Task::Rescue(_)
             | Task::Split(_)

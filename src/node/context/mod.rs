@@ -39,6 +39,9 @@ pub use peers::list;
 use peers::{Peers, TimedReport};
 pub use reply_rate::ReplyRate;
 
+/// A node waits at least this long for a leader, however fast elections are.
+const GIVE_UP_MIN_MS: u64 = 1000;
+
 /// Whether a node with `delivery at-least-once` has been without a leader for longer than an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Service {
@@ -148,6 +151,16 @@ impl Context {
 
     pub fn request_deadline(&self) -> Ticks {
         self.now.ticks.after(self.options.request_timeout_ms)
+    }
+
+    /// How long an ordinary election may take.
+    pub fn election_ms(&self) -> u64 {
+        self.raft.election_timeout_ms().saturating_mul(5) / 2
+    }
+
+    /// The time without a leader after which [`Service`] ends.
+    pub fn give_up_ms(&self) -> u64 {
+        self.election_ms().max(GIVE_UP_MIN_MS)
     }
 
     /// When a request with this deadline has arrived, at the latest.

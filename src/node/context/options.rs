@@ -79,6 +79,8 @@ pub struct Settings {
     /// The most that slow disks add to a request's timeout. Public for the simulator only.
     #[doc(hidden)]
     pub disk_wait_ms: u64,
+    /// `limits.run_abandoned_writes`.
+    pub(crate) runs_abandoned_writes: bool,
     /// `shard.slots`.
     pub(crate) slots: Option<SlotRange>,
     /// `shard.await_split`.

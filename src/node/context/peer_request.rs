@@ -1,9 +1,9 @@
 //! Requests between nodes, encoded as one kind byte followed by the arguments.
 
-use bytes::{BufMut, Bytes};
+use bytes::{Buf, BufMut, Bytes};
 
 use crate::kv::{WaiterChanges, Write};
-use crate::node::api::MembershipChange;
+use crate::node::api::{MembershipChange, Silence};
 use crate::raft::{Addresses, Index, NodeId};
 
 /// A request that is forwarded to the leader, or that the leader sends to a member.
@@ -31,6 +31,8 @@ pub enum PeerRequest {
     Uses(Bytes),
     /// Return a page of all such records, from this segment on. Any member serves it.
     UsesFrom(u8),
+    /// Tell whether the cluster was working during this time. Any member serves it, since 0.1.7.
+    WentOn(Silence),
 }
 
 const WRITE: u8 = 1;
@@ -47,6 +49,7 @@ const WAITERS: u8 = 21;
 const READS: u8 = 22;
 const USES: u8 = 23;
 const USES_FROM: u8 = 24;
+const WENT_ON: u8 = 25;
 /// A diagnostic call, which `diagnostics` decodes and serves even under overload.
 pub const PROBE: u8 = 32;
 /// A request about clients and subscriptions, which the driver passes to the client layer.
@@ -85,6 +88,10 @@ impl PeerRequest {
                 bytes.put_slice(records);
             }
             PeerRequest::UsesFrom(segment) => put_head(&mut bytes, USES_FROM, (*segment).into()),
+            PeerRequest::WentOn(time) => {
+                put_head(&mut bytes, WENT_ON, time.start_ago_ms);
+                bytes.put_u64(time.end_ago_ms);
+            }
             PeerRequest::Verify => bytes.put_u8(VERIFY),
             PeerRequest::SyncTime => bytes.put_u8(SYNC_TIME),
             PeerRequest::Replication(index) => put_head(&mut bytes, REPLICATION, index.0),
@@ -113,6 +120,7 @@ impl PeerRequest {
             Some(&USES_FROM) => u8::try_from(number(bytes)?)
                 .map(PeerRequest::UsesFrom)
                 .map_err(|error| error.to_string()),
+            Some(&WENT_ON) => went_on(bytes.get(1..).unwrap_or_default()),
             Some(&VERIFY) => Ok(PeerRequest::Verify),
             Some(&SYNC_TIME) => Ok(PeerRequest::SyncTime),
             Some(&REPLICATION) => Ok(PeerRequest::Replication(Index(number(bytes)?))),
@@ -130,7 +138,10 @@ pub fn is_write(request: &Bytes) -> bool {
 
 /// Whether any member serves the request, not only the leader.
 pub fn is_for_any_member(request: &Bytes) -> bool {
-    matches!(request.first(), Some(&(HASH_AT | READS | USES | USES_FROM)))
+    matches!(
+        request.first(),
+        Some(&(HASH_AT | READS | USES | USES_FROM | WENT_ON))
+    )
 }
 
 /// Appends the kind and the first argument.
@@ -145,6 +156,16 @@ fn number(request: &Bytes) -> Result<u64, String> {
     number
         .map(u64::from_be_bytes)
         .ok_or_else(|| "this kind of forwarded request requires an 8-byte number".into())
+}
+
+fn went_on(mut bytes: &[u8]) -> Result<PeerRequest, String> {
+    match (bytes.try_get_u64(), bytes.try_get_u64()) {
+        (Ok(start_ago_ms), Ok(end_ago_ms)) => Ok(PeerRequest::WentOn(Silence {
+            start_ago_ms,
+            end_ago_ms,
+        })),
+        _ => Err("this kind of forwarded request requires two 8-byte numbers".into()),
+    }
 }
 
 fn add(bytes: &[u8]) -> Result<PeerRequest, String> {
@@ -209,6 +230,10 @@ mod tests {
             PeerRequest::Reads(Bytes::from_static(&[7; 16])),
             PeerRequest::Uses(Bytes::from_static(&[1; 13])),
             PeerRequest::UsesFrom(9),
+            PeerRequest::WentOn(Silence {
+                start_ago_ms: 7,
+                end_ago_ms: 2,
+            }),
         ];
         for request in requests {
             assert_eq!(PeerRequest::decode(&request.encode()), Ok(request));
@@ -224,6 +249,7 @@ mod tests {
             &[WRITE, 255, 255],
             &[REMOVE],
             &[WAITERS, 1],
+            &[WENT_ON, 0, 0, 0, 0, 0, 0, 0, 4, 0],
             &[ADD, 1],
             &[ADD, 0, 0, 0, 0, 0, 0, 0, 4, 0, b'h', b' '],
         ] {

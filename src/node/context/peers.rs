@@ -27,6 +27,11 @@ impl TimedReport {
         self.report.wall_ms.saturating_add(now.since(self.at))
     }
 
+    /// The sender's monotonic clock at `now`, if it reports that. Also an underestimate.
+    pub fn ticks(&self, now: Ticks) -> Option<Ticks> {
+        Some(Ticks(self.report.ticks?.saturating_add(now.since(self.at))))
+    }
+
     /// The sender's log time at `now`, if it knew it. Also an underestimate.
     pub fn log_time_ms(&self, now: Ticks) -> Option<u64> {
         Some(self.report.log_time_ms?.saturating_add(now.since(self.at)))

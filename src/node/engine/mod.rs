@@ -285,6 +285,9 @@ impl Engine {
 
     /// Stores what connections read without a request.
     fn publish(&mut self, arrived: usize) {
+        if let count @ 1.. = self.replica.take_abandoned() {
+            self.shared.abandoned_writes.add(count as u64);
+        }
         let (shared, cx) = (&*self.shared, self.replica.context());
         self.limit
             .update(&shared.pressure, cx, arrived, self.replica.pending());

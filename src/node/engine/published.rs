@@ -15,7 +15,7 @@ use crate::kv::{
     CacheCounts, DataVersion, DatabaseSize, ExecutionBudget, FeatureLevel, RedeliveryCounts, ScriptCounts,
     Shard, Store,
 };
-use crate::node::api::{Resources, Versions};
+use crate::node::api::{Presence, Resources, Versions};
 use crate::node::cluster::{lacks_level, wall_clock_error_ms};
 use crate::node::replica::Replica;
 use crate::storage::HistoryExtent;
@@ -33,6 +33,7 @@ pub(crate) struct Published {
     clock_error_ms: AtomicI64,
     execution_budget: Mutex<Option<ExecutionBudget>>,
     pub(crate) availability: Availability,
+    presence: Mutex<Presence>,
     pub(crate) users: AppliedUsers,
     history: Mutex<Option<HistoryExtent>>,
     statistics: Mutex<Statistics>,
@@ -104,6 +105,11 @@ impl Published {
         *lock(&self.execution_budget)
     }
 
+    /// It does not show a pause of the process until the engine has run again.
+    pub(crate) fn presence(&self) -> Presence {
+        *lock(&self.presence)
+    }
+
     /// How far back the history reached at the disk's last report; `None` if it is off or still being listed.
     pub(crate) fn history(&self) -> Option<HistoryExtent> {
         *lock(&self.history)
@@ -125,6 +131,7 @@ impl Published {
         self.clock_error_ms.store(wall_clock_error_ms(cx), Relaxed);
         *lock(&self.execution_budget) = cx.execution_budget();
         self.availability.publish(replica.outlook());
+        *lock(&self.presence) = replica.presence();
     }
 
     pub(crate) fn update_settings(&self, store: &Store) {

@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use super::pressure::Pressure;
 use super::published::Published;
+use crate::base::counter::Counter;
 use crate::kv::History;
 use crate::node::api::Stages;
 use crate::node::cluster::HostCheck;
@@ -26,6 +27,8 @@ pub(crate) struct Shared {
     pub(crate) tracker: Tracker,
     pub(in crate::node) commands: ClientCommands,
     pub(in crate::node) stale_readers: StaleReaders,
+    /// The writes that were rejected because their clients gave up during an absence.
+    pub(in crate::node) abandoned_writes: Counter,
     /// Set once the state is loaded.
     pub(in crate::node) feeds: OnceLock<Feeds>,
 }

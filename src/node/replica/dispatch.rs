@@ -35,6 +35,12 @@ impl<C> Replica<C> {
         let Some(mut submission) = self.noops.hold(submission, || self.reads.next_deadline(&self.cx)) else {
             return;
         };
+        if self.resends.are_expected() {
+            let Some(tasks) = self.hold_resend(submission) else {
+                return;
+            };
+            submission = tasks;
+        }
         if let Some(reads) = submission.tracked.take() {
             return self.submit_tracked(submission, *reads, host);
         }
@@ -102,7 +108,8 @@ impl<C> Replica<C> {
                     .for_each(|undo| self.own_writes.returns.push(&mut self.cx, undo));
                 local.reply(Reply::Ok);
             }
-            Task::Withdraw => self.withdraw(&local.answers),
+            Task::Withdraw(withdrawal) => self.withdraw(withdrawal, local),
+            Task::WasAbsent(silence) => self.await_absence(silence, local, true),
             Task::CountReturns => local.reply(Reply::Integer(self.own_writes.returns.count())),
             Task::SyncTime => self.submit_to_leader(&PeerRequest::SyncTime, local, host),
             Task::Rescue(request) => local.reply_with(self.rescue(request)),
@@ -115,9 +122,9 @@ impl<C> Replica<C> {
                 command: op,
                 permit,
             } => {
-                let command = BlockedCommand { db, op, permit };
+                let (cx, command) = (&self.cx, BlockedCommand { db, op, permit });
                 self.blocked
-                    .admit(&self.cx.store, self.cx.now.ticks, client, command, local);
+                    .admit(&cx.store, cx.now.ticks, client, command, local);
                 // At once, so that a write that arrives later does not precede what `$` refers to.
                 self.submit_for_blocked(host);
             }
@@ -318,6 +325,7 @@ impl<C> Replica<C> {
                 .on_response(&self.cx, sequence, result.as_ref().ok())
             && !self.rebuilds.on_response(&self.cx, sequence, &result)
             && !self.applied_by.on_response(sequence, &result)
+            && !self.absences.on_response(sequence, &result)
             && !self.on_page(sequence, &result)
         {
             self.router.on_response(&self.cx, &self.stages, sequence, result);
@@ -382,6 +390,10 @@ impl<C> Replica<C> {
             }
             PeerRequest::UsesFrom(segment) => {
                 origin.reply(Reply::Value(self.reads.feeds().recency().page(segment)), host)
+            }
+            PeerRequest::WentOn(lapse) => {
+                let has_gone_on = self.absences.has_gone_on(&self.cx, lapse);
+                origin.reply(Reply::Integer(has_gone_on.into()), host);
             }
             PeerRequest::Verify => self.verifications.start(&mut self.cx, deadline, origin, host),
             PeerRequest::Spare(id) => origin.reply(self.rebuilds.grant(&mut self.cx, id), host),

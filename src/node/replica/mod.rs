@@ -18,6 +18,7 @@ mod readiness;
 mod recency;
 mod reply_pace;
 mod rescue;
+mod resends;
 mod scripts;
 mod slow_entry;
 mod split;
@@ -26,6 +27,7 @@ mod status;
 mod tests;
 mod tracking;
 mod waits;
+mod withdrawals;
 mod writes;
 
 use std::sync::Arc;
@@ -34,8 +36,8 @@ use crate::base::copies::ByteArena;
 use crate::kv::{Reply, Store, Write};
 use crate::node::api::{Stages, WriteTimings};
 use crate::node::cluster::{
-    AppliedBy, ClockSync, Expiry, FailoverAnnouncer, HealthMonitor, Lag, Outages, Priorities, Redelivery,
-    Space, would_advance_time,
+    Absences, AppliedBy, ClockSync, Expiry, FailoverAnnouncer, HealthMonitor, Lag, Outages, Priorities,
+    Redelivery, Space, would_advance_time,
 };
 use crate::node::context::{Context, Host, Local, Now, Options, Settings};
 use crate::node::diagnostics::Diagnostics;
@@ -80,6 +82,9 @@ pub struct Replica<C> {
     scripts: Scripts,
     unlogged: Unlogged<C>,
     noops: noops::Noops,
+    resends: resends::Resends,
+    absences: Absences,
+    closed: Vec<withdrawals::Closed>,
     local_scripts: LocalScripts,
     services: Services,
     slow_entry: SlowEntry,
@@ -144,6 +149,9 @@ impl<C> Replica<C> {
             scripts: Scripts::default(),
             unlogged: Unlogged::new(),
             noops: noops::Noops::default(),
+            resends: resends::Resends::default(),
+            absences: Absences::default(),
+            closed: Vec::new(),
             local_scripts: LocalScripts::default(),
             services: Services::new(&feeds),
             slow_entry: SlowEntry::default(),
@@ -215,7 +223,9 @@ impl<C> Replica<C> {
 
     /// Advances the clocks. Call it first in each iteration. Timers fire in `work`, after the inputs are handled.
     pub fn tick(&mut self, now: Now) {
+        self.absences.measure_step(&self.cx, now.ticks);
         self.cx.tick(now);
+        self.own_writes.is_held = self.absences.holds_writes(&self.cx);
         self.update_recency();
         if self.cx.raft.leader().is_some() {
             self.roster.saw_leader(now.ticks);
@@ -255,6 +265,7 @@ impl<C> Replica<C> {
     fn run_raft(&mut self, host: &mut impl Host<CallId = C>) -> (Vec<Entry>, Vec<ReadReady>) {
         self.watch_stall();
         self.watch_service();
+        self.watch_absence(host);
         self.end_stale_listeners();
         self.run_timers(host);
         self.flush_ready(host)

@@ -104,26 +104,24 @@ impl Noops {
         None
     }
 
-    /// Rejects the tasks that wait, for shutdown.
-    pub(super) fn stop(&mut self, error: &Reply) {
-        self.reject_successors(error, |_| true);
+    /// Removes the tasks that wait, for shutdown.
+    pub(super) fn stop(&mut self) -> Vec<Tasks> {
+        let successors = self.remove_successors(|_| true);
         self.marked.clear();
+        successors
     }
 
-    /// Rejects those of a client that has given up.
-    pub(super) fn withdraw(&mut self, connection: &Answers, error: &Reply) {
-        self.reject_successors(error, |write| write.connection.same_channel(connection));
+    /// Removes those of a client that has given up.
+    pub(super) fn withdraw(&mut self, connection: &Answers) -> Vec<Tasks> {
+        self.remove_successors(|write| write.connection.same_channel(connection))
     }
 
-    fn reject_successors(&mut self, error: &Reply, condition: impl Fn(&Marked) -> bool) {
+    fn remove_successors(&mut self, condition: impl Fn(&Marked) -> bool) -> Vec<Tasks> {
         let marked = self.marked.iter_mut().filter(|write| condition(write));
-        for (_, tasks) in marked.flat_map(|write| write.successors.drain(..)) {
-            self.waiting -= tasks.requests.len();
-            for (ticket, _) in tasks.requests {
-                let answers = tasks.answers.clone();
-                Local { answers, ticket }.reply(error.clone());
-            }
-        }
+        let removed = marked.flat_map(|write| write.successors.drain(..));
+        let removed = Vec::from_iter(removed.map(|(_, tasks)| tasks));
+        self.waiting -= removed.iter().map(|tasks| tasks.requests.len()).sum::<usize>();
+        removed
     }
 }
 
@@ -175,18 +173,29 @@ impl<C> Replica<C> {
             // All at once, so that on a full node the later requests are rejected, and not the earlier ones.
             let batches = write.successors.iter();
             self.noops.waiting -= batches.map(|(_, tasks)| tasks.requests.len()).sum::<usize>();
-            for (deadline, mut tasks) in write.successors {
-                if write.deadline <= self.cx.overdue() {
-                    for (ticket, _) in tasks.requests.extract_if(.., |(_, task)| task.is_write()) {
-                        let answers = tasks.answers.clone();
-                        Local { answers, ticket }.reply(never_sent(&self.cx));
-                    }
-                }
-                self.reads.set_deadline(Some(deadline));
-                self.submit_tasks(tasks, host);
-                self.reads.set_deadline(None);
+            for (deadline, tasks) in write.successors {
+                self.start_delayed(tasks, deadline, write.deadline <= self.cx.overdue(), host);
             }
         }
+    }
+
+    /// Starts a batch that has waited, and whose reads have this deadline.
+    pub(super) fn start_delayed(
+        &mut self,
+        mut tasks: Tasks,
+        deadline: Ticks,
+        fails_writes: bool,
+        host: &mut impl Host<CallId = C>,
+    ) {
+        if fails_writes {
+            for (ticket, _) in tasks.requests.extract_if(.., |(_, task)| task.is_write()) {
+                let answers = tasks.answers.clone();
+                Local { answers, ticket }.reply(never_sent(&self.cx));
+            }
+        }
+        self.reads.set_deadline(Some(deadline));
+        self.submit_tasks(tasks, host);
+        self.reads.set_deadline(None);
     }
 
     /// Holds the reply to a marked write, or else appends it.

@@ -15,9 +15,6 @@ use crate::node::memory::Limit;
 use crate::node::requests::unavailable;
 use crate::raft::{Index, RoleName};
 
-/// A node waits at least this long for a leader, however fast elections are.
-const GIVE_UP_MIN_MS: u64 = 1000;
-
 /// Whether this node can serve requests.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::node) struct Outlook {
@@ -38,12 +35,8 @@ impl<C> Replica<C> {
             rejects_all: unavailable(&self.cx, self.is_diverged()).is_some(),
             leaderless_ms: raft.leader().is_none().then_some(leaderless_ms),
             has_given_up: self.cx.service != Service::Normal,
-            election_ms: self.election_ms(),
+            election_ms: self.cx.election_ms(),
         }
-    }
-
-    fn election_ms(&self) -> u64 {
-        self.cx.raft.election_timeout_ms().saturating_mul(5) / 2
     }
 
     /// Call it in each iteration, before timers run. Stepping down is too early for giving up: it also follows a pause
@@ -52,7 +45,7 @@ impl<C> Replica<C> {
     pub(super) fn watch_service(&mut self) {
         let is_out = self.cx.raft.leader().is_none()
             && self.cx.store.delivers_at_least_once()
-            && self.roster.leaderless_ms(self.cx.without_gaps()) >= self.election_ms().max(GIVE_UP_MIN_MS);
+            && self.roster.leaderless_ms(self.cx.without_gaps()) >= self.cx.give_up_ms();
         self.cx.service = match (is_out, self.cx.service) {
             (false, _) => Service::Normal,
             (true, Service::Normal) => Service::Ending,

@@ -14,7 +14,7 @@ impl<C> Replica<C> {
         #[rustfmt::skip]
         let Replica {
             cx, router, own_writes, sequencer, scripts, unlogged, local_scripts, slow_entry, reply_pace, reads, blocked,
-            transfers, changes, joining, verifications, health, space, compaction,
+            transfers, changes, joining, verifications, health, space, compaction, absences, resends,
             // In `own_entries_deadline`.
             registrar: _, expiry: _, redelivery: _,
             // These follow the deadline of another part.
@@ -22,11 +22,13 @@ impl<C> Replica<C> {
             // These have no timer, or heartbeats and the health check wake them often enough.
             inbound: _, admission: _, copies: _, services: _, roster: _, leader_tasks: _, skip: _, receiver: _,
             divergence: _, rebuilds: _, lag: _, applied_by: _, outages: _, priorities: _, clocks: _, failovers: _,
-            diagnostics: _, deletions: _, stages: _, timings: _, arrived: _, timeout_now: _, done: _,
+            diagnostics: _, deletions: _, stages: _, timings: _, arrived: _, timeout_now: _, done: _, closed: _,
         } = self;
         let others = [
             router.deadline(cx),
             own_writes.deadline(cx),
+            absences.deadline(cx),
+            resends.first_deadline().map(|at| cx.postponed(at)),
             sequencer.deadline(cx),
             reads.feeds().recency().deadline(),
             reads.deadline(cx),
@@ -55,7 +57,7 @@ impl<C> Replica<C> {
         #[rustfmt::skip]
         let Replica {
             router, own_writes, sequencer, unlogged, noops, local_scripts, reads, transfers, changes, verifications,
-            compaction,
+            compaction, resends,
             // A blocked client counts only while it has a read or a pop in flight, and those are in the parts above.
             blocked: _, tracked: _, scripts: _,
             // An operator's request must pass on a full node.
@@ -64,10 +66,11 @@ impl<C> Replica<C> {
             cx: _, inbound: _, admission: _, copies: _, services: _, slow_entry: _, reply_pace: _, registrar: _,
             roster: _, leader_tasks: _, joining: _, skip: _, receiver: _, divergence: _, health: _, lag: _,
             applied_by: _, outages: _, priorities: _, space: _, clocks: _, expiry: _, redelivery: _, failovers: _,
-            deletions: _, stages: _, timings: _, arrived: _, timeout_now: _, done: _,
+            deletions: _, stages: _, timings: _, arrived: _, timeout_now: _, done: _, absences: _, closed: _,
         } = self;
         let requests = transfers.len() + changes.len() + verifications.len() + compaction.waiting();
-        let writes = router.pending().len() + own_writes.len() + sequencer.len() + noops.len();
+        let writes =
+            router.pending().len() + own_writes.len() + sequencer.len() + noops.len() + resends.len();
         writes + reads.len() + local_scripts.len() + unlogged.len() + requests
     }
 
@@ -89,12 +92,13 @@ impl<C> Replica<C> {
         let Replica {
             cx, reads, local_scripts, blocked, compaction, transfers, changes, verifications, rebuilds, diagnostics,
             // Stopped above or below.
-            router: _, own_writes: _, sequencer: _, scripts: _, unlogged: _, noops: _, tracked: _,
+            router: _, own_writes: _, sequencer: _, scripts: _, unlogged: _, noops: _, tracked: _, resends: _,
+            closed: _,
             // These hold no request.
             inbound: _, admission: _, copies: _, services: _, slow_entry: _, reply_pace: _, registrar: _, roster: _,
             leader_tasks: _, joining: _, skip: _, receiver: _, divergence: _, health: _, lag: _, applied_by: _,
             outages: _, priorities: _, space: _, clocks: _, expiry: _, redelivery: _, failovers: _, deletions: _,
-            stages: _, timings: _, arrived: _, timeout_now: _, done: _,
+            stages: _, timings: _, arrived: _, timeout_now: _, done: _, absences: _,
         } = self;
         reads.stop();
         local_scripts.stop(&read_stopped());

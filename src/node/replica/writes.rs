@@ -5,8 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Replica;
+use super::withdrawals::reject_all;
 use crate::kv::{Code, FeatureLevel, Reply, Write};
-use crate::node::api::Answers;
 use crate::node::context::{Host, Local, Origin, PeerRequest};
 use crate::node::requests::{
     Header, Proposal, Proposer, StreamRequest, StreamResponse, WriteKind, capacity_error, disk_error,
@@ -73,15 +73,10 @@ impl<C> Replica<C> {
         while let Some(proposal) = self.own_writes.send_parked(&mut self.cx, host) {
             self.propose(proposal, host);
         }
+        if self.resends.are_expected() {
+            self.advance_resends(host);
+        }
         self.start_successors(host);
-    }
-
-    /// Drops the writes of a connection that are still on this node.
-    #[cold]
-    pub(super) fn withdraw(&mut self, connection: &Answers) {
-        self.noops.withdraw(connection, &never_sent(&self.cx));
-        let is_its = |local: &Local| self.tracked.caller_of(local).same_channel(connection);
-        self.own_writes.withdraw(&self.cx, is_its);
     }
 
     /// On a leader, the arrival of the oldest write that is not in the log yet, whatever it waits for.
@@ -89,6 +84,7 @@ impl<C> Replica<C> {
     pub(super) fn held_since(&self) -> Option<Ticks> {
         let parked = [
             self.own_writes.first_parked_deadline(),
+            self.resends.first_deadline(),
             self.router.pending().first_parked_deadline(),
         ];
         let parked = parked
@@ -105,7 +101,9 @@ impl<C> Replica<C> {
         self.return_queued(host);
         self.abandon_unlogged(Ticks(u64::MAX), host);
         self.own_writes.stop(&self.cx, host);
-        self.noops.stop(&never_sent(&self.cx));
+        let held = self.resends.release(u64::MAX).into_iter().map(|(_, tasks)| tasks);
+        reject_all(held.chain(self.noops.stop()), &never_sent(&self.cx));
+        self.closed.clear();
     }
 
     pub(super) fn overload_error(&mut self) -> Option<Reply> {
@@ -124,7 +122,12 @@ impl<C> Replica<C> {
         host: &mut impl Host<CallId = C>,
     ) {
         match request {
-            StreamRequest::Write(header, write) => self.on_stream_write(call, term, header, write, host),
+            StreamRequest::Write(header, _, Some(expires_at)) if expires_at < self.cx.now.ticks => {
+                // The sender may have estimated this clock from a report that it read late.
+                self.health.report_now();
+                self.return_to_peer(call, header, host);
+            }
+            StreamRequest::Write(header, write, _) => self.on_stream_write(call, term, header, write, host),
             StreamRequest::Close(stream) => {
                 self.inbound.close(stream);
                 // A former leader may have lost the end of its log.

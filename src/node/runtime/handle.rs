@@ -11,6 +11,7 @@ use tokio::time::timeout;
 use super::census::{CensusCall, CensusQueue};
 use super::memory::MemoryLimit;
 use super::persist::SyncSwitch;
+use crate::base::counter::Counter;
 use crate::base::platform::unix_time;
 use crate::kv::{
     CacheCounts, Code, DataVersion, DatabaseSize, Error, ExecutionBudget, History, RedeliveryCounts, Reply,
@@ -354,6 +355,10 @@ impl Node {
 
     pub(crate) fn availability(&self) -> &Availability {
         &self.published().availability
+    }
+
+    pub(crate) fn abandoned_writes(&self) -> &Counter {
+        &self.shared.abandoned_writes
     }
 
     pub(crate) fn applied_users(&self) -> &AppliedUsers {

@@ -463,6 +463,9 @@ pub struct Report {
     /// The sender is the leader, and its quorum is too far away for a read lease without promises.
     #[prost(bool, tag = "26")]
     pub needs_promises: bool,
+    /// The sender's monotonic clock in milliseconds. Only the sender compares it with a clock.
+    #[prost(uint64, optional, tag = "27")]
+    pub ticks: ::core::option::Option<u64>,
 }
 /// The sender has learned its cluster's id since the handshake. It may travel in either direction and gets no response.
 /// Since version 3.

@@ -15,6 +15,14 @@ use crate::simulator::node::Node;
 const APPLIED: u8 = 70;
 const SCRIPT: u8 = 73;
 const LONE_SCRIPT: u8 = 74;
+const EXPIRING: u8 = 75;
+
+/// The first byte of a request, not counting the time at which it expires.
+pub fn kind_of(request: &[u8]) -> Option<u8> {
+    request
+        .get(if request.first() == Some(&EXPIRING) { 9 } else { 0 })
+        .copied()
+}
 
 #[derive(Default)]
 pub struct Authority {
@@ -87,7 +95,7 @@ impl Authority {
         request: &[u8],
         now_us: u64,
     ) {
-        if let (Some(process), [SCRIPT | LONE_SCRIPT, ..]) = (&sender.process, request) {
+        if let (Some(process), Some(SCRIPT | LONE_SCRIPT)) = (&sender.process, kind_of(request)) {
             // A node that finds its directory rolled back while it runs counts until the leader hears of that.
             let counts = !process.machine().raft().is_recovering()
                 || self.intact_in.get(&sender.id) == Some(&sender.boot);

@@ -3,8 +3,8 @@
 //! | When | Check | Modules |
 //! | --- | --- | --- |
 //! | Once, while the arguments exist | [`screen`] | `routing`, `observe` |
-//! | Each time that it is next in line | [`Gate::admits`] | `loading`, `rules`, `order`, `admission` |
-//! | While it is deferred | [`Gate::prepare`] | `prepare`, `admission` |
+//! | Each time that it is next in line | [`Gate::admits`] | `loading`, `suspect`, `rules`, `order`, `admission` |
+//! | While it is deferred | [`has_closed`], [`Gate::prepare`] | `suspect`, `prepare`, `admission` |
 //! | As it starts | [`restrict_subscriber`], [`check_database`] | `rules` |
 //! | While it blocks | [`supervise_wait`] | `blocking` |
 
@@ -16,6 +16,7 @@ mod order;
 mod prepare;
 mod routing;
 mod rules;
+mod suspect;
 
 use super::state::{Context, Request};
 use crate::client::commands::{Action, CommandId};
@@ -25,6 +26,7 @@ use crate::kv::{Argv, Error};
 pub(super) use blocking::supervise_wait;
 pub(super) use loading::on_load_wait;
 pub(super) use rules::{check_database, restrict_subscriber};
+pub(super) use suspect::{decide_on_closed, has_closed};
 
 /// The checks that need a request's arguments.
 #[inline]
@@ -60,7 +62,9 @@ impl<'a> Gate<'a> {
     /// starts.
     #[inline]
     pub(super) fn admits(&mut self, cx: &mut Context<'_>, request: &mut Request) -> bool {
-        if cx.service.is_loading() && self.load.holds_back(cx, request) {
+        if cx.service.is_loading() && self.load.holds_back(cx, request)
+            || (cx.contact.suspicion.is_some() || cx.contact.has_ended) && suspect::holds_back(cx, request)
+        {
             return false;
         }
         rules::check_budget(cx, request);

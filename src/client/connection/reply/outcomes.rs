@@ -55,7 +55,8 @@ pub(crate) fn complete(cx: &mut Context<'_>, mut answer: Answer) {
         }
         if was_blocked || error.is_none_or(|error| is_result(error, at)) {
             cx.clock.on_progress();
-        } else if error.is_some_and(is_temporary) {
+        } else if let Some(error) = error.filter(|error| is_temporary(error)) {
+            cx.contact.on_failure(error);
             cx.clock.on_failure();
         }
         trace.finish(cx.service, cx.session.client(), &mut cx.clock, error, true);

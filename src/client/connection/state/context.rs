@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 use super::activity::Activity;
 use super::clock::Clock;
 use super::confirmation::Confirmation;
+use super::contact::Contact;
 use super::deliveries::Deliveries;
 use super::input::Input;
 use super::memory::Memory;
@@ -51,13 +53,14 @@ pub(crate) struct Context<'a> {
     pub(crate) push: Push,
 
     pub(crate) clock: Clock,
+    pub(crate) contact: Contact,
     pub(crate) quantum: Quantum<'a>,
     pub(crate) activity: Activity,
     pub(crate) memory: Memory<'a>,
 }
 
 impl<'a> Context<'a> {
-    pub(crate) fn new(service: &'a Arc<Service>, session: Session) -> Context<'a> {
+    pub(crate) fn new(service: &'a Arc<Service>, session: Session, opened_after: Instant) -> Context<'a> {
         Context {
             service,
             input: Input::new(&service.options, session.access()),
@@ -79,6 +82,7 @@ impl<'a> Context<'a> {
             tracking: None,
             push: Push::default(),
             clock: Clock::start(),
+            contact: Contact::new(opened_after),
             quantum: service.contenders.quantum(),
             activity: Activity::default(),
             memory: Memory::new(service),

@@ -5,6 +5,7 @@
 //! | Bytes | `socket`, `read_ahead`, `input`, `output` |
 //! | One request | `request`, `trace`, `progress`, `local`, `receivers` |
 //! | The requests in flight | `pipeline`, `overlap`, `confirmation`, `window`, `wait` |
+//! | Whether the client still waits | `contact` |
 //! | Whether a pop's reply has arrived | `deliveries`, `unsent_pops` |
 //! | What the client has chosen | `session`, `handshake`, `select`, `transaction`; `changes` executes its commands |
 //! | What it listens to | `subscriber`, `tracking`, `push`, `monitor` |
@@ -16,6 +17,7 @@ mod buffers;
 mod changes;
 mod clock;
 mod confirmation;
+mod contact;
 mod context;
 mod deliveries;
 mod handshake;
@@ -47,6 +49,7 @@ mod window;
 pub(super) use buffers::SHRINK_AFTER;
 pub(super) use clock::{Clock, timed_out};
 pub(super) use confirmation::Confirmation;
+pub(super) use contact::{Check, GAVE_UP_AFTER, LaterWrites};
 pub(super) use context::Context;
 pub(super) use handshake::{HANDSHAKE_MAX, Probe, TOOL_HANDSHAKE};
 pub(super) use input::{Input, Phase};

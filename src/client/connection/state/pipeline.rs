@@ -12,7 +12,7 @@ use crate::base::limits::{PIPELINE_MAX_BYTES, PIPELINE_REQUESTS_MAX};
 use crate::client::commands::{Action, ConnectionAction, Kind, Local, TransactionAction};
 use crate::client::protocol::reply::{Encoding, Response};
 use crate::kv::Code;
-use crate::node::{Answer, InFlight, Stamp, Task, Tasks};
+use crate::node::{Answer, InFlight, Stamp, Task, Tasks, Withdrawal};
 
 /// The limit on pending writes that return values. No budget counts a replaced value until its reply arrives.
 const EXCHANGES_MAX: usize = 64;
@@ -176,10 +176,10 @@ impl Pipeline {
         self.has_pending_write() && self.slots.iter().filter(is_write).all(is_awaited)
     }
 
-    /// Asks the node to fail the pending writes that are not on their way to the log yet.
-    pub(crate) fn withdrawal(&mut self) -> Tasks {
+    /// Asks the node to fail pending writes that are not on their way to the log yet.
+    pub(crate) fn withdrawal(&mut self, withdrawal: Withdrawal) -> Tasks {
         let answers = open(&mut self.channel).0.clone();
-        Tasks::new(vec![(0, Task::Withdraw)], answers, Stamp::default())
+        Tasks::new(vec![(0, Task::Withdraw(withdrawal))], answers, Stamp::default())
     }
 
     pub(crate) fn will_end_feed(&self) -> bool {

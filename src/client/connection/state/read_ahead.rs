@@ -13,7 +13,6 @@
 //! nothing. The timeout of further input starts when it is read.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
@@ -22,7 +21,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::task::coop::poll_proceed;
+use tokio::task::coop::{has_budget_remaining, poll_proceed};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::io::poll_read_buf;
 
@@ -51,6 +50,8 @@ pub(crate) struct ReadAhead<'a, S> {
     last_arrival: Option<Instant>,
     /// Whether the input ends after the last chunk.
     has_ended: bool,
+    /// Whether a read has found no input since the last write.
+    was_empty: bool,
     /// Whether input that does not fit is discarded, until the client reads again.
     may_discard: bool,
     /// Whether any has been. All later input is then discarded too.
@@ -72,6 +73,7 @@ impl<'a, S: AsyncRead + Unpin> ReadAhead<'a, S> {
             may_discard: false,
             has_overflowed: false,
             has_ended: false,
+            was_empty: false,
             is_enabled: false,
         }
     }
@@ -118,15 +120,42 @@ impl<'a, S: AsyncRead + Unpin> ReadAhead<'a, S> {
     }
 
     /// Buffers input and records its arrival, from one step after the connection's last progress. Cancel safe.
-    pub(crate) async fn watch(&mut self, last_progress: Instant, request_timeout: Duration) -> Infallible {
+    ///
+    /// Completes when the input ends, with the earliest time at which its last bytes may have arrived.
+    pub(crate) async fn watch(&mut self, last_progress: Instant, request_timeout: Duration) -> Instant {
         let step = request_timeout / STEPS_PER_TIMEOUT;
         sleep_until(last_progress + step).await;
         poll_fn(|context| {
             self.fill_within(context, self.budget.unpaced_bytes() / 4);
             self.record_arrival(step);
-            Poll::Pending
+            if self.has_ended {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
+            }
+        })
+        .await;
+        let last = self.arrivals.back().and_then(|(_, at)| at.checked_sub(step));
+        last.unwrap_or(last_progress)
+    }
+
+    /// Buffers input until it ends, which it returns, or until it has another chunk. Cancel safe.
+    pub(crate) async fn look_for_end(&mut self) -> bool {
+        let wanted = self.undated_bytes + CHUNK_BYTES;
+        poll_fn(|context| {
+            self.fill_within(context, self.budget.max_bytes() / 2);
+            match self.has_ended || self.undated_bytes >= wanted {
+                true => Poll::Ready(self.has_ended),
+                false => Poll::Pending,
+            }
         })
         .await
+    }
+
+    /// Whether the input of the last read has arrived after all earlier input and output.
+    #[inline]
+    pub(crate) fn take_was_empty(&mut self) -> bool {
+        std::mem::take(&mut self.was_empty)
     }
 
     fn record_arrival(&mut self, step: Duration) {
@@ -201,7 +230,12 @@ impl<S: AsyncRead + Unpin> AsyncRead for ReadAhead<'_, S> {
             return match ahead.has_ended {
                 _ if ahead.has_overflowed => Poll::Ready(Err(io::ErrorKind::OutOfMemory.into())),
                 true => Poll::Ready(Ok(())),
-                false => Pin::new(&mut ahead.stream).poll_read(context, buffer),
+                false => {
+                    let read = Pin::new(&mut ahead.stream).poll_read(context, buffer);
+                    // A socket also makes a task wait that has run for too long.
+                    ahead.was_empty |= read.is_pending() && has_budget_remaining();
+                    read
+                }
             };
         };
         // Yield as a socket does, so that a long backlog does not hog the thread.
@@ -233,7 +267,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for ReadAhead<'_, S> {
         let written = Pin::new(&mut self.stream).poll_write(context, bytes);
         match written {
             Poll::Pending => self.fill(context),
-            Poll::Ready(_) => self.may_discard = false,
+            Poll::Ready(_) => (self.may_discard, self.was_empty) = (false, false),
         }
         written
     }

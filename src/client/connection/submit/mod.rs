@@ -16,7 +16,7 @@ use feed::{conflicts_with_resp2_feed, feed_is_active};
 pub(super) use listening::Listening;
 use route::{busy, route_change};
 use transaction::{queue, reject};
-pub(super) use withdrawal::on_input_ended;
+pub(super) use withdrawal::{on_closed, on_end_ahead, on_input_ended};
 
 #[inline]
 pub(super) fn begin_batch(cx: &mut Context<'_>) {

@@ -376,7 +376,7 @@ async fn is_withdrawn(mut scripted: Scripted, pending: &Tasks) -> bool {
     scripted.client.shutdown().await.unwrap();
     let next = timeout(Duration::from_secs(60), scripted.queue.recv_tasks()).await;
     next.ok().flatten().is_some_and(|tasks| {
-        matches!(tasks.requests[..], [(_, Task::Withdraw)]) && tasks.answers.same_channel(&pending.answers)
+        matches!(tasks.requests[..], [(_, Task::Withdraw(_))]) && tasks.answers.same_channel(&pending.answers)
     })
 }
 

@@ -4,7 +4,7 @@ use super::scripts::{call, cluster, command, eval, run_worker, submit};
 use super::*;
 use crate::kv::Write;
 use crate::node::AnyOperation;
-use crate::node::api::{Answers, Task, Tasks, TrackedReads};
+use crate::node::api::{Answers, Task, Tasks, TrackedReads, Withdrawal};
 
 /// Node 1 leads, and requests wait for disks as they do by default.
 fn patient(nodes: u64) -> World {
@@ -172,7 +172,11 @@ fn give_up(world: &mut World, id: u64, lines: &[&[&str]], wait_ms: u64) {
 fn withdraw(world: &mut World, id: u64, answers: Answers) {
     let (replica, effects) = world.nodes.get_mut(&id).unwrap();
     replica.submit_tasks(
-        Tasks::new(vec![(0, Task::Withdraw)], answers, Stamp::default()),
+        Tasks::new(
+            vec![(0, Task::Withdraw(Withdrawal::Waiting))],
+            answers,
+            Stamp::default(),
+        ),
         effects,
     );
 }
@@ -228,6 +232,59 @@ fn a_lock_that_is_renewed_in_time_outlasts_a_pause_of_the_disks() {
 }
 
 #[test]
+fn no_resend_delays_a_renewal() {
+    let plain: &[&str] = &["PEXPIRE", "lock", "4000"];
+    let script: &[&str] = &["EVAL", "return redis.call('PEXPIRE', KEYS[1], 4000)", "1", "lock"];
+    let (counter, rival): (&[&str], &[&str]) = (&["INCR", "n"], &["SET", "lock", "other", "NX"]);
+    for (resent, renewal) in [
+        (counter, plain),
+        (counter, script),
+        (rival, script),
+        (plain, plain),
+    ] {
+        let mut world = patient(1);
+        call(&mut world, 1, command(&["SET", "lock", "mine", "PX", "4000"]));
+        world.paused_disks = vec![1];
+        give_up(&mut world, 1, &[resent], 2000);
+        let _writes = [resent, renewal].map(|line| submit(&mut world, 1, command(line)));
+        world.pass(3000);
+        world.paused_disks.clear();
+        world.pass(100);
+        assert_eq!(
+            world.reply(1, get("lock")),
+            value("mine"),
+            "{resent:?}, {renewal:?}"
+        );
+    }
+}
+
+#[test]
+fn only_an_attempt_that_repeats_earlier_ones_is_dropped() {
+    // Each word is a client that appends its letters and gives up.
+    for (attempts, expected) in [
+        ("ab cd ef", "abcdef"),
+        ("ab ab a", "ab"),
+        ("ab abc", "ab"),
+        ("ab ac ac", "abac"),
+    ] {
+        let mut world = patient(1);
+        world.paused_disks = vec![1];
+        for attempt in attempts.split(' ') {
+            let lines = Vec::from_iter((0..attempt.len()).map(|at| ["APPEND", "k", &attempt[at..=at]]));
+            give_up(
+                &mut world,
+                1,
+                &Vec::from_iter(lines.iter().map(|line| &line[..])),
+                1500,
+            );
+        }
+        world.paused_disks.clear();
+        world.pass(100);
+        assert_eq!(world.reply(1, get("k")), value(expected), "{attempts}");
+    }
+}
+
+#[test]
 fn a_resend_that_waits_does_not_overwrite_a_later_write() {
     let mut world = patient(1);
     world.paused_disks = vec![1];
@@ -243,10 +300,10 @@ fn a_resend_that_waits_does_not_overwrite_a_later_write() {
 fn a_withdrawal_covers_all_waiting_writes_of_its_connection_and_no_others() {
     let mut world = patient(1);
     world.paused_disks = vec![1];
-    give_up(&mut world, 1, &[&["SET", "k", "v"]], 2000);
+    give_up(&mut world, 1, &[&["LPOP", "empty"], &["INCR", "n"]], 2000);
     let connections = [false, true, true].map(|is_tracking| {
         let (answers, inbox) = mpsc::unbounded_channel();
-        // The second waits for the first, which is expected to change nothing.
+        // The second waits for the first, which is a resend.
         for (ticket, line) in (0..).zip(["LPOP empty", "INCR n"]) {
             let write = Write::new(kv::Mutation::parse(line), None);
             let mut tasks = Tasks::new(vec![(ticket, write.into())], answers.clone(), Stamp::default());
@@ -266,7 +323,7 @@ fn a_withdrawal_covers_all_waiting_writes_of_its_connection_and_no_others() {
     let has_failed = |reply: Option<Reply>| matches!(reply.unwrap(), Reply::Error(_));
     let failures = connections.map(|(_, mut inbox)| [0; 2].map(|_| has_failed(answer(&mut inbox))));
     assert_eq!(failures, [[true; 2], [true; 2], [false; 2]]);
-    assert_eq!(call(&mut world, 1, command(&["GET", "n"])), value("1"));
+    assert_eq!(call(&mut world, 1, command(&["GET", "n"])), value("2"));
 }
 
 #[test]

@@ -5,6 +5,7 @@
 //!            71 │ sender │ stream                                 close
 //!            73 │ the fields of 70                                append, unless it changes nothing
 //!            74 │ the fields of 70                                the same, with nothing in flight before it
+//!            75 │ time │ 70, 73 or 74                             the same, unless the leader's clock is past that
 //! response   70 │ index │ reply                                   applied
 //!            71 │ index                                           closed
 //!            72                                                   returned
@@ -15,7 +16,7 @@ use bytes::{Buf, BufMut, Bytes};
 
 use crate::kv::{self, Reply, Write};
 use crate::node::requests::errors::unknown;
-use crate::raft::Index;
+use crate::raft::{Index, Ticks};
 
 /// These differ from the kinds of `PeerRequest`, and from the first byte of a reply.
 const WRITE: u8 = 70;
@@ -25,6 +26,8 @@ const RETURNED: u8 = 72;
 const SKIPPABLE: u8 = 73;
 /// From feature level 5.
 const LONE_SCRIPT: u8 = 74;
+/// From feature level 8.
+const EXPIRING: u8 = 75;
 
 /// Fits the header and a small write.
 const USUAL_BYTES: usize = 256;
@@ -66,8 +69,8 @@ impl WriteKind {
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum StreamRequest {
-    /// An encoded [`Write`].
-    Write(Header, Bytes),
+    /// An encoded [`Write`], and when it expires on the receiver's clock.
+    Write(Header, Bytes, Option<Ticks>),
     Close(StreamId),
 }
 
@@ -90,14 +93,18 @@ impl StreamId {
 }
 
 impl Header {
-    pub(super) fn encode_with(self, write: &Write) -> Bytes {
+    pub(super) fn encode_with(self, write: &Write, expires_at: Option<Ticks>) -> Bytes {
         let StreamId { sender, number } = self.stream;
         let kind = match self.kind {
             WriteKind::Logged => WRITE,
             WriteKind::Skippable => SKIPPABLE,
             WriteKind::LoneScript => LONE_SCRIPT,
         };
-        let mut out = encode(kind, &[sender, number, self.offset, self.position]);
+        let mut out = Vec::with_capacity(USUAL_BYTES);
+        if let Some(time) = expires_at {
+            put(&mut out, EXPIRING, &[time.0]);
+        }
+        put(&mut out, kind, &[sender, number, self.offset, self.position]);
         write.encode(&mut out);
         out.into()
     }
@@ -106,7 +113,10 @@ impl Header {
 impl StreamRequest {
     /// Returns `None` for any other request.
     pub fn decode(mut bytes: Bytes) -> Option<StreamRequest> {
-        let kind = bytes.try_get_u8().ok()?;
+        let (expires_at, kind) = match bytes.try_get_u8().ok()? {
+            EXPIRING => (Some(Ticks(bytes.try_get_u64().ok()?)), bytes.try_get_u8().ok()?),
+            kind => (None, kind),
+        };
         let mut number = || bytes.try_get_u64().ok();
         let stream = StreamId {
             sender: number()?,
@@ -127,6 +137,7 @@ impl StreamRequest {
                         },
                     },
                     bytes,
+                    expires_at,
                 ))
             }
             CLOSE if bytes.is_empty() => Some(StreamRequest::Close(stream)),
@@ -173,9 +184,13 @@ impl StreamResponse {
 
 fn encode(kind: u8, numbers: &[u64]) -> Vec<u8> {
     let mut out = Vec::with_capacity(USUAL_BYTES);
+    put(&mut out, kind, numbers);
+    out
+}
+
+fn put(out: &mut Vec<u8>, kind: u8, numbers: &[u64]) {
     out.put_u8(kind);
     numbers.iter().for_each(|number| out.put_u64(*number));
-    out
 }
 
 #[cfg(test)]
@@ -195,10 +210,12 @@ mod tests {
             position: 4,
             kind: WriteKind::LoneScript,
         };
-        let write = header.encode_with(&Command::FlushAll.into());
-        assert!((0..33).all(|length| StreamRequest::decode(write.slice(..length)).is_none()));
-        let expected = StreamRequest::Write(header, kv::encode_command(&Command::FlushAll));
-        assert_eq!(StreamRequest::decode(write), Some(expected));
+        for (expires_at, header_bytes) in [(None, 33), (Some(Ticks(5)), 42)] {
+            let write = header.encode_with(&Command::FlushAll.into(), expires_at);
+            assert!((0..header_bytes).all(|length| StreamRequest::decode(write.slice(..length)).is_none()));
+            let expected = StreamRequest::Write(header, kv::encode_command(&Command::FlushAll), expires_at);
+            assert_eq!(StreamRequest::decode(write), Some(expected));
+        }
         assert_eq!(
             StreamRequest::decode(stream.encode_close()),
             Some(StreamRequest::Close(stream))

@@ -12,7 +12,7 @@
 //! | --- | --- |
 //! | The leader changes | At the first entry of a later term |
 //! | The connection is lost | At the index that the leader reports when the sender asks it to close the stream |
-//! | The leader returns all remaining writes, as in a leadership transfer | At once |
+//! | The leader returns all remaining writes, as in a leadership transfer or after an `expiry` | At once |
 //!
 //! The sender requests a read index, so it usually learns before the next heartbeat that the end is committed. Two
 //! kinds of write are not sent again:
@@ -26,6 +26,7 @@
 //! A node uses streams from its start, before it has replayed its log. It stops only if the cluster turns out not to
 //! support them, and then sends the parked writes in order without one.
 
+mod expiry;
 mod inbound;
 mod message;
 mod outbound;

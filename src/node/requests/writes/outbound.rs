@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
+use super::expiry::expires_at;
 use super::message::{Header, StreamId, StreamResponse, WriteKind};
 use super::returns::{Abandoned, Returns};
 use crate::kv::{Code, Reply, Write};
@@ -26,6 +27,10 @@ pub struct Pending {
     pub write: Arc<Write>,
     pub kind: WriteKind,
     pub local: Local,
+    /// Whether it was in an earlier stream.
+    pub is_retry: bool,
+    /// Whether its client has given up during an absence of this node, so that it must not be sent again.
+    pub is_abandoned: bool,
 }
 
 impl AsRef<Write> for Pending {
@@ -133,8 +138,8 @@ impl Outbound {
         self.attempts.front().map(|attempt| &attempt.pending)
     }
 
-    pub fn pending(&self) -> impl DoubleEndedIterator<Item = &Pending> {
-        self.attempts.iter().map(|attempt| &attempt.pending)
+    pub fn pending_mut(&mut self) -> impl Iterator<Item = &mut Pending> {
+        self.attempts.iter_mut().map(|attempt| &mut attempt.pending)
     }
 
     pub fn first_sent_at(&self) -> Option<Ticks> {
@@ -172,15 +177,22 @@ impl Outbound {
             position: pending.position,
             kind: pending.kind,
         };
+        let expiry = expires_at(
+            cx,
+            self.leader,
+            &pending.write,
+            pending.deadline,
+            pending.is_retry,
+        );
         let request = match lower_for(cx, self.leader, &pending.write)? {
             Forward::Unchanged if pending.write.mutation().is_oversized() => {
-                let Some(request) = self.encode_in_background(cx, header, pending, host) else {
+                let Some(request) = self.encode_in_background(cx, header, expiry, pending, host) else {
                     return Ok(false);
                 };
                 request
             }
-            Forward::Unchanged => header.encode_with(&pending.write),
-            Forward::Lowered(write) => header.encode_with(&write),
+            Forward::Unchanged => header.encode_with(&pending.write, expiry),
+            Forward::Lowered(write) => header.encode_with(&write, expiry),
             Forward::Wait => return Ok(false),
         };
         check_size(cx, request.len(), Some(self.leader))?;
@@ -194,6 +206,7 @@ impl Outbound {
         &mut self,
         cx: &Context,
         header: Header,
+        expiry: Option<Ticks>,
         pending: &Pending,
         host: &mut impl Host,
     ) -> Option<Bytes> {
@@ -201,7 +214,9 @@ impl Outbound {
         let encoding = self.encoding.get_or_insert_with(|| {
             let request = Arc::new(OnceLock::new());
             let (slot, write) = (Arc::clone(&request), Arc::clone(&pending.write));
-            host.run_script(Box::new(move || drop(slot.set(header.encode_with(&write)))));
+            host.run_script(Box::new(move || {
+                drop(slot.set(header.encode_with(&write, expiry)))
+            }));
             Encoding {
                 header,
                 since: cx.now.ticks,
@@ -429,7 +444,7 @@ impl Outbound {
     /// Consumes a stream that has ended. Returns the writes to send again, in order, and fails the others.
     pub fn into_retries(self, host: &mut impl Host) -> Vec<Pending> {
         let mut retries = Vec::new();
-        for attempt in self.attempts {
+        for mut attempt in self.attempts {
             host.cancel(attempt.number);
             if attempt.is_covered && attempt.state != State::Returned {
                 attempt.pending.local.reply(covered_by_snapshot());
@@ -447,6 +462,7 @@ impl Outbound {
                 };
                 attempt.pending.local.reply(Reply::error(Code::TryAgain, text));
             } else {
+                attempt.pending.is_retry = true;
                 retries.push(attempt.pending);
             }
         }

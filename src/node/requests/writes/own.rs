@@ -10,7 +10,7 @@ use super::outbound::{Outbound, Pending};
 use super::returns::Returns;
 use super::{ParkedWrites, Proposal, Proposer};
 use crate::kv::{Code, FeatureLevel, OriginTag, Reply, Write};
-use crate::node::api::{Answers, Stage, Stages};
+use crate::node::api::{Answers, Stage, Stages, abandoned_write};
 use crate::node::cluster::is_held_below;
 use crate::node::context::{Context, Host, Local};
 use crate::node::requests::errors::{never_sent, removed, too_many_parked};
@@ -45,10 +45,12 @@ pub struct OwnWrites {
     last_deadline: Ticks,
     mode: Mode,
     stream: Option<Outbound>,
-    /// The writes that wait for an open stream, or for a stalled log. They follow those in `stream`.
+    /// The writes that wait for an open stream, or for the end of a hold. They follow those in `stream`.
     parked: ParkedWrites<Pending>,
-    /// The position after the last write whose client has given up during a wait for disks.
-    abandoned_end: u64,
+    /// Whether writes stay parked, as far as they fit, because this node has just returned.
+    pub is_held: bool,
+    /// The abandoned writes that were rejected, until the engine takes the count.
+    pub abandoned: usize,
     /// A leader that did not take a write, and when to try it again.
     backoff: Option<((Term, NodeId), Ticks)>,
     applied: EntryId,
@@ -71,7 +73,8 @@ impl OwnWrites {
             mode: Mode::Tentative,
             stream: None,
             parked: ParkedWrites::new(),
-            abandoned_end: 0,
+            is_held: false,
+            abandoned: 0,
             backoff: None,
             applied: EntryId::default(),
             acknowledged: Index(0),
@@ -177,13 +180,15 @@ impl OwnWrites {
             write,
             kind,
             local,
+            is_retry: false,
+            is_abandoned: false,
         };
         self.next_position += 1;
         if self.parked.is_empty() && !self.holds_back(cx) && self.open_stream(cx) {
             return self.send(cx, pending, host);
         }
-        // A stall must not cause an error, so this iteration sends whatever exceeds the capacity.
-        if self.parked.has_capacity(cx) || self.expects_resends(cx) && self.open_stream(cx) {
+        // A hold must not cause an error, so this iteration sends whatever exceeds the capacity.
+        if self.parked.has_capacity(cx) || self.is_held && self.open_stream(cx) {
             self.parked.push_back(pending);
         } else {
             pending.local.reply(too_many_parked());
@@ -205,26 +210,24 @@ impl OwnWrites {
 
     #[inline]
     fn holds_back(&self, cx: &Context) -> bool {
-        self.expects_resends(cx) && self.parked.has_capacity(cx)
+        self.is_held && self.parked.has_capacity(cx)
     }
 
-    /// Whether slow disks still delay a write whose client has given up.
-    #[inline]
-    fn expects_resends(&self, cx: &Context) -> bool {
-        cx.waits_for_disk() && self.has_pending_before(self.abandoned_end)
+    /// Fails the parked writes of a client that has given up, and returns their number. No later write of that client
+    /// can be in a stream.
+    pub fn withdraw(&mut self, is_its: impl Fn(&Local) -> bool, error: &Reply) -> usize {
+        let withdrawn = self.parked.extract(|pending| is_its(&pending.local));
+        let count = withdrawn.len();
+        withdrawn
+            .into_iter()
+            .for_each(|pending| pending.local.reply(error.clone()));
+        count
     }
 
-    /// Fails the parked writes of a client that has given up. No later write of that client can be in a stream.
-    pub fn withdraw(&mut self, cx: &Context, is_its: impl Fn(&Local) -> bool) {
-        for pending in self.parked.extract(|pending| is_its(&pending.local)) {
-            pending.local.reply(never_sent(cx));
-        }
-        let mut sent = self.stream.iter().flat_map(Outbound::pending);
-        if cx.waits_for_disk()
-            && let Some(last) = sent.rfind(|pending| is_its(&pending.local))
-        {
-            self.abandoned_end = self.abandoned_end.max(last.position + 1);
-        }
+    /// The writes of a client that are in the stream, in order.
+    pub fn sent_by(&mut self, is_its: impl Fn(&Local) -> bool) -> impl Iterator<Item = &mut Pending> {
+        let sent = self.stream.iter_mut().flat_map(Outbound::pending_mut);
+        sent.filter(move |pending| is_its(&pending.local))
     }
 
     /// Starts a stream if there is none. Returns whether the stream takes writes now.
@@ -434,6 +437,11 @@ impl OwnWrites {
         if let Some(ended) = self.stream.take_if(|stream| stream.has_ended(cx, self.applied)) {
             let target = ended.target();
             for pending in ended.into_retries(host).into_iter().rev() {
+                if pending.is_abandoned {
+                    self.abandoned += 1;
+                    pending.local.reply(abandoned_write().into());
+                    continue;
+                }
                 self.backoff = Some((target, now.after(RETRY_MS)));
                 self.parked.push_front(pending);
             }

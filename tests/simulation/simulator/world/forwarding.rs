@@ -9,6 +9,7 @@ use raftline::raft::Term;
 use raftline::transport::Event as Peer;
 
 use super::{Event, Fault, MS, Mark, Theme, World};
+use crate::simulator::authority::kind_of;
 use crate::simulator::host::CallId;
 use crate::simulator::request::Request;
 
@@ -70,7 +71,7 @@ impl Forwarding {
 
 /// See `src/node/requests/writes/message.rs`.
 pub(super) fn is_stream_write(request: &Bytes) -> bool {
-    matches!(request.first(), Some(70 | 73))
+    matches!(kind_of(request), Some(70 | 73))
 }
 
 fn call_event(call: CallId, term: Term, command: Bytes) -> Peer {

@@ -1,0 +1,104 @@
+//! Keeps a write that may have waited through an absence of the node from starting, until its client is known to wait.
+//!
+//! A close can be behind the rest of a long pipeline, most of which is still in the client's kernel. After a lost
+//! network, it follows the first retransmitted segment by a round trip. So the connection reads ahead for a moment.
+
+use std::time::Duration;
+
+use tokio::io::AsyncRead;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+use crate::client::commands::administration::Administration;
+use crate::client::commands::{Action, Local};
+use crate::client::connection::state::{Check, Context, LaterWrites, Phase, ReadAhead, Request};
+use crate::client::protocol::codec::Protocol;
+use crate::kv::{Code, Error, Reply};
+use crate::node::{Outcome, Presence, Stamp, Task, Tasks, abandoned_write};
+
+/// How long it waits for the close or a further chunk of input, and when it starts no further wait.
+const WAIT: Duration = Duration::from_millis(200);
+const WAITS_MAX: Duration = Duration::from_millis(800);
+
+/// Whether the request must wait for [`has_closed`]. Rejects a write whose client is known to have given up.
+#[cold]
+pub(super) fn holds_back(cx: &mut Context<'_>, request: &mut Request) -> bool {
+    let is_write = request
+        .action
+        .as_ref()
+        .is_ok_and(|action| may_write(action) && !cx.transaction.queues(action));
+    let is_awaited = request.protocol == Protocol::Resp && cx.session.wants_reply();
+    if !is_write || !is_awaited || cx.input.phase() == Phase::Draining {
+        return false;
+    }
+    if let Some(suspicion) = &mut cx.contact.suspicion
+        && suspicion.check != Check::LeftToNode
+    {
+        suspicion.check = Check::Wanted;
+        return true;
+    }
+    match cx.contact.later_writes {
+        LaterWrites::Run | LaterWrites::FollowEarlier => {}
+        LaterWrites::Withdrawn => {
+            let text = "the client has closed, and its earlier writes have failed; nothing was written";
+            request.action = Err(Error::new(Code::TryAgain, text));
+        }
+        LaterWrites::Abandoned => {
+            cx.service.node.abandoned_writes().add(1);
+            request.action = Err(abandoned_write());
+        }
+    }
+    false
+}
+
+fn may_write(action: &Action) -> bool {
+    match action {
+        Action::Write(write) => !write.is_read_only_script(),
+        Action::Retryable(..)
+        | Action::Block(_)
+        | Action::Local(Local::Administer(Administration::ConfigSet(_))) => true,
+        other => other.is_exec(),
+    }
+}
+
+/// Whether the client has closed. If so, [`decide_on_closed`] must follow.
+pub(crate) async fn has_closed<S: AsyncRead + Unpin>(
+    cx: &mut Context<'_>,
+    stream: &mut ReadAhead<'_, S>,
+) -> bool {
+    // The write then waits in the node anyway, and its error must not be late.
+    let is_cut_off = cx.service.node.published().presence() == Presence::CutOff;
+    let wait = if is_cut_off { Duration::ZERO } else { WAIT };
+    let (pauses, start) = (&cx.service.pauses, Instant::now());
+    while pauses.elapsed(start) < WAITS_MAX
+        && let Some(has_ended) = pauses.timeout(wait, stream.look_for_end()).await
+    {
+        if has_ended {
+            return true;
+        }
+    }
+    match &mut cx.contact.suspicion {
+        Some(suspicion) if is_cut_off => suspicion.check = Check::LeftToNode,
+        suspicion => *suspicion = None,
+    }
+    false
+}
+
+/// Rejects the remaining writes, unless the node confirms that it was not absent.
+pub(crate) async fn decide_on_closed(cx: &mut Context<'_>) {
+    let Some(suspicion) = cx.contact.suspicion.take() else {
+        return;
+    };
+    // Bounded by the single request.
+    let (answers, mut inbox) = mpsc::unbounded_channel();
+    let batch = Tasks::new(
+        vec![(0, Task::WasAbsent(suspicion.silence()))],
+        answers,
+        Stamp::default(),
+    );
+    drop(cx.service.node.submit_tasks(batch));
+    let outcome = inbox.recv().await.map(|answer| answer.outcome);
+    if !matches!(outcome, Some(Outcome::Reply(Reply::Integer(0)))) {
+        cx.contact.later_writes = LaterWrites::Abandoned;
+    }
+}

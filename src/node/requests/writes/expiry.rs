@@ -1,0 +1,34 @@
+//! When a forwarded write expires. Needs feature level 8.
+//!
+//! A write can wait in a peer connection for longer than its node waits for it. By then its client may have resent it
+//! and written newer values. So it carries its deadline, as a reading of the *leader's* monotonic clock: the one in the
+//! leader's last report, plus the time from that report's arrival to the deadline. A late report only makes it earlier.
+//!
+//! The leader returns a write that arrives later, and does not reject it. A sender that has extended its deadline,
+//! or has estimated it too early, then sends the write again. The leader's own queue needs no such check, because no
+//! newer write overtakes one there.
+
+use crate::base::limits::ALLOWANCE_BYTES;
+use crate::kv::{FeatureLevel, Write};
+use crate::node::context::Context;
+use crate::raft::{NodeId, Ticks};
+
+/// The time on the leader's clock after which it must not take a write with this deadline.
+#[inline]
+pub(super) fn expires_at(
+    cx: &Context,
+    leader: NodeId,
+    write: &Write,
+    deadline: Ticks,
+    is_retry: bool,
+) -> Option<Ticks> {
+    if cx.store.level() < FeatureLevel::V8 {
+        return None;
+    }
+    let mut end = cx.postponed(deadline).max(deadline);
+    // Such a node gives up earlier if it loses its leader. On a slow link, this costs a small write one more attempt.
+    if cx.store.delivers_at_least_once() && !is_retry && write.mutation().size_hint() <= ALLOWANCE_BYTES {
+        end = end.min(cx.now.ticks.after(cx.give_up_ms()));
+    }
+    cx.peers.received(leader)?.ticks(end)
+}
