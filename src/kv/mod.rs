@@ -83,6 +83,7 @@ pub use state::view::{Scan, View, prefix_end};
 
 pub(crate) use apply::deleted::Deleted;
 pub(crate) use apply::deleted::ids::{IdRole, ReusedIds};
+pub(crate) use apply::deleted::namesakes::Namesakes;
 pub(crate) use apply::deleted::since::{DeletedKey, Fate};
 pub(crate) use apply::encoding::entry::OriginTag;
 pub(crate) use apply::impact::{Impact, TrialBudget};

@@ -81,6 +81,11 @@ fn borrowed(bytes: &[u8]) -> Cow<'_, [u8]> {
     Cow::Borrowed(bytes)
 }
 
+/// The error for keys that do not fit.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(in crate::cmd) struct NoCapacity(String);
+
 /// The memory for keys, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Need {
@@ -133,6 +138,16 @@ impl Need {
         }
     }
 
+    /// What remains once this much has been freed.
+    pub(super) fn less(self, bytes: u64) -> Need {
+        Need {
+            least: self.least.saturating_sub(bytes),
+            data: self.data.saturating_sub(bytes),
+            counted: self.counted.saturating_sub(bytes),
+            resident: self.resident.saturating_sub(bytes),
+        }
+    }
+
     /// Prints what a node needs that holds only these keys.
     pub(super) fn report(self, cluster: &Cluster) {
         let memory = PROCESS_BYTES + self.resident;
@@ -161,11 +176,13 @@ impl Need {
         let free = eviction_target(limit).saturating_sub(info_number(&info, "used_memory").unwrap_or(0));
         ensure!(
             estimate <= free,
-            "the keys would evict newer ones: they need about {}, and maxmemory leaves {}{}; raise it, or choose fewer \
-             keys with --prefix",
-            HumanBytes(estimate),
-            HumanBytes(free),
-            cluster.location()
+            NoCapacity(format!(
+                "the keys would evict newer ones: they need about {}, and maxmemory leaves {}{}; raise it, or choose \
+                 fewer keys with --prefix",
+                HumanBytes(estimate),
+                HumanBytes(free),
+                cluster.location()
+            ))
         );
         Ok(())
     }
@@ -200,8 +217,10 @@ impl Need {
             let least = self.least.min(estimate);
             ensure!(
                 least <= at_most.0,
-                "the new keys need over {}, and {name} leaves {at_most}{shard}",
-                HumanBytes(least)
+                NoCapacity(format!(
+                    "the new keys need over {}, and {name} leaves {at_most}{shard}",
+                    HumanBytes(least)
+                ))
             );
             if estimate > now.0 {
                 warn(format_args!(

@@ -47,6 +47,16 @@ fn holds_jobs(record: &Record) -> bool {
     matches!(record.kind, ValueType::String | ValueType::Hash)
 }
 
+fn read(mut file: &File, mut sink: impl FnMut(Record) -> Result<()>) -> Result<()> {
+    file.rewind().context(CANNOT_USE)?;
+    for line in BufReader::new(file).split(b'\n') {
+        if let Parsed::Record(record) = jsonl::parse(&line.context(CANNOT_USE)?)? {
+            sink(record)?;
+        }
+    }
+    Ok(())
+}
+
 impl Extract {
     pub(in crate::cmd) fn new(marker: Option<String>) -> Result<Extract> {
         Ok(Extract {
@@ -72,6 +82,19 @@ impl Extract {
             .context(CANNOT_USE)
     }
 
+    /// The chunks of the whole keys.
+    #[cfg(test)]
+    pub(in crate::cmd) fn records(&self) -> Result<Vec<Record>> {
+        let mut records = Vec::new();
+        for file in &self.files {
+            read(file.get_ref(), |record| {
+                records.push(record);
+                Ok(())
+            })?;
+        }
+        Ok(records)
+    }
+
     fn load(&self, loader: &mut Loader, dry_run: bool) -> Result<()> {
         let merge = |loader: &mut Loader, merge: &Merge| loader.merge(&merge.chunk, &merge.commands);
         self.id_counters.iter().try_for_each(|one| merge(loader, one))?;
@@ -79,14 +102,11 @@ impl Extract {
             return loader.flush();
         }
         let bar = progress::bar(if dry_run { "comparing" } else { "restoring" }, self.keys);
-        for (mut file, is_first) in self.files.iter().map(BufWriter::get_ref).zip([true, false]) {
-            file.rewind().context(CANNOT_USE)?;
-            for line in BufReader::new(file).split(b'\n') {
-                if let Parsed::Record(record) = jsonl::parse(&line.context(CANNOT_USE)?)? {
-                    bar.inc(u64::from(!record.more));
-                    loader.load(record)?;
-                }
-            }
+        for (file, is_first) in self.files.iter().map(BufWriter::get_ref).zip([true, false]) {
+            read(file, |record| {
+                bar.inc(u64::from(!record.more));
+                loader.load(record)
+            })?;
             let mut merges = self
                 .merges
                 .iter()
@@ -107,8 +127,12 @@ pub(in crate::cmd) struct Destination<'a> {
 }
 
 impl Destination<'_> {
-    /// Writes nothing. Fails unless all keys can be written without evicting others.
-    pub(in crate::cmd) fn check<'e>(&self, mut extracts: impl Iterator<Item = &'e Extract>) -> Result<u64> {
+    /// Writes nothing. Fails unless all keys can be written without evicting more than `evictable_bytes`.
+    pub(in crate::cmd) fn check<'e>(
+        &self,
+        mut extracts: impl Iterator<Item = &'e Extract>,
+        evictable_bytes: u64,
+    ) -> Result<u64> {
         let mut loader = self.loader(true)?;
         for request in [request!["INFO", "memory"], request!["EXISTS", "key"]] {
             let reply = loader.cluster().read(request)?;
@@ -117,6 +141,7 @@ impl Destination<'_> {
             }
         }
         let loaded = extracts.try_for_each(|extract| extract.load(&mut loader, true));
+        loader.allow_eviction(evictable_bytes);
         let checked = loaded
             .and_then(|()| loader.check_no_eviction())
             .and_then(|()| loader.check_obstacles());

@@ -491,6 +491,11 @@ impl Loader {
         self.total_need.report(&self.cluster);
     }
 
+    /// At the end of a dry run, takes this much of the cluster's data for free memory.
+    pub(super) fn allow_eviction(&mut self, bytes: u64) {
+        self.need = self.need.less(bytes);
+    }
+
     /// At the end of a dry run, fails if the import would probably evict keys.
     pub(super) fn check_no_eviction(&mut self) -> Result<()> {
         // The values that it replaces may be far smaller.

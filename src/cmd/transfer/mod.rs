@@ -8,7 +8,7 @@
 //! `capacity` check a move.
 
 mod backup;
-mod capacity;
+pub(super) mod capacity;
 mod chunker;
 mod eviction;
 pub(super) mod export;

@@ -7,20 +7,26 @@
 mod bullmq;
 mod choice;
 mod files;
+mod ids;
 mod members;
 mod merge;
+#[cfg(test)]
+mod model;
 mod plan;
 mod remedy;
+mod triage;
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io::{self, IsTerminal};
+use std::slice;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
 
 use self::choice::{Id, Listing, choose};
+use self::ids::{Doubts, IdUse};
 use self::members::Members;
 use self::plan::Plan;
 use super::rewind::within_memory;
@@ -53,6 +59,7 @@ Examples:
   raftline undo 4711                     restore the keys of one
   raftline undo last --yes               of the latest, on every shard that ran it, without asking
   raftline undo last --merge             also into the queues and counters that are in use again
+  raftline undo last --merge --ids kept  also into the records that clients have updated since
   raftline undo last --into-db 9         into a spare database, beside the current keys")]
 pub(super) struct Arguments {
     #[command(flatten)]
@@ -72,6 +79,10 @@ pub(super) struct Arguments {
     /// Add the deleted content to the collections and counters that are in use again
     #[arg(long, requires = "ids", conflicts_with_all = ["overwrite", "into_db"])]
     merge: bool,
+    /// Whether records of the same name are one (kept), or a counter has given deleted IDs to new records (reused)
+    /// [default: ask, or with --yes guess]
+    #[arg(long = "ids", value_name = "FACT", requires = "ids", conflicts_with_all = ["overwrite", "into_db"])]
+    id_use: Option<IdUse>,
     /// Restore every key as it was, even if clients have written or removed it since
     #[arg(long, requires = "ids")]
     overwrite: bool,
@@ -124,9 +135,9 @@ fn undo(arguments: &Arguments) -> Result<(), Failure> {
             Ok(())
         };
     }
-    let mut plans = within_memory(NOT_RESTORED, || plan(&shards, arguments)).context(NOT_RESTORED)?;
-    plans.iter().try_for_each(tell)?;
-    let count = check(&plans, arguments).context(NOT_RESTORED)?;
+    let mut plans = propose(&shards, arguments)?;
+    let explain = |error| remedy::without_caches(error, &plans, arguments);
+    let count = check(&plans, arguments).map_err(explain).context(NOT_RESTORED)?;
     let manner = if arguments.overwrite {
         ", and overwrite newer values"
     } else {
@@ -139,8 +150,17 @@ fn undo(arguments: &Arguments) -> Result<(), Failure> {
         } else if lacks_shard && arguments.names_last() {
             return Err(anyhow!("{NOT_RESTORED}: {}", remedy::for_unknown_last(&plans)).into());
         }
+        let known_doubts = open_doubts(&plans).is_some();
         let count = write(&mut plans, arguments).context(STOPPED)?;
         tell(format_args!("restored {}", keys(count)))?;
+        if let Some(doubts) = open_doubts(&plans).filter(|_| !known_doubts) {
+            tell(doubts)?;
+        }
+        if arguments.merge && known_doubts {
+            tell(
+                "check the records that differed: if their IDs were reused, a merged one mixes two records",
+            )?;
+        }
         if arguments.merge {
             tell("check any merged counter or list: what the application had rebuilt is now in it twice")?;
         }
@@ -156,6 +176,38 @@ fn undo(arguments: &Arguments) -> Result<(), Failure> {
     }
 }
 
+/// Makes the plans and shows them. At a terminal, it asks about doubtful IDs, and then shows the resulting plans.
+fn propose<'a>(shards: &'a [Members], arguments: &'a Arguments) -> Result<Vec<Plan<'a>>, Failure> {
+    let mut plans = within_memory(NOT_RESTORED, || plan(shards, arguments)).context(NOT_RESTORED)?;
+    plans.iter().try_for_each(tell)?;
+    let Some(doubts) = Doubts::of(plans.iter().map(|plan| &plan.keys.ids), arguments.dry_run) else {
+        return Ok(plans);
+    };
+    tell(doubts)?;
+    if arguments.id_use.is_none() && !arguments.yes && !arguments.dry_run && io::stdin().is_terminal() {
+        let id_use = IdUse::ask()?
+            .context("answer kept or reused")
+            .context(NOT_RESTORED)?;
+        for plan in &mut plans {
+            let answered = || Plan::new(plan.choice, arguments, Some(id_use));
+            *plan = within_memory(NOT_RESTORED, answered).context(NOT_RESTORED)?;
+            tell(plan)?;
+        }
+    }
+    Ok(plans)
+}
+
+/// The doubts that the user has not resolved.
+fn open_doubts<'a>(plans: &'a [Plan<'_>]) -> Option<Doubts<'a>> {
+    Doubts::of(
+        plans
+            .iter()
+            .map(|plan| &plan.keys.ids)
+            .filter(|ids| ids.stated.is_none()),
+        false,
+    )
+}
+
 /// The plans of a shard are adjacent. Memory holds the states of one deletion at a time.
 fn plan<'a>(shards: &'a [Members], arguments: &'a Arguments) -> Result<Vec<Plan<'a>>> {
     let mut chosen = choose(shards, &arguments.ids)?;
@@ -163,7 +215,9 @@ fn plan<'a>(shards: &'a [Members], arguments: &'a Arguments) -> Result<Vec<Plan<
     if !arguments.overwrite {
         chosen.reverse();
     }
-    let plans = chosen.into_iter().map(|choice| Plan::new(choice, arguments));
+    let plans = chosen
+        .into_iter()
+        .map(|choice| Plan::new(choice, arguments, arguments.id_use));
     let mut plans = plans.collect::<Result<Vec<_>>>()?;
     let named = plans.iter().filter(|plan| !plan.choice.is_inferred);
     let prefixes: Vec<_> = named.map(|plan| plan.prefixes.clone()).collect();
@@ -181,8 +235,11 @@ fn check(plans: &[Plan<'_>], arguments: &Arguments) -> Result<u64> {
     let mut count = 0;
     for of_shard in plans.chunk_by(|a, b| a.choice.members.slots == b.choice.members.slots) {
         if let [first, ..] = of_shard {
-            let extracts = of_shard.iter().map(|plan| &plan.extract);
-            count += arguments.destination(first.choice.members).check(extracts)?;
+            let extracts = of_shard.iter().map(|plan| &plan.keys.extract);
+            let evictable_bytes = of_shard.iter().map(Plan::evictable_bytes).min().unwrap_or(0);
+            count += arguments
+                .destination(first.choice.members)
+                .check(extracts, evictable_bytes)?;
         }
     }
     Ok(count)
@@ -194,17 +251,25 @@ fn write<'a>(plans: &mut [Plan<'a>], arguments: &'a Arguments) -> Result<u64> {
     let (mut total, mut written_shards) = (0, BTreeSet::new());
     for plan in plans {
         let (choice, destination) = (plan.choice, arguments.destination(plan.choice.members));
-        let plan_again = || within_memory(STOPPED, || Plan::new(choice, arguments));
+        let id_use = plan.keys.ids.stated;
+        let plan_again = || {
+            let plan = within_memory(STOPPED, || Plan::new(choice, arguments, id_use))?;
+            ensure!(
+                arguments.yes || open_doubts(slice::from_ref(&plan)).is_none(),
+                "a counter may have given a deleted ID to a new record meanwhile; pass --ids"
+            );
+            Ok(plan)
+        };
         let follows_merge = arguments.merge && !written_shards.insert(destination.slots);
         // Clients may have written while the user read the plan.
         if holds_back && (!arguments.yes || follows_merge) {
             *plan = plan_again()?;
-            destination.check([&plan.extract].into_iter())?;
+            destination.check([&plan.keys.extract].into_iter(), plan.evictable_bytes())?;
         }
         for attempt in 1.. {
-            let (count, has_conflicts) = destination.write(&plan.extract)?;
+            let (count, has_conflicts) = destination.write(&plan.keys.extract)?;
             total += count;
-            if !(holds_back && has_conflicts) && plan.extract.id_counters.is_empty() {
+            if !(holds_back && has_conflicts) && plan.keys.extract.id_counters.is_empty() {
                 break;
             }
             ensure!(

@@ -1,238 +1,84 @@
-//! Decides for each key of one deletion whether it returns, and describes the result.
+//! The plan for one deletion, and its description.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt;
-use std::mem::take;
 
 use anyhow::Result;
 use bytes::Bytes;
 use indicatif::HumanCount;
 
 use super::Arguments;
-use super::bullmq::Queue;
 use super::choice::Choice;
-use super::merge::merges;
+use super::ids::IdUse;
+use super::triage::Triage;
 use crate::base::words::counted;
 use crate::cmd::progress;
-use crate::cmd::transfer::extract::{Extract, read_state};
-use crate::cmd::transfer::record::{Record, quoted, unix_ms};
 use crate::cmd::transfer::tally::keys;
-use crate::kv::{DbIndex, Deleted, DeletedKey, Fate, IdRole, ReusedIds};
-
-/// How many keys a line names. A dry run names more of those that have changed since.
-const EXAMPLES_MAX: usize = 3;
-const DRY_RUN_EXAMPLES_MAX: usize = 100;
-
-/// The keys of one line.
-#[derive(Default)]
-struct Group {
-    keys: u64,
-    elements: u64,
-    examples: Vec<String>,
-}
-
-impl Group {
-    fn add(&mut self, chunk: &Record, elements: u64, examples_max: usize) {
-        self.elements += elements;
-        self.keys += u64::from(!chunk.more);
-        if !chunk.more && self.examples.len() < examples_max {
-            self.examples.push(quoted(&chunk.key));
-        }
-    }
-
-    fn names(&self) -> String {
-        let rest = if self.keys > self.examples.len() as u64 {
-            ", …"
-        } else {
-            ""
-        };
-        self.examples.join(", ") + rest
-    }
-}
+use crate::kv::{DATABASES_MAX, DbIndex, Fate, Policies, Policy};
 
 pub(super) struct Plan<'a> {
     pub(super) choice: Choice<'a>,
-    pub(super) extract: Extract,
+    pub(super) keys: Triage<'a>,
     /// What the deletion named. A flush has the empty prefix.
     pub(super) prefixes: BTreeSet<Bytes>,
     /// The databases that have keys now.
     pub(super) occupied: Vec<u32>,
+    /// The number of databases.
+    pub(super) database_count: u32,
+    policies: Policies,
+    cache_bytes: u64,
     has_scripts: bool,
     arguments: &'a Arguments,
-    /// By database. `None` has all of its deleted keys.
-    groups: BTreeMap<(u32, Option<Fate>), Group>,
-    /// Those of the current key, if it is mergeable.
-    chunks: Vec<Record>,
-    reused_ids: ReusedIds,
-    /// That of the current key, between its chunks.
-    role: Option<IdRole>,
-    unix_ms: u64,
 }
 
 impl<'a> Plan<'a> {
     /// Reads the history up to the present.
-    pub(super) fn new(choice: Choice<'a>, arguments: &'a Arguments) -> Result<Plan<'a>> {
+    pub(super) fn new(
+        choice: Choice<'a>,
+        arguments: &'a Arguments,
+        id_use: Option<IdUse>,
+    ) -> Result<Plan<'a>> {
         let _spinner = progress::spinner("reading the history");
         let deleted = choice.members.deleted_at(choice.revision)?;
-        let mut plan = Plan {
+        let current = deleted.current();
+        Ok(Plan {
             choice,
-            extract: Extract::new(arguments.into_db.is_none().then(|| deleted.marker()))?,
+            keys: Triage::of(&deleted, arguments, id_use)?,
             prefixes: deleted.prefixes(),
-            occupied: deleted.occupied().map(|db| db.get().into()).collect(),
+            occupied: Vec::from_iter(current.database_sizes().iter().map(|size| size.db.get().into())),
+            database_count: current.databases().into(),
+            policies: current.policies(),
+            cache_bytes: current.cache_size().counted_bytes,
             has_scripts: deleted.has_scripts(),
             arguments,
-            groups: BTreeMap::new(),
-            chunks: Vec::new(),
-            reused_ids: ReusedIds::of(&deleted),
-            role: None,
-            unix_ms: unix_ms(),
-        };
-        read_state(&deleted.before(), &mut |chunk| plan.add(chunk, &deleted))?;
-        plan.extract.finish()?;
-        Ok(plan)
+        })
     }
 
-    fn add(&mut self, mut chunk: Record, deleted: &Deleted) -> Result<()> {
-        let arguments = self.arguments;
-        let origin = DbIndex::new(chunk.database);
-        let Some((origin, key)) = origin.and_then(|db| Some((db, deleted.key(db, &chunk.key)?))) else {
-            return Ok(());
-        };
-        let db = u32::from(key.db.get());
-        let prefix = arguments.prefix.as_deref().unwrap_or_default();
-        if !chunk.key.starts_with(prefix.as_encoded_bytes())
-            || arguments.from_db.is_some_and(|only| only != db)
-        {
-            return Ok(());
-        }
-        self.groups
-            .entry((db, None))
-            .or_default()
-            .add(&chunk, 0, EXAMPLES_MAX);
-        chunk.database = arguments.into_db.unwrap_or(db);
-        if chunk.database != db {
-            return self.extract.add(&chunk);
-        }
-        if arguments.overwrite {
-            self.count(key.fate(), &chunk, 0);
-            return self.extract.add(&chunk);
-        }
-        chunk.expires_at_ms = chunk
-            .expires_at_ms
-            .into_iter()
-            .chain(key.trace.expires_at_ms)
-            .min();
-        for field in chunk.items.iter().step_by(2) {
-            if let Some(&time) = key.trace.field_expiries.get(&**field) {
-                let expiry = chunk.field_expiries.entry(field.clone()).or_insert(time);
-                *expiry = time.min(*expiry);
-            }
-        }
-        let queue = Queue::of(deleted, origin, &chunk.key);
-        let role = self.role.take().unwrap_or_else(|| match &queue {
-            Some(queue) => queue.role(&chunk.key),
-            None => self.reused_ids.role(&chunk.key, &key),
-        });
-        let has_more = chunk.more;
-        self.decide(chunk, &key, queue.as_ref(), &role)?;
-        self.role = has_more.then_some(role);
-        Ok(())
+    fn evicts_from(&self, db: u32) -> bool {
+        DbIndex::new(db).is_some_and(|db| self.policies.of(db) != Policy::NoEviction)
     }
 
-    fn decide(
-        &mut self,
-        mut chunk: Record,
-        key: &DeletedKey<'_>,
-        queue: Option<&Queue<'_>>,
-        role: &IdRole,
-    ) -> Result<()> {
-        let fate = match (queue, key.fate()) {
-            (Some(queue), fate) => queue.renumber(&mut chunk, fate),
-            _ if role.collides => Fate::Colliding,
-            // A merge can leave elements out.
-            (None, Fate::Untouched) if !role.colliding_elements.is_empty() => Fate::Mergeable,
-            (None, fate) => fate,
-        };
-        let has_expired = chunk.expires_at_ms.is_some_and(|time| time <= self.unix_ms);
-        match fate {
-            Fate::Untouched if !self.arguments.merge && role.awaits_counter => {
-                self.count(Fate::Mergeable, &chunk, chunk.elements());
-            }
-            Fate::Untouched => {
-                queue.map_or(Ok(()), |queue| queue.check_pause(&chunk.key))?;
-                self.extract.add(&chunk)?;
-            }
-            Fate::Mergeable | Fate::Unmergeable | Fate::Colliding if has_expired => {
-                self.count(Fate::Replaced, &chunk, 0)
-            }
-            Fate::Mergeable => self.add_mergeable(chunk, key, queue, role)?,
-            fate => self.count(fate, &chunk, chunk.elements()),
-        }
-        Ok(())
+    /// Whether this database evicts keys, although others do not.
+    pub(super) fn is_cache(&self, db: u32) -> bool {
+        self.evicts_from(db) && !(0..DATABASES_MAX).all(|db| self.evicts_from(db.into()))
     }
 
-    fn add_mergeable(
-        &mut self,
-        mut chunk: Record,
-        key: &DeletedKey<'_>,
-        queue: Option<&Queue<'_>>,
-        role: &IdRole,
-    ) -> Result<()> {
-        let has_collisions = !role.colliding_elements.is_empty();
-        if has_collisions {
-            let (before, items) = (chunk.elements(), take(&mut chunk.items));
-            let collides = |element: &[Bytes]| {
-                element
-                    .first()
-                    .is_some_and(|name| role.colliding_elements.contains(&**name))
-            };
-            chunk.items = items
-                .chunks(chunk.width())
-                .filter(|element| !collides(element))
-                .flatten()
-                .cloned()
-                .collect();
-            self.count(Fate::Colliding, &chunk, before - chunk.elements());
-        }
-        let last = (!chunk.more).then(|| chunk.clone());
-        self.chunks.push(chunk);
-        let Some(last) = last else { return Ok(()) };
-        let (merges, elements) = merges(take(&mut self.chunks), key);
-        if elements == 0 {
-            if !has_collisions {
-                self.count(Fate::Replaced, &last, 0);
-            }
-            return Ok(());
-        }
-        // Only the user can tell a rebuilt list from new jobs that look the same, unless their records differ.
-        if queue.is_none() && !has_collisions && key.seems_rebuilt() {
-            self.count(Fate::Unmergeable, &last, elements);
-            return Ok(());
-        }
-        self.count(Fate::Mergeable, &last, elements);
-        if self.arguments.merge {
-            queue.map_or(Ok(()), |queue| queue.check_pause(&last.key))?;
-            match role.is_counter {
-                true => self.extract.id_counters.extend(merges),
-                false => self.extract.merges.extend(merges),
-            }
-        }
-        Ok(())
-    }
-
-    fn count(&mut self, fate: Fate, chunk: &Record, elements: u64) {
-        let examples_max = if self.arguments.dry_run {
-            DRY_RUN_EXAMPLES_MAX
+    /// The size of the cached values that may give way to the keys. They do so only for keys that cannot be evicted.
+    pub(super) fn evictable_bytes(&self) -> u64 {
+        let mut targets = self
+            .databases(None)
+            .map(|db| self.arguments.into_db.unwrap_or(db));
+        if targets.any(|db| self.evicts_from(db)) {
+            0
         } else {
-            EXAMPLES_MAX
-        };
-        let group = self.groups.entry((chunk.database, Some(fate))).or_default();
-        group.add(chunk, elements, examples_max);
+            self.cache_bytes
+        }
     }
 
     /// The databases with keys of this fate, or with any deleted keys.
     pub(super) fn databases(&self, fate: Option<Fate>) -> impl Iterator<Item = u32> {
-        self.groups
+        self.keys
+            .groups
             .keys()
             .filter(move |(_, own)| *own == fate)
             .map(|(db, _)| *db)
@@ -250,7 +96,7 @@ impl<'a> Plan<'a> {
 impl fmt::Display for Plan<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.choice)?;
-        for ((db, fate), group) in &self.groups {
+        for ((db, fate), group) in &self.keys.groups {
             let (count, names) = (keys(group.keys), group.names());
             let cause = match fate {
                 None => {
@@ -283,6 +129,12 @@ impl fmt::Display for Plan<'_> {
             f.write_str(
                 "\n  --merge cannot tell rebuilt data from new work: it adds the deleted content to a counter or list \
                  even if the application has rebuilt some of it",
+            )?;
+        }
+        if let Some(db) = self.arguments.into_db.filter(|db| self.is_cache(*db)) {
+            write!(
+                f,
+                "\n  database {db} is a cache, which can evict the restored keys"
             )?;
         }
         let Some(cause) = self.cause_of_unseen_removals() else {

@@ -2,9 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use anyhow::{Error, anyhow};
+
 use super::Arguments;
+use super::ids::IdUse;
 use super::plan::Plan;
 use crate::cmd::shell::shell_word;
+use crate::cmd::transfer::capacity::NoCapacity;
 use crate::kv::Fate;
 
 /// Each with its purpose. None if the recovery is complete.
@@ -21,7 +25,7 @@ pub(super) fn all(plans: &[Plan<'_>], arguments: &Arguments, lacks_shard: bool) 
     let ids: Vec<_> = unmerged.map(|plan| plan.choice.id()).collect();
     if !arguments.merge && !ids.is_empty() {
         let command = command(
-            &format!("{} --merge", ids.join(" ")),
+            &format!("{} --merge{}", ids.join(" "), id_option(plans)),
             arguments.from_db,
             arguments,
         );
@@ -29,11 +33,15 @@ pub(super) fn all(plans: &[Plan<'_>], arguments: &Arguments, lacks_shard: bool) 
             "to add the deleted elements to the newer ones, run:\n  {command}"
         ));
     }
+    if plans.iter().any(|plan| !lost(plan, Fate::Colliding).is_empty()) {
+        remedies
+            .push("if no counter has given the deleted IDs to new records, use --merge --ids kept".into());
+    }
     let taken = plans
         .iter()
         .flat_map(|plan| plan.databases(None).chain(plan.occupied.iter().copied()));
     let taken: BTreeSet<_> = taken.collect();
-    let mut spare = (1..).filter(|db| !taken.contains(db));
+    let mut spare = (1..).filter(|db| !taken.contains(db) && !plans.iter().any(|plan| plan.is_cache(*db)));
     for plan in plans {
         let left_out = [Fate::Unmergeable, Fate::Colliding].map(|fate| lost(plan, fate));
         for (from, into) in BTreeSet::from_iter(left_out.concat()).into_iter().zip(&mut spare) {
@@ -42,8 +50,12 @@ pub(super) fn all(plans: &[Plan<'_>], arguments: &Arguments, lacks_shard: bool) 
                 Some(from),
                 arguments,
             );
+            let condition = match into < plan.database_count {
+                true => String::new(),
+                false => format!("add one with CONFIG SET databases {}, and ", into + 1),
+            };
             remedies.push(format!(
-                "to get what cannot be merged into an empty database, run:\n  {command}"
+                "to get what cannot be merged into an empty database, {condition}run:\n  {command}"
             ));
         }
     }
@@ -51,6 +63,37 @@ pub(super) fn all(plans: &[Plan<'_>], arguments: &Arguments, lacks_shard: bool) 
         remedies.push("once the missing shard works, run this command again".into());
     }
     remedies
+}
+
+/// The user's answer, or else the one that mixes no records. Those can collide later, while a counter is behind.
+fn id_option(plans: &[Plan<'_>]) -> &'static str {
+    match plans.iter().find_map(|plan| plan.keys.ids.stated) {
+        Some(IdUse::Kept) => " --ids kept",
+        None if plans.iter().all(|plan| plan.keys.ids.counters.is_empty()) => "",
+        Some(IdUse::Reused) | None => " --ids reused",
+    }
+}
+
+/// If the keys do not fit and some are cached values, adds the commands that restore the others.
+pub(super) fn without_caches(error: Error, plans: &[Plan<'_>], arguments: &Arguments) -> Error {
+    let sources = BTreeSet::from_iter(plans.iter().flat_map(|plan| plan.databases(None)));
+    let (caches, others): (Vec<u32>, Vec<u32>) = sources
+        .into_iter()
+        .partition(|db| plans.iter().all(|plan| plan.is_cache(*db)));
+    if !error.is::<NoCapacity>() || caches.is_empty() || others.is_empty() {
+        return error;
+    }
+    let ids = Vec::from_iter(plans.iter().map(|plan| plan.choice.id())).join(" ");
+    let start = match (arguments.overwrite, arguments.merge) {
+        (true, _) => format!("{ids} --overwrite"),
+        (_, true) => format!("{ids} --merge{}", id_option(plans)),
+        _ => ids + id_option(plans),
+    };
+    let commands = Vec::from_iter(others.into_iter().map(|db| command(&start, Some(db), arguments)));
+    anyhow!(
+        "{error:#}\nto restore the databases that are not caches, run:\n  {}",
+        commands.join("\n  ")
+    )
 }
 
 /// The error for `last` if nobody reads the plan, which may be that of an earlier, intended deletion.

@@ -13,7 +13,9 @@ mod slots;
 mod status;
 mod transfer;
 mod undo;
+mod undo_caches;
 mod undo_conflicts;
+mod undo_ids;
 
 use std::fs;
 use std::process::{Command, Stdio};

@@ -7,7 +7,7 @@ use support::workload::put;
 use super::expect;
 
 /// A cluster that has run these requests, which semicolons separate.
-fn after(requests: &str) -> Cluster {
+pub(super) fn after(requests: &str) -> Cluster {
     let cluster = Cluster::start(1);
     for request in requests.split("; ") {
         assert_eq!(cluster.call(1, request).code(), None, "{request}");

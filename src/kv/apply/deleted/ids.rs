@@ -1,4 +1,7 @@
-//! Finds the IDs that a counter has issued again since its deletion, for `raftline undo`. No node runs this.
+//! Guesses which IDs a counter has issued again since its deletion, for `raftline undo`. No node runs this.
+//!
+//! The guess errs in both directions. It is the released result of an undo without `--ids`, so add no rule to it:
+//! [`namesakes`](super::namesakes) finds what the operator must decide.
 //!
 //! Applications number their records with a counter, and name them `job:7`, or by the field `7` of a hash. After a
 //! deletion the counter starts again, so one name can stand for two records. The history shows which counter numbers
@@ -28,7 +31,7 @@ const STANDING_MAX: usize = 16;
 /// The widths to which an ID may be padded with zeros. Two such digits are usually part of a date or a time.
 const PADDED_WIDTHS: RangeInclusive<usize> = 3..=64;
 
-type Name = (DbIndex, Vec<u8>);
+pub(super) type Name = (DbIndex, Vec<u8>);
 
 /// A key and its field, which is empty for a string.
 type Counter = (Name, Vec<u8>);
@@ -60,6 +63,14 @@ enum Place {
 }
 
 impl Place {
+    fn in_name(db: DbIndex, key: &[u8], prefix: &[u8], suffix: &[u8]) -> Place {
+        Place::Names(
+            (db, prefix.into()),
+            suffix.into(),
+            padded_width(key, prefix, suffix),
+        )
+    }
+
     /// The deleted record with this ID: a key, and its field if the record is only that.
     fn record<'a>(&self, deleted: &'a Deleted, id: u64) -> Option<(DeletedKey<'a>, Option<Vec<u8>>)> {
         let (Place::Names(.., width) | Place::Elements(.., width)) = *self;
@@ -97,9 +108,10 @@ impl Place {
 /// What clients have written to one place since the deletion.
 #[derive(Default)]
 struct Uses {
+    /// Only for elements. Those in names follow from [`IdTrace::rewritten`].
     ids: BTreeSet<u64>,
-    /// The counters that stood at one of them, and whether the same entry had incremented the counter.
-    counters: BTreeMap<Counter, bool>,
+    /// The counters that may have issued an ID there.
+    counters: BTreeSet<Counter>,
 }
 
 /// The facts about counters and IDs in the entries after a deletion.
@@ -111,8 +123,9 @@ pub(super) struct IdTrace {
     /// The counters that have each value.
     standing: BTreeMap<(DbIndex, u64), VecDeque<Standing>>,
     uses: BTreeMap<Place, Uses>,
-    /// The deleted keys with a number in their names, each with the first entry that has written it again.
-    rewritten: BTreeMap<Name, u64>,
+    /// The deleted keys with a number in their names, each with the first entry that has written it again, and
+    /// `highest` at its latest write. A name can have many numbers, so they get a place only if they have a counter.
+    rewritten: BTreeMap<Name, (u64, u64)>,
 }
 
 impl IdTrace {
@@ -123,6 +136,7 @@ impl IdTrace {
         intent: &Intent<'_>,
         outcome: &Outcome<'_>,
         origin: Origin,
+        deleted: &Deleted,
     ) {
         let Some(current) = outcome.current else { return };
         match intent {
@@ -134,23 +148,54 @@ impl IdTrace {
             }
             Intent::Add(elements) | Intent::Push { elements, .. } if outcome.deleted.is_some() => {
                 for element in elements {
-                    let Some((prefix, id)) = last_id(element) else {
+                    let Some((prefix, id)) = last_id(element).filter(|(_, id)| *id <= self.highest) else {
                         continue;
                     };
                     let width = padded_width(element, prefix, &[]);
                     let place = || Place::Elements((db, key.into()), prefix.into(), width);
-                    self.on_use(db, place, id, origin, false);
+                    self.on_use((db, id), place, origin, false, deleted);
+                    let is_field = outcome.deleted.and_then(|old| old.hash()?.get(element)).is_some();
+                    if is_field || prefix.is_empty() || deleted.deleted_from(db, element).is_some() {
+                        self.uses.entry(place()).or_default().ids.insert(id);
+                    }
                 }
             }
             _ => {}
         }
-        for (prefix, id, suffix) in ids_in(key) {
-            let is_repeated = outcome.deleted.is_some()
-                && *self.rewritten.entry((db, key.into())).or_insert(origin.index) < origin.index;
-            let width = padded_width(key, prefix, suffix);
-            let place = || Place::Names((db, prefix.into()), suffix.into(), width);
-            self.on_use(db, place, id, origin, is_repeated);
+        let mut is_repeated = false;
+        if outcome.deleted.is_some() && ids_in(key).next().is_some() {
+            let (first, highest) = self
+                .rewritten
+                .entry((db, key.into()))
+                .or_insert((origin.index, 0));
+            (is_repeated, *highest) = (*first < origin.index, self.highest);
         }
+        for (prefix, id, suffix) in ids_in(key) {
+            let place = || Place::in_name(db, key, prefix, suffix);
+            self.on_use((db, id), place, origin, is_repeated, deleted);
+        }
+    }
+
+    /// The counters that have started again, as keys and fields.
+    pub(super) fn counters(&self) -> impl Iterator<Item = &Counter> {
+        self.counts.keys()
+    }
+
+    /// Whether any of them has counted up to this number.
+    pub(super) fn has_reached(&self, number: &[u8]) -> bool {
+        last_id(number).is_some_and(|(_, id)| id <= self.highest)
+    }
+
+    /// Whether a client has added this ID, or this name of a deleted record, to a key. It may have left since.
+    pub(super) fn has_added(&self, db: DbIndex, key: &[u8], element: &[u8]) -> bool {
+        last_id(element).is_some_and(|(prefix, id)| {
+            let place = Place::Elements(
+                (db, key.into()),
+                prefix.into(),
+                padded_width(element, prefix, &[]),
+            );
+            self.uses.get(&place).is_some_and(|uses| uses.ids.contains(&id))
+        })
     }
 
     fn on_count(&mut self, counter: Counter, values @ (_, value): (u64, u64), index: u64) {
@@ -176,39 +221,53 @@ impl IdTrace {
 
     fn on_use(
         &mut self,
-        db: DbIndex,
+        (db, id): (DbIndex, u64),
         place: impl FnOnce() -> Place,
-        id: u64,
         origin: Origin,
         is_repeated: bool,
+        deleted: &Deleted,
     ) {
-        if id > self.highest {
+        let Some(standing) = self.standing.get(&(db, id)) else {
             return;
-        }
+        };
         let place = place();
-        let uses = self.uses.entry(place.clone()).or_default();
-        uses.ids.insert(id);
         let is_named = |((_, key), _): &Counter| place.owns_counter(key, id);
-        let standing = self.standing.get(&(db, id)).into_iter().flatten();
         let may_be_source = |other: &&Standing| (other.is_first || !is_repeated) && !is_named(&other.counter);
-        for Standing { counter, index, .. } in standing.filter(may_be_source) {
-            let is_same_entry = *index == origin.index;
-            if !(is_same_entry && origin.is_blind) {
-                *uses.counters.entry(counter.clone()).or_default() |= is_same_entry;
+        for Standing { counter, index, .. } in standing.iter().filter(may_be_source) {
+            let (last, _) = self.counts.get(counter).copied().unwrap_or_default();
+            let is_source = match *index == origin.index {
+                true => !origin.is_blind,
+                false => !place.has_records(deleted) || place.record(deleted, last).is_some(),
+            };
+            if is_source {
+                self.uses
+                    .entry(place.clone())
+                    .or_default()
+                    .counters
+                    .insert(counter.clone());
             }
         }
     }
 
-    /// The places in which each counter may have its IDs, with the new IDs in each.
-    fn places_by_counter(&self, deleted: &Deleted) -> BTreeMap<&Counter, Vec<(&Place, Vec<u64>)>> {
+    /// The places in which each counter may have its IDs, with the IDs that it has issued again in each.
+    fn places_by_counter(&self) -> BTreeMap<&Counter, Vec<(&Place, Vec<u64>)>> {
+        let mut in_names = BTreeMap::<_, BTreeSet<_>>::new();
+        for ((db, key), (_, highest)) in &self.rewritten {
+            for (prefix, id, suffix) in ids_in(key).filter(|(_, id, _)| id <= highest) {
+                if let Some((place, _)) = self.uses.get_key_value(&Place::in_name(*db, key, prefix, suffix)) {
+                    in_names.entry(place).or_default().insert(id);
+                }
+            }
+        }
         let mut places = BTreeMap::<_, Vec<_>>::new();
         for (place, uses) in &self.uses {
-            for (counter, is_same_entry) in &uses.counters {
-                let (last, issued) = self.counts.get(counter).copied().unwrap_or_default();
-                if *is_same_entry || !place.has_records(deleted) || place.record(deleted, last).is_some() {
-                    let ids = Vec::from_iter(uses.ids.range(..=issued).copied());
-                    places.entry(counter).or_default().push((place, ids));
-                }
+            for counter in &uses.counters {
+                let (_, issued) = self.counts.get(counter).copied().unwrap_or_default();
+                let ids = in_names.get(place).unwrap_or(&uses.ids).range(..=issued);
+                places
+                    .entry(counter)
+                    .or_default()
+                    .push((place, ids.copied().collect()));
             }
         }
         places
@@ -237,7 +296,7 @@ impl Sequence {
 #[derive(Default)]
 pub(crate) struct ReusedIds {
     sequences: Vec<Sequence>,
-    counters: BTreeSet<Name>,
+    pub(super) counters: BTreeSet<Name>,
     /// By what precedes the ID in the names of their records.
     prefixes: BTreeMap<Name, Vec<usize>>,
     /// By a key whose elements are their IDs.
@@ -258,10 +317,23 @@ pub(crate) struct IdRole {
     pub(crate) colliding_elements: BTreeSet<Vec<u8>>,
 }
 
+impl IdRole {
+    pub(crate) fn has_collision(&self) -> bool {
+        self.collides || !self.colliding_elements.is_empty()
+    }
+
+    pub(crate) fn extend(&mut self, other: IdRole) {
+        self.is_counter |= other.is_counter;
+        self.awaits_counter |= other.awaits_counter;
+        self.collides |= other.collides;
+        self.colliding_elements.extend(other.colliding_elements);
+    }
+}
+
 impl ReusedIds {
     pub(crate) fn of(deleted: &Deleted) -> ReusedIds {
         let mut reused = ReusedIds::default();
-        for (((db, key), field), places) in deleted.ids.places_by_counter(deleted) {
+        for (((db, key), field), places) in deleted.ids.places_by_counter() {
             if !places.iter().any(|(place, _)| place.has_records(deleted)) {
                 continue;
             }
@@ -330,7 +402,7 @@ impl ReusedIds {
 }
 
 /// Whether a deleted record that clients have written again differs from its successor, or that is gone.
-fn differs(key: &DeletedKey<'_>, field: Option<Vec<u8>>) -> bool {
+pub(super) fn differs(key: &DeletedKey<'_>, field: Option<Vec<u8>>) -> bool {
     // A merge adds up what clients have only incremented.
     let is_counter = |element: &[u8]| key.trace.incremented.contains_key(element);
     let Some(current) = key.current.filter(|current| current.kind() == key.kind()) else {
@@ -358,7 +430,7 @@ fn count(record: &Record, field: &[u8]) -> Option<u64> {
 }
 
 /// The fields, members or elements of a collection other than a stream.
-fn elements(record: &Record) -> Box<dyn Iterator<Item = Vec<u8>> + '_> {
+pub(super) fn elements(record: &Record) -> Box<dyn Iterator<Item = Vec<u8>> + '_> {
     let table = match record.collection() {
         Some(Collection::Hash(table) | Collection::Set(table)) => table,
         Some(Collection::SortedSet(set)) => set.table(),
@@ -403,7 +475,34 @@ fn padded_width(text: &[u8], prefix: &[u8], suffix: &[u8]) -> usize {
 }
 
 /// The key up to its last colon or slash.
-fn namespace_of(key: &[u8]) -> &[u8] {
+pub(super) fn namespace_of(key: &[u8]) -> &[u8] {
     let end = key.iter().rposition(|byte| b":/".contains(byte));
     end.and_then(|end| key.get(..=end)).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::kv::{LogEntry, Statement, Store, Write};
+
+    fn entry(line: &str) -> Bytes {
+        let argv = line.split(' ').map(|word| Bytes::from(word.to_owned())).collect();
+        let statement = Statement::parse(&argv).unwrap().unwrap();
+        LogEntry::Write(Write::new(statement.mutation().unwrap().clone(), None)).encode(1000)
+    }
+
+    #[test]
+    fn a_name_is_not_copied_for_each_of_its_numbers() {
+        let set = |n: u64| entry(&format!("SET /products?ids=1,2,3,4,5,{n} page"));
+        let mut store = Store::at_latest_level();
+        store.replay(1, entry("SET requests 900")).unwrap();
+        store.replay(2, set(7)).unwrap();
+        let mut deleted = Deleted::by(store, entry("FLUSHDB")).unwrap().unwrap();
+        for entry in (1..50).flat_map(|n| [entry("INCR requests"), set(n)]) {
+            deleted.follow(Some(entry)).unwrap();
+        }
+        assert_eq!((deleted.ids.uses.len(), deleted.ids.rewritten.len()), (0, 1));
+    }
 }

@@ -2,6 +2,7 @@
 //! this.
 
 pub(in crate::kv) mod ids;
+pub(in crate::kv) mod namesakes;
 pub(in crate::kv) mod since;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -138,7 +139,7 @@ impl Deleted {
                     _ => trace.is_restored,
                 });
                 if author == Author::Application && outcome.has_changed && !is_restored {
-                    ids.add((db, key), &intent, &outcome, origin);
+                    ids.add((db, key), &intent, &outcome, origin, self);
                 }
                 if let Some(trace) = trace {
                     trace.add(intent, &outcome);
@@ -173,9 +174,9 @@ impl Deleted {
             .collect()
     }
 
-    /// The databases that have keys now.
-    pub(crate) fn occupied(&self) -> impl Iterator<Item = DbIndex> {
-        self.current.database_sizes().into_iter().map(|size| size.db)
+    /// The state after the last entry.
+    pub(crate) fn current(&self) -> &Store {
+        &self.current
     }
 
     /// Whether clients use scripts, whose entries omit the commands that changed nothing.

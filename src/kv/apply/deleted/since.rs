@@ -71,6 +71,10 @@ impl Outcome<'_> {
 pub(crate) struct Trace {
     pub(super) is_restored: bool,
     pub(super) is_superseded: bool,
+    /// Something was stored under this name before this undo wrote it.
+    pub(super) is_rewritten: bool,
+    /// This undo has written it, wholly or in part.
+    pub(super) is_undone: bool,
     /// By something other than an increment.
     is_edited: bool,
     /// The expiry that a client tried to set while the key was absent, as later requests have changed it.
@@ -95,6 +99,9 @@ impl Trace {
 
     pub(super) fn add(&mut self, intent: Intent<'_>, outcome: &Outcome<'_>) {
         let is_own = outcome.author == Author::ThisUndo;
+        let has_stored = outcome.has_changed && outcome.current.is_some();
+        self.is_undone |= has_stored && is_own;
+        self.is_rewritten |= has_stored && !self.is_undone && !is_own;
         match intent {
             Intent::Delete => self.is_superseded = true,
             Intent::Expire(at, _) if outcome.has_removed(at) && outcome.current.is_none() => {
