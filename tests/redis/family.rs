@@ -1,4 +1,5 @@
-//! Compares one family of commands with Redis, in RESP2 and RESP3, on random conversations.
+//! Compares one family of commands with Redis, in RESP2 and RESP3, on random conversations. Each invalid command
+//! is repeated in a transaction.
 
 use std::collections::BTreeMap;
 
@@ -105,15 +106,29 @@ fn first_difference(
     pair.both(&["FLUSHALL"]);
     pair.both(&["HELLO", protocol]);
     commands.iter().enumerate().find_map(|(at, args)| {
-        let [theirs, ours] = pair
-            .both(args)
-            .map(|reply| shown(&(family.normalize)(args, without_detail(reply))));
+        let replies = pair.both(args);
+        let is_invalid = replies.iter().all(|reply| shown(reply).starts_with("-ERR"));
+        let [mut theirs, mut ours] =
+            replies.map(|reply| shown(&(family.normalize)(args, without_detail(reply))));
+        if is_invalid && theirs == ours {
+            [theirs, ours] = in_transaction(pair, args);
+        }
         (theirs != ours).then(|| {
             (
                 at,
                 format!("   redis:    {theirs:.500}\n   raftline: {ours:.500}"),
             )
         })
+    })
+}
+
+/// Whether each server commits a transaction with this command.
+fn in_transaction(pair: &mut Pair, args: &Args) -> [String; 2] {
+    pair.both(&["MULTI"]);
+    pair.both(args);
+    pair.both(&["EXEC"]).map(|reply| match reply {
+        Reply::List(..) => "EXEC succeeds".into(),
+        other => shown(&other),
     })
 }
 

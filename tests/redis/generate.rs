@@ -117,7 +117,7 @@ impl Generator {
             0 | 1 => self.transaction(connection),
             14..=16 => self.of_databases(connection),
             2 => vec![self.of_connection(connection)],
-            3 => self.decimals(connection),
+            3 => self.decimals(),
             // Redis counts what has expired until it looks at it.
             4 if !self.queueing[connection] => vec![
                 [&[b"TOUCH".to_vec()][..], &KEYS.map(<[u8]>::to_vec)].concat(),
@@ -176,13 +176,13 @@ impl Generator {
             let invalid = self.pick(&["abc", "16", "-1", "99999"]);
             return vec![words(&["SELECT", invalid]), words(&["SELECT", "0"])];
         }
-        vec![self.across_databases(queueing)]
+        vec![self.across_databases(false)]
     }
 
-    fn across_databases(&mut self, queueing: bool) -> Vec<Vec<u8>> {
+    fn across_databases(&mut self, is_valid: bool) -> Vec<Vec<u8>> {
         let valid = self.pick(&["0", "1", "15"]);
         let db = match self.rng.one_in(8) {
-            true if queueing => "16",
+            true if is_valid => "16",
             true => self.pick(&["16", "-1", "x"]),
             false => self.pick(&["0", "1", "15"]),
         };
@@ -223,21 +223,20 @@ impl Generator {
     fn command(&mut self, connection: usize) -> Vec<Vec<u8>> {
         let queueing = self.queueing[connection];
         match self.rng.below(40) {
-            0 => return self.wrong(queueing),
+            0 => return self.wrong(),
             1 if !queueing => return self.walk(),
             2..=4 => return self.script(),
             _ => {}
         }
-        // What is queued is right, for what is wrong in it is refused at another time than in Redis.
         let mut command = match self.rng.below(10) {
-            0..=2 => self.write(queueing),
-            3 => self.set(queueing),
-            4 => self.number(queueing),
-            5 | 6 => self.expiry(queueing),
+            0..=2 => self.write(false),
+            3 => self.set(false),
+            4 => self.number(),
+            5 | 6 => self.expiry(),
             7 => self.many(),
-            _ => self.read(queueing),
+            _ => self.read(),
         };
-        if !queueing && self.rng.one_in(20) {
+        if self.rng.one_in(20) {
             match self.rng.below(3) {
                 0 => drop(command.pop()),
                 1 => command.push(b"1".to_vec()),
@@ -271,10 +270,10 @@ impl Generator {
     }
 
     /// What no server takes, or nobody knows.
-    fn wrong(&mut self, queueing: bool) -> Vec<Vec<u8>> {
+    fn wrong(&mut self) -> Vec<Vec<u8>> {
         let value = VALUES[self.rng.below(11) as usize].to_vec();
         // Redis finds out about the last one when it is carried out.
-        match self.rng.below(if queueing { 4 } else { 5 }) {
+        match self.rng.below(5) {
             0 => vec![b"NOSUCH".to_vec(), value, b"b".to_vec()],
             1 => words(&["nosuch"]),
             2 => words(&["GET"]),
@@ -296,22 +295,21 @@ impl Generator {
         }
     }
 
-    fn write(&mut self, queueing: bool) -> Vec<Vec<u8>> {
+    fn write(&mut self, is_valid: bool) -> Vec<Vec<u8>> {
         let (key, value) = (self.key(), self.value());
         match self.rng.below(14) {
             0 => vec![b"SETNX".to_vec(), key, value],
             1 => vec![b"GETSET".to_vec(), key, value],
             2 | 3 => vec![b"APPEND".to_vec(), key, value],
-            4 => vec![b"SETEX".to_vec(), key, self.seconds(queueing), value],
-            5 => vec![b"PSETEX".to_vec(), key, self.milliseconds(queueing), value],
-            6 => vec![b"SETRANGE".to_vec(), key, self.offset(queueing), value],
+            4 => vec![b"SETEX".to_vec(), key, self.seconds(is_valid), value],
+            5 => vec![b"PSETEX".to_vec(), key, self.milliseconds(is_valid), value],
+            6 => vec![b"SETRANGE".to_vec(), key, self.offset(is_valid), value],
             7 => vec![b"GETDEL".to_vec(), key],
             8 => vec![b"RENAME".to_vec(), key, self.key()],
             9 => vec![b"RENAMENX".to_vec(), key, self.key()],
             10 => {
                 let to = self.key();
-                // A key to itself is found to be wrong when it is queued.
-                if queueing && to == key {
+                if is_valid && to == key {
                     return words(&["PING"]);
                 }
                 let mut copy = vec![b"COPY".to_vec(), key, to];
@@ -326,9 +324,9 @@ impl Generator {
         }
     }
 
-    fn set(&mut self, queueing: bool) -> Vec<Vec<u8>> {
+    fn set(&mut self, is_valid: bool) -> Vec<Vec<u8>> {
         let mut command = vec![b"SET".to_vec(), self.key(), self.value()];
-        if !queueing && self.rng.one_in(4) {
+        if !is_valid && self.rng.one_in(4) {
             // Any options, also those that exclude each other.
             for option in ["NX", "XX", "GET", "KEEPTTL", "FOO"] {
                 if self.rng.one_in(3) {
@@ -343,24 +341,24 @@ impl Generator {
             }
         }
         if command.last().is_none_or(|last| last != b"KEEPTTL") && self.rng.one_in(2) {
-            self.add_expiry(&mut command, queueing);
+            self.add_expiry(&mut command, is_valid);
         }
         command
     }
 
-    fn add_expiry(&mut self, command: &mut Vec<Vec<u8>>, queueing: bool) {
+    fn add_expiry(&mut self, command: &mut Vec<Vec<u8>>, is_valid: bool) {
         let (option, moment) = match self.rng.below(4) {
-            0 => ("EX", self.seconds(queueing)),
-            1 => ("PX", self.milliseconds(queueing)),
-            2 => ("EXAT", self.time(1, queueing)),
-            _ => ("PXAT", self.time(1000, queueing)),
+            0 => ("EX", self.seconds(is_valid)),
+            1 => ("PX", self.milliseconds(is_valid)),
+            2 => ("EXAT", self.time(1, is_valid)),
+            _ => ("PXAT", self.time(1000, is_valid)),
         };
         command.extend([option.into(), moment]);
     }
 
-    fn number(&mut self, queueing: bool) -> Vec<Vec<u8>> {
+    fn number(&mut self) -> Vec<Vec<u8>> {
         let key = self.key();
-        let by = if queueing { "7" } else { self.pick(&INTEGERS) };
+        let by = self.pick(&INTEGERS);
         match self.rng.below(4) {
             0 => vec![b"INCR".to_vec(), key],
             1 => vec![b"DECR".to_vec(), key],
@@ -370,21 +368,17 @@ impl Generator {
     }
 
     /// Small numbers, for of the sums of others Redis tells more digits, or fewer.
-    fn decimals(&mut self, connection: usize) -> Vec<Vec<Vec<u8>>> {
+    fn decimals(&mut self) -> Vec<Vec<Vec<u8>>> {
         let (key, first) = (self.key(), self.pick(&SMALL).as_bytes().to_vec());
         let mut commands = vec![vec![b"SET".to_vec(), key.clone(), first]];
         for _ in 0..1 + self.rng.below(3) {
-            let by = if self.queueing[connection] {
-                "0.5"
-            } else {
-                self.pick(&SMALL)
-            };
+            let by = self.pick(&SMALL);
             commands.push(vec![b"INCRBYFLOAT".to_vec(), key.clone(), by.into()]);
         }
         commands
     }
 
-    fn expiry(&mut self, queueing: bool) -> Vec<Vec<u8>> {
+    fn expiry(&mut self) -> Vec<Vec<u8>> {
         let key = self.key();
         let name = ["EXPIRE", "PEXPIRE", "EXPIREAT", "PEXPIREAT"][self.rng.below(4) as usize];
         match self.rng.below(8) {
@@ -405,16 +399,16 @@ impl Generator {
             _ => {}
         }
         let moment = match name {
-            "EXPIRE" => self.seconds(queueing),
-            "PEXPIRE" => self.milliseconds(queueing),
-            "EXPIREAT" => self.time(1, queueing),
-            _ => self.time(1000, queueing),
+            "EXPIRE" => self.seconds(false),
+            "PEXPIRE" => self.milliseconds(false),
+            "EXPIREAT" => self.time(1, false),
+            _ => self.time(1000, false),
         };
         let mut command = vec![name.into(), key, moment];
         if self.rng.one_in(3) {
             command.push(self.pick(&["NX", "XX", "GT", "LT"]).into());
         }
-        if !queueing && self.rng.one_in(6) {
+        if self.rng.one_in(6) {
             command.push(self.pick(&["NX", "XX", "GT", "LT", "FOO"]).into());
         }
         command
@@ -432,15 +426,9 @@ impl Generator {
         command
     }
 
-    fn read(&mut self, queueing: bool) -> Vec<Vec<u8>> {
+    fn read(&mut self) -> Vec<Vec<u8>> {
         let key = self.key();
-        let mut integer = || {
-            if queueing {
-                "1".into()
-            } else {
-                self.pick(&INTEGERS).into()
-            }
-        };
+        let mut integer = || self.pick(&INTEGERS).into();
         let (from, to): (Vec<u8>, Vec<u8>) = (integer(), integer());
         match self.rng.below(8) {
             0 | 1 => vec![b"GETRANGE".to_vec(), key, from, to],
@@ -459,16 +447,16 @@ impl Generator {
         self.pick(&VALUES).to_vec()
     }
 
-    fn offset(&mut self, queueing: bool) -> Vec<u8> {
+    fn offset(&mut self, is_valid: bool) -> Vec<u8> {
         let offsets = ["0", "1", "5", "20", "-1", "abc"];
-        self.pick(if queueing { &offsets[..4] } else { &offsets }).into()
+        self.pick(if is_valid { &offsets[..4] } else { &offsets }).into()
     }
 
     /// A day or more, far apart; or what is no time that a key can have.
-    fn seconds(&mut self, queueing: bool) -> Vec<u8> {
+    fn seconds(&mut self, is_valid: bool) -> Vec<u8> {
         let wrong = ["0", "-1", "abc", "9223372036854775807", "9223372036854775808"];
         match self.rng.below(5) {
-            0 if !queueing => self.pick(&wrong).into(),
+            0 if !is_valid => self.pick(&wrong).into(),
             _ => self.life_s().to_string().into(),
         }
     }
@@ -478,17 +466,17 @@ impl Generator {
         100_000 * (1 + self.rng.below(4)) + 10 * (self.lives % 400)
     }
 
-    fn milliseconds(&mut self, queueing: bool) -> Vec<u8> {
+    fn milliseconds(&mut self, is_valid: bool) -> Vec<u8> {
         match self.rng.below(5) {
-            0 if !queueing => self.pick(&["0", "-1", "abc", "9223372036854775808"]).into(),
+            0 if !is_valid => self.pick(&["0", "-1", "abc", "9223372036854775808"]).into(),
             _ => (self.life_s() * 1000).to_string().into(),
         }
     }
 
     /// A time long past, or far in the future, in seconds times `unit`.
-    fn time(&mut self, unit: u64, queueing: bool) -> Vec<u8> {
+    fn time(&mut self, unit: u64, is_valid: bool) -> Vec<u8> {
         match self.rng.below(8) {
-            0 if !queueing => self.pick(&["0", "-1", "abc", "9223372036854775808"]).into(),
+            0 if !is_valid => self.pick(&["0", "-1", "abc", "9223372036854775808"]).into(),
             1 => unit.to_string().into(),
             _ => (unit * (4_000_000_000 + self.rng.below(4))).to_string().into(),
         }

@@ -33,6 +33,7 @@ mod scripts;
 mod serialization;
 mod server;
 mod streams;
+mod transactions;
 
 use std::collections::BTreeMap;
 use std::fmt::Write;

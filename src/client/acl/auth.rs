@@ -457,13 +457,29 @@ impl Access {
 
     /// Parses a request and checks that the user may send it.
     pub(crate) fn parse(&self, id: Option<CommandId>, argv: &Argv) -> Result<Action, Error> {
+        self.parse_with(id, argv, || commands::parse_at(id, argv))
+    }
+
+    /// The same in a transaction whose commands can be [invalid](commands::invalid).
+    pub(crate) fn parse_queued(&self, id: Option<CommandId>, argv: &Argv) -> Result<Action, Error> {
+        let postpone = |error| commands::invalid::postpone(id, argv, error);
+        self.parse_with(id, argv, || commands::parse_at(id, argv).or_else(postpone))
+    }
+
+    #[inline]
+    fn parse_with(
+        &self,
+        id: Option<CommandId>,
+        argv: &Argv,
+        parse: impl FnOnce() -> Result<Action, Error>,
+    ) -> Result<Action, Error> {
         match &self.identity {
-            Identity::Open => commands::parse_at(id, argv),
-            Identity::Anonymous | Identity::Suspended(_) if allows_anyone(id) => commands::parse_at(id, argv),
+            Identity::Open => parse(),
+            Identity::Anonymous | Identity::Suspended(_) if allows_anyone(id) => parse(),
             Identity::Anonymous => Err(no_auth("Authentication required.")),
             Identity::Suspended(_) if !only_sets_state(id, argv) => Err(suspended()),
             Identity::Known(account, _) | Identity::Suspended(account) => {
-                let action = commands::parse_at(id, argv)?;
+                let action = parse()?;
                 account.permissions.check(id, argv, &action)?;
                 Ok(action)
             }

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::administration::Administration;
 use super::discovery::Discovery;
+use super::invalid::Invalid;
 use super::login::Login;
 use super::tracking::TrackingAction;
 use crate::client::protocol::reply::Response;
@@ -39,6 +40,8 @@ pub(crate) enum Action {
     Operate(Task),
     /// An immediate reply.
     Respond(Response),
+    /// A command of a transaction that will fail at EXEC.
+    Invalid(Box<Invalid>),
     /// Transaction control.
     Transaction(TransactionAction),
     /// Concerns this connection.
@@ -255,7 +258,9 @@ impl Action {
             Action::View(_) => Scope::AllKeys,
             Action::Feed { prefix, .. } => Scope::Prefix(prefix),
             Action::Transaction(TransactionAction::Watch(keys)) => Scope::Keys(keys),
+            Action::Invalid(invalid) if !invalid.keys.is_empty() => Scope::Keys(&invalid.keys),
             Action::Local(_)
+            | Action::Invalid(_)
             | Action::Unfeed
             | Action::Operate(_)
             | Action::Respond(_)
@@ -279,9 +284,11 @@ impl Action {
             Action::Transaction(TransactionAction::Multi) => Kind::Independent,
             // These must wait for the reply to an earlier WATCH.
             Action::Transaction(_) | Action::Connection(ConnectionAction::Reset) => Kind::Write,
-            Action::Respond(_) | Action::Local(_) | Action::Connection(_) | Action::Unfeed => {
-                Kind::Independent
-            }
+            Action::Respond(_)
+            | Action::Invalid(_)
+            | Action::Local(_)
+            | Action::Connection(_)
+            | Action::Unfeed => Kind::Independent,
         }
     }
 

@@ -19,6 +19,7 @@ pub(super) mod discovery;
 mod entry;
 mod feeds;
 mod help;
+pub(super) mod invalid;
 pub(super) mod login;
 mod node;
 mod once;

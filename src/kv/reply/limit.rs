@@ -44,7 +44,7 @@ const PREFIXES: &[&str] = &[
 impl Error {
     /// Whether a command failed because of a limit that Redis does not have.
     #[cold]
-    pub(in crate::kv) fn is_own_limit(&self) -> bool {
+    pub(crate) fn is_own_limit(&self) -> bool {
         matches!(self.code, Code::Oom | Code::Busy)
             || PREFIXES.iter().any(|prefix| self.text.starts_with(prefix))
     }

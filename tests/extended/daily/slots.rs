@@ -70,6 +70,18 @@ fn the_cli_follows_keys_and_keeps_other_commands_in_the_first_shard() {
         ("GET a;MULTI;DBSIZE;EXEC;GET a", "2 OK QUEUED [1] 2"),
         ("MULTI;INCR a;INCR b;EXEC;GET a", "OK QUEUED MOVED EXECABORT 2"),
         (
+            "MULTI;INCR a;EXPIRE b x;EXEC;GET a",
+            "OK QUEUED MOVED EXECABORT 2",
+        ),
+        (
+            "MULTI;INCR a;LMOVE a b UP UP;EXEC",
+            "OK QUEUED CROSSSLOT EXECABORT",
+        ),
+        (
+            "MULTI;EXPIRE a x;INCR {a}3;EXEC;GETDEL {a}3",
+            "OK QUEUED QUEUED [ERR 1",
+        ),
+        (
             "MULTI;NOSUCH;INCR a;INCR b;EXEC;GET b",
             "OK ERR ERR ERR EXECABORT 1",
         ),

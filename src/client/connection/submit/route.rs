@@ -31,6 +31,7 @@ fn route(cx: &mut Context<'_>, action: Action, protocol: Protocol) -> Result<Con
     let (mode, db) = (cx.session.mode(), cx.database.current());
     let (continuation, task) = match action {
         Action::Respond(response) => return Err(response),
+        Action::Invalid(invalid) => return Err(invalid.error.into()),
         Action::Unfeed => return Err(Reply::Ok.into()),
         Action::Connection(ConnectionAction::Select(selection)) => {
             return Err(cx.database.select(selection));

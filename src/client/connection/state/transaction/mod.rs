@@ -1,7 +1,8 @@
 //! Buffers a connection's MULTI and WATCH state until EXEC turns it into one log entry.
 //!
-//! Commands between MULTI and EXEC are parsed at once. If one is invalid or not allowed in a transaction, it is
-//! rejected, and so is the later EXEC. WATCH reads the keys' revisions, which EXEC sends along.
+//! Commands between MULTI and EXEC are parsed at once. If one is rejected, so is the later EXEC. From feature level 8,
+//! one with an [invalid argument](crate::client::commands::invalid) is queued instead, and fails alone. WATCH reads the
+//! keys' revisions, which EXEC sends along.
 //!
 //! EXEC under ONCE or SEQ is the same write with a token or a sequence number. A retry queues the same commands again;
 //! its watched keys matter only if the first attempt did not arrive.
@@ -155,6 +156,7 @@ impl Transaction {
         let bytes = match &action {
             // A list such as HELP's is much longer than its request.
             Action::Respond(response) if response.is_list() => bytes + response.bytes(),
+            Action::Invalid(invalid) => bytes + invalid.error.text.len(),
             _ => bytes,
         };
         let memory_bytes = trace.request_memory(bytes, arguments) + size_of::<Statement>();
@@ -350,6 +352,10 @@ impl Transaction {
         }
         if is_unwatched {
             return Err(abort("Transaction discarded because an earlier WATCH failed.").into());
+        }
+        // The import tools of every release commit with SEQ, and would otherwise replace a key with a partial copy.
+        if let (RetryId::Seq { .. }, Some(error)) = (&retry_id, &queue.first_invalid) {
+            return Err(abort(format!("Transaction discarded because of: {error}")).into());
         }
         if queue.steps.is_empty() && watched.is_empty() {
             return Ok(NodeRequest::Local(queue.parts));

@@ -28,6 +28,8 @@ pub(super) struct Queue {
     pub(super) deferred: usize,
     /// A command was rejected.
     pub(super) has_failed: bool,
+    /// The error of the first command that was queued with an invalid argument.
+    pub(super) first_invalid: Option<Box<Error>>,
 }
 
 impl Queue {
@@ -39,6 +41,7 @@ impl Queue {
         has_own_limit: bool,
     ) -> Result<(), Error> {
         let (position, step, db) = (self.len, self.steps.len(), self.selected);
+        let mut completion = Completion::Done;
         self.len += 1;
         match action {
             // There will be no EXEC, and what is kept may be a small part of a large buffer.
@@ -56,6 +59,10 @@ impl Queue {
             }
             Action::Respond(Response::Reply(reply)) if !matches!(reply, Reply::List(_)) => {
                 self.parts.push((position, Part::Reply(reply)));
+            }
+            Action::Invalid(invalid) => {
+                completion = Completion::Failed;
+                self.push_error(position, invalid.error);
             }
             Action::Connection(ConnectionAction::Time) => self.parts.push((position, Part::Time)),
             // EXEC forgets what was watched in any case.
@@ -82,12 +89,15 @@ impl Queue {
             Action::Connection(action) => self.defer(position, Step::Connection(action))?,
             _ => return Err(not_allowed()),
         }
-        if let Some(id) = trace.take_command() {
-            self.commands
-                .0
-                .push((id, (step < self.steps.len()).then_some(step as u32)));
-        }
+        let step = (step < self.steps.len()).then_some(step as u32);
+        let command = trace.take_command().map(|id| (id, step, completion));
+        self.commands.0.extend(command);
         Ok(())
+    }
+
+    fn push_error(&mut self, position: usize, error: Error) {
+        self.first_invalid.get_or_insert_with(|| Box::new(error.clone()));
+        self.parts.push((position, Part::Reply(error.into())));
     }
 
     fn defer(&mut self, position: usize, step: Step) -> Result<(), Error> {
@@ -102,17 +112,18 @@ impl Queue {
     }
 }
 
-/// The commands to count once EXEC has run them, each with the index of its step if it has one.
+/// The commands to count once EXEC has run them, each with the index of its step if it has one, and with how it ends
+/// unless that step fails.
 #[derive(Debug, Default)]
-pub(crate) struct QueuedCommands(Vec<(CommandId, Option<u32>)>);
+pub(crate) struct QueuedCommands(Vec<(CommandId, Option<u32>, Completion)>);
 
 impl QueuedCommands {
     /// `replies` are those of the steps.
     pub(crate) fn count(&self, service: &Service, replies: &[Reply]) {
-        for (id, step) in &self.0 {
+        for (id, step, completion) in &self.0 {
             let ending = match step.and_then(|step| replies.get(step as usize)) {
                 Some(Reply::Error(_)) => Completion::Failed,
-                _ => Completion::Done,
+                _ => *completion,
             };
             service.commands.on_ended(*id, ending, None);
         }
