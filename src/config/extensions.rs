@@ -27,6 +27,9 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 /// Enough for what Redis runs within its five seconds of `busy-reply-threshold`, also on a busy machine.
 const EXECUTION_TIME: Duration = Duration::from_secs(30);
 
+/// The default of `raft.max_lease_distance`, which covers the zones of one region.
+pub(super) const LEASE_DISTANCE: Duration = Duration::from_millis(3);
+
 /// The values of all keys that [`Config`](super::Config) does not hold. The default is that of a file without them.
 #[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]
@@ -64,6 +67,8 @@ pub struct Extensions {
     pub(crate) history: Option<Duration>,
     /// This node's entry if it is not an initial member: from `node.advertise`, or by analogy with the listed hosts.
     pub(crate) own_member: Option<Member>,
+    /// `raft.max_lease_distance`; `None` is the default.
+    pub(super) max_lease_distance: Option<Duration>,
     /// `node.priority`.
     pub(crate) priority: u32,
     /// `node.stop_delay`; `None` is `"auto"`.
@@ -134,6 +139,10 @@ impl Extensions {
             })
     }
 
+    pub(crate) fn max_lease_distance(&self) -> Duration {
+        self.max_lease_distance.unwrap_or(LEASE_DISTANCE)
+    }
+
     /// What slow disks may add to the request timeout. An operator who has chosen a timeout gets exactly that.
     pub(crate) fn disk_wait(&self, request_timeout: Duration) -> Duration {
         match request_timeout == REQUEST_TIMEOUT && !self.is_timeout_set {
@@ -150,7 +159,7 @@ impl Extensions {
             max_feature_level: level, delivery, auto_join, join_secret, fixed_snapshot_interval,
             is_log_size_set: has_size, history, max_resident_memory: memory, max_execution_time: time,
             is_timeout_set: is_set, tcp_keepalive, redis_mode, priority, stop_delay, slots, shard_seeds, awaits_split,
-            cluster_users, unix_socket, runs_abandoned_writes: runs,
+            cluster_users, unix_socket, max_lease_distance: distance, runs_abandoned_writes: runs,
             // A reload applies these, or no key sets them.
             allow_unauthenticated_clients: _, allow_plaintext_peers: _, is_from_init: _, own_member: _, user_limits: _,
             user_sources: _, login_timeout: _, faults_from_stdin: _, client_addresses: _, plain_port: _, directives: _,
@@ -171,6 +180,7 @@ impl Extensions {
             ("storage.history", self.history != *history),
             ("limits.tcp_keepalive", self.tcp_keepalive != *tcp_keepalive),
             ("limits.run_abandoned_writes", self.runs_abandoned_writes != *runs),
+            ("raft.max_lease_distance", self.max_lease_distance != *distance),
             ("node.priority", self.priority != *priority),
             ("node.stop_delay", self.stop_delay != *stop_delay),
             ("shard.slots", self.slots != *slots),

@@ -26,7 +26,7 @@ use crate::transport::JoinSecret;
 pub(super) use self::auth::UserSources;
 use self::auth::auth;
 pub(crate) use self::auth::is_user_name;
-use super::extensions::REQUEST_TIMEOUT;
+use super::extensions::{LEASE_DISTANCE, REQUEST_TIMEOUT};
 use super::members::{self, Ports};
 use super::source::{Item, Source, Table};
 use super::{
@@ -70,7 +70,7 @@ pub(super) fn config(source: &mut Source, extensions: &mut Extensions) -> Option
         source.reject_key("node.id", &node.id.to_string(), &expected);
     }
     shard(source, extensions);
-    let raft = raft(source);
+    let raft = raft(source, extensions);
     let storage = storage(source, extensions);
     let limits = limits(source, extensions);
     extensions.redis_mode = redis_mode(source);
@@ -324,7 +324,7 @@ fn member(source: &mut Source, item: &Item, position: u64, ports: Ports) -> Opti
     })
 }
 
-fn raft(source: &mut Source) -> Raft {
+fn raft(source: &mut Source, extensions: &mut Extensions) -> Raft {
     let mut table = source.section(
         "raft",
         &[
@@ -332,6 +332,7 @@ fn raft(source: &mut Source) -> Raft {
             "election_timeout",
             "read_mode",
             "max_clock_drift",
+            "max_lease_distance",
             "max_inflight",
             "max_batch_bytes",
             "disk_stall_timeout",
@@ -345,6 +346,8 @@ fn raft(source: &mut Source) -> Raft {
         item.number().filter(|drift| (0.0..1.0).contains(drift))
     });
     let ms = Duration::from_millis;
+    let distance = span(source, table, "max_lease_distance", ms(0)..=HOUR, LEASE_DISTANCE);
+    extensions.max_lease_distance = Some(distance).filter(|distance| *distance != LEASE_DISTANCE);
     Raft {
         heartbeat_interval: span(source, table, "heartbeat_interval", ms(1)..=10 * MINUTE, ms(50)),
         election_timeout: span(source, table, "election_timeout", ms(2)..=HOUR, ms(500)),

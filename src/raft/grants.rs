@@ -3,8 +3,9 @@
 //! A grant starts a *hold*: for the hold time, the leader commits nothing that the follower has not received. A new
 //! leader does not know the holders, so it commits nothing at all for that long.
 //!
-//! Three rules limit what a holder costs the writers. None of them matters for safety.
+//! Four rules limit what a holder costs the writers. None of them matters for safety.
 //!
+//! - A follower that is farther away than the quorum, by more than the operator allows, gets no lease (`distance`).
 //! - A holder is sent entries no later than any other follower, and reports them before they are durable. Its disk
 //!   therefore delays no commit.
 //! - No grant extends the wait for a receipt beyond one hold time, and a follower that is behind gets none.
@@ -33,6 +34,8 @@ const FREE_DELAY_MS: u64 = 2;
 pub(super) struct Grants {
     /// The hold time, or 0 while no lease may be granted.
     pub hold_ms: u64,
+    /// The greatest distance of a holder, if there is a limit.
+    distance_max_ms: Option<u64>,
     /// When the leases of earlier terms have ended.
     commits_from: Ticks,
     /// Outlives the follower's progress, because a reconnection or a removal does not end its lease.
@@ -131,15 +134,17 @@ impl Raft {
     }
 
     /// Lets the leader grant leases, to itself too. Every later leader must find this hold time in its log.
-    pub(crate) fn grant_leases(&mut self, hold_ms: u64) {
+    pub(crate) fn grant_leases(&mut self, hold_ms: u64, distance_max_ms: Option<u64>) {
         if let Role::Leader(leader) = &mut self.role {
             leader.grants.hold_ms = hold_ms;
+            leader.grants.distance_max_ms = distance_max_ms;
         }
     }
 
     pub(super) fn on_lease_request(&mut self, from: NodeId, id: u64) {
         let (now, last_index) = (self.now, self.log.last().index);
         let is_member = self.memberships.latest().contains(from);
+        let distance_ms = self.distance_ms(from);
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
@@ -150,7 +155,8 @@ impl Raft {
         let is_relevant =
             |holder: &Holder| now < holder.until.max(holder.owes_until) || holder.wait.is_some();
         grants.holders.retain(|_, holder| is_relevant(holder));
-        let hold_ms = match is_fit && grants.hold_ms > 0 {
+        let is_distant = is_fit && grants.distance_max_ms.is_some_and(|max| distance_ms > max);
+        let hold_ms = match is_fit && !is_distant && grants.hold_ms > 0 {
             true => grants
                 .holders
                 .entry(from)
@@ -162,6 +168,7 @@ impl Raft {
             id,
             last_index,
             hold_ms,
+            is_distant,
         };
         self.send_lease_message(from, grant);
     }

@@ -18,7 +18,7 @@ const RENEWALS_PER_LEASE: u64 = 3;
 /// Why a server holds no read lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NoLease {
-    /// A renewal would take too long.
+    /// A renewal would take too long, or commits would wait for this server.
     Distant,
     /// This server is behind, or has delayed commits.
     Refused,
@@ -32,8 +32,8 @@ pub(super) struct Holding {
     until: Ticks,
     request: Option<Request>,
     next_request_at: Ticks,
-    /// Whether the leader has refused the last request that it responded to.
-    is_refused: bool,
+    /// Why the leader has refused the last request that it responded to, if it has.
+    refusal: Option<NoLease>,
     /// Until when the leader may be waiting for receipts.
     receipts_until: Ticks,
     /// The index of the last receipt.
@@ -97,8 +97,8 @@ impl Raft {
         if round_trip_ms >= interval_ms {
             return NoLease::Distant;
         }
-        let reason = match is_fit && !lease.is_refused {
-            true => NoLease::Expired,
+        let reason = match is_fit {
+            true => lease.refusal.unwrap_or(NoLease::Expired),
             false => NoLease::Refused,
         };
         if is_fit && lease.next_request_at <= self.now {
@@ -118,7 +118,7 @@ impl Raft {
     }
 
     /// Handles the leader's response. A hold time of 0 is a refusal.
-    pub(super) fn on_grant(&mut self, id: u64, last_index: Index, hold_ms: u64) {
+    pub(super) fn on_grant(&mut self, id: u64, last_index: Index, hold_ms: u64, is_distant: bool) {
         let length_ms = self.lease_length_ms(hold_ms);
         let Role::Follower(follower) = &mut self.role else {
             return;
@@ -131,7 +131,10 @@ impl Raft {
                 .max(self.now.after(hold_ms.saturating_mul(2)));
         }
         if let Some(request) = lease.request.as_mut().filter(|request| request.id == id) {
-            lease.is_refused = hold_ms == 0;
+            lease.refusal = match is_distant {
+                true => Some(NoLease::Distant),
+                false => (hold_ms == 0).then_some(NoLease::Refused),
+            };
             request.grant = Some((last_index, request.sent_at.after(length_ms)));
         }
     }
@@ -161,7 +164,8 @@ impl Raft {
                 id,
                 last_index,
                 hold_ms,
-            } => self.on_grant(id, last_index, hold_ms),
+                is_distant,
+            } => self.on_grant(id, last_index, hold_ms, is_distant),
             LeaseMessage::Receipt { index } => self.on_receipt(envelope.from, index),
         }
     }

@@ -403,6 +403,7 @@ impl Raft {
             if response.promised_ms >= lease_ms {
                 progress.promised_round = progress.promised_round.max(response.read_round);
             }
+            self.measure_round_trip(from, response.read_round);
             self.confirm_reads();
             // The follower may have just finished recovering, and now counts toward the quorum.
             self.advance_commit_index();

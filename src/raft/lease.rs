@@ -94,7 +94,7 @@ impl Lease {
     }
 
     /// When the latest tracked round up to this one began.
-    fn start_of(&self, round: u64) -> Option<Ticks> {
+    pub fn start_of(&self, round: u64) -> Option<Ticks> {
         let count = self.started.partition_point(|(started, _)| *started <= round);
         self.started.get(count.checked_sub(1)?).map(|(_, began)| *began)
     }

@@ -239,6 +239,8 @@ pub(crate) enum LeaseMessage {
         id: u64,
         last_index: Index,
         hold_ms: u64,
+        /// Whether `hold_ms` is 0 because the follower is too far away.
+        is_distant: bool,
     },
     /// The follower's log in memory matches the leader's up to this index.
     Receipt { index: Index },

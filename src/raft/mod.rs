@@ -27,6 +27,7 @@
 //! `docs/internals/raft.md` explains the differences from the paper.
 
 mod catch_up;
+mod distance;
 mod election;
 mod follower;
 mod grants;

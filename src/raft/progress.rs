@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use super::distance::RoundTrips;
 use super::options::Options;
 use super::throttle::CatchUpThrottle;
 use super::types::{EntryId, Index, SnapshotHeader, Ticks};
@@ -32,6 +33,8 @@ pub struct Progress {
     pub read_round: u64,
     /// The latest round that it has confirmed with a promise that supports this leader's lease.
     pub promised_round: u64,
+    /// Measured only for read leases.
+    pub(super) round_trips: RoundTrips,
     /// Limits the catch-up rate while the follower lags.
     pub throttle: CatchUpThrottle,
     /// Whether it has installed a snapshot and is still catching up on later entries.
@@ -163,6 +166,7 @@ impl Progress {
             grew_at: now,
             read_round: 0,
             promised_round: 0,
+            round_trips: RoundTrips::default(),
             throttle: CatchUpThrottle::default(),
             follows_snapshot: false,
             confirms_reads: false,

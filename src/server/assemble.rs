@@ -319,6 +319,7 @@ fn node_settings(config: &Config, extensions: &Extensions) -> node::Settings {
         slots: extensions.slots,
         awaits_split: extensions.awaits_split,
         runs_abandoned_writes: extensions.runs_abandoned_writes,
+        lease_distance_ms: Some(to_ms(extensions.max_lease_distance())),
         snapshot_state: None,
         disk_wait_ms: to_ms(extensions.disk_wait(config.limits.request_timeout)),
         execution_limits: Some((limits::EXECUTION_MAX_BYTES as u64, to_ms(execution_time))),

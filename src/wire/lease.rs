@@ -12,10 +12,12 @@ pub(super) fn to_proto(term: Term, message: LeaseMessage) -> proto::Lease {
             id,
             last_index,
             hold_ms,
+            is_distant,
         } => Kind::Grant(proto::LeaseGrant {
             id,
             last_index: last_index.0,
             hold_ms,
+            is_distant,
         }),
         LeaseMessage::Receipt { index } => Kind::Receipt(index.0),
     };
@@ -35,6 +37,7 @@ pub(super) fn from_proto(lease: proto::Lease) -> Result<(Term, LeaseMessage), Ba
             id: grant.id,
             last_index: Index(grant.last_index),
             hold_ms: grant.hold_ms,
+            is_distant: grant.is_distant,
         },
         Kind::Receipt(index) => LeaseMessage::Receipt { index: Index(index) },
     };

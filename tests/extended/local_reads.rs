@@ -142,6 +142,20 @@ fn between_distant_nodes_only_the_leader_reads_locally() {
 }
 
 #[test]
+fn a_member_far_from_a_near_quorum_reads_locally_only_if_a_setting_allows_it() {
+    for (setting, outcome) in [("", "distant"), ("max_lease_distance = \"1s\"", "local")] {
+        let raft = format!("read_mode = \"lease\"\nheartbeat_interval = \"100ms\"\n{setting}");
+        let cluster = Cluster::builder(3).set("raft", &raft).alone().proxied().start();
+        let far = cluster.follower();
+        cluster.proxy().set_round_trip_of(far, Duration::from_millis(20));
+        // These round trips outlast the leader's earlier measurements.
+        let mut client = cluster.client(far);
+        (0..100).for_each(|_| put(&mut client, "SET other v"));
+        read_until(&cluster, far, "GET key", outcome);
+    }
+}
+
+#[test]
 fn below_level_7_only_the_leader_reads_locally() {
     let builder = with_default_leases().set("cluster", "max_feature_level = 6");
     let cluster = builder.start().flushed();

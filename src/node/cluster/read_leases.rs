@@ -21,7 +21,7 @@ pub fn review_read_leases(cx: &mut Context) {
     };
     if cx.logged_hold_ms() == wanted_ms {
         if cx.store.read_lease_hold_ms() == wanted_ms {
-            cx.raft.grant_leases(wanted_ms);
+            cx.raft.grant_leases(wanted_ms, cx.settings.lease_distance_ms);
         }
     } else if may_change_hold(cx) {
         // The next review retries.

@@ -81,6 +81,8 @@ pub struct Settings {
     pub disk_wait_ms: u64,
     /// `limits.run_abandoned_writes`.
     pub(crate) runs_abandoned_writes: bool,
+    /// `raft.max_lease_distance`; `None` is no limit.
+    pub(crate) lease_distance_ms: Option<u64>,
     /// `shard.slots`.
     pub(crate) slots: Option<SlotRange>,
     /// `shard.await_split`.

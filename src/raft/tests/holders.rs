@@ -15,7 +15,7 @@ impl World {
             world.with(id, |raft| raft.waive_promises(true));
             world.read(id, id);
         }
-        world.with(1, |raft| raft.grant_leases(HOLD_MS));
+        world.with(1, |raft| raft.grant_leases(HOLD_MS, None));
         world.pass(ELECTION_TIMEOUT_MS);
         world
     }
@@ -168,6 +168,53 @@ fn a_late_holder_delays_commits_for_a_small_share_of_the_time() {
     }
     assert!(commits > RUN_MS / 10 * 93 / 100, "{commits} commits");
     assert!(local > 0, "it never had a lease");
+}
+
+/// Server 3 reads, and the leader writes twice a second. Returns the last outcome of a read, and the longest commit.
+fn run_at_distances(round_trips_ms: [u64; 2], distance_max_ms: u64) -> (Result<(), NoLease>, u64) {
+    let mut world = World::granting(3);
+    world.with(1, |raft| raft.grant_leases(HOLD_MS, Some(distance_max_ms)));
+    let (mut delayed, mut outcome, mut longest_ms) = (Vec::new(), Ok(()), 0);
+    for now in 0..4000 {
+        if now >= 2000 {
+            outcome = world.use_lease(3);
+            if now % 500 == 0 {
+                world.propose(1, "x").unwrap();
+            }
+        }
+        for _ in 0..4 {
+            for envelope in world.network.drain(..) {
+                let ms = [0, round_trips_ms[0], round_trips_ms[1]][envelope.to.0 as usize - 1];
+                delayed.push((now + ms, envelope));
+            }
+            for (_, envelope) in delayed.extract_if(.., |(due, _)| *due <= now) {
+                world.arrive(envelope);
+            }
+            world.carry_leases(3);
+            world.carry_leases(1);
+        }
+        if world.commit_index(1) < world.raft(1).log().last().index.0 {
+            longest_ms = longest_ms.max(now % 500 + 1);
+        }
+        world.tick(1);
+    }
+    (outcome, longest_ms)
+}
+
+/// In 0.1.5, no follower has a lease, and a commit takes the first round trip. In 0.1.6, server 3 always has one.
+#[test]
+fn a_follower_that_is_farther_than_the_quorum_gets_a_lease_only_if_that_is_allowed() {
+    for (round_trips_ms, distance_max_ms, expected) in [
+        ([0, 20], 3, (Err(NoLease::Distant), 0)),
+        ([1, 5], 3, (Err(NoLease::Distant), 1)),
+        ([0, 20], 20, (Ok(()), 20)),
+        ([0, 3], 3, (Ok(()), 3)),
+        ([2, 2], 0, (Ok(()), 2)),
+        ([20, 20], 3, (Ok(()), 20)),
+    ] {
+        let actual = run_at_distances(round_trips_ms, distance_max_ms);
+        assert_eq!(actual, expected, "{round_trips_ms:?} within {distance_max_ms}");
+    }
 }
 
 #[test]

@@ -347,6 +347,9 @@ pub struct LeaseGrant {
     /// received. 0 refuses the request.
     #[prost(uint64, tag = "3")]
     pub hold_ms: u64,
+    /// The reason for the refusal is that the follower is too far away.
+    #[prost(bool, tag = "4")]
+    pub is_distant: bool,
 }
 /// A request that only another node can execute, such as a client's write that a follower forwards to the leader.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
