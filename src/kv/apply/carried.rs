@@ -1,8 +1,10 @@
-//! Counts the bytes that a write carries and stores, less those that it frees, without running it.
+//! Finds by how much a large write would grow the state, so that a leader can reject it.
 //!
-//! A leader rejects writes by this count, so doubts favour the write: a command that does not state what it adds is
-//! taken to free all of its keys. Zeros, copies and results are not carried. An element that a request repeats counts
-//! each time. The result only decides what is proposed, so it may change between releases without a feature level.
+//! A trial on a copy gives the exact figure. For a write that is too large for that, a count of its arguments favours
+//! the write: a command that does not state what it adds is taken to free all of its keys, and zeros, copies and
+//! results count nothing. Only an element that such a request repeats counts too much.
+//!
+//! The result only decides what is proposed, so it may change between releases without a feature level.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +12,10 @@ use bytes::Bytes;
 
 use crate::kv::ops::WriteOp;
 use crate::kv::ops::flags::{ADDS_NO_DATA, KEEPS_DATA};
-use crate::kv::{Db, DbIndex, Mutation, STEPS_MAX, Scope};
+use crate::kv::{Db, DbIndex, Mutation, STEPS_MAX, Scope, TrialBudget};
+
+/// A trial may process a request of up to this size, which takes about as long as encoding its entry.
+const TRIED_MAX_BYTES: usize = 32 << 20;
 
 /// The change in the size of each key so far.
 #[derive(Default)]
@@ -58,15 +63,26 @@ impl Changes {
 }
 
 impl Db<'_> {
-    /// The net growth from what a write without scripts carries, if it is applied to this state.
-    pub(crate) fn carried_growth(self, mutation: &Mutation) -> u64 {
+    /// The net growth from a write without scripts, if it is applied to this state.
+    pub(crate) fn carried_growth(self, mutation: &Mutation, budget: &TrialBudget) -> u64 {
+        // A trial would skip the commands that name no key.
+        let Some(counted) = self.counted_growth(mutation) else {
+            return 0;
+        };
+        let parts = Vec::from_iter(self.locate(mutation.parts()));
+        let own_work = mutation.size_hint().min(TRIED_MAX_BYTES);
+        let tried = self.trial_growth(&parts, true, budget, own_work);
+        tried.map_or(counted, |growth| growth.max(0).cast_unsigned())
+    }
+
+    fn counted_growth(self, mutation: &Mutation) -> Option<u64> {
         let mut changes = Changes::default();
         let known = (self.locate(mutation.parts())).try_for_each(|(db, part)| match &*part {
             Mutation::Set(op) => changes.add(db, op),
             Mutation::Op(op) => changes.add(db, &**op),
             Mutation::Transaction { .. } | Mutation::Script(_) => None,
         });
-        known.map_or(0, |()| changes.keys.values().sum::<i64>().max(0).cast_unsigned())
+        known.map(|()| changes.keys.values().sum::<i64>().max(0).cast_unsigned())
     }
 }
 
@@ -105,7 +121,7 @@ mod tests {
         ] {
             let (write, mut after) = (write(line), store.clone());
             assert_eq!(
-                write.db(&store).carried_growth(write.mutation()),
+                write.db(&store).counted_growth(write.mutation()).unwrap_or(0),
                 expected,
                 "{line}"
             );

@@ -128,7 +128,7 @@ impl Db<'_> {
         }
         let growth = match mutation.effects() {
             Some(effects) => Some(effects.growth),
-            None => self.trial_growth(&Vec::from_iter(parts()), is_next, budget),
+            None => self.trial_growth(&Vec::from_iter(parts()), is_next, budget, 0),
         };
         let Some(name_bytes) = growth.map(|growth| growth.max(0).cast_unsigned()) else {
             return Impact::Adds;
@@ -177,13 +177,15 @@ impl Db<'_> {
     }
 
     /// Runs the writes on a copy of the state and returns its growth, or `None` if they cannot be tried.
-    fn trial_growth(
+    /// `own_work` is allowed besides the budget.
+    pub(super) fn trial_growth(
         self,
         parts: &[(Db<'_>, Cow<'_, Mutation>)],
         is_next: bool,
         budget: &TrialBudget,
+        own_work: usize,
     ) -> Option<i64> {
-        let (store, mut work) = (self.store(), budget.left());
+        let (store, mut work) = (self.store(), budget.left() + own_work);
         for (db, part) in parts {
             let cost = part.cost(*db, false);
             let writes_more_than_it_carries = cost.copies() || part.is::<SetRange>();
@@ -210,7 +212,7 @@ impl Db<'_> {
         {
             part.execute(&mut copy.db_mut(db.index()), trial, &User::ANONYMOUS);
         }
-        budget.leave(work - trial.work_done() as usize);
+        budget.leave(budget.left().min(work - trial.work_done() as usize));
         let growth = copy.bytes().cast_signed() - store.bytes().cast_signed();
         (!trial.is_exceeded()).then_some(growth)
     }

@@ -39,9 +39,12 @@ pub fn exceeds_room(cx: &Context, store: &Store, write: &Write, room: u64) -> bo
     let (db, mutation) = (write.db(store), write.mutation());
     let growth = match mutation.is_effects() {
         true => mutation.growth(db, true),
-        false => db.carried_growth(mutation),
+        false => db.carried_growth(mutation, &cx.trials),
     };
-    growth > room
+    // The room includes the write's own cached keys, so what it overwrites there must not count twice.
+    let own_bytes = || store.cached_size_of(&write.sources()).counted_bytes;
+    growth > 0
+        && growth.saturating_add(own_bytes()) > room
         && match db.impact(mutation, true, &cx.trials) {
             Impact::Rearranges { name_bytes } => name_bytes > NEW_NAMES_MAX_BYTES,
             Impact::Replaces | Impact::TakesJob => false,
