@@ -32,6 +32,8 @@ pub(super) struct Resends {
 #[derive(Debug)]
 struct Attempt {
     hashes: BTreeSet<u64>,
+    /// Whether its connection had further requests that had not started. Only then can its resend have other writes.
+    is_partial: bool,
     /// It is over once this node's writes below this position are complete.
     end: u64,
 }
@@ -65,10 +67,11 @@ impl Resends {
     }
 
     /// Records that a client has given up. `sent` are its writes on the way to the log, with their positions. Returns
-    /// its held batches if they are a resend: a part of the earlier attempts, or more than one of them.
+    /// its held batches if they are a resend: a part of the earlier attempts, or the continuation of a partial one.
     pub(super) fn on_given_up<'a>(
         &mut self,
         connection: &Answers,
+        is_partial: bool,
         sent: impl Iterator<Item = (u64, &'a Write)>,
     ) -> Vec<Tasks> {
         let batches = self
@@ -86,11 +89,11 @@ impl Resends {
             || self
                 .attempts
                 .iter()
-                .any(|earlier| earlier.hashes.is_subset(&hashes))
+                .any(|earlier| earlier.is_partial && earlier.hashes.is_subset(&hashes))
         {
             (dropped, hashes) = (self.remove(connection), BTreeSet::new());
         }
-        for (position, write) in sent.filter(|(_, write)| !write.is_renewal()) {
+        for (position, write) in sent {
             hashes.insert(write.resend_hash());
             self.end = self.end.max(position + 1);
         }
@@ -98,6 +101,7 @@ impl Resends {
             self.abandoned.extend(&hashes);
             self.attempts.push(Attempt {
                 hashes,
+                is_partial,
                 end: self.end,
             });
         }
@@ -136,8 +140,14 @@ impl Resends {
     fn must_hold(&self, tasks: &Tasks) -> bool {
         let is_own = |(_, earlier): &(Ticks, Tasks)| earlier.answers.same_channel(&tasks.answers);
         tasks.in_flight.writes && self.held.batches.iter().rev().any(is_own)
-            || writes_of(tasks)
-                .any(|write| self.held.conflicts_with(write) || self.abandoned.contains(&write.resend_hash()))
+            || changes_of(tasks).any(|write| self.held.conflicts_with(write))
+            || self.may_be_resend(tasks)
+    }
+
+    fn may_be_resend(&self, tasks: &Tasks) -> bool {
+        let is_abandoned = |write: &Write| self.abandoned.contains(&write.resend_hash());
+        changes_of(tasks).any(is_abandoned)
+            && (self.attempts.iter().any(|attempt| attempt.is_partial) || writes_of(tasks).all(is_abandoned))
     }
 }
 
@@ -149,8 +159,10 @@ impl Queue {
     }
 
     fn push(&mut self, cx: &Context, deadline: Ticks, tasks: Tasks) {
-        // A rival's attempt to take a lock must not delay the script that renews it.
-        for write in writes_of(&tasks).filter(|write| !cx.store.predicts_noop(write)) {
+        // A rival's attempt to take a lock, which may be any script, must not delay the script that renews it.
+        let is_known_to_write =
+            |write: &&Write| !write.mutation().has_script() && !cx.store.predicts_noop(write);
+        for write in changes_of(&tasks).filter(is_known_to_write) {
             self.keys.extend(write.key_hashes());
             self.spans_keys |= write.spans_keys();
         }
@@ -208,17 +220,17 @@ impl<C> Replica<C> {
 }
 
 /// The writes of a batch, except renewals.
+fn changes_of(tasks: &Tasks) -> impl Iterator<Item = &Write> {
+    writes_of(tasks).filter(|write| !write.is_renewal())
+}
+
 fn writes_of(tasks: &Tasks) -> impl Iterator<Item = &Write> {
     tasks.requests.iter().filter_map(|(_, task)| match task {
-        Task::Write(write) if !write.is_renewal() => Some(&**write),
+        Task::Write(write) => Some(&**write),
         _ => None,
     })
 }
 
 fn bytes_of(tasks: &Tasks) -> usize {
-    let bytes = |(_, task): &(u64, Task)| match task {
-        Task::Write(write) => write.mutation().size_hint(),
-        _ => 0,
-    };
-    tasks.requests.iter().map(bytes).sum()
+    writes_of(tasks).map(|write| write.mutation().size_hint()).sum()
 }

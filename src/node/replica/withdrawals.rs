@@ -37,7 +37,8 @@ impl<C> Replica<C> {
                 .own_writes
                 .sent_by(is_its)
                 .map(|sent| (sent.position, &*sent.write));
-            reject_all(self.resends.on_given_up(connection, sent), &error);
+            let is_partial = matches!(withdrawal, Withdrawal::Resends);
+            reject_all(self.resends.on_given_up(connection, is_partial, sent), &error);
         }
     }
 

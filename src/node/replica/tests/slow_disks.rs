@@ -236,7 +236,14 @@ fn no_resend_delays_a_renewal() {
     let plain: &[&str] = &["PEXPIRE", "lock", "4000"];
     let script: &[&str] = &["EVAL", "return redis.call('PEXPIRE', KEYS[1], 4000)", "1", "lock"];
     let (counter, rival): (&[&str], &[&str]) = (&["INCR", "n"], &["SET", "lock", "other", "NX"]);
+    let rival_script: &[&str] = &[
+        "EVAL",
+        "return redis.call('SETNX', KEYS[1], 1) + redis.call('INCR', 'n')",
+        "1",
+        "lock",
+    ];
     for (resent, renewal) in [
+        (rival_script, script),
         (counter, plain),
         (counter, script),
         (rival, script),
@@ -259,12 +266,32 @@ fn no_resend_delays_a_renewal() {
 }
 
 #[test]
+fn a_pipeline_that_shares_a_write_with_an_abandoned_one_renews_in_time() {
+    let mut world = patient(1);
+    call(&mut world, 1, command(&["SET", "lock", "mine", "PX", "4000"]));
+    world.paused_disks = vec![1];
+    give_up(&mut world, 1, &[&["INCR", "n"]], 2000);
+    let (answers, _inbox) = mpsc::unbounded_channel();
+    let (replica, effects) = world.nodes.get_mut(&1).unwrap();
+    let batch = vec![
+        (0, command(&["INCR", "n"])),
+        (1, command(&["PEXPIRE", "lock", "4000"])),
+    ];
+    replica.submit_any(batch, answers, effects);
+    world.pass(3000);
+    world.paused_disks.clear();
+    world.pass(100);
+    assert_eq!(world.reply(1, get("lock")), value("mine"));
+}
+
+#[test]
 fn only_an_attempt_that_repeats_earlier_ones_is_dropped() {
     // Each word is a client that appends its letters and gives up.
     for (attempts, expected) in [
         ("ab cd ef", "abcdef"),
         ("ab ab a", "ab"),
-        ("ab abc", "ab"),
+        ("ab abc", "ababc"),
+        ("a ab ac", "aabac"),
         ("ab ac ac", "abac"),
     ] {
         let mut world = patient(1);
