@@ -1,4 +1,5 @@
-//! Writes a state as a file, in chunks. Beyond one chunk, memory holds at most a node of a stream.
+//! Writes a state as a file, in chunks. Beyond one chunk, memory holds at most a node of a stream, and
+//! [`HELD_MAX_BYTES`] of a compressed string.
 
 use std::num::NonZeroU64;
 
@@ -18,6 +19,8 @@ const CHUNK_BYTES: usize = 64 << 10;
 
 /// As in Redis, shorter strings are not compressed.
 const COMPRESSED_MIN_BYTES: usize = 21;
+/// The size of a compressed string precedes it, so its blocks wait in memory. Beyond this, they are compressed twice.
+const HELD_MAX_BYTES: usize = 4 << 20;
 /// Precedes the two lengths of a compressed string.
 const COMPRESSED: u8 = 0xc3;
 
@@ -117,7 +120,7 @@ fn expiry(store: &Store, record: &Record) -> Option<u64> {
 struct Chunks<'a, E> {
     buffer: Vec<u8>,
     checksum: Digest<'static, u64, Table<16>>,
-    /// With its output for one block.
+    /// With its output for one string.
     compressor: Option<(Compressor, Vec<u8>)>,
     sink: Sink<'a, E>,
     /// After an error, the rest of the current value is dropped.
@@ -136,17 +139,25 @@ impl<E> Chunks<'_, E> {
     /// Writes a string in compressed form if that is shorter, and returns whether it has.
     fn put_compressed<'b, I: Iterator<Item = &'b [u8]>>(
         &mut self,
-        (compressor, block): &mut (Compressor, Vec<u8>),
+        (compressor, held): &mut (Compressor, Vec<u8>),
         length: usize,
         parts: impl Fn() -> I,
     ) -> bool {
         let blocks = || parts().flat_map(|part| part.chunks(BLOCK_MAX_BYTES));
-        // The size precedes the blocks. Several are compressed twice, so that they need not wait in memory.
-        let mut twin = blocks().nth(1).map(|_| compressor.clone());
-        let mut size = 0;
-        for plain in blocks() {
-            compressor.compress(plain, block);
+        let (mut rest, mut held_blocks) = (blocks(), 0);
+        held.clear();
+        while held.len() < HELD_MAX_BYTES
+            && let Some(plain) = rest.next()
+        {
+            compressor.compress(plain, held);
+            held_blocks += 1;
+        }
+        let (mut twin, mut block, mut size) = (None, Vec::new(), held.len());
+        for plain in rest {
+            twin.get_or_insert_with(|| compressor.clone())
+                .compress(plain, &mut block);
             size += block.len();
+            block.clear();
         }
         if size + 4 >= length {
             return false;
@@ -154,11 +165,11 @@ impl<E> Chunks<'_, E> {
         self.put(&[COMPRESSED]);
         put_length(self.buffer(), size as u64);
         put_length(self.buffer(), length as u64);
-        for plain in blocks() {
-            if let Some(twin) = &mut twin {
-                twin.compress(plain, block);
-            }
-            self.put(block);
+        self.put(held);
+        for plain in blocks().skip(held_blocks) {
+            compressor.compress(plain, &mut block);
+            self.put(&block);
+            block.clear();
         }
         true
     }
@@ -188,5 +199,33 @@ impl<E> Output for Chunks<'_, E> {
         }
         put_length(self.buffer(), length as u64);
         parts().for_each(|part| self.put(part));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::Budget;
+    use crate::kv::rdb::primitives::Reader;
+
+    #[test]
+    fn a_string_reads_back_whether_or_not_all_its_blocks_are_held() {
+        let mut block = vec![0; BLOCK_MAX_BYTES];
+        fastrand::Rng::with_seed(1).fill(&mut block[8000..]);
+        for count in [1, 2, HELD_MAX_BYTES / 50_000] {
+            let (string, mut file) = (block.repeat(count), Vec::new());
+            let mut out = Chunks {
+                buffer: Vec::new(),
+                checksum: CRC.digest(),
+                compressor: Some((Compressor::new(), Vec::new())),
+                sink: &mut |bytes| std::io::Write::write_all(&mut file, bytes),
+                error: None,
+            };
+            out.put_string(&string);
+            out.flush();
+            assert!(out.compressor.unwrap().1.len() < HELD_MAX_BYTES + BLOCK_MAX_BYTES);
+            assert!(file.len() < string.len());
+            assert!(Reader::new(&file, &mut Budget::unlimited()).string().unwrap() == string);
+        }
     }
 }
