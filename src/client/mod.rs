@@ -48,6 +48,7 @@ pub use acl::password::PasswordHash;
 pub(crate) use acl::password::sha256_hex;
 pub use acl::rule::Rule;
 pub(crate) use census::{STANDALONE_NODE_ID_MAX, serve_census};
+pub(crate) use commands::administration::Shutdown;
 pub(crate) use commands::concerns_all_shards;
 pub(crate) use commands::first_key;
 pub(crate) use commands::login::DEFAULT_USER;
@@ -68,7 +69,7 @@ pub(crate) use service::departures::Departure;
 pub(crate) use service::mode::RedisMode;
 pub(crate) use service::options::{KEEPALIVE, KEEPALIVE_MAX};
 pub(crate) use service::registry::programs::{client_field, program_id};
-pub(crate) use service::saves::SaveRequest;
+pub(crate) use service::saves::{SaveRequest, ShutdownRequest};
 pub(crate) use service::traffic::Traffic;
 pub use service::{Service, counters::Counters, options::Options};
 #[cfg(any(test, feature = "fuzzing"))]

@@ -45,6 +45,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::future::OptionFuture;
 use rustix::process::Signal;
 use tokio::net::TcpListener;
 use tokio::sync::Notify;
@@ -209,16 +210,10 @@ async fn serve(
     let hangups = Notify::new();
     let mut reloads = pin!(reloader.run(&hangups, logging, &systemd));
     let mut ended = start_admin(running, listeners.admin, budget.admin, settings);
-    let reason = loop {
-        tokio::select! {
-            ended = ended.as_mut() => return ended,
-            never = reloads.as_mut() => match never {},
-            signal = signals.next() => match signal {
-                Signal::TERM => break "SIGTERM",
-                Signal::INT => break "SIGINT",
-                _ => hangups.notify_one(),
-            },
-        }
+    let reason = tokio::select! {
+        ended = ended.as_mut() => return ended,
+        never = reloads.as_mut() => match never {},
+        reason = stop_request(&mut signals, saver.as_deref(), &hangups) => reason,
     };
     tracing::info!("{reason}: shutting down");
     reporter.abort();
@@ -228,6 +223,20 @@ async fn serve(
     stop.cancel();
     let overdue = overdue(STOP_MAX + delay, &node, saver.as_deref(), &systemd);
     stopped(ended, signals, overdue, &node).await
+}
+
+/// Waits for a signal or a command that stops the node, and returns its name. Passes on each SIGHUP meanwhile.
+async fn stop_request(signals: &mut Signals, saver: Option<&Saver>, hangups: &Notify) -> &'static str {
+    loop {
+        tokio::select! {
+            Some(()) = OptionFuture::from(saver.map(Saver::until_shutdown)) => return "SHUTDOWN",
+            signal = signals.next() => match signal {
+                Signal::TERM => return "SIGTERM",
+                Signal::INT => return "SIGINT",
+                _ => hangups.notify_one(),
+            },
+        }
+    }
 }
 
 /// Completes when a stop has taken too long. As in Redis, a last save has no time limit, and neither have lost files.

@@ -2,6 +2,9 @@
 
 mod formats;
 mod reloads;
+mod restores;
+mod settings;
+mod shutdown;
 mod turns;
 mod unread;
 mod volume;
@@ -99,6 +102,24 @@ fn the_last_save_is_logged_at_the_level_warning() {
 }
 
 #[test]
+fn a_save_names_the_append_only_files_that_it_leaves_stale() {
+    let mut volume = Volume::new(APPEND_ONLY);
+    for (flags, line, is_stale) in [
+        (APPEND_ONLY, "SET k old", false),
+        (&[], "GET k", false),
+        (&[], "SET k new", true),
+    ] {
+        volume.flags = flags;
+        let mut node = volume.start(&raftline());
+        node.run(line);
+        node.stop();
+        for text in ["saved Redis's files, but", "appendonly.aof.1.base.rdb"] {
+            assert_eq!(node.log().contains(text), is_stale, "{}", node.log());
+        }
+    }
+}
+
+#[test]
 fn a_redis_replica_is_reported() {
     const REPLICA: &str = "a Redis replica";
     let volume = Volume::new(&[]);
@@ -180,6 +201,7 @@ fn a_member_saves_what_the_others_wrote_even_if_it_stops_without_a_quorum() {
     follower.wait_for_status("no leader for", true);
     follower.wait_for_status("cluster.members", false);
     follower.stop();
+    follower.wait_for_log("may be behind, because this member has not caught up");
     assert_eq!(volumes[1].start(&redis).value(), "last");
 }
 

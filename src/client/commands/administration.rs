@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::login::Password;
-use crate::kv::Argv;
+use crate::kv::{Argv, Error, err};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Administration {
@@ -50,6 +50,24 @@ pub(crate) enum Administration {
     SaveInBackground,
     /// BGREWRITEAOF.
     RewriteLog,
+    /// Only a node that would obey it reports an error in the options.
+    Shutdown(Box<Result<Shutdown, Error>>),
+}
+
+/// The options of SHUTDOWN.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Shutdown {
+    /// SAVE or NOSAVE.
+    pub(crate) save: Option<bool>,
+    /// FORCE: stop even if the save fails.
+    pub(crate) is_forced: bool,
+}
+
+impl Shutdown {
+    /// The reply of any node but a single one under the name `redis-server`.
+    pub(crate) fn rejection() -> Error {
+        err("clients cannot stop a node: send its process SIGTERM, or use systemctl stop; nothing was done")
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! Commands about the process, for operators and for tools that were written for Redis.
 
-use super::administration::Administration;
+use super::administration::{Administration, Shutdown};
 use crate::client::protocol::REDIS_VERSION;
 use crate::client::protocol::reply::Response;
 use crate::kv::flag::*;
@@ -96,13 +96,11 @@ pub(super) const SPECS: &[CommandSpec] = &[
             ))
         }),
     spec("SHUTDOWN", -1, ADMIN | NO_SCRIPT | NO_MULTI, &[])
-        .summary("not supported: stop a node with SIGTERM or systemctl stop")
-        .parser(|_| {
-            Err(err(
-                "clients cannot stop a node: send its process SIGTERM, or use systemctl \
-                     stop; nothing was done",
-            ))
-        }),
+        .syntax("[NOSAVE|SAVE] [NOW] [FORCE] [ABORT]")
+        .summary(
+            "stops a single node that runs as redis-server; stop any other with SIGTERM or systemctl stop",
+        )
+        .parser(|args| administer(Administration::Shutdown(Box::new(shutdown(args))))),
 ];
 
 const CONFIG: &[CommandSpec] = &[
@@ -211,6 +209,23 @@ fn unsupported_config(args: &Args<'_>) -> Result<Action, Error> {
     Err(match args.is(1, "REWRITE") {
         true => err("a node never rewrites its configuration file: edit the file instead; nothing was done"),
         false => args.unknown_subcommand(),
+    })
+}
+
+/// NOW and Valkey's SAFE concern replicas and Redis Cluster. ABORT ends a wait for replicas, which never occurs.
+fn shutdown(args: &Args<'_>) -> Result<Shutdown, Error> {
+    let counts = ["SAVE", "NOSAVE", "FORCE", "ABORT", "NOW", "SAFE"]
+        .map(|name| (1..args.len()).filter(|at| args.is(*at, name)).count());
+    let ([save, no_save, force, abort, ..], all) = (counts, args.len() - 1);
+    if counts.iter().sum::<usize>() < all || save.min(no_save) > 0 || (1..all).contains(&abort) {
+        return Err(err("syntax error"));
+    }
+    if abort > 0 {
+        return Err(err("No shutdown in progress."));
+    }
+    Ok(Shutdown {
+        save: (save + no_save > 0).then_some(save > 0),
+        is_forced: force > 0,
     })
 }
 

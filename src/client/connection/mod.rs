@@ -84,6 +84,10 @@ pub(crate) async fn serve_stream<S: AsyncRead + AsyncWrite + Unpin>(
     connection.end().await;
     if let Err(error) = ended {
         tracing::debug!(client = registered.client().id, %error, "connection ended");
+        if error.downcast::<reply::StoppedNode>().is_ok() {
+            // A script may copy the files or start a server once the socket closes, so leave that to the exit.
+            std::mem::forget(connection.writer.socket);
+        }
     }
 }
 

@@ -52,11 +52,7 @@ pub(crate) fn execute(
         }
         Administration::ConfigGet(patterns) => get_config(service, &patterns, view.as_deref(), reply),
         Administration::ConfigSet(pairs) => replicated::finish_set(service, &pairs, reply)?.into(),
-        Administration::ResetStat => {
-            service.commands.reset();
-            service.counters.reset();
-            Reply::Ok.into()
-        }
+        Administration::ResetStat => reset_stats(service).into(),
         Administration::SlowlogGet(count) => service.slowlog().newest(count),
         Administration::SlowlogLen => Reply::Integer(service.slowlog().len() as i64).into(),
         Administration::SlowlogReset => {
@@ -64,12 +60,21 @@ pub(crate) fn execute(
             Reply::Ok.into()
         }
         Administration::LatencyHistogram(names) => histograms(service, &names).into(),
-        Administration::ChangeUsers(_) | Administration::Save | Administration::RotatePeerSecret => {
+        Administration::ChangeUsers(_)
+        | Administration::Save
+        | Administration::Shutdown(_)
+        | Administration::RotatePeerSecret => {
             return Err(err("internal error: the connection must execute this command"));
         }
         Administration::SaveInBackground => save_in_background(service, false)?,
         Administration::RewriteLog => save_in_background(service, true)?,
     })
+}
+
+fn reset_stats(service: &Service) -> Reply {
+    service.commands.reset();
+    service.counters.reset();
+    Reply::Ok
 }
 
 fn get_config(service: &Service, patterns: &[Vec<u8>], view: Option<&View>, reply: Reply) -> Response {

@@ -70,6 +70,7 @@ pub(in crate::client) fn applies_to(action: &Action) -> bool {
                 | Administration::Save
                 | Administration::SaveInBackground
                 | Administration::RewriteLog
+                | Administration::Shutdown(_)
         ),
         _ => false,
     }

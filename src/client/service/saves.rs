@@ -1,6 +1,7 @@
 //! Runs SAVE, BGSAVE and BGREWRITEAOF, and keeps what INFO and LASTSAVE say about them.
 //!
-//! Each takes a snapshot. Under the name `redis-server`, the server then writes Redis's files.
+//! Each takes a snapshot. Under the name `redis-server`, the server then writes Redis's files. It also decides
+//! on SHUTDOWN, which depends on a save.
 
 use std::sync::{Mutex, OnceLock};
 
@@ -8,6 +9,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::base::lock;
 use crate::base::platform::unix_time;
+use crate::client::commands::administration::Shutdown;
 use crate::kv::{Code, DataVersion, Error, Reply};
 use crate::node::{Node, Operation, Outcome, stopping};
 
@@ -19,8 +21,16 @@ pub(crate) struct SaveRequest {
     pub done: oneshot::Sender<Result<(), String>>,
 }
 
+/// Asks the server to stop.
+#[derive(Debug)]
+pub(crate) struct ShutdownRequest {
+    pub options: Result<Shutdown, Error>,
+    pub done: oneshot::Sender<Result<(), Error>>,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Saves {
+    shutdowns: OnceLock<mpsc::Sender<ShutdownRequest>>,
     files: OnceLock<mpsc::Sender<SaveRequest>>,
     /// The `save` directive, as pairs of seconds and changes.
     pub rules: Mutex<Vec<(u64, u64)>>,
@@ -56,6 +66,22 @@ impl Saves {
         (state.is_append_only, state.is_volatile) = (is_append_only, is_volatile);
         state.written_at_s = Some(unix_time().as_secs());
         requests
+    }
+
+    /// From now on, each SHUTDOWN sends a request to the result.
+    pub(crate) fn accept_shutdowns(&self) -> mpsc::Receiver<ShutdownRequest> {
+        let (sender, requests) = mpsc::channel(1);
+        self.shutdowns.get_or_init(|| sender);
+        requests
+    }
+
+    /// Succeeds once the node has begun to stop.
+    pub(crate) async fn shut_down(&self, options: Result<Shutdown, Error>) -> Result<(), Error> {
+        let shutdowns = self.shutdowns.get().ok_or_else(Shutdown::rejection)?;
+        let (done, result) = oneshot::channel();
+        let sent = shutdowns.send(ShutdownRequest { options, done }).await;
+        sent.map_err(|_| stopping())?;
+        result.await.map_err(|_| stopping())?
     }
 
     pub(crate) fn is_volatile(&self) -> bool {

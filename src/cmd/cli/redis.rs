@@ -321,7 +321,14 @@ async fn execute(link: &mut Link, command: &Request, options: &Options) -> Resul
         name(command).as_slice(),
         b"SUBSCRIBE" | b"PSUBSCRIBE" | b"SSUBSCRIBE" | b"MONITOR"
     );
-    let mut reply = link.call(command, None).await?;
+    link.send(std::slice::from_ref(command)).await?;
+    let mut reply = match link.receive(None).await {
+        // A server that obeys exits without a reply.
+        Err(error) if name(command) == b"SHUTDOWN" && error.kind() == io::ErrorKind::UnexpectedEof => {
+            return Ok(true);
+        }
+        reply => reply?,
+    };
     loop {
         let is_error = reply.code().is_some();
         if is_error && options.fails_on_error {

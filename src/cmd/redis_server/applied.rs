@@ -7,31 +7,35 @@ use std::path::Path;
 use anyhow::{Context, Result};
 
 use super::flags::Flags;
+use crate::kv::Store;
 use crate::server::Change;
-use crate::server::redis_files::write_atomically;
+use crate::server::redis_files::{Raised, write_atomically};
 use crate::storage::{REDIS_EVICTION_NAME, volatile};
 
 /// In the data directory: the flags that were applied last. It is absent until there are any, and empty while they are
 /// being changed.
 const NAME: &str = REDIS_EVICTION_NAME;
-/// Starts an optional last line of that file, with a value of `--maxmemory` and the higher one that stands for it.
-const RAISED: &str = "raised ";
+const POLICY: &str = "maxmemory-policy";
+const CACHE: &str = "cache-databases";
+/// The record of a loaded state whose caches have a policy that no directive overrides.
+const KEEPS_POLICY: &str = "maxmemory 0\n";
 
 /// They are set in one write, so that an old policy never evicts down to a new limit.
-fn values(flags: &Flags) -> [(&'static str, String); 5] {
+fn values(flags: &Flags) -> [(&'static str, String); 6] {
     [
         ("maxmemory", flags.max_memory_bytes.to_string()),
-        ("maxmemory-policy", flags.effective_policy().name().into()),
-        ("databases", flags.databases.to_string()),
+        (POLICY, flags.effective_policy().name().into()),
+        ("databases", flags.effective_databases().to_string()),
         ("notify-keyspace-events", flags.events.to_string()),
         ("stream-node-max-entries", flags.node_entries.to_string()),
+        (CACHE, flags.cache.unwrap_or_default().to_string()),
     ]
 }
 
-/// The values that differ from their defaults, and those whose names are `required`.
+/// The values that differ from their defaults, any `cache-databases`, and those whose names are `required`.
 fn wanted(flags: &Flags, required: impl Fn(&str) -> bool) -> Vec<(String, String)> {
     let all = values(flags).into_iter().zip(values(&Flags::default()));
-    all.filter(|(own, default)| own != default || required(own.0))
+    all.filter(|(own, default)| own != default || required(own.0) || own.0 == CACHE && flags.cache.is_some())
         .map(|((name, value), _)| (name.into(), value))
         .collect()
 }
@@ -48,18 +52,36 @@ fn recorded(flags: &Flags, data_dir: &Path) -> (String, Option<u64>) {
         Err(error) if error.kind() == ErrorKind::NotFound => text(&Flags::default()),
         read => read.unwrap_or_default(),
     };
-    let (applied, raised) = content.split_once(RAISED).unwrap_or((&content, ""));
-    let raised = raised.strip_prefix(&format!("{} ", flags.max_memory_bytes));
-    (applied.into(), raised.and_then(|bytes| bytes.trim().parse().ok()))
+    let applied = content.split(Raised::LABEL).next().unwrap_or_default();
+    (applied.into(), raised_bytes(flags, data_dir))
 }
 
-fn raised_line(flags: &Flags, bytes: u64) -> String {
-    format!("{RAISED}{} {bytes}\n", flags.max_memory_bytes)
+/// The value that stands for the flags' `maxmemory` in this data directory.
+pub(super) fn raised_bytes(flags: &Flags, data_dir: &Path) -> Option<u64> {
+    Raised::read(data_dir)?.replacing(flags.max_memory_bytes)
 }
 
-/// Makes `bytes` stand for the flags' `maxmemory` in a new data directory, until that flag changes.
-pub(super) fn raise(flags: &Flags, data_dir: &Path, bytes: u64) -> Result<()> {
-    record(data_dir, &(text(&Flags::default()) + &raised_line(flags, bytes)))
+fn raised_line(flags: &Flags, bytes: Option<u64>) -> String {
+    let raised = bytes.map(|bytes| Raised {
+        directive_bytes: flags.max_memory_bytes,
+        bytes,
+    });
+    raised.map_or_else(String::new, |raised| format!("{}{raised}\n", Raised::LABEL))
+}
+
+/// Starts the record of a loaded state. `raised_bytes` stands for the flags' `maxmemory`, until that flag changes.
+pub(super) fn record_load(
+    flags: &Flags,
+    data_dir: &Path,
+    store: &Store,
+    raised_bytes: Option<u64>,
+) -> Result<()> {
+    let applied = match store.inherited_setting(CACHE) {
+        Some(_) if flags.policy.is_none() => KEEPS_POLICY.into(),
+        _ if raised_bytes.is_none() => return Ok(()),
+        _ => text(&Flags::default()),
+    };
+    record(data_dir, &(applied + &raised_line(flags, raised_bytes)))
 }
 
 /// Whether these flags are those that the directory was last given.
@@ -70,11 +92,16 @@ pub(super) fn is_applied(flags: &Flags, data_dir: &Path) -> bool {
 /// What a single node must set before it serves. A flag that was removed returns to its default.
 pub(super) fn change(flags: &Flags, data_dir: &Path) -> Option<Change> {
     let ((before, raised_bytes), text, dir) = (recorded(flags, data_dir), text(flags), data_dir.to_owned());
-    let raised = raised_bytes.map_or_else(String::new, |bytes| raised_line(flags, bytes));
+    let raised = raised_line(flags, raised_bytes);
     // The record is synced, but a volatile log can have lost the write.
     let may_be_lost = volatile::is_marked(data_dir) && data_dir.join(NAME).exists();
     let is_repeated = before == text;
-    let mut pairs = wanted(flags, |name| before.is_empty() || before.contains(name));
+    let mut pairs = wanted(flags, |name| match name {
+        // Without a directive, it is from CONFIG SET, and clearing it would let the policy evict queues.
+        CACHE => before.contains(name),
+        _ => before.is_empty() || before.contains(name),
+    });
+    pairs.retain(|(name, _)| name != POLICY || flags.policy.is_some() || before != KEEPS_POLICY);
     let max_memory = pairs.iter_mut().find(|(name, _)| name == "maxmemory");
     if let Some(((_, value), bytes)) = max_memory.zip(raised_bytes) {
         *value = bytes.to_string();

@@ -12,7 +12,9 @@ use super::syntax::Directive;
 use super::users::Users;
 use crate::client::{DEFAULT_USER, Treatment, parse_save_rules, rename_command, treatment};
 use crate::config::Persistence;
-use crate::kv::{DATABASES_DEFAULT, DATABASES_MAX, DeliveryMode, EventFilter, NODE_MAX_ENTRIES, Policy};
+use crate::kv::{
+    DATABASES_DEFAULT, DATABASES_MAX, DbSet, DeliveryMode, EventFilter, NODE_MAX_ENTRIES, Policy,
+};
 use crate::net::unix::SocketFile;
 use crate::node::Renames;
 
@@ -34,8 +36,10 @@ pub(super) struct Flags {
     /// Whether `save` has replaced the default rules.
     has_save_rules: bool,
     pub max_memory_bytes: u64,
-    pub policy: Policy,
-    pub databases: u64,
+    /// This and the next two are `None` without a directive, which would override the value in a save.
+    pub policy: Option<Policy>,
+    pub databases: Option<u64>,
+    pub cache: Option<DbSet>,
     pub node_entries: u64,
     pub events: EventFilter,
     pub delivery: Option<DeliveryMode>,
@@ -47,6 +51,8 @@ pub(super) struct Flags {
     /// The directives without effect.
     pub ignored: BTreeSet<String>,
     pub notes: Vec<String>,
+    /// `--restore`, which is no directive.
+    pub restore: Option<PathBuf>,
 }
 
 #[derive(Default)]
@@ -89,8 +95,9 @@ impl Default for Flags {
             persistence: Persistence::default(),
             has_save_rules: false,
             max_memory_bytes: 0,
-            policy: Policy::NoEviction,
-            databases: DATABASES_DEFAULT.into(),
+            policy: None,
+            databases: None,
+            cache: None,
             node_entries: NODE_MAX_ENTRIES.into(),
             events: EventFilter::default(),
             delivery: None,
@@ -100,6 +107,7 @@ impl Default for Flags {
             local: BTreeMap::new(),
             ignored: BTreeSet::new(),
             notes: Vec::new(),
+            restore: None,
         }
     }
 }
@@ -184,10 +192,13 @@ impl Flags {
             "maxmemory-policy" => {
                 let names = Policy::ALL.map(|(_, name)| name).join(", ");
                 self.policy =
-                    Policy::parse(line.text()?).with_context(|| format!("expected one of {names}"))?;
+                    Some(Policy::parse(line.text()?).with_context(|| format!("expected one of {names}"))?);
             }
             "databases" => {
-                self.databases = self.nearest(line, DATABASES_DEFAULT.into(), DATABASES_MAX.into())?
+                self.databases = Some(self.nearest(line, DATABASES_DEFAULT.into(), DATABASES_MAX.into())?)
+            }
+            "cache-databases" => {
+                self.cache = Some(DbSet::parse(&line.joined()).context("expected database numbers, or \"\"")?)
             }
             // 0 is no limit.
             "stream-node-max-entries" if line.text()? == "0" => self.node_entries = NODE_MAX_ENTRIES.into(),
@@ -266,9 +277,14 @@ impl Flags {
     /// The policy in effect. Redis evicts nothing without a limit, whereas a node would when its memory is full.
     pub(super) fn effective_policy(&self) -> Policy {
         match self.max_memory_bytes {
+            _ if self.cache.is_some_and(|cache| cache.end() > 0) => self.policy.unwrap_or(Policy::AllKeysLru),
             0 => Policy::NoEviction,
-            _ => self.policy,
+            _ => self.policy.unwrap_or(Policy::NoEviction),
         }
+    }
+
+    pub(super) fn effective_databases(&self) -> u64 {
+        self.databases.unwrap_or(DATABASES_DEFAULT.into())
     }
 
     /// Whether a client can do nothing before AUTH. As in Redis, a declared `default` overrides `requirepass`.

@@ -7,6 +7,7 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use indicatif::HumanBytes;
 
+use super::applied;
 use super::flags::Flags;
 use super::replay::Replay;
 use super::volume::Source;
@@ -15,6 +16,7 @@ use crate::cmd::warn;
 use crate::config::Settings;
 use crate::kv::{FeatureLevel, Loader, MaxMemory, Policy, Store};
 use crate::node::{Limit, MemoryState, index_at, max_memory_for};
+use crate::server::redis_files::Properties;
 
 /// Also the input between two measurements of the memory.
 const BUFFER_BYTES: usize = 32 << 10;
@@ -23,12 +25,13 @@ pub(super) struct Loaded {
     /// The first state of a new cluster. Its revisions follow the clock, as after a restore, so that they exceed those
     /// of a data directory that it replaces.
     pub store: Store,
-    /// The `maxmemory` to set in place of the flag's, which held these keys in Redis and would evict them here.
-    pub raised_bytes: Option<u64>,
+    pub properties: Properties,
+    /// Whether Redis may have been evicting keys under the flags' `maxmemory`.
+    may_have_evicted: bool,
+    limit: Option<Limit>,
 }
 
-/// `is_own` says whether raftline has written the files.
-pub(super) fn read(source: &Source, is_own: bool, flags: &Flags, settings: &Settings) -> Result<Loaded> {
+pub(super) fn read(source: &Source, flags: &Flags, settings: &Settings) -> Result<Loaded> {
     let pin = settings.extensions.max_feature_level.map(FeatureLevel);
     let level = pin.map_or(FeatureLevel::LATEST, |pin| pin.min(FeatureLevel::LATEST));
     ensure!(
@@ -75,24 +78,37 @@ pub(super) fn read(source: &Source, is_own: bool, flags: &Flags, settings: &Sett
     }
     let mut cluster_id = [0; 16];
     getrandom::fill(&mut cluster_id).context("cannot get random bytes")?;
-    let may_evict = is_own || replay.may_have_evicted(flags.max_memory_bytes);
-    let store = replay.loader.finish(cluster_id);
-    let raised_bytes = check_limits(&store, may_evict, flags, settings, limit);
-    Ok(Loaded { store, raised_bytes })
+    Ok(Loaded {
+        may_have_evicted: replay.may_have_evicted(flags.max_memory_bytes),
+        store: replay.loader.finish(cluster_id),
+        properties: replay.properties,
+        limit,
+    })
 }
 
-/// Warns if a node with this state, `maxmemory` and policy will evict keys or reject writes. If it would evict keys at
-/// once, returns a `maxmemory` that keeps them, unless it `may_evict`, as the server that wrote them did.
-fn check_limits(
-    store: &Store,
-    may_evict: bool,
-    flags: &Flags,
-    settings: &Settings,
-    limit: Option<Limit>,
-) -> Option<u64> {
+/// Warns if a node with this state, `maxmemory` and policy will evict keys or reject writes. Returns the `maxmemory` to
+/// set in place of the flag's: that of the node that saved the keys, or one that keeps all that Redis held.
+/// `is_own` says whether raftline has written the files.
+pub(super) fn check_limits(loaded: &Loaded, is_own: bool, flags: &Flags, settings: &Settings) -> Option<u64> {
+    let (store, may_evict) = (&loaded.store, is_own || loaded.may_have_evicted);
     let configured = settings.config.limits.max_memory.unwrap_or(0);
-    let max = MaxMemory::set_at(store.level(), flags.max_memory_bytes, configured > 0).or(configured);
+    let mut max = MaxMemory::set_at(store.level(), flags.max_memory_bytes, configured > 0).or(configured);
     let used_bytes = max.used_bytes(store);
+    let earlier_bytes = match loaded.properties.raised() {
+        Some(raised) => raised.replacing(flags.max_memory_bytes),
+        // An export, or a save of release 0.1.6, lacks the value of the directory that it replaces.
+        None if is_own && used_bytes > max.bytes => {
+            applied::raised_bytes(flags, &settings.config.node.data_dir)
+        }
+        None => None,
+    };
+    if let Some(bytes) = earlier_bytes {
+        max.bytes = bytes;
+        warn(format_args!(
+            "maxmemory is raised to {}, as it was before with the same directive",
+            HumanBytes(bytes)
+        ));
+    }
     let (needed_bytes, state, effect) = match flags.effective_policy() {
         Policy::NoEviction => (used_bytes, MemoryState::Full, "reject writes that add data"),
         _ => (
@@ -114,7 +130,7 @@ fn check_limits(
             "the node will {effect}: the data takes {used}, and maxmemory is {given}; it needs at least {needed_mib}mb"
         ));
     }
-    if let Some(limit) = limit
+    if let Some(limit) = loaded.limit
         && let Ok(resident_bytes) = ResidentMemory::open().and_then(|mut memory| memory.bytes())
         && resident_bytes >= limit.start_of(state)
     {
@@ -124,7 +140,7 @@ fn check_limits(
             HumanBytes(Limit::container_for(resident_bytes))
         ));
     }
-    is_raised.then_some(needed_mib << 20)
+    is_raised.then_some(needed_mib << 20).or(earlier_bytes)
 }
 
 /// Ends a load before the kernel does.

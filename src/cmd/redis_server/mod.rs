@@ -3,9 +3,11 @@
 //! `sources` reads files and arguments into `flags`. These become ordinary `settings`, which `RAFTLINE_SECTION__KEY`
 //! variables extend.
 //!
-//! `prepare` takes over the data that `volume` finds: `load` passes each file to `replay`, which builds the state.
+//! `prepare` takes over the data that `volume` finds: `load` passes each file to `replay`, which builds the state,
+//! and `adopt` adds the settings of a save. `restore` makes it load a given dump instead.
 
 mod addresses;
+mod adopt;
 mod aof;
 mod applied;
 mod flags;
@@ -16,6 +18,7 @@ mod peers;
 mod prepare;
 mod process;
 pub(super) mod replay;
+mod restore;
 mod settings;
 mod sources;
 mod space;
@@ -36,7 +39,10 @@ pub(super) fn run(name: &str, given: &[OsString]) -> Result<(), Failure> {
         Some("-v" | "--version") => return tell(concat!("raftline ", env!("CARGO_PKG_VERSION"))),
         Some("-h" | "--help") if given.len() == 1 => {
             return tell(format_args!(
-                "Runs one raftline node with Redis's configuration.\nUsage: {name} [FILE] [--DIRECTIVE VALUE...]... [-]"
+                "Runs one raftline node with Redis's configuration.\nUsage: {name} [FILE] [--DIRECTIVE VALUE...]... \
+                 [-]\n\n\
+                 With --restore DUMP, it checks that dump (- for standard input), copies it into the volume of a\n\
+                 stopped node, and exits. The next start loads it, and keeps what it replaces."
             ));
         }
         _ => {}
@@ -47,6 +53,9 @@ pub(super) fn run(name: &str, given: &[OsString]) -> Result<(), Failure> {
     let mut notes = flags.notes.clone();
     let addresses = client_addresses(&flags, &mut notes).map_err(Failure::Usage)?;
     let mut settings = settings(&flags, addresses).map_err(Failure::Usage)?;
+    if let Some(dump) = &flags.restore {
+        return tell(restore::request(dump, &flags, &settings)?);
+    }
     if !given.is_empty() && process::needs_restart(&flags) {
         return Ok(process::restart(name, &arguments, &flags)?);
     }
@@ -59,8 +68,8 @@ pub(super) fn run(name: &str, given: &[OsString]) -> Result<(), Failure> {
     let logging = Logging::start(&settings.config.log).map_err(Failure::usage)?;
     if !prepare::is_single(&settings) && !applied::is_applied(&flags, &settings.config.node.data_dir) {
         notes.push(
-            "no effect in a cluster: maxmemory, maxmemory-policy, databases, notify-keyspace-events and \
-             stream-node-max-entries; use CONFIG SET"
+            "no effect in a cluster: maxmemory, maxmemory-policy, databases, cache-databases, \
+             notify-keyspace-events and stream-node-max-entries; use CONFIG SET"
                 .into(),
         );
     }

@@ -1,27 +1,29 @@
 //! Decides whether the data directory or Redis's files are current, and replaces the former with the latter.
 //!
-//! A load never changes Redis's files, and never deletes a data directory. It writes a snapshot and the record into a
+//! A load never deletes Redis's files or a data directory. It writes a snapshot and the record into a
 //! staging directory, renames the old data directory, and then gives its name to the new one. After a kill before that
 //! last step, the next start comes to the same decision and loads again.
 
 use std::fs::{self, File};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 use indicatif::HumanBytes;
 use rustix::fs::{FlockOperation, flock};
 
 use super::flags::Flags;
-use super::load::Loaded;
 use super::volume::{self, Source, all_append_only, any_redis_file};
-use super::{applied, load, space, volatile};
+use super::{adopt, applied, load, restore, space, volatile};
 use crate::cmd::transfer::tally::keys;
 use crate::cmd::warn;
 use crate::config::{Persistence, Settings};
 use crate::kv::Store;
 use crate::node::write_snapshot;
 use crate::raft::Index;
-use crate::server::redis_files::{Current, Found, append_only_files, compare, record_load};
+use crate::server::redis_files::{
+    Current, Found, RESTORE_REMEDY, append_only_files, compare, inheritance, is_configured_single,
+    record_load,
+};
 use crate::server::{Prepared, Startup};
 use crate::storage::fs::{RealFs, durable_rename};
 use crate::storage::volatile::mark_if_new;
@@ -33,6 +35,7 @@ use crate::storage::{
 pub(super) fn startup(flags: Flags, settings: Settings) -> Startup {
     Startup {
         has_data: is_used(&settings.config.node.data_dir)
+            || restore::pending(&settings).exists()
             || !matches!(Source::find(&flags.persistence), Ok(None)),
         prepare: Box::new(move || {
             let state = run(&flags, &settings)?.map(Box::new);
@@ -48,8 +51,7 @@ pub(super) fn startup(flags: Flags, settings: Settings) -> Startup {
 }
 
 pub(super) fn is_single(settings: &Settings) -> bool {
-    let cluster = &settings.config.cluster;
-    !cluster.join && !settings.extensions.auto_join && cluster.members.len() <= 1
+    is_configured_single(&settings.config, &settings.extensions)
 }
 
 /// False for the directory of a node that has only waited to be added.
@@ -60,6 +62,18 @@ fn is_used(data_dir: &Path) -> bool {
 /// Returns the state of the data directory if it has loaded Redis's files.
 fn run(flags: &Flags, settings: &Settings) -> Result<Option<Store>> {
     let data_dir = &settings.config.node.data_dir;
+    let pending = restore::pending(settings);
+    if pending.exists() {
+        let context = || {
+            format!(
+                "cannot restore {} (delete it to cancel the restore)",
+                pending.display()
+            )
+        };
+        return load_pending(&pending, flags, settings)
+            .map(Some)
+            .with_context(context);
+    }
     if settings.config.cluster.join && !is_used(data_dir) {
         if let Ok(Some(source)) = Source::find(&flags.persistence) {
             warn(format_args!(
@@ -78,24 +92,68 @@ fn run(flags: &Flags, settings: &Settings) -> Result<Option<Store>> {
     volatile::discard_if_corrupt(settings)?;
     let found = Found::read(persistence);
     warn_of_single_file(persistence);
-    let (source, inherited) = match is_used(data_dir) {
-        true => changed_source(&found, persistence, settings)?,
-        false => (first_source(persistence, settings)?, Store::new()),
+    let is_new = !is_used(data_dir);
+    let (source, inherited) = match is_new {
+        false => changed_source(&found, persistence, settings)?,
+        true => (first_source(persistence, settings)?, Store::new()),
     };
     let Some(source) = source else {
         return Ok(None);
     };
-    let Loaded { store, raised_bytes } = load::read(&source, found.is_stamped(), flags, settings)?;
-    let store = store.inherit(&inherited);
-    install(&store, &found, flags, raised_bytes, data_dir)?;
-    warn(format_args!("loaded {}", keys(store.len() as u64)));
-    if store.is_empty() && source.is_append_only && persistence.dir.join(&persistence.dbfilename).exists() {
+    let store = stage(&source, &found, &inherited, is_new, flags, settings)?;
+    install(&store, data_dir)?;
+    if found.ignores_dump() && (is_new || store.is_empty()) {
         warn(format_args!(
-            "as in Redis, {} is not read beside append-only files",
+            "as in Redis, {} is not read beside append-only files, from which it differs. If it is a backup to \
+             load, {RESTORE_REMEDY}",
             persistence.dbfilename
         ));
     }
     Ok(Some(store))
+}
+
+/// Replaces all that the volume holds with the dump of `--restore`. Until the last step, the next start repeats this.
+fn load_pending(dump: &Path, flags: &Flags, settings: &Settings) -> Result<Store> {
+    let data_dir = &settings.config.node.data_dir;
+    let persistence = settings
+        .extensions
+        .persistence
+        .as_ref()
+        .unwrap_or(&flags.persistence);
+    ensure!(
+        is_single(settings),
+        "only a single node loads it; start it without the RAFTLINE_CLUSTER__ variables, and then add the others"
+    );
+    let _lock = lock(&flags.persistence.dir)?;
+    ensure_stopped(data_dir)?;
+    let read = || {
+        mend_copy(data_dir)
+            .map_err(Into::into)
+            .and_then(|()| inheritance(data_dir))
+    };
+    let inherited = is_used(data_dir).then(read).transpose().unwrap_or_else(|error| {
+        warn(format_args!(
+            "the users and settings in {} are not kept: {error:#}",
+            data_dir.display()
+        ));
+        None
+    });
+    let (source, found) = (Source::dump(dump), Found::only(dump.into()));
+    let store = stage(
+        &source,
+        &found,
+        &inherited.unwrap_or_default(),
+        true,
+        flags,
+        settings,
+    )?;
+    // Otherwise, they move with the data directory.
+    if persistence.dir != *data_dir {
+        restore::move_files(persistence, &unused_name(data_dir, "replaced-files")?)?;
+    }
+    install(&store, data_dir)?;
+    rename(dump, &persistence.dir.join(&persistence.dbfilename))?;
+    Ok(store)
 }
 
 /// Redis 6 knows no manifest, and starts a file of its own beside one.
@@ -109,7 +167,7 @@ fn warn_of_single_file(persistence: &Persistence) {
     }
 }
 
-fn ensure_stopped(dir: &Path) -> Result<()> {
+pub(super) fn ensure_stopped(dir: &Path) -> Result<()> {
     ensure!(!is_in_use(dir), "another server is using {}", dir.display());
     Ok(())
 }
@@ -125,7 +183,7 @@ pub(super) fn remove(dir: &Path) -> Result<()> {
     }
 }
 
-fn lock(dir: &Path) -> Result<File> {
+pub(super) fn lock(dir: &Path) -> Result<File> {
     let file = File::open(dir).with_context(|| format!("--dir: cannot open {}", dir.display()))?;
     flock(&file, FlockOperation::NonBlockingLockExclusive).with_context(|| {
         format!(
@@ -215,42 +273,66 @@ fn changed_source(
     bail!(
         "Redis's files have changed since raftline last read or wrote them, and {obstacle}. To keep raftline's data, \
          move {} away. To load Redis's data into a single node, move {} away, and start with the files in \
-         --dir and without the RAFTLINE_CLUSTER__ variables",
+         --dir and without the RAFTLINE_CLUSTER__ variables. For a dump, `redis-server --restore FILE` does that, and \
+         keeps the users and settings",
         paths.join(" and "),
         data_dir.display()
     )
 }
 
-fn install(
-    store: &Store,
+fn staging(data_dir: &Path) -> PathBuf {
+    data_dir.with_extension("loading")
+}
+
+/// Loads the files into the staging directory. `adopts` says whether the settings in them apply.
+fn stage(
+    source: &Source,
     found: &Found,
+    inherited: &Store,
+    adopts: bool,
     flags: &Flags,
-    raised_bytes: Option<u64>,
-    data_dir: &Path,
-) -> Result<()> {
-    let staging = data_dir.with_extension("loading");
+    settings: &Settings,
+) -> Result<Store> {
+    let loaded = load::read(source, flags, settings)?;
+    let raised_bytes = load::check_limits(&loaded, found.is_stamped(), flags, settings);
+    let mut store = loaded.store.inherit(inherited);
+    if adopts {
+        adopt::adopt(&mut store, &loaded.properties, flags, settings)?;
+    }
+    adopt::report(&store, &loaded.properties);
+    let data_dir = settings.config.node.data_dir.as_path();
+    let staging = staging(data_dir);
     remove(&staging)?;
     let header = seed_header(Index(store.applied()));
     let _ = write_snapshot(&seed(&staging)?, &header, &store.view(), || true)?;
-    let is_used = is_used(data_dir);
-    record_load(found, store, &staging, is_used.then_some(data_dir))?;
-    if let Some(bytes) = raised_bytes {
-        applied::raise(flags, &staging, bytes)?;
-    }
-    if is_used || has_node_data(data_dir) {
-        let mut names = (1..u32::MAX).map(|number| data_dir.with_extension(format!("replaced-{number}")));
-        let old = names
-            .find(|name| !name.exists())
-            .context("too many replaced directories")?;
+    record_load(found, &store, &staging, is_used(data_dir).then_some(data_dir))?;
+    applied::record_load(flags, &staging, &store, raised_bytes)?;
+    Ok(store)
+}
+
+/// Makes the staging directory the data directory.
+fn install(store: &Store, data_dir: &Path) -> Result<()> {
+    if volume::list(data_dir).next().is_some() {
+        let old = unused_name(data_dir, "replaced")?;
         ensure_stopped(data_dir)?;
-        remove_spares(&RealFs, data_dir)?;
+        // This only saves space, and a restore also replaces a directory that has lost its log.
+        let _ = remove_spares(&RealFs, data_dir);
         rename(data_dir, &old)?;
         warn(format_args!(
             "Redis's files have changed, and replace raftline's data, which is now in {}",
             old.display()
         ));
     }
-    rename(&staging, data_dir)
+    rename(&staging(data_dir), data_dir)?;
+    warn(format_args!("loaded {}", keys(store.len() as u64)));
+    Ok(())
+}
+
+fn unused_name(data_dir: &Path, kind: &str) -> Result<PathBuf> {
+    let mut names = (1..u32::MAX).map(|number| data_dir.with_extension(format!("{kind}-{number}")));
+    names
+        .find(|name| !name.exists())
+        .context("too many replaced directories")
 }
 
 /// Only the user may delete a replaced directory: after a restore of the wrong backup, it is the only copy of the data.

@@ -20,11 +20,13 @@ use crate::kv::{
     err, library_codes, parse_integer,
 };
 use crate::script;
+use crate::server::redis_files::Properties;
 
 pub(in crate::cmd) struct Replay {
     pub loader: Loader,
     /// What the files have besides keys, and the state lacks.
     pub omitted: BTreeSet<String>,
+    pub properties: Properties,
     /// What Redis has recorded of its memory in an RDB file, or 0.
     used_bytes: u64,
     /// Whether a command has deleted a key, which is how Redis logs an eviction.
@@ -36,6 +38,7 @@ impl Replay {
         Replay {
             loader,
             omitted: BTreeSet::new(),
+            properties: Properties::default(),
             used_bytes: 0,
             has_deletions: false,
         }
@@ -47,8 +50,12 @@ impl Replay {
     }
 
     /// No command follows a dump, so its expired keys need no memory.
-    pub(super) fn dump(&mut self, input: impl BufRead) -> Result<()> {
-        self.rdb(input, self.loader.now_ms().cast_signed()).map(drop)
+    pub(super) fn dump(&mut self, mut input: impl BufRead) -> Result<()> {
+        self.rdb(&mut input, self.loader.now_ms().cast_signed())?;
+        if matches!(input.fill_buf()?, [b'*' | b'#', ..]) {
+            self.omit("the commands after the end of the dump; it seems to be an append-only file")?;
+        }
+        Ok(())
     }
 
     /// Returns the offset of a truncated tail, which has no effect.
@@ -82,7 +89,10 @@ impl Replay {
                     self.used_bytes = parse_integer(bytes).unwrap_or(0).unsigned_abs();
                     Ok(())
                 }
-                FileEvent::Property(..) => Ok(()),
+                FileEvent::Property(name, value) => {
+                    self.properties.add(name, value);
+                    Ok(())
+                }
                 FileEvent::Library(code) => {
                     self.add_libraries(vec![code.to_vec().into()], LoadPolicy::Append)
                 }

@@ -283,7 +283,10 @@ pub(super) fn ineffective(flags: &Flags, settings: &Settings) -> Vec<String> {
             Vec::from_iter(flags.ignored.iter().cloned()).join(", ")
         ));
     }
-    if flags.policy != flags.effective_policy() {
+    if flags
+        .policy
+        .is_some_and(|policy| policy != flags.effective_policy())
+    {
         notes.push(
             "no effect: --maxmemory-policy. As in Redis, nothing is evicted without --maxmemory".into(),
         );

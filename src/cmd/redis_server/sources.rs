@@ -43,6 +43,11 @@ pub(super) fn read(arguments: &[OsString]) -> Result<(Flags, Vec<OsString>)> {
         let name = format!("--{}", flag.name);
         reader.take(flag, 0).context(name)?;
     }
+    let databases = reader.flags.effective_databases();
+    ensure!(
+        u64::from(reader.flags.cache.unwrap_or_default().end()) <= databases,
+        "cache-databases: expected numbers below {databases}, the value of databases"
+    );
     if let Some(path) = reader.flags.locate(&reader.flags.users.file) {
         let name = path.display().to_string();
         let file = File::open(path).with_context(|| format!("aclfile: cannot read {name}"))?;
@@ -117,6 +122,10 @@ impl Reader {
     fn take(&mut self, mut directive: Directive, depth: usize) -> Result<()> {
         match directive.name.as_str() {
             "include" => return self.include(OsStr::from_bytes(directive.one()?).as_ref(), depth + 1),
+            "restore" if depth == 0 => {
+                self.flags.restore = Some(OsStr::from_bytes(directive.one()?).into());
+                return Ok(());
+            }
             "dir" => {
                 let dir = self.base.join(directive.text()?);
                 directive.values = vec![Bytes::copy_from_slice(dir.as_os_str().as_bytes())];

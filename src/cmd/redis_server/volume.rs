@@ -15,6 +15,13 @@ pub(super) struct Source {
 }
 
 impl Source {
+    pub(super) fn dump(path: &Path) -> Source {
+        Source {
+            files: vec![path.into()],
+            is_append_only: false,
+        }
+    }
+
     /// With `appendonly` but no such files, Redis would start empty and later overwrite the dump. This takes the dump.
     pub(super) fn find(persistence: &Persistence) -> Result<Option<Source>> {
         let mut files = match persistence.appendonly {
@@ -41,6 +48,11 @@ impl fmt::Display for Source {
 
 /// The append-only files with the configured name that are not empty, whether or not a manifest lists them.
 pub(super) fn all_append_only(persistence: &Persistence) -> impl Iterator<Item = PathBuf> {
+    append_only_paths(persistence).filter(|path| has_content(path))
+}
+
+/// The same, including empty ones.
+pub(super) fn append_only_paths(persistence: &Persistence) -> impl Iterator<Item = PathBuf> {
     let name = &persistence.appendfilename;
     let parts = list(&persistence.dir.join(&persistence.appenddirname));
     let is_own = move |path: &PathBuf| {
@@ -50,7 +62,7 @@ pub(super) fn all_append_only(persistence: &Persistence) -> impl Iterator<Item =
     parts
         .filter(is_own)
         .chain([persistence.dir.join(name)])
-        .filter(|path| has_content(path))
+        .filter(|path| path.exists())
 }
 
 /// A file in this directory or one below it that looks like Redis's, whatever its flags were.

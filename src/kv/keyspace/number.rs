@@ -70,6 +70,11 @@ impl DbSet {
             .collect()
     }
 
+    /// The number of databases that includes all of these.
+    pub(crate) fn end(&self) -> u16 {
+        self.iter().last().map_or(0, |db| db.0 + 1)
+    }
+
     pub(in crate::kv) fn contains(&self, db: DbIndex) -> bool {
         self.0
             .get(usize::from(db.0 / 64))

@@ -3,13 +3,14 @@
 
 use std::num::NonZeroU64;
 
+use bytes::Bytes;
 use crc::{Digest, Table};
 
 use super::dump::{ValueWriter, stream_dialect};
 use super::lzf::{BLOCK_MAX_BYTES, Compressor};
 use super::stamp::put_target;
 use super::write::Output;
-use super::{CRC, Clock, Dialect, Stamp, VALKEY_VERSION, opcode, put_end, put_length};
+use super::{CRC, Clock, Dialect, Stamp, VALKEY_VERSION, opcode, put_end, put_length, put_string};
 use crate::kv::Store;
 use crate::kv::keyspace::Record;
 use crate::kv::state::timed::Timed;
@@ -28,12 +29,14 @@ type Sink<'a, E> = &'a mut dyn FnMut(&[u8]) -> Result<(), E>;
 
 /// How to write a file.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct FileFormat {
+pub(crate) struct FileFormat<'a> {
     /// From [`file_dialect`].
     pub dialect: Dialect,
     /// The version that was passed to that.
     pub target: Option<u16>,
     pub compresses: bool,
+    /// Names and values. Redis skips those that it does not know.
+    pub properties: &'a [(String, Bytes)],
 }
 
 /// The dialect for a server that has written files of `version`, or the oldest later one that holds the data. Without
@@ -69,6 +72,7 @@ pub(crate) fn write_file<E>(store: &Store, format: FileFormat, sink: Sink<'_, E>
         dialect,
         target,
         compresses,
+        properties,
     } = format;
     let (view, clock) = (store.view(), Clock::of(store));
     let out = &mut Chunks {
@@ -80,6 +84,11 @@ pub(crate) fn write_file<E>(store: &Store, format: FileFormat, sink: Sink<'_, E>
     };
     out.put(dialect.header().as_bytes());
     put_target(out.buffer(), target);
+    for (name, value) in properties {
+        out.put(&[opcode::PROPERTY]);
+        put_string(out.buffer(), name.as_bytes());
+        put_string(out.buffer(), value);
+    }
     for library in store.libraries() {
         out.put(&[opcode::LIBRARY]);
         out.put_string(&library.code);

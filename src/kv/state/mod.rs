@@ -13,6 +13,7 @@ pub(super) mod estimate;
 pub(super) mod feed;
 pub(super) mod garbage;
 pub(super) mod import;
+mod inheritance;
 pub(super) mod lease;
 pub(super) mod libraries;
 pub(super) mod library;

@@ -15,7 +15,7 @@ use crate::base::limits::{PASSWORDS_MAX, USERS_MAX, USERS_MAX_BYTES};
 use crate::kv::codec::fields::Reader;
 use crate::kv::codec::{Field, enum_field, struct_field};
 use crate::kv::keyspace::hash_words;
-use crate::kv::{DbIndex, FeatureLevel, Malformed, Store};
+use crate::kv::{DbIndex, Malformed, Store};
 
 const ALL: &[u8] = b"*";
 
@@ -191,31 +191,6 @@ impl Store {
     /// A change replaces the table if any other reference to it exists, so a holder can compare pointers.
     pub(crate) fn users(&self) -> &Arc<StoredUsers> {
         &self.users
-    }
-
-    /// An empty state with only what another can [`inherit`](Store::inherit) from this one.
-    pub(crate) fn inheritance(&self) -> Store {
-        let mut empty = Store::new();
-        empty.settings.level = self.level();
-        empty.inherit(self)
-    }
-
-    /// Takes the users of a state that this one replaces, and the settings that Redis's directives cannot restore.
-    /// A loaded state has at least feature level 5, so anything newer needs a check.
-    pub(crate) fn inherit(mut self, old: &Store) -> Store {
-        self.users = Arc::clone(&old.users);
-        if let Some(patterns) = old.unconfirmed.patterns() {
-            self.unconfirmed.set_patterns(&patterns.text);
-        }
-        if self.level() >= FeatureLevel::V7 {
-            self.unconfirmed.set_delivery(old.unconfirmed.delivery().clone());
-        }
-        let (new, old) = (&mut self.settings, &old.settings);
-        new.added_databases = new.added_databases.max(old.added_databases);
-        if old.cache.is_some() {
-            (new.cache, new.eviction.policy) = (old.cache, old.eviction.policy);
-        }
-        self
     }
 
     /// Creates the user if necessary, and applies all rules or none.

@@ -42,12 +42,13 @@ fn the_elements_that_no_client_is_known_to_have_return_in_order() {
     assert_eq!(write(store, "XREADGROUP GROUP g other STREAMS s >"), "s 1-0 f v");
 }
 
-fn format(compresses: bool) -> crate::kv::rdb::FileFormat {
+fn format(compresses: bool) -> crate::kv::rdb::FileFormat<'static> {
     let (dialect, target) = (Dialect::Redis74, None);
     crate::kv::rdb::FileFormat {
         dialect,
         target,
         compresses,
+        properties: &[],
     }
 }
 

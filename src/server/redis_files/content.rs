@@ -23,6 +23,8 @@ pub(super) struct Content {
     pub version: Option<u16>,
     /// `None` unless raftline has written all of it.
     pub stamp: Option<Stamp>,
+    /// Whether it is from `raftline export`, and so may have only some keys.
+    pub is_export: bool,
 }
 
 impl Content {
@@ -30,6 +32,7 @@ impl Content {
         hash: UNREADABLE,
         version: None,
         stamp: None,
+        is_export: false,
     };
 
     pub(super) fn of_dump(persistence: &Persistence) -> Option<Content> {
@@ -64,6 +67,7 @@ impl Content {
             }
         }
         // An export has a stamp, but no target.
+        content.is_export = content.stamp.is_some() && target.is_none();
         content.version = target.unwrap_or(content.version.filter(|_| content.stamp.is_none()));
         content.hash = hasher.digest();
         Ok(content)
@@ -98,6 +102,23 @@ impl Found {
             is_single_file: append_only_files(persistence)
                 .is_ok_and(|files| files == [single_file(persistence)]),
         }
+    }
+
+    /// What a start finds once this file has replaced all others.
+    pub(crate) fn only(dump: PathBuf) -> Found {
+        Found {
+            dump: Content::of(&[dump]),
+            append_only: None,
+            is_append_only: false,
+            is_single_file: false,
+        }
+    }
+
+    /// Whether there is a dump that differs from what a start would load.
+    pub(crate) fn ignores_dump(&self) -> bool {
+        self.dump
+            .zip(self.source())
+            .is_some_and(|(dump, source)| dump.hash != source.hash)
     }
 
     /// What a start would load.

@@ -10,11 +10,14 @@ use anyhow::{Context, Result, anyhow, ensure};
 use super::content::{Content, Found};
 use super::record::{Record, generations};
 use crate::base::platform::purge;
-use crate::config::Persistence;
+use crate::config::{Config, Extensions, Persistence};
 use crate::kv::{ExpireDue, LogEntry, Store};
 use crate::node::read_snapshot;
 use crate::raft::{Entry, Payload};
 use crate::storage::{has_snapshot_beyond_log, open_frozen};
+
+/// Completes a message about a dump that the node has not loaded.
+pub(crate) const RESTORE_REMEDY: &str = "stop the node, and run `redis-server --restore FILE`";
 
 /// Which copy to serve.
 pub(crate) enum Current {
@@ -28,6 +31,8 @@ pub(crate) enum Current {
 /// What the record says about the files that a start would load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Known {
+    /// See [`Record::preferred`].
+    Preferred,
     /// They are the ones that it lists as present.
     Listed,
     /// See [`Record::superseded`].
@@ -70,10 +75,15 @@ impl Facts {
         let obstacle = match self {
             Facts { is_inside: true, .. } => Some("they are inside the data directory"),
             Facts { is_single: false, .. } => Some("only a single node loads them"),
-            Facts { is_saved: false, .. } => Some("raftline has writes that they lack"),
+            Facts {
+                is_saved: false,
+                known,
+                ..
+            } if known != Known::Preferred => Some("raftline has writes that they lack"),
             _ => None,
         };
         match (self.known, self.revision, obstacle) {
+            (Known::Preferred, ..) => obstacle.map_or(Decision::Load, Decision::Exit),
             (Known::Listed | Known::Superseded, ..) => Decision::Keep,
             (_, Some(Revision::SinceLastSave), None) if !self.has_keys => Decision::Load,
             // An export, which may have only some keys. A member gets what its log lacks from the others.
@@ -124,7 +134,7 @@ pub(crate) fn compare(
     };
     let mut inherited = Store::new();
     // Otherwise, the state does not affect the decision, and reading it would double the time of a start.
-    if matches!(facts.known, Known::Seen | Known::No) {
+    if matches!(facts.known, Known::Preferred | Known::Seen | Known::No) {
         let has_moved = record
             .versions(found.is_append_only)
             .iter()
@@ -143,7 +153,7 @@ pub(crate) fn compare(
     if decision == Decision::Keep && facts.known != Known::Listed {
         tracing::warn!(
             "Redis's files have changed, but are not read, because {dir} has been used since they were made. To load \
-             them into a single node instead, move {dir} away. A save keeps unread files in before-raftline*"
+             a dump into a single node instead, {RESTORE_REMEDY}. A save keeps unread files in before-raftline*"
         );
     }
     Ok(match decision {
@@ -151,6 +161,18 @@ pub(crate) fn compare(
         Decision::Load => Current::Redis(Box::new(inherited)),
         Decision::Exit(obstacle) => Current::Neither(obstacle),
     })
+}
+
+/// Whether the configuration is that of a single node. `RAFT ADD` may still have given it peers.
+pub(crate) fn is_configured_single(config: &Config, extensions: &Extensions) -> bool {
+    !config.cluster.join && !extensions.auto_join && config.cluster.members.len() <= 1
+}
+
+/// What the next state [inherits](Store::inherit) from this data directory.
+pub(crate) fn inheritance(data_dir: &Path) -> Result<Store> {
+    let inherited = Stopped::read(data_dir, None).map(|stopped| stopped.store.inheritance());
+    purge();
+    inherited
 }
 
 fn ensure_unmixed(data_dir: &Path) -> Result<()> {
@@ -166,6 +188,7 @@ fn ensure_unmixed(data_dir: &Path) -> Result<()> {
 
 fn known(source: Content, is_append_only: bool, record: &Record) -> Known {
     match source.hash {
+        hash if record.preferred == Some(hash) && !is_append_only => Known::Preferred,
         _ if record.lists(source, is_append_only) => Known::Listed,
         hash if record.superseded.contains(&hash) => Known::Superseded,
         hash if record.loaded == Some(hash) || record.unread.contains(&hash) => Known::Seen,
@@ -197,8 +220,7 @@ fn warn_of_others(found: &Found, record: &Record) {
     }
     if found.is_append_only && !is_new(found.append_only, true) && is_new(found.dump, false) {
         tracing::warn!(
-            "the dump has changed, but with appendonly it is ignored, as in Redis; to restore a dump, also move the \
-             append-only files away"
+            "the dump has changed, but with appendonly it is ignored, as in Redis; to load it, {RESTORE_REMEDY}"
         );
     }
 }
@@ -269,6 +291,7 @@ mod tests {
     fn every_combination_of_facts_has_the_expected_decision() {
         let revisions = [None, Some(BeforeLastSave), Some(SinceLastSave), Some(BeyondLog)];
         for (known, rows) in [
+            (Known::Preferred, ["LLEEEEEE"; 4]),
             (Known::Listed, ["KKKKKKKK"; 4]),
             (Known::Superseded, ["KKKKKKKK"; 4]),
             (Known::Seen, ["LKKKKKKK", "LKKKKKKK", "eKKKKKKK", "LKKKKKKK"]),

@@ -3,19 +3,24 @@
 //! The data directory has every write. Redis's files are a second copy, for backup scripts and for a return to Redis.
 //! `content` identifies those files, `record` remembers them, and `current` decides at a start which copy to serve.
 //! `saver` decides when to save, `replace` puts the files in place, and `watch` notices when another program does.
+//! `properties` has the settings that a save carries.
 
 mod content;
 mod current;
 mod manifest;
+mod properties;
 mod record;
 mod replace;
 mod saver;
 mod watch;
 
 pub(crate) use content::Found;
-pub(crate) use current::{Current, archive_remedy, compare};
+pub(crate) use current::{
+    Current, RESTORE_REMEDY, archive_remedy, compare, inheritance, is_configured_single,
+};
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use manifest::Manifest;
 pub(crate) use manifest::append_only_files;
+pub(crate) use properties::{Properties, Raised};
 pub(crate) use record::{record_load, write_atomically};
 pub(super) use saver::Saver;

@@ -90,6 +90,8 @@ pub(super) struct Record {
     pub loaded: Option<u64>,
     /// The hashes of the latest files that the node has served beside, and has not read.
     pub unread: Vec<u64>,
+    /// The hash of the dump that `SHUTDOWN NOSAVE` has chosen over the data directory, until a node serves again.
+    pub preferred: Option<u64>,
     /// The revision of the last save or load.
     pub revision: u64,
     /// `None` in a record of release 0.1.5.
@@ -225,10 +227,9 @@ pub(crate) fn record_load(
     staging: &Path,
     replaced: Option<&Path>,
 ) -> Result<()> {
+    // A restore also replaces a directory whose record is corrupt.
     let old = replaced
-        .map(Record::read)
-        .transpose()?
-        .flatten()
+        .and_then(|dir| Record::read(dir).ok()?)
         .unwrap_or_default();
     let mut record = Record {
         superseded: old.superseded,
@@ -287,6 +288,7 @@ mod tests {
                 hash: 1,
                 version,
                 stamp,
+                is_export: false,
             })
         };
         let before = Format {

@@ -18,6 +18,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::content::{Content, UNREADABLE, dump_file};
 use super::manifest::{Manifest, append_only_files, single_file};
+use super::properties::properties;
 use super::record::{Record, Version, write_atomically};
 use crate::base::platform::is_open_for_writing;
 use crate::base::units;
@@ -38,6 +39,8 @@ pub(super) struct Replacement {
     pub data_dir: PathBuf,
     /// See [`Record::is_final`].
     pub is_final: bool,
+    /// Otherwise, it writes only the append-only files.
+    pub writes_dump: bool,
     /// The free space that it must leave for writes, if no client has requested it.
     pub reserve_bytes: Option<u64>,
     pub cancel: CancellationToken,
@@ -45,12 +48,7 @@ pub(super) struct Replacement {
 
 impl Replacement {
     pub(super) fn run(&self, mut store: Store) -> Result<()> {
-        let Persistence {
-            dir,
-            dbfilename,
-            appendonly,
-            ..
-        } = &self.persistence;
+        let Persistence { dir, dbfilename, .. } = &self.persistence;
         let mut record = Record::resume(&self.persistence, &self.data_dir)?;
         record.is_final = false;
         let (digest, revision, stamp) = (Some(store.data_digest()), store.applied(), Stamp::of(&store));
@@ -62,21 +60,21 @@ impl Replacement {
             dialect,
             target,
             compresses,
+            properties: &properties(&store, &self.data_dir),
         };
         // Fail before the long write if another server is appending.
         self.old_logs()?;
         self.check_space(&store, encoding)?;
 
         let (dump, temporary) = (dir.join(dbfilename), dir.join(format!("temp-{dbfilename}")));
-        let base = appendonly
+        let base = (self.persistence.appendonly)
             .then(|| self.temporary_base(format.is_single_file))
             .transpose()?;
-        let written = Unused(Vec::from_iter(
-            [temporary.clone()].into_iter().chain(base.clone()),
-        ));
+        let paths = [self.writes_dump.then(|| temporary.clone()), base.clone()];
+        let written = Unused(paths.into_iter().flatten().collect());
         let hash = self
             .write(store, encoding, &written.0)
-            .context(cannot("write", &temporary))?;
+            .context(cannot("write", written.0.first().unwrap_or(dir)))?;
         let old_logs = self.old_logs()?;
         self.keep(&mut record, &old_logs, stamp)
             .context(cannot("write", &dir.join(ORIGINALS)))?;
@@ -86,18 +84,35 @@ impl Replacement {
             digest,
             is_inside: *dir == self.data_dir,
         };
-        record.dump.push(version);
+        record.dump.extend(self.writes_dump.then_some(version));
         record.append_only.extend(base.as_ref().map(|_| version));
         record.write(&self.data_dir)?;
         if let Some(base) = base {
             self.replace_logs(&base, format.is_single_file, old_logs)?;
             record.append_only = vec![version];
         }
-        durable_rename(&RealFs, &temporary, &dump).context(cannot("replace", &dump))?;
-        (record.dump, record.revision, record.is_final) = (vec![version], revision, self.is_final);
-        record.unread.clear();
+        if self.writes_dump {
+            durable_rename(&RealFs, &temporary, &dump).context(cannot("replace", &dump))?;
+            (record.dump, record.revision, record.is_final) = (vec![version], revision, self.is_final);
+            record.unread.clear();
+        }
         warn_if_raised(encoding);
         record.write(&self.data_dir)
+    }
+
+    /// Takes the place of a last save that would only repeat the one before it.
+    pub(super) fn confirm(&self) -> Result<()> {
+        let mut record = Record::resume(&self.persistence, &self.data_dir)?;
+        record.is_final = self.writes_dump;
+        record.write(&self.data_dir)
+    }
+
+    /// The append-only files that this save has left with other data than that of `digest`.
+    pub(super) fn stale_logs(&self, digest: u64) -> Vec<PathBuf> {
+        match Record::read(&self.data_dir) {
+            Ok(Some(record)) if record.digest(true) == Some(digest) => Vec::new(),
+            _ => append_only_files(&self.persistence).unwrap_or_default(),
+        }
     }
 
     /// The append-only files that this save replaces.
@@ -199,10 +214,16 @@ impl Replacement {
         format: FileFormat,
         mut sink: impl FnMut(&[u8]) -> io::Result<()>,
     ) -> io::Result<()> {
-        write_file(store, format, &mut |bytes| match self.cancel.is_cancelled() {
-            true => Err(io::Error::other("the node is shutting down")),
-            false => sink(bytes),
+        write_file(store, format, &mut |bytes| {
+            self.check_cancelled().and_then(|()| sink(bytes))
         })
+    }
+
+    fn check_cancelled(&self) -> io::Result<()> {
+        match self.cancel.is_cancelled() {
+            true => Err(io::Error::other("the node is shutting down")),
+            false => Ok(()),
+        }
     }
 
     /// Writes the state to each path durably, and returns the hash of one file. They are not links, because copying a
@@ -225,13 +246,15 @@ impl Replacement {
         })?;
         drop(store);
         files.iter().try_for_each(File::sync_all)?;
+        self.check_cancelled()?;
         Ok(hasher.digest())
     }
 
     /// Keeps the files that this save replaces, if they are the user's first or the node has not read them.
     fn keep(&self, record: &mut Record, old_logs: &[PathBuf], own: Option<Stamp>) -> Result<()> {
         let persistence = &self.persistence;
-        let (dump, single) = (Vec::from_iter(dump_file(persistence)), single_file(persistence));
+        let dump = Vec::from_iter(dump_file(persistence).filter(|_| self.writes_dump));
+        let single = single_file(persistence);
         let is_single_file = persistence.appendonly && record.format.unwrap_or_default().is_single_file;
         // Redis 6 writes this file even beside a manifest.
         let unlisted =

@@ -3,10 +3,12 @@
 //! One save runs at a time, on its own thread, from a copy of the state. That copy keeps overwritten data alive, so the
 //! node paces writes near its memory limit as it does during a snapshot.
 
+mod shutdown;
+
 use std::io::ErrorKind;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use std::{io, thread};
 
@@ -16,6 +18,8 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use self::shutdown::Obeyed;
+use super::current::{RESTORE_REMEDY, is_configured_single};
 use super::record::Record;
 use super::replace::Replacement;
 use super::watch::Watch;
@@ -23,7 +27,9 @@ use crate::base::lock;
 use crate::client::{SaveRequest, Service};
 use crate::config::{Config, Extensions, Persistence};
 use crate::kv::{DataVersion, Import, Reply};
-use crate::node::{HeldView, Node, NodeError, Operation, Outcome, ReadMode, Rescue, Task, yield_to_requests};
+use crate::node::{
+    HeldView, Node, NodeError, Operation, Outcome, ReadMode, Rescue, Status, Task, yield_to_requests,
+};
 use crate::storage::volatile;
 
 const RULE_INTERVAL: Duration = Duration::from_secs(1);
@@ -33,6 +39,10 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 const BEHIND_AT_STOP: &str = "the data directory has every write, but Redis's files are behind";
+/// Users look for this before they return to Redis.
+const SAVED: &str = "saved Redis's files";
+const CLUSTER_REMEDY: &str =
+    "To return to Redis, stop the writers, and run SAVE here before you stop any node";
 
 pub(in crate::server) struct Saver {
     persistence: Persistence,
@@ -40,9 +50,13 @@ pub(in crate::server) struct Saver {
     reserve_bytes: u64,
     node: Node,
     service: Arc<Service>,
+    is_configured_single: bool,
     has_started: AtomicBool,
     /// Cancelled when only the last save remains.
     stop: CancellationToken,
+    /// A child of `stop`, which ends any save but the last. `SHUTDOWN NOSAVE` cancels and replaces it.
+    interrupt: Mutex<CancellationToken>,
+    shutdown: OnceLock<Obeyed>,
     /// Held during a save, and during a check of the files.
     turn: tokio::sync::Mutex<Turn>,
 }
@@ -56,9 +70,17 @@ struct Turn {
 /// Why the node saves.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Cause {
-    Request { rewrites_log: bool },
+    Request {
+        rewrites_log: bool,
+    },
     Rule,
-    Stop,
+    /// Precedes the stop, which happens only if it succeeds.
+    Shutdown {
+        writes_dump: bool,
+    },
+    Stop {
+        writes_dump: bool,
+    },
 }
 
 impl Saver {
@@ -74,6 +96,7 @@ impl Saver {
         let requests = service
             .saves
             .write_files(persistence.appendonly, extensions.is_volatile);
+        let stop = CancellationToken::new();
         let saver = Arc::new(Saver {
             persistence,
             data_dir: config.node.data_dir.clone(),
@@ -81,7 +104,10 @@ impl Saver {
             node: node.clone(),
             service: Arc::clone(service),
             has_started: AtomicBool::new(false),
-            stop: CancellationToken::new(),
+            is_configured_single: is_configured_single(config, extensions),
+            interrupt: stop.child_token().into(),
+            stop,
+            shutdown: OnceLock::new(),
             turn: Turn {
                 saved_at: Instant::now(),
                 watch: Watch::default(),
@@ -89,6 +115,7 @@ impl Saver {
             .into(),
         });
         tokio::spawn(Arc::clone(&saver).serve(requests));
+        tokio::spawn(Arc::clone(&saver).serve_shutdowns(service.saves.accept_shutdowns()));
         Some(saver)
     }
 
@@ -97,6 +124,7 @@ impl Saver {
         self.has_started.store(true, Relaxed);
         let resumed = Record::resume(&self.persistence, &self.data_dir).and_then(|mut record| {
             let was_final = std::mem::take(&mut record.is_final);
+            record.preferred = None;
             record.write(&self.data_dir)?;
             let is_used = !self.persistence.is_off() || record.dump.iter().any(|dump| dump.hash.is_some());
             Ok((record.digest(self.persistence.appendonly), is_used && !was_final))
@@ -116,7 +144,7 @@ impl Saver {
             if may_be_behind && digest != Some(version.digest) {
                 tracing::warn!(
                     "Redis's files are behind: the latest writes are only in {}. Run SAVE before you copy the files \
-                     or return to Redis",
+                     or return to Redis. That overwrites them; to load the dump instead, {RESTORE_REMEDY}",
                     self.data_dir.display()
                 );
             }
@@ -136,8 +164,11 @@ impl Saver {
 
     async fn follow_rules(&self) {
         let saves = &self.service.saves;
-        while !self.stop.is_cancelled() {
+        loop {
             let mut turn = self.turn.lock().await;
+            if self.stop.is_cancelled() {
+                return;
+            }
             self.watch(&mut turn).await;
             let seconds = turn.saved_at.elapsed().as_secs();
             drop(turn);
@@ -180,79 +211,127 @@ impl Saver {
     }
 
     async fn save(&self, cause: Cause) -> Result<()> {
-        let mut turn = self.turn.lock().await;
+        self.save_in_turn(cause, &mut *self.turn.lock().await)
+            .await
+            .map(drop)
+    }
+
+    /// Returns the revision that it has saved.
+    async fn save_in_turn(&self, cause: Cause, turn: &mut Turn) -> Result<u64> {
         let save = async {
             let caught_up = self.stop.run_until_cancelled(self.catch_up()).await;
             caught_up.context("the node is shutting down")??;
             let state = self.view(Task::Rescue(Rescue::Copy { has_tail: false })).await?;
-            self.write(state, cause, &mut turn).await
+            self.write(state, cause, None, turn).await
         };
-        save.await.inspect_err(report)?;
+        let revision = save.await.inspect_err(report)?;
         turn.saved_at = Instant::now();
-        Ok(())
+        Ok(revision)
     }
 
     pub(in crate::server) fn saves_at_stop(&self) -> bool {
-        self.has_started.load(Relaxed)
-            && (self.persistence.appendonly
-                || self.service.saves.is_append_only()
-                || !lock(&self.service.saves.rules).is_empty())
+        self.last_save(self.shutdown.get().and_then(|obeyed| obeyed.options.save))
+            .is_some()
+    }
+
+    /// Whether the last save writes the dump, if there is such a save. `save` is the choice of a `SHUTDOWN`.
+    fn last_save(&self, save: Option<bool>) -> Option<bool> {
+        let is_append_only = self.persistence.appendonly || self.service.saves.is_append_only();
+        let writes_dump = save.unwrap_or(is_append_only || !lock(&self.service.saves.rules).is_empty());
+        (self.has_started.load(Relaxed) && (writes_dump || is_append_only)).then_some(writes_dump)
     }
 
     /// Makes the last save, once the clients have left. It includes the entries that the node has not applied, because
     /// without a quorum any of them may have been acknowledged.
     pub(in crate::server) async fn finish(&self) -> Result<(), NodeError> {
         self.stop.cancel();
-        if !self.saves_at_stop() {
+        let options = self
+            .shutdown
+            .get()
+            .map(|obeyed| obeyed.options)
+            .unwrap_or_default();
+        let Some(writes_dump) = self.last_save(options.save) else {
             return Ok(());
-        }
+        };
         let mut turn = self.turn.lock().await;
-        let _ = timeout(CATCH_UP_TIMEOUT, self.catch_up()).await;
+        let caught_up = timeout(CATCH_UP_TIMEOUT, self.catch_up()).await;
+        let doubt = match caught_up.is_ok_and(|view| view.is_ok()) {
+            _ if self.status_if_alone().await.is_some() => None,
+            true => Some("the other members can still take writes"),
+            false => Some("this member has not caught up with its cluster"),
+        };
         let state = self.view(Task::Rescue(Rescue::Copy { has_tail: true })).await;
         // A node that is resyncing, or waits to be added, has nothing to save.
         let Ok(state) = state.inspect_err(report) else {
             return Ok(());
         };
-        match self.write(state, Cause::Stop, &mut turn).await {
-            // No save can ever succeed, as with a dump that is mounted to seed the data.
-            Err(error) if is_read_only(&error) => {
+        match self
+            .write(state, Cause::Stop { writes_dump }, doubt, &mut turn)
+            .await
+        {
+            Ok(_) => Ok(()),
+            // If it is read-only, no save can ever succeed, as with a dump that is mounted to seed the data.
+            Err(error) if is_read_only(&error) || options.is_forced => {
                 tracing::warn!("{BEHIND_AT_STOP}: {error:#}");
                 Ok(())
             }
-            written => written.map_err(|error| NodeError::System {
+            Err(error) => Err(NodeError::System {
                 what: BEHIND_AT_STOP,
                 error: io::Error::other(format!("{error:#}")),
             }),
         }
     }
 
-    async fn write(&self, state: HeldView, cause: Cause, turn: &mut Turn) -> Result<()> {
-        self.watch(turn).await;
-        let is_final = cause == Cause::Stop;
-        // The next server follows the directive, whatever CONFIG SET has changed.
-        let is_append_only =
-            cause == Cause::Request { rewrites_log: true } || is_final && self.persistence.appendonly;
-        let replacement = Replacement {
+    fn replacement(&self, cause: Cause) -> Replacement {
+        let is_final = matches!(cause, Cause::Stop { .. });
+        let (is_append_only, writes_dump) = match cause {
+            Cause::Request { rewrites_log } => (rewrites_log, true),
+            Cause::Rule => (false, true),
+            // The next server follows the directive, whatever CONFIG SET has changed.
+            Cause::Shutdown { writes_dump } | Cause::Stop { writes_dump } => {
+                (self.persistence.appendonly, writes_dump)
+            }
+        };
+        Replacement {
             persistence: self.persistence(is_append_only),
             reserve_bytes: (cause == Cause::Rule).then_some(self.reserve_bytes),
             data_dir: self.data_dir.clone(),
             is_final,
+            writes_dump,
             cancel: if is_final {
                 CancellationToken::new()
             } else {
-                self.stop.clone()
+                lock(&self.interrupt).clone()
             },
-        };
+        }
+    }
+
+    /// Returns the revision of `state`. `doubt` says why that may lack acknowledged writes.
+    async fn write(
+        &self,
+        state: HeldView,
+        cause: Cause,
+        doubt: Option<&str>,
+        turn: &mut Turn,
+    ) -> Result<u64> {
+        self.watch(turn).await;
+        let replacement = self.replacement(cause);
+        let (is_final, writes_dump) = (replacement.is_final, replacement.writes_dump);
+        let saved = self.shutdown.get().and_then(|obeyed| obeyed.saved_revision);
         let write = move || {
-            if !is_final {
+            if matches!(cause, Cause::Request { .. } | Cause::Rule) {
                 yield_to_requests();
             }
             let store = state.into_store()?;
             ensure!(store.import().is_none(), Import::NOTICE);
             // After a power failure, the node would prefer an intact but older log to these files.
             volatile::sync_if_marked(&replacement.data_dir)?;
-            let version = store.data_version();
-            replacement.run(store).map(|()| version)
+            let (version, revision) = (store.data_version(), store.applied());
+            match is_final && saved == Some(revision) {
+                true => replacement.confirm()?,
+                false => replacement.run(store)?,
+            }
+            Ok((version, revision, replacement.stale_logs(version.digest)))
         };
         let (start, (done, written)) = (Instant::now(), oneshot::channel());
         thread::Builder::new()
@@ -261,16 +340,33 @@ impl Saver {
         self.node.ledger().set_saving(true);
         let written = written.await;
         self.node.ledger().set_saving(false);
-        self.service.saves.on_written(written??);
-        turn.watch.on_saved(&self.persistence(false));
+        let (version, revision, stale) = written??;
+        if writes_dump {
+            self.service.saves.on_written(version);
+            turn.watch.on_saved(&self.persistence(false));
+        }
         let dir = self.persistence.dir.display();
         let elapsed_ms = start.elapsed().as_millis();
-        // Users look for this line before they return to Redis.
-        match is_final && !tracing::enabled!(tracing::Level::INFO) {
-            true => tracing::warn!(%dir, elapsed_ms, "saved Redis's files"),
-            false => tracing::info!(%dir, elapsed_ms, "saved Redis's files"),
+        match caveats(doubt, &stale) {
+            // Writes can follow this save, so only the stop says that the files are complete.
+            _ if matches!(cause, Cause::Shutdown { .. }) => {}
+            Some(caveats) => tracing::warn!(%dir, elapsed_ms, "{SAVED}, but {caveats}"),
+            None if is_final && !tracing::enabled!(tracing::Level::INFO) => {
+                tracing::warn!(%dir, elapsed_ms, "{SAVED}")
+            }
+            None => tracing::info!(%dir, elapsed_ms, "{SAVED}"),
         }
-        Ok(())
+        Ok(revision)
+    }
+
+    /// `None` unless this node is its cluster's only member.
+    async fn status_if_alone(&self) -> Option<Box<Status>> {
+        match self.node.ask(Operation::Status).await? {
+            Outcome::Status(status) if matches!(&status.members[..], [only] if only.id == status.node) => {
+                Some(status)
+            }
+            _ => None,
+        }
     }
 
     /// Waits until the node has applied every acknowledged write.
@@ -290,6 +386,22 @@ impl Saver {
         self.node.ask(Operation::Status).await;
         self.node.data_version()
     }
+}
+
+/// Why Redis may start with old data in spite of a save.
+fn caveats(doubt: Option<&str>, stale: &[PathBuf]) -> Option<String> {
+    let names = Vec::from_iter(stale.iter().map(|path| path.to_string_lossy())).join(", ");
+    let behind = doubt.map(|doubt| format!("they may be behind, because {doubt}. {CLUSTER_REMEDY}"));
+    let stale = (!stale.is_empty()).then(|| {
+        format!(
+            "the append-only files are stale, and Redis would load them with --appendonly yes: {names}. Give this \
+             node that flag, or move them away"
+        )
+    });
+    behind
+        .into_iter()
+        .chain(stale)
+        .reduce(|first, second| format!("{first}. Also, {second}"))
 }
 
 /// A file that is a mount point cannot be replaced either.

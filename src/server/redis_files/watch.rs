@@ -3,7 +3,7 @@
 //! The record gets their hashes, so that after a kill, the node knows that it has served beside these files.
 
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 
@@ -15,7 +15,7 @@ use crate::config::Persistence;
 const CHANGED: &str = "another program has changed Redis's files, and this node lacks those writes: \
     stop any other server that uses the volume, and run SAVE, which keeps the changed files in before-raftline*";
 const IGNORED: &str = "Redis's files are an earlier copy of this node's data, and were not loaded: to restore them, \
-    move the data directory away and put them in place while the node is stopped; otherwise run SAVE";
+    stop the node, and run `redis-server --restore FILE`; otherwise run SAVE";
 
 /// The inode, size and time of each file.
 type Metadata = Vec<(u64, u64, i64, i64)>;
@@ -24,6 +24,8 @@ type Metadata = Vec<(u64, u64, i64, i64)>;
 pub(super) struct Watch {
     /// As of the last check or save. The files are read only when it changes.
     metadata: Option<Metadata>,
+    /// Of the dump that the node has last written, or has found at its start.
+    own_dump: Option<Metadata>,
 }
 
 /// What a check has found.
@@ -37,6 +39,8 @@ pub(super) struct Seen {
 impl Watch {
     /// Returns `None` if nothing has changed. Blocks on the disk, and must not run during a save.
     pub(super) fn check(&mut self, persistence: &Persistence, data_dir: &Path) -> Result<Option<Seen>> {
+        self.own_dump
+            .get_or_insert_with(|| describe(dump_file(persistence)));
         let now = metadata(persistence);
         let before = self.metadata.replace(now.clone());
         if before == Some(now) {
@@ -60,9 +64,8 @@ impl Watch {
             record.unread = unread;
             record.write(data_dir)?;
         }
-        let is_known =
-            |content: &Content| record.has_used(*content) || record.superseded.contains(&content.hash);
-        let unread = source.filter(|content| record.unread.contains(&content.hash) && !is_known(content));
+        let unread =
+            source.filter(|content| record.unread.contains(&content.hash) && !is_known(*content, &record));
         Ok(Some(Seen {
             digest: record.digest(persistence.appendonly).filter(|_| source.is_none()),
             problem: unread.map(|content| content.stamp.map_or(CHANGED, |_| IGNORED)),
@@ -71,15 +74,47 @@ impl Watch {
 
     pub(super) fn on_saved(&mut self, persistence: &Persistence) {
         self.metadata = Some(metadata(persistence));
+        self.own_dump = Some(describe(dump_file(persistence)));
     }
+
+    /// Makes the next start load the dump, if another program has put it there, and it is no export of this cluster.
+    /// Returns whether that is so. A copy of the latest save shows only in the file's metadata.
+    pub(super) fn prefer_dump(
+        &self,
+        persistence: &Persistence,
+        data_dir: &Path,
+        cluster_id: Option<[u8; 16]>,
+    ) -> Result<bool> {
+        let Some(dump) = Content::of_dump(persistence) else {
+            return Ok(false);
+        };
+        let (mut record, now) = (
+            Record::resume(persistence, data_dir)?,
+            describe(dump_file(persistence)),
+        );
+        let has_changed = self.own_dump.as_ref().is_some_and(|own| *own != now)
+            || !record.lists(dump, false) && !is_known(dump, &record);
+        if !has_changed || dump.is_export && dump.stamp.map(|stamp| stamp.cluster_id) == cluster_id {
+            return Ok(false);
+        }
+        record.preferred = Some(dump.hash);
+        record.write(data_dir).map(|()| true)
+    }
+}
+
+fn is_known(content: Content, record: &Record) -> bool {
+    record.has_used(content) || record.superseded.contains(&content.hash)
 }
 
 fn metadata(persistence: &Persistence) -> Metadata {
     let logs = persistence
         .appendonly
         .then(|| append_only_files(persistence).ok());
-    let files = logs.flatten().into_iter().flatten().chain(dump_file(persistence));
-    let found = files.filter_map(|file| file.metadata().ok());
+    describe(logs.flatten().into_iter().flatten().chain(dump_file(persistence)))
+}
+
+fn describe(files: impl IntoIterator<Item = PathBuf>) -> Metadata {
+    let found = files.into_iter().filter_map(|file| file.metadata().ok());
     found
         .map(|file| (file.ino(), file.len(), file.mtime(), file.mtime_nsec()))
         .collect()

@@ -267,8 +267,8 @@ fn documented(engine: &Engine, index: usize) -> Vec<(Spec, String)> {
         for (name, value) in entry["environment"].as_object().into_iter().flatten() {
             spec.variables.insert(name.clone(), text(value).into());
         }
-        let check = entry["healthcheck"]["test"][1].as_str();
-        services.push((spec, check.unwrap_or("redis-cli ping | grep PONG").into()));
+        let check = entry["healthcheck"]["test"][1].as_str().unwrap();
+        services.push((spec, check.into()));
     }
     services
 }
@@ -284,13 +284,17 @@ fn the_node_grows_to_three_as_the_manual_says() {
         assert_eq!(client.call("SET kept 1").unwrap(), Reply::ok());
         single.stop();
 
-        let services = documented(engine, 1).into_iter();
-        let mut nodes = Vec::from_iter(services.map(|(spec, check)| up(engine, spec, &check)));
+        let (specs, checks): (Vec<_>, Vec<_>) = documented(engine, 1).into_iter().unzip();
+        let mut nodes = Vec::from_iter(specs.into_iter().map(|spec| up(engine, spec, &check)));
+        assert!(shell(&nodes[1], &checks[1]).is_err());
         for line in MANUAL
             .lines()
             .filter_map(|line| line.strip_prefix("docker compose exec redis "))
         {
             assert_eq!(shell(&nodes[0], line).unwrap(), "OK", "{line}");
+        }
+        for (node, check) in nodes.iter().zip(&checks) {
+            poll("the health check", || shell(node, check));
         }
         let status = "raftline status";
         poll("a healthy cluster", || shell(&nodes[0], status));

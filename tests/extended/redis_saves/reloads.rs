@@ -9,7 +9,7 @@ use support::tools::raftline;
 use super::volume::{APPEND_ONLY, Volume, assert_exits};
 
 /// A volume on which a node has set `k` and stopped.
-fn stopped_with(value: &str, flags: &'static [&'static str]) -> Volume {
+pub fn stopped_with(value: &str, flags: &'static [&'static str]) -> Volume {
     let volume = Volume::new(flags);
     let mut node = volume.start(&raftline());
     node.run(&format!("SET k {value}"));

@@ -33,7 +33,7 @@ fn kept_values(volume: &Volume) -> Vec<String> {
     values
 }
 
-fn export(node: &Server, volume: &Volume, flags: &[&str]) {
+pub fn export(node: &Server, volume: &Volume, flags: &[&str]) {
     let mut command = Command::new(raftline());
     command.args(["export", "--format", "rdb", "--addr", &node.address.to_string()]);
     let output = command.args(flags).arg(volume.path("dump.rdb")).output().unwrap();

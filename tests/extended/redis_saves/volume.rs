@@ -137,6 +137,21 @@ impl Volume {
         }
     }
 
+    /// Runs `redis-server --restore` as the image does, without the server's flags. `Err` has its message.
+    pub fn request_restore(&self, dump: &Path) -> Result<(), String> {
+        let mut command = Command::new(raftline());
+        command
+            .arg0("redis-server")
+            .args(["--restore", "-"])
+            .current_dir(self.dir.path());
+        command
+            .envs(self.variables.clone())
+            .stdin(fs::File::open(dump).unwrap());
+        let output = command.output().unwrap();
+        let message = String::from_utf8(output.stderr).unwrap();
+        output.status.success().then_some(()).ok_or(message)
+    }
+
     /// A new volume with only Redis's files.
     pub fn backup(&self) -> Volume {
         let backup = Volume::new(self.flags);
@@ -173,6 +188,10 @@ impl Server {
         ))
     }
 
+    pub fn setting(&mut self, name: &str) -> String {
+        self.run(&format!("CONFIG GET {name}")).into_texts().remove(1)
+    }
+
     pub fn wait_for_info(&self, line: &str) {
         let connection = &mut connect(self.address);
         wait_until(line, SOON, || {
@@ -201,6 +220,10 @@ impl Server {
 
     pub fn terminate(&mut self) -> ExitStatus {
         kill_process(Pid::from_child(&self.process.0), Signal::TERM).unwrap();
+        self.wait()
+    }
+
+    pub fn wait(&mut self) -> ExitStatus {
         wait_for("the exit", SOON, || self.process.0.try_wait().unwrap())
     }
 

@@ -16,6 +16,11 @@ use crate::client::protocol::reply::{Encoding, Response};
 use crate::kv::{Error, Reply};
 use crate::node::{Outcome, ReadMode};
 
+/// Ends the connection whose SHUTDOWN the node obeys. As in Redis, that command has no reply.
+#[derive(Debug, thiserror::Error)]
+#[error("the client has stopped the node")]
+pub(crate) struct StoppedNode;
+
 impl<S: AsyncRead + AsyncWrite + Unpin> Writer<'_, S> {
     /// Finishes the command at the front of the pipeline. Returns its reply, unless it has written confirmations.
     pub(super) async fn complete_local(
@@ -47,6 +52,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Writer<'_, S> {
             Resumed(Local::Administer(Administration::Save), _) => {
                 let saved = Box::pin(service.saves.save(&service.node, false)).await;
                 saved.map_or_else(Response::from, |()| Reply::Ok.into())
+            }
+            Resumed(Local::Administer(Administration::Shutdown(options)), _) => {
+                match Box::pin(service.saves.shut_down(*options)).await {
+                    Ok(()) => return Err(io::Error::other(StoppedNode)),
+                    Err(error) => error.into(),
+                }
             }
             resumed => reply_to_local(cx, resumed).await,
         }))

@@ -27,6 +27,7 @@ mod writer;
 pub(super) use closing::return_pops;
 pub(super) use events::put_monitored;
 pub(super) use invalidations::{put_invalidations, signalled};
+pub(super) use local::StoppedNode;
 pub(super) use messages::discard_messages;
 pub(super) use outcomes::{complete, complete_received};
 pub(super) use writer::Writer;

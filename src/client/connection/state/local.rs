@@ -27,7 +27,10 @@ pub(crate) fn is_exclusive(command: &Local, service: &Service) -> bool {
         Local::History(_) => false,
         // A save includes the writes that precede it in the pipeline.
         Local::Administer(
-            Administration::Save | Administration::SaveInBackground | Administration::RewriteLog,
+            Administration::Save
+            | Administration::SaveInBackground
+            | Administration::RewriteLog
+            | Administration::Shutdown(_),
         ) => true,
         Local::Page(page) => matches!(page, Page::Wait { .. } | Page::Discovery(_)),
         Local::Administer(Administration::ConfigGet(patterns)) => replicated::is_selected(service, patterns),
@@ -88,9 +91,12 @@ pub(crate) fn resume(
     client: &Client,
 ) -> Result<Resumed, Response> {
     match (command, outcome) {
-        (command @ Local::Administer(Administration::Save | Administration::RotatePeerSecret), _) => {
-            Ok(Resumed(command, None))
-        }
+        (
+            command @ Local::Administer(
+                Administration::Save | Administration::Shutdown(_) | Administration::RotatePeerSecret,
+            ),
+            _,
+        ) => Ok(Resumed(command, None)),
         (Local::Administer(command), outcome) if starts_syncing(&command, service) => {
             administration::execute(service, command.clone(), outcome, client)?;
             Ok(Resumed(Local::Administer(command), None))

@@ -67,6 +67,6 @@ pub(super) use socket::Socket;
 pub(super) use subscriber::Subscriber;
 pub(super) use trace::{Trace, packs_elements};
 pub(super) use tracking::Tracking;
-pub(super) use transaction::{NodeRequest, Part, QueuedCommands, Step, Transaction, not_allowed, with_parts};
+pub(super) use transaction::{NodeRequest, Part, QueuedCommands, Step, Transaction, with_parts};
 pub(super) use wait::{ABANDONED, Wait};
 pub(super) use window::ReplySize;

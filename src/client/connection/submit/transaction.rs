@@ -4,7 +4,7 @@ use super::tasks::{read_task, write_task};
 use crate::client::commands::{Action, TransactionAction};
 use crate::client::connection::state::{
     Context, Continuation, Counter, Execution, NodeRequest, Part, QueuedCommands, Trace, linearizable,
-    not_allowed, select, with_parts,
+    select, with_parts,
 };
 use crate::client::protocol::reply::Response;
 use crate::client::service::denials::Denial;
@@ -46,7 +46,6 @@ pub(super) fn reject(cx: &mut Context<'_>, error: Error, trace: &Trace, argument
         // The client watches the key on another shard.
         Some("WATCH") if error.custom_code() == Some("MOVED") => {}
         Some("WATCH") if arguments > 1 => cx.transaction.on_watch_rejected(),
-        Some("SHUTDOWN") if cx.transaction.is_open() => return not_allowed(),
         Some("SELECT") if select::is_temporary(&error) => cx.input.discard(),
         Some("SELECT") => cx.database.on_rejected(),
         _ if select::is_temporary(&error) => cx.database.on_temporary_error(),

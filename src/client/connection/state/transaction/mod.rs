@@ -31,7 +31,7 @@ use crate::kv::{
 };
 pub(crate) use parts::{Part, Step, with_parts};
 use queue::Queue;
-pub(crate) use queue::{QueuedCommands, not_allowed};
+pub(crate) use queue::QueuedCommands;
 
 /// The overhead counted for each argument and watched key.
 const STEP_BYTES: usize = 16;

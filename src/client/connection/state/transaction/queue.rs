@@ -71,7 +71,9 @@ impl Queue {
             }
             Action::Block(command) => self.steps.push(command.attempt(None)),
             Action::View(read) => self.steps.push(listing_step(*read, trace)?),
-            Action::Local(Local::History(_) | Local::Administer(Administration::Save)) => {
+            Action::Local(
+                Local::History(_) | Local::Administer(Administration::Save | Administration::Shutdown(_)),
+            ) => {
                 return Err(not_allowed());
             }
             Action::Local(command) => match replicated_step(&command, has_own_limit)? {
@@ -156,7 +158,7 @@ fn replicated_step(command: &Local, has_own_limit: bool) -> Result<Option<Statem
     }
 }
 
-pub(crate) fn not_allowed() -> Error {
+fn not_allowed() -> Error {
     err("Command not allowed inside a transaction")
 }
 
