@@ -216,7 +216,15 @@ fn a_node_exit_is_reported_and_a_given_directory_is_kept() {
     let folder = tempfile::tempdir().unwrap();
     let dir = folder.path().to_str().unwrap();
     let base_port = free_ports(22_000);
-    let mut dev = Dev::start(base_port, &["--dir", dir, "--slow", "2", "--read-mode", "lease"]);
+    let choices = [
+        "--slow",
+        "2",
+        "--read-mode",
+        "lease",
+        "--delivery",
+        "at-least-once",
+    ];
+    let mut dev = Dev::start(base_port, &[&["--dir", dir][..], &choices].concat());
     dev.wait_until_listening();
     kill_process(Pid::from_raw(dev.pids[1]).unwrap(), Signal::KILL).unwrap();
     dev.read_until("2 of 3 nodes are running, a majority");
@@ -228,6 +236,7 @@ fn a_node_exit_is_reported_and_a_given_directory_is_kept() {
     );
     let config = std::fs::read_to_string(folder.path().join("node-2/raftline.toml")).unwrap();
     assert!(config.contains("election_timeout = \"1s\""), "{config}");
+    assert!(config.contains("delivery = \"at-least-once\""), "{config}");
     assert!(config.contains("read_mode = \"lease\""), "{config}");
 
     // Its ports are taken, and the message names one.

@@ -9,7 +9,7 @@ use std::{fmt, io};
 use anyhow::{Context, anyhow};
 
 use super::super::Failure;
-use super::RaftArguments;
+use super::Choices;
 use super::nodes::Plan;
 use crate::base::slot::SLOTS;
 use crate::base::units;
@@ -30,7 +30,7 @@ impl Directory {
     pub(super) fn open(
         dir: Option<PathBuf>,
         plans: &[Plan],
-        raft: &RaftArguments,
+        choices: &Choices,
     ) -> Result<Directory, Failure> {
         let directory = match dir {
             Some(path) => fs::create_dir_all(&path)
@@ -42,9 +42,9 @@ impl Directory {
                 .with_context(|| format!("--dir {}", path.display())),
             None => temporary().context("cannot create a temporary directory"),
         }?;
-        directory.check_same_cluster(plans, raft)?;
+        directory.check_same_cluster(plans, choices)?;
         for plan in plans {
-            directory.write(plan, plans, raft)?;
+            directory.write(plan, plans, choices)?;
         }
         Ok(directory)
     }
@@ -65,7 +65,7 @@ impl Directory {
     }
 
     /// A reused directory holds a membership, including addresses, which `dev` cannot change.
-    fn check_same_cluster(&self, plans: &[Plan], raft: &RaftArguments) -> Result<(), Failure> {
+    fn check_same_cluster(&self, plans: &[Plan], choices: &Choices) -> Result<(), Failure> {
         let file = self.config(1);
         let Ok(text) = fs::read_to_string(&file) else {
             return Ok(());
@@ -75,7 +75,7 @@ impl Directory {
             settings.map(|settings| (settings.config.cluster.members, settings.extensions.slots))
         };
         let found = parse(&text)?;
-        let wanted = plans.first().map(|plan| parse(&self.text(plan, plans, raft)));
+        let wanted = plans.first().map(|plan| parse(&self.text(plan, plans, choices)));
         if wanted.transpose()?.as_ref() == Some(&found) {
             return Ok(());
         }
@@ -99,15 +99,15 @@ impl Directory {
         data.into_iter().find(|data| is_in_use(data))
     }
 
-    fn write(&self, plan: &Plan, plans: &[Plan], raft: &RaftArguments) -> anyhow::Result<()> {
+    fn write(&self, plan: &Plan, plans: &[Plan], choices: &Choices) -> anyhow::Result<()> {
         let directory = self.node(plan.id);
         fs::create_dir_all(&directory).with_context(|| directory.display().to_string())?;
         let file = self.config(plan.id);
-        fs::write(&file, self.text(plan, plans, raft)).with_context(|| file.display().to_string())
+        fs::write(&file, self.text(plan, plans, choices)).with_context(|| file.display().to_string())
     }
 
     /// One node's configuration.
-    fn text(&self, plan: &Plan, plans: &[Plan], raft: &RaftArguments) -> String {
+    fn text(&self, plan: &Plan, plans: &[Plan], choices: &Choices) -> String {
         let data_dir = toml::Value::String(self.node(plan.id).join("data").to_string_lossy().into_owned());
         let members: String = plans
             .iter()
@@ -124,13 +124,15 @@ impl Directory {
         let shard = plan.slots.map_or(String::new(), |slots| {
             format!("[shard]\nslots = \"{slots}\"\nseeds = {seeds:?}\n\n")
         });
-        let (bind, slow, read_mode) = (plan.bind, raft.slow, &raft.read_mode);
+        let (bind, slow, read_mode) = (plan.bind, choices.slow, &choices.read_mode);
+        let delivery =
+            (choices.delivery.as_ref()).map_or(String::new(), |mode| format!("delivery = {mode:?}\n"));
         let time = |ms: u64, factor: f64| units::duration(Duration::from_millis(ms).mul_f64(factor));
         format!(
             "# Written by `raftline dev` whenever it starts.\n\
              [node]\nid = {}\ndata_dir = {data_dir}\n\n\
              [listen]\nclient = \"{bind}:{}\"\npeer = \"127.0.0.1:{}\"\nadmin = \"{bind}:{}\"\n\n\
-             [cluster]\nname = \"{CLUSTER_NAME}\"\nmembers = [\n{members}]\n\n{shard}\
+             [cluster]\nname = \"{CLUSTER_NAME}\"\nmembers = [\n{members}]\n{delivery}\n{shard}\
              [raft]\nheartbeat_interval = \"{}\"\nelection_timeout = \"{}\"\ndisk_stall_timeout = \"{}\"\n\
              read_mode = \"{read_mode}\"\n\n\
              [limits]\nrequest_timeout = \"{}\"\n",

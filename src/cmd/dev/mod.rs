@@ -54,12 +54,15 @@ pub(super) struct Arguments {
     #[arg(long, value_name = "IP", default_value = "127.0.0.1", value_parser = bind)]
     bind: Ipv4Addr,
     #[command(flatten)]
-    raft: RaftArguments,
+    choices: Choices,
 }
 
-/// What the table `[raft]` of each node says.
+/// What the configuration of each node says.
 #[derive(Debug, Args)]
-struct RaftArguments {
+struct Choices {
+    /// What happens to a popped job if its reply may not have arrived [default: at-most-once]
+    #[arg(long, value_parser = ["at-most-once", "at-least-once"])]
+    delivery: Option<String>,
     /// The default read mode
     #[arg(long, value_name = "MODE", default_value = "quorum", value_parser = ["quorum", "lease"])]
     read_mode: String,
@@ -86,7 +89,7 @@ fn slow(text: &str) -> Result<f64, String> {
 pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
     let plans = plan(&arguments)?;
     ports_are_free(&plans)?;
-    let directory = Directory::open(arguments.dir, &plans, &arguments.raft)?;
+    let directory = Directory::open(arguments.dir, &plans, &arguments.choices)?;
     let runtime = runtime()?;
     runtime.block_on(cluster(&plans, &directory))
 }
