@@ -120,3 +120,33 @@ impl From<Config> for Settings {
         Settings { config, extensions }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_endless_file_is_rejected() {
+        let error = Settings::load(Path::new("/dev/zero")).unwrap_err();
+        assert!(error.to_string().contains("larger than 16MiB"), "{error}");
+    }
+
+    #[test]
+    fn patterns_that_are_easily_misread_keep_their_meaning_and_get_a_warning() {
+        for (value, patterns, warnings) in [
+            ("'a*,b*'", "a*,b*", 1),
+            ("['my queue']", "my queue", 1),
+            ("'a b'", "a b", 0),
+            ("['a,b', 'c']", "a,b c", 0),
+        ] {
+            let text = format!(
+                "node = {{ id = 1, data_dir = '/nonexistent' }}
+                 listen = {{ client = '127.0.0.1:1', peer = '127.0.0.1:2' }}
+                 cluster = {{ join = true, delivery = 'at-least-once', delivery_except = {value} }}"
+            );
+            let extensions = Settings::parse("file", &text, []).unwrap().extensions;
+            assert_eq!(extensions.delivery.unwrap().except.unwrap(), patterns);
+            assert_eq!(extensions.warnings.len(), warnings, "{value}");
+        }
+    }
+}
