@@ -14,13 +14,11 @@ use crate::kv::{Extent, Reply, Target, Write};
 use crate::node::context::Context;
 use crate::raft::Ticks;
 
-/// How long after its deadline a read may still find a key. A healthy cluster removes it within this time.
-const OVERDUE_MS: u64 = 10;
-
-/// No read may find a key whose deadline is at or before this log time.
+/// No read may find a key whose deadline is at or before this log time. A write that follows the read would not
+/// find it, and could create it again without its TTL.
 #[inline]
 fn due_ms(cx: &Context) -> u64 {
-    cx.time_ms().saturating_sub(OVERDUE_MS)
+    cx.time_ms()
 }
 
 /// Whether the state shows any such key. Nothing expires in a fenced shard, which rejects reads of keys.

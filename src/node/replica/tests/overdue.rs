@@ -83,6 +83,46 @@ fn reads_of_a_due_key_wait_for_a_script_and_other_reads_do_not() {
     }
 }
 
+/// A read just after the deadline can find the key in 0.1.5 and 0.1.6, and never does in Redis.
+#[test]
+fn the_wait_starts_at_the_deadline() {
+    let reads: [(&[&str], Reply); 4] = [
+        (&["EXISTS", "token"], Reply::Integer(0)),
+        (&["GET", "token"], Reply::Nil),
+        (&["KEYS", "t*"], Reply::List(vec![])),
+        (&["EVAL_RO", GET, "0", "token"], Reply::Nil),
+    ];
+    let mut world = with_token();
+    call(&mut world, 1, command(&["DEL", "h"]));
+    let deadline_ms = world.machine(1).cx.store.next_key_expiry().unwrap();
+    world.pass(1200);
+    world.paused_disks = vec![1, 2, 3];
+    let mut waiting = Vec::new();
+    while (1..=3).any(|id| world.machine(id).cx.time_ms() < deadline_ms + 1) {
+        world.now.ticks = world.now.ticks.after(1);
+        world.now.wall_ms += 1;
+        world.settle();
+        for (id, mode) in (1..=3).flat_map(|id| MODES.map(|mode| (id, mode))) {
+            let left_ms = deadline_ms.checked_sub(world.machine(id).cx.time_ms());
+            for (args, absent) in reads.iter().filter(|_| matches!(left_ms, Some(0 | 1))) {
+                let mut inbox = read(&mut world, id, mode, args);
+                let mut other = read(&mut world, id, mode, &["GET", "other"]);
+                world.settle();
+                assert_eq!(answer(&mut other), Some(value("v")));
+                let finds_key = answer(&mut inbox).map(|reply| reply != *absent);
+                assert_eq!(finds_key, (left_ms == Some(1)).then_some(true), "{args:?}");
+                waiting.extend(finds_key.is_none().then_some((inbox, absent)));
+            }
+        }
+    }
+    world.paused_disks.clear();
+    world.pass(100);
+    assert_eq!(waiting.len(), 3 * MODES.len() * reads.len());
+    for (mut inbox, absent) in waiting {
+        assert_eq!(answer(&mut inbox).as_ref(), Some(absent));
+    }
+}
+
 #[test]
 fn a_key_that_a_running_script_extends_is_never_absent() {
     let mut world = with_token();
