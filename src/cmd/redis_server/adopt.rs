@@ -30,7 +30,10 @@ pub(super) fn adopt(
         let (is_open, directive) = match name {
             "databases" => (true, flags.databases.map(|count| count.to_string())),
             "cache-databases" => (takes_cache, flags.cache.map(|cache| cache.to_string())),
-            "maxmemory-policy" => (takes_cache, flags.policy.map(|policy| policy.name().into())),
+            "maxmemory-policy" => (
+                takes_cache || flags.policy.is_some(),
+                flags.policy.map(|policy| policy.name().into()),
+            ),
             "delivery" if keys.is_some() => continue,
             "delivery-except" if keys.is_some_and(|keys| keys.except.is_some()) => continue,
             _ => (store.inherited_setting(name).is_none(), None),

@@ -96,6 +96,18 @@ fn a_used_volume_takes_settings_only_in_a_restore_and_keeps_its_own() {
 }
 
 #[test]
+fn a_directive_at_its_default_overrides_a_replaced_data_directory() {
+    let (mut node, mut volume) = saved();
+    node.stop();
+    volume.request_restore(&volume.path("dump.rdb")).unwrap();
+    volume.flags = flags("--maxmemory-policy noeviction");
+    assert_eq!(
+        values(&mut volume.start(&raftline())),
+        SAVED.replace("volatile-ttl", "noeviction")
+    );
+}
+
+#[test]
 fn redis_exports_and_imports_get_only_the_keys() {
     let ((node, source), exported, imported) = (saved(), Volume::new(&[]), Volume::new(&[]));
     for program in PRODUCTS.into_iter().filter_map(Product::program) {
