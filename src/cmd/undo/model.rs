@@ -30,7 +30,7 @@ const RECORDS: [(&str, &str); 5] = [
     ("RPUSH job# @", "RPUSH job# @"),
 ];
 const COUNTERS: [&str; 3] = ["INCR next", "HINCRBY ids user 1", "INCR tenant:1:next"];
-/// How a count becomes an ID. The last has no digits, and needs one of the first three kinds of record.
+/// How a count becomes an ID. The last has no digits, and needs one of the first four kinds of record.
 const SPELLINGS: [fn(u64) -> String; 4] = [
     |count| count.to_string(),
     |count| format!("{count:05}"),
@@ -96,7 +96,7 @@ impl World {
         let (create, update) = RECORDS[kind];
         let create = format!("{counter}; {create}; RPUSH queue #");
         let mut world = World {
-            spell: SPELLINGS[rng.below(if kind < 3 { 4 } else { 3 }) as usize],
+            spell: SPELLINGS[rng.below(if kind < 4 { 4 } else { 3 }) as usize],
             is_atomic: rng.one_in(2),
             rng,
             intact: Store::at_latest_level(),

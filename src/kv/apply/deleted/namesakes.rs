@@ -4,7 +4,7 @@
 //! The history cannot tell a new user who got the ID 7 from the old one, who logged in. Only the operator knows, so
 //! this module does not relate counters to records. A deleted key has a namesake if it was written again, and:
 //!
-//! - it is a hash in which a field has another value now, unless its name is a plain word and so has no ID; or
+//! - it is a hash in which a field has another value now or none, unless its name is a plain word and so has no ID; or
 //! - its name has a [number](split_id), and its content differs. A string needs a number that a counter has reached.
 //!
 //! In a hash whose fields all have numbers, each field is a record. To keep a record apart, the undo also leaves out
@@ -93,22 +93,23 @@ impl Namesakes {
             }
             return;
         }
+        let lacks_field = || is_hash && !fields().all(|field| key.has_again(&field));
         let has_namesake = match number {
             _ if key.trace.is_undone => false,
             None if name.iter().all(u8::is_ascii_alphabetic) => false,
-            None => is_hash && key.exists_again() && differs(key, None),
+            None => is_hash && key.exists_again() && (differs(key, None) || lacks_field()),
             Some((_, id)) if key.kind() == ValueType::String && !deleted.ids.has_reached(id) => false,
-            Some(_) => {
-                differs(key, None)
-                    || !key.trace.incremented.is_empty()
-                    || is_hash && !fields().all(|field| key.has_again(&field))
-            }
+            Some(_) => differs(key, None) || !key.trace.incremented.is_empty() || lacks_field(),
         };
         if has_namesake {
             let (stem, id) = number.unwrap_or((name, last_word(name)));
             self.records.insert((key.db, name.into()), BTreeSet::new());
             self.stems.insert((key.db, stem.into()));
             self.add_references(key.db, stem, (stem, id));
+            // Without a number, any word after the first may be the ID.
+            for start in stems(name).skip(1).filter(|_| number.is_none()) {
+                self.add_references(key.db, stem, (stem, last_word(start)));
+            }
         }
     }
 
