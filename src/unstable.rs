@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::FutureExt;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::client::{self, Ends, Service};
@@ -139,7 +140,7 @@ pub async fn serve_stream<S: AsyncRead + AsyncWrite + Unpin>(
     ends: Ends,
     shutdown: CancellationToken,
 ) {
-    client::serve_stream(service, stream, send_queue, None, ends, shutdown).await;
+    client::serve_stream(service, stream, send_queue, None, ends, Instant::now(), shutdown).await;
 }
 
 /// The first part of a graceful stop, in which a leader transfers its leadership while it still serves.

@@ -15,6 +15,7 @@ mod terminal_client;
 mod threads;
 mod tmpfs;
 
+mod absences;
 mod auth;
 mod auto_join;
 mod backlogs;

@@ -86,6 +86,56 @@ fn a_resent_write_counts_twice_on_a_follower_of_a_stalled_cluster() {
     resend_during_a_stall(3);
 }
 
+/// Each comment has the results of Redis with `appendfsync always`, 0.1.5 and 0.1.6. Redis repeats less for a
+/// library that waits for a handshake on each new connection.
+#[test]
+fn a_stall_holds_back_only_resends() {
+    const PIPELINE: usize = 3000;
+    let cluster = Cluster::start(1);
+    fill_queue(&cluster);
+    let open = |requests: &str| {
+        let mut stream = TcpStream::connect(cluster.client_address(1)).unwrap();
+        stream.write_all(requests.as_bytes()).unwrap();
+        stream
+    };
+    let half_close = |stream: &TcpStream| stream.shutdown(Shutdown::Write).unwrap();
+    let resent = [encode("INCR single"), encode("INCR pipelined").repeat(PIPELINE)];
+    let renew = |ms: u64| format!("EVAL redis.call(ARGV[1],KEYS[1],ARGV[2]) 1 lock PEXPIRE {ms}");
+    assert_eq!(cluster.call(1, "SET lock mine"), Reply::ok());
+    assert_eq!(cluster.call(1, &renew(6000)), Reply::Nothing);
+    let Some(paused) = pause_all(&cluster) else { return };
+    let mut streams = Vec::new();
+    for round in 0..4 {
+        if round == 1 {
+            let_pass(Duration::from_millis(200));
+            streams.push(open(&[renew(600_000).as_str(), "QUIT"].map(encode).concat()));
+        }
+        let pushes: String = (0..3)
+            .map(|n| encode(&format!("RPUSH pushed {round}.{n}")))
+            .collect();
+        let attempts = [&resent[0], &resent[1], &pushes].map(|requests| open(requests));
+        let_pass(Duration::from_millis(1700));
+        attempts.iter().for_each(half_close);
+        streams.extend(attempts);
+        let_pass(Duration::from_millis(100));
+    }
+    let last = resent.map(|requests| open(&(requests + &encode("QUIT"))));
+    drop(paused);
+    for stream in streams.into_iter().chain(last) {
+        io::read_to_string(stream).unwrap();
+    }
+    let results = [
+        ("GET lock", Reply::text("mine")),                          // nil, mine, nil
+        ("LLEN pushed", Reply::Integer(12)),                        // 12, 12, 3
+        ("GET single", Reply::text("2")),                           // 5, 5, 2
+        ("GET pipelined", Reply::text((2 * PIPELINE).to_string())), // 15000, 15000, 15000
+    ];
+    assert_eq!(
+        results.clone().map(|(read, _)| (read, cluster.call(1, read))),
+        results
+    );
+}
+
 #[test]
 fn an_explicit_timeout_applies_to_a_paused_disk_and_the_pop_returns() {
     let cluster = Cluster::builder(1)

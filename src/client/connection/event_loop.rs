@@ -45,8 +45,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         service: &'a Arc<Service>,
         socket: Socket<'a, S>,
         session: Session,
+        opened_after: Instant,
     ) -> Connection<'a, S> {
-        let cx = Context::new(service, session, service.pauses.running_before(Instant::now()));
+        let cx = Context::new(service, session, opened_after);
         Connection {
             gate: Gate::default(),
             writer: Writer::new(&cx, socket),

@@ -23,6 +23,7 @@ use std::sync::Arc;
 
 use futures::future::{AbortHandle, Abortable, Aborted};
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::client::acl::auth::Access;
@@ -45,17 +46,28 @@ pub async fn serve_connection<S>(service: Arc<Service>, stream: S, ends: Ends, s
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    serve_stream(service, stream, |_| SendQueue::default(), None, ends, shutdown).await;
+    serve_stream(
+        service,
+        stream,
+        |_| SendQueue::default(),
+        None,
+        ends,
+        Instant::now(),
+        shutdown,
+    )
+    .await;
 }
 
 /// Like [`serve_connection`], for a stream that can tell how much of its output has arrived. `set_waiting`
-/// is told when the client starts and stops to use blocking commands.
+/// is told when the client starts and stops to use blocking commands. `queued_since` is the earliest time at which the
+/// connection may have been waiting to be accepted, apart from a pause of the process.
 pub(crate) async fn serve_stream<S: AsyncRead + AsyncWrite + Unpin>(
     service: Arc<Service>,
     stream: S,
     send_queue: fn(&S) -> SendQueue,
     set_waiting: Option<fn(&S, bool)>,
     ends: Ends,
+    queued_since: Instant,
     shutdown: CancellationToken,
 ) {
     service.pauses.watch();
@@ -66,7 +78,8 @@ pub(crate) async fn serve_stream<S: AsyncRead + AsyncWrite + Unpin>(
     let access = Access::new(Arc::clone(&service.users));
     let session = Session::new(Arc::clone(registered.client()), access, mode);
     let socket = Socket::new(stream, &service.budget, send_queue, set_waiting);
-    let mut connection = Connection::new(&service, socket, session);
+    let opened_after = service.pauses.running_before(queued_since);
+    let mut connection = Connection::new(&service, socket, session, opened_after);
     let ended = Abortable::new(connection.run_with_login_deadline(&shutdown), killable).await;
     let ended = match ended {
         Ok(ended) => ended,

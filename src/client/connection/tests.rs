@@ -505,7 +505,7 @@ async fn idle_connections_keep_no_buffers() {
     let session = Session::new(Arc::clone(registered.client()), access, mode);
     let (mut client, server) = tokio::io::duplex(1 << 20);
     let socket = Socket::new(server, &service.budget, |_| SendQueue::default(), None);
-    let mut connection = Connection::new(service, socket, session);
+    let mut connection = Connection::new(service, socket, session, tokio::time::Instant::now());
     let request = format!("ECHO {}\n", "x".repeat(1000));
     client.write_all(request.repeat(500).as_bytes()).await.unwrap();
     let mut replies = vec![0; "+\r\n".len() * 500 + 1000 * 500];

@@ -1,5 +1,6 @@
 //! Accepts client connections.
 
+mod backlog;
 mod memory;
 mod threads;
 
@@ -13,7 +14,7 @@ use futures::FutureExt;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
@@ -25,6 +26,7 @@ use crate::base::limits::ALLOWANCE_BYTES;
 use crate::client::protocol::codec::TLS;
 use crate::client::service::Service;
 use crate::client::{Ends, KEEPALIVE, finish_serving, serve_stream};
+use backlog::Backlog;
 use memory::Admission;
 use threads::Threads;
 
@@ -61,23 +63,20 @@ pub(crate) async fn serve_bounded(
     shutdown: CancellationToken,
 ) {
     let (plain_port, has_unix) = (sockets.plain_port, sockets.unix.is_some());
+    let is_plain_port = |local: SocketAddr| Some(local.port()) == plain_port;
     let acceptor = Acceptor::over(sockets, service.options().max_connections);
     let (connections, rejection) = (TaskTracker::new(), TaskTracker::new());
     let mut threads = Threads::start(service.options().threads);
-    let mut admission = Admission::default();
+    let (mut admission, mut backlog) = (Admission::default(), Backlog::new());
+    service.pauses.watch();
     let _closer = AbortOnDropHandle::new(tokio::spawn(memory::close_surplus(Arc::clone(&service))));
     loop {
-        let Accepted { stream, from, slot } = tokio::select! {
-            accepted = acceptor.accept() => accepted,
+        let (Accepted { stream, from, slot }, since) = tokio::select! {
+            accepted = backlog.accept(&acceptor) => accepted,
             () = shutdown.cancelled() => break,
         };
         let path = has_unix.then(|| unix::path_of(&stream)).flatten();
-        let is_plain = || {
-            path.is_some()
-                || stream
-                    .local_addr()
-                    .is_ok_and(|local| Some(local.port()) == plain_port)
-        };
+        let is_plain = || path.is_some() || stream.local_addr().is_ok_and(is_plain_port);
         let tls = service.options().tls.clone().filter(|_| !is_plain());
         // CONFIG SET maxclients may have lowered the limit.
         let slot = slot.filter(|_| acceptor.open() <= service.settings.max_connections());
@@ -107,7 +106,8 @@ pub(crate) async fn serve_bounded(
                 continue;
             }
         };
-        let served = serve_one(Arc::clone(&service), stream, from, path, tls, shutdown.clone());
+        let (service, shutdown) = (Arc::clone(&service), shutdown.clone());
+        let served = serve_one(service, stream, from, path, tls, since, shutdown);
         connections.spawn_on(served.map(|()| drop(slot)), &runtime);
     }
     drop(acceptor);
@@ -147,6 +147,7 @@ async fn serve_one(
     from: SocketAddr,
     path: Option<PathBuf>,
     tls: Option<Tls>,
+    queued_since: Instant,
     shutdown: CancellationToken,
 ) {
     // An operator who has chosen another time gets it for all connections.
@@ -156,6 +157,12 @@ async fn serve_one(
     let ends = Ends {
         client: path.clone().unwrap_or_else(|| from.to_string()),
         local: path.clone().or(local.ok()).unwrap_or_default(),
+    };
+    // No request can precede the handshake.
+    let queued_since = if tls.is_some() {
+        Instant::now()
+    } else {
+        queued_since
     };
     let secured = tokio::select! {
         // Boxed, because the handshake is larger than the rest of the task.
@@ -177,6 +184,7 @@ async fn serve_one(
             send_queue,
             spares_idle.then_some(set_waiting),
             ends,
+            queued_since,
             shutdown,
         )
         .await;
@@ -322,6 +330,7 @@ mod tests {
             from,
             None,
             None,
+            Instant::now(),
             CancellationToken::new(),
         ));
         await_probes(127).await;

@@ -102,12 +102,7 @@ impl<C> Replica<C> {
             Task::Settings(db, mode) => self.read_settings(db, mode, local, in_flight),
             Task::Replication(index) => self.submit_to_leader(&PeerRequest::Replication(index), local, host),
             Task::Applied(index) => local.reply(self.applied_by.report(&mut self.cx, index, host)),
-            Task::Return(undos) => {
-                undos
-                    .into_iter()
-                    .for_each(|undo| self.own_writes.returns.push(&mut self.cx, undo));
-                local.reply(Reply::Ok);
-            }
+            Task::Return(undos) => self.return_pops(undos, local),
             Task::Withdraw(withdrawal) => self.withdraw(withdrawal, local),
             Task::WasAbsent(silence) => self.await_absence(silence, local, true),
             Task::CountReturns => local.reply(Reply::Integer(self.own_writes.returns.count())),
@@ -122,9 +117,9 @@ impl<C> Replica<C> {
                 command: op,
                 permit,
             } => {
-                let (cx, command) = (&self.cx, BlockedCommand { db, op, permit });
+                let command = BlockedCommand { db, op, permit };
                 self.blocked
-                    .admit(&cx.store, cx.now.ticks, client, command, local);
+                    .admit(&self.cx.store, self.cx.now.ticks, client, command, local);
                 // At once, so that a write that arrives later does not precede what `$` refers to.
                 self.submit_for_blocked(host);
             }
@@ -134,6 +129,13 @@ impl<C> Replica<C> {
             Task::Base(operation) => self.operate(*operation, DbIndex::ZERO, local, in_flight, host),
             Task::InDatabase(db, operation) => self.operate(*operation, db, local, in_flight, host),
         }
+    }
+
+    fn return_pops(&mut self, undos: Vec<kv::Write>, local: Local) {
+        for undo in undos {
+            self.own_writes.returns.push(&mut self.cx, undo);
+        }
+        local.reply(Reply::Ok);
     }
 
     fn read_settings(&mut self, db: DbIndex, mode: ReadMode, local: Local, in_flight: &mut InFlight) {

@@ -39,7 +39,15 @@ async fn pop_with(fake: &Fake, send_queue: fn(&DuplexStream) -> SendQueue) -> Du
         local: String::new(),
     };
     let (service, shutdown) = (fake.service.clone(), fake.shutdown.clone());
-    tokio::spawn(serve_stream(service, server, send_queue, None, ends, shutdown));
+    tokio::spawn(serve_stream(
+        service,
+        server,
+        send_queue,
+        None,
+        ends,
+        tokio::time::Instant::now(),
+        shutdown,
+    ));
     client.write_all(b"LPOP q\n").await.unwrap();
     assert_eq!(read_line(&mut client).await, "+a");
     client
