@@ -14,7 +14,7 @@ use crate::client::commands::flag;
 use crate::client::connection::state::{ABANDONED, Context, Phase, Slot, State, Trace, slots};
 use crate::client::protocol::reply::{Encoding, Response};
 use crate::kv::{Code, Error};
-use crate::node::{Invalidation, is_stopping};
+use crate::node::{Invalidation, Withdrawal, is_stopping};
 
 /// A connection counts as new for this long after its first request could have timed out.
 const NEW_MARGIN: Duration = Duration::from_secs(1);
@@ -77,11 +77,16 @@ fn may_be_a_person(cx: &Context<'_>) -> bool {
 /// are sent.
 ///
 /// Returns false if later writes are pending, which the node may still commit. The request then returns to the
-/// pipeline, and no other starts, until their outcomes decide between the error and closing.
+/// pipeline, and no other starts, until their outcomes decide between the error and closing. Those that are still on
+/// this node are withdrawn, because their timeouts would add to that of the request.
 #[cold]
 pub(super) fn try_hang_up(cx: &mut Context<'_>, slot: Slot) -> bool {
     if cx.pipeline.has_pending_write() {
         cx.pipeline.put_back(slot);
+        if !cx.pipeline.is_exclusive && cx.pipeline.awaits_replies_to_writes() {
+            // If the node's queue is full, the writes time out instead.
+            let _ = (cx.service.node).submit_tasks(cx.pipeline.withdrawal(Withdrawal::Waiting));
+        }
         cx.pipeline.is_exclusive = true;
         return false;
     }

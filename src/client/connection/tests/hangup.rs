@@ -81,6 +81,8 @@ impl Scripted {
         let first = self.submit(&resp("INCR a")).await;
         let second = self.submit(&resp("RPOP jobs")).await;
         complete(first, &[down()]);
+        let withdrawal = self.submit("").await;
+        assert!(matches!(withdrawal.requests[..], [(_, Task::Withdraw(_))]));
         let pause = Duration::from_millis(20);
         assert!(
             timeout(pause, self.client.read_u8()).await.is_err(),
