@@ -44,6 +44,7 @@ impl Queue {
         let mut completion = Completion::Done;
         self.len += 1;
         match action {
+            Action::Local(Local::Administer(Administration::Shutdown(_))) => return Err(not_allowed()),
             // There will be no EXEC, and what is kept may be a small part of a large buffer.
             _ if self.has_failed && !matches!(action, Action::Unfeed) => {}
             Action::Write(mutation) if mutation.may_be_step() => {
@@ -71,9 +72,7 @@ impl Queue {
             }
             Action::Block(command) => self.steps.push(command.attempt(None)),
             Action::View(read) => self.steps.push(listing_step(*read, trace)?),
-            Action::Local(
-                Local::History(_) | Local::Administer(Administration::Save | Administration::Shutdown(_)),
-            ) => {
+            Action::Local(Local::History(_) | Local::Administer(Administration::Save)) => {
                 return Err(not_allowed());
             }
             Action::Local(command) => match replicated_step(&command, has_own_limit)? {
