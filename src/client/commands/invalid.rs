@@ -31,8 +31,9 @@ const NEVER_QUEUED: [&str; 18] = [
     "XRESTORE",
 ];
 
-/// The starts of the errors for limits that only parsers check, and that [`Error::is_own_limit`] therefore lacks.
-const PARSER_LIMITS: [&str; 6] = [
+/// The starts of the errors for limits and reserved names that only parsers check. [`Error::is_own_limit`] lacks them.
+const PARSER_LIMITS: [&str; 7] = [
+    "the channel '",
     "a script can be at most",
     "the pattern can have at most",
     "a change to users can have at most",
