@@ -63,7 +63,10 @@ fn resend_during_a_stall(nodes: u64) {
     for _ in 0..3 {
         let mut impatient = cluster.client(node);
         send(&mut impatient, &["INCR resent"]);
-        let_pass(Duration::from_millis(1300));
+        let_pass(Duration::from_millis(1500));
+        // A resend that the node reads before the close may add a copy.
+        drop(impatient);
+        let_pass(Duration::from_millis(200));
     }
     let mut netcat = TcpStream::connect(cluster.client_address(node)).unwrap();
     netcat.write_all(encode("INCR netcat").as_bytes()).unwrap();

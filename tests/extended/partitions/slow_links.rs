@@ -34,7 +34,8 @@ fn assert_one_copy(bytes: u64) {
 #[test]
 fn a_forwarded_write_and_its_entry_cross_each_link_once() {
     let builder = Cluster::builder(3).proxied().set("raft", ELECTION_TIMEOUT);
-    let cluster = builder.set("limits", "request_timeout = \"2s\"").start();
+    // The write arrives before it expires, and its entry does not.
+    let cluster = builder.set("limits", "request_timeout = \"5s\"").start();
     let (term, leader, value) = (cluster.whole().term, cluster.leader(), large_value());
     let followers = cluster.ids_without(leader);
     let links = [
