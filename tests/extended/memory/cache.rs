@@ -117,7 +117,9 @@ fn send_failing_requests(client: &mut Client) {
     for command in ["EVAL_RO", "EVAL"] {
         assert_lacks_memory(client, &format!("{command} \"return #string.rep('v', 2e8)\" 0"));
     }
-    assert_lacks_memory(client, &format!("SET large {}", "v".repeat(40 << 20)));
+    // The follower has about enough memory to receive it, so either limit may be the one that rejects it.
+    let reply = client.call(&format!("SET large {}", "v".repeat(40 << 20)));
+    assert_eq!(reply.unwrap().code(), Some("OOM"));
 }
 
 #[test]
@@ -131,6 +133,7 @@ fn under_maxmemory_a_failed_request_evicts_no_key_at_all() {
     assert_eq!(client.call("SETRANGE k 8000000 v").unwrap().code(), Some("OOM"));
     assert!(before > 0);
     assert_eq!(settled_evictions(&mut client), before);
+    assert_all_fit(&cluster);
 }
 
 #[test]
