@@ -124,7 +124,7 @@ impl<C> Replica<C> {
                 self.submit_for_blocked(host);
             }
             Task::Unblock { client, error } => {
-                local.reply(Reply::Integer(self.blocked.unblock(client, error).into()))
+                local.reply(Reply::Integer(self.unblock(client, error).into()))
             }
             Task::Base(operation) => self.operate(*operation, DbIndex::ZERO, local, in_flight, host),
             Task::InDatabase(db, operation) => self.operate(*operation, db, local, in_flight, host),

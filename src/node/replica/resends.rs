@@ -7,14 +7,20 @@
 //! Other writes must enter the log at once, because the renewal of a TTL counts from the time of its entry. Only two
 //! kinds wait behind a resend: the later requests of its connection, and the writes to its keys, which it could
 //! otherwise overwrite. Whole batches wait, before their writes get positions, so the node's order is not affected.
+//!
+//! A resent pipeline can begin with writes that were committed before the stall, of which the node keeps no record. So
+//! a new pipeline is held too, as long as that delays no renewal. If its client gives up, it is dropped only when a
+//! client that still waits has sent all of it again.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Replica;
+use super::withdrawals::reject_all;
 use crate::base::limits::PARKED_MAX_BYTES;
 use crate::kv::Write;
 use crate::node::api::{Answers, Task, Tasks};
 use crate::node::context::{Context, Host};
+use crate::node::requests::never_sent;
 use crate::raft::Ticks;
 
 /// Each abandoned write is pending or held, so `max_pending` bounds all of this.
@@ -23,9 +29,50 @@ pub(super) struct Resends {
     attempts: Vec<Attempt>,
     /// The writes of all attempts.
     abandoned: BTreeSet<u64>,
+    /// The `unsent_by` of all attempts.
+    unsent: BTreeSet<u32>,
     /// The latest end of an attempt.
     end: u64,
     held: Queue,
+    new_pipelines: NewPipelines,
+}
+
+/// What happens to the pipelines that are no known resends.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum NewPipelines {
+    #[default]
+    Wait,
+    /// A renewal may be waiting for them, or they have filled the queue.
+    MustStart,
+    /// Until all attempts are over.
+    Start,
+}
+
+/// The origin of a request. Blocked clients share one channel, and differ in their tickets.
+#[derive(Clone, Copy)]
+pub(super) struct Client<'a> {
+    pub(super) answers: &'a Answers,
+    pub(super) ticket: Option<u64>,
+}
+
+impl<'a> Client<'a> {
+    pub(super) fn connection(answers: &'a Answers) -> Client<'a> {
+        Client {
+            answers,
+            ticket: None,
+        }
+    }
+
+    pub(super) fn is(self, answers: &Answers, ticket: u64) -> bool {
+        self.answers.same_channel(answers) && self.ticket.is_none_or(|own| own == ticket)
+    }
+
+    fn has_sent(self, tasks: &Tasks) -> bool {
+        tasks
+            .requests
+            .first()
+            .is_some_and(|(ticket, _)| self.is(&tasks.answers, *ticket))
+    }
 }
 
 /// The writes that one client has given up, and that will take effect.
@@ -34,6 +81,8 @@ struct Attempt {
     hashes: BTreeSet<u64>,
     /// Whether its connection had further requests that had not started. Only then can its resend have other writes.
     is_partial: bool,
+    /// The number of its connection, if all of it is held.
+    unsent_by: Option<u32>,
     /// It is over once this node's writes below this position are complete.
     end: u64,
 }
@@ -70,59 +119,65 @@ impl Resends {
     /// its held batches if they are a resend: a part of the earlier attempts, or the continuation of a partial one.
     pub(super) fn on_given_up<'a>(
         &mut self,
-        connection: &Answers,
+        client: Client<'_>,
         is_partial: bool,
         sent: impl Iterator<Item = (u64, &'a Write)>,
     ) -> Vec<Tasks> {
-        let batches = self
-            .held
-            .batches
-            .iter()
-            .filter(|(_, tasks)| tasks.answers.same_channel(connection));
-        let mut hashes = BTreeSet::from_iter(
-            batches
-                .flat_map(|(_, tasks)| writes_of(tasks))
-                .map(Write::resend_hash),
-        );
+        let own = || self.held.tasks().filter(|tasks| client.has_sent(tasks));
+        let mut hashes = BTreeSet::from_iter(own().flat_map(writes_of).map(Write::resend_hash));
+        let mut unsent_by = own()
+            .map(|tasks| tasks.in_flight.connection)
+            .find(|number| *number != 0);
         let mut dropped = Vec::new();
-        if hashes.is_subset(&self.abandoned)
-            || self
-                .attempts
-                .iter()
-                .any(|earlier| earlier.is_partial && earlier.hashes.is_subset(&hashes))
-        {
-            (dropped, hashes) = (self.remove(connection), BTreeSet::new());
+        if hashes.is_subset(&self.abandoned) || self.continues_partial(&hashes) {
+            (dropped, hashes) = (self.held.remove(|tasks| client.has_sent(tasks)), BTreeSet::new());
         }
         for (position, write) in sent {
+            unsent_by = None;
             hashes.insert(write.resend_hash());
             self.end = self.end.max(position + 1);
         }
         if !hashes.is_empty() {
             self.abandoned.extend(&hashes);
+            self.unsent.extend(unsent_by);
             self.attempts.push(Attempt {
                 hashes,
                 is_partial,
+                unsent_by,
                 end: self.end,
             });
         }
         dropped
     }
 
+    /// Whether these writes include a whole attempt that had more to come.
+    fn continues_partial(&self, hashes: &BTreeSet<u64>) -> bool {
+        self.attempts
+            .iter()
+            .any(|earlier| earlier.is_partial && earlier.hashes.is_subset(hashes))
+    }
+
+    /// Removes the unsent attempts that other clients have sent again, and returns their batches.
+    fn remove_superseded(&mut self) -> Vec<Tasks> {
+        // How often each attempt has each write. All other clients count together, under `None`.
+        let mut counts = BTreeMap::<Option<u32>, BTreeMap<u64, usize>>::new();
+        for tasks in self.held.tasks() {
+            let own = counts
+                .entry(self.unsent.get(&tasks.in_flight.connection).copied())
+                .or_default();
+            writes_of(tasks).for_each(|write| *own.entry(write.resend_hash()).or_default() += 1);
+        }
+        let others = counts.remove(&None).unwrap_or_default();
+        counts.retain(|_, own| own.iter().all(|(hash, count)| others.get(hash) >= Some(count)));
+        self.attempts
+            .retain(|attempt| !counts.contains_key(&attempt.unsent_by));
+        self.held
+            .remove(|tasks| counts.contains_key(&Some(tasks.in_flight.connection)))
+    }
+
     /// Removes the batches of a connection.
     pub(super) fn remove(&mut self, connection: &Answers) -> Vec<Tasks> {
-        let held = &mut self.held;
-        let removed = held
-            .batches
-            .extract_if(.., |(_, tasks)| tasks.answers.same_channel(connection));
-        let removed = Vec::from_iter(removed.map(|(_, tasks)| tasks));
-        for tasks in &removed {
-            held.requests -= tasks.requests.len();
-            held.bytes -= bytes_of(tasks);
-        }
-        if held.batches.is_empty() {
-            *held = Queue::default();
-        }
-        removed
+        self.held.remove(|tasks| tasks.answers.same_channel(connection))
     }
 
     /// Forgets the attempts that end by this position, and removes all batches.
@@ -134,38 +189,83 @@ impl Resends {
             .flat_map(|attempt| &attempt.hashes)
             .copied()
             .collect();
+        self.unsent = self
+            .attempts
+            .iter()
+            .filter_map(|attempt| attempt.unsent_by)
+            .collect();
+        self.new_pipelines = match self.new_pipelines {
+            NewPipelines::MustStart | NewPipelines::Start if self.are_expected() => NewPipelines::Start,
+            _ => NewPipelines::Wait,
+        };
         std::mem::take(&mut self.held).batches
     }
 
-    fn must_hold(&self, tasks: &Tasks) -> bool {
+    /// Keeps a connection's batch if it must wait, and otherwise returns it.
+    fn hold(&mut self, cx: &Context, deadline: Ticks, tasks: Tasks) -> Option<Tasks> {
         let is_own = |(_, earlier): &(Ticks, Tasks)| earlier.answers.same_channel(&tasks.answers);
-        tasks.in_flight.writes && self.held.batches.iter().rev().any(is_own)
-            || changes_of(tasks).any(|write| self.held.conflicts_with(write))
-            || self.may_be_resend(tasks)
+        let follows_held = tasks.in_flight.writes && self.held.batches.iter().rev().any(is_own)
+            || changes_of(&tasks).any(|write| self.held.conflicts_with(write));
+        let may_renew = writes_of(&tasks).any(|write| write.may_renew(&cx.store));
+        let holds_pipelines = self.new_pipelines == NewPipelines::Wait;
+        let must_wait = follows_held
+            || holds_pipelines && begins_pipeline(&tasks) && !may_renew
+            || self.may_be_resend(&tasks) && !self.unsent.contains(&tasks.in_flight.connection);
+        if !must_wait {
+            return Some(tasks);
+        }
+        self.held.add_keys(cx, &tasks);
+        self.held.push(deadline, tasks);
+        if holds_pipelines && (follows_held && may_renew || self.held.is_full(cx)) {
+            self.new_pipelines = NewPipelines::MustStart;
+        }
+        None
     }
 
     fn may_be_resend(&self, tasks: &Tasks) -> bool {
-        let is_abandoned = |write: &Write| self.abandoned.contains(&write.resend_hash());
-        changes_of(tasks).any(is_abandoned)
-            && (self.attempts.iter().any(|attempt| attempt.is_partial) || writes_of(tasks).all(is_abandoned))
+        changes_of(tasks).any(|write| self.abandoned.contains(&write.resend_hash())) && {
+            let hashes = BTreeSet::from_iter(writes_of(tasks).map(Write::resend_hash));
+            hashes.is_subset(&self.abandoned) || self.continues_partial(&hashes)
+        }
     }
 }
 
 impl Queue {
+    fn tasks(&self) -> impl Iterator<Item = &Tasks> {
+        self.batches.iter().map(|(_, tasks)| tasks)
+    }
+
+    fn remove(&mut self, is_selected: impl Fn(&Tasks) -> bool) -> Vec<Tasks> {
+        let removed = self.batches.extract_if(.., |(_, tasks)| is_selected(tasks));
+        let removed = Vec::from_iter(removed.map(|(_, tasks)| tasks));
+        for tasks in &removed {
+            self.requests -= tasks.requests.len();
+            self.bytes -= bytes_of(tasks);
+        }
+        if self.batches.is_empty() {
+            *self = Queue::default();
+        }
+        removed
+    }
+
     fn conflicts_with(&self, write: &Write) -> bool {
         self.spans_keys
             || !self.keys.is_empty()
                 && (write.spans_keys() || write.key_hashes().any(|key| self.keys.contains(&key)))
     }
 
-    fn push(&mut self, cx: &Context, deadline: Ticks, tasks: Tasks) {
+    /// Makes later writes to the keys of this batch wait.
+    fn add_keys(&mut self, cx: &Context, tasks: &Tasks) {
         // A rival's attempt to take a lock, which may be any script, must not delay the script that renews it.
         let is_known_to_write =
             |write: &&Write| !write.mutation().has_script() && !cx.store.predicts_noop(write);
-        for write in changes_of(&tasks).filter(is_known_to_write) {
+        for write in changes_of(tasks).filter(is_known_to_write) {
             self.keys.extend(write.key_hashes());
             self.spans_keys |= write.spans_keys();
         }
+    }
+
+    fn push(&mut self, deadline: Ticks, tasks: Tasks) {
         self.requests += tasks.requests.len();
         self.bytes += bytes_of(&tasks);
         self.batches.push((deadline, tasks));
@@ -182,13 +282,15 @@ impl<C> Replica<C> {
     /// Keeps the tasks if they must wait for an abandoned write, and otherwise returns them.
     #[cold]
     pub(super) fn hold_resend(&mut self, tasks: Tasks) -> Option<Tasks> {
-        // Blocked clients share one channel, and their pops are never resent as such.
-        if tasks.answers.same_channel(&self.blocked.answers()) || !self.resends.must_hold(&tasks) {
+        let deadline = self.reads.next_deadline(&self.cx);
+        if !tasks.answers.same_channel(&self.blocked.answers()) {
+            return self.resends.hold(&self.cx, deadline, tasks);
+        }
+        // The pop of a blocking command overwrites nothing, so it needs no order with other writes.
+        if !self.resends.may_be_resend(&tasks) {
             return Some(tasks);
         }
-        self.resends
-            .held
-            .push(&self.cx, self.reads.next_deadline(&self.cx), tasks);
+        self.resends.held.push(deadline, tasks);
         None
     }
 
@@ -196,27 +298,36 @@ impl<C> Replica<C> {
     /// must not cause an error, so a full queue ends all attempts.
     #[cold]
     pub(super) fn advance_resends(&mut self, host: &mut impl Host<CallId = C>) {
-        let is_full = self.resends.held.is_full(&self.cx) || self.pending() >= self.cx.options.max_pending;
+        let is_full = self.resends.new_pipelines == NewPipelines::Start
+            && self.resends.held.is_full(&self.cx)
+            || self.pending() >= self.cx.options.max_pending;
         let completed = match self.cx.waits_for_disk() && !is_full {
             true => self.own_writes.progress().completed,
             false => u64::MAX,
         };
         let overdue = self.cx.overdue();
-        if self
-            .resends
-            .attempts
-            .first()
-            .is_some_and(|oldest| oldest.end <= completed)
+        if self.resends.new_pipelines == NewPipelines::MustStart
+            || self
+                .resends
+                .attempts
+                .first()
+                .is_some_and(|oldest| oldest.end <= completed)
             || self
                 .resends
                 .first_deadline()
                 .is_some_and(|deadline| deadline <= overdue)
         {
+            reject_all(self.resends.remove_superseded(), &never_sent(&self.cx));
             for (deadline, tasks) in self.resends.release(completed) {
                 self.start_delayed(tasks, deadline, deadline <= overdue, host);
             }
         }
     }
+}
+
+/// A batch that begins with a read does not count, because that read needs no disk.
+fn begins_pipeline(tasks: &Tasks) -> bool {
+    !tasks.in_flight.writes && matches!(tasks.requests[..], [(_, Task::Write(_)), _, ..])
 }
 
 /// The writes of a batch, except renewals.

@@ -3,7 +3,8 @@
 use std::ops::Range;
 
 use super::Replica;
-use crate::kv::Reply;
+use super::resends::Client;
+use crate::kv::{Error, Reply};
 use crate::node::api::{Answers, Presence, Silence, Tasks, Withdrawal, abandoned_write};
 use crate::node::context::{Host, Local};
 use crate::node::requests::never_sent;
@@ -32,13 +33,32 @@ impl<C> Replica<C> {
             }
             Withdrawal::Resends => {}
         }
+        self.on_given_up(Client::connection(connection), withdrawal == Withdrawal::Resends);
+    }
+
+    /// Ends a client's wait with an error, or like a timeout. Returns whether the client was waiting.
+    pub(super) fn unblock(&mut self, client: u64, error: Option<Error>) -> bool {
+        let pop = self.blocked.pop_of(client).filter(|_| error.is_some());
+        let was_waiting = self.blocked.unblock(client, error);
+        if let Some((ticket, arrived_at)) = pop
+            && self.cx.now.ticks.since(arrived_at) > Silence::MIN_MS
+        {
+            let (answers, ticket) = (&self.blocked.answers(), Some(ticket));
+            self.on_given_up(Client { answers, ticket }, false);
+        }
+        was_waiting
+    }
+
+    fn on_given_up(&mut self, client: Client<'_>, is_partial: bool) {
         if self.cx.waits_for_disk() {
             let sent = self
                 .own_writes
-                .sent_by(is_its)
+                .sent_by(|local| client.is(self.tracked.caller_of(local), local.ticket))
                 .map(|sent| (sent.position, &*sent.write));
-            let is_partial = matches!(withdrawal, Withdrawal::Resends);
-            reject_all(self.resends.on_given_up(connection, is_partial, sent), &error);
+            reject_all(
+                self.resends.on_given_up(client, is_partial, sent),
+                &never_sent(&self.cx),
+            );
         }
     }
 

@@ -170,15 +170,12 @@ fn give_up(world: &mut World, id: u64, lines: &[&[&str]], wait_ms: u64) {
 }
 
 fn withdraw(world: &mut World, id: u64, answers: Answers) {
+    submit_task(world, id, Task::Withdraw(Withdrawal::Waiting), answers);
+}
+
+fn submit_task(world: &mut World, id: u64, task: Task, answers: Answers) {
     let (replica, effects) = world.nodes.get_mut(&id).unwrap();
-    replica.submit_tasks(
-        Tasks::new(
-            vec![(0, Task::Withdraw(Withdrawal::Waiting))],
-            answers,
-            Stamp::default(),
-        ),
-        effects,
-    );
+    replica.submit_tasks(Tasks::new(vec![(0, task)], answers, Stamp::default()), effects);
 }
 
 #[test]
@@ -265,23 +262,106 @@ fn no_resend_delays_a_renewal() {
     }
 }
 
+/// Sends a pipeline to node 1 on a new connection. `|` separates its batches, and `;` their commands.
+fn send_pipeline(world: &mut World, pipeline: &str) -> Answers {
+    let (answers, _) = mpsc::unbounded_channel();
+    for (n, batch) in pipeline.split('|').enumerate() {
+        let writes = batch
+            .split(';')
+            .map(|line| Write::new(kv::Mutation::parse(line.trim()), None).into());
+        let mut tasks = Tasks::new((0..).zip(writes).collect(), answers.clone(), Stamp::default());
+        tasks.in_flight.writes = n > 0;
+        tasks.in_flight.connection = world.now.ticks.0 as u32;
+        let (replica, effects) = world.nodes.get_mut(&1).unwrap();
+        replica.submit_tasks(tasks, effects);
+    }
+    answers
+}
+
 #[test]
-fn a_pipeline_that_shares_a_write_with_an_abandoned_one_renews_in_time() {
-    let mut world = patient(1);
-    call(&mut world, 1, command(&["SET", "lock", "mine", "PX", "4000"]));
-    world.paused_disks = vec![1];
-    give_up(&mut world, 1, &[&["INCR", "n"]], 2000);
-    let (answers, _inbox) = mpsc::unbounded_channel();
-    let (replica, effects) = world.nodes.get_mut(&1).unwrap();
-    let batch = vec![
-        (0, command(&["INCR", "n"])),
-        (1, command(&["PEXPIRE", "lock", "4000"])),
+fn a_pipeline_renews_in_time_beside_abandoned_ones() {
+    let pipelines = [
+        "INCR n; PEXPIRE lock 4000",
+        "PEXPIRE lock 4000; INCR n",
+        "INCR a; SET lock mine XX PX 4000",
+        "INCR a; INCR b | PEXPIRE lock 4000",
+        "INCR a; INCR n | INCR b | SET lock mine XX",
     ];
-    replica.submit_any(batch, answers, effects);
-    world.pass(3000);
-    world.paused_disks.clear();
-    world.pass(100);
-    assert_eq!(world.reply(1, get("lock")), value("mine"));
+    for pipeline in pipelines {
+        let mut world = patient(1);
+        call(&mut world, 1, command(&["SET", "lock", "mine", "PX", "4000"]));
+        world.paused_disks = vec![1];
+        let partial = send_pipeline(&mut world, "INCR other");
+        give_up(&mut world, 1, &[&["INCR", "n"]], 2000);
+        submit_task(&mut world, 1, Task::Withdraw(Withdrawal::Resends), partial);
+        send_pipeline(&mut world, pipeline);
+        world.pass(3000);
+        world.paused_disks.clear();
+        world.pass(100);
+        assert_eq!(world.reply(1, get("lock")), value("mine"), "{pipeline}");
+    }
+}
+
+#[test]
+fn a_pipeline_whose_start_preceded_the_pause_applies_twice() {
+    // The first client has appended "ab", and gives up on "c". So do the others, except the last.
+    let (whole, split) = (
+        "APPEND k a; APPEND k b; APPEND k c",
+        "APPEND k a; APPEND k b | APPEND k c",
+    );
+    let cases: [(&[&str], &str, &str); 5] = [
+        (&[whole], whole, "abcabc"),
+        (&[whole; 3], whole, "abcabc"),
+        (&[split; 3], whole, "abcabc"),
+        (&["APPEND k x; APPEND k c"], whole, "abcxcabc"),
+        (&["APPEND k a; APPEND k a"], whole, "abcaaabc"),
+    ];
+    for (attempts, last, expected) in cases {
+        let mut world = patient(1);
+        call(&mut world, 1, command(&["SET", "k", "ab"]));
+        world.paused_disks = vec![1];
+        for attempt in ["APPEND k c"].iter().chain(attempts) {
+            let answers = send_pipeline(&mut world, attempt);
+            world.pass(1500);
+            withdraw(&mut world, 1, answers);
+        }
+        send_pipeline(&mut world, last);
+        world.paused_disks.clear();
+        world.pass(100);
+        assert_eq!(world.reply(1, get("k")), value(expected), "{attempts:?}");
+    }
+}
+
+#[test]
+fn a_resent_blocking_move_takes_two_elements() {
+    for (nodes, id) in [(1, 1), (3, 2)] {
+        let mut world = patient(nodes);
+        call(
+            &mut world,
+            1,
+            command(&["RPUSH", "q", "f", "e", "d", "c", "b", "a"]),
+        );
+        world.pass(200);
+        world.paused_disks = (1..=nodes).collect();
+        let take = |client| command(&["BRPOPLPUSH", "q", "taken", "1"]).blocking(client);
+        for client in 0..4 {
+            let _attempt = submit(&mut world, id, take(client));
+            world.pass(1500);
+            let error = Some(kv::err("closing"));
+            submit_task(
+                &mut world,
+                id,
+                Task::Unblock { client, error },
+                mpsc::unbounded_channel().0,
+            );
+        }
+        let mut last = submit(&mut world, id, take(4));
+        world.pass(1500);
+        world.paused_disks.clear();
+        world.pass(500);
+        assert_eq!(answer(&mut last), Some(value("b")), "node {id}");
+        assert_eq!(call(&mut world, 1, command(&["LLEN", "q"])), Reply::Integer(4));
+    }
 }
 
 #[test]

@@ -264,6 +264,12 @@ impl Blocked {
         id.is_some_and(|id| self.interrupt(id, error.map_or_else(Reply::null_array, Reply::Error)))
     }
 
+    /// The ticket of the client's pop in flight, and when its command arrived.
+    pub fn pop_of(&self, client: u64) -> Option<(u64, Ticks)> {
+        let (id, waiter) = self.waiters.get_key_value(self.by_client.get(&client)?)?;
+        (waiter.phase == Phase::Popping).then_some((*id, waiter.arrived_at))
+    }
+
     /// Ends all waits, because this node would not see an element arrive.
     pub fn fail_all(&mut self, error: &Reply) {
         for id in self.waiters.keys().copied().collect::<Vec<_>>() {
