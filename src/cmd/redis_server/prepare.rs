@@ -1,8 +1,9 @@
 //! Decides whether the data directory or Redis's files are current, and replaces the former with the latter.
 //!
 //! A load never deletes Redis's files or a data directory. It writes a snapshot and the record into a
-//! staging directory, renames the old data directory, and then gives its name to the new one. After a kill before that
-//! last step, the next start comes to the same decision and loads again.
+//! staging directory, renames the old data directory, and then gives its name to the new one. After a kill before the
+//! old one is renamed, the next start comes to the same decision and loads again. After a later kill, it takes the new
+//! one, because a second load would find no users and settings to inherit.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -62,6 +63,10 @@ fn is_used(data_dir: &Path) -> bool {
 /// Returns the state of the data directory if it has loaded Redis's files.
 fn run(flags: &Flags, settings: &Settings) -> Result<Option<Store>> {
     let data_dir = &settings.config.node.data_dir;
+    if staged(data_dir).exists() {
+        let _lock = lock(&flags.persistence.dir)?;
+        resume_install(data_dir)?;
+    }
     let pending = restore::pending(settings);
     if pending.exists() {
         let context = || {
@@ -284,6 +289,11 @@ fn staging(data_dir: &Path) -> PathBuf {
     data_dir.with_extension("loading")
 }
 
+/// The name of the staging directory once it is complete.
+fn staged(data_dir: &Path) -> PathBuf {
+    data_dir.with_extension("loading-done")
+}
+
 /// Loads the files into the staging directory. `adopts` says whether the settings in them apply.
 fn stage(
     source: &Source,
@@ -312,6 +322,7 @@ fn stage(
 
 /// Makes the staging directory the data directory.
 fn install(store: &Store, data_dir: &Path) -> Result<()> {
+    rename(&staging(data_dir), &staged(data_dir))?;
     if volume::list(data_dir).next().is_some() {
         let old = unused_name(data_dir, "replaced")?;
         ensure_stopped(data_dir)?;
@@ -323,9 +334,20 @@ fn install(store: &Store, data_dir: &Path) -> Result<()> {
             old.display()
         ));
     }
-    rename(&staging(data_dir), data_dir)?;
+    rename(&staged(data_dir), data_dir)?;
     warn(format_args!("loaded {}", keys(store.len() as u64)));
     Ok(())
+}
+
+/// Completes an interrupted [`install`] that has renamed the old data directory, and otherwise cancels it.
+fn resume_install(data_dir: &Path) -> Result<()> {
+    if volume::list(data_dir).next().is_none() {
+        return rename(&staged(data_dir), data_dir);
+    }
+    // A directory that is partly removed must not have the name of a complete one.
+    remove(&staging(data_dir))?;
+    rename(&staged(data_dir), &staging(data_dir))?;
+    remove(&staging(data_dir))
 }
 
 fn unused_name(data_dir: &Path, kind: &str) -> Result<PathBuf> {

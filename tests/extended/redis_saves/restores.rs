@@ -83,6 +83,23 @@ fn a_restore_of_the_latest_save_keeps_the_users_and_all_that_it_replaces() {
 }
 
 #[test]
+fn a_restore_that_is_killed_between_its_renames_keeps_the_users() {
+    for has_renamed_the_old_directory in [false, true] {
+        let volume = unsaved(Volume::new(&[]));
+        volume.request_restore(&volume.path("dump.rdb")).unwrap();
+        let staged = volume.path("raftline.loading-done");
+        match has_renamed_the_old_directory {
+            true => fs::rename(volume.path("raftline"), &staged).unwrap(),
+            false => fs::create_dir_all(staged.join("log")).unwrap(),
+        }
+        let mut node = volume.start(&raftline());
+        assert_eq!(node.value(), "saved");
+        assert_eq!(node.run("AUTH app secret"), Reply::ok());
+        assert!(!staged.exists());
+    }
+}
+
+#[test]
 fn a_dump_beside_the_file_of_redis_6_is_reported_and_can_be_restored() {
     let Some(redis) = Product::Redis62.program() else {
         return;
