@@ -9,8 +9,9 @@
 //! otherwise overwrite. Whole batches wait, before their writes get positions, so the node's order is not affected.
 //!
 //! A resent pipeline can begin with writes that were committed before the stall, of which the node keeps no record. So
-//! a new pipeline is held too, as long as that delays no renewal. If its client gives up, it is dropped only when a
-//! client that still waits has sent all of it again.
+//! a new pipeline is held too, as a *candidate*. So is what a client leaves in the queue when it gives up. A candidate
+//! is dropped only if its client has given up and another has sent all of it again. No write to its keys overtakes it:
+//! if that write may be a renewal, all candidates start.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,23 +30,13 @@ pub(super) struct Resends {
     attempts: Vec<Attempt>,
     /// The writes of all attempts.
     abandoned: BTreeSet<u64>,
-    /// The `unsent_by` of all attempts.
-    unsent: BTreeSet<u32>,
+    /// The numbers of the connections that have given up, and have left candidates.
+    given_up: BTreeSet<u32>,
     /// The latest end of an attempt.
     end: u64,
     held: Queue,
-    new_pipelines: NewPipelines,
-}
-
-/// What happens to the pipelines that are no known resends.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum NewPipelines {
-    #[default]
-    Wait,
-    /// A renewal may be waiting for them, or they have filled the queue.
-    MustStart,
-    /// Until all attempts are over.
-    Start,
+    /// Set while released batches are submitted again. None of them becomes a candidate.
+    is_releasing: bool,
 }
 
 /// The origin of a request. Blocked clients share one channel, and differ in their tickets.
@@ -93,9 +84,32 @@ struct Queue {
     batches: Vec<(Ticks, Tasks)>,
     requests: usize,
     bytes: usize,
-    /// The hashes of the keys that the batches write, unless they may write any.
-    keys: BTreeSet<u64>,
-    spans_keys: bool,
+    /// What the batches are known to write.
+    keys: Keys,
+    /// All that the candidates name, if there are any.
+    candidate_keys: Option<Keys>,
+    must_start_candidates: bool,
+}
+
+#[derive(Debug, Default)]
+struct Keys {
+    hashes: BTreeSet<u64>,
+    has_all: bool,
+}
+
+impl Keys {
+    fn add<'a>(&mut self, writes: impl Iterator<Item = &'a Write>) {
+        for write in writes {
+            self.hashes.extend(write.key_hashes());
+            self.has_all |= write.spans_keys();
+        }
+    }
+
+    fn overlap(&self, write: &Write) -> bool {
+        self.has_all
+            || !self.hashes.is_empty()
+                && (write.spans_keys() || write.key_hashes().any(|key| self.hashes.contains(&key)))
+    }
 }
 
 impl Resends {
@@ -132,6 +146,14 @@ impl Resends {
         if hashes.is_subset(&self.abandoned) || self.continues_partial(&hashes) {
             (dropped, hashes) = (self.held.remove(|tasks| client.has_sent(tasks)), BTreeSet::new());
         }
+        let batches = self.held.batches.iter().map(|(_, tasks)| tasks);
+        for tasks in batches.filter(|tasks| client.has_sent(tasks)) {
+            let keys = self.held.candidate_keys.get_or_insert_default();
+            keys.add(writes_of(tasks));
+            // The keys of a script are unknown.
+            self.held.must_start_candidates |= writes_of(tasks).any(|write| write.mutation().has_script());
+            self.given_up.extend(unsent_by);
+        }
         for (position, write) in sent {
             unsent_by = None;
             hashes.insert(write.resend_hash());
@@ -139,7 +161,6 @@ impl Resends {
         }
         if !hashes.is_empty() {
             self.abandoned.extend(&hashes);
-            self.unsent.extend(unsent_by);
             self.attempts.push(Attempt {
                 hashes,
                 is_partial,
@@ -159,20 +180,34 @@ impl Resends {
 
     /// Removes the unsent attempts that other clients have sent again, and returns their batches.
     fn remove_superseded(&mut self) -> Vec<Tasks> {
-        // How often each attempt has each write. All other clients count together, under `None`.
-        let mut counts = BTreeMap::<Option<u32>, BTreeMap<u64, usize>>::new();
+        let mut writes = BTreeMap::<u32, Vec<u64>>::new();
         for tasks in self.held.tasks() {
-            let own = counts
-                .entry(self.unsent.get(&tasks.in_flight.connection).copied())
-                .or_default();
-            writes_of(tasks).for_each(|write| *own.entry(write.resend_hash()).or_default() += 1);
+            writes
+                .entry(tasks.in_flight.connection)
+                .or_default()
+                .extend(writes_of(tasks).map(Write::resend_hash));
         }
-        let others = counts.remove(&None).unwrap_or_default();
-        counts.retain(|_, own| own.iter().all(|(hash, count)| others.get(hash) >= Some(count)));
-        self.attempts
-            .retain(|attempt| !counts.contains_key(&attempt.unsent_by));
+        let waiting = writes
+            .iter()
+            .filter(|(connection, _)| !self.given_up.contains(connection));
+        let waiting = BTreeSet::from_iter(waiting.map(|(_, hashes)| hashes));
+        let is_resent = |own: &Vec<u64>| {
+            waiting
+                .range::<Vec<u64>, _>(own..)
+                .next()
+                .is_some_and(|other| other.starts_with(own))
+        };
+        let superseded = self.attempts.extract_if(.., |attempt| {
+            let connection = attempt
+                .unsent_by
+                .filter(|connection| self.given_up.contains(connection));
+            connection
+                .and_then(|connection| writes.get(&connection))
+                .is_some_and(is_resent)
+        });
+        let connections = BTreeSet::from_iter(superseded.filter_map(|attempt| attempt.unsent_by));
         self.held
-            .remove(|tasks| counts.contains_key(&Some(tasks.in_flight.connection)))
+            .remove(|tasks| connections.contains(&tasks.in_flight.connection))
     }
 
     /// Removes the batches of a connection.
@@ -189,36 +224,39 @@ impl Resends {
             .flat_map(|attempt| &attempt.hashes)
             .copied()
             .collect();
-        self.unsent = self
-            .attempts
-            .iter()
-            .filter_map(|attempt| attempt.unsent_by)
-            .collect();
-        self.new_pipelines = match self.new_pipelines {
-            NewPipelines::MustStart | NewPipelines::Start if self.are_expected() => NewPipelines::Start,
-            _ => NewPipelines::Wait,
-        };
         std::mem::take(&mut self.held).batches
     }
 
     /// Keeps a connection's batch if it must wait, and otherwise returns it.
     fn hold(&mut self, cx: &Context, deadline: Ticks, tasks: Tasks) -> Option<Tasks> {
         let is_own = |(_, earlier): &(Ticks, Tasks)| earlier.answers.same_channel(&tasks.answers);
-        let follows_held = tasks.in_flight.writes && self.held.batches.iter().rev().any(is_own)
-            || changes_of(&tasks).any(|write| self.held.conflicts_with(write));
+        let follows_own = tasks.in_flight.writes && self.held.batches.iter().rev().any(is_own);
+        if !follows_own && self.given_up.contains(&tasks.in_flight.connection) {
+            return Some(tasks);
+        }
+        let is_resend = self.may_be_resend(&tasks);
         let may_renew = writes_of(&tasks).any(|write| write.may_renew(&cx.store));
-        let holds_pipelines = self.new_pipelines == NewPipelines::Wait;
-        let must_wait = follows_held
-            || holds_pipelines && begins_pipeline(&tasks) && !may_renew
-            || self.may_be_resend(&tasks) && !self.unsent.contains(&tasks.in_flight.connection);
+        let may_be_candidate = !is_resend && !self.is_releasing;
+        let must_wait = is_resend
+            || follows_own
+            || self.held.must_precede(&tasks)
+            || may_be_candidate && begins_pipeline(&tasks) && !may_renew;
         if !must_wait {
             return Some(tasks);
         }
-        self.held.add_keys(cx, &tasks);
-        self.held.push(deadline, tasks);
-        if holds_pipelines && (follows_held && may_renew || self.held.is_full(cx)) {
-            self.new_pipelines = NewPipelines::MustStart;
+        // A rival's attempt to take a lock, which may be any script, must not delay the script that renews it.
+        let is_known_to_write =
+            |write: &&Write| !write.mutation().has_script() && !cx.store.predicts_noop(write);
+        self.held.keys.add(changes_of(&tasks).filter(is_known_to_write));
+        if may_be_candidate {
+            self.held.must_start_candidates |= may_renew && self.held.candidate_keys.is_some();
+            self.held
+                .candidate_keys
+                .get_or_insert_default()
+                .add(writes_of(&tasks));
         }
+        self.held.push(deadline, tasks);
+        self.held.must_start_candidates |= self.held.candidate_keys.is_some() && self.held.is_full(cx);
         None
     }
 
@@ -248,21 +286,14 @@ impl Queue {
         removed
     }
 
-    fn conflicts_with(&self, write: &Write) -> bool {
-        self.spans_keys
-            || !self.keys.is_empty()
-                && (write.spans_keys() || write.key_hashes().any(|key| self.keys.contains(&key)))
-    }
-
-    /// Makes later writes to the keys of this batch wait.
-    fn add_keys(&mut self, cx: &Context, tasks: &Tasks) {
-        // A rival's attempt to take a lock, which may be any script, must not delay the script that renews it.
-        let is_known_to_write =
-            |write: &&Write| !write.mutation().has_script() && !cx.store.predicts_noop(write);
-        for write in changes_of(tasks).filter(is_known_to_write) {
-            self.keys.extend(write.key_hashes());
-            self.spans_keys |= write.spans_keys();
-        }
+    /// Whether a held write could undo one of this batch. A renewal takes its batch past a resend, whose client still
+    /// waits, so that either order is valid.
+    fn must_precede(&self, tasks: &Tasks) -> bool {
+        let may_touch =
+            |keys: &Keys| writes_of(tasks).any(|write| write.mutation().has_script() || keys.overlap(write));
+        self.candidate_keys.as_ref().is_some_and(may_touch)
+            || !writes_of(tasks).any(Write::is_renewal)
+                && writes_of(tasks).any(|write| self.keys.overlap(write))
     }
 
     fn push(&mut self, deadline: Ticks, tasks: Tasks) {
@@ -298,15 +329,14 @@ impl<C> Replica<C> {
     /// must not cause an error, so a full queue ends all attempts.
     #[cold]
     pub(super) fn advance_resends(&mut self, host: &mut impl Host<CallId = C>) {
-        let is_full = self.resends.new_pipelines == NewPipelines::Start
-            && self.resends.held.is_full(&self.cx)
+        let is_full = self.resends.held.candidate_keys.is_none() && self.resends.held.is_full(&self.cx)
             || self.pending() >= self.cx.options.max_pending;
         let completed = match self.cx.waits_for_disk() && !is_full {
             true => self.own_writes.progress().completed,
             false => u64::MAX,
         };
         let overdue = self.cx.overdue();
-        if self.resends.new_pipelines == NewPipelines::MustStart
+        if self.resends.held.must_start_candidates
             || self
                 .resends
                 .attempts
@@ -318,9 +348,12 @@ impl<C> Replica<C> {
                 .is_some_and(|deadline| deadline <= overdue)
         {
             reject_all(self.resends.remove_superseded(), &never_sent(&self.cx));
+            self.resends.is_releasing = true;
             for (deadline, tasks) in self.resends.release(completed) {
                 self.start_delayed(tasks, deadline, deadline <= overdue, host);
             }
+            self.resends.is_releasing = false;
+            self.resends.given_up.clear();
         }
     }
 }

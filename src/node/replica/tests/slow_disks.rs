@@ -283,9 +283,10 @@ fn a_pipeline_renews_in_time_beside_abandoned_ones() {
     let pipelines = [
         "INCR n; PEXPIRE lock 4000",
         "PEXPIRE lock 4000; INCR n",
+        "INCRBY n 2; PEXPIRE lock 4000",
         "INCR a; SET lock mine XX PX 4000",
         "INCR a; INCR b | PEXPIRE lock 4000",
-        "INCR a; INCR n | INCR b | SET lock mine XX",
+        "INCR a; INCR b | INCR c | SET lock mine XX",
     ];
     for pipeline in pipelines {
         let mut world = patient(1);
@@ -294,6 +295,7 @@ fn a_pipeline_renews_in_time_beside_abandoned_ones() {
         let partial = send_pipeline(&mut world, "INCR other");
         give_up(&mut world, 1, &[&["INCR", "n"]], 2000);
         submit_task(&mut world, 1, Task::Withdraw(Withdrawal::Resends), partial);
+        let _resend = submit(&mut world, 1, command(&["INCR", "n"]));
         send_pipeline(&mut world, pipeline);
         world.pass(3000);
         world.paused_disks.clear();
@@ -329,6 +331,42 @@ fn a_pipeline_whose_start_preceded_the_pause_applies_twice() {
         world.paused_disks.clear();
         world.pass(100);
         assert_eq!(world.reply(1, get("k")), value(expected), "{attempts:?}");
+    }
+}
+
+#[test]
+fn a_held_pipeline_is_neither_overtaken_nor_dropped_without_a_resend() {
+    let cases: [(&str, &[&str], &[&str], Reply); 5] = [
+        ("DEL k; INCR a", &["SET k new"], &["GET", "k"], value("new")),
+        ("INCR n | DEL k", &["SET k new"], &["GET", "k"], value("new")),
+        (
+            "SREM s m; INCR a",
+            &["SADD s m"],
+            &["SCARD", "s"],
+            Reply::Integer(1),
+        ),
+        (
+            "SET k v; INCR a",
+            &["EXPIRE k 100"],
+            &["PERSIST", "k"],
+            Reply::Integer(1),
+        ),
+        ("INCR a; INCR b", &["INCR a", "INCR b"], &["GET", "a"], value("2")),
+    ];
+    for (given_up, later, check, expected) in cases {
+        let mut world = patient(1);
+        world.paused_disks = vec![1];
+        give_up(&mut world, 1, &[&["INCR", "n"]], 1500);
+        let answers = send_pipeline(&mut world, given_up);
+        world.pass(1500);
+        withdraw(&mut world, 1, answers);
+        for line in later {
+            send_pipeline(&mut world, line);
+            world.pass(100);
+        }
+        world.paused_disks.clear();
+        world.pass(100);
+        assert_eq!(call(&mut world, 1, command(check)), expected, "{given_up}");
     }
 }
 
