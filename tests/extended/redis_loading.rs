@@ -332,7 +332,7 @@ fn a_changed_dump_replaces_only_data_that_was_saved() {
     assert_eq!(volume.serve("").run("GET 0"), "unsaved");
     volume.assert_logged("raftline.replaced-*; delete");
 
-    // This is also what a kill between the two renames leaves.
+    // This is also what 0.1.6 leaves if it is killed between its two renames.
     restore(&rdb(1, "third"));
     fs::rename(volume.path("raftline"), volume.path("raftline.loading")).unwrap();
     assert_eq!(volume.serve("").run("GET 0"), "third");

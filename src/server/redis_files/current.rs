@@ -14,7 +14,7 @@ use crate::config::{Config, Extensions, Persistence};
 use crate::kv::{ExpireDue, LogEntry, Store};
 use crate::node::read_snapshot;
 use crate::raft::{Entry, Payload};
-use crate::storage::{has_snapshot_beyond_log, open_frozen};
+use crate::storage::{has_snapshot_beyond_log, open_backup, open_frozen, seed_in};
 
 /// Completes a message about a dump that the node has not loaded.
 pub(crate) const RESTORE_REMEDY: &str = "stop the node, and run `redis-server --restore FILE`";
@@ -244,6 +244,15 @@ struct Stopped {
 
 impl Stopped {
     fn read(data_dir: &Path, digest: Option<u64>) -> Result<Stopped> {
+        // A start that is killed just after a load leaves only a snapshot.
+        if let Some(seed) = seed_in(data_dir) {
+            let store = read_snapshot(open_backup(&seed)?)?;
+            return Ok(Stopped {
+                has_digest: Some(store.data_digest()) == digest,
+                store,
+                members: 1,
+            });
+        }
         let (storage, recovered) = open_frozen(data_dir)?;
         let snapshot = recovered.snapshot.as_ref();
         let mut members = snapshot.map_or(1, |snapshot| snapshot.header().membership.addresses.len());

@@ -1,6 +1,7 @@
 //! `redis-server --restore`, which neither Redis nor an earlier release has, and the messages that lead to it.
 
 use std::fs;
+use std::process::Command;
 
 use support::client::Reply;
 use support::datasets::Product;
@@ -84,18 +85,24 @@ fn a_restore_of_the_latest_save_keeps_the_users_and_all_that_it_replaces() {
 
 #[test]
 fn a_restore_that_is_killed_between_its_renames_keeps_the_users() {
-    for has_renamed_the_old_directory in [false, true] {
+    let staged = "raftline.loading-done";
+    for (old, new) in [
+        ("raftline", staged),
+        ("raftline.replaced-1", staged),
+        ("raftline.replaced-1", "raftline"),
+    ] {
         let volume = unsaved(Volume::new(&[]));
         volume.request_restore(&volume.path("dump.rdb")).unwrap();
-        let staged = volume.path("raftline.loading-done");
-        match has_renamed_the_old_directory {
-            true => fs::rename(volume.path("raftline"), &staged).unwrap(),
-            false => fs::create_dir_all(staged.join("log")).unwrap(),
-        }
+        fs::rename(volume.path("raftline"), volume.path(old)).unwrap();
+        // Like a load, this writes a directory with only a snapshot.
+        let mut seed = Command::new(raftline());
+        seed.arg("restore").arg(volume.path(old));
+        seed.arg("--data-dir").arg(volume.path(new));
+        assert!(seed.output().unwrap().status.success());
         let mut node = volume.start(&raftline());
         assert_eq!(node.value(), "saved");
         assert_eq!(node.run("AUTH app secret"), Reply::ok());
-        assert!(!staged.exists());
+        assert!(!volume.path(staged).exists());
     }
 }
 
