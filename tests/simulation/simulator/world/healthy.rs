@@ -34,6 +34,10 @@ impl World {
         }
         self.await_ready_members();
         self.agree();
+        // A client that leaves during its wait can undo an offer, so those of the last phase must be gone first.
+        self.groups
+            .awaited()
+            .for_each(|pending| pending.connection.close());
         self.settle_pops();
         self.say(Mark::World, |_| "the cluster is healthy".into());
         let (term, returns) = (self.newest_term(), self.readers.returns.count());

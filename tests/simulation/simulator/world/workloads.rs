@@ -42,9 +42,6 @@ impl World {
             self.restart_histories(level >= FeatureLevel::V3);
         }
         if level >= FeatureLevel::V3 {
-            self.groups
-                .awaited()
-                .for_each(|pending| pending.connection.close());
             self.groups = Groups::new(!self.seed, true);
             for db in self.jobs.databases.iter().chain(&[0]) {
                 self.delete_keys("q/", *db);
