@@ -119,7 +119,11 @@ fn send_failing_requests(client: &mut Client) {
     }
     // The follower has about enough memory to receive it, so either limit may be the one that rejects it.
     let reply = client.call(&format!("SET large {}", "v".repeat(40 << 20)));
-    assert_eq!(reply.unwrap().code(), Some("OOM"));
+    let reply = format!("{:?}", reply.unwrap());
+    assert!(
+        reply.contains("limits.max_resident_memory") || reply.contains("used memory > 'maxmemory'"),
+        "{reply:.200}"
+    );
 }
 
 #[test]
