@@ -137,7 +137,7 @@ fn under_maxmemory_a_failed_request_evicts_no_key_at_all() {
     assert_eq!(client.call("SETRANGE k 8000000 v").unwrap().code(), Some("OOM"));
     assert!(before > 0);
     assert_eq!(settled_evictions(&mut client), before);
-    assert_all_fit(&cluster);
+    cluster.assert_all_run();
 }
 
 #[test]
