@@ -280,7 +280,7 @@ pub struct Node {
     pub is_retired: bool,
     election_timeout_ms: u64,
     pub promises_lease: bool,
-    snapshot_log_bytes: u64,
+    pub snapshot_log_bytes: u64,
     clock: Clock,
     /// The error of its wall clock.
     pub wall_offset_ms: i64,

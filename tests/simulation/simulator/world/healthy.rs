@@ -22,6 +22,9 @@ pub(super) const BOUNDS: Bounds = Bounds {
 /// Longer than the time after which an unconfirmed pop returns.
 const DURATION_US: u64 = 8000 * MS;
 
+/// With a shorter interval, a node whose cache fills its memory is always writing a snapshot, and cannot append.
+const FULL_NODE_SNAPSHOT_LOG_BYTES: u64 = 30_000;
+
 impl World {
     pub(super) fn check_healthy(&mut self, report: &mut Report) {
         self.stabilize_network();
@@ -63,7 +66,15 @@ impl World {
         self.setup.max_pending == FEW_PENDING
             || self.setup.is_tight
             || self.setup.max_log_bytes < usize::MAX
+            || self.setup.snapshot_log_bytes < self.least_snapshot_log_bytes()
             || self.members().iter().any(is_preferred)
+    }
+
+    fn least_snapshot_log_bytes(&self) -> u64 {
+        match self.setup.resident_limit_bytes {
+            0 => 0,
+            _ => FULL_NODE_SNAPSHOT_LOG_BYTES,
+        }
     }
 
     fn restart_with_default_limits(&mut self) {
@@ -72,9 +83,11 @@ impl World {
         });
         (self.setup.max_pending, self.setup.is_tight) = (Setup::as_released().max_pending, false);
         self.setup.max_log_bytes = usize::MAX;
+        let least_bytes = self.least_snapshot_log_bytes();
         for id in self.members() {
             self.end(id, End::Killed);
-            self.node(id).priority = 0;
+            let node = self.node(id);
+            (node.priority, node.snapshot_log_bytes) = (0, node.snapshot_log_bytes.max(least_bytes));
             self.at(self.now + 10 * MS, Event::Start(id));
         }
     }

@@ -289,6 +289,8 @@ impl World {
                         "queues: request {number} still waits, with {left:?} queued"
                     );
                     pending.connection.close();
+                    // Several cancellations at once would fill a small `max_pending`, and the next read would fail.
+                    self.run_until(self.now + MS);
                     Some(Reply::Nil)
                 }
             };
