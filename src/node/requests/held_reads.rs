@@ -10,14 +10,19 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use super::read_queue::{Read, ReadKind};
-use crate::kv::{Extent, Reply, Target, Write};
+use crate::kv::{Extent, FeatureLevel, Reply, Target, Write};
 use crate::node::context::Context;
 use crate::raft::Ticks;
 
 /// No read may find a key whose deadline is at or before this log time. A write that follows the read would not
 /// find it, and could create it again without its TTL.
+///
+/// A leader that runs 0.1.0 does not report its time, and this node's estimate may be seconds ahead of it.
 #[inline]
 fn due_ms(cx: &Context) -> u64 {
+    if cx.store.level() == FeatureLevel::BASE && cx.raft.leader().is_some_and(|id| cx.peers.is_legacy(id)) {
+        return cx.store.time_ms();
+    }
     cx.time_ms()
 }
 

@@ -315,3 +315,19 @@ fn at_level_1_time_steps_forward_only_while_nothing_can_expire() {
     world.pass(1100);
     world.assert_cluster_time(HOUR_MS);
 }
+
+#[test]
+fn a_follower_whose_time_is_ahead_of_a_legacy_leader_delays_no_read() {
+    let mut world = World::new(3, |_| {});
+    world.legacy = vec![2, 3];
+    world.restart_all();
+    world.transfer_to(2);
+    world.lock(2);
+    world.pass(200);
+    let cx = &mut world.nodes.get_mut(&1).unwrap().0.cx;
+    cx.clock
+        .establish(cx.store.next_key_expiry().unwrap() + 1, cx.now.ticks);
+    let mut inbox = scripts::submit(&mut world, 1, scripts::command(&["EXISTS", "lock"]));
+    world.pass(20);
+    assert_eq!(answer(&mut inbox), Some(Reply::Integer(1)));
+}
