@@ -25,10 +25,10 @@ impl<C> Replica<C> {
     }
 
     /// Whether a connection may have reads and writes in flight together. This needs feature level 2. It is also false
-    /// until the node has caught up with the current term, because a snapshot would fail such reads.
+    /// until the node has caught up after a start or an election, because a snapshot would fail such reads.
     #[doc(hidden)]
     pub fn orders_pipelines(&self) -> bool {
-        self.own_writes.is_active() && self.cx.has_applied_in_term()
+        self.own_writes.is_active() && self.cx.has_applied_in_term() && !self.reads.freshness().is_first()
     }
 
     pub(in crate::node) fn submit_tasks(&mut self, submission: Tasks, host: &mut impl Host<CallId = C>) {
