@@ -243,7 +243,7 @@ async fn check_suspect<S: AsyncRead + Unpin>(cx: &mut Context<'_>, stream: &mut 
         submit::on_closed(cx);
         check::decide_on_closed(cx).await;
     }
-    cx.clock.on_written();
+    cx.clock.on_checked(cx.service);
 }
 
 enum Received {

@@ -98,6 +98,14 @@ impl Clock {
         now
     }
 
+    /// Counts the wait for a client's close towards the timeout, unless that alone would fail its requests.
+    pub(crate) fn on_checked(&mut self, service: &Service) {
+        let (since, now) = (self.now, self.tick());
+        if !self.is_failing && self.is_late(service) {
+            self.last_progress += now - since;
+        }
+    }
+
     /// The start of the buffered requests' timeout.
     pub(crate) fn last_progress(&self) -> Instant {
         self.last_progress
