@@ -70,6 +70,7 @@ pub mod node;
 
 pub mod admin;
 pub mod client;
+mod proxy;
 
 pub mod config;
 

@@ -173,7 +173,7 @@ impl Systemd {
         }
     }
 
-    fn ready(&self, status: &str) {
+    pub(crate) fn ready(&self, status: &str) {
         if !self.is_ready.swap(true, Ordering::Relaxed) {
             tracing::info!(status, "ready");
         }

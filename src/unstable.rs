@@ -15,6 +15,7 @@ pub use crate::net::send_queue::SendQueue;
 use crate::node::engine::Start;
 pub use crate::node::engine::{Done, Engine, EngineHost, Exit, Inputs, JoinInput};
 use crate::node::{Joining, Limit, MachineOptions, Node, Now, Queue, Replica, Settings, Summary};
+pub use crate::proxy::{Close, Discovery, Leader, LinkError, Outage, Relay, Step};
 use crate::raft::{NodeId, Raft, Ticks};
 use crate::storage::{HistoryExtent, Point};
 use crate::transport::{CallId, Event, Notice};

@@ -154,6 +154,14 @@ impl Metrics {
         text::encode_eof(&mut page)?;
         Ok(page)
     }
+
+    /// The page of a process that runs no node, in Prometheus's plain format.
+    pub(crate) fn page_without_node(&self) -> Result<String, fmt::Error> {
+        let mut page = String::new();
+        text::encode_registry(&mut page, &self.registry)?;
+        text::encode_registry(&mut page, &self.standard)?;
+        Ok(in_plain_text(&page))
+    }
 }
 
 /// Converts a page to the text format 0.0.4, which names a counter like its sample and has no info type.

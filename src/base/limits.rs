@@ -61,6 +61,18 @@ pub(crate) const ASSUMED_REPLY_BYTES: usize = LARGE_BYTES / 2;
 /// The input that is buffered for a client that sends a whole pipeline before it reads.
 pub(crate) const READ_AHEAD_MAX_BYTES: usize = 64 << 20;
 
+/// The replies that a node keeps for the clients of proxies, and likewise the messages.
+pub(crate) const JOURNAL_MAX_BYTES: usize = 16 << 20;
+
+/// The longest reply that survives a failover behind a proxy.
+pub(crate) const RECORD_MAX_BYTES: usize = 1 << 20;
+
+/// The largest state of a client that a proxy keeps, such as its subscriptions.
+pub(crate) const PROXY_STATE_MAX_BYTES: usize = 32 << 20;
+
+/// How long a proxy lets a client wait for a leader.
+pub(crate) const PROXY_PATIENCE_MS: u64 = 15_000;
+
 /// The maximum size of the writes that wait to reach the leader.
 pub const PARKED_MAX_BYTES: usize = 2 * VALUE_MAX_BYTES;
 

@@ -16,6 +16,7 @@ mod inspect;
 mod lock;
 mod offline;
 mod progress;
+mod proxy;
 mod ready;
 mod redis_server;
 mod remote;
@@ -85,6 +86,8 @@ enum Command {
     /// Run one node of a dev cluster (used by dev)
     #[command(hide = true)]
     DevNode(serve::Arguments),
+    /// Hide failovers from the applications on this machine
+    Proxy(proxy::Arguments),
     /// Send commands to a cluster from the command line, a script or a prompt
     Cli(cli::Arguments),
     /// Show the health of a cluster and its members
@@ -212,6 +215,7 @@ fn run_subcommand(arguments: &[OsString]) -> Result<(), Failure> {
         Command::Serve(arguments) => serve::run(&arguments, false),
         Command::DevNode(arguments) => serve::run(&arguments, true),
         Command::Dev(arguments) => dev::run(arguments),
+        Command::Proxy(arguments) => proxy::run(&arguments),
         Command::Cli(arguments) => cli::run(arguments),
         Command::Status(arguments) => status::run(&arguments),
         Command::Ready(arguments) => ready::run(&arguments),

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use crate::base::fuzzing::parts;
 
 use super::{
-    EntryEncoder, LogEntry, OriginTag, Restore, Store, decode_command, decode_reply, encode_command,
-    encode_reply,
+    EntryEncoder, LogEntry, LoggedNote, OriginTag, Restore, Store, decode_command, decode_reply,
+    encode_command, encode_reply,
 };
 
 pub use super::rdb::fuzzing::payloads;
@@ -31,7 +31,10 @@ pub fn entries(data: &[u8]) {
                 }
                 None => entry.encode(time_ms),
             };
-            assert_eq!(encoded, bytes, "two encodings of one entry");
+            match LogEntry::note_of(&bytes) {
+                Some((_, note)) => drop(LoggedNote::decode(note)),
+                None => assert_eq!(encoded, bytes, "two encodings of one entry"),
+            }
             let reply = store.apply_entry(store.applied() + 1, time_ms, &entry);
             assert_eq!(decode_reply(encode_reply(&reply)), Ok(reply));
         }

@@ -86,6 +86,7 @@ pub(crate) use apply::deleted::ids::{IdRole, ReusedIds};
 pub(crate) use apply::deleted::namesakes::Namesakes;
 pub(crate) use apply::deleted::since::{DeletedKey, Fate};
 pub(crate) use apply::encoding::entry::OriginTag;
+pub(crate) use apply::encoding::note::{CarriedRead, LinkId, LoggedNote, Note, NotedRequest};
 pub(crate) use apply::impact::{Impact, TrialBudget};
 pub(crate) use apply::load::Loader;
 pub(crate) use apply::pace::Pace;

@@ -139,7 +139,7 @@ pub(super) fn no_address() -> io::Error {
 #[derive(Debug)]
 pub(crate) struct Endpoint<'a> {
     pub(crate) name: &'a str,
-    pub(super) addresses: Vec<SocketAddr>,
+    pub(crate) addresses: Vec<SocketAddr>,
     /// Why these are the addresses of an earlier lookup.
     lookup_error: Option<io::Error>,
 }

@@ -7,6 +7,7 @@
 //! | --- | --- |
 //! | `memory` | The ledger of the node's memory, its limits, and the recency of keys |
 //! | `feeds` | The change history and its readers; the pub/sub broker; client tracking |
+//! | `links` | The links of proxies, and the journal of their clients' replies |
 //! | `api` | Requests, outcomes, status, views and latency metrics |
 //! | `context` | What the parts share: the Raft core, the state, log time, peer reports and the `Host` trait |
 //! | `snapshot` | When to compact the log, and streaming snapshots |
@@ -30,6 +31,7 @@ mod diagnostics;
 pub(crate) mod engine;
 mod feeds;
 mod integrity;
+mod links;
 mod membership;
 mod memory;
 mod replica;
@@ -46,7 +48,7 @@ pub use api::{
     Request, Role, Stage, Stages, Stamp, Status, Submission, Versions,
 };
 pub(crate) use api::{Browse, CommandCalls, Cursor, Cursors, Inspection, Permit, Rescue, Resources};
-pub(crate) use api::{InFlight, Task, Tasks, TrackedReads, pending_discards, scan_cursor};
+pub(crate) use api::{InFlight, LinkedWait, Task, Tasks, TrackedReads, pending_discards, scan_cursor};
 pub(crate) use api::{Presence, Silence, SplitInfo, SplitStep, Withdrawal, abandoned_write};
 pub(crate) use cluster::{ClusterClients, Replication, SWITCH_MASTER, ShardMap, uncovered};
 #[doc(hidden)]
@@ -59,9 +61,10 @@ pub(crate) use diagnostics::{
 };
 pub use feeds::Feed;
 pub(crate) use feeds::{
-    Broker, CallCounts, CommandTable, Delivery, Invalidation, Invalidations, Registration, Renames,
+    Broker, CallCounts, CommandTable, Delivery, Invalidation, Invalidations, Missed, Registration, Renames,
     StaleReader, Subscription, TopicKind, TopicQuery,
 };
+pub(crate) use links::{OpenLink, Recovered};
 #[doc(hidden)]
 pub use membership::{JoinAction, Joining};
 pub(crate) use memory::{

@@ -130,7 +130,7 @@ fn already_open() -> usize {
 }
 
 /// Raises the soft limit toward `wanted` and returns the limit now in force.
-fn raise_limit(wanted: usize) -> usize {
+pub(crate) fn raise_limit(wanted: usize) -> usize {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let mut allowed = current.unwrap_or(u64::MAX);
     let wanted = maximum.unwrap_or(u64::MAX).min(wanted as u64);

@@ -62,6 +62,7 @@ use crate::systemd::{Systemd, Watchdog};
 
 use self::assemble::assemble;
 use self::files::Budget;
+pub(crate) use self::files::raise_limit as raise_file_limit;
 use self::health::Health;
 use self::listeners::Listeners;
 pub use self::memory::wait_for_memory_pressure;

@@ -6,6 +6,8 @@ mod entries;
 pub(crate) mod join;
 mod lease;
 mod limits;
+pub(crate) mod link;
+pub(crate) mod link_state;
 pub(crate) mod member;
 pub(crate) mod packet;
 pub mod peer;

@@ -9,7 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The layers of `docs/internals/architecture.md`. A module uses only modules of a smaller number.
-const LAYERS: [(&str, u32); 18] = [
+const LAYERS: [(&str, u32); 19] = [
     ("base", 1),
     ("raft", 2),
     ("kv", 2),
@@ -21,6 +21,7 @@ const LAYERS: [(&str, u32); 18] = [
     ("node", 5),
     ("client", 6),
     ("admin", 6),
+    ("proxy", 6),
     ("config", 7),
     ("unstable", 7),
     ("logging", 8),

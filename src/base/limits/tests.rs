@@ -74,6 +74,12 @@ const PHRASES: &[(&str, &[u64])] = &phrases! {
     ("Passwords per user | # |", PASSWORDS_MAX),
     ("command rules per user | # |", USER_RULES_MAX),
     ("Size of one user | $", USER_MAX_BYTES),
+    ("reply or batch | $", RECORD_MAX_BYTES),
+    ("input of a client | $", READ_AHEAD_MAX_BYTES),
+    ("other state | $", PROXY_STATE_MAX_BYTES),
+    ("three falls to $", ALLOWANCE_BYTES),
+    ("unread for # seconds", PROXY_PATIENCE_MS / 1000),
+    ("Journal of replies, per node | $", JOURNAL_MAX_BYTES),
 };
 
 fn count(figure: u64) -> String {

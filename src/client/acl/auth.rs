@@ -524,6 +524,12 @@ impl Access {
         self.identity = self.users.initial_identity();
     }
 
+    /// Whether the user may run `ROLE`, which shows the members' addresses.
+    pub(crate) fn may_see_members(&self) -> bool {
+        let argv = Argv::from_iter([Bytes::from("ROLE")]);
+        self.parse(commands::lookup_request(&argv), &argv).is_ok()
+    }
+
     pub(crate) fn needs_auth(&self) -> bool {
         matches!(self.identity, Identity::Anonymous)
     }

@@ -11,6 +11,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::BytesMut;
 use futures::future::OptionFuture;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::task::yield_now;
@@ -19,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::check::{self, Gate};
 use super::reply::{self, Writer};
+use super::state::link::Link;
 use super::state::{
     Clock, Context, Input, Monitor, Phase, ReadAhead, Request, SHRINK_AFTER, Session, Socket, Subscriber,
     exceeds_free_memory, on_over_budget, timed_out,
@@ -33,6 +35,11 @@ const DRAIN_MAX: Duration = Duration::from_secs(5);
 /// A connection that holds a large request or an overdraft is closed after this many stall timeouts without input,
 /// because other requests wait for its memory.
 const ABANDONED_STALLS: u32 = 10;
+
+/// Ends the direct service of a connection that comes from a proxy, with the input after its greeting.
+#[derive(Debug, thiserror::Error)]
+#[error("it comes from a proxy")]
+pub(super) struct Greeted(pub(super) BytesMut);
 
 pub(super) struct Connection<'a, S> {
     pub(super) cx: Context<'a>,
@@ -78,6 +85,12 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 check::supervise_wait(cx)?;
             }
             let replies = self.writer.write_ready(cx).await?;
+            if cx.link.is_some() {
+                if cx.tracking.is_some() {
+                    Box::pin(self.writer.invalidate_recovered(cx)).await?;
+                }
+                reply::put_checkpoint(cx);
+            }
             self.writer.supervise_deliveries(cx);
             cx.update_budget();
             // A spent quantum may have left complete requests in the buffer, which come before the next read.
@@ -117,6 +130,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             return;
         }
         self.gate.load.reset();
+        if let Some(link) = &mut cx.link {
+            link.unacknowledged.awaited = None;
+        }
         cx.contact.on_input(cx.service, cx.clock.now(), false);
         submit::begin_batch(cx);
         // Subscribing and turning tracking on are exclusive, so no request follows them in the same batch.
@@ -128,6 +144,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 cx.input.defer(request);
                 break;
             }
+            if cx.link.is_some() {
+                submit::before_linked(cx, &mut request);
+            }
             let listening = is_listening.then(|| {
                 check::restrict_subscriber(cx, &mut request);
                 submit::Listening::before_start(cx, &mut request)
@@ -138,6 +157,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             cx.update_budget();
             if let Some(listening) = listening {
                 listening.after_start(cx);
+            }
+            if cx.link.is_some() {
+                submit::after_linked(cx);
             }
             if must_yield {
                 break;
@@ -167,7 +189,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         let may_time_out = is_starved && (is_idle || service.budget.is_over());
         let starved_since = cx.input.set_starved(may_time_out);
         let idle_limit = idle_timeout(cx, is_starved).filter(|_| is_idle && !gate.load.is_waiting());
-        let (is_waiter, poll_at) = (writer.socket.is_waiter(), cx.deliveries.poll_at());
+        let (is_waiter, poll_at, awaits_proxy) = (writer.socket.is_waiter(), cx.poll_at(), cx.awaits_proxy());
         let is_held_up = !may_read && phase == Phase::Open && cx.blocked.is_none() && !cx.contact.has_ended;
         let subscriber =
             (cx.subscriber.as_deref()).filter(|own| !own.awaits_reply(cx.pipeline.first_ticket()));
@@ -199,6 +221,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 return Err(timed_out("idle for too long"));
             }
             () = reached(poll_at), if poll_at.is_some() => {}
+            () = Link::acknowledged(cx.link.as_deref()), if awaits_proxy => {
+                cx.clock.on_written();
+            }
             () = gate.load.ended(service), if gate.load.is_waiting() => check::on_load_wait(cx),
             Some(()) = OptionFuture::from(cx.memory.shrink_timer.as_mut()), if may_shrink => {
                 cx.on_shrink_timer(*last_active);
@@ -227,8 +252,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
 
 /// Starts a request that stands for dropped input, and needs no check.
 #[cold]
-fn start_rejected(cx: &mut Context<'_>, request: Request) {
+fn start_rejected(cx: &mut Context<'_>, mut request: Request) {
+    submit::before_linked(cx, &mut request);
     submit::start(cx, request);
+    submit::after_linked(cx);
     cx.update_budget();
 }
 
@@ -291,6 +318,11 @@ fn on_read<S: AsyncRead + Unpin>(
     }
     let bytes = read?;
     let now = decode::on_read(cx, bytes, socket.stream.take_arrival());
+    if cx.link.is_none()
+        && let Some(rest) = cx.input.take_greeting()
+    {
+        return Err(io::Error::other(Greeted(rest)));
+    }
     let was_served = cx.pipeline.is_empty() && !cx.input.has_deferred() && cx.input.buffered_bytes() == bytes;
     cx.contact
         .on_input(cx.service, now, socket.stream.take_was_empty() && was_served);

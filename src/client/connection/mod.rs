@@ -9,28 +9,33 @@
 //!
 //! The stages know neither each other nor the loop. What they share is the `Context` of `state`, which knows none of
 //! them. `tests/tidy` enforces that.
+//!
+//! The client of a proxy passes the same stages. `link` unwraps its bytes, and `restore` gives it its earlier state.
 
 mod check;
 mod decode;
 mod event_loop;
+mod lifetime;
+mod link;
 mod login;
 mod reply;
+mod restore;
 mod state;
 mod submit;
 
 use std::io;
 use std::sync::Arc;
 
-use futures::future::{AbortHandle, Abortable, Aborted};
+use futures::future::AbortHandle;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::client::acl::auth::Access;
 use crate::client::service::Service;
 use crate::net::SendQueue;
-use event_loop::Connection;
-use state::{Session, Socket};
+use event_loop::Greeted;
+use lifetime::serve_client;
+use state::link::Transport;
 
 /// The addresses of a connection, for display.
 #[derive(Clone, Debug)]
@@ -63,7 +68,7 @@ where
 /// connection may have been waiting to be accepted, apart from a pause of the process.
 pub(crate) async fn serve_stream<S: AsyncRead + AsyncWrite + Unpin>(
     service: Arc<Service>,
-    stream: S,
+    mut stream: S,
     send_queue: fn(&S) -> SendQueue,
     set_waiting: Option<fn(&S, bool)>,
     ends: Ends,
@@ -71,36 +76,52 @@ pub(crate) async fn serve_stream<S: AsyncRead + AsyncWrite + Unpin>(
     shutdown: CancellationToken,
 ) {
     service.pauses.watch();
-    let _connected = service.counters.on_connected();
-    let mode = service.options.read_mode;
+    let connected = service.counters.on_connected();
     let (killer, killable) = AbortHandle::new_pair();
-    let registered = service.clients.register(ends.client, ends.local, mode, killer);
-    let access = Access::new(Arc::clone(&service.users));
-    let session = Session::new(Arc::clone(registered.client()), access, mode);
-    let socket = Socket::new(stream, &service.budget, send_queue, set_waiting);
+    let registered = service
+        .clients
+        .register(ends.client, ends.local, service.options.read_mode, killer);
     let opened_after = service.pauses.running_before(queued_since);
-    let mut connection = Connection::new(&service, socket, session, opened_after);
-    let ended = Abortable::new(connection.run_with_login_deadline(&shutdown), killable).await;
-    let ended = match ended {
-        Ok(ended) => ended,
-        Err(Aborted) if registered.client().is_evicted() => {
-            Box::pin(connection.writer.close_evicted(&mut connection.cx)).await
-        }
-        Err(Aborted) => {
-            service.counters.on_killed();
-            Err(io::Error::new(
-                io::ErrorKind::ConnectionAborted,
-                "killed by CLIENT KILL or ACL DELUSER",
-            ))
-        }
+    let transport = Transport::Direct {
+        stream: &mut stream,
+        send_queue,
+        set_waiting,
     };
-    connection.end().await;
-    if let Err(error) = ended {
-        tracing::debug!(client = registered.client().id, %error, "connection ended");
-        if error.downcast::<reply::StoppedNode>().is_ok() {
-            // A script may copy the files or start a server once the socket closes, so leave that to the exit.
-            std::mem::forget(connection.writer.socket);
+    let client = registered.client();
+    let Err(error) = serve_client(
+        &service,
+        transport,
+        (client, killable),
+        None,
+        opened_after,
+        &shutdown,
+    )
+    .await
+    else {
+        return;
+    };
+    match error
+        .downcast::<Greeted>()
+        .map_err(io::Error::downcast::<reply::StoppedNode>)
+    {
+        Ok(Greeted(input)) => {
+            service.clients.remove(client);
+            // A link that is closed by mistake is resumed, so a dead host may be found early.
+            set_waiting.inspect(|set_waiting| set_waiting(&stream, true));
+            let served = link::serve_proxy(
+                &service,
+                (&mut stream, input),
+                (client, connected),
+                opened_after,
+                &shutdown,
+            );
+            if let Err(error) = Box::pin(served).await {
+                tracing::debug!(proxy = client.address, %error, "link ended");
+            }
         }
+        // A script may copy the files or start a server once the socket closes, so leave that to the exit.
+        Err(Ok(reply::StoppedNode)) => std::mem::forget(stream),
+        Err(Err(_)) => {}
     }
 }
 

@@ -25,8 +25,10 @@ use proptest::prelude::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::time::timeout;
 
-use super::state::SHRINK_AFTER;
-use super::{Access, Connection, SendQueue, Session, Socket};
+use super::SendQueue;
+use super::event_loop::Connection;
+use super::state::{SHRINK_AFTER, Session, Socket};
+use crate::client::acl::auth::Access;
 use crate::client::testing::fake::Fake;
 use crate::client::{Counters, Ends, Options, PasswordHash, Rule, Service, User, serve_connection};
 use crate::kv::Reply;

@@ -56,7 +56,7 @@ pub(super) fn rejection(query: &Discovery, service: &Service, client: &Client) -
         true => (Trait::NoSentinel, "unknown command 'SENTINEL'"),
         false => (Trait::NoCluster, "This instance has cluster support disabled"),
     };
-    let remedy = match service.redis_mode() {
+    let remedy = match service.redis_mode_for(client) {
         RedisMode::Standalone => "",
         RedisMode::Auto | RedisMode::Cluster => {
             " for this library; give it one address or all of them, use its Sentinel mode, or set redis.mode to \

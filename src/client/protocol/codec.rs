@@ -170,6 +170,11 @@ impl Codec {
         size_of_val(self.ranges.as_slice())
     }
 
+    /// Whether a new codec would decode the input after the last request differently.
+    pub(crate) fn has_state(&self) -> bool {
+        self.skip.is_some() || self.editor.is_terminal()
+    }
+
     pub(crate) fn shrink(&mut self) {
         self.ranges.shrink_to_fit();
     }

@@ -44,6 +44,7 @@ use crate::client::acl::auth::LimitsByUser;
 use crate::client::acl::auth::{User, Users};
 use crate::client::scan;
 use crate::kv::RedeliveryCounts;
+use crate::net::LogLimit;
 use crate::node::Node;
 use counters::Counters;
 use mode::RedisMode;
@@ -97,6 +98,9 @@ pub struct Service {
     pub(super) receipts: Arc<receipts::Receipts>,
     /// The tasks that pass the unsent pops of ended connections to the node.
     pub(super) unsent_pops: TaskTracker,
+    /// A proxy watches without a login, so watches get at most half of the connections.
+    pub(super) watches: Semaphore,
+    pub(super) link_log: LogLimit,
     pub(super) started: Instant,
     pub(super) pauses: pauses::Pauses,
     /// Replaces the system's random numbers in a simulation.
@@ -118,6 +122,8 @@ impl Service {
             pins: pins::Pins::new(node.clone(), options.buffered_max_bytes / 2),
             receipts: receipts::Receipts::new(node.clone()),
             unsent_pops: TaskTracker::new(),
+            watches: Semaphore::new(options.max_connections.div_ceil(2).min(Semaphore::MAX_PERMITS)),
+            link_log: LogLimit::default(),
             settings: settings::Settings::new(&options),
             budget: budget::Budget::new(options.buffered_max_bytes, node.ledger()),
             large_requests: budget::Budget::new(options.buffered_max_bytes / 2, node.ledger()),
@@ -292,6 +298,15 @@ impl Service {
         }
     }
 
+    /// Behind a proxy, the cluster looks like one server.
+    pub(super) fn redis_mode_for(&self, client: &registry::Client) -> RedisMode {
+        if client.is_linked {
+            RedisMode::Standalone
+        } else {
+            self.redis_mode()
+        }
+    }
+
     /// The mode that INFO and HELLO report.
     pub(super) fn mode_name(&self) -> &'static str {
         self.node.shard().map_or("standalone", |_| "cluster")
@@ -300,7 +315,7 @@ impl Service {
     /// How this node presents itself to `client`.
     pub(super) fn persona(&self, client: &registry::Client) -> Persona {
         let recognized = client.details().persona;
-        let persona = recognized.unwrap_or_else(|| Persona::of_mode(self.redis_mode()));
+        let persona = recognized.unwrap_or_else(|| Persona::of_mode(self.redis_mode_for(client)));
         self.node.shard().map_or(persona, |_| persona.on_shard())
     }
 

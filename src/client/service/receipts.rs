@@ -82,6 +82,12 @@ impl Receipts {
         }
     }
 
+    /// Stops renewing these receipts.
+    pub(crate) fn release(&self, receipts: impl Iterator<Item = u64>) {
+        let held = &mut lock(&self.state).held;
+        receipts.for_each(|receipt| _ = held.remove(&receipt));
+    }
+
     /// Waits until all receipts are settled in the log, or for [`FLUSH_MAX`].
     pub(crate) async fn flush(&self) {
         let settled = async {

@@ -3,7 +3,9 @@
 pub(crate) mod programs;
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::fmt::Write;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -18,6 +20,9 @@ use crate::client::commands::discovery::Discovery;
 use crate::client::commands::tracking::TrackingOptions;
 use crate::kv::DbIndex;
 use crate::node::{ClusterClients, Invalidations, ReadMode};
+
+/// The IDs of proxies' clients. They follow the ranges in which nodes count, and JavaScript holds them exactly.
+const LINKED_IDS: Range<u64> = 9_000_000_000_000_000..1 << 53;
 
 /// All connected clients by their id. Bounded by `limits.max_connections`.
 #[derive(Debug, Default)]
@@ -40,6 +45,8 @@ struct Clients {
 pub(crate) struct Client {
     /// CLIENT ID: counts up on each node, from 1 unless [`Registry::continue_after`] was called.
     pub(crate) id: u64,
+    /// Whether it is the client of a proxy, whose address it has.
+    pub(crate) is_linked: bool,
     pub(crate) address: String,
     /// The address that it connected to; empty where that is not known.
     pub(crate) local_address: String,
@@ -51,6 +58,7 @@ pub(crate) struct Client {
     leaving: AtomicBool,
     leaving_if_idle: AtomicBool,
     evicted: AtomicBool,
+    is_redirect_target: AtomicBool,
     details: Mutex<Details>,
 }
 
@@ -133,10 +141,40 @@ impl Registry {
         mode: ReadMode,
         killer: AbortHandle,
     ) -> Registered {
+        self.register_as(None, (address, local_address), mode, killer)
+    }
+
+    /// The same for a client of this proxy. Its token gives it the same ID on every link, unless that is taken.
+    pub(crate) fn register_link(
+        self: &Arc<Self>,
+        proxy: &Client,
+        token: u128,
+        mode: ReadMode,
+        killer: AbortHandle,
+    ) -> Registered {
+        let id = LINKED_IDS.start + token as u64 % (LINKED_IDS.end - LINKED_IDS.start);
+        self.register_as(
+            Some(id),
+            (proxy.address.clone(), proxy.local_address.clone()),
+            mode,
+            killer,
+        )
+    }
+
+    fn register_as(
+        self: &Arc<Self>,
+        linked_id: Option<u64>,
+        (address, local_address): (String, String),
+        mode: ReadMode,
+        killer: AbortHandle,
+    ) -> Registered {
         let mut clients = lock(&self.clients);
         clients.last_id += 1;
         let client = Arc::new(Client {
-            id: clients.last_id,
+            id: linked_id
+                .filter(|id| !clients.by_id.contains_key(id))
+                .unwrap_or(clients.last_id),
+            is_linked: linked_id.is_some(),
             address,
             local_address,
             redirected: Invalidations::default(),
@@ -145,6 +183,7 @@ impl Registry {
             leaving: AtomicBool::new(false),
             leaving_if_idle: AtomicBool::new(false),
             evicted: AtomicBool::new(false),
+            is_redirect_target: AtomicBool::new(false),
             details: Mutex::new(Details {
                 mode,
                 ..Details::default()
@@ -196,8 +235,8 @@ impl Registry {
     /// Whether one of the `count` newest clients matches.
     pub(crate) fn any_of_newest(&self, count: usize, matches: impl Fn(&Client) -> bool) -> bool {
         let clients = lock(&self.clients);
-        let mut newest = clients.by_id.values().rev().take(count);
-        newest.any(|client| matches(client))
+        let mut newest = clients.by_id.range(..=clients.last_id).rev().take(count);
+        newest.any(|(_, client)| matches(client))
     }
 
     pub(crate) fn get(&self, id: u64) -> Option<Arc<Client>> {
@@ -205,8 +244,13 @@ impl Registry {
     }
 
     /// Unlists a client before its guard is dropped.
-    pub(crate) fn remove(&self, id: u64) {
-        lock(&self.clients).by_id.remove(&id);
+    pub(crate) fn remove(&self, client: &Arc<Client>) {
+        // The client's next link may have the ID by now.
+        if let Entry::Occupied(listed) = lock(&self.clients).by_id.entry(client.id)
+            && Arc::ptr_eq(listed.get(), client)
+        {
+            listed.remove();
+        }
     }
 
     pub(crate) fn blocked(&self) -> usize {
@@ -304,6 +348,16 @@ impl Client {
     pub(crate) fn evict(&self) {
         self.evicted.store(true, Ordering::SeqCst);
         self.killer.abort();
+    }
+
+    /// Another client has named it in `REDIRECT`.
+    pub(crate) fn on_redirected(&self) {
+        self.is_redirect_target.store(true, Ordering::SeqCst);
+        self.redirected.signal();
+    }
+
+    pub(crate) fn is_redirect_target(&self) -> bool {
+        self.is_redirect_target.load(Ordering::SeqCst)
     }
 
     pub(crate) fn is_evicted(&self) -> bool {
@@ -425,7 +479,7 @@ impl Registered {
 
 impl Drop for Registered {
     fn drop(&mut self) {
-        self.registry.remove(self.client.id);
+        self.registry.remove(&self.client);
     }
 }
 

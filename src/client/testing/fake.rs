@@ -113,10 +113,7 @@ async fn drive(
             at: Some(Stamp::now()).filter(|_| task.is_write()).unwrap_or_default(),
             outcome: match task {
                 Task::Write(write) | Task::Script(write, _) => apply(&mut store, &feeds, &write),
-                Task::Read(read, db, user, _) => {
-                    let budget = &mut Budget::for_reads(store.work_limit(None));
-                    Outcome::Reply(store.db(db).read_within(&read, &user, NOW_MS, budget))
-                }
+                Task::Read(read, db, user, _) => serve_read(&store, db, &read, &user),
                 Task::Census(request, _) => census(peer.get(), &request),
                 Task::Inspect(_) | Task::Rescue(_) | Task::SyncTime => Outcome::Reply(Reply::Ok),
                 Task::Replication(_) | Task::Applied(_) | Task::Split(_) => Outcome::Reply(Reply::Ok),
@@ -132,6 +129,7 @@ async fn drive(
                 Task::Unblock { .. }
                 | Task::Return(_)
                 | Task::CountReturns
+                | Task::LogEnd
                 | Task::Withdraw(_)
                 | Task::WasAbsent(_) => Outcome::Reply(Reply::Integer(0)),
                 Task::Base(operation) => outcome(&mut store, &feeds, DbIndex::ZERO, *operation),
@@ -246,4 +244,9 @@ fn status(store: &Store) -> Status {
         problems: vec!["the disk is slow; buy a faster one".into()],
         ..Status::default()
     }
+}
+
+fn serve_read(store: &Store, db: DbIndex, read: &crate::kv::Read, user: &User) -> Outcome {
+    let budget = &mut Budget::for_reads(store.work_limit(None));
+    Outcome::Reply(store.db(db).read_within(read, user, NOW_MS, budget))
 }

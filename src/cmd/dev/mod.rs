@@ -12,17 +12,22 @@ mod watch;
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
 use clap::Args;
 use rustix::process::Signal;
 use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
 
+use super::proxy::default_options;
 use super::{Failure, runtime, say};
 use crate::admin::Options;
 use crate::base::slot::SlotRange;
 use crate::base::words::counted;
+use crate::net;
+use crate::proxy::{self, Proxy};
 use crate::server::Signals;
 use console::Call;
 use directory::{CLUSTER_NAME, Directory};
@@ -53,6 +58,9 @@ pub(super) struct Arguments {
     /// Address of the client, admin and console ports: 127.0.0.1, or 0.0.0.0 in a container; there is no password
     #[arg(long, value_name = "IP", default_value = "127.0.0.1", value_parser = bind)]
     bind: Ipv4Addr,
+    /// Also run a proxy on this port, which hides failovers from its clients
+    #[arg(long, value_name = "PORT", conflicts_with = "shards")]
+    proxy: Option<u16>,
     #[command(flatten)]
     choices: Choices,
 }
@@ -88,10 +96,36 @@ fn slow(text: &str) -> Result<f64, String> {
 
 pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
     let plans = plan(&arguments)?;
+    let runtime = runtime()?;
+    let proxy = arguments
+        .proxy
+        .map(|port| runtime.block_on(start_proxy(arguments.bind, port, &plans)));
+    let proxy = proxy.transpose()?;
     ports_are_free(&plans)?;
     let directory = Directory::open(arguments.dir, &plans, &arguments.choices)?;
-    let runtime = runtime()?;
-    runtime.block_on(cluster(&plans, &directory))
+    runtime.block_on(cluster(&plans, &directory, proxy))
+}
+
+/// Runs a proxy in this process, and returns its port.
+async fn start_proxy(bind: Ipv4Addr, port: u16, plans: &[Plan]) -> anyhow::Result<u16> {
+    let listener = net::listen(&format!("{bind}:{port}")).await.context("--proxy")?;
+    let (port, proxy) = (
+        listener.local_addr()?.port(),
+        Proxy::new(default_options(addresses(plans))),
+    );
+    tokio::spawn(proxy::serve(
+        Arc::new(proxy),
+        listener.into(),
+        CancellationToken::new(),
+    ));
+    Ok(port)
+}
+
+fn addresses(plans: &[Plan]) -> Vec<String> {
+    plans
+        .iter()
+        .map(|plan| format!("127.0.0.1:{}", plan.client))
+        .collect()
 }
 
 /// Assigns the ports of each node.
@@ -141,7 +175,7 @@ fn ports_are_free(plans: &[Plan]) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn cluster(plans: &[Plan], directory: &Directory) -> Result<(), Failure> {
+async fn cluster(plans: &[Plan], directory: &Directory, proxy: Option<u16>) -> Result<(), Failure> {
     // SIGCHLD means that a node may have exited. The other signals stop the cluster.
     let mut signals = Signals::listen(&[Signal::INT, Signal::TERM, Signal::HUP, Signal::CHILD])?;
     let (sender, calls) = mpsc::channel(Options::default().connections_max);
@@ -153,7 +187,7 @@ async fn cluster(plans: &[Plan], directory: &Directory) -> Result<(), Failure> {
         consoles.extend(shard.first().map(|plan| (plan.of_shard(), address)));
     }
     let mut nodes = Nodes::start(plans, directory)?;
-    greet(&nodes, plans, directory, &consoles);
+    greet(&nodes, plans, directory, &consoles, proxy);
     let ran = run_until_signal(&mut nodes, plans, &mut signals, calls).await;
     say(format_args!(
         "{}stopping {}",
@@ -241,7 +275,13 @@ async fn stop(nodes: &mut Nodes, signals: &mut Signals) -> Result<(), Failure> {
     }
 }
 
-fn greet(nodes: &Nodes, plans: &[Plan], directory: &Directory, consoles: &[(String, SocketAddr)]) {
+fn greet(
+    nodes: &Nodes,
+    plans: &[Plan],
+    directory: &Directory,
+    consoles: &[(String, SocketAddr)],
+    proxy: Option<u16>,
+) {
     say(format_args!("{directory}\n"));
     say(nodes);
     if cfg!(debug_assertions) {
@@ -261,10 +301,12 @@ fn greet(nodes: &Nodes, plans: &[Plan], directory: &Directory, consoles: &[(Stri
             "Service name for Sentinel clients: {CLUSTER_NAME}\n"
         ));
     }
-    let addresses = Vec::from_iter(plans.iter().map(|plan| format!("127.0.0.1:{}", plan.client)));
+    if let Some(port) = proxy {
+        say(format_args!("Proxy: redis://127.0.0.1:{port}\n"));
+    }
     say(format_args!(
         "In another terminal:\n\n  export RAFTLINE_ADDR={}\n  {}\n\nCtrl-C stops all nodes.\n",
-        addresses.join(","),
+        addresses(plans).join(","),
         nodes.line_to_paste()
     ));
 }

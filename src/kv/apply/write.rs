@@ -1,6 +1,7 @@
 //! A write as it travels from a connection to the leader and into the log.
 
 use std::num::NonZeroU64;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -13,8 +14,8 @@ use crate::kv::ops::flags::{ADDS_NO_DATA, EDITS_STRING};
 use crate::kv::ops::{Cost, Feature};
 use crate::kv::state::user::NAME_MAX_BYTES;
 use crate::kv::{
-    Budget, Code, Condition, Db, DbIndex, Error, ExecutionBudget, FeatureLevel, Mutation, Reply, STEPS_MAX,
-    Scope, SizeLimits, Statement, Store, TOKEN_MAX_BYTES, Used, User, key_overhead_bytes,
+    Budget, Code, Condition, Db, DbIndex, Error, ExecutionBudget, FeatureLevel, Mutation, Note, Reply,
+    STEPS_MAX, Scope, SizeLimits, Statement, Store, TOKEN_MAX_BYTES, Used, User, key_overhead_bytes,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -38,6 +39,8 @@ pub struct Write {
     pub(in crate::kv) allocation_limit: Option<NonZeroU64>,
     /// What the leader has granted to a transaction. Only a decoded entry has it.
     pub(in crate::kv) execution: Option<ExecutionBudget>,
+    /// Set for the client of a proxy. A decoded entry does not have it.
+    pub(in crate::kv) note: Option<Arc<Note>>,
 }
 
 /// Identifies a write, so that a retry gets the cached reply instead of running again.
@@ -91,6 +94,7 @@ impl Write {
             memory_limit: None,
             allocation_limit: None,
             execution: None,
+            note: None,
         }
     }
 
@@ -114,6 +118,25 @@ impl Write {
     pub(crate) fn in_database(mut self, db: DbIndex) -> Write {
         self.db = db;
         self
+    }
+
+    pub(crate) fn with_note(self, note: Option<Arc<Note>>) -> Write {
+        Write { note, ..self }
+    }
+
+    pub(crate) fn set_note(&mut self, note: Note) {
+        self.note = Some(Arc::new(note));
+    }
+
+    #[inline]
+    pub(crate) fn note(&self) -> Option<&Note> {
+        self.note.as_deref()
+    }
+
+    /// Whether it takes an entry even if it changes nothing, so that every node has its reply.
+    #[inline]
+    pub(crate) fn needs_record(&self) -> bool {
+        self.note().is_some_and(|note| !note.may_skip_log)
     }
 
     pub(crate) fn database(&self) -> DbIndex {

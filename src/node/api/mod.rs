@@ -1,6 +1,7 @@
 //! The types that callers exchange with a node: requests, outcomes, status and latency metrics.
 
 mod inspection;
+mod linked_wait;
 mod log_tail;
 mod permit;
 mod request;
@@ -14,6 +15,7 @@ mod views;
 mod withdrawal;
 
 pub(crate) use inspection::{Browse, Cursor, Cursors, Inspection};
+pub(crate) use linked_wait::LinkedWait;
 pub(crate) use log_tail::{LogTail, Rescue};
 pub(crate) use permit::Permit;
 pub use request::{Answer, Answers, MembershipChange, Operation, Outcome, ReadMode, Request, Submission};

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::inspection::Inspection;
+use super::linked_wait::LinkedWait;
 use super::log_tail::Rescue;
 use super::permit::Permit;
 use super::request::{Answers, Operation, ReadMode, Request, Submission};
@@ -33,6 +34,7 @@ pub(crate) enum Task {
         db: DbIndex,
         command: Arc<dyn Blocking>,
         permit: Option<Arc<dyn Permit>>,
+        link: Option<Arc<LinkedWait>>,
     },
     /// Ends the wait of a client with an error, or like a timeout. Replies 1 if it was waiting.
     Unblock {
@@ -47,6 +49,8 @@ pub(crate) enum Task {
     WasAbsent(Silence),
     /// Replies with the number of pops that the node may still have to undo.
     CountReturns,
+    /// Replies with the index of the last entry in this node's log.
+    LogEnd,
     /// `RAFT SYNCTIME`. Forwarded to the leader.
     SyncTime,
     /// For `WAIT`: how many followers have this index. Forwarded to the leader.
@@ -150,6 +154,7 @@ impl Task {
             Task::Unblock { .. }
             | Task::Return(_)
             | Task::CountReturns
+            | Task::LogEnd
             | Task::Withdraw(_)
             | Task::WasAbsent(_) => false,
         }

@@ -93,6 +93,7 @@ impl AnyOperation {
                 db,
                 command,
                 permit: None,
+                link: None,
             })
         })
     }
@@ -108,12 +109,14 @@ impl AnyOperation {
                 client,
                 command,
                 permit,
+                link,
                 ..
             } => Task::Block {
                 client,
                 db,
                 command,
                 permit,
+                link,
             },
             _ => return Err(err("only a parsed command has a database")),
         }))

@@ -33,6 +33,7 @@ impl Task {
             | Task::InDatabase(..)
             | Task::Return(_)
             | Task::CountReturns
+            | Task::LogEnd
             | Task::Withdraw(_)
             | Task::WasAbsent(_)
             | Task::SyncTime

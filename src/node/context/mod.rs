@@ -21,6 +21,7 @@ use bytes::Bytes;
 
 use crate::base::slot::SlotRange;
 use crate::kv::{self, EntryEncoder, Mutation, OriginTag, Store, TrialBudget, Write};
+use crate::node::links::Links;
 use crate::node::memory::Usage;
 use crate::raft::{EntryId, Index, NodeId, Payload, Raft, Term, Ticks};
 use delays::Delays;
@@ -62,6 +63,7 @@ pub struct Context {
     pub store: Store,
     pub clock: LogClock,
     pub peers: Peers,
+    pub(in crate::node) links: Links,
     pub memory: Usage,
     /// Renewed in each iteration, so that a pipeline of rejected writes cannot delay heartbeats.
     pub trials: TrialBudget,
@@ -95,6 +97,7 @@ impl Context {
             raft,
             store,
             peers: Peers::default(),
+            links: Links::default(),
             memory: Usage::new(Arc::default()),
             quorum_memory: QuorumMemory::default(),
             trials: TrialBudget::default(),
@@ -217,6 +220,14 @@ impl Context {
             _ => None,
         };
         self.entries.encode_proposal(time_ms, tag, write, execution)
+    }
+
+    /// Whether the write comes from a link that may append nothing more.
+    #[inline]
+    pub fn is_unlinked(&self, write: &Write) -> bool {
+        write
+            .note()
+            .is_some_and(|note| !self.links.admits(&self.raft, note.link))
     }
 
     pub fn leader_in_term(&self) -> Option<(Term, NodeId)> {

@@ -77,6 +77,7 @@ impl Engine {
             .with_snapshot(start.snapshot)
             .with_deletions(shared.deletions.clone())
             .with_feeds(shared.open_feeds(start.history))
+            .with_links(shared.links.clone())
             .with_ledger(Arc::clone(&shared.ledger))
             .with_settings(start.settings)
             .with_read_leases()

@@ -10,6 +10,7 @@ use crate::kv::History;
 use crate::node::api::Stages;
 use crate::node::cluster::HostCheck;
 use crate::node::feeds::{Broker, ClientCommands, Feeds, StaleReaders, Tracker};
+use crate::node::links::Links;
 use crate::node::memory::Ledger;
 use crate::storage::Deletions;
 
@@ -25,6 +26,7 @@ pub(crate) struct Shared {
     pub(in crate::node) deletions: Deletions,
     pub(crate) broker: Broker,
     pub(crate) tracker: Tracker,
+    pub(crate) links: Links,
     pub(in crate::node) commands: ClientCommands,
     pub(in crate::node) stale_readers: StaleReaders,
     /// The writes that were rejected because their clients gave up during an absence.

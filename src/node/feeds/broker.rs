@@ -23,13 +23,14 @@ use tokio::sync::Notify;
 use super::allowance::Allowance;
 use super::mailbox::{Delivery, Mailbox, Published};
 use super::patterns::Pattern;
+use super::recent::{Missed, Recent};
 use super::relay::Relay;
 use super::router::{Count, Holding, Router, ended};
 use super::topics::{TopicKind, Topics};
 use crate::base::glob::Steps;
 use crate::base::limits::{ARGUMENTS_MAX, PROCESSED_MAX_BYTES};
 use crate::base::lock;
-use crate::kv::{Code, Error, Message};
+use crate::kv::{Code, Error, Message, Store};
 
 /// The work for which the lock is held: some tens of microseconds.
 const CHUNK_STEPS: usize = 1 << 13;
@@ -63,6 +64,7 @@ struct Shared {
     total_bytes: Arc<AtomicUsize>,
     dispatched: Notify,
     relay: Relay,
+    recent: Mutex<Recent>,
 }
 
 /// Counts the deliveries that a message would cause on this node.
@@ -147,14 +149,55 @@ impl Broker {
         self.lock().journal.end()
     }
 
-    #[inline]
+    /// Publishes messages that are not in the log.
     pub(in crate::node) fn publish(&self, messages: &[Message]) {
-        if !messages.is_empty() && self.subscribers() > 0 {
-            self.append(messages);
-        }
+        self.deliver(0, messages, None);
     }
 
-    fn append(&self, messages: &[Message]) {
+    /// Publishes the messages of the last entry, and keeps them for the subscribers of proxies.
+    pub(in crate::node) fn on_applied(&self, store: &Store) {
+        let (index, messages) = (store.applied(), store.messages());
+        let size = |message: &Message| size_of::<Published>() + message.channel.len() + message.payload.len();
+        let mut recent = lock(&self.0.recent);
+        let copies = (messages.iter().map(size).sum::<usize>() <= recent.max_bytes())
+            .then(|| self.copy(index, messages));
+        match &copies {
+            Some(copies) => recent.extend(copies),
+            None => recent.skip_to(index),
+        }
+        drop(recent);
+        self.deliver(index, messages, copies);
+    }
+
+    /// The node has not seen the messages up to this index.
+    pub(in crate::node) fn skip_to(&self, index: u64) {
+        lock(&self.0.recent).skip_to(index);
+    }
+
+    /// Keeps more of the recent messages from now on.
+    pub(crate) fn expect_proxies(&self) {
+        lock(&self.0.recent).has_proxies = true;
+    }
+
+    pub(in crate::node) fn recent_bytes(&self) -> usize {
+        lock(&self.0.recent).bytes
+    }
+
+    pub(in crate::node) fn limit_recent(&self, bytes: usize) {
+        let mut recent = lock(&self.0.recent);
+        recent.limit_bytes = Some(bytes);
+        recent.extend(&[]);
+    }
+
+    fn copy(&self, index: u64, messages: &[Message]) -> Vec<Arc<Published>> {
+        let copy = |(number, message)| Published::new(message, (index, number), &self.0.total_bytes);
+        (0..).zip(messages).map(copy).collect()
+    }
+
+    fn deliver(&self, index: u64, messages: &[Message], copies: Option<Vec<Arc<Published>>>) {
+        if messages.is_empty() || self.subscribers() == 0 {
+            return;
+        }
         let bytes = messages
             .iter()
             .map(|message| message.channel.len() + message.payload.len());
@@ -165,8 +208,7 @@ impl Broker {
                 "one script or transaction has published too much to deliver",
             );
         }
-        let copy = |message| Published::new(message, &self.0.total_bytes);
-        let published = messages.iter().map(copy).collect();
+        let published = copies.unwrap_or_else(|| self.copy(index, messages));
         let mut router = self.lock();
         router.append(published);
         self.0.is_behind.store(true, Relaxed);
@@ -335,6 +377,21 @@ impl Subscription {
     /// Takes the next message, if there is one. The error says why the subscription has ended.
     pub(crate) fn receive(&self) -> Result<Option<Delivery>, Error> {
         self.mailbox.pop()
+    }
+
+    /// Whether it has received all of its messages that were published before the call.
+    pub(crate) fn is_current(&self) -> bool {
+        let router = self.broker.lock();
+        router.has_reached(&self.mailbox, router.journal.end()) && self.backlog() == 0
+    }
+
+    /// Does one chunk of the search for missed messages. The result is whether the backlog starts with all of them.
+    pub(crate) fn catch_up(&self, missed: &mut Missed) -> Poll<bool> {
+        missed.advance(
+            &lock(&self.broker.0.recent),
+            &self.mailbox,
+            &mut Steps::new(CHUNK_STEPS),
+        )
     }
 
     /// Waits until there is a backlog. Cancel safe.

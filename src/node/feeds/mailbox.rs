@@ -22,10 +22,14 @@ const LARGE_MESSAGE_BYTES: usize = BACKLOG_MAX_BYTES / 8;
 /// The capacity that an empty queue keeps.
 pub(super) const KEPT_CAPACITY: usize = 64;
 
+/// The index of a message's entry, or 0 for a message of this node's own, and its position in that entry.
+pub(super) type Place = (u64, u64);
+
 /// A message of an applied entry. It counts towards the total once, while any subscriber has yet to receive it.
 #[derive(Debug)]
 pub(super) struct Published {
     pub(super) message: Message,
+    pub(super) place: Place,
     /// The number of live [`Match`]es.
     matches: AtomicUsize,
     total_bytes: Arc<AtomicUsize>,
@@ -57,13 +61,15 @@ struct Backlog {
     bytes: usize,
     /// The largest message since the queue was empty, if that was large.
     exempt_bytes: usize,
+    /// The subscriber has the messages of the log before this place from elsewhere.
+    start: Place,
     /// Why no more messages follow those in the queue.
     end: Option<Error>,
 }
 
 impl Published {
     /// Copies a client's message, which would otherwise keep the buffer of its log entry alive.
-    pub(super) fn new(message: &Message, total_bytes: &Arc<AtomicUsize>) -> Arc<Published> {
+    pub(super) fn new(message: &Message, place: Place, total_bytes: &Arc<AtomicUsize>) -> Arc<Published> {
         let mut message = message.clone();
         if message.key.is_none() {
             message.channel = Bytes::copy_from_slice(&message.channel);
@@ -71,6 +77,7 @@ impl Published {
         }
         Arc::new(Published {
             message,
+            place,
             matches: AtomicUsize::new(0),
             total_bytes: Arc::clone(total_bytes),
         })
@@ -105,6 +112,14 @@ impl Delivery {
 
     pub(crate) fn message(&self) -> &Message {
         &self.0.published.message
+    }
+
+    pub(crate) fn place(&self) -> Place {
+        self.0.published.place
+    }
+
+    fn precedes(&self, place: Place) -> bool {
+        self.place() < place && self.place().0 > 0
     }
 
     /// The topic through which the subscriber receives it.
@@ -151,7 +166,7 @@ impl Mailbox {
     /// Queues a message, unless the mailbox is closed. Returns whether that took the backlog over its limit.
     pub(super) fn push(&self, delivery: &Delivery) -> bool {
         let mut backlog = lock(&self.backlog);
-        if backlog.end.is_some() {
+        if backlog.end.is_some() || delivery.precedes(backlog.start) {
             return false;
         }
         if backlog.queue.is_empty() {
@@ -178,6 +193,23 @@ impl Mailbox {
         }
         backlog.bytes -= delivery.0.published.bytes();
         Ok(Some(delivery))
+    }
+
+    /// Takes the messages before `start` from `missed`, instead of from the broker.
+    pub(super) fn replace_before(&self, start: Place, missed: &Mailbox) {
+        let (mut missed, mut backlog) = (std::mem::take(&mut *lock(&missed.backlog)), lock(&self.backlog));
+        missed.queue.extend(
+            backlog
+                .queue
+                .drain(..)
+                .filter(|delivery| !delivery.precedes(start)),
+        );
+        backlog.bytes = missed
+            .queue
+            .iter()
+            .map(|delivery| delivery.0.published.bytes())
+            .sum();
+        (backlog.queue, backlog.start) = (missed.queue, start);
     }
 
     /// The number of messages, plus one for the error if it is closed.

@@ -18,6 +18,7 @@ mod mailbox;
 mod patterns;
 mod prefixes;
 mod query;
+mod recent;
 mod relay;
 mod router;
 mod stale_readers;
@@ -43,6 +44,7 @@ pub use freshness::Freshness;
 pub(crate) use mailbox::Delivery;
 use prefixes::matching;
 pub(crate) use query::TopicQuery;
+pub(crate) use recent::Missed;
 pub(crate) use stale_readers::{StaleReader, StaleReaders};
 pub(crate) use topics::TopicKind;
 pub(crate) use tracking::{Invalidation, Invalidations, Registration, Tracker};
@@ -155,7 +157,7 @@ impl Feeds {
     pub fn record(&self, store: &mut Store) {
         if !store.messages().is_empty() && (store.shard().is_none() || self.broker.relay().on_applied(store))
         {
-            self.broker.publish(store.messages());
+            self.broker.on_applied(store);
         }
         self.change_history(|history| store.record_changes(history));
     }
@@ -194,6 +196,7 @@ impl Feeds {
     /// A snapshot has replaced the state.
     pub fn jump(&self, index: u64) {
         self.change_history(|history| history.jump(index));
+        self.broker.skip_to(index);
         let why = "this node caught up from a snapshot and may have skipped messages";
         self.broker.disconnect_all(Code::Compacted, why);
     }

@@ -50,6 +50,10 @@ impl Pattern {
         }
     }
 
+    pub(super) fn prefix_len(&self) -> usize {
+        self.prefix.len()
+    }
+
     /// Includes the index, which may have another copy of the prefix.
     pub(super) fn memory_bytes(&self) -> usize {
         INDEXED_BYTES + 2 * self.prefix.len() + self.glob.memory_bytes()

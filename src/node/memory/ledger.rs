@@ -23,7 +23,7 @@ pub(crate) enum Account {
     State,
     /// The log in memory. It gives way to all other accounts.
     Log,
-    /// The history for feeds. It gives way too.
+    /// The history for feeds, and the replies and messages that are kept for proxies. They give way too.
     History,
     /// Requests that connections have received, and writes that wait on the leader.
     Requests,

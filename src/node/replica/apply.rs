@@ -1,6 +1,7 @@
 //! Applies committed entries and the leader's snapshots to the state.
 
 use arrayvec::ArrayVec;
+use bytes::Bytes;
 
 use super::{Replica, UnreadableEntry};
 use crate::kv::{
@@ -9,6 +10,7 @@ use crate::kv::{
 };
 use crate::node::api::Stage;
 use crate::node::context::{Host, Origin, Received};
+use crate::node::links::Recording;
 use crate::node::requests::StreamResponse;
 use crate::node::snapshot::{Compaction, Summary};
 use crate::raft::{Entry, EntryId, Index, Payload};
@@ -18,6 +20,8 @@ use crate::storage::{Deletion, Deletions};
 struct Decoded {
     id: EntryId,
     tag: Option<OriginTag>,
+    /// See [`LogEntry::note_of`].
+    note: Option<Box<(u64, Bytes)>>,
     content: Content,
 }
 
@@ -34,6 +38,10 @@ enum Content {
 impl Decoded {
     #[inline]
     fn new(entry: Entry, max_bytes: usize) -> Decoded {
+        let note = match &entry.payload {
+            Payload::Command(bytes) => LogEntry::note_of(bytes).map(Box::new),
+            Payload::Noop | Payload::Membership(_) => None,
+        };
         let (tag, content) = match entry.payload {
             Payload::Noop | Payload::Membership(_) => (None, Content::None),
             Payload::Command(bytes) if bytes.len() > max_bytes => (OriginTag::of(&bytes), Content::Long),
@@ -47,6 +55,7 @@ impl Decoded {
         Decoded {
             id: entry.id,
             tag,
+            note,
             content,
         }
     }
@@ -93,7 +102,8 @@ impl<C> Replica<C> {
             return Ok(());
         }
         let began = host.stamp();
-        let limit_bytes = self.cx.store.written_bytes() + self.cx.options.apply_written_bytes;
+        let limit_bytes =
+            self.cx.store.written_bytes() + self.carried_work + self.cx.options.apply_written_bytes;
         let mut entries = committed.into_iter();
         let mut result = self.finish_slow_entry(&mut entries, host);
         let max_bytes = self.cx.quick_entry_max_bytes();
@@ -117,7 +127,7 @@ impl<C> Replica<C> {
     }
 
     fn may_apply(&self, limit_bytes: u64) -> bool {
-        self.cx.store.written_bytes() < limit_bytes
+        self.cx.store.written_bytes() + self.carried_work < limit_bytes
             && !self.slow_entry.is_started()
             && !self.reply_pace.rate.is_paused(&self.cx)
     }
@@ -197,7 +207,7 @@ impl<C> Replica<C> {
                 .map_or(entry.time_ms(), |after| after.0.time_ms());
             self.before_own_write(position, time_ms, host);
         }
-        let keys = self.cx.store.len();
+        let (keys, recording) = (self.cx.store.len(), self.read_for_note(entry));
         let reply = match (applied, &entry.content) {
             (Some(applied), _) => {
                 self.cx.store = applied.0;
@@ -218,11 +228,11 @@ impl<C> Replica<C> {
         };
         self.on_internal_command(entry, host);
         self.reads.local_mut().check_predictions(&self.cx);
-        if !self.tracked.is_idle() {
-            let acknowledged = self.own_writes.progress().acknowledged;
-            self.tracked.before_changes(&self.cx, acknowledged, own);
-        }
-        self.record_changes(own.is_some());
+        self.record_changes(own);
+        self.cx
+            .links
+            .journal()
+            .end(index.0, recording.zip(reply.as_ref()));
         self.discard_garbage(index, host);
         self.reads.views().on_applied(keys.abs_diff(self.cx.store.len()));
         self.divergence.on_applied(index, self.cx.store.hash());
@@ -242,10 +252,27 @@ impl<C> Replica<C> {
         Ok(())
     }
 
+    /// Runs the reads that the entry's note carries.
+    #[inline]
+    fn read_for_note(&mut self, entry: &Decoded) -> Option<Box<Recording>> {
+        let (time_ms, note) = entry.note.as_deref()?;
+        let recording = self
+            .cx
+            .links
+            .journal()
+            .begin(&self.cx.store, *time_ms, note.clone())?;
+        self.carried_work += recording.work as u64;
+        Some(recording)
+    }
+
     /// The feeds go last, because they take the changes of the entry.
     #[inline]
-    fn record_changes(&mut self, is_own: bool) {
-        if is_own {
+    fn record_changes(&mut self, own: Option<u64>) {
+        if !self.tracked.is_idle() {
+            let acknowledged = self.own_writes.progress().acknowledged;
+            self.tracked.before_changes(&self.cx, acknowledged, own);
+        }
+        if own.is_some() {
             self.services.commands.count_lookups(self.cx.store.lookups());
         }
         self.reads.feeds().recency().on_applied(&self.cx.store);
@@ -358,6 +385,7 @@ impl<C> Replica<C> {
         self.tracked
             .before_snapshot(&self.cx, self.own_writes.progress().acknowledged);
         self.reads.feeds().jump(last.index.0);
+        self.cx.links.journal().skip_to(last.index.0);
         self.divergence.on_replaced(last.index, self.cx.store.hash());
         self.router.on_replaced(last, host);
         self.own_writes.on_snapshot_installed(last);

@@ -47,6 +47,9 @@ impl<C> Replica<C> {
         }
         self.blocked.time_out_acceptances(&self.cx);
         let mut has_submitted = self.submit_for_blocked(host);
+        for (offer, note) in self.blocked.take_linked_acceptances() {
+            self.registrar.accept_for_link(&self.cx, offer, note);
+        }
         if let Some((changes, local)) = self.blocked.take_changes(self.cx.now.ticks) {
             match self.capacity_error() {
                 Some(error) => local.reply(error),

@@ -10,6 +10,7 @@ use crate::node::api::{InFlight, Inspection, Operation, Outcome, ReadMode, Stage
 use crate::node::cluster::Replication;
 use crate::node::context::{Host, Local, Origin, PeerRequest, is_for_any_member, is_write};
 use crate::node::diagnostics::Probe;
+use crate::node::links::link_closed;
 use crate::node::membership::deadline_for;
 use crate::node::requests::{
     BlockedCommand, Proposal, Proposer, Read, ReadKind, StreamRequest, WriteKind, not_leader, unavailable,
@@ -106,6 +107,7 @@ impl<C> Replica<C> {
             Task::Withdraw(withdrawal) => self.withdraw(withdrawal, local),
             Task::WasAbsent(silence) => self.await_absence(silence, local, true),
             Task::CountReturns => local.reply(Reply::Integer(self.own_writes.returns.count())),
+            Task::LogEnd => local.reply(Reply::Integer(self.cx.raft.log().last().index.0.cast_signed())),
             Task::SyncTime => self.submit_to_leader(&PeerRequest::SyncTime, local, host),
             Task::Rescue(request) => local.reply_with(self.rescue(request)),
             Task::Split(step) => self.split(*step, local, host),
@@ -116,19 +118,32 @@ impl<C> Replica<C> {
                 db,
                 command: op,
                 permit,
-            } => {
-                let command = BlockedCommand { db, op, permit };
-                self.blocked
-                    .admit(&self.cx.store, self.cx.now.ticks, client, command, local);
-                // At once, so that a write that arrives later does not precede what `$` refers to.
-                self.submit_for_blocked(host);
-            }
+                link,
+            } => self.block(client, BlockedCommand { db, op, permit, link }, local, host),
             Task::Unblock { client, error } => {
                 local.reply(Reply::Integer(self.unblock(client, error).into()))
             }
             Task::Base(operation) => self.operate(*operation, DbIndex::ZERO, local, in_flight, host),
             Task::InDatabase(db, operation) => self.operate(*operation, db, local, in_flight, host),
         }
+    }
+
+    fn block(
+        &mut self,
+        client: u64,
+        command: BlockedCommand,
+        local: Local,
+        host: &mut impl Host<CallId = C>,
+    ) {
+        if let Some(note) = command.note()
+            && !self.cx.links.admits(&self.cx.raft, note.link)
+        {
+            return local.reply(link_closed());
+        }
+        self.blocked
+            .admit(&self.cx.store, self.cx.now.ticks, client, command, local);
+        // At once, so that a write that arrives later does not precede what `$` refers to.
+        self.submit_for_blocked(host);
     }
 
     fn return_pops(&mut self, undos: Vec<kv::Write>, local: Local) {

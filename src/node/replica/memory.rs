@@ -29,6 +29,7 @@ impl<C> Replica<C> {
         let feeds = self.reads.feeds();
         feeds.limit_history(memory.buffer_bytes().1, memory.is_tight());
         feeds.limit_subscriptions(memory.ledger());
+        self.limit_journals();
     }
 
     /// Applies a new `maxmemory` to the log and the history, also on a node that measures nothing.
@@ -38,7 +39,15 @@ impl<C> Replica<C> {
         memory.limit_buffers(self.cx.store.eviction().max_memory);
         if memory.buffer_bytes() != before {
             self.reads.feeds().limit_history(memory.buffer_bytes().1, false);
+            self.limit_journals();
         }
+    }
+
+    /// The replies and the messages for proxies may each take half as much as the history.
+    fn limit_journals(&self) {
+        let bytes = self.cx.memory.buffer_bytes().1 / 2;
+        self.cx.links.journal().limit_memory(bytes);
+        self.reads.feeds().broker().limit_recent(bytes);
     }
 
     /// The same for a use that has lasted.
@@ -55,6 +64,7 @@ impl<C> Replica<C> {
     }
 
     fn sample(&self, resident_bytes: u64, code_bytes: usize) -> Sample {
+        let journal_bytes = self.cx.links.journal().bytes() + self.reads.feeds().broker().recent_bytes();
         let (topic_bytes, message_bytes) = self.reads.feeds().subscription_bytes();
         Sample {
             resident_bytes,
@@ -63,7 +73,11 @@ impl<C> Replica<C> {
             saved_bytes: self.cx.store.saved_bytes(),
             recency_bytes: self.reads.feeds().recency().bytes(),
             log_bytes: self.cx.raft.log_bytes() as u64,
-            history_bytes: self.reads.feeds().with_history(|history| history.memory_bytes()) as u64,
+            history_bytes: self
+                .reads
+                .feeds()
+                .with_history(|history| history.memory_bytes() + journal_bytes)
+                as u64,
             parked_bytes: self.sequencer.bytes() as u64,
             topic_bytes: topic_bytes as u64,
             message_bytes: message_bytes as u64,

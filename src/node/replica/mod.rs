@@ -12,6 +12,7 @@ mod dispatch;
 mod events;
 mod files;
 mod founding;
+mod links;
 mod memory;
 mod noops;
 mod readiness;
@@ -125,6 +126,8 @@ pub struct Replica<C> {
     timeout_now: Option<Envelope>,
     /// The replies to the writes applied in this iteration; empty between iterations.
     done: Vec<(Local, Reply)>,
+    /// The total work of the reads that notes have carried.
+    carried_work: u64,
 }
 
 impl<C> Replica<C> {
@@ -186,6 +189,7 @@ impl<C> Replica<C> {
             arrived: ByteArena::default(),
             timeout_now: None,
             done: Vec::new(),
+            carried_work: 0,
             cx,
         }
     }
@@ -279,6 +283,7 @@ impl<C> Replica<C> {
         host: &mut impl Host<CallId = C>,
     ) -> Result<bool, UnreadableEntry> {
         self.apply_all(committed, host)?;
+        self.follow_links();
         self.update_recency();
         self.copy_uses(host);
         self.reply_pace.poll(&mut self.cx, self.slow_entry.is_started());

@@ -140,7 +140,7 @@ impl<C> Replica<C> {
         // Under a load of ordinary writes, the prediction would be wasted.
         let is_busy = self.noops.is_changing && store.applied() < self.cx.raft.log().last().index.0;
         // Only an entry tells this node when to serve the connection's earlier reads.
-        let is_pipelined = !is_alone || earlier.reads || earlier.writes;
+        let is_pipelined = !is_alone || earlier.reads || earlier.writes || write.needs_record();
         if is_pipelined || is_busy || store.level() < FeatureLevel::V6 || !store.predicts_noop(&write) {
             return self.write(write, WriteKind::Logged, local, host);
         }

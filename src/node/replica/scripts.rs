@@ -23,6 +23,7 @@ impl<C> Replica<C> {
             return local.reply(Reply::Ok);
         }
         let kind = match self.cx.store.level() {
+            _ if write.needs_record() => WriteKind::Logged,
             // Only an entry tells this node when to serve the connection's earlier reads.
             level if earlier.reads || level < FeatureLevel::V3 => WriteKind::Logged,
             level if earlier.writes || level < FeatureLevel::V5 => WriteKind::Skippable,

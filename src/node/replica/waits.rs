@@ -23,6 +23,7 @@ impl<C> Replica<C> {
             inbound: _, admission: _, copies: _, services: _, roster: _, leader_tasks: _, skip: _, receiver: _,
             divergence: _, rebuilds: _, lag: _, applied_by: _, outages: _, priorities: _, clocks: _, failovers: _,
             diagnostics: _, deletions: _, stages: _, timings: _, arrived: _, timeout_now: _, done: _, closed: _,
+            carried_work: _,
         } = self;
         let others = [
             router.deadline(cx),
@@ -67,6 +68,7 @@ impl<C> Replica<C> {
             roster: _, leader_tasks: _, joining: _, skip: _, receiver: _, divergence: _, health: _, lag: _,
             applied_by: _, outages: _, priorities: _, space: _, clocks: _, expiry: _, redelivery: _, failovers: _,
             deletions: _, stages: _, timings: _, arrived: _, timeout_now: _, done: _, absences: _, closed: _,
+            carried_work: _,
         } = self;
         let requests = transfers.len() + changes.len() + verifications.len() + compaction.waiting();
         let writes =
@@ -86,6 +88,7 @@ impl<C> Replica<C> {
 
     /// Replies to all pending requests, for shutdown.
     pub fn stop(&mut self, host: &mut impl Host<CallId = C>) {
+        self.stop_links();
         self.router.stop(&self.cx, host);
         self.stop_writes(host);
         #[rustfmt::skip]
@@ -99,6 +102,7 @@ impl<C> Replica<C> {
             leader_tasks: _, joining: _, skip: _, receiver: _, divergence: _, health: _, lag: _, applied_by: _,
             outages: _, priorities: _, space: _, clocks: _, expiry: _, redelivery: _, failovers: _, deletions: _,
             stages: _, timings: _, arrived: _, timeout_now: _, done: _, absences: _,
+            carried_work: _,
         } = self;
         reads.stop();
         local_scripts.stop(&read_stopped());

@@ -8,6 +8,7 @@ use super::Replica;
 use super::withdrawals::reject_all;
 use crate::kv::{Code, FeatureLevel, Reply, Write};
 use crate::node::context::{Host, Local, Origin, PeerRequest};
+use crate::node::links::link_closed;
 use crate::node::requests::{
     Header, Proposal, Proposer, StreamRequest, StreamResponse, WriteKind, capacity_error, disk_error,
     never_sent, overload_error, undecodable,
@@ -277,6 +278,10 @@ impl<C> Replica<C> {
         host: &mut impl Host<CallId = C>,
     ) {
         let ((write, encoded), deadline) = (effects.unwrap_or((&proposal.write, None)), proposal.deadline);
+        debug_assert_eq!(write.note(), proposal.write.note());
+        if self.cx.is_unlinked(write) {
+            return self.reject(proposal.proposer, link_closed(), host);
+        }
         let is_current = self.is_current(&proposal.proposer);
         let Some(mut log) = self.scripts.open_log(&mut self.cx).filter(|_| is_current) else {
             return self.return_for_retry(proposal, host);

@@ -14,8 +14,8 @@ use super::persist::SyncSwitch;
 use crate::base::counter::Counter;
 use crate::base::platform::unix_time;
 use crate::kv::{
-    CacheCounts, Code, DataVersion, DatabaseSize, Error, ExecutionBudget, History, RedeliveryCounts, Reply,
-    ScriptCounts, Shard,
+    CacheCounts, Code, DataVersion, DatabaseSize, Error, ExecutionBudget, History, LinkId, RedeliveryCounts,
+    Reply, ScriptCounts, Shard,
 };
 use crate::node::api::{
     Answer, Inspection, Operation, Outcome, Resources, Stages, Stamp, Submission, Task, Tasks, Versions,
@@ -23,6 +23,7 @@ use crate::node::api::{
 use crate::node::cluster::Directory;
 use crate::node::engine::{AppliedUsers, Availability, Inputs, Published, Shared};
 use crate::node::feeds::{Broker, ClientCommands, Feeds, StaleReader, Tracker};
+use crate::node::links::Links;
 use crate::node::memory::{Ledger, Limit, Recency};
 use crate::raft::Membership;
 use crate::storage::{Deletions, HistoryExtent};
@@ -368,6 +369,18 @@ impl Node {
     /// This node's pub/sub subscribers.
     pub(crate) fn broker(&self) -> &Broker {
         &self.shared.broker
+    }
+
+    pub(crate) fn links(&self) -> &Links {
+        &self.shared.links
+    }
+
+    /// Closes a link. The node ends its wait in the next iteration, which any task starts.
+    pub(crate) fn close_link(&self, id: LinkId, is_waiting: bool) {
+        self.links().close(id);
+        if is_waiting {
+            self.tell(Task::LogEnd);
+        }
     }
 
     pub(crate) fn commands(&self) -> &ClientCommands {

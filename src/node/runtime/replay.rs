@@ -4,12 +4,13 @@
 
 use super::NodeError;
 use super::startup::{Loaded, open_with};
-use crate::kv::{History, Store};
+use crate::kv::{History, LogEntry, Reply, Store};
+use crate::node::engine::Shared;
 use crate::node::replica::UnreadableEntry;
 use crate::node::snapshot::Summary;
 use crate::raft::{self, Entry, EntryId, Membership, Payload, Raft, Ticks};
 use crate::storage::fs::Fs;
-use crate::storage::{self, Deletion, Deletions, Storage};
+use crate::storage::{self, Deletion, Storage};
 
 /// What remains of the entries that were applied at startup.
 #[derive(Debug)]
@@ -22,12 +23,13 @@ pub(super) struct Replayed {
 }
 
 impl Replayed {
-    /// Advances `store` and `history`, which must be those of the snapshot. Adds to `deletions`.
+    /// Advances `store` and `history`, which must be those of the snapshot. Adds to the deletions, the journal
+    /// and the recent messages in `shared`.
     pub(super) fn apply<F: Fs>(
         storage: &Storage<F>,
         store: &mut Store,
         history: &mut History,
-        deletions: &Deletions,
+        shared: &Shared,
     ) -> Result<Replayed, NodeError> {
         let mut replayed = Replayed {
             snapshot: Summary::of(store),
@@ -35,14 +37,19 @@ impl Replayed {
             bytes: 0,
             memberships: Vec::new(),
         };
+        let journal = shared.links.journal();
+        journal.skip_to(store.applied());
+        shared.broker.skip_to(store.applied());
         storage.read_applied(|entry| {
             let index = entry.id.index;
             replayed.last = Some(entry.id);
             replayed.bytes += entry.size_bytes() as u64;
-            let mut command = None;
+            let (mut command, mut recording, mut reply) = (None, None, Reply::Nil);
             match entry.payload {
                 Payload::Command(bytes) => {
-                    store
+                    recording = LogEntry::note_of(&bytes)
+                        .and_then(|(time_ms, note)| journal.begin(store, time_ms, note));
+                    reply = store
                         .replay(index.0, bytes.clone())
                         .map_err(|error| UnreadableEntry {
                             index,
@@ -56,9 +63,13 @@ impl Replayed {
                     replayed.memberships.push(entry);
                 }
             }
+            shared.broker.on_applied(store);
+            journal.end(index.0, recording.zip(Some(&reply)));
             store.record_changes(history);
             if let Some(deletion) = store.take_garbage().and_then(|garbage| garbage.bulk_deletion()) {
-                deletions.add(Deletion::new(store, deletion, command.as_ref()));
+                shared
+                    .deletions
+                    .add(Deletion::new(store, deletion, command.as_ref()));
             }
             Ok::<(), NodeError>(())
         })?;
@@ -91,7 +102,7 @@ impl<F: Fs> Loaded<F> {
             &loaded.storage,
             &mut loaded.store,
             &mut history,
-            &Deletions::default(),
+            &Shared::default(),
         )?;
         let resume = move |options, recovered, now| replayed.resume(options, recovered, now);
         Ok((loaded, Box::new(resume)))
@@ -210,7 +221,7 @@ mod tests {
             &loaded.storage,
             &mut loaded.store,
             &mut history,
-            &Deletions::default(),
+            &Shared::default(),
         )
         .unwrap();
         let raft = replayed.resume(raft::Options::new(NodeId(1), 1), loaded.recovered, Ticks(0));

@@ -176,7 +176,7 @@ async fn load(
 ) -> Result<(Loaded, History, Replayed, Option<Joining>), NodeError> {
     let incarnation = random_u64()?;
     let memory_limit = queue.process.memory_limit.get().copied();
-    let deletions = queue.shared.deletions.clone();
+    let shared = Arc::clone(&queue.shared);
     let open = move || {
         storage::mend_copy(&storage.dir)?;
         let mut loaded = open_with(RealFs, &storage, incarnation, membership.clone(), true, state)?;
@@ -185,9 +185,13 @@ async fn load(
         let mut history = archive.load(&loaded.store);
         if let Some(memory) = memory_limit {
             history.set_budget(memory.limit.history_max_bytes());
+            shared
+                .links
+                .journal()
+                .limit_memory(memory.limit.history_max_bytes() / 2);
         }
-        let replayed = Replayed::apply(&loaded.storage, &mut loaded.store, &mut history, &deletions)?;
-        deletions.open(&storage.dir);
+        let replayed = Replayed::apply(&loaded.storage, &mut loaded.store, &mut history, &shared)?;
+        shared.deletions.open(&storage.dir);
         Ok((loaded, history, replayed, joining))
     };
     queue.while_loading(open).await?

@@ -3,13 +3,14 @@
 //! | When | Check | Modules |
 //! | --- | --- | --- |
 //! | Once, while the arguments exist | [`screen`] | `routing`, `observe` |
-//! | Each time that it is next in line | [`Gate::admits`] | `loading`, `suspect`, `rules`, `order`, `admission` |
+//! | Whenever it is next in line | [`Gate::admits`] | `loading`, `suspect`, `rules`, `order`, `link`, `admission` |
 //! | While it is deferred | [`has_closed`], [`Gate::prepare`] | `suspect`, `prepare`, `admission` |
 //! | As it starts | [`restrict_subscriber`], [`check_database`] | `rules` |
 //! | While it blocks | [`supervise_wait`] | `blocking` |
 
 mod admission;
 mod blocking;
+mod link;
 mod loading;
 mod observe;
 mod order;
@@ -25,6 +26,7 @@ use crate::client::service::audit;
 use crate::kv::{Argv, Error};
 pub(super) use blocking::supervise_wait;
 pub(super) use loading::on_load_wait;
+pub(super) use prepare::prepare_login;
 pub(super) use rules::{check_database, restrict_subscriber};
 pub(super) use suspect::{decide_on_closed, has_closed};
 
@@ -74,6 +76,7 @@ impl<'a> Gate<'a> {
                 .action
                 .as_ref()
                 .is_ok_and(|action| order::must_wait(cx, action))
+            || (cx.link.is_some() && link::holds_back(cx, request))
             || (is_exclusive && !self.admission.try_use(cx, request))
         {
             return false;
@@ -87,6 +90,8 @@ impl<'a> Gate<'a> {
 
     /// Does the work that the deferred request needs before it can start. Returns whether there was any.
     pub(super) async fn prepare(&mut self, cx: &mut Context<'a>) -> bool {
-        !self.load.is_waiting() && (prepare::prepare_deferred(cx).await || self.admission.acquire(cx).await)
+        !self.load.is_waiting()
+            && !cx.awaits_proxy()
+            && (prepare::prepare_deferred(cx).await || self.admission.acquire(cx).await)
     }
 }

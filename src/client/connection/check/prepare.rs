@@ -75,7 +75,7 @@ pub(super) async fn prepare_deferred(cx: &mut Context<'_>) -> bool {
 }
 
 /// Confirms a stored user, and computes the password's slow hashes.
-async fn prepare_login(
+pub(crate) async fn prepare_login(
     service: &Arc<Service>,
     login: &mut Login,
     mode: ReadMode,

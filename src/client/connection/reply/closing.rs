@@ -26,7 +26,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Writer<'_, S> {
         put_subscriber_error(cx);
         self.write_feed_error(cx).await?;
         // Closing waits for the client, and an invalidation that was redirected here meanwhile would be lost.
-        cx.service.clients.remove(cx.session.client().id);
+        cx.service.clients.remove(cx.session.client());
         self.settle_deliveries(cx, true).await;
         cx.input.close(&mut self.socket.stream).await
     }
@@ -35,8 +35,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Writer<'_, S> {
     pub(crate) async fn close_evicted(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         const REASON: &str = "slow readers pin too much memory on this node and this is the oldest one; the reply is \
                               incomplete and the connection closes: read faster or request fewer keys";
-        // The replies that have left the pipeline may still be sent.
-        return_pops_from(cx, cx.pipeline.first_ticket());
+        // The replies that have left the pipeline may still be sent, and another link may deliver the rest.
+        if cx.link.is_none() {
+            return_pops_from(cx, cx.pipeline.first_ticket());
+        }
         cx.pipeline.abort();
         cx.memory.reservation.set(0);
         cx.push.stop();

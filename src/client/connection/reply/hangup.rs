@@ -38,6 +38,10 @@ fn must_hang_up(cx: &Context<'_>, encoding: Encoding, error: &Error, trace: &Tra
     if is_native || gets_reasons(cx, encoding) {
         return false;
     }
+    // The library would reconnect to the same proxy, and resend a write that may have run.
+    if cx.link.is_some() && error.code != Code::NoAuth && error.text != ABANDONED {
+        return false;
+    }
     // Redis accepts these in every state, so libraries expect no error. redis-rs ignores it, and waits forever.
     let subscribes = matches!(
         trace.command_name(),

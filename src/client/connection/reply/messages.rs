@@ -13,6 +13,7 @@ use crate::client::connection::state::{Context, Phase, Subscriber};
 use crate::client::protocol::reply::Encoding;
 use crate::kv::{Code, Error, Reply};
 use crate::node::{Subscription, TopicKind};
+use crate::wire::link_state::{Received, SavedTopic};
 
 /// How many messages are freed at once.
 const BATCH: usize = 256;
@@ -149,7 +150,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Writer<'_, S> {
 }
 
 /// Changes the subscriptions as a step of a transaction, and returns the confirmations.
-pub(super) async fn change_topics_quietly(
+pub(crate) async fn change_topics_quietly(
     cx: &mut Context<'_>,
     encoding: Encoding,
     change: TopicChange,
@@ -165,8 +166,17 @@ pub(super) async fn change_topics_quietly(
 
 fn join(cx: &mut Context<'_>, encoding: Encoding) {
     let (broker, access) = (cx.service.node.broker(), cx.session.access());
-    cx.subscriber
+    let subscriber = cx
+        .subscriber
         .get_or_insert_with(|| Box::new(Subscriber::new(broker, access, encoding)));
+    if let Some(link) = &mut cx.link {
+        let (since, is_line) = (
+            cx.service.node.links().journal().applied(),
+            subscriber.encoding(false) == Encoding::Line,
+        );
+        subscriber.last_received.get_or_insert(Received::through(since));
+        link.saved.topic = SavedTopic { since, is_line };
+    }
 }
 
 /// Adds all the topics, or none if they exceed a limit, and returns the confirmations. Stops early if the
@@ -240,6 +250,9 @@ async fn change_topic(
     let (subscriber, quantum) = (cx.subscriber.as_deref_mut()?, &mut cx.quantum);
     if quantum.run(|| change(subscriber.subscription(), &name)).await? {
         subscriber.count(kind, subscribes);
+        if let Some(link) = &mut cx.link {
+            link.saved.set_topic(kind, &name, subscribes);
+        }
         cx.session.client().details().topics = subscriber.counts();
     }
     Some(subscriber.confirmation(kind, subscribes, Reply::Value(name)))

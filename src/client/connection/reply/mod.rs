@@ -8,8 +8,10 @@
 //! | `deferred`, `local`, `views`, `large_read` | Replies that take further work |
 //! | `messages`, `invalidations`, `events` | What the client gets between replies |
 //! | `writer`, `pinning` | Encoding and flushing, and the memory that a slow reader holds meanwhile |
+//! | `checkpoint` | What a proxy needs in order to continue on another link |
 //! | `closing` | The end of a connection, and the pops whose replies have not arrived |
 
+mod checkpoint;
 mod closing;
 mod deferred;
 mod events;
@@ -24,10 +26,11 @@ mod ready;
 mod views;
 mod writer;
 
+pub(super) use checkpoint::put_checkpoint;
 pub(super) use closing::return_pops;
 pub(super) use events::put_monitored;
 pub(super) use invalidations::{put_invalidations, signalled};
 pub(super) use local::StoppedNode;
-pub(super) use messages::discard_messages;
+pub(super) use messages::{change_topics_quietly, discard_messages};
 pub(super) use outcomes::{complete, complete_received};
 pub(super) use writer::Writer;

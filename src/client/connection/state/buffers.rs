@@ -83,6 +83,9 @@ impl Context<'_> {
     pub(crate) fn shrink(&mut self) {
         self.input.shrink();
         self.pipeline.shrink();
+        if let Some(link) = &mut self.link {
+            link.points.shrink_to_fit();
+        }
         (self.output, self.memory.shrink_timer) = (Output::default(), None);
         // A blocked connection keeps the channel for its reply.
         self.count_buffers(Account::Connections);

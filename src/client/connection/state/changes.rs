@@ -5,6 +5,7 @@ use super::context::Context;
 use super::select::Database;
 use super::subscriber::Subscriber;
 use super::tracking;
+use crate::client::commands::login::Login;
 use crate::client::commands::tracking::TrackingAction;
 use crate::client::commands::{self, ConnectionAction};
 use crate::client::protocol::codec::{Protocol, decode_arguments};
@@ -17,6 +18,9 @@ impl Context<'_> {
     /// Executes a command that concerns only this connection.
     pub(crate) fn update_session(&mut self, action: ConnectionAction, protocol: Protocol) -> Response {
         self.publish_stats();
+        if let Some(link) = &mut self.link {
+            link.saved.is_outdated = true;
+        }
         match &action {
             ConnectionAction::Tracking(action) => return self.perform_tracking(action, protocol),
             ConnectionAction::Quit => self.input.stop(),
@@ -24,6 +28,7 @@ impl Context<'_> {
                 self.transaction.reset();
                 self.database = Database::default();
                 self.stop_tracking();
+                self.save_login(None);
             }
             _ => {}
         }
@@ -31,7 +36,11 @@ impl Context<'_> {
             .login()
             .and_then(|login| self.service.users.known_name(login));
         let starts_monitor = matches!(action, ConnectionAction::Monitor);
+        let login = action.login().filter(|_| self.link.is_some()).cloned();
         let response = self.session.perform(action, self.service);
+        if login.is_some() && response.error().is_none() {
+            self.save_login(login.as_ref());
+        }
         if starts_monitor && let Some(monitor) = self.session.monitor() {
             monitor.protocol = protocol;
         }
@@ -46,6 +55,13 @@ impl Context<'_> {
         }
         self.on_access_changed();
         response
+    }
+
+    fn save_login(&mut self, login: Option<&Login>) {
+        if let Some(link) = &mut self.link {
+            link.saved.set_login(login);
+            link.hidden_members = None;
+        }
     }
 
     pub(crate) fn refresh_access(&mut self) {
@@ -98,6 +114,9 @@ impl Context<'_> {
     /// Ends all subscriptions without a confirmation.
     pub(crate) fn drop_subscriber(&mut self) -> Option<Box<Subscriber>> {
         self.session.client().details().topics = TopicCounts::default();
+        if let Some(link) = &mut self.link {
+            link.saved.clear_topics();
+        }
         self.subscriber.take()
     }
 }

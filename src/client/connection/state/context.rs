@@ -11,6 +11,7 @@ use super::confirmation::Confirmation;
 use super::contact::Contact;
 use super::deliveries::Deliveries;
 use super::input::Input;
+use super::link::Link;
 use super::memory::Memory;
 use super::output::Output;
 use super::pipeline::Pipeline;
@@ -42,6 +43,8 @@ pub(crate) struct Context<'a> {
     /// Counts the receivers of the current batch's messages on other members.
     pub(crate) rounds: Rounds,
     pub(crate) deliveries: Deliveries<'a>,
+    /// Set for the client of a proxy.
+    pub(crate) link: Option<Box<Link>>,
 
     pub(crate) session: Session,
     pub(crate) database: Database,
@@ -71,6 +74,7 @@ impl<'a> Context<'a> {
             wait_end: 0,
             rounds: Rounds::default(),
             deliveries: Deliveries::new(&service.receipts),
+            link: None,
             session,
             database: Database::default(),
             transaction: Transaction::new(
@@ -87,6 +91,23 @@ impl<'a> Context<'a> {
             activity: Activity::default(),
             memory: Memory::new(service),
         }
+    }
+
+    /// Whether the deferred request waits for an acknowledgement from the proxy.
+    #[inline]
+    pub(crate) fn awaits_proxy(&self) -> bool {
+        self.link.as_ref().is_some_and(|link| {
+            link.unacknowledged.awaited.is_some()
+                && self.input.has_deferred()
+                && !self.pipeline.starts_with_error()
+        })
+    }
+
+    /// When the connection must run again without any event.
+    #[inline]
+    pub(crate) fn poll_at(&self) -> Option<Instant> {
+        let checkpoint = self.link.as_ref().and_then(|link| link.due_at);
+        checkpoint.into_iter().chain(self.deliveries.poll_at()).min()
     }
 
     /// Has the node perform a task while no other is in flight. `None` if its queue is full or it has stopped.

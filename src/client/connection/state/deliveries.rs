@@ -238,6 +238,15 @@ impl<'a> Deliveries<'a> {
         }
     }
 
+    /// Returns nothing, because the client's next link may deliver the replies. The leader ends the receipts that are
+    /// not confirmed there.
+    pub(crate) fn leave_to_successor(&mut self) {
+        let sent = self.in_transit.take().into_iter().flat_map(|sent| sent.receipts);
+        let unsent = self.unsent.drain(..).filter_map(|claim| claim.receipt());
+        self.receipts
+            .release(sent.map(|(_, receipt)| receipt).chain(unsent));
+    }
+
     fn return_receipts(&mut self) {
         if self.has_receipts() {
             let sent = self

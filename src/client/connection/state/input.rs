@@ -17,6 +17,7 @@ use crate::base::limits::{ARGUMENTS_MAX, LARGE_BYTES, LOGIN_MAX_BYTES};
 use crate::client::Options;
 use crate::client::acl::auth::Access;
 use crate::client::protocol::codec::{Codec, Frame, Limits, Oversized, Protocol, ProtocolError};
+use crate::wire::link::GREETING;
 
 /// The bounds of one socket read. The size adapts to the traffic, so that ten thousand quiet clients cost little.
 const READ_MIN_BYTES: usize = 1 << 10;
@@ -49,6 +50,7 @@ pub(crate) struct Input {
     buffer: BytesMut,
     read_bytes: usize,
     last_read_bytes: usize,
+    total_bytes: u64,
     /// Whether it has no buffer until input arrives.
     is_shrunk: bool,
     /// A parsed request that waits for earlier ones to complete.
@@ -65,6 +67,7 @@ impl Input {
             buffer: BytesMut::new(),
             read_bytes: READ_MIN_BYTES,
             last_read_bytes: 0,
+            total_bytes: 0,
             is_shrunk: true,
             deferred: None,
             starved_since: None,
@@ -105,6 +108,18 @@ impl Input {
     /// The number of bytes that have not been decoded.
     pub(crate) fn buffered_bytes(&self) -> usize {
         self.buffer.len()
+    }
+
+    /// Where the request that was decoded last ends, until the next is decoded.
+    pub(crate) fn decoded_bytes(&self) -> u64 {
+        self.total_bytes - self.buffer.len() as u64
+    }
+
+    /// If the first read has returned the greeting of a proxy, returns what follows that.
+    #[inline]
+    pub(crate) fn take_greeting(&mut self) -> Option<BytesMut> {
+        let is_first = self.total_bytes == self.last_read_bytes as u64;
+        (is_first && self.buffer.starts_with(GREETING)).then(|| self.buffer.split_off(GREETING.len()))
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -213,6 +228,7 @@ impl Input {
 
     pub(crate) fn on_read(&mut self, bytes: usize) {
         self.last_read_bytes = bytes;
+        self.total_bytes += bytes as u64;
         if bytes == 0 {
             self.phase = Phase::HalfClosed;
         } else if bytes >= self.read_bytes {

@@ -9,6 +9,7 @@
 //! | Whether a pop's reply has arrived | `deliveries`, `unsent_pops` |
 //! | What the client has chosen | `session`, `handshake`, `select`, `transaction`; `changes` executes its commands |
 //! | What it listens to | `subscriber`, `tracking`, `push`, `monitor` |
+//! | Proxies | `link`; `save` keeps it up to date |
 //! | Shards | `slots`, `redirection` |
 //! | Accounts | `clock`, `activity`, `memory`; `buffers` keeps the last up to date |
 
@@ -22,6 +23,7 @@ mod context;
 mod deliveries;
 mod handshake;
 mod input;
+pub(super) mod link;
 pub(super) mod local;
 mod memory;
 mod monitor;
@@ -34,6 +36,7 @@ mod read_ahead;
 mod receivers;
 mod redirection;
 mod request;
+mod save;
 pub(super) mod select;
 mod session;
 pub(super) mod slots;

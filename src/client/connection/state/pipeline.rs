@@ -11,8 +11,8 @@ use super::window::{ReplySize, Window};
 use crate::base::limits::{PIPELINE_MAX_BYTES, PIPELINE_REQUESTS_MAX};
 use crate::client::commands::{Action, ConnectionAction, Kind, Local, TransactionAction};
 use crate::client::protocol::reply::{Encoding, Response};
-use crate::kv::Code;
-use crate::node::{Answer, InFlight, Stamp, Task, Tasks, Withdrawal};
+use crate::kv::{Code, Reply};
+use crate::node::{Answer, InFlight, Outcome, Stamp, Task, Tasks, Withdrawal};
 
 /// The limit on pending writes that return values. No budget counts a replaced value until its reply arrives.
 const EXCHANGES_MAX: usize = 64;
@@ -100,6 +100,15 @@ impl Pipeline {
         }
     }
 
+    /// Sets the first ticket of a new pipeline.
+    pub(crate) fn start_at(&mut self, ticket: u64) {
+        self.first_ticket = ticket;
+    }
+
+    pub(crate) fn last_mut(&mut self) -> Option<&mut Slot> {
+        self.slots.back_mut()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.slots.is_empty()
     }
@@ -163,6 +172,10 @@ impl Pipeline {
     pub(crate) fn starts_with_error(&self) -> bool {
         let first = self.slots.front().map(|slot| &slot.state);
         matches!(first, Some(State::Ready(response)) if response.error().is_some())
+    }
+
+    pub(crate) fn has_pending_watch(&self) -> bool {
+        self.pending.watches > 0
     }
 
     pub(crate) fn has_pending_write(&self) -> bool {
@@ -237,6 +250,19 @@ impl Pipeline {
         let ticket = self.next_ticket();
         self.overlap.on_task(ticket, &task, continuation);
         self.batch.push((ticket, task));
+        self.add_pending(continuation);
+    }
+
+    /// The same for a request whose reply is known. It is completed like any other.
+    pub(crate) fn add_reply(&mut self, reply: Reply, continuation: &Continuation) {
+        let (ticket, outcome, at) = (self.next_ticket(), Outcome::Reply(reply), Stamp::default());
+        // Only an aborted pipeline has no receiver.
+        let _ = open(&mut self.channel).0.send(Answer { ticket, outcome, at });
+        self.add_pending(continuation);
+    }
+
+    #[inline]
+    fn add_pending(&mut self, continuation: &Continuation) {
         self.pending.feed |= matches!(continuation, Continuation::Feed(_));
         self.pending.watches += usize::from(matches!(continuation, Continuation::Watch(..)));
         self.pending.exchanges += usize::from(continuation.is_exchange());

@@ -7,6 +7,7 @@ use tokio::time::Instant;
 
 use crate::kv::{Code, DbIndex, Error, Read, Reply, User};
 use crate::node::{ReadMode, StaleReader, Task};
+use crate::wire::link_state::SavedSettings;
 
 use super::handshake::Probe;
 use super::monitor::Monitor;
@@ -44,6 +45,9 @@ pub(crate) struct Session {
     /// Whether it has identified itself as one. A library can resemble an older tool.
     has_tool_handshake: bool,
 }
+
+/// Each with its number in [`SavedSettings::read_mode`].
+const SAVED_MODES: [(ReadMode, u32); 3] = [(ReadMode::Quorum, 1), (ReadMode::Lease, 2), (ReadMode::Stale, 3)];
 
 /// CLIENT REPLY.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -191,6 +195,40 @@ impl Session {
         }
     }
 
+    /// Its own fields of the settings that a proxy keeps.
+    pub(crate) fn saved(&self) -> SavedSettings {
+        let chosen = SAVED_MODES
+            .iter()
+            .find(|(mode, _)| self.is_mode_explicit && *mode == self.mode);
+        SavedSettings {
+            resp3: self.resp3,
+            read_mode: chosen.map_or(0, |(_, number)| *number),
+            silent_replies: match self.replies {
+                Replies::On => 0,
+                Replies::Skip(left) => left.into(),
+                Replies::Off => u32::MAX,
+            },
+            no_touch: self.no_touch,
+            is_tool: self.has_tool_handshake,
+            ..SavedSettings::default()
+        }
+    }
+
+    /// The reverse of [`Session::saved`].
+    pub(crate) fn restore(&mut self, saved: SavedSettings, service: &Service) {
+        (self.resp3, self.no_touch) = (saved.resp3, saved.no_touch);
+        (self.is_tool, self.has_tool_handshake) = (saved.is_tool, saved.is_tool);
+        self.client.details().resp3 = saved.resp3;
+        self.replies = match u8::try_from(saved.silent_replies) {
+            Ok(0) => Replies::On,
+            Ok(left) => Replies::Skip(left),
+            Err(_) => Replies::Off,
+        };
+        if let Some((mode, _)) = SAVED_MODES.iter().find(|(_, number)| *number == saved.read_mode) {
+            self.change(ConnectionAction::ReadMode(*mode), service);
+        }
+    }
+
     pub(crate) fn is_tool(&self) -> bool {
         self.is_tool
     }
@@ -259,7 +297,9 @@ impl Session {
 
     /// Applies the rule for the library that `clue` identifies, if there is one.
     fn recognize(&mut self, clue: Clue<'_>, service: &Service) {
-        let Some(persona) = Persona::of_client(clue, service.redis_mode()) else {
+        // The rules help a library to choose a node, which a proxy does for it.
+        let persona = Persona::of_client(clue, service.redis_mode());
+        let Some(persona) = persona.filter(|_| !self.client.is_linked) else {
             return;
         };
         let mut details = self.client.details();

@@ -9,6 +9,7 @@ use crate::client::protocol::reply::Encoding;
 use crate::client::service::registry::TopicCounts;
 use crate::kv::{Error, Reply};
 use crate::node::{Broker, Delivery, Subscription, TopicKind};
+use crate::wire::link_state::Received;
 
 /// A connection with at least one topic, or whose subscription has failed.
 pub(crate) struct Subscriber {
@@ -22,6 +23,8 @@ pub(crate) struct Subscriber {
     last_write: u64,
     /// A number of replies, and how many messages are due once they are written.
     held: Option<(u64, usize)>,
+    /// Set for the client of a proxy.
+    pub(crate) last_received: Option<Received>,
 }
 
 impl Subscriber {
@@ -33,6 +36,7 @@ impl Subscriber {
             error: None,
             last_write: 0,
             held: None,
+            last_received: None,
         }
     }
 
@@ -128,10 +132,31 @@ impl Subscriber {
             .ok()?
     }
 
-    fn try_receive(&self, access: &Access) -> Result<Option<Delivery>, Error> {
+    /// Where another link would continue. The broker must have the messages up to the index `applied`.
+    pub(crate) fn received(&mut self, applied: u64) -> Option<Received> {
+        let last = self.last_received.as_mut()?;
+        if last.index <= applied && self.subscription.is_current() {
+            *last = Received::through(applied);
+        }
+        Some(last.clone())
+    }
+
+    fn try_receive(&mut self, access: &Access) -> Result<Option<Delivery>, Error> {
         let Some(delivery) = self.subscription.receive()? else {
             return Ok(None);
         };
+        if let Some(last) = self
+            .last_received
+            .as_mut()
+            .filter(|last| last.place() <= delivery.place())
+        {
+            let ((index, number), (kind, name)) = (delivery.place(), delivery.topic());
+            *last = Received {
+                index,
+                number,
+                pattern: (kind == TopicKind::Pattern).then(|| name.clone()),
+            };
+        }
         let is_visible = access
             .may_receive(&delivery)
             .map_err(|error| Subscription::ended(error.code, &error.text))?;

@@ -18,6 +18,7 @@ use crate::client::protocol::reply::{Response, map, value};
 use crate::client::service::{Service, registry::Client};
 use crate::kv::{Error, Grants, History, Mutation, Reply, Scope};
 use crate::node::{Invalidation, Node, Registration, Report, TrackedReads};
+use crate::wire::link_state::SavedTracking;
 
 /// The state of a connection for which tracking is on.
 #[derive(Debug)]
@@ -27,7 +28,7 @@ pub(crate) struct Tracking {
     /// The protocol of the last CLIENT TRACKING ON.
     pub(crate) protocol: Protocol,
     /// Whether CLIENT CACHING applies to the next command or transaction.
-    is_caching_set: bool,
+    pub(crate) is_caching_set: bool,
     /// What the open transaction reads.
     queued: Reads,
     /// The keys that the current batch reads, by ticket.
@@ -177,6 +178,40 @@ impl Tracking {
         })
     }
 
+    pub(crate) fn saved(&self) -> SavedTracking {
+        let TrackingOptions {
+            bcast,
+            optin,
+            optout,
+            noloop,
+            ..
+        } = self.options;
+        let flags = [
+            (bcast, "BCAST"),
+            (optin, "OPTIN"),
+            (optout, "OPTOUT"),
+            (noloop, "NOLOOP"),
+        ];
+        let flags = flags
+            .into_iter()
+            .filter(|(is_set, _)| *is_set)
+            .map(|(_, flag)| flag.into());
+        let prefixes = self.registration.prefixes();
+        // The empty prefix covers all others, and may not be named with them.
+        let prefixes = if prefixes.iter().any(Bytes::is_empty) {
+            &[]
+        } else {
+            prefixes
+        };
+        let prefixes = prefixes
+            .iter()
+            .flat_map(|prefix| ["PREFIX".into(), prefix.clone()]);
+        SavedTracking {
+            options: flags.chain(prefixes).collect(),
+            is_line: self.protocol == Protocol::Line,
+        }
+    }
+
     fn flags(&self, is_redirect_broken: bool) -> impl Iterator<Item = &'static str> {
         let options = self.options;
         let flags = [
@@ -246,6 +281,7 @@ fn check_redirect(switch: &TrackingSwitch, service: &Service, client: &Client) -
             "invalidations can be redirected only to a client of the same user",
         ));
     }
+    target.on_redirected();
     Ok(())
 }
 

@@ -2,6 +2,7 @@
 //! transaction, or becomes a task of the batch that the node gets next.
 
 mod feed;
+mod link;
 mod listening;
 mod route;
 mod tasks;
@@ -13,6 +14,7 @@ use crate::client::protocol::reply::{Encoding, Response};
 use crate::kv::{Error, Reply};
 use crate::node::{Answer, Outcome, Stage, Stamp, stopping};
 use feed::{conflicts_with_resp2_feed, feed_is_active};
+pub(super) use link::{after_linked, before_linked};
 pub(super) use listening::Listening;
 use route::{busy, route_change};
 use transaction::{queue, reject};

@@ -1,5 +1,6 @@
 //! Decides who executes an action: the connection itself, or the node.
 
+use super::link::recover;
 use super::tasks::{block_task, read_task, route_write};
 use super::transaction::route_transaction;
 use crate::client::commands::{Action, ConnectionAction, Local, RetryId, ViewRead};
@@ -29,7 +30,7 @@ pub(super) fn route_change(
 #[inline]
 fn route(cx: &mut Context<'_>, action: Action, protocol: Protocol) -> Result<Continuation, Response> {
     let (mode, db) = (cx.session.mode(), cx.database.current());
-    let (continuation, task) = match action {
+    let (continuation, mut task) = match action {
         Action::Respond(response) => return Err(response),
         Action::Invalid(invalid) => return Err(invalid.error.into()),
         Action::Unfeed => return Err(Reply::Ok.into()),
@@ -71,6 +72,9 @@ fn route(cx: &mut Context<'_>, action: Action, protocol: Protocol) -> Result<Con
             Task::in_database(db, Operation::Feed { prefix, from, mode }),
         ),
     };
+    if cx.link.is_some() && recover(cx, &mut task, &continuation) {
+        return Ok(continuation);
+    }
     if let Some(error) = admission_error(cx, &task) {
         return Err(on_not_admitted(cx, continuation, error));
     }

@@ -57,6 +57,7 @@ pub(super) fn block_task(cx: &Context<'_>, command: Arc<dyn Blocking>) -> Task {
             .blocked
             .as_ref()
             .map(|wait| Arc::clone(&wait.recheck) as Arc<dyn Permit>),
+        link: None,
     }
 }
 

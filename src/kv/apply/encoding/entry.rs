@@ -4,17 +4,20 @@
 //! 1 │ time │ write           a write, see `write`
 //! 2 │ time │ tag │ fields    a control entry
 //! 3 │ time │ origin │ write  a forwarded write; the origin is the sender (8 bytes) and a position
+//! 4 │ time │ note │ write    a write of a proxy's client; the `note` is a byte string
 //! ```
 
 use bytes::Bytes;
 
 use super::{ENTRY_VERSION, EntryEncoder, write};
-use crate::kv::codec::fields::{Malformed, Reader, put_number, put_signed};
+use crate::kv::codec::fields::{Malformed, Reader, put_bytes, put_number, put_signed};
 use crate::kv::codec::put_tag_and_number;
 use crate::kv::{Control, ExecutionBudget, FeatureLevel, LogEntry, Write};
 
 const CONTROL_ENTRY: u8 = 2;
 const TAGGED_ENTRY: u8 = 3;
+/// Since feature level 8.
+const NOTED_ENTRY: u8 = 4;
 
 const RAISE_LEVEL: u8 = 1;
 const SET_CLOCK_OFFSET: u8 = 2;
@@ -51,6 +54,24 @@ fn tagged_header(reader: &mut Reader) -> Result<(u64, OriginTag), Malformed> {
     Ok((time_ms, OriginTag { sender, position }))
 }
 
+fn noted_header(reader: &mut Reader) -> Result<(u64, Bytes), Malformed> {
+    reader.version(NOTED_ENTRY)?;
+    Ok((reader.number()?, reader.bytes()?))
+}
+
+/// Reads what precedes a write, and returns the time.
+#[inline]
+fn write_header(reader: &mut Reader) -> Result<u64, Malformed> {
+    match reader.peek(0) {
+        Some(TAGGED_ENTRY) => Ok(tagged_header(reader)?.0),
+        Some(NOTED_ENTRY) => Ok(noted_header(reader)?.0),
+        _ => {
+            reader.version(ENTRY_VERSION)?;
+            reader.number()
+        }
+    }
+}
+
 impl LogEntry {
     /// Returns the time and content of an entry. Keys and values are slices of the input.
     ///
@@ -63,15 +84,9 @@ impl LogEntry {
             Some(&CONTROL_ENTRY) => {
                 control_entry(input).map(|(time_ms, control)| (time_ms, LogEntry::Control(control)))
             }
-            layout => {
-                let is_tagged = layout == Some(&TAGGED_ENTRY);
+            _ => {
                 let mut reader = Reader::new(input);
-                let time_ms = if is_tagged {
-                    tagged_header(&mut reader)?.0
-                } else {
-                    reader.version(ENTRY_VERSION)?;
-                    reader.number()?
-                };
+                let time_ms = write_header(&mut reader)?;
                 let write = write::write(&mut reader)?;
                 reader.end()?;
                 Ok((time_ms, LogEntry::Write(write)))
@@ -82,16 +97,18 @@ impl LogEntry {
     /// The user that a valid entry with a write names. Reads only the start of the entry.
     pub(crate) fn user_of(entry: &Bytes) -> Option<String> {
         let mut reader = Reader::new(entry.clone());
-        if entry.first() == Some(&TAGGED_ENTRY) {
-            tagged_header(&mut reader).ok()?;
-        } else {
-            reader.version(ENTRY_VERSION).ok()?;
-            reader.number().ok()?;
-        }
+        write_header(&mut reader).ok()?;
         write::user(&mut reader).ok()?.name().map(String::from)
     }
 
-    /// The inverse of [`LogEntry::decode`], except that it omits which node forwarded a write.
+    /// The time and the note of an entry that has one. Reads only the first byte of any other.
+    #[inline]
+    pub(crate) fn note_of(entry: &Bytes) -> Option<(u64, Bytes)> {
+        entry.first().filter(|layout| **layout == NOTED_ENTRY)?;
+        noted_header(&mut Reader::new(entry.clone())).ok()
+    }
+
+    /// The inverse of [`LogEntry::decode`], except that it omits which node or proxy a write came from.
     pub fn encode(&self, time_ms: u64) -> Bytes {
         match self {
             LogEntry::Write(write) => EntryEncoder::default().encode_write(time_ms, write),
@@ -116,14 +133,15 @@ impl EntryEncoder {
         execution: Option<ExecutionBudget>,
     ) -> Bytes {
         self.out.clear();
-        put_tag_and_number(
-            &mut self.out,
-            tag.map_or(ENTRY_VERSION, |_| TAGGED_ENTRY),
-            time_ms,
-        );
         if let Some(tag) = tag {
+            put_tag_and_number(&mut self.out, TAGGED_ENTRY, time_ms);
             self.out.extend(tag.sender.to_le_bytes());
             put_number(&mut self.out, tag.position);
+        } else if let Some(note) = write.note() {
+            put_tag_and_number(&mut self.out, NOTED_ENTRY, time_ms);
+            put_bytes(&mut self.out, &note.encoded);
+        } else {
+            put_tag_and_number(&mut self.out, ENTRY_VERSION, time_ms);
         }
         write.encode_with(execution, &mut self.out);
         self.finish()

@@ -26,6 +26,7 @@ use crate::kv::{Mutation, ScriptRequest};
 use crate::base::copies::ByteArena;
 
 pub(in crate::kv) mod entry;
+pub(in crate::kv) mod note;
 pub(in crate::kv) mod step;
 pub(in crate::kv) mod write;
 

@@ -117,6 +117,7 @@ pub(in crate::kv) fn write(reader: &mut Reader) -> Result<Write, Malformed> {
         memory_limit,
         allocation_limit,
         execution,
+        note: None,
     })
 }
 

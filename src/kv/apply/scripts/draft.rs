@@ -372,6 +372,7 @@ impl Write {
             memory_limit: None,
             allocation_limit: None,
             execution: None,
+            note: self.note.clone(),
         }
     }
 }

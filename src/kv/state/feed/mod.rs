@@ -244,7 +244,7 @@ impl History {
     }
 
     /// The sequence number of the first retained event after this revision.
-    pub(in crate::kv) fn after(&self, revision: u64) -> u64 {
+    pub(crate) fn after(&self, revision: u64) -> u64 {
         self.events.after(revision)
     }
 

@@ -445,6 +445,7 @@ fn a_waiter_on_the_leader_takes_nothing_behind_an_unapplied_revocation() {
     for level in LEVELS {
         let (mut world, (answers, inbox)) = (start_at(level), mpsc::unbounded_channel());
         let command = BlockedCommand {
+            link: None,
             db: DbIndex::ZERO,
             op: Mutation::parse("BLPOP q 0").blocking().unwrap(),
             permit: Some(Arc::new(WithoutUsers)),

@@ -16,9 +16,10 @@
 //! up during a disk stall would still take one.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use super::{Blocked, Phase, RETRY_MS, take_due};
-use crate::kv::{Code, OfferId, Reply, Statement, Store, Write};
+use crate::kv::{Code, Note, OfferId, Reply, Statement, Store, Write};
 use crate::node::context::{Context, Local};
 use crate::node::requests::errors::covered_by_snapshot;
 use crate::raft::Ticks;
@@ -131,6 +132,19 @@ impl Blocked {
         is_accepted
     }
 
+    /// Removes the new acceptances of the clients of proxies. No call may carry them to another leader.
+    pub fn take_linked_acceptances(&mut self) -> Vec<(OfferId, Arc<Note>)> {
+        let (own, mut linked) = (&mut self.acceptances, Vec::new());
+        own.unsent.retain(|number| {
+            let Some(note) = self.waiters.get(number).and_then(|waiter| waiter.command.note()) else {
+                return true;
+            };
+            linked.extend(own.open.get(number).map(|acceptance| (acceptance.offer, note)));
+            false
+        });
+        linked
+    }
+
     /// Where the reply to the entry that settles this offer must go, if this node has accepted it.
     pub fn on_taken(&mut self, store: &Store, offer: OfferId) -> Option<Local> {
         let ticket = offer.waiter.number;
@@ -152,6 +166,8 @@ impl Blocked {
         let own = &mut self.acceptances;
         if let Some(acceptance) = own.open.get(&number)
             && let Some(waiter) = self.waiters.get(&number)
+// Another link may deliver the element.
+&& waiter.command.link.is_none()
             && let Statement::Write(pop) = waiter.command.op.attempt(None)
         {
             let pop = Write::new(pop, None).in_database(waiter.command.db);
@@ -191,8 +207,12 @@ impl Blocked {
             self.acceptances.set_deadline(number, cx.request_deadline());
         }
         while let Some(number) = take_due(&mut self.acceptances.deadlines, cx.overdue()) {
-            match self.waiters.get(&number) {
+            match self.waiters.get_mut(&number) {
                 Some(waiter) if matches!(waiter.interruption, Some(Reply::Error(_))) => {
+                    let link = &mut waiter.command.link;
+                    if let Some(last) = link.take_if(|wait| !cx.links.leave_to_successor(wait.note.link)) {
+                        self.by_link.remove(&last.note.link.serial);
+                    }
                     self.finish(number, unconfirmed_acceptance())
                 }
                 _ => self

@@ -45,6 +45,7 @@ use crate::kv::{Code, Error, FeatureLevel, Reply, Shape, Statement, Store, User,
 use crate::node::api::{Answer, Answers, Outcome, ReadMode, Task};
 use crate::node::context::Local;
 use crate::node::feeds::Feeds;
+use crate::node::links::link_closed;
 use crate::raft::{NodeId, Ticks};
 use acceptances::{Acceptances, unconfirmed_acceptance};
 use held::Held;
@@ -68,6 +69,8 @@ pub struct Blocked {
     waiters: BTreeMap<u64, Waiter>,
     last_id: u64,
     by_client: BTreeMap<u64, u64>,
+    /// By the serial of their link. The links of one client share its ID.
+    by_link: BTreeMap<u64, u64>,
     queues: Queues,
     registrations: Registrations,
     acceptances: Acceptances,
@@ -111,6 +114,11 @@ struct Waiter {
 }
 
 impl Waiter {
+    fn waited_ms(&self, now: Ticks) -> u64 {
+        now.since(self.arrived_at)
+            .saturating_add(self.command.waited_before_ms())
+    }
+
     /// Begins the wait in a state that was current after the request arrived.
     fn block(&mut self, is_empty: bool) {
         self.has_blocked = true;
@@ -148,6 +156,7 @@ impl Blocked {
             waiters: BTreeMap::new(),
             last_id: 0,
             by_client: BTreeMap::new(),
+            by_link: BTreeMap::new(),
             queues: Queues::default(),
             registrations: Registrations::new(node, process),
             acceptances: Acceptances::default(),
@@ -207,12 +216,12 @@ impl Blocked {
     pub fn admit(&mut self, store: &Store, now: Ticks, client: u64, command: Command, local: Local) {
         self.last_id += 1;
         let id = self.last_id;
-        let (is_polling, deadline) = self
-            .registrations
-            .start_wait(client, now, command.op.timeout_ms());
+        let (is_polling, deadline) = self.registrations.start_wait(client, now, command.timeout_ms());
         self.readers += usize::from(command.op.consumes().is_none());
         self.timeouts.extend(deadline.map(|at| (at, id)));
         self.by_client.insert(client, id);
+        self.by_link
+            .extend(command.note().map(|note| (note.link.serial, id)));
         let needs_anchor = command.op.anchor().is_some();
         let waiter = Waiter {
             client,
@@ -262,6 +271,12 @@ impl Blocked {
     pub fn unblock(&mut self, client: u64, error: Option<Error>) -> bool {
         let id = self.by_client.get(&client).copied();
         id.is_some_and(|id| self.interrupt(id, error.map_or_else(Reply::null_array, Reply::Error)))
+    }
+
+    pub fn on_link_closed(&mut self, serial: u64) {
+        if let Some(&id) = self.by_link.get(&serial) {
+            self.interrupt(id, link_closed());
+        }
     }
 
     /// The ticket of the client's pop in flight, and when its command arrived.
@@ -428,6 +443,9 @@ impl Blocked {
             && let Some(op) = waiter.command.op.anchored(reply)
         {
             waiter.command.op = op;
+            if let Some(wait) = &waiter.command.link {
+                wait.anchor.get_or_init(|| reply.clone());
+            }
         }
         self.queues.release(id);
         self.queues.join(id, &waiter.command);
@@ -524,7 +542,10 @@ impl Blocked {
         self.queues.claim(store, id, &waiter.command, key);
         let db = waiter.command.db;
         let task = match attempt {
-            Statement::Write(pop) => Write::new(pop, None).in_database(db).into(),
+            Statement::Write(pop) => Write::new(pop, None)
+                .in_database(db)
+                .with_note(waiter.command.note())
+                .into(),
             // After a sync, each later local state was the current one at some time during the request.
             Statement::Read(read) if waiter.has_synced => {
                 Task::Read(read, db, User::ANONYMOUS, ReadMode::Stale)
@@ -594,7 +615,12 @@ impl Blocked {
         let Some(waiter) = self.waiters.remove(&id) else {
             return;
         };
-        self.by_client.remove(&waiter.client);
+        if self.by_client.get(&waiter.client) == Some(&id) {
+            self.by_client.remove(&waiter.client);
+        }
+        if let Some(note) = waiter.command.note() {
+            self.by_link.remove(&note.link.serial);
+        }
         self.held.waiters.remove(&id);
         self.readers -= usize::from(waiter.command.op.consumes().is_none());
         self.registrations.remove(id, waiter.is_registered);

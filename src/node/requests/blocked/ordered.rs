@@ -207,7 +207,7 @@ impl Blocked {
             bytes += waiter.bytes();
             arrived.push(Arrival {
                 waiter,
-                waited_ms: now.since(local.arrived_at),
+                waited_ms: local.waited_ms(now),
                 max_delay_ms,
             });
         }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::kv::{Blocking, DbIndex, FeatureLevel, History, Pool, Store};
-use crate::node::api::Permit;
+use crate::kv::{Blocking, DbIndex, FeatureLevel, History, Note, Pool, Store};
+use crate::node::api::{LinkedWait, Permit};
 use crate::node::context::APPLY_WRITTEN_BYTES;
 
 /// The size at which a call to the leader is full: that of the longest quick entry. A longer command waits locally.
@@ -18,9 +18,27 @@ pub struct Command {
     pub db: DbIndex,
     pub op: Arc<dyn Blocking>,
     pub permit: Option<Arc<dyn Permit>>,
+    pub link: Option<Arc<LinkedWait>>,
 }
 
 impl Command {
+    pub fn note(&self) -> Option<Arc<Note>> {
+        self.link.as_ref().map(|wait| Arc::clone(&wait.note))
+    }
+
+    /// See [`LinkedWait::waited_ms`].
+    pub(super) fn waited_before_ms(&self) -> u64 {
+        self.link.as_ref().map_or(0, |wait| wait.waited_ms)
+    }
+
+    /// What is left of its timeout. 0 means no limit.
+    pub(super) fn timeout_ms(&self) -> u64 {
+        let whole_ms = self.op.timeout_ms();
+        whole_ms
+            .saturating_sub(self.waited_before_ms())
+            .max(whole_ms.min(1))
+    }
+
     /// Whether it waits in the cluster's table.
     pub(super) fn is_ordered(&self, store: &Store) -> bool {
         is_ordered(&*self.op, store)

@@ -18,12 +18,14 @@
 //! out while it is in the table.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use super::reserving::Reserving;
 use super::slow_nodes::SlowNodes;
 use super::takings::{Takings, propose};
 use crate::kv::{
-    Code, FeatureLevel, OfferId, Reply, UpdateWaiters, WAITER_BYTES, Waiter, WaiterChanges, WaiterId, Write,
+    Code, FeatureLevel, Note, OfferId, Reply, UpdateWaiters, WAITER_BYTES, Waiter, WaiterChanges, WaiterId,
+    Write,
 };
 use crate::node::cluster::Space;
 use crate::node::context::{APPLY_WRITTEN_BYTES, Context, OpenLog};
@@ -176,6 +178,13 @@ impl Registrar {
     /// See [`super::Blocked::accept_early`].
     pub fn accept_early(&mut self, id: OfferId) {
         self.reserving.early.insert(id);
+    }
+
+    /// Accepts an offer for a link of this node.
+    pub fn accept_for_link(&mut self, cx: &Context, id: OfferId, note: Arc<Note>) {
+        self.takings.accept_with_note(cx, id, note);
+        self.slow_nodes
+            .on_accepted(id.waiter.node, id.index, cx.now.ticks);
     }
 
     #[inline]
@@ -351,7 +360,7 @@ impl Registrar {
         } else if !deferred.has_removals() {
             return;
         }
-        let Some(index) = propose(cx, space, update.into()) else {
+        let Some(index) = propose(cx, space, &Write::new(update.into(), None)) else {
             self.not_before = cx.now.ticks.after(RETRY_MS);
             return;
         };

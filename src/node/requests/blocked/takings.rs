@@ -4,8 +4,9 @@
 //! are in the log, so a row of offers settles in one round trip. The nodes repeat their acceptances to a new leader.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use crate::kv::{Mutation, OfferId, SettleOffer, TakeReserved, Waiter, WaiterId, Write};
+use crate::kv::{Note, OfferId, SettleOffer, TakeReserved, Waiter, WaiterId, Write};
 use crate::node::cluster::Space;
 use crate::node::context::{Context, OpenLog};
 use crate::node::requests::disk_error;
@@ -16,6 +17,8 @@ use crate::raft::{Index, NodeId};
 pub(super) struct Takings {
     /// Not logged yet.
     accepted: BTreeSet<OfferId>,
+    /// For those of them that links have accepted.
+    notes: BTreeMap<OfferId, Arc<Note>>,
     /// Not applied yet, with the indexes of their entries. An offer of level 6 has its waiter.
     logged: BTreeMap<OfferId, (Index, Option<Waiter>)>,
 }
@@ -32,6 +35,13 @@ impl Takings {
         }
     }
 
+    pub(super) fn accept_with_note(&mut self, cx: &Context, id: OfferId, note: Arc<Note>) {
+        self.accept(cx, id);
+        if self.accepted.contains(&id) {
+            self.notes.insert(id, note);
+        }
+    }
+
     /// Whether this waiter's node has done its part.
     pub(super) fn is_accepted(&self, cx: &Context, waiter: WaiterId) -> bool {
         let id = cx.store.waiters().offer_of(waiter);
@@ -41,6 +51,7 @@ impl Takings {
     /// Drops the acceptances of the waiters that are about to be removed.
     pub(super) fn forget(&mut self, is_removed: impl Fn(WaiterId) -> bool) {
         self.accepted.retain(|id| !is_removed(id.waiter));
+        self.notes.retain(|id, _| !is_removed(id.waiter));
     }
 
     /// The `early` reservations follow no other. Those that are logged leave the set.
@@ -59,7 +70,11 @@ impl Takings {
         });
         for id in self.accepted.union(early).copied().collect::<Vec<_>>() {
             let (waiters, is_applied) = (cx.store.waiters(), id.index <= cx.store.applied());
-            let is_void = self.logged.contains_key(&id) || is_applied && !waiters.is_open(id);
+            let note = self.notes.get(&id).cloned();
+            let is_unlinked = note
+                .as_ref()
+                .is_some_and(|note| !cx.links.admits(&cx.raft, note.link));
+            let is_void = is_unlinked || self.logged.contains_key(&id) || is_applied && !waiters.is_open(id);
             let is_taken = |before| self.logged.contains_key(&before);
             let is_next = is_applied && waiters.offers_before(id.waiter).all(is_taken);
             if !is_void && (is_next || early.contains(&id)) {
@@ -67,7 +82,7 @@ impl Takings {
                     true => (SettleOffer { id }.into(), waiters.waiter(id.waiter).cloned()),
                     false => (TakeReserved { id }.into(), None),
                 };
-                let Some(index) = propose(cx, space, mutation) else {
+                let Some(index) = propose(cx, space, &Write::new(mutation, None).with_note(note)) else {
                     return;
                 };
                 self.logged.insert(id, (index, waiter));
@@ -77,15 +92,15 @@ impl Takings {
                 continue;
             }
             self.accepted.remove(&id);
+            self.notes.remove(&id);
             early.remove(&id);
         }
     }
 }
 
 /// Appends one of the leader's own entries for the waiters. Returns `None` if the log does not take it now.
-pub(super) fn propose(cx: &mut OpenLog, space: &Space, mutation: Mutation) -> Option<Index> {
-    let (write, time_ms) = (Write::new(mutation, None), cx.time_ms());
-    let has_space = disk_error(cx, space, &write).is_none();
-    let entry = has_space.then(|| cx.encode_write(&write, time_ms, None))?;
+pub(super) fn propose(cx: &mut OpenLog, space: &Space, write: &Write) -> Option<Index> {
+    let (has_space, time_ms) = (disk_error(cx, space, write).is_none(), cx.time_ms());
+    let entry = has_space.then(|| cx.encode_write(write, time_ms, None))?;
     cx.propose_encoded(entry).ok().map(|id| id.index)
 }

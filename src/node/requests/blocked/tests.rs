@@ -82,6 +82,7 @@ impl Node {
             self.now,
             self.clients,
             Command {
+                link: None,
                 db: self.db,
                 op: command,
                 permit: None,

@@ -480,6 +480,12 @@ impl Outbound {
                 State::Appended(index) => Some(index),
                 _ => None,
             };
+            if let Some(note) = attempt.pending.write.note()
+                && cx.links.leave_to_successor(note.link)
+            {
+                attempt.pending.local.reply(unknown());
+                continue;
+            }
             let is_forwarded = attempt.state == State::Sent && self.leader != cx.raft.id();
             if (is_forwarded || index.is_some()) && attempt.pending.write.is_pop() {
                 let (write, term, position) = (attempt.pending.write, self.term, attempt.pending.position);

@@ -13,6 +13,7 @@ use crate::kv::{Code, FeatureLevel, OriginTag, Reply, Write};
 use crate::node::api::{Answers, Stage, Stages, abandoned_write};
 use crate::node::cluster::is_held_below;
 use crate::node::context::{Context, Host, Local};
+use crate::node::links::link_closed;
 use crate::node::requests::errors::{never_sent, removed, too_many_parked};
 use crate::node::requests::pending::PendingWrites;
 use crate::node::requests::read_queue::WriteProgress;
@@ -272,6 +273,7 @@ impl OwnWrites {
                 stream.push(cx, attempt, pending);
                 return Some(proposal);
             }
+            _ if cx.is_unlinked(&pending.write) => Err(link_closed()),
             Some(stream) => stream.forward(cx, attempt, &pending, host),
             None => Ok(false),
         };

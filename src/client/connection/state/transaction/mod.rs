@@ -113,6 +113,27 @@ impl Transaction {
         !self.watched.is_empty()
     }
 
+    pub(crate) fn watched(&self) -> &[Watch] {
+        &self.watched
+    }
+
+    pub(crate) fn was_watch_rejected(&self) -> bool {
+        self.is_unwatched
+    }
+
+    /// Adds a watch that began on another link, within the same limits.
+    pub(crate) fn restore_watch(
+        &mut self,
+        Watch { db, key, revision }: Watch,
+        next_event: Option<u64>,
+    ) -> Response {
+        if let Err(rejection) = self.watch(vec![key.clone()]) {
+            return rejection;
+        }
+        let revisions = Reply::List(vec![Reply::Integer(revision.cast_signed())]);
+        self.on_watched(db, vec![key], revisions, next_event)
+    }
+
     /// Counts memory that is held elsewhere until the transaction ends.
     pub(crate) fn charge(&mut self, bytes: usize) {
         self.memory_bytes += bytes;

@@ -1,0 +1,21 @@
+//! Holds back the writes of a proxy's client until every earlier reply would survive the loss of the link.
+
+use crate::base::limits::LARGE_BYTES;
+use crate::client::connection::state::link::Class;
+use crate::client::connection::state::{Context, Request};
+
+#[inline(never)]
+pub(super) fn holds_back(cx: &mut Context<'_>, request: &Request) -> bool {
+    let Some(link) = cx.link.as_deref_mut() else {
+        return false;
+    };
+    let carries_reads = match Class::of(request, &cx.transaction) {
+        // The entry of a large write may have no room for them.
+        Class::Write => request.bytes + cx.transaction.memory_bytes() <= LARGE_BYTES,
+        Class::Wait => false,
+        // The state before a request must include the revisions that an earlier WATCH finds.
+        _ => return cx.pipeline.has_pending_watch(),
+    };
+    let acknowledged = link.pipe.lock().acknowledged;
+    link.unacknowledged.holds_back(acknowledged, carries_reads)
+}

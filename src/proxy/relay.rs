@@ -1,0 +1,410 @@
+//! One client of the proxy, without I/O.
+//!
+//! The caller moves bytes between the relay and two sockets, the client's and the link's. After each such event, after
+//! a change of the leader and at [`Relay::deadline_ms`], it calls [`Relay::advance`] until that returns `None`.
+
+use bytes::{Bytes, BytesMut};
+
+use super::buffer::Buffer;
+use super::discovery::{Leader, Outage};
+use super::link::{Link, LinkError, take_frame};
+use super::saved::Saved;
+use crate::base::limits::{
+    ALLOWANCE_BYTES, PROXY_PATIENCE_MS, PROXY_STATE_MAX_BYTES, READ_AHEAD_MAX_BYTES, RECORD_MAX_BYTES,
+};
+use crate::net::SendQueue;
+use crate::wire::link::{Doubt, Members, Opening, Report, TOKEN_BYTES, ToProxy, WINDOW_BYTES};
+
+/// How long a link may take until its first checkpoint, and from its last frame until the node closes it.
+const OPENING_MAX_MS: u64 = 10_000;
+const CLOSING_MAX_MS: u64 = 2000;
+
+/// The bounds of the pause before another link to the same leader.
+const RETRY_MIN_MS: u64 = 5;
+const RETRY_MAX_MS: u64 = 200;
+
+/// Idle clients resume after the others, at some point in this time.
+const IDLE_DELAY_MS: std::ops::Range<u64> = 250..2250;
+
+/// The input that is read before the link takes it.
+const BUFFERED_BYTES: usize = 256 << 10;
+
+/// What the caller must do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Connect to the leader, after this many failures. If that fails, call [`Relay::on_link_lost`].
+    Dial(usize),
+    /// Close the link's socket, or stop dialing.
+    HangUp,
+    /// Call [`Relay::report`].
+    Report,
+    /// Close the client's socket, and drop the relay.
+    Finish(Close),
+}
+
+/// Why a client's connection ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Close {
+    /// The client has closed it.
+    ByClient,
+    /// The node has, as after `QUIT` or a changed password.
+    ByNode,
+    /// The link was lost at a point from which no other can continue.
+    CannotResume,
+    /// The client has waited too long for a link, or has closed without one.
+    NoLeader,
+    /// The client reads nothing, although its buffer or the proxy's memory is full.
+    Stalled,
+}
+
+/// What the proxy counts or learns.
+#[derive(Debug, PartialEq)]
+pub(super) enum Notice {
+    Resumed,
+    Doubt(Doubt),
+    Members(Box<Members>),
+}
+
+/// The buffers and the link of one client. Times are milliseconds on any monotonic clock.
+#[derive(Default)]
+pub struct Relay {
+    token: [u8; TOKEN_BYTES],
+    saved: Saved,
+    link: Option<Box<Link>>,
+    /// What the client may have, after the `written_bytes` that it has.
+    output: Buffer,
+    written_bytes: u64,
+    has_input_ended: bool,
+    is_client_gone: bool,
+    /// Whether its unanswered input has met a lost link or an outage, and no link has served it since.
+    is_delayed: bool,
+    close: Option<Close>,
+    /// Whether all clients together hold too much. This one then stays within a small allowance, and streams.
+    pub(super) is_tight: bool,
+    /// The links that were lost since the last checkpoint, and the term of the latest.
+    failures: usize,
+    lost_term: u64,
+    /// Since when there is a leader but no link, and since when the client waits in vain.
+    unlinked_since_ms: Option<u64>,
+    unserved_since_ms: Option<u64>,
+    dial_at_ms: Option<u64>,
+    pub(super) notices: Vec<Notice>,
+}
+
+impl Relay {
+    /// The token must be unique and unpredictable.
+    pub fn new(token: [u8; TOKEN_BYTES]) -> Relay {
+        Relay {
+            token,
+            ..Relay::default()
+        }
+    }
+
+    /// The approximate size of its buffers.
+    pub(super) fn bytes(&self) -> usize {
+        self.saved.bytes() + self.output.len() + self.link.as_deref().map_or(0, Link::bytes)
+    }
+
+    /// Whether the caller should read from the client. Many clients send a whole pipeline before they read, and the
+    /// close of one that has given up follows all of its input.
+    pub fn wants_input(&self) -> bool {
+        let serving = self
+            .link
+            .as_ref()
+            .filter(|link| link.is_serving && self.output.is_empty());
+        let is_ahead = serving.is_some_and(|link| self.saved.end() - link.offset >= BUFFERED_BYTES as u64);
+        !self.has_input_ended && (self.close.is_some() || !is_ahead && !self.is_input_full())
+    }
+
+    /// Takes bytes from the client.
+    pub fn on_input(&mut self, bytes: &[u8]) {
+        if self.close.is_none() {
+            self.saved.push(bytes);
+        }
+    }
+
+    /// The client has closed, at least its sending half. Its last requests run only if nothing delays them.
+    pub fn on_input_ended(&mut self) {
+        self.has_input_ended = true;
+    }
+
+    /// The client's connection has failed.
+    pub fn on_client_gone(&mut self) {
+        (self.has_input_ended, self.is_client_gone) = (true, true);
+        self.output = Buffer::default();
+        if let Some(link) = self.link.as_deref_mut().filter(|link| link.is_open) {
+            link.end();
+            link.owes_report = true;
+        }
+    }
+
+    /// What the caller should write to the client.
+    pub fn output(&self) -> &[u8] {
+        &self.output
+    }
+
+    /// The client's socket has taken this much of the output.
+    pub fn on_written(&mut self, bytes: usize) {
+        self.output.consume(bytes);
+        self.written_bytes += bytes as u64;
+        self.unserved_since_ms = None;
+    }
+
+    /// Tells the node how much of its output has arrived, given the state of the client's socket.
+    pub fn report(&mut self, queue: SendQueue) {
+        if let Some(link) = &mut self.link {
+            let report = Report {
+                delivered_bytes: (self.written_bytes)
+                    .saturating_sub(queue.unacknowledged_bytes + link.output_start),
+                is_closed: queue.is_closed || self.is_client_gone,
+                is_paused: queue.is_paused || !self.output.is_empty(),
+            };
+            link.send_report(self.saved.checkpoint().answered, report);
+        }
+    }
+
+    /// What the caller should write to the link.
+    pub fn frames(&self) -> &[u8] {
+        self.link.as_ref().map_or(&[], |link| &link.outgoing)
+    }
+
+    /// The link's socket has taken this much of the frames.
+    pub fn on_sent(&mut self, bytes: usize) {
+        if let Some(link) = &mut self.link {
+            link.outgoing.consume(bytes);
+        }
+    }
+
+    /// Whether the caller should read from the link.
+    pub fn wants_frames(&self) -> bool {
+        self.link
+            .as_ref()
+            .is_some_and(|link| !link.is_open || !self.is_output_full(link))
+    }
+
+    /// Takes bytes from the link.
+    ///
+    /// # Errors
+    /// The caller must close the link, and call [`Relay::on_link_lost`].
+    pub fn on_frames(&mut self, bytes: &[u8], now_ms: u64) -> Result<(), LinkError> {
+        let Some(mut link) = self.link.take() else {
+            return Ok(());
+        };
+        link.incoming.extend_from_slice(bytes);
+        let result = self.receive(&mut link, now_ms);
+        if link.incoming.is_empty() {
+            link.incoming = BytesMut::new();
+        }
+        if link.is_serving && self.output.is_empty() {
+            self.unserved_since_ms = None;
+        }
+        // The node's next question would wait behind its output.
+        link.owes_report |= self.is_output_full(&link);
+        self.link = Some(link);
+        if let Err(LinkError::Rejected(error)) = &result
+            && !self.saved.has_sent()
+        {
+            self.reject(Close::ByNode, error);
+        }
+        result
+    }
+
+    /// The link's socket has failed or was closed, or dialing has failed.
+    pub fn on_link_lost(&mut self) {
+        let Some(link) = self.link.take() else { return };
+        (self.failures, self.lost_term) = (self.failures + 1, link.term);
+        self.is_delayed = self.saved.has_unanswered();
+        if !self.saved.can_resume() && !self.has_input_ended {
+            self.close.get_or_insert(Close::CannotResume);
+        }
+    }
+
+    /// When [`Relay::advance`] is due without another event.
+    pub fn deadline_ms(&self) -> Option<u64> {
+        let of_link = self
+            .link
+            .as_ref()
+            .map_or(self.dial_at_ms, |link| link.deadline_ms);
+        of_link
+            .into_iter()
+            .chain(self.unserved_since_ms.map(|since| since + PROXY_PATIENCE_MS))
+            .min()
+    }
+
+    /// Returns the next thing to do, apart from moving bytes.
+    pub fn advance(&mut self, now_ms: u64, leader: Result<Leader, Outage>) -> Option<Step> {
+        self.dial_at_ms = None;
+        if let Ok(leader) = leader {
+            self.saved.on_committed(leader.applied);
+        }
+        self.limit_wait(now_ms, leader.err());
+        if self
+            .link
+            .as_deref()
+            .is_some_and(|link| self.is_useless(link, now_ms, leader.ok()))
+        {
+            self.on_link_lost();
+            return Some(Step::HangUp);
+        }
+        let is_full = self.is_input_full();
+        if let Some(link) = &mut self.link {
+            link.send_input(&mut self.saved, self.has_input_ended);
+            if is_full && link.is_serving {
+                self.saved.drop_input_before(link.offset);
+            }
+            return (link.owes_report && link.outgoing.len() < WINDOW_BYTES).then_some(Step::Report);
+        }
+        let is_done = self.has_input_ended && !self.saved.has_unanswered();
+        if let Some(close) = self.close.or(is_done.then_some(Close::ByClient)) {
+            return self.output.is_empty().then_some(Step::Finish(close));
+        }
+        self.unlinked_since_ms = leader.is_ok().then(|| self.unlinked_since_ms.unwrap_or(now_ms));
+        self.dial_if_due(now_ms, leader.ok()?)
+    }
+
+    fn limit(&self, bytes: usize) -> usize {
+        if self.is_tight { ALLOWANCE_BYTES } else { bytes }
+    }
+
+    /// The held output counts too, so that the node sees a slow reader progress at its own pace.
+    fn is_output_full(&self, link: &Link) -> bool {
+        !self.output.is_empty() && self.output.len() + link.held.len() >= self.limit(RECORD_MAX_BYTES)
+    }
+
+    /// Whether its library may have sent the same requests again. A close cannot be seen behind a full buffer.
+    fn may_have_given_up(&self) -> bool {
+        self.is_delayed && (self.has_input_ended || self.is_input_full())
+    }
+
+    fn is_input_full(&self) -> bool {
+        self.saved.input_bytes() >= self.limit(READ_AHEAD_MAX_BYTES)
+    }
+
+    fn receive(&mut self, link: &mut Link, now_ms: u64) -> Result<(), LinkError> {
+        while let Some(frame) = take_frame(&mut link.incoming)? {
+            link.window = link.window.saturating_add(frame.window as usize);
+            link.is_open |= frame.window > 0;
+            link.owes_report |= frame.asks;
+            if self.close.is_none() {
+                self.on_frame(link, frame, now_ms)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn on_frame(&mut self, link: &mut Link, frame: ToProxy, now_ms: u64) -> Result<(), LinkError> {
+        self.notices
+            .extend(frame.doubt.map(|_| Notice::Doubt(frame.doubt())));
+        self.notices.extend(frame.members.map(Notice::Members));
+        link.held.extend_from_slice(&frame.output);
+        for change in &frame.changes {
+            self.saved.on_change(change, self.limit(PROXY_STATE_MAX_BYTES));
+        }
+        if let Some(checkpoint) = frame.checkpoint {
+            if checkpoint.kept > link.offset {
+                return Err(LinkError::Violation("a checkpoint is ahead of the input".into()));
+            }
+            self.saved.on_checkpoint(checkpoint, now_ms);
+            self.release(link);
+            if !std::mem::replace(&mut link.is_serving, true) {
+                (link.deadline_ms, self.failures, self.is_delayed) = (None, 0, false);
+                self.notices.extend(link.is_resumption.then_some(Notice::Resumed));
+            }
+        } else if self.saved.is_overtaken || link.held.len() > self.limit(RECORD_MAX_BYTES) {
+            self.saved.is_overtaken = true;
+            self.release(link);
+        }
+        if frame.closes {
+            self.close = Some(if self.has_input_ended {
+                Close::ByClient
+            } else {
+                Close::ByNode
+            });
+            self.release(link);
+            link.end();
+            link.deadline_ms = Some(now_ms + CLOSING_MAX_MS);
+        }
+        Ok(())
+    }
+
+    fn release(&mut self, link: &mut Link) {
+        let output = std::mem::take(&mut link.held);
+        match self.is_client_gone {
+            true => link.owes_report |= !output.is_empty(),
+            false => self.output.unsplit(output),
+        }
+    }
+
+    /// Ends the connection. Only a client none of whose input was sent gets the error, because it says that nothing
+    /// has run, and a library takes it for a reply.
+    fn reject(&mut self, close: Close, error: &str) {
+        if self.close.replace(close).is_none() && !self.saved.has_sent() && !self.is_client_gone {
+            self.output.extend_from_slice(format!("-{error}\r\n").as_bytes());
+        }
+    }
+
+    fn limit_wait(&mut self, now_ms: u64, outage: Option<Outage>) {
+        let is_stalled = !self.output.is_empty()
+            && (self.is_tight || self.is_input_full() || self.close.is_some() || self.has_input_ended);
+        let (is_open, is_serving) = self
+            .link
+            .as_ref()
+            .map_or((false, false), |link| (link.is_open, link.is_serving));
+        self.is_delayed |= !is_open && outage.is_some() && self.saved.has_unanswered();
+        // The link to a frozen node stays open.
+        let is_unlinked = self.close.is_none()
+            && (self.saved.is_waiting() || self.has_input_ended)
+            && (!is_serving || outage.is_some());
+        let is_hopeless = outage.is_some_and(Outage::is_lasting) || !is_open && self.may_have_given_up();
+        self.unserved_since_ms =
+            (is_stalled || is_unlinked).then(|| self.unserved_since_ms.unwrap_or(now_ms));
+        let is_late = self
+            .unserved_since_ms
+            .take_if(|since| now_ms >= *since + PROXY_PATIENCE_MS)
+            .is_some();
+        if is_stalled && is_late {
+            self.close.get_or_insert(Close::Stalled);
+            self.on_client_gone();
+        } else if is_unlinked && (is_late || is_hopeless) {
+            let cause = outage.map_or("the leader accepts no link from the proxy".into(), |outage| {
+                outage.to_string()
+            });
+            self.reject(Close::NoLeader, &format!("CLUSTERDOWN {cause}; nothing was done"));
+        }
+    }
+
+    fn is_useless(&self, link: &Link, now_ms: u64, leader: Option<Leader>) -> bool {
+        self.close.is_some() && !link.is_open
+            || self.close == Some(Close::NoLeader)
+            || link.deadline_ms.is_some_and(|deadline| deadline <= now_ms)
+            || leader.is_some_and(|leader| leader.term > link.term)
+    }
+
+    fn dial_if_due(&mut self, now_ms: u64, leader: Leader) -> Option<Step> {
+        let [first, second, ..] = self.token;
+        let delay_ms = match self.failures {
+            0 => 0,
+            _ if !self.saved.is_waiting() => {
+                IDLE_DELAY_MS.start
+                    + u64::from(u16::from_le_bytes([first, second]))
+                        % (IDLE_DELAY_MS.end - IDLE_DELAY_MS.start)
+            }
+            _ if leader.term != self.lost_term => 0,
+            failures => (RETRY_MIN_MS << (failures - 1).min(8)).min(RETRY_MAX_MS),
+        };
+        self.dial_at_ms = self.unlinked_since_ms.map(|since| since + delay_ms);
+        self.dial_at_ms.take_if(|at| *at <= now_ms)?;
+        let (opening, state) = self.saved.opening(now_ms);
+        let opening = Opening {
+            token: Bytes::copy_from_slice(&self.token),
+            cluster_id: Bytes::copy_from_slice(&leader.cluster_id),
+            term: leader.term,
+            members: leader.members,
+            ..opening
+        };
+        let link = self.link.insert(Box::new(Link::open(opening, state)));
+        link.output_start = self.written_bytes + self.output.len() as u64;
+        (link.deadline_ms, self.unlinked_since_ms) = (Some(now_ms + OPENING_MAX_MS), None);
+        Some(Step::Dial(self.failures))
+    }
+}

@@ -1,0 +1,243 @@
+//! Runs one client's relay on its two sockets.
+
+use std::future::poll_fn;
+use std::io;
+use std::mem::MaybeUninit;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::net::TcpStream;
+use tokio::time::{sleep_until, timeout};
+
+use super::shared::Proxy;
+use crate::base::limits::ALLOWANCE_BYTES;
+use crate::net::{SendQueue, SocketOptions, Stream};
+use crate::proxy::relay::{Close, Relay, Step};
+use crate::wire::link::TOKEN_BYTES;
+
+/// The size of one read. The buffer is on the stack, so an idle client has none.
+const READ_BYTES: usize = 32 << 10;
+
+/// A client's dead host is found after four times this.
+const KEEPALIVE: Duration = Duration::from_secs(15);
+
+/// How long input is discarded after the last reply. Closing with unread input could lose that.
+const LINGER: Duration = Duration::from_secs(1);
+
+enum Upstream<'a> {
+    None,
+    Dialing(BoxFuture<'a, io::Result<Stream>>),
+    Open(Stream),
+}
+
+struct Client<'a> {
+    proxy: &'a Proxy,
+    socket: TcpStream,
+    is_tcp: bool,
+    relay: Relay,
+    upstream: Upstream<'a>,
+    /// Its part of the proxy's buffered bytes.
+    counted_bytes: usize,
+}
+
+pub(super) async fn serve(proxy: Arc<Proxy>, socket: TcpStream) {
+    let mut token = [0; TOKEN_BYTES];
+    if let Err(error) = getrandom::fill(&mut token) {
+        return tracing::error!(%error, "cannot generate a token for a client");
+    }
+    let options = SocketOptions {
+        keepalive: KEEPALIVE,
+        user_timeout: None,
+        unsent_max_bytes: Some(ALLOWANCE_BYTES as u32),
+    };
+    proxy.counts().clients += 1;
+    let mut client = Client {
+        proxy: &proxy,
+        is_tcp: options.apply(&socket).is_ok(),
+        socket,
+        relay: Relay::new(token),
+        upstream: Upstream::None,
+        counted_bytes: 0,
+    };
+    proxy.on_closed(client.run().await);
+    if client.socket.shutdown().await.is_ok() {
+        let _ = timeout(
+            LINGER,
+            tokio::io::copy(&mut client.socket, &mut tokio::io::sink()),
+        )
+        .await;
+    }
+}
+
+impl Client<'_> {
+    async fn run(&mut self) -> Close {
+        let proxy = self.proxy;
+        let (mut changed, mut timer) = (pin!(proxy.changed.notified()), pin!(sleep_until(proxy.started)));
+        poll_fn(|cx| {
+            while changed.as_mut().poll(cx).is_ready() {
+                changed.set(proxy.changed.notified());
+            }
+            if let Some(close) = self.work(cx) {
+                return Poll::Ready(close);
+            }
+            if let Some(deadline_ms) = self.relay.deadline_ms() {
+                timer
+                    .as_mut()
+                    .reset(proxy.started + Duration::from_millis(deadline_ms));
+                if timer.as_mut().poll(cx).is_ready() {
+                    cx.waker().wake_by_ref();
+                }
+            }
+            Poll::Pending
+        })
+        .await
+    }
+
+    /// Works until both sockets make it wait, which Tokio also has them do after a task's share of time.
+    fn work(&mut self, cx: &mut Context<'_>) -> Option<Close> {
+        let (view, now_ms) = (self.proxy.view(), self.proxy.started.elapsed().as_millis() as u64);
+        if view.is_stopping {
+            self.relay.on_input_ended();
+        }
+        loop {
+            self.count_buffers();
+            while let Some(step) = self.relay.advance(now_ms, view.leader) {
+                match step {
+                    Step::Dial(failures) => {
+                        self.upstream = Upstream::Dialing(dial(self.proxy, failures).boxed())
+                    }
+                    Step::HangUp => self.upstream = Upstream::None,
+                    // A write to a Unix socket either reaches the client's buffer or fails.
+                    Step::Report if !self.is_tcp => self.relay.report(SendQueue::default()),
+                    Step::Report => self.relay.report(SendQueue::of(&self.socket)),
+                    Step::Finish(close) => return Some(close),
+                }
+            }
+            // The client goes first, so that nothing is sent again for one that has closed.
+            if !self.move_client_bytes(cx) && !self.move_frames(cx, now_ms) {
+                return None;
+            }
+            for notice in std::mem::take(&mut self.relay.notices) {
+                self.proxy.on_notice(notice);
+            }
+        }
+    }
+
+    fn count_buffers(&mut self) {
+        let (bytes, mut counts) = (self.relay.bytes(), self.proxy.counts());
+        counts.buffered_bytes =
+            counts.buffered_bytes + bytes - std::mem::replace(&mut self.counted_bytes, bytes);
+        let is_tight = counts.buffered_bytes > self.proxy.options.max_buffered_bytes;
+        if !std::mem::replace(&mut self.relay.is_tight, is_tight)
+            && is_tight
+            && self.proxy.log_limit.allow().is_some()
+        {
+            tracing::warn!(
+                bytes = counts.buffered_bytes,
+                "the clients' buffers exceed --max-buffered"
+            );
+        }
+    }
+
+    /// Returns whether anything has happened.
+    fn move_client_bytes(&mut self, cx: &mut Context<'_>) -> bool {
+        let (relay, mut socket) = (&mut self.relay, Pin::new(&mut self.socket));
+        if !relay.output().is_empty()
+            && let Poll::Ready(written) = socket.as_mut().poll_write(cx, relay.output())
+        {
+            match written {
+                Ok(bytes @ 1..) => relay.on_written(bytes),
+                _ => relay.on_client_gone(),
+            }
+            return true;
+        }
+        relay.wants_input()
+            && poll_chunk(socket, cx, |read| match read {
+                Ok([]) => relay.on_input_ended(),
+                Ok(bytes) => relay.on_input(bytes),
+                Err(_) => relay.on_client_gone(),
+            })
+            .is_ready()
+    }
+
+    /// The same for the link.
+    fn move_frames(&mut self, cx: &mut Context<'_>, now_ms: u64) -> bool {
+        let moved = match &mut self.upstream {
+            Upstream::None => Poll::Pending,
+            Upstream::Dialing(dialing) => dialing
+                .poll_unpin(cx)
+                .map_ok(|stream| self.upstream = Upstream::Open(stream)),
+            Upstream::Open(stream) => exchange(Pin::new(stream), &mut self.relay, cx, now_ms),
+        };
+        if let Poll::Ready(Err(error)) = &moved {
+            match error.kind() == io::ErrorKind::InvalidData && self.proxy.log_limit.allow().is_some() {
+                true => tracing::warn!(%error, "the leader has not accepted a link"),
+                false => tracing::debug!(%error, "link ended"),
+            }
+            self.upstream = Upstream::None;
+            self.relay.on_link_lost();
+        }
+        moved.is_ready()
+    }
+}
+
+impl Drop for Client<'_> {
+    fn drop(&mut self) {
+        let mut counts = self.proxy.counts();
+        counts.clients -= 1;
+        counts.buffered_bytes -= self.counted_bytes;
+    }
+}
+
+async fn dial(proxy: &Proxy, failures: usize) -> io::Result<Stream> {
+    let _permit = proxy.dials.acquire().await;
+    proxy
+        .connect(&proxy.target(failures).ok_or(io::ErrorKind::NotConnected)?)
+        .await
+}
+
+/// Does one read or write on the link.
+fn exchange(
+    mut stream: Pin<&mut Stream>,
+    relay: &mut Relay,
+    cx: &mut Context<'_>,
+    now_ms: u64,
+) -> Poll<io::Result<()>> {
+    if relay.frames().is_empty() {
+        // TLS may have buffered some of them.
+        let _ = stream.as_mut().poll_flush(cx)?;
+    } else if let Poll::Ready(bytes) = stream.as_mut().poll_write(cx, relay.frames())? {
+        relay.on_sent(bytes);
+        return Poll::Ready(if bytes > 0 {
+            Ok(())
+        } else {
+            Err(io::ErrorKind::WriteZero.into())
+        });
+    }
+    if !relay.wants_frames() {
+        return Poll::Pending;
+    }
+    poll_chunk(stream, cx, |read| match read? {
+        [] => Err(io::ErrorKind::UnexpectedEof.into()),
+        bytes => relay
+            .on_frames(bytes, now_ms)
+            .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error)),
+    })
+}
+
+fn poll_chunk<T>(
+    stream: Pin<&mut impl AsyncRead>,
+    cx: &mut Context<'_>,
+    take: impl FnOnce(io::Result<&[u8]>) -> T,
+) -> Poll<T> {
+    let mut bytes = [const { MaybeUninit::uninit() }; READ_BYTES];
+    let mut buffer = ReadBuf::uninit(&mut bytes);
+    stream
+        .poll_read(cx, &mut buffer)
+        .map(|read| take(read.map(|()| buffer.filled())))
+}

@@ -1,0 +1,219 @@
+//! What the tasks of a proxy share: its options, its view of the cluster and its counters.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
+
+use tokio::net::TcpStream;
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::{Instant, timeout};
+
+use crate::base::lock;
+use crate::net::{LogLimit, SocketOptions, Stream, TlsClient, unix};
+use crate::proxy::discovery::{Discovery, Leader, Outage};
+use crate::proxy::relay::{Close, Notice};
+use crate::wire::link::Doubt;
+
+/// The connections that are being set up at once. Thousands of TLS handshakes would delay a node's heartbeats.
+const DIALS_MAX: usize = 32;
+
+/// How long connecting and the TLS handshake may each take.
+const CONNECT_MAX: Duration = Duration::from_secs(2);
+
+/// A dead node's connections end after four times this.
+const KEEPALIVE: Duration = Duration::from_secs(4);
+
+const CLOSES: [(Close, &str); 5] = [
+    (Close::ByClient, "client"),
+    (Close::ByNode, "node"),
+    (Close::CannotResume, "cannot_resume"),
+    (Close::NoLeader, "no_leader"),
+    (Close::Stalled, "stalled"),
+];
+
+const DOUBTS: [(Doubt, &str); 4] = [
+    (Doubt::ShortJournal, "short_journal"),
+    (Doubt::LargeReply, "large_reply"),
+    (Doubt::Rejected, "rejected"),
+    (Doubt::Administration, "administration"),
+];
+
+pub(crate) struct Options {
+    /// Each is `host:port`, or the path of a Unix socket.
+    pub(crate) nodes: Vec<String>,
+    pub(crate) tls: Option<TlsClient>,
+    pub(crate) max_clients: usize,
+    /// Beyond this total, each client keeps only a small allowance.
+    pub(crate) max_buffered_bytes: usize,
+}
+
+/// One of the addresses behind a node's name. A Unix socket has none.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Target {
+    pub(super) name: String,
+    pub(super) address: Option<SocketAddr>,
+}
+
+#[derive(Default)]
+pub(crate) struct Counts {
+    pub(crate) clients: u64,
+    pub(crate) buffered_bytes: usize,
+    pub(crate) rejected: u64,
+    pub(crate) moves: u64,
+    pub(crate) resumptions: u64,
+    /// By reason.
+    pub(crate) closes: BTreeMap<&'static str, u64>,
+    pub(crate) doubts: BTreeMap<&'static str, u64>,
+}
+
+/// What decides each client's next step.
+#[derive(Clone, Copy)]
+pub(super) struct View {
+    pub(super) leader: Result<Leader, Outage>,
+    pub(super) is_stopping: bool,
+}
+
+pub(crate) struct Proxy {
+    pub(super) options: Options,
+    pub(super) started: Instant,
+    pub(super) dials: Semaphore,
+    pub(super) log_limit: LogLimit,
+    /// Follows a change of the leader, of the outage or of the members, and the stop.
+    pub(super) changed: Notify,
+    view: Mutex<View>,
+    discovery: Mutex<Discovery<Target>>,
+    counts: Mutex<Counts>,
+}
+
+impl Proxy {
+    pub(crate) fn new(options: Options) -> Proxy {
+        let counts = Counts {
+            closes: CLOSES.map(|(_, label)| (label, 0)).into(),
+            doubts: DOUBTS.map(|(_, label)| (label, 0)).into(),
+            ..Counts::default()
+        };
+        Proxy {
+            options,
+            started: Instant::now(),
+            dials: Semaphore::new(DIALS_MAX),
+            log_limit: LogLimit::default(),
+            changed: Notify::new(),
+            view: Mutex::new(View {
+                leader: Err(Outage::Unreachable),
+                is_stopping: false,
+            }),
+            discovery: Mutex::default(),
+            counts: Mutex::new(counts),
+        }
+    }
+
+    pub(crate) fn counts(&self) -> MutexGuard<'_, Counts> {
+        lock(&self.counts)
+    }
+
+    /// Why a new client would have to wait.
+    pub(crate) fn outage(&self) -> Option<Outage> {
+        self.view().leader.err()
+    }
+
+    pub(super) fn view(&self) -> View {
+        *lock(&self.view)
+    }
+
+    pub(super) fn begin_to_stop(&self) {
+        lock(&self.view).is_stopping = true;
+        self.changed.notify_waiters();
+    }
+
+    pub(super) fn target(&self, failures: usize) -> Option<Target> {
+        lock(&self.discovery).target(failures).cloned()
+    }
+
+    /// The addresses that were given, and those that were learned.
+    pub(super) fn names(&self) -> Vec<String> {
+        [&self.options.nodes, lock(&self.discovery).members()].concat()
+    }
+
+    /// Changes what is known about the nodes, and wakes the tasks that this concerns.
+    pub(super) fn update<T>(&self, change: impl FnOnce(&mut Discovery<Target>) -> T) -> T {
+        let mut discovery = lock(&self.discovery);
+        let (members, result) = (discovery.members().to_vec(), change(&mut discovery));
+        let (leader, term) = (discovery.leader(), |leader: Leader| leader.term);
+        let has_changed =
+            std::mem::replace(&mut lock(&self.view).leader, leader).map(term) != leader.map(term);
+        match leader {
+            _ if !has_changed || self.view().is_stopping => {}
+            Ok(leader) => {
+                let (node, mut counts) = (
+                    discovery.target(0).map(|target| target.name.as_str()),
+                    self.counts(),
+                );
+                counts.moves += 1;
+                tracing::info!(
+                    node,
+                    term = leader.term,
+                    clients = counts.clients,
+                    "moving to the leader"
+                );
+            }
+            Err(outage) => tracing::warn!("{outage}"),
+        }
+        if has_changed || members != discovery.members() {
+            self.changed.notify_waiters();
+        }
+        result
+    }
+
+    pub(super) fn on_notice(&self, notice: Notice) {
+        match notice {
+            Notice::Resumed => self.counts().resumptions += 1,
+            Notice::Members(members) => self.update(|discovery| discovery.on_members(*members)),
+            Notice::Doubt(doubt) => {
+                let reason = count(&mut self.counts().doubts, &DOUBTS, &doubt);
+                if self.log_limit.allow().is_some() {
+                    tracing::warn!(
+                        reason,
+                        "a request is in doubt after a failover, and gets an error"
+                    );
+                }
+            }
+        }
+    }
+
+    pub(super) fn on_closed(&self, close: Close) {
+        let reason = count(&mut self.counts().closes, &CLOSES, &close);
+        if !matches!(close, Close::ByClient | Close::ByNode) && self.log_limit.allow().is_some() {
+            tracing::warn!(reason, "closing a client's connection");
+        }
+    }
+
+    pub(super) async fn connect(&self, target: &Target) -> io::Result<Stream> {
+        let Some(address) = target.address else {
+            return unix::connect(target.name.as_ref()).await.map(Stream::Plain);
+        };
+        let stream = timeout(CONNECT_MAX, TcpStream::connect(address)).await??;
+        let options = SocketOptions {
+            keepalive: KEEPALIVE,
+            user_timeout: Some(4 * KEEPALIVE),
+            unsent_max_bytes: None,
+        };
+        options.apply(&stream)?;
+        match &self.options.tls {
+            Some(tls) => timeout(CONNECT_MAX, tls.connect(stream, &target.name)).await?,
+            None => Ok(Stream::Plain(stream)),
+        }
+    }
+}
+
+/// Returns the label under which it has counted the event.
+fn count<T: PartialEq>(
+    counts: &mut BTreeMap<&'static str, u64>,
+    labels: &[(T, &'static str)],
+    event: &T,
+) -> Option<&'static str> {
+    let (_, label) = labels.iter().find(|(known, _)| known == event)?;
+    *counts.entry(label).or_default() += 1;
+    Some(label)
+}

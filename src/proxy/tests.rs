@@ -1,0 +1,245 @@
+//! A relay's bounds and deadlines, against scripted frames.
+
+use bytes::{Bytes, BytesMut};
+
+use super::buffer::Buffer;
+use super::{Close, Discovery, Leader, Outage, Relay, Step};
+use crate::base::limits::{ALLOWANCE_BYTES, PROXY_PATIENCE_MS, RECORD_MAX_BYTES};
+use crate::base::rng::Rng;
+use crate::net::SendQueue;
+use crate::wire::link::{
+    Announcement, Change, Checkpoint, Frame, GREETING, Standing, ToNode, ToProxy, WINDOW_BYTES,
+};
+
+const REQUEST: &[u8] = b"INCR n\n";
+const NO_LEADER: Result<Leader, Outage> = Err(Outage::NoLeader);
+
+fn leader(term: u64) -> Leader {
+    Leader {
+        cluster_id: [1; 16],
+        term,
+        applied: 100 * term,
+        members: 0,
+    }
+}
+
+fn frame(fill: impl FnOnce(&mut ToProxy)) -> BytesMut {
+    let (mut frame, mut bytes) = (ToProxy::default(), BytesMut::new());
+    fill(&mut frame);
+    frame.put(&mut bytes);
+    bytes
+}
+
+fn receive(relay: &mut Relay, fill: impl FnOnce(&mut ToProxy)) {
+    relay.on_frames(&frame(fill), 0).unwrap();
+}
+
+/// Answers the requests for reports, and returns the other steps.
+fn steps(relay: &mut Relay, now_ms: u64, leader: Result<Leader, Outage>) -> Vec<Step> {
+    let mut steps = Vec::new();
+    while !matches!(steps.last(), Some(Step::Finish(_))) {
+        match relay.advance(now_ms, leader) {
+            Some(Step::Report) => relay.report(SendQueue::default()),
+            Some(step) => steps.push(step),
+            None => break,
+        }
+    }
+    steps
+}
+
+fn sent(relay: &mut Relay) -> Vec<ToNode> {
+    let mut bytes = BytesMut::from(relay.frames().strip_prefix(GREETING).unwrap_or(relay.frames()));
+    relay.on_sent(relay.frames().len());
+    std::iter::from_fn(|| ToNode::take(&mut bytes).unwrap()).collect()
+}
+
+/// A relay whose link in term 1 has sent one request.
+fn in_flight() -> Relay {
+    let mut relay = Relay::new([7; 16]);
+    relay.on_input(REQUEST);
+    assert_eq!(steps(&mut relay, 0, Ok(leader(1))), [Step::Dial(0)]);
+    assert!(sent(&mut relay).iter().all(|frame| frame.input.is_empty()));
+    receive(&mut relay, |frame| {
+        (frame.window, frame.checkpoint) = (WINDOW_BYTES as u32, Some(Checkpoint::default()))
+    });
+    assert_eq!(steps(&mut relay, 0, Ok(leader(1))), []);
+    assert_eq!(sent(&mut relay)[0].input, REQUEST);
+    relay
+}
+
+#[test]
+fn output_without_a_checkpoint_is_dropped_and_the_floor_stays() {
+    let mut relay = in_flight();
+    receive(&mut relay, |frame| frame.output = ":1\r\n".into());
+    assert_eq!(steps(&mut relay, 0, Ok(leader(2))), [Step::HangUp, Step::Dial(1)]);
+    let opening = sent(&mut relay).remove(0).opening.unwrap();
+    assert_eq!(
+        (opening.sent, opening.checkpoint.floor),
+        (REQUEST.len() as u64, 100)
+    );
+    assert_eq!(relay.output(), b"");
+}
+
+#[test]
+fn a_reply_that_has_begun_to_stream_cannot_resume() {
+    let mut relay = in_flight();
+    receive(&mut relay, |frame| {
+        frame.output = vec![0; RECORD_MAX_BYTES + 1].into()
+    });
+    assert!(!relay.wants_frames());
+    relay.on_written(RECORD_MAX_BYTES + 1);
+    assert_eq!(
+        steps(&mut relay, 0, Ok(leader(2))),
+        [Step::HangUp, Step::Finish(Close::CannotResume)]
+    );
+}
+
+#[test]
+fn a_long_outage_gives_an_error_only_if_nothing_was_sent() {
+    let (mut idle, mut new, mut old) = (Relay::new([7; 16]), Relay::new([7; 16]), in_flight());
+    new.on_input(REQUEST);
+    old.on_link_lost();
+    for relay in [&mut idle, &mut new, &mut old] {
+        assert_eq!(steps(relay, 0, NO_LEADER), []);
+        assert_eq!(steps(relay, PROXY_PATIENCE_MS - 1, NO_LEADER), []);
+    }
+    assert_eq!(
+        (idle.deadline_ms(), new.deadline_ms()),
+        (None, Some(PROXY_PATIENCE_MS))
+    );
+    assert_eq!(
+        steps(&mut old, PROXY_PATIENCE_MS, NO_LEADER),
+        [Step::Finish(Close::NoLeader)]
+    );
+    steps(&mut new, PROXY_PATIENCE_MS, NO_LEADER);
+    assert!(new.output().starts_with(b"-CLUSTERDOWN none of the nodes"));
+}
+
+#[test]
+fn a_client_that_never_reads_is_closed_in_bounded_memory() {
+    let mut relay = in_flight();
+    relay.is_tight = true;
+    receive(&mut relay, |frame| {
+        frame.output = vec![0; ALLOWANCE_BYTES + 1].into()
+    });
+    while relay.wants_input() {
+        relay.on_input(&[b'\n'; 1000]);
+        steps(&mut relay, 0, Ok(leader(1)));
+        assert!(relay.bytes() < 3 * ALLOWANCE_BYTES + WINDOW_BYTES);
+    }
+    steps(&mut relay, PROXY_PATIENCE_MS, Ok(leader(1)));
+    relay.on_link_lost();
+    assert_eq!(
+        steps(&mut relay, PROXY_PATIENCE_MS, Ok(leader(1))),
+        [Step::Finish(Close::Stalled)]
+    );
+}
+
+#[test]
+fn a_frozen_leader_without_a_successor_is_an_outage() {
+    let mut relay = in_flight();
+    steps(&mut relay, 0, NO_LEADER);
+    assert_eq!(
+        steps(&mut relay, PROXY_PATIENCE_MS, NO_LEADER),
+        [Step::HangUp, Step::Finish(Close::NoLeader)]
+    );
+}
+
+#[test]
+fn the_last_write_of_a_closed_client_runs_unless_it_was_delayed() {
+    for end in [Relay::on_input_ended, Relay::on_client_gone] {
+        let mut relay = Relay::new([7; 16]);
+        steps(&mut relay, 0, Ok(leader(1)));
+        assert_eq!(steps(&mut relay, 0, Ok(leader(2))), [Step::HangUp]);
+        relay.on_input(REQUEST);
+        end(&mut relay);
+        assert_eq!(steps(&mut relay, 0, Ok(leader(2))), [Step::Dial(1)]);
+        receive(&mut relay, |frame| frame.window = WINDOW_BYTES as u32);
+        steps(&mut relay, 0, Ok(leader(2)));
+        assert!(
+            sent(&mut relay)
+                .iter()
+                .any(|frame| frame.input == REQUEST && frame.ends)
+        );
+        assert_eq!(
+            steps(&mut relay, 0, Ok(leader(3))),
+            [Step::HangUp, Step::Finish(Close::NoLeader)]
+        );
+    }
+}
+
+#[test]
+fn a_client_whose_close_would_be_hidden_does_not_resume() {
+    let mut relay = in_flight();
+    relay.on_link_lost();
+    relay.is_tight = true;
+    relay.on_input(&[b'\n'; ALLOWANCE_BYTES]);
+    assert_eq!(
+        steps(&mut relay, 0, Ok(leader(2))),
+        [Step::Finish(Close::NoLeader)]
+    );
+}
+
+#[test]
+fn a_small_rest_does_not_keep_a_large_buffer() {
+    let mut buffer = Buffer::default();
+    buffer.resize(1 << 20, 0);
+    (0..1023).for_each(|_| buffer.consume(1024));
+    assert!(buffer.len() == 1024 && !buffer.try_reclaim(4096));
+}
+
+#[test]
+fn the_highest_term_of_the_first_cluster_leads() {
+    let mut discovery = Discovery::default();
+    for (node, cluster, term) in [("old", 1, 1), ("new", 1, 2), ("foreign", 2, 9)] {
+        let announcement = Announcement {
+            cluster_id: vec![cluster; 16].into(),
+            term,
+            standing: Standing::Leads.into(),
+            applied: 100 * term,
+        };
+        for byte in frame(|frame| frame.announcement = Some(Box::new(announcement))) {
+            discovery.on_bytes(&node, &[byte]).unwrap();
+        }
+    }
+    assert_eq!(
+        (discovery.leader(), discovery.target(0)),
+        (Ok(leader(2)), Some(&"new"))
+    );
+    ["old", "new"].iter().for_each(|node| discovery.on_lost(node));
+    assert_eq!(discovery.leader(), Err(Outage::OtherCluster));
+}
+
+#[test]
+fn a_corrupt_frame_never_makes_a_relay_send_other_input() {
+    let mut rng = Rng::new(1);
+    for _ in 0..2000 {
+        let (mut relay, offset) = (in_flight(), REQUEST.len() as u64);
+        let mut bytes = frame(|frame| {
+            frame.output = ":1\r\n".into();
+            frame.changes.push(Change {
+                key: "k".into(),
+                value: Some(Bytes::new()),
+                is_prefix: true,
+            });
+            frame.checkpoint = Some(Checkpoint {
+                answered: 1,
+                offset,
+                kept: offset,
+                ..Checkpoint::default()
+            });
+        });
+        let at = rng.below(bytes.len() as u64) as usize;
+        bytes[at] = rng.next_u64() as u8;
+        if relay.on_frames(&bytes, 0).is_err() {
+            relay.on_link_lost();
+        }
+        relay.on_input(b"PING\n");
+        steps(&mut relay, 0, Ok(leader(1)));
+        assert!(
+            sent(&mut relay)
+                .iter()
+                .all(|frame| frame.input.is_empty() || frame.input == "PING\n")
+        );
+    }
+}
