@@ -105,7 +105,13 @@ fn check(arguments: &Arguments) -> bool {
     let scripts = scenario::scripts();
     std::panic::set_hook(Box::new(|info| LAST_PANIC.set(text_of(info.payload()))));
     for seed in 0..arguments.baseline {
-        for simulation in [run_mixed, run_single_fault, world::run_joining, world::run_shard] {
+        for simulation in [
+            run_mixed,
+            run_single_fault,
+            world::run_joining,
+            world::run_shard,
+            world::run_proxied,
+        ] {
             require_pass_without_bug(&format!("seed {seed}"), || run(seed, simulation));
         }
     }
@@ -209,6 +215,7 @@ fn find_seed(mutant: Bug, recorded: Option<u64>, arguments: &Arguments) -> (Stri
     let simulation = match mutant.area {
         "node/membership/joining" => world::run_joining,
         _ if mutant.name.starts_with("Shard") => world::run_shard,
+        _ if mutant.name.starts_with("Link") => world::run_proxied,
         _ if mutant.name.ends_with("Overruns") => run_single_fault,
         _ => run_mixed,
     };

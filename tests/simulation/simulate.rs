@@ -7,6 +7,7 @@
 //! cargo simulate --seeds 5000 --leases         # lease reads and drifting clocks
 //! cargo simulate --seeds 10000 --joining       # short runs with cluster.auto_join
 //! cargo simulate --seeds 10000 --shard         # a shard that is fenced under faults
+//! cargo simulate --seeds 5000 --proxy          # clients that never retry, behind a proxy
 //! cargo simulate --seeds 1000 --single-fault   # only the last phase of each seed
 //! cargo simulate --scenario deposed_leader     # a script, with other random delays
 //! ```
@@ -62,6 +63,9 @@ struct Arguments {
     /// Run the scenario in which a shard redirects foreign keys and is fenced.
     #[arg(long, conflicts_with_all = ["nodes", "joining"])]
     shard: bool,
+    /// Run the scenario in which all clients use a proxy.
+    #[arg(long, conflicts_with_all = ["nodes", "joining", "shard", "single_fault", "scenario", "leases"])]
+    proxy: bool,
     /// Run only the last phase of each seed, which has a single fault.
     #[arg(long, conflicts_with_all = ["joining", "shard", "scenario", "leases"])]
     single_fault: bool,
@@ -107,6 +111,7 @@ impl Arguments {
         let once = || match self.joining {
             true => world::run_joining(seed, self.trace),
             false if self.shard => world::run_shard(seed, self.trace),
+            false if self.proxy => world::run_proxied(seed, self.trace),
             false if self.single_fault => world::run_single_fault(seed, nodes, self.trace),
             false => run(seed, nodes, self.trace),
         };
@@ -156,6 +161,7 @@ struct Sum {
     probes: usize,
     takeovers: usize,
     local_reads: u64,
+    resumptions: usize,
     healthy_requests: usize,
     single_fault_requests: usize,
 }
@@ -258,6 +264,7 @@ impl Sum {
         self.probes += report.probes;
         self.takeovers += report.takeovers;
         self.local_reads += report.local_reads;
+        self.resumptions += report.resumptions;
         self.healthy_requests += report.healthy_requests;
         self.single_fault_requests += report.single_fault_requests;
     }
@@ -270,7 +277,7 @@ impl Sum {
              {} failed, {} of unknown outcome; {} entries, {} terms, {} changes of the membership, {} snapshots \
              installed, {} recoveries, {} replays, {} expired fields, {} evicted keys, {} probes of ready nodes, \
              {} takeovers by priority, {} checked waits, {} reads of due keys, {} local reads on followers; \
-             {} requests to healthy clusters, {} through single faults; {} histories not judged",
+             {} requests to healthy clusters, {} through single faults; {} resumptions; {} histories not judged",
             self.seeds + violations as u64,
             self.latest,
             self.at_least_once,
@@ -294,6 +301,7 @@ impl Sum {
             self.local_reads,
             self.healthy_requests,
             self.single_fault_requests,
+            self.resumptions,
             self.undecided
         );
     }

@@ -274,7 +274,7 @@ impl Program for Session {
 }
 
 /// Decodes a RESP2 reply if it is complete. Also returns the bytes that follow it.
-fn decode(bytes: &[u8]) -> Option<(Reply, &[u8])> {
+pub fn decode(bytes: &[u8]) -> Option<(Reply, &[u8])> {
     let end = bytes.iter().position(|byte| *byte == b'\n')?;
     let (line, mut rest) = (str::from_utf8(&bytes[1..end - 1]).unwrap(), &bytes[end + 1..]);
     let reply = match (bytes[0], line) {

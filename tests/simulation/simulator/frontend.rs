@@ -19,8 +19,7 @@ use tokio::time::{self, Instant};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::simulator::connection::Session;
-use crate::simulator::socket::Socket;
+use crate::simulator::socket::{Program, Socket};
 
 /// How long a server that is stopping waits for its clients.
 const DRAIN_MAX: Duration = Duration::from_millis(1500);
@@ -74,7 +73,7 @@ impl Frontend {
         }
     }
 
-    pub fn accept(&self, socket: Socket<Session>) {
+    pub fn accept(&self, socket: Socket<impl Program + Send + 'static>) {
         let ends = Ends {
             client: "simulation".into(),
             local: String::new(),

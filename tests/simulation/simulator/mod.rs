@@ -18,6 +18,7 @@ mod memory;
 mod network;
 mod node;
 mod pipeline;
+mod proxy;
 mod read_leases;
 mod registers;
 mod request;

@@ -6,7 +6,7 @@
 //!
 //! `faults` injects the faults, `operator` changes the membership meanwhile, and `twists` adds rare scenarios.
 //! `deadlines` and `readiness` add checks of a cluster that has recovered.
-//! `joining` is a shorter kind of run, for `cluster.auto_join`, and a `scenario` follows a script instead of a seed.
+//! `joining` and `proxied` are shorter kinds of run, and a `scenario` follows a script instead of a seed.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::OccupiedEntry;
@@ -23,6 +23,7 @@ use crate::simulator::elections::Elections;
 use crate::simulator::host::{CallId, Effect};
 use crate::simulator::network::{Body, Closed, Network, Packet};
 use crate::simulator::node::{self, Node, Setup, Version};
+use crate::simulator::proxy::Proxy;
 use crate::simulator::request::Request;
 use crate::simulator::request_log::RequestLog;
 use support::linearizable::Outcome;
@@ -43,6 +44,7 @@ mod jobs;
 mod joining;
 mod noops;
 mod operator;
+mod proxied;
 mod readiness;
 mod redelivery;
 mod requests;
@@ -168,6 +170,8 @@ enum Event {
     /// A temporary partition ends.
     Heal,
     Join(joining::Step),
+    /// The proxy moves bytes.
+    Proxy,
     Start(u64),
     Sweep,
 }
@@ -232,6 +236,8 @@ pub struct Report {
     pub takeovers: usize,
     /// Reads that followers served under a lease.
     pub local_reads: u64,
+    /// Links that a proxy has replaced.
+    pub resumptions: usize,
     /// Requests that were held to the bounds of a healthy cluster, and to those of a single fault.
     pub healthy_requests: usize,
     pub single_fault_requests: usize,
@@ -272,6 +278,7 @@ struct World {
     readiness: Readiness,
     forwarding: Forwarding,
     joins: Joins,
+    proxy: Option<Proxy>,
     /// The faults enabled in this run.
     faults: Vec<Fault>,
     fault_pause_us: u64,
@@ -306,6 +313,12 @@ pub fn run_joining(seed: u64, trace: bool) -> Result<Report, String> {
 pub fn run_shard(seed: u64, trace: bool) -> Result<Report, String> {
     const REPLAY: &str = "cargo simulate --shard --trace --seeds 1";
     std::panic::catch_unwind(|| shard::run(seed, trace)).map_err(|_| format!("{REPLAY} --first {seed}"))
+}
+
+/// Like [`run_named`], for the clients of a proxy.
+pub fn run_proxied(seed: u64, trace: bool) -> Result<Report, String> {
+    const REPLAY: &str = "cargo simulate --proxy --trace --seeds 1";
+    std::panic::catch_unwind(|| proxied::run(seed, trace)).map_err(|_| format!("{REPLAY} --first {seed}"))
 }
 
 /// Like [`run_named`], for only the phase with a single fault.
@@ -403,6 +416,7 @@ impl World {
             readiness,
             forwarding: Forwarding::new(theme, &mut rng),
             joins: Joins::default(),
+            proxy: None,
             faults,
             lull_until: 0,
             is_calm: false,
@@ -592,6 +606,7 @@ impl World {
             Event::Join(step) => self.on_join_step(step),
             Event::Start(id) => self.on_start(id),
             Event::Sweep => self.on_sweep(),
+            Event::Proxy => self.on_proxy(),
         }
     }
 

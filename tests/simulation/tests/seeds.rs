@@ -193,3 +193,20 @@ fn a_redirected_request_has_no_effect() {
     let (done, moved) = reports.fold((0, 0), |sum, report| (sum.0 + report.done, sum.1 + report.failed));
     assert!(done > 100 && moved > 100, "{done} served, {moved} redirected");
 }
+
+#[test]
+fn clients_of_a_proxy_notice_no_failover() {
+    let seeds = if std::env::var_os("RAFTLINE_ALL_SEEDS").is_some() {
+        60
+    } else {
+        2
+    };
+    let reports = (0..seeds).map(|seed| crate::simulator::world::run_proxied(seed, false).unwrap());
+    let (done, resumed) = reports.fold((0, 0), |sum, report| {
+        (sum.0 + report.done, sum.1 + report.resumptions)
+    });
+    assert!(
+        done > 200 && resumed > 20,
+        "{done} replies, {resumed} resumptions"
+    );
+}

@@ -107,6 +107,11 @@ impl Readiness {
 }
 
 impl World {
+    pub(super) fn submit_large_write(&mut self, id: u64) {
+        self.readiness.is_stable = true;
+        self.submit(id, format!("SET large {}", "v".repeat(LARGE_VALUE_BYTES)));
+    }
+
     pub(super) fn begin_readiness(&mut self) {
         if self.readiness.is_chosen {
             self.network.bytes_per_second = Some(self.readiness.pick(&[100_000, 1_000_000]));

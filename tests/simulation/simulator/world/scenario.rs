@@ -2,7 +2,7 @@
 //! happens by itself.
 //!
 //! Unlike a seed, a script keeps its meaning when the product changes. Each line is a command, and `#` starts a
-//! comment. `settings` lists the lines that may come first, and `faults` the further commands.
+//! comment. `settings` lists the lines that may come first, and `faults` and `relayed` the further commands.
 //!
 //! | Command | Effect |
 //! | --- | --- |
@@ -22,6 +22,7 @@
 //! for it in later lines. The checks of every seed apply too.
 
 mod faults;
+mod relayed;
 mod settings;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -89,6 +90,7 @@ impl Scenario {
 
     fn perform(&mut self, words: &[&str]) -> Result<(), String> {
         match *words {
+            _ if self.world.concerns_proxy(words) => self.world.perform_relayed(words)?,
             ["connect", name, node] => {
                 let style = Style {
                     loses_output: true,
@@ -208,7 +210,7 @@ fn micros(time: &str) -> Result<u64, String> {
     Ok(micros.ok_or_else(|| format!("found {time}, expected a time such as 20ms or 4.1s"))? as u64)
 }
 
-fn written(reply: &Reply) -> String {
+pub(super) fn written(reply: &Reply) -> String {
     match reply {
         Reply::Ok => "OK".into(),
         Reply::Nil => "nil".into(),

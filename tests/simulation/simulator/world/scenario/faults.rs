@@ -12,6 +12,8 @@
 //! | `hang NODE TIME`, `release NODE` | Suspends its disk, or ends that early. |
 //! | `hang-install NODE TIME` | It takes this long to store the last chunk of the next snapshot that it receives. |
 //! | `tear NODE` | Its disk fails in the middle of the next write. It stays down until `start`. |
+//! | `rebuild NODE` | It discards its data, and recovers from the others. |
+//! | `large NODE` | A client sends it a large write, which must cross each link only once. |
 //! | `scripts NODE COUNT TIME` | Clients send it scripts that each run for this long. |
 //! | `quorum-reads NODE` | Its next process has `raft.read_mode = "quorum"`. |
 //! | `crash NODE` | Ends only the process, so that its kernel closes the connections. |
@@ -51,6 +53,11 @@ impl World {
             }
             ("release", []) => self.release_disk(id),
             ("hang-install", [time]) => self.node(id).disk.hang_at_last_chunk(micros(time)?),
+            ("rebuild", []) => {
+                self.node(id).disk.was_asked_to_rebuild = true;
+                self.submit(id, "RAFT REBUILD");
+            }
+            ("large", []) => self.submit_large_write(id),
             ("tear", []) => {
                 self.node(id).is_retired = true;
                 self.node(id).disk.tear_next_write();

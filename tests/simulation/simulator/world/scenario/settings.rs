@@ -6,12 +6,13 @@
 //! | `with level LEVEL` | Sets `cluster.max_feature_level`. |
 //! | `with read_mode lease` | Sets `raft.read_mode`. |
 //! | `with max_memory BYTES`, `with snapshot_log_bytes BYTES` | Sets that limit. |
+//! | `with request_timeout TIME` | Sets that limit, which slow disks then do not extend. |
 //! | `with buffers tiny` | Messages, windows and batches hold only a few entries. |
 //! | `with drift PERCENT` | The checks of leases and TTLs allow for clocks that drift by this much, as in `10%`. |
 
 use raftline::node::ReadMode;
 
-use super::{number, ppm};
+use super::{micros, number, ppm};
 use crate::simulator::node::{Leases, Setup};
 use crate::simulator::world::World;
 
@@ -34,6 +35,9 @@ impl Settings {
             ("nodes", _) => self.nodes = number(value)?,
             ("level", _) => setup.max_feature_level = Some(number(value)?),
             ("read_mode", "lease") => (setup.leases, setup.read_mode) = (Leases::All, ReadMode::Lease),
+            ("request_timeout", _) => {
+                (setup.request_timeout_ms, setup.disk_wait_ms) = (micros(value)? / 1000, 0)
+            }
             ("max_memory", _) => setup.max_memory_bytes = number(value)?,
             ("snapshot_log_bytes", _) => setup.snapshot_log_bytes = number(value)?,
             ("buffers", "tiny") => setup.is_tight = true,
