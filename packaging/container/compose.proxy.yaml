@@ -1,0 +1,26 @@
+# An application behind a proxy, for the nodes of compose.yaml:
+#
+#   docker compose -f compose.yaml -f compose.proxy.yaml up --wait
+services:
+  proxy:
+    image: raftline:local
+    pull_policy: never
+    hostname: proxy
+    # The image's health check asks port 7240. No port is published, so only this project's containers can connect.
+    command: [proxy, "--listen=0.0.0.0:6379", --allow-remote-clients, "--admin=0.0.0.0:7240"]
+    environment:
+      RAFTLINE_ADDR: raftline-0,raftline-1,raftline-2
+    read_only: true
+    cap_drop: [ALL]
+    security_opt: ["no-new-privileges:true"]
+    restart: unless-stopped
+
+  app:
+    image: ${APP_IMAGE:?name the image of your application}
+    environment:
+      REDIS_URL: redis://proxy:6379
+    # The application logs in with this, as it would on a node.
+    secrets: [password]
+    # Compose then also stops the proxy last.
+    depends_on:
+      proxy: {condition: service_healthy}
