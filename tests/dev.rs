@@ -143,11 +143,16 @@ fn the_printed_command_works_and_sigterm_stops_all_nodes_and_removes_the_directo
 }
 
 #[test]
-fn no_node_outlives_a_kill() {
+fn the_printed_proxy_serves_and_no_node_outlives_a_kill() {
     let folder = tempfile::tempdir().unwrap();
     let dir = folder.path().to_str().unwrap();
-    let mut dev = Dev::start(free_ports(18_000), &["--dir", dir]);
+    let mut dev = Dev::start(free_ports(18_000), &["--dir", dir, "--proxy", "0"]);
     dev.wait_until_listening();
+    let port = dev
+        .said
+        .lines()
+        .find_map(|line| line.strip_prefix("Proxy: redis://127.0.0.1:"));
+    assert_eq!(ask(port.unwrap().parse().unwrap(), 0, "INCR n"), ":1");
     dev.signal(Signal::KILL);
     dev.process.wait().unwrap();
     dev.assert_nothing_is_left();

@@ -4,6 +4,7 @@ mod chart;
 mod engine;
 mod pod;
 mod procedures;
+mod proxy;
 mod redis;
 
 use std::fs::{self, File};

@@ -47,6 +47,7 @@ mod memory;
 mod overload;
 mod ownership;
 mod partitions;
+mod proxy;
 mod pubsub;
 mod readiness;
 mod reads;

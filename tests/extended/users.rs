@@ -9,7 +9,7 @@ use support::wait::{SOON, wait_for};
 use support::workload::meanwhile;
 
 /// The password is `root`.
-const ADMINISTRATOR: &str = r#"[[auth.users]]
+pub const ADMINISTRATOR: &str = r#"[[auth.users]]
 name = "default"
 password_hash = "4813494d137e1631bba301d5acab6e7bb7aa74ce1185d456565ef51d737677b2"
 keys = ["*"]

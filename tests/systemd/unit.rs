@@ -279,3 +279,27 @@ fn a_data_directory_outside_the_sandbox_fails_once_and_names_the_remedy() {
         printf '[Service]\nReadWritePaths=/srv/kv\n' > raftline.service.d/override.conf
         systemctl daemon-reload; systemctl start raftline");
 }
+
+#[test]
+fn the_proxys_unit_starts_before_the_node_and_hides_its_restart() {
+    if !can_run() {
+        return;
+    }
+    let (machine, unit) = (Machine::with_unit(&config(1, 1)), "raftline-proxy.service");
+    fs::copy(
+        crate::source(&format!("systemd/{unit}")),
+        machine.path(&format!("etc/systemd/system/{unit}")),
+    )
+    .unwrap();
+    let replies = machine.sh(
+        "echo RAFTLINE_ADDR=127.0.0.1 >/etc/raftline/proxy.env; systemctl start raftline-proxy
+        bash -c 'exec 3<>/dev/tcp/127.0.0.1/6379
+            for n in 1 2; do systemctl restart raftline; echo INCR n >&3; head -n 1 <&3; done'",
+    );
+    assert_eq!(Vec::from_iter(replies.split_whitespace()), [":1", ":2"]);
+    machine.wait_for("journalctl -u raftline-proxy", "moving to the leader");
+    assert_eq!(
+        machine.sh("systemctl stop raftline-proxy; systemctl show -P Result raftline-proxy"),
+        "success"
+    );
+}

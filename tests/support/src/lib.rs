@@ -7,6 +7,7 @@
 //! | Run real nodes and inject faults | [`cluster`], [`proxy`], [`disk`], [`process`] |
 //! | Change the members, or cause snapshots | [`membership`], [`snapshots`] |
 //! | Copy a data directory, even of a running node | [`files`] |
+//! | Run `raftline proxy` | [`sidecar`] |
 //! | Talk to a node | [`client`] (line protocol), [`resp`], [`transcript`] |
 //! | Run Redis or Valkey, fill it, and compare two servers | [`datasets`] |
 //! | Run stock client libraries | [`scripts`] |
@@ -37,6 +38,7 @@ pub mod process;
 pub mod proxy;
 pub mod resp;
 pub mod scripts;
+pub mod sidecar;
 pub mod snapshots;
 pub mod tools;
 pub mod transcript;
