@@ -8,6 +8,7 @@
 //! compare apps --delay 1                     # 1 ms between the nodes and for each sync; needs strace
 //! compare faults                             # job libraries through faults; needs root; not among all suites
 //! compare memory                             # small containers and full caches; not among all suites
+//! compare proxy                              # the proxy against HAProxy; not among all suites
 //! compare reads                              # the gains and costs of lease reads; not among all suites
 //! compare --dir /mnt/ext4                    # the servers' files on another file system
 //! compare --rtt 0,2,20 --plot network.svg    # a delay between the nodes
@@ -85,7 +86,7 @@ struct Arguments {
     /// In the apps suite with --baseline, run `CONFIG SET NAME VALUE` on the measured build only
     #[arg(long, num_args = 2, value_names = ["NAME", "VALUE"], requires = "baseline")]
     set: Vec<String>,
-    /// The raftline binary that the apps, faults, memory and reads suites measure
+    /// The raftline binary that the apps, faults, memory, proxy and reads suites measure
     #[arg(long, value_name = "FILE", default_value = env!("CARGO_BIN_EXE_raftline"))]
     program: PathBuf,
     /// How often each app, fault and string load runs; the other suites run three times as many short rounds
@@ -120,6 +121,7 @@ enum Suite {
     Memory,
     Faults,
     Reads,
+    Proxy,
 }
 
 /// Before each run, and not measured.
@@ -228,6 +230,7 @@ fn main() {
             }
             (Suite::Apps, Some(program)) => apps::paired::run(&arguments, program),
             (Suite::Faults, _) => faults::run(&arguments),
+            (Suite::Proxy, _) => apps::proxied::run(&arguments),
             _ if which(&server).is_none() => println!("{suite:?} skipped: {server} is not on the PATH"),
             (Suite::Apps, None) => apps::run(&arguments),
             (Suite::Commands, _) => commands::run(&arguments),

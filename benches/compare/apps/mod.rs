@@ -15,6 +15,7 @@
 mod delays;
 mod idle;
 pub mod paired;
+pub mod proxied;
 pub mod script;
 
 use std::net::SocketAddr;

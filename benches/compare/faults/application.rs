@@ -2,6 +2,7 @@
 //!
 //! Each library has a script in `scripts/`. Its arguments are `producer` or `worker`, and `defaults` or `recipe`.
 //! `RAFTLINE_ADDR` lists the sentinels. The recipe uses database 0, and the defaults use database 1.
+//! If `PROXY_URL` is set, the defaults connect there instead.
 //!
 //! | Process | Input | Output |
 //! | --- | --- | --- |
@@ -39,7 +40,7 @@ pub enum Library {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Settings {
-    /// Only the addresses of the sentinels
+    /// Only the addresses of the sentinels, or that of the proxy
     Defaults,
     /// Those of the guide to queues
     Recipe,
@@ -89,7 +90,7 @@ impl Application {
     pub fn start(
         (library, settings): (Library, Settings),
         installation: &Installation,
-        sentinels: [SocketAddr; 3],
+        (sentinels, proxy): ([SocketAddr; 3], Option<SocketAddr>),
         logs: &Path,
     ) -> Application {
         let (sender, lines) = mpsc::channel();
@@ -98,6 +99,7 @@ impl Application {
             let mut command = installation.command(&format!("{directory}/{}", library.script()));
             let log = logs.join(format!("{}-{}-{role}.log", name(&library), name(&settings)));
             command.args([role, &name(&settings)]);
+            command.envs(proxy.map(|address| ("PROXY_URL", format!("redis://{address}/1"))));
             command.env(
                 "RAFTLINE_ADDR",
                 sentinels.map(|address| address.to_string()).join(","),

@@ -51,6 +51,22 @@ impl Counts {
         }
     }
 
+    /// The promises of the proxy that these counts break. Where all nodes fail, libraries reach their own timeouts.
+    pub fn violations_of_proxy(&self, fault: Fault) -> Vec<&'static str> {
+        let is_hidden = !matches!(fault, Fault::DisksPaused | Fault::AllPaused);
+        let checks = [
+            (self.added == 0, "no job was added"),
+            (self.lost > 0, "jobs were lost"),
+            (self.repeated > 0, "jobs were repeated"),
+            (self.failed > 0, "additions failed"),
+            (self.exits > 0, "a worker exited"),
+        ];
+        checks
+            .into_iter()
+            .filter_map(|(is_broken, text)| (is_hidden && is_broken).then_some(text))
+            .collect()
+    }
+
     /// The promises of `delivery at-least-once` that these counts break.
     pub fn violations(&self, application: &Application, fault: Fault) -> Vec<&'static str> {
         let (library, has_recipe) = (application.library, application.settings == Settings::Recipe);

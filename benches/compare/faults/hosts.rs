@@ -26,6 +26,8 @@ pub enum Server {
     Raftline,
     /// raftline with `delivery at-least-once`
     AtLeastOnce,
+    /// raftline with its defaults, behind `raftline proxy`
+    Proxy,
     /// Valkey with Sentinel
     Valkey,
 }

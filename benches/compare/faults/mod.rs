@@ -9,6 +9,7 @@ mod fault;
 mod hosts;
 mod network;
 
+use std::net::SocketAddr;
 use std::ops::Range;
 use std::path::Path;
 use std::thread;
@@ -16,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
 use support::scripts::Installation;
+use support::sidecar::Sidecar;
 use support::wait::{SOON, let_pass};
 
 use self::application::{Application, Library, Settings};
@@ -47,12 +49,23 @@ pub struct Options {
     /// Only these settings of the libraries
     #[arg(long, value_delimiter = ',')]
     settings: Vec<Settings>,
-    /// Run only `at-least-once`, and fail if its counts break a promise
-    #[arg(long, conflicts_with = "servers")]
+    /// Run only `at-least-once` and `proxy`, and fail if their counts break a promise
+    #[arg(long)]
     check: bool,
     /// Keep the files and logs
     #[arg(long)]
     keep: bool,
+}
+
+impl Options {
+    fn kinds(&self) -> impl Iterator<Item = (Library, Settings)> {
+        let with = |&library| {
+            selected(&self.settings)
+                .iter()
+                .map(move |&settings| (library, settings))
+        };
+        selected(&self.libraries).iter().flat_map(with)
+    }
 }
 
 /// The values of an option, which are all by default.
@@ -74,11 +87,12 @@ pub fn run(arguments: &Arguments) {
     let Some(installation) = &Installation::find() else {
         return assert!(!options.check, "nothing was checked");
     };
-    let servers = if options.check {
-        &[Server::AtLeastOnce]
-    } else {
-        selected(&options.servers)
-    };
+    let mut servers = selected(&options.servers).to_vec();
+    servers.retain(|server| !options.check || matches!(server, Server::AtLeastOnce | Server::Proxy));
+    assert!(
+        !servers.is_empty(),
+        "--check needs at-least-once or proxy among --servers"
+    );
     let records = thread::scope(|scope| {
         let start = |&server| scope.spawn(move || Record::measure(arguments, installation, server));
         let threads = Vec::from_iter(servers.iter().map(start));
@@ -90,9 +104,15 @@ pub fn run(arguments: &Arguments) {
     );
     let mut violations = Vec::new();
     for &fault in selected(&options.faults) {
-        for n in 0..records[0].applications.len() {
+        for kind in options.kinds() {
             for (server, record) in servers.iter().zip(&records) {
-                let application = &record.applications[n];
+                let Some(application) = record
+                    .applications
+                    .iter()
+                    .find(|own| (own.library, own.settings) == kind)
+                else {
+                    continue;
+                };
                 let [library, settings] = [name(&application.library), name(&application.settings)];
                 let row = format!(
                     "{:<18}{library:<9}{settings:<10}{:<14}",
@@ -101,12 +121,11 @@ pub fn run(arguments: &Arguments) {
                 );
                 let counts = Counts::of(application, &record.rounds_of(fault));
                 print_figures!("{row}{counts}");
-                violations.extend(
-                    counts
-                        .violations(application, fault)
-                        .iter()
-                        .map(|text| format!("{row}{text}")),
-                );
+                let broken = match server {
+                    Server::Proxy => counts.violations_of_proxy(fault),
+                    _ => counts.violations(application, fault),
+                };
+                violations.extend(broken.iter().map(|text| format!("{row}{text}")));
             }
         }
     }
@@ -139,14 +158,17 @@ impl Record {
         }
         let network = Network::enter();
         let mut hosts = Hosts::start(server, &arguments.program, &network, directory.path());
-        let mut record = Record::start(options, installation, &hosts, directory.path());
+        let proxy = (server == Server::Proxy)
+            .then(|| Sidecar::start_from(&arguments.program, &hosts.sentinels(), &[]).ready());
+        let addresses = (hosts.sentinels(), proxy.as_ref().map(|proxy| proxy.address));
+        let mut record = Record::start(options, installation, addresses, directory.path());
         for round in 1..=arguments.rounds {
             for &fault in selected(&options.faults) {
                 eprintln!("{}: {}, round {round}", name(&server), name(&fault));
                 record.go_through(fault, &mut hosts, &network);
             }
         }
-        record.drain(|application| !options.check || must_lose_nothing(application));
+        record.drain(|application| !options.check || proxy.is_some() || must_lose_nothing(application));
         for application in &mut record.applications {
             if application.library == Library::Counter {
                 application.read_counts(&mut hosts.connect());
@@ -156,16 +178,19 @@ impl Record {
         record
     }
 
-    fn start(options: &Options, installation: &Installation, hosts: &Hosts<'_>, logs: &Path) -> Record {
-        let with = |&library| {
-            selected(&options.settings)
-                .iter()
-                .map(move |&settings| (library, settings))
-        };
-        let kinds = selected(&options.libraries).iter().flat_map(with);
+    fn start(
+        options: &Options,
+        installation: &Installation,
+        addresses: ([SocketAddr; 3], Option<SocketAddr>),
+        logs: &Path,
+    ) -> Record {
+        // The recipes are for direct connections.
+        let kinds = options
+            .kinds()
+            .filter(|(_, settings)| addresses.1.is_none() || *settings == Settings::Defaults);
         let mut record = Record {
             applications: kinds
-                .map(|kind| Application::start(kind, installation, hosts.sentinels(), logs))
+                .map(|kind| Application::start(kind, installation, addresses, logs))
                 .collect(),
             rounds: Vec::new(),
         };

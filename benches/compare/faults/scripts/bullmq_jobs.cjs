@@ -5,7 +5,8 @@ const recipe = require("./recipes/bullmq.cjs");
 
 const [role, settings] = process.argv.slice(2);
 const { sentinels, name } = recipe.connection;
-const options = settings === "recipe" ? recipe : { connection: { sentinels, name, db: 1 } };
+const url = process.env.PROXY_URL;
+const options = settings === "recipe" ? recipe : { connection: url ? { url } : { sentinels, name, db: 1 } };
 
 /** @param {Error} error */
 const log = (error) => console.error(error.message);

@@ -40,7 +40,7 @@ Facade::setFacadeApplication($app);
 $config = $settings === 'recipe' ? require __DIR__ . '/recipes/laravel.php' : [
     'database.redis' => [
         'client' => 'predis',
-        'default' => [
+        'default' => getenv('PROXY_URL') ? ['url' => getenv('PROXY_URL')] : [
             ...array_map(fn ($address) => "tcp://$address", explode(',', getenv('RAFTLINE_ADDR'))),
             'options' => ['replication' => 'sentinel', 'service' => 'raftline', 'parameters' => ['database' => 1]],
         ],

@@ -7,6 +7,7 @@ from collections.abc import Callable
 IS_WORKER = sys.argv[1] == "worker"
 HAS_RECIPE = sys.argv[2] == "recipe"
 NODES = [address.rsplit(":", 1) for address in os.environ["RAFTLINE_ADDR"].split(",")]
+PROXY_URL = os.environ.get("PROXY_URL")
 
 
 def report(line: str) -> None:

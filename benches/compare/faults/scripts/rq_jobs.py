@@ -1,12 +1,14 @@
 """RQ, with its forking worker."""
 
-from redis import Sentinel
+from redis import Redis, Sentinel
 from rq import Queue, Worker
 
-from protocol import HAS_RECIPE, IS_WORKER, NODES, job, produce
+from protocol import HAS_RECIPE, IS_WORKER, NODES, PROXY_URL, job, produce
 
 if HAS_RECIPE:
     from recipes.rq_settings import connection, job_options, worker_options
+elif PROXY_URL:
+    connection, job_options, worker_options = Redis.from_url(PROXY_URL), {}, {}
 else:
     connection, job_options, worker_options = Sentinel(NODES).master_for("raftline", db=1), {}, {}
 

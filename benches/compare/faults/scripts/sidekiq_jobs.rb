@@ -23,6 +23,8 @@ Sidekiq.logger = Sidekiq::Logger.new($stderr, level: :warn)
 Sidekiq.options.merge!(queues: ['default'], concurrency: 5, error_handlers: [->(error, _) { warn error.inspect }])
 if settings == 'recipe'
   require_relative 'recipes/sidekiq'
+elsif ENV.key?('PROXY_URL')
+  Sidekiq.redis = { url: ENV.fetch('PROXY_URL') }
 else
   sentinels = ENV.fetch('RAFTLINE_ADDR').split(',').map { |address| %i[host port].zip(address.split(':')).to_h }
   Sidekiq.redis = { url: 'redis://raftline/1', sentinels: }
