@@ -78,6 +78,8 @@ struct Ledger {
     last_job: u64,
     pushed: BTreeSet<u64>,
     received: BTreeSet<u64>,
+    /// Those of them that cannot return, which a recorded pop can, and then to any consumer.
+    taken: BTreeSet<u64>,
     /// The pops whose clients have gone, or have got an error.
     losable: usize,
     published: u64,
@@ -347,9 +349,9 @@ impl Ledger {
             Expected::Published => self.published = self.published.max(text.parse().expect("a number")),
             Expected::Job => {
                 for job in marked_elements(text.as_bytes()) {
-                    let is_new = self.received.insert(job);
+                    self.received.insert(job);
                     assert!(
-                        is_new || may_repeat && is_pop(&sent.request),
+                        may_repeat && is_pop(&sent.request) || self.taken.insert(job),
                         "each job arrives once: {name} gets {job} again"
                     );
                 }
