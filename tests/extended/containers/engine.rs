@@ -85,7 +85,9 @@ pub fn with_image(target: Option<&str>, test: impl FnOnce(&mut Engine) + Send) {
     thread::scope(|scope| {
         scope.spawn(|| {
             move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
-            sh("ip link set lo up; ip link add name hub up type bridge; ip address add 192.0.2.254/24 dev hub");
+            // A bridge otherwise has the MAC address of one of its ports, and loses replies when that container ends.
+            sh("ip link add name hub up address 02:00:00:00:00:01 type bridge");
+            sh("ip link set lo up; ip address add 192.0.2.254/24 dev hub");
             test(&mut Engine::build(target));
         });
     });
