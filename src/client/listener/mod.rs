@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use futures::future::OptionFuture;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -107,8 +108,10 @@ pub(crate) async fn serve_bounded(
             }
         };
         let (service, shutdown) = (Arc::clone(&service), shutdown.clone());
-        let served = serve_one(service, stream, from, path, tls, since, shutdown);
-        connections.spawn_on(served.map(|()| drop(slot)), &runtime);
+        // Boxed, so that an idle connection does not keep the variables of its setup.
+        let served =
+            Box::pin(set_up(service, stream, from, path, tls, since, shutdown)).then(OptionFuture::from);
+        connections.spawn_on(served.map(|_| drop(slot)), &runtime);
     }
     drop(acceptor);
     connections.close();
@@ -140,8 +143,8 @@ fn set_waiting(stream: &Stream, is_waiting: bool) {
     }
 }
 
-/// `path` is that of the Unix socket, if the client has used it.
-async fn serve_one(
+/// Returns what serves the connection. `path` is that of the Unix socket, if the client has used it.
+async fn set_up(
     service: Arc<Service>,
     stream: TcpStream,
     from: SocketAddr,
@@ -149,7 +152,7 @@ async fn serve_one(
     tls: Option<Tls>,
     queued_since: Instant,
     shutdown: CancellationToken,
-) {
+) -> Option<impl Future<Output = ()>> {
     // An operator who has chosen another time gets it for all connections.
     let spares_idle = path.is_none() && service.settings.keepalive_s() == KEEPALIVE.as_secs();
     let local = stream.local_addr().map(|local| local.to_string());
@@ -169,7 +172,7 @@ async fn serve_one(
         secured = Box::pin(secure(&service, tls, stream)) => secured,
         () = shutdown.cancelled() => None,
     };
-    if let Some(stream) = secured {
+    secured.map(|stream| {
         let send_queue: fn(&Stream) -> SendQueue = match path {
             // A write either reaches the client's buffer or fails.
             Some(_) => |_| SendQueue::default(),
@@ -187,8 +190,7 @@ async fn serve_one(
             queued_since,
             shutdown,
         )
-        .await;
-    }
+    })
 }
 
 /// Performs the TLS handshake, if TLS is configured. Returns `None` on failure.
@@ -324,7 +326,7 @@ mod tests {
             timeout(Duration::from_secs(60), reached).await.unwrap();
             assert_eq!(socket.tcp_keepalive_time().unwrap(), KEEPALIVE);
         };
-        tokio::spawn(serve_one(
+        let served = set_up(
             Service::new(node, Options::default()),
             stream,
             from,
@@ -332,7 +334,8 @@ mod tests {
             None,
             Instant::now(),
             CancellationToken::new(),
-        ));
+        );
+        tokio::spawn(served.then(OptionFuture::from));
         await_probes(127).await;
         client.write_all(b"BLPOP q 0\n").await.unwrap();
         let wait = queue.recv_tasks().await.unwrap();
