@@ -44,7 +44,7 @@ pub(crate) struct ToNode {
 /// Starts a link. No input may precede the node's first [`ToProxy::window`].
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Opening {
-    /// Identifies the client. Whoever knows it can read the replies in flight, so the log has only its hash.
+    /// Identifies the client. It gives access to the replies in flight, so the log has only its hash.
     #[prost(bytes = "bytes", tag = "1")]
     pub(crate) token: Bytes,
     #[prost(bytes = "bytes", tag = "2")]
