@@ -9,6 +9,7 @@ pub(crate) mod defragment;
 pub mod escape;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
+pub(crate) mod gaps;
 pub mod glob;
 pub mod histogram;
 pub(crate) mod limits;

@@ -4,15 +4,17 @@
 //! delivers a message in the same order: for its channel, and then for the patterns in the order of their search.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::task::{Poll, ready};
 
 use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::mailbox::{Delivery, Mailbox, Place, Published};
 use super::patterns::{Pattern, Patterns, Search};
 use super::topics::{TopicKind, lookup_steps};
+use crate::base::gaps::{Bucket, Gaps};
 use crate::base::glob::Steps;
 use crate::base::limits::JOURNAL_MAX_BYTES;
 use crate::wire::link_state::Received;
@@ -28,6 +30,8 @@ pub(super) struct Recent {
     pub(super) has_proxies: bool,
     /// It has every message from this place on.
     start: Place,
+    /// The same by channel.
+    gaps: Gaps<Place>,
 }
 
 /// A search for the messages that a subscriber has missed.
@@ -37,6 +41,8 @@ pub(crate) struct Missed {
     /// Each with the index after which the subscription began.
     topics: BTreeMap<(TopicKind, Bytes), u64>,
     patterns: Patterns,
+    /// Those of its channels. `None` stands for a pattern, which may match any channel.
+    buckets: BTreeSet<Option<Bucket>>,
     /// The first place that has yet to be searched, and the progress among its patterns.
     next: Place,
     search: Option<Search>,
@@ -49,6 +55,10 @@ fn after((index, number): Place) -> Place {
     number
         .checked_add(1)
         .map_or((index.saturating_add(1), 0), |next| (index, next))
+}
+
+fn bucket(channel: &[u8]) -> Bucket {
+    Bucket::of(xxh3_64(channel))
 }
 
 impl Recent {
@@ -68,12 +78,17 @@ impl Recent {
             && let Some(oldest) = self.messages.pop_front()
         {
             (self.bytes, self.start) = (self.bytes - oldest.bytes(), after(oldest.place));
+            self.gaps.add(
+                self.has_proxies.then(|| bucket(&oldest.message.channel)),
+                self.start,
+            );
         }
     }
 
     /// It lacks the messages up to and including the entry at `index`.
     pub(super) fn skip_to(&mut self, index: u64) {
         (self.messages, self.bytes, self.start) = (VecDeque::new(), 0, (index + 1, 0));
+        self.gaps.add(None, self.start);
     }
 }
 
@@ -88,6 +103,7 @@ impl Missed {
             last,
             topics: BTreeMap::new(),
             patterns: Patterns::default(),
+            buckets: BTreeSet::new(),
             search: None,
             end: None,
             found: Mailbox::new(0, 0),
@@ -99,6 +115,8 @@ impl Missed {
         if kind == TopicKind::Pattern {
             self.patterns.insert(&name, Arc::new(Pattern::new(&name)));
         }
+        self.buckets
+            .insert((kind != TopicKind::Pattern).then(|| bucket(&name)));
         self.topics.insert((kind, name), since);
     }
 
@@ -108,7 +126,11 @@ impl Missed {
         let newest = recent.messages.back().map(|newest| after(newest.place));
         let end = *self.end.get_or_insert(newest.unwrap_or(recent.start));
         if self.next < recent.start.min(end) {
-            return Poll::Ready(false);
+            let start = |own: Option<Bucket>| own.map_or(recent.start, |own| recent.gaps.end(own));
+            if self.buckets.iter().any(|own| self.next < start(*own)) {
+                return Poll::Ready(false);
+            }
+            (self.next, self.search) = (recent.start, None);
         }
         let first = recent
             .messages

@@ -1,16 +1,17 @@
 //! The replies to the entries that have a note, and to the reads that their notes carry.
 //!
 //! Every node records them as it applies or replays its log. The journal is no part of the replicated state, so nodes
-//! may keep different amounts. Each knows the index after which it lacks no record: only then does a missing record
-//! prove that a request has not run.
+//! may keep different amounts. Each knows the index after which it lacks no record of a client: only then does a
+//! missing record prove that a request has not run.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::{Range, RangeBounds};
+use std::ops::Range;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 
+use crate::base::gaps::{Bucket, Gaps};
 use crate::base::limits::{JOURNAL_MAX_BYTES, RECORD_MAX_BYTES};
 use crate::base::lock;
 use crate::kv::{Budget, LinkId, LoggedNote, NotedRequest, Reply, Shape, Store, User, encode_reply};
@@ -38,8 +39,9 @@ struct Records {
     by_age: BTreeSet<(u64, Key)>,
     bytes: usize,
     limit_bytes: Option<usize>,
-    complete_after: u64,
-    /// The same for only the client of each open link, by token and serial. Other clients cannot raise it.
+    /// The index after which no record is missing, by token.
+    gaps: Gaps<u64>,
+    /// The same for each open link, by token and serial. Other clients in its bucket cannot raise it.
     followed: BTreeMap<(u128, u64), u64>,
 }
 
@@ -71,7 +73,7 @@ impl Journal {
         let own = records.by_request.range((token, first)..=(token, u64::MAX));
         Recovered {
             replies: own.map(|(key, (_, reply))| (key.1, reply.clone())).collect(),
-            is_complete: records.complete_after <= floor,
+            is_complete: records.gaps.end(bucket(token)) <= floor,
         }
     }
 
@@ -98,7 +100,7 @@ impl Journal {
         let records = &mut *lock(&self.records);
         records
             .followed
-            .insert((link.token, link.serial), records.complete_after);
+            .insert((link.token, link.serial), records.gaps.end(bucket(link.token)));
     }
 
     pub(super) fn on_dropped(&self, link: LinkId) {
@@ -117,7 +119,7 @@ impl Journal {
 
     /// The state has reached this index without the entries before it, as from a snapshot.
     pub(in crate::node) fn skip_to(&self, index: u64) {
-        lock(&self.records).on_gap(index, ..);
+        lock(&self.records).on_gap(index, None);
         self.applied.store(index, Ordering::Release);
     }
 
@@ -130,7 +132,7 @@ impl Journal {
             reads,
         }) = LoggedNote::decode(note)
         else {
-            lock(&self.records).on_gap(index, ..);
+            lock(&self.records).on_gap(index, None);
             return None;
         };
         lock(&self.records).free((token, 0)..(token, request.acknowledged));
@@ -159,6 +161,10 @@ impl Journal {
         }
         self.applied.store(index, Ordering::Release);
     }
+}
+
+fn bucket(token: u128) -> Bucket {
+    Bucket::of(token as u64)
 }
 
 /// After any other reply to one of its entries, a blocking command has taken nothing, and may run again.
@@ -197,11 +203,13 @@ impl Records {
         }
     }
 
-    /// A record up to this index is missing, which may concern these links.
-    fn on_gap(&mut self, index: u64, links: impl RangeBounds<(u128, u64)>) {
-        let own = self.followed.range_mut(links).map(|(_, own)| own);
-        own.chain([&mut self.complete_after])
-            .for_each(|after| *after = index.max(*after));
+    /// A record up to this index is missing, of this client or of any.
+    fn on_gap(&mut self, index: u64, token: Option<u128>) {
+        self.gaps.add(token.map(bucket), index);
+        let links = (token.unwrap_or(0), 0)..=(token.unwrap_or(u128::MAX), u64::MAX);
+        for (_, after) in self.followed.range_mut(links) {
+            *after = index.max(*after);
+        }
     }
 
     fn evict(&mut self) {
@@ -209,7 +217,7 @@ impl Records {
             && let Some(&(index, key)) = self.by_age.first()
         {
             self.remove(key);
-            self.on_gap(index, (key.0, 0)..=(key.0, u64::MAX));
+            self.on_gap(index, Some(key.0));
         }
     }
 }
@@ -314,7 +322,8 @@ mod tests {
     fn an_eviction_makes_the_journal_incomplete_below_its_entry() {
         let mut node = Node::new();
         let floor = node.0.applied();
-        let [own, other, late] = [1, 2, 3].map(|token| LinkId {
+        // They share a bucket.
+        let [own, other, late] = [1, 1 | 1 << 64, 1 | 1 << 65].map(|token| LinkId {
             token,
             serial: 1,
             term: 1,
@@ -330,6 +339,7 @@ mod tests {
         node.1.limit_memory(node.1.bytes() - 1);
         assert_eq!(node.replies(), [(1, Some(Reply::Integer(2)))]);
         assert!(!node.1.recover(1, 0, floor).is_complete && node.1.recover(1, 1, floor + 1).is_complete);
+        assert!(node.1.recover(2, 0, floor).is_complete);
         node.1.on_opened(late);
         node.1.limit_memory(0);
         assert_eq!(
