@@ -131,6 +131,27 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::client::Options;
+    use crate::node::Node;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_wait_for_a_close_counts_towards_the_timeout_unless_it_alone_exceeds_that() {
+        let service = Service::new(Node::channel(1).0, Options::default());
+        let timeout = service.options.request_timeout;
+        for (is_failing, wait, counted) in [
+            (false, timeout / 2, timeout / 2),
+            (false, timeout, Duration::ZERO),
+            (true, timeout, timeout),
+        ] {
+            let mut clock = Clock {
+                is_failing,
+                ..Clock::start()
+            };
+            tokio::time::sleep(wait).await;
+            clock.on_checked(&service);
+            assert_eq!(clock.now() - clock.last_progress(), counted);
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_duration_follows_both_its_start_and_the_last_event() {

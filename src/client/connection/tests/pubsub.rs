@@ -117,14 +117,14 @@ async fn a_change_of_topics_waits_for_the_messages_before_it() {
     let fake = fake();
     let (mut client, mut late) = (fake.connect(), fake.connect());
     let channel = subscribe_expensively(&mut client).await;
-    // The expensive messages keep the last one in the journal.
+    // The expensive messages of the same entry keep the last one in the journal.
     let delay = format!(
-        "CLIENT REPLY OFF\n{}",
+        "CLIENT REPLY OFF\nMULTI\n{}",
         format!("PUBLISH {channel}c x\n").repeat(8)
     );
     let mut publisher = fake.connect();
     publisher
-        .write_all(format!("{delay}PUBLISH data early\n").as_bytes())
+        .write_all(format!("{delay}PUBLISH data early\nEXEC\n").as_bytes())
         .await
         .unwrap();
     let broker = fake.service.node.broker();

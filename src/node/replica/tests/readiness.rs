@@ -46,12 +46,14 @@ fn a_node_is_neither_ready_nor_preferred_until_it_has_replayed_its_log() {
     for _ in 0..40 {
         assert!(!is_ready(&mut world, 3) && is_ready(&mut world, 2));
         assert!(world.machine(1).is_leader());
+        assert!(!world.machine(3).orders_pipelines());
         finish_after(&mut world, 500, &[3]);
     }
     let reply = format!("{:?}", answer(&mut read));
     assert!(reply.contains("this node is behind"), "{reply}");
     world.pass(100);
     assert!((1..=3).all(|id| world.problems(id).is_empty()));
+    assert!(world.machine(3).orders_pipelines());
     world.pass(10_500);
     assert!(world.machine(3).is_leader());
 }
