@@ -65,6 +65,19 @@ pub(super) enum Notice {
     Members(Box<Members>),
 }
 
+/// Limits how long a condition may hold without a break.
+#[derive(Default)]
+struct Patience {
+    deadline_ms: Option<u64>,
+}
+
+impl Patience {
+    fn is_exhausted(&mut self, holds: bool, now_ms: u64) -> bool {
+        self.deadline_ms = holds.then(|| self.deadline_ms.unwrap_or(now_ms + PROXY_PATIENCE_MS));
+        self.deadline_ms.take_if(|deadline| *deadline <= now_ms).is_some()
+    }
+}
+
 /// The buffers and the link of one client. Times are milliseconds on any monotonic clock.
 #[derive(Default)]
 pub struct Relay {
@@ -76,6 +89,7 @@ pub struct Relay {
     written_bytes: u64,
     has_input_ended: bool,
     is_client_gone: bool,
+    is_stopping: bool,
     /// Whether its unanswered input has met a lost link or an outage, and no link has served it since.
     is_delayed: bool,
     close: Option<Close>,
@@ -84,9 +98,11 @@ pub struct Relay {
     /// The links that were lost since the last checkpoint, and the term of the latest.
     failures: usize,
     lost_term: u64,
-    /// Since when there is a leader but no link, and since when the client waits in vain.
+    /// Since when there is a leader but no link.
     unlinked_since_ms: Option<u64>,
-    unserved_since_ms: Option<u64>,
+    /// The wait for a link that serves the client, and the wait for the client to read.
+    unserved: Patience,
+    stalled: Patience,
     dial_at_ms: Option<u64>,
     pub(super) notices: Vec<Notice>,
 }
@@ -118,7 +134,7 @@ impl Relay {
 
     /// Takes bytes from the client.
     pub fn on_input(&mut self, bytes: &[u8]) {
-        if self.close.is_none() {
+        if self.close.is_none() && !self.is_stopping {
             self.saved.push(bytes);
         }
     }
@@ -126,6 +142,13 @@ impl Relay {
     /// The client has closed, at least its sending half. Its last requests run only if nothing delays them.
     pub fn on_input_ended(&mut self) {
         self.has_input_ended = true;
+    }
+
+    /// The proxy is stopping, and discards further input. The client can resume until a checkpoint answers
+    /// either all of its requests or, as for a blocking command, none.
+    pub(super) fn stop(&mut self) {
+        self.is_stopping = true;
+        self.has_input_ended |= !self.saved.has_unanswered();
     }
 
     /// The client's connection has failed.
@@ -147,7 +170,7 @@ impl Relay {
     pub fn on_written(&mut self, bytes: usize) {
         self.output.consume(bytes);
         self.written_bytes += bytes as u64;
-        self.unserved_since_ms = None;
+        self.stalled = Patience::default();
     }
 
     /// Tells the node how much of its output has arrived, given the state of the client's socket.
@@ -175,11 +198,13 @@ impl Relay {
         }
     }
 
-    /// Whether the caller should read from the link.
+    /// Whether the caller should read from the link. Its first checkpoint has a deadline, and must not wait for the
+    /// client.
     pub fn wants_frames(&self) -> bool {
+        let is_opening = |link: &Link| !link.is_serving && !self.saved.is_overtaken;
         self.link
             .as_ref()
-            .is_some_and(|link| !link.is_open || !self.is_output_full(link))
+            .is_some_and(|link| is_opening(link) || !self.is_output_full(link))
     }
 
     /// Takes bytes from the link.
@@ -195,10 +220,10 @@ impl Relay {
         if link.incoming.is_empty() {
             link.incoming = BytesMut::new();
         }
-        if link.is_serving && self.output.is_empty() {
-            self.unserved_since_ms = None;
+        if link.is_serving {
+            self.unserved = Patience::default();
         }
-        // The node's next question would wait behind its output.
+        // The node's next request for a report would wait behind its output.
         link.owes_report |= self.is_output_full(&link);
         self.link = Some(link);
         if let Err(LinkError::Rejected(error)) = &result
@@ -225,9 +250,9 @@ impl Relay {
             .link
             .as_ref()
             .map_or(self.dial_at_ms, |link| link.deadline_ms);
-        of_link
+        [of_link, self.unserved.deadline_ms, self.stalled.deadline_ms]
             .into_iter()
-            .chain(self.unserved_since_ms.map(|since| since + PROXY_PATIENCE_MS))
+            .flatten()
             .min()
     }
 
@@ -237,7 +262,8 @@ impl Relay {
         if let Ok(leader) = leader {
             self.saved.on_committed(leader.applied);
         }
-        self.limit_wait(now_ms, leader.err());
+        self.limit_stall(now_ms);
+        self.limit_outage(now_ms, leader.err());
         if self
             .link
             .as_deref()
@@ -304,7 +330,9 @@ impl Relay {
             if checkpoint.kept > link.offset {
                 return Err(LinkError::Violation("a checkpoint is ahead of the input".into()));
             }
+            let is_blocked = link.is_serving && checkpoint.offset == self.saved.checkpoint().offset;
             self.saved.on_checkpoint(checkpoint, now_ms);
+            self.has_input_ended |= self.is_stopping && (is_blocked || !self.saved.has_unanswered());
             self.release(link);
             if !std::mem::replace(&mut link.is_serving, true) {
                 (link.deadline_ms, self.failures, self.is_delayed) = (None, 0, false);
@@ -343,9 +371,16 @@ impl Relay {
         }
     }
 
-    fn limit_wait(&mut self, now_ms: u64, outage: Option<Outage>) {
+    fn limit_stall(&mut self, now_ms: u64) {
         let is_stalled = !self.output.is_empty()
             && (self.is_tight || self.is_input_full() || self.close.is_some() || self.has_input_ended);
+        if self.stalled.is_exhausted(is_stalled, now_ms) {
+            self.close.get_or_insert(Close::Stalled);
+            self.on_client_gone();
+        }
+    }
+
+    fn limit_outage(&mut self, now_ms: u64, outage: Option<Outage>) {
         let (is_open, is_serving) = self
             .link
             .as_ref()
@@ -356,16 +391,7 @@ impl Relay {
             && (self.saved.is_waiting() || self.has_input_ended)
             && (!is_serving || outage.is_some());
         let is_hopeless = outage.is_some_and(Outage::is_lasting) || !is_open && self.may_have_given_up();
-        self.unserved_since_ms =
-            (is_stalled || is_unlinked).then(|| self.unserved_since_ms.unwrap_or(now_ms));
-        let is_late = self
-            .unserved_since_ms
-            .take_if(|since| now_ms >= *since + PROXY_PATIENCE_MS)
-            .is_some();
-        if is_stalled && is_late {
-            self.close.get_or_insert(Close::Stalled);
-            self.on_client_gone();
-        } else if is_unlinked && (is_late || is_hopeless) {
+        if self.unserved.is_exhausted(is_unlinked, now_ms) || is_unlinked && is_hopeless {
             let cause = outage.map_or("the leader accepts no link from the proxy".into(), |outage| {
                 outage.to_string()
             });

@@ -169,6 +169,41 @@ fn the_last_write_of_a_closed_client_runs_unless_it_was_delayed() {
 }
 
 #[test]
+fn a_proxy_that_stops_during_a_failover_resumes_only_the_requests_in_flight() {
+    let mut relay = in_flight();
+    relay.stop();
+    relay.on_input(b"DEL n\n");
+    assert_eq!(steps(&mut relay, 0, NO_LEADER), []);
+    assert_eq!(steps(&mut relay, 0, Ok(leader(2))), [Step::HangUp, Step::Dial(1)]);
+    receive(&mut relay, |frame| {
+        (frame.window, frame.checkpoint) = (WINDOW_BYTES as u32, Some(Checkpoint::default()))
+    });
+    steps(&mut relay, 0, Ok(leader(2)));
+    let last = sent(&mut relay).pop().unwrap();
+    assert!(last.input == REQUEST && !last.ends);
+    receive(&mut relay, |frame| frame.checkpoint = Some(Checkpoint::default()));
+    steps(&mut relay, 0, Ok(leader(2)));
+    assert!(sent(&mut relay).pop().unwrap().ends);
+}
+
+#[test]
+fn the_node_hears_of_a_slow_readers_progress() {
+    let mut relay = in_flight();
+    receive(&mut relay, |frame| {
+        frame.output = vec![0; RECORD_MAX_BYTES + 1].into()
+    });
+    for round in 1..=3 {
+        relay.on_written(1000);
+        assert!(relay.wants_frames());
+        receive(&mut relay, |frame| frame.output = vec![0; 1000].into());
+        assert!(!relay.wants_frames());
+        assert_eq!(steps(&mut relay, round * PROXY_PATIENCE_MS, Ok(leader(1))), []);
+        let report = sent(&mut relay).pop().unwrap().report.unwrap();
+        assert_eq!((report.delivered_bytes, report.is_paused), (round * 1000, true));
+    }
+}
+
+#[test]
 fn a_client_whose_close_would_be_hidden_does_not_resume() {
     let mut relay = in_flight();
     relay.on_link_lost();

@@ -3,15 +3,19 @@
 mod failovers;
 
 use std::fs;
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
+use std::os::unix::fs::MetadataExt;
+use std::process::{Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 use support::client::{Client, Reply};
 use support::cluster::{Cluster, Host};
+use support::process::KillOnDrop;
 use support::sidecar::Sidecar;
-use support::transcript;
-use support::wait::{SOON, wait_for};
+use support::tools::raftline;
+use support::wait::{SOON, wait_for, wait_until};
+use support::{resp, transcript};
 
 use crate::backup::tool;
 use crate::tls::Authority;
@@ -161,6 +165,49 @@ fn a_proxy_limits_its_clients_and_cancels_their_waits_when_it_stops() {
     assert!(wait_for("the exit", SOON, || proxy.process.0.try_wait().unwrap()).success());
     expect(&mut direct, "RPUSH jobs first", Reply::Integer(1));
     expect(&mut direct, "LLEN jobs", Reply::Integer(1));
+}
+
+#[test]
+fn a_proxy_that_stops_delivers_the_reply_to_each_write_that_has_run() {
+    let cluster = Cluster::start(1);
+    let proxy = proxy_of(&cluster);
+    let stream = TcpStream::connect(proxy.address).unwrap();
+    stream.set_read_timeout(Some(SOON)).unwrap();
+    let mut replies = 0;
+    (&stream).write_all("INCR n\n".repeat(200).as_bytes()).unwrap();
+    // The client sends until the end, so that the proxy has unread input when it closes.
+    for line in BufReader::new(&stream).lines() {
+        replies += 1;
+        assert_eq!(line.unwrap(), format!(":{replies}"));
+        let _ = (&stream).write_all(b"INCR n\n");
+        if replies == 300 {
+            kill_process(Pid::from_child(&proxy.process.0), Signal::TERM).unwrap();
+        }
+    }
+    assert!(replies >= 300);
+    assert_eq!(cluster.call(1, "GET n"), Reply::text(replies.to_string()));
+}
+
+#[test]
+fn a_proxy_replaces_its_stale_unix_socket_and_keeps_other_users_out() {
+    let cluster = Cluster::start(1);
+    let path = cluster.folder().join("proxy.sock");
+    for count in ["1", "2"] {
+        let mut command = Command::new(raftline());
+        command
+            .args([
+                "proxy",
+                "--addr",
+                &cluster.client_address(1).to_string(),
+                "--listen",
+            ])
+            .arg(&path);
+        let _proxy = KillOnDrop(command.stderr(Stdio::null()).spawn().unwrap());
+        let mut client = wait_until("the socket", SOON, || resp::Connection::unix(&path));
+        client.send(b"INCR n\n").unwrap();
+        assert_eq!(client.receive().unwrap(), resp::Reply::Line(b':', count.into()));
+        assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o660);
+    }
 }
 
 #[test]

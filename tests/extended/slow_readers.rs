@@ -3,6 +3,7 @@
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use support::client::{Client, Reply};
 use support::cluster::Cluster;
+use support::sidecar::Sidecar;
 use support::wait::{SOON, wait_for};
 
 const KEYS: usize = 400;
@@ -97,4 +98,28 @@ fn readers_of_an_unchanged_element_share_one_copy() {
     for reader in &mut readers {
         assert!((0..4).all(|_| reader.receive().unwrap() == Reply::text(&value)));
     }
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_oldest_reader_behind_a_proxy_gets_the_error_and_does_not_resume() {
+    let cluster = Cluster::builder(1)
+        .set("limits", "max_memory = \"64MiB\"")
+        .start();
+    let proxy = Sidecar::start(&cluster.addresses(), &[]).ready();
+    let (mut writer, mut readers) = (cluster.client(1), Vec::new());
+    while metric(&cluster, "evicted_total") == 0 {
+        assert!(readers.len() < READERS);
+        let value = format!("{:0VALUE_BYTES$}", readers.len());
+        for n in 0..KEYS {
+            assert_eq!(writer.call(&format!("SET app/{n} {value}")).unwrap(), Reply::ok());
+        }
+        let mut reader = proxy.client();
+        reader.send("PREFIX app/").unwrap();
+        assert_eq!(reader.receive_count().unwrap(), 2 * KEYS);
+        readers.push(reader);
+    }
+    let last = std::iter::from_fn(|| readers[0].receive().ok()).last().unwrap();
+    assert_eq!(last.code(), Some("BUSY"));
+    proxy.await_page("/metrics", "resumptions_total 0\n");
 }

@@ -41,7 +41,7 @@ impl Authority {
     }
 
     /// A certificate for the address of all nodes of this process, and the files of a port that shows it.
-    fn files(&self) -> String {
+    pub(crate) fn files(&self) -> String {
         self.files_for(Host::reserve().address(0).ip().to_string())
     }
 

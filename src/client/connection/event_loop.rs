@@ -67,7 +67,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         let mut last_active = Instant::now();
         loop {
             if self.cx.subscriber.is_some() {
-                self.writer.put_messages(&mut self.cx).await?;
+                self.writer.put_messages(&mut self.cx, true).await?;
                 self.cx.clock.on_written();
             }
             self.start_requests();

@@ -10,6 +10,7 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::event_loop::Connection;
+use super::reply::put_checkpoint;
 use super::restore::{Accepted, restore};
 use super::state::link::Transport;
 use super::state::{Session, Socket, select, timed_out};
@@ -50,6 +51,9 @@ pub(super) async fn serve_client<S: AsyncRead + AsyncWrite + Unpin>(
         }
         Err(Aborted) => {
             service.counters.on_killed();
+            if let Some(link) = link {
+                service.node.links().on_killed(link.id);
+            }
             Err(io::Error::new(
                 io::ErrorKind::ConnectionAborted,
                 "killed by CLIENT KILL or ACL DELUSER",
@@ -69,7 +73,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         let service = self.cx.service;
         let restored = restore(&mut self.cx, &mut self.writer.socket.stream, link);
         match service.pauses.timeout(RESTORE_MAX, restored).await {
-            Some(Ok(())) => Ok(()),
+            Some(Ok(())) => {
+                // The proxy awaits it, and a slow client could take long to read its missed messages.
+                put_checkpoint(&mut self.cx);
+                Ok(())
+            }
             Some(Err(error)) if !select::is_temporary(&error) && !link.pipe.lock().is_last => {
                 if service.link_log.allow().is_some() {
                     let (proxy, error) = (&self.cx.session.client().address, error.to_string());

@@ -51,6 +51,9 @@ pub(super) async fn restore(
     if opening.sent > 0 && last.floor > cx.service.node.links().journal().applied() {
         return Err(err("the cluster has lost entries that it had committed"));
     }
+    if opening.sent > 0 && cx.service.node.links().was_killed(link.id) {
+        return Err(err("the client was killed"));
+    }
     let mut missed = position.received.clone().map(Missed::after);
     for _ in 0..opening.entries {
         let max_bytes = if cx.session.access().needs_auth() {

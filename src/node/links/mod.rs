@@ -5,7 +5,7 @@
 
 mod journal;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::Notify;
@@ -19,6 +19,9 @@ use crate::raft::Raft;
 use crate::wire::link::{Members, Standing};
 pub(in crate::node) use journal::Recording;
 pub(crate) use journal::{Journal, Recovered};
+
+/// How many killed clients a node remembers.
+const KILLED_MAX: usize = 10_000;
 
 /// The links of a node. Clones are handles to the same ones.
 #[derive(Clone, Debug, Default)]
@@ -49,6 +52,8 @@ struct Table {
     last_serial: u64,
     /// The serials of the links that have closed since the last iteration.
     closed: Vec<u64>,
+    /// The tokens of the clients that were killed last.
+    killed: VecDeque<u128>,
 }
 
 #[derive(Debug)]
@@ -120,6 +125,17 @@ impl Links {
         if table.row(id).is_some() {
             table.close(id.token);
         }
+    }
+
+    /// Keeps the link's client from resuming here. The frame that says so is lost if the client reads nothing.
+    pub(crate) fn on_killed(&self, id: LinkId) {
+        let killed = &mut lock(&self.0.table).killed;
+        killed.truncate(KILLED_MAX - 1);
+        killed.push_front(id.token);
+    }
+
+    pub(crate) fn was_killed(&self, id: LinkId) -> bool {
+        lock(&self.0.table).killed.contains(&id.token)
     }
 
     /// Whether the leader may append an entry for this link now. Otherwise the link is closed.

@@ -102,7 +102,7 @@ impl Client<'_> {
     fn work(&mut self, cx: &mut Context<'_>) -> Option<Close> {
         let (view, now_ms) = (self.proxy.view(), self.proxy.started.elapsed().as_millis() as u64);
         if view.is_stopping {
-            self.relay.on_input_ended();
+            self.relay.stop();
         }
         loop {
             self.count_buffers();

@@ -2,15 +2,18 @@
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::SeqCst};
 use std::thread;
+use std::time::Instant;
 
 use support::client::Reply;
 use support::cluster::{Cluster, Host};
+use support::process::raise_file_limit;
 use support::proxy::Proxy;
 use support::resp::{self, Connection};
 use support::sidecar::Sidecar;
 use support::wait::{SOON, wait_for};
 
 use super::{await_waiter, expect, proxy_of};
+use crate::tls::Authority;
 use crate::users::ADMINISTRATOR;
 
 #[test]
@@ -109,6 +112,35 @@ fn a_restarted_node_has_the_replies_and_messages_of_its_log() {
 }
 
 #[test]
+fn a_subscriber_that_is_megabytes_behind_resumes_without_reading() {
+    let cluster = Cluster::builder(2).steady().start();
+    let proxy = proxy_of(&cluster);
+    let (mut subscriber, mut publisher) = (proxy.client(), cluster.client(1));
+    subscriber.call("SUBSCRIBE news").unwrap();
+    let payload = |n: usize| format!("{n:050000}");
+    for n in 0..120 {
+        assert_eq!(
+            publisher
+                .call(&format!("PUBLISH news {}", payload(n)))
+                .unwrap()
+                .code(),
+            None
+        );
+    }
+    for round in 0..3 {
+        cluster.make_leader(cluster.follower());
+        proxy.await_page("/metrics", &format!("resumptions_total {}\n", round + 1));
+        for n in 40 * round..40 * (round + 1) {
+            let message = ["message", "news", &payload(n)].map(Reply::text);
+            assert!(
+                subscriber.receive().unwrap() == Reply::Event(message.into()),
+                "{n}"
+            );
+        }
+    }
+}
+
+#[test]
 fn a_login_resumes_only_with_a_valid_password() {
     let mut cluster = Cluster::builder(1).users(ADMINISTRATOR, "AUTH root").start();
     let proxy = proxy_of(&cluster);
@@ -157,4 +189,29 @@ fn a_failover_empties_a_clients_cache_and_closes_a_monitor() {
     assert_eq!(call(""), invalidation(resp::Reply::List(b'*', vec![bulk("k")])));
     assert!(monitor.receive().is_err());
     proxy.await_page("/metrics", "{reason=\"cannot_resume\"} 1\n");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_thousand_tls_links_resume_at_once_without_an_election() {
+    const WORKERS: usize = 1000;
+    raise_file_limit();
+    let authority = Authority::new();
+    let tls = format!("client = {{ {} }}", authority.files());
+    let mut cluster = Cluster::builder(3).alone().set("tls", &tls).start();
+    let proxy = Sidecar::start(&cluster.addresses(), &["--ca", &authority.path("ca.pem")]).ready();
+    let mut workers = Vec::from_iter((0..WORKERS).map(|_| proxy.client()));
+    for worker in &mut workers {
+        expect(worker, "PING\nBLPOP jobs 0", Reply::text("PONG"));
+    }
+    let (leader, term, start) = (cluster.leader(), cluster.whole().term, Instant::now());
+    cluster.terminate(leader);
+    proxy.await_page("/metrics", &format!("resumptions_total {WORKERS}\n"));
+    println!("all links had resumed {:.2?} after SIGTERM", start.elapsed());
+    let push = format!("RPUSH jobs{}", " job".repeat(WORKERS));
+    expect(&mut proxy.client(), &push, Reply::Integer(WORKERS as i64));
+    for worker in &mut workers {
+        assert_eq!(worker.receive().unwrap().into_texts(), ["jobs", "job"]);
+    }
+    assert_eq!(cluster.answering(cluster.leader()).term, term + 1);
 }

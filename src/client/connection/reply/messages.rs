@@ -6,6 +6,7 @@ use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
 
+use super::checkpoint::put_checkpoint;
 use super::hangup::{gets_reasons, log_withheld};
 use super::writer::Writer;
 use crate::client::commands::TopicChange;
@@ -20,7 +21,11 @@ const BATCH: usize = 256;
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Writer<'_, S> {
     /// Buffers the messages that are due now. If the subscription has failed, the connection closes.
-    pub(crate) async fn put_messages(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+    pub(crate) async fn put_messages(
+        &mut self,
+        cx: &mut Context<'_>,
+        is_between_replies: bool,
+    ) -> io::Result<()> {
         let replies = cx.pipeline.first_ticket();
         for _ in 0..cx.subscriber.as_deref_mut().map_or(0, |own| own.due(replies)) {
             // Yields before the permissions are refreshed, so that they are current for the message.
@@ -51,6 +56,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Writer<'_, S> {
                 encoding.put_value(field, cx.output.buffer());
             }
             self.put_value(cx, encoding, &message.payload).await?;
+            // A proxy holds only so much without a checkpoint, and a backlog may be longer.
+            if is_between_replies
+                && cx
+                    .link
+                    .as_ref()
+                    .is_some_and(|link| link.pipe.lock().has_held_output)
+            {
+                self.flush(cx).await?;
+                put_checkpoint(cx);
+            }
         }
         Ok(())
     }
@@ -72,7 +87,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Writer<'_, S> {
             true => subscribe(cx, change.kind, change.names).await,
             false => {
                 let confirmations = unsubscribe(cx, change.kind, change.names).await;
-                self.put_messages(cx).await?;
+                self.put_messages(cx, false).await?;
                 Ok(confirmations)
             }
         };
@@ -109,7 +124,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Writer<'_, S> {
                     "this node is too far behind in matching this user's subscriptions",
                 ),
             }
-            self.put_messages(cx).await?;
+            self.put_messages(cx, false).await?;
             self.flush(cx).await?;
         }
         Ok(())
@@ -140,7 +155,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Writer<'_, S> {
             && cx.redirection.moves_subscriptions(&cx.session, cx.service)
         {
             let confirmations = unsubscribe(cx, TopicKind::Shard, Vec::new()).await;
-            self.put_messages(cx).await?;
+            self.put_messages(cx, false).await?;
             for confirmation in confirmations {
                 self.put_confirmation(cx, encoding, confirmation).await?;
             }

@@ -81,7 +81,10 @@ pub(super) fn recover(cx: &mut Context<'_>, task: &mut Task, continuation: &Cont
         Class::Read => !matches!(continuation, Continuation::Slice(..)),
         class => class == Class::Wait,
     };
-    if is_exec_in_doubt(link, number, continuation) {
+    if local_steps(continuation).next().is_some() {
+        link.unacknowledged.add_unrecorded(number);
+    }
+    if link.is_resending() && !local_steps(continuation).all(is_repeatable) {
         cx.pipeline
             .add_reply(report(link, Doubt::Administration).into(), continuation);
         return true;
@@ -155,22 +158,24 @@ fn prepare(cx: &mut Context<'_>, task: &mut Task, is_recorded: bool) {
     }
 }
 
-/// Accounts for the steps of a transaction that follow its commit, and so are not in its record. A subscription would
-/// miss the messages since then.
-fn is_exec_in_doubt(link: &mut Link, number: u64, continuation: &Continuation) -> bool {
-    let Continuation::Exec(execution) = continuation else {
-        return false;
+/// The steps of a transaction that follow its commit, and so are not in its record.
+fn local_steps(continuation: &Continuation) -> impl Iterator<Item = &Local> {
+    let parts = match continuation {
+        Continuation::Exec(execution) => execution.parts.as_slice(),
+        _ => &[],
     };
-    let mut is_repeatable = true;
-    for (_, part) in &execution.parts {
-        if let Part::Step(step) = part
-            && let Step::Local(command) = &**step
-        {
-            link.unacknowledged.add_unrecorded(number);
-            is_repeatable &= !is_external(command) && !matches!(command, Local::Subscription(_));
-        }
-    }
-    !is_repeatable && link.is_resending()
+    parts.iter().filter_map(|(_, part)| {
+        let Part::Step(step) = part else { return None };
+        let Step::Local(command) = &**step else {
+            return None;
+        };
+        Some(command)
+    })
+}
+
+/// A subscription would miss the messages since the commit.
+fn is_repeatable(step: &Local) -> bool {
+    !is_external(step) && !matches!(step, Local::Subscription(_))
 }
 
 /// Has the proxy count a doubt about the request that is starting, and returns its error.

@@ -1,7 +1,7 @@
 //! Decides what happens to a request that an earlier link may have received.
 
 use crate::client::commands::administration::Administration;
-use crate::client::commands::{Action, Local, TransactionAction};
+use crate::client::commands::{Action, ConnectionAction, Local, TransactionAction};
 use crate::client::connection::state::request::Request;
 use crate::client::connection::state::transaction::Transaction;
 use crate::kv::{Code, Error, Reply, decode_reply};
@@ -49,6 +49,7 @@ impl Class {
             | Action::View(_)
             | Action::Local(_)
             | Action::Feed { .. }
+            | Action::Connection(ConnectionAction::Reset)
             | Action::Transaction(TransactionAction::Watch(_)) => Class::Query,
             Action::Respond(_)
             | Action::Invalid(_)
