@@ -51,7 +51,7 @@ pub enum Close {
     ByNode,
     /// The link was lost at a point from which no other can continue.
     CannotResume,
-    /// The client has waited too long for a link, or has closed without one.
+    /// The client has waited too long for a link.
     NoLeader,
     /// The client reads nothing, although its buffer or the proxy's memory is full.
     Stalled,
@@ -282,7 +282,12 @@ impl Relay {
         }
         let is_done = self.has_input_ended && !self.saved.has_unanswered();
         if let Some(close) = self.close.or(is_done.then_some(Close::ByClient)) {
-            return self.output.is_empty().then_some(Step::Finish(close));
+            let has_left = close == Close::NoLeader && self.has_input_ended;
+            return self.output.is_empty().then_some(Step::Finish(if has_left {
+                Close::ByClient
+            } else {
+                close
+            }));
         }
         self.unlinked_since_ms = leader.is_ok().then(|| self.unlinked_since_ms.unwrap_or(now_ms));
         self.dial_if_due(now_ms, leader.ok()?)

@@ -163,7 +163,7 @@ fn the_last_write_of_a_closed_client_runs_unless_it_was_delayed() {
         );
         assert_eq!(
             steps(&mut relay, 0, Ok(leader(3))),
-            [Step::HangUp, Step::Finish(Close::NoLeader)]
+            [Step::HangUp, Step::Finish(Close::ByClient)]
         );
     }
 }
