@@ -2,7 +2,8 @@
 //! for what `docs/reference/differences.md` lists. A difference is shown with the shortest conversation found to
 //! make it.
 //!
-//! `SEED=7 cargo optimized --test redis` replays a run; `CONVERSATIONS=100000` makes it longer.
+//! `SEED=7 cargo optimized --test redis` replays a run; `CONVERSATIONS=100000` makes it longer. With
+//! `THROUGH_PROXY=1`, the clients connect through `raftline proxy`.
 //!
 //! Needs Redis 7.4 and Redis 8 in the directory `RAFTLINE_COMPAT`, which `tests/compat/install.sh` fills.
 //!
@@ -41,6 +42,7 @@ use std::time::SystemTime;
 
 use support::cluster::Cluster;
 use support::resp::{Connection, Reply};
+use support::sidecar::Sidecar;
 
 use compare::{alike, shown};
 use generate::{Generator, Request, Step};
@@ -58,7 +60,7 @@ const DIFFERENCES_MAX: usize = 20;
 struct Pair {
     redis: [Connection; 2],
     raftline: [Connection; 2],
-    _servers: (Redis, Cluster),
+    _servers: (Redis, Cluster, Option<Sidecar>),
 }
 
 #[test]
@@ -92,6 +94,10 @@ fn number(variable: &str, default: u64) -> u64 {
     set.map_or(default, |text| text.parse().expect(variable))
 }
 
+fn proxy_if_requested(cluster: &Cluster) -> Option<Sidecar> {
+    (number("THROUGH_PROXY", 0) == 1).then(|| Sidecar::start(&cluster.addresses(), &[]).ready())
+}
+
 /// Sends one command and returns its reply.
 fn call(connection: &mut Connection, words: &[impl AsRef<[u8]>]) -> Reply {
     let request = Request {
@@ -108,10 +114,14 @@ impl Pair {
     fn start(version: Version) -> Option<Pair> {
         let redis = Redis::start(version)?;
         let cluster = Cluster::builder(1).like_the_manual().start().flushed();
+        let proxy = proxy_if_requested(&cluster);
+        let address = proxy
+            .as_ref()
+            .map_or(cluster.client_address(1), |proxy| proxy.address);
         Some(Pair {
             redis: [(); 2].map(|()| redis.connect()),
-            raftline: [(); 2].map(|()| Connection::tcp(cluster.client_address(1)).unwrap()),
-            _servers: (redis, cluster),
+            raftline: [(); 2].map(|()| Connection::tcp(address).unwrap()),
+            _servers: (redis, cluster, proxy),
         })
     }
 

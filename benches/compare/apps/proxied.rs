@@ -1,11 +1,12 @@
 //! The same workloads through `raftline proxy`, and through HAProxy in TCP mode, to one leader.
 
-use std::fs;
 use std::net::SocketAddr;
 use std::process::Command;
 use std::time::Instant;
+use std::{fs, thread};
 
-use support::cluster::Host;
+use support::client::Client;
+use support::cluster::{Cluster, Host};
 use support::process::{KillOnDrop, raise_file_limit, resident_bytes};
 use support::resp::{Connection, Reply};
 use support::scripts::Installation;
@@ -28,7 +29,8 @@ pub fn run(arguments: &Arguments) {
         return;
     };
     raise_file_limit();
-    let cluster = Delays::new(arguments).raftline(&arguments.program);
+    let delays = Delays::new(arguments);
+    let mut cluster = delays.raftline(&arguments.program);
     let proxy = Sidecar::start_from(&arguments.program, &cluster.addresses(), &[]).ready();
     let (_haproxy, other) = start_haproxy(cluster.client_address(cluster.leader()));
     let (term, idle) = (
@@ -67,6 +69,44 @@ pub fn run(arguments: &Arguments) {
     }
     if cluster.whole().term != term {
         println!("these rows are invalid, because the cluster held an election");
+    }
+    cluster.call(1, "FLUSHALL");
+    print_pauses(&mut cluster, &proxy, arguments.rounds);
+}
+
+/// Compares the time of a write that follows a fault of the leader: through the proxy, and on the faster survivor.
+fn print_pauses(cluster: &mut Cluster, proxy: &Sidecar, rounds: u32) {
+    type Action = fn(&mut Cluster, u64);
+    let faults: [(&str, Action, Action); 2] = [
+        ("killed", Cluster::kill_9, Cluster::restart),
+        ("frozen", Cluster::stop, Cluster::cont),
+    ];
+    for (name, strike, repair) in faults {
+        let rounds = Vec::from_iter((0..rounds).map(|_| {
+            cluster.whole();
+            let leader = cluster.leader();
+            let survivor = |n: usize| cluster.client(cluster.ids_without(leader)[n]);
+            let mut clients = [proxy.client(), survivor(0), survivor(1)];
+            let write = |client: &mut Client| assert_eq!(client.call("INCR n").unwrap().code(), None);
+            clients.iter_mut().for_each(write);
+            let start = Instant::now();
+            strike(cluster, leader);
+            let time = move |mut client| {
+                write(&mut client);
+                start.elapsed().as_secs_f64() * 1e3
+            };
+            let threads = clients.map(|client| thread::spawn(move || time(client)));
+            let [own, first, second] = threads.map(|thread| thread.join().unwrap());
+            repair(cluster, leader);
+            (own, own - first.min(second))
+        }));
+        let excess = || rounds.iter().map(|round| round.1);
+        print_figures!(
+            "the leader is {name}: a write takes {:.0} ms, {:.0} ms more than on a survivor, and at most {:.0} ms more",
+            median(rounds.iter().map(|round| round.0)),
+            median(excess()),
+            excess().fold(f64::MIN, f64::max),
+        );
     }
 }
 

@@ -13,13 +13,14 @@ use std::time::{Duration, Instant};
 use raftline::kv::FeatureLevel;
 use support::cluster::Cluster;
 use support::resp::{Connection, Reply};
+use support::sidecar::Sidecar;
 use support::wait::{SOON, wait_for};
 
 use self::clients::{Clients, succeed};
 use self::scenario::{KEYS, Scenario, Step, TTLS, Unit, args};
 use crate::compare::shown;
-use crate::number;
 use crate::server::{Redis, Version};
+use crate::{number, proxy_if_requested};
 
 const NODES: usize = 3;
 
@@ -103,6 +104,7 @@ struct Difference {
 struct Systems {
     redis: Redis,
     cluster: Cluster,
+    proxy: Option<Sidecar>,
 }
 
 impl Systems {
@@ -113,7 +115,14 @@ impl Systems {
             .set("cluster", &format!("max_feature_level = {level}"))
             .start();
         cluster.await_level(level.0);
-        let systems = Systems { redis, cluster };
+        let proxy = (level >= FeatureLevel::V8)
+            .then(|| proxy_if_requested(&cluster))
+            .flatten();
+        let systems = Systems {
+            redis,
+            cluster,
+            proxy,
+        };
         for mut connection in [systems.redis.connect(), systems.connect(0)] {
             succeed(&mut connection, "CONFIG SET notify-keyspace-events KA");
         }
@@ -123,15 +132,17 @@ impl Systems {
     }
 
     fn connect(&self, node: usize) -> Connection {
-        Connection::tcp(self.cluster.addresses()[node]).unwrap()
+        let proxy = self.proxy.as_ref().map(|proxy| proxy.address);
+        Connection::tcp(proxy.unwrap_or(self.cluster.addresses()[node])).unwrap()
     }
 
     fn compare(&self, scenario: &Scenario) -> Option<Difference> {
+        let nodes = if self.proxy.is_some() { 1 } else { NODES };
         wait_for("a run that ends before its shortest TTL", SOON, || {
             let start = Instant::now();
             let mut run = Run {
                 redis: Clients::connect(scenario.seed, 1, |_| self.redis.connect()),
-                raftline: Clients::connect(scenario.seed, NODES, |node| self.connect(node)),
+                raftline: Clients::connect(scenario.seed, nodes, |node| self.connect(node)),
                 transcript: format!("SEED={}\n", scenario.seed),
             };
             let subject = run.play(scenario).err();
