@@ -223,20 +223,13 @@ impl Blocked {
                 max_delay_ms,
             });
         }
-        own.calls.insert(ticket);
         let changes = WaiterChanges {
             cancelled,
             withdrawn,
             arrived,
             accepted,
         };
-        Some((
-            changes,
-            Local {
-                answers: self.answers(),
-                ticket,
-            },
-        ))
+        Some((changes, self.start_call(ticket)))
     }
 
     fn take_resent_withdrawal(&mut self, now: Ticks) -> Option<(WaiterChanges, Local)> {
@@ -252,18 +245,19 @@ impl Blocked {
             (withdrawal.leader == own.leader && !withdrawal.waiters.is_empty())
                 .then(|| (*ticket, withdrawal.waiters.clone()))
         })?;
-        own.calls.insert(ticket);
         let changes = WaiterChanges {
             withdrawn: waiters.into_iter().map(|number| own.id(number)).collect(),
             ..WaiterChanges::default()
         };
-        Some((
-            changes,
-            Local {
-                answers: self.answers(),
-                ticket,
-            },
-        ))
+        Some((changes, self.start_call(ticket)))
+    }
+
+    fn start_call(&mut self, ticket: u64) -> Local {
+        self.registrations.calls.insert(ticket);
+        Local {
+            answers: self.answers(),
+            ticket,
+        }
     }
 
     /// Puts a waiter into the cluster's queues, in the position that its time of arrival gives it.
