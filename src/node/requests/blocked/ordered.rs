@@ -206,6 +206,7 @@ impl Blocked {
             if own.calls.is_empty() {
                 own.cancelled.clear();
             }
+            own.withdrawals.values_mut().for_each(|one| one.resend_at = None);
             return None;
         }
         let cancelled = std::iter::from_fn(|| own.cancelled.pop_first());
