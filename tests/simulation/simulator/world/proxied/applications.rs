@@ -14,6 +14,8 @@ use crate::simulator::world::{MS, Mark, World};
 
 /// A floor advances each second, if the proxy has a leader.
 const FLOOR_AGE_MAX_US: u64 = 3000 * MS;
+/// A wait can time out this late without the leader's confirmation. It may then still get an offer, which is undone.
+const UNCONFIRMED_TIMEOUT_US: u64 = 250 * MS;
 const IN_FLIGHT_MAX: usize = 12;
 const PUBLISH: &str = "EVAL local\tn=redis.call('INCR','news');redis.call('PUBLISH','news',n);return(n) 0";
 
@@ -64,6 +66,8 @@ struct Client {
     unsent: VecDeque<(String, Expected)>,
     sent: VecDeque<Sent>,
     heard_at: u64,
+    /// Whether its last wait may have ended like that, so that its next element can be missing for a moment.
+    may_get_offer: bool,
     /// The last value of the shared counter, and the last message of each kind.
     seen: u64,
     messages: BTreeMap<String, u64>,
@@ -193,6 +197,7 @@ impl Applications {
             unsent,
             sent,
             heard_at: world.now,
+            may_get_offer: false,
             seen: 0,
             messages,
         }
@@ -255,7 +260,7 @@ impl Applications {
         for reply in replies {
             let (text, name) = (written(&reply), client.name.clone());
             world.say(Mark::Client, |_| format!("{name} gets {text} from node {node}"));
-            client.heard_at = world.now;
+            let heard_at = std::mem::replace(&mut client.heard_at, world.now);
             if client.on_message(&text) {
                 continue;
             }
@@ -272,6 +277,10 @@ impl Applications {
                 );
                 self.doubts += 1;
                 return false;
+            }
+            if is_pop(&sent.request) {
+                client.may_get_offer =
+                    text == "nil" && world.now >= sent.at.max(heard_at) + UNCONFIRMED_TIMEOUT_US;
             }
             self.ledger.on_reply(client, &text, world.setup.is_at_least_once);
             self.done += 1;
@@ -326,6 +335,8 @@ impl Ledger {
     fn on_reply(&mut self, client: &mut Client, text: &str, may_repeat: bool) {
         let (sent, name) = (client.sent.pop_front().expect("a request"), &client.name);
         match sent.expected {
+            Expected::Exactly(_)
+                if client.may_get_offer && sent.request.starts_with("LLEN") && text == "0" => {}
             Expected::Exactly(expected) => assert!(
                 expected == text,
                 "each request runs once and in order: {name} gets {text} for {}, not {expected}",
