@@ -27,6 +27,9 @@ const SETTLE_MS: u64 = 20;
 /// longer, so that it succeeds on a slow link too.
 const WITHDRAW_MS: u64 = 250;
 
+/// The pause before a withdrawal is sent again, within that time, if the leader could give no index for it.
+const RESEND_MS: u64 = 20;
+
 /// The long timeouts of polling clients are rounded up to this, the resolution of an idle Redis, so that they share
 /// their calls.
 const POLL_RESOLUTION_MS: u64 = 100;
@@ -67,6 +70,7 @@ struct Withdrawal {
     index: Option<u64>,
     leader: Option<(Term, NodeId)>,
     deadline: Ticks,
+    resend_at: Option<Ticks>,
 }
 
 impl Registrations {
@@ -87,7 +91,11 @@ impl Registrations {
     }
 
     pub(super) fn deadline(&self) -> Option<Ticks> {
-        let withdrawal = self.withdrawals.values().map(|one| one.deadline).min();
+        let withdrawal = self
+            .withdrawals
+            .values()
+            .flat_map(|one| one.resend_at.into_iter().chain([one.deadline]))
+            .min();
         [self.sync_at, self.reconcile_at, withdrawal]
             .into_iter()
             .flatten()
@@ -169,7 +177,7 @@ impl Blocked {
         let own = &mut self.registrations;
         let is_unchanged = own.arrived.is_empty() && own.withdrawn.is_empty() && own.cancelled.is_empty();
         if is_unchanged && !self.acceptances.has_unsent() {
-            return None;
+            return self.take_resent_withdrawal(now);
         }
         let accepted = self.acceptances.take_unsent(CALL_BYTES / WAITER_BYTES);
         self.last_id += 1;
@@ -188,6 +196,7 @@ impl Blocked {
                     index: None,
                     leader: own.leader,
                     deadline,
+                    resend_at: None,
                 },
             );
         }
@@ -197,6 +206,7 @@ impl Blocked {
             if own.calls.is_empty() {
                 own.cancelled.clear();
             }
+            own.withdrawals.values_mut().for_each(|one| one.resend_at = None);
             return None;
         }
         let cancelled = std::iter::from_fn(|| own.cancelled.pop_first());
@@ -214,15 +224,41 @@ impl Blocked {
                 max_delay_ms,
             });
         }
-        own.calls.insert(ticket);
         let changes = WaiterChanges {
             cancelled,
             withdrawn,
             arrived,
             accepted,
         };
-        let answers = self.answers();
-        Some((changes, Local { answers, ticket }))
+        Some((changes, self.start_call(ticket)))
+    }
+
+    fn take_resent_withdrawal(&mut self, now: Ticks) -> Option<(WaiterChanges, Local)> {
+        let own = &mut self.registrations;
+        let is_withdrawing = |number: &u64| {
+            self.waiters
+                .get(number)
+                .is_some_and(|waiter| waiter.phase == Phase::Withdrawing)
+        };
+        let (ticket, waiters) = own.withdrawals.iter_mut().find_map(|(ticket, withdrawal)| {
+            withdrawal.resend_at.take_if(|at| *at <= now)?;
+            withdrawal.waiters.retain(is_withdrawing);
+            (withdrawal.leader == own.leader && !withdrawal.waiters.is_empty())
+                .then(|| (*ticket, withdrawal.waiters.clone()))
+        })?;
+        let changes = WaiterChanges {
+            withdrawn: waiters.into_iter().map(|number| own.id(number)).collect(),
+            ..WaiterChanges::default()
+        };
+        Some((changes, self.start_call(ticket)))
+    }
+
+    fn start_call(&mut self, ticket: u64) -> Local {
+        self.registrations.calls.insert(ticket);
+        Local {
+            answers: self.answers(),
+            ticket,
+        }
     }
 
     /// Puts a waiter into the cluster's queues, in the position that its time of arrival gives it.
@@ -288,6 +324,7 @@ impl Blocked {
         }
         match (reply, own.withdrawals.get_mut(&ticket)) {
             (Reply::Integer(index), Some(withdrawal)) => withdrawal.index = Some(index.cast_unsigned()),
+            (Reply::Nil, Some(withdrawal)) => withdrawal.resend_at = Some(now.after(RESEND_MS)),
             (Reply::Integer(_) | Reply::Nil, _) => {}
             _ => _ = own.reconcile_at.get_or_insert(now.after(RETRY_MS)),
         }
