@@ -234,9 +234,10 @@ impl Context {
         self.raft.leader().map(|leader| (self.raft.term(), leader))
     }
 
-    /// Whether a leader parks requests: while it transfers leadership or paces writes, and until the cluster has an id.
-    pub fn holds_requests(&self) -> bool {
-        self.raft.is_transferring() || !self.founding.is_done() || self.pauses_writes()
+    /// Whether a leader parks a request: while it transfers leadership, and until the cluster has an id. Pacing holds
+    /// only writes, because under load one pause follows another, and an acceptance would become overdue.
+    pub fn holds_request(&self, is_write: bool) -> bool {
+        self.raft.is_transferring() || !self.founding.is_done() || is_write && self.pauses_writes()
     }
 
     /// Whether a leader takes the writes of streams. Otherwise they wait at their senders.

@@ -324,7 +324,7 @@ impl<C> Replica<C> {
         } else {
             PeerRequest::decode(request).map_or(self.cx.now.ticks, |request| deadline_for(&self.cx, &request))
         };
-        if self.router.pending().has_parked() || self.cx.holds_requests() {
+        if self.router.pending().has_parked() || self.cx.holds_request(is_write(request)) {
             self.route(request.clone(), deadline, origin, host);
         } else {
             self.execute_encoded(request, deadline, origin, host);

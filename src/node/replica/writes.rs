@@ -47,7 +47,7 @@ impl<C> Replica<C> {
         host: &mut impl Host<CallId = C>,
     ) {
         let origin = Origin::Local(local);
-        let may_lead = self.cx.raft.is_leader() && !self.cx.holds_requests();
+        let may_lead = self.cx.raft.is_leader() && !self.cx.holds_request(true);
         if may_lead && !self.router.has_backlog(&self.cx) {
             self.propose(
                 Proposal::new(&self.cx, write, deadline, Proposer::Direct(origin)),

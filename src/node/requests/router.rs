@@ -177,7 +177,7 @@ impl<C> Router<C> {
         let is_remote = matches!(parked.origin, Origin::Remote(_));
         match cx.raft.leader() {
             Some(leader) if leader != cx.raft.id() => self.forward(cx, leader, parked, host),
-            Some(_) if !cx.holds_requests() => return Some(parked),
+            Some(_) if !cx.holds_request(is_write(&parked.request)) => return Some(parked),
             _ if is_remote && (cx.raft.is_removed() || cx.is_retiring()) => {
                 parked.origin.reply(not_leader(), host);
             }
