@@ -398,3 +398,26 @@ fn without_eviction_the_write_that_passes_maxmemory_is_the_last() {
     let oom = Reply::error(Code::Oom, BEYOND_MAX_MEMORY);
     assert_eq!(replies, [Reply::Integer(12_000), Reply::Integer(1), oom]);
 }
+
+#[test]
+fn a_new_leader_without_memory_decides_on_a_retry_once_it_has_applied_its_log() {
+    let once = |token: &'static str| {
+        Operation::Write(Command::Once {
+            token: token.into(),
+            window_ms: 60_000,
+            command: Box::new(set(token, "123456")),
+        })
+    };
+    let (mut world, old) = World::with_leader(3, |options| options.max_memory_bytes = 10);
+    assert_eq!(world.reply(old, once("a")), Reply::Ok);
+    let new = 1 + old % 3;
+    let _transfer = world.ask(old, Operation::Transfer(Some(NodeId(new))));
+    while !world.machine(new).raft().is_leader() {
+        assert!(world.round());
+    }
+    assert!(!world.machine(new).cx.has_applied_in_term());
+    let [mut retry, mut other] = ["a", "b"].map(|token| world.ask(new, once(token)));
+    world.pass(100);
+    assert_eq!(answer(&mut retry), Some(Reply::Ok));
+    assert_eq!(code(answer(&mut other)), Some(Code::Oom));
+}

@@ -160,6 +160,20 @@ impl ReservedMemory {
         free_bytes.is_some_and(|bytes| bytes < self.unchecked_bytes) && may_add_data(cx, write)
     }
 
+    /// Whether the write may find no memory, and only applying the entries in flight shows if it is a retry.
+    #[inline]
+    pub fn awaits_earlier_attempt(&self, cx: &Context, eviction: &Eviction, write: &Write) -> bool {
+        let may_exceed = |cost| {
+            let growth = expected_growth(cx, write, cost);
+            let total = self.growth_bytes.saturating_add(growth);
+            (growth > 0 || write.mutation().needs_evaluation())
+                && reached_limit(cx, eviction.limit(cx), write, total).is_some()
+        };
+        write.retry_id().is_some()
+            && limited_cost(cx, write).is_some_and(may_exceed)
+            && self.may_be_in_flight(cx, write)
+    }
+
     /// Whether `maxmemory` may reject this write, unless the entries in flight free enough.
     #[inline]
     pub fn depends_on_log(&self, cx: &Context, eviction: &Eviction, write: &Write) -> bool {

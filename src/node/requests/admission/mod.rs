@@ -77,10 +77,11 @@ impl Admission {
             || cx.store.has_cache() && self.eviction.awaited_growth(cx, reserved, proposal).is_some()
     }
 
-    /// Whether the write should wait until the size of the writes in flight is known.
+    /// Whether the write should wait until the size and the outcome of the writes in flight are known.
     #[inline]
     pub fn awaits_growth(&self, cx: &Context, write: &Write) -> bool {
         self.memory.awaits_growth(cx, &self.eviction, write)
+            || self.memory.awaits_earlier_attempt(cx, &self.eviction, write)
     }
 
     /// Returns the error for a write whose data cannot fit into `maxmemory`. For one with scripts, [`Self::append`]
