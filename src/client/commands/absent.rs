@@ -30,7 +30,7 @@ const OTHERS: &str = "acl|load client|capa client|import-source client|pause clu
     cluster|flushslots cluster|forget cluster|getslotmigrations cluster|links cluster|meet \
     cluster|migrateslots cluster|replicate cluster|reset cluster|saveconfig \
     cluster|set-config-epoch cluster|setslot cluster|slot-stats cluster|syncslots commandlog commandlog|get \
-    commandlog|help commandlog|len commandlog|reset config|rewrite latency|graph memory|malloc-stats memory|purge \
+    commandlog|help commandlog|len commandlog|reset config|rewrite latency|graph memory|malloc-stats \
     module|load module|loadex module|unload script|debug script|show sentinel|config sentinel|debug \
     sentinel|failover sentinel|flushconfig sentinel|info-cache sentinel|is-master-down-by-addr sentinel|monitor \
     sentinel|pending-scripts sentinel|remove sentinel|reset sentinel|set sentinel|simulate-failure";

@@ -146,8 +146,10 @@ fn list(args: &Args<'_>) -> Result<Action, Error> {
             select_type(args, at + 1, &mut filter)?;
             at += 2;
         } else if args.is_option(at, "ID", 1) {
-            let ids = (at + 1..args.len()).map(|at| id(args, at));
-            filter.ids = Some(ids.collect::<Result<_, _>>()?);
+            // No client has a negative ID, or 0.
+            let ids = (at + 1..args.len()).map(|at| Ok(u64::try_from(args.integer(at)?).unwrap_or(0)));
+            let ids: Result<_, Error> = ids.collect();
+            filter.ids = Some(ids.map_err(|_| err("Invalid client ID"))?);
             at = args.len();
         } else {
             return Err(err("syntax error"));

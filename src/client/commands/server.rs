@@ -39,7 +39,7 @@ pub(super) const SPECS: &[CommandSpec] = &[
         .summary("reports command latency, from request to reply")
         .subcommands(LATENCY),
     spec("MEMORY", -2, READ, &[])
-        .syntax("USAGE|STATS|DOCTOR|HELP")
+        .syntax("USAGE|STATS|DOCTOR|PURGE|HELP")
         .summary("reports memory usage")
         .subcommands(MEMORY),
     CommandSpec::OBJECT,
@@ -183,6 +183,10 @@ const MEMORY: &[CommandSpec] = &[
         .routed(Fanout::AllShards, Aggregation::Special)
         .summary("describes this node's memory limits and what uses the memory")
         .parser(|_| Ok(Action::page(Page::MemoryDoctor))),
+    subcommand("PURGE", 2)
+        .routed(Fanout::AllShards, Aggregation::AllSucceeded)
+        .summary("has no effect, because a node returns free memory to the system by itself")
+        .parser(|_| reply_with(Reply::Ok)),
     CommandSpec::HELP,
 ];
 

@@ -171,6 +171,8 @@ fn memory(status: &Status, service: &Service, db: DbIndex) -> Vec<String> {
         // The peak resident size; Redis reports peak allocation.
         section.push(format!("used_memory_peak:{}", memory.peak_bytes));
         section.push(format!("used_memory_peak_human:{}", human(memory.peak_bytes)));
+        let percent = 100.0 * used as f64 / memory.peak_bytes.max(1) as f64;
+        section.push(format!("used_memory_peak_perc:{percent:.2}%"));
     }
     section
 }
