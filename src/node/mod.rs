@@ -71,7 +71,9 @@ pub(crate) use memory::{
     Account, Ledger, Limit, MemoryState, Recency, Reservation, eviction_target, max_memory_for,
 };
 pub use replica::{Replica, Replica as Machine, UnreadableEntry};
-pub(crate) use runtime::{CensusCall, Faults, is_stopping, link_shards, share_cluster_clients};
+pub(crate) use runtime::{
+    CensusCall, Faults, announce_leader, is_stopping, link_shards, share_cluster_clients,
+};
 pub use runtime::{
     Loaded, Node, NodeError, Options, Pulse, Queue, open, persist_batch, run, run_with, stopping,
     yield_to_requests,

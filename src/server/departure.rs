@@ -1,5 +1,8 @@
 //! Decides when a shard's node redirects its Cluster clients: once another node has taken its place as the leader, and
 //! before it exits. Also keeps any stopping node in service for `node.stop_delay`.
+//!
+//! After `MOVED`, a library can reload the slots from a node of any shard, and then not again for seconds. So every
+//! node learns of the leader before the first redirection.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -8,13 +11,13 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::client::{Departure, Service};
-use crate::node::{Node, share_cluster_clients};
+use crate::node::{Node, announce_leader, share_cluster_clients};
 use crate::raft::NodeId;
 use crate::transport::Transport;
 
 /// How long the other nodes may take to name their Cluster clients.
 const SHARING_TIMEOUT: Duration = Duration::from_secs(1);
-/// The default of `node.stop_delay` on a shard. The other shards learn of a new leader within a third of it.
+/// The default of `node.stop_delay` on a shard. Announcing the leader takes at most a third of it.
 const REDIRECTION_TIME: Duration = Duration::from_millis(1500);
 
 /// Starts to follow the leadership. Await the result before the node closes its connections.
@@ -43,7 +46,7 @@ pub(super) fn start(
                     delay_ms = delay.as_millis(),
                     "waiting for clients to move to other nodes"
                 );
-                let _ = timeout(delay, keep_redirecting(id, &service)).await;
+                let _ = timeout(delay, keep_redirecting(id, &service, &transport)).await;
             }
         };
         // This also leaves the other nodes with the clients that only this one knows.
@@ -60,12 +63,21 @@ async fn follow_leadership(id: NodeId, service: Arc<Service>, transport: Arc<Onc
         };
         if std::mem::replace(&mut has_led_last, leads) != leads {
             service.set_awaits_programs(!leads);
-            service.set_departure(id, (!leads).then_some(Departure::Demoted));
-            if !leads {
-                share_clients(&service, &transport).await;
+            if leads {
+                service.set_departure(id, None);
+            } else {
+                let departure = depart(id, Departure::Demoted, &service, &transport);
+                tokio::join!(departure, share_clients(&service, &transport));
             }
         }
     }
+}
+
+async fn depart(id: NodeId, departure: Departure, service: &Service, transport: &OnceLock<Arc<Transport>>) {
+    if let Some(transport) = transport.get() {
+        announce_leader(service.node(), transport).await;
+    }
+    service.set_departure(id, Some(departure));
 }
 
 /// Redirects further clients once the other nodes have named them.
@@ -77,9 +89,9 @@ async fn share_clients(service: &Service, transport: &OnceLock<Arc<Transport>>) 
 }
 
 /// A connection looks for the leader once for each announcement, so each new leader needs another.
-async fn keep_redirecting(id: NodeId, service: &Service) {
+async fn keep_redirecting(id: NodeId, service: &Service, transport: &OnceLock<Arc<Transport>>) {
     loop {
-        service.set_departure(id, Some(Departure::Stopping));
+        depart(id, Departure::Stopping, service, transport).await;
         service.node().directory().leader_changed.notified().await;
     }
 }

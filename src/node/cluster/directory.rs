@@ -32,6 +32,8 @@ pub(crate) struct Directory {
     map: Mutex<ShardMap>,
     /// Notified when there may be a new shard.
     pub(in crate::node) grown: Notify,
+    /// Notified when another shard has reported a new leader.
+    pub(in crate::node) outdated: Notify,
     /// Notified when this shard may have another leader.
     pub(crate) leader_changed: Notify,
     pub(crate) clients: ClusterClients,

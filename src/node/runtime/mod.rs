@@ -33,7 +33,7 @@ pub(crate) use handle::is_stopping;
 pub(crate) use handle::reply_loading;
 pub use handle::{Node, Queue, stopping};
 pub use persist::persist_batch;
-pub(crate) use shards::{link_shards, share_cluster_clients};
+pub(crate) use shards::{announce_leader, link_shards, share_cluster_clients};
 pub use snapshot_workers::yield_to_requests;
 pub use startup::{Loaded, open, run, run_with};
 

@@ -10,12 +10,12 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use futures::future::join_all;
 use futures::{StreamExt, stream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::handle::Node;
 use crate::kv::{RelayMessages, Reply, SetRoster, Write};
@@ -34,13 +34,16 @@ const RELAY_TIMEOUT: Duration = Duration::from_secs(15);
 const SEEDS_AT_ONCE: usize = 4;
 /// Otherwise one is tried in this many intervals, which finds a shard that overlaps.
 const SEED_INTERVALS: u64 = 20;
-/// How many nodes are asked for their Cluster clients at once.
-const SHARING_AT_ONCE: usize = 16;
+/// How many nodes get a request that is meant for all of them at once.
+const CALLS_AT_ONCE: usize = 16;
+/// The interval at which a shard that has reported a new leader is polled, until the response names one.
+const NEWS_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The first byte of a request.
 const POLL: u8 = 0;
 const RELAY: u8 = 1;
 const CLIENTS: u8 = 2;
+const LEADER: u8 = 3;
 
 struct Links {
     node: Node,
@@ -112,9 +115,38 @@ async fn keep_roster(node: Node) {
     }
 }
 
-/// Exchanges the known Cluster clients with the running nodes of all shards, first those of this one. The caller limits
-/// the time. A node that fails, or is of an earlier release, is left out.
+/// Exchanges the known Cluster clients with the running nodes of all shards. The caller limits the time.
 pub(crate) async fn share_cluster_clients(node: &Node, transport: &Transport) {
+    let clients = &node.directory().clients;
+    call_all(
+        node,
+        transport,
+        CLIENTS,
+        || clients.encode(),
+        |theirs| clients.merge(theirs),
+    )
+    .await;
+}
+
+/// Waits until the running nodes of all shards name this shard's present leader, or until their next poll is due.
+pub(crate) async fn announce_leader(node: &Node, transport: &Transport) {
+    let led_term = |own: &ShardRecord| own.running_leader().and(Some(own.term));
+    let term = node.directory().map().own().and_then(led_term);
+    if let Some(term) = term {
+        let calls = call_all(node, transport, LEADER, || term.to_be_bytes().into(), |_| {});
+        let _ = timeout(POLL_INTERVAL, calls).await;
+    }
+}
+
+/// Sends a request to the running nodes of all shards, first to those of this one. A node that fails, or is of an
+/// earlier release, is left out.
+async fn call_all(
+    node: &Node,
+    transport: &Transport,
+    kind: u8,
+    body: impl Fn() -> Vec<u8>,
+    on_response: impl Fn(&[u8]),
+) {
     let (directory, own_address) = (node.directory(), transport.own_address());
     let own = directory.map().own().map(|own| own.id).unwrap_or_default();
     let mut peers = Vec::new();
@@ -124,21 +156,19 @@ pub(crate) async fn share_cluster_clients(node: &Node, transport: &Transport) {
         peers.extend(others.map(|member| (shard.id, member.peer.clone())));
     }
     peers.sort_by_key(|(id, _)| *id != own);
-    let share = |(id, peer): (ClusterId, String)| async move {
+    let (body, on_response) = (&body, &on_response);
+    let call = |(id, peer): (ClusterId, String)| async move {
         let exchange = async {
             let mut link = transport.dial_shard(&peer).await?;
-            link.send(&[&[CLIENTS][..], &id, &own, &directory.clients.encode()].concat())
-                .await?;
+            link.send(&[&[kind][..], &id, &own, &body()].concat()).await?;
             link.receive().await
         };
         match exchange.await {
-            Ok((response, _permit)) => directory.clients.merge(&response),
-            Err(error) => tracing::debug!(%peer, %error, "a node has not named its Cluster clients"),
+            Ok((response, _permit)) => on_response(&response),
+            Err(error) => tracing::debug!(%peer, kind, %error, "a request to a shard's node has failed"),
         }
     };
-    stream::iter(peers)
-        .for_each_concurrent(SHARING_AT_ONCE, share)
-        .await;
+    stream::iter(peers).for_each_concurrent(CALLS_AT_ONCE, call).await;
 }
 
 fn random_turn() -> usize {
@@ -304,7 +334,7 @@ impl Links {
                     false => POLL_INTERVAL,
                 }
             };
-            sleep_until(began + pause).await;
+            let _ = timeout_at(began + pause, directory.outdated.notified()).await;
         }
     }
 
@@ -483,16 +513,39 @@ impl Links {
                 Ok(vec![matches!(outcome, Some(Outcome::Reply(Reply::Ok))).into()])
             }
             Some((&CLIENTS, rest)) if rest.starts_with(&own) => {
-                let body = rest.get(own.len()..).and_then(<[u8]>::split_first_chunk);
-                let (_, theirs) = body
-                    .filter(|(id, _)| self.is_accepted(**id))
-                    .ok_or_else(not_a_member)?;
+                let (_, theirs) = self.caller_and_body(rest)?;
                 let clients = &self.node.directory().clients;
                 let response = clients.encode();
                 clients.merge(theirs);
                 Ok(response)
             }
+            Some((&LEADER, rest)) if rest.starts_with(&own) => {
+                let (id, mut body) = self.caller_and_body(rest)?;
+                let _ = timeout(POLL_INTERVAL, self.await_leader(id, body.try_get_u64()?)).await;
+                Ok(vec![true.into()])
+            }
             _ => Err(io::Error::other("an unknown request, or one for another shard")),
+        }
+    }
+
+    /// Splits a request of [`call_all`], without its first byte. The caller must belong to an accepted shard.
+    fn caller_and_body<'a>(&self, request: &'a [u8]) -> io::Result<(ClusterId, &'a [u8])> {
+        let rest = request.get(size_of::<ClusterId>()..);
+        let (id, body) = rest
+            .and_then(<[u8]>::split_first_chunk)
+            .ok_or_else(not_a_member)?;
+        self.is_accepted(*id)
+            .then_some((*id, body))
+            .ok_or_else(not_a_member)
+    }
+
+    /// Polls until the shard has a leader in this term or a later one. The caller's word alone changes no record.
+    async fn await_leader(&self, id: ClusterId, term: u64) {
+        let directory = self.node.directory();
+        let is_outdated = |shard: &ShardRecord| shard.term < term || shard.running_leader().is_none();
+        while directory.map().get(id).is_some_and(is_outdated) {
+            directory.outdated.notify_waiters();
+            sleep(NEWS_INTERVAL).await;
         }
     }
 }

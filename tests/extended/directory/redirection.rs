@@ -36,22 +36,26 @@ impl Resp {
         self.receive()
     }
 
-    fn send(&mut self, request: &str) {
+    pub fn send(&mut self, request: &str) {
         self.send_all(&[request]);
     }
 
+    pub fn send_unless_closed(&mut self, request: &str) {
+        let _ = self.0.get_mut().write_all(encode(request).as_bytes());
+    }
+
     /// Sends a pipeline in one write.
-    fn send_all(&mut self, requests: &[&str]) {
+    pub fn send_all(&mut self, requests: &[&str]) {
         let encoded: String = requests.iter().map(|request| encode(request)).collect();
         self.0.get_mut().write_all(encoded.as_bytes()).unwrap();
     }
 
     /// The scalars of the next reply, joined by spaces. It is empty if the connection has closed.
-    fn receive(&mut self) -> String {
+    pub fn receive(&mut self) -> String {
         let mut line = String::new();
         self.0.read_line(&mut line).unwrap();
         match line.trim_end().split_at_checked(1) {
-            Some(("*", count)) => {
+            Some(("*", count)) if count != "-1" => {
                 Vec::from_iter((0..count.parse().unwrap()).map(|_| self.receive())).join(" ")
             }
             Some(("$", length)) if length != "-1" => self.receive(),
@@ -302,4 +306,36 @@ fn an_unsharded_cluster_redirects_no_client_and_does_not_wait_for_any() {
     assert!(cluster.terminate(old).0.success());
     assert_eq!(client.receive(), "");
     assert_eq!(cluster.log_lines(old, &["waiting for clients to move"]), 0);
+}
+
+/// Lettuce reloads the slots from a random node, and then not again for five seconds.
+#[test]
+fn all_shards_name_the_new_leader_before_the_first_redirection() {
+    let builder = Cluster::builder(3).steady().set("shard", "cluster_users = ['*']");
+    let mut shards = builder.start_shards(2);
+    for is_stop in [false, false, true] {
+        shards[0].whole();
+        let (old, follower) = (shards[0].leader(), shards[0].follower());
+        let mut worker = Resp::of_library(&shards[0], old, "Lettuce");
+        let mut others = [1, 2, 3].map(|id| Resp::of_library(&shards[1], id, "Lettuce"));
+        worker.send("BLPOP {b}q 0");
+        let mut operator = shards[0].client(old);
+        await_blocked(&mut operator, 1);
+        match is_stop {
+            true => shards[0].begin_to_terminate(old),
+            false => operator.send(&format!("RAFT TRANSFER {follower}")).unwrap(),
+        }
+        let moved = worker.receive();
+        let leader = moved.strip_prefix("-MOVED 3300 ").unwrap().replace(':', " :");
+        for other in &mut others {
+            let slots = other.call("CLUSTER SLOTS");
+            assert!(
+                slots.starts_with(&format!(":0 :8191 {leader} ")),
+                "{moved}: {slots}"
+            );
+        }
+        if is_stop {
+            assert!(shards[0].ended(old).success());
+        }
+    }
 }
