@@ -133,6 +133,12 @@ pub fn service(node: Node, options: client::Options, seed: u64) -> Arc<Service> 
     service
 }
 
+/// Sets `redis.mode = "sentinel"`.
+pub fn use_sentinel_mode(settings: &mut Settings, service: &Service) {
+    settings.pins_writes = true;
+    service.set_redis_mode(client::RedisMode::Sentinel);
+}
+
 /// Serves a connection that the listener has accepted.
 pub async fn serve_stream<S: AsyncRead + AsyncWrite + Unpin>(
     service: Arc<Service>,

@@ -72,15 +72,17 @@ fn the_sample_is_valid_and_shows_the_defaults() {
 }
 
 #[test]
-fn redis_mode_has_three_values_and_needs_a_restart() {
+fn redis_mode_has_four_values_and_needs_a_restart() {
     let parse = |value: &str| settings(&format!("{GOOD}[redis]\nmode = '{value}'"), []);
     let auto = parse("auto").unwrap();
     assert_eq!(auto, settings(GOOD, []).unwrap());
-    for value in ["cluster", "standalone"] {
+    for value in ["cluster", "sentinel", "standalone"] {
         assert_eq!(auto.needs_restart(&parse(value).unwrap()), ["redis.mode"]);
     }
-    let error = parse("sentinel").unwrap_err().to_string();
+    let error = parse("replica").unwrap_err().to_string();
     assert!(error.contains("redis.mode: found"), "{error}");
+    let error = refused("[redis]\nmode = 'sentinel'\n[shard]\nslots = '0-16383'");
+    assert!(error.contains("a shard needs Cluster clients"), "{error}");
 }
 
 #[test]

@@ -28,7 +28,7 @@ stopDelaySeconds: 10
 # clusterUsers: ["*"]
 
 # `standalone` makes each node look like one plain Redis, as programs that have only the Service's address may need.
-# Sentinel and Cluster clients then cannot connect. Empty means `auto`.
+# Sentinel and Cluster clients then cannot connect. Choose `sentinel` if all use Sentinel. Empty means `auto`.
 redisMode: ""
 # With `at-least-once`, a failure repeats a popped job instead of losing it. See docs/guides/queues.md. Empty leaves the
 # cluster's setting as it is, which is `at-most-once` at first. Any other value needs an image of 0.1.6 or later.

@@ -82,6 +82,13 @@ pub(super) fn config(source: &mut Source, extensions: &mut Extensions) -> Option
             format!("at most {STANDALONE_NODE_ID_MAX} in standalone mode, where client IDs contain it");
         source.reject_key("node.id", &node.id.to_string(), &expected);
     }
+    if extensions.redis_mode == RedisMode::Sentinel && extensions.slots.is_some() {
+        source.reject_key(
+            "redis.mode",
+            "\"sentinel\"",
+            "another mode, because a shard needs Cluster clients",
+        );
+    }
     let log = log(source);
     let users = auth(source, extensions);
     let tls = tls(source);
@@ -491,7 +498,7 @@ fn cluster_users(source: &mut Source, table: &mut Table) -> Option<Vec<String>> 
 }
 
 fn redis_mode(source: &mut Source) -> RedisMode {
-    const MODES: &str = "\"auto\", \"cluster\" or \"standalone\"";
+    const MODES: &str = "\"auto\", \"cluster\", \"sentinel\" or \"standalone\"";
     let mut table = source.section("redis", &["mode"]);
     let mode = source.read(&mut table, "mode", MODES, |item| RedisMode::parse(item.string()?));
     mode.unwrap_or_default()

@@ -50,7 +50,7 @@ pub use api::{
 pub(crate) use api::{Browse, CommandCalls, Cursor, Cursors, Inspection, Permit, Rescue, Resources};
 pub(crate) use api::{InFlight, LinkedWait, Task, Tasks, TrackedReads, pending_discards, scan_cursor};
 pub(crate) use api::{Presence, Silence, SplitInfo, SplitStep, Withdrawal, abandoned_write};
-pub(crate) use cluster::{ClusterClients, Replication, SWITCH_MASTER, ShardMap, uncovered};
+pub(crate) use cluster::{ClusterClients, Replication, ShardMap, is_announcement, uncovered};
 #[doc(hidden)]
 pub use compat::{AnyBatch, AnyOperation};
 pub use context::{

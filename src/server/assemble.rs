@@ -15,7 +15,7 @@ use super::metrics::metrics;
 use super::{Health, Parts, Running, Saver, ServerError, departure, files, memory, resources, startup};
 use crate::base::address::is_unspecified;
 use crate::base::limits;
-use crate::client::{self, Service};
+use crate::client::{self, RedisMode, Service};
 use crate::config::{Config, Extensions, Member};
 use crate::kv::SizeLimits;
 use crate::net::{Sockets, Tls};
@@ -307,6 +307,11 @@ fn node_settings(config: &Config, extensions: &Extensions) -> node::Settings {
         scales_log: !extensions.is_log_size_set && !extensions.fixed_snapshot_interval,
         bounds_cache_history: extensions.bounds_cache_history,
         history: extensions.history,
+        pins_writes: extensions.redis_mode == RedisMode::Sentinel,
+        is_standalone: extensions.redis_mode == RedisMode::Standalone && extensions.slots.is_none(),
+        delays_stop: extensions
+            .stop_delay
+            .map_or(extensions.slots.is_some(), |delay| !delay.is_zero()),
         auto_join: extensions.auto_join,
         founds_unanimously: extensions.is_from_init && !extensions.auto_join,
         join_secret: extensions.join_secret.clone(),

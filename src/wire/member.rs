@@ -83,6 +83,8 @@ pub struct Report {
     pub(crate) executing: bool,
     /// The member serves stale reads, and asks the leader to send it each commit index at once.
     pub(crate) wants_commits: bool,
+    /// The member hands leadership over, and has yet to answer the last writes of its clients.
+    pub(crate) draining: bool,
     /// The member is the leader, and its quorum is too far away for a read lease without promises.
     pub(crate) needs_promises: bool,
     /// The member is near its limit on resident memory.
@@ -234,6 +236,7 @@ impl Report {
             delayed_write: self.delayed_write,
             executing: self.executing,
             wants_commits: self.wants_commits,
+            draining: self.draining,
             needs_promises: self.needs_promises,
             allocation_bytes: limited(self.allowance.allocation_bytes),
             execution_bytes: limited(self.allowance.execution_bytes),
@@ -266,6 +269,7 @@ impl Report {
             delayed_write: report.delayed_write,
             executing: report.executing,
             wants_commits: report.wants_commits,
+            draining: report.draining,
             needs_promises: report.needs_promises,
             memory_tight: report.memory_tight,
             memory_retained: report.memory_retained,

@@ -2,7 +2,7 @@
 
 mod changes;
 mod commands;
-mod redirection;
+pub(crate) mod redirection;
 mod release {
     mod with_binary;
 }

@@ -192,6 +192,10 @@ fn later_bundles_keep_the_modes_and_the_delivery() {
     it.sh(2, "raftline init --dir prod --redis-mode auto --add $N2");
     it.sh(2, "raftline init --dir prod --read-mode quorum --add $N2");
     it.sh(
+        1,
+        "raftline init --dir sharded --redis-mode sentinel --shards 2 $N1 $N2",
+    );
+    it.sh(
         0,
         "raftline init --dir prod --add $N2; raftline check-config prod/node-2/raftline.toml",
     );

@@ -62,6 +62,7 @@ mod retries;
 mod round_trips;
 mod scans;
 mod scripts;
+mod sentinel;
 mod sizes;
 mod slow_readers;
 mod split;

@@ -3,6 +3,7 @@
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 
+use raftline::kv::FeatureLevel;
 use support::client::{Client, Reply};
 use support::cluster::Cluster;
 use support::process::KillOnDrop;
@@ -262,4 +263,58 @@ fn the_cli_subscribes_again_on_the_next_node() {
         assert_eq!(lines.next().unwrap(), r#"["message","news","hello"]"#);
         cluster.kill_9(node);
     }
+}
+
+/// Waits until a script on each node counts this many subscribers, as a plain `PUBLISH` there does.
+fn await_counts(cluster: &Cluster, command: &str, expected: &[(u64, i64)]) {
+    let script = format!("EVAL \"return redis.call('{command}', 'news', 'x')\" 0");
+    for (id, count) in expected {
+        wait_for(&format!("{count} subscribers on node {id}"), SOON, || {
+            (cluster.call(*id, &script) == Reply::Integer(*count)).then_some(())
+        });
+        let plain = cluster.call(*id, &format!("{command} news x"));
+        assert_eq!(plain, Reply::Integer(*count), "node {id}");
+    }
+}
+
+#[test]
+fn a_script_counts_the_subscribers_of_its_callers_node() {
+    let mut cluster = Cluster::builder(3).steady().start();
+    cluster.await_level(FeatureLevel::LATEST.0);
+    cluster.make_leader(1);
+    let _leaders = subscribe(cluster.client(1), "SUBSCRIBE news");
+    let mut others = Vec::from(
+        [
+            "SUBSCRIBE news",
+            "SUBSCRIBE news",
+            "PSUBSCRIBE n*",
+            "PSUBSCRIBE x*",
+            "SSUBSCRIBE news",
+        ]
+        .map(|command| subscribe(cluster.client(2), command)),
+    );
+    await_counts(&cluster, "PUBLISH", &[(1, 1), (2, 3), (3, 0)]);
+    await_counts(&cluster, "SPUBLISH", &[(1, 0), (2, 1), (3, 0)]);
+    others.remove(0);
+    await_counts(&cluster, "PUBLISH", &[(2, 2)]);
+    cluster.make_leader(3);
+    await_counts(&cluster, "PUBLISH", &[(1, 1), (2, 2), (3, 0)]);
+    cluster.kill_9(2);
+    cluster.restart(2);
+    cluster.caught_up(2);
+    await_counts(&cluster, "PUBLISH", &[(2, 0)]);
+}
+
+#[test]
+fn in_standalone_mode_a_script_counts_the_subscribers_of_all_running_nodes() {
+    let mut cluster = Cluster::builder(3)
+        .steady()
+        .set("redis", "mode = 'standalone'")
+        .start();
+    cluster.await_level(FeatureLevel::LATEST.0);
+    cluster.make_leader(1);
+    let _subscribers = [1, 2, 2, 3].map(|id| subscribe(cluster.client(id), "SUBSCRIBE news"));
+    await_counts(&cluster, "PUBLISH", &[(1, 4), (2, 4), (3, 4)]);
+    cluster.kill_9(2);
+    await_counts(&cluster, "PUBLISH", &[(1, 2), (3, 2)]);
 }

@@ -22,6 +22,10 @@
   {{- end }}
 {{- end }}
 
+{{- if and (eq (toString .Values.redisMode) "sentinel") (gt (int .Values.shards) 1) }}
+  {{- fail "redisMode=sentinel excludes shards, which need Cluster clients" }}
+{{- end }}
+
 {{- if and .Values.restore .Release.IsUpgrade }}
   {{- fail (printf "restore=%v would stop all nodes; use it only with `helm template`" .Values.restore) }}
 {{- end }}

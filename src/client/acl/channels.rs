@@ -5,7 +5,14 @@ use crate::node::TopicKind;
 
 /// How the channels and patterns begin with which clients ask for keyspace notifications, invalidations and Sentinel
 /// events.
-const OPEN_PREFIXES: [&[u8]; 5] = [b"__key", b"__redis__:invalidate", b"+", b"[-+]", b"switch-master"];
+const OPEN_PREFIXES: [&[u8]; 6] = [
+    b"__key",
+    b"__redis__:invalidate",
+    b"+",
+    b"-sdown",
+    b"[-+]",
+    b"switch-master",
+];
 
 /// Checks a subscription. Open ones reveal nothing, because each message is checked too.
 pub(super) fn check_topic(grants: &Grants, kind: TopicKind, name: &[u8]) -> Result<(), Error> {

@@ -14,7 +14,7 @@ use crate::base::glob::Glob;
 use crate::kv::{
     self, Argv, DbIndex, Error, Grants, KeyAccess, Lease, Mutation, Scope, ScriptAction, key_in_channel,
 };
-use crate::node::{Delivery, SWITCH_MASTER, TopicKind};
+use crate::node::{Delivery, TopicKind, is_announcement};
 
 use crate::client::commands::administration::Administration;
 use crate::client::commands::{
@@ -242,7 +242,7 @@ impl Permissions {
         check_topic(&self.grants, kind, name)?;
         Ok(match &message.key {
             Some(key) => self.may_read(&message.channel, key),
-            None => self.grants.check_channel(&message.channel).is_ok() || message.channel == SWITCH_MASTER,
+            None => self.grants.check_channel(&message.channel).is_ok() || is_announcement(&message.channel),
         })
     }
 

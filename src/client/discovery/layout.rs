@@ -83,6 +83,7 @@ fn endpoints(shard: &ShardRecord, own_name: Option<&String>) -> Vec<Endpoint> {
             port: port.parse().unwrap_or(0),
             is_master: master.or(shard.members.first()) == Some(member),
             is_up: member.is_up && master.is_some(),
+            down_ms: 0,
             is_voter: member.is_voter,
             offset: shard.applied,
         }

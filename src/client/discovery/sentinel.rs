@@ -124,6 +124,7 @@ fn instance(
     ];
     map(common
         .into_iter()
+        .chain((!member.is_up).then(|| ("s-down-time", member.down_ms.to_string())))
         .chain(fields)
         .map(|(field, text)| (field, value(text))))
 }

@@ -5,7 +5,7 @@ use bytes::{Bytes, BytesMut};
 use super::*;
 use crate::client::commands::{Action, Local, Page, parse};
 use crate::client::protocol::reply::Encoding;
-use crate::node::{Member, Status};
+use crate::node::{Member, Status, Versions};
 use crate::raft::{NodeId, Term};
 
 const THREE: &[&str] = &["a:1", "[::2]:2", "c:3"];
@@ -28,11 +28,12 @@ fn status(addresses: &[&str], leader: u64) -> Status {
 }
 
 fn topology<'a>(status: &'a Status, silent: &[u64]) -> Topology<'a> {
-    Topology::new(
-        status,
-        &silent.iter().copied().map(NodeId).collect(),
-        "[::ffff:192.0.2.1]:9",
-    )
+    let versions = Versions {
+        silent: silent.iter().copied().map(NodeId).collect(),
+        down_ms: silent.iter().map(|id| (NodeId(*id), 1500)).collect(),
+        ..Versions::default()
+    };
+    Topology::new(status, &versions, "[::ffff:192.0.2.1]:9")
 }
 
 /// The reply in the line protocol, on one line and with `#` for the padding of node names.
@@ -70,7 +71,9 @@ fn the_leader_comes_first_and_a_silent_member_is_marked() {
     assert_eq!(ask("CLUSTER REPLICAS #2"), format!("*2 {replicas}"));
     assert!(ask("CLUSTER SHARDS").ends_with("+c +role +replica +replication-offset :0 +health +fail"));
     assert_eq!(ask("SENTINEL get-master-addr-by-name prod"), "*2 +::2 +2");
-    assert!(ask("SENTINEL SENTINELS prod").ends_with("+#3 +flags +s_down,sentinel,disconnected"));
+    let down = "+#3 +flags +s_down,sentinel,disconnected +s-down-time +1500";
+    assert!(ask("SENTINEL SENTINELS prod").ends_with(down));
+    assert_eq!(ask("SENTINEL REPLICAS prod").matches("s-down-time").count(), 1);
     assert!(ask("SENTINEL SLAVES prod").contains("+ok +master-host +::2 +master-port +2"));
     assert_eq!(ask("SENTINEL get-master-addr-by-name other"), "_");
     assert_eq!(ask("SENTINEL MASTER other"), "-ERR No such master with that name");

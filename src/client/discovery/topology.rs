@@ -1,11 +1,10 @@
 //! The members as one client should see them.
 
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use crate::base::address::split_address;
 use crate::kv::{Code, Error};
-use crate::node::Status;
+use crate::node::{Status, Versions};
 use crate::raft::NodeId;
 
 pub(crate) struct Topology<'a> {
@@ -23,6 +22,8 @@ pub(super) struct Endpoint {
     pub(super) is_myself: bool,
     pub(super) is_master: bool,
     pub(super) is_up: bool,
+    /// Otherwise, for how long it has been down.
+    pub(super) down_ms: u64,
     pub(super) is_voter: bool,
     /// Its match index if this node knows it, otherwise the commit index.
     pub(super) offset: u64,
@@ -30,9 +31,9 @@ pub(super) struct Endpoint {
 
 impl<'a> Topology<'a> {
     /// `local_address` is the address at which the client reached this node.
-    pub(crate) fn new(status: &'a Status, silent: &BTreeSet<NodeId>, local_address: &str) -> Topology<'a> {
+    pub(crate) fn new(status: &'a Status, versions: &Versions, local_address: &str) -> Topology<'a> {
         let members = status.members.iter().map(|member| {
-            let (is_myself, is_up) = (member.id == status.node, !silent.contains(&member.id));
+            let (is_myself, is_up) = (member.id == status.node, !versions.silent.contains(&member.id));
             let (host, port) = split_address(&member.client);
             // A single node often keeps its default address while it listens on all interfaces.
             let is_placeholder = |address: SocketAddr| {
@@ -51,6 +52,7 @@ impl<'a> Topology<'a> {
                 is_myself,
                 is_master: is_up && status.leader == Some(member.id),
                 is_up,
+                down_ms: versions.down_ms.get(&member.id).copied().unwrap_or(0),
                 is_voter: member.voter,
                 offset: member
                     .progress

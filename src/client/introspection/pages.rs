@@ -38,8 +38,7 @@ pub(crate) fn render(page: &Page, status: &Status, service: &Service, client: &C
             if let Some(error) = rejection(query, service, client) {
                 return error.into();
             }
-            let silent = service.node.versions().silent;
-            let topology = Topology::new(status, &silent, &client.local_address);
+            let topology = Topology::new(status, &service.node.versions(), &client.local_address);
             let layout = |_| Layout::sharded(&service.node.directory().map(), status.node);
             discovery::render(query, &topology, service.node.shard().map(layout))
         }
@@ -57,7 +56,7 @@ pub(super) fn rejection(query: &Discovery, service: &Service, client: &Client) -
         false => (Trait::NoCluster, "This instance has cluster support disabled"),
     };
     let remedy = match service.redis_mode_for(client) {
-        RedisMode::Standalone => "",
+        RedisMode::Sentinel | RedisMode::Standalone => "",
         RedisMode::Auto | RedisMode::Cluster => {
             " for this library; give it one address or all of them, use its Sentinel mode, or set redis.mode to \
              \"cluster\""
@@ -74,7 +73,7 @@ pub(crate) fn must_disconnect(page: &Page, status: &Status, service: &Service, c
     matches!(page, Page::Info(sections) if matches!(&sections[..], [only] if only == "replication"))
         && status.leader.is_none()
         && service.persona(client).has(Trait::DropsWhenCutOff)
-        && !Topology::new(status, &service.node.versions().silent, "").expects_leader()
+        && !Topology::new(status, &service.node.versions(), "").expects_leader()
 }
 
 /// One member of RAFT MEMBERS: id, role, peer address, client address, match index or nothing.

@@ -11,6 +11,7 @@ use crate::client::commands::Page;
 use crate::client::commands::discovery::Discovery;
 use crate::client::discovery::Topology;
 use crate::client::protocol::reply::Response;
+use crate::client::service::mode::RedisMode;
 use crate::client::service::registry::Client;
 use crate::kv::FeatureLevel;
 use crate::node::{Node, Operation, Outcome, Replication, Status, Task};
@@ -55,7 +56,7 @@ pub(crate) async fn settle(
                 Discovery::MyId | Discovery::MyShardId | Discovery::SentinelId
             ) && rejection(query, service, client).is_none() =>
         {
-            let _ = timeout(limit, await_leader(node, &mut status)).await;
+            let _ = timeout(limit, await_leader(service, query, &mut status)).await;
             if node.shard().is_some() && !query.is_sentinel() {
                 let _ = timeout(SHARDS_WAIT.min(limit), await_shards(node)).await;
             }
@@ -82,10 +83,15 @@ async fn current_status(node: &Node) -> Option<Box<Status>> {
     }
 }
 
-async fn await_leader(node: &Node, status: &mut Box<Status>) {
-    while Topology::new(status, &node.versions().silent, "").expects_leader() {
+async fn await_leader(service: &Service, query: &Discovery, status: &mut Box<Status>) {
+    let node = &service.node;
+    let gives_up = service.redis_mode() == RedisMode::Sentinel || node.delivers_at_least_once();
+    while let versions = node.versions()
+        && (Topology::new(status, &versions, "").expects_leader()
+            || query.is_sentinel() && versions.awaits_drain)
+    {
         let availability = node.availability();
-        if availability.rejects_all() || node.delivers_at_least_once() && availability.is_out_of_service() {
+        if availability.rejects_all() || gives_up && availability.is_out_of_service() {
             // Such a node would not hear of the next leader, so the client should ask another one at once.
             return;
         }

@@ -101,6 +101,7 @@ pub struct Service {
     /// A proxy watches without a login, so watches get at most half of the connections.
     pub(super) watches: Semaphore,
     pub(super) link_log: LogLimit,
+    pub(super) misdirected_log: LogLimit,
     pub(super) started: Instant,
     pub(super) pauses: pauses::Pauses,
     /// Replaces the system's random numbers in a simulation.
@@ -124,6 +125,7 @@ impl Service {
             unsent_pops: TaskTracker::new(),
             watches: Semaphore::new(options.max_connections.div_ceil(2).min(Semaphore::MAX_PERMITS)),
             link_log: LogLimit::default(),
+            misdirected_log: LogLimit::default(),
             settings: settings::Settings::new(&options),
             budget: budget::Budget::new(options.buffered_max_bytes, node.ledger()),
             large_requests: budget::Budget::new(options.buffered_max_bytes / 2, node.ledger()),
@@ -290,10 +292,10 @@ impl Service {
         self.redis_mode.get_or_init(|| mode);
     }
 
-    /// A shard cannot be used as a plain primary.
+    /// A shard needs Cluster clients.
     pub(super) fn redis_mode(&self) -> RedisMode {
         match self.redis_mode.get().copied().unwrap_or_default() {
-            RedisMode::Standalone if self.node.shard().is_some() => RedisMode::Auto,
+            RedisMode::Sentinel | RedisMode::Standalone if self.node.shard().is_some() => RedisMode::Auto,
             mode => mode,
         }
     }

@@ -8,6 +8,8 @@ pub(crate) enum RedisMode {
     Auto,
     /// The leader is the master, the other members are its replicas, and CLUSTER and SENTINEL describe them.
     Cluster,
+    /// SENTINEL describes the members, and only the leader takes the writes of applications.
+    Sentinel,
     /// Every node is one plain primary.
     Standalone,
 }
@@ -17,6 +19,7 @@ impl RedisMode {
         match name {
             "auto" => Some(RedisMode::Auto),
             "cluster" => Some(RedisMode::Cluster),
+            "sentinel" => Some(RedisMode::Sentinel),
             "standalone" => Some(RedisMode::Standalone),
             _ => None,
         }

@@ -87,7 +87,7 @@ const RULES: &[Rule] = &[
     // With `serviceName`, it sends no name to a sentinel, and rejects one whose INFO reports another mode.
     Rule {
         matches: |clue| matches!(clue, Clue::SentinelCheck),
-        modes: &[Auto],
+        modes: &[Auto, RedisMode::Sentinel],
         traits: &[Sentinel],
     },
     // rueidis enforces hash slots if CLUSTER SLOTS succeeds, but with several addresses it must succeed. Its Sentinel
@@ -127,7 +127,7 @@ const RULES: &[Rule] = &[
     // The subcommands find the other members with CLUSTER NODES.
     Rule {
         matches: |clue| matches!(clue, Clue::Library("raftline")),
-        modes: &[Standalone],
+        modes: &[RedisMode::Sentinel, Standalone],
         traits: &[],
     },
 ];
@@ -169,6 +169,7 @@ impl Persona {
     pub(crate) fn of_mode(mode: RedisMode) -> Persona {
         match mode {
             Auto | Cluster => Persona(&[]),
+            RedisMode::Sentinel => Persona(&[NoCluster, FailsPingInOutage]),
             Standalone => Persona(&[Primary, NoCluster, NoSentinel, FreshReads]),
         }
     }

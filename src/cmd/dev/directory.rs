@@ -127,12 +127,14 @@ impl Directory {
         let (bind, slow, read_mode) = (plan.bind, choices.slow, &choices.read_mode);
         let delivery =
             (choices.delivery.as_ref()).map_or(String::new(), |mode| format!("delivery = {mode:?}\n"));
+        let redis = (choices.redis_mode.as_ref())
+            .map_or(String::new(), |mode| format!("[redis]\nmode = {mode:?}\n\n"));
         let time = |ms: u64, factor: f64| units::duration(Duration::from_millis(ms).mul_f64(factor));
         format!(
             "# Written by `raftline dev` whenever it starts.\n\
              [node]\nid = {}\ndata_dir = {data_dir}\n\n\
              [listen]\nclient = \"{bind}:{}\"\npeer = \"127.0.0.1:{}\"\nadmin = \"{bind}:{}\"\n\n\
-             [cluster]\nname = \"{CLUSTER_NAME}\"\nmembers = [\n{members}]\n{delivery}\n{shard}\
+             [cluster]\nname = \"{CLUSTER_NAME}\"\nmembers = [\n{members}]\n{delivery}\n{shard}{redis}\
              [raft]\nheartbeat_interval = \"{}\"\nelection_timeout = \"{}\"\ndisk_stall_timeout = \"{}\"\n\
              read_mode = \"{read_mode}\"\n\n\
              [limits]\nrequest_timeout = \"{}\"\n",

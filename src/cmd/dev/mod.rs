@@ -71,6 +71,10 @@ struct Choices {
     /// What happens to a popped job if its reply may not have arrived [default: at-most-once]
     #[arg(long, value_parser = ["at-most-once", "at-least-once"])]
     delivery: Option<String>,
+    /// What kind of Redis the nodes appear to be [default: auto]
+    #[arg(long, value_name = "MODE", value_parser = ["auto", "cluster", "sentinel", "standalone"])]
+    #[arg(conflicts_with = "shards")]
+    redis_mode: Option<String>,
     /// The default read mode
     #[arg(long, value_name = "MODE", default_value = "quorum", value_parser = ["quorum", "lease"])]
     read_mode: String,

@@ -26,6 +26,8 @@ enum RedisMode {
     Auto,
     /// A master with replicas, for Sentinel and Cluster clients
     Cluster,
+    /// Only the leader takes writes, for Sentinel clients
+    Sentinel,
     /// Each node is one plain Redis, for programs that have one address
     Standalone,
 }
@@ -49,6 +51,10 @@ enum ReadMode {
 }
 
 impl Choices {
+    pub(super) fn allows_shards(self) -> bool {
+        !matches!(self.redis_mode, Some(RedisMode::Sentinel))
+    }
+
     /// The table `[choices]`, which deserializes to this.
     pub(super) fn record(self) -> String {
         table(

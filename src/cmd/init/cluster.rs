@@ -122,6 +122,10 @@ impl Cluster {
         shards: Option<u16>,
         choices: Choices,
     ) -> anyhow::Result<Cluster> {
+        anyhow::ensure!(
+            shards.is_none() || choices.allows_shards(),
+            "--redis-mode sentinel excludes --shards, which need Cluster clients"
+        );
         let (admin_password, backup_password) = (random_password()?, random_password()?);
         let size = (hosts.len() / usize::from(shards.unwrap_or(1))).max(1);
         let mut nodes = Vec::new();

@@ -41,6 +41,8 @@ pub struct Write {
     pub(in crate::kv) execution: Option<ExecutionBudget>,
     /// Set for the client of a proxy. A decoded entry does not have it.
     pub(in crate::kv) note: Option<Arc<Note>>,
+    /// See [`Write::pin`]. It is not encoded.
+    pub(in crate::kv) is_pinned: bool,
 }
 
 /// Identifies a write, so that a retry gets the cached reply instead of running again.
@@ -95,6 +97,7 @@ impl Write {
             allocation_limit: None,
             execution: None,
             note: None,
+            is_pinned: false,
         }
     }
 
@@ -122,6 +125,16 @@ impl Write {
 
     pub(crate) fn with_note(self, note: Option<Arc<Note>>) -> Write {
         Write { note, ..self }
+    }
+
+    /// Lets it change data only on its client's own node, while that leads.
+    pub(crate) fn pin(&mut self) {
+        self.is_pinned = true;
+    }
+
+    #[inline]
+    pub(crate) fn is_pinned(&self) -> bool {
+        self.is_pinned
     }
 
     pub(crate) fn set_note(&mut self, note: Note) {

@@ -42,6 +42,9 @@ pub struct Error {
 impl Error {
     /// Starts a `READONLY` that is due to shutdown.
     pub(crate) const STOPPING: &str = "the node is shutting down";
+    /// The text of the `READONLY` for a pinned write.
+    pub(crate) const NOT_MASTER: &str =
+        "with redis.mode = sentinel, only the leader takes writes; nothing was written";
     // These start the `CLUSTERDOWN` of a node outside its cluster. The tools of all releases match on them.
     pub(crate) const REMOVED: &str = "this node was removed from its cluster";
     pub(crate) const NOT_ADDED: &str = "this node is waiting to be added to a cluster";

@@ -119,6 +119,10 @@ pub struct Versions {
     pub members: BTreeMap<NodeId, Release>,
     /// The other members that are disconnected or have stopped reporting.
     pub(crate) silent: BTreeSet<NodeId>,
+    /// For how long they have been so.
+    pub(crate) down_ms: BTreeMap<NodeId, u64>,
+    /// Whether a former leader still answers its clients, which must not learn of its successor yet.
+    pub(crate) awaits_drain: bool,
 }
 
 impl Role {

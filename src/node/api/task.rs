@@ -13,7 +13,7 @@ use super::request::{Answers, Operation, ReadMode, Request, Submission};
 use super::split::SplitStep;
 use super::stages::Stamp;
 use super::withdrawal::{Silence, Withdrawal};
-use crate::kv::{Blocking, DbIndex, Error, Read, Scan, User, Write};
+use crate::kv::{Blocking, DbIndex, Error, Mutation, Read, Scan, Statement, User, Write};
 use crate::raft::{Index, NodeId};
 
 /// What a node is asked to do. Large variants are behind a pointer, because every request is moved several times.
@@ -35,6 +35,8 @@ pub(crate) enum Task {
         command: Arc<dyn Blocking>,
         permit: Option<Arc<dyn Permit>>,
         link: Option<Arc<LinkedWait>>,
+        /// See [`Write::pin`].
+        is_pinned: bool,
     },
     /// Ends the wait of a client with an error, or like a timeout. Replies 1 if it was waiting.
     Unblock {
@@ -137,6 +139,24 @@ impl Task {
         match write.mutation().is_read_only_script() && write.retry_id().is_none() {
             true => Task::Script(Arc::new(write), mode),
             false => write.into(),
+        }
+    }
+
+    /// Applies [`Write::pin`] to a task that can change data.
+    #[inline(never)]
+    pub(crate) fn pin(&mut self) {
+        let only_reads = |write: &Write| match write.mutation() {
+            Mutation::Transaction { steps, .. } => {
+                steps.iter().all(|step| matches!(step, Statement::Read(_)))
+            }
+            _ => false,
+        };
+        match self {
+            Task::Write(write) if !only_reads(write) => Arc::make_mut(write).pin(),
+            Task::Block {
+                command, is_pinned, ..
+            } => *is_pinned = command.consumes().is_some(),
+            _ => {}
         }
     }
 

@@ -20,6 +20,7 @@ pub fn versions(cx: &Context) -> Versions {
         level: cx.store.level(),
         silent: others.filter(|id| cx.peers.is_silent(*id)).collect(),
         members: ids.filter_map(|id| Some((*id, release_of(cx, *id)?))).collect(),
+        ..Versions::default()
     }
 }
 

@@ -31,7 +31,7 @@ pub use delivery::{configure_delivery, delivery_problem};
 pub(crate) use directory::{Directory, ShardMap, ShardView, uncovered};
 pub use expiry::Expiry;
 pub use failover::FailoverAnnouncer;
-pub(crate) use failover::SWITCH_MASTER;
+pub(crate) use failover::is_announcement;
 pub use gating::{Forward, check_size, lower, lower_for, readable_by};
 pub use health::{HealthMonitor, health_problems, unfit_successor};
 pub use host_check::HostCheck;

@@ -94,6 +94,7 @@ impl AnyOperation {
                 command,
                 permit: None,
                 link: None,
+                is_pinned: false,
             })
         })
     }
@@ -110,6 +111,7 @@ impl AnyOperation {
                 command,
                 permit,
                 link,
+                is_pinned,
                 ..
             } => Task::Block {
                 client,
@@ -117,6 +119,7 @@ impl AnyOperation {
                 command,
                 permit,
                 link,
+                is_pinned,
             },
             _ => return Err(err("only a parsed command has a database")),
         }))

@@ -35,7 +35,7 @@ pub use memory::{BURST_MS, TURNOVER_MS};
 pub use open_log::OpenLog;
 pub use options::{APPLY_WRITTEN_BYTES, Options, Settings};
 pub use origin::{Local, Origin};
-pub use peer_request::{CENSUS, PROBE, PeerRequest, is_for_any_member, is_write};
+pub use peer_request::{CENSUS, PROBE, PeerRequest, TopicsUpdate, is_for_any_member, is_write};
 pub use peers::list;
 use peers::{Peers, TimedReport};
 pub use reply_rate::ReplyRate;
@@ -43,7 +43,7 @@ pub use reply_rate::ReplyRate;
 /// A node waits at least this long for a leader, however fast elections are.
 const GIVE_UP_MIN_MS: u64 = 1000;
 
-/// Whether a node with `delivery at-least-once` has been without a leader for longer than an election.
+/// Whether a node in Sentinel mode, or with `delivery at-least-once`, has had no leader for longer than an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Service {
     Normal,

@@ -53,6 +53,12 @@ pub struct Settings {
     pub(crate) bounds_cache_history: bool,
     /// `storage.history`; `None` is the default.
     pub(crate) history: Option<std::time::Duration>,
+    /// `redis.mode` is `sentinel`.
+    pub(crate) pins_writes: bool,
+    /// `redis.mode` is `standalone`.
+    pub(crate) is_standalone: bool,
+    /// A stopping node keeps serving for a while after it has transferred leadership.
+    pub(crate) delays_stop: bool,
     /// `cluster.auto_join`.
     pub(crate) auto_join: bool,
     /// Without `auto_join`, a majority of empty nodes is not enough to found a cluster.

@@ -1,6 +1,6 @@
 //! Requests between nodes, encoded as one kind byte followed by the arguments.
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{Buf, BufMut, Bytes, TryGetError};
 
 use crate::kv::{WaiterChanges, Write};
 use crate::node::api::{MembershipChange, Silence};
@@ -33,6 +33,19 @@ pub enum PeerRequest {
     UsesFrom(u8),
     /// Tell whether the cluster was working during this time. Any member serves it, since 0.1.7.
     WentOn(Silence),
+    /// Update the copy of a member's subscriptions. Needs feature level 8.
+    Topics(TopicsUpdate),
+}
+
+/// A page of `feeds::shared_topics`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TopicsUpdate {
+    pub from: NodeId,
+    /// As in the member's write streams.
+    pub sender: u64,
+    pub number: u64,
+    pub is_first: bool,
+    pub rows: Bytes,
 }
 
 const WRITE: u8 = 1;
@@ -50,6 +63,7 @@ const READS: u8 = 22;
 const USES: u8 = 23;
 const USES_FROM: u8 = 24;
 const WENT_ON: u8 = 25;
+const TOPICS: u8 = 26;
 /// A diagnostic call, which `diagnostics` decodes and serves even under overload.
 pub const PROBE: u8 = 32;
 /// A request about clients and subscriptions, which the driver passes to the client layer.
@@ -92,6 +106,13 @@ impl PeerRequest {
                 put_head(&mut bytes, WENT_ON, time.start_ago_ms);
                 bytes.put_u64(time.end_ago_ms);
             }
+            PeerRequest::Topics(update) => {
+                put_head(&mut bytes, TOPICS, update.from.0);
+                bytes.put_u64(update.sender);
+                bytes.put_u64(update.number);
+                bytes.put_u8(update.is_first.into());
+                bytes.put_slice(&update.rows);
+            }
             PeerRequest::Verify => bytes.put_u8(VERIFY),
             PeerRequest::SyncTime => bytes.put_u8(SYNC_TIME),
             PeerRequest::Replication(index) => put_head(&mut bytes, REPLICATION, index.0),
@@ -121,6 +142,7 @@ impl PeerRequest {
                 .map(PeerRequest::UsesFrom)
                 .map_err(|error| error.to_string()),
             Some(&WENT_ON) => went_on(bytes.get(1..).unwrap_or_default()),
+            Some(&TOPICS) => topics(bytes.slice(1..)).map_err(|error| error.to_string()),
             Some(&VERIFY) => Ok(PeerRequest::Verify),
             Some(&SYNC_TIME) => Ok(PeerRequest::SyncTime),
             Some(&REPLICATION) => Ok(PeerRequest::Replication(Index(number(bytes)?))),
@@ -142,6 +164,16 @@ pub fn is_for_any_member(request: &Bytes) -> bool {
         request.first(),
         Some(&(HASH_AT | READS | USES | USES_FROM | WENT_ON))
     )
+}
+
+fn topics(mut bytes: Bytes) -> Result<PeerRequest, TryGetError> {
+    Ok(PeerRequest::Topics(TopicsUpdate {
+        from: NodeId(bytes.try_get_u64()?),
+        sender: bytes.try_get_u64()?,
+        number: bytes.try_get_u64()?,
+        is_first: bytes.try_get_u8()? != 0,
+        rows: bytes,
+    }))
 }
 
 /// Appends the kind and the first argument.

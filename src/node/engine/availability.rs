@@ -13,6 +13,8 @@ const OUTAGE_MIN_MS: u64 = 2000;
 #[derive(Debug, Default)]
 pub(crate) struct Availability {
     rejects_all: AtomicBool,
+    has_leader: AtomicBool,
+    is_leaving: AtomicBool,
     is_out_of_service: AtomicBool,
     election_ms: AtomicU64,
 }
@@ -25,12 +27,23 @@ impl Availability {
             || outlook.leaderless_ms.is_some_and(|ms| ms >= outage_ms);
         self.rejects_all.store(outlook.rejects_all, Relaxed);
         self.is_out_of_service.store(is_out, Relaxed);
+        self.has_leader.store(outlook.leaderless_ms.is_none(), Relaxed);
+        self.is_leaving.store(outlook.is_leaving, Relaxed);
         self.election_ms.store(outlook.election_ms, Relaxed);
     }
 
     /// Whether the node was removed, has diverged or is not a member yet. No election changes that.
     pub(crate) fn rejects_all(&self) -> bool {
         self.rejects_all.load(Relaxed)
+    }
+
+    pub(crate) fn has_leader(&self) -> bool {
+        self.has_leader.load(Relaxed)
+    }
+
+    /// Whether the node is stopping, and does not lead.
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.is_leaving.load(Relaxed)
     }
 
     /// `raft.election_timeout`, of which an ordinary election takes up to 2.5.
@@ -65,6 +78,7 @@ mod tests {
             rejects_all,
             leaderless_ms,
             has_given_up: false,
+            is_leaving: false,
             election_ms: 2500,
         });
         let waited = Duration::from_millis(waited_ms);

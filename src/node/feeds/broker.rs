@@ -15,7 +15,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::task::Poll;
+use std::task::{Poll, ready};
 
 use bytes::Bytes;
 use tokio::sync::Notify;
@@ -26,6 +26,7 @@ use super::patterns::Pattern;
 use super::recent::{Missed, Recent};
 use super::relay::Relay;
 use super::router::{Count, Holding, Router, ended};
+use super::shared_topics::{Audience, Copies, Page, RemoteCount, Unsent};
 use super::topics::{TopicKind, Topics};
 use crate::base::glob::Steps;
 use crate::base::limits::{ARGUMENTS_MAX, PROCESSED_MAX_BYTES};
@@ -65,6 +66,7 @@ struct Shared {
     dispatched: Notify,
     relay: Relay,
     recent: Mutex<Recent>,
+    copies: Mutex<Copies>,
 }
 
 /// Counts the deliveries that a message would cause on this node.
@@ -107,7 +109,8 @@ impl Broker {
 
     /// The memory of all topics, and of the messages for subscribers and other shards.
     pub(super) fn bytes(&self) -> (usize, usize) {
-        let topic_bytes = self.lock().allowance.used_bytes();
+        let copied_bytes = self.copies().bytes();
+        let topic_bytes = self.lock().allowance.used_bytes() + copied_bytes;
         (
             topic_bytes,
             self.0.total_bytes.load(Relaxed) + self.0.relay.bytes(),
@@ -142,6 +145,44 @@ impl Broker {
             count: Count::default(),
             steps: 0,
         }
+    }
+
+    /// Returns a function that does one chunk of counting the receivers in each call.
+    pub(in crate::node) fn receivers_among<'a>(
+        &'a self,
+        audience: Audience,
+        channel: &'a [u8],
+        is_sharded: bool,
+    ) -> impl FnMut() -> Poll<usize> + use<'a> {
+        let mut own = self.receivers(channel, is_sharded);
+        let (mut count, mut remote) = (RemoteCount::default(), Poll::Pending);
+        move || {
+            if remote.is_pending() {
+                let steps = &mut Steps::new(CHUNK_STEPS);
+                remote = (self.copies()).count(audience, (channel, is_sharded), &mut count, steps);
+            }
+            match ready!(remote) {
+                Some(found) if audience != Audience::All => Poll::Ready(found),
+                found => own.advance().map(|own| own + found.unwrap_or(0)),
+            }
+        }
+    }
+
+    /// On a leader, the subscriptions of the other members.
+    pub(in crate::node) fn copies(&self) -> MutexGuard<'_, Copies> {
+        let _turn = lock(&self.0.turnstile);
+        lock(&self.0.copies)
+    }
+
+    /// The next page of this node's subscriptions that the leader lacks.
+    pub(in crate::node) fn next_page(&self) -> Option<Page> {
+        let router = &mut *self.lock();
+        router.unsent.next_page(&router.topics)
+    }
+
+    /// Makes the next page a first one.
+    pub(in crate::node) fn share_again(&self) {
+        self.lock().unsent = Unsent::default();
     }
 
     /// The position that follows the messages published so far.

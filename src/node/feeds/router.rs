@@ -14,6 +14,7 @@ use super::journal::Journal;
 use super::lane::{Filter, Lane};
 use super::mailbox::{Mailbox, Published};
 use super::patterns::{Pattern, Search};
+use super::shared_topics::Unsent;
 use super::topics::{TopicKind, Topics, lookup_steps};
 use crate::base::glob::Steps;
 use crate::kv::{Code, Error};
@@ -30,6 +31,7 @@ const DROP_STEPS: usize = 8;
 #[derive(Debug, Default)]
 pub(super) struct Router {
     pub(super) topics: Topics,
+    pub(super) unsent: Unsent,
     pub(super) journal: Journal,
     /// The memory of all topics.
     pub(super) allowance: Arc<Allowance>,
@@ -157,6 +159,7 @@ impl Router {
         let member = self.members.get_mut(&id)?;
         let patterns = &mut self.lanes.get_mut(&member.mailbox.lane)?.patterns;
         let name = self.topics.insert(kind, name, &member.mailbox);
+        self.unsent.on_changed(kind, &name);
         holding.pattern = holding.pattern.map(|pattern| patterns.insert(&name, pattern));
         Some(member.topics.insert((kind, name), holding).is_none())
     }
@@ -176,6 +179,7 @@ impl Router {
 
     fn unindex(&mut self, mailbox: &Mailbox, kind: TopicKind, name: &[u8], holding: &Holding) {
         self.topics.remove(kind, name, mailbox);
+        self.unsent.on_changed(kind, name);
         if let Some(pattern) = &holding.pattern
             && self.topics.in_lane(kind, name, mailbox.lane, 0).is_empty()
             && let Some(lane) = self.lanes.get_mut(&mailbox.lane)

@@ -13,8 +13,8 @@ use crate::node::diagnostics::Probe;
 use crate::node::links::link_closed;
 use crate::node::membership::deadline_for;
 use crate::node::requests::{
-    BlockedCommand, Proposal, Proposer, Read, ReadKind, StreamRequest, WriteKind, not_leader, unavailable,
-    undecodable,
+    BlockedCommand, Proposal, Proposer, Read, ReadKind, StreamRequest, WriteKind, not_leader, not_master,
+    unavailable, undecodable,
 };
 use crate::raft::{Term, Ticks};
 use crate::transport::CallError;
@@ -113,13 +113,10 @@ impl<C> Replica<C> {
             Task::Split(step) => self.split(*step, local, host),
             Task::Census(request, only) => self.diagnostics.census(&mut self.cx, &request, only, local, host),
             Task::Inspect(inspection) => self.inspect(inspection, local, host),
-            Task::Block {
-                client,
-                db,
-                command: op,
-                permit,
-                link,
-            } => self.block(client, BlockedCommand { db, op, permit, link }, local, host),
+            #[rustfmt::skip]
+            Task::Block { client, db, command: op, permit, link, is_pinned } => {
+                self.block(client, BlockedCommand { db, op, permit, link, is_pinned }, local, host)
+            },
             Task::Unblock { client, error } => {
                 local.reply(Reply::Integer(self.unblock(client, error).into()))
             }
@@ -139,6 +136,9 @@ impl<C> Replica<C> {
             && !self.cx.links.admits(&self.cx.raft, note.link)
         {
             return local.reply(link_closed());
+        }
+        if command.is_pinned && self.cx.raft.leader().is_some() && !self.cx.raft.is_leader() {
+            return local.reply(not_master());
         }
         self.blocked
             .admit(&self.cx.store, self.cx.now.ticks, client, command, local);
@@ -344,6 +344,7 @@ impl<C> Replica<C> {
             && !self.applied_by.on_response(sequence, &result)
             && !self.absences.on_response(sequence, &result)
             && !self.on_page(sequence, &result)
+            && !self.on_topics_response(sequence, &result)
         {
             self.router.on_response(&self.cx, &self.stages, sequence, result);
         }
@@ -412,6 +413,7 @@ impl<C> Replica<C> {
                 let has_gone_on = self.absences.has_gone_on(&self.cx, lapse);
                 origin.reply(Reply::Integer(has_gone_on.into()), host);
             }
+            PeerRequest::Topics(update) => origin.reply(self.on_topics(update), host),
             PeerRequest::Verify => self.verifications.start(&mut self.cx, deadline, origin, host),
             PeerRequest::Spare(id) => origin.reply(self.rebuilds.grant(&mut self.cx, id), host),
             PeerRequest::HashAt(index) => {

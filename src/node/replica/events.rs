@@ -187,6 +187,15 @@ impl<C> Replica<C> {
         if self.reads.wants_commits() {
             self.health.ask_for_commits(self.cx.now.ticks);
         }
+        if self.cx.raft.is_transferring() || self.failovers.is_draining() {
+            let has_writes = self.own_writes.len() + self.blocked.accepting() > 0;
+            if self
+                .failovers
+                .watch_drain(&self.cx, self.priorities.is_stopping(), has_writes)
+            {
+                self.health.report_now();
+            }
+        }
         if self.health.is_due(self.cx.now.ticks) {
             self.review();
             self.review_founding(host);
@@ -226,6 +235,8 @@ impl<C> Replica<C> {
         let keep = |id| self.cx.raft.membership().contains(id) || self.roster.is_connected(id);
         self.cx.peers.prune(self.cx.now.ticks, keep);
         self.health.review_peers(&mut self.cx);
+        self.failovers.review(&self.cx, self.reads.feeds().broker());
+        self.review_topics();
         if self.clocks.notice_step(self.cx.now) {
             self.health.report_now();
         }
@@ -274,6 +285,7 @@ impl<C> Replica<C> {
             disk_stalled: self.cx.raft.is_disk_stalled(),
             slow_log: has_slow_log(&self.cx, &self.space),
             stopping: self.priorities.is_stopping(),
+            draining: self.failovers.is_draining(),
             apply_stalled: self.is_behind(),
             diverged: self.is_diverged(),
             read_only: self.space.is_read_only(&self.cx),

@@ -26,6 +26,7 @@ mod split;
 mod status;
 #[cfg(test)]
 mod tests;
+mod topics;
 mod tracking;
 mod waits;
 mod withdrawals;
@@ -114,6 +115,7 @@ pub struct Replica<C> {
     expiry: Expiry,
     redelivery: Redelivery,
     failovers: FailoverAnnouncer,
+    topics: topics::TopicSharing,
     compaction: Compaction,
     diagnostics: Diagnostics,
     deletions: Deletions,
@@ -181,6 +183,7 @@ impl<C> Replica<C> {
             expiry: Expiry::default(),
             redelivery: Redelivery::default(),
             failovers: FailoverAnnouncer::default(),
+            topics: topics::TopicSharing::default(),
             compaction: Compaction::new(&cx),
             diagnostics: Diagnostics::new(&cx),
             deletions: Deletions::default(),
@@ -286,6 +289,7 @@ impl<C> Replica<C> {
         self.follow_links();
         self.update_recency();
         self.copy_uses(host);
+        self.share_topics(host);
         self.reply_pace.poll(&mut self.cx, self.slow_entry.is_started());
         self.slow_entry.poll(&mut self.cx);
         self.reads

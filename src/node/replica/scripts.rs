@@ -22,6 +22,7 @@ impl<C> Replica<C> {
         if write.mutation().kills_script() && self.local_scripts.kill(&self.cx, host) {
             return local.reply(Reply::Ok);
         }
+        self.share_topics(host);
         let kind = match self.cx.store.level() {
             _ if write.needs_record() => WriteKind::Logged,
             // Only an entry tells this node when to serve the connection's earlier reads.

@@ -24,6 +24,8 @@ pub(in crate::node) struct Outlook {
     pub(in crate::node) leaderless_ms: Option<u64>,
     /// Whether it has stopped waiting for one: see [`Service`].
     pub(in crate::node) has_given_up: bool,
+    /// Whether it is stopping, and does not lead.
+    pub(in crate::node) is_leaving: bool,
     /// How long an ordinary election may take.
     pub(in crate::node) election_ms: u64,
 }
@@ -35,6 +37,7 @@ impl<C> Replica<C> {
             rejects_all: unavailable(&self.cx, self.is_diverged()).is_some(),
             leaderless_ms: raft.leader().is_none().then_some(leaderless_ms),
             has_given_up: self.cx.service != Service::Normal,
+            is_leaving: self.priorities.is_stopping() && !raft.is_leader(),
             election_ms: self.cx.election_ms(),
         }
     }
@@ -44,7 +47,7 @@ impl<C> Replica<C> {
     #[inline]
     pub(super) fn watch_service(&mut self) {
         let is_out = self.cx.raft.leader().is_none()
-            && self.cx.store.delivers_at_least_once()
+            && (self.cx.settings.pins_writes || self.cx.store.delivers_at_least_once())
             && self.roster.leaderless_ms(self.cx.without_gaps()) >= self.cx.give_up_ms();
         self.cx.service = match (is_out, self.cx.service) {
             (false, _) => Service::Normal,
@@ -55,7 +58,11 @@ impl<C> Replica<C> {
 
     /// The cluster's feature level and the releases of its members.
     pub fn versions(&self) -> Versions {
-        versions(&self.cx)
+        Versions {
+            down_ms: self.failovers.down_times(self.cx.now.ticks),
+            awaits_drain: self.failovers.awaits_drain(&self.cx),
+            ..versions(&self.cx)
+        }
     }
 
     /// Includes the problems that the host finds in every status.

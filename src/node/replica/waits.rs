@@ -14,14 +14,14 @@ impl<C> Replica<C> {
         #[rustfmt::skip]
         let Replica {
             cx, router, own_writes, sequencer, scripts, unlogged, local_scripts, slow_entry, reply_pace, reads, blocked,
-            transfers, changes, joining, verifications, health, space, compaction, absences, resends,
+            transfers, changes, joining, verifications, health, space, compaction, absences, resends, failovers,
             // In `own_entries_deadline`.
             registrar: _, expiry: _, redelivery: _,
             // These follow the deadline of another part.
             noops: _, tracked: _,
             // These have no timer, or heartbeats and the health check wake them often enough.
             inbound: _, admission: _, copies: _, services: _, roster: _, leader_tasks: _, skip: _, receiver: _,
-            divergence: _, rebuilds: _, lag: _, applied_by: _, outages: _, priorities: _, clocks: _, failovers: _,
+            divergence: _, rebuilds: _, lag: _, applied_by: _, outages: _, priorities: _, clocks: _, topics: _,
             diagnostics: _, deletions: _, stages: _, timings: _, arrived: _, timeout_now: _, done: _, closed: _,
             carried_work: _,
         } = self;
@@ -43,6 +43,7 @@ impl<C> Replica<C> {
             local_scripts.deadline(cx),
             compaction.deadline(cx, self.conditions()),
             transfers.deadline(),
+            failovers.deadline(),
             slow_entry.deadline(cx),
             reply_pace.rate.paused_until(cx),
             Some(space.deadline(cx)),
@@ -68,7 +69,7 @@ impl<C> Replica<C> {
             roster: _, leader_tasks: _, joining: _, skip: _, receiver: _, divergence: _, health: _, lag: _,
             applied_by: _, outages: _, priorities: _, space: _, clocks: _, expiry: _, redelivery: _, failovers: _,
             deletions: _, stages: _, timings: _, arrived: _, timeout_now: _, done: _, absences: _, closed: _,
-            carried_work: _,
+            carried_work: _, topics: _,
         } = self;
         let requests = transfers.len() + changes.len() + verifications.len() + compaction.waiting();
         let writes =
@@ -102,7 +103,7 @@ impl<C> Replica<C> {
             leader_tasks: _, joining: _, skip: _, receiver: _, divergence: _, health: _, lag: _, applied_by: _,
             outages: _, priorities: _, space: _, clocks: _, expiry: _, redelivery: _, failovers: _, deletions: _,
             stages: _, timings: _, arrived: _, timeout_now: _, done: _, absences: _,
-            carried_work: _,
+            carried_work: _, topics: _,
         } = self;
         reads.stop();
         local_scripts.stop(&read_stopped());

@@ -11,7 +11,7 @@ use crate::node::context::{Host, Local, Origin, PeerRequest};
 use crate::node::links::link_closed;
 use crate::node::requests::{
     Header, Proposal, Proposer, StreamRequest, StreamResponse, WriteKind, capacity_error, disk_error,
-    never_sent, overload_error, undecodable,
+    never_sent, not_master, overload_error, undecodable,
 };
 use crate::node::sequencer::{Decision, Parts, Sequencer};
 use crate::raft::{Term, Ticks};
@@ -48,7 +48,10 @@ impl<C> Replica<C> {
     ) {
         let origin = Origin::Local(local);
         let may_lead = self.cx.raft.is_leader() && !self.cx.holds_request(true);
-        if may_lead && !self.router.has_backlog(&self.cx) {
+        // The router would forward a pinned write.
+        if write.is_pinned() && !self.cx.accepts_streams() {
+            origin.reply(not_master(), host);
+        } else if write.is_pinned() || may_lead && !self.router.has_backlog(&self.cx) {
             self.propose(
                 Proposal::new(&self.cx, write, deadline, Proposer::Direct(origin)),
                 host,
@@ -162,10 +165,18 @@ impl<C> Replica<C> {
         }
         let deadline = self.cx.request_deadline();
         match Write::decode_or_defer(write) {
-            Ok(write) => self.propose(
-                Proposal::new(&self.cx, write, deadline, proposer).of_kind(header.kind),
-                host,
-            ),
+            Ok(write) if header.is_pinned && write.mutation().is_oversized() => {
+                self.reject(proposer, not_master(), host)
+            }
+            Ok(mut write) => {
+                if header.is_pinned {
+                    write.pin();
+                }
+                self.propose(
+                    Proposal::new(&self.cx, write, deadline, proposer).of_kind(header.kind),
+                    host,
+                );
+            }
             Err(reason) => self.reject(proposer, undecodable(&reason), host),
         }
     }
@@ -282,6 +293,9 @@ impl<C> Replica<C> {
         if self.cx.is_unlinked(write) {
             return self.reject(proposal.proposer, link_closed(), host);
         }
+        if write.is_pinned() && matches!(proposal.proposer, Proposer::Peer(..)) {
+            return self.reject(proposal.proposer, not_master(), host);
+        }
         let is_current = self.is_current(&proposal.proposer);
         let Some(mut log) = self.scripts.open_log(&mut self.cx).filter(|_| is_current) else {
             return self.return_for_retry(proposal, host);
@@ -329,6 +343,7 @@ impl<C> Replica<C> {
         match proposal.proposer {
             Proposer::Own(attempt) => self.own_writes.on_returned(attempt),
             Proposer::Peer(call, _, header) => self.return_to_peer(call, header, host),
+            Proposer::Direct(origin) if proposal.write.is_pinned() => origin.reply(not_master(), host),
             // It has waited in the queue, and parking it now could put it after a later write of its connection.
             Proposer::Direct(origin) if self.router.pending().has_parked() => {
                 let text =

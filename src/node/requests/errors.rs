@@ -45,6 +45,10 @@ pub fn unconfirmed() -> Reply {
     Reply::error(Code::ClusterDown, text)
 }
 
+pub fn not_master() -> Reply {
+    Reply::error(Code::ReadOnly, Error::NOT_MASTER)
+}
+
 pub fn too_many_parked() -> Reply {
     let text = "too many bytes of writes are waiting for a leader; nothing was written, try again later";
     Reply::error(Code::Busy, text)

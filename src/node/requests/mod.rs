@@ -16,7 +16,7 @@ mod writes;
 
 pub use admission::{Admission, awaits_memory, capacity_error, disk_error, overload_error};
 pub use blocked::{Blocked, Command as BlockedCommand, Registrar};
-pub use errors::{never_sent, not_leader, read_stopped, unavailable, undecodable};
+pub use errors::{never_sent, not_leader, not_master, read_stopped, unavailable, undecodable};
 pub use read_queue::{Read, ReadKind};
 pub use reads::{Reads, ScriptRead};
 pub use router::Router;

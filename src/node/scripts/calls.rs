@@ -121,8 +121,8 @@ impl Calls<'_, '_> {
             return self.timer.command(|| self.draft.execute(statement));
         };
         // The store knows no subscribers. Counting them can take long, so it is subject to the script's time limits.
-        let mut count = self.broker.receivers(name, is_sharded);
-        let receivers = complete(self.timer, || count.advance())?;
+        let count = self.broker.receivers_among(self.timer.audience, name, is_sharded);
+        let receivers = complete(self.timer, count)?;
         Ok(match self.draft.execute(statement)? {
             Reply::Error(error) => Reply::Error(error),
             _ => Reply::Integer(receivers as i64),

@@ -8,6 +8,7 @@ use rustix::time::{ClockId, clock_gettime};
 use crate::base::limits::EXECUTION_MIN_BYTES;
 use crate::kv::{Error, ExecutionBudget, err};
 use crate::node::api::Stamp;
+use crate::node::feeds::Audience;
 use crate::script::Budget;
 
 /// How long a script may run on the event loop. No further script starts in an iteration that has used this much.
@@ -112,6 +113,8 @@ pub struct Timer {
     pub execution: Option<ExecutionBudget>,
     /// Unless it is 0, the run fails if it reads a key that is due at this log time.
     pub due_ms: u64,
+    /// Whose subscribers `PUBLISH` counts.
+    pub(crate) audience: Audience,
 }
 
 impl Timer {
@@ -131,6 +134,7 @@ impl Timer {
             allocation_bytes: None,
             execution: None,
             due_ms: 0,
+            audience: Audience::Own,
         }
     }
 

@@ -7,6 +7,7 @@ use super::watches::Watches;
 use super::{Decision, Parts, busy};
 use crate::kv::{Evaluation, Reply, Target, Write};
 use crate::node::context::{Context, Host, ReplyRate};
+use crate::node::feeds::Audience;
 use crate::node::requests::awaits_memory;
 use crate::node::scripts::Run;
 use crate::wire::member::WriteDelay;
@@ -126,9 +127,14 @@ impl Checks {
         host: &mut impl Host,
     ) -> Result<Run, WriteDelay> {
         let (cx, services, scripts) = (parts.cx, parts.services, &mut *parts.scripts);
-        let (store, timer) = scripts
+        let (store, mut timer) = scripts
             .prepare(cx, services, host)
             .ok_or(WriteDelay::Speculation)?;
+        timer.audience = match first.proposal.proposer.tag() {
+            _ if cx.settings.is_standalone => Audience::All,
+            Some(tag) => Audience::Sender(tag.sender),
+            None => Audience::Own,
+        };
         let reserved = Reserved::of(store, cx);
         if scripts.has_started() {
             // Its keys are unknown, so it waits for the waiters of all.

@@ -469,6 +469,9 @@ pub struct Report {
     /// The sender's monotonic clock in milliseconds. Only the sender compares it with a clock.
     #[prost(uint64, optional, tag = "27")]
     pub ticks: ::core::option::Option<u64>,
+    /// The sender hands leadership over, and has yet to answer the last writes of its clients.
+    #[prost(bool, tag = "28")]
+    pub draining: bool,
 }
 /// The sender has learned its cluster's id since the handshake. It may travel in either direction and gets no response.
 /// Since version 3.

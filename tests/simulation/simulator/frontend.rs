@@ -28,7 +28,7 @@ pub struct Frontend {
     runtime: Runtime,
     metrics: RuntimeMetrics,
     hooks: Arc<Hooks>,
-    service: Arc<Service>,
+    pub service: Arc<Service>,
     pub node: Node,
     pub queue: Queue,
     connections: TaskTracker,

@@ -70,6 +70,8 @@ pub struct Setup {
     pub read_mode: ReadMode,
     /// Whether the operator sets `delivery at-least-once`.
     pub is_at_least_once: bool,
+    /// `redis.mode = "sentinel"`. Only scenarios set it, because the workloads write to any node.
+    pub is_sentinel: bool,
 }
 
 /// The release that a node runs.
@@ -118,6 +120,7 @@ impl Setup {
             leases: Leases::Nobody,
             read_mode: ReadMode::Quorum,
             is_at_least_once: false,
+            is_sentinel: false,
         }
     }
 
@@ -412,7 +415,7 @@ impl Node {
         );
         let history = unstable::history_since(store.time_ms() * rng.below(2));
         let engine = unstable::engine(
-            (options, self.settings(setup)),
+            (options, self.settings(setup, &frontend)),
             (raft, store),
             joining,
             &frontend.queue,
@@ -442,7 +445,7 @@ impl Node {
         Ok(())
     }
 
-    fn settings(&self, setup: &Setup) -> Settings {
+    fn settings(&self, setup: &Setup, frontend: &Frontend) -> Settings {
         let mut settings = Settings::default();
         settings.max_feature_level = (self.version != Version::Current)
             .then_some(1)
@@ -453,6 +456,9 @@ impl Node {
         settings.disk_wait_ms = setup.disk_wait_ms;
         settings.set_slots(setup.slots);
         settings.priority = self.priority;
+        if setup.is_sentinel {
+            unstable::use_sentinel_mode(&mut settings, &frontend.service);
+        }
         settings
     }
 

@@ -4,12 +4,13 @@
 //! | --- | --- | --- |
 //! | Once, while the arguments exist | [`screen`] | `routing`, `observe` |
 //! | Whenever it is next in line | [`Gate::admits`] | `loading`, `suspect`, `rules`, `order`, `link`, `admission` |
-//! | While it is deferred | [`has_closed`], [`Gate::prepare`] | `suspect`, `prepare`, `admission` |
+//! | While it is deferred | [`has_closed`], [`Gate::prepare`] | `suspect`, `greeting`, `prepare`, `admission` |
 //! | As it starts | [`restrict_subscriber`], [`check_database`] | `rules` |
 //! | While it blocks | [`supervise_wait`] | `blocking` |
 
 mod admission;
 mod blocking;
+mod greeting;
 mod link;
 mod loading;
 mod observe;
@@ -92,6 +93,8 @@ impl<'a> Gate<'a> {
     pub(super) async fn prepare(&mut self, cx: &mut Context<'a>) -> bool {
         !self.load.is_waiting()
             && !cx.awaits_proxy()
-            && (prepare::prepare_deferred(cx).await || self.admission.acquire(cx).await)
+            && (greeting::check_deferred(cx).await
+                || prepare::prepare_deferred(cx).await
+                || self.admission.acquire(cx).await)
     }
 }

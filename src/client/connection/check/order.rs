@@ -1,5 +1,6 @@
 //! Which requests must wait for earlier ones, or keep later ones waiting.
 
+use super::greeting;
 use crate::base::limits::LARGE_BYTES;
 use crate::client::commands::tracking::TrackingAction;
 use crate::client::commands::{Action, ConnectionAction, TransactionAction};
@@ -40,9 +41,10 @@ pub(super) fn must_wait(cx: &Context<'_>, action: &Action) -> bool {
         || (cx.pipeline.conflicts_with(action, cx.push.is_active()) && !cx.transaction.queues(action))
 }
 
-/// Whether it is a login that must be prepared, a SELECT that the leader must confirm, or turns tracking on.
+/// Whether it is a HELLO or a login that must be prepared, a SELECT that the leader must confirm, or turns tracking on.
 fn needs_preparation(cx: &Context<'_>, action: &ConnectionAction) -> bool {
     select::needs_check(action, &cx.service.node)
+        || greeting::is_unchecked(cx, action)
         || matches!(action, ConnectionAction::Tracking(TrackingAction::Switch(switch)) if switch.needs_sync())
         || action
             .login()

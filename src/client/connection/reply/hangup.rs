@@ -7,12 +7,17 @@
 //!
 //! With `delivery at-least-once`, the operator has chosen the repeat. A node that is out of service or stopping then
 //! closes whatever its writes have done, because job libraries take `UNKNOWNRESULT` for a bug and end their workers.
+//!
+//! In Sentinel mode, a node that does not lead closes at the first write that it has not appended. `READONLY` would
+//! reach the application, and holding the write would stall a library that never asks the sentinels again.
 
 use std::time::Duration;
 
+use crate::base::words::nonzero;
 use crate::client::commands::flag;
 use crate::client::connection::state::{ABANDONED, Context, Phase, Slot, State, Trace, slots};
 use crate::client::protocol::reply::{Encoding, Response};
+use crate::client::service::mode::RedisMode;
 use crate::kv::{Code, Error};
 use crate::node::{Invalidation, Withdrawal, is_stopping};
 
@@ -26,10 +31,12 @@ pub(super) fn gets_reasons(cx: &Context<'_>, encoding: Encoding) -> bool {
 
 /// Whether the client must not get this reply, which belongs to the request that has just left the pipeline.
 #[inline]
-pub(super) fn withholds(cx: &Context<'_>, encoding: Encoding, response: &Response, trace: &Trace) -> bool {
+pub(super) fn withholds(cx: &Context<'_>, slot: &Slot, response: &Response) -> bool {
+    // A client that wants no replies would never learn that a follower drops all its writes.
     response
         .error()
-        .is_some_and(|error| must_hang_up(cx, encoding, error, trace))
+        .filter(|error| !slot.is_silent || is_not_master(error))
+        .is_some_and(|error| must_hang_up(cx, slot.encoding, error, &slot.trace))
 }
 
 #[cold]
@@ -41,6 +48,9 @@ fn must_hang_up(cx: &Context<'_>, encoding: Encoding, error: &Error, trace: &Tra
     // The library would reconnect to the same proxy, and resend a write that may have run.
     if cx.link.is_some() && error.code != Code::NoAuth && error.text != ABANDONED {
         return false;
+    }
+    if is_not_master(error) || error.code == Code::Loading && is_for_sentinel(cx, trace) {
+        return !cx.pipeline.may_have_written();
     }
     // Redis accepts these in every state, so libraries expect no error. redis-rs ignores it, and waits forever.
     let subscribes = matches!(
@@ -63,10 +73,24 @@ fn must_hang_up(cx: &Context<'_>, encoding: Encoding, error: &Error, trace: &Tra
         _ => is_stopping(error) || error.text == ABANDONED,
     };
     let may_block = trace.command().is_some_and(|spec| spec.has(flag::BLOCKING));
-    let is_outage = error.code == Code::ClusterDown && is_out() && !may_be_a_person(cx);
+    let is_outage =
+        error.code == Code::ClusterDown && is_out() && (cx.follows_sentinels() || !may_be_a_person(cx));
     // The client would resend a later write, or lose the element that it popped.
     let is_safe = || (may_block || subscribes || is_ending || is_outage) && !cx.pipeline.may_have_written();
     may_resend && (may_repeat || is_safe())
+}
+
+/// A sentinel has no data to load, so libraries do not ask the next one after `LOADING`.
+fn is_for_sentinel(cx: &Context<'_>, trace: &Trace) -> bool {
+    match trace.command_name() {
+        Some("SENTINEL") => cx.service.redis_mode() != RedisMode::Standalone,
+        Some("HELLO" | "AUTH") => cx.follows_sentinels(),
+        _ => false,
+    }
+}
+
+fn is_not_master(error: &Error) -> bool {
+    error.code == Code::ReadOnly && error.text == Error::NOT_MASTER
 }
 
 /// Whether this may be a single command from `redis-cli`, whose user needs the error.
@@ -112,6 +136,16 @@ pub(super) fn try_hang_up(cx: &mut Context<'_>, slot: Slot) -> bool {
 pub(super) fn log_withheld(cx: &Context<'_>, error: &Error) {
     let client = &cx.session.client().address;
     match error.code {
+        _ if is_not_master(error) => {
+            if let Some(suppressed) = cx.service.misdirected_log.allow() {
+                tracing::info!(
+                    %client,
+                    suppressed = nonzero(suppressed),
+                    "disconnecting a client that writes to a follower: with redis.mode = sentinel, it must ask the \
+                     sentinels for the master, or use the proxy"
+                );
+            }
+        }
         Code::Busy | Code::NoPerm | Code::NoAuth => {
             tracing::info!(%client, %error, "disconnecting a client")
         }

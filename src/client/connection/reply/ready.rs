@@ -47,14 +47,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Writer<'_, S> {
                 State::Deferred(deferred) => {
                     Box::pin(self.put_deferred(cx, encoding, *deferred, slot.is_silent)).await?
                 }
-                _ if slot.is_silent => {}
-                State::Feed(..) => self.put(cx, encoding, &err(SECOND_FEED).into()).await?,
-                State::Ready(ref response) if withholds(cx, encoding, response, &slot.trace) => {
+                State::Ready(ref response) if withholds(cx, &slot, response) => {
                     if !try_hang_up(cx, slot) {
                         count -= 1;
                         break;
                     }
                 }
+                _ if slot.is_silent => {}
+                State::Feed(..) => self.put(cx, encoding, &err(SECOND_FEED).into()).await?,
                 // Unlike a read, a transaction or script returns copies.
                 State::Ready(Response::Reply(mut reply))
                     if slot.is_copy() && sharing::has_large_value(&reply) =>

@@ -26,6 +26,7 @@ use super::wait::Wait;
 use crate::client::census::Rounds;
 use crate::client::introspection::replicated;
 use crate::client::service::Service;
+use crate::client::service::mode::RedisMode;
 use crate::client::service::quantum::Quantum;
 use crate::kv::TRANSACTION_MAX_BYTES;
 use crate::node::{Outcome, Stamp, Task, Tasks};
@@ -141,5 +142,11 @@ impl<'a> Context<'a> {
         details.input_bytes = self.input.buffered_bytes();
         self.activity.publish(&mut details);
         self.transaction.describe(&mut details);
+    }
+
+    /// Whether `redis.mode` says that this client finds the leader through SENTINEL, and resends to a new one.
+    #[inline]
+    pub(crate) fn follows_sentinels(&self) -> bool {
+        self.service.redis_mode() == RedisMode::Sentinel && self.link.is_none() && !self.session.is_tool()
     }
 }

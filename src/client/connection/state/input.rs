@@ -110,6 +110,11 @@ impl Input {
         self.buffer.len()
     }
 
+    /// Whether the buffered input ends with these bytes.
+    pub(crate) fn ends_with(&self, bytes: &[u8]) -> bool {
+        self.buffer.ends_with(bytes)
+    }
+
     /// Where the request that was decoded last ends, until the next is decoded.
     pub(crate) fn decoded_bytes(&self) -> u64 {
         self.total_bytes - self.buffer.len() as u64

@@ -42,6 +42,8 @@ pub(crate) struct Session {
     spare_watch: Option<SpareWatch>,
     /// Whether the client is one of raftline's own tools.
     is_tool: bool,
+    /// Whether a HELLO has passed `check::greeting`.
+    pub(crate) has_greeted: bool,
     /// Whether it has identified itself as one. A library can resemble an older tool.
     has_tool_handshake: bool,
 }
@@ -75,6 +77,7 @@ impl Session {
             monitor: None,
             spare_watch: None,
             is_tool: false,
+            has_greeted: false,
             has_tool_handshake: false,
         }
     }

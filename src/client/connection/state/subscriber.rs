@@ -8,7 +8,7 @@ use crate::client::acl::auth::Access;
 use crate::client::protocol::reply::Encoding;
 use crate::client::service::registry::TopicCounts;
 use crate::kv::{Error, Reply};
-use crate::node::{Broker, Delivery, Subscription, TopicKind};
+use crate::node::{Broker, Delivery, Subscription, TopicKind, is_announcement};
 use crate::wire::link_state::Received;
 
 /// A connection with at least one topic, or whose subscription has failed.
@@ -160,6 +160,8 @@ impl Subscriber {
         let is_visible = access
             .may_receive(&delivery)
             .map_err(|error| Subscription::ended(error.code, &error.text))?;
-        Ok(is_visible.then_some(delivery))
+        // Behind a proxy, the cluster looks like one server.
+        let is_hidden = self.last_received.is_some() && is_announcement(&delivery.message().channel);
+        Ok((is_visible && !is_hidden).then_some(delivery))
     }
 }

@@ -19,7 +19,7 @@ pub(super) fn route_change(
     protocol: Protocol,
     trace: &Trace,
 ) -> Result<Continuation, Response> {
-    let mut routed = route(cx, action, protocol);
+    let mut routed = route(cx, action, protocol, trace);
     if let Err(response) = &mut routed {
         slots::check_change(response, trace, &cx.session, &cx.service.node);
     }
@@ -28,7 +28,12 @@ pub(super) fn route_change(
 
 /// Adds the action's task to the batch. `Err` is an immediate reply, which need not be an error.
 #[inline]
-fn route(cx: &mut Context<'_>, action: Action, protocol: Protocol) -> Result<Continuation, Response> {
+fn route(
+    cx: &mut Context<'_>,
+    action: Action,
+    protocol: Protocol,
+    trace: &Trace,
+) -> Result<Continuation, Response> {
     let (mode, db) = (cx.session.mode(), cx.database.current());
     let (continuation, mut task) = match action {
         Action::Respond(response) => return Err(response),
@@ -78,8 +83,19 @@ fn route(cx: &mut Context<'_>, action: Action, protocol: Protocol) -> Result<Con
     if let Some(error) = admission_error(cx, &task) {
         return Err(on_not_admitted(cx, continuation, error));
     }
+    if cx.follows_sentinels() && protocol == Protocol::Resp && !is_administration(trace) {
+        task.pin();
+    }
     add_task(cx, task, &continuation);
     Ok(continuation)
+}
+
+/// Operators and libraries send these to replicas too.
+fn is_administration(trace: &Trace) -> bool {
+    matches!(
+        trace.command_name(),
+        Some("ACL" | "CONFIG" | "FUNCTION" | "RAFT" | "SCRIPT")
+    )
 }
 
 #[inline]

@@ -58,6 +58,7 @@ pub(super) fn block_task(cx: &Context<'_>, command: Arc<dyn Blocking>) -> Task {
             .as_ref()
             .map(|wait| Arc::clone(&wait.recheck) as Arc<dyn Permit>),
         link: None,
+        is_pinned: false,
     }
 }
 

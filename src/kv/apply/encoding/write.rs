@@ -118,6 +118,7 @@ pub(in crate::kv) fn write(reader: &mut Reader) -> Result<Write, Malformed> {
         allocation_limit,
         execution,
         note: None,
+        is_pinned: false,
     })
 }
 

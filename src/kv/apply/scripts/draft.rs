@@ -60,6 +60,8 @@ pub(crate) struct Draft<'a> {
     writes: Commands,
     /// See [`Effects::has_pop`].
     has_pop: bool,
+    /// Whether it has recorded a write that does more than cache a script.
+    changes_data: bool,
     lookups: Lookups,
     initial_bytes: u64,
     initial_sum: u64,
@@ -97,6 +99,7 @@ impl<'a> Draft<'a> {
             reads: Budget::for_reads(limit),
             writes: Commands::default(),
             has_pop: false,
+            changes_data: false,
             lookups: Lookups::default(),
             reply_bytes: 0,
             processed_bytes: 0,
@@ -233,6 +236,7 @@ impl<'a> Draft<'a> {
             self.store.merge_changes(changes);
             let events =
                 self.store.changes().len().saturating_sub(changes) + self.store.messages().len() - messages;
+            self.changes_data |= !write.is::<AddScript>();
             self.record(write, keys, events)?;
         }
         Ok(reply)
@@ -310,6 +314,7 @@ impl<'a> Draft<'a> {
     /// Fails if the effects or the reply exceed a limit.
     pub(crate) fn finish(mut self, reply: Reply) -> Result<Evaluation, Error> {
         let mut is_read = self.rewind_if_unchanged() && self.request.dedup.is_none();
+        let is_pinned = self.request.is_pinned && self.changes_data && self.writes.len() > 0;
         let memory_bytes = reply.memory_bytes();
         if is_read && memory_bytes <= UNCHECKED_MAX_BYTES {
             return Ok(Evaluation::Read(reply));
@@ -345,7 +350,10 @@ impl<'a> Draft<'a> {
         self.store.serve_waiters(&self.request.mutation);
         Ok(match is_read {
             true => Evaluation::Read(reply),
-            false => Evaluation::Entry(self.request.with_effects(effects)),
+            false => Evaluation::Entry(Write {
+                is_pinned,
+                ..self.request.with_effects(effects)
+            }),
         })
     }
 }
@@ -373,6 +381,7 @@ impl Write {
             allocation_limit: None,
             execution: None,
             note: self.note.clone(),
+            is_pinned: false,
         }
     }
 }

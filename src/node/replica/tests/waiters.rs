@@ -446,6 +446,7 @@ fn a_waiter_on_the_leader_takes_nothing_behind_an_unapplied_revocation() {
         let (mut world, (answers, inbox)) = (start_at(level), mpsc::unbounded_channel());
         let command = BlockedCommand {
             link: None,
+            is_pinned: false,
             db: DbIndex::ZERO,
             op: Mutation::parse("BLPOP q 0").blocking().unwrap(),
             permit: Some(Arc::new(WithoutUsers)),
@@ -557,5 +558,27 @@ fn an_undone_offer_passes_to_a_waiter_that_came_after_the_disks_were_full() {
         world.burst(1, "LMOVE jobs q LEFT LEFT");
         world.pass(300);
         assert_eq!(second.text(), "q a", "{level}");
+    }
+}
+
+#[test]
+fn a_leader_that_paces_writes_takes_acceptances_and_timeouts_at_once() {
+    for node in [1, 2] {
+        let mut world = start_at(6);
+        let overwrite = format!("SET k {}", "y".repeat(1000));
+        world.burst(1, &format!("RPUSH source x; {overwrite}"));
+        let mut served = world.block(node, "BLPOP q 0");
+        let mut idle = world.block(node, "BLPOP absent 0.1");
+        world.nodes.get_mut(&1).unwrap().1.holds_snapshots = true;
+        let _snapshot = world.ask(1, Operation::Snapshot);
+        world.machine(1).hold_memory(450_000, 400_000);
+        world.pass(20);
+        world.burst(1, &format!("LMOVE source q LEFT LEFT; {overwrite}"));
+        world.pass(20);
+        assert!(world.machine(1).cx.pauses_writes());
+        assert_eq!(served.text(), "q x", "node {node}");
+        world.pass(110);
+        assert!(world.machine(1).cx.pauses_writes());
+        assert_eq!(idle.text(), "", "node {node}");
     }
 }

@@ -46,6 +46,7 @@ use crate::node::api::{Answer, Answers, Outcome, ReadMode, Task};
 use crate::node::context::Local;
 use crate::node::feeds::Feeds;
 use crate::node::links::link_closed;
+use crate::node::requests::errors::not_master;
 use crate::raft::{NodeId, Ticks};
 use acceptances::{Acceptances, unconfirmed_acceptance};
 use held::Held;
@@ -276,6 +277,14 @@ impl Blocked {
     pub fn on_link_closed(&mut self, serial: u64) {
         if let Some(&id) = self.by_link.get(&serial) {
             self.interrupt(id, link_closed());
+        }
+    }
+
+    /// Ends the pinned waits, because another node leads.
+    fn fail_pinned(&mut self) {
+        let pinned = self.waiters.iter().filter(|(_, waiter)| waiter.command.is_pinned);
+        for id in Vec::from_iter(pinned.map(|(id, _)| *id)) {
+            self.interrupt(id, not_master());
         }
     }
 
@@ -541,7 +550,7 @@ impl Blocked {
         let attempt = op.attempt((!tries_all).then_some(&key));
         self.queues.claim(store, id, &waiter.command, key);
         let db = waiter.command.db;
-        let task = match attempt {
+        let mut task = match attempt {
             Statement::Write(pop) => Write::new(pop, None)
                 .in_database(db)
                 .with_note(waiter.command.note())
@@ -552,6 +561,9 @@ impl Blocked {
             }
             Statement::Read(read) => Task::Read(read, db, User::ANONYMOUS, ReadMode::Quorum),
         };
+        if waiter.command.is_pinned {
+            task.pin();
+        }
         self.outgoing.push((id, task));
     }
 

@@ -164,6 +164,9 @@ impl Blocked {
         let own = &mut self.registrations;
         if std::mem::replace(&mut own.leader, leader) != leader {
             own.withdrawn.extend(std::mem::take(&mut own.awaited).into_keys());
+            if leader.is_some_and(|(_, id)| id.0 != own.own.node) {
+                self.fail_pinned();
+            }
             self.reconcile_soon();
         }
     }

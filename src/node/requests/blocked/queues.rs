@@ -19,6 +19,8 @@ pub struct Command {
     pub op: Arc<dyn Blocking>,
     pub permit: Option<Arc<dyn Permit>>,
     pub link: Option<Arc<LinkedWait>>,
+    /// Whether it may take an element only while this node leads.
+    pub is_pinned: bool,
 }
 
 impl Command {

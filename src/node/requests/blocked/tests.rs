@@ -83,6 +83,7 @@ impl Node {
             self.clients,
             Command {
                 link: None,
+                is_pinned: false,
                 db: self.db,
                 op: command,
                 permit: None,

@@ -82,6 +82,7 @@ mod tests {
             offset,
             position: 0,
             kind: super::super::WriteKind::Logged,
+            is_pinned: false,
         });
         streams.is_open(stream)
     }

@@ -5,7 +5,8 @@
 //!            71 │ sender │ stream                                 close
 //!            73 │ the fields of 70                                append, unless it changes nothing
 //!            74 │ the fields of 70                                the same, with nothing in flight before it
-//!            75 │ time │ 70, 73 or 74                             the same, unless the leader's clock is past that
+//!            76 │ 70, 73 or 74                                    the same, unless its scripts change data
+//!            75 │ time │ 70, 73, 74 or 76                         the same, unless the leader's clock is past that
 //! response   70 │ index │ reply                                   applied
 //!            71 │ index                                           closed
 //!            72                                                   returned
@@ -28,6 +29,7 @@ const SKIPPABLE: u8 = 73;
 const LONE_SCRIPT: u8 = 74;
 /// From feature level 8.
 const EXPIRING: u8 = 75;
+const PINNED: u8 = 76;
 
 /// Fits the header and a small write.
 const USUAL_BYTES: usize = 256;
@@ -48,6 +50,8 @@ pub struct Header {
     /// The number of earlier writes of the sender. It stays the same when the write is sent again.
     pub position: u64,
     pub kind: WriteKind,
+    /// See [`Write::pin`].
+    pub is_pinned: bool,
 }
 
 /// What the leader may assume about a write.
@@ -104,6 +108,7 @@ impl Header {
         if let Some(time) = expires_at {
             put(&mut out, EXPIRING, &[time.0]);
         }
+        out.extend(self.is_pinned.then_some(PINNED));
         put(&mut out, kind, &[sender, number, self.offset, self.position]);
         write.encode(&mut out);
         out.into()
@@ -117,6 +122,8 @@ impl StreamRequest {
             EXPIRING => (Some(Ticks(bytes.try_get_u64().ok()?)), bytes.try_get_u8().ok()?),
             kind => (None, kind),
         };
+        let is_pinned = kind == PINNED;
+        let kind = if is_pinned { bytes.try_get_u8().ok()? } else { kind };
         let mut number = || bytes.try_get_u64().ok();
         let stream = StreamId {
             sender: number()?,
@@ -130,6 +137,7 @@ impl StreamRequest {
                         stream,
                         offset,
                         position,
+                        is_pinned,
                         kind: match kind {
                             SKIPPABLE => WriteKind::Skippable,
                             LONE_SCRIPT => WriteKind::LoneScript,
@@ -205,6 +213,7 @@ mod tests {
             number: 2,
         };
         let header = Header {
+            is_pinned: true,
             stream,
             offset: 3,
             position: 4,

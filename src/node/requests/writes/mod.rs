@@ -23,6 +23,9 @@
 //! A node numbers its clients' writes by arrival, and they take effect in the order of these *positions* or not at
 //! all. The sender and the position in an entry do not affect the state. A leader remembers 4,096 senders.
 //!
+//! Two kinds of write change data only on their own node, while it leads, because their clients resend them to the
+//! next leader: those of a proxy's link, and those that are *pinned* in Sentinel mode.
+//!
 //! A node uses streams from its start, before it has replayed its log. It stops only if the cluster turns out not to
 //! support them, and then sends the parked writes in order without one.
 

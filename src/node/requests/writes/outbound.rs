@@ -8,11 +8,12 @@ use bytes::Bytes;
 use super::expiry::expires_at;
 use super::message::{Header, StreamId, StreamResponse, WriteKind};
 use super::returns::{Abandoned, Returns};
-use crate::kv::{Code, Reply, Write};
+use crate::kv::{Code, FeatureLevel, Reply, Write};
 use crate::node::api::{Answers, Stamp};
 use crate::node::cluster::{Forward, check_size, lower_for};
 use crate::node::context::{Context, Host, Local};
-use crate::node::requests::errors::{covered_by_snapshot, never_sent, unconfirmed, unknown};
+use crate::node::links::link_closed;
+use crate::node::requests::errors::{covered_by_snapshot, never_sent, not_master, unconfirmed, unknown};
 use crate::node::requests::router::RETRY_MS;
 use crate::raft::{EntryId, Index, NodeId, Term, Ticks};
 
@@ -27,10 +28,32 @@ pub struct Pending {
     pub write: Arc<Write>,
     pub kind: WriteKind,
     pub local: Local,
+    /// The term in which it arrived.
+    pub term: Term,
     /// Whether it was in an earlier stream.
     pub is_retry: bool,
     /// Whether its client has given up during an absence of this node, so that it must not be sent again.
     pub is_abandoned: bool,
+}
+
+impl Pending {
+    /// The error for a write that may change data only on this node, and no longer can.
+    #[inline]
+    pub(super) fn pinning_error(&self, cx: &Context) -> Option<Reply> {
+        if !self.write.is_pinned() {
+            return (!cx.raft.is_leader() && cx.is_unlinked(&self.write)).then(link_closed);
+        }
+        let mutation = self.write.mutation();
+        let may_go_on = match cx.raft.is_leader() {
+            // The client may have resent it to the leader of a term in between.
+            true => cx.raft.term().0 <= self.term.0 + 1,
+            // A replica runs scripts that only read, and the leader finds out whether this is one.
+            false => {
+                mutation.has_script() && !mutation.is_oversized() && cx.store.level() >= FeatureLevel::V8
+            }
+        };
+        (!may_go_on).then(not_master)
+    }
 }
 
 impl AsRef<Write> for Pending {
@@ -176,6 +199,7 @@ impl Outbound {
             offset: self.next_offset,
             position: pending.position,
             kind: pending.kind,
+            is_pinned: pending.write.is_pinned(),
         };
         let expiry = expires_at(
             cx,

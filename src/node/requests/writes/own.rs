@@ -13,7 +13,6 @@ use crate::kv::{Code, FeatureLevel, OriginTag, Reply, Write};
 use crate::node::api::{Answers, Stage, Stages, abandoned_write};
 use crate::node::cluster::is_held_below;
 use crate::node::context::{Context, Host, Local};
-use crate::node::links::link_closed;
 use crate::node::requests::errors::{never_sent, removed, too_many_parked};
 use crate::node::requests::pending::PendingWrites;
 use crate::node::requests::read_queue::WriteProgress;
@@ -181,6 +180,7 @@ impl OwnWrites {
             write,
             kind,
             local,
+            term: cx.raft.term(),
             is_retry: false,
             is_abandoned: false,
         };
@@ -260,6 +260,10 @@ impl OwnWrites {
     /// Adds the oldest unsent write to the open stream, or else parks it.
     #[inline]
     fn send<C>(&mut self, cx: &mut Context, pending: Pending, host: &mut impl Host) -> Option<Proposal<C>> {
+        if let Some(error) = pending.pinning_error(cx) {
+            pending.local.reply(error);
+            return None;
+        }
         let attempt = cx.next_sequence();
         let is_sent = match &mut self.stream {
             Some(stream) if cx.raft.is_leader() => {
@@ -273,7 +277,6 @@ impl OwnWrites {
                 stream.push(cx, attempt, pending);
                 return Some(proposal);
             }
-            _ if cx.is_unlinked(&pending.write) => Err(link_closed()),
             Some(stream) => stream.forward(cx, attempt, &pending, host),
             None => Ok(false),
         };

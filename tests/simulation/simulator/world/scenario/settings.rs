@@ -5,6 +5,7 @@
 //! | `with nodes COUNT` | The cluster has this many voters instead of three. |
 //! | `with level LEVEL` | Sets `cluster.max_feature_level`. |
 //! | `with read_mode lease` | Sets `raft.read_mode`. |
+//! | `with redis_mode sentinel` | Sets `redis.mode`. |
 //! | `with max_memory BYTES`, `with snapshot_log_bytes BYTES` | Sets that limit. |
 //! | `with request_timeout TIME` | Sets that limit, which slow disks then do not extend. |
 //! | `with buffers tiny` | Messages, windows and batches hold only a few entries. |
@@ -35,6 +36,7 @@ impl Settings {
             ("nodes", _) => self.nodes = number(value)?,
             ("level", _) => setup.max_feature_level = Some(number(value)?),
             ("read_mode", "lease") => (setup.leases, setup.read_mode) = (Leases::All, ReadMode::Lease),
+            ("redis_mode", "sentinel") => setup.is_sentinel = true,
             ("request_timeout", _) => {
                 (setup.request_timeout_ms, setup.disk_wait_ms) = (micros(value)? / 1000, 0)
             }

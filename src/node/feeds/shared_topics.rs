@@ -1,0 +1,258 @@
+//! The leader's copy of the other members' subscriptions, for the reply to `PUBLISH` in a script.
+//!
+//! A member sends all its topics to each new leader, and then those that change. A *page* is a series of rows, each
+//! with the topic's present number of subscribers. Numbers are big-endian.
+//!
+//! ```text
+//! channel   0 │ subscribers (4) │ hash of its kind and name (8)
+//! pattern   1 │ subscribers (4) │ length (4) │ name
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::task::{Poll, ready};
+
+use bytes::{Buf, BufMut, Bytes};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::patterns::{Pattern, Patterns, Search};
+use super::topics::{TopicKind, Topics, lookup_steps};
+use crate::base::glob::Steps;
+use crate::raft::NodeId;
+
+const CHANNEL: u8 = 0;
+const PATTERN: u8 = 1;
+
+/// The memory of a row in a table, without any name.
+const ROW_BYTES: usize = 32;
+
+/// A page ends once its topics have this size.
+const PAGE_BYTES: usize = 32 << 10;
+
+/// With more unsent changes than this, a member starts again.
+const UNSENT_MAX_BYTES: usize = 1 << 20;
+
+/// What the leader keeps for one member. It does not count the subscribers of further topics.
+const COPY_MAX_BYTES: usize = 8 << 20;
+
+/// What a member has yet to send.
+#[derive(Debug, Default)]
+pub(super) struct Unsent {
+    /// Whether the leader has a copy that the next page continues.
+    is_started: bool,
+    /// The kinds that are not sent completely, and the last name of the first one.
+    kinds: &'static [TopicKind],
+    last: Option<Bytes>,
+    changed: BTreeSet<(TopicKind, Bytes)>,
+    changed_bytes: usize,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Page {
+    /// Whether it replaces the copy.
+    pub(crate) is_first: bool,
+    pub(crate) rows: Bytes,
+}
+
+impl Unsent {
+    pub(super) fn on_changed(&mut self, kind: TopicKind, name: &[u8]) {
+        if self.is_started && self.changed.insert((kind, Bytes::copy_from_slice(name))) {
+            self.changed_bytes += ROW_BYTES + name.len();
+        }
+        if self.changed_bytes > UNSENT_MAX_BYTES {
+            *self = Unsent::default();
+        }
+    }
+
+    pub(super) fn next_page(&mut self, topics: &Topics) -> Option<Page> {
+        let is_first = !std::mem::replace(&mut self.is_started, true);
+        if is_first {
+            self.kinds = &[TopicKind::Pattern, TopicKind::Channel, TopicKind::Shard];
+        }
+        let (mut rows, mut bytes) = (Vec::new(), 0);
+        while bytes < PAGE_BYTES
+            && let Some((kind, name)) = self.next_topic(topics)
+        {
+            bytes += ROW_BYTES + name.len();
+            rows.put_u8(if kind == TopicKind::Pattern {
+                PATTERN
+            } else {
+                CHANNEL
+            });
+            rows.put_u32(topics.subscribers(kind, &name) as u32);
+            if kind == TopicKind::Pattern {
+                rows.put_u32(name.len() as u32);
+                rows.put_slice(&name);
+            } else {
+                rows.put_u64(hash(&name, kind == TopicKind::Shard));
+            }
+        }
+        (is_first || !rows.is_empty()).then(|| Page {
+            is_first,
+            rows: rows.into(),
+        })
+    }
+
+    fn next_topic(&mut self, topics: &Topics) -> Option<(TopicKind, Bytes)> {
+        while let [kind, rest @ ..] = self.kinds {
+            self.last = topics.name_after(*kind, self.last.as_deref());
+            match &self.last {
+                Some(name) => return Some((*kind, name.clone())),
+                None => self.kinds = rest,
+            }
+        }
+        self.changed
+            .pop_first()
+            .inspect(|(_, name)| self.changed_bytes -= ROW_BYTES + name.len())
+    }
+}
+
+/// Whose subscribers a script counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Audience {
+    Own,
+    /// The member whose writes have this sender. Below feature level 8 it shares nothing, and this is like `Own`.
+    Sender(u64),
+    /// All members that are running.
+    All,
+}
+
+/// By member.
+#[derive(Debug, Default)]
+pub(in crate::node) struct Copies(BTreeMap<NodeId, MemberTopics>);
+
+#[derive(Debug, Default)]
+struct MemberTopics {
+    sender: u64,
+    /// The number of the last page.
+    number: u64,
+    is_silent: bool,
+    channels: BTreeMap<u64, u32>,
+    patterns: BTreeMap<Bytes, (Arc<Pattern>, u32)>,
+    index: Patterns,
+    bytes: usize,
+}
+
+/// The progress of [`Copies::count`].
+#[derive(Debug, Default)]
+pub(super) struct RemoteCount {
+    member: u64,
+    search: Option<Search>,
+    /// `None` unless the audience has a copy.
+    found: Option<usize>,
+}
+
+impl Copies {
+    pub(super) fn bytes(&self) -> usize {
+        self.0.values().map(|copy| copy.bytes).sum()
+    }
+
+    /// Returns `None` if the member must start again. A process numbers its pages consecutively.
+    pub(in crate::node) fn on_page(
+        &mut self,
+        from: NodeId,
+        sender: u64,
+        number: u64,
+        page: Page,
+    ) -> Option<()> {
+        let copy = self.0.entry(from).or_default();
+        let last = (copy.sender == sender).then_some(copy.number);
+        if last >= Some(number) {
+            // It is a duplicate, or its sender has given it up.
+            return Some(());
+        } else if page.is_first {
+            *copy = MemberTopics {
+                sender,
+                ..MemberTopics::default()
+            };
+        } else if last? + 1 != number {
+            return None;
+        }
+        copy.number = number;
+        copy.read(page.rows)
+    }
+
+    /// `is_silent` returns `None` for a member whose copy is no longer needed.
+    pub(in crate::node) fn review(&mut self, is_silent: impl Fn(NodeId) -> Option<bool>) {
+        self.0
+            .retain(|id, copy| is_silent(*id).inspect(|is| copy.is_silent = *is).is_some());
+    }
+
+    pub(super) fn count(
+        &self,
+        audience: Audience,
+        (channel, is_sharded): (&[u8], bool),
+        count: &mut RemoteCount,
+        steps: &mut Steps,
+    ) -> Poll<Option<usize>> {
+        for (id, copy) in self.0.range(NodeId(count.member)..) {
+            if audience != Audience::Sender(copy.sender) && (audience != Audience::All || copy.is_silent) {
+                continue;
+            }
+            if id.0 != count.member {
+                (count.member, count.search) = (id.0, None);
+            }
+            let (search, found) = (
+                count.search.get_or_insert_with(|| Search::new(channel)),
+                count.found.get_or_insert(0),
+            );
+            while !is_sharded && let Some(name) = ready!(copy.index.next(channel, search, steps)) {
+                steps.spend(lookup_steps(name));
+                *found += copy
+                    .patterns
+                    .get(name)
+                    .map_or(0, |(_, subscribers)| *subscribers as usize);
+            }
+            *found += copy
+                .channels
+                .get(&hash(channel, is_sharded))
+                .map_or(0, |subscribers| *subscribers as usize);
+        }
+        Poll::Ready(count.found)
+    }
+}
+
+impl MemberTopics {
+    fn read(&mut self, mut rows: Bytes) -> Option<()> {
+        while let Ok(kind) = rows.try_get_u8() {
+            let subscribers = rows.try_get_u32().ok()?;
+            match kind {
+                CHANNEL => self.set_channel(rows.try_get_u64().ok()?, subscribers),
+                PATTERN => {
+                    let len = rows.try_get_u32().ok()? as usize;
+                    self.set_pattern(rows.get(..len)?, subscribers);
+                    rows.advance(len);
+                }
+                _ => return None,
+            }
+        }
+        Some(())
+    }
+
+    fn set_channel(&mut self, hash: u64, subscribers: u32) {
+        if self.channels.remove(&hash).is_some() {
+            self.bytes -= ROW_BYTES;
+        }
+        if subscribers > 0 && self.bytes < COPY_MAX_BYTES {
+            self.channels.insert(hash, subscribers);
+            self.bytes += ROW_BYTES;
+        }
+    }
+
+    fn set_pattern(&mut self, name: &[u8], subscribers: u32) {
+        if let Some((old, _)) = self.patterns.remove(name) {
+            self.index.remove(name, &old);
+            self.bytes -= name.len() + old.memory_bytes();
+        }
+        if subscribers > 0 && self.bytes < COPY_MAX_BYTES {
+            let name = Bytes::copy_from_slice(name);
+            let pattern = self.index.insert(&name, Arc::new(Pattern::new(&name)));
+            self.bytes += name.len() + pattern.memory_bytes();
+            self.patterns.insert(name, (pattern, subscribers));
+        }
+    }
+}
+
+fn hash(channel: &[u8], is_sharded: bool) -> u64 {
+    xxh3_64_with_seed(channel, is_sharded.into())
+}
