@@ -47,7 +47,8 @@ jobs:
           path: ~/.cache/raftline-ci
           key: >-
             tools-${{ env.MODE }}-${{ hashFiles('.github/workflows/ci.yml', '.ci/install', '.ci/packaging',
-            '.ci/release-checks', 'tests/compat/install.sh', 'tests/*/requirements.txt', 'tests/*/package.json') }}
+            '.ci/release-checks', 'tests/compat/install.sh', 'tests/*/requirements.txt', 'tests/*/package.json',
+            'tests/compat/go/go.*', 'tests/compat/java/pom.xml') }}
       # The compiled dependencies. A cache cannot change once it is saved, and `full` builds more.
       - uses: Swatinem/rust-cache@v2
         with:

@@ -1,8 +1,11 @@
 //! Runs unmodified Redis libraries and programs against a cluster.
 #![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing)]
 
+mod applications;
 mod caching;
 mod disk_pause;
+mod faults;
+mod fleet;
 mod matrix;
 mod peers;
 mod shards;

@@ -17,14 +17,13 @@
 //! reply that it does not list. The same programs run against Redis. `--nocapture` shows the recovery times.
 
 use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
 use std::process::{Command, Stdio};
-use std::sync::mpsc::{self, Receiver};
-use std::time::{Duration, Instant};
-use std::{env, fs, thread};
+use std::time::Instant;
+use std::{env, fs};
 
-use crate::upgraded;
+use crate::faults::{Fault, cluster_in, keep_loading, lose_quorum};
+use crate::fleet::{Fleet, PAUSE, SERVICE, print_times};
 use support::client::Client;
 use support::cluster::{Cluster, Host};
 use support::process::KillOnDrop;
@@ -34,15 +33,17 @@ use support::wait::{SOON, let_pass, wait_for, wait_until};
 use tempfile::TempDir;
 
 const ACTIVITIES: [&str; 3] = ["request", "message", "pop"];
-const PAUSE: Duration = Duration::from_millis(100);
 /// Part of the error of a server that is starting. Libraries reword its code.
 const LOADING: &str = "is loading";
-/// The name of the test clusters, and so their Sentinel service name.
-const SERVICE: &str = "test";
+/// A new connection without a library name gets `CLUSTERDOWN` before the node closes it. A write in flight is unknown.
+const NO_LEADER: [&str; 3] = ["CLUSTERDOWN", "ClusterDown", "UNKNOWNRESULT"];
+/// It asks no other sentinel after one has named no master. A close would move it on, but for good, so it would not
+/// survive a lost quorum. Its recipe in the manual handles both.
+const STAYS_WITH_ISOLATED_SENTINEL: &str = "predis/sentinel";
 
 /// Each library, its program, and the mode in which it finds another node. All run in the mode `single` too, with
 /// one address.
-const LIBRARIES: [(&str, &str, &str); 8] = [
+const LIBRARIES: [(&str, &str, &str); 9] = [
     ("redis-py", "matrix.py", "sentinel"),
     ("glide", "matrix.py", "cluster"),
     ("ioredis", "matrix.cjs", "sentinel"),
@@ -50,6 +51,7 @@ const LIBRARIES: [(&str, &str, &str); 8] = [
     ("redis-rs", "matrix.rs", "cluster"),
     ("redis-rb", "matrix.rb", "sentinel"),
     ("phpredis", "matrix.php", "sentinel"),
+    ("predis", "matrix_predis.php", "sentinel"),
     ("redigo", "matrix.go", "sentinel"),
 ];
 
@@ -78,44 +80,37 @@ impl Programs {
         }
     }
 
-    /// Starts every client with the addresses for its mode.
+    /// Starts every client with the addresses for its mode, unless there are none.
     fn start(&self, addresses: impl Fn(&str) -> Vec<SocketAddr>) -> Matrix {
-        let (sender, lines) = mpsc::channel();
-        let mut processes = Vec::new();
+        let mut fleet = Fleet::new();
         for (library, program, failover) in LIBRARIES {
             let parts = match program {
-                "matrix.php" => ACTIVITIES.map(Some).to_vec(),
+                "matrix.php" | "matrix_predis.php" => ACTIVITIES.map(Some).to_vec(),
                 _ => vec![None],
             };
             for (mode, activity) in parts.iter().flat_map(|part| [("single", part), (failover, part)]) {
-                let client = format!("{library}/{mode}");
-                let nodes: Vec<String> = addresses(mode).iter().map(ToString::to_string).collect();
-                let mut command = self.command(program);
-                command.args([library, mode, client.as_str()]).args(activity);
-                command.env("NODES", nodes.join(",")).env("SERVICE", SERVICE);
-                let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
-                let output = BufReader::new(child.stdout.take().unwrap());
-                processes.push((client.clone(), KillOnDrop(child)));
-                let sender = sender.clone();
-                thread::spawn(move || {
-                    let mut lines = output.lines().map_while(Result::ok);
-                    lines.try_for_each(|line| sender.send((client.clone(), line, Instant::now())))
-                });
+                let (client, nodes) = (format!("{library}/{mode}"), addresses(mode));
+                if !nodes.is_empty() {
+                    let mut command = self.command(program);
+                    command.args([library, mode, client.as_str()]).args(activity);
+                    fleet.spawn(&client, &mut command, &nodes);
+                }
             }
         }
-        Matrix {
-            processes,
-            lines,
-            round: 0,
-        }
+        Matrix { fleet, round: 0 }
+    }
+
+    fn start_sentinel_clients(&self, cluster: &Cluster) -> Matrix {
+        self.start(|mode| match mode {
+            "sentinel" => cluster.addresses(),
+            _ => Vec::new(),
+        })
     }
 }
 
 /// The running clients, each named `LIBRARY/MODE`, which is also the key of its queue.
 struct Matrix {
-    processes: Vec<(String, KillOnDrop)>,
-    /// The client, the line that it printed, and when.
-    lines: Receiver<(String, String, Instant)>,
+    fleet: Fleet,
     round: u64,
 }
 
@@ -126,7 +121,7 @@ impl Matrix {
         self.round += 1;
         let round = self.round.to_string();
         let mut pending = BTreeMap::new();
-        for (client, _) in &self.processes {
+        for client in self.fleet.names() {
             pending.extend(ACTIVITIES.map(|activity| ((client.clone(), activity.to_owned()), String::new())));
         }
         let mut received = BTreeMap::new();
@@ -137,7 +132,7 @@ impl Matrix {
             requests.extend(queues.map(|(client, _)| format!("RPUSH {client} {round}")));
             servers.iter().for_each(|server| send(*server, &requests));
             let_pass(PAUSE);
-            for (client, line, time) in self.lines.try_iter() {
+            for (client, line, time) in self.fleet.lines() {
                 let [activity, outcome, detail] = line.splitn(3, ' ').collect::<Vec<_>>()[..] else {
                     panic!("{client} printed {line:?}");
                 };
@@ -150,14 +145,14 @@ impl Matrix {
                     *last = line;
                 }
             }
-            for (client, process) in &mut self.processes {
-                assert_eq!(process.0.try_wait().unwrap(), None, "{client} exited");
-            }
-            pending.is_empty().then_some(()).ok_or_else(|| pending.clone())
+            pending
+                .is_empty()
+                .then_some(())
+                .ok_or_else(|| (pending.clone(), rejected.clone()))
         });
         assert!(rejected.is_empty(), "error replies: {rejected:#?}");
         // The next fault should find the pops blocked.
-        let empty = self.processes.iter().map(|(client, _)| format!("DEL {client}"));
+        let empty = self.fleet.names().map(|client| format!("DEL {client}"));
         let empty: Vec<String> = empty.collect();
         servers.iter().for_each(|server| send(*server, &empty));
         let_pass(2 * PAUSE);
@@ -166,15 +161,8 @@ impl Matrix {
 
     /// Like [`round`](Self::round), and prints the seconds from `start` until each activity had recovered.
     fn recover(&mut self, fault: &str, start: Instant, servers: &[SocketAddr], tolerated: &[&str]) {
-        let mut rows: BTreeMap<String, String> = BTreeMap::new();
-        for ((client, activity), time) in self.round(servers, tolerated) {
-            let seconds = time.duration_since(start).as_secs_f64();
-            let cell = format!("  {activity} {seconds:4.1}");
-            rows.entry(client).or_default().push_str(&cell);
-        }
-        for (client, cells) in rows {
-            println!("{fault}: {client:20}{cells}");
-        }
+        let times = self.round(servers, tolerated).into_iter();
+        print_times(fault, times.map(|(key, time)| (key, time - start)));
     }
 }
 
@@ -186,27 +174,24 @@ fn send(server: SocketAddr, requests: &[String]) {
     });
 }
 
-/// Starts a cluster and the clients. Node 1 leads and is the first address of the clients that fail over, which is
-/// their worst case. The others connect to node 2.
-fn start() -> Option<(Cluster, Matrix)> {
+/// Starts a cluster with this `redis.mode`, and the clients that it serves. Those with one address connect to node 2.
+fn start(redis_mode: &str) -> Option<(Cluster, Matrix)> {
     let programs = Programs::find()?;
-    let cluster = upgraded(Cluster::builder(3).proxied().alone().start());
-    cluster.make_leader(1);
-    let mut matrix = programs.start(|mode| match mode {
-        "single" => vec![cluster.client_address(2)],
-        _ => cluster.addresses(),
-    });
+    let cluster = cluster_in(redis_mode);
+    let mut matrix = match redis_mode {
+        "sentinel" => programs.start_sentinel_clients(&cluster),
+        _ => programs.start(|mode| match mode {
+            "single" => vec![cluster.client_address(2)],
+            _ => cluster.addresses(),
+        }),
+    };
     matrix.round(&[cluster.client_address(3)], &[]);
     cluster.make_leader(1);
     Some((cluster, matrix))
 }
 
-#[test]
-#[ignore = "slow"]
-fn clients_survive_a_rolling_restart() {
-    let Some((mut cluster, mut matrix)) = start() else {
-        return;
-    };
+fn rolling_restart(redis_mode: &str) -> Option<()> {
+    let (mut cluster, mut matrix) = start(redis_mode)?;
     for id in [3, 2, 1] {
         let start = Instant::now();
         assert!(cluster.terminate(id).0.success());
@@ -215,29 +200,105 @@ fn clients_survive_a_rolling_restart() {
         matrix.recover(&format!("node {id} restarted"), start, &[server], &[LOADING]);
         cluster.caught_up(id);
     }
+    Some(())
 }
 
-#[test]
-fn clients_survive_a_killed_leader() {
-    let Some((mut cluster, mut matrix)) = start() else {
-        return;
-    };
+fn transfers(redis_mode: &str) -> Option<()> {
+    let (cluster, mut matrix) = start(redis_mode)?;
+    // Each node loses the lead once, so a library that drops a sentinel each time is left with none.
+    for id in [2, 3, 1, 2] {
+        let start = Instant::now();
+        cluster.make_leader(id);
+        matrix.recover(
+            &format!("transfer to {id}"),
+            start,
+            &[cluster.client_address(id)],
+            &[],
+        );
+    }
+    Some(())
+}
+
+fn killed_leader(redis_mode: &str) -> Option<()> {
+    let (mut cluster, mut matrix) = start(redis_mode)?;
     let start = Instant::now();
     cluster.kill_9(1);
     matrix.recover("leader killed", start, &[cluster.client_address(3)], &[]);
+    Some(())
 }
 
-#[test]
-#[ignore = "slow"]
-fn clients_survive_an_isolated_leader() {
-    let Some((cluster, mut matrix)) = start() else {
-        return;
-    };
+fn isolated_leader(redis_mode: &str) -> Option<()> {
+    let (cluster, mut matrix) = start(redis_mode)?;
+    matrix.fleet.remove(STAYS_WITH_ISOLATED_SENTINEL);
     let start = Instant::now();
     cluster.proxy().set_cut(1, [2, 3], true);
-    // A new connection without a library name gets CLUSTERDOWN before the node closes it. A write in flight is unknown.
-    let tolerated = ["CLUSTERDOWN", "ClusterDown", "UNKNOWNRESULT"];
-    matrix.recover("leader isolated", start, &[cluster.client_address(3)], &tolerated);
+    matrix.recover("leader isolated", start, &[cluster.client_address(3)], &NO_LEADER);
+    Some(())
+}
+
+fn lost_quorum(redis_mode: &str) -> Option<()> {
+    let (programs, cluster) = (Programs::find()?, cluster_in(redis_mode));
+    let (mut matrix, servers) = (
+        programs.start_sentinel_clients(&cluster),
+        [cluster.client_address(3)],
+    );
+    matrix.round(&servers, &[]);
+    lose_quorum(&cluster);
+    matrix.recover("quorum restored", Instant::now(), &servers, &NO_LEADER);
+    Some(())
+}
+
+fn isolated_first_sentinel(redis_mode: &str) -> Option<()> {
+    let (programs, mut cluster) = (Programs::find()?, cluster_in(redis_mode));
+    cluster.make_leader(3);
+    Fault::CutOff.inject(&mut cluster, 1);
+    let (start, mut matrix) = (Instant::now(), programs.start_sentinel_clients(&cluster));
+    matrix.fleet.remove(STAYS_WITH_ISOLATED_SENTINEL);
+    matrix.recover(
+        "first sentinel isolated",
+        start,
+        &[cluster.client_address(3)],
+        &[],
+    );
+    Some(())
+}
+
+fn loading_first_sentinel(redis_mode: &str) -> Option<()> {
+    let (programs, mut cluster) = (Programs::find()?, cluster_in(redis_mode));
+    cluster.make_leader(3);
+    let _disk = keep_loading(&mut cluster, 1)?;
+    let (start, mut matrix) = (Instant::now(), programs.start_sentinel_clients(&cluster));
+    matrix.recover("first sentinel loading", start, &[cluster.client_address(3)], &[]);
+    Some(())
+}
+
+/// Runs each scenario with two values of `redis.mode`. An attribute applies to the test of `auto`.
+macro_rules! in_both_modes {
+    ($($(#[$attribute:meta])? $scenario:ident,)*) => {$(
+        mod $scenario {
+            #[test]
+            $(#[$attribute])?
+            fn in_auto_mode() {
+                super::$scenario("auto");
+            }
+
+            #[test]
+            #[ignore = "slow"]
+            fn in_sentinel_mode() {
+                super::$scenario("sentinel");
+            }
+        }
+    )*};
+}
+
+in_both_modes! {
+    killed_leader,
+    #[ignore = "slow"] rolling_restart,
+    #[ignore = "slow"] transfers,
+    #[ignore = "slow"] isolated_leader,
+    #[ignore = "slow"] lost_quorum,
+    #[ignore = "slow"] isolated_first_sentinel,
+    #[ignore = "slow"] loading_first_sentinel,
 }
 
 /// The baseline: a plain Redis with a Sentinel, and a Redis Cluster of one node.
