@@ -10,6 +10,7 @@
 //! | other `console` | Run by bash beside a copy of `examples/*.sh`; in the output shown, `…` matches anything |
 //! | `toml` starting with `[node]` | Parsed as a complete configuration |
 //! | `python`, `js`, `rust`, `ruby`, `php`, `go` | Run by `tests/extended/init/manual.rs`, or checked by `recipes` |
+//! | Any in the guides to Java and Go | Run by `libraries`, and checked by `recipes` |
 //! | `sh`, `text`, `yaml`, other `toml` | Not run here |
 //!
 //! Port 7238 and `/var/lib/raftline` are replaced by the test node's port and data directory. A reply of the form
@@ -24,6 +25,7 @@
 )]
 
 mod generated;
+mod libraries;
 mod links;
 mod page;
 mod programs;
@@ -72,7 +74,7 @@ fn play(blocks: &[Block]) -> usize {
             "toml" if block.lines[0] == "[node]" => {
                 Config::parse(&block.place(), &block.lines.join("\n"), []).unwrap();
             }
-            "python" | "js" | "rust" | "ruby" | "php" | "go" => continue,
+            "python" | "js" | "rust" | "ruby" | "php" | "go" | "java" | "properties" => continue,
             "sh" | "text" | "toml" | "yaml" => continue,
             kind => panic!("{}: unknown kind of code block '{kind}'", block.place()),
         }
