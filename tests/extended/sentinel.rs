@@ -81,6 +81,9 @@ fn a_follower_closes_at_a_write_and_changes_nothing() {
         (&["BLPOP q 0"], &[]),
         (&["BLMOVE absent k LEFT LEFT 0"], &[]),
         (&["FLUSHALL"], &[]),
+        (&["SET k 1", "EVAL return(redis.call('LLEN','q')) 0"], &[]),
+        (&["SET k 1", "SCRIPT LOAD return(1)"], &[]),
+        (&["SET k 1", "MULTI", "GET k", "EXEC"], &[]),
     ] {
         let mut client = library(&cluster, 2);
         client.send_all(requests);
@@ -110,8 +113,9 @@ fn a_follower_serves_reads_lines_administration_tools_and_the_proxy() {
         ("GET n", "3"),
         ("EVAL return(redis.call('GET','n')) 0", "3"),
         ("MULTI", "+OK"),
+        ("SELECT 0", "+QUEUED"),
         ("GET n", "+QUEUED"),
-        ("EXEC", "3"),
+        ("EXEC", "+OK 3"),
         ("XREAD BLOCK 10 STREAMS s $", "*-1"),
         ("CONFIG SET notify-keyspace-events Ex", "+OK"),
         ("ACL SETUSER app on >secret +get", "+OK"),
@@ -120,6 +124,16 @@ fn a_follower_serves_reads_lines_administration_tools_and_the_proxy() {
     ] {
         assert_eq!(client.call(request), reply, "{request}");
     }
+    let mut bench = Command::new(raftline());
+    bench.args([
+        "bench",
+        "--duration",
+        "200ms",
+        "--addr",
+        &cluster.client_address(2).to_string(),
+    ]);
+    let output = bench.output().unwrap();
+    assert!(output.status.success(), "{output:?}");
     assert!(client.call("CLUSTER SLOTS").contains("cluster support disabled"));
 }
 

@@ -11,7 +11,7 @@ use super::record::Outcome;
 use super::requests::Requests;
 use super::socket::{Server, Socket};
 use crate::base::slot::SlotRange;
-use crate::cmd::remote::{ReplyKind, Request, encode_requests, skip_reply};
+use crate::cmd::remote::{Affinity, ReplyKind, Request, encode_requests, skip_reply};
 
 /// The size of one read.
 const READ_BYTES: usize = 64 << 10;
@@ -39,18 +39,20 @@ pub(super) struct Connection {
     input: Vec<u8>,
     /// The number of unconsumed bytes in `input`. The rest is free space, zeroed only once.
     filled: usize,
-    /// The number of outstanding replies to AUTH and READ.
+    /// The number of outstanding replies to AUTH, READ and the handshake.
     setup_replies: usize,
 }
 
 impl Connection {
-    /// Takes a new socket to `server`. AUTH and READ are sent together with the first requests.
+    /// Takes a new socket to `server`. AUTH, READ and the tools' handshake are sent together with the first requests.
     pub(super) fn open(
         server: &Server,
         stream: Socket,
         read_mode: Option<&Request>,
     ) -> anyhow::Result<Connection> {
-        let setup = server.login().into_iter().chain(read_mode);
+        // Without it, a follower in Sentinel mode would take no write.
+        let handshake = Affinity::request();
+        let setup = server.login().into_iter().chain(read_mode).chain([&handshake]);
         stream.tcp().set_nonblocking(true)?;
         Ok(Connection {
             server: server.to_string(),
@@ -128,7 +130,8 @@ impl Connection {
             taken += bytes;
             if self.setup_replies > 0 {
                 self.setup_replies -= 1;
-                if let ReplyKind::Error(text) = kind {
+                // The handshake is last. An older Redis rejects it, and the user may lack the permission.
+                if let (ReplyKind::Error(text), 1..) = (kind, self.setup_replies) {
                     bail!("the server rejected the connection setup: {text}");
                 }
                 continue;

@@ -146,9 +146,10 @@ impl Task {
     #[inline(never)]
     pub(crate) fn pin(&mut self) {
         let only_reads = |write: &Write| match write.mutation() {
-            Mutation::Transaction { steps, .. } => {
-                steps.iter().all(|step| matches!(step, Statement::Read(_)))
-            }
+            Mutation::Transaction { steps, .. } => steps.iter().all(|step| match step {
+                Statement::Read(_) => true,
+                Statement::Write(step) => step.selects().is_some(),
+            }),
             _ => false,
         };
         match self {

@@ -5,6 +5,7 @@
 //! names its successor. That helps only if it takes no further writes: when it stops at once, and in Sentinel mode.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use crate::base::address::split_address;
 use crate::kv::Message;
@@ -17,8 +18,8 @@ const NEW_REPLICA: &str = "+slave";
 const DOWN: &str = "+sdown";
 const UP: &str = "-sdown";
 
-/// The longest time for which a known leader is not named.
-const DRAIN_MAX_MS: u64 = 1000;
+/// The longest time for which a known leader is not named. Clients often allow a sentinel one second.
+const DRAIN_MAX_MS: u64 = 500;
 
 /// The time that clients get to read their last replies.
 const READING_MS: u64 = 50;
@@ -35,18 +36,20 @@ pub(crate) fn is_announcement(channel: &[u8]) -> bool {
 pub struct FailoverAnnouncer {
     /// The leader that was announced last, and its client address as `host port`.
     master: Option<(NodeId, String)>,
-    /// Since when another one is known.
-    succeeded_at: Option<Ticks>,
+    /// When another one is named at the latest. Further elections do not postpone that.
+    switch_by: Option<Ticks>,
     /// Whether each member was last announced as down.
     announced: BTreeMap<NodeId, bool>,
     silent_since: BTreeMap<NodeId, Ticks>,
     /// When this node stops draining, unless it has further writes to answer.
     drained_at: Option<Ticks>,
+    /// The position that follows the writes which arrived before the transfer ended.
+    drain_end: u64,
 }
 
 impl FailoverAnnouncer {
-    pub fn deadline(&self) -> Option<Ticks> {
-        let announcement = self.succeeded_at.map(|since| since.after(DRAIN_MAX_MS));
+    pub fn deadline(&self, now: Ticks) -> Option<Ticks> {
+        let announcement = self.switch_by.filter(|by| now < *by);
         announcement.into_iter().chain(self.drained_at).min()
     }
 
@@ -56,8 +59,20 @@ impl FailoverAnnouncer {
     }
 
     /// Call it during a transfer of leadership, and then while this node drains. Returns whether that has changed.
-    pub fn watch_drain(&mut self, cx: &Context, is_stopping: bool, has_writes: bool) -> bool {
+    /// `pending` has the positions from the oldest write without a reply to the next one.
+    pub fn watch_drain(
+        &mut self,
+        cx: &Context,
+        is_stopping: bool,
+        pending: Range<u64>,
+        is_popping: bool,
+    ) -> bool {
         let was_draining = self.is_draining();
+        // In the other modes, the node forwards writes until it closes its connections.
+        if cx.raft.is_transferring() || !cx.settings.pins_writes {
+            self.drain_end = pending.end;
+        }
+        let has_writes = pending.start < self.drain_end || is_popping;
         let is_busy = match cx.raft.leader() {
             _ if cx.raft.is_transferring() => {
                 cx.settings.pins_writes || is_stopping && !cx.settings.delays_stop
@@ -82,9 +97,7 @@ impl FailoverAnnouncer {
             .leader()
             .and_then(|leader| self.predecessor_of(leader))
             .is_some_and(is_draining)
-            && self
-                .succeeded_at
-                .is_none_or(|since| cx.now.ticks.since(since) < DRAIN_MAX_MS)
+            && self.switch_by.is_none_or(|by| cx.now.ticks < by)
     }
 
     /// For how many milliseconds each silent member has been so.
@@ -98,13 +111,14 @@ impl FailoverAnnouncer {
     /// Call it in each iteration.
     #[inline]
     pub fn advance(&mut self, cx: &Context, broker: &Broker) {
-        match cx
-            .raft
-            .leader()
-            .filter(|leader| self.master.as_ref().is_none_or(|(old, _)| old != leader))
-        {
-            None => self.succeeded_at = None,
-            Some(_) if self.awaits_drain(cx) => _ = self.succeeded_at.get_or_insert(cx.now.ticks),
+        match cx.raft.leader() {
+            None => {}
+            Some(leader) if self.master.as_ref().is_some_and(|(old, _)| *old == leader) => {
+                self.switch_by = None
+            }
+            Some(_) if self.awaits_drain(cx) => {
+                _ = self.switch_by.get_or_insert(cx.now.ticks.after(DRAIN_MAX_MS))
+            }
             Some(leader) => self.switch_to(cx, leader, broker),
         }
     }
@@ -146,7 +160,7 @@ impl FailoverAnnouncer {
 
     #[cold]
     fn switch_to(&mut self, cx: &Context, leader: NodeId, broker: &Broker) {
-        self.succeeded_at = None;
+        self.switch_by = None;
         let members = &cx.raft.membership().addresses;
         let Some((host, port)) = members.get(&leader).map(|member| split_address(&member.client)) else {
             return;

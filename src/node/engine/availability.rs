@@ -14,7 +14,7 @@ const OUTAGE_MIN_MS: u64 = 2000;
 pub(crate) struct Availability {
     rejects_all: AtomicBool,
     has_leader: AtomicBool,
-    is_leaving: AtomicBool,
+    leads: AtomicBool,
     is_out_of_service: AtomicBool,
     election_ms: AtomicU64,
 }
@@ -28,7 +28,7 @@ impl Availability {
         self.rejects_all.store(outlook.rejects_all, Relaxed);
         self.is_out_of_service.store(is_out, Relaxed);
         self.has_leader.store(outlook.leaderless_ms.is_none(), Relaxed);
-        self.is_leaving.store(outlook.is_leaving, Relaxed);
+        self.leads.store(outlook.leads, Relaxed);
         self.election_ms.store(outlook.election_ms, Relaxed);
     }
 
@@ -41,9 +41,8 @@ impl Availability {
         self.has_leader.load(Relaxed)
     }
 
-    /// Whether the node is stopping, and does not lead.
-    pub(crate) fn is_leaving(&self) -> bool {
-        self.is_leaving.load(Relaxed)
+    pub(crate) fn leads(&self) -> bool {
+        self.leads.load(Relaxed)
     }
 
     /// `raft.election_timeout`, of which an ordinary election takes up to 2.5.
@@ -78,7 +77,7 @@ mod tests {
             rejects_all,
             leaderless_ms,
             has_given_up: false,
-            is_leaving: false,
+            leads: false,
             election_ms: 2500,
         });
         let waited = Duration::from_millis(waited_ms);

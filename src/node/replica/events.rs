@@ -188,11 +188,9 @@ impl<C> Replica<C> {
             self.health.ask_for_commits(self.cx.now.ticks);
         }
         if self.cx.raft.is_transferring() || self.failovers.is_draining() {
-            let has_writes = self.own_writes.len() + self.blocked.accepting() > 0;
-            if self
-                .failovers
-                .watch_drain(&self.cx, self.priorities.is_stopping(), has_writes)
-            {
+            let pending = self.own_writes.progress().completed..self.own_writes.next_position();
+            let (is_stopping, is_popping) = (self.priorities.is_stopping(), self.blocked.accepting() > 0);
+            if (self.failovers).watch_drain(&self.cx, is_stopping, pending, is_popping) {
                 self.health.report_now();
             }
         }

@@ -24,8 +24,7 @@ pub(in crate::node) struct Outlook {
     pub(in crate::node) leaderless_ms: Option<u64>,
     /// Whether it has stopped waiting for one: see [`Service`].
     pub(in crate::node) has_given_up: bool,
-    /// Whether it is stopping, and does not lead.
-    pub(in crate::node) is_leaving: bool,
+    pub(in crate::node) leads: bool,
     /// How long an ordinary election may take.
     pub(in crate::node) election_ms: u64,
 }
@@ -37,7 +36,7 @@ impl<C> Replica<C> {
             rejects_all: unavailable(&self.cx, self.is_diverged()).is_some(),
             leaderless_ms: raft.leader().is_none().then_some(leaderless_ms),
             has_given_up: self.cx.service != Service::Normal,
-            is_leaving: self.priorities.is_stopping() && !raft.is_leader(),
+            leads: raft.is_leader(),
             election_ms: self.cx.election_ms(),
         }
     }

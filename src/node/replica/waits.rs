@@ -43,7 +43,7 @@ impl<C> Replica<C> {
             local_scripts.deadline(cx),
             compaction.deadline(cx, self.conditions()),
             transfers.deadline(),
-            failovers.deadline(),
+            failovers.deadline(cx.now.ticks),
             slow_entry.deadline(cx),
             reply_pace.rate.paused_until(cx),
             Some(space.deadline(cx)),

@@ -322,6 +322,10 @@ impl Node {
         self.shared.is_stopping.store(true, Ordering::Relaxed);
     }
 
+    pub(crate) fn has_begun_to_stop(&self) -> bool {
+        self.shared.is_stopping.load(Ordering::Relaxed)
+    }
+
     /// A stopping leader transfers leadership first, so that the followers need not wait for an election timeout. It
     /// keeps serving requests meanwhile.
     pub(crate) async fn transfer_leadership(&self) {

@@ -55,7 +55,7 @@ async fn await_leader(service: &Service) -> Result<(), Error> {
     let availability = service.node.availability();
     while !availability.is_out_of_service() {
         // The clients that it has just disconnected would otherwise choose it as their sentinel, and then lose it.
-        if availability.is_leaving() {
+        if service.node.has_begun_to_stop() && !availability.leads() {
             return Err(Error::new(Code::ReadOnly, Error::STOPPING));
         }
         if availability.has_leader() {

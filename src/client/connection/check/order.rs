@@ -12,6 +12,12 @@ use crate::client::connection::state::{Context, Request, local, select};
 pub(super) fn needs_exclusion(cx: &Context<'_>, request: &Request) -> bool {
     match &request.action {
         Ok(Action::Block(_)) => true,
+        // The node can close instead of rejecting it only if no later request has run.
+        Ok(Action::Write(_) | Action::Retryable(..) | Action::Transaction(TransactionAction::Exec(_)))
+            if cx.follows_sentinels() && !cx.service.node.availability().leads() =>
+        {
+            true
+        }
         Ok(Action::Local(command)) if local::is_exclusive(command, cx.service) => true,
         Ok(Action::Transaction(_)) => {
             cx.transaction.has_deferred()

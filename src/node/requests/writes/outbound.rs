@@ -28,8 +28,9 @@ pub struct Pending {
     pub write: Arc<Write>,
     pub kind: WriteKind,
     pub local: Local,
-    /// The term in which it arrived.
+    /// The term in which it arrived, and whether this node led then.
     pub term: Term,
+    pub was_on_leader: bool,
     /// Whether it was in an earlier stream.
     pub is_retry: bool,
     /// Whether its client has given up during an absence of this node, so that it must not be sent again.
@@ -47,6 +48,8 @@ impl Pending {
         let may_go_on = match cx.raft.is_leader() {
             // The client may have resent it to the leader of a term in between.
             true => cx.raft.term().0 <= self.term.0 + 1,
+            // Its client must move, and can resend it only if nothing after a rejected write has run.
+            false if self.was_on_leader => false,
             // A replica runs scripts that only read, and the leader finds out whether this is one.
             false => {
                 mutation.has_script() && !mutation.is_oversized() && cx.store.level() >= FeatureLevel::V8

@@ -181,6 +181,7 @@ impl OwnWrites {
             kind,
             local,
             term: cx.raft.term(),
+            was_on_leader: cx.raft.is_leader(),
             is_retry: false,
             is_abandoned: false,
         };
